@@ -12,6 +12,17 @@
 
 namespace agon {
 
+/// Describes a GPU, like torch.cuda.get_device_properties(). All fields are 0 for other devices.
+struct DeviceProperties {
+  int64_t multiprocessors = 0;     ///< 40 on a T4, 132 on an H100
+  int64_t compute_capability = 0;  ///< 75 for 7.5
+  int64_t memory = 0;              ///< bytes
+  bool deterministic = false;      ///< AGON_CUDA_ALGO asks for results that do not depend on the placement
+
+  /// Returns true for a GPU.
+  bool is_gpu() const { return multiprocessors > 0; }
+};
+
 /// Executes operations (kernels/ops.h) on the CPU or on a GPU. Operations are queued and run in order, possibly later;
 /// download() and synchronize() wait for them and throw their errors.
 class Device {
@@ -22,6 +33,8 @@ class Device {
   virtual std::string name() const = 0;
   /// Returns a human-readable description of the hardware.
   virtual std::string description() const = 0;
+  /// Returns the size and the generation of a GPU.
+  virtual DeviceProperties properties() const { return {}; }
   /// Tells the device whether all other ranks are waiting for this one. The CPU then borrows their cores.
   virtual void set_exclusive(bool /*exclusive*/) {}
 
@@ -80,6 +93,13 @@ std::vector<T> to_host(Device& device, const T* from, int64_t count) {
   std::vector<T> values(count);
   if (count > 0) device.download(values.data(), from, values.size() * sizeof(T));
   return values;
+}
+
+/// Queues the zeroing of `count` elements of 4 or 8 bytes.
+template <class T>
+void fill_zeros(Device& device, T* data, int64_t count) {
+  static_assert(sizeof(T) % sizeof(float) == 0);
+  if (count > 0) device.run(ops::Fill{1, count * int64_t{sizeof(T) / sizeof(float)}, {reinterpret_cast<float*>(data)}});
 }
 
 /// Owns an array of T in device memory. Move-only.

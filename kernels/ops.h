@@ -60,7 +60,9 @@ struct Size2d {
 enum class Precision {
   kFp32,  ///< no rounding
   kTf32,  ///< 10 mantissa bits on tensor cores; fp32 elsewhere
-  kBf16,  ///< bfloat16, round to nearest even
+  kBf16,  ///< bfloat16, round to nearest even, on the CPU; tf32 on a GPU
+  /// No rounding, and on a GPU no library, so that a replica's result depends neither on its index nor on the others.
+  kExact,
 };
 
 /// Selects an element-wise activation function (see kernels/common/formulas.h).

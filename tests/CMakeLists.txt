@@ -97,18 +97,19 @@ add_test(NAME processes_test.more COMMAND processes_test)
 set_tests_properties(processes_test.more PROPERTIES TIMEOUT 900 COST 200 ENVIRONMENT "GTEST_TOTAL_SHARDS=2;GTEST_SHARD_INDEX=1")
 
 # The other GEMM and convolution algorithms, against the same references.
-set(algos cublas im2col cudnn)
-set(suites Gemm Convolution Convolution)
+set(algos cublas im2col cudnn cudnn-grouped)
+set(suites Gemm Convolution Convolution Convolution)
 foreach(algo suite IN ZIP_LISTS algos suites)
   set(program matrix_kernels_test)
   set(cases Rows/${suite}*.EqualsLoops/*)
-  add_device_test(${program}.cuda.${algo} ${program} cuda ${algo} ${cases})
+  add_device_test(${program}.cuda.${algo} ${program} cuda ${algo} ${suite}.*:${cases})
   if(TARGET agon_cuda_ptx)
     add_device_test(${program}.cuda-ptx.${algo} ${program} cuda-ptx ${algo} ${cases}-*_large)
     string(APPEND cases _large)
   endif()
-  add_device_test(${program}.cuda-emulated.${algo} ${program} cuda-emulated ${algo} ${cases})
+  add_device_test(${program}.cuda-emulated.${algo} ${program} cuda-emulated ${algo} ${suite}.*:${cases})
 endforeach()
+add_device_test(auto_on_gpu_test.cuda auto_on_gpu_test cuda "" *)  # with the autotuner, as users run it
 
 # The AMX kernels with emulated tile instructions, on processors that have AVX512-BF16.
 get_target_property(options agon_cpu COMPILE_OPTIONS)

@@ -42,9 +42,11 @@ struct RunConfig {
     std::string device = keys.text(
         "run.device", "auto",
         "Device to train on: auto, cpu, cuda or cuda:K; with cuda, each process on a machine takes a GPU of its own.");
-    Choice<Precision> precision = keys.choice("run.precision", "fp32", kPrecisionChoices,
-                                              "Precision of the matrix multiplications in dense and convolution "
-                                              "layers; tf32 applies only to GPUs and means fp32 elsewhere.");
+    Choice<Precision> precision =
+        keys.choice("run.precision", "fp32", kPrecisionChoices,
+                    "Precision of the matrix multiplications in dense and convolution "
+                    "layers. tf32 means fp32 except on GPUs from compute capability 8.0, where automatic settings "
+                    "choose it; bf16 is for CPUs and means tf32 on GPUs.");
     int64_t threads = keys.integer("run.threads", 0, {0, 4096},
                                    "Number of CPU threads; 0 uses all cores. Results do not depend on it.");
     nlohmann::json plugins = keys.list(

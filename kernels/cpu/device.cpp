@@ -47,11 +47,11 @@ std::string instruction_sets() {
   return sets.empty() ? "baseline" : sets;
 }
 
-/// Replaces tf32, which the CPU does not support, with fp32.
+/// Replaces the precisions that matter only on a GPU with fp32.
 template <class Op>
 Op as_computed(Op op) {
   if constexpr (requires { op.precision; })
-    if (op.precision == Precision::kTf32) op.precision = Precision::kFp32;
+    if (op.precision != Precision::kBf16) op.precision = Precision::kFp32;
   return op;
 }
 
@@ -76,7 +76,9 @@ class CpuDevice final : public Device {
     const size_t page = bytes < kHugePage ? kLine : kHugePage, whole = (skip + bytes + page - 1) / page * page;
     void* const begin = std::aligned_alloc(page, whole);
     if (!begin)
-      fail(ErrorCode::kRun, "out of memory: cannot allocate {} bytes; reduce world.workers or algorithm.batch_size",
+      fail(ErrorCode::kRun,
+           "out of memory: cannot allocate {} bytes; reduce world.workers or algorithm.batch_size (`agon plan` shows "
+           "what takes the memory, and which setting saves it)",
            bytes);
 #ifdef MADV_HUGEPAGE
     if (page == kHugePage) madvise(begin, whole, MADV_HUGEPAGE);  // only a hint; failure is harmless

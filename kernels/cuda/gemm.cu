@@ -2,9 +2,6 @@
 #include "kernels/cuda/blas.h"
 #include "kernels/cuda/tile_gemm.cuh"
 
-#include <cuda_bf16.h>
-
-#include <bit>
 #include <string>
 
 namespace agon::cuda {
@@ -20,8 +17,9 @@ struct DenseGemm {
     uint32_t rows, cols, depth;
     MatrixOperand<kTransposeA> a;
     MatrixOperand<!kTransposeB> b;
-    int64_t replica, first_col, first_row;
-    AGON_DEVICE_INLINE int64_t c_row(uint32_t i) const { return (first_row + i) * cols; }
+    int64_t replica, first_col;
+    uint32_t first_row;
+    AGON_DEVICE_INLINE int64_t c_row(uint32_t i) const { return int64_t{first_row + i} * cols; }
   };
   AGON_DEVICE_INLINE Matrix at(int64_t z) const {
     auto r = static_cast<uint32_t>(z);
@@ -33,80 +31,39 @@ struct DenseGemm {
             {op.b.at(r) + sample * op.k * op.n, kTransposeB ? op.k : op.n},
             r,
             0,
-            sample * op.m};
+            static_cast<uint32_t>(sample * op.m)};
   }
 };
 
 void gemm_tiles(Context& context, const ops::Gemm& op, const ops::BiasActivationGrad& grad, int64_t batch = 1) {
-  check_count(op.replicas * batch);
+  check_count(std::max(op.replicas, op.m) * batch);
   const GemmOutput output{op.c, op.accumulate, op.epilogue, grad};
   const Packing packed{is_packed(op.a, op.transpose_a ? op.m : op.k), is_packed(op.b, op.transpose_b ? op.k : op.n),
                        output.packs(op.n)};
-  const TileGemm gemm{op.replicas * batch, op.m, op.n, op.k, op.precision == Precision::kBf16, packed, output};
+  const TileGemm gemm{op.replicas * batch, op.m, op.n, op.k, packed, output};
   if (op.transpose_a && op.transpose_b) return run_tiles(context, gemm, DenseGemm<true, true>{op, Divisor(batch)});
   if (op.transpose_a) return run_tiles(context, gemm, DenseGemm<true, false>{op, Divisor(batch)});
   if (op.transpose_b) return run_tiles(context, gemm, DenseGemm<false, true>{op, Divisor(batch)});
   run_tiles(context, gemm, DenseGemm<false, false>{op, Divisor(batch)});
 }
 
-void gemm_cublas(Context& context, const ops::Gemm& op) {
-  const int64_t a_count = op.m * op.k, b_count = op.k * op.n;
-  constexpr int64_t kMaxRounded = int64_t{1} << 28;  // elements converted to bf16 at a time
-  if (const int64_t max_replicas = kMaxRounded / (a_count + b_count) + 1;
-      op.precision == Precision::kBf16 && op.replicas > max_replicas) {
-    for (int64_t first = 0; first < op.replicas; first += max_replicas) {
-      ops::Gemm part = op;
-      part.replicas = op.replicas - first < max_replicas ? op.replicas - first : max_replicas;
-      part.a.data = op.a.at(first);
-      part.b.data = op.b.at(first);
-      part.c.data = op.c.at(first);
-      gemm_cublas(context, part);
-    }
-    return;
-  }
-  BlasGemm gemm{op.replicas, op.m,        op.n,        op.k, op.transpose_a, op.transpose_b, op.a.data,
-                op.b.data,   op.a.stride, op.b.stride, op.c, op.accumulate,  op.precision};
-  if (op.precision == Precision::kBf16) {
-    auto* rounded = context.scratch_of<__nv_bfloat16>(op.replicas * (a_count + b_count) + 128);
-    __nv_bfloat16* const second = rounded + ceil_div(op.replicas * a_count, 128) * 128;
-    to_bfloat16(context, op.replicas, a_count, op.a, rounded);
-    to_bfloat16(context, op.replicas, b_count, op.b, second);
-    gemm.a = rounded;
-    gemm.stride_a = a_count;
-    gemm.b = second;
-    gemm.stride_b = b_count;
-  }
-  blas_gemm(context, gemm);
-}
-
-struct Round {
-  StridedPtr<const float> from;
-  __nv_bfloat16* to;
-  int64_t count;
-  __device__ void operator()(int64_t r, uint32_t i) const { to[r * count + i] = __float2bfloat16_rn(from.at(r)[i]); }
-};
-
 std::string shape_of(const ops::Gemm& op) {
-  const char* const precisions[] = {"fp32", "tf32", "bf16"};
   return "gemm R" + std::to_string(op.replicas) + " " + std::to_string(op.m) + "x" + std::to_string(op.n) + "x" +
          std::to_string(op.k) + (op.transpose_a ? " t" : " n") + (op.transpose_b ? "t " : "n ") +
-         precisions[static_cast<int>(op.precision)] + (op.accumulate ? " added" : "");
+         (op.precision == Precision::kTf32 ? "tf32" : "fp32") + (op.accumulate ? " added" : "");
 }
 
 }  // namespace
 
-void to_bfloat16(Context& context, int64_t replicas, int64_t count, const StridedPtr<const float>& from, void* to) {
-  launch_each_index(context, replicas, count, Round{from, static_cast<__nv_bfloat16*>(to), count});
-}
-
 void launch(Context& context, const ops::Gemm& op) { launch(context, op, ops::BiasActivationGrad{}); }
 
 void launch(Context& context, const ops::Gemm& op, const ops::BiasActivationGrad& grad) {
+  if (op.precision == Precision::kExact) return gemm_tiles(context, op, grad);
   const bool may_autotune = !context.capturing && !op.accumulate;  // timing would accumulate repeatedly
   context.autotuner().run(shape_of(op),
                           {{"cublas",
                             [&] {
-                              gemm_cublas(context, op);
+                              blas_gemm(context, op);
                               launch(context, ops::BiasActivation{op.replicas, op.m, op.n, op.c, op.epilogue});
                               launch(context, grad);
                             }},

@@ -41,7 +41,7 @@ __global__ void __launch_bounds__(kThreads)
     g.sum[0] = Pack<4>::load(op.dbias.at(r) + col, count[0], false);
   else
     g.multiply(Loader({op.x.at(r), in}, row0, in, packed.a), Loader({op.dy.at(r), out}, col0, out, packed.b), 0,
-               static_cast<uint32_t>(op.rows), op.precision == Precision::kBf16);
+               static_cast<uint32_t>(op.rows));
   if (count[0] > 0) update.at(r).step(int64_t{row} * out + col, out, count, packed.c, g.sum);
 }
 
@@ -65,6 +65,16 @@ void launch(Context& context, const ops::DenseStep& op) {
   const Packing packed{is_packed(op.x, op.in), is_packed(op.dy, op.out),
                        is_packed(o.w, op.out) && is_packed(o.m, op.out) && is_packed(o.v, op.out)};
   const int64_t col_tiles = ceil_div(op.out, kSide), row_tiles = ceil_div(op.in, kSide) + (op.dbias ? 1 : 0);
+  const int64_t weights = op.in * op.out, tiles = row_tiles * col_tiles;
+  if (op.rows >= 512 && tiles < 64) {  // Split-K pays more than the fusion.
+    const int64_t partial =
+        std::min(kMaxPartial, op.replicas * ceil_div(op.rows, 128) * op.in * ceil_div(op.out, 4) * 4);
+    const StridedPtr<float> g{context.scratch_of<float>(partial + op.replicas * weights) + partial, weights};
+    launch(context, ops::Gemm{op.replicas, op.in, op.out, op.rows, true, false, op.x, op.dy, g, false, op.precision});
+    launch(context, ops::Step{op.replicas, weights, g, o});
+    if (op.dbias) launch(context, ops::Step{op.replicas, op.out, op.dbias, o.from(weights)});
+    return;
+  }
   for (int64_t first = 0; first < op.replicas; first += kMaxRows)
     launch_kernel(context, dense_step,
                   dim3(static_cast<unsigned>(row_tiles * col_tiles), grid_rows(op.replicas - first)), dim3(kThreads),

@@ -29,14 +29,6 @@ namespace agon::cuda {
 
 constexpr int kK = 16;  ///< reduction length of a shared-memory tile
 
-/// Rounds to the nearest bfloat16, ties to even, and returns it as a float.
-AGON_DEVICE_INLINE float round_to_bfloat16(float value) {
-  uint32_t bits = std::bit_cast<uint32_t>(value);
-  if ((bits & 0x7fffffff) > 0x7f800000) return value;  // NaN stays NaN
-  bits = (bits + 0x7fff + (bits >> 16 & 1)) & 0xffff0000;
-  return std::bit_cast<float>(bits);
-}
-
 /// Describes an operand that is a row-major matrix: [depth, lines] if kDense, else [lines, depth].
 template <bool kDense>
 struct MatrixOperand {
@@ -84,13 +76,11 @@ class TileLoader {
     }
   }
 
-  /// Stores the loaded values, optionally rounded to bfloat16.
-  __device__ void store(Shared& tile, bool round) {
+  /// Stores the loaded values.
+  __device__ void store(Shared& tile) {
 #pragma unroll
     for (int n = 0; n < kEach; ++n) {
       if (pack(n) >= kPacks) continue;
-      if (round)
-        for (int lane = 0; lane < 4; ++lane) next_[n][lane] = round_to_bfloat16(next_[n][lane]);
       if constexpr (kDense)
         next_[n].store(&tile[depth(n)][line(n)]);
       else
@@ -128,7 +118,7 @@ struct ThreadTile {
 
   /// Adds the products at positions [begin, end) of the reduction, in order. All threads of the block must call it.
   template <class A, class B>
-  __device__ void multiply(TileLoader<kM, A> a, TileLoader<kN, B> b, uint32_t begin, uint32_t end, bool round) {
+  __device__ void multiply(TileLoader<kM, A> a, TileLoader<kN, B> b, uint32_t begin, uint32_t end) {
     alignas(16) __shared__ float tile_a[kK][kM + 4];
     alignas(16) __shared__ float tile_b[kK][kN + 4];
     for (uint32_t k0 = begin;; k0 += kK) {
@@ -144,8 +134,8 @@ struct ThreadTile {
       }
       if (k0 >= end) return;
       if (k0 > begin) __syncthreads();
-      a.store(tile_a, round);
-      b.store(tile_b, round);
+      a.store(tile_a);
+      b.store(tile_b);
       __syncthreads();
     }
   }
@@ -162,10 +152,11 @@ struct TileGemm {
   int64_t rows;       ///< largest m among them
   int64_t cols;       ///< largest n
   int64_t depth;      ///< largest k
-  bool round;         ///< rounds the operands to bfloat16
   Packing packed;     ///< of A, B and the output
   GemmOutput output;  ///< the result and its epilogue
 };
+
+constexpr int64_t kMaxPartial = int64_t{1} << 24;  ///< floats at the start of the workspace that split-K may use
 
 /// Describes how the reduction is sliced.
 struct SplitK {
@@ -187,7 +178,7 @@ __global__ void __launch_bounds__(kThreads)
   ThreadTile<kM, kN> tile;
   tile.multiply(TileLoader<kM, decltype(matrix.a)>(matrix.a, row0, matrix.rows, gemm.packed.a),
                 TileLoader<kN, decltype(matrix.b)>(matrix.b, col0, matrix.cols, gemm.packed.b), begin,
-                limit < matrix.depth ? limit : matrix.depth, gemm.round);
+                limit < matrix.depth ? limit : matrix.depth);
 
   constexpr int kRows = ThreadTile<kM, kN>::kRows;
   const uint32_t row = row0 + tile.row(), col = col0 + tile.col();
@@ -211,10 +202,11 @@ __global__ void __launch_bounds__(kThreads)
   gemm.output.store(matrix.replica, matrix.first_col + col, offset, count, gemm.packed.c, tile.sum);
 }
 
-/// Chooses enough slices to give each matrix about kBlocks blocks, but none shorter than kMinDepth.
+/// Chooses enough slices to give each matrix kBlocks blocks if they remain long, or else fewer and shorter ones.
 inline SplitK choose_split_k(const TileGemm& gemm, int64_t tiles) {
-  constexpr int64_t kBlocks = 64, kMinDepth = 128;
-  const int64_t wanted = std::max<int64_t>(1, std::min(kBlocks / tiles, gemm.depth / kMinDepth));
+  constexpr int64_t kBlocks = 192, kLongDepth = 256, kFewBlocks = 64, kMinDepth = 128;
+  const int64_t wanted = std::max({int64_t{1}, std::min(kBlocks / tiles, gemm.depth / kLongDepth),
+                                   std::min(kFewBlocks / tiles, gemm.depth / kMinDepth)});
   const int64_t depth = ceil_div(ceil_div(gemm.depth, wanted), kK) * kK;
   return {static_cast<uint32_t>(depth > 0 ? ceil_div(gemm.depth, depth) : 1), static_cast<uint32_t>(depth),
           ceil_div(gemm.cols, 4) * 4, nullptr, nullptr};
@@ -227,7 +219,6 @@ void launch_tiles(Context& context, const TileGemm& gemm, const Problem& problem
   SplitK split_k = choose_split_k(gemm, tiles);
   int64_t max_batch = std::min(gemm.batch, int64_t{kMaxRows});
   if (split_k.count > 1) {  // large batches are processed in parts, to bound the memory of the partial sums
-    constexpr int64_t kMaxPartial = int64_t{1} << 26;  // floats
     const int64_t sums = split_k.count * gemm.rows * split_k.cols;
     max_batch = std::min(max_batch, kMaxPartial / sums);
     split_k.partial = context.scratch_of<float>(max_batch * sums);

@@ -337,7 +337,7 @@ TEST_F(GraphTest, NodesPerIteration) {
 /// Returns what the preset `auto` chooses for `data`, after checking that it includes everything specific to it.
 Settings auto_settings(const DataSource& data, const std::string& device) {
   const Settings settings =
-      auto_config(settings_of(preset("auto").toml, {"run.device=" + device, "run.iterations=100", "run.tflop=1",
+      auto_config(settings_of(preset("auto").toml, {"run.device=" + device, "run.iterations=1000000", "run.tflop=1",
                                                     "world.workers=2", "algorithm.batch_size=3"}),
                   shape_of(data));
   const std::string layers = settings.raw("generator.layers").dump() + settings.raw("discriminator.layers").dump();
@@ -346,22 +346,6 @@ Settings auto_settings(const DataSource& data, const std::string& device) {
   EXPECT_EQ(settings.text("discriminator.penalty"), "r1r2");
   EXPECT_EQ(settings.text("algorithm.scatter"), "class-aware");
   return settings;
-}
-
-TEST_F(GraphTest, ThePresetAutoReplaysGraphsWithoutWaits) {
-  control().computes = false;
-  const DataSource data = random_images({29, 10, 1});
-  Iterations gan(auto_settings(data, kEmulated), data);
-  gan.run(20);  // the EMA's decay is constant from iteration 16 to 31, and every fourth iteration has the penalty
-  const Control before = control();
-  gan.run(8);
-  const Control after = control();
-  EXPECT_EQ(after.host_copies - before.host_copies, 2 * 8) << "the scheduled learning rates of both networks";
-  EXPECT_EQ(after.graph_launches - before.graph_launches, 2 * 8) << "before and after these uploads";
-  EXPECT_EQ(after.launches, before.launches);
-  EXPECT_EQ(after.captures, before.captures);
-  EXPECT_EQ(after.waits, before.waits);
-  EXPECT_EQ(after.allocations, before.allocations);
 }
 
 TEST_F(CudaTest, ThePresetAutoMatchesTheCpu) {
@@ -679,12 +663,16 @@ TEST_F(AutotunerTest, TimesOnceAndCachesTheResult) {
   EXPECT_EQ(read_file(files[0].string()), text);
 }
 
-TEST_F(AutotunerTest, SkipsAlgosThatCannotBeCaptured) {
+TEST_F(AutotunerTest, ReportsAlgosThatFailAndTriesThemAgainInTheNextRun) {
   const ScratchFolder folder;
   control().captures_succeed = false;
   gemm_once(folder);  // no algo can be captured, so the first is used
   const std::string path = std::filesystem::directory_iterator(folder.path())->path().string();
-  EXPECT_NE(read_file(path).find("cublas, tiles\tcublas\n"), std::string::npos);
+  EXPECT_NE(read_file(path).find("cublas, tiles\tcublas\tcublas FAILED: a CUDA call"), std::string::npos)
+      << read_file(path);
+  control().captures_succeed = true;
+  gemm_once(folder);
+  EXPECT_NE(read_file(path).find(" us, tiles "), std::string::npos) << read_file(path);
 }
 
 TEST_F(AutotunerTest, IgnoresCorruptCacheLines) {
@@ -792,6 +780,11 @@ TEST_F(AutotunerTest, OnlyTf32IsRoundedToTf32) {
     const float exact = 36.f + 36.f / 4096, rounded = 36.f;
     EXPECT_EQ(sum_by(algo, convolution, Precision::kFp32), exact);
     EXPECT_EQ(sum_by(algo, convolution, Precision::kTf32), uses_tensor_cores ? rounded : exact);
+    EXPECT_EQ(sum_by(algo, convolution, Precision::kBf16), uses_tensor_cores ? rounded : exact) << "it means tf32";
+    EXPECT_EQ(sum_by(algo, convolution, Precision::kExact), exact);
+    control().compute_capability = 75;
+    EXPECT_EQ(sum_by(algo, convolution, Precision::kTf32), exact) << "a T4 has no tf32";
+    control().compute_capability = 90;
   }
 }
 

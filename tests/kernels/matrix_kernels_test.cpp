@@ -257,7 +257,7 @@ TEST(BatchedGemm, EqualsLoops) {
                         Case{2, 1, 1, 1, 1, false}, Case{1, 2, 130, 129, 64, false}})
     for (const int variant : {0, 1, 2, 3}) {
       const bool ta = variant & 1, tb = variant & 2;
-      const Precision precision = x.m == 33 && tb ? Precision::kBf16 : Precision::kFp32;
+      const Precision precision = x.m == 33 && tb && testing_cpu() ? Precision::kBf16 : Precision::kFp32;
       SCOPED_TRACE(testing::Message() << x.m << " x " << x.n << " x " << x.k << ", transposed " << ta << tb);
       Operand a(x.R, x.B * x.m * x.k, 1), b(x.R, x.B * x.k * x.n, 2);
       const Operand before(x.R, x.B * x.m * x.n, 3);
@@ -475,6 +475,29 @@ TEST_P(ConvolutionTest, EqualsLoops) {
 }
 TEST_P(ConvolutionInTf32Test, EqualsLoops) { expect_convolution(GetParam()); }
 
+// Where an algorithm declines a shape, the rows above fall back to another one, and would pass even if it declined all.
+TEST(Convolution, TheNamedAlgorithmAcceptsAnOrdinaryShape) {
+  const std::string algo = testing_cpu() || !std::getenv("AGON_CUDA_ALGO") ? "" : std::getenv("AGON_CUDA_ALGO");
+  const bool is_named = algo.starts_with("cudnn") || algo == "im2col";
+  if (is_named) setenv("AGON_CUDA_ALGO", (algo + (algo.ends_with('!') ? "" : "!")).c_str(), 1);
+  const auto device = open_device(test_device_name());
+  if (is_named) setenv("AGON_CUDA_ALGO", algo.c_str(), 1);
+  constexpr int64_t kX = 8 * 8 * 16, kW = 4 * 4 * 16 * 16, kY = 4 * 4 * 16;
+  Buffer<float> x(device, 2 * kX), w(device, 2 * kW), y(device, 2 * kY);
+  for (const Direction direction : {Direction::kForward, Direction::kInputGrad, Direction::kWeightGrad}) {
+    for (Buffer<float>* operand : {&x, &w, &y}) operand->set(std::vector(operand->size(), 1.f));
+    device->run(
+        ops::Convolution{direction, 2, 1, 8, 8, 16, 4, 4, 16, 4, 2, 1, {x.data(), kX}, {w.data(), kW}, {y.data(), kY}});
+    // The last element is in a corner, where the window has 3 x 3 pixels, or meets one output pixel.
+    const float last = (direction == Direction::kForward     ? y
+                        : direction == Direction::kInputGrad ? x
+                                                             : w)
+                           .host()
+                           .back();
+    EXPECT_NEAR(last, direction == Direction::kForward ? 9 * 16 : direction == Direction::kInputGrad ? 16 : 9, 1e-3);
+  }
+}
+
 TEST_P(ConvolutionTest, FusedEpilogueEqualsSeparateOperation) {
   const auto& [c, direction, precision, intra_op] = GetParam();
   if (direction == Direction::kWeightGrad) return;  // has no epilogue
@@ -559,7 +582,8 @@ std::string convolution_name(const testing::TestParamInfo<ConvRow>& info) {
 
 // `intra_op` affects only the CPU.
 const auto kSplits = testing::ValuesIn(testing_cpu() ? std::vector<bool>{false, true} : std::vector<bool>{false});
-const auto kPrecisions = testing::Values(Precision::kFp32, Precision::kBf16);
+const auto kPrecisions = testing::ValuesIn(  // A GPU has no bf16.
+    testing_cpu() ? std::vector{Precision::kFp32, Precision::kBf16} : std::vector{Precision::kFp32});
 const auto kKinds = testing::Values(Kind::kNN, Kind::kNT, Kind::kTN, Kind::kTT);
 const auto kDirections = testing::Values(Direction::kForward, Direction::kInputGrad, Direction::kWeightGrad);
 

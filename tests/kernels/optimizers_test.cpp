@@ -99,7 +99,7 @@ struct DenseShape {
 };
 const DenseShape kDense[] = {
     {3, 1, 1, 1},      {2, 3, 7, 33, false}, {2, 7, 33, 7},    {1, 20, 100, 512}, {2, 18, 13, 64},
-    {1, 300, 9, 1115}, {2, 49, 70, 47},      {1, 20, 784, 64}, {2, 18, 72, 68},
+    {1, 300, 9, 1115}, {2, 49, 70, 47},      {1, 20, 784, 64}, {2, 18, 72, 68},   {2, 520, 9, 6},
 };
 
 /// Returns the operands of a DenseStep: those of state(), then dbias, x and dy.

@@ -14,6 +14,7 @@
 #include <span>
 
 #include "kernels/common/input_checks.h"
+#include "kernels/common/workspace.h"
 #include "kernels/error.h"
 #include "kernels/runtime/counting_device.h"
 #include "tools/bench/bench.h"
@@ -45,7 +46,8 @@ double tile_gemm_seconds(const GemmProblem& p) {
                             : p.n <= 32 ? std::pair{64., 32.}
                                         : std::pair{64., 64.};
   const double tiles = std::ceil(p.m / rows) * std::ceil(p.n / cols);
-  const double slices = std::max(1., std::floor(std::min(64 / tiles, p.k / 128)));
+  const double slices =
+      std::max(1., std::floor(std::max(std::min(192 / tiles, p.k / 256), std::min(64 / tiles, p.k / 128))));
   const double steps = std::ceil(p.k / slices / kStep), blocks = p.batch * tiles * slices / kMultiprocessors;
   const double instructions = (1.2 * rows * cols + p.instructions * (rows + cols)) * kStep / kThreads;
   const double clocks = 2 * instructions;  // 8 warps on 4 warp schedulers.
@@ -59,8 +61,7 @@ double cublas_seconds(const GemmProblem& p) {
     double flops;  // FLOP/s.
     double depth;  // Seconds per element of the reduction dimension k.
   };
-  constexpr LibraryRate kSpeeds[] = {{40e12, 10e-9}, {120e12, 5e-9}, {200e12, 3e-9}};
-  const auto [flops, depth] = kSpeeds[static_cast<int>(p.precision)];
+  const auto [flops, depth] = p.precision == Precision::kFp32 ? LibraryRate{40e12, 10e-9} : LibraryRate{120e12, 5e-9};
   const auto padded = [](double size) { return std::ceil(size / 32) * 32; };
   return std::max(2 * p.batch * padded(p.m) * padded(p.n) * p.k / flops, depth * std::min(p.k, 2048.));
 }
@@ -75,8 +76,7 @@ GemmProblem gemm_problem(const ops::Convolution& op) {
                stride = double(op.stride * op.stride);
   const double pixels = double(op.batch * op.out_height * op.out_width), in = double(op.in_channels / op.groups),
                out = double(op.out_channels / op.groups);
-  const bool rounded = op.precision == Precision::kBf16 && op.direction != Direction::kInputGrad;
-  const double patches = (rounded ? 2 : 4) * R * pixels * window * in;
+  const double patches = 4 * R * pixels * window * in;
   // Channels in multiples of four share their index arithmetic in a 16-byte load.
   const double x_load = std::fmod(in, 4) == 0 ? 18 : 41, y_load = std::fmod(out, 4) == 0 ? 22 : 60;
   if (op.direction == Direction::kForward) return {R, pixels, out, window * in, op.precision, x_load, patches};
@@ -121,6 +121,7 @@ class Recorder final : public Device {
 
   std::string name() const override { return device_->name(); }
   std::string description() const override { return device_->description(); }
+  DeviceProperties properties() const override { return device_->properties(); }
   void* allocate(size_t bytes) override { return device_->allocate(bytes); }
   void release(void* memory) noexcept override { device_->release(memory); }
   void upload(void* to, const void* from, size_t bytes) override { device_->upload(to, from, bytes); }
@@ -238,15 +239,14 @@ Estimate estimate(const IterationRunner& iterate) {
     double seconds = op.bytes / kBandwidth;
     int64_t nodes = op.nodes;
     if (op.gemm && nodes > 0) {
-      constexpr double kMaxIm2colBytes = 1 << 30;
       const GemmProblem& p = *op.gemm;
-      // The im2col buffer is written and read once. Converting operands to bf16 doubles their traffic.
-      const double moved = op.bytes * (p.precision == Precision::kBf16 ? 2 : 1) + 2 * p.im2col_bytes;
+      // The im2col buffer is written and read once.
+      const double moved = op.bytes + 2 * p.im2col_bytes;
       const double own = std::max(seconds, tile_gemm_seconds(p)),
                    other = std::max(moved / kBandwidth, cublas_seconds(p));
       const bool next_is_fused = i + 1 < by_tiles.size() && by_tiles[i + 1].nodes == 0;
       const int64_t others = by_library[i].nodes + (next_is_fused ? by_library[i + 1].nodes : 0);
-      const bool library = p.im2col_bytes < kMaxIm2colBytes &&
+      const bool library = p.precision != Precision::kExact && p.im2col_bytes <= double(workspace::kMaxBytes) &&
                            other + kNodeSeconds * double(others) < own + kNodeSeconds * double(nodes);
       seconds = library ? other : own;
       if (library) nodes = others;

@@ -1,5 +1,5 @@
 // GEMMs and convolutions, with library baselines: a plain oneDNN call on the CPU, and cuBLAS or cuDNN alone on a GPU.
-// The GPU baselines include converting operands to bf16 and permuting weights to cuDNN's layout.
+// The GPU baselines include permuting weights to cuDNN's layout.
 #include <cstdlib>
 
 #include "kernels/cpu/baseline.h"
@@ -139,8 +139,7 @@ void add_convolution(const Bench& bench, const ConvolutionShape& row, Direction 
 }  // namespace
 
 void add_matrix_rows(const Bench& bench) {
-  std::vector<Precision> precisions{Precision::kFp32, Precision::kBf16};
-  if (!bench.is_cpu()) precisions.push_back(Precision::kTf32);
+  std::vector<Precision> precisions{Precision::kFp32, bench.is_cpu() ? Precision::kBf16 : Precision::kTf32};
   Bench cublas = bench, cudnn = bench;
   cublas.device = by_library(bench, "cublas");
   cudnn.device = by_library(bench, "cudnn");
@@ -152,17 +151,14 @@ void add_matrix_rows(const Bench& bench) {
         if (bench.is_cpu()) add_gemm(bench, row, precision, 1, "/plain oneDNN", true);
         for (const int64_t replicas : {1, 10, 100}) {
           add_gemm(bench, row, precision, replicas);
-          if (cublas.device)
-            add_gemm(cublas, row, precision, replicas,
-                     precision == Precision::kBf16 ? "/by cuBLAS, with rounding" : "/by cuBLAS");
+          if (cublas.device) add_gemm(cublas, row, precision, replicas, "/by cuBLAS");
         }
       }
     for (const ConvolutionShape& row : paper_shapes().convolutions)
       for (const Direction direction : {Direction::kForward, Direction::kInputGrad, Direction::kWeightGrad}) {
         for (const int64_t replicas : {1, 10, 100}) add_convolution(bench, row, direction, precision, replicas);
         if (bench.is_cpu()) add_convolution(bench, row, direction, precision, 1, "/plain oneDNN", true);
-        if (cudnn.device && precision != Precision::kBf16)
-          add_convolution(cudnn, row, direction, precision, 1, "/by cuDNN, with weight permutation");
+        if (cudnn.device) add_convolution(cudnn, row, direction, precision, 1, "/by cuDNN, with weight permutation");
       }
   }
 }

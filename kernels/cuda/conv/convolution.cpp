@@ -1,5 +1,6 @@
 // Convolution dispatch: lists the candidate algorithms (implicit GEMM, im2col, cuDNN) for the autotuner.
 #include "kernels/common/input_checks.h"
+#include "kernels/common/workspace.h"
 #include "kernels/cuda/conv/cudnn_conv.h"
 #include "kernels/cuda/conv/depthwise.h"
 #include "kernels/cuda/conv/im2col.h"
@@ -7,11 +8,6 @@
 #include "kernels/cuda/fusion.h"
 
 namespace agon::cuda {
-namespace {
-
-constexpr int64_t kMaxIm2colBytes = int64_t{1} << 30;  // workspace limit of im2col
-
-}  // namespace
 
 void launch(Context& context, const ops::Convolution& op) { launch(context, op, ops::BiasActivationGrad{}); }
 
@@ -26,18 +22,20 @@ void launch(Context& context, const ops::Convolution& op, const ops::BiasActivat
     launch(context, grad);
   };
   const auto own_kernel = is_depthwise(op) ? convolve_depthwise : convolve_implicit_gemm;
+  if (op.precision == Precision::kExact) return own_kernel(context, op, grad);
   std::vector<Algo> algos{{"implicit", [&] { own_kernel(context, op, grad); }}};
-  if (op.groups == 1 && im2col_bytes(op) <= kMaxIm2colBytes)
+  if (workspace::im2col_bytes(op) > 0)
     algos.push_back({"im2col", [&] {
                        convolve_im2col(context, op, grad);
                        if (op.direction != ops::Convolution::Direction::kInputGrad) apply_epilogue();
                      }});
-  if (context.autotuner().may_use("cudnn"))
-    if (const std::function<void()> convolve = context.cudnn().prepare(context, op))
-      algos.push_back({"cudnn", [&, convolve] {
-                         convolve();
-                         apply_epilogue();
-                       }});
+  for (const auto& [name, grouped] : {std::pair{"cudnn", false}, {"cudnn-grouped", true}})
+    if (context.autotuner().may_use(name))
+      if (const std::function<void()> convolve = context.cudnn().prepare(context, op, grouped))
+        algos.push_back({name, [&, convolve] {
+                           convolve();
+                           apply_epilogue();
+                         }});
   context.autotuner().run(fmt::format("R{} {}", op.replicas, shape_of(op)), algos, context, !context.capturing);
 }
 

@@ -10,8 +10,10 @@
 #include <array>
 #include <cstdint>
 #include <map>
+#include <utility>
 
 #include "kernels/common/input_checks.h"
+#include "kernels/common/workspace.h"
 #include "kernels/cuda/runtime/context.h"
 #include "kernels/cuda/transpose.h"
 #include "kernels/error.h"
@@ -20,18 +22,17 @@ namespace agon::cuda {
 
 std::string shape_of(const ops::Convolution& op) {
   const char* const directions[] = {"forward", "input grad", "weight grad"};
-  const char* const precisions[] = {"fp32", "tf32", "bf16"};
   return fmt::format("conv {} B{} {}x{}x{} to {}x{}x{} k{} s{} p{}{} {}", directions[static_cast<int>(op.direction)],
                      op.batch, op.height, op.width, op.in_channels, op.out_height, op.out_width, op.out_channels,
                      text(op.kernel), op.stride, text(op.pad), op.groups > 1 ? fmt::format(" g{}", op.groups) : "",
-                     precisions[static_cast<int>(op.precision)]);
+                     op.precision == Precision::kTf32 ? "tf32" : "fp32");
 }
 
 #ifdef AGON_WITHOUT_CUDNN
 
 std::string Cudnn::version() { return "no cuDNN"; }
 
-std::function<void()> Cudnn::prepare(Context&, const ops::Convolution&) { return nullptr; }
+std::function<void()> Cudnn::prepare(Context&, const ops::Convolution&, bool) { return nullptr; }
 
 #else
 
@@ -39,8 +40,7 @@ namespace {
 
 using Direction = ops::Convolution::Direction;
 
-constexpr size_t kMaxWorkspace = size_t{256} << 20;
-constexpr int64_t kMaxReplicas = 16;  // each replica needs its own cuDNN call
+constexpr int64_t kMaxReplicas = 16;  // that get a call each
 
 void check(cudnnStatus_t status, const char* action) {
   if (status != CUDNN_STATUS_SUCCESS)
@@ -202,6 +202,40 @@ void convolve_cudnn(Context& context, cudnnHandle_t cudnn, const CudnnPlan& plan
   if (!reads_weights) transpose(context, op.replicas, 1, op.out_channels, taps, transposed, op.w);
 }
 
+/// Returns one convolution whose groups of channels are the replicas of `op`. Its operands are not set.
+ops::Convolution as_groups(ops::Convolution op) {
+  op.in_channels *= op.replicas;
+  op.out_channels *= op.replicas;
+  op.groups *= std::exchange(op.replicas, 1);
+  return op;
+}
+
+/// Queues a convolution as one call. Permutes x and y between [R, pixels, C] and [pixels, R, C].
+void convolve_grouped(Context& context, cudnnHandle_t cudnn, const CudnnPlan& plan, const ops::Convolution& op) {
+  const int64_t R = op.replicas, taps = op.kernel.area() * op.in_channels / op.groups, weights = taps * op.out_channels;
+  const int64_t x_pixels = op.batch * op.height * op.width, y_pixels = op.batch * op.out_height * op.out_width;
+  const auto aligned = [&](int64_t floats) { return (R * floats + 63) / 64 * 64; };
+  const int64_t x_at = aligned(weights), y_at = x_at + aligned(x_pixels * op.in_channels),
+                end = y_at + aligned(y_pixels * op.out_channels);
+  auto* w = static_cast<float*>(context.scratch(static_cast<size_t>(end) * sizeof(float) + plan.workspace()));
+  const auto permute = [&](const StridedPtr<float>& own, float* grouped, int64_t pixels, int64_t C, bool is_output) {
+    const StridedPtr<float> other{grouped, C};
+    launch(context, is_output ? ops::Axpby{R, C, other, own, /*a=*/0.f, 1.f, false, pixels, R * C, C}
+                              : ops::Axpby{R, C, own, other, /*a=*/0.f, 1.f, false, pixels, C, R * C});
+  };
+  const auto move = [&](bool output) {
+    if (output == (op.direction == Direction::kInputGrad)) permute(op.x, w + x_at, x_pixels, op.in_channels, output);
+    if (output == (op.direction == Direction::kForward)) permute(op.y, w + y_at, y_pixels, op.out_channels, output);
+    if (output != (op.direction == Direction::kWeightGrad)) return;
+    const StridedPtr<float> transposed{w, weights};
+    output ? transpose(context, R, 1, op.out_channels, taps, transposed, op.w)
+           : transpose(context, R, 1, taps, op.out_channels, op.w, transposed);
+  };
+  move(/*output=*/false);
+  plan.run(cudnn, w + x_at, w, w + y_at, w + end);
+  move(/*output=*/true);
+}
+
 /// Returns a handle for `stream`, or null with a warning.
 cudnnHandle_t create_handle(cudaStream_t stream) {
   cudnnHandle_t handle = nullptr;
@@ -238,25 +272,26 @@ std::string Cudnn::version() {
   return fmt::format("cuDNN {}.{}.{}", version / major, version % major / 100, version % 100);
 }
 
-std::function<void()> Cudnn::prepare(Context& context, const ops::Convolution& op) {
-  // With bf16, cuDNN would round the output too. It also requires 16-byte alignment.
+std::function<void()> Cudnn::prepare(Context& context, const ops::Convolution& op, bool grouped) {
+  // cuDNN requires 16-byte alignment.
   const auto aligned = [](const StridedPtr<float>& block) {
     return reinterpret_cast<uintptr_t>(block.data) % 16 == 0 && block.stride % 4 == 0;
   };
-  if (op.precision == Precision::kBf16 || op.replicas > kMaxReplicas || !aligned(op.x) || !aligned(op.y))
+  if (grouped ? workspace::grouped_bytes(op) == 0 : op.replicas > kMaxReplicas || !aligned(op.x) || !aligned(op.y))
     return nullptr;
   if (!state_ && !context.capturing) {
     state_ = std::make_shared<State>();
     state_->handle = create_handle(context.stream());
   }
   if (!state_ || !state_->handle) return nullptr;
-  const std::string shape = shape_of(op);
+  const ops::Convolution call = grouped ? as_groups(op) : op;
+  const std::string shape = shape_of(call);
   auto known = state_->plans.find(shape);
   if (known == state_->plans.end() && !context.capturing)
-    known = state_->plans.emplace(shape, CudnnPlan::make(state_->handle, op, kMaxWorkspace)).first;
+    known = state_->plans.emplace(shape, CudnnPlan::make(state_->handle, call, workspace::kMaxBytes)).first;
   if (known == state_->plans.end() || !known->second) return nullptr;
-  return [&context, &op, handle = state_->handle, plan = known->second.get()] {
-    convolve_cudnn(context, handle, *plan, op);
+  return [&context, &op, grouped, handle = state_->handle, plan = known->second.get()] {
+    (grouped ? convolve_grouped : convolve_cudnn)(context, handle, *plan, op);
   };
 }
 

@@ -18,10 +18,10 @@ class Cudnn {
   /// Returns the library's version, such as "cuDNN 9.19.0", or "no cuDNN".
   static std::string version();
 
-  /// Returns a function that queues the convolution without its epilogue; `op` must outlive it. Returns null if cuDNN
-  /// cannot compute the operation, if there are too many replicas for one call each, or if cuDNN is missing or
-  /// unusable. Warns once if it is unusable.
-  std::function<void()> prepare(Context& context, const ops::Convolution& op);
+  /// Returns a function that queues the convolution without its epilogue; `op` must outlive it. It makes one call per
+  /// replica or, if `grouped`, one call with the replicas as groups of channels. Returns null if cuDNN cannot compute
+  /// the operation in that way, or is missing or unusable. Warns once if it is unusable.
+  std::function<void()> prepare(Context& context, const ops::Convolution& op, bool grouped);
 
  private:
   struct State;

@@ -8,12 +8,6 @@ namespace {
 
 using Direction = ops::Convolution::Direction;
 
-/// Returns sum + a b, with the operands rounded to the precision of `op`.
-AGON_DEVICE_INLINE float multiply_add(const ops::Convolution& op, float a, float b, float sum) {
-  return op.precision == Precision::kBf16 ? std::fma(round_to_bfloat16(a), round_to_bfloat16(b), sum)
-                                          : std::fma(a, b, sum);
-}
-
 /// Computes four channels of one pixel of y, or of x if kTransposed.
 template <bool kTransposed>
 struct Filter {
@@ -45,7 +39,7 @@ struct Filter {
         const Pack<4> value = Pack<4>::load(image + (u * cols + v) * channels, count[0], packed);
         const Pack<4> weight =
             Pack<4>::load(op.w.at(r) + (kh * op.kernel.width + kw) * channels + c, count[0], packed_weights);
-        for (int lane = 0; lane < 4; ++lane) sum[0][lane] = multiply_add(op, value[lane], weight[lane], sum[0][lane]);
+        for (int lane = 0; lane < 4; ++lane) sum[0][lane] = std::fma(value[lane], weight[lane], sum[0][lane]);
       }
     }
     output.store(r, c, offset, count, packed, sum);
@@ -71,7 +65,7 @@ struct WeightGradient {
       const uint32_t v = width.divmod(sample) * stride + left, u = height.divmod(sample) * stride + top;
       if (u >= rows || v >= cols) return;
       const int64_t source = (sample * rows + u) * cols + v;
-      sums[0] = multiply_add(op, x[source * channels.value()], dy[pixel * channels.value()], sums[0]);
+      sums[0] = std::fma(x[source * channels.value()], dy[pixel * channels.value()], sums[0]);
     });
   }
   __device__ void finish(int64_t r, int64_t weight, const RowTotals<kSums>& totals) const {

@@ -1,8 +1,7 @@
 // Convolution as im2col followed by a batched cuBLAS GEMM.
 #include "kernels/cuda/conv/im2col.h"
 
-#include <cuda_bf16.h>
-
+#include "kernels/common/workspace.h"
 #include "kernels/cuda/blas.h"
 #include "kernels/cuda/epilogue.cuh"
 
@@ -11,18 +10,14 @@ namespace {
 
 using Direction = ops::Convolution::Direction;
 
-AGON_DEVICE_INLINE void put(float* to, float value) { *to = value; }
-__device__ void put(__nv_bfloat16* to, float value) { *to = __float2bfloat16_rn(value); }
-
 int64_t map_pixels(const ops::Convolution& op) { return op.batch * op.out_height * op.out_width; }
 int64_t taps(const ops::Convolution& op) { return op.kernel.area() * op.in_channels; }
 
 /// Writes the patches [R, B H' W', Kh Kw Cin] of x, one thread per element.
-template <class T>
 struct Im2col {
   ops::Convolution op;
   Divisor in_channels, kernel_width, kernel_height, out_width, out_height;
-  T* patches;
+  float* patches;
   int64_t size;  // per replica
 
   __device__ void operator()(int64_t r, uint32_t e) const {
@@ -31,8 +26,8 @@ struct Im2col {
     const int64_t col = out_width.divmod(n), row = out_height.divmod(n), sample = n;
     const int64_t h = row * op.stride - op.pad.height + kh, w = col * op.stride - op.pad.width + kw;
     const bool inside = h >= 0 && h < op.height && w >= 0 && w < op.width;
-    const float value = inside ? op.x.at(r)[((sample * op.height + h) * op.width + w) * op.in_channels + channel] : 0.f;
-    put(patches + r * size + e, value);
+    patches[r * size + e] =
+        inside ? op.x.at(r)[((sample * op.height + h) * op.width + w) * op.in_channels + channel] : 0.f;
   }
 };
 
@@ -66,82 +61,24 @@ struct Col2im {
   }
 };
 
-template <class T>
-void im2col(Context& context, const ops::Convolution& op, void* patches) {
-  const int64_t size = map_pixels(op) * taps(op);
-  launch_each_index(context, op.replicas, size,
-                    Im2col<T>{op, Divisor(op.in_channels), Divisor(op.kernel.width), Divisor(op.kernel.height),
-                              Divisor(op.out_width), Divisor(op.out_height), static_cast<T*>(patches), size});
-}
-
-int64_t aligned(int64_t bytes) { return ceil_div(bytes, 256) * 256; }
-int64_t weight_count(const ops::Convolution& op) { return taps(op) * op.out_channels; }
-int64_t map_count(const ops::Convolution& op) { return map_pixels(op) * op.out_channels; }
-
 }  // namespace
 
-int64_t im2col_bytes(const ops::Convolution& op) {
-  const bool rounded = op.precision == Precision::kBf16;
-  const int64_t patch = op.direction == Direction::kInputGrad || !rounded ? 4 : 2;
-  return op.replicas * map_pixels(op) * taps(op) * patch +
-         (rounded ? op.replicas * (map_count(op) + weight_count(op)) * 2 : 0) + 3 * 256;
-}
-
 void convolve_im2col(Context& context, const ops::Convolution& op, const ops::BiasActivationGrad& grad) {
-  const int64_t pixels = map_pixels(op), size = pixels * taps(op);
-  const bool rounded = op.precision == Precision::kBf16;
-  char* const workspace = static_cast<char*>(context.scratch(static_cast<size_t>(im2col_bytes(op))));
-  char* const first =
-      workspace + aligned(op.replicas * size * (rounded && op.direction != Direction::kInputGrad ? 2 : 4));
-  char* const second = first + aligned(op.replicas * map_count(op) * 2);
-  /// Points to a cuBLAS operand: the original, or its bf16 copy in the workspace.
-  struct Array {
-    const void* data;
-    int64_t stride;
-  };
-  const auto array = [&](const StridedPtr<const float>& block, int64_t count, char* buffer) -> Array {
-    if (!rounded) return {block.data, block.stride};
-    to_bfloat16(context, op.replicas, count, block, buffer);
-    return {buffer, count};
-  };
-  if (op.direction != Direction::kInputGrad) {
-    if (rounded)
-      im2col<__nv_bfloat16>(context, op, workspace);
-    else
-      im2col<float>(context, op, workspace);
+  const int64_t R = op.replicas, pixels = map_pixels(op), size = pixels * taps(op);
+  const StridedPtr<float> patches{static_cast<float*>(context.scratch(workspace::im2col_bytes(op))), size};
+  if (op.direction == Direction::kInputGrad) {
+    blas_gemm(context, {R, pixels, taps(op), op.out_channels, false, true, op.y, op.w, patches, false, op.precision});
+    return launch_each_index(context, R, op.batch * op.height * op.width * op.in_channels,
+                             Col2im{op, Divisor(op.in_channels), Divisor(op.width), Divisor(op.height),
+                                    Divisor(op.stride), patches.data, size, output_of(op, grad)});
   }
-  switch (op.direction) {
-    case Direction::kForward: {
-      const Array w = array(op.w, weight_count(op), second);
-      return blas_gemm(context, {op.replicas, pixels, op.out_channels, taps(op), false, false, workspace, w.data, size,
-                                 w.stride, op.y, false, op.precision});
-    }
-    case Direction::kWeightGrad: {
-      const Array y = array(op.y, map_count(op), first);
-      return blas_gemm(context, {op.replicas, taps(op), op.out_channels, pixels, true, false, workspace, y.data, size,
-                                 y.stride, op.w, false, op.precision});
-    }
-    case Direction::kInputGrad: {
-      const Array y = array(op.y, map_count(op), first), w = array(op.w, weight_count(op), second);
-      auto* patches = reinterpret_cast<float*>(workspace);
-      blas_gemm(context, {op.replicas,
-                          pixels,
-                          taps(op),
-                          op.out_channels,
-                          false,
-                          true,
-                          y.data,
-                          w.data,
-                          y.stride,
-                          w.stride,
-                          {patches, size},
-                          false,
-                          op.precision});
-      return launch_each_index(context, op.replicas, op.batch * op.height * op.width * op.in_channels,
-                               Col2im{op, Divisor(op.in_channels), Divisor(op.width), Divisor(op.height),
-                                      Divisor(op.stride), patches, size, output_of(op, grad)});
-    }
-  }
+  launch_each_index(context, R, size,
+                    Im2col{op, Divisor(op.in_channels), Divisor(op.kernel.width), Divisor(op.kernel.height),
+                           Divisor(op.out_width), Divisor(op.out_height), patches.data, size});
+  if (op.direction == Direction::kForward)
+    blas_gemm(context, {R, pixels, op.out_channels, taps(op), false, false, patches, op.w, op.y, false, op.precision});
+  else
+    blas_gemm(context, {R, taps(op), op.out_channels, pixels, true, false, patches, op.y, op.w, false, op.precision});
 }
 
 }  // namespace agon::cuda

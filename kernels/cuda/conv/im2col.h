@@ -6,11 +6,8 @@
 
 namespace agon::cuda {
 
-/// Returns the bytes of workspace that convolve_im2col() needs for all replicas.
-int64_t im2col_bytes(const ops::Convolution& op);
-
 /// Queues an ungrouped convolution as one strided batched cuBLAS GEMM over the patches [R, B H' W', Kh Kw Cin]. Uses
-/// tensor cores for tf32 and bf16 and accepts any replica stride. Only an input gradient, which ends
+/// tensor cores for tf32 and accepts any replica stride. Only an input gradient, which ends
 /// with a kernel of agon's, applies the epilogue and `grad` (see fusion.h).
 void convolve_im2col(Context& context, const ops::Convolution& op, const ops::BiasActivationGrad& grad);
 

@@ -203,19 +203,18 @@ void convolve_implicit_gemm(Context& context, const ops::Convolution& op, const 
   check_count(op.batch * op.height * op.width * op.in_channels);
   const Geometry geometry(op);
   const int64_t in = geometry.in.value(), out = geometry.out.value(), taps = op.kernel.area() * in;
-  const bool round = op.precision == Precision::kBf16;
   const bool x = is_packed(op.x, in), w = is_packed(op.w, out), y = is_packed(op.y, out);
   const GemmOutput output = output_of(op, grad);
   switch (op.direction) {
     case Direction::kForward:
-      return run_tiles(context, {gemms, pixels, out, taps, round, {x, w, output.packs(out)}, output},
+      return run_tiles(context, {gemms, pixels, out, taps, {x, w, output.packs(out)}, output},
                        PatchGemm<false>{geometry});
     case Direction::kWeightGrad:
-      return run_tiles(context, {gemms, taps, out, pixels, round, {x, y, w}, output}, PatchGemm<true>{geometry});
+      return run_tiles(context, {gemms, taps, out, pixels, {x, y, w}, output}, PatchGemm<true>{geometry});
     case Direction::kInputGrad: {
       const int64_t s = op.stride, rows = op.batch * ceil_div(op.height, s) * ceil_div(op.width, s);
       const int64_t depth = ceil_div(op.kernel.height, s) * ceil_div(op.kernel.width, s) * out;
-      return run_tiles(context, {gemms * s * s, rows, in, depth, round, {y, w, output.packs(in)}, output},
+      return run_tiles(context, {gemms * s * s, rows, in, depth, {y, w, output.packs(in)}, output},
                        InputGrad{geometry});
     }
   }

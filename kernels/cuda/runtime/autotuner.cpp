@@ -2,6 +2,7 @@
 #include "kernels/cuda/runtime/autotuner.h"
 
 #include <fmt/ranges.h>
+#include <spdlog/spdlog.h>
 
 #include <algorithm>
 #include <array>
@@ -19,6 +20,8 @@ namespace fs = std::filesystem;
 
 namespace agon::cuda {
 namespace {
+
+constexpr const char* kFailed = "FAILED";
 
 float milliseconds_between(const Event& start, const Event& end) {
   float milliseconds = 0;
@@ -63,7 +66,7 @@ std::string names_of(const std::vector<Algo>& algos) {
 
 void check_algo_variable() {
   const std::string value = env_var("AGON_CUDA_ALGO"), name = value.substr(0, value.size() - value.ends_with('!'));
-  constexpr std::array kNames{"tiles", "cublas", "implicit", "im2col", "cudnn"};
+  constexpr std::array kNames{"tiles", "cublas", "implicit", "im2col", "cudnn", "cudnn-grouped"};
   if (!value.empty() && std::find(kNames.begin(), kNames.end(), name) == kNames.end())
     fail(ErrorCode::kUsage, "AGON_CUDA_ALGO is \"{}\", expected one of {}; unset it to use autotuning", value,
          fmt::join(kNames, ", "));
@@ -82,36 +85,38 @@ Autotuner::Autotuner(const std::string& device) : preferred_(env_var("AGON_CUDA_
 void Autotuner::read() {
   std::ifstream lines(path_);
   for (std::string line; std::getline(lines, line);)
-    if (const size_t tab = line.find('\t'); tab != std::string::npos)
-      known_.emplace(line.substr(0, tab), line.substr(tab + 1));  // the first line for a shape wins
+    if (const size_t tab = line.find('\t'); tab != std::string::npos && line.find(kFailed) == std::string::npos)
+      known_.emplace(line.substr(0, tab), line.substr(tab + 1, line.find('\t', tab + 1) - tab - 1));  // the first wins
 }
 
-void Autotuner::remember(const std::string& shape, const std::string& algo) {
-  if (!path_.empty()) {
-    std::error_code error;
-    fs::create_directories(fs::path(path_).parent_path(), error);
-    std::ofstream(path_, std::ios::app) << shape + "\t" + algo + "\n";  // if this fails, the next run times again
-    read();  // another process may have written first, and later runs will use its choice
-  }
-  known_.emplace(shape, algo);
-}
-
-const Algo& Autotuner::fastest(const std::vector<Algo>& algos, Context& context) const {
+void Autotuner::autotune(const std::string& shape, const std::vector<Algo>& algos, Context& context) {
   constexpr float kDefaultAdvantage = 0.9f;
   const Algo* best = &algos.front();
   float shortest = std::numeric_limits<float>::infinity();
+  std::vector<std::string> results;
   for (const Algo& algo : algos) {
     try {
       const float time = time_of(algo, context);
+      results.push_back(fmt::format("{} {:.1f} us", algo.name, 1000 * time));
       if (time < shortest) {
         best = &algo;
         shortest = &algo == &algos.front() ? time * kDefaultAdvantage : time;
       }
-    } catch (const Error&) {                                         // skips an algo that fails or cannot be captured
+    } catch (const Error& error) {
       check(cudaStreamSynchronize(context.stream()), "autotuning");  // throws again if the GPU was lost
+      results.push_back(fmt::format("{} {}: {}", algo.name, kFailed, error.what()));
+      if (failed_.insert(algo.name).second)
+        spdlog::warn("the autotuner skips {} for {}, and wherever else it fails: {}", algo.name, shape, error.what());
     }
   }
-  return *best;
+  if (!path_.empty()) {
+    std::error_code error;
+    fs::create_directories(fs::path(path_).parent_path(), error);
+    // If this fails, the next run times again.
+    std::ofstream(path_, std::ios::app) << fmt::format("{}\t{}\t{}\n", shape, best->name, fmt::join(results, ", "));
+    read();  // another process may have written first, and later runs will use its choice
+  }
+  known_.emplace(shape, best->name);
 }
 
 void Autotuner::run(const std::string& shape, const std::vector<Algo>& algos, Context& context, bool may_autotune) {
@@ -125,7 +130,7 @@ void Autotuner::run(const std::string& shape, const std::vector<Algo>& algos, Co
          preferred_, shape, names_of(algos));
   if (algos.size() == 1 || !preferred_.empty()) return algos.front().run();
   const std::string choice = shape + " by " + names_of(algos);  // the candidates are part of the cache key
-  if (may_autotune && !known_.contains(choice)) remember(choice, fastest(algos, context).name);
+  if (may_autotune && !known_.contains(choice)) autotune(choice, algos, context);
   const auto known = known_.find(choice);
   const auto algo = known == known_.end() ? algos.begin() : named(known->second);
   (algo == algos.end() ? algos.begin() : algo)->run();

@@ -4,6 +4,7 @@
 
 #include <functional>
 #include <map>
+#include <set>
 #include <string>
 #include <vector>
 
@@ -15,12 +16,13 @@ class Context;
 
 /// Describes one of several interchangeable implementations of an operation.
 struct Algo {
-  std::string name;           ///< "tiles", "cublas", "implicit", "im2col" or "cudnn"
+  std::string name;           ///< "tiles", "cublas", "implicit", "im2col", "cudnn" or "cudnn-grouped"
   std::function<void()> run;  ///< queues the operation
 };
 
 /// Selects the fastest algorithm for each shape, like torch.backends.cudnn.benchmark. Results are cached on disk per
-/// GPU model and cuDNN version, so that later runs use the same algorithms and are bitwise identical.
+/// GPU model and cuDNN version, so that later runs use the same algorithms and are bitwise identical. A line of the
+/// cache has the shape, the choice, and each algorithm's time or error, separated by tabs.
 ///   AGON_CUDA_ALGO=NAME   disables timing; uses NAME where available, else the first candidate
 ///   AGON_CUDA_ALGO=NAME!  disables timing; throws Error(kUsage) where NAME is unavailable
 ///   AGON_CACHE=FOLDER     sets the cache folder (default: $XDG_CACHE_HOME/agon or ~/.cache/agon)
@@ -35,15 +37,20 @@ class Autotuner {
   void run(const std::string& shape, const std::vector<Algo>& algos, Context& context, bool may_autotune);
 
   /// Returns false if AGON_CUDA_ALGO rules out this algorithm, so that it need not be prepared.
-  bool may_use(const std::string& name) const { return preferred_.empty() || preferred_.starts_with(name); }
+  bool may_use(const std::string& name) const {
+    return preferred_.empty() || preferred_ == name || preferred_ == name + "!";
+  }
+  /// Returns true if AGON_CUDA_ALGO allows only agon's own kernels.
+  bool is_deterministic() const { return preferred_.starts_with("tiles"); }
 
  private:
-  const Algo& fastest(const std::vector<Algo>& algos, Context& context) const;
+  /// Times `algos`, and records the fastest. Warns of one that fails; the next run then times them again.
+  void autotune(const std::string& shape, const std::vector<Algo>& algos, Context& context);
   void read();
-  void remember(const std::string& shape, const std::string& algo);
 
   std::string preferred_, path_;
   std::map<std::string, std::string> known_;
+  std::set<std::string> failed_;  // algorithms that have been warned of
 };
 
 /// Throws Error(kUsage) if AGON_CUDA_ALGO names no algorithm.

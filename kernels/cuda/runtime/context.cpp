@@ -1,12 +1,11 @@
 // The stream, library handles and workspace of one GPU.
 #include "kernels/cuda/runtime/context.h"
 
+#include "kernels/common/workspace.h"
 #include "kernels/error.h"
 
 namespace agon::cuda {
 namespace {
-
-constexpr size_t kBlasWorkspace = size_t{32} << 20;  // NVIDIA's size for Hopper; graphs capture its address
 
 std::string autotune_key(int index) {
   cudaDeviceProp properties{};
@@ -21,8 +20,8 @@ Context::Context(int index, const std::string& name) : memory_(name), autotuner_
   check(cudaStreamCreateWithFlags(&stream_, cudaStreamNonBlocking), "creating a stream");
   check(cublasCreate(&blas_), "initializing cuBLAS");
   check(cublasSetStream(blas_, stream_), "initializing cuBLAS");
-  blas_workspace_ = memory_.allocate(kBlasWorkspace);
-  check(cublasSetWorkspace(blas_, blas_workspace_, kBlasWorkspace), "initializing cuBLAS");
+  blas_workspace_ = memory_.allocate(workspace::kBlasBytes);  // graphs capture its address
+  check(cublasSetWorkspace(blas_, blas_workspace_, workspace::kBlasBytes), "initializing cuBLAS");
   void* shared = nullptr;
   check(cudaHostAlloc(&shared, sizeof(DeviceError), cudaHostAllocMapped), "allocating mapped memory");
   device_error_ = static_cast<DeviceError*>(shared);
@@ -41,6 +40,7 @@ bool Context::grow(Workspace& workspace, size_t bytes) {
   if (capturing)
     fail(ErrorCode::kRun, "the workspace had to grow to {} bytes during a graph capture; please report it", bytes);
   memory_.release(std::exchange(workspace, {}).data);
+  memory_.trim();  // nothing else would reuse the old one
   workspace = {memory_.allocate(bytes), bytes};
   ++generation_;
   return true;

@@ -35,6 +35,7 @@ class Context {
   const CachingAllocator& memory() const { return memory_; }
   /// Returns the autotuner of GEMMs and convolutions.
   Autotuner& autotuner() { return autotuner_; }
+  const Autotuner& autotuner() const { return autotuner_; }
 
   /// Returns a workspace that is valid until the next operation, 256-byte aligned and uninitialized. Throws Error(kRun)
   /// if it must grow during a capture; it does not, because every operation runs eagerly first.

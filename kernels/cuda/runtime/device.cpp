@@ -1,8 +1,10 @@
 // The CUDA backend's implementation of Device, and the plugin's entry point.
 #include <fmt/format.h>
 #include <fmt/ranges.h>
+#include <spdlog/spdlog.h>
 
 #include <array>
+#include <mutex>
 #include <utility>
 
 #include "kernels/common/input_checks.h"
@@ -30,16 +32,29 @@ std::string description_of(int index) {
                      runtime / 1000, runtime / 10 % 100);
 }
 
+/// Tensors are stored in fp32, so bf16 would convert both operands for every call, and could not use cuDNN.
+Precision instead_of_bf16() {
+  static std::once_flag warned;
+  std::call_once(warned, [] { spdlog::warn("run.precision \"bf16\" is for CPUs; computing in tf32 on this GPU"); });
+  return Precision::kTf32;
+}
+
 /// Collects operations until the next flush, then submits them as one list to the GraphCache.
 class CudaDevice final : public Device {
  public:
   explicit CudaDevice(int index)
-      : index_(index), name_(fmt::format("{}:{}", AGON_CUDA_KIND, index)), context_(index, name_), graphs_(context_) {}
+      : index_(index), name_(fmt::format("{}:{}", AGON_CUDA_KIND, index)), context_(index, name_), graphs_(context_) {
+    cudaDeviceProp gpu{};
+    check(cudaGetDeviceProperties(&gpu, index), "querying the device properties");
+    properties_ = {gpu.multiProcessorCount, 10 * gpu.major + gpu.minor, static_cast<int64_t>(gpu.totalGlobalMem),
+                   context_.autotuner().is_deterministic()};
+  }
 
   ~CudaDevice() override { (void)cudaSetDevice(index_); }  // the members free their resources on this device
 
   std::string name() const override { return name_; }
   std::string description() const override { return description_of(index_); }
+  DeviceProperties properties() const override { return properties_; }
 
   void* allocate(size_t bytes) override {
     flush();
@@ -93,6 +108,8 @@ class CudaDevice final : public Device {
   void add(Op op) {
     if constexpr (requires { op.key; }) check_key(op.key);
     if constexpr (requires { op.derivative; }) check_derivative(op);
+    if constexpr (requires { op.precision; })
+      if (op.precision == Precision::kBf16) op.precision = instead_of_bf16();
     queue_.emplace_back(std::move(op));
   }
 
@@ -121,6 +138,7 @@ class CudaDevice final : public Device {
   std::string name_;
   Context context_;
   GraphCache graphs_;
+  DeviceProperties properties_;
   std::vector<Operation> queue_;
   std::array<Event, 4> events_{Event(cudaEventDisableTiming), Event(cudaEventDisableTiming),
                                Event(cudaEventDisableTiming), Event(cudaEventDisableTiming)};

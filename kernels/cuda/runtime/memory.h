@@ -34,10 +34,10 @@ class CachingAllocator {
   size_t reserved() const { return reserved_; }
   /// Returns how often the cache was emptied. Each time invalidates the addresses in captured graphs.
   int trims() const { return trims_; }
-
- private:
+  /// Waits for the device, and frees the cached blocks.
   void trim();
 
+ private:
   std::string device_;
   std::multimap<size_t, void*> idle_;
   std::unordered_map<void*, size_t> sizes_;

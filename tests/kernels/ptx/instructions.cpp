@@ -6,8 +6,6 @@
 #include <limits>
 #include <utility>
 
-#include "tests/kernels/cuda_emulation/cuda_bf16.h"
-
 namespace ptx {
 namespace {
 
@@ -196,7 +194,6 @@ std::string_view pop_type(std::string_view& opcode) {
 }  // namespace
 
 Operation find_operation(std::string_view opcode) {
-  if (opcode == "cvt.rn.bf16.f32") return lanewise([](float a) { return __float2bfloat16_rn(a).bits; });
   if (opcode == "prmt.b32") return lanewise([](uint32_t a, uint32_t b, uint32_t c) { return permute_bytes(a, b, c); });
   std::string_view name = opcode;
   const std::string_view type = pop_type(name);

@@ -102,7 +102,6 @@ TEST(Instructions, FollowThePtxIsa) {
       {"cvt.rzi.s32.f32", {to_bits(1e20f)}, 0x7fffffff},
       {"cvt.rzi.u32.f32", {to_bits(-3.f)}, 0},
       {"cvt.rzi.s32.f32", {nan}, 0},
-      {"cvt.rn.bf16.f32", {0x3f818000}, 0x3f82},
       {"mov.pack.b64", {minus_one, 2}, 0x2ffffffff},
       {"mov.high.b64", {0x2ffffffff}, 2},
   };
