@@ -529,6 +529,35 @@ struct GradientNorms {
   bool operator==(const GradientNorms&) const = default;
 };
 
+/// Adds a layer's clipped per-sample gradients to a sum, in double, for DP-SGD (Abadi et al. 2016):
+///   sum += min(1, max_norm / sqrt(sq_norm[s])) concat(x[s], 1 if `bias`)^T dy[s]    for each sample s
+/// A sample whose squared norm is infinite or NaN is skipped, and none of its values is read.
+struct ClippedSum {
+  int64_t samples;             ///< S
+  int64_t in;                  ///< input features; with 0, x is not read
+  int64_t out;                 ///< output features
+  StridedPtr<const float> x;   ///< [S, in]
+  StridedPtr<const float> dy;  ///< [S, out]
+  bool bias;                   ///< includes the gradient of the bias
+  const float* sq_norm;        ///< [S] squared norm of each sample's gradient, over all layers
+  double max_norm;             ///< positive
+  double* sum;                 ///< [in + bias, out], accumulated
+  bool operator==(const ClippedSum&) const = default;
+};
+
+/// Adds noise to the result of ClippedSum, rounds it to hide the low bits, and zeroes `sum` and `noise`:
+///   y = scale step round(sum / step + noise), or y = scale sum without noise
+struct NoisyMean {
+  int64_t replicas;          ///< R
+  int64_t count;             ///< elements per replica
+  StridedPtr<double> sum;    ///< [R, count]
+  StridedPtr<float> y;       ///< [R, count] output
+  double scale;              ///< 1 / batch size
+  StridedPtr<double> noise;  ///< [R, count] in units of `step`, optional
+  double step = 1;           ///< resolution of the noisy sum
+  bool operator==(const NoisyMean&) const = default;
+};
+
 /// Selects the adversarial loss. With l the logit and D = sigmoid(l), the losses on real data, on generated data and of
 /// the generator are:
 enum class GanLossKind {
@@ -921,7 +950,8 @@ struct Advance {
   X(MinibatchDiscriminationGrad) X(GradientNorms) X(GanLoss) X(GradientPenalty) X(Blend) X(SoftmaxLoss) \
   X(SingularVector) X(Divide) X(SpectralGrad) X(Augment) X(Step) X(DenseStep) X(Count) X(Fill) \
   X(RandomFill) X(RandomLabels) X(LoadBatch) X(Mix) X(Select) X(RobustMix) X(Compress) X(Decompress) \
-  X(Axpby) X(Advance) X(BatchedGemm) X(MapReduce) X(Softmax) X(SoftmaxGrad) X(Resize)
+  X(Axpby) X(Advance) X(BatchedGemm) X(MapReduce) X(Softmax) X(SoftmaxGrad) X(Resize) \
+  X(ClippedSum) X(NoisyMean)
 // clang-format on
 
 }  // namespace agon

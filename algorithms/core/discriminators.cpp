@@ -214,20 +214,17 @@ void Discriminators::dp_sgd_step(int64_t l, const GradHook& grad_hook) {
   std::vector<int64_t> workers;
   for (int64_t r = 0; r < R; ++r) workers.push_back(context_.membership().local_workers().at(first + r));
   const PrivacyEngine::PoissonBatch drawn = privacy.sample(workers);
-  const auto load = [&](int64_t index, const Tensor& x, const Labels& labels) {
-    context_.shards().sample_at({drawn.positions.data + index, drawn.positions.stride}, key(RandomStream::kSamples, l),
-                                {x, labels});
-    return privacy.secret_key();
+  const auto load = [&](int64_t r, int64_t begin, const Tensor& x, const Labels& labels) {
+    context_.shards().sample_at({drawn.positions.at(r) + begin, 0},
+                                context_.rng().key_for_worker(workers[r], RandomStream::kSamples), {x, labels});
   };
-  std::vector<double> sums = clipping_.clipped_sum({drawn.sizes, privacy.max_rows(), load},
-                                                   per_sample_loss(/*is_real=*/true), privacy.max_grad_norm());
-  privacy.erase_positions();
+  const StridedPtr<double> sums = clipping_.clipped_sum({drawn.sizes, privacy.max_rows(), load, drawn.key, drawn.ids},
+                                                        per_sample_loss(/*is_real=*/true), privacy.max_grad_norm());
   // Add the noise before the gradient of the generated samples, which can be large enough to absorb the noise
   // in rounding. Everything after that is post-processing.
   const int64_t P = model_.network().parameters();
   const StridedPtr<float> noisy_mean = model_.reserve(noisy_mean_, P, &BatchedModel::Memory::gradients);
-  for (int64_t r = 0; r < R && !sums.empty(); ++r)
-    device.upload(noisy_mean.at(r), privacy.noisy_mean(std::span(sums).subspan(r * P, P)).data(), P * sizeof(float));
+  privacy.noisy_mean(sums, noisy_mean);
 
   const Batch fake = fake_batch();
   const ScoredBatch scored = score(fake, {}, key(RandomStream::kDropout, l));
@@ -242,7 +239,7 @@ void Discriminators::dp_sgd_step(int64_t l, const GradHook& grad_hook) {
   loss_.count_pass();
   if (privacy.clips_fakes()) {
     model_.record_compute(per_sample_flops, 2);
-    set_clipped_gradients(fake);
+    set_clipped_gradients(fake, drawn);
   } else {
     model_.backward(Grads::kParams);
   }
@@ -254,20 +251,19 @@ void Discriminators::dp_sgd_step(int64_t l, const GradHook& grad_hook) {
   model_.optimizer().step();
 }
 
-void Discriminators::set_clipped_gradients(const Batch& fake) {
+void Discriminators::set_clipped_gradients(const Batch& fake, const PrivacyEngine::PoissonBatch& drawn) {
+  const int64_t R = model_.replicas();
+  if (R == 0) return;
   Device& device = *context_.device();
-  PrivacyEngine& privacy = *context_.privacy();
-  const auto load = [&](int64_t index, const Tensor& x, const Labels& labels) {
-    copy(device, fake.rows(index, 1), {x, labels});
-    return privacy.secret_key();
+  const PrivacyEngine& privacy = *context_.privacy();
+  const auto load = [&](int64_t r, int64_t begin, const Tensor& x, const Labels& labels) {
+    copy(device, fake.replicas(r, 1).rows(begin, x.batch), {x, labels});
   };
-  const std::vector<double> sums = clipping_.clipped_sum({std::vector(model_.replicas(), batch_), batch_, load},
-                                                         per_sample_loss(/*is_real=*/false), privacy.max_grad_norm());
-  std::vector<float> means;
-  for (const double sum : sums) means.push_back(static_cast<float>(sum / static_cast<double>(batch_)));
-  const int64_t P = model_.network().parameters();
-  for (int64_t r = 0; r * P < std::ssize(means); ++r)
-    device.upload(model_.gradients().at(r), &means[r * P], P * sizeof(float));
+  const StridedPtr<const uint32_t> ids{drawn.ids.data + privacy.max_rows(), drawn.ids.stride};
+  const StridedPtr<double> sums = clipping_.clipped_sum({std::vector(R, batch_), batch_, load, drawn.key, ids},
+                                                        per_sample_loss(/*is_real=*/false), privacy.max_grad_norm());
+  device.run(
+      ops::NoisyMean{R, model_.network().parameters(), sums, model_.gradients(), 1 / static_cast<double>(batch_)});
 }
 
 ScoredBatch Discriminators::score_real(const RandomKey& key) {

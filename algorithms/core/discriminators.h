@@ -106,7 +106,7 @@ class Discriminators {
   /// Takes step `l` with DP-SGD: Poisson-samples X^(r), clips its per-sample gradients, and adds noise to their sum.
   void dp_sgd_step(int64_t l, const GradHook& grad_hook);
   /// Overwrites the model's gradients with the mean of the clipped per-sample gradients of `fake` [N, b, ...].
-  void set_clipped_gradients(const Batch& fake);
+  void set_clipped_gradients(const Batch& fake, const PrivacyEngine::PoissonBatch& drawn);
 
   TrainContext& context_;
   Place place_;

@@ -4,6 +4,7 @@
 #include <algorithm>
 #include <bit>
 #include <cmath>
+#include <cstring>
 #include <map>
 #include <numeric>
 
@@ -402,9 +403,24 @@ Tensor MeanEmbedding::gradient(const Tensor& z, const Batch& X, MeanLoss* loss) 
   for (const auto& map : maps_)
     context_.trace().record_compute(true, "features", static_cast<double>(B) * map->loss_flops(), 0);
   if (!context_.world().is_server() || !device.holds_data()) return gradient_;
-  const FeatureMap::Generated batch{to_host(device, z), to_host(device, X.x),
-                                    X.y ? to_host<int32_t>(device, X.y.data, B) : std::vector<int32_t>(B),
-                                    spec_.attributes > 0 ? to_host(device, X.condition) : std::vector<float>()};
+  FeatureMap::Generated batch{std::vector<float>(z.size_per_replica()), std::vector<float>(X.x.size_per_replica()),
+                              std::vector<int32_t>(B), std::vector<float>(B * spec_.attributes)};
+  const auto for_each_array = [&](auto use) {  // Packed, they take one download, and so one synchronization.
+    size_t offset = 0;
+    const auto next = [&](const void* on_device, auto& on_host) {
+      const size_t bytes = on_host.size() * sizeof(on_host[0]);
+      if (on_device && bytes > 0) use(on_device, on_host.data(), std::exchange(offset, offset + bytes), bytes);
+    };
+    next(z.data, batch.latents), next(X.x.data, batch.samples), next(X.y.data, batch.labels);
+    next(X.condition.data, batch.attributes);
+    return static_cast<int64_t>(offset);
+  };
+  const int64_t size = for_each_array([](auto...) {});
+  if (generated_.size() != size) generated_ = Buffer<std::byte>(context_.device(), size);
+  for_each_array(
+      [&](const void* from, void*, size_t at, size_t bytes) { device.copy(generated_.data() + at, from, bytes); });
+  const std::vector<std::byte> packed = generated_.host();
+  for_each_array([&](const void*, void* to, size_t at, size_t bytes) { std::memcpy(to, &packed[at], bytes); });
   std::vector<float> values(batch.samples.size());
   float distance = 0;
   for (const auto& map : maps_) distance += map->add_gradient(batch, values);

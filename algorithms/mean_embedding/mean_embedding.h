@@ -107,6 +107,7 @@ class MeanEmbedding {
   std::vector<float> totals_;     // [statistics, classes], the noisy counts that belong to them
   std::vector<float> variances_;  // [statistics, classes], of the noise in sums_
   TensorBuffer gradient_;         // [1, B]
+  Buffer<std::byte> generated_;   // a batch with its latents, labels and attributes
   Buffer<float> distance_;        // [1]
 };
 

@@ -100,6 +100,7 @@ PrivacyEngine::PrivacyEngine(const PrivacyOptions& options, const Setup& setup, 
       batch_(setup.batch),
       local_steps_(setup.discriminator ? setup.local_steps : 0),
       max_rows_(max_batch_size(setup.batch)),
+      parameters_(setup.discriminator ? setup.discriminator->parameters() : 0),
       delta_(options.delta),
       max_grad_norm_(static_cast<float>(options.max_grad_norm)),
       clips_fakes_(options.clip_fakes),
@@ -111,6 +112,8 @@ PrivacyEngine::PrivacyEngine(const PrivacyOptions& options, const Setup& setup, 
       guard_(std::move(guard)),
       device_(std::move(device)),
       positions_(device_, std::ssize(shard_sizes_) * max_rows_),
+      ids_(device_, std::ssize(shard_sizes_) * (max_rows_ + batch_)),
+      nonce_(device_, 1),
       steps_(shard_sizes_.size()),
       steps_per_iteration_(local_steps_) {
   if (release_noise_ > 0) release_cost_ = Accountant(1, release_noise_);
@@ -153,7 +156,6 @@ void PrivacyEngine::set_replace_sensitivity(double sensitivity) {
 PrivacyEngine::PoissonBatch PrivacyEngine::sample(const std::vector<int64_t>& workers) {
   PoissonBatch batches;
   std::vector<std::vector<int32_t>> drawn;
-  int64_t rows = 0;
   for (const int64_t worker : workers) {
     std::vector<int32_t>& positions = drawn.emplace_back();
     const int64_t step = steps_.at(worker);
@@ -173,32 +175,48 @@ PrivacyEngine::PoissonBatch PrivacyEngine::sample(const std::vector<int64_t>& wo
     }
     if (const Groups* const members = groups(worker))
       for (int32_t& position : positions) position = (*members)[position][random_.bits() % (*members)[position].size()];
-    rows = std::max(rows, std::ssize(positions));
   }
-  batches.positions = {positions_.data(), rows};
-  std::vector<int32_t> positions(drawn.size() * rows);
-  for (size_t r = 0; r < drawn.size(); ++r) {
+  const int64_t R = std::ssize(workers);
+  std::vector<int32_t> positions(R * max_rows_);
+  for (int64_t r = 0; r < R; ++r) {
     batches.sizes.push_back(std::ssize(drawn[r]));
-    std::ranges::copy(drawn[r], positions.begin() + r * rows);
+    std::ranges::copy(drawn[r], positions.begin() + r * max_rows_);
     erase_values(drawn[r]);
   }
   positions_.set(positions);
   erase_values(positions);
-  drawn_values_ = std::ssize(positions);
+  batches.positions = {positions_.data(), max_rows_};
+  batches.key = {
+      .seed = secret_seed_, .stream = static_cast<uint32_t>(RandomStream::kPrivacy), .iteration = nonce_.data()};
+  batches.ids = {ids_.data(), max_rows_ + batch_};
+  if (noise_.size() < R * parameters_) noise_ = Buffer<double>(device_, R * parameters_);
+  unused_noise_ = R;
+  if (R == 0 || !device_->holds_data()) return batches;
+
+  // All uploads of a step are here, because each one ends a CUDA graph.
+  std::vector<uint32_t> ids(R * batches.ids.stride);
+  for (uint32_t& id : ids) id = static_cast<uint32_t>(random_.bits() >> 40);  // RandomWords takes 24 bits
+  ids_.set(ids);
+  nonce_.set(std::vector{random_.bits() >> 16});
+  std::vector<double> noise(R * parameters_);
+  for (double& value : noise) value = SecureRandom::kStepsPerStddev * random_.normal();
+  noise_.set(noise);
+  erase_values(noise);
   return batches;
 }
 
-void PrivacyEngine::erase_positions() { positions_.set(std::vector<int32_t>(drawn_values_)); }
-
-RandomKey PrivacyEngine::secret_key() {
-  return {.seed = random_.bits(), .stream = static_cast<uint32_t>(RandomStream::kPrivacy)};
-}
-
-std::vector<float> PrivacyEngine::noisy_mean(std::span<double> sum) {
-  random_.add_noise(sum, step_.noise_multiplier * max_grad_norm_);
-  std::vector<float> mean(sum.size());
-  for (size_t i = 0; i < sum.size(); ++i) mean[i] = static_cast<float>(sum[i] / static_cast<double>(batch_));
-  return mean;
+void PrivacyEngine::noisy_mean(const StridedPtr<double>& sums, const StridedPtr<float>& mean) {
+  if (!sums) return;
+  const int64_t R = std::exchange(unused_noise_, 0);
+  if (R == 0) fail(ErrorCode::kRun, "internal error: DP-SGD has no fresh noise for this sum; please report this bug");
+  device_->run(ops::NoisyMean{.replicas = R,  // It rounds as SecureRandom::add_noise() does.
+                              .count = parameters_,
+                              .sum = sums,
+                              .y = mean,
+                              .scale = 1 / static_cast<double>(batch_),
+                              .noise = {noise_.data(), parameters_},
+                              .step = step_.noise_multiplier * max_grad_norm_ / SecureRandom::kStepsPerStddev});
+  fill_zeros(*device_, positions_.data(), R * max_rows_);
 }
 
 void PrivacyEngine::set_release_folder(std::string folder, std::string run_fingerprint) {

@@ -98,18 +98,18 @@ class PrivacyEngine {
   /// Describes the Poisson-sampled real batches of R workers.
   struct PoissonBatch {
     std::vector<int64_t> sizes;           ///< [R] samples in each batch
-    StridedPtr<const int32_t> positions;  ///< [R, largest size] indices into the shards, padded with 0
+    StridedPtr<const int32_t> positions;  ///< [R, max_rows()] indices into the shards, padded with 0
     std::vector<bool> repeats;            ///< [R] whether the step is a repetition, which has no samples
+    RandomKey key;                        ///< fresh and secret, for dropout and augmentation
+    StridedPtr<const uint32_t> ids;  ///< [R, max_rows() + b] its `workers`, drawn for each real and generated sample
   };
   /// Sets how many samples [N] the shards really have, by default Setup::shard_sizes. The sample rates stay. Throws
   /// Error(kUsage) if a batch could then exceed max_rows().
   void set_positions(std::vector<int64_t> counts);
-  /// Draws one batch for each of `workers`, for the step that account() has just counted. A worker that has already
-  /// taken this step, because it was ahead when another process failed, does not read its samples again. The result is
-  /// valid until the next call.
+  /// Draws one batch for each of `workers`, and its noise, for the step that account() has just counted. A worker that
+  /// has already taken this step, because it was ahead when another process failed, does not read its samples again.
+  /// The result is valid until the next call.
   PoissonBatch sample(const std::vector<int64_t>& workers);
-  /// Erases the positions of the last batches.
-  void erase_positions();
   /// Returns the maximum batch size. Larger draws are truncated; their probability is below 1e-20, negligible next to
   /// delta.
   int64_t max_rows() const { return max_rows_; }
@@ -117,11 +117,10 @@ class PrivacyEngine {
   float max_grad_norm() const { return max_grad_norm_; }
   /// Returns whether the gradients of generated samples are clipped, too.
   bool clips_fakes() const { return clips_fakes_; }
-  /// Returns a fresh secret key for the dropout and augmentation of one sample.
-  RandomKey secret_key();
-  /// Adds fresh noise to a sum of clipped gradients [P], in place, and returns it divided by b. Only this result may be
-  /// used: everything that is computed from it is post-processing.
-  std::vector<float> noisy_mean(std::span<double> sum);
+  /// Queues `mean` [R, P] = (`sums` + noise) / b, for the sums of the clipped gradients of the last sample(), and
+  /// erases the sums, the noise and the positions. Only `mean` may be used: everything that is computed from it is
+  /// post-processing. Throws Error(kRun) if the noise has been used.
+  void noisy_mean(const StridedPtr<double>& sums, const StridedPtr<float>& mean);
 
   // Releases.
 
@@ -195,6 +194,7 @@ class PrivacyEngine {
   const int64_t batch_;
   const int64_t local_steps_;  // 0 without DP-SGD
   const int64_t max_rows_;
+  const int64_t parameters_;  // P
   const double delta_;
   const float max_grad_norm_;
   const bool clips_fakes_;
@@ -210,8 +210,12 @@ class PrivacyEngine {
   SecureRandom random_;
   const std::shared_ptr<BudgetGuard> guard_;
   std::shared_ptr<Device> device_;
-  Buffer<int32_t> positions_;          // [N, max_rows]
-  int64_t drawn_values_ = 0;           // of positions_, in use
+  Buffer<int32_t> positions_;  // [N, max_rows]
+  Buffer<uint32_t> ids_;       // [N, max_rows + b]
+  const uint64_t secret_seed_ = random_.bits();
+  Buffer<uint64_t> nonce_;             // [1], RandomKey::iteration; a new seed would be a new CUDA graph
+  Buffer<double> noise_;               // [R, P]
+  int64_t unused_noise_ = 0;           // R, or 0 after noisy_mean()
   std::vector<int64_t> steps_;         // [N]
   std::vector<int64_t> steps_before_;  // [N], before last_iteration_
   std::map<int64_t, int64_t> taken_;   // by local worker, the highest step count at which it has read its samples

@@ -86,6 +86,14 @@ StridedPtr<float> BatchedModel::reserve(Buffer<float>& buffer, int64_t count, in
   return active_rows(buffer);
 }
 
+StridedPtr<float> BatchedModel::reserve(Buffer<float>& buffer, int64_t rows, int64_t count, int64_t Memory::*category) {
+  if (const int64_t size = rows * replica_stride(count); size > buffer.size()) {
+    memory_.*category += (size - buffer.size()) * static_cast<int64_t>(sizeof(float));
+    buffer = Buffer<float>(device_, size);
+  }
+  return {buffer.data(), replica_stride(count)};
+}
+
 ReplicaRows<float> BatchedModel::all_rows(const Buffer<float>& buffer) const {
   return {{buffer.data(), buffer ? replica_stride(buffer.size() / capacity_) : 0}, capacity_};
 }

@@ -198,6 +198,8 @@ class BatchedModel {
   /// Grows `buffer` to at least `count` floats per replica, counts it in memory() under `category`, and returns
   /// active_rows(buffer). Growing replaces the contents with zeros.
   StridedPtr<float> reserve(Buffer<float>& buffer, int64_t count, int64_t Memory::*category);
+  /// Works like reserve() for a number of `rows` that is not that of the replicas, and returns all of them.
+  StridedPtr<float> reserve(Buffer<float>& buffer, int64_t rows, int64_t count, int64_t Memory::*category);
   /// Returns the active replicas' rows of a `buffer` from reserve(), or null if it is empty.
   StridedPtr<float> active_rows(const Buffer<float>& buffer) const;
   /// Returns the FLOPs of the latest forward pass and its backward passes; zero without a cost trace.

@@ -69,7 +69,7 @@ struct LayerContext {
   /// and augmentation are off.
   float calibration_momentum = 0;
   bool intra_op = false;                   ///< see ModelOptions::intra_op
-  Precision precision = Precision::kFp32;  ///< for GEMMs and convolutions
+  Precision precision = Precision::kFp32;  ///< for all GEMMs and convolutions; DP-SGD relies on it
   Scratch& scratch;                        ///< temporary memory, valid during this call
   StridedPtr<const int32_t> labels;        ///< [R, B] or null
   RandomKey key;                           ///< unique to this layer and pass, if LayerTraits::random is set

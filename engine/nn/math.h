@@ -64,8 +64,9 @@ inline Product operator*(const Factor& first, const View& second) { return {firs
 /// returns the same addresses and allocates nothing.
 class Scratch {
  public:
-  /// Binds to `model`, which must outlive this object and counts the memory.
-  explicit Scratch(BatchedModel& model) : model_(&model) {}
+  /// Binds to `model`, which must outlive this object and counts the memory. A positive number of `replicas` takes the
+  /// place of the model's own.
+  explicit Scratch(BatchedModel& model, int64_t replicas = 0) : model_(&model), replicas_(replicas) {}
 
   /// Returns memory [R, floats] with unspecified contents, which is valid until release().
   StridedPtr<float> take(int64_t floats);
@@ -77,7 +78,10 @@ class Scratch {
  private:
   friend class BatchedModel;
 
+  void erase(const Buffer<float>& buffer, int64_t floats) const;
+
   BatchedModel* model_;
+  int64_t replicas_;
   std::deque<std::pair<Buffer<float>, int64_t>> buffers_;  // with their floats per replica
   size_t used_ = 0;
 };

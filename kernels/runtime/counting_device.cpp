@@ -1,7 +1,10 @@
 // FLOPs and memory traffic of each operation, computed from its shapes.
 #include "kernels/runtime/counting_device.h"
 
+#include <algorithm>
 #include <cstring>
+
+#include "kernels/common/workspace.h"
 
 namespace agon {
 namespace {
@@ -107,6 +110,10 @@ Cost cost(const ops::MinibatchDiscriminationGrad& o) {
                      ((1 + if_given(o.dx.data, 1)) * o.features + 2 * o.kernels * (1 + o.dims)));
 }
 Cost cost(const ops::GradientNorms& o) { return memory_cost(o.replicas * o.rows * (o.in + o.out + 2)); }
+Cost cost(const ops::ClippedSum& o) {
+  return gemm_cost(o.samples * o.in * o.out, o.samples * (o.in + o.out + 1) + 4 * (o.in + o.bias) * o.out);
+}
+Cost cost(const ops::NoisyMean& o) { return memory_cost((5 + if_given(o.noise.data, 4)) * o.replicas * o.count); }
 Cost cost(const ops::GanLoss& o) { return memory_cost(o.replicas * o.batch * (2 * (1 + o.classes) + 1)); }
 Cost cost(const ops::GradientPenalty& o) { return memory_cost(3 * o.replicas * o.batch * o.cols); }
 Cost cost(const ops::Blend& o) { return memory_cost(3 * o.replicas * o.batch * o.cols); }
@@ -143,8 +150,20 @@ void* CountingDevice::allocate(size_t bytes) {
   constexpr size_t kAlignment = 64;
   void* const memory = reinterpret_cast<void*>(next_);
   next_ += (bytes + kAlignment - 1) / kAlignment * kAlignment;
+  allocated_ += sizes_[memory] = static_cast<int64_t>(bytes);
   return memory;
 }
+
+void CountingDevice::release(void* memory) noexcept {
+  if (const auto block = sizes_.extract(memory)) allocated_ -= block.mapped();
+}
+
+void CountingDevice::count(const ops::Convolution& operation) {
+  total_ += cost(operation);
+  workspace_ = std::max({workspace_, workspace::im2col_bytes(operation), workspace::grouped_bytes(operation)});
+}
+
+int64_t CountingDevice::workspace_bytes() const { return workspace::kBlasBytes + workspace_; }
 
 void CountingDevice::download(void* to_host, const void*, size_t bytes) { std::memset(to_host, 0, bytes); }
 

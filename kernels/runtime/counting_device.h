@@ -3,6 +3,7 @@
 // A device that counts FLOPs, bytes and launches instead of computing.
 
 #include <cstdint>
+#include <map>
 #include <memory>
 
 #include "kernels/device.h"
@@ -41,9 +42,12 @@ class CountingDevice final : public Device {
  public:
   std::string name() const override { return "counting"; }
   std::string description() const override { return "counts operations without running them"; }
+  DeviceProperties properties() const override { return properties_; }
+  /// Makes the engine queue what it would for a device with these `properties`.
+  void imitate(const DeviceProperties& properties) { properties_ = properties; }
 
   void* allocate(size_t bytes) override;
-  void release(void*) noexcept override {}
+  void release(void* memory) noexcept override;
   void upload(void*, const void*, size_t) override {}
   void download(void* to_host, const void* from, size_t bytes) override;
   void copy(void* to, const void* from, size_t bytes) override;
@@ -53,15 +57,29 @@ class CountingDevice final : public Device {
   void synchronize() override {}
 
 #define AGON_COUNT(Operation) \
-  void run(const ops::Operation& operation) override { total_ += cost(operation); }
+  void run(const ops::Operation& operation) override { count(operation); }
   AGON_OPERATIONS(AGON_COUNT)
 #undef AGON_COUNT
 
   /// Returns the cost of all operations and copies so far.
   const Cost& total() const { return total_; }
+  /// Returns the bytes that are allocated now.
+  int64_t allocated_bytes() const { return allocated_; }
+  /// Returns the bytes of temporary memory that a GPU's libraries would need for the operations so far.
+  int64_t workspace_bytes() const;
 
  private:
+  template <class Operation>
+  void count(const Operation& operation) {
+    total_ += cost(operation);
+  }
+  void count(const ops::Convolution& operation);
+
+  DeviceProperties properties_;
   Cost total_;
+  std::map<void*, int64_t> sizes_;
+  int64_t allocated_ = 0;
+  int64_t workspace_ = 0;
   uintptr_t next_ = 1 << 20;  // the next free address
 };
 

@@ -128,10 +128,13 @@ SiteCost estimate_site_cost(const RunSetup& run, const DatasetMetadata& own, boo
   const double frozen = sizeof(float) * number("/frozen/generator"),
                all_frozen = frozen + sizeof(float) * number("/frozen/discriminator");
   constexpr int kCheckpoints = 4;  // the server's two and an uncommitted one are kept while another is written
-  // DP-SGD sums the clipped gradients on the host, in double precision.
-  const double sums =
-      estimate.contains("privacy") ? (sizeof(double) + sizeof(float)) * number("/parameters/discriminator") : 0;
-  SiteCost cost{.memory = workers * (number("/memory/per_worker") + sums) + 3 * generator + 4 * all_frozen,
+  // DP-SGD has three doubles for each weight: the sum, and the noise on the host and on the device. The site's workers
+  // share the passes of up to 32 samples (PerSampleClipping).
+  const double weights = estimate.contains("privacy") ? number("/parameters/discriminator") : 0;
+  const double sums = 3 * sizeof(double) * weights,
+               pass = sizeof(float) * weights + number("/memory/activations") / number("/workers") / number("/batch"),
+               passes = weights > 0 ? std::max(pass, std::min(32 * pass, 0x1p28)) : 0;
+  SiteCost cost{.memory = workers * (number("/memory/per_worker") + sums) + passes + 3 * generator + 4 * all_frozen,
                 .disk = workers * kCheckpoints * number("/memory/checkpoint_per_worker") + generator + frozen,
                 .received = generator,
                 .iterations = estimate["iterations"],

@@ -33,20 +33,36 @@ PerSampleClipping::Loss real_loss(ops::GanLossKind kind) {
   };
 }
 
-/// Holds real samples, which all replicas share. Each has its own label and dropout key.
+/// Holds real samples, which all replicas share. Each has its own label and dropout mask.
 struct RealSamples {
-  /// Loads sample number `id`.
-  RandomKey load(int64_t id, const Tensor& x, const Labels& labels) const {
-    const auto label = static_cast<int32_t>(id % kClasses);
-    for (int64_t r = 0; r < x.replicas; ++r) {
-      device.upload(x.block().at(r), values.data() + id * x.row_size(), x.row_size() * sizeof(float));
-      device.upload(labels.block().at(r), &label, sizeof(label));
-    }
-    return {.seed = static_cast<uint64_t>(id)};
+  /// Writes sample number `id` to `x` [input] and `label`.
+  void load(int64_t id, float* x, int64_t size, int32_t* label) const {
+    const auto value = static_cast<int32_t>(id % kClasses);
+    device->upload(x, values.data() + id * size % values.size(), size * sizeof(float));
+    device->upload(label, &value, sizeof(value));
   }
 
-  Device& device;
+  /// Returns the clipped sums [R, P] of the first counts[r] samples other than `removed`, after erasing them.
+  Doubles clipped_sum(PerSampleClipping& clipping, BatchedModel& model, const std::vector<int64_t>& counts,
+                      int64_t max_count, ops::GanLossKind loss, double clip, int64_t removed = INT64_MAX) {
+    std::vector<uint32_t> list;
+    for (int64_t i = 0; i < max_count; ++i) list.push_back(static_cast<uint32_t>(i + (i >= removed)));
+    ids.set(list);
+    const auto load_rows = [&](int64_t, int64_t first, const Tensor& x, const Labels& labels) {
+      for (int64_t i = 0; i < x.batch; ++i)
+        load(list[first + i], x.data + i * x.row_size(), x.row_size(), labels.data + i);
+    };
+    const StridedPtr<double> sums =
+        clipping.clipped_sum({counts, max_count, load_rows, {}, {ids.data(), 0}}, real_loss(loss), clip);
+    const int64_t R = model.replicas(), P = model.network().parameters();
+    const Doubles result = to_host(*device, sums.data, R * P);
+    device->run(ops::NoisyMean{R, P, sums, model.gradients(), 1});
+    return result;
+  }
+
+  std::shared_ptr<Device> device;
   std::vector<float> values;  // [samples, input]
+  Buffer<uint32_t> ids{device, 1024};
 };
 
 TEST(ClippedSum, EqualsTheClippedGradientsOfSingleSamples) {
@@ -62,7 +78,7 @@ TEST(ClippedSum, EqualsTheClippedGradientsOfSingleSamples) {
        R"([{"layer": "concatenate_class", "classes": 3, "features": 2}, "layer_norm", "class_embedding 3",
            {"layer": "residual", "body": [{"layer": "linear", "out_features": 6, "spectral_norm": 1}]}, "linear heads", "projection"])",
        {1, 1, 4}}};
-  const std::vector<int64_t> counts{2, testing_cpu() ? 35 : 3, 0};  // float sums have 16 terms
+  const std::vector<int64_t> counts{2, testing_cpu() ? 35 : 3, 0};  // the CPU takes 32 at a time
   const int64_t R = std::ssize(counts);
   for (Row row : rows) {
     SCOPED_TRACE(row.name);
@@ -70,7 +86,7 @@ TEST(ClippedSum, EqualsTheClippedGradientsOfSingleSamples) {
     const Case c(row, R);
     const auto device = test_device(1);
     BatchedModel model = make_model(c, device, false);
-    const RealSamples real{*device, c.x};
+    RealSamples real{device, c.x};
     const PerSampleClipping::Loss loss = real_loss(ops::GanLossKind::kLeastSquares);
     const int64_t P = c.network->parameters();
 
@@ -79,7 +95,9 @@ TEST(ClippedSum, EqualsTheClippedGradientsOfSingleSamples) {
     const TensorBuffer x(device, R, 1, row.input);
     const LabelBuffer labels(device, R, 1);
     for (int64_t id = 0; id < row.batch; ++id) {
-      model.forward(x, {.labels = labels, .key = real.load(id, x, labels)});
+      for (int64_t r = 0; r < R; ++r) real.load(id, x.view().block().at(r), row.input.size(), labels.view().data + r);
+      real.ids.set(std::vector(R, static_cast<uint32_t>(id)));
+      model.forward(x, {.labels = labels, .key = {.workers = real.ids.data()}});
       loss(model.executor(), labels);
       model.backward(Grads::kParams);
       gradients.push_back(host(*device, {model.gradients().data, R, 1, {1, 1, P}, model.gradients().stride}));
@@ -95,8 +113,9 @@ TEST(ClippedSum, EqualsTheClippedGradientsOfSingleSamples) {
         const double factor = std::min(1.0, bound / std::sqrt(squared_norm(gradients[id][r])));
         for (int64_t i = 0; i < P; ++i) expected[r * P + i] += factor * gradients[id][r][i];
       }
+    PerSampleClipping clipping(model);
     const Doubles sums =
-        PerSampleClipping(model).clipped_sum({counts, 500, std::bind_front(&RealSamples::load, &real)}, loss, clip);
+        real.clipped_sum(clipping, model, counts, testing_cpu() ? 500 : 20, ops::GanLossKind::kLeastSquares, clip);
     expect_near({sums.begin(), sums.end()}, expected, 1e-5, "sum");
   }
 }
@@ -105,6 +124,7 @@ TEST(ClippedSum, EqualsTheClippedGradientsOfSingleSamples) {
 struct AllocationTracker final : Device {
   std::string name() const override { return inner->name(); }
   std::string description() const override { return inner->description(); }
+  DeviceProperties properties() const override { return inner->properties(); }
   void* allocate(size_t bytes) override { return blocks.emplace_back(inner->allocate(bytes), bytes).first; }
   void release(void* memory) noexcept override { inner->release(memory); }
   void upload(void* to, const void* from, size_t bytes) override { inner->upload(to, from, bytes); }
@@ -127,12 +147,11 @@ TEST(ClippedSum, ErasesTheSamplesAndTheirGradients) {
       2);
   const auto device = std::make_shared<AllocationTracker>();
   BatchedModel model = make_model(c, device, false);
-  const RealSamples real{*device, c.x};
+  RealSamples real{device, c.x};
+  model.gradients();
   device->blocks.clear();
   PerSampleClipping clipping(model);
-  EXPECT_GT(squared_norm(clipping.clipped_sum({{3, 2}, 3, std::bind_front(&RealSamples::load, &real)},
-                                              real_loss(ops::GanLossKind::kLeastSquares), 1)),
-            0);
+  EXPECT_GT(squared_norm(real.clipped_sum(clipping, model, {3, 2}, 3, ops::GanLossKind::kLeastSquares, 1)), 0);
   ASSERT_FALSE(device->blocks.empty());
   for (const auto& [block, bytes] : device->blocks) {
     EXPECT_EQ(to_host(*device, static_cast<const uint8_t*>(block), bytes), std::vector<uint8_t>(bytes));
@@ -141,14 +160,11 @@ TEST(ClippedSum, ErasesTheSamplesAndTheirGradients) {
 }
 
 /// Returns the distance between the clipped sums with and without sample `removed` of `count`, in units of `clip`.
-double sensitivity(BatchedModel& model, const RealSamples& real, int64_t count, int64_t removed, ops::GanLossKind loss,
+double sensitivity(BatchedModel& model, RealSamples& real, int64_t count, int64_t removed, ops::GanLossKind loss,
                    double clip) {
   PerSampleClipping clipping(model);
   const auto sum = [&](bool all) {
-    const auto load = [&](int64_t index, const Tensor& x, const Labels& labels) {
-      return real.load(index + (!all && index >= removed), x, labels);
-    };
-    return clipping.clipped_sum({{all ? count : count - 1}, count, load}, real_loss(loss), clip);
+    return real.clipped_sum(clipping, model, {all ? count : count - 1}, count, loss, clip, all ? count : removed);
   };
   Doubles change = sum(true);
   std::ranges::transform(change, sum(false), change.begin(), std::minus());
@@ -289,7 +305,7 @@ TEST(ClippedSum, OneSampleChangesItByAtMostTheClipForHostileNetworks) {
     BatchedModel model(device, network_of(layers, input), {.intra_op = attacker.from(0, 1) == 1});
     attacker.set_weights(model);
     const int64_t count = attacker.from(2, testing_cpu() ? 40 : 2), removed = attacker.from(0, count - 1);
-    const RealSamples real{*device, attacker.values(count * input.size(), input.size())};
+    RealSamples real{device, attacker.values(count * input.size(), input.size())};
     const auto loss = static_cast<ops::GanLossKind>(attacker.from(0, int(ops::GanLossKind::kSquaredProbability)));
     const double change = sensitivity(model, real, count, removed, loss, attacker.one_of({1e-12, 1e-6, 0.1, 1e6}));
     ASSERT_LE(change, 1) << "seed " << seed << ": " << layers;
@@ -308,13 +324,52 @@ TEST(ClippedSum, AmplifiedRoundingErrorsDoNotCoupleSamples) {
   for (int64_t i = 0; i < kHalf; ++i) weights[kHalf + i] = -weights[i];
   std::fill_n(weights.begin() + 2 * kHalf, kUnits, 0.f);
   model.set_replica(0, weights, {});
-  RealSamples real{*device, {}};
+  RealSamples real{device, {}};
   for (int i = 0; i < 513; ++i) real.values.insert(real.values.end(), kPixels, std::sin(static_cast<float>(1 + i)));
   for (const int64_t count : testing_cpu() ? std::vector<int64_t>{2, 17, 65, 513} : std::vector<int64_t>{2}) {
     const double change = sensitivity(model, real, count, 0, ops::GanLossKind::kWasserstein, 1);
     EXPECT_LE(change, 1) << count << " samples";
     EXPECT_GT(change, 0.99) << count << " samples";
   }
+}
+
+TEST(ClippedSum, EqualsLoopsAndSkipsSamplesWithoutAFiniteNorm) {
+  constexpr int64_t kSamples = 260, kIn = 3, kOut = 23;  // more samples than a GPU's block has threads
+  const auto device = test_device(2);
+  std::vector<float> x(kSamples * kIn), dy(kSamples * kOut), norms(kSamples);
+  for (std::vector<float>* values : {&x, &dy, &norms})
+    for (size_t i = 0; i < values->size(); ++i) (*values)[i] = 2 + 2 * std::sin(static_cast<float>(i * i % 997));
+  norms[5] = dy[5 * kOut] = INFINITY;
+  norms[258] = x[258 * kIn] = NAN;
+  Doubles expected((kIn + 1) * kOut, 1.0);
+  Buffer<float> xs(device, kSamples * kIn), dys(device, kSamples * kOut), sq_norms(device, kSamples);
+  Buffer<double> sum(device, std::ssize(expected));
+  xs.set(x), dys.set(dy), sq_norms.set(norms), sum.set(expected);
+  for (int64_t s = 0; s < kSamples; ++s)
+    for (int64_t e = 0; e < std::ssize(expected) && std::isfinite(norms[s]); ++e)
+      expected[e] += std::min(1.0, 1.5 / std::sqrt(double{norms[s]})) * (e / kOut < kIn ? x[s * kIn + e / kOut] : 1.0) *
+                     dy[s * kOut + e % kOut];
+  device->run(ops::ClippedSum{
+      kSamples, kIn, kOut, {xs.data(), kIn}, {dys.data(), kOut}, true, sq_norms.data(), 1.5, sum.data()});
+  const Doubles found = sum.host();
+  for (size_t e = 0; e < expected.size(); ++e) EXPECT_NEAR(found[e], expected[e], 1e-10) << e;
+}
+
+TEST(NoisyMean, RoundsToTheStepWithoutNegativeZeroAndErasesItsInputs) {
+  constexpr int64_t kCount = 300;
+  const auto device = test_device(2);
+  Doubles sums, noises;
+  for (int i = 0; i < 2 * kCount; ++i) sums.push_back(0.01 * (i - 40)), noises.push_back(i % 7 - 3.001);
+  Buffer<double> sum(device, 2 * kCount), noise(device, 2 * kCount);
+  const Buffer<float> y(device, 2 * kCount);
+  sum.set(sums), noise.set(noises);
+  device->run(ops::NoisyMean{2, kCount, {sum.data(), kCount}, {y.data(), kCount}, 0.5, {noise.data(), kCount}, 0.25});
+  for (int i = 0; const float mean : y.host()) {
+    EXPECT_EQ(mean, std::round(4 * sums[i] + noises[i]) / 8) << i;
+    EXPECT_FALSE(mean == 0 && std::signbit(mean)) << i;
+    ++i;
+  }
+  EXPECT_EQ(squared_norm(sum.host()) + squared_norm(noise.host()), 0);
 }
 
 constexpr Shape kImage{3, 3, 1};
@@ -539,6 +594,16 @@ TEST(DpSgdStep, AddsNewNoiseToEveryWeight) {
       EXPECT_NEAR(product / P, 0, 0.25 * 6 / std::sqrt(P)) << a << " and " << b << " are correlated";
     }
   }
+}
+
+TEST(DpSgdStep, UsesNoNoiseTwice) {
+  PrivateRun run(kWhite, kLabels, {R"(discriminator.layers=["flatten", "linear heads"])"});
+  run.D.step(0);
+  const Buffer<double> sums(run.context.device(), 2 * run.D.model().network().parameters());
+  const auto again = [&] {
+    run.context.privacy()->noisy_mean({sums.data(), sums.size() / 2}, run.D.model().gradients());
+  };
+  expect_refused({{"second sum", again, "no fresh noise", ErrorCode::kRun}});
 }
 
 TEST(DpSgdStep, PoissonSamplingIsUniformAndIndependent) {
