@@ -1,7 +1,10 @@
 #include "algorithms/plan/plan.h"
 
+#include <unistd.h>
+
 #include <algorithm>
 #include <cmath>
+#include <fstream>
 #include <map>
 #include <nlohmann/json.hpp>
 
@@ -9,6 +12,7 @@
 #include "algorithms/core/algorithm.h"
 #include "algorithms/core/faults.h"
 #include "algorithms/core/options.h"
+#include "algorithms/metrics/extractor.h"
 #include "kernels/runtime/counting_device.h"
 
 namespace agon {
@@ -213,7 +217,66 @@ class DryRun {
   double max_bytes_ = -1;                   ///< Bytes per worker in `exchange`.
 };
 
+/// Returns the bytes of this machine's memory, or the limit of its container.
+int64_t host_memory() {
+  int64_t bytes = sysconf(_SC_PHYS_PAGES) * sysconf(_SC_PAGESIZE);
+  for (const char* file : {"/sys/fs/cgroup/memory.max", "/sys/fs/cgroup/memory/memory.limit_in_bytes"})
+    if (int64_t limit = 0; std::ifstream(file) >> limit) bytes = std::min(bytes, limit);
+  return bytes;
+}
+
 }  // namespace
+
+json plan_memory(const Settings& settings, const DataShape& data, const DeviceProperties& device) {
+  Settings trial = first_iterations(settings);  // up to the first lazy penalty, and with the heads
+  trial.set_integer("run.iterations", std::clamp<int64_t>(config_of(settings).discriminator.penalty_every, 4, 64));
+  DryRun run(trial, data);
+  auto& counting = static_cast<CountingDevice&>(*run.context.device());
+  counting.imitate(device);
+  run.run();
+  json memory = memory_json(run.context, data);
+  const int64_t training = counting.allocated_bytes();
+  memory["buffers"] = std::max<int64_t>(0, training - run.context.state().memory().total());
+
+  GeneratorSpec spec = run.context.gan().generator;
+  spec.conditions = [](int64_t, float*) {};
+  Generator generator(run.context.device(), spec);
+  generator.set(generator.recalibrate(
+      {std::vector<float>(spec.network->parameters()), std::vector<float>(spec.network->state())}));
+  generator.sample(std::vector<int32_t>(generator.chunk_size()), 0, RandomStream::kSampling, 0);
+  std::optional<FeatureExtractor> extractor;
+  if (config_of(settings).run.evaluate_every > 0 && data.value_bytes == 1 && !data.sample.flat()) {
+    extractor.emplace(random_extractor(run.context.device(), data.sample));
+    extractor->extract(std::vector<uint8_t>(data.sample.size()), 1);
+  }
+  memory["evaluation"] = counting.allocated_bytes() - training;
+  if (device.is_gpu()) memory["workspace"] = counting.workspace_bytes();
+
+  int64_t total = 0;
+  memory.erase("total");
+  for (const json& bytes : memory) total += bytes.get<int64_t>();
+  memory["total"] = total;
+  return memory;
+}
+
+std::string memory_warning(const Settings& settings, const json& memory, const DeviceProperties& device) {
+  const auto bytes = [&](const char* name) { return memory.value(name, 0.0); };
+  // The host can map a dataset that does not fit.
+  const double needed = bytes("total") - (device.is_gpu() ? 0 : bytes("data")),
+               available = static_cast<double>(device.is_gpu() ? device.memory : host_memory());
+  if (needed <= available) return "";
+  std::string advice = "reduce algorithm.batch_size, or the images with --size";
+  if (const int64_t workers = config_of(settings).world.workers; device.is_gpu() && bytes("data") > needed / 2)
+    advice = "the dataset takes most of it; shrink it with --size, or use --device cpu, which reads it from its file";
+  else if (workers > 1 && settings.has("algorithm.discriminators"))
+    advice = "set algorithm.discriminators to a fraction of the workers, or " + advice;
+  else if (workers > 1 && settings.has("algorithm.workers_per_chunk"))
+    advice = "set algorithm.workers_per_chunk to a fraction of the workers, or " + advice;
+  else if (workers > 1)
+    advice = "reduce world.workers, or " + advice;
+  return fmt::format("in one process the run needs {:.1f} GiB, but {} has {:.1f} GiB; {}", needed / (1 << 30),
+                     device.is_gpu() ? "the GPU" : "this machine", available / (1 << 30), advice);
+}
 
 json memory_json(const TrainContext& context, const DataShape& data) {
   const BatchedModel::Memory sum = context.state().memory();

@@ -55,4 +55,14 @@ nlohmann::json flops_json(const CommStats& comm_stats, int64_t iterations);
 /// data, total}.
 nlohmann::json memory_json(const TrainContext& context, const DataShape& data);
 
+/// Estimates the bytes that a run in one process requests on `device`, by a dry run. Adds to memory_json():
+///   buffers     batches, feedback and messages
+///   evaluation  sampling and scoring, as with eval.extractor = "random"
+///   workspace   of a GPU's libraries; excludes the memory of the driver and of the libraries' code
+/// Throws like check_settings().
+nlohmann::json plan_memory(const Settings& settings, const DataShape& data, const DeviceProperties& device);
+
+/// Returns which settings to change if the `memory` from plan_memory() exceeds that of the GPU or the host, or else "".
+std::string memory_warning(const Settings& settings, const nlohmann::json& memory, const DeviceProperties& device);
+
 }  // namespace agon

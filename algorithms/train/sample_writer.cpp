@@ -18,7 +18,7 @@ Dataset generate_floats(Generator& generator, const std::vector<int32_t>& labels
                         const std::string& name) {
   const GeneratorSpec& spec = generator.spec();
   const int64_t count = std::ssize(labels), size = spec.sample.size(), channels = spec.sample.channels;
-  const int64_t chunk = spec.sample.flat() ? 4096 : 128;
+  const int64_t chunk = spec.sample.flat() ? 4096 : generator.chunk_size();
   const auto values = std::make_shared<std::vector<float>>();  // [count, C, H, W]
   values->reserve(count * size);
   Annotations annotations;

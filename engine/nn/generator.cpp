@@ -372,9 +372,11 @@ Tensor Generator::forward(float calibration_momentum) {
       {.training = calibration_momentum > 0, .calibration_momentum = calibration_momentum, .labels = labels_});
 }
 
+int64_t Generator::chunk_size() const { return std::clamp<int64_t>(kChunkValues / spec_.sample.size(), 1, 128); }
+
 std::vector<uint8_t> Generator::images(const std::vector<int32_t>& labels, uint64_t seed, RandomStream stream,
                                        uint64_t iteration, Annotations* annotations) {
-  const size_t max = std::clamp<int64_t>(kChunkValues / spec_.sample.size(), 1, 128);
+  const size_t max = chunk_size();
   std::vector<uint8_t> images;
   for (size_t begin = 0; begin < labels.size(); begin += max) {
     const std::vector<int32_t> chunk(

@@ -106,6 +106,8 @@ class Generator {
   /// range, or conditions are missing.
   Tensor sample(const std::vector<int32_t>& labels, uint64_t seed, RandomStream stream, uint64_t iteration,
                 int64_t first = 0);
+  /// Returns how many samples images() generates at a time, which bounds the memory for large images.
+  int64_t chunk_size() const;
   /// Appends the masks and the attributes of the last sample(), as far as it has any, to `annotations`.
   void append_annotations(Annotations& annotations) const;
   /// Returns the logits of GeneratorSpec::segmenter, which must exist. They are valid until the next call of any

@@ -69,7 +69,8 @@ TEST_F(BenchTest, IterationReportsRooflineAndPlannedMemory) {
   EXPECT_EQ(result["roofline"]["bytes"], (4 + 4 + 24) * G + 3 * (4 + 4 + 24 + 4 + 4) * D);
   EXPECT_EQ(result["roofline"]["flops"], planned["flops"]["per_iteration"].get<double>());
   // It trains on 20,000 of the 60,000 images, each with a label and a shuffle index.
-  const double memory = planned["memory"]["total"].get<double>() - 40000 * (784 + 8);
+  const double memory =
+      planned["memory"]["total"].get<double>() - planned["memory"]["evaluation"].get<double>() - 40000 * (784 + 8);
   EXPECT_EQ(result["memory"]["planned"], memory);
   EXPECT_GT(result["memory"]["bytes"], 0.9 * memory);
   EXPECT_LT(result["memory"]["bytes"], 1.5 * memory);
@@ -81,10 +82,7 @@ TEST_F(BenchTest, AGpusMemoryIsCountedAndItsGraphsAreLaunched) {
   EXPECT_EQ(result["device"], "cuda-emulated:0");
   expect_roofline(result);
   EXPECT_GT(result["roofline"]["microseconds_launch"], 0);
-  constexpr double kBlasSpace = 32 << 20, kOtherSpace = 4 << 20;
-  const double planned = result["memory"]["planned"], extra = result["memory"]["bytes"].get<double>() - planned;
-  EXPECT_GE(extra, kBlasSpace);
-  EXPECT_LT(extra, kBlasSpace + kOtherSpace);
+  EXPECT_NEAR(result["memory"]["bytes"], result["memory"]["planned"], 4 << 20);
 }
 
 TEST_F(BenchTest, EstimateCountsGraphNodes) {

@@ -141,7 +141,7 @@ IterationTiming iterate(Settings settings, int iterations) {
     const auto start = Clock::now();
     for (int64_t i = 0; i < count; ++i) {
       context.world().next_iteration();
-      algorithm->iterate();
+      algorithm->run_iteration();
       context.device()->flush();
     }
     const auto queued = Clock::now();
@@ -151,21 +151,24 @@ IterationTiming iterate(Settings settings, int iterations) {
     };
     return std::pair{per_iteration(Clock::now()), per_iteration(queued)};
   };
-  timed(5);  // Warmup: plans, workspaces, graphs.
+  timed(context.device()->properties().is_gpu() ? 8 : 5);  // Warmup: plans, workspaces, and graphs with lazy penalties.
   constexpr double kSeconds = 3;
   const int64_t count =
       iterations ? iterations : std::clamp<int64_t>(static_cast<int64_t>(kSeconds / timed(3).first), 3, 100000);
   const auto [seconds, queueing] = timed(count);
   const GanConfig& gan = context.gan();
   const auto device_bytes = static_cast<int64_t>(context.device()->memory_bytes());
+  const int64_t memory = device_bytes ? device_bytes : memory_of_process("VmHWM") - resident;
+  settings.set("run.evaluate_every=0");
+  const nlohmann::json planned = plan_memory(settings, shape, context.device()->properties());
   return {.device = context.device()->name(),
           .workers = gan.workers,
           .batch = gan.batch,
           .count = count,
           .seconds = seconds,
           .seconds_queueing = queueing,
-          .memory = device_bytes ? device_bytes : memory_of_process("VmHWM") - resident,
-          .memory_planned = memory_json(context, shape).at("total"),
+          .memory = memory,
+          .memory_planned = planned["total"].get<int64_t>() - planned["evaluation"].get<int64_t>(),
           .min = minimum_work(context)};
 }
 

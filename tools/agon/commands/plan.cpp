@@ -78,7 +78,8 @@ void print_plan(const json& plan, const Settings& settings) {
   }
 
   fmt::print("\nmemory\n");
-  for (const std::string name : {"weights", "gradients", "moments", "activations", "data", "total"})
+  for (const std::string name :
+       {"weights", "gradients", "moments", "activations", "buffers", "data", "evaluation", "workspace", "total"})
     if (memory.contains(name))
       fmt::print("  {:<26}{:>14}\n", name == "moments" ? "optimizer state" : name,
                  format_bytes(static_cast<double>(integer(memory, name))));
