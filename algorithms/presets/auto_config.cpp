@@ -5,6 +5,7 @@
 #include <spdlog/spdlog.h>
 
 #include <algorithm>
+#include <array>
 #include <cmath>
 #include <nlohmann/json.hpp>
 
@@ -40,6 +41,8 @@ using namespace auto_rules;
 using nlohmann::json;
 
 constexpr int64_t kMaxAutoSide = 512, kMaxAutoValues = 256 * 256;
+// Workers that each get a discriminator, which takes 2.7 MB for images of 28 x 28, and the number that more share.
+constexpr int64_t kMaxDiscriminators = 2048, kSharedDiscriminators = 50;
 
 // ---- The algorithm ------------------------------------------------------------------------------------------------
 
@@ -123,17 +126,31 @@ double default_tflop(const Settings& settings, const DataShape& data) {
 /// epsilon there is one, because each adds its own noise.
 int64_t default_workers(const Settings& settings, const Problem& problem) {
   if (algorithm_of(settings).single_worker || algorithm_of(settings).takes_turns) return 1;
-  return problem.has_target ? 1 : std::clamp<int64_t>(problem.count / 500, 1, problem.is_color ? 4 : 10);
+  if (problem.has_target) return 1;
+  const int64_t workers = std::clamp<int64_t>(problem.count / 500, 1, problem.is_color ? 4 : 10);
+  return problem.gpus > 1 ? std::max<int64_t>(1, workers / problem.gpus) * problem.gpus : workers;
+}
+
+/// Returns the number of discriminators that train in a step.
+int64_t active_discriminators(const Settings& settings) {
+  const char* const key = "algorithm.discriminators";
+  if (algorithm_of(settings).takes_turns) return 1;
+  return settings.has(key) && settings.integer(key) > 0 ? settings.integer(key) : config_of(settings).world.workers;
+}
+
+/// Returns the generator's steps in an iteration.
+int64_t steps_per_turn(const Settings& settings) {
+  return algorithm_of(settings).takes_turns ? config_of(settings).algorithm.local_steps : 1;
 }
 
 /// Aims at 100 images per iteration over all workers (MNIST: 93.2, against 92.5 with 50). Larger images get fewer, so
 /// that the default budget still buys thousands of iterations. Color images need iterations more than anything
 /// (blood cells at 5 TFLOP: Frechet distance 2,148 with 44 images, 1,187 with 16 and 1,030 with 8), but at sites each
 /// iteration is a round trip.
-int64_t batch_size(const Problem& problem, int64_t workers, bool at_sites) {
+int64_t batch_size(const Problem& problem, int64_t workers, int64_t discriminators, bool at_sites) {
   const double total =
       problem.is_color && !at_sites ? 8 : std::clamp(100 * std::sqrt(kMnistPixels / problem.pixels()), 16.0, 100.0);
-  const int64_t each = std::clamp<int64_t>(std::lround(total / static_cast<double>(workers)), 2, 32);
+  const int64_t each = std::clamp<int64_t>(std::lround(total / static_cast<double>(discriminators)), 2, 32);
   return std::clamp<int64_t>(problem.count / workers, 1, each);
 }
 
@@ -155,9 +172,13 @@ void choose_hyperparameters(Settings& settings, const Problem& problem, const Da
     choose("generator.schedule", "linear");
     return;
   }
+  const int64_t workers = config_of(settings).world.workers;
+  if (workers > kMaxDiscriminators && settings.has("algorithm.data_parallel") && data.workers.empty() &&
+      settings.raw("algorithm.data_parallel") == false)
+    choose("algorithm.discriminators", kSharedDiscriminators);
   const int64_t batch = algorithm.takes_turns
-                            ? batch_size(problem, 1, /*at_sites=*/false)
-                            : batch_size(problem, config_of(settings).world.workers, !data.workers.empty());
+                            ? batch_size(problem, 1, 1, /*at_sites=*/false)
+                            : batch_size(problem, workers, active_discriminators(settings), !data.workers.empty());
   choose("algorithm.batch_size",
          problem.is_private ? std::clamp<int64_t>(smallest_shard(settings, data), 1, batch) : batch);
   if (algorithm.evolves_learning_rates) return;
@@ -196,6 +217,30 @@ void choose_hyperparameters(Settings& settings, const Problem& problem, const Da
   choose("discriminator.penalty", problem.is_private ? "r2" : "r1r2");
   choose("discriminator.penalty_weight", problem.image.flat() ? 0.01 : 1.0);
   choose("discriminator.penalty_every", problem.is_private ? 1 : 4);
+  // The memory savers. Discriminators that stayed in place would leave out the other workers' data.
+  if (algorithm.swaps_discriminators && active_discriminators(settings) < workers) {
+    choose("algorithm.swap_epochs", "every-iteration");
+    choose("algorithm.swap_optimizer_state", "transfer");
+  }
+  if (const char* key = "algorithm.workers_per_chunk"; settings.has(key) && settings.integer(key) > 0) {
+    choose("algorithm.optimizer_state", "reset");
+    choose("generator.ema_decay", 0.0);
+    choose("discriminator.penalty_every", 1);
+  }
+}
+
+/// Returns true if the GPUs should share md-gan's generator. Batch norm then sees one worker's batch, which must be
+/// large enough and have the classes of all data.
+bool prefers_data_parallel(const Settings& settings, const Problem& problem) {
+  const auto is_set = [&](const char* key) { return settings.is_set(key); };
+  return problem.gpus > 1 && settings.has("algorithm.data_parallel") && !problem.is_private &&
+         (problem.is_iid || problem.classes == 0) && config_of(settings).algorithm.batch_size >= 8 &&
+         active_discriminators(settings) == config_of(settings).world.workers &&
+         std::ranges::none_of(
+             std::array{"gan.shared_init", "algorithm.kappa", "algorithm.overlap", "algorithm.discriminators",
+                        "algorithm.compress_batches", "algorithm.compress_feedback", "algorithm.byzantine_workers",
+                        "algorithm.aggregation"},
+             is_set);
 }
 
 /// Returns the model of discriminator.backbone, or "" for none. Warns once if the default cannot be had.
@@ -268,6 +313,76 @@ FlopEstimate run_flops(Settings settings, const DataShape& data) {
   return {.once = flops.once, .per_iteration = steps * flops.per_iteration};
 }
 
+/// Returns `settings` with the networks that are open, and their hyperparameters.
+Settings with_networks(Settings settings, const Problem& problem, const DataShape& data) {
+  choose_hyperparameters(settings, problem, data);
+  if (!problem.is_private) apply_tuned_settings(settings, problem);  // The benchmark adds no noise.
+  if (const int64_t batch = config_of(settings).algorithm.batch_size; problem.batch_factor > 1)
+    set_default(settings, "algorithm.batch_size",
+                std::max(batch, std::min(static_cast<int64_t>(static_cast<double>(batch) * problem.batch_factor),
+                                         problem.count / config_of(settings).world.workers)));
+  if (data.workers.empty() && prefers_data_parallel(settings, problem))
+    set_default(settings, "algorithm.data_parallel", true);
+  if (is_open(settings, "generator")) settings.set("generator.layers=" + to_toml(auto_generator(problem)));
+  if (is_open(settings, "discriminator")) {
+    json layers = auto_discriminator(problem);
+    if (const std::string model = problem.is_gan ? choose_backbone(settings, problem) : ""; !model.empty())
+      layers = add_heads(settings, problem, model, std::move(layers));
+    settings.set("discriminator.layers=" + to_toml(layers));
+  }
+  return settings;
+}
+
+/// Spends a budget beyond the measured ones, so that no larger budget buys fewer steps or narrower networks: the steps
+/// grow with its cube root, and the rest goes to the batch that fills the GPUs, and then to the width. Sets
+/// Problem::width and Problem::batch_factor, and returns the steps, or infinity if they take what remains.
+double scale_up(const Settings& open, Problem& problem, const DataShape& data, const Hardware& hardware) {
+  constexpr int64_t kMaxWidth = 64;
+  constexpr double kPixelsPerMultiprocessor = 4096;  // an assumption, as are the bounds below
+  const double ratio = problem.relative_tflop() / kMeasuredTflop;
+  if (ratio <= 1 || !problem.is_gan || problem.is_private || problem.levels() == 0 ||
+      algorithm_of(open).iterates_over_epochs)
+    return INFINITY;
+  const auto step_flops = [&](const Settings& settings) {
+    return run_flops(settings, data).per_iteration / static_cast<double>(steps_per_turn(settings));
+  };
+  const Settings measured = with_networks(open, problem, data);
+  double flops = step_flops(measured);
+  const double affordable = flops * std::cbrt(ratio * ratio);
+
+  const auto batch = static_cast<double>(config_of(measured).algorithm.batch_size),
+             discriminators = static_cast<double>(active_discriminators(measured));
+  const double images =
+      std::min(discriminators, static_cast<double>(hardware.gpus)) *
+      std::clamp(static_cast<double>(hardware.gpu.multiprocessors) * kPixelsPerMultiprocessor / problem.pixels(), 8.,
+                 256.);
+  const double shard = static_cast<double>(problem.count / config_of(measured).world.workers);
+  const double wanted = open.is_set("algorithm.batch_size")
+                            ? 1
+                            : std::max(1.0, std::min(std::ceil(images / discriminators), shard) / batch);
+
+  bool is_widest = true;
+  for (Problem wider = problem; problem.inherited.empty() && is_widest && problem.width < kMaxWidth;) {
+    wider.width = std::max(problem.width, measured_width(problem.is_color)) + 8;
+    const double more = step_flops(with_networks(open, wider, data));
+    if ((is_widest = more * wanted <= affordable)) problem.width = wider.width, flops = more;
+  }
+  problem.batch_factor = affordable / flops;
+  if (!is_widest || problem.batch_factor < wanted) return problem.tflop * 1e12 / affordable;
+  problem.batch_factor = wanted * (1 + 1e-9);
+  return INFINITY;
+}
+
+/// Returns the channels of an automatic generator's outermost level, or 0 if it has fewer than two levels.
+int64_t width_of(const Settings& settings) {
+  std::vector<int64_t> widths;  // The last is that of the image.
+  for (const json& layer : config_of(settings).generator.layers)
+    if (layer.is_object() && layer.value("layer", "") == "conv_transpose2d" &&
+        layer.value("out_channels", json()).is_number_integer())
+      widths.push_back(layer["out_channels"]);
+  return widths.size() > 1 ? widths.end()[-2] : 0;
+}
+
 /// Makes turns as short as the traffic allows, because the networks forget the other sites during a long one.
 void choose_turn_length(Settings& settings, const Problem& problem, const DataShape& data) {
   constexpr double kMinTurns = 100;
@@ -294,7 +409,20 @@ bool needs_auto_config(const Settings& settings) {
          is_open(settings, "discriminator") || needs_privacy_keys(settings);
 }
 
-Settings auto_config(Settings settings, const DataShape& shape) {
+bool has_measured_width(const Settings& settings, const DataShape& data) {
+  return width_of(settings) <= measured_width(is_color_or_masked(data));
+}
+
+double planned_epochs(const Settings& settings, const DataShape& data) {
+  const RunConfig::Algorithm& algorithm = config_of(settings).algorithm;
+  const auto iterations = static_cast<double>(iterations_of(settings));
+  if (algorithm_of(settings).iterates_over_epochs) return iterations;
+  return iterations *
+         static_cast<double>(algorithm.local_steps * algorithm.batch_size * active_discriminators(settings)) /
+         static_cast<double>(data.count);
+}
+
+Settings auto_config(Settings settings, const DataShape& shape, const Hardware& hardware) {
   if (!needs_auto_config(settings)) return settings;
   const DataShape data = in_records(settings, shape);
   const bool chooses_privacy = needs_privacy_keys(settings);
@@ -325,7 +453,10 @@ Settings auto_config(Settings settings, const DataShape& shape) {
       .given_masks = given_masks,
       .has_attributes = !data.annotations.attributes.empty() ||
                         (config_of(settings).gan.site_condition && !data.worker_sites.empty()),
-      .is_gaussian = is_gaussian(settings, data)};
+      .is_gaussian = is_gaussian(settings, data),
+      .gpus = hardware.gpus};
+  double max_steps = INFINITY;
+  Settings open;
   const bool chooses_networks = is_open(settings, "generator") || is_open(settings, "discriminator");
   if (chooses_networks) {
     if (config_of(settings).gan.condition_channels > 0)
@@ -343,15 +474,12 @@ Settings auto_config(Settings settings, const DataShape& shape) {
            data.sample.text(), kMaxAutoSide);
     if (!data.workers.empty()) settings.set_integer("world.workers", std::ssize(data.workers));
     problem.inherited = inherited_levels(settings, problem);
-    choose_hyperparameters(settings, problem, data);
-    if (!problem.is_private) apply_tuned_settings(settings, problem);  // The benchmark adds no noise.
-    if (is_open(settings, "generator")) settings.set("generator.layers=" + to_toml(auto_generator(problem)));
-    if (is_open(settings, "discriminator")) {
-      json layers = auto_discriminator(problem);
-      if (const std::string model = problem.is_gan ? choose_backbone(settings, problem) : ""; !model.empty())
-        layers = add_heads(settings, problem, model, std::move(layers));
-      settings.set("discriminator.layers=" + to_toml(layers));
-    }
+    // DP-SGD's bound is derived for fp32.
+    if (hardware.gpu.compute_capability >= 80 && !(problem.is_private && problem.is_gan))
+      set_default(settings, "run.precision", "tf32");
+    open = settings;
+    max_steps = scale_up(open, problem, data, hardware);
+    settings = with_networks(open, problem, data);
     if (takes_turns) choose_turn_length(settings, problem, data);
   }
   if (chooses_privacy) choose_privacy_keys(settings, problem, data);
@@ -367,11 +495,18 @@ Settings auto_config(Settings settings, const DataShape& shape) {
            problem.tflop, once + each, enough, std::ceil(enough * (minutes > 0 ? minutes / problem.tflop : 0.3)),
            minutes > 0 ? "on this machine" : "on two CPU cores");
     }
-    const double max = problem.is_gan                      ? 999'999'999
-                       : problem.is_gaussian && given == 0 ? 2'000
-                                                           : 10'000;  // By then dp-merf has converged.
+    const double max =
+        problem.is_gan
+            ? std::clamp(std::floor(max_steps / static_cast<double>(steps_per_turn(settings))), 1., 999'999'999.)
+        : problem.is_gaussian && given == 0 ? 2'000
+                                            : 10'000;  // By then dp-merf has converged.
     settings.set_integer("run.iterations", std::llround(std::min(max, std::floor((problem.tflop - once) / each))));
     settings.set(fmt::format("run.tflop={}", problem.tflop));
+  }
+  if (chooses_networks && problem.is_gan && is_open(open, "discriminator")) {  // Augmentation adds no FLOPs.
+    problem.epochs = planned_epochs(settings, data);
+    if (augments(problem))
+      settings.set("discriminator.layers=" + to_toml(with_networks(open, problem, data).raw("discriminator.layers")));
   }
   if (calibrates) calibrate(settings, data);
   if (chooses_networks) {  // An evaluation costs as much as a few iterations.
@@ -404,7 +539,17 @@ std::vector<std::string> auto_config_warnings(const Settings& settings, const Da
         "images, which the generator is likely to copy; run `agon audit` there before releasing samples",
         tiny, sizes.size(), tiny == 1 ? "has" : "have", min_size, std::ranges::min(sizes)));
   if (config_of(settings).generator.net != "auto") return warnings;
-  const int64_t steps = algorithm_of(settings).takes_turns ? config_of(settings).algorithm.local_steps : 1;
+  const int64_t steps = steps_per_turn(settings), workers = config_of(settings).world.workers;
+  if (workers > kMaxDiscriminators && active_discriminators(settings) == kSharedDiscriminators)
+    warnings.push_back(
+        fmt::format("to save memory, the {} workers take turns with {} discriminators; algorithm.discriminators = 0 "
+                    "gives each its own",
+                    workers, kSharedDiscriminators));
+  if (!has_measured_width(settings, data))
+    warnings.push_back(
+        fmt::format("the networks are {} channels wide, but the automatic settings were measured only up to {} for "
+                    "such images; look at the samples during the run, and lower the learning rates if they collapse",
+                    width_of(settings), measured_width(is_color_or_masked(data))));
   if (const int64_t iterations = iterations_of(settings);
       iterations * steps < kMinIterations && !algorithm_of(settings).iterates_over_epochs && !has_warm_start(settings))
     warnings.push_back(fmt::format(

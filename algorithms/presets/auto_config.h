@@ -6,6 +6,12 @@
 
 namespace agon {
 
+/// Describes the GPUs that auto_config() plans for. The default stands for CPUs.
+struct Hardware {
+  int64_t gpus = 0;           ///< one for each rank
+  DeviceProperties gpu = {};  ///< of rank 0
+};
+
 /// Returns whether auto_config() has anything left to choose in `settings`.
 bool needs_auto_config(const Settings& settings);
 
@@ -16,9 +22,17 @@ bool needs_auto_config(const Settings& settings);
 ///   run.iterations = "auto"                      spends run.tflop, or a default budget if that is 0
 ///   privacy.epsilon > 0                          calibrates the noise, and chooses the defaults of the other privacy
 ///                                                keys, the batch size and, with automatic networks, the algorithm
-/// Ignores run.minutes; see convert_minutes(). Throws Error(kData) for images larger than 512 x 512 pixels, and
+/// With GPUs, automatic networks get tf32, at least one worker for each GPU and, as the budget allows, a larger batch.
+/// Ignores run.minutes; see complete_settings(). Throws Error(kData) for images larger than 512 x 512 pixels, and
 /// Error(kUsage) if the budget is too small for one iteration or privacy.epsilon cannot be reached.
-Settings auto_config(Settings settings, const DataShape& data);
+Settings auto_config(Settings settings, const DataShape& data, const Hardware& hardware = {});
+
+/// Returns whether the networks that auto_config() has chosen are no wider than those that were measured.
+bool has_measured_width(const Settings& settings, const DataShape& data);
+/// Returns how often the discriminators see each sample in a run with the result of auto_config().
+double planned_epochs(const Settings& settings, const DataShape& data);
+/// Limits the epochs of small images without augmentation, and those that a GPU's default budget buys.
+inline constexpr double kManyEpochs = 500;
 
 /// Returns the warning that `spent`, which is per image because of `cause`, protects the largest group much less.
 std::string unused_groups_warning(const Accountant& spent, double delta, int64_t largest_group, const char* cause);

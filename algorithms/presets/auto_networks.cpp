@@ -38,18 +38,18 @@ json bias_field(const Shape& image) {
 
 // Returns the channels of the feature maps after `level` >= 1 halvings, in both networks. Iterations count for more
 // than width: 16 channels with five times the budget of 8 gain under 2 points on MNIST. Color images were
-// measured up to 32 (docs/results/color.md); the other steps above 16 are extrapolated. A run that continues another
+// measured up to 32 (docs/results/color.md); for larger budgets see scale_up(). A run that continues another
 // keeps its channels, and halves them for each further level.
 int64_t channels_at(const Problem& problem, int64_t level) {
   if (const int64_t depth = problem.levels() - level, known = std::ssize(problem.inherited); known > 0)
     return depth < known ? problem.inherited[depth].channels
                          : std::max<int64_t>(8, problem.inherited.back().channels >> (depth - known + 1));
   const double budget = problem.relative_tflop();
-  const int64_t width = problem.has_target || !problem.is_gan   ? 16
+  const int64_t width = problem.width > 0                       ? problem.width
+                        : problem.has_target || !problem.is_gan ? 16
                         : budget < 2                            ? 8
-                        : budget < (problem.is_color ? 12 : 50) ? 16
-                        : budget < 800                          ? 32
-                                                                : 64;
+                        : budget < 12                           ? 16
+                                                                : measured_width(problem.is_color);
   return width << std::min<int64_t>(level - 1, 2);
 }
 
@@ -143,16 +143,19 @@ json auto_generator(const Problem& problem) {
   return layers;
 }
 
+// On small images, augmentation costs accuracy (Fashion-MNIST, 290 epochs: 73.7 against 80.0), but prevents copies in
+// very long runs (1,450 epochs: 0.5% against 10%). Larger images need it sooner: without it, X-rays of 64 x 64 have
+// stripes and lack ribs. For color images, the threshold separates the runs of docs/results/color.md as they were made.
+bool augments(const Problem& problem) {
+  const bool is_large = problem.is_color ? !problem.has_masks && !problem.given_masks : problem.levels() > 3;
+  return !problem.is_float && !problem.has_target && problem.levels() > 0 &&
+         problem.epochs > (is_large ? 100 : kManyEpochs);
+}
+
 json auto_discriminator(const Problem& problem) {
   json layers = json::array();
   const auto add = [&](std::initializer_list<json> more) { std::ranges::copy(more, std::back_inserter(layers)); };
-  // On small images, augmentation costs accuracy (Fashion-MNIST, 290 epochs: 73.7 against 80.0), but prevents copies in
-  // very long runs (1,450 epochs: 0.5% against 10%). Larger images need it sooner: without it, X-rays of 64 x 64 have
-  // stripes and lack ribs. A TFLOP buys about 70,000 images of 28 x 28.
-  // With the rules for color, translation made the generator of blood cells collapse.
-  const double epochs = 70'000 * problem.relative_tflop() / static_cast<double>(problem.count);
-  if (!problem.is_float && !problem.has_target && problem.levels() > 0 &&
-      epochs > (problem.levels() > 3 && !problem.is_color ? 100 : 500))
+  if (augments(problem))  // With the rules for color, translation made the generator of blood cells collapse.
     layers.push_back({{"layer", "augment"},
                       {"color", 0.5},
                       {"translation", problem.is_color || problem.given_masks ? 0.0 : 0.06},

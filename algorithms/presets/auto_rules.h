@@ -10,6 +10,11 @@
 namespace agon::auto_rules {
 
 constexpr double kMnistPixels = 28 * 28;
+/// Bounds the Problem::relative_tflop() for which the rules were measured.
+constexpr double kMeasuredTflop = 64;
+
+/// Returns the largest width that was measured. The width is the number of channels at the highest resolution.
+constexpr int64_t measured_width(bool is_color) { return is_color ? 32 : 16; }
 
 /// Describes one level of an automatic generator.
 struct Level {
@@ -37,6 +42,10 @@ struct Problem {
   bool has_attributes = false;
   bool is_gaussian = false;  ///< the generator is fitted to one Gaussian for each class: dp-merf on 8-bit images
   std::vector<Level> inherited = {};  ///< the levels of the generator that the run starts from, coarsest first
+  int64_t gpus = 0;
+  int64_t width = 0;        ///< beyond measured_width(); 0: it follows from the budget
+  double batch_factor = 1;  ///< multiplies the measured batch size
+  double epochs = 0;        ///< see planned_epochs(); 0 until the iterations are known
 
   bool is_signal() const { return is_float && image.height == 1; }
   double pixels() const { return static_cast<double>(image.height * image.width); }
@@ -65,6 +74,8 @@ int64_t channels_at(const Problem& problem, int64_t level);
 std::vector<Level> inherited_levels(const Settings& settings, const Problem& problem);
 /// Returns the generator's layers.
 nlohmann::json auto_generator(const Problem& problem);
+/// Returns whether the discriminator augments its input.
+bool augments(const Problem& problem);
 /// Returns the layers of the discriminator on pixels.
 nlohmann::json auto_discriminator(const Problem& problem);
 /// Returns stages 2 to 4 of the pretrained `model`, and a small head on each (Sauer et al. 2021), as the outputs

@@ -2,11 +2,11 @@
 
 #include <algorithm>
 #include <chrono>
+#include <cmath>
 
 #include "algorithms/core/algorithm.h"
 #include "algorithms/core/annotated_data.h"
 #include "algorithms/core/options.h"
-#include "algorithms/presets/auto_config.h"
 #include "algorithms/train/stopwatch.h"
 
 namespace agon {
@@ -39,9 +39,17 @@ Dataset blank_dataset(const DataShape& data, const Settings& settings, int64_t c
 }
 
 /// Returns the FLOP/s with which this process trains with the resolved `settings`.
-double training_flops(Settings settings, const DataShape& data) {
+double training_flops(Settings settings, const DataShape& data, int64_t gpus) {
   constexpr double kSeconds = 1.5;
   if (!data.workers.empty()) settings.set_integer("world.workers", std::ssize(data.workers));
+  double speedup = 1;  // of all GPUs over one; see docs/how-to/multi-gpu.md
+  if (const char* key = "algorithm.data_parallel"; gpus > 1 && settings.has(key) && settings.raw(key) == true) {
+    const int64_t workers = config_of(settings).world.workers, share = (workers + gpus - 1) / gpus;
+    settings.set_integer("world.workers", share);
+    speedup = 0.8 * static_cast<double>(workers) / static_cast<double>(share);
+  } else if (gpus > 1 && !algorithm_of(settings).takes_turns) {  // A quarter of the FLOPs may stay on rank 0.
+    speedup = 4 / (1 + 3 / static_cast<double>(std::min(gpus, config_of(settings).world.workers)));
+  }
   for (const char* assignment :
        {"privacy.epsilon=0", "data.partition=iid", "world.ranks=[]", "world.server=auto", "world.transport=host"})
     settings.set(assignment);
@@ -57,34 +65,75 @@ double training_flops(Settings settings, const DataShape& data) {
     context.device()->synchronize();
     context.trace().finish(context.membership().alive());
   };
-  iterate();  // builds plans
+  // Builds plans. A GPU also autotunes and captures graphs, those of lazy penalties too.
+  for (int i = 0; i < (gpus > 0 && !algorithm_of(settings).takes_turns ? 8 : gpus > 0 ? 2 : 1); ++i) iterate();
   context.trace().take_comm_stats();
   Stopwatch time;
   while (time.seconds() < kSeconds) {
     const Stopwatch::Scope timed(time);
     iterate();
   }
-  return context.world().comm_stats().flops() / time.seconds();
+  return speedup * context.world().comm_stats().flops() / time.seconds();
+}
+
+/// Returns `settings` with the default budget of GPUs, if they have no budget and train an automatic GAN on images.
+Settings with_gpu_budget(Settings settings, const DataShape& data, const Hardware& hardware) {
+  constexpr double kMinutesPerTflop = 0.3;  // on two cores
+  const RunConfig& config = config_of(settings);
+  if (config.run.iterations.word.empty() || config.run.tflop > 0 || config.run.minutes > 0 ||
+      config.generator.net != "auto" || is_private(settings) || !algorithm_of(settings).has_discriminators ||
+      data.sample.flat())
+    return settings;
+  const double on_cpus = config_of(auto_config(settings, data)).run.tflop;
+  settings.set(fmt::format("run.minutes={}", std::ceil(kMinutesPerTflop * on_cpus)));
+  settings = convert_minutes(std::move(settings), data, hardware);
+  for (double tflop = config_of(settings).run.tflop; tflop > on_cpus;) {
+    const Settings resolved = auto_config(settings, data, hardware);
+    const double excess = planned_epochs(resolved, data) / kManyEpochs;
+    if (excess <= 1 && has_measured_width(resolved, data)) break;
+    tflop = std::max(on_cpus, std::floor(tflop / std::max(excess, 1.2)));
+    settings.set(fmt::format("run.tflop={}", tflop));
+  }
+  return settings;
 }
 
 }  // namespace
 
-Settings convert_minutes(Settings settings, const DataShape& data) {
+Settings convert_minutes(Settings settings, const DataShape& data, const Hardware& hardware) {
   const double seconds = 60 * config_of(settings).run.minutes;
   if (seconds == 0 || config_of(settings).run.tflop > 0) return settings;
   // The networks depend on the budget, and the speed on the networks, so measure again if the first guess changes them.
   Settings trial = settings;
   trial.set_integer("run.iterations", 1'000'000);
   std::string measured;
-  for (int round = 0; round < 2; ++round) {
-    const Settings resolved = auto_config(trial, data);
-    if (resolved.raw("generator.layers").dump() == measured) break;
-    measured = resolved.raw("generator.layers").dump();
-    const std::string budget = fmt::format("run.tflop={:.3g}", training_flops(resolved, data) * seconds / 1e12);
+  for (int round = 0; round < (hardware.gpus > 0 ? 4 : 2); ++round) {
+    const Settings resolved = auto_config(trial, data, hardware);
+    const std::string size = resolved.raw("generator.layers").dump() + resolved.raw("algorithm.batch_size").dump();
+    if (std::exchange(measured, size) == size) break;
+    const std::string budget =
+        fmt::format("run.tflop={:.3g}", training_flops(resolved, data, hardware.gpus) * seconds / 1e12);
     trial.set(budget);
     settings.set(budget);
   }
   return settings;
+}
+
+Settings complete_settings(Settings settings, const DataShape& data, Communicator& processes) {
+  if (!needs_auto_config(settings)) return settings;
+  Hardware hardware;
+  if (processes.rank() == 0) {
+    const DeviceProperties gpu = open_device(config_of(settings).run.device, 1)->properties();
+    if (gpu.is_gpu() && !gpu.deterministic) {
+      hardware = {processes.size(), gpu};
+      settings = with_gpu_budget(std::move(settings), data, hardware);
+    }
+    settings = convert_minutes(std::move(settings), data, hardware);
+  }
+  for (int64_t* value : {&hardware.gpus, &hardware.gpu.multiprocessors, &hardware.gpu.compute_capability})
+    *value = processes.broadcast(*value);
+  for (const std::string key : {"run.minutes", "run.tflop"})
+    settings.set(key + "=" + processes.broadcast(settings.raw(key).dump()));
+  return auto_config(std::move(settings), data, hardware);
 }
 
 double best_seconds(Device& device, const std::function<void()>& run, int queued) {

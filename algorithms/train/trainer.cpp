@@ -29,13 +29,17 @@ namespace agon {
 
 namespace {
 
-/// Returns `settings` with nothing left to choose. Only rank 0 converts run.minutes, so that all ranks agree.
-Settings complete_settings(Settings settings, const DataSource& data, Communicator& processes) {
-  if (!needs_auto_config(settings)) return settings;
+/// Returns complete_settings(). Warns if what it chooses for one process does not fit in memory.
+Settings choose_settings(const Settings& open, const DataSource& data, Communicator& processes) {
+  if (!needs_auto_config(open)) return open;
   const DataShape shape = shape_of(data);
-  if (processes.rank() == 0) settings = convert_minutes(std::move(settings), shape);
-  settings.set("run.tflop=" + processes.broadcast(settings.raw("run.tflop").dump()));
-  return auto_config(std::move(settings), shape);
+  const Settings settings = complete_settings(open, shape, processes);
+  if (processes.size() > 1) return settings;
+  const DeviceProperties device = open_device(config_of(settings).run.device, 1)->properties();
+  if (const std::string warning = memory_warning(settings, plan_memory(settings, shape, device), device);
+      !warning.empty())
+    spdlog::warn("warning: {}", warning);
+  return settings;
 }
 
 }  // namespace
@@ -65,7 +69,7 @@ struct Trainer::Impl {
        bool rolls_back = false)
       : inputs{ranks},
         rolled_back(rolls_back),
-        settings(complete_settings(run_settings, run_data, *ranks)),
+        settings(choose_settings(run_settings, run_data, *ranks)),
         data(run_data),
         context(settings, data, std::move(ranks)),
         fingerprint(run_fingerprint(settings, context, data)),

@@ -198,8 +198,13 @@ PlanResult plan_run(const SettingsArguments& arguments, const Frontend& frontend
   const SettingsSource source = settings_source(arguments.source.empty() ? "auto" : arguments.source);
   Settings settings = resolve_settings(source.text, source.origin, overrides_of(arguments));
   const DataShape shape = data_shape(settings, frontend);
-  settings = auto_config(convert_minutes(settings, shape), shape);
-  const nlohmann::json result = plan(settings, shape);
+  settings = complete_settings(settings, shape, *local_communicator());
+  nlohmann::json result = plan(settings, shape);
+  const DeviceProperties device = open_device(config_of(settings).run.device, 1)->properties();
+  const nlohmann::json memory = plan_memory(settings, shape, device);
+  result["memory"].update(memory);
+  if (const std::string warning = memory_warning(settings, memory, device); !warning.empty())
+    frontend.print("warning: {}\n", warning);
   for (const std::string& warning : auto_config_warnings(settings, shape)) frontend.print("warning: {}\n", warning);
   return {settings, result};
 }

@@ -47,9 +47,82 @@ TEST(AutoConfig, SpendsTheBudget) {
     for (const double tflop : {2.0, 10.0, 300.0}) {
       const double spent = planned_tflop(auto_config(unresolved({fmt::format("run.tflop={}", tflop)}), data), data);
       EXPECT_LE(spent, tflop * 1.001);
-      EXPECT_GT(spent, tflop * 0.98);
+      EXPECT_GT(spent, tflop * (tflop < 64 ? 0.98 : 0.9)) << "beyond the measured budgets, the batch is rounded down";
     }
   EXPECT_EQ(auto_config(unresolved(), kMnist).number("run.tflop"), 10);
+}
+
+const Hardware kT4{1, {40, 75}}, kH100{1, {132, 90}}, kEightH100{8, kH100.gpu};
+
+Settings for_budget(double tflop, const DataShape& data, const Hardware& hardware, std::vector<std::string> more = {}) {
+  more.insert(more.end(), {fmt::format("run.tflop={}", tflop), "discriminator.backbone=none"});
+  return auto_config(unresolved(more), data, hardware);
+}
+
+int64_t images_per_iteration(const Settings& settings) {
+  return settings.integer("world.workers") * settings.integer("algorithm.batch_size");
+}
+
+TEST(AutoConfig, ALargerBudgetNeverBuysFewerIterationsOrASmallerGenerator) {
+  const DataShape photos{.sample = {64, 64, 3}, .count = 20'000};
+  for (const auto& [data, first] : {std::pair{kMnist, 2.0}, {photos, 64.0}})  // from the last measured width on
+    for (const Hardware& hardware : {Hardware{}, kH100}) {
+      int64_t iterations = 0, parameters = 0;
+      for (double tflop = first; tflop < 3e5; tflop *= 1.7) {
+        const Settings settings = for_budget(tflop, data, hardware);
+        const int64_t size = make_gan_config(settings, data).generator.network->parameters();
+        EXPECT_GE(settings.integer("run.iterations"), std::exchange(iterations, settings.integer("run.iterations")))
+            << tflop;
+        EXPECT_GE(size, std::exchange(parameters, size)) << tflop;
+      }
+    }
+}
+
+TEST(AutoConfig, WarnsOfWidthsThatWereNotMeasured) {
+  const auto warnings = [](double tflop) {
+    return fmt::format("{}", auto_config_warnings(for_budget(tflop, kMnist, {}), kMnist));
+  };
+  EXPECT_EQ(warnings(50), "[]");
+  EXPECT_NE(warnings(1000).find("measured only up to 16"), std::string::npos) << warnings(1000);
+}
+
+TEST(AutoConfig, TheBatchGrowsWithTheGpusButNotWithinTheMeasuredBudgets) {
+  const DataShape photos{.sample = {128, 128, 3}, .count = 20'000};
+  int64_t images = 0;
+  for (const Hardware& hardware : {Hardware{}, kT4, kH100, kEightH100}) {
+    const Settings settings = for_budget(3e6, photos, hardware);
+    EXPECT_GT(images_per_iteration(settings), std::exchange(images, images_per_iteration(settings)));
+    EXPECT_EQ(settings.raw("algorithm.data_parallel"), hardware.gpus > 1);
+    EXPECT_EQ(settings.text("run.precision"), hardware.gpu.compute_capability == 90 ? "tf32" : "fp32");
+  }
+  EXPECT_EQ(images_per_iteration(for_budget(10, kMnist, kH100)), 100);
+  EXPECT_EQ(for_budget(3e5, kMnist, kEightH100, {"data.partition=one-class"}).raw("algorithm.data_parallel"), false);
+  EXPECT_EQ(for_budget(10, kMnist, kH100, {"privacy.epsilon=10", "algorithm.name=dp-gan"}).text("run.precision"),
+            "fp32");
+}
+
+TEST(AutoConfig, EightGpusAreSixTimesAsFastAsOneByTheCostModel) {
+  const DataShape photos{.sample = {128, 128, 3}, .count = 20'000};
+  const auto images_per_second = [&](int64_t gpus) {  // with the rates of docs/how-to/multi-gpu.md
+    const Settings settings =
+        for_budget(1000, photos, {},
+                   {fmt::format("world.workers={}", gpus), "algorithm.data_parallel=true", "algorithm.batch_size=32",
+                    "run.iterations=100", "sim.worker_flops=2e13", "sim.bandwidth=2e11", "sim.latency=1e-5"});
+    return static_cast<double>(images_per_iteration(settings)) /
+           plan(settings, photos)["seconds_simulated"].get<double>();
+  };
+  EXPECT_GT(images_per_second(8) / images_per_second(1), 6);
+}
+
+TEST(AutoConfig, TheMemorySaversWork) {
+  const auto gibibytes = [](const std::vector<std::string>& overrides) {
+    return plan_memory(auto_config(unresolved(overrides), kMnist), kMnist, {})["total"].get<double>() / (1 << 30);
+  };
+  EXPECT_GT(gibibytes({"world.workers=500"}), 1);
+  EXPECT_LT(gibibytes({"world.workers=500", "algorithm.discriminators=10"}), 0.3);
+  EXPECT_LT(gibibytes({"world.workers=10000"}), 0.5);
+  EXPECT_LT(gibibytes({"world.workers=500", "algorithm.name=fl-gan", "algorithm.workers_per_chunk=10"}),
+            gibibytes({"world.workers=500", "algorithm.name=fl-gan"}) / 3);
 }
 
 TEST(AutoConfig, BudgetsApplyToOtherPresets) {
@@ -203,6 +276,7 @@ TEST(AutoConfig, AugmentsOnlyInRunsOfManyEpochs) {
   EXPECT_FALSE(augments(28, 1000, 4));
   EXPECT_TRUE(augments(64, 1000, 30));
   EXPECT_FALSE(augments(64, 60'000, 30));
+  EXPECT_FALSE(augments(28, 60'000, 450)) << "wider networks see fewer images for each TFLOP";
 }
 
 TEST(AutoConfig, NeverTranslatesColorImages) {
