@@ -51,7 +51,7 @@ foreach(test ${tests})
     endif()
   endif()
   set_property(TEST ${test} PROPERTY LABELS ${labels})
-  if(NOT program MATCHES "^(backbones|models)_test$")  # The others must not depend on which models a machine has.
+  if(NOT program MATCHES "^(backbones|models|utilization)_test$")  # The others must not depend on which models a machine has.
     set_property(TEST ${test} APPEND PROPERTY ENVIRONMENT HF_HUB_OFFLINE=1 HF_HUB_CACHE=/nonexistent)
   endif()
 endforeach()

@@ -1,0 +1,256 @@
+// How well the preset `auto` uses a GPU: launches, uploads, synchronizations, grid sizes and memory. The GPU is
+// "cuda-emulated" with computation turned off, so that the shapes can be those of real runs.
+#include <dlfcn.h>
+
+#include <set>
+
+#include "algorithms/presets/auto_config.h"
+#include "algorithms/presets/presets.h"
+#include "algorithms/train/speed.h"
+#include "kernels/runtime/counting_device.h"
+#include "tests/kernels/cuda_emulation/control.h"
+#include "tests/support/training.h"
+
+namespace agon {
+namespace {
+
+using cuda_emulation::Control;
+
+struct Gpu {
+  const char* name;
+  int multiprocessors, compute_capability;
+  double tflop;  // a guess of what a few minutes buy
+};
+constexpr Gpu kT4{"T4", 40, 75, 300}, k4090{"4090", 128, 89, 1500}, kH100{"H100", 132, 90, 3000};
+
+struct Workload {
+  std::string name;
+  Shape shape;
+  int64_t count;
+  std::vector<std::string> overrides = {};
+  int64_t graphs = 2;  // the most launches in an iteration
+  int64_t copies = 2;  // between host and device
+  int64_t waits = 0;
+};
+void PrintTo(const Workload& workload, std::ostream* out) { *out << workload.name; }
+
+const std::string kEpsilon = "privacy.epsilon=10", kNoHeads = "discriminator.backbone=none";
+constexpr const char* kBackbone = "timm/mobilenetv3_small_100.lamb_in1k";
+const Workload kWorkloads[] = {
+    {"gray_28", {28, 28, 1}, 60'000},  // The two copies are the scheduled learning rates.
+    {"color_64", {64, 64, 3}, 4'000, {kNoHeads}},
+    {"color_256", {256, 256, 3}, 500, {kNoHeads}},
+    {"backbone",
+     {64, 64, 3},
+     2'000,
+     {std::string("discriminator.backbone=") + kBackbone, "discriminator.backbone_start=0"}},
+    {"masks", {64, 64, 3}, 2'000, {"algorithm.local_steps=8"}},
+    {"dp_sgd", {28, 28, 1}, 60'000, {kEpsilon, "algorithm.name=md-gan", "run.tflop=10"}, 3, 7},
+    // Three steps of DP-SGD. The loss on the mean embedding is computed on the host.
+    {"dp_gan",
+     {28, 28, 1},
+     6'000,
+     {kEpsilon, "algorithm.name=dp-gan", "algorithm.warm_start=2", "run.tflop=10"},
+     9,
+     22,
+     1},
+    {"dp_merf", {28, 28, 1}, 6'000, {kEpsilon, "run.tflop=1"}, 4, 5, 1},
+};
+
+/// Returns black images in ten classes, with masks if the workload's name says so.
+DataSource data_of(const Workload& workload) {
+  const auto [height, width, channels] = workload.shape;
+  const auto pixels = std::make_shared<std::vector<uint8_t>>(workload.count * workload.shape.size());
+  DatasetContents contents{.name = "black",
+                           .count = workload.count,
+                           .channels = channels,
+                           .height = height,
+                           .width = width,
+                           .images = pixels->data(),
+                           .storage = pixels};
+  for (int32_t i = 0; i < workload.count; ++i) contents.labels.push_back(i % 10);
+  for (int64_t i = 0; i < workload.count; ++i)
+    std::memcpy(&(*pixels)[i * workload.shape.size()], &i, 4);  // distinct records
+  if (workload.name == "masks") {
+    contents.annotations.mask_values = {0, 255};
+    contents.annotations.masks = std::make_shared<std::vector<uint8_t>>(workload.count * height * width);
+  }
+  return {Dataset(std::move(contents))};
+}
+
+class EmulatedGpu : public testing::Test {
+ protected:
+  void SetUp() override {
+    open_device("cuda-emulated");
+    void* library = dlopen("libagon_cuda_emulated.so", RTLD_NOW | RTLD_NOLOAD);
+    control_ = reinterpret_cast<cuda_emulation::ControlEntry*>(dlsym(library, "cuda_emulation_control"))();
+    setenv("AGON_CACHE", cache_.path().c_str(), 1);
+    unsetenv("AGON_CUDA_ALGO");
+    unsetenv("AGON_CUDA_GRAPHS");
+    play(kH100);
+  }
+  Control& control() { return *control_; }
+  void play(const Gpu& gpu) {
+    control() = {.multiprocessors = gpu.multiprocessors,
+                 .compute_capability = gpu.compute_capability,
+                 .memory = size_t{80} << 30,
+                 .computes = false};
+  }
+  static Settings open_settings(std::vector<std::string> overrides) {
+    overrides.push_back("run.device=cuda-emulated");
+    return training::settings_of(preset("auto").toml, overrides);
+  }
+
+ private:
+  Control* control_ = nullptr;
+  const ScratchFolder cache_;
+};
+
+class Utilization : public EmulatedGpu, public testing::WithParamInterface<Workload> {
+ protected:
+  void SetUp() override {
+    EmulatedGpu::SetUp();
+    if (const std::string reason = GetParam().name == "backbone" ? model_problem(kBackbone) : ""; !reason.empty())
+      GTEST_SKIP() << reason;
+  }
+  Settings settings_for(const Gpu& gpu, std::vector<std::string> overrides = {}) {
+    play(gpu);
+    overrides.push_back(fmt::format("run.tflop={}", gpu.tflop));
+    std::ranges::copy(GetParam().overrides, std::back_inserter(overrides));
+    return complete_settings(open_settings(overrides), shape_of(data_), *local_communicator());
+  }
+  static void iterate(TrainContext& context, Algorithm& algorithm, int count) {
+    for (int i = 0; i < count; ++i) {
+      context.world().next_iteration();
+      algorithm.run_iteration();
+      context.device()->flush();
+    }
+  }
+
+  const DataSource data_ = data_of(GetParam());
+};
+
+TEST_P(Utilization, ASteadyIterationIsAFewGraphs) {
+  setenv("AGON_CUDA_ALGO", "cublas", 1);  // Timing would take longer than the test.
+  TrainContext context(settings_for(kT4), data_);
+  const std::unique_ptr<Algorithm> algorithm = make_algorithm(context);
+  iterate(context, *algorithm, 130);  // The EMA's decay is constant from iteration 128 to 255.
+  // A Poisson batch of a rare size, and a worker's rare kind of turn, are launched eagerly at first.
+  constexpr int kIterations = 40;
+  int64_t steady = 0;
+  for (int i = 0; i < kIterations; ++i) {
+    const Control before = control();
+    iterate(context, *algorithm, 1);
+    if (control().nodes > before.nodes) continue;
+    ++steady;
+    const int64_t graphs = control().graph_launches - before.graph_launches;
+    EXPECT_LE(graphs, GetParam().graphs);
+    EXPECT_LE(control().host_copies - before.host_copies, GetParam().copies);
+    EXPECT_LE(control().waits - before.waits, GetParam().waits);
+    EXPECT_EQ(control().allocations, before.allocations);
+    if (steady == 1)
+      fmt::print("{} graphs, {} copies, {} waits\n", graphs, control().host_copies - before.host_copies,
+                 control().waits - before.waits);
+  }
+  EXPECT_GE(steady, kIterations - (context.privacy() ? 10 : 4));
+}
+
+/// Launches each operation alone, and notes those that leave more than half of the multiprocessors idle although each
+/// of their blocks has about 20 microseconds of work.
+struct GridChecker final : Device {
+  explicit GridChecker(Control& control) : control(control) {}
+  std::string name() const override { return gpu->name(); }
+  std::string description() const override { return gpu->description(); }
+  DeviceProperties properties() const override { return gpu->properties(); }
+  void* allocate(size_t bytes) override { return gpu->allocate(bytes); }
+  void release(void* memory) noexcept override { gpu->release(memory); }
+  void upload(void* to, const void* from, size_t bytes) override { gpu->upload(to, from, bytes); }
+  void download(void* to, const void* from, size_t bytes) override { gpu->download(to, from, bytes); }
+  void copy(void* to, const void* from, size_t bytes) override { gpu->copy(to, from, bytes); }
+  void flush() override { gpu->flush(); }
+  void synchronize() override { gpu->synchronize(); }
+#define AGON_CHECK(Operation)                                         \
+  void run(const ops::Operation& operation) override {                \
+    check(#Operation, cost(operation), [&] { gpu->run(operation); }); \
+  }
+  AGON_OPERATIONS(AGON_CHECK)
+#undef AGON_CHECK
+
+  void check(const char* name, const Cost& work, const std::function<void()>& run) {
+    constexpr double kBytesPerBlock = 512e3, kFlopsPerBlock = 4e6;
+    gpu->flush();
+    control.fewest_blocks = INT64_MAX;
+    control.most_blocks = 0;
+    run();
+    gpu->flush();
+    // Each kernel of an operation is charged with all of its work, except those for a table of weights or the biases.
+    const bool has_helper = std::set<std::string>{"Resize", "DenseStep"}.contains(name);
+    const auto blocks = static_cast<double>(has_helper ? control.most_blocks : control.fewest_blocks);
+    ++operations;
+    if (2 * blocks < control.multiprocessors &&
+        (work.bytes > kBytesPerBlock * blocks || work.flops > kFlopsPerBlock * blocks))
+      idle.insert(fmt::format("{}: {} blocks for {:.1f} MB and {:.0f} MFLOP", name, blocks, work.bytes / 1e6,
+                              work.flops / 1e6));
+  }
+
+  Control& control;
+  const std::shared_ptr<Device> gpu = open_device("cuda-emulated");
+  int64_t operations = 0;
+  std::set<std::string> idle;
+};
+
+TEST_P(Utilization, EveryKernelFillsTheGpu) {
+  setenv("AGON_CUDA_GRAPHS", "0", 1);
+  for (const Gpu& gpu : {kT4, k4090, kH100}) {
+    unsetenv("AGON_CUDA_ALGO");
+    const Settings settings = settings_for(gpu);
+    setenv("AGON_CUDA_ALGO", "tiles", 1);  // The libraries choose their own grids.
+    const auto checker = std::make_shared<GridChecker>(control());
+    TrainContext context(settings, data_, local_communicator(), checker);
+    iterate(context, *make_algorithm(context), 4);
+    EXPECT_GT(checker->operations, 40);
+    for (const std::string& kernel : checker->idle) ADD_FAILURE() << gpu.name << ", " << kernel;
+  }
+}
+
+TEST_P(Utilization, ThePlanKnowsTheMemory) {
+  const Settings settings = settings_for(kT4, {"run.iterations=4"});
+  const double planned = plan_memory(settings, shape_of(data_), open_device("cuda-emulated")->properties())["total"];
+  control().peak_memory = 0;
+  Trainer trainer(settings, data_);
+  trainer.add_observer(std::make_shared<Observer>());  // so that samples are drawn
+  trainer.fit();
+  const auto requested = static_cast<double>(control().peak_memory);
+  fmt::print("planned {:.0f} MiB, requested {:.0f}\n", planned / (1 << 20), requested / (1 << 20));
+  EXPECT_NEAR(planned / requested, 1, 0.2);
+}
+
+INSTANTIATE_TEST_SUITE_P(Auto, Utilization, testing::ValuesIn(kWorkloads), testing::PrintToStringParamName());
+
+TEST_F(EmulatedGpu, TheDefaultBudgetIsInMinutesUnlessResultsMustBeDeterministic) {
+  const DataShape data{.sample = {28, 28, 1}, .classes = 10, .count = 60'000};
+  const auto resolve = [&] { return complete_settings(open_settings({}), data, *local_communicator()); };
+  const Settings settings = resolve();
+  EXPECT_EQ(settings.number("run.minutes"), 3);
+  EXPECT_GT(settings.number("run.tflop"), 10) << "a GPU that computes nothing is fast";
+  EXPECT_LE(planned_epochs(settings, data), kManyEpochs);
+  EXPECT_TRUE(has_measured_width(settings, data));
+  EXPECT_EQ(settings.text("run.precision"), "tf32");
+  setenv("AGON_CUDA_ALGO", "tiles", 1);
+  EXPECT_EQ(resolve().to_toml(), auto_config(open_settings({}), data).to_toml());
+}
+
+TEST_F(EmulatedGpu, ThePlanNamesWhatToChangeIfTheMemoryDoesNotSuffice) {
+  const DeviceProperties t4{40, 75, int64_t{15} << 30};
+  const auto warning = [&](int64_t count, const std::vector<std::string>& overrides) {
+    const DataShape data{.sample = {256, 256, 3}, .count = count};
+    const Settings settings = auto_config(open_settings(overrides), data);
+    return memory_warning(settings, plan_memory(settings, data, t4), t4);
+  };
+  EXPECT_EQ(warning(2'000, {kNoHeads}), "");
+  EXPECT_NE(warning(100'000, {kNoHeads}).find("the GPU has 15.0 GiB; the dataset takes most"), std::string::npos);
+  EXPECT_NE(warning(2'000, {kNoHeads, "world.workers=500"}).find("set algorithm.discriminators"), std::string::npos);
+}
+
+}  // namespace
+}  // namespace agon
