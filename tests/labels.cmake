@@ -18,6 +18,7 @@ set(needs_docs_test build:agon_cli build:agon_bench build:transports build:emula
     pip:onnx)  # for its NumPy
 set(needs_export_test build:export_test pip:onnx pip:onnxruntime)
 set(needs_image_formats_test build:print_frames)
+set(needs_launchers_test build:agon_cli build:transports apt:slurm apt:torch)
 set(needs_masks_test build:agon_cli build:transports pip:onnx pip:onnxruntime)
 set(needs_networks_test build:agon_cli build:transports build:layer_and_term)
 set(needs_summaries_test build:agon_cli apt:plots)

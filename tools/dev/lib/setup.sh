@@ -37,7 +37,8 @@ packages_of() {
     venv) echo python3-venv python3-dev ;;  # for what comes from PyPI, and the Python module
     plots) echo python3-matplotlib python3-scipy ;;
     torch) echo python3-torch libopenblas0-pthread ;;
-    *) echo "setup: unknown package group '$1'; the groups are build, test, docs, bundle, ci, ccache, extra, data, venv, plots, torch" >&2; return 2 ;;
+    slurm) echo slurmctld slurmd slurm-client munge ;;
+    *) echo "setup: unknown package group '$1'; the groups are build, test, docs, bundle, ci, ccache, extra, data, venv, plots, torch, slurm" >&2; return 2 ;;
   esac
 }
 
