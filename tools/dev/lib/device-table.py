@@ -6,7 +6,7 @@ import re
 import sys
 
 folder = sys.argv[1]
-STEPS = ("look", "tests", "speed", "pytorch", "train", "nccl", "bench", "sanitizer", "estimate")
+STEPS = ("look", "auto", "tests", "speed", "pytorch", "train", "nccl", "bench", "sanitizer", "estimate")
 MODES = ("eager", "fused", "fused-compiled", "fused-graph", "grouped", "grouped-compiled", "grouped-graph")
 
 
@@ -66,7 +66,7 @@ def by_kind(parts):
 
 
 def against(name, ours):
-    """Returns the speedups over PyTorch's eager mode and over its fastest mode, at the same precision."""
+    """Returns the speedups over PyTorch's eager mode and over its fastest mode, at the same precision or, for `auto`, with AMP."""
     modes = peers.get(name)
     if not modes:
         return ["-", "-"]
@@ -75,7 +75,8 @@ def against(name, ours):
 
 
 if measured:
-    print("Training iterations (algorithm.kappa = 2, or 1 in the rows that vary the number of workers N):\n")
+    print("Training iterations (algorithm.kappa = 2, or 1 in the rows that vary the number of workers N).\n"
+          "In the rows of `auto`, PyTorch uses AMP:\n")
     cells = []
     for name, row in measured.items():
         ours, roofline, memory = row["microseconds"], row["roofline"], row["memory"]
@@ -90,7 +91,7 @@ if measured:
           "max(bytes / bandwidth + graph launch, FLOPs / GEMM rate), with rates measured on this device.\n")
     print("Time per operation, measured in isolation (R is the number of replicas):\n")
     cells = []
-    for name in ("mnist-mlp fp32", "mnist-cnn fp32", "cifar10-cnn fp32", "mnist-cnn bf16", "mnist-mlp N=1000"):
+    for name in ("auto 64 px", "auto 256 px", "mnist-mlp fp32", "mnist-cnn fp32", "cifar10-cnn fp32", "mnist-mlp N=1000"):
         expected = {part["what"]: part["microseconds"] for part in estimate.get(name, {}).get("parts", [])}
         for part in (measured.get(name, {}).get("parts") or [])[:12]:
             us, other = part["microseconds"], expected.get(part["what"])
@@ -129,7 +130,7 @@ if text:
           [[b["name"].rsplit("/real_time", 1)[0], f"{b['real_time']:.1f}", f"{b.get('GB/s', 0):.0f}", f"{b.get('GFLOP/s', 0):.0f}",
             f"{b.get('roofline%', 0):.0f}"] for b in found["benchmarks"] if b["name"].startswith(chosen) and "error_occurred" not in b])
 
-for step in ("tests", "nccl", "sanitizer"):
+for step in ("auto", "tests", "train", "nccl", "sanitizer"):
     output = lines(f"{step}.txt")
     if output:
         shown = [line for line in output[:-40] if "FAILED" in line] + output[-40:]

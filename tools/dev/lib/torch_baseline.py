@@ -236,7 +236,8 @@ def forward(network, x, labels):
 
 
 def autocast():
-    return torch.autocast(device, torch.bfloat16, enabled=options.precision == "bf16")
+    half = torch.float16 if device == "cuda" else torch.bfloat16  # PyTorch's defaults; a T4 has no bfloat16
+    return torch.autocast(device, half if options.precision == "amp" else torch.bfloat16, enabled=options.precision in ("bf16", "amp"))
 
 
 def adam(parameters):
@@ -306,7 +307,8 @@ parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.R
 parser.add_argument("subject", metavar="PRESET|RUN")
 parser.add_argument("--agon", default="agon", help="the program, which describes presets")
 parser.add_argument("--mode", choices=MODES, default="grouped", help="; ".join(f"{mode}: {what}" for mode, what in MODES.items()))
-parser.add_argument("--precision", choices=["fp32", "tf32", "bf16"], default="fp32", help="bf16: by autocast")
+parser.add_argument("--precision", choices=["fp32", "tf32", "bf16", "amp"], default="fp32",
+                    help="bf16: by autocast; amp: by autocast with the device's default type, without the cost of a GradScaler")
 parser.add_argument("--channels-last", action="store_true", help="memory layout of convolutions")
 parser.add_argument("--threads", type=int)
 parser.add_argument("--warmup", type=int, default=3, help="iterations before the clock starts")
