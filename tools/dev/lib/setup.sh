@@ -101,7 +101,7 @@ create_conda_environment() {
   elif command -v conda >/dev/null; then
     conda env create --quiet --prefix "$2" --file "$1"
   else
-    python3 -m pip install --quiet --disable-pip-version-check --upgrade --target "$2-client" py-rattler pyyaml &&
+    python3 -m pip install --quiet --disable-pip-version-check --upgrade --target "$2-client" py-rattler==0.30.0 pyyaml==6.0.5 &&
       PYTHONPATH=$2-client python3 "$(dirname "${BASH_SOURCE[0]}")/create-environment.py" "$1" "$2"
   fi
 }
