@@ -12,6 +12,7 @@ import collections
 import concurrent.futures
 import contextlib
 import copy
+import itertools
 import json
 import os
 import random
@@ -59,7 +60,9 @@ FAULT = re.compile("Sanitizer|runtime error:|replica index out of range|not rele
                    "json\\.exception|_M_range_check|terminate called")
 INTEGERS = [-1, 0, 1, 2, 3, 4, 255, 10**6, 2**31 - 1, 2**31, 2**53, 2**63 - 1, -2**63]
 
-Message = collections.namedtuple("Message", "peer generation data")
+Message = collections.namedtuple("Message", "peer generation data sent", defaults=[0])  # the site had `sent` so many before it
+Wait = collections.namedtuple("Wait", "iteration sent", defaults=[-1, 0])  # until the site has reported and sent so much
+SETTLE = object()  # in a script: wait until the site has used what it can
 TRAINING = object()  # in a transcript: the site has reported its first iteration
 
 
@@ -142,7 +145,7 @@ class Federation:
     def serve(self, *words, sites=2):
         sets = [word for setting in self.settings for word in ("--set", setting)]
         return Agon(self.stack, self.folder, "server", "serve", "small.toml", "--sites", sites, "--listen",
-                    f"127.0.0.1:{self.port}", "--out", "run", "--json", *sets, *words)
+                    f"127.0.0.1:{self.port}", "--out", "run", "--json", "--rejoin-delay", 0, *sets, *words)
 
     def join(self, name, port=None, folder=None, stack=None):
         private = ["--max-epsilon", 1000, "--max-run-epsilon", 1000, "--ledger", f"{name}/ledger"]
@@ -158,10 +161,14 @@ class Federation:
 
 
 class Recording:
-    """What one connection of a site has received, and the site's folder before it."""
+    """What one connection of a site has received, and the site's folder before it.
 
-    def __init__(self, federation, site, on_checkpoint=lambda recording: None):
-        self.federation, self.site, self.items, self.held = federation, site, [], None
+    If `disturb` returns true for the status of a checkpoint, the whole run stands still there until a site has failed
+    or rejoined. A replay could not find again a moment that a race has chosen.
+    """
+
+    def __init__(self, federation, site, disturb=lambda: False):
+        self.federation, self.site, self.items, self.sent = federation, site, [], 0
         self.before = Path(federation.stack.enter_context(tempfile.TemporaryDirectory()))
         if (federation.folder / site).exists():
             shutil.copytree(federation.folder / site, self.before / site)
@@ -171,33 +178,35 @@ class Recording:
             for frame in frames:
                 if frame.HasField("progress") and TRAINING not in self.items:
                     self.items.append(TRAINING)
+                self.sent += len(frame.data.chunks)
                 yield frame
 
         def down(frames):
+            held = []
             for frame in frames:
-                if self.held is not None and frame.HasField("data"):
-                    self.held.append(frame)
+                is_status = any(len(chunk) == CHECKPOINT_STATUS_BYTES for chunk in frame.data.chunks)
+                is_readmission = frame.HasField("start") and frame.start.iteration >= 0  # Its decision must precede TRAINING.
+                if (held and frame.HasField("data")) or is_readmission or (is_status and disturb()):
+                    held.append(frame)
                     continue
                 batch = [frame]
-                if self.held is not None and frame.decision.rejoined:
-                    batch, self.held = [frame, *self.held], None
+                if frame.HasField("failure") or frame.decision.rejoined:
+                    batch, held = [*held, frame], []
                 for passed in batch:
                     if passed.HasField("data"):
                         for chunk in passed.data.chunks:
-                            self.add(Message(passed.data.peer, passed.data.generation, chunk))
+                            self.add(Message(passed.data.peer, passed.data.generation, chunk, self.sent))
                     elif not passed.HasField("heartbeat"):
                         self.items.append(passed)
-                    yield passed
-                if any(len(chunk) == CHECKPOINT_STATUS_BYTES for chunk in frame.data.chunks):
-                    on_checkpoint(self)
+                yield from batch
 
         self.process = federation.join(site, relay(federation.stack, federation.port, up, down))
 
     def add(self, message):
         """Records a message. JSON goes right after its size, even if a control frame has come between them."""
-        size = message._replace(data=struct.pack("<q", len(message.data)))
+        size = message._replace(data=struct.pack("<q", len(message.data)))[:3]
         last = max((i for i, item in enumerate(self.items) if isinstance(item, Message) and item.peer == message.peer), default=None)
-        follows_size = last is not None and self.items[last] == size and parse_json(message.data) is not None
+        follows_size = last is not None and self.items[last][:3] == size and parse_json(message.data) is not None
         self.items.insert(last + 1 if follows_size else len(self.items), message)
 
     def replay(self, items):
@@ -211,15 +220,24 @@ class Recording:
                     if frame.HasField("progress"):
                         progress.append(frame.progress)
 
-        def wait_for_site(iteration=float("inf")):
-            site.wait_until_idle(lambda: progress[-1] >= iteration)
-
         def play(requests, context):
             calls.append(context)
             if len(calls) == 1:
-                readers.submit(read, requests)
-                yield from frames_of(items, wait_for_site)
-                wait_for_site()
+                reader = readers.submit(read, requests)
+                is_unchanged = True  # So far. The site then must do what it did, however long that takes.
+                for step, recorded in itertools.zip_longest(script_of(items), script_of(self.items)):
+                    is_unchanged = is_unchanged and type(step) is type(recorded) and step == recorded
+                    if isinstance(step, Wait):
+                        def is_ready(step=step):
+                            return reader.done() or (progress[-1] >= step.iteration and len(sent) >= step.sent)
+                        (wait_until if is_unchanged else site.wait_until_idle)(is_ready)
+                    elif step is SETTLE:
+                        site.wait_until_idle()
+                    elif isinstance(step, Message):
+                        yield wire.ServerFrame(data=wire.Data(peer=step.peer, generation=step.generation, chunks=[step.data]))
+                    elif step is not None:
+                        yield step
+                (wait_until if is_unchanged else site.wait_until_idle)(reader.done)
             context.abort(grpc.StatusCode.PERMISSION_DENIED, "the fuzzer has ended")
 
         with concurrent.futures.ThreadPoolExecutor(1) as readers, contextlib.ExitStack() as stack:
@@ -231,44 +249,46 @@ class Recording:
             return code, site.log(), sent, last
 
 
-def frames_of(items, wait_for_site):
-    """Yields the frames of a transcript. Decisions are sent as early as possible, so that timing does not matter."""
+def script_of(items):
+    """Yields the frames and messages of a transcript, and what to wait for between them.
+
+    A site accepts no decision for an iteration that it has begun. So decisions are sent as early as possible: at the
+    first iteration, or right after a failure, before the site has the data to go on.
+    """
     def is_kind(item, kind):
         return isinstance(item, wire.ServerFrame) and item.HasField(kind)
 
     trains = False
     for index, item in enumerate(items):
         if item is TRAINING or is_kind(item, "failure"):
-            wait_for_site()
             trains |= item is TRAINING
-            if item is not TRAINING:
-                yield item
+            yield from [Wait(iteration=0)] if item is TRAINING else [SETTLE, item]
             for later in items[index + 1:] if trains else []:
                 if is_kind(later, "failure"):
                     break
                 if is_kind(later, "decision"):
                     yield from (wire.ServerFrame(query=True), later)
         elif isinstance(item, Message):
-            yield wire.ServerFrame(data=wire.Data(peer=item.peer, generation=item.generation, chunks=[item.data]))
-        elif is_kind(item, "progress"):  # must not be beyond the site's own
-            wait_for_site(item.progress)
+            if len(item.data) == CHECKPOINT_STATUS_BYTES:  # a failure may follow
+                yield Wait(sent=item.sent)
             yield item
+        elif is_kind(item, "progress"):  # must not be beyond the site's own
+            yield from (Wait(iteration=item.progress), item)
         elif not (is_kind(item, "query") or (trains and is_kind(item, "decision"))):
             yield item
 
 
 def record(stack, scenario):
     """Returns recordings of a start in which the other site fails and rejoins, of that rejoin, and of a resume."""
-    federation, recordings, checkpoints = Federation(stack, scenario), {}, []
+    federation, recordings, checkpoints = Federation(stack, scenario), {}, itertools.count(1)
 
-    def disturb(start):
-        checkpoints.append(start)
-        has_failed = any(isinstance(item, wire.ServerFrame) and item.HasField("failure") for item in start.items)
-        if len(checkpoints) == 2:
+    def disturb():
+        checkpoint = next(checkpoints)
+        if checkpoint == 2:
             other.kill()
-        elif has_failed and "rejoin" not in recordings:
-            start.held = []  # The run waits for the other site.
+        elif checkpoint == 3:
             recordings["rejoin"] = Recording(federation, "b")
+        return checkpoint in (2, 3)
 
     def finish(server, name, first_checkpoint):
         assert server.exit_code() == 0, server.log()
@@ -421,14 +441,13 @@ class HostileServer(unittest.TestCase):
         return code, log, sent
 
     def record(self, stack, scenario):
-        """Returns recordings that run to their end unchanged. Now and then, a failure has struck at a moment that a replay misses."""
-        for _ in range(3):
-            recordings = record(stack, scenario)
-            outcomes = [self.replay(recording, recording.items) for recording in recordings.values()]
-            if not (logs := [log for code, log, _ in outcomes if code != 0]):
-                if all(json_indices(recording.items) for recording in recordings.values()):
-                    return recordings
-        self.fail(f"an unchanged recording must hold the run's state, and run to its end:\n{logs[:1]}")
+        """Returns recordings, after checking that they hold the run's state and run to their end unchanged."""
+        recordings = record(stack, scenario)
+        for recording in recordings.values():
+            code, log, _ = self.replay(recording, recording.items)
+            self.assertEqual(code, 0, log)
+            self.assertTrue(json_indices(recording.items))
+        return recordings
 
     def expect_no_more_than(self, sent, recording, items):
         """Checks that a site has `sent` no more than after `items`. On a busy machine, a replay may end before the site has sent all."""
