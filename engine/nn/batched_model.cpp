@@ -193,8 +193,8 @@ Tensor BatchedModel::output_gradient(size_t index) {
 }
 
 void BatchedModel::check_training_pass(Grads wanted) const {
-  const bool allowed = options_.trains || (options_.differentiable && wanted == Grads::kInput);
-  if (!allowed || !latest_ || !latest_pass_.training)
+  const bool in_any_mode = options_.differentiable && wanted == Grads::kInput;
+  if (!latest_ || !(in_any_mode || (options_.trains && latest_pass_.training)))
     fail(ErrorCode::kUsage, "cannot compute gradients of the {} without a forward pass in training mode",
          network_->name());
 }

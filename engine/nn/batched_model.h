@@ -25,7 +25,7 @@ struct ModelOptions {
   uint32_t init_stream = 0;     ///< gives different networks independent initial weights
   bool shared_init = true;      ///< all replicas start from the same weights
   bool trains = true;           ///< false: evaluation only, without gradients or optimizer state
-  bool differentiable = false;  ///< allows input gradients although `trains` is false (a frozen opponent)
+  bool differentiable = false;  ///< allows input gradients although `trains` is false, and in evaluation mode
   bool on_server = false;       ///< the server's model: only the server's process has a replica
   CostTrace* trace = nullptr;   ///< if set, records every pass and step, even in a process without replicas
 };
@@ -105,7 +105,7 @@ class BatchedModel {
   /// Backpropagates `dy`, and output_gradient() of each output but the first, through the latest forward pass.
   /// Overwrites them and, unlike PyTorch, also gradients().
   ///   dy [R, B, output] -> dx [R, B, input], null for Grads::kParams
-  /// Throws Error(kUsage) unless that pass was in training mode.
+  /// Throws Error(kUsage) unless that pass was in training mode; see also ModelOptions::differentiable.
   Tensor backward(const Tensor& dy, Grads wanted);
   /// Backpropagates output_gradient().
   Tensor backward(Grads wanted) { return backward(output_gradient(), wanted); }

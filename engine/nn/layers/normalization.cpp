@@ -146,6 +146,7 @@ class BatchNorm : public Normalization {
   }
   void differentiate(const LayerContext& c, const StridedPtr<float>& dy, const StridedPtr<float>& gamma,
                      const StridedPtr<float>& dgamma, const StridedPtr<float>& dbeta) const {
+    if (!c.training) return scale(c, {dy.data, c.replicas, c.batch, c.x.shape, dy.stride}, gamma, c.dx);
     c.device.run(ops::BatchNormGrad{.replicas = c.replicas,
                                     .groups = c.groups,
                                     .rows = rows(c, c.groups),
@@ -158,6 +159,15 @@ class BatchNorm : public Normalization {
                                     .dgamma = dgamma,
                                     .dbeta = dbeta,
                                     .intra_op = c.intra_op});
+  }
+  /// Applies the Jacobian for the running statistics: to = gamma / sqrt(running_var + eps) from. `gamma` may be null.
+  void scale(const LayerContext& c, const Tensor& from, const StridedPtr<float>& gamma, const Tensor& to) const {
+    const Math math = c.math();
+    const View factor = math.temporary({to.shape.channels});
+    c.device.run(ops::Fill{c.replicas, to.shape.channels, factor.data, epsilon_});
+    math.add(factor, View(c.parameters[3], factor.sizes));
+    math.assign(factor, apply(Function::kRsqrt, factor) * (gamma ? View(gamma, factor.sizes) : View()));
+    math.assign(to, from * factor);
   }
   static int64_t rows(const LayerContext& c, int64_t groups) {
     return c.batch / groups * c.x.shape.height * c.x.shape.width;
@@ -176,19 +186,8 @@ class FrozenBatchNorm final : public BatchNorm {
   using BatchNorm::BatchNorm;
 
   LayerTraits traits(const Shape&) const override { return {.curvature = Curvature::kNone, .in_place = true}; }
-  void backward(const LayerContext& c) const override { scale(c, c.dy, c.dx); }
-  void jvp(const LayerContext& c) const override { scale(c, c.x, c.y); }
+  void jvp(const LayerContext& c) const override { scale(c, c.x, c.parameters[0], c.y); }
   void double_backward(const LayerContext& c) const override { backward(c); }
-
- private:
-  void scale(const LayerContext& c, const Tensor& from, const Tensor& to) const {
-    const Math math = c.math();
-    const View factor = math.temporary({to.shape.channels});
-    c.device.run(ops::Fill{c.replicas, to.shape.channels, factor.data, epsilon_});
-    math.add(factor, View(c.parameters[3], factor.sizes));
-    math.assign(factor, apply(Function::kRsqrt, factor) * View(c.parameters[0], factor.sizes));
-    math.assign(to, from * factor);
-  }
 };
 
 /// Computes y = norm(x) * gain[label] + shift[label].
