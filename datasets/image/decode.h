@@ -38,6 +38,8 @@ struct ImageHeader {
   double pixel_width = 0;   ///< mm; 0: unknown
   /// Maps the voxel (i, j, k, 1) of a NIfTI volume to its place in the patient, if the file says where that is.
   std::optional<std::array<std::array<double, 4>, 3>> affine;
+  bool has_bands = false;  ///< there may be any number of `channels`, and none is alpha, as in multispectral images
+  int64_t stacked = 1;     ///< each run of this many gray frames holds the channels of one image, as in ImageJ
 };
 
 /// Holds one decoded frame [height, width, channels], in either `pixels` or `values`.

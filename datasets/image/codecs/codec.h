@@ -8,6 +8,7 @@
 #include <string_view>
 
 #include "datasets/image/decode.h"
+#include "datasets/image/encode.h"
 
 namespace agon {
 
@@ -61,6 +62,8 @@ struct ImageCodec {
   void (*decode)(DecodeJob& job);
   /// Returns the library that decodes the format, such as "libtiff 4.5.0".
   std::string (*library)();
+  /// Implements encode_image(); null if the format is only read.
+  std::string (*encode)(const Raster& raster) = nullptr;
 };
 
 /// Names the PluginEntry that returns a plugin's ImageCodec.

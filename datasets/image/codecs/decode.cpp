@@ -152,6 +152,16 @@ void decode_frames(std::span<const std::byte> file, const std::string& path, con
   run_codec(file, path, options, &take);
 }
 
+std::string encode_image(const std::string& format, const Raster& raster) {
+  const ImageFormat* found = std::ranges::find(kImageFormats, format, &ImageFormat::name);
+  std::string reason;
+  const bool is_known = found != std::end(kImageFormats) && (found->codec || found->plugin);
+  const ImageCodec* codec = is_known ? open_codec(*found, reason) : nullptr;
+  if (!codec || !codec->encode)
+    fail(ErrorCode::kUsage, "cannot write {} files: {}", format, reason.empty() ? "choose another format" : reason);
+  return codec->encode(raster);
+}
+
 std::vector<std::pair<std::string, std::string>> image_codecs() {
   std::vector<std::pair<std::string, std::string>> codecs;
   for (const ImageFormat& format : kImageFormats) {

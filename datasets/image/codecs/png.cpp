@@ -6,6 +6,7 @@
 
 #include "datasets/image/codecs/codec.h"
 #include "datasets/image/codecs/samples.h"
+#include "kernels/error.h"
 
 namespace agon {
 namespace {
@@ -141,9 +142,47 @@ void decode_png(DecodeJob& job) {
   job.emit(std::move(frame));
 }
 
+/// Appends a PNG file to `file`, and returns success. Because of longjmp, no local object may have a destructor.
+bool append_png(const Raster& raster, std::string* file) {
+  constexpr int kColorTypes[] = {PNG_COLOR_TYPE_GRAY, PNG_COLOR_TYPE_GA, PNG_COLOR_TYPE_RGB, PNG_COLOR_TYPE_RGBA};
+  png_structp png = png_create_write_struct(PNG_LIBPNG_VER_STRING, nullptr, nullptr, nullptr);
+  png_infop info = png_create_info_struct(png);
+  if (!info || setjmp(png_jmpbuf(png)) != 0) {
+    png_destroy_write_struct(&png, &info);
+    return false;
+  }
+  const auto append = [](png_structp writer, png_bytep bytes, size_t size) {
+    static_cast<std::string*>(png_get_io_ptr(writer))->append(reinterpret_cast<const char*>(bytes), size);
+  };
+  png_set_write_fn(png, file, append, [](png_structp) {});
+  png_set_IHDR(png, info, static_cast<png_uint_32>(raster.width), static_cast<png_uint_32>(raster.height),
+               raster.type.bits, kColorTypes[raster.channels - 1], PNG_INTERLACE_NONE, PNG_COMPRESSION_TYPE_DEFAULT,
+               PNG_FILTER_TYPE_DEFAULT);
+  const png_text text{PNG_TEXT_COMPRESSION_NONE, const_cast<char*>("privacy"),
+                      const_cast<char*>(raster.privacy.c_str())};
+  png_set_text(png, info, &text, 1);
+  png_write_info(png, info);
+  png_set_swap(png);
+  for (int64_t y = 0; y < raster.height; ++y)
+    png_write_row(png, reinterpret_cast<png_const_bytep>(&raster.samples[y * raster.row_bytes()]));
+  png_write_end(png, nullptr);
+  png_destroy_write_struct(&png, &info);
+  return true;
+}
+
+std::string encode_png_raster(const Raster& raster) {
+  if (raster.frames != 1 || raster.channels > 4 || raster.type.kind != SampleType::kUnsigned)
+    fail(ErrorCode::kUsage, "expected one image of unsigned integers with up to 4 channels for a PNG file; use TIFF");
+  std::string file;
+  if (!append_png(raster, &file))
+    fail(ErrorCode::kRun, "cannot encode a PNG of {} x {} x {}", raster.height, raster.width, raster.channels);
+  return file;
+}
+
 }  // namespace
 
 const ImageCodec kPngCodec{.decode = decode_png,
-                           .library = [] { return std::string("libpng ") + png_get_libpng_ver(nullptr); }};
+                           .library = [] { return std::string("libpng ") + png_get_libpng_ver(nullptr); },
+                           .encode = encode_png_raster};
 
 }  // namespace agon

@@ -1,6 +1,7 @@
-// Decodes TIFF and BigTIFF with libtiff.
+// Reads and writes TIFF and BigTIFF with libtiff.
 #include <tiffio.h>
 
+#include <charconv>
 #include <cstdarg>
 #include <cstdio>
 #include <memory>
@@ -13,6 +14,7 @@ namespace agon {
 namespace {
 
 constexpr int64_t kMaxPixelsPerByte = 1 << 16;  // blank pages in CCITT Group 4 or Zstandard
+constexpr int64_t kMaxBands = 1024;
 constexpr tmsize_t kMaxAllocation = 1 << 30;
 constexpr int64_t kMaxTileSlack = 1 << 22;  // pixels by which a tile may exceed its image
 
@@ -120,8 +122,16 @@ struct Page {
   Alpha alpha = kNone;   ///< the meaning of the sample after those
   bool reduced = false;  ///< a thumbnail, a level of a pyramid or a mask
 
-  int64_t used_samples() const { return colors + (alpha != kNone); }
-  int64_t channels() const { return (colors > 1 || photometric == PHOTOMETRIC_PALETTE ? 3 : 1) + (alpha != kNone); }
+  /// Returns true if a gray or RGB page has further samples that are not just alpha, such as near infrared.
+  bool has_bands() const {
+    return (photometric == PHOTOMETRIC_MINISBLACK || photometric == PHOTOMETRIC_RGB) &&
+           samples > colors + (alpha != kNone);
+  }
+  bool has_alpha() const { return alpha != kNone && !has_bands(); }
+  int64_t used_samples() const { return has_bands() ? samples : colors + has_alpha(); }
+  int64_t channels() const {
+    return has_bands() ? samples : (colors > 1 || photometric == PHOTOMETRIC_PALETTE ? 3 : 1) + has_alpha();
+  }
   bool is_deep() const {
     return photometric != PHOTOMETRIC_PALETTE && (type.bits > 8 || type.kind != SampleType::kUnsigned);
   }
@@ -166,7 +176,7 @@ Page describe_page(const TiffFile& file) {
 void check_supported(const Page& page, const DecodeJob& job) {
   if (page.colors == 0) job.unsupported(fmt::format("the photometric interpretation {}", page.photometric));
   if (page.samples < page.colors) job.corrupt("too few samples per pixel");
-  if (page.samples > 8 || (page.colors == 1 && page.samples > page.used_samples()))
+  if (page.samples > (page.has_bands() ? kMaxBands : 8) || (page.colors == 1 && page.samples > page.used_samples()))
     job.unsupported(fmt::format("{} channels that are not colors", page.samples),
                     "save the images as a .npy array of floats");
   const bool integer = page.type.kind == SampleType::kUnsigned && page.type.bits <= 16;
@@ -260,7 +270,7 @@ std::vector<uint8_t> read_pixels(TiffFile& file, const Page& page, const DecodeJ
   std::vector<uint8_t> pixels = read_samples<uint8_t>(file, page, job);
   if (page.type.bits < 8)
     for (uint8_t& value : pixels) value = static_cast<uint8_t>(value * 255 / ((1 << page.type.bits) - 1));
-  if (page.alpha == Page::kPremultiplied)
+  if (page.has_alpha() && page.alpha == Page::kPremultiplied)
     for (size_t i = 0; i < pixels.size(); i += page.used_samples())
       for (int c = 0, alpha = pixels[i + page.colors]; c < page.colors; ++c)
         pixels[i + c] = static_cast<uint8_t>(alpha == 0 ? 0 : std::min(pixels[i + c] * 255 / alpha, 255));
@@ -277,7 +287,7 @@ Frame read_values(TiffFile& file, const Page& page, const DecodeJob& job) {
               .inverted = page.photometric == PHOTOMETRIC_MINISWHITE};
   std::vector<float>& values = frame.values;
   const float full = page.type.kind == SampleType::kFloat ? 1 : static_cast<float>(frame.range.high);
-  if (page.alpha != Page::kNone)
+  if (page.has_alpha())
     for (size_t i = 0; i < values.size(); i += page.used_samples()) {
       const float alpha = values[i + page.colors] > 0 ? std::min(values[i + page.colors] / full, 1.f) : 0;
       if (page.alpha == Page::kPremultiplied && alpha > 0)
@@ -302,7 +312,7 @@ Frame read_frame(TiffFile& file, const Page& page, const DecodeJob& job) {
 void decode(DecodeJob& job) {
   std::vector<Page> pages;
   std::string note;
-  std::vector<std::string> remarks;
+  int64_t stacked = 1;
   {
     TiffFile file(job);
     if (file.tag<const uint8_t*>(TIFFTAG_DNGVERSION)) job.unsupported("raw sensor data (DNG)");
@@ -310,9 +320,9 @@ void decode(DecodeJob& job) {
     if (TIFFLastDirectory(file.get()) && description.starts_with("ImageJ=") &&
         description.find("\nimages=") != description.npos && description.find("\nimages=1\n") == description.npos)
       note = "only the first image of an ImageJ stack without TIFF pages is read";
-    if (description.starts_with("ImageJ=") && description.find("\nchannels=") != description.npos &&
-        description.find("\nchannels=1\n") == description.npos && !TIFFLastDirectory(file.get()))
-      remarks.push_back("the channels of an ImageJ hyperstack become separate images");
+    constexpr std::string_view kChannels = "\nchannels=";
+    if (const size_t at = description.find(kChannels); description.starts_with("ImageJ=") && at != description.npos)
+      std::from_chars(description.data() + at + kChannels.size(), description.data() + description.size(), stacked);
     if (file.tag<uint32_t>(TIFFTAG_IMAGEDEPTH) > 1) job.unsupported("a volume in one page", "save one page per slice");
     do pages.push_back(describe_page(file));
     while (std::ssize(pages) <= kMaxFrames && file.next_page());
@@ -332,6 +342,9 @@ void decode(DecodeJob& job) {
     if (page.samples > page.used_samples()) note = "extra channels of a TIFF file are not read";
     ++frames;
   }
+  if (static_cast<double>(first.height) * static_cast<double>(first.width * first.channels()) > 4. * kMaxFramePixels &&
+      first.has_bands())
+    job.unsupported(fmt::format("more than {} values in a page", 4 * kMaxFramePixels), "cut it into tiles");
   if (first.reduced) note = "only the preview in a TIFF file is read";
   if (frames < std::ssize(pages))
     note = "TIFF pages that differ from the first in size or type, such as thumbnails, are not read";
@@ -341,7 +354,8 @@ void decode(DecodeJob& job) {
                   .channels = first.channels(),
                   .deep = first.is_deep(),
                   .note = note,
-                  .remarks = remarks},
+                  .has_bands = first.has_bands(),
+                  .stacked = stacked > 0 && frames % stacked == 0 && first.channels() == 1 ? stacked : 1},
                  kMaxPixelsPerByte, first.orientation))
     return;
   TiffFile file(job);
@@ -349,6 +363,68 @@ void decode(DecodeJob& job) {
     if (is_frame(page)) job.emit(read_frame(file, page, job));
     file.next_page();
   }
+}
+
+/// Holds a file that libtiff writes.
+struct TiffOutput {
+  std::string bytes;
+  toff_t position = 0;
+
+  static TiffOutput& of(thandle_t handle) { return *static_cast<TiffOutput*>(handle); }
+  static tmsize_t read(thandle_t handle, void* to, tmsize_t size) {
+    auto& [bytes, position] = of(handle);
+    const size_t count = position < bytes.size() ? bytes.copy(static_cast<char*>(to), size, position) : 0;
+    position += count;
+    return static_cast<tmsize_t>(count);
+  }
+  static tmsize_t write(thandle_t handle, void* from, tmsize_t size) {
+    auto& [bytes, position] = of(handle);
+    bytes.resize(std::max<size_t>(bytes.size(), position + size));
+    std::memcpy(&bytes[position], from, size);
+    position += size;
+    return size;
+  }
+  static toff_t seek(thandle_t handle, toff_t offset, int whence) {
+    auto& [bytes, position] = of(handle);
+    return position = offset + (whence == SEEK_CUR ? position : whence == SEEK_END ? bytes.size() : 0);
+  }
+};
+
+/// Encodes one uncompressed page for each frame.
+std::string encode(const Raster& raster) {
+  TiffOutput output;
+  const std::unique_ptr<TIFF, decltype(&TIFFClose)> file(
+      TIFFClientOpen(
+          "TIFF", raster.samples.size() > INT32_MAX ? "w8" : "w", &output, TiffOutput::read, TiffOutput::write,
+          TiffOutput::seek, [](thandle_t) { return 0; },
+          [](thandle_t handle) -> toff_t { return TiffOutput::of(handle).bytes.size(); }, nullptr, nullptr),
+      TIFFClose);
+  const auto set = [&](uint32_t tag, auto... values) { return TIFFSetField(file.get(), tag, values...) != 0; };
+  const std::vector<uint16_t> extra(raster.channels - (raster.is_color ? 3 : 1),
+                                    raster.is_color ? EXTRASAMPLE_UNASSALPHA : EXTRASAMPLE_UNSPECIFIED);
+  const std::string description = "privacy: " + raster.privacy;
+  const int64_t page_bytes = raster.height * raster.row_bytes();
+  bool success = file != nullptr;
+  for (int64_t frame = 0; success && frame < raster.frames; ++frame) {
+    std::string page = raster.samples.substr(frame * page_bytes, page_bytes);
+    success = set(TIFFTAG_IMAGELENGTH, static_cast<uint32_t>(raster.height)) &&
+              set(TIFFTAG_IMAGEWIDTH, static_cast<uint32_t>(raster.width)) &&
+              set(TIFFTAG_ROWSPERSTRIP, static_cast<uint32_t>(raster.height)) &&
+              set(TIFFTAG_SAMPLESPERPIXEL, static_cast<int>(raster.channels)) &&
+              set(TIFFTAG_BITSPERSAMPLE, raster.type.bits) &&
+              set(TIFFTAG_SAMPLEFORMAT, raster.type.kind == SampleType::kFloat    ? SAMPLEFORMAT_IEEEFP
+                                        : raster.type.kind == SampleType::kSigned ? SAMPLEFORMAT_INT
+                                                                                  : SAMPLEFORMAT_UINT) &&
+              set(TIFFTAG_PHOTOMETRIC, raster.is_color ? PHOTOMETRIC_RGB : PHOTOMETRIC_MINISBLACK) &&
+              set(TIFFTAG_PLANARCONFIG, PLANARCONFIG_CONTIG) &&
+              (frame > 0 || set(TIFFTAG_IMAGEDESCRIPTION, description.c_str())) &&
+              (extra.empty() || set(TIFFTAG_EXTRASAMPLES, static_cast<int>(extra.size()), extra.data())) &&
+              TIFFWriteEncodedStrip(file.get(), 0, page.data(), page_bytes) == page_bytes &&
+              TIFFWriteDirectory(file.get());
+  }
+  if (!success)
+    fail(ErrorCode::kRun, "cannot encode a TIFF file of {} x {} x {}", raster.height, raster.width, raster.channels);
+  return output.bytes;
 }
 
 std::string library() {
@@ -360,7 +436,7 @@ std::string library() {
 }  // namespace agon
 
 extern "C" const void* agon_image_codec() {
-  static const agon::ImageCodec codec{AGON_PLUGIN_ABI, agon::decode, agon::library};
+  static const agon::ImageCodec codec{AGON_PLUGIN_ABI, agon::decode, agon::library, agon::encode};
   TIFFSetErrorHandler(nullptr);  // a few messages bypass the handlers of their file
   TIFFSetWarningHandler(nullptr);
   return &codec;

@@ -1,6 +1,8 @@
-// Decodes WebP with libwebp, including all frames of an animation.
+// Reads and writes WebP with libwebp, including all frames of an animation.
 #include <webp/decode.h>
 #include <webp/demux.h>
+#include <webp/encode.h>
+#include <webp/mux.h>
 
 #include <memory>
 
@@ -45,6 +47,38 @@ void decode(DecodeJob& job) {
   }
 }
 
+/// Encodes a lossless animation that loops.
+std::string encode(const Raster& raster) {
+  constexpr int kMillisecondsPerFrame = 50;
+  const auto height = static_cast<int>(raster.height), width = static_cast<int>(raster.width);
+  if (std::max(height, width) > WEBP_MAX_DIMENSION)
+    fail(ErrorCode::kUsage, "expected at most {} pixels a side for a WebP file, got {} x {}; request fewer images",
+         WEBP_MAX_DIMENSION, height, width);
+  const std::unique_ptr<WebPAnimEncoder, decltype(&WebPAnimEncoderDelete)> encoder(
+      WebPAnimEncoderNew(width, height, nullptr), WebPAnimEncoderDelete);
+  WebPConfig config;
+  bool success = encoder && WebPConfigInit(&config) && WebPConfigLosslessPreset(&config, 3);
+  std::vector<uint32_t> argb(raster.height * raster.width);
+  const auto* from = reinterpret_cast<const uint8_t*>(raster.samples.data());
+  int timestamp = 0;
+  for (int64_t frame = 0; success && frame < raster.frames; ++frame, timestamp += kMillisecondsPerFrame) {
+    for (uint32_t& pixel : argb) {
+      pixel = raster.channels == 4 ? from[3] : 255;
+      for (int c = 0; c < 3; ++c) pixel = pixel << 8 | from[raster.channels > 1 ? c : 0];
+      from += raster.channels;
+    }
+    WebPPicture picture{.use_argb = 1, .width = width, .height = height, .argb = argb.data(), .argb_stride = width};
+    success = WebPAnimEncoderAdd(encoder.get(), &picture, timestamp, &config);
+  }
+  WebPData data{};
+  if (!success || !WebPAnimEncoderAdd(encoder.get(), nullptr, timestamp, nullptr) ||
+      !WebPAnimEncoderAssemble(encoder.get(), &data))
+    fail(ErrorCode::kRun, "cannot encode a WebP file: {}", encoder ? WebPAnimEncoderGetError(encoder.get()) : "");
+  const std::string file(reinterpret_cast<const char*>(data.bytes), data.size);
+  WebPDataClear(&data);
+  return file;
+}
+
 std::string library() {
   const int version = WebPGetDecoderVersion();
   return fmt::format("libwebp {}.{}.{}", version >> 16, version >> 8 & 255, version & 255);
@@ -54,6 +88,6 @@ std::string library() {
 }  // namespace agon
 
 extern "C" const void* agon_image_codec() {
-  static const agon::ImageCodec codec{AGON_PLUGIN_ABI, agon::decode, agon::library};
+  static const agon::ImageCodec codec{AGON_PLUGIN_ABI, agon::decode, agon::library, agon::encode};
   return &codec;
 }
