@@ -13,6 +13,7 @@
 #include "datasets/float_samples.h"
 #include "datasets/formats/masks.h"
 #include "datasets/formats/packed.h"
+#include "datasets/formats/pixel_info.h"
 #include "datasets/held_out.h"
 #include "datasets/image/image.h"
 #include "datasets/image/scatter_plot.h"
@@ -237,12 +238,9 @@ void preview(const Dataset& data, const std::string& path, int64_t per_class) {
   if (per_class < 1) fail(ErrorCode::kUsage, "expected at least one image to preview");
   if (!path.ends_with(".png")) fail(ErrorCode::kUsage, "expected a preview file name that ends in .png, got {}", path);
   if (data.annotations().masks) return preview(overlay_masks(quantize(data)), path, per_class);
-  if (!data.is_float() && !is_drawable(data.channels()))
-    fail(ErrorCode::kData, "expected images of 1, 3 or 4 channels to preview, found {} in {}", data.channels(),
-         data.name());
   if (data.is_points()) {
     write_png(path, scatter_plot(plane_coordinates(data, kPoints), data));
-  } else if (data.is_float()) {
+  } else if (data.is_float() || !is_color_or_gray(data.channels(), pixel_info(data.notes()))) {
     std::vector<int32_t> shown;
     std::vector<int64_t> taken(data.classes());
     for (int32_t i = 0; i < data.count(); ++i)

@@ -125,7 +125,7 @@ std::array<int64_t, 3> plot_shape(int64_t channels, int64_t height, int64_t widt
 }
 
 Dataset plot_samples(const Dataset& data, std::span<const int32_t> indices) {
-  const bool signals = data.height() == 1;
+  const bool signals = data.height() == 1 && data.is_float();
   const auto [channels, height, width] = plot_shape(data.channels(), data.height(), data.width());
   DatasetContents plots{.name = data.name(),
                         .count = std::ssize(indices),
@@ -136,11 +136,18 @@ Dataset plot_samples(const Dataset& data, std::span<const int32_t> indices) {
   const int64_t size = plots.channels * plots.height * plots.width;
   const auto pixels = std::make_shared<std::vector<uint8_t>>(plots.count * size);
   for (int64_t i = 0; i < plots.count; ++i) {
-    const float* sample = data.floats() + indices[i] * data.values_per_item();
-    uint8_t* plot = pixels->data() + i * size;
-    if (!signals) std::transform(sample, sample + size, plot, quantize_value);
-    for (int64_t c = 0; signals && c < height / kPlotHeight; ++c)
-      plot_signal(sample + c * data.width(), data.width(), plot + c * kPlotHeight * plots.width, plots.width);
+    const int64_t area = data.height() * data.width(), shown = signals ? height / kPlotHeight : size / area;
+    for (int64_t c = 0; c < shown; ++c) {
+      const int64_t channel = signals ? c : (2 * c + 1) * data.channels() / (2 * shown);
+      const int64_t begin = indices[i] * data.values_per_item() + channel * area;
+      uint8_t* plot = pixels->data() + i * size + c * size / shown;
+      if (signals)
+        plot_signal(data.floats() + begin, area, plot, width);
+      else if (data.is_float())
+        std::transform(data.floats() + begin, data.floats() + begin + area, plot, quantize_value);
+      else
+        std::copy_n(data.images() + begin, area, plot);
+    }
     if (data.classes() > 0) plots.labels.push_back(data.labels()[indices[i]]);
   }
   plots.images = pixels->data();

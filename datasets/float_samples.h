@@ -37,8 +37,8 @@ Dataset quantize(const Dataset& data);
 /// Applies quantize() to both splits.
 DataSource quantize(DataSource data);
 
-/// Draws the float samples at `indices` as gray or RGB images: signals as line plots, and samples of other than 1 or 3
-/// channels with their first 8 channels below each other.
+/// Draws the samples at `indices` as gray or RGB images: signals as line plots, and images of other than 1 or 3
+/// channels with up to 8 evenly spaced channels below each other.
 Dataset plot_samples(const Dataset& data, std::span<const int32_t> indices);
 
 /// Returns the shape [channels, height, width] in which plot_samples() draws a sample of this shape.

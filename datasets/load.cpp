@@ -81,9 +81,10 @@ bool changes_shape(const Dataset& data, const ReadOptions& options) {
          (options.channels > 0 && data.channels() != options.channels);
 }
 
-/// Returns true if `options` ask for another shape, or for other masks or attributes, than packed `data` have.
+/// Returns true if `options` ask for another shape, for flips, or for other masks or attributes, than packed `data`
+/// have.
 bool changes_samples(const Dataset& data, const ReadOptions& options) {
-  return changes_shape(data, options) || !(options.masks + options.attributes).empty();
+  return changes_shape(data, options) || options.flip || !(options.masks + options.attributes).empty();
 }
 
 /// Holds out a part of a packed file. It has numbered its groups, so their sides depend on the records before them.

@@ -16,7 +16,8 @@ Resize parse_resize(const std::string& text) {
   if (text == "crop") return Resize::kCrop;
   if (text == "pad") return Resize::kPad;
   if (text == "stretch") return Resize::kStretch;
-  fail(ErrorCode::kUsage, "data.resize is \"{}\", expected crop, pad or stretch", text);
+  if (text == "random-crop") return Resize::kRandomCrop;
+  fail(ErrorCode::kUsage, "data.resize is \"{}\", expected crop, pad, stretch or random-crop", text);
 }
 
 /// Parses `side`, which is all or part of the value `size` of data.size.
@@ -83,15 +84,22 @@ ReadOptions read_options(const Keys& keys) {
   const std::string resize =
       keys.text("data.resize", "",
                 "How images of another aspect ratio are resized, with Pillow's bicubic filter: crop, pad (with black) "
-                "or stretch; by default they are cropped, and a square size uses the Mitchell filter.");
-  options.channels = keys.integer(
-      "data.channels", 0, {},
-      "Number of channels: 1 (gray), 3 (RGB) or 4 (RGB and alpha); 0 means RGB if any image is in color, else gray.");
+                "or stretch; by default they are cropped, and a square size uses the Mitchell filter; "
+                "random-crop keeps the scale, and cuts data.crops patches of data.size from each image.");
+  options.crops = keys.integer("data.crops", options.crops, {1, 4096},
+                               "Number of patches that random-crop cuts from each image, once, at random places.");
+  options.flip = keys.flag("data.flip", false, "Whether each image is also used flipped from left to right.");
+  options.channels = keys.integer("data.channels", 0, {},
+                                  "Number of channels: 1 (gray), 3 (RGB) or 4 (RGB and alpha); 0 means all bands of "
+                                  "multi-band TIFF files, RGB if any image is in color, and else gray.");
   const std::string window = keys.text("data.window", "",
                                        "Values LOW:HIGH that become black and white in images of more than 8 bits; by "
                                        "default, each file's own window, or else percentiles of the training split.");
   options.slice_axis = static_cast<int>(
       keys.integer("data.slice_axis", 2, {0, 2}, "Axis (0, 1 or 2) along which NIfTI volumes are cut into images."));
+  options.depth = keys.integer("data.depth", 0, {0, 1024},
+                               "Number of evenly spaced slices with which each NIfTI, multi-page TIFF or multi-frame "
+                               "DICOM file is read as one volume; 0 reads every slice as an image.");
   options.skip_bad =
       keys.flag("data.skip_bad", false, "Whether to leave out files that cannot be decoded, instead of failing.");
   options.labels = keys.text("data.labels", "",
@@ -133,6 +141,10 @@ ReadOptions read_options(const Keys& keys) {
     if (cross != std::string::npos) options.width = parse_side(size.substr(cross + 1), size);
   }
   if (!resize.empty()) options.resize = parse_resize(resize);
+  if (options.resize == Resize::kRandomCrop && size.empty())
+    fail(ErrorCode::kUsage, "--resize random-crop needs the size of the patches; add --size, such as --size 64");
+  if (options.depth > 0 && options.channels > 0)
+    fail(ErrorCode::kUsage, "--depth makes the slices of a volume its channels; remove --channels");
   if (!window.empty()) options.window = parse_window(window);
   if (!threshold.empty()) options.mask_threshold = parse_double(threshold);
   if (!threshold.empty() && (!std::isfinite(*options.mask_threshold) || !options.mask_classes.empty()))

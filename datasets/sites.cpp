@@ -595,6 +595,23 @@ DataSource sites_data_source(std::vector<Site> sites, const DataSource* eval_dat
   return source;
 }
 
+PixelInfo released_pixel_info(const DataSource& source, bool is_private) {
+  const auto released = [&](PixelInfo info) {
+    if (is_private) info = options_only(info);
+    if (info == options_only(info) && info.contains("--window")) info["window"] = info.at("--window");
+    static const std::set<std::string> kReleased = {"window", "units", "bands", "--depth", "--slice-axis"};
+    std::erase_if(info, [](const auto& one) { return !kReleased.contains(one.first); });
+    return info;
+  };
+  if (!source.sites) return released(pixel_info(source.train.notes()));
+  PixelInfo common = released(source.sites->all().pixels);
+  for (const DatasetMetadata& site : source.sites->metadata())
+    std::erase_if(common, [own = released(site.pixels)](const auto& one) {
+      return !own.contains(one.first) || own.at(one.first) != one.second;
+    });
+  return common;
+}
+
 void warn_about_differences(const DataSource& source) {
   if (!source.sites) return;
   DifferenceFinder finder;

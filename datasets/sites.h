@@ -98,6 +98,10 @@ class Sites {
 /// Error(kData) if they are incompatible.
 DataSource sites_data_source(std::vector<Site> sites, const DataSource* eval_data);
 
+/// Returns the properties that turn samples back into values of the training data's source: "window", "units", "bands",
+/// "--depth" and "--slice-axis", as far as all sites agree on them. If `is_private`, they follow from options alone.
+PixelInfo released_pixel_info(const DataSource& source, bool is_private);
+
 /// Logs a warning for each way in which the sites of `source`, or its evaluation data, may differ without their owners
 /// knowing it: in what their pixels mean, or in the names of their classes. Does nothing without sites.
 void warn_about_differences(const DataSource& source);

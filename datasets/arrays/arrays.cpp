@@ -513,7 +513,8 @@ RawSource read_arrays(const std::vector<NamedArray>& arrays, const std::string& 
   if (!options.site_column.empty())
     fail(ErrorCode::kUsage, "--site-column applies to image files with a table, not to the arrays of {}", path);
   ArrayList all;
-  for (const NamedArray& array : arrays) all.push_back(&array);
+  for (const NamedArray& array : arrays)  // `agon sample` writes the latent vectors beside its samples.
+    if (array.name != "latents" || array.shape.size() != 2 || arrays.size() == 1) all.push_back(&array);
   const auto [wanted, column] = split_column(options.labels);
   const NamedArray& samples = choose_samples(all, wanted, path);
   const NamedArray* labels = choose_labels(all, samples, wanted, path);

@@ -26,10 +26,12 @@
 namespace agon {
 namespace {
 
-constexpr int64_t kDefaultSide = 64;     // pixels, for images of mixed sizes
+constexpr int64_t kDefaultSide = 64;  // pixels, for images of mixed sizes
+constexpr int64_t kMaxStackValues = 1 << 28;
 constexpr int64_t kMaxCommonSide = 256;  // pixels; the largest that the preset `auto` trains on
 
 bool has_alpha(int64_t channels) { return channels % 2 == 0; }
+bool has_alpha(const ImageHeader& header) { return !header.has_bands && has_alpha(header.channels); }
 
 bool is_padding(const Frame& frame, float value) {
   return frame.padding && value >= frame.padding->low && value <= frame.padding->high;
@@ -75,6 +77,20 @@ void write_planes(const Image& image, int64_t channels, uint8_t* planes) {
   }
 }
 
+/// Returns one band of an image with any number of them.
+Image band_of(const Image& image, int64_t band) {
+  Image gray{image.height, image.width, 1, std::vector<uint8_t>(image.height * image.width)};
+  for (size_t p = 0; p < gray.pixels.size(); ++p) gray.pixels[p] = image.pixels[p * image.channels + band];
+  return gray;
+}
+
+/// Copies a gray frame into one of the `bands` of `stack`.
+template <class T>
+void set_band(const std::vector<T>& gray, int64_t band, int64_t bands, std::vector<T>& stack) {
+  stack.resize(gray.size() * bands);
+  for (size_t p = 0; p < gray.size(); ++p) stack[p * bands + band] = gray[p];
+}
+
 /// Decodes the images of a dataset's files. Its splits share it.
 class ImageSet {
  public:
@@ -96,7 +112,8 @@ class ImageSet {
       fail(ErrorCode::kData, "expected training images that can be decoded in {}, found none", listing_.name);
     note_unread_parts();
     group_by_patient();
-    choose_shape();
+    choose_channels();
+    choose_size();
     RawSource source{.train = make_split(self, /*is_test=*/false), .skipped = std::move(listing_.skipped)};
     if (files_.back().is_test) source.test = make_split(self, /*is_test=*/true);
     choose_window(source);
@@ -112,18 +129,23 @@ class ImageSet {
   struct File {
     const ImageFiles::Entry* entry = nullptr;
     bool is_test = false;
-    ImageHeader header;
-    uint64_t key = 0;   // see RawSplit::keys; 0 until hash_files() if the file is in no group
-    int64_t first = 0;  // index of its first frame in its split
+    ImageHeader header;  // after stack_frames()
+    uint64_t key = 0;    // see RawSplit::keys; 0 until hash_files() if the file is in no group
+    int64_t first = 0;   // index of its first sample in its split
     std::string error;
 
     bool is_bad() const { return !error.empty(); }
   };
 
-  /// Holds the converted frames of a file with several.
+  /// Returns the number of samples that a file gives.
+  int64_t samples_of(const File& file) const {
+    return file.header.frames * options_.crops_of(file.header.height, file.header.width);
+  }
+
+  /// Holds the converted samples of a file with several.
   struct Volume {
     std::mutex decoding;
-    std::vector<uint8_t> images;  // [frames, channels, height, width]
+    std::vector<uint8_t> images;  // [samples, channels, height, width]
     int64_t reads = 0;            // guarded by cache_guard_
   };
 
@@ -136,8 +158,20 @@ class ImageSet {
     };
     const FileBytes contents = listing_.read(name);
     const int64_t first = listing_.volume * header.frames, all = listing_.volumes * header.frames;
-    int64_t index = 0;
+    int64_t index = 0, slice = 0;
+    Frame stack;
     decode_frames(contents.bytes, name, {.slice_axis = options_.slice_axis}, [&](Frame& frame) {
+      if (header.stacked > 1) {
+        check(std::ssize(frame.values) + std::ssize(frame.pixels) == header.height * header.width);
+        for (int64_t band = 0; band < header.channels; ++band) {
+          if ((2 * band + 1) * header.stacked / (2 * header.channels) != slice) continue;  // the nearest slice
+          set_band(frame.values, band, header.channels, stack.values);
+          set_band(frame.pixels, band, header.channels, stack.pixels);
+        }
+        if ((slice = (slice + 1) % header.stacked) != 0) return;
+        frame.values = std::exchange(stack.values, {});
+        frame.pixels = std::exchange(stack.pixels, {});
+      }
       const int64_t size = header.deep ? std::ssize(frame.values) : std::ssize(frame.pixels);
       check(index < all && size == header.height * header.width * header.channels);
       if (const int64_t own = index++ - first; own >= 0 && own < header.frames) take(own, frame);
@@ -170,7 +204,29 @@ class ImageSet {
       file.header.frames /= listing_.volumes;
       if (listing_.volumes > 1)
         std::erase_if(file.header.remarks, [](const std::string& remark) { return remark.find("4D") != remark.npos; });
+      stack_frames(file);
     });
+  }
+
+  /// Makes the header describe images whose bands are the slices of a volume, or the channels of an ImageJ stack.
+  void stack_frames(File& file) const {
+    ImageHeader& header = file.header;
+    if (header.frames == 0 || (options_.depth == 0 && header.stacked == 1)) return;
+    if (options_.depth > 0) {
+      const auto is_4d = [](const std::string& remark) { return remark.find("4D") != remark.npos; };
+      if (header.frames == 1 || header.channels * header.stacked > 1 || std::ranges::any_of(header.remarks, is_4d))
+        fail(ErrorCode::kData, "expected one gray volume in {} for --depth, found {}; convert it to a 3D NIfTI file",
+             file.entry->name, header.frames == 1 ? "a single image" : "several channels or volumes");
+      if (header.frames != options_.depth)
+        header.remarks.push_back("the number of slices differs from --depth, so slices are left out or repeated");
+      header.stacked = header.frames;
+    }
+    header.frames /= header.stacked;
+    header.channels = options_.depth > 0 ? options_.depth : header.stacked;
+    header.has_bands = true;
+    if (header.height * header.width * header.channels > kMaxStackValues)
+      fail(ErrorCode::kData, "expected at most {} values in an image of {}, found {} x {} x {}; resize it first",
+           kMaxStackValues, file.entry->name, header.channels, header.height, header.width);
   }
 
   /// Skips valid files that are not images, such as DICOMDIR.
@@ -230,7 +286,8 @@ class ImageSet {
             return keys.push_back(image_key(planes, header.channels));
           }
           Image image{header.height, header.width, header.channels, std::move(frame.pixels)};
-          if (has_alpha(image.channels)) flatten_alpha(image);
+          if (header.has_bands) return keys.push_back(image_key(image.pixels, 1));
+          if (has_alpha(header)) flatten_alpha(image);
           std::vector<uint8_t> planes(image.pixels.size());
           write_planes(image, image.channels, planes.data());
           keys.push_back(image_key(planes, image.channels));
@@ -292,8 +349,28 @@ class ImageSet {
            std::ranges::none_of(files_, [&](const File& file) { return is_other(file) && is_odd(file); });
   }
 
-  /// Sets the channels and the size of the dataset's images.
-  void choose_shape() {
+  /// Sets the channels of a dataset in which `first` has bands.
+  void choose_bands(const File& first) {
+    channels_ = options_.channels > 0 ? options_.channels : first.header.channels;
+    for (const File& file : files_)
+      if (const int64_t own = file.header.channels;
+          options_.channels > 0 ? file.header.has_bands && own < channels_ : !file.header.has_bands || own != channels_)
+        fail(ErrorCode::kData,
+             "expected {} bands in {} as in {}, found {} channels; remove one kind, or keep the first 1, 3 or 4 bands "
+             "with --channels",
+             channels_, file.entry->name, options_.channels > 0 ? "--channels" : first.entry->name, own);
+    if (std::ranges::any_of(files_, [&](const File& file) { return file.header.channels > channels_; }))
+      notes_.push_back(fmt::format("Only the first {} bands are read; without --channels, all are.", channels_));
+    else if (options_.depth > 0)
+      set_pixel_info(notes_, "--depth", std::to_string(options_.depth));
+    else
+      set_pixel_info(notes_, "bands", std::to_string(channels_));
+  }
+
+  /// Sets the channels of the dataset's images.
+  void choose_channels() {
+    const auto with_bands = std::ranges::find_if(files_, [](const File& file) { return file.header.has_bands; });
+    if (with_bands != files_.end()) return choose_bands(*with_bands);
     const auto is_color = [](const File& file) { return file.header.channels >= 3; };
     const auto color = std::ranges::count_if(files_, is_color);
     channels_ = options_.channels > 0 ? options_.channels : color > 0 ? 3 : 1;
@@ -303,6 +380,10 @@ class ImageSet {
                       color, files_.size()));
     if (options_.channels == 0 && is_one_record(is_color))
       notes_.push_back(dependence_note("One file or group in color makes all images RGB", "--channels"));
+  }
+
+  /// Sets the size of the dataset's images.
+  void choose_size() {
     height_ = options_.size;
     width_ = options_.width > 0 ? options_.width : options_.size;
     if (options_.size > 0) {
@@ -367,28 +448,28 @@ class ImageSet {
     for (File& file : files) {
       const ImageFiles::Entry& entry = *file.entry;
       file.first = split.count;
-      split.count += file.header.frames;
+      split.count += samples_of(file);
       if (split.count > INT32_MAX)
         fail(ErrorCode::kData, "expected at most {} images, found more with those in {}", INT32_MAX, entry.name);
       const auto append = [&](std::vector<int32_t>& to, int32_t value) {
-        to.insert(to.end(), file.header.frames, value);
+        to.insert(to.end(), samples_of(file), value);
       };
       if (entry.label >= 0) append(split.labels, entry.label);
       if (entry.site >= 0) append(split.sites, entry.site);
       entries.push_back({.group = file.key, .attributes = entry.attributes});
-      frames.push_back(file.header.frames);
+      frames.push_back(samples_of(file));
     }
     split.annotations = annotations_of(listing_, entries, frames);
     if (!split.labels.empty()) split.class_names = listing_.class_names;
     if (!split.sites.empty()) split.site_names = listing_.site_names;
-    if (split.count > std::ssize(files))
-      notes_.push_back(fmt::format("Each frame or slice is one image: the {} {} {} {} images.", files.size(),
-                                   is_test ? "test" : "image", files.size() == 1 ? "file holds" : "files hold",
-                                   split.count));
+    if (std::ranges::any_of(files, [](const File& file) { return file.header.frames > 1; }))
+      notes_.push_back(fmt::format("Each frame or slice is one image: the {} {} {} {} images. --depth reads volumes.",
+                                   files.size(), is_test ? "test" : "image",
+                                   files.size() == 1 ? "file holds" : "files hold", split.count));
     split.keys = [self, files] {
       self->hash_files();
       std::vector<uint64_t> keys;
-      for (const File& file : files) keys.insert(keys.end(), file.header.frames, file.key);
+      for (const File& file : files) keys.insert(keys.end(), self->samples_of(file), file.key);
       return keys;
     };
     split.image = [self, files](int64_t index, uint8_t* pixels) {
@@ -426,7 +507,7 @@ class ImageSet {
         if (frame.window) return void(++own_windows_[window_text(*frame.window)]);
         type_range = !type_range || *type_range == frame.range ? frame.range : Window();
         if (file.is_test || (!held_out.empty() && held_out[file.first + index])) return;
-        const int64_t channels = file.header.channels, colors = channels - has_alpha(channels);
+        const int64_t channels = file.header.channels, colors = channels - has_alpha(file.header);
         const int64_t values = file.header.height * file.header.width * colors;
         std::mt19937 random(static_cast<uint32_t>(file.first + index));
         for (int64_t k = 0; k < std::min(values, per_frame); ++k) {
@@ -486,7 +567,7 @@ class ImageSet {
     int64_t examined = 0, misfits = 0, inverted = 0;
     for_each_file("examining the values in", [&](File& file) {
       if (!file.header.deep || (&file - files_.data()) % step != 0) return;
-      const int64_t channels = file.header.channels, colors = channels - has_alpha(channels);
+      const int64_t channels = file.header.channels, colors = channels - has_alpha(file.header);
       Window range{INFINITY, -INFINITY};
       int64_t count = 0, above = 0;
       bool is_inverted = false;
@@ -544,7 +625,9 @@ class ImageSet {
             fields.front(), fields.back()));
     }
     if (options_.slice_axis != 2) set_pixel_info(notes_, "--slice-axis", std::to_string(options_.slice_axis));
-    if (channels_ > 1 && std::ranges::all_of(files_, [](const File& file) { return file.header.channels < 3; }))
+    if (channels_ > 1 && std::ranges::all_of(files_, [](const File& file) {
+          return file.header.channels < 3 && !file.header.has_bands;
+        }))
       set_pixel_info(notes_, "color", "gray");
     const auto is_reshaped = [&](const File& file) {
       return file.header.height * width_ != file.header.width * height_;
@@ -558,7 +641,7 @@ class ImageSet {
     std::atomic<bool> found = false;
     for_each_file("looking for transparency in", [&](File& file) {
       const auto step = static_cast<size_t>(file.header.channels);
-      if (found || channels_ == 4 || !has_alpha(file.header.channels)) return;
+      if (found || channels_ == 4 || !has_alpha(file.header)) return;
       const auto search = [&](const auto& values) {
         for (size_t i = step - 1; i < values.size() && !found; i += step)
           if (values[i] < 255) found = true;
@@ -578,7 +661,7 @@ class ImageSet {
     std::ranges::transform(frame.values, pixels.begin(), [&](float value) {
       return is_padding(frame, value) ? uint8_t{0} : window_pixel(value, mapping);
     });
-    if (const auto step = static_cast<size_t>(file.header.channels); has_alpha(file.header.channels))
+    if (const auto step = static_cast<size_t>(file.header.channels); has_alpha(file.header))
       for (size_t i = step - 1; i < pixels.size(); i += step) pixels[i] = window_pixel(frame.values[i], {0, 255});
     const auto is_nan = [](float value) { return std::isnan(value); };
     if (std::ranges::any_of(frame.values, is_nan) && !warned_of_nan_.exchange(true))
@@ -586,21 +669,39 @@ class ImageSet {
     return pixels;
   }
 
-  /// Decodes a file into `images` [frames, channels, height, width].
+  /// Writes one sample [channels, height, width], which has the `index` in its split.
+  void write_sample(const Image& whole, bool has_bands, int64_t index, uint8_t* planes) const {
+    Image fitted;
+    const Image* image = &whole;
+    if (options_.resize == Resize::kRandomCrop) image = &(fitted = random_crop(whole, height_, width_, index));
+    const bool resizes = image->height != height_ || image->width != width_;
+    if (!has_bands) {
+      if (resizes) image = &(fitted = resize(whole, height_, width_, options_.resize));
+      return write_planes(*image, channels_, planes);
+    }
+    for (int64_t c = 0; c < channels_; ++c) {
+      const Image band = band_of(*image, c);
+      planes =
+          std::ranges::copy(resizes ? resize(band, height_, width_, options_.resize).pixels : band.pixels, planes).out;
+    }
+  }
+
+  /// Decodes a file into `images` [samples, channels, height, width].
   void convert(const File& file, uint8_t* images) {
     const ImageHeader& header = file.header;
+    const int64_t crops = options_.crops_of(header.height, header.width);
     decode_or_fail(file, [&](int64_t index, Frame& frame) {
       Image image{header.height, header.width, header.channels,
                   header.deep ? apply_window(file, frame) : std::move(frame.pixels)};
-      if (has_alpha(image.channels) && channels_ != 4) flatten_alpha(image);
-      if (image.height != height_ || image.width != width_) image = resize(image, height_, width_, options_.resize);
-      write_planes(image, channels_, images + index * channels_ * height_ * width_);
+      if (has_alpha(header) && channels_ != 4) flatten_alpha(image);
+      for (int64_t i = index * crops; i < (index + 1) * crops; ++i)
+        write_sample(image, header.has_bands, file.first + i, images + i * channels_ * height_ * width_);
     });
   }
 
-  /// Writes one frame of a file. Keeps the other frames until all have been read, or until other volumes displace them.
+  /// Writes one sample of a file. Keeps the others until all have been read, or until other files displace them.
   void read_image(const File& file, int64_t frame, uint8_t* pixels) {
-    if (file.header.frames == 1) return convert(file, pixels);
+    if (samples_of(file) == 1) return convert(file, pixels);
     const auto is_this = [&](const auto& cached) { return cached.first == &file; };
     std::unique_lock cache_lock(cache_guard_);
     if (const auto cached = std::ranges::find_if(cache_, is_this); cached != cache_.end())
@@ -608,14 +709,14 @@ class ImageSet {
     else
       cache_.emplace_front(&file, std::make_shared<Volume>());
     const std::shared_ptr<Volume> volume = cache_.front().second;
-    if (++volume->reads == file.header.frames) cache_.pop_front();
+    if (++volume->reads == samples_of(file) * (1 + options_.flip)) cache_.pop_front();
     if (cache_.size() > max_cached_) cache_.pop_back();
     cache_lock.unlock();
 
     const int64_t bytes = channels_ * height_ * width_;
     const std::lock_guard lock(volume->decoding);
     if (volume->images.empty()) {
-      std::vector<uint8_t> images(file.header.frames * bytes);
+      std::vector<uint8_t> images(samples_of(file) * bytes);
       convert(file, images.data());
       volume->images = std::move(images);
     }

@@ -291,6 +291,8 @@ RawSource read_contrasts(const ImageFiles& files, const ReadOptions& options) {
     append_channels(source.train, more.train);
     if (source.test) append_channels(*source.test, *more.test);
     std::vector<std::string>& notes = source.train.notes;
+    if (pixel_info(notes)["window"] != pixel_info(more.train.notes)["window"])
+      set_pixel_info(notes, "window", "each contrast's own");
     for (const std::string& note : more.train.notes)
       if (std::ranges::count(notes, note) == 0 && !is_pixel_note(note)) notes.push_back(note);
   }
@@ -453,6 +455,8 @@ void warn_about_unpaired_masks(const ImageFiles& files, const ReadOptions& optio
 }
 
 RawSource read_mask_pairs(ImageFiles files, const ReadOptions& options) {
+  if (options.depth > 0)
+    fail(ErrorCode::kUsage, "volumes cannot have masks, but {} has; remove --depth, or pass --masks none", files.name);
   std::map<std::string, ImageHeader> headers;  // by the name of a mask
   std::vector<std::string> problems, displaced;
   for (auto* entries : {&files.train, &files.test}) {
@@ -495,7 +499,10 @@ RawSource read_mask_pairs(ImageFiles files, const ReadOptions& options) {
   for (RawSplit* split : source.splits()) {
     const std::vector<ImageFiles::Entry>& entries = split == &source.train ? files.train : files.test;
     std::vector<int64_t> first{0};
-    for (const ImageFiles::Entry& entry : entries) first.push_back(first.back() + headers.at(entry.mask).frames);
+    for (const ImageFiles::Entry& entry : entries) {
+      const ImageHeader& header = headers.at(entry.mask);
+      first.push_back(first.back() + header.frames * options.crops_of(header.height, header.width));
+    }
     if (first.back() != split->count)
       fail(ErrorCode::kData, "the files of {} changed while they were read", files.name);
     const int64_t area = split->height * split->width;
@@ -506,7 +513,14 @@ RawSource read_mask_pairs(ImageFiles files, const ReadOptions& options) {
       auto to = masks->begin() + first[i] * area;
       decode_mask_values(files, name, header, options, [&](std::span<const double> values) {
         const std::vector<uint8_t> mask = decoder.decode(values, header.width, header.format == "JPEG", name);
-        to = std::ranges::copy(resize_mask(mask, header.width, split->height, split->width, options.resize), to).out;
+        for (int64_t crop = options.crops_of(header.height, header.width); crop > 0; --crop)
+          to = std::ranges::copy(options.resize == Resize::kRandomCrop
+                                     ? random_crop({header.height, header.width, 1, mask}, split->height, split->width,
+                                                   (to - masks->begin()) / area)
+                                           .pixels
+                                     : resize_mask(mask, header.width, split->height, split->width, options.resize),
+                                 to)
+                   .out;
       });
     });
   }

@@ -6,6 +6,7 @@
 #include <algorithm>
 #include <cmath>
 
+#include "datasets/image/image.h"
 #include "engine/io/checksum.h"
 #include "engine/text.h"
 
@@ -62,10 +63,12 @@ constexpr PixelProperty kPixelProperties[] = {
     {"--window", "--window", kOneWindow, windows_differ, "not given", true},
     {"--resize", "--resize", kOneResize, texts_differ, "crop", true},
     {"--slice-axis", "--slice-axis", "check that both are cut in the same plane", texts_differ, "2"},
+    {"--depth", "--depth", "read both as volumes, or both as images", texts_differ, "not given"},
     {"window", "the window", kOneWindow, windows_differ, "none (8-bit images)"},
     {"resize", "the resize mode", kOneResize},
     {"values", "the range of values", "check that both have the same units and bit depth", scales_differ},
     {"color", "the source", "--channels 1 reads both as gray", texts_differ, "in color"},
+    {"bands", "the number of bands", kOneKind, texts_differ, "none (gray or color images)"},
     {"modality", "the modality", kOneKind},
     {"units", "the unit", "convert them to one unit"},
     {"intent", "the presentation intent", kOneKind},
@@ -125,6 +128,10 @@ PixelInfo options_only(PixelInfo info) {
   std::erase_if(info, [](const auto& one) { return !is_option(one.first); });
   info[kWithheld] = "all but options";
   return info;
+}
+
+bool is_color_or_gray(int64_t channels, const PixelInfo& info) {
+  return channels == 1 || (is_drawable(channels) && !info.contains("bands") && !info.contains("--depth"));
 }
 
 std::optional<Window> range_of(const PixelInfo& info, const std::string& name) {

@@ -48,22 +48,80 @@ void decode(const RawSplit& split, int64_t first, int64_t count, uint8_t* pixels
   pass.run(count, [&](int64_t i) { split.image(first + i, pixels + i * split.image_bytes()); });
 }
 
-/// Resizes the images of a split as `options` say.
+/// Returns `split` with each sample `times` times in a row. The copies of a sample are in one group.
+RawSplit repeated(RawSplit split, int64_t times) {
+  if (split.count * times > INT32_MAX)
+    fail(ErrorCode::kData, "expected at most {} images, but flips and crops make {} of {}; lower --crops", INT32_MAX,
+         split.count * times, split.name);
+  std::vector<int32_t> indices;
+  for (int32_t i = 0; i < split.count; ++i) indices.insert(indices.end(), times, i);
+  RawSplit copies = subset(split, indices);
+  if (times > 1 && copies.annotations.groups.empty()) copies.annotations.groups = indices;
+  return copies;
+}
+
+/// Reverses each row of `width` values of `size` bytes.
+void flip_rows(std::span<uint8_t> rows, int64_t width, int64_t size) {
+  for (uint8_t* row = rows.data(); row < rows.data() + rows.size(); row += width * size)
+    for (int64_t x = 0; x < width / 2; ++x)
+      std::swap_ranges(row + x * size, row + (x + 1) * size, row + (width - 1 - x) * size);
+}
+
+/// Puts its mirror image after each image, as the option xflip of StyleGAN2-ADA does (Karras et al. 2020).
+RawSplit with_flips(const RawSplit& original) {
+  if (original.height == 1)
+    fail(ErrorCode::kUsage, "--flip applies to images, but {} holds a table or signals; remove it", original.name);
+  RawSplit split = repeated(original, 2);
+  const int64_t area = split.height * split.width;
+  for (int64_t i = 1; split.annotations.masks && i < split.count; i += 2)
+    flip_rows(std::span(*split.annotations.masks).subspan(i * area, area), split.width, 1);
+  split.image = [image = original.image, bytes = split.image_bytes(), width = split.width,
+                 size = split.is_float() ? 4 : 1](int64_t index, uint8_t* pixels) {
+    image(index / 2, pixels);
+    if (index % 2 == 1) flip_rows(std::span(pixels, bytes), width, size);
+  };
+  return split;
+}
+
+/// Notes that `options` make several samples of one image, which differential privacy would count as several records.
+void note_copies(const ReadOptions& options, std::vector<std::string>& notes) {
+  if (options.flip) notes.push_back("Each image is also used flipped from left to right.");
+  if (options.resize == Resize::kRandomCrop)
+    notes.push_back(fmt::format("{} random patches were cut from each larger image.", options.crops));
+  if (options.flip || options.resize == Resize::kRandomCrop)
+    notes.push_back(dependence_note("One image becomes several samples", "data without --flip and random-crop"));
+}
+
+/// Resizes or crops the images of a split as `options` say.
 RawSplit scaled(RawSplit split, const ReadOptions& options) {
   const int64_t height = split.height, width = split.width, channels = split.channels;
   const int64_t to_height = options.size, to_width = options.width > 0 ? options.width : options.size;
   if (options.size == 0 || (height == to_height && width == to_width)) return split;
   note_cropping(height, width, options, split.notes);
   note_resize_mode(height, width, options, split.notes);
+  if (options.resize == Resize::kRandomCrop) {
+    const int64_t crops = options.crops_of(height, width), area = height * width;
+    const auto masks = std::exchange(split.annotations.masks, nullptr);
+    split = repeated(std::move(split), crops);
+    if (masks) split.annotations.masks = std::make_shared<std::vector<uint8_t>>();
+    for (int64_t i = 0; masks && i < split.count; ++i) {
+      const auto mask = masks->begin() + i / crops * area;
+      std::ranges::copy(random_crop({height, width, 1, {mask, mask + area}}, to_height, to_width, i).pixels,
+                        std::back_inserter(*split.annotations.masks));
+    }
+  } else {
+    split.annotations = resize_masks(std::move(split.annotations), height, width, to_height, to_width, options.resize);
+  }
   split.image = [=, mode = options.resize, original = std::move(split.image)](int64_t index, uint8_t* pixels) {
     std::vector<uint8_t> planes(channels * height * width);
     original(index, planes.data());
     for (auto plane = planes.begin(); plane != planes.end(); plane += height * width) {
-      const Image resized = resize({height, width, 1, {plane, plane + height * width}}, to_height, to_width, mode);
-      pixels = std::ranges::copy(resized.pixels, pixels).out;
+      const Image whole{height, width, 1, {plane, plane + height * width}};
+      const Image fitted = mode == Resize::kRandomCrop ? random_crop(whole, to_height, to_width, index)
+                                                       : resize(whole, to_height, to_width, mode);
+      pixels = std::ranges::copy(fitted.pixels, pixels).out;
     }
   };
-  split.annotations = resize_masks(std::move(split.annotations), height, width, to_height, to_width, options.resize);
   split.height = to_height;
   split.width = to_width;
   return split;
@@ -309,6 +367,11 @@ RawSource read_raw(const Reader& reader, const std::filesystem::path& path, cons
       fail(ErrorCode::kData, "cannot convert the {} channels of {} to {}; remove --channels", split->channels,
            split->name, options.channels);
   }
+  if (options.depth > 0 && !pixel_info(source.train.notes).contains("--depth"))
+    fail(ErrorCode::kUsage, "--depth applies to image files without masks, not to {}; remove it", source.train.name);
+  for (RawSplit* split : source.splits())
+    if (options.flip) *split = with_flips(*split);
+  note_copies(options, source.train.notes);
   label_by_foreground(source);
   note_group_dependences(source.train, options);
   for (RawSplit* split : source.splits()) {

@@ -22,7 +22,7 @@ struct ReadOptions {
   int64_t size = 0;              ///< height in pixels; 0: keep, unless sizes are mixed (celeba: 128)
   int64_t width = 0;             ///< pixels; 0: the same as `size`
   std::optional<Resize> resize;  ///< see resize()
-  int64_t channels = 0;          ///< 1: gray, 3: RGB, 4: RGB and alpha; 0: RGB if any image is in color, else gray
+  int64_t channels = 0;          ///< 1: gray, 3: RGB, 4: RGB and alpha; 0: all bands, or RGB if any image is in color
   std::string attribute_file;    ///< celeba: the file list_attr_celeba.txt
   std::string attribute;         ///< celeba: the column that becomes the label, e.g. Smiling
   std::optional<Window> window;  ///< for values of more than 8 bits; default: the file's own, or from the data
@@ -45,7 +45,14 @@ struct ReadOptions {
   std::vector<int32_t> mask_classes;  ///< values or mask_color()s that become 0, 1, ...; empty: values are kept
   std::optional<double> mask_threshold;  ///< values from this one on become 1, and the others 0
   std::string attributes;                ///< "none", or [FILE:]COLUMN,... or names of arrays; empty: by the labels
+  int64_t depth = 0;   ///< the frames of a file are one volume, whose channels are this many slices; 0: they are images
+  int64_t crops = 16;  ///< patches of each image, with Resize::kRandomCrop
+  bool flip = false;   ///< each image also occurs mirrored
 
+  /// Returns the number of samples that are cut from an image of `height` x `from_width` pixels.
+  int64_t crops_of(int64_t height, int64_t from_width) const {
+    return resize == Resize::kRandomCrop && (height > size || from_width > (width > 0 ? width : size)) ? crops : 1;
+  }
   /// Returns whether a run holds out a test split if its data have none. Sites do so only if `hold_out` is true.
   bool holds_out() const { return hold_out.value_or(!per_record); }
 };

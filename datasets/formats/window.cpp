@@ -81,7 +81,7 @@ double cropped_fraction(int64_t height, int64_t width, const ReadOptions& option
 }
 
 const char* resize_name(Resize mode) {
-  return mode == Resize::kPad ? "pad" : mode == Resize::kStretch ? "stretch" : "crop";
+  return std::array{"crop", "pad", "stretch", "random-crop"}[static_cast<int>(mode)];
 }
 
 void note_resize_mode(int64_t height, int64_t width, const ReadOptions& options, std::vector<std::string>& notes) {

@@ -10,6 +10,7 @@
 #include <numeric>
 
 #include "engine/io/files.h"
+#include "engine/random.h"
 #include "kernels/error.h"
 
 namespace agon {
@@ -310,6 +311,17 @@ Image resize(const Image& image, int64_t height, int64_t width, std::optional<Re
       resize_box(image, from_height, from_width, wider ? rounded(from_height / from_width * real(width)) : height,
                  wider ? width : rounded(from_ratio * real(height))),
       height, width);
+}
+
+Image random_crop(const Image& image, int64_t height, int64_t width, int64_t index) {
+  HostRandom random(/*seed=*/0, RandomStream::kPartition, /*worker=*/0, /*iteration=*/index);
+  Image patch{std::min(height, image.height), std::min(width, image.width), image.channels};
+  const int64_t top = random.randint(image.height - patch.height + 1);
+  const int64_t left = random.randint(image.width - patch.width + 1);
+  for (int64_t y = top; y < top + patch.height; ++y)
+    std::copy_n(&image.pixels[(y * image.width + left) * image.channels], patch.width * image.channels,
+                std::back_inserter(patch.pixels));
+  return pad_to(patch, height, width);
 }
 
 void resize_cubic(const uint8_t* pixels, int64_t height, int64_t width, int64_t channels, float* to, int64_t to_height,

@@ -55,14 +55,19 @@ Image center_crop_resize(const Image& image, int64_t side);
 
 /// Selects how an image is fitted to another aspect ratio.
 enum class Resize {
-  kCrop,     ///< keep the center, like PIL.ImageOps.fit()
-  kPad,      ///< keep everything and add black borders, like PIL.ImageOps.pad()
-  kStretch,  ///< change the aspect ratio, like PIL.Image.resize()
+  kCrop,        ///< keep the center, like PIL.ImageOps.fit()
+  kPad,         ///< keep everything and add black borders, like PIL.ImageOps.pad()
+  kStretch,     ///< change the aspect ratio, like PIL.Image.resize()
+  kRandomCrop,  ///< keep the scale, and cut out patches with random_crop(); resize() treats it as kCrop
 };
 
 /// Resizes an image to `height` x `width` pixels. The result equals that of Pillow's bicubic filter for each channel.
 /// Without a `mode` it crops, and for a square it calls center_crop_resize(), on which datasets' checksums depend.
 Image resize(const Image& image, int64_t height, int64_t width, std::optional<Resize> mode);
+
+/// Returns a patch of `height` x `width` pixels, like torchvision.transforms.RandomCrop, of an image with any number of
+/// channels. Its place depends only on `index` and the sizes. What lies outside of a smaller image is black.
+Image random_crop(const Image& image, int64_t height, int64_t width, int64_t index);
 
 /// Resizes `pixels` [height, width, channels] into `to` [to_height, to_width, channels] with Pillow's antialiased
 /// bicubic filter, clamped to [0, 255], as clean-fid does (Parmar et al. 2022).

@@ -131,7 +131,8 @@ bool has_other_tensors(const std::string& path) {
 
 bool holds_generator(const std::string& source) {
   const std::filesystem::path path(source);
-  if (is_directory(path)) return exists(path / "config.toml") || exists(path / "generator.safetensors");
+  if (is_directory(path))
+    return exists(path / "config.toml") || exists(path / "generator.safetensors") || exists(path / "model.safetensors");
   return path.extension() == ".safetensors" && SafetensorsFile::open(source).metadata("kind").starts_with("agon ");
 }
 
@@ -145,6 +146,10 @@ std::optional<Dataset> load_samples(const std::string& source, const Dataset& re
     options.channels = real.channels() == 4 ? 4 : 0;
   }
   const PixelInfo real_pixels = pixel_info(real.notes());
+  if (real_pixels.contains("--depth") && detect_format(source).kind == "folder") options.depth = real.channels();
+  for (const int axis : {0, 1})
+    if (real_pixels.contains("--slice-axis") && real_pixels.at("--slice-axis") == std::to_string(axis))
+      options.slice_axis = axis;
   const std::optional<Window> window = range_of(real_pixels, "window");
   if (window && needs_window(source, options)) options.window = window;
   const bool is_packed = is_packed_file(source, options);

@@ -10,7 +10,7 @@
 
 namespace agon::app {
 
-/// Returns true if `source` is a run folder, a checkpoint or a generator file.
+/// Returns true if `source` is a run folder, a model folder, a checkpoint or a generator file.
 bool holds_generator(const std::string& source);
 
 /// Loads `source` as a set of samples with the channels of `real`, or returns nullopt if it is a run, a checkpoint or a

@@ -181,7 +181,8 @@ std::vector<std::string> read_like_run(const std::string& folder, const std::str
   const fs::path own = run.contains("path") && run["path"].is_string() ? run["path"].get<std::string>() : "",
                  given = absolute_data_path(data);
   const bool is_own = data.empty() || given == own || (!path_exists(own) && given.filename() == own.filename());
-  const std::set<std::string> for_any_data = {"size", "resize", "channels", "window", "slice_axis", "hold_out"};
+  const std::set<std::string> for_any_data = {"size",       "resize", "channels", "window",
+                                              "slice_axis", "depth",  "crops",    "hold_out"};
   std::vector<std::string> all;
   for (const Settings::Option& option : read_keys())
     if (const std::string name = option.key.substr(option.key.find('.') + 1);

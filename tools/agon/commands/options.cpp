@@ -43,7 +43,8 @@ void add_read_options(CLI::App& command, std::vector<std::string>& assignments) 
                                                           {"--slice-axis", "AXIS"},  {"--labels", "FILE:COLUMN"},
                                                           {"--classes", "NAME,..."}, {"--hold-out", "auto|yes|no"},
                                                           {"--masks", "SOURCE"},     {"--mask-classes", "VALUE,..."},
-                                                          {"--mask-threshold", "T"}, {"--attributes", "COLUMN,..."}};
+                                                          {"--mask-threshold", "T"}, {"--crops", "N"},
+                                                          {"--depth", "N"},          {"--attributes", "COLUMN,..."}};
   for (const Settings::Option& option : read_keys()) {
     std::string flag = "--" + option.key.substr(option.key.find('.') + 1);
     std::ranges::replace(flag, '_', '-');
