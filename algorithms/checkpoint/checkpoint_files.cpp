@@ -125,10 +125,9 @@ std::string generator_file(const std::string& path) {
   if (!fs::exists(path)) fail(ErrorCode::kData, "there is no run folder or generator file {}", path);
   if (!fs::is_directory(path)) return path;
   if (std::string best = fallback_generator(path); !best.empty()) return best;
-  const std::string file = path + "/generator.safetensors";
-  if (!fs::exists(file))
-    fail(ErrorCode::kData, "{} holds no generator.safetensors; a run writes it at its first checkpoint", path);
-  return file;
+  for (const char* name : {"/generator.safetensors", "/model.safetensors"})  // of a run, and of a model folder
+    if (fs::exists(path + name)) return path + name;
+  fail(ErrorCode::kData, "{} holds no generator.safetensors; a run writes it at its first checkpoint", path);
 }
 
 }  // namespace agon

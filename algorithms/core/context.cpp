@@ -432,6 +432,7 @@ TrainContext::TrainContext(const Settings& settings, const DataSource& data, std
     fail(ErrorCode::kUsage,
          "gan.site_condition is set, but the data are not at sites; use data.sites or --site-column");
   gan_.generator.units = data.sites ? data.sites->all().units : units_of(data.train);
+  gan_.generator.pixels = released_pixel_info(data, is_private(settings_));
   Partition split;
   if (data.sites) {
     gan_.shard_sizes = sizes_of(records.workers);

@@ -9,6 +9,7 @@
 #include "algorithms/metrics/extractor.h"
 #include "datasets/float_samples.h"
 #include "datasets/formats/masks.h"
+#include "datasets/formats/pixel_info.h"
 #include "datasets/image/image.h"
 #include "datasets/image/scatter_plot.h"
 
@@ -89,13 +90,13 @@ std::vector<float> SampleWriter::sample_points(Generator& generator, int64_t cou
 
 SampleWriter::Grid SampleWriter::sample_grid(Generator& generator, int64_t side) const {
   const GeneratorSpec& spec = context_.gan().generator;
-  const bool floats = data_.train.is_float();
   const bool has_masks = !spec.annotations.mask_values.empty();
   Shape shape = spec.sample;
   if (has_masks) shape.channels = 3;
-  if (!floats) shape.channels -= spec.condition_channels;  // Images are shown without their conditions.
-  if (!floats && !is_drawable(shape.channels)) return {};
-  if (floats && !has_masks) {
+  const int64_t generated = shape.channels - spec.condition_channels;  // Images are shown without their conditions.
+  const bool plots = data_.train.is_float() || (!has_masks && !is_color_or_gray(generated, spec.pixels));
+  if (!plots) shape.channels = generated;
+  if (plots && !has_masks) {
     const auto [channels, height, width] = plot_shape(shape.channels, shape.height, shape.width);
     shape = {height, width, channels};
   }
@@ -119,7 +120,7 @@ SampleWriter::Grid SampleWriter::sample_grid(Generator& generator, int64_t side)
     const std::vector<uint8_t> images = generator.images(labels, seed, RandomStream::kSampling, 0, &annotations);
     return {overlay_masks(images, shape.height, shape.width, spec.sample.channels, annotations), shape, columns};
   }
-  if (floats) return {images_of(plot_samples(generate_floats(generator, labels, seed), all), all), shape, columns};
+  if (plots) return {images_of(plot_samples(generate_floats(generator, labels, seed), all), all), shape, columns};
   Grid grid{{}, shape, columns};
   for (int64_t i = 0; const uint8_t value : generator.images(labels, seed, RandomStream::kSampling, 0))
     if (i++ % spec.sample.channels < shape.channels) grid.images.push_back(value);

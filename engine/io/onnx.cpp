@@ -108,13 +108,15 @@ void OnnxGraph::output(const std::string& name, const std::string& value, const 
   outputs_ += Message().bytes(12, value_info(name, shape, kFloats)).text();
 }
 
-void OnnxGraph::write(const std::string& path, const std::string& result, const std::vector<int64_t>& shape) {
-  for (const auto& [name, sides, values] : constants_)
-    if (used_.contains(name))
-      body_ += Message().bytes(5, tensor(name, sides, kFloats, values.data(), values.size() * sizeof(float))).text();
-  const std::string last = Message().bytes(1, result).bytes(2, "image").bytes(4, "Identity").text();
+void OnnxGraph::write(const std::string& path, const std::string& result, const std::vector<int64_t>& shape,
+                      const std::string& name) {
+  for (const auto& [constant, sides, values] : constants_)
+    if (used_.contains(constant))
+      body_ +=
+          Message().bytes(5, tensor(constant, sides, kFloats, values.data(), values.size() * sizeof(float))).text();
+  const std::string last = Message().bytes(1, result).bytes(2, name).bytes(4, "Identity").text();
   const std::string graph = Message().bytes(1, last).bytes(2, "agon").text() + inputs_ +
-                            Message().bytes(12, value_info("image", shape, kFloats)).text() + outputs_;
+                            Message().bytes(12, value_info(name, shape, kFloats)).text() + outputs_;
   constexpr int64_t kFormat = 8, kOperators = 17;  // versions: onnx 1.12 and everything newer reads them
   write_atomically(path, Message()
                                  .number(1, kFormat)

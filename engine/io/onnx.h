@@ -38,9 +38,10 @@ class OnnxGraph {
 
   /// Adds `value` [n, shape...] as a further output, after "image".
   void output(const std::string& name, const std::string& value, const std::vector<int64_t>& shape);
-  /// Writes the model atomically, with the value `result` [n, shape...] as its output "image". Throws Error(kRun) on
+  /// Writes the model atomically, with the value `result` [n, shape...] as its output `name`. Throws Error(kRun) on
   /// failure.
-  void write(const std::string& path, const std::string& result, const std::vector<int64_t>& shape);
+  void write(const std::string& path, const std::string& result, const std::vector<int64_t>& shape,
+             const std::string& name = "image");
 
  private:
   struct Constant {

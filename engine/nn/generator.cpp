@@ -125,6 +125,10 @@ Generator Generator::open(std::shared_ptr<Device> device, const std::string& pat
   spec.layers = file.metadata("layers");
   spec.class_names = file.names("class_names");
   spec.provenance = file.metadata("provenance");
+  if (const nlohmann::json pixels = file.metadata("pixels").empty() ? nlohmann::json() : file.metadata_json("pixels");
+      pixels.is_object())
+    for (const auto& [name, value] : pixels.items())
+      if (value.is_string()) spec.pixels[name] = printable(value);
   spec.annotations = AnnotationInfo::from_json(file.metadata("annotations"), path);
   spec.given_masks = !file.metadata("given_masks").empty() && !spec.annotations.mask_values.empty();
   if (!file.metadata("condition_channels").empty())
@@ -215,6 +219,7 @@ void Generator::save_onnx(const std::string& path) const {
       has_pixels && spec_.network->final_activation() != Activation::kTanh)  // as images() does
     image = graph.node(
         "Clip", {image, graph.constant("black", {}, std::vector{-1.f}), graph.constant("white", {}, std::vector{1.f})});
+  if (!spec_.pixels.empty()) graph.metadata("pixels", json_text(spec_.pixels));
   if (!spec_.provenance.empty()) graph.metadata("provenance", spec_.provenance);
   graph.write(path, image, dimensions(shape));
 }
@@ -234,6 +239,7 @@ void Generator::save(const std::string& path) const {
     writer.metadata("width", std::to_string(spec_.sample.width));
   }
   if (!spec_.units.empty()) writer.metadata("units", spec_.units.to_json());
+  if (!spec_.pixels.empty()) writer.metadata("pixels", json_text(spec_.pixels));
   if (!spec_.provenance.empty()) writer.metadata("provenance", spec_.provenance);
   std::vector<double> mixture_weights;
   std::vector<TorchArray> arrays = frozen_to_torch(*spec_.network);
@@ -267,6 +273,9 @@ void Generator::draw(const std::vector<int32_t>& labels, uint64_t seed, RandomSt
       std::ranges::copy(info.draw(spec_.classes > 0 ? labels[i] : -1, fixed_attributes_,
                                   HostRandom(seed, stream, static_cast<uint32_t>(first + i), iteration, /*draw=*/2)),
                         std::back_inserter(attributes_));
+    for (size_t i = 0; !latents_.attributes.empty() && i < attributes_.size(); ++i)
+      if (!fixed_attributes_.contains(i % info.attributes.size()))
+        attributes_[i] = latents_.attributes.at(first * info.attributes.size() + i);
     std::vector<float> values = attributes_;
     for (size_t i = 0; i < values.size(); ++i)
       values[i] = info.attributes[i % info.attributes.size()].normalize(values[i]);
@@ -286,6 +295,11 @@ void Generator::draw(const std::vector<int32_t>& labels, uint64_t seed, RandomSt
   iteration_.set(std::span<const uint64_t>(&iteration, 1));
   labels_.set(labels);
   if (spec_.latent == 0) return;
+  if (const std::vector<float>& given = latents_.vectors; !given.empty()) {
+    if ((first + count) * spec_.latent > std::ssize(given))
+      fail(ErrorCode::kUsage, "expected {} latent vectors, got {}", first + count, std::ssize(given) / spec_.latent);
+    return noise_.set(std::span(given).subspan(first * spec_.latent, count * spec_.latent));
+  }
   device_->run(ops::RandomFill{.replicas = count,
                                .count = spec_.latent,
                                .y = {noise_.view().data, spec_.latent},
@@ -293,6 +307,17 @@ void Generator::draw(const std::vector<int32_t>& labels, uint64_t seed, RandomSt
                                        .stream = static_cast<uint32_t>(stream),
                                        .workers = sample_ids_.data(),
                                        .iteration = iteration_.data()}});
+}
+
+Latents Generator::draw_latents(const std::vector<int32_t>& labels, uint64_t seed) {
+  Latents drawn;
+  for (int64_t first = 0, count = std::ssize(labels); first < count; first += chunk_size()) {
+    draw({labels.begin() + first, labels.begin() + std::min(count, first + chunk_size())}, seed,
+         RandomStream::kSampling, 0, first);
+    std::ranges::copy(noise_.host(), std::back_inserter(drawn.vectors));
+    std::ranges::copy(attributes_, std::back_inserter(drawn.attributes));
+  }
+  return drawn;
 }
 
 Tensor Generator::sample(const std::vector<int32_t>& labels, uint64_t seed, RandomStream stream, uint64_t iteration,

@@ -35,6 +35,8 @@ struct GeneratorSpec {
   AnnotationInfo annotations = {};       ///< masks follow the image's channels, and attributes are the condition
   bool given_masks = false;              ///< the masks are the condition, and not generated
   std::optional<SegmenterSplit> segmenter = {};  ///< the parts of `network`, if a segmenter labels its images
+  /// Holds what the pixels of the training images meant, such as their "window"; see datasets/formats/pixel_info.h.
+  std::map<std::string, std::string> pixels = {};
 
   /// Returns the part of `network` whose output the discriminators judge: all of it, unless it ends in a segmenter.
   const std::shared_ptr<const Network>& adversarial_part() const { return segmenter ? segmenter->image : network; }
@@ -61,6 +63,12 @@ struct GeneratorMixture {
 struct MixtureComponent {
   GeneratorWeights generator;
   double weight = 1;  ///< relative probability that a sample comes from this generator
+};
+
+/// Holds the inputs that, with their labels, determine a generator's samples.
+struct Latents {
+  std::vector<float> vectors;     ///< [count, GeneratorSpec::latent]
+  std::vector<float> attributes;  ///< [count, A], in their own units; may be empty
 };
 
 /// Samples from, saves and exports a trained generator or a mixture of generators. Inference only.
@@ -93,6 +101,15 @@ class Generator {
   void set_conditions(ConditionSource conditions) { spec_.conditions = std::move(conditions); }
   /// Fixes attributes, by index, for all further samples. The others are drawn; see AnnotationInfo::draw().
   void fix_attributes(std::map<int64_t, double> values) { fixed_attributes_ = std::move(values); }
+  /// Returns the latent vectors and attributes that sample() draws for `labels` [count], `seed` and kSampling.
+  Latents draw_latents(const std::vector<int32_t>& labels, uint64_t seed);
+  /// Makes sample number i take row i of `latents` in place of drawing it. The rows must cover all further samples.
+  /// Attributes that were fixed stay so.
+  void set_latents(Latents latents) { latents_ = std::move(latents); }
+  /// Returns the latent vectors and attributes that set_latents() was given.
+  const Latents& latents() const { return latents_; }
+  /// Returns the weights, or those of the first member of a mixture.
+  const GeneratorWeights& weights() const { return mixture_.front().generator; }
   /// Replaces the weights. Throws Error(kData) if the sizes are wrong.
   void set(const GeneratorWeights& weights);
   /// Replaces the weights by a non-empty mixture, whose mixture weights must be non-negative and not all zero.
@@ -139,6 +156,7 @@ class Generator {
   TensorBuffer noise_;       // [1, count, latent]
   TensorBuffer conditions_;  // [1, count, ...]
   std::map<int64_t, double> fixed_attributes_;
+  Latents latents_;
   std::vector<float> attributes_;  // [count, A], in their own units
   Tensor output_;                  // of the network, in the last sample()
   TensorBuffer samples_;           // [1, count, H, W, C], if that is not the network's output

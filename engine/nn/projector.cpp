@@ -1,0 +1,177 @@
+#include "engine/nn/projector.h"
+
+#include <algorithm>
+#include <cmath>
+#include <numbers>
+#include <numeric>
+#include <set>
+
+namespace agon {
+namespace {
+
+constexpr int64_t kMaxStarts = 1024, kMaxStartValues = 1 << 25;
+constexpr double kProjectionRate = 0.2;  // of Adam, at the beginning of each cosine schedule
+constexpr double kFeatureWeight = 0.02;  // of the relative squared distance of features, beside the pixels' MSE
+
+double squared_norm(std::span<const float> x) { return std::inner_product(x.begin(), x.end(), x.begin(), 0.0); }
+
+double mean_squared_error(std::span<const float> x, std::span<const float> y) {
+  double sum = 0;
+  for (size_t i = 0; i < x.size(); ++i) sum += (x[i] - y[i]) * (x[i] - y[i]);
+  return sum / static_cast<double>(x.size());
+}
+
+/// Returns row `index` of `count` equal rows.
+template <class Values>
+auto row_of(Values& values, size_t index, size_t count) {
+  return std::span(values).subspan(index * (values.size() / count), values.size() / count);
+}
+
+}  // namespace
+
+struct Projector::Candidate {
+  Projection best;
+  double loss = INFINITY;  // of `best`
+};
+
+Projector::Projector(std::shared_ptr<Device> device, Generator& generator, const std::vector<int32_t>& labels,
+                     std::shared_ptr<const Network> features, uint64_t seed)
+    : device_(std::move(device)),
+      spec_(generator.spec()),
+      model_(device_, spec_.network, {.intra_op = true, .trains = false, .differentiable = true}) {
+  if (generator.members() > 1 || spec_.latent == 0 || spec_.given_channels() > 0)
+    fail(ErrorCode::kUsage, "expected a generator whose samples follow from a latent vector, but this one {}",
+         generator.members() > 1 ? "is a mixture of several" : "takes an image as its condition");
+  model_.set_replica(0, generator.weights().weights, generator.weights().state);
+  if (features)
+    features_.emplace(device_, features, ModelOptions{.intra_op = true, .trains = false, .differentiable = true});
+  const int64_t count =
+      std::max(std::ssize(labels), std::clamp<int64_t>(kMaxStartValues / spec_.sample.size(), 16, kMaxStarts));
+  for (int64_t i = 0; i < count; ++i) labels_.push_back(labels[i % labels.size()]);
+  starts_ = generator.draw_latents(labels_, seed);
+  for (int64_t first = 0; first < count; first += generator.chunk_size()) {
+    const auto end = labels_.begin() + std::min(count, first + generator.chunk_size());
+    const Tensor x = generator.sample({labels_.begin() + first, end}, seed, RandomStream::kSampling, 0, first);
+    std::ranges::copy(to_host<float>(*device_, x.data, x.size_per_replica()), std::back_inserter(samples_));
+  }
+}
+
+std::vector<Projector::Candidate> Projector::nearest(std::span<const float> target, int64_t count) const {
+  const size_t all = labels_.size();
+  std::vector<std::pair<double, size_t>> order;
+  for (size_t i = 0; i < all; ++i) order.emplace_back(mean_squared_error(row_of(samples_, i, all), target), i);
+  if (!std::ranges::all_of(order, [](const auto& one) { return std::isfinite(one.first); }))
+    fail(ErrorCode::kRun, "the generator outputs NaN or infinite values: its training has diverged");
+  std::ranges::sort(order);
+  std::vector<size_t> chosen, others;
+  std::set<int32_t> classes;
+  for (const auto& [error, i] : order) (classes.insert(labels_[i]).second ? chosen : others).push_back(i);
+  chosen.insert(chosen.end(), others.begin(), others.end());
+  std::vector<Candidate> candidates;
+  for (const size_t i : std::span(chosen).first(count)) {
+    const auto z = row_of(starts_.vectors, i, all), attributes = row_of(starts_.attributes, i, all);
+    candidates.push_back({{{{z.begin(), z.end()}, {attributes.begin(), attributes.end()}}, labels_[i]}});
+  }
+  return candidates;
+}
+
+std::vector<float> Projector::feature_gradient(const std::vector<float>& images, std::vector<double>& losses) {
+  TensorBuffer x(device_, 1, std::ssize(losses), spec_.sample);
+  x.set(images);
+  features_->forward(x, {.training = false});
+  for (size_t k = 0; k < target_features_.size(); ++k) {
+    const std::vector<float>& wanted = target_features_[k];
+    const Tensor output = features_->output(k);
+    std::vector<float> dy = to_host<float>(*device_, output.data, output.size_per_replica());
+    const double weight = kFeatureWeight / static_cast<double>(target_features_.size()) / (squared_norm(wanted) + 1e-9);
+    for (size_t i = 0; i < dy.size(); ++i) {
+      const double difference = dy[i] - wanted[i % wanted.size()];
+      losses[i / wanted.size()] += weight * difference * difference;
+      dy[i] = static_cast<float>(2 * weight * difference);
+    }
+    device_->upload(features_->output_gradient(k).data, dy.data(), dy.size() * sizeof(float));
+  }
+  return to_host<float>(*device_, features_->backward(Grads::kInput).data, std::ssize(images));
+}
+
+void Projector::descend(std::vector<Candidate>& candidates, std::span<const float> target, int64_t steps,
+                        bool perceptual) {
+  const int64_t batch = std::ssize(candidates), size = spec_.sample.size();
+  const int64_t channels = spec_.sample.channels, outputs = spec_.network->output().channels;  // Masks follow.
+  std::vector<float> z, conditions;
+  std::vector<int32_t> labels;
+  for (Candidate& candidate : candidates) {
+    const auto& [vector, attributes] = candidate.best.latents;
+    z.insert(z.end(), vector.begin(), vector.end());
+    for (size_t a = 0; a < attributes.size(); ++a)
+      conditions.push_back(spec_.annotations.attributes[a].normalize(attributes[a]));
+    labels.push_back(candidate.best.label);
+    candidate.loss = INFINITY;
+  }
+  TensorBuffer noise(device_, 1, batch, {1, 1, spec_.latent}), condition;
+  if (spec_.condition()) (condition = TensorBuffer(device_, 1, batch, *spec_.condition())).set(conditions);
+  LabelBuffer classes(device_, 1, batch);
+  classes.set(labels);
+
+  // Nearly all latent vectors of training are shorter than this. Longer ones fit better, but interpolate badly.
+  const auto dimension = static_cast<double>(spec_.latent);
+  const double max_norm = std::sqrt(dimension) + 3;
+  std::vector<double> moment1(z.size()), moment2(z.size());
+  std::vector<float> images(batch * size);
+  for (int64_t step = 1; step <= steps; ++step) {
+    noise.set(z);
+    const Tensor output = spec_.forward(model_, noise, condition, {.training = false, .labels = classes});
+    std::vector<float> y = to_host<float>(*device_, output.data, output.size_per_replica());
+    const auto place = [&](int64_t i) { return i / channels * outputs + i % channels; };
+    for (int64_t i = 0; i < batch * size; ++i)  // Sampling clamps pixels. The gradient passes straight through that.
+      images[i] = spec_.units.empty() && !spec_.sample.flat() ? std::clamp(y[place(i)], -1.f, 1.f) : y[place(i)];
+    std::vector<double> losses(batch);
+    const std::vector<float> dx = perceptual ? feature_gradient(images, losses) : std::vector<float>(images.size());
+    for (int64_t b = 0; b < batch; ++b) {
+      const double error = mean_squared_error(row_of(images, b, batch), target);
+      Candidate& candidate = candidates[b];
+      if (!(losses[b] + error < candidate.loss)) continue;
+      candidate.loss = losses[b] + error;
+      candidate.best.psnr = std::min(100., 10 * std::log10(4 / error));
+      std::ranges::copy(row_of(z, b, batch), candidate.best.latents.vectors.begin());
+    }
+    std::ranges::fill(y, 0.f);
+    for (int64_t i = 0; i < batch * size; ++i)
+      y[place(i)] = dx[i] + 2 * (images[i] - target[i % size]) / static_cast<float>(size);
+    device_->upload(model_.output_gradient().data, y.data(), y.size() * sizeof(float));
+    const std::vector<float> dz = to_host<float>(*device_, model_.backward(Grads::kInput).data, std::ssize(z));
+
+    const auto t = static_cast<double>(step);
+    const double rate = kProjectionRate * (1 + std::cos(std::numbers::pi * (t - 1) / static_cast<double>(steps))) / 2;
+    for (size_t i = 0; i < z.size(); ++i) {
+      moment1[i] = 0.9 * moment1[i] + 0.1 * dz[i];
+      moment2[i] = 0.99 * moment2[i] + 0.01 * dz[i] * dz[i];
+      z[i] -= static_cast<float>(rate * moment1[i] / (1 - std::pow(0.9, t)) /
+                                 (std::sqrt(moment2[i] / (1 - std::pow(0.99, t))) + 1e-12));
+    }
+    for (int64_t b = 0; b < batch; ++b)
+      if (const double norm = std::sqrt(squared_norm(row_of(z, b, batch))); norm > max_norm)
+        for (float& value : row_of(z, b, batch)) value *= static_cast<float>(max_norm / norm);
+  }
+  std::ranges::stable_sort(candidates, {}, &Candidate::loss);
+}
+
+Projection Projector::project(std::span<const float> target, int64_t steps) {
+  std::vector<Candidate> candidates = nearest(target, 16);
+  descend(candidates, target, (steps + 9) / 10, /*perceptual=*/false);
+  candidates.resize(4);
+  descend(candidates, target, (steps + 3) / 4, /*perceptual=*/false);
+  candidates.resize(1);
+  if (features_) {
+    TensorBuffer x(device_, 1, 1, spec_.sample);
+    x.set(target);
+    features_->forward(x, {.training = false});
+    target_features_.clear();
+    for (size_t k = 0; k < features_->network().outputs().size(); ++k)
+      target_features_.push_back(to_host<float>(*device_, features_->output(k).data, features_->output(k).row_size()));
+  }
+  descend(candidates, target, steps, /*perceptual=*/features_.has_value());
+  return candidates.front().best;
+}
+
+}  // namespace agon
