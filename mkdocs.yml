@@ -36,6 +36,8 @@ nav:
       - how-to/fine-tune.md
       - how-to/evaluate.md
       - how-to/audit.md
+      - how-to/sample.md
+      - how-to/release.md
       - how-to/export.md
       - how-to/sweeps.md
       - how-to/multi-gpu.md

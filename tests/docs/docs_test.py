@@ -35,7 +35,7 @@ def run_shortened(arguments):
         arguments += ["--iterations", str(2 * ITERATIONS if "--resume" in arguments else ITERATIONS)]
     elif command == "sweep" and "--help" not in arguments:
         arguments += ["--set", f"run.iterations={ITERATIONS}"]
-    elif command == "audit" and "--help" not in arguments:
+    elif command in ("audit", "release") and "--help" not in arguments:
         arguments += ["--steps", "10"]
     os.execv(os.environ["AGON_UNDER_TEST"], [os.environ["AGON_UNDER_TEST"], *arguments])
 

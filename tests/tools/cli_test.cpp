@@ -903,8 +903,8 @@ TEST_F(Cli, NpzFilesAreReproducibleAndReadByPython) {
   ASSERT_EQ(extracted.code, 0) << extracted.err;
   const std::string npy = read_text(folder_ / "arr_0.npy");
   EXPECT_TRUE(npy.starts_with("\x93NUMPY"));
-  EXPECT_NE(npy.find("'descr': '|u1', 'fortran_order': False, 'shape': (5, 28, 28, 3,)"), std::string::npos);
-  EXPECT_EQ(npy.size(), 128u + 5 * 28 * 28 * 3);
+  EXPECT_NE(npy.find("'descr': '|u1', 'fortran_order': False, 'shape': (5, 28, 28, 1,)"), std::string::npos);
+  EXPECT_EQ(npy.size(), 128u + 5 * 28 * 28);
 }
 
 TEST_F(Cli, DivergenceIsExitCodeFour) {

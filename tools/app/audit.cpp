@@ -5,19 +5,20 @@
 #include <nlohmann/json.hpp>
 
 #include "algorithms/train/run_folder.h"
-#include "algorithms/train/sample_writer.h"
 #include "datasets/float_samples.h"
 #include "datasets/folders/folder.h"
 #include "datasets/formats/packed.h"
-#include "datasets/image/image.h"
+#include "datasets/formats/pixel_info.h"
 #include "engine/text.h"
 #include "tools/app/audit_data.h"
 #include "tools/app/audit_run.h"
 #include "tools/app/errors.h"
 #include "tools/app/evaluate.h"
 #include "tools/app/progress.h"
+#include "tools/app/release.h"
 #include "tools/app/sample.h"
 #include "tools/app/sample_files.h"
+#include "tools/app/sample_output.h"
 #include "tools/app/samples.h"
 #include "tools/app/sources.h"
 
@@ -51,38 +52,29 @@ void check_without_copies(const AuditArguments& arguments) {
   if (path.ends_with(".safetensors")) check_no_test_split(path, "a set of samples");
 }
 
-/// Generates samples in their full size, with labels in the class proportions of `real`.
-Dataset draw_samples(Generator& generator, const Dataset& real, const AuditOptions& options) {
-  constexpr int64_t kDefaultCount = 5000;
-  const GeneratorSpec& spec = generator.spec();
-  const std::vector<int32_t> labels =
-      audit_labels(spec, real, options.samples > 0 ? options.samples : kDefaultCount, options.seed);
-  if (generates_floats(spec)) return generate_floats(generator, labels, options.seed);
-  Annotations annotations;
-  const auto pixels = std::make_shared<const std::vector<uint8_t>>(
-      channels_first(generator.images(labels, options.seed, RandomStream::kSampling, 0, &annotations), spec.sample));
-  return Dataset({.name = "the samples",
-                  .count = std::ssize(labels),
-                  .channels = spec.sample.channels,
-                  .height = spec.sample.height,
-                  .width = spec.sample.width,
-                  .images = pixels->data(),
-                  .labels = spec.classes > 0 ? labels : std::vector<int32_t>(),
-                  .class_names = spec.class_names,
-                  .storage = pixels,
-                  .annotations = std::move(annotations)});
-}
-
 /// Writes the samples that do not count as copies, and returns their number. Writes nothing if there are none.
-int64_t write_without_copies(const std::string& path, const Dataset& samples, const Memorization& found,
-                             const std::string& provenance, const Frontend& frontend) {
+int64_t write_without_copies(const SampleOutput& output, const Dataset& samples, const Memorization& found,
+                             const GeneratorSpec& spec, const Frontend& frontend) {
   std::vector<int32_t> indices;
   for (int32_t i = 0; i < samples.count(); ++i)
     if (!found.is_copy(i)) indices.push_back(i);
   RawSplit kept = subset(unpacked(samples), std::move(indices));
   kept.notes.clear();
-  if (kept.count > 0) write_samples(path, in_memory(kept), provenance, frontend);
+  if (kept.count > 0) write_samples(output, in_memory(kept), spec, frontend);
   return kept.count;
+}
+
+/// Describes samples from a file as if a generator had made them. Their values have 8 bits, unless they are floats.
+GeneratorSpec spec_of(const Dataset& samples, const std::string& provenance) {
+  PixelInfo pixels = pixel_info(samples.notes());
+  pixels.erase("window");
+  return {.classes = samples.classes(),
+          .class_names = samples.class_names(),
+          .sample = {samples.height(), samples.width(), samples.channels()},
+          .units = units_of(samples),
+          .provenance = provenance,
+          .annotations = {.mask_values = samples.annotations().mask_values},
+          .pixels = pixels};
 }
 
 }  // namespace
@@ -103,11 +95,6 @@ AuditResult audit(const AuditArguments& arguments, const Frontend& frontend) {
   const AuditSource real =
       open_audit_data(arguments.source, provenance, arguments.data, arguments.unseen, arguments.reading, frontend);
   const Dataset& train = real.data.train;
-  if (arguments.without_copies.ends_with('/') && (train.is_float() || !is_drawable(train.channels())))
-    fail(ErrorCode::kUsage,
-         "--without-copies is {}, but these samples do not fit into PNG files; expected .npz or "
-         ".safetensors",
-         arguments.without_copies);
   AuditOptions options{
       .samples = arguments.samples.value_or(0),
       .seed = arguments.seed,
@@ -131,15 +118,24 @@ AuditResult audit(const AuditArguments& arguments, const Frontend& frontend) {
   if (samples && options.samples > 0)
     fail(ErrorCode::kUsage, "--samples applies to a generator, but {} contains samples; remove --samples",
          arguments.source);
-  if (!samples) {
-    Generator generator = open_generator(device, arguments.source, frontend);
-    if (generator.spec().given_masks) generator.set_conditions(conditions_of(train, generator.spec()));
-    if (arguments.without_copies.empty())
-      result = audit_generator(device, generator, real.data, options);
-    else
-      samples = draw_samples(generator, train, options);
+  std::optional<Generator> generator;
+  if (!samples) generator.emplace(open_generator(device, arguments.source, frontend));
+  if (generator && generator->spec().given_masks) generator->set_conditions(conditions_of(train, generator->spec()));
+  const GeneratorSpec spec = generator ? generator->spec() : spec_of(*samples, recorded);
+  const SampleOutput output{arguments.without_copies, arguments.layout};
+  if (!output.path.empty()) check_output(output, spec, /*count=*/1);
+  if (generator && output.path.empty()) {
+    result = audit_generator(device, *generator, real.data, options);
+  } else {
+    constexpr int64_t kDefaultCount = 5000;
+    if (generator) {
+      samples = generate_samples(*generator,
+                                 audit_labels(spec, train, arguments.samples.value_or(kDefaultCount), options.seed),
+                                 options.seed, /*eight_bit=*/false);
+      if (!train.is_float()) options.run.generator = &*generator;  // for the attack on its segmenter
+    }
+    result = audit_samples(device, source_window(spec) ? quantize(*samples) : *samples, real.data, options);
   }
-  if (samples) result = audit_samples(device, *samples, real.data, options);
   result.notes.insert(result.notes.begin(), real.notes.begin(), real.notes.end());
   for (const std::string& doubt : doubts) result.add_reason(Verdict::kReview, doubt);
   int64_t trained = 0, groups = 0;  // A generator that protects groups does not tell how many images they have.
@@ -156,8 +152,10 @@ AuditResult audit(const AuditArguments& arguments, const Frontend& frontend) {
                                   covered, trained + groups, groups > 0 ? "records (groups or images)" : "images"));
 
   std::optional<AuditResult::Filtered> filtered;
-  if (const std::string& path = arguments.without_copies; !path.empty())
-    filtered = {path, write_without_copies(path, *samples, result.memorization, recorded, frontend), samples->count()};
+  if (!output.path.empty())
+    filtered = {output.path, write_without_copies(output, *samples, result.memorization, spec, frontend),
+                samples->count()};
+  if (generator) record_verdict(arguments.source, *generator, result, frontend);
   return {std::move(result), provenance, real.name, out, filtered};
 }
 

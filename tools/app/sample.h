@@ -2,6 +2,7 @@
 #pragma once
 
 #include <cstdint>
+#include <optional>
 #include <string>
 #include <vector>
 
@@ -13,10 +14,11 @@ namespace agon::app {
 
 /// Holds the arguments of sample() and sample_into().
 struct SampleArguments {
-  std::string source;  ///< Run folder, checkpoint or generator file.
-  int64_t count = 100;
+  std::string source;            ///< Run folder, model folder, checkpoint or generator file.
+  std::optional<int64_t> count;  ///< Required without `latents`.
   /// One choice for all samples, or one for each. A choice is a class by name, or by index if no class is named by a
-  /// number; "" or "cycle" for all classes in turn; or a dataset whose class distribution is followed.
+  /// number; "cycle" for all classes in turn; a dataset whose class distribution is followed; or "" for the labels of
+  /// `latents`, and else "cycle".
   std::vector<std::string> labels = {""};
   uint64_t seed = 1;
   std::string device = "auto";
@@ -24,40 +26,53 @@ struct SampleArguments {
   /// see gan.masks and gan.condition_channels.
   std::string conditions = "";
   std::string attributes = "";  ///< NAME=VALUE,...; the others are drawn as in the training data.
-  std::string layout = "";      ///< Of a folder: "" or "nnunet".
+  std::string latents = "";     ///< A file for read_latents(); by default they are drawn.
+  double truncation = 1;        ///< psi, which scales the latent vectors (Karras et al. 2019).
+  /// Number of samples on each path: from each of `latents` to the next, or else from each of `count` samples to
+  /// another one of its class.
+  std::optional<int64_t> interpolate = {};
+  bool eight_bit = false;         ///< Return pixels, also if the source had more than 8 bits.
+  std::string layout = "";        ///< See SampleOutput.
+  std::string format = "";        ///< See SampleOutput.
+  std::string save_latents = "";  ///< A file for write_latents().
 };
 
 /// Holds the result of sample().
 struct Samples {
   std::vector<int64_t> shape;            ///< [count, C, H, W]; tables and signals keep the shape of their array.
-  std::vector<uint8_t> pixels;           ///< Empty if the generator was trained on floats.
+  std::vector<uint8_t> pixels;           ///< Empty if there are `floats`.
   std::vector<float> floats;             ///< In the units of the training data; empty for 8-bit images.
   std::vector<int32_t> labels;           ///< [count]; zeros for an unconditional generator.
   std::vector<std::string> class_names;  ///< See names_of_classes().
   Annotations annotations;               ///< Masks and attributes.
+  std::vector<float> latents;            ///< [count, latent]; empty for a mixture.
 };
 
 /// Generates samples in memory. Throws Error(kUsage) for a bad count or label, and Error(kData) for a bad source.
 Samples sample(const SampleArguments& arguments, const Frontend& frontend);
 
-/// Works like sample(), but writes `out`: a .png grid, a .safetensors, .npz or .npy file, or a folder that ends in "/".
+/// Works like sample(), but writes `out`; see SampleOutput::path.
 void sample_into(const std::string& out, const SampleArguments& arguments, const Frontend& frontend);
+
+/// Generates one sample for each label. They are floats if generates_floats() or, unless `eight_bit` is set, if the
+/// generator has a source_window(). Throws Error(kRun) if a value is not finite.
+Dataset generate_samples(Generator& generator, const std::vector<int32_t>& labels, uint64_t seed, bool eight_bit,
+                         const std::string& name = "the samples");
+
+/// Opens the generator of `arguments` on `device`, and gives it its attributes and conditions.
+Generator open_for_sampling(std::shared_ptr<Device> device, const SampleArguments& arguments, const Frontend& frontend);
+
+/// Returns the labels [count] for `choices`; see SampleArguments::labels. Throws Error(kUsage) for an unknown class.
+std::vector<int32_t> choose_labels(const std::vector<std::string>& choices, int64_t count, uint64_t seed,
+                                   const GeneratorSpec& spec);
 
 /// Writes the generator of `source` to the .onnx file `out`, and returns its description. Throws like sample().
 GeneratorSpec export_onnx(const std::string& source, const std::string& out, const Frontend& frontend);
-
-/// Writes `samples` with their `provenance` as sample_into() does, to a .safetensors or .npz file or, unless they are
-/// floats, to a folder whose `path` ends in "/". Throws Error(kRun) on failure.
-void write_samples(const std::string& path, const Dataset& samples, const std::string& provenance,
-                   const Frontend& frontend);
 
 /// Returns a name for each class of a generator, which is its number if it has none.
 std::vector<std::string> names_of_classes(const GeneratorSpec& spec);
 
 /// Returns true if a generator was trained on float samples or points, not on 8-bit images.
 bool generates_floats(const GeneratorSpec& spec);
-
-/// Converts images [count, H, W, C] to [count, C, H, W], the layout of packed datasets.
-std::vector<uint8_t> channels_first(const std::vector<uint8_t>& images, const Shape& shape);
 
 }  // namespace agon::app

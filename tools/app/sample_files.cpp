@@ -3,10 +3,12 @@
 #include <filesystem>
 #include <fstream>
 
+#include "algorithms/audit/membership_inference.h"
 #include "algorithms/train/run_folder.h"
 #include "datasets/arrays/npz.h"
 #include "engine/io/files.h"
 #include "engine/io/safetensors.h"
+#include "engine/text.h"
 #include "tools/app/samples.h"
 
 namespace agon::app {
@@ -37,6 +39,30 @@ std::string stored_provenance(const std::string& source) try {
              : file.metadata("provenance");
 } catch (const nlohmann::json::exception& error) {
   fail(ErrorCode::kData, "cannot read the provenance of {} ({}); restore the file", source, error.what());
+}
+
+std::string guarantee_text(const std::optional<Provenance>& provenance) {
+  if (!provenance) return "Unknown: the samples do not record how they were made. Assume that there is none.";
+  const nlohmann::json& spent = provenance->spent;
+  if (spent.is_null())
+    return "None. The model was trained without differential privacy, so nothing limits what the samples can reveal "
+           "about a person.";
+  const PrivacyBound bound{spent.at("epsilon").get<double>(), spent.at("delta").get<double>()};
+  const std::string unit = printable(spent.at("unit").get<std::string>());
+  std::string numbers = fmt::format("epsilon {:.3g} and delta {:g} for each {}", bound.epsilon, bound.delta,
+                                    unit == "group" ? "group (all images of a patient)" : unit);
+  if (const nlohmann::json replace = spent.value("epsilon_replace", nlohmann::json()); replace.is_number())
+    numbers += fmt::format(" (epsilon {:.3g} if it is replaced, not removed)", replace.get<double>());
+  if (provenance->pretrained)
+    return fmt::format(
+        "None for the model as a whole. Its fine-tuning had differential privacy with {}. That does not cover the "
+        "images on which its initial weights were trained.",
+        numbers);
+  return fmt::format(
+      "The model records that it was trained with differential privacy, with {}. A test for whether {} was used, if "
+      "it wrongly says yes for 1% of the unused ones, then finds at most {:.1f}% of the used ones.{}",
+      numbers, unit == "image" ? "an image" : "a group", 100 * bound.tpr(),
+      unit == "image" ? " A person with several images is protected less." : "");
 }
 
 void write_site_note(const std::string& folder, const Site& site) {

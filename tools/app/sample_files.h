@@ -13,6 +13,9 @@ namespace agon::app {
 /// JSON; "" if there is none. Throws Error(kData) if a file is malformed.
 std::string stored_provenance(const std::string& source);
 
+/// Returns the privacy guarantee of a generator or its samples, as a few sentences.
+std::string guarantee_text(const std::optional<Provenance>& provenance);
+
 /// Records the checksums of a site's data in its `folder` for a run. They stay at the site, where they tell the audit
 /// whether the data have changed; a private generator must not hold them.
 void write_site_note(const std::string& folder, const Site& site);

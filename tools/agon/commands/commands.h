@@ -27,7 +27,11 @@ void add_plan(CLI::App& program);
 void add_check(CLI::App& program);
 /// Adds `agon sample`, which generates samples.
 void add_sample(CLI::App& program);
-/// Adds `agon export`, which writes a generator as an ONNX model.
+/// Adds `agon project`, which finds the latent vectors of images.
+void add_project(CLI::App& program);
+/// Adds `agon release`, which writes a folder that can be shared.
+void add_release(CLI::App& program);
+/// Adds `agon export`, which writes a generator as an ONNX model or a model folder.
 void add_export(CLI::App& program);
 /// Adds `agon eval`, which computes quality scores.
 void add_eval(CLI::App& program);

@@ -1,4 +1,4 @@
-// agon sample, agon eval and agon audit.
+// agon sample, agon project, agon eval, agon audit and agon release.
 #include "engine/text.h"
 #include "tools/agon/commands/commands.h"
 #include "tools/agon/commands/options.h"
@@ -7,6 +7,8 @@
 #include "tools/app/audit.h"
 #include "tools/app/evaluate.h"
 #include "tools/app/format.h"
+#include "tools/app/latents.h"
+#include "tools/app/release.h"
 #include "tools/app/sample.h"
 
 namespace agon::cli {
@@ -49,15 +51,46 @@ void print_audit(const AuditResult& result, bool no_images) {
     fmt::print("did not write {}: all samples are copies\n", path);
 }
 
+/// Adds the flags that agon audit and agon release share.
+void add_audit_options(CLI::App* command, AuditArguments* arguments) {
+  command->add_option("--data", arguments->data, "Real dataset that was trained on (default: that of the run)")
+      ->type_name("PATH|NAME");
+  command
+      ->add_option("--unseen", arguments->unseen,
+                   "Real images from the same source that were never trained on (default: the test split of --data)")
+      ->type_name("PATH");
+  command
+      ->add_option("--extractor", arguments->extractor,
+                   "Pretrained model, by name or folder, that scores the samples and searches for copies too; none is "
+                   "faster (default: facebook/dinov2-small for color images and for gray ones of at least 32 x 32)")
+      ->type_name("MODEL|none");
+  add_integer_option(
+      *command, "--steps", arguments->steps,
+      "Training steps of each classifier, with 100 images each, and of each U-Net, with 24 (default: 600)")
+      ->type_name("N");
+  add_integer_option(*command, "--max-workers", arguments->max_workers,
+                     "Most workers to train a classifier for on their own data alone, and most discriminators to "
+                     "attack (default: 4)")
+      ->type_name("N");
+  add_seed_option(*command, arguments->seed, "Seed of the samples, the classifiers and the attacks (default: 1)");
+  add_plugin_option(*command);
+  add_device_option(*command, arguments->device);
+  add_integer_option(*command, "--threads", arguments->threads, "CPU threads (default: 0, all cores)")->type_name("N");
+  add_read_options(*command, arguments->reading);
+}
+
 }  // namespace
 
 void add_sample(CLI::App& program) {
   const auto arguments = std::make_shared<SampleArguments>();
   const auto out = std::make_shared<std::string>();
   CLI::App* command = program.add_subcommand("sample", "Generate samples with a trained generator");
-  command->add_option("RUN|CHECKPOINT", arguments->source, "A run folder, a checkpoint in one, or a generator file")
+  command
+      ->add_option("RUN|CHECKPOINT", arguments->source,
+                   "A run folder, a checkpoint in one, a model folder, or a generator file")
       ->required();
-  command->add_option("--count", arguments->count, "Number of samples")->type_name("N")->required();
+  add_integer_option(*command, "--count", arguments->count, "Number of samples; required without --latents")
+      ->type_name("N");
   command
       ->add_option("--labels", arguments->labels.front(),
                    "Class labels: cycle through all classes (default), use one class by name (or by index, if no class "
@@ -73,30 +106,113 @@ void add_sample(CLI::App& program) {
       ->add_option("--attributes", arguments->attributes,
                    "Attributes to set, such as age=60,edema=1 or site=A; the others are drawn as in the training data")
       ->type_name("NAME=VALUE,...");
-  command->add_option("--layout", arguments->layout, "Write a folder of images and masks as nnU-Net v2 reads it")
-      ->type_name("nnunet");
   command
-      ->add_option("--out", *out,
-                   "Output: an image grid (.png), a packed dataset (.safetensors), NumPy arrays (.npz with labels, "
-                   ".npy without), or a folder of PNG "
-                   "files (a path that ends in /)")
+      ->add_option("--latents", arguments->latents,
+                   "Latent vectors in place of random ones: an .npy file [n, latent_dim], or an .npz file of this "
+                   "command or of agon project, with its labels and attributes")
+      ->type_name("FILE");
+  command
+      ->add_option("--save-latents", arguments->save_latents,
+                   "Write the samples' latent vectors for --latents; samples in an .npz file have them anyway")
+      ->type_name("FILE.npz");
+  add_integer_option(*command, "--interpolate", arguments->interpolate,
+                     "Generate paths of N samples: from each of --latents to the next, or else --count paths between "
+                     "random samples of one class")
+      ->type_name("N");
+  command
+      ->add_option("--truncation", arguments->truncation,
+                   "Scale the latent vectors; below 1, samples are more typical and less varied (default: 1)")
+      ->type_name("PSI");
+  command
+      ->add_option(
+          "--out", *out,
+          "Output: an image grid (.png), an animated one (.webp), a packed dataset (.safetensors), NumPy arrays "
+          "(.npz with labels, .npy without), a stack (.tif, .nii.gz), or a folder with a file for each sample (a "
+          "path that ends in /)")
       ->type_name("PATH")
       ->required();
+  command
+      ->add_option("--layout", arguments->layout,
+                   "Write a folder for each class, as torchvision's ImageFolder reads them, or images and masks as "
+                   "nnU-Net v2 does")
+      ->type_name("classes|nnunet");
+  command
+      ->add_option("--format", arguments->format,
+                   "Format of a folder's files (default: NIfTI for volumes, PNG if it holds the values, and else TIFF)")
+      ->type_name("png|tiff|nifti");
+  command->add_flag("--8-bit", arguments->eight_bit,
+                    "Write pixels from 0 to 255, also if the training images had more than 8 bits");
   add_seed_option(*command, arguments->seed, "Seed of the latent vectors (default: 1)");
   add_plugin_option(*command);
   add_device_option(*command, arguments->device);
   command->footer(
-      "Every output but the grid can be used with --data, agon eval and agon audit. A folder can be read by clean-fid "
+      "Folders, arrays and packed datasets can be used with --data, agon eval and agon audit. A folder can be read by "
+      "clean-fid "
       "or "
       "torch-fidelity.\n"
       "If the generator was trained on a float array, .npy and .npz files hold float32 in its units and shape.\n"
+      "If its images had more than 8 bits and one window, arrays, stacks and folders hold values in their units.\n"
       "Masks and attributes are arrays beside `images`, or the folder masks/ and attributes.csv; a grid outlines "
       "masks.\n"
       "Examples:\n"
       "  agon sample runs/md-gan-mnist-mlp-1 --count 100 --out digits.png\n"
       "  agon sample runs/md-gan-mnist-mlp-1 --count 60000 --out fake.safetensors\n"
-      "  agon sample runs/md-gan-mnist-mlp-1 --count 50000 --out fake/ --labels mnist/");
-  command->callback([=] { sample_into(*out, *arguments, terminal()); });
+      "  agon sample runs/md-gan-mnist-mlp-1 --count 50000 --out fake/ --labels mnist/\n"
+      "  agon sample runs/md-gan-mnist-mlp-1 --count 10 --interpolate 30 --out morph.webp");
+  command->callback([=] {
+    sample_into(*out, *arguments, terminal());
+    if (command->count("--seed") + command->count("--latents") == 0 && !out->ends_with(".png") &&
+        !out->ends_with(".webp"))
+      terminal().print("agon: these are the samples of seed 1; pass another --seed for new ones\n");
+  });
+}
+
+void add_project(CLI::App& program) {
+  const auto arguments = std::make_shared<ProjectArguments>();
+  CLI::App* command = program.add_subcommand("project", "Find the latent vectors of given images");
+  command
+      ->add_option("RUN|CHECKPOINT", arguments->source,
+                   "A run folder, a checkpoint in one, a model folder, or a generator file")
+      ->required();
+  command
+      ->add_option("IMAGE", arguments->images,
+                   "Image files, folders or arrays; image files are center-cropped and resized to the generator's size")
+      ->required();
+  command
+      ->add_option("--out", arguments->out,
+                   "Output: `latents`, and `labels` and `attributes` if the generator has them")
+      ->type_name("FILE.npz")
+      ->required();
+  command->add_option("--label", arguments->label, "Class of all images (default: the one that fits each best)")
+      ->type_name("K");
+  command
+      ->add_option("--attributes", arguments->attributes,
+                   "Attributes of all images; the others are the best of random ones")
+      ->type_name("NAME=VALUE,...");
+  command
+      ->add_option("--extractor", arguments->extractor,
+                   "Pretrained model of timm whose features are compared beside the pixels (default: "
+                   "timm/mobilenetv3_small_100.lamb_in1k for gray or RGB images of at least 32 x 32, if it can be had)")
+      ->type_name("MODEL|none");
+  add_integer_option(*command, "--steps", arguments->steps, "Steps of gradient descent for each image (default: 300)")
+      ->type_name("N");
+  add_seed_option(*command, arguments->seed, "Seed of the random samples from which the search starts (default: 1)");
+  add_plugin_option(*command);
+  add_device_option(*command, arguments->device);
+  const auto as_json = add_json_flag(*command, "Print the PSNR and the class of each image as JSON on one line");
+  command->footer(
+      "The latent vector of a real image reveals that image; no privacy guarantee covers it.\n"
+      "Examples:\n"
+      "  agon project runs/mine a.jpg b.jpg --out latents.npz\n"
+      "  agon sample runs/mine --latents latents.npz --interpolate 30 --out morph.webp");
+  command->callback([=] {
+    const nlohmann::json result = project(*arguments, terminal());
+    if (*as_json) return fmt::print("{}\n", json_text(result));
+    for (size_t i = 0; i < result["psnr"].size(); ++i)
+      fmt::print("image {}: PSNR {:.1f} dB{}\n", i, result["psnr"][i].get<double>(),
+                 result.contains("labels") ? ", class " + printable(result["labels"][i]) : "");
+    fmt::print("wrote {}; agon sample --latents shows the result\n", arguments->out);
+  });
 }
 
 void add_eval(CLI::App& program) {
@@ -152,12 +268,6 @@ void add_audit(CLI::App& program) {
                    "A run folder, a checkpoint in one, a generator file, a file of samples, or a folder of "
                    "images with one sub-folder per class")
       ->required();
-  command->add_option("--data", arguments->data, "Real dataset that was trained on (default: that of the run)")
-      ->type_name("PATH|NAME");
-  command
-      ->add_option("--unseen", arguments->unseen,
-                   "Real images from the same source that were never trained on (default: the test split of --data)")
-      ->type_name("PATH");
   command
       ->add_option("--out", arguments->out,
                    "Output file, a self-contained HTML page (default: RUN/audit.html, or audit.html without a run)")
@@ -171,29 +281,12 @@ void add_audit(CLI::App& program) {
       ->add_option("--without-copies", arguments->without_copies,
                    "Write the samples that do not count as copies, as .safetensors, .npz, or a folder that ends in /")
       ->type_name("PATH");
-  command
-      ->add_option("--extractor", arguments->extractor,
-                   "Pretrained model, by name or folder, that scores the samples and searches for copies too; none is "
-                   "faster (default: facebook/dinov2-small for color images and for gray ones of at least 32 x 32)")
-      ->type_name("MODEL|none");
   add_integer_option(*command, "--samples", arguments->samples,
                      "Number of samples to generate and check (default: 20,000, of which 5,000 are checked for "
                      "copies; fewer for a costly generator; 5,000 with --without-copies)")
       ->type_name("N");
-  add_integer_option(
-      *command, "--steps", arguments->steps,
-      "Training steps of each classifier, with 100 images each, and of each U-Net, with 24 (default: 600)")
-      ->type_name("N");
-  add_integer_option(*command, "--max-workers", arguments->max_workers,
-                     "Most workers to train a classifier for on their own data alone, and most discriminators to "
-                     "attack (default: 4)")
-      ->type_name("N");
-  add_seed_option(*command, arguments->seed, "Seed of the samples, the classifiers and the attacks (default: 1)");
-  add_plugin_option(*command);
-  add_device_option(*command, arguments->device);
-  add_integer_option(*command, "--threads", arguments->threads, "CPU threads (default: 0, all cores)")->type_name("N");
+  add_audit_options(command, arguments.get());
   const auto as_json = add_json_flag(*command, "Print the result as JSON on one line");
-  add_read_options(*command, arguments->reading);
   command->footer(
       "The verdict is pass, review or fail. Without --fail-on, the exit code is 0 for all three. Without --no-images, "
       "the page shows real training images: do not release it.\n"
@@ -205,6 +298,40 @@ void add_audit(CLI::App& program) {
     write_audit_page(*arguments, result);
     *as_json ? fmt::print("{}\n", json_text(result.to_json())) : print_audit(result, arguments->no_images);
     check_verdict(*arguments, result);
+  });
+}
+
+void add_release(CLI::App& program) {
+  const auto arguments = std::make_shared<AuditArguments>();
+  const auto out = std::make_shared<std::string>(), description = std::make_shared<std::string>();
+  CLI::App* command =
+      program.add_subcommand("release", "Audit a generator, and put all that may be shared into one folder");
+  command
+      ->add_option("RUN|CHECKPOINT", arguments->source,
+                   "A run folder, a checkpoint in one, a site's folder, or a generator file")
+      ->required();
+  command->add_option("--out", *out, "Output folder, which must be new or empty")->type_name("DIR")->required();
+  command->add_option("--description", *description, "What the training data are, for the model card")
+      ->type_name("TEXT");
+  add_integer_option(*command, "--samples", arguments->samples,
+                     "Number of samples to generate and check (default: 5,000)")
+      ->type_name("N");
+  command
+      ->add_option("--fail-on", arguments->fail_on,
+                   "Refuse the release if the verdict is this one or worse (default: fail)")
+      ->type_name("review|fail");
+  add_audit_options(command, arguments.get());
+  const auto as_json = add_json_flag(*command, "Print the audit's result as JSON on one line");
+  command->footer(
+      "The folder holds the samples that are not copies, the generator with its model card, the audit's page without "
+      "images, and SHA256SUMS. If the release is refused, nothing is written, and the exit code is 5.\n"
+      "Example:\n"
+      "  agon release runs/mine --out release/ --description 'Chest X-rays of adults, 2019 to 2023'");
+  command->callback([=] {
+    const AuditResult result = release(*arguments, *out, *description, write_audit_page, terminal());
+    if (*as_json) return fmt::print("{}\n", json_text(result.to_json()));
+    fmt::print("{}wrote {} with {} of {} samples\n", audit_summary(result.audit, result.provenance), *out,
+               result.filtered->kept, result.filtered->total);
   });
 }
 

@@ -13,6 +13,7 @@
 #include "tools/agon/report/chart.h"
 #include "tools/agon/report/report_page.h"
 #include "tools/app/format.h"
+#include "tools/app/sample_files.h"
 
 namespace agon::cli {
 namespace {
@@ -265,31 +266,6 @@ AuditFinding release_advice(Verdict verdict) {
       style};
 }
 
-/// Returns what differential privacy promises for these samples.
-std::string guarantee_text(const std::optional<Provenance>& provenance) {
-  if (!provenance) return "Unknown: the samples do not record how they were made. Assume that there is none.";
-  const nlohmann::json& spent = provenance->spent;
-  if (spent.is_null())
-    return "None. The model was trained without differential privacy, so nothing limits what the samples can reveal "
-           "about a person.";
-  const PrivacyBound bound{spent.at("epsilon").get<double>(), spent.at("delta").get<double>()};
-  const std::string unit = printable(spent.at("unit").get<std::string>());
-  std::string numbers = fmt::format("epsilon {:.3g} and delta {:g} for each {}", bound.epsilon, bound.delta,
-                                    unit == "group" ? "group (all images of a patient)" : unit);
-  if (const nlohmann::json replace = spent.value("epsilon_replace", nlohmann::json()); replace.is_number())
-    numbers += fmt::format(" (epsilon {:.3g} if it is replaced, not removed)", replace.get<double>());
-  if (provenance->pretrained)
-    return fmt::format(
-        "None for the model as a whole. Its fine-tuning had differential privacy with {}. That does not cover the "
-        "images on which its initial weights were trained.",
-        numbers);
-  return fmt::format(
-      "The model records that it was trained with differential privacy, with {}. A test for whether {} was used, if "
-      "it wrongly says yes for 1% of the unused ones, then finds at most {} of the used ones.{}",
-      numbers, unit == "image" ? "an image" : "a group", percent(bound.tpr()),
-      unit == "image" ? " A person with several images is protected less." : "");
-}
-
 std::string advice_section(const Audit& audit, const std::optional<Provenance>& provenance) {
   const AuditFinding advice = release_advice(audit.verdict);
   std::string html =
@@ -302,7 +278,7 @@ std::string advice_section(const Audit& audit, const std::optional<Provenance>& 
          fmt::format(
              "<h3>Mathematical guarantee</h3>\n<p>{}</p>\n<h3>Limits</h3>\n<ul>\n{}<li>Passing this audit is not a "
              "privacy guarantee; see the end of the page.\n</ul></section>\n",
-             escape_html(guarantee_text(provenance)), limits);
+             escape_html(app::guarantee_text(provenance)), limits);
 }
 
 std::string findings_section(const Audit& audit) {
@@ -571,7 +547,7 @@ void write_audit_page(const app::AuditArguments& arguments, const app::AuditResu
 std::string audit_summary(const Audit& audit, const std::optional<Provenance>& provenance) {
   std::string text = release_advice(audit.verdict).headline + "\n";
   for (const Audit::Reason& reason : audit.reasons) text += "  " + reason.text + "\n";
-  text += "Guarantee\n  " + guarantee_text(provenance) + "\n";
+  text += "Guarantee\n  " + app::guarantee_text(provenance) + "\n";
   for (const AuditFinding& finding : audit_findings(audit)) {
     text += finding.headline + "\n";
     std::istringstream lines(finding.text);

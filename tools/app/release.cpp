@@ -1,0 +1,286 @@
+#include "tools/app/release.h"
+
+#include <filesystem>
+#include <nlohmann/json.hpp>
+#include <set>
+
+#include "algorithms/train/run_folder.h"
+#include "engine/io/files.h"
+#include "engine/text.h"
+#include "tools/app/errors.h"
+#include "tools/app/format.h"
+#include "tools/app/sample.h"
+#include "tools/app/sample_files.h"
+#include "tools/app/sample_output.h"
+#include "tools/app/samples.h"
+#include "tools/app/sources.h"
+
+namespace agon::app {
+namespace {
+
+namespace fs = std::filesystem;
+using nlohmann::json;
+
+constexpr const char* kVerdictFile = "verdict.json";
+constexpr std::string_view kCardStart = "---\nlibrary_name: agon\n";
+
+/// Returns the folder that is `source`, or that holds that generator or checkpoint.
+fs::path folder_holding(const std::string& source) {
+  const fs::path folder = fs::is_directory(source) ? fs::path(source) : fs::absolute(source).parent_path();
+  return folder.filename() == "checkpoints" ? folder.parent_path() : folder;
+}
+
+/// Returns what a card says about an audit. It has no names and no paths.
+json verdict_record(const Generator& generator, const Audit& audit) {
+  json record = {{"weights_hash", weights_hash(generator.weights())},
+                 {"verdict", name(audit.verdict)},
+                 {"samples", audit.memorization.matches.size()},
+                 {"reasons", json::array()}};
+  for (const Audit::Reason& reason : audit.reasons) record["reasons"].push_back(reason.text);
+  return record;
+}
+
+/// Returns the JSON object in a file that may come from anybody, or an empty one.
+json stored_object(const fs::path& file) {
+  const json stored = fs::is_regular_file(file) ? parse_untrusted_json(read_text(file)) : json();
+  return stored.is_object() ? stored : json::object();
+}
+
+/// Returns the verdict_record() of `generator` that a run, a site or a model in `folder` has, or null.
+json stored_verdict(const fs::path& folder, const Generator& generator) {
+  for (const json& record :
+       {stored_object(folder / kVerdictFile), stored_object(folder / "config.json").value("audit", json())})
+    if (record.is_object() && record.value("weights_hash", json()) == weights_hash(generator.weights()) &&
+        record.value("verdict", json()).is_string() && record.value("reasons", json()).is_array())
+      return record;
+  return nullptr;
+}
+
+/// Returns text from a generator's file as Markdown that shows just that text.
+std::string markdown_text(const json& text) {
+  std::string escaped;
+  for (const char c : printable(text.is_string() ? text.get<std::string>() : json_text(text))) {
+    if (std::string_view("\\`*[]<>|").find(c) != std::string_view::npos) escaped += '\\';
+    escaped += c;
+  }
+  return escaped;
+}
+
+/// Returns the rows of the card's table.
+std::string data_rows(const GeneratorSpec& spec, const std::optional<Provenance>& provenance) {
+  std::string rows = "| | |\n| --- | --- |\n";
+  const auto add = [&](const char* title, const std::string& text) {
+    if (!text.empty()) rows += fmt::format("| {} | {} |\n", title, markdown_text(text));
+  };
+  if (provenance) {
+    int64_t images = 0, groups = 0;
+    for (const Provenance::Part& part : provenance->data)
+      (part.images > 0 ? images : groups) += part.images > 0 ? part.images : part.groups;
+    std::vector<std::string> sizes;
+    if (images > 0) sizes.push_back(format_count(images) + " samples");
+    if (groups > 0) sizes.push_back(format_count(groups) + " groups, such as patients");
+    add("Size", format_list(sizes) + (provenance->sites > 0 ? fmt::format(", at {} sites", provenance->sites) : ""));
+    if (provenance->pretrained) add("Initial weights", "from another model, with its own training data");
+  }
+  add(spec.pixels.contains("--depth") ? "Height x width x depth" : "Height x width x channels",
+      fmt::format("{} x {} x {}", spec.sample.height, spec.sample.width, spec.sample.channels));
+  if (source_window(spec))
+    add("Values", spec.pixels.at("window") + (spec.pixels.contains("units") ? " " + spec.pixels.at("units") : ""));
+  add("Classes", format_list(names_of_classes(spec)));
+  add("Attributes", format_list(spec.annotations.attribute_names()));
+  if (const size_t classes = spec.annotations.mask_values.size(); classes > 0)
+    add("Masks", fmt::format("{} classes, with the background", classes));
+  return rows;
+}
+
+std::string audit_section(const json& record) {
+  if (record.is_null())
+    return "**These weights have not been audited.** Their samples may copy training images; `agon audit` looks for "
+           "that.\n";
+  std::string text =
+      fmt::format("The verdict is **{}**, for {} samples. Passing an audit is not a privacy guarantee.\n\n",
+                  markdown_text(record.at("verdict")), markdown_text(record.value("samples", json())));
+  for (const json& reason : record.at("reasons")) text += fmt::format("- {}\n", markdown_text(reason));
+  return text;
+}
+
+/// Writes the files of save_model(). `contents` is a further section of the card.
+void write_model(const Generator& generator, const std::string& folder, const std::string& description,
+                 const json& verdict, const std::string& contents) {
+  const GeneratorSpec& spec = generator.spec();
+  const std::optional<Provenance> provenance = Provenance::parse(spec.provenance, "the generator");
+  json config = model_config(spec);
+  config.update({{"description", utf8_text(description)}, {"audit", verdict}});
+  const std::string card =
+      fmt::format(R"({}{}tags:
+- gan
+- synthetic-data
+---
+
+# A generator trained with agon
+
+## Training data
+
+{}
+
+{}
+## Privacy guarantee
+
+{}
+
+## Audit
+
+{}{}
+## Usage
+
+```python
+import agon
+
+generator = agon.Generator.from_pretrained("path/to/this/folder")  # or its name on the Hugging Face Hub
+samples, labels = generator.sample(16{})
+```
+)",
+                  kCardStart, generates_floats(spec) ? "" : "pipeline_tag: unconditional-image-generation\n",
+                  description.empty() ? "The author has not described the data." : utf8_text(description),
+                  data_rows(spec, provenance), markdown_text(guarantee_text(provenance)), audit_section(verdict),
+                  contents, spec.given_channels() > 0 ? ", conditions=\"path/to/conditions\"" : "");
+  AtomicFileGroup draft(folder);
+  generator.save(draft.path("model.safetensors"));
+  draft.write("config.json", config.dump(2, ' ', false, json::error_handler_t::replace) + "\n");
+  draft.write("README.md", card);
+  draft.commit();
+}
+
+/// Returns the input of `sha256sum --check` for all files in `folder`.
+std::string checksums_of(const fs::path& folder) {
+  std::set<fs::path> files;
+  for (const fs::directory_entry& entry : fs::recursive_directory_iterator(folder))
+    if (entry.is_regular_file()) files.insert(entry.path());
+  std::string text;
+  for (const fs::path& file : files)
+    text += fmt::format("{}  {}\n", sha256_of(MappedFile(file).bytes()), file.lexically_relative(folder).string());
+  return text;
+}
+
+/// Owns a hidden folder beside `target`, in which its contents are made. It replaces what a killed process has left.
+class DraftFolder {
+ public:
+  explicit DraftFolder(const fs::path& target)
+      : path_(target.parent_path() / ("." + target.filename().string() + ".draft")),
+        lock_((make_folder(target.parent_path()), path_.string() + ".lock"), FileLock::IfTaken::kFail) {
+    if (lock_.error() == EWOULDBLOCK)
+      fail(ErrorCode::kUsage, "another process is writing {}; wait for it", target.string());
+    fs::remove_all(path_);
+    make_folder(path_);
+  }
+  ~DraftFolder() {
+    std::error_code ignored;
+    fs::remove_all(path_, ignored);
+    fs::remove(path_.string() + ".lock", ignored);
+  }
+  const fs::path& path() const { return path_; }
+
+ private:
+  fs::path path_;
+  FileLock lock_;
+};
+
+}  // namespace
+
+json model_config(const GeneratorSpec& spec) {
+  const std::optional<Provenance> provenance = Provenance::parse(spec.provenance, "the generator");
+  return {{"model_type", "agon"},
+          {"latent_dim", spec.latent},
+          {"sample_shape", {spec.sample.channels, spec.sample.height, spec.sample.width}},
+          {"class_names", names_of_classes(spec)},
+          {"attribute_names", spec.annotations.attribute_names()},
+          {"mask_values", spec.annotations.mask_values},
+          {"pixels", spec.pixels},
+          {"provenance", provenance ? provenance->to_json() : json()}};
+}
+
+void record_verdict(const std::string& source, const Generator& generator, const Audit& audit,
+                    const Frontend& frontend) try {
+  if (const fs::path folder = folder_holding(source);
+      fs::exists(folder / "config.toml") || !read_site_note(folder).empty())
+    write_atomically(folder / kVerdictFile, json_text(verdict_record(generator, audit)) + "\n");
+} catch (const Error& error) {
+  frontend.print("agon: warning: a model card will not have this verdict: {}\n", error.what());
+}
+
+void save_model(const std::string& source, const std::string& folder, const std::string& description,
+                const Frontend& frontend) {
+  check_writable(folder + "/");
+  const fs::path card = fs::path(folder) / "README.md";
+  for (const char* file : {"config.toml", "generator.safetensors", "SHA256SUMS"})
+    if (fs::exists(fs::path(folder) / file))
+      fail(ErrorCode::kUsage, "{} holds a run or a release; choose another folder for the model", folder);
+  for (const char* file : {"README.md", "config.json", "model.safetensors"})
+    if (fs::exists(fs::path(folder) / file) && !(fs::exists(card) && read_text(card).starts_with(kCardStart)))
+      fail(ErrorCode::kUsage, "{} has a {} that agon did not write; remove it, or choose another folder", folder, file);
+  const Generator generator = open_generator(open_device("cpu"), source, frontend);
+  const fs::path origin = folder_holding(source);
+  const json verdict = stored_verdict(origin, generator);
+  const json earlier = fs::exists(origin / "model.safetensors")
+                           ? stored_object(origin / "config.json").value("description", json())
+                           : json();
+  write_model(generator, folder, description.empty() && earlier.is_string() ? earlier.get<std::string>() : description,
+              verdict, "");
+  if (verdict.is_null() || verdict.at("verdict") != "pass")
+    frontend.print("agon: warning: {}, and the model card says so\n",
+                   verdict.is_null() ? "these weights have not been audited (agon audit)"
+                                     : "the audit's verdict is " + printable(verdict.at("verdict")));
+}
+
+AuditResult release(AuditArguments arguments, const std::string& folder, const std::string& description,
+                    const AuditPageWriter& write_page, const Frontend& frontend) {
+  check_writable(folder + "/");
+  const fs::path target = (fs::absolute(folder) / "").lexically_normal().parent_path();
+  if (fs::exists(target) && !(fs::is_directory(target) && fs::is_empty(target)))
+    fail(ErrorCode::kUsage, "{} exists already; a release needs a new or empty folder", folder);
+  generator_file(arguments.source);  // Throws if there is none.
+  const Generator generator = open_generator(open_device("cpu"), arguments.source, frontend);
+  const GeneratorSpec& spec = generator.spec();
+  if (spec.given_channels() > 0)
+    fail(ErrorCode::kUsage,
+         "the samples of {} contain real masks or channels as their conditions, and cannot be released; agon export "
+         "writes the model alone",
+         arguments.source);
+
+  const DraftFolder draft(target);
+  const std::string samples = generates_floats(spec) ? "samples.npz" : "samples/";
+  arguments.without_copies = draft.path() / samples;
+  if (!generates_floats(spec) && spec.classes > 0 && spec.annotations.mask_values.empty()) arguments.layout = "classes";
+  arguments.out = draft.path() / "audit.html";
+  arguments.no_images = true;
+  AuditResult result = audit(arguments, frontend);
+  const Audit& found = result.audit;
+  if (found.verdict >= (arguments.fail_on == "review" ? Verdict::kReview : Verdict::kFail) ||
+      result.filtered->kept == 0)
+    fail(ErrorCode::kVerdict, "nothing was released, because the audit's verdict is {}: {} agon audit shows the images",
+         name(found.verdict), found.reasons.empty() ? "All samples are copies." : found.reasons.front().text);
+  if (weights_hash(open_generator(open_device("cpu"), arguments.source, {}).weights()) !=
+      weights_hash(generator.weights()))
+    fail(ErrorCode::kData, "the generator of {} changed during the audit; release it when its run has ended",
+         arguments.source);
+
+  write_page(arguments, result);
+  write_model(generator, draft.path(), description, verdict_record(generator, found),
+              fmt::format(R"(
+[audit.html](audit.html) has the findings.
+
+## Samples
+
+`{}` holds {} of the audited samples; {} were left out as possible copies of training images. New samples of the
+generator have not been searched for copies. `sha256sum --check SHA256SUMS` verifies all files.
+)",
+                          samples, format_count(result.filtered->kept),
+                          format_count(result.filtered->total - result.filtered->kept)));
+  write_atomically(draft.path() / "SHA256SUMS", checksums_of(draft.path()));
+  fs::rename(draft.path(), target);
+  result.page = fs::path(folder) / "audit.html";
+  result.filtered->path = fs::path(folder) / samples;
+  return result;
+}
+
+}  // namespace agon::app

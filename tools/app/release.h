@@ -1,0 +1,34 @@
+// Writes the folders in which a generator is shared: a model in the Hugging Face layout, and a release.
+#pragma once
+
+#include <functional>
+#include <string>
+
+#include "tools/app/audit.h"
+
+namespace agon::app {
+
+/// Returns what config.json says about a generator: its inputs, outputs and provenance.
+nlohmann::json model_config(const GeneratorSpec& spec);
+
+/// Records the verdict of an audit of `generator` in the run's or site's folder that holds `source`, for save_model().
+/// Does nothing if there is no such folder, and only warns if it cannot be written.
+void record_verdict(const std::string& source, const Generator& generator, const Audit& audit,
+                    const Frontend& frontend);
+
+/// Writes the generator of `source` into `folder` as config.json, model.safetensors and the model card README.md. The
+/// card holds `description`, the data's size and classes, epsilon, and the latest verdict on these very weights.
+/// Throws Error(kUsage) if `folder` is a run or holds another README.md, and Error(kData) for a bad source.
+void save_model(const std::string& source, const std::string& folder, const std::string& description,
+                const Frontend& frontend);
+
+/// Writes the page of an audit.
+using AuditPageWriter = std::function<void(const AuditArguments&, const AuditResult&)>;
+
+/// Audits the generator `arguments.source`, and creates `folder` with what save_model() writes, the audited samples
+/// that are not copies, audit.html without images, and SHA256SUMS. The folder appears whole or not at all. Throws
+/// Error(kVerdict) if the verdict is "fail" or reaches `arguments.fail_on`, and otherwise like audit().
+AuditResult release(AuditArguments arguments, const std::string& folder, const std::string& description,
+                    const AuditPageWriter& write_page, const Frontend& frontend);
+
+}  // namespace agon::app

@@ -1,0 +1,39 @@
+// Writes samples as grids, animations, arrays and image files.
+#pragma once
+
+#include <optional>
+#include <string>
+
+#include "datasets/dataset.h"
+#include "datasets/image/image.h"
+#include "engine/nn/generator.h"
+#include "tools/app/frontend.h"
+
+namespace agon::app {
+
+/// Describes where and how samples are written.
+struct SampleOutput {
+  std::string path;         ///< A file, whose suffix selects the format, or a folder that ends in "/".
+  std::string layout = "";  ///< Of a folder: "", "classes" or "nnunet".
+  std::string format =
+      "";  ///< Of a folder's files: "png", "tiff", "nifti", or "" for the first that holds the samples.
+  GridOptions grid = {};
+  int64_t frames = 0;                   ///< Of an animation. Each tile of its grid shows this many consecutive samples.
+  std::span<const float> latents = {};  ///< [count, latent] for an .npz file; may be empty.
+};
+
+/// Returns the window in which a generator's images of more than 8 bits had their values, if they had one.
+std::optional<Window> source_window(const GeneratorSpec& spec);
+
+/// Returns true if `path` selects a format that keeps the values of source_window(), and false if it takes 8 bits.
+bool keeps_source_values(const std::string& path);
+
+/// Throws Error(kUsage) if `output` cannot hold `count` samples of `spec`, or would mix them with other images.
+void check_output(const SampleOutput& output, const GeneratorSpec& spec, int64_t count);
+
+/// Writes `samples` of `spec` atomically, after check_output(). Floats are written in the units of their windows.
+/// Throws Error(kRun) on failure.
+void write_samples(const SampleOutput& output, const Dataset& samples, const GeneratorSpec& spec,
+                   const Frontend& frontend);
+
+}  // namespace agon::app
