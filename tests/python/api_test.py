@@ -4,12 +4,14 @@ import concurrent.futures
 import contextlib
 import faulthandler
 import gc
+import http.server
 import io
 import json
 import os
 import pathlib
 import pty
 import random
+import shutil
 import signal
 import socket
 import subprocess
@@ -17,6 +19,7 @@ import sys
 import tempfile
 import threading
 import unittest
+import unittest.mock
 import weakref
 
 import numpy as np
@@ -205,9 +208,9 @@ class Data(Case):
 
         run = train(IMAGES, 10 * LABELS - 10)
         self.assertEqual(run.sample(4)[1].tolist(), [-10, 0, 10, -10])
-        images, labels = run.sample(3, labels=np.array([10, 0, 10]))
+        images, labels = run.sample(3, labels=np.array([10, 0, 10]), seed=1)
         self.assertEqual(labels.tolist(), [10, 0, 10])
-        np.testing.assert_array_equal(images[::2], run.sample(3, labels=10)[0][::2])
+        np.testing.assert_array_equal(images[::2], run.sample(3, labels=10, seed=1)[0][::2])
         with self.assertRaisesRegex(agon.UsageError, "-10, 0 or 10"):
             run.sample(1, labels=1)
         self.assertEqual(train(IMAGES, np.array(["01", "02", "03"])[LABELS]).sample(2, [3, 1])[1].tolist(), [3, 1])
@@ -340,20 +343,70 @@ class Control(Case):
         self.assertRegex(run._repr_html_(), "(?s)^<iframe.*(svg.*data:image/png|data:image/png.*svg)")
 
 
+class Generators(Case):
+    def test_seeds_and_latents(self):
+        run = train(IMAGES, 10 * LABELS)
+        self.assertFalse(np.array_equal(run.sample(4)[0], run.sample(4)[0]))
+        samples = run.sample_arrays(4, [20, 0, 0, 10])
+        self.assertEqual((samples.latents.shape, samples.masks, samples["labels"].tolist()), ((4, run.latent_dim), None, [20, 0, 0, 10]))
+        for images, labels in (run.sample(latents=samples), run.sample(labels=samples.labels, latents=samples.latents)):
+            np.testing.assert_array_equal(images, samples.images)
+            np.testing.assert_array_equal(labels, samples.labels)
+        np.testing.assert_array_equal(run.sample_arrays(latents=samples, truncation=0.5).latents, samples.latents / 2)
+        path = run.sample(2, latents=samples, interpolate=5)[0]
+        np.testing.assert_array_equal((len(path), *path[[0, -1]].ravel()), (5, *samples.images[:2].ravel()))
+        found = run.project(samples.images[:1], steps=100)
+        self.assertGreater(found.psnr[0], 30)
+        self.assertLess(np.abs(run.sample(latents=found)[0] - samples.images[:1].astype(float)).mean(), 8)
+        with self.assertRaisesRegex(agon.DataError, "shape"):
+            run.sample(latents=np.zeros((2, 3)))
+
+    def test_save_pretrained_and_from_pretrained(self):
+        run = train(IMAGES, LABELS, privacy_epsilon=3)
+        run.save_pretrained("model", description="Noise of three kinds.")
+        self.assertIn("have not been audited", pathlib.Path("model/README.md").read_text())
+        verdict = run.audit(steps=10, samples=20, threads=1).verdict
+        run.save_pretrained("model", description="Noise of three kinds.")
+        agon.Generator.from_pretrained("model").save_pretrained("copy")
+        self.assertRegex(pathlib.Path("copy/README.md").read_text(), rf"(?s)Noise of three kinds.*120 samples.*epsilon (3|2\.9).*\*\*{verdict}\*\*")
+
+        class Hub(http.server.SimpleHTTPRequestHandler):
+            def translate_path(self, path):
+                return "copy/" + path.split("/")[-1] if path.startswith("/owner/noise/resolve/") else "nowhere"
+
+            def end_headers(self):
+                self.send_header("X-Repo-Commit", "a" * 40)
+                super().end_headers()
+
+        hub = http.server.ThreadingHTTPServer(("127.0.0.1", 0), Hub)
+        threading.Thread(target=hub.serve_forever, daemon=True).start()
+        self.addCleanup(hub.shutdown)
+        variables = {"HF_ENDPOINT": f"http://127.0.0.1:{hub.server_port}", "HF_HUB_CACHE": "hub", "HF_HUB_OFFLINE": "0", "no_proxy": "*"}
+        with unittest.mock.patch.dict(os.environ, variables):
+            for name in ["copy"] + ["owner/noise"] * bool(shutil.which("curl")):
+                np.testing.assert_array_equal(agon.Generator.from_pretrained(name).sample(3, seed=1)[0], run.sample(3, seed=1)[0])
+            with self.assertRaisesRegex(agon.DataError, "cannot get the model owner/other"):
+                agon.Generator.from_pretrained("owner/other")
+
+
 class Sites(Case):
-    def start(self, function, *arguments, **keywords):
-        pool = concurrent.futures.ThreadPoolExecutor(1)
-        self.addCleanup(pool.shutdown, wait=False)
-        return pool.submit(function, *arguments, **keywords)
+    def start(self, handle):
+        self.addCleanup(handle.stop)
+        return handle
 
     def test_serve_and_join(self):
         address, seen, sites = free_address(), [], {"a": make_data(seed=1), "b": make_data(seed=2)}
-        joined = [self.start(agon.join, address, *data, name=name, trust_server=True, device="cpu") for name, data in sites.items()]
-        run = agon.serve(address, 2, callback=seen.append, iterations=4, world_timeout=LIMIT, **QUICK)
-        self.assertEqual(seen, run.metrics)
-        np.testing.assert_array_equal(run.sample(3)[0], train(sites).sample(3)[0])
-        for site in joined:
-            np.testing.assert_array_equal(agon.load(site.result(LIMIT)["generator"]).sample(3)[0], run.sample(3)[0])
+        server = self.start(agon.serve(address, 2, allow=["a", "b"], callback=seen.append, iterations=4, world_timeout=LIMIT, **QUICK))
+        joined = [self.start(agon.join(address, *sites["a"], name="a", trust_server=True, device="cpu"))]
+        while {site["name"]: site["state"] for site in server.status.sites or []} != {"a": "connected", "b": "awaited"}:
+            self.assertRaises(TimeoutError, server.wait, 0.1)
+        joined.append(self.start(agon.join(address, *sites["b"], name="b", trust_server=True, device="cpu")))
+        run = server.wait(LIMIT)
+        self.assertEqual((seen, server.status.state, run.status.iteration), (run.metrics, "finished", 4))
+        expected = train(sites).sample(3, seed=1)[0]
+        for generator in (run, *(agon.load(site.wait(LIMIT).generator) for site in joined)):
+            np.testing.assert_array_equal(generator.sample(3, seed=1)[0], expected)
+        self.assertEqual((joined[0].status.role, joined[0].status.live), ("site", False))
 
     def test_a_callback_stops_the_server(self):
         np.savez("data.npz", IMAGES, LABELS)
@@ -364,16 +417,16 @@ class Sites(Case):
             self.addCleanup(site.kill)
             with self.assertRaises(error) if error else contextlib.nullcontext():
                 agon.serve(address, 1, out=out, callback=lambda m: m["iteration"] > 10 and stop(), iterations=ENDLESS,
-                           checkpoint_every=10, world_timeout=LIMIT, **QUICK)
+                           checkpoint_every=10, world_timeout=LIMIT, **QUICK).wait(LIMIT)
             self.assertTrue(agon.load(out).summary["interrupted"])
 
     def test_errors(self):
         with self.assertRaisesRegex(agon.UsageError, "^expected either --max-epsilon.*got neither$"):
-            agon.join("localhost:1", IMAGES)
+            agon.join("localhost:1", IMAGES).wait(LIMIT)
         with self.assertRaisesRegex(agon.DataError, "expected 120 labels"):
-            agon.join("localhost:1", IMAGES, LABELS[1:], max_epsilon=1)
+            agon.join("localhost:1", IMAGES, LABELS[1:], max_epsilon=1).wait(LIMIT)
         with self.assertRaisesRegex(agon.UsageError, "--sites is 0"):
-            agon.serve("localhost:1", 0)
+            agon.serve("localhost:1", 0).wait(LIMIT)
 
 
 if __name__ == "__main__":

@@ -23,6 +23,7 @@ def short_train(*data, train=agon.train, minutes=None, tflop=None, **settings):
     return train(*data, **{**settings, "iterations": 4, "evaluate_every": 2, "log_every": 2, "extractor": "random", "samples": 50})
 agon.train = short_train
 agon.Generator.evaluate = functools.partialmethod(agon.Generator.evaluate, extractor="random")
+agon.Generator.project = functools.partialmethod(agon.Generator.project, steps=5)
 agon.Generator.audit = functools.partialmethod(agon.Generator.audit, steps=10, samples=100, max_workers=0)
 """
 
@@ -65,6 +66,23 @@ class Datasets(Case):
             train(dataset, labels="color")
 
 
+class Models(Case):
+    @needs("PIL", "huggingface_hub")
+    def test_pil_images_and_model_cards(self):
+        import huggingface_hub
+        for images, mode in ((IMAGES, "RGB"), (IMAGES[:, :1], "L"), (IMAGES / 255, "RGB")):
+            run = train(images, LABELS)
+            first = run.sample(2, output_type="pil", seed=1)[0][0]
+            self.assertEqual((first.mode, first.size), (mode, (8, 8)))
+        run = train(IMAGES, LABELS)
+        first = run.sample(1, output_type="pil", seed=1)[0][0]
+        np.testing.assert_array_equal(first, run.sample(1, seed=1)[0][0].transpose(1, 2, 0))
+        self.assertGreater(run.project([first], steps=100).psnr[0], 30)
+        run.save_pretrained("model", description="Noise.")
+        card = huggingface_hub.ModelCard.load("model/README.md")
+        self.assertEqual((card.data.library_name, card.data.pipeline_tag), ("agon", "unconditional-image-generation"))
+
+
 class Documentation(Case):
     @needs("torch", "tensorboard", "mlflow", "optuna")
     def test_how_to(self):
@@ -72,7 +90,7 @@ class Documentation(Case):
         os.environ["MLFLOW_TRACKING_URI"] = "sqlite:///" + os.path.abspath("mlflow.db")
         noise, labels = make_data(600)
         scope = dict(images=noise[..., :2, :2].repeat(4, 2).repeat(4, 3), labels=labels)  # pure noise gets no scores
-        for owner, name in ((agon, "train"), (agon.Generator, "evaluate"), (agon.Generator, "audit")):
+        for owner, name in ((agon, "train"), (agon.Generator, "evaluate"), (agon.Generator, "project"), (agon.Generator, "audit")):
             self.addCleanup(setattr, owner, name, getattr(owner, name))
         exec(SHORTEN, scope)
         for not_run, block in re.findall(r"(?ms)^(<!-- not run[^\n]*\n)?```python\n(.*?)^```", (ROOT / "docs/how-to/python.md").read_text()):

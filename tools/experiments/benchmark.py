@@ -81,7 +81,7 @@ def arguments_of(algorithm, settings, partition, tflop, seed, options):
 
 def accuracy_of(generator, test, options):
     import downstream
-    return downstream.accuracy(generator.sample(options.samples), test, options.steps)
+    return downstream.accuracy(generator.sample(options.samples, seed=1), test, options.steps)
 
 
 def run_trial(algorithm, settings, options):
@@ -122,7 +122,7 @@ def run_seed(algorithm, settings, partition, seed, options):
                            "tflop": round(summary["flops"]["per_iteration"] * line["iteration"] / 1e12, 4), "fd": round(scores["fd"], 2),
                            "accuracy": accuracy_of(generator, test, options)})
         if seed == SEEDS[0]:
-            benchmark_report.save_samples(options.pages, algorithm, partition, run.sample(10)[0])
+            benchmark_report.save_samples(options.pages, algorithm, partition, run.sample(10, seed=1)[0])
     return {"points": points, "worker_bytes": summary["worker_bytes"], "weights_hash": summary["weights_hash"], "device": summary["device"],
             "worker_tflop": round(summary["flops"]["worker_per_iteration"] * summary["iterations"] / 1e12, 4)}
 

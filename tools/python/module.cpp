@@ -21,11 +21,14 @@
 #include "datasets/held_out.h"
 #include "datasets/read_options.h"
 #include "datasets/sites.h"
+#include "engine/io/model_hub.h"
 #include "engine/text.h"
 #include "tools/agon/report/audit_page.h"
 #include "tools/agon/report/report_page.h"
 #include "tools/app/errors.h"
 #include "tools/app/evaluate.h"
+#include "tools/app/latents.h"
+#include "tools/app/release.h"
 #include "tools/app/sample.h"
 #include "tools/app/sample_files.h"
 #include "tools/app/sources.h"
@@ -143,7 +146,7 @@ struct MetricsObserver final : Observer {
 /// Calls `work` without the GIL, and logs to `frontend`, which may be null. Throws only Error.
 template <class Work>
 auto released(const Frontend* frontend, const Work& work, bool quiet = false) {
-  const nb::gil_scoped_release release;
+  const nb::gil_scoped_release without_gil;
   const struct Scope {
     ~Scope() { CallerSink::caller = nullptr; }
   } scope;
@@ -206,6 +209,8 @@ nb::tuple sample_arrays(const Frontend& frontend, const SampleArguments& argumen
     more["attributes"] = to_numpy(std::move(annotations.attributes), {shape[0], count});
     more["attribute_names"] = annotations.attribute_names;
   }
+  if (const size_t size = samples.latents.size() / shape[0])
+    more["latents"] = to_numpy(std::move(samples.latents), {shape[0], size});
   return nb::make_tuple(
       samples.floats.empty() ? to_numpy(std::move(samples.pixels), shape) : to_numpy(std::move(samples.floats), shape),
       to_numpy(std::move(samples.labels), {shape[0]}), samples.class_names, more);
@@ -285,8 +290,23 @@ NB_MODULE(_core, module) {
       .def_rw("labels", &SampleArguments::labels)
       .def_rw("conditions", &SampleArguments::conditions)
       .def_rw("attributes", &SampleArguments::attributes)
+      .def_rw("latents", &SampleArguments::latents)
+      .def_rw("truncation", &SampleArguments::truncation)
+      .def_rw("interpolate", &SampleArguments::interpolate)
+      .def_rw("eight_bit", &SampleArguments::eight_bit)
       .def_rw("seed", &SampleArguments::seed)
       .def_rw("device", &SampleArguments::device);
+  nb::class_<ProjectArguments>(module, "ProjectArguments")
+      .def(nb::init<>())
+      .def_rw("source", &ProjectArguments::source)
+      .def_rw("images", &ProjectArguments::images)
+      .def_rw("out", &ProjectArguments::out)
+      .def_rw("label", &ProjectArguments::label)
+      .def_rw("attributes", &ProjectArguments::attributes)
+      .def_rw("extractor", &ProjectArguments::extractor)
+      .def_rw("steps", &ProjectArguments::steps)
+      .def_rw("seed", &ProjectArguments::seed)
+      .def_rw("device", &ProjectArguments::device);
   nb::class_<EvalArguments>(module, "EvalArguments")
       .def(nb::init<>())
       .def_rw("source", &EvalArguments::source)
@@ -340,9 +360,27 @@ NB_MODULE(_core, module) {
   module.def("export_onnx", [](const Frontend& frontend, const std::string& source, const std::string& out) {
     released(&frontend, [&] { export_onnx(source, out, frontend); });
   });
-  module.def("class_names", [](const Frontend& frontend, const std::string& source) {
-    return released(&frontend,
-                    [&] { return names_of_classes(open_generator(open_device("cpu"), source, frontend).spec()); });
+  module.def("project", [](const Frontend& frontend, const ProjectArguments& arguments) {
+    return released(&frontend, [&] { return json_text(project(arguments, frontend)); });
+  });
+  module.def("release", [](const Frontend& frontend, const AuditArguments& arguments, const std::string& folder,
+                           const std::string& description) {
+    return released(&frontend, [&] {
+      return json_text(release(arguments, folder, description, cli::write_audit_page, frontend).to_json());
+    });
+  });
+  module.def("save_model", [](const Frontend& frontend, const std::string& source, const std::string& folder,
+                              const std::string& description) {
+    released(&frontend, [&] { save_model(source, folder, description, frontend); });
+  });
+  module.def("download_model", [](const Frontend& frontend, const std::string& name) {
+    const std::string file = released(&frontend, [&] { return find_model(name).weights; });
+    return nb::bytes(file.data(), file.size());
+  });
+  module.def("model_config", [](const Frontend& frontend, const std::string& source) {
+    return released(&frontend, [&] {
+      return json_text(model_config(open_generator(open_device("cpu"), source, frontend).spec()));
+    });
   });
   module.def("report_page", [](const Frontend& frontend, const std::string& folder) {
     cli::ShapeCache shapes;

@@ -1,6 +1,6 @@
 """Runs calls in a thread of this process, and servers and sites in a child process.
 
-The calling thread only waits. It therefore sees Ctrl-C at once, runs the callbacks with its own thread-local state, and
+During a call, the calling thread only waits. It therefore sees Ctrl-C at once, runs the callbacks with its own thread-local state, and
 keeps its OpenMP settings, which the engine changes in the threads that it uses.
 """
 from __future__ import annotations
@@ -113,55 +113,99 @@ def execute(work: Callable[..., T], *arguments: Any, data: Data, monitor: Monito
     return result[0]
 
 
-def spawn(words: list[str], monitor: Monitor | None = None) -> str:
-    """Run the program `agon` as a child process, and return what it prints to stdout.
+class Child:
+    """Runs the program `agon` as a child process, which a thread looks after.
 
     Servers and sites need a process of their own: they set its limits, umask and floating-point mode, and end it if a
-    peer makes it use too much memory. An exception stops the child as Ctrl-C would, and a second one kills it.
+    peer makes it use too much memory.
     """
-    console = _Console(silent=False)
-    lines: queue.SimpleQueue[tuple[IO[str], str]] = queue.SimpleQueue()
-    output, message = "", ""
 
-    def read(stream: IO[str]) -> None:
-        with stream:
-            for line in stream:
-                lines.put((stream, line))
+    def __init__(self, words: list[str], resources: contextlib.ExitStack, monitor: Monitor | None = None) -> None:
+        """Start the process. It stops if `monitor` returns True or raises, and `resources` are closed when it has ended."""
+        self.lines: list[str] = []  # The first lines of stderr.
+        self._command = [encode(word) for word in (PROGRAM, *words)]
+        self._started: queue.SimpleQueue[subprocess.Popen[str] | OSError] = queue.SimpleQueue()
+        self._output = ""
+        self._failure: BaseException | None = None
+        self._has_ended = threading.Event()
+        threading.Thread(target=self._run, args=[_Console(silent=False), resources.pop_all(), monitor], name="agon").start()
+        if isinstance(process := self._started.get(), OSError):
+            raise RunError(f"cannot start {PROGRAM}: {process.strerror}")
+        self._process = process
 
-    def wait(monitor: Monitor | None) -> None:
-        nonlocal output, message
-        stopped = False
-        while True:
-            ended = child.poll() is not None and not any(reader.is_alive() for reader in readers) and lines.empty()
-            if monitor and monitor() and not stopped:
-                stopped = True
-                child.terminate()
-            if ended:
-                return
-            with contextlib.suppress(queue.Empty):
-                stream, line = lines.get(timeout=_POLL_SECONDS)
-                if stream is child.stdout:
-                    output += line
-                else:
+    def is_running(self) -> bool:
+        return not self._has_ended.is_set()
+
+    def has_failed(self) -> bool:
+        return self._failure is not None
+
+    def stop(self) -> None:
+        """Ask the process to stop, as Ctrl-C would."""
+        self._process.terminate()
+
+    def wait(self, timeout: float | None = None) -> str:
+        """Return what the process has printed to stdout. KeyboardInterrupt stops it, and a second one kills it."""
+        try:
+            has_ended = self._has_ended.wait(timeout)
+        except BaseException:
+            self.stop()
+            try:
+                self._has_ended.wait()
+            finally:
+                self._process.kill()
+            raise
+        if not has_ended:
+            raise TimeoutError(f"agon {os.fsdecode(self._command[1])} is still running after {timeout} seconds")
+        if self._failure:
+            raise self._failure
+        return self._output
+
+    def _run(self, console: _Console, resources: contextlib.ExitStack, monitor: Monitor | None) -> None:
+        try:
+            with resources:
+                try:  # In this thread, because the kernel stops the child when the thread that started it ends.
+                    process = subprocess.Popen(self._command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.PIPE,
+                                               encoding="utf-8", errors="replace", preexec_fn=_core.stop_with_parent)
+                except OSError as error:
+                    return self._started.put(error)
+                self._started.put(process)
+                self._follow(process, console, monitor)
+        except BaseException as error:
+            self._failure = self._failure or error
+        finally:
+            self._has_ended.set()
+
+    def _follow(self, process: subprocess.Popen[str], console: _Console, monitor: Monitor | None) -> None:
+        message = ""
+
+        def read(stream: IO[str]) -> None:
+            nonlocal message
+            with stream:
+                for line in stream:
+                    if stream is process.stdout:
+                        self._output += line
+                        continue
                     console.write(line)
+                    self.lines += [line] if len(self.lines) < 1000 else []
                     message = line.removeprefix("agon: ") if line.startswith("agon: ") else message + line
 
-    child = subprocess.Popen([encode(word) for word in (PROGRAM, *words)], stdin=subprocess.DEVNULL, stdout=subprocess.PIPE,
-                             stderr=subprocess.PIPE, encoding="utf-8", errors="replace", preexec_fn=_core.stop_with_parent)
-    readers = [threading.Thread(target=read, args=[stream], daemon=True) for stream in (child.stdout, child.stderr)]
-    try:
+        readers = [threading.Thread(target=read, args=[stream], daemon=True) for stream in (process.stdout, process.stderr)]
         for reader in readers:
             reader.start()
-        wait(monitor)
-    except BaseException:
-        child.terminate()
-        wait(None)
-        raise
-    finally:
-        child.kill()
-        child.wait()
-    if child.returncode < 0:
-        raise RunError(f"agon {words[0]} was ended by signal {-child.returncode}")
-    if child.returncode > 0:
-        raise BY_EXIT_CODE.get(child.returncode, RunError)(message.strip())
-    return output
+        is_stopping = has_ended = False
+        while not has_ended:
+            with contextlib.suppress(subprocess.TimeoutExpired):
+                has_ended = process.wait(_POLL_SECONDS) is not None
+            try:
+                stops = bool(monitor and monitor())
+            except BaseException as error:
+                self._failure, monitor, stops = error, None, True
+            if stops and not is_stopping:
+                is_stopping = True
+                process.terminate()
+        for reader in readers:
+            reader.join()
+        if process.returncode < 0:
+            raise RunError(f"agon {os.fsdecode(self._command[1])} was ended by signal {-process.returncode}")
+        if process.returncode > 0:
+            raise BY_EXIT_CODE.get(process.returncode, RunError)(message.strip())

@@ -6,16 +6,18 @@ import json
 import operator
 import os
 import pathlib
+import secrets
 import tempfile
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Any, Union
+from typing import TYPE_CHECKING, Any, Literal, Union
 
 import numpy as np
 
 from . import _core, _engine
 from ._arguments import encode, fill
 from ._data import Data, as_array, is_path, to_data
-from ._errors import UsageError
+from ._errors import DataError, UsageError
+from ._outputs import AuditResult, Projection, Samples, Scores, Status
 
 if TYPE_CHECKING:
     import torch
@@ -37,7 +39,7 @@ class Metrics(dict[str, Any]):
 
 
 class Generator:
-    """Represents a trained generator on the disk, at `path`. Create one with `load()`."""
+    """Represents a trained generator on the disk, at `path`. Create one with `load()` or `from_pretrained()`."""
 
     def __init__(self, path: PathLike) -> None:
         self.path = pathlib.Path(os.fsdecode(path)).absolute()
@@ -46,10 +48,46 @@ class Generator:
     def __repr__(self) -> str:
         return f"agon.{type(self).__name__}({str(self.path)!r})"
 
+    @staticmethod
+    def from_pretrained(name_or_path: PathLike) -> Generator:
+        """Load a generator from a folder of `save_pretrained()` or `release()`, or from the Hugging Face Hub.
+
+        Args:
+            name_or_path: A folder, or a name such as "owner/model". That model is downloaded once into the cache of
+                huggingface_hub, whose variables `HF_TOKEN`, `HF_HUB_CACHE`, `HF_HUB_OFFLINE` and `HF_ENDPOINT` apply.
+
+        Raises:
+            DataError: If the model cannot be had, is corrupt, or is not a generator of agon.
+        """
+        if not os.path.exists(name_or_path):
+            name_or_path = os.fsdecode(_engine.execute(_core.download_model, encode(name_or_path), data=Data()))
+        generator = Generator(name_or_path)
+        generator._describe()  # Validates the file.
+        return generator
+
+    def save_pretrained(self, folder: PathLike, *, description: str = "") -> None:
+        """Write `config.json`, `model.safetensors` and the model card `README.md`, like `agon export --out FOLDER/`.
+
+        The card holds `description`, the size and the classes of the training data, epsilon, and the verdict of the latest
+        `audit()` of these weights. `huggingface_hub.upload_folder()` publishes the folder.
+
+        Raises:
+            UsageError: If `folder` holds a run, or files of these names that agon did not write.
+        """
+        _engine.execute(_core.save_model, encode(self.path), encode(folder), encode(description), data=self._data)
+
+    def _describe(self) -> dict[str, Any]:
+        return json.loads(_engine.execute(_core.model_config, encode(self.path), data=self._data, silent=True))
+
     @property
     def class_names(self) -> list[str]:
         """Return the name of each class; empty if the generator is unconditional."""
-        return _engine.execute(_core.class_names, encode(self.path), data=self._data, silent=True)
+        return self._describe()["class_names"]
+
+    @property
+    def latent_dim(self) -> int:
+        """Return the length of a latent vector, whose elements are standard normal."""
+        return self._describe()["latent_dim"]
 
     @property
     def provenance(self) -> dict[str, Any] | None:
@@ -60,71 +98,120 @@ class Generator:
         """
         return json.loads(_core.provenance(encode(self.path)))
 
-    def sample(self, n: int, labels: Any = None, *, conditions: PathLike = "", attributes: Mapping[str, float] | None = None,
-               seed: int = 1, device: str = "auto") -> tuple[np.ndarray, np.ndarray]:
+    def sample(self, n: int | None = None, labels: Any = None, *, latents: Any = None, truncation: float = 1.0,
+               interpolate: int | None = None, conditions: PathLike = "", attributes: Mapping[str, float] | None = None,
+               output_type: Literal["np", "pil"] = "np", seed: int | None = None, device: str = "auto") -> tuple[Any, np.ndarray]:
         """Generate samples, like `agon sample`.
 
         Args:
-            n: Number of samples.
+            n: Number of samples; by default that of `latents`.
             labels: None cycles through the classes. Otherwise one class for all samples, an array [n] with the class of
                 each, or the path of a dataset whose class distribution is followed. A class is a name, or an
                 index if no class is named by a number.
+            latents: Latent vectors in place of random ones: an array [n, latent_dim], or a result of `sample_arrays()` or
+                `project()` or a file of `agon sample` or `agon project`, which also give their labels and attributes.
+            truncation: Scales the latent vectors. Below 1, samples are more typical and less varied.
+            interpolate: Generates paths of this many samples: from each of `latents` to the next, or else `n` paths
+                between random samples of one class.
             conditions: Path of a dataset that gives the conditions in turn, for a generator with `gan.condition_channels`
                 or `gan.masks="condition"`.
             attributes: Values of attributes, such as `{"age": 60, "site=A": 1}`; the others are drawn as in the training data.
-            seed: Seed of the latent vectors. The same seed gives the same samples.
+            output_type: "np" for an array, or "pil" for a list of 8-bit `PIL.Image.Image`.
+            seed: The same seed gives the same samples; by default every call gives new ones.
             device: "auto", "cpu", "cuda" or "cuda:K".
 
         Returns:
             `(images, labels)`. Images are [n, C, H, W]: uint8, or float32 in the units of the training data if those
-            were floats. Tables and signals keep the shape of the training array. Labels are int64 [n]: the numbers that
-            were trained on, indices into `class_names` if the classes have names, or zeros if there are no classes.
+            had more than 8 bits. Tables and signals keep the shape of the training array. Labels are int64 [n]: the numbers
+            that were trained on, indices into `class_names` if the classes have names, or zeros if there are no classes.
 
         Raises:
             UsageError: If `n` is not positive, or the generator lacks a class.
+            DataError: If `latents` do not suit the generator.
         """
-        arrays = self.sample_arrays(n, labels, conditions=conditions, attributes=attributes, seed=seed, device=device)
-        return arrays["images"], arrays["labels"]
+        samples = self.sample_arrays(n, labels, latents=latents, truncation=truncation, interpolate=interpolate, conditions=conditions,
+                                     attributes=attributes, output_type=output_type, seed=seed, device=device)
+        return samples.images, samples.labels
 
-    def sample_arrays(self, n: int, labels: Any = None, *, conditions: PathLike = "", attributes: Mapping[str, float] | None = None,
-                      seed: int = 1, device: str = "auto") -> dict[str, Any]:
-        """Generate samples with their masks and attributes. The arguments are those of `sample()`.
-
-        Returns:
-            `images` and `labels` as from `sample()` and, as far as the generator has them, uint8 `masks` [n, H, W],
-            float32 `attributes` [n, A] and the list `attribute_names`.
-        """
-        n, seed = operator.index(n), operator.index(seed)
-        if not (abs(n) < 2**63 and 0 <= seed < 2**63):
+    def sample_arrays(self, n: int | None = None, labels: Any = None, *, latents: Any = None, truncation: float = 1.0,
+                      interpolate: int | None = None, conditions: PathLike = "", attributes: Mapping[str, float] | None = None,
+                      output_type: Literal["np", "pil"] = "np", seed: int | None = None, device: str = "auto") -> Samples:
+        """Generate samples with their latent vectors, masks and attributes. The arguments are those of `sample()`."""
+        if output_type not in ("np", "pil"):
+            raise UsageError(f"output_type is {output_type!r}, expected 'np' or 'pil'")
+        seed = secrets.randbits(63) if seed is None else operator.index(seed)
+        n, interpolate = (None if value is None else operator.index(value) for value in (n, interpolate))
+        if not (max(abs(n or 0), abs(interpolate or 0)) < 2**63 and 0 <= seed < 2**63):
             raise UsageError(f"expected n and seed from 0 to 2**63 - 1, got {n} and {seed}")
-        if labels is None or is_path(labels):
-            choices = ["" if labels is None else os.fsdecode(labels)]
-        elif (array := as_array(labels)).shape in ((), (n,)):
-            choices = [str(label) for label in array.reshape(-1).tolist()]
-        else:
-            raise UsageError(f"expected one label or an array [{n}], got an array {list(array.shape)}")
-        if labels is not None and "" in choices:
-            raise UsageError("expected a class as each label, got an empty string")
         arguments = _core.SampleArguments()
-        arguments.source, arguments.device = encode(self.path), str(device)
-        arguments.count, arguments.labels, arguments.seed = n, choices, seed
-        arguments.conditions = encode(conditions)
-        arguments.attributes = ",".join(f"{name}={float(value)!r}" for name, value in (attributes or {}).items())
-        images, indices, names, annotations = _engine.execute(_core.sample, arguments, data=self._data)
-        numbers = [int(name) for name in names if name.isascii() and name.removeprefix("-").isdecimal() and len(name) < 19]
-        is_numbered = names and len(set(numbers)) == len(names)
-        return {"images": images, "labels": np.array(numbers, np.int64)[indices] if is_numbered else indices.astype(np.int64), **annotations}
+        arguments.source, arguments.device, arguments.seed = encode(self.path), str(device), seed
+        arguments.truncation, arguments.eight_bit = float(truncation), output_type == "pil"
+        arguments.conditions, arguments.attributes = encode(conditions), _attribute_text(attributes)
+        for name, value in (("count", n), ("interpolate", interpolate)):
+            if value is not None:
+                setattr(arguments, name, value)
+        if labels is None and isinstance(latents, Mapping) and "labels" in latents and self.class_names:
+            labels = latents["labels"][:n]
+        arguments.labels = _label_choices(labels)
+        if not is_path(labels) and np.ndim(labels) == 1 and n not in (None, len(labels)):
+            raise UsageError(f"expected one label or an array [{n}], got an array [{len(labels)}]")
+        with tempfile.TemporaryDirectory() as folder:
+            if latents is not None and not is_path(latents):
+                given = latents if isinstance(latents, Mapping) else {"latents": latents}
+                latents = os.path.join(folder, "latents.npz")
+                arrays: dict[str, Any] = {name: as_array(given[name]) for name in ("latents", "attributes") if name in given}
+                np.savez(latents, **arrays)
+            arguments.latents = encode(latents or "")
+            images, indices, names, more = _engine.execute(_core.sample, arguments, data=self._data)
+        return Samples(images=_to_pil(images) if output_type == "pil" else images, labels=_to_labels(indices, names), **more)
 
-    def evaluate(self, images: Any = None, labels: Any = None, **options: Any) -> dict[str, Any]:
+    def project(self, images: Any, *, label: int | str | None = None, attributes: Mapping[str, float] | None = None,
+                extractor: PathLike | None = None, steps: int = 300, seed: int = 1, device: str = "auto") -> Projection:
+        """Find the latent vectors of images, like `agon project`. No privacy guarantee covers them.
+
+        Args:
+            images: An array [n, C, H, W] or [n, H, W, C] in the size of the samples; or PIL images or paths, alone or
+                in a list, which are center-cropped and resized.
+            label: The class of all images; by default the one that fits each best.
+            attributes: As for `sample()`; the others are the best of random ones.
+            extractor: A pretrained model of timm whose features are compared beside the pixels, or "none".
+            steps: Steps of gradient descent for each image.
+            seed: Seed of the random samples from which the search starts.
+            device: "auto", "cpu", "cuda" or "cuda:K".
+
+        Raises:
+            DataError: If the images cannot be read, or do not suit the generator.
+        """
+        arguments = fill(_core.ProjectArguments(), {"label": label, "extractor": extractor, "steps": steps, "seed": seed, "device": device})
+        arguments.source, arguments.attributes = encode(self.path), _attribute_text(attributes)
+        with tempfile.TemporaryDirectory(prefix="agon-") as folder:
+            is_list = isinstance(images, (list, tuple)) and all(is_path(one) or hasattr(one, "getbands") for one in images)
+            paths: list[Any] = []
+            for one in images if is_list else [images]:
+                paths.append(one if is_path(one) else os.path.join(folder, f"{len(paths)}.{'png' if hasattr(one, 'getbands') else 'npy'}"))
+                if hasattr(one, "getbands"):
+                    one.save(paths[-1])
+                elif not is_path(one):
+                    np.save(paths[-1], as_array(one))
+            arguments.images, arguments.out = [encode(path) for path in paths], encode(out := os.path.join(folder, "latents.npz"))
+            psnr = np.array(json.loads(_engine.execute(_core.project, arguments, data=self._data))["psnr"])
+            with np.load(out) as file:
+                found = dict(file)
+        labels = _to_labels(found.pop("labels", np.zeros(len(psnr), np.int32)), self.class_names)
+        return Projection(found, labels=labels, psnr=psnr)
+
+    def evaluate(self, images: Any = None, labels: Any = None, *, samples: int | None = None, extractor: PathLike | None = None,
+                 seed: int | None = None, device: str | None = None, **options: Any) -> Scores:
         """Score the generator against real data, like `agon eval`.
 
         Args:
             images: Real data, as for `train()`; by default those of the run.
             labels: Their labels [N].
-            **options: Flags of `agon eval`, such as `samples=10000`.
-
-        Returns:
-            The scores, such as `fd`, `kid`, `precision` and `recall`.
+            samples: Number of samples; by default 500.
+            extractor: Feature extractor, by name or path.
+            seed: Seed of the samples; by default 1, so that scores can be compared.
+            device: "auto", "cpu", "cuda" or "cuda:K".
+            **options: Further flags of `agon eval`, such as `all=True`.
         """
         if images is None and isinstance(self, Run) and (path := self.config["data"]["path"]):
             data = Data({"data": path}, self._data.arrays)
@@ -132,11 +219,13 @@ class Generator:
             raise UsageError("there are no real data to compare with; pass them as evaluate(images, labels)")
         else:
             data = to_data(images, labels)
-        arguments = fill(_core.EvalArguments(), data.keywords, options)
+        arguments = fill(_core.EvalArguments(), data.keywords, dict(options, samples=samples, extractor=extractor, seed=seed, device=device))
         arguments.source = encode(self.path)
-        return json.loads(_engine.execute(_core.evaluate, arguments, data=data))
+        return Scores(json.loads(_engine.execute(_core.evaluate, arguments, data=data)))
 
-    def audit(self, images: Any = None, labels: Any = None, *, eval_data: Any = None, **options: Any) -> dict[str, Any]:
+    def audit(self, images: Any = None, labels: Any = None, *, eval_data: Any = None, samples: int | None = None,
+              fail_on: Literal["review", "fail"] | None = None, no_images: bool = False, out: PathLike | None = None,
+              **options: Any) -> AuditResult:
         """Measure whether the samples are useful, and whether they copy or reveal training images, like `agon audit`.
 
         Args:
@@ -144,23 +233,36 @@ class Generator:
                 pass them again after `load()`.
             labels: Their labels [N].
             eval_data: The same as for `train()`, if `images` is given. It determines which images were held out.
-            **options: Flags of `agon audit`, such as `samples=5000`, `fail_on="review"`, `no_images=True` or
-                `without_copies="release.npz"`.
-
-        Returns:
-            The `verdict` ("pass", "review" or "fail") with its `reasons`, `scores`, `utility`, `memorization`,
-            `membership` and `provenance`, and as `page` the path of a report. Without `no_images`, that page shows real
-            training images.
+            samples: Number of samples to generate and check.
+            fail_on: The verdict from which on AuditError is raised.
+            no_images: Leave images and names out of the report, which otherwise shows real training images.
+            out: Path of the report; by default `audit.html` in the run folder.
+            **options: Further flags of `agon audit`, such as `without_copies="samples.npz"`.
 
         Raises:
             AuditError: If the verdict is at least `fail_on`.
         """
+        return self._audit(_core.audit, images, labels, eval_data, dict(options, samples=samples, fail_on=fail_on, no_images=no_images, out=out))
+
+    def release(self, folder: PathLike, images: Any = None, labels: Any = None, *, eval_data: Any = None, description: str = "",
+                samples: int | None = None, fail_on: Literal["review", "fail"] = "fail", **options: Any) -> AuditResult:
+        """Audit the generator, and put all that may be shared into the new `folder`, like `agon release`.
+
+        The other arguments are those of `audit()` and `save_pretrained()`.
+
+        Raises:
+            AuditError: If the verdict is at least `fail_on`. Nothing is written then.
+        """
+        return self._audit(_core.release, images, labels, eval_data, dict(options, samples=samples, fail_on=fail_on),
+                           encode(folder), encode(description))
+
+    def _audit(self, call: Any, images: Any, labels: Any, eval_data: Any, options: Mapping[str, Any], *more: bytes) -> AuditResult:
         if images is None and eval_data is not None:
             raise UsageError("expected eval_data together with the training images, got only eval_data")
         data = self._data if images is None else to_data(images, labels, eval_data)
         arguments = fill(_core.AuditArguments(), {} if images is None or data.sites else data.keywords, options)
         arguments.source = encode(self.path)
-        return json.loads(_engine.execute(_core.audit, arguments, data=data))
+        return AuditResult(json.loads(_engine.execute(call, arguments, *more, data=data)))
 
     def export(self, out: PathLike) -> None:
         """Write the generator as an ONNX model, like `agon export`.
@@ -207,6 +309,11 @@ class Run(Generator):
         return self._read("summary")
 
     @property
+    def status(self) -> Status:
+        """Return what `agon status` shows."""
+        return Status(json.loads(_core.read_status(encode(self.path))))
+
+    @property
     def generator(self) -> Generator:
         """Return the run's generator: the last one, or the best one if training has collapsed."""
         generator = Generator(self.path)
@@ -219,18 +326,47 @@ class Run(Generator):
 
 
 def load(path: PathLike) -> Any:
-    """Open a run folder, a checkpoint in one, or a generator file.
+    """Open a run folder, a checkpoint in one, a model folder, or a generator file.
 
     Returns:
-        A `Run` for a folder, and a `Generator` for a file.
+        A `Run` for a run folder, and else a `Generator`.
 
     Raises:
         DataError: If `path` is missing, corrupt, or none of these.
     """
+    if not os.path.exists(path):
+        raise DataError(f"there is no run folder or generator file {os.fsdecode(path)}")
     if os.path.isfile(os.path.join(path, "config.toml")):
         run = Run(path)
         _ = run.summary  # Validates the folder.
         return run
-    generator = Generator(path)
-    _ = generator.class_names  # Validates the file.
-    return generator
+    return Generator.from_pretrained(path)
+
+
+def _attribute_text(attributes: Mapping[str, float] | None) -> str:
+    return ",".join(f"{name}={float(value)!r}" for name, value in (attributes or {}).items())
+
+
+def _label_choices(labels: Any) -> list[str]:
+    """Return `labels` as SampleArguments::labels takes them."""
+    if labels is None:
+        return [""]
+    if not is_path(labels) and (labels := as_array(labels)).ndim > 1:
+        raise UsageError(f"expected one label or an array [n], got an array {list(labels.shape)}")
+    choices = [os.fsdecode(labels)] if is_path(labels) else [str(label) for label in labels.reshape(-1).tolist()]
+    if "" in choices:
+        raise UsageError("expected a class as each label, got an empty string")
+    return choices
+
+
+def _to_labels(indices: np.ndarray, names: list[str]) -> np.ndarray:
+    """Return the numbers that name the classes at `indices`, or the indices if the classes have other names."""
+    numbers = [int(name) for name in names if name.isascii() and name.removeprefix("-").isdecimal() and len(name) < 19]
+    return np.array(numbers, np.int64)[indices] if names and len(set(numbers)) == len(names) else indices.astype(np.int64)
+
+
+def _to_pil(images: np.ndarray) -> list[Any]:
+    from PIL import Image
+    if images.ndim != 4 or images.shape[1] not in (1, 3, 4):
+        raise UsageError(f"PIL images have 1, 3 or 4 channels, but the samples are {list(images.shape)}; pass output_type='np'")
+    return [Image.fromarray(image[0] if len(image) == 1 else image.transpose(1, 2, 0)) for image in images]

@@ -6,8 +6,10 @@ import itertools
 import json
 import os
 import pathlib
+import re
+import shlex
 import tempfile
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any, Union
 
 import numpy as np
@@ -15,17 +17,20 @@ import numpy as np
 from . import _core, _engine
 from ._arguments import encode, fields_of, fill, to_flags
 from ._data import ANNOTATIONS, Data, as_array, is_path, to_data
-from ._errors import DataError, UsageError
+from ._errors import DataError, Error, UsageError
+from ._outputs import Plan, SiteResult, Status
 from ._results import Metrics, PathLike, Run
 
 Config = Union[PathLike, Mapping[str, Any], None]
 Callback = Callable[[Metrics], object]
-_SERVER_FLAGS = "listen sites late allow max_workers rejoin_delay cert key ca crl insecure".split()
+_SERVER_FLAGS = "listen sites late allow max_workers rejoin_delay cert key ca crl insecure metrics continue_from share".split()
 
 
 def train(images: Any = None, labels: Any = None, *, workers: int | None = None, out: PathLike | None = None,
           config: Config = None, preset: PathLike | None = None, eval_data: Any = None, callback: Callback | None = None,
-          **settings: Any) -> Run:
+          minutes: float | None = None, iterations: int | None = None, algorithm: str | Mapping[str, Any] | None = None,
+          privacy_epsilon: float | None = None, size: int | tuple[int, int] | None = None, seed: int | None = None,
+          device: str | None = None, resume: bool = False, quiet: bool = False, **settings: Any) -> Run:
     """Train a GAN, like `agon train` and with bitwise the same result.
 
     Other Python threads keep running meanwhile. Ctrl-C saves a checkpoint and raises `KeyboardInterrupt`.
@@ -46,9 +51,17 @@ def train(images: Any = None, labels: Any = None, *, workers: int | None = None,
             out for this, except in a private run, and a run on sites has no scores.
         callback: A function that receives each `Metrics` as it is written, in the calling thread. If it returns True,
             the run saves a checkpoint and stops. If it raises an exception, so does `train()`, after the checkpoint.
-        **settings: Flags of `agon train` (`minutes=2`, `iterations=1000`, `seed=1`, `device="cuda"`, `resume=True`,
-            `quiet=True`) and configuration keys (`generator_learning_rate=2e-4`). A key's section may be left out if
-            that is unambiguous (`batch_size=32`), and `algorithm` stands for `algorithm.name`. Beside an array of
+        minutes: Training time on this machine, from which the networks and the number of iterations follow.
+        iterations: Number of iterations, in place of `minutes`.
+        algorithm: Such as "md-gan" or "fl-gan"; by default it follows from the data.
+        privacy_epsilon: Train with differential privacy, and spend this epsilon.
+        size: Pixels to which images are resized, as N or (height, width).
+        seed: Seed of the run; by default 1, so that a call can be repeated and resumed.
+        device: "auto", "cpu", "cuda" or "cuda:K".
+        resume: Continue the run in `out`.
+        quiet: Print only warnings.
+        **settings: Further flags of `agon train` (`flip=True`) and configuration keys (`generator_learning_rate=2e-4`). A
+            key's section may be left out if that is unambiguous (`batch_size=32`). Beside an array of
             images, `masks` [N, H, W], `attributes` [N, A], `attribute_names` [A] and `groups` [N] may be arrays.
 
     Returns:
@@ -60,7 +73,9 @@ def train(images: Any = None, labels: Any = None, *, workers: int | None = None,
         RunError: If training diverges, or its files cannot be written.
     """
     arguments = _core.TrainArguments()
-    data = _fill_settings(arguments, images, labels, eval_data, config, preset, {"workers": workers, **settings})
+    settings.update(workers=workers, minutes=minutes, iterations=iterations, algorithm=algorithm, privacy_epsilon=privacy_epsilon,
+                    size=size, seed=seed, device=device, resume=resume, quiet=quiet)
+    data = _fill_settings(arguments, images, labels, eval_data, config, preset, settings)
     with _run_folder(out, arguments.resume) as folder:
         arguments.out = encode(folder)
         _engine.execute(_core.train, arguments, data=data, monitor=_monitor(folder, callback), is_training=True)
@@ -70,39 +85,118 @@ def train(images: Any = None, labels: Any = None, *, workers: int | None = None,
 
 
 def plan(images: Any = None, labels: Any = None, *, workers: int | None = None, config: Config = None,
-         preset: PathLike | None = None, eval_data: Any = None, **settings: Any) -> dict[str, Any]:
-    """Estimate the cost of a run without training, like `agon plan`. The arguments are those of `train()`.
-
-    Returns:
-        `iterations`, `parameters`, `flops`, `memory` and `traffic` (both in bytes), and in a private run `privacy`.
-    """
+         preset: PathLike | None = None, eval_data: Any = None, minutes: float | None = None, iterations: int | None = None,
+         privacy_epsilon: float | None = None, **settings: Any) -> Plan:
+    """Estimate the cost of a run without training, like `agon plan`. The arguments are those of `train()`."""
     arguments = _core.SettingsArguments()
-    data = _fill_settings(arguments, images, labels, eval_data, config, preset, {"workers": workers, **settings})
-    return json.loads(_engine.execute(_core.plan, arguments, data=data))
+    settings.update(workers=workers, minutes=minutes, iterations=iterations, privacy_epsilon=privacy_epsilon)
+    data = _fill_settings(arguments, images, labels, eval_data, config, preset, settings)
+    return Plan(json.loads(_engine.execute(_core.plan, arguments, data=data)))
 
 
-def serve(listen: str, sites: int, *, out: PathLike | None = None, config: Config = None, preset: PathLike | None = None,
-          eval_data: Any = None, callback: Callback | None = None, **settings: Any) -> Run:
-    """Run the server of a federated run in a child process, like `agon serve`, and wait for its end.
+class Handle:
+    """Represents a server or a site that runs in a child process. Python does not exit before that has ended.
 
-    The other arguments are those of `train()`. The run does not wait for `callback`, so it stops a little later.
+    As a context manager, it stops the process when the block is left.
+    """
+
+    def __init__(self, child: _engine.Child, folder: PathLike | None) -> None:
+        self._child, self._folder = child, folder
+
+    @property
+    def path(self) -> pathlib.Path | None:
+        """Return the output folder. For a site without `out`, it is None until the site has printed it, or with `quiet`."""
+        printed = re.search(r"run agon status (.*)", "".join(self._child.lines))
+        folder = self._folder or printed and shlex.split(printed[1])[0]
+        return pathlib.Path(os.fsdecode(folder)) if folder else None
+
+    @property
+    def status(self) -> Status:
+        """Return what `agon status` shows now. Until there is a `path` with a run, it has only `state` and `live`."""
+        is_running = self._child.is_running()
+        with contextlib.suppress(DataError):
+            if self.path and (status := Status(json.loads(_core.read_status(encode(self.path))))).live:
+                return status
+            if self.path and not is_running and (status.state != "finished" or not self._child.has_failed()):
+                return status  # Otherwise it may be that of an earlier process.
+        return Status(state="starting" if is_running else "failed" if self._child.has_failed() else "finished", live=is_running)
+
+    def stop(self) -> None:
+        """Stop the process as Ctrl-C would, and wait for its end. A server that trains saves a checkpoint first."""
+        self._child.stop()
+        with contextlib.suppress(Error):
+            self._child.wait()
+
+    def __enter__(self) -> Any:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.stop()
+
+    def __repr__(self) -> str:
+        return f"<agon.{type(self).__name__}, {self.status.state}>"
+
+
+class Server(Handle):
+    """Represents a server that `serve()` has started."""
+
+    def wait(self, timeout: float | None = None) -> Run:
+        """Wait for the end of the run, for at most `timeout` seconds, and return it. Ctrl-C stops the server.
+
+        Raises:
+            Error: If the server has failed.
+            TimeoutError: If it is still running.
+        """
+        self._child.wait(timeout)
+        return Run(self._folder or "")
+
+
+class Site(Handle):
+    """Represents a site that `join()` has started."""
+
+    def wait(self, timeout: float | None = None) -> SiteResult:
+        """Wait for the end of the run, for at most `timeout` seconds. Ctrl-C stops the site.
+
+        Raises:
+            Error: If the site has failed.
+            TimeoutError: If it is still running.
+        """
+        return SiteResult(json.loads(self._child.wait(timeout)))
+
+
+def serve(listen: str, sites: int | None = None, *, out: PathLike | None = None, config: Config = None, preset: PathLike | None = None,
+          eval_data: Any = None, callback: Callback | None = None, minutes: float | None = None, iterations: int | None = None,
+          privacy_epsilon: float | None = None, cert: PathLike | None = None, key: PathLike | None = None, ca: PathLike | None = None,
+          allow: Sequence[str] | None = None, metrics: int | str | None = None, resume: bool = False, **settings: Any) -> Server:
+    """Start the server of a federated run in a child process, like `agon serve`, and return at once.
+
+    The other arguments are those of `train()`. `callback` runs in another thread. The run does not wait for it, so it
+    stops a little later.
 
     Args:
         listen: "HOST:PORT" to listen on.
-        sites: Number of sites that take part, each with `join()` or `agon join`.
-        **settings: Flags of `agon serve`, such as `cert`, `key`, `ca` and `allow=["a", "b"]`, and configuration keys.
+        sites: Number of sites that take part, each with `join()` or `agon join`; not needed with `share=True`.
+        cert: The server's certificate, from `agon certificates`.
+        key: Its private key.
+        ca: Certificate of the authority that has signed those of the sites.
+        allow: Names of the sites that may join.
+        metrics: Port, or "HOST:PORT", for a health check and Prometheus metrics.
+        **settings: Further flags of `agon serve`, and configuration keys.
     """
     source, keys = _source_and_keys(config, preset)
     flags = fields_of(_core.TrainArguments) + _SERVER_FLAGS
-    words = ["serve", *source, *to_flags(keys, flags), *to_flags({"listen": listen, "sites": sites, **settings}, flags)]
-    with _run_folder(out, "--resume" in words) as folder, _as_file(to_data(eval_data)) as data:
-        _engine.spawn([*words, *data, "--out", os.fspath(folder)], _monitor(folder, callback))
-    return Run(folder)
+    settings.update(listen=listen, sites=sites, minutes=minutes, iterations=iterations, privacy_epsilon=privacy_epsilon, cert=cert,
+                    key=key, ca=ca, allow=allow, metrics=metrics, resume=resume)
+    words = ["serve", *source, *to_flags(keys, flags), *to_flags(settings, flags)]
+    with contextlib.ExitStack() as resources:
+        folder, data = resources.enter_context(_run_folder(out, resume)), resources.enter_context(_as_file(to_data(eval_data)))
+        return Server(_engine.Child([*words, *data, "--out", os.fspath(folder)], resources, _monitor(folder, callback)), folder)
 
 
 def join(server: str, images: Any, labels: Any = None, *, max_epsilon: float | None = None, trust_server: bool = False,
-         **options: Any) -> dict[str, Any]:
-    """Take part in a federated run as a site, in a child process, like `agon join`, and wait for its end.
+         name: str | None = None, cert: PathLike | None = None, key: PathLike | None = None, ca: PathLike | None = None,
+         out: PathLike | None = None, metrics: int | str | None = None, check: bool = False, **options: Any) -> Site:
+    """Take part in a federated run as a site, in a child process, like `agon join`, and return at once.
 
     Args:
         server: "HOST:PORT" of the server. The site waits for a server that has not started yet.
@@ -111,16 +205,19 @@ def join(server: str, images: Any, labels: Any = None, *, max_epsilon: float | N
         max_epsilon: Take part only with differential privacy, and stop before the data have spent this epsilon.
         trust_server: Take part without a privacy budget; the server's operator can then reconstruct the images.
             Exactly one of `max_epsilon` and `trust_server` is required, unless the machine has a policy.
-        **options: Flags of `agon join`, such as `cert`, `key`, `ca`, `out` and `check=True`. To resume a run later,
-            a site with arrays needs a `name` or a certificate.
-
-    Returns:
-        `site`, `iterations`, `traffic`, `privacy`, and as `generator` the path of this site's copy, for `load()`. With
-        `check=True`, the run's settings and costs instead.
+        name: Name of the site. To resume a run later, a site with arrays needs a name or a certificate.
+        cert: The site's certificate, from `agon certificates`.
+        key: Its private key.
+        ca: Certificate of the authority that has signed that of the server.
+        out: Folder for the site's checkpoints, log and copy of the generator.
+        metrics: Port, or "HOST:PORT", for a health check and Prometheus metrics.
+        check: Only ask for the run's settings and costs.
+        **options: Further flags of `agon join`.
     """
-    words = to_flags({"max_epsilon": max_epsilon, "trust_server": trust_server, **options})
-    with _as_file(to_data(images, labels)) as data:
-        return json.loads(_engine.spawn(["join", server, *data, *words, "--json"]))
+    options.update(max_epsilon=max_epsilon, trust_server=trust_server, name=name, cert=cert, key=key, ca=ca, out=out, metrics=metrics, check=check)
+    with contextlib.ExitStack() as resources:
+        data = resources.enter_context(_as_file(to_data(images, labels)))
+        return Site(_engine.Child(["join", server, *data, *to_flags(options), "--json"], resources), out and os.path.abspath(out))
 
 
 def _source_and_keys(config: Config, *presets: Any) -> tuple[list[str], Mapping[str, Any]]:
