@@ -174,6 +174,7 @@ add_subdirectory(kernels/cpu)
 target_link_libraries(agon PRIVATE agon_cpu)
 
 include(tools/dev/cmake/grpc.cmake)
+include(tools/dev/cmake/prometheus.cmake)
 if(AGON_SANITIZE)  # the tests of the ordinary build run with this library: tools/dev/lib/sanitized
   add_subdirectory(tests/kernels/cuda_emulation)
   return()

@@ -30,6 +30,7 @@ dependencies:
   - onednn 3.* omp*
   - openmpi=5
   - openssl
+  - prometheus-cpp
   - spdlog
   - tomlplusplus
   - xxhash

@@ -43,6 +43,7 @@ nav:
       - how-to/multi-gpu.md
       - how-to/sites.md
       - how-to/certificates.md
+      - how-to/monitor.md
       - how-to/differential-privacy.md
       - how-to/summaries.md
       - how-to/own-algorithm.md

@@ -99,8 +99,10 @@ TEST_P(AnyFileFault, LeavesAReadableAndResumableRun) {
   for (FileFault fault{first, GetParam()}; fault.at <= std::ssize(calls); fault.at += step) {
     SCOPED_TRACE("call " + std::to_string(fault.at) + ", " + calls[fault.at - 1]);
     fs::remove_all(folder_ / "run");
+    fs::remove(folder_ / "calls");
     const Outcome faulty = run(train, fault);
-    if (fault.kind == "kill" || fault.kind == "cut") {
+    const bool is_hit = std::ssize(this->calls()) >= fault.at;  // A faster run writes its status less often.
+    if (is_hit && (fault.kind == "kill" || fault.kind == "cut")) {
       EXPECT_EQ(faulty.code, 128 + SIGKILL) << faulty.err;
     } else {
       expect_done_or_message(faulty);

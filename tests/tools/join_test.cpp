@@ -228,8 +228,8 @@ TEST_F(Sites, RejoinOnlyTheirOwnRun) {
   EXPECT_EQ(wait_exit(one, "one").code, 0);
   // A second run takes over the port. It must not touch the first run's checkpoint parts.
   const auto parts = [&] {
-    return std::distance(fs::directory_iterator(folder_ / "site-1-parts"), {}) - 1;
-  };  // without the audit log
+    return std::distance(fs::directory_iterator(folder_ / "site-1-parts"), {}) - 3;
+  };  // without the audit log, the status and its lock
   EXPECT_EQ(parts(), 1);
   const pid_t other = spawn("other", fmt::format("serve {} --set run.iterations=60 --sites 1 --listen 127.0.0.1:{} "
                                                  "--out other {}",

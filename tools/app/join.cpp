@@ -27,6 +27,7 @@
 #include "tools/app/site_policy.h"
 #include "tools/app/sites.h"
 #include "tools/app/sources.h"
+#include "tools/app/status_monitor.h"
 #include "tools/app/summaries.h"
 
 namespace agon::app {
@@ -97,8 +98,10 @@ struct GeneratorSaver final : Observer {
 /// Takes part in one run, over any number of connections.
 class SiteSession {
  public:
-  SiteSession(JoinArguments arguments, Address address, Site own, const Frontend& frontend, bool only_checks)
+  SiteSession(JoinArguments arguments, Address address, Site own, const Frontend& frontend, bool only_checks,
+              std::shared_ptr<StatusMonitor> monitor)
       : frontend_(frontend),
+        monitor_(std::move(monitor)),
         arguments_(std::move(arguments)),
         address_(std::move(address)),
         own_(std::move(own)),
@@ -156,6 +159,7 @@ class SiteSession {
   JoinResult join() {
     using Clock = std::chrono::steady_clock;
     constexpr std::chrono::hours kReconnectTime(24);
+    open_status();
     Clock::time_point waiting_since = Clock::now();
     std::string last_error, last_printed;
     for (Clock::time_point next_attempt;; std::this_thread::sleep_until(next_attempt)) {
@@ -168,6 +172,7 @@ class SiteSession {
                                [this](const std::string& payload) { on_accepted(payload); });
       } catch (const RootFailure&) {  // disconnected while waiting for the other sites
       } catch (const Error& error) {
+        monitor_->set_connected(false);
         const bool may_pass =
             dynamic_cast<const ServerUnreachable*>(&error) || (offer_ && error.code() == ErrorCode::kRun);
         if (!may_pass || Clock::now() - waiting_since > kReconnectTime) throw;
@@ -179,6 +184,7 @@ class SiteSession {
       }
       if (const auto result = response ? train(*response) : std::nullopt) return *result;
       set_communicator(local_communicator());  // the server must see that the old connection is closed
+      monitor_->set_connected(false);
       waiting_since = Clock::now();
       last_error = last_printed = "";
       frontend_.print("agon: lost the connection to the server; reconnecting (press Ctrl-C to give up)\n");
@@ -201,6 +207,17 @@ class SiteSession {
   template <class... Values>
   void say(fmt::format_string<Values...> message, Values&&... values) const {
     if (!arguments_.quiet) frontend_.print("agon: {}\n", fmt::format(message, std::forward<Values>(values)...));
+  }
+
+  void open_status() {
+    monitor_->set_own_site(own_.metadata);
+    monitor_->set_connected(false);
+    if (privacy_)
+      privacy_->watch([monitor = monitor_, budget = privacy_->budget()](double epsilon, double epsilon_replace) {
+        monitor->set_budget(epsilon, epsilon_replace, budget.delta, budget.epsilon);
+      });
+    monitor_->open(arguments_.out);
+    say("to watch this site, run agon status {}", shell_quote(arguments_.out));
   }
 
   /// Calls PrivacyPolicy::check(), and warns if a limit is reached before the end of the run.
@@ -238,6 +255,9 @@ class SiteSession {
         : is_private(offer.settings) ? "a private run"
                                      : "a run",
         settings_hash(offer.settings), offer.manifest ? "" : "; waiting for the other sites");
+    monitor_->set_connected(true);
+    monitor_->update(
+        [&](RunStatus& status) { status.run_folder = std::filesystem::path(run_folder(offer)).filename(); });
     offer_ = std::move(offer);
   }
 
@@ -305,6 +325,8 @@ class SiteSession {
           summary_folder(folder));
     const auto saver = std::make_shared<GeneratorSaver>(folder + "/generator.safetensors");
     trainer.add_observer(saver);
+    trainer.add_observer(monitor_);
+    trainer.set_progress_counter(monitor_->progress_counter());
     if (!arguments_.quiet) trainer.add_observer(std::make_shared<Progress>(frontend_));
     const Summary summary = trainer.fit(budget_ends);
     response.processes->wait_for_root();  // the server may still fail to write the results, and resume later
@@ -340,6 +362,7 @@ class SiteSession {
   }
 
   const Frontend& frontend_;
+  const std::shared_ptr<StatusMonitor> monitor_;
   const JoinArguments arguments_;
   const Address address_;
   Site own_;
@@ -366,36 +389,42 @@ auto with_session(JoinArguments arguments, const Frontend& frontend, bool only_c
     } catch (const Error&) {
     }
   umask(077);  // checkpoints are private
+  const auto monitor =
+      std::make_shared<StatusMonitor>(frontend, "site", arguments.server, only_checks ? "" : arguments.metrics);
   ReadOptions reading = data_options(arguments.reading);
   reading.per_record = arguments.max_epsilon.has_value();
   Site own = load_site(arguments.data, arguments.name, reading);
   if (arguments.name.empty()) own.metadata.site = default_site_name(address, own.metadata.site);
   DatasetMetadata::from_json(own.metadata.to_json());  // validates the names locally
   if (!arguments.quiet) frontend.print("agon: site {} with {}\n", own.metadata.site, describe_site(own.metadata));
-  if (arguments.out.empty()) arguments.out = state_folder("--out") + "/sites/" + own.metadata.site;
+  if (arguments.out.empty()) arguments.out = default_site_folder(own.metadata.site);
   address.log = AuditLog(arguments.out + "/" + kAuditLogFile);
   const std::shared_ptr<Device> device =
       open_device(arguments.device, arguments.limits.threads);  // loads its libraries
-  SiteSession session(arguments, address, std::move(own), frontend, only_checks);
+  SiteSession session(arguments, address, std::move(own), frontend, only_checks, monitor);
   const Watchdog memory_watchdog(
       "memory", arguments.limits.memory, [before = resident_bytes()] { return resident_bytes() - before; }, address.log,
       frontend);
   const Watchdog log_watchdog(
       "disk", arguments.limits.disk, [&] { return audit_log_bytes(arguments.out); }, address.log, frontend);
-  try {
+  return monitor->watch([&] {
     try {
-      return work(session);
-    } catch (const InvalidState& error) {
-      fail(ErrorCode::kData, "{}; the server is faulty or has been modified, contact its operator before joining again",
-           error.what());
+      try {
+        return work(session);
+      } catch (const InvalidState& error) {
+        fail(ErrorCode::kData,
+             "{}; the server is faulty or has been modified, contact its operator before joining again", error.what());
+      }
+    } catch (const Error& error) {
+      session.record_error(error);
+      throw Error(error.code(), printable(error.what()));  // it may quote the server
     }
-  } catch (const Error& error) {
-    session.record_error(error);
-    throw Error(error.code(), printable(error.what()));  // it may quote the server
-  }
+  });
 }
 
 }  // namespace
+
+std::string default_site_folder(const std::string& site) { return state_folder("--out") + "/sites/" + site; }
 
 std::string describe_forecast(const PrivacyPolicy::Forecast& forecast, const PrivacyBudget& budget) {
   return fmt::format(

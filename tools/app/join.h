@@ -17,6 +17,7 @@ struct JoinArguments : BudgetArguments {
   std::string device = "auto";
   std::string out;      ///< Folder for the audit log, the checkpoints and the generator.
   std::string consent;  ///< The only settings_hash() to accept; empty: the first one offered.
+  std::string metrics;  ///< [HOST:]PORT for /healthz and /metrics; empty: none.
   Credentials credentials;
   SiteLimits limits;
   std::optional<double> max_run_epsilon;  ///< For this run alone.
@@ -43,6 +44,9 @@ struct JoinResult {
 /// the site's policy refuses the run, Error(kData) for bad data or a faulty server, and Error(kRun) if the run fails.
 /// It needs a process of its own: it sets the umask and the floating-point mode, and exits if it exceeds `limits`.
 JoinResult join(const JoinArguments& arguments, const Frontend& frontend);
+
+/// Returns the folder that the site with this name uses if JoinArguments::out is empty.
+std::string default_site_folder(const std::string& site);
 
 /// Holds what a server asks of a site, and what the site grants.
 struct SiteTerms {

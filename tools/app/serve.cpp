@@ -25,6 +25,7 @@
 #include "tools/app/registration.h"
 #include "tools/app/sites.h"
 #include "tools/app/sources.h"
+#include "tools/app/status_monitor.h"
 #include "tools/app/summaries.h"
 
 namespace agon::app {
@@ -38,7 +39,7 @@ class SiteRegistry {
   /// Creates the registry. On resume, `previous` lists the run's sites, and `part_holders` those with checkpoint parts.
   SiteRegistry(ServeArguments arguments, Settings settings, std::string run_id, std::optional<DataSource> eval_data,
                bool resumes, const std::vector<DatasetMetadata>& previous, std::set<std::string> part_holders, int late,
-               AuditLog audit, const Frontend& frontend)
+               AuditLog audit, const Frontend& frontend, std::shared_ptr<StatusMonitor> monitor)
       : arguments_(std::move(arguments)),
         settings_(std::move(settings)),
         run_id_(std::move(run_id)),
@@ -47,7 +48,8 @@ class SiteRegistry {
         part_holders_(std::move(part_holders)),
         late_(late),
         audit_(std::move(audit)),
-        frontend_(frontend) {
+        frontend_(frontend),
+        monitor_(std::move(monitor)) {
     for (const DatasetMetadata& site : previous) {
       previous_[site.site] = site;
       may_join_late_.insert(site.site);
@@ -109,6 +111,10 @@ class SiteRegistry {
                     : joins_late         ? "may join late"
                                          : "passed the check",
                     describe_site(site)));
+    if (request.participates && !request.run_started) {
+      monitor_->on_site_connected(site);
+      log_awaited();
+    }
     constexpr size_t kMaxLoggedBytes = 4096;
     const std::string text = site.to_json();
     audit_.write(request.participates ? "accepted" : "checked",
@@ -127,7 +133,11 @@ class SiteRegistry {
   /// Handles a site that disconnects before the run starts. Returns whether it may still join late.
   bool on_leave(const std::string& name) {
     const std::lock_guard lock(mutex_);
-    if (connected_.erase(name)) log(fmt::format("site {} disconnected before the run started", name));
+    if (connected_.erase(name)) {
+      log(fmt::format("site {} disconnected before the run started", name));
+      monitor_->on_site_left(name);
+      log_awaited();
+    }
     if (may_join_late_.contains(name)) return true;
     known_.erase(name);
     return false;
@@ -186,6 +196,9 @@ class SiteRegistry {
     for (const auto& [name, site] : known_) sites.push_back(site);
     return manifest_.emplace(make_manifest(sites, settings_, resumes_));
   }
+  void log_awaited() const {
+    if (const std::string names = monitor_->status().awaited_sites(); !names.empty()) log("still awaiting " + names);
+  }
   void log(const std::string& what) const {
     if (!arguments_.quiet) frontend_.print("agon: {}\n", utf8_text(what));
   }
@@ -199,6 +212,7 @@ class SiteRegistry {
   const int late_;
   const AuditLog audit_;
   const Frontend& frontend_;
+  const std::shared_ptr<StatusMonitor> monitor_;
   std::mutex mutex_;
   std::map<std::string, DatasetMetadata> previous_;  // the sites before a resume, by name
   std::map<std::string, DatasetMetadata> known_;     // the sites that hold a slot, by name
@@ -247,9 +261,8 @@ void raise_file_limit() {
   setrlimit(RLIMIT_NOFILE, &limit);
 }
 
-}  // namespace
-
-TrainResult serve(ServeArguments arguments, Frontend& frontend) {
+/// Implements serve().
+TrainResult run_server(ServeArguments arguments, Frontend& frontend, const std::shared_ptr<StatusMonitor>& monitor) {
   if (arguments.sites < 1) fail(ErrorCode::kUsage, "--sites is {}, expected at least 1", arguments.sites);
   if (arguments.late < 0 || arguments.late >= arguments.sites)
     fail(ErrorCode::kUsage,
@@ -324,9 +337,13 @@ TrainResult serve(ServeArguments arguments, Frontend& frontend) {
                                 {"settings_hash", settings_hash(settings)},
                                 {"sites", arguments.sites},
                                 {"allow", arguments.allow}});
+    const std::vector<std::string> expected =
+        expected_site_names(arguments.sites, names, arguments.allow, arguments.credentials);
+    monitor->await_sites(folder.path(), arguments.sites, expected);
     if (!arguments.quiet)
-      frontend.print("agon: waiting for {} at {}\n",
-                     arguments.sites == 1 ? "1 site" : fmt::format("{} sites", arguments.sites), arguments.listen);
+      frontend.print("agon: waiting for {} at {}{}\n",
+                     arguments.sites == 1 ? "1 site" : fmt::format("{} sites", arguments.sites), arguments.listen,
+                     expected.empty() ? "" : ": " + printable(monitor->status().awaited_sites()));
     if (arguments.credentials.certificate.empty() && !arguments.credentials.insecure)
       frontend.print("agon: no certificates given, so only sites on this machine can join\n");
     if (!arguments.credentials.certificate.empty() && arguments.allow.empty())
@@ -339,7 +356,7 @@ TrainResult serve(ServeArguments arguments, Frontend& frontend) {
     std::shared_ptr<Communicator> processes;
     while (!processes) try {
         registry = std::make_shared<SiteRegistry>(arguments, settings, folder.run_id(), eval_data, resumes, previous,
-                                                  part_holders, late, address.log, frontend);
+                                                  part_holders, late, address.log, frontend, monitor);
         processes = open_server(
             address, arguments.sites, [registry](const JoinRequest& request) { return registry->on_join(request); },
             [registry](const std::string& name) { return registry->on_leave(name); }, late, names);
@@ -347,6 +364,7 @@ TrainResult serve(ServeArguments arguments, Frontend& frontend) {
         if (const int absent = arguments.sites - registry->most_connected();
             absent < arguments.sites && absent > late) {
           late = absent;
+          monitor->await_sites(folder.path(), arguments.sites, expected);
           continue;
         }
         if (!arguments.quiet) frontend.print("agon: going on without the sites, whose summaries are all here\n");
@@ -364,7 +382,7 @@ TrainResult serve(ServeArguments arguments, Frontend& frontend) {
   };
   while (true) {
     try {
-      return train(arguments, frontend, wait_for_sites, audit);
+      return train(arguments, frontend, wait_for_sites, audit, monitor);
     } catch (const AllWorkersFailed&) {  // the server's own network may be down
       if (frontend.stop) throw;
       all_disconnected = true;
@@ -380,6 +398,13 @@ TrainResult serve(ServeArguments arguments, Frontend& frontend) {
     set_communicator(local_communicator());  // closes the port
     arguments.resume = true;
   }
+}
+
+}  // namespace
+
+TrainResult serve(ServeArguments arguments, Frontend& frontend) {
+  const auto monitor = std::make_shared<StatusMonitor>(frontend, "server", arguments.listen, arguments.metrics);
+  return monitor->watch([&] { return run_server(std::move(arguments), frontend, monitor); });
 }
 
 }  // namespace agon::app

@@ -16,6 +16,7 @@ struct ServeArguments : TrainArguments {
   std::vector<std::string> allow;                ///< Names of the sites that may join; empty: any.
   std::vector<std::string> classes;              ///< Names of the classes that sites may have; empty: any.
   Credentials credentials;
+  std::string metrics;  ///< [HOST:]PORT for /healthz and /metrics; empty: none.
 };
 
 /// Waits for the sites and trains with them. Resumes the run if all are lost and reconnect. Throws like train().

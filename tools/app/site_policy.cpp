@@ -373,10 +373,12 @@ void PrivacyPolicy::spend(int64_t worker, const GaussianMechanism& mechanism) {
   if (iteration >= permit_->stop_at_) permit_->stop_ = true;
   PrivacyLedger& ledger = ledgers_.at(n);
   if (!ledger.spend(mechanism, runs_.at(n))) return;
+  const double epsilon = ledger.epsilon(), epsilon_replace = ledger.epsilon_replace();
+  notify(n, epsilon, epsilon_replace);
   log_.write("privacy", {{"iteration", iteration},
                          {"worker", worker},
-                         {"epsilon", ledger.epsilon()},
-                         {"epsilon_replace", ledger.epsilon_replace()},
+                         {"epsilon", epsilon},
+                         {"epsilon_replace", epsilon_replace},
                          {"delta", budget_.delta},
                          {"unit", unit_}});
   log_.check();
@@ -386,7 +388,24 @@ double PrivacyPolicy::settle() {
   double epsilon = 0;
   for (PrivacyLedger& ledger : ledgers_) ledger.release_reservation();
   for (PrivacyLedger& ledger : ledgers_) epsilon = std::max(epsilon, ledger.epsilon());
+  if (watcher_) watch(watcher_);
   return epsilon;
+}
+
+void PrivacyPolicy::watch(std::function<void(double, double)> callback) {
+  watcher_ = std::move(callback);
+  watched_.resize(ledgers_.size());
+  for (size_t n = 0; n < ledgers_.size(); ++n) notify(n, ledgers_[n].epsilon(), ledgers_[n].epsilon_replace());
+}
+
+void PrivacyPolicy::notify(size_t n, double epsilon, double epsilon_replace) {
+  if (!watcher_) return;
+  watched_[n] = {epsilon, epsilon_replace};
+  for (const auto& [other, other_replace] : watched_) {
+    epsilon = std::max(epsilon, other);
+    epsilon_replace = std::max(epsilon_replace, other_replace);
+  }
+  watcher_(epsilon, epsilon_replace);
 }
 
 double PrivacyPolicy::epsilon_replace() {

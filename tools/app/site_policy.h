@@ -187,6 +187,8 @@ class PrivacyPolicy final : public BudgetGuard {
   double settle();
   /// Returns the epsilon spent so far for replacing a sample.
   double epsilon_replace();
+  /// Passes the epsilon spent so far, and that for replacing a sample, to `callback`: now, and whenever they change.
+  void watch(std::function<void(double epsilon, double epsilon_replace)> callback);
 
   /// Returns "group" if all of the site's records are groups, and else "image".
   const std::string& unit() const { return unit_; }
@@ -196,6 +198,8 @@ class PrivacyPolicy final : public BudgetGuard {
  private:
   PrivacyPolicy(PrivacyBudget budget, std::optional<double> max_run_epsilon, AuditLog log)
       : budget_(budget), max_run_epsilon_(max_run_epsilon), log_(std::move(log)) {}
+  /// Records what the ledger of local worker `n` has spent, and passes the maximum over workers to the watcher.
+  void notify(size_t n, double epsilon, double epsilon_replace);
 
   const PrivacyBudget budget_;
   const std::optional<double> max_run_epsilon_;
@@ -206,6 +210,8 @@ class PrivacyPolicy final : public BudgetGuard {
   std::deque<PrivacyLedger> ledgers_;     // [local workers]
   std::vector<PrivacyLedger::Run> runs_;  // [local workers]
   const Permit* permit_ = nullptr;
+  std::function<void(double, double)> watcher_;
+  std::vector<std::pair<double, double>> watched_;  // [local workers], the latest epsilon and epsilon_replace
 };
 
 /// Holds what a machine's administrator requires of every `agon join` and `agon summarize`. Flags can only be stricter.

@@ -380,7 +380,8 @@ void adopt_summaries(Settings& settings, const std::vector<DataSummary>& summari
                    weakest.site.site);
 }
 
-/// Returns the sites that `agon serve` has started the run in `folder` with; none if it was another command.
+}  // namespace
+
 std::vector<Site> served_sites(const std::string& folder) {
   std::vector<DatasetMetadata> sites;
   if (const std::string text = RunFolder::sites_of(folder); !text.empty())
@@ -388,8 +389,6 @@ std::vector<Site> served_sites(const std::string& folder) {
       sites.push_back(DatasetMetadata::from_json(site.get<std::string>()));
   return remote_sites(sites);
 }
-
-}  // namespace
 
 void OpenedSummaries::keep_in(const std::string& folder) const {
   const std::string draft = folder + "/.summaries.partial";

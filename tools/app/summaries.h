@@ -1,6 +1,7 @@
 // The server's side of agon summarize: checks the sites' files, and turns them into the data of a run.
 #pragma once
 
+#include <nlohmann/json_fwd.hpp>
 #include <optional>
 #include <string>
 #include <vector>
@@ -37,5 +38,8 @@ bool has_all_summaries(const std::string& folder);
 /// a file is damaged.
 DataSource kept_summaries(const std::string& folder, Settings& settings, const std::optional<DataSource>& eval_data,
                           const Frontend& frontend);
+
+/// Returns the sites, without data, that `agon serve` has recorded in a run folder; none for other runs.
+std::vector<Site> served_sites(const std::string& folder);
 
 }  // namespace agon::app

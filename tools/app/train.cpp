@@ -21,6 +21,7 @@
 #include "kernels/error.h"
 #include "tools/app/progress.h"
 #include "tools/app/sources.h"
+#include "tools/app/status_monitor.h"
 #include "tools/app/summaries.h"
 
 namespace agon::app {
@@ -210,7 +211,7 @@ PlanResult plan_run(const SettingsArguments& arguments, const Frontend& frontend
 }
 
 TrainResult train(TrainArguments arguments, Frontend& frontend, const DataProvider& provide_data,
-                  std::shared_ptr<Observer> observer) {
+                  std::shared_ptr<Observer> observer, std::shared_ptr<StatusMonitor> monitor) {
   const auto is_data = [](const std::string& key) {
     return key.starts_with("data.path") || key.starts_with("data.sites");
   };
@@ -287,7 +288,7 @@ TrainResult train(TrainArguments arguments, Frontend& frontend, const DataProvid
   const Summary summary = [&] {
     try {
       return train_into(arguments.out, settings, data ? *data : open_data(settings, frontend), resumes, arguments.quiet,
-                        frontend, std::move(record), std::move(observer));
+                        frontend, std::move(record), std::move(observer), monitor);
     } catch (const ProcessFailure&) {  // Not recorded as a failure, because the run can be resumed.
       throw;
     } catch (const AllWorkersFailed&) {
@@ -331,7 +332,7 @@ void record_failure(const std::string& folder, const std::string& reason) try {
 
 Summary train_into(const std::string& folder, const Settings& settings, const DataSource& data, bool resumes,
                    bool quiet, Frontend& frontend, std::shared_ptr<RunFolder> record,
-                   std::shared_ptr<Observer> observer) {
+                   std::shared_ptr<Observer> observer, std::shared_ptr<StatusMonitor> monitor) {
   frontend.progress = 0;  // A sweep trains several runs in one process.
   const struct AtEnd {
     Frontend& frontend;
@@ -361,7 +362,13 @@ Summary train_into(const std::string& folder, const Settings& settings, const Da
     trainer.add_observer(progress);
     trainer.set_extractor_callback(progress->extractor_watch());
   }
-  return trainer.fit(frontend.stop);
+  const auto fit = [&] { return trainer.fit(frontend.stop); };
+  if (monitor) trainer.add_observer(monitor);
+  if (monitor || !is_root) return fit();
+  monitor = std::make_shared<StatusMonitor>(frontend, "train");
+  trainer.add_observer(monitor);
+  monitor->open(folder);
+  return monitor->watch(fit);
 }
 
 }  // namespace agon::app

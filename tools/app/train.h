@@ -14,6 +14,8 @@
 
 namespace agon::app {
 
+class StatusMonitor;
+
 /// Determines the settings of a run. Fields that are not empty override `assignments`, which override `source`.
 struct SettingsArguments {
   std::string source;                    ///< Preset, TOML file or run folder; by default the preset `auto`.
@@ -56,14 +58,15 @@ using DataProvider = std::function<DataSource(Settings& settings, bool resumes, 
 
 /// Starts or resumes a run. If `provide_data` is given, it replaces open_data(). `observer` may be null. Collective:
 /// every rank must call it. Throws Error(kUsage) or Error(kData) for bad input, and Error(kRun) if training fails.
+/// Pass `monitor` if the run's status is kept beyond this call.
 TrainResult train(TrainArguments arguments, Frontend& frontend, const DataProvider& provide_data = {},
-                  std::shared_ptr<Observer> observer = nullptr);
+                  std::shared_ptr<Observer> observer = nullptr, std::shared_ptr<StatusMonitor> monitor = nullptr);
 
 /// Trains with resolved settings into the run folder `folder`, from its latest checkpoint if `resumes`. Pass `record`
-/// if the folder is already open; `observer` may be null. Collective.
+/// if the folder is already open; `observer` and `monitor` are as for train(). Collective.
 Summary train_into(const std::string& folder, const Settings& settings, const DataSource& data, bool resumes,
                    bool quiet, Frontend& frontend, std::shared_ptr<RunFolder> record = nullptr,
-                   std::shared_ptr<Observer> observer = nullptr);
+                   std::shared_ptr<Observer> observer = nullptr, std::shared_ptr<StatusMonitor> monitor = nullptr);
 
 /// Writes `reason` to an unfinished run's failure file, so that reports show it and sweeps skip the run. Ignores
 /// errors.

@@ -43,6 +43,8 @@ void add_extractor(CLI::App& program);
 void add_data(CLI::App& program);
 /// Adds `agon presets`, which lists and prints presets.
 void add_presets(CLI::App& program);
+/// Adds `agon status`, which shows the state of a run, a server or a site.
+void add_status(CLI::App& program);
 /// Adds `agon report`, which writes an HTML report.
 void add_report(CLI::App& program);
 /// Adds `agon sweep`, which runs a grid of settings and seeds.

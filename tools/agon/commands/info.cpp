@@ -12,6 +12,7 @@
 #include "engine/text.h"
 #include "kernels/runtime/plugin.h"
 #include "tools/agon/commands/commands.h"
+#include "tools/app/metrics_plugin.h"
 
 namespace agon::cli {
 namespace {
@@ -38,6 +39,7 @@ void print_info() {
   print_plugin<DevicePlugin>("cuda", kDevicePluginEntry);
   print_plugin<TransportPlugin>("nccl", kTransportPluginEntry);
   print_plugin<RendezvousPlugin>("grpc", kRendezvousPluginEntry);
+  print_plugin<app::MetricsPlugin>("prometheus", app::kMetricsPluginEntry);
   print_plugin<CommunicatorPlugin>("mpi", kCommunicatorPluginEntry, PluginSymbols::kGlobal);
   fmt::print("\nalgorithms\n");
   for (const auto& [name, kind] : algorithm_kinds()) print_row(name, kind.description);

@@ -121,9 +121,9 @@ void add_commands(CLI::App& program) {
   program.require_subcommand(1);
   program.set_version_flag("--version", std::string("agon ") + AGON_VERSION)->description("Print the version and exit");
   for (const auto add :
-       {add_train,   add_plan,      add_check,     add_sample,       add_project, add_export, add_eval,     add_audit,
-        add_release, add_extractor, add_data,      add_presets,      add_report,  add_sweep,  add_compare,  add_launch,
-        add_serve,   add_join,      add_summarize, add_certificates, add_layers,  add_info,   add_reference})
+       {add_train,   add_plan,      add_check, add_sample,    add_project,      add_export, add_eval,  add_audit,
+        add_release, add_extractor, add_data,  add_presets,   add_status,       add_report, add_sweep, add_compare,
+        add_launch,  add_serve,     add_join,  add_summarize, add_certificates, add_layers, add_info,  add_reference})
     add(program);
   configure_options(program);
   // Set last, because subcommands inherit the footer when they are added.

@@ -20,8 +20,9 @@
 namespace agon::cli {
 namespace {
 
-/// Returns true if a trainer holds the run's lock and has not written its final summary.
+/// Returns true if a process keeps its status in the folder, or holds its lock and has not written its final summary.
 bool is_running(const std::string& run) {
+  if (is_locked(run + "/" + app::kStatusLockFile)) return app::read_status(run).is_live();
   if (!is_locked(run + "/.lock")) return false;
   return !std::filesystem::exists(run + "/summary.json") || read_summary(run).value("interrupted", true);
 }
@@ -56,7 +57,9 @@ void add_report(CLI::App& program) {
   const auto arguments = std::make_shared<Arguments>();
   CLI::App* command =
       program.add_subcommand("report", "Write an HTML report with the curves, samples and traffic of runs");
-  command->add_option("RUN", arguments->runs, "Run folders, which share the same charts; or one file of agon summarize")
+  command
+      ->add_option("RUN", arguments->runs,
+                   "Run folders, which share the same charts; a site's folder; or one file of agon summarize")
       ->required();
   command->add_option("--out", arguments->out, "Output file, a self-contained HTML page")
       ->check(writable)

@@ -41,6 +41,13 @@ void add_tls_options(CLI::App& command, Credentials& files) {
                    "Connect between machines without encryption or authentication; use only on a trusted network");
 }
 
+void add_metrics_option(CLI::App& command, std::string& address) {
+  command
+      .add_option("--metrics", address,
+                  "Serve a health check (/healthz) and Prometheus metrics (/metrics); a bare port listens on 127.0.0.1")
+      ->type_name("[HOST:]PORT");
+}
+
 void add_budget_options(CLI::App& command, BudgetArguments& arguments) {
   command
       .add_option("--max-epsilon", arguments.max_epsilon,
@@ -211,6 +218,7 @@ void add_serve(CLI::App& program) {
       ->add_option("--rejoin-delay", arguments->rejoin_delay,
                    "Time that a site waits after leaving twice in quick succession; doubles each time (default: 1)")
       ->type_name("SECONDS");
+  add_metrics_option(*command, arguments->metrics);
   add_tls_options(*command, arguments->credentials);
   command->footer(
       "Without differential privacy (privacy.epsilon), the server's operator can reconstruct the sites' images.\n"
@@ -230,7 +238,7 @@ void add_join(CLI::App& program) {
   CLI::App* command = program.add_subcommand("join", "Join a run of agon serve as a site, and train on local data");
   command
       ->add_option("SERVER", arguments->server,
-                   "HOST:PORT of the server; the site opens one outbound connection and no port")
+                   "HOST:PORT of the server; the site opens one outbound connection, and no port without --metrics")
       ->required();
   command
       ->add_option("--data", arguments->data,
@@ -262,6 +270,7 @@ void add_join(CLI::App& program) {
   command->add_option("--threads", arguments->limits.threads, "Number of CPU threads (default: half of the cores)")
       ->check(CLI::Range(1, 4096).description(""))
       ->type_name("N");
+  add_metrics_option(*command, arguments->metrics);
   add_tls_options(*command, arguments->credentials);
   command
       ->add_option("--name", arguments->name,

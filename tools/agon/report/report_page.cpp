@@ -15,6 +15,7 @@
 #include "tools/agon/report/scores.h"
 #include "tools/app/format.h"
 #include "tools/app/sources.h"
+#include "tools/app/summaries.h"
 
 namespace agon::cli {
 namespace {
@@ -308,12 +309,43 @@ std::string traffic(const ReportedRun& run) {
   return html + "</table></div>\n";
 }
 
+std::string html_rows(const std::vector<std::vector<std::string>>& rows, bool has_header) {
+  std::string html;
+  for (const auto& row : rows) {
+    const char* const tag = has_header && html.empty() ? "<th>" : "<td>";
+    html += "<tr>";
+    for (const std::string& value : row) html += tag + escape_html(value);
+    html += "\n";
+  }
+  return html.empty() ? "" : "<div class=scroll><table>" + html + "</table></div>\n";
+}
+
+/// Returns the state of a server or a site, and the sites and classes of any run.
+std::string status_tables(const ReportedRun& run) {
+  if (!run.status) return "";
+  std::string html = html_rows(run.status->site_rows(), /*has_header=*/true);
+  if (run.status->role != "train" || !run.has_metrics)
+    html = html_rows(run.status->rows(), /*has_header=*/false) + "<p></p>" + html;
+  if (!run.status->classes.empty()) html += "<p>Classes: " + escape_html(format_list(run.status->classes)) + ".</p>\n";
+  return html.empty() ? "" : fmt::format("<h3>{}</h3>\n{}", escape_html(run.label), html);
+}
+
+/// Returns the worker of an event, with the name of its site if it has one.
+std::string worker_cell(const ReportedRun& run, int64_t worker) {
+  int64_t end = 0;
+  for (size_t i = 0; run.status && i < run.status->sites.size(); ++i)
+    if (const app::SiteStatus& site = run.status->sites[i]; worker < (end += site.workers))
+      return fmt::format("{} ({})", worker, escape_html(site.name));
+  return std::to_string(worker);
+}
+
 std::string events(const ReportedRun& run) {
   std::string html;
   for (const json& line : run.record.metrics)
     if (line.contains("event"))
       html += fmt::format("<tr><td>{}<td>{}<td>{}\n", format_count(line.value("iteration", int64_t{0})),
-                          line.contains("worker") ? line["worker"].dump() : "", escape_html(line["event"]));
+                          line.contains("worker") ? worker_cell(run, line["worker"].get<int64_t>()) : "",
+                          escape_html(line["event"]));
   if (html.empty()) return "";
   return fmt::format("<h3>{}</h3><table><tr><th>iteration<th>worker<th>event\n{}</table>\n", escape_html(run.label),
                      html);
@@ -325,8 +357,44 @@ std::string section(const std::string& title, const std::string& body) {
 
 std::string charts(const std::string& body) { return body.empty() ? "" : "<div class=charts>\n" + body + "</div>\n"; }
 
+/// Returns the shape of a run's training data. A server knows it from the metadata of its sites.
+DataShape training_shape(const std::string& path, const Settings& settings, ShapeCache& shapes,
+                         const app::Frontend& frontend) {
+  if (const std::vector<Site> sites = app::served_sites(path); !sites.empty())
+    return shape_of(sites_data_source(sites, nullptr));
+  const std::string data = app::data_cache_key(settings);
+  try {
+    if (!shapes.contains(data)) shapes[data] = app::data_shape(settings, frontend);
+  } catch (const Error& error) {  // Its advice names flags of agon train.
+    const std::string message = error.what();
+    fail(error.code(), "{}; a plan needs the data that config.toml names", message.substr(0, message.find("; ")));
+  }
+  return shapes[data];
+}
+
+/// Returns a site, or a server that has not trained yet.
+ReportedRun run_without_metrics(const std::string& path, const app::RunStatus& status) {
+  const std::filesystem::path folder = std::filesystem::canonical(path);
+  ReportedRun run{.settings = json::object(), .status = status, .has_metrics = false};
+  run.record.path = path;
+  run.label = status.role == "site" && !status.sites.empty() ? status.sites.front().name : folder.filename().string();
+  for (const std::filesystem::path& place : {folder, folder / status.run_folder})
+    if (std::filesystem::exists(place / "config.toml")) run.record.config = read_text(place / "config.toml");
+  return run;
+}
+
 ReportedRun load_reported_run(const std::string& path, ShapeCache& shapes, const app::Frontend& frontend) {
+  std::error_code ignored;
+  const auto has = [&](const char* name) { return std::filesystem::exists(path + "/" + name, ignored); };
+  if (!has("metrics.jsonl") && (has(app::kStatusFile) || has("consent")))
+    if (const app::RunStatus status = app::read_status(path); status.role == "site" || !has("config.toml"))
+      return run_without_metrics(path, status);
   ReportedRun run{.record = read_record(path)};
+  try {
+    if (has(app::kStatusFile)) run.status = app::read_status(path);
+  } catch (const Error& error) {
+    frontend.print("agon: warning: {}\n", error.what());
+  }
   run.label = run.record.name;
   std::vector<std::string> completed_iterations;
   if (run.record.summary)
@@ -337,9 +405,7 @@ ReportedRun load_reported_run(const std::string& path, ShapeCache& shapes, const
     // world.crash_every = "auto" depends on run.iterations, so override that key only for an interrupted run.
     const bool whole = !run.record.summary || !run.record.summary->value("interrupted", false);
     const Settings settings = app::settings_of_run(path, whole ? std::vector<std::string>{} : completed_iterations);
-    const std::string data = app::data_cache_key(settings);
-    if (!shapes.contains(data)) shapes[data] = app::data_shape(settings, frontend);
-    run.plan = plan(settings, shapes[data]);
+    run.plan = plan(settings, training_shape(path, settings, shapes, frontend));
   } catch (const Error& error) {
     run.plan_note = error.what();
   }
@@ -399,18 +465,21 @@ std::string html_page(const std::string& title, const std::string& body, int rel
 
 std::string report_page(const std::vector<ReportedRun>& runs, int reload) {
   std::vector<std::string> labels;
-  std::string all_images, all_traffic, all_events, configs;
+  std::string all_statuses, all_images, all_traffic, all_events, configs;
   for (const ReportedRun& run : runs) {
     labels.push_back(run.label);
+    all_statuses += status_tables(run);
     all_images += images(run);
-    all_traffic += traffic(run);
+    if (run.has_metrics) all_traffic += traffic(run);
     all_events += events(run);
+    if (run.record.config.empty()) continue;
     configs += fmt::format("<details><summary>{}</summary><pre>{}</pre></details>\n", escape_html(run.label),
                            escape_html(run.record.config));
   }
   const std::string title = runs.size() == 1 ? runs.front().label : fmt::format("{} runs compared", runs.size());
   std::string page = legend(labels);
-  page += section("Results", result_table(runs));
+  if (std::ranges::any_of(runs, &ReportedRun::has_metrics)) page += section("Results", result_table(runs));
+  page += section("Status and data", all_statuses);
   page += section("Samples", all_images);
   page += section("Scores over iterations", charts(score_charts(runs, kIterations)));
   page += section("Scores over bytes sent", charts(score_charts(runs, kBytes)));

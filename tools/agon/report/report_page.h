@@ -2,6 +2,7 @@
 #pragma once
 
 #include <map>
+#include <optional>
 #include <string>
 #include <vector>
 
@@ -10,16 +11,19 @@
 #include "algorithms/plan/plan.h"
 #include "algorithms/train/run_folder.h"
 #include "tools/app/frontend.h"
+#include "tools/app/status.h"
 
 namespace agon::cli {
 
 /// Holds everything that a report shows about one run.
 struct ReportedRun {
   RunRecord record;
-  std::string label;        ///< Unique among the runs of a report.
-  nlohmann::json settings;  ///< Resolved settings by section: {"run": {"seed": 1, ...}, ...}.
-  nlohmann::json plan;      ///< Result of plan() for the completed iterations; null if planning failed.
-  std::string plan_note;    ///< Error message if planning failed.
+  std::string label;                     ///< Unique among the runs of a report.
+  nlohmann::json settings;               ///< Resolved settings by section: {"run": {"seed": 1, ...}, ...}.
+  nlohmann::json plan;                   ///< Result of plan() for the completed iterations; null if planning failed.
+  std::string plan_note;                 ///< Error message if planning failed.
+  std::optional<app::RunStatus> status;  ///< Empty without a readable status.json.
+  bool has_metrics = true;  ///< False for a site, and for a server that has not trained yet. They have only a status.
 };
 
 /// Caches dataset shapes by path, because reading them is slow.

@@ -24,7 +24,7 @@ packages_of() {
       libfmt-dev libspdlog-dev zlib1g-dev libjpeg-dev libpng-dev libarchive-dev libxxhash-dev libsodium-dev \
       libutf8proc-dev libstb-dev libtiff-dev libwebp-dev libgdcm-dev libnifti2-dev libniftiio-dev libhdf5-dev \
       libbenchmark-dev libopenmpi-dev openmpi-bin libgrpc++-dev libprotobuf-dev protobuf-compiler libssl-dev openssl \
-      curl ca-certificates ;;
+      prometheus-cpp-dev curl ca-certificates ;;
     test) echo libgtest-dev python3 ;;
     docs) echo mkdocs mkdocs-material ;;
     bundle) echo patchelf pigz python3 ;;
@@ -37,8 +37,9 @@ packages_of() {
     venv) echo python3-venv python3-dev ;;  # for what comes from PyPI, and the Python module
     plots) echo python3-matplotlib python3-scipy ;;
     torch) echo python3-torch libopenblas0-pthread ;;
+    prometheus) echo prometheus ;;
     slurm) echo slurmctld slurmd slurm-client munge ;;
-    *) echo "setup: unknown package group '$1'; the groups are build, test, docs, bundle, ci, ccache, extra, data, venv, plots, torch, slurm" >&2; return 2 ;;
+    *) echo "setup: unknown package group '$1'; the groups are build, test, docs, bundle, ci, ccache, extra, data, venv, plots, torch, prometheus, slurm" >&2; return 2 ;;
   esac
 }
 
