@@ -32,6 +32,7 @@
 #include "tools/app/sample.h"
 #include "tools/app/sample_files.h"
 #include "tools/app/sources.h"
+#include "tools/app/status.h"
 #include "tools/app/train.h"
 
 namespace nb = nanobind;
@@ -248,6 +249,9 @@ NB_MODULE(_core, module) {
   module.def("has_preset", [](const std::string& name) { return agon::has_preset(name); });
   module.def("provenance", provenance);
   module.def("read_run", read_run_json);
+  module.def("read_status", [](const std::string& folder) {
+    return released(nullptr, [&] { return json_text(read_status(folder).to_json()); });
+  });
   module.def("stop_with_parent", [] { prctl(PR_SET_PDEATHSIG, SIGTERM); });
 
   nb::class_<Frontend>(module, "Frontend")
