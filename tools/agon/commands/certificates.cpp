@@ -120,24 +120,43 @@ void update_crl(const std::string& folder, const std::vector<std::string>& certi
   write_atomically(path, sign_crl(folder, revoked, scratch));
 }
 
-void make_certificates(const std::string& folder, int sites, const std::vector<std::string>& hosts) {
+/// Creates a CA and all certificates. If `folder` has a CA, adds the sites after its last one, and returns their names.
+std::vector<std::string> make_certificates(const std::string& folder, int sites,
+                                           const std::vector<std::string>& hosts) {
   if (sites < 1 || sites > kMaxCertificates)
     fail(ErrorCode::kUsage, "--sites is {}, expected 1 to {}", sites, kMaxCertificates);
   const std::string alternative_names = "subjectAltName=" + server_names(hosts);
-  std::vector<std::string> names = {"ca", "server"};
-  for (int site = 1; site <= sites; ++site) names.push_back(fmt::format("site-{}", site));
+  const auto has = [&](const std::string& file) { return std::filesystem::exists(folder + "/" + file); };
+  const bool has_ca = has("ca.crt") && has("ca.key");
+  int last = has_ca ? kMaxCertificates : 0;  // Gaps stay, because their certificates may have been revoked.
+  while (last > 0 && !has(fmt::format("site-{}.crt", last))) --last;
+  if (last >= sites)
+    fail(ErrorCode::kUsage,
+         "{}/site-{}.crt already exists and will not be overwritten; raise --sites to add sites, or choose another "
+         "folder",
+         folder, last);
+  if (has_ca && !hosts.empty())
+    fail(ErrorCode::kUsage, "{} has a CA, and its server's certificate stays as it is; remove --host to add sites",
+         folder);
+  std::vector<std::string> names;
+  if (!has_ca) names = {"ca", "server"};
+  for (int site = last + 1; site <= sites; ++site) names.push_back(fmt::format("site-{}", site));
   for (const std::string& name : names)
     for (const char* kind : {".crt", ".key", ".crl"})
       if (const std::string file = folder + "/" + name + kind; std::filesystem::exists(file))
         fail(ErrorCode::kUsage, "{} already exists and will not be overwritten; choose another folder", file);
   AtomicFileGroup draft(folder);
-  std::vector<std::string> signed_by_ca;
+  const std::string ca_certificate = has_ca ? folder + "/ca.crt" : draft.path("ca.crt"),
+                    ca_key = has_ca ? folder + "/ca.key" : draft.path("ca.key");
   for (const std::string& name : names) {
-    const std::string certificate = draft.path(name + ".crt"), key = draft.path(name + ".key");
+    const std::string certificate = name == "ca" ? ca_certificate : draft.path(name + ".crt"),
+                      key = name == "ca" ? ca_key : draft.path(name + ".key");
     std::vector<std::string> args = {"req", "-x509", "-nodes", "-days", kValidDays, "-newkey", "ec"};
     args.insert(args.end(), {"-pkeyopt", "ec_paramgen_curve:prime256v1", "-subj", "/O=agon/CN=" + name});
     args.insert(args.end(), {"-keyout", key, "-out", certificate});
-    args.insert(args.end(), signed_by_ca.begin(), signed_by_ca.end());
+    if (name != "ca")
+      args.insert(args.end(),
+                  {"-CA", ca_certificate, "-CAkey", ca_key, "-addext", "basicConstraints=critical,CA:FALSE"});
     if (name == "ca")
       args.insert(args.end(), {"-addext", "keyUsage=critical,keyCertSign,cRLSign"});
     else if (name == "server")
@@ -145,10 +164,9 @@ void make_certificates(const std::string& folder, int sites, const std::vector<s
     else
       args.insert(args.end(), {"-addext", "extendedKeyUsage=clientAuth"});
     openssl(std::move(args), "cannot create the certificate of " + name);
-    if (signed_by_ca.empty())
-      signed_by_ca = {"-CA", certificate, "-CAkey", key, "-addext", "basicConstraints=critical,CA:FALSE"};
   }
   draft.commit();
+  return has_ca ? names : std::vector<std::string>();
 }
 
 }  // namespace
@@ -165,7 +183,10 @@ void add_certificates(CLI::App& program) {
       program.add_subcommand("certificates", "Create or revoke TLS certificates for agon serve and agon join");
   command->add_option("DIR", arguments->folder, "Folder of the CA and the certificates")->required();
   CLI::Option* sites =
-      command->add_option("--sites", arguments->sites, "Create a CA, and certificates for the server and K sites")
+      command
+          ->add_option(
+              "--sites", arguments->sites,
+              "Create a CA, and certificates for the server and K sites; with the CA in DIR, add the missing sites")
           ->type_name("K");
   command
       ->add_option("--host", arguments->hosts,
@@ -187,9 +208,11 @@ void add_certificates(CLI::App& program) {
     const auto& [folder, count, hosts, revoke] = *arguments;
     if (revoke.empty() && sites->count() == 0)
       fail(ErrorCode::kUsage, "expected --sites K or --revoke FILE, got neither");
-    if (revoke.empty()) make_certificates(folder, count, hosts);
+    const auto added = revoke.empty() ? make_certificates(folder, count, hosts) : std::vector<std::string>();
     update_crl(folder, revoke);
-    if (revoke.empty())
+    if (!added.empty())
+      fmt::print("Added {} to {}. Site K needs ca.crt, site-K.crt and site-K.key.\n", format_list(added), folder);
+    else if (revoke.empty())
       fmt::print(
           "Wrote the certificates to {0}. The server needs ca.crt, ca.crl, server.crt and server.key; site K needs "
           "ca.crt, site-K.crt and site-K.key.\n"
