@@ -42,6 +42,7 @@ nav:
       - how-to/sweeps.md
       - how-to/multi-gpu.md
       - how-to/sites.md
+      - how-to/federation.md
       - how-to/certificates.md
       - how-to/monitor.md
       - how-to/differential-privacy.md

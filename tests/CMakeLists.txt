@@ -189,7 +189,7 @@ add_test(NAME image_formats_test COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/datasets/im
 set_tests_properties(image_formats_test PROPERTIES TIMEOUT 900 SKIP_RETURN_CODE 77)
 add_test(NAME weights_test COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/algorithms/presets/weights_test.py ${CMAKE_BINARY_DIR})
 set_tests_properties(weights_test PROPERTIES TIMEOUT 900 SKIP_RETURN_CODE 77)
-foreach(name arrays_test dashboard_test generator_test image_dataset_test launchers_test layout_test masks_test meaning_test membership_test models_test neighbors_test networks_test overlap_test peer_fuzz_test protocol_test reproduce_test site_policy_test status_test summaries_test tls_test)
+foreach(name arrays_test dashboard_test federation_test generator_test image_dataset_test launchers_test layout_test masks_test meaning_test membership_test models_test neighbors_test networks_test overlap_test peer_fuzz_test protocol_test reproduce_test site_policy_test status_test summaries_test tls_test)
   add_test(NAME ${name} COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/tools/${name}.py ${CMAKE_BINARY_DIR})
   set_tests_properties(${name} PROPERTIES TIMEOUT 900 SKIP_RETURN_CODE 77)
 endforeach()

@@ -5,12 +5,26 @@
 
 #include "algorithms/core/context.h"
 #include "algorithms/core/options.h"
+#include "algorithms/presets/continuation.h"
 #include "datasets/partition/shards.h"
 #include "datasets/sites.h"
 #include "engine/io/checksum.h"
 #include "kernels/error.h"
 
 namespace agon {
+namespace {
+
+/// Returns the guarantee for a record that both runs may have used, by basic composition (Dwork and Roth 2014, theorem
+/// 3.16), or null if there is none.
+nlohmann::json compose_guarantees(nlohmann::json earlier, const nlohmann::json& now) {
+  if (earlier.is_null() || now.is_null() || earlier["unit"] != now.at("unit")) return nullptr;
+  for (const char* key : {"epsilon", "epsilon_replace", "delta"})
+    earlier[key] = earlier[key].get<double>() + now.at(key).get<double>();
+  const bool is_bounded = earlier["delta"] < 1 && std::isfinite(earlier["epsilon"].get<double>());
+  return is_bounded ? earlier : nlohmann::json();
+}
+
+}  // namespace
 
 Provenance::Part Provenance::Part::of(const Dataset& data) {
   return {data.count(), checksum_text(data.checksum()), data.annotations().group_count()};
@@ -48,6 +62,9 @@ Provenance Provenance::of(const TrainContext& context, const DataSource& data) {
       part = {groups > 0 ? 0 : part.images, "", groups};
     }
   }
+  result.overall = result.pretrained
+                       ? compose_guarantees(context.settings().get<ContinuationOptions>().guarantee(), result.spent)
+                       : result.spent;
   return result;
 }
 
@@ -58,7 +75,7 @@ nlohmann::json Provenance::to_json() const {
                                     : nlohmann::json{{"groups", part.groups}});
     if (!part.checksum.empty()) parts.back()["checksum"] = part.checksum;
   }
-  nlohmann::json json = {{"privacy", pretrained ? nlohmann::json() : spent},
+  nlohmann::json json = {{"privacy", pretrained ? overall : spent},
                          {"pretrained", pretrained},
                          {"data", parts},
                          {"test_split", test_split},
@@ -78,6 +95,7 @@ std::optional<Provenance> Provenance::parse(const std::string& text, const std::
     Provenance result;
     json.at("pretrained").get_to(result.pretrained);
     result.spent = json.at(result.pretrained ? "fine_tuning_privacy" : "privacy");
+    result.overall = json.value("privacy", nlohmann::json());
     json.at("test_split").get_to(result.test_split);
     json.at("all_used").get_to(result.all_used);
     json.at("workers").get_to(result.workers);
@@ -88,9 +106,10 @@ std::optional<Provenance> Provenance::parse(const std::string& text, const std::
           Part{part.value("images", int64_t{0}), part.value("checksum", ""), part.value("groups", int64_t{0})});
       valid &= std::min(one.images, one.groups) >= 0 && std::max(one.images, one.groups) <= INT32_MAX;
     }
-    if (const nlohmann::json& spent = result.spent; !spent.is_null())
-      valid &= spent.at("epsilon").get<double>() >= 0 && spent.at("delta").get<double>() >= 0 &&
-               spent.at("delta").get<double>() < 1 && spent.at("unit").is_string();
+    for (const nlohmann::json& spent : {result.spent, result.overall})
+      if (!spent.is_null())
+        valid &= spent.at("epsilon").get<double>() >= 0 && spent.at("delta").get<double>() >= 0 &&
+                 spent.at("delta").get<double>() < 1 && spent.at("unit").is_string();
     if (valid) return result;
   } catch (const nlohmann::json::exception&) {  // reported below
   }

@@ -36,12 +36,16 @@ struct Provenance {
   int64_t workers = 0;
   int64_t sites = 0;  ///< 0 if one dataset was partitioned
 
+  /// Holds the guarantee of the generator as a whole, or null: `spent`, plus that of the runs that this one continues.
+  nlohmann::json overall = {};
+
   /// Returns the provenance of the generators of a run at its current iteration. It is the same on every rank.
   static Provenance of(const TrainContext& context, const DataSource& data);
   /// Parses the result of to_json(). Returns nullopt for "". Throws Error(kData), naming `source`, if it is invalid.
   static std::optional<Provenance> parse(const std::string& text, const std::string& source);
 
-  /// Returns the JSON object. `spent` is its field `privacy`, or `fine_tuning_privacy` if the run was pretrained.
+  /// Returns the JSON object. `spent` is its field `privacy`. If the run was pretrained, that field is `overall`, and
+  /// `spent` is `fine_tuning_privacy`.
   nlohmann::json to_json() const;
 };
 

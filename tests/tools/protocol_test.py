@@ -5,6 +5,7 @@
 """
 import concurrent.futures
 import contextlib
+import hashlib
 import itertools
 import json
 import os
@@ -377,6 +378,26 @@ class HostileSite(Test):
 
 
 class HostileServer(Test):
+    def test_shares_a_bad_generator(self):
+        def answer(payload):
+            yield wire.ServerFrame(accept=payload)
+            time.sleep(0.5)
+
+        run = Run(self, 2)
+        offer = {"run": "ab", "sha256": hashlib.sha256(b"junk").hexdigest(), "bytes": 4, "iterations": 1, "interrupted": False}
+        for name, lie, part, code, message in [
+                ("junk", {}, b"junk", 3, "expected a valid generator"),
+                ("altered", {}, b"bunk", 3, "its hash is not the announced one"),
+                ("long", {}, b"junk!", 3, "expected 4 bytes of the generator, got 5"),
+                ("huge", {"bytes": 1 << 30}, b"", 2, "--max-disk"),
+                ("path", {"run": "../x"}, b"", 3, "not a hexadecimal number")]:
+            with self.subTest(name):
+                answers = iter([json.dumps({"generator": offer | lie}).encode(), part])
+                run.join(name, down=lambda frames: answer(next(answers)))
+                self.assertEqual(run.exit_code(name), code, run.log(name))
+                self.assertIn(message, run.log(name))
+                self.assertEqual(list(run.folder.rglob("*generator.safetensors*")), [])
+
     def test_violates_the_protocol(self):
         def give_rank_0(frame):
             frame.start.rank = 0

@@ -89,7 +89,9 @@ class Process:
         self.child.wait()
 
 
-class SitePolicyTest(unittest.TestCase):
+class SitesTest(unittest.TestCase):
+    """Gives each test a folder with two datasets, and a port."""
+
     def setUp(self):
         folder = tempfile.TemporaryDirectory()
         self.addCleanup(folder.cleanup)
@@ -113,6 +115,8 @@ class SitePolicyTest(unittest.TestCase):
     def join(self, more, name="a", data=None):
         return self.agon(f"join {self.address} --data {data or name + '.safetensors'} --name {name} --out {name} {more}")
 
+
+class SitePolicyTest(SitesTest):
     def recorded_steps(self):
         ledgers = [json.loads(path.read_text()) for path in Path("state/agon/ledger").glob("*.json")]
         return sum(entry["steps"] for ledger in ledgers for entry in ledger["releases"])
@@ -419,4 +423,5 @@ class SitePolicyTest(unittest.TestCase):
         self.assertIn("not on the server's list", self.join(f"--trust-server {tls('site-3')}", "site-3", "a.safetensors").wait(2))
 
 
-unittest.main()
+if __name__ == "__main__":
+    unittest.main()

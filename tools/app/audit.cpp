@@ -107,8 +107,9 @@ AuditResult audit(const AuditArguments& arguments, const Frontend& frontend) {
     options.extractor = find_model(arguments.extractor).name;
   options.run = open_audit_run(arguments.source, real.data, std::max<int64_t>(1, options.utility.max_workers));
   options.run.known = provenance || holds_generator(arguments.source);
-  if (provenance && !provenance->pretrained && !provenance->spent.is_null())
-    options.run.privacy = {provenance->spent.at("epsilon").get<double>(), provenance->spent.at("delta").get<double>()};
+  if (provenance && !provenance->overall.is_null())
+    options.run.privacy = {provenance->overall.at("epsilon").get<double>(),
+                           provenance->overall.at("delta").get<double>()};
   Progress progress(frontend);
   options.on_progress = [&](const std::string& stage, double done) { progress.show_stage(stage, done); };
 

@@ -20,10 +20,12 @@
 #include "engine/text.h"
 #include "kernels/available_cores.h"
 #include "kernels/runtime/cache_folder.h"
+#include "tools/app/continuation.h"
 #include "tools/app/format.h"
 #include "tools/app/progress.h"
 #include "tools/app/registration.h"
 #include "tools/app/sample_files.h"
+#include "tools/app/share.h"
 #include "tools/app/site_policy.h"
 #include "tools/app/sites.h"
 #include "tools/app/sources.h"
@@ -128,10 +130,7 @@ class SiteSession {
                                      : json{{"trust_server", true}}},
                  {"limits", {{"memory", limits.memory}, {"disk", limits.disk}, {"threads", limits.threads}}}});
     log().check();
-    set_model_source([this](const std::string& hash, int64_t part) {
-      return join_server(address_, {own_.metadata.site, ModelRequest{hash, part}.to_json(), /*participates=*/false})
-          .payload;
-    });
+    set_model_source([this](const std::string& hash, int64_t part) { return request_part({hash, part}); });
   }
   ~SiteSession() { set_model_source({}); }
 
@@ -168,8 +167,12 @@ class SiteSession {
       try {
         json metadata = json::parse(own_.metadata.to_json());
         if (offer_) metadata["run"] = offer_->run_id;  // lets the server refuse before this site takes a slot
-        response = join_server(address_, {own_.metadata.site, json_text(metadata)},
-                               [this](const std::string& payload) { on_accepted(payload); });
+        try {
+          response = join_server(address_, {own_.metadata.site, json_text(metadata)},
+                                 [this](const std::string& payload) { on_accepted(payload); });
+        } catch (const RunEnded& ended) {
+          return receive_generator(ended.offer);
+        }
       } catch (const RootFailure&) {  // disconnected while waiting for the other sites
       } catch (const Error& error) {
         monitor_->set_connected(false);
@@ -178,8 +181,10 @@ class SiteSession {
         if (!may_pass || Clock::now() - waiting_since > kReconnectTime) throw;
         const bool persists = std::exchange(last_error, error.what()) == error.what() || !offer_;
         if (persists && last_printed != last_error)
-          frontend_.print("agon: {}; trying again for 24 hours (press Ctrl-C to give up)\n",
-                          printable(last_printed = last_error));
+          frontend_.print(
+              "agon: {}; trying again for 24 hours (press Ctrl-C to give up); if the run has ended, its operator can "
+              "send the generator with agon serve --share\n",
+              printable(last_printed = last_error));
         continue;
       }
       if (const auto result = response ? train(*response) : std::nullopt) return *result;
@@ -202,7 +207,35 @@ class SiteSession {
   }
 
  private:
+  /// Ends a connection on which the server has offered a generator instead of a run.
+  struct RunEnded {
+    GeneratorOffer offer;
+  };
+
   const AuditLog& log() const { return address_.log; }
+
+  std::string request_part(const ModelRequest& request) const {
+    return join_server(address_, {own_.metadata.site, request.to_json(), /*participates=*/false}).payload;
+  }
+
+  /// Fetches the generator of a run that has ended without this site.
+  JoinResult receive_generator(const GeneratorOffer& offer) {
+    if (offer_ && offer.run_id != offer_->run_id)
+      fail(ErrorCode::kUsage,
+           "this site agreed to run {}, but the server now offers the generator of run {}; run agon join again to "
+           "receive it",
+           offer_->run_id, offer.run_id);
+    const std::string folder = run_folder(offer);
+    const int64_t used = folder_bytes(folder) + audit_log_bytes(arguments_.out);
+    arguments_.limits.check({.disk = static_cast<double>(used + offer.bytes)});
+    say("the run has ended; fetching its generator ({})", format_bytes(static_cast<double>(offer.bytes)));
+    fetch_generator(
+        offer, [this](const ModelRequest& request) { return request_part(request); }, own_.metadata, folder);
+    Summary summary;
+    summary.iterations = offer.iterations;
+    summary.interrupted = offer.interrupted;
+    return report(summary, json::object(), folder + "/generator.safetensors", "");
+  }
 
   template <class... Values>
   void say(fmt::format_string<Values...> message, Values&&... values) const {
@@ -245,6 +278,7 @@ class SiteSession {
   }
 
   void on_accepted(const std::string& payload) {
+    if (const std::optional<GeneratorOffer> generator = GeneratorOffer::from_json(payload)) throw RunEnded{*generator};
     RunOffer offer = RunOffer::from_json(payload);
     consent_.load(run_folder(offer));
     consent_.accept_offer(offer.run_id, offer.settings);
@@ -263,7 +297,7 @@ class SiteSession {
 
   /// Returns the site's folder for a run. A private run must not resume from models that were trained without its
   /// ledger.
-  std::string run_folder(const RunOffer& offer) const {
+  std::string run_folder(const auto& offer) const {
     return fmt::format("{}/{}{}", arguments_.out, offer.run_id, privacy_ ? "-" + checksum_text(checksum_) : "");
   }
 
@@ -305,10 +339,14 @@ class SiteSession {
     Trainer trainer(run.settings, run.data, response.processes);
     trainer.set_checkpoint_folder(folder);
     trainer.set_summary_folder(summary_folder(folder));
-    if (response.iteration >= 0)
+    write_run_origin(folder, arguments_.server, trainer);
+    if (response.iteration >= 0) {
       trainer.rejoin_at(response.iteration);
-    else if (run.resumes)
-      trainer.resume();
+    } else if (!run.resumes || !trainer.resume()) {
+      const std::string outcome =
+          load_earlier_discriminators(trainer, arguments_.out, arguments_.server, privacy_ != nullptr);
+      if (!outcome.empty()) say("{}", outcome);
+    }
     std::atomic<bool> budget_ends = false;
     std::optional<PrivacyPolicy::Permit> permit;
     std::string limit;
@@ -331,7 +369,8 @@ class SiteSession {
     const Summary summary = trainer.fit(budget_ends);
     response.processes->wait_for_root();  // the server may still fail to write the results, and resume later
     set_communicator(local_communicator());
-    return report(summary, *run.data.sites, saver->path, summary.interrupted && budget_ends ? limit : "");
+    return report(summary, traffic_by_site(summary.comm_stats, *run.data.sites)[own_.metadata.site], saver->path,
+                  summary.interrupted && budget_ends ? limit : "");
   } catch (const ProcessFailure&) {  // another site failed before training started
     return std::nullopt;
   } catch (const RootFailure&) {
@@ -342,10 +381,9 @@ class SiteSession {
   }
 
   /// Logs and returns the result. `limit` is the flag that has stopped the run, if any.
-  JoinResult report(const Summary& summary, const Sites& sites, const std::string& generator,
+  JoinResult report(const Summary& summary, const json& traffic, const std::string& generator,
                     const std::string& limit) {
-    JoinResult result{own_.metadata.site, summary, traffic_by_site(summary.comm_stats, sites)[own_.metadata.site],
-                      generator};
+    JoinResult result{own_.metadata.site, summary, traffic, generator};
     if (privacy_)
       result.privacy = {privacy_->settle(), privacy_->epsilon_replace(), privacy_->budget().delta, privacy_->unit()};
     log().write("finished", result.to_json());

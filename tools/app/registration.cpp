@@ -11,11 +11,14 @@
 #include "algorithms/core/algorithm.h"
 #include "algorithms/core/options.h"
 #include "algorithms/presets/auto_config.h"
+#include "algorithms/presets/continuation.h"
 #include "algorithms/presets/resolve_settings.h"
 #include "algorithms/train/speed.h"
 #include "engine/config/toml.h"
 #include "engine/io/checksum.h"
+#include "engine/io/model_hub.h"
 #include "engine/text.h"
+#include "tools/app/continuation.h"
 
 namespace agon::app {
 
@@ -32,6 +35,7 @@ Settings settings_from_server(const std::string& toml, const std::string& source
                               const std::vector<std::string>& overrides) {
   Settings settings = resolve_settings(toml, source, overrides);
   check_allowed_at_sites(settings);
+  settings.get<ContinuationOptions>().guarantee();  // validates it
   return settings;
 }
 
@@ -68,6 +72,16 @@ std::vector<std::string> metadata_texts(const std::vector<DatasetMetadata>& site
 
 constexpr int64_t kMaxOfferedSites = 1 << 16;
 constexpr size_t kMaxSettingsBytes = 1 << 22, kMaxManifestBytes = 1 << 28;
+
+constexpr int64_t kMaxModelPart = 1000;
+
+/// Parses the ID of a run, which names a folder.
+std::string parse_run_id(const UntrustedJson& value) {
+  const std::string id = value.text(64);
+  if (id.empty() || id.find_first_not_of("0123456789abcdef") != std::string::npos)
+    fail_malformed_manifest("the run ID is not a hexadecimal number");
+  return id;
+}
 
 /// Parses the output of metadata_texts().
 std::vector<DatasetMetadata> parse_sites(const UntrustedJson& list) {
@@ -127,7 +141,7 @@ void check_usable(const Settings& settings, const std::vector<DatasetMetadata>& 
   const DataSource data = sites_data_source(remote_sites(sites), eval_data ? &*eval_data : nullptr);
   try {
     const DataShape shape = shape_of(data);
-    const Settings resolved = auto_config(settings, shape);
+    const Settings resolved = auto_config(with_class_count(settings, shape.classes), shape);
     check_site_shards(resolved, make_gan_config(resolved, shape), *data.sites);
   } catch (const Error& error) {
     throw Error(ErrorCode::kData, error.what());
@@ -152,7 +166,8 @@ Settings resolve_for_sites(const Settings& settings, const std::vector<DatasetMe
   std::vector<int64_t> worker_ranks;
   for (const DatasetMetadata& site : data.sites->metadata())
     worker_ranks.insert(worker_ranks.end(), site.workers.size(), ranks[site.site]);
-  Settings resolved = auto_config(convert_minutes(settings, shape_of(data)), shape_of(data));
+  const DataShape shape = shape_of(data);
+  Settings resolved = auto_config(convert_minutes(with_class_count(settings, shape.classes), shape), shape);
   resolved.set_integer("world.workers", std::ssize(worker_ranks));
   resolved.set_text("world.transport", "host");  // NCCL would open its own, unencrypted connections
   resolved.set("world.ranks=" + nlohmann::json(worker_ranks).dump());
@@ -206,17 +221,28 @@ std::string RunOffer::to_json() const {
 RunOffer RunOffer::from_json(const std::string& text) try {
   const UntrustedJson json = UntrustedJson::parse(text, "the offer");
   RunOffer offer{
-      .run_id = json.at("run").text(64),
+      .run_id = parse_run_id(json.at("run")),
       .settings = settings_from_server(json.at("settings").text(kMaxSettingsBytes), "the server's offer", {}),
       .others = parse_sites(json.at("others")),
       .missing_sites = json.at("missing_sites").integer(0, kMaxOfferedSites)};
-  // The ID names a folder.
-  if (offer.run_id.empty() || offer.run_id.find_first_not_of("0123456789abcdef") != std::string::npos)
-    fail_malformed_manifest("the run ID is not a hexadecimal number");
   if (json.contains("manifest")) offer.manifest = RunManifest::from_json(json.at("manifest").text(kMaxManifestBytes));
   return offer;
 } catch (const InvalidState& error) {
   fail_malformed_manifest(error.what());
+}
+
+std::string GeneratorOffer::to_json() const {
+  const nlohmann::json fields = {
+      {"run", run_id}, {"sha256", hash}, {"bytes", bytes}, {"iterations", iterations}, {"interrupted", interrupted}};
+  return json_text({{"generator", fields}});
+}
+
+std::optional<GeneratorOffer> GeneratorOffer::from_json(const std::string& text) {
+  if (!text.starts_with(R"({"generator":)")) return std::nullopt;
+  const UntrustedJson json = UntrustedJson::parse(text, "the offer of a generator").at("generator");
+  return GeneratorOffer{parse_run_id(json.at("run")), json.at("sha256").text(64),
+                        json.at("bytes").integer(1, kMaxModelPart * kModelPartBytes), json.at("iterations").count(),
+                        json.at("interrupted").flag()};
 }
 
 std::string ModelRequest::to_json() const { return json_text({{"model_file", hash}, {"part", part}}); }
@@ -224,7 +250,7 @@ std::string ModelRequest::to_json() const { return json_text({{"model_file", has
 std::optional<ModelRequest> ModelRequest::from_json(const std::string& text) {
   if (!text.starts_with(R"({"model_file":)")) return std::nullopt;
   const UntrustedJson json = UntrustedJson::parse(text, "the request for a model");
-  return ModelRequest{json.at("model_file").text(64), json.at("part").integer(0, 1000)};
+  return ModelRequest{json.at("model_file").text(64), json.at("part").integer(0, kMaxModelPart)};
 }
 
 RunManifest provisional_manifest(const RunOffer& offer, const DatasetMetadata& own) {

@@ -66,8 +66,22 @@ struct RunOffer {
   static RunOffer from_json(const std::string& text);
 };
 
-/// Holds a site's request for a part of a pinned model. It takes the place of the dataset metadata in a check, and the
-/// server answers with read_model_part().
+/// Holds the server's answer to a join request once the run has ended: the generator, which the site may request.
+struct GeneratorOffer {
+  std::string run_id;  ///< hexadecimal
+  std::string hash;    ///< SHA-256 of the file
+  int64_t bytes = 0;
+  int64_t iterations = 0;
+  bool interrupted = false;  ///< the run has not reached its last iteration
+
+  /// Serializes the offer. Bump VERSION_CURRENT in protocol.proto if the format changes.
+  std::string to_json() const;
+  /// Parses untrusted output of to_json(), and returns nothing for other JSON. Throws Error(kData) if it is malformed.
+  static std::optional<GeneratorOffer> from_json(const std::string& text);
+};
+
+/// Holds a site's request for a part of a pinned model or of an offered generator. It takes the place of the dataset
+/// metadata in a check, and the server answers with up to kModelPartBytes of the file.
 struct ModelRequest {
   std::string hash;  ///< SHA-256 of the file
   int64_t part = 0;

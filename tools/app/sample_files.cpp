@@ -43,7 +43,7 @@ std::string stored_provenance(const std::string& source) try {
 
 std::string guarantee_text(const std::optional<Provenance>& provenance) {
   if (!provenance) return "Unknown: the samples do not record how they were made. Assume that there is none.";
-  const nlohmann::json& spent = provenance->spent;
+  const nlohmann::json& spent = provenance->overall.is_null() ? provenance->spent : provenance->overall;
   if (spent.is_null())
     return "None. The model was trained without differential privacy, so nothing limits what the samples can reveal "
            "about a person.";
@@ -53,7 +53,7 @@ std::string guarantee_text(const std::optional<Provenance>& provenance) {
                                     unit == "group" ? "group (all images of a patient)" : unit);
   if (const nlohmann::json replace = spent.value("epsilon_replace", nlohmann::json()); replace.is_number())
     numbers += fmt::format(" (epsilon {:.3g} if it is replaced, not removed)", replace.get<double>());
-  if (provenance->pretrained)
+  if (provenance->overall.is_null())
     return fmt::format(
         "None for the model as a whole. Its fine-tuning had differential privacy with {}. That does not cover the "
         "images on which its initial weights were trained.",

@@ -3,6 +3,7 @@
 #include <sys/resource.h>
 
 #include <algorithm>
+#include <filesystem>
 #include <map>
 #include <memory>
 #include <mutex>
@@ -22,6 +23,7 @@
 #include "engine/config/toml.h"
 #include "engine/io/files.h"
 #include "engine/text.h"
+#include "tools/app/continuation.h"
 #include "tools/app/registration.h"
 #include "tools/app/sites.h"
 #include "tools/app/sources.h"
@@ -37,11 +39,13 @@ using nlohmann::json;
 class SiteRegistry {
  public:
   /// Creates the registry. On resume, `previous` lists the run's sites, and `part_holders` those with checkpoint parts.
-  SiteRegistry(ServeArguments arguments, Settings settings, std::string run_id, std::optional<DataSource> eval_data,
-               bool resumes, const std::vector<DatasetMetadata>& previous, std::set<std::string> part_holders, int late,
-               AuditLog audit, const Frontend& frontend, std::shared_ptr<StatusMonitor> monitor)
+  SiteRegistry(ServeArguments arguments, Settings settings, Settings offered, std::string run_id,
+               std::optional<DataSource> eval_data, bool resumes, const std::vector<DatasetMetadata>& previous,
+               std::set<std::string> part_holders, int late, AuditLog audit, const Frontend& frontend,
+               std::shared_ptr<StatusMonitor> monitor)
       : arguments_(std::move(arguments)),
         settings_(std::move(settings)),
+        offered_(std::move(offered)),
         run_id_(std::move(run_id)),
         eval_data_(std::move(eval_data)),
         resumes_(resumes),
@@ -80,14 +84,15 @@ class SiteRegistry {
            request.name);
     check_classes(site);
     if (!request.run_started) check_fits(site, request.participates);
-    if (request.run_started && !known_.contains(request.name))
-      fail(ErrorCode::kUsage, "the run has started without site {}, and new sites cannot be added to it", request.name);
+    if ((request.run_started || !previous_.empty()) && !known_.contains(request.name))
+      fail(ErrorCode::kUsage, "the run has started without site {}, and new sites cannot be added to it; {}",
+           request.name, kContinueAdvice);
     const auto& pinned = request.run_started ? known_ : previous_;
     if (const auto own = pinned.find(request.name); own != pinned.end() && own->second.to_json() != site.to_json())
       fail(ErrorCode::kData,
            "the dataset of site {} has changed since the run started; join with the original --data, and with "
-           "--max-epsilon or --trust-server as before",
-           request.name);
+           "--max-epsilon or --trust-server as before; {}",
+           request.name, kContinueAdvice);
     const auto is_available = [&](const std::string& name) {
       return name == request.name || connected_.contains(name);
     };
@@ -120,7 +125,7 @@ class SiteRegistry {
     audit_.write(request.participates ? "accepted" : "checked",
                  {{"peer", request.name},
                   {"metadata", text.size() <= kMaxLoggedBytes ? json::parse(text) : json(describe_site(site))}});
-    RunOffer offer{run_id_, settings_};
+    RunOffer offer{run_id_, offered_};
     if (request.run_started) {
       offer.manifest = cached_manifest();
     } else if (!request.participates) {
@@ -146,6 +151,11 @@ class SiteRegistry {
   int most_connected() {
     const std::lock_guard lock(mutex_);
     return most_connected_;
+  }
+  /// Returns the sites that have connected to take part.
+  std::set<std::string> connected() {
+    const std::lock_guard lock(mutex_);
+    return connected_;
   }
   /// Returns the run manifest. Call it only after the run has started.
   RunManifest manifest() {
@@ -205,6 +215,7 @@ class SiteRegistry {
 
   const ServeArguments arguments_;
   const Settings settings_;
+  const Settings offered_;  // what settings_ were resolved from, or they themselves
   const std::string run_id_;
   const std::optional<DataSource> eval_data_;
   const bool resumes_;
@@ -222,13 +233,43 @@ class SiteRegistry {
   int most_connected_ = 0;
 };
 
-/// Writes the events of training to the audit log.
+constexpr const char* kOfferFile = "/.offer";
+
+/// Returns the settings that the sites of the run in `folder` have agreed to, if they led to `resolved`, so that their
+/// hash survives a resume. Otherwise returns `resolved`.
+Settings first_offer(const std::string& folder, const Settings& resolved) {
+  if (!std::filesystem::exists(folder + kOfferFile)) return resolved;
+  const std::string text = read_text(folder + kOfferFile), hash = settings_hash(resolved);
+  return text.starts_with(hash) ? RunOffer::from_json(text.substr(hash.size())).settings : resolved;
+}
+
+/// Refuses `sites` with the `error` that has kept the run from starting, because they would otherwise reconnect for a
+/// day. Returns when all have been told, or after some seconds.
+void dismiss_sites(Address address, const std::set<std::string>& sites, const Error& error) try {
+  set_communicator(local_communicator());  // closes the port
+  std::set<std::string> untold = sites;
+  const auto refuse = [&](const JoinRequest& request) -> std::string {
+    untold.erase(request.name);
+    fail(error.code() == ErrorCode::kData ? ErrorCode::kData : ErrorCode::kUsage, "the server cannot start the run: {}",
+         sites.contains(request.name) ? error.what() : "ask its operator");
+  };
+  address.start_timeout = 1.5;
+  for (int attempt = 0; attempt < 10 && !untold.empty(); ++attempt) try {
+      open_server(address, static_cast<int>(sites.size()), refuse);
+    } catch (const SitesAbsent&) {
+    }
+} catch (const Error&) {  // The port is gone; `error` matters more.
+}
+
+/// Writes the events of training to the audit log, and keeps the offer for first_offer().
 struct AuditObserver final : Observer {
   void on_train_begin(const Trainer& trainer) override {
+    running = &trainer;
     sites = trainer.data().sites;
     log.write("training", {{"iteration", trainer.iteration()},
                            {"settings", parse_toml(trainer.settings().to_toml(), "the run's settings")}});
     log.check();
+    write_atomically(folder + kOfferFile, settings_hash(trainer.settings()) + offer.to_json());
   }
   void on_event(const Event& event) override {
     json fields = to_json(std::vector{event}).front();
@@ -236,7 +277,15 @@ struct AuditObserver final : Observer {
     log.write("worker", fields);
   }
   void on_checkpoint(const Summary& summary, const Generator&) override { write_totals("checkpoint", summary); }
-  void on_train_end(const Summary& summary, const Generator&) override { write_totals("finished", summary); }
+  void on_train_end(const Summary& summary, const Generator&) override {
+    write_totals("finished", summary);
+    const std::vector<int64_t>& alive = running->context().membership().alive();
+    absent.clear();
+    for (const DatasetMetadata& site : sites->metadata()) absent.insert(site.site);
+    for (const int64_t worker : alive) absent.erase(sites->site_of(worker));
+    for (const Event& event : summary.events)
+      if (event.kind == "removed") absent.erase(event.site);
+  }
   void write_totals(const std::string& event, const Summary& summary) const {
     json fields = {{"iteration", summary.iterations},
                    {"weights_hash", summary.weights_hash},
@@ -250,6 +299,10 @@ struct AuditObserver final : Observer {
   }
 
   AuditLog log;
+  std::string folder;
+  RunOffer offer;
+  const Trainer* running = nullptr;
+  std::set<std::string> absent;  // at the end of the run, without having been removed
   std::shared_ptr<const Sites> sites;
 };
 
@@ -275,11 +328,21 @@ TrainResult run_server(ServeArguments arguments, Frontend& frontend, const std::
   if (const std::set<std::string> allowed(arguments.allow.begin(), arguments.allow.end());
       !allowed.empty() && std::ssize(allowed) < arguments.sites)
     fail(ErrorCode::kUsage, "--sites is {}, but --allow names only {}", arguments.sites, format_list(arguments.allow));
+  if (!arguments.continue_from.empty()) {
+    if (!arguments.source.empty())
+      fail(ErrorCode::kUsage, "--continue-from takes the settings of {}; remove {}, and change them with --set",
+           arguments.continue_from, arguments.source);
+    if (std::error_code missing;
+        arguments.out.empty() || std::filesystem::equivalent(arguments.out, arguments.continue_from, missing))
+      fail(ErrorCode::kUsage, "--continue-from leaves {} as it is; name a new folder with --out",
+           arguments.continue_from);
+  }
   Address address = parse_address(arguments.listen, arguments.credentials);
   const auto audit = std::make_shared<AuditObserver>();
   address.rejoin_delay = arguments.rejoin_delay;
   raise_file_limit();
   bool all_disconnected = false;
+  std::set<std::string> joined;  // the sites that have received the manifest
   const auto wait_for_sites = [&](Settings& settings, bool resumes, const RunFolder& folder) {
     if (!config_of(settings).data.sites.empty())
       fail(ErrorCode::kUsage,
@@ -288,11 +351,14 @@ TrainResult run_server(ServeArguments arguments, Frontend& frontend, const std::
     if (config_of(settings).world.transport == "nccl")
       fail(ErrorCode::kUsage,
            "world.transport is \"nccl\", but sites connect only to the server; set it to \"auto\" or \"host\"");
+    if (!resumes && !arguments.continue_from.empty())
+      continue_run(settings, arguments.continue_from, arguments.quiet, frontend);
     address.stall_timeout = config_of(settings).world.stall_timeout;
     // Fail early on everything that can be checked without the sites.
     check_allowed_at_sites(settings);
     open_device(config_of(settings).run.device);
     if (!resumes) check_weight_files(settings);
+    if (!resumes) check_discriminator_is_here(settings);
     if (!resumes && !config_of(settings).discriminator.init_from.empty())
       frontend.print(
           "agon: warning: every site will receive the weights of discriminator.init_from, which can reveal the data "
@@ -304,22 +370,21 @@ TrainResult run_server(ServeArguments arguments, Frontend& frontend, const std::
            "flags such as --size and --window apply to --data, which this server lacks; pass them to agon join");
     if (eval_data) {
       const DataShape shape = shape_of(*eval_data);
-      const Settings resolved = auto_config(settings, shape);
+      const Settings resolved = auto_config(with_class_count(settings, shape.classes), shape);
       PrivacyEngine::enabled(resolved, make_gan_config(resolved, shape).privacy_setup());
     }
     std::vector<DatasetMetadata> previous;  // the sites of the run being resumed
     std::vector<std::string> names;
-    if (const std::string text = folder.sites(); resumes && !text.empty())
-      for (const json& site : json::parse(text))
-        names.push_back(previous.emplace_back(DatasetMetadata::from_json(site.get<std::string>())).site);
+    if (resumes)
+      for (const Site& site : served_sites(folder.path())) names.push_back(previous.emplace_back(site.metadata).site);
     std::set<std::string> part_holders;  // sites with a part of any checkpoint
     std::set<std::string> latest;        // sites with a part of the latest checkpoint
     if (!previous.empty()) {
       if (std::ssize(previous) != arguments.sites)
         fail(ErrorCode::kUsage,
              "--sites is {}, but this run started with {} ({}); keep that number, and use --late to resume without "
-             "some of them",
-             arguments.sites, previous.size(), format_list(names));
+             "some of them; to train on with other sites, pass --continue-from {} and another --out",
+             arguments.sites, previous.size(), format_list(names), arguments.out);
       const Sites all(remote_sites(previous));
       const std::vector<std::string> checkpoints = list_checkpoints(checkpoint_folder(arguments.out));
       for (const int64_t worker : workers_in_parts(checkpoints)) part_holders.insert(all.site_of(worker));
@@ -331,10 +396,13 @@ TrainResult run_server(ServeArguments arguments, Frontend& frontend, const std::
       late = std::max(late, arguments.sites - static_cast<int>(latest.size()));
       part_holders = std::move(latest);
     }
+    const Settings offered = resumes ? first_offer(folder.path(), settings) : settings;
+    audit->offer = {folder.run_id(), offered};
+    audit->folder = folder.path();
     address.log = audit->log = AuditLog(folder.path() + "/" + kAuditLogFile);
     address.log.write("serve", {{"listen", arguments.listen},
                                 {"run", folder.run_id()},
-                                {"settings_hash", settings_hash(settings)},
+                                {"settings_hash", settings_hash(offered)},
                                 {"sites", arguments.sites},
                                 {"allow", arguments.allow}});
     const std::vector<std::string> expected =
@@ -346,6 +414,8 @@ TrainResult run_server(ServeArguments arguments, Frontend& frontend, const std::
                      expected.empty() ? "" : ": " + printable(monitor->status().awaited_sites()));
     if (arguments.credentials.certificate.empty() && !arguments.credentials.insecure)
       frontend.print("agon: no certificates given, so only sites on this machine can join\n");
+    if (!arguments.quiet && resumes && folder_state(folder.path()) == FolderState::kFinished && !arguments.iterations)
+      frontend.print("agon: this run has finished; to send its generator to a site that missed it, use --share\n");
     if (!arguments.credentials.certificate.empty() && arguments.allow.empty())
       frontend.print("agon: any certificate of the CA can join; name the sites with --allow\n");
     // With all summaries at hand, sites are only given the chance to come back for the generator.
@@ -355,8 +425,8 @@ TrainResult run_server(ServeArguments arguments, Frontend& frontend, const std::
     std::shared_ptr<SiteRegistry> registry;
     std::shared_ptr<Communicator> processes;
     while (!processes) try {
-        registry = std::make_shared<SiteRegistry>(arguments, settings, folder.run_id(), eval_data, resumes, previous,
-                                                  part_holders, late, address.log, frontend, monitor);
+        registry = std::make_shared<SiteRegistry>(arguments, settings, offered, folder.run_id(), eval_data, resumes,
+                                                  previous, part_holders, late, address.log, frontend, monitor);
         processes = open_server(
             address, arguments.sites, [registry](const JoinRequest& request) { return registry->on_join(request); },
             [registry](const std::string& name) { return registry->on_leave(name); }, late, names);
@@ -375,14 +445,28 @@ TrainResult run_server(ServeArguments arguments, Frontend& frontend, const std::
       check_not_hopeless(made);
       return made;
     });
+    joined = registry->connected();
     if (previous.empty()) folder.save_sites(json_text(json::parse(manifest.to_json()).at("sites")));
     RunSetup run = make_run_setup(manifest, eval_data);
     settings = std::move(run.settings);
     return run.data;
   };
   while (true) {
+    joined.clear();
+    audit->sites = nullptr;
+    const bool is_new = !arguments.resume || folder_state(arguments.out) == FolderState::kEmpty;
+    if (!arguments.continue_from.empty()) {
+      if (is_new) check_served_run(arguments.continue_from, "--continue-from");
+      arguments.source = is_new ? (std::filesystem::path(".") / arguments.continue_from).string() : "";  // no preset
+    }
     try {
-      return train(arguments, frontend, wait_for_sites, audit, monitor);
+      const TrainResult result = train(arguments, frontend, wait_for_sites, audit, monitor);
+      if (!arguments.quiet && !result.summary.interrupted && !audit->absent.empty())
+        frontend.print(
+            "agon: {} missed the generator; to send it, run agon serve --share --out {} with the same --listen and "
+            "certificates\n",
+            format_list({audit->absent.begin(), audit->absent.end()}), result.folder);
+      return result;
     } catch (const AllWorkersFailed&) {  // the server's own network may be down
       if (frontend.stop) throw;
       all_disconnected = true;
@@ -392,6 +476,8 @@ TrainResult run_server(ServeArguments arguments, Frontend& frontend, const std::
       frontend.print("agon: lost a site before training started; waiting for all sites to join again\n");
     } catch (const Error& error) {
       audit->log.write("failed", {{"reason", error.what()}, {"exit_code", error.exit_code()}});
+      // Sites wait for a restart only if training has failed, as with a full disk.
+      if (!joined.empty() && (!audit->sites || error.code() != ErrorCode::kRun)) dismiss_sites(address, joined, error);
       throw;
     }
     frontend.on_waiting();

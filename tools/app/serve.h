@@ -15,6 +15,7 @@ struct ServeArguments : TrainArguments {
   std::string listen;                            ///< HOST:PORT
   std::vector<std::string> allow;                ///< Names of the sites that may join; empty: any.
   std::vector<std::string> classes;              ///< Names of the classes that sites may have; empty: any.
+  std::string continue_from;  ///< Folder of an earlier run, whose settings and networks a new one starts from.
   Credentials credentials;
   std::string metrics;  ///< [HOST:]PORT for /healthz and /metrics; empty: none.
 };

@@ -10,6 +10,7 @@
 #include "algorithms/core/options.h"
 #include "algorithms/plan/plan.h"
 #include "algorithms/presets/auto_config.h"
+#include "algorithms/presets/continuation.h"
 #include "algorithms/train/membership_manager.h"
 #include "algorithms/train/speed.h"
 #include "datasets/formats/reader.h"
@@ -236,6 +237,11 @@ TrainResult train(TrainArguments arguments, Frontend& frontend, const DataProvid
       source.text.insert(0, "extends = \"auto\"\n");
     Settings settings = resolve_settings(source.text, source.origin, overrides_of(arguments));
     locate_data(settings);
+    // Copied settings may go with other initial weights, so only --continue-from may vouch for those.
+    if (const auto link = settings.get<ContinuationOptions>(); !link.run.empty() || !link.privacy.empty()) {
+      settings.set_text("run.continues", "");
+      settings.set("run.earlier_privacy=[]");
+    }
     if (!arguments.out.empty()) return settings;
     const bool is_run = source.origin == (std::filesystem::path(arguments.source) / "config.toml").string();
     arguments.out = arguments.resume && is_run  // Resume in place.

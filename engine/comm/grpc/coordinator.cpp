@@ -18,6 +18,7 @@ constexpr int kMaxOffenses = 3;        // the last one bans a site
 constexpr int kMaxInterruptions = 12;  // so does the last of these
 constexpr int kMaxStrangers = 64;      // streams beyond one for each site
 constexpr int64_t kMaxLead = Communicator::kMaxLead;
+constexpr const char* kNewSiteAdvice = "a new site can join a run that continues this one (agon serve --continue-from)";
 
 bool has_request(const Coordinator::PeerPtr& peer) { return peer->request_to_review.has_value(); }
 bool is_stranger(const Coordinator::PeerPtr& peer) { return peer->rank < 0 && !peer->is_waiting; }
@@ -304,7 +305,8 @@ bool Coordinator::has_place(const PeerPtr& peer, bool participates) {
   };
   if (participates && !is_banned(name)) {
     if (ended || (started && !names_.contains(name)))
-      return no(fmt::format("it tried to join as \"{}\" after the run had {}", name, ended ? "ended" : "started"));
+      return no(fmt::format("it tried to join as \"{}\" after the run had {}; {}", name, ended ? "ended" : "started",
+                            names_.contains(name) ? "agon serve --share can send it the generator" : kNewSiteAdvice));
     // This may be the same site reconnecting before its old connection has timed out. With a certificate as proof it
     // replaces a silent connection; otherwise it has to retry.
     const PeerPtr other = waiting_.contains(name) ? waiting_[name] : started ? members_[rank_of(name)] : nullptr;
@@ -316,7 +318,8 @@ bool Coordinator::has_place(const PeerPtr& peer, bool participates) {
   // Only review_request() can tell, because a review may take a slot or free one.
   if (!has_request(peer) || started || (!participates && options_.late == 0)) return true;
   if (std::ssize(names_) < options_.sites || names_.contains(name)) return true;
-  return no(fmt::format("it tried to join as \"{}\", but all {} slots (--sites) are taken", name, options_.sites));
+  return no(fmt::format("it tried to join as \"{}\", but all {} slots (--sites) are taken; {}", name, options_.sites,
+                        kNewSiteAdvice));
 }
 
 bool Coordinator::wait_for_request(std::stop_token stop) {

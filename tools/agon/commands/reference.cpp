@@ -16,6 +16,7 @@
 #include "algorithms/core/algorithm.h"
 #include "algorithms/core/options.h"
 #include "algorithms/metrics/evaluation.h"
+#include "algorithms/presets/continuation.h"
 #include "algorithms/presets/presets.h"
 #include "engine/config/toml.h"
 #include "engine/io/files.h"
@@ -108,6 +109,7 @@ std::string keys_page() {
       "below; `agon presets NAME --all` prints the resolved values.\n\n";
   std::vector<Settings::Option> shared = run_options();
   for (const Settings::Option& option : evaluation_options()) shared.push_back(option);
+  for (const Settings::Option& option : keys_of<ContinuationOptions>()) shared.push_back(option);
   Cells sections;
   for (const Settings::Option& option : shared)
     if (const std::string section = option.key.substr(0, option.key.find('.')); !std::ranges::count(sections, section))

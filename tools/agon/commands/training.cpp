@@ -12,6 +12,7 @@
 #include "tools/app/format.h"
 #include "tools/app/join.h"
 #include "tools/app/serve.h"
+#include "tools/app/share.h"
 #include "tools/app/summarize.h"
 
 namespace agon::cli {
@@ -190,7 +191,16 @@ void add_serve(CLI::App& program) {
   const auto as_json = add_training_options(*command, *arguments);
   command->get_option("--data")->description(
       "Dataset used only for evaluation (default: the preset's dataset, if it is found)");
-  command->add_option("--sites", arguments->sites, "Number of sites in the run")->required()->type_name("K");
+  CLI::Option* sites =
+      command->add_option("--sites", arguments->sites, "Number of sites in the run; required unless --share")
+          ->type_name("K");
+  command
+      ->add_option("--continue-from", arguments->continue_from,
+                   "Start from the settings and networks of an earlier run, with sites and data that may have changed")
+      ->type_name("RUN");
+  CLI::Option* share = command->add_flag("--share")->description(
+      "Do not train, but send the generator of the run in --out to its sites when they join, until Ctrl-C");
+  for (const char* flag : {"--continue-from", "--resume", "--iterations", "--minutes", "--set"}) share->excludes(flag);
   command
       ->add_option("--late", arguments->late,
                    "Number of sites that may join after the start; each must first register with agon join --check")
@@ -226,8 +236,12 @@ void add_serve(CLI::App& program) {
       "unless the server and all sites pass --insecure.\n\n"
       "Examples:\n"
       "  agon serve --sites 3 --minutes 10 --listen 0.0.0.0:7000 \\\n"
-      "    --cert keys/server.crt --key keys/server.key --ca keys/ca.crt");
+      "    --cert keys/server.crt --key keys/server.key --ca keys/ca.crt\n"
+      "  agon serve --sites 4 --continue-from runs/first --out runs/second --listen 127.0.0.1:7000\n"
+      "  agon serve --share --out runs/first --listen 127.0.0.1:7000");
   command->callback([=] {
+    if (share->count() > 0) return share_generator(*arguments, terminal());
+    if (sites->count() == 0) throw CLI::RequiredError("--sites");
     terminal().resume_hint = [](const std::string&) { return "resume with the same command and --resume"; };
     run_training(*arguments, *as_json, [&] { return serve(*arguments, terminal()); });
   });

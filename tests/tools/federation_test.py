@@ -1,0 +1,169 @@
+#!/usr/bin/env python3
+"""A federation that changes: more certificates, runs that continue with other sites and data, and late sites.
+
+    federation_test.py BUILD [TEST...]     a folder with bin/agon; exit code 77: the build has no gRPC plugin
+"""
+import json
+import struct
+import unittest
+from pathlib import Path
+
+import site_policy_test as sites
+
+FAST = "--set run.threads=1 run.evaluate_every=0 run.sample_every=0"
+FROZEN = "--set generator.learning_rate=0 discriminator.learning_rate=0"
+TRUST = "--trust-server --threads 1"
+
+
+def read(path):
+    """Returns the metadata of a safetensors file, and the bytes of its tensors by name."""
+    stored = Path(path).read_bytes()
+    end = 8 + struct.unpack_from("<Q", stored)[0]
+    header = json.loads(stored[8:end])
+    return header.pop("__metadata__"), {
+        name: stored[end + entry["data_offsets"][0]:end + entry["data_offsets"][1]] for name, entry in header.items()}
+
+
+def pack(name, count, classes):
+    """Writes images of 32 x 32 pixels, for which the server chooses cyclic."""
+    pixels = bytes(i * 7 % 251 for i in range(count * 32 * 32))
+    header = json.dumps({
+        "labels": {"dtype": "I32", "shape": [count], "data_offsets": [0, 4 * count]},
+        "images": {"dtype": "U8", "shape": [count, 1, 32, 32], "data_offsets": [4 * count, 4 * count + len(pixels)]}})
+    labels = struct.pack(f"<{count}i", *(i % classes for i in range(count)))
+    Path(name + ".safetensors").write_bytes(struct.pack("<Q", len(header)) + header.encode() + labels + pixels)
+
+
+def folder_of(site, run):
+    return next(Path(site).glob(Path(run, ".identity").read_text() + "*"))
+
+
+def discriminator(site, run):
+    return read(max(folder_of(site, run).glob("iteration-*")))[1]["discriminators.weights"]
+
+
+def provenance(folder):
+    return json.loads(read(Path(folder, "generator.safetensors"))[0]["provenance"])
+
+
+def contents(folder):
+    return {path: path.read_bytes() for path in Path(folder).rglob("*") if path.is_file()}
+
+
+class FederationTest(sites.SitesTest):
+    def train(self, flags, names, out="run", settings="small.toml", policy=TRUST):
+        """Runs a server and its sites to the end, and returns all processes by name."""
+        processes = {"server": self.serve(flags, len(names), out, settings)}
+        processes["server"].wait_for("waiting for")
+        processes.update({name: self.join(policy + " --json", name) for name in names})
+        for process in processes.values():
+            process.wait()
+        return processes
+
+    def synthesize(self, name, count, seed):
+        self.agon(f"data synth ring {name}.safetensors --count {count} --seed {seed}").wait()
+
+    def test_certificates_are_added_and_none_is_replaced(self):
+        self.agon("certificates keys --sites 2").wait()
+        self.agon("certificates keys --revoke keys/site-1.crt").wait()
+        Path("keys/site-1.crt").rename("site-1.crt")
+        before = contents("keys")
+        del before[Path("keys/ca.crl")]
+        self.assertIn("Added site-3 to keys", self.agon("certificates keys --sites 3").wait())
+        self.assertIn("raise --sites", self.agon("certificates keys --sites 3").wait(2))
+        self.assertIn("remove --host", self.agon("certificates keys --sites 4 --host example.org").wait(2))
+        self.assertLessEqual(before.items(), contents("keys").items())
+        self.serve("--cert keys/server.crt --key keys/server.key --ca keys/ca.crt --crl keys/ca.crl").wait_for("waiting for")
+        check = TRUST + " --check --ca keys/ca.crt --cert {}.crt --key keys/{}.key"
+        self.join(check.format("keys/site-3", "site-3"), "site-3", "a.safetensors").wait()
+        self.join(check.format("site-1", "site-1"), "site-1", "a.safetensors").wait(2)
+
+    def test_md_gan_continues_with_the_discriminators_of_its_sites(self):
+        self.train("", "ab")
+        before = contents("run")
+        self.synthesize("b", 500, 2)
+        self.synthesize("c", 300, 3)
+        for flags in "--resume --out run", "--set discriminator.init_from=run --out next":
+            self.assertIn("--continue-from", self.agon(f"serve --sites 3 --listen {self.address} {flags}").wait(2))
+        after = self.train(f"--continue-from run --iterations 2 {FROZEN}", "abc", "next", "")
+        self.assertEqual(read("next/generator.safetensors")[1], read("run/generator.safetensors")[1])
+        for site in "ab":
+            self.assertEqual(discriminator(site, "next"), discriminator(site, "run"))
+        self.assertIn("discriminators start anew", after["c"].text())
+        self.assertEqual([part["images"] for part in provenance("next")["data"]], [400, 500, 300])
+        self.assertEqual(contents("run"), before)
+
+        # Another server that names the run does not get them.
+        self.address = self.address.replace("127.0.0.1", "localhost")
+        self.train(f"--continue-from next {FROZEN}", "a", "other", "")
+        self.assertNotEqual(discriminator("a", "other"), discriminator("a", "next"))
+
+    def test_cyclic_continues_with_a_new_class_and_resumes(self):
+        for name, classes in ("x", 2), ("y", 2), ("z", 3):
+            pack(name, 30 + ord(name), classes)
+        self.train(f"--iterations 2 {FAST} algorithm.local_steps=1 --set algorithm.batch_size=4", "xy", settings="")
+        self.assertIn('name = "cyclic"', Path("run/config.toml").read_text())
+        log = self.train("--continue-from run", "xyz", "next", "")["server"].text()
+        for network in "generator", "discriminator":
+            self.assertRegex(log, network + r": loaded \d+ of \d+ parameters")
+            self.assertIn(network + ": classes not in the file, initialized anew: 2", log)
+        self.assertNotIn("not loaded", log)
+        resumed = self.train("--continue-from run --resume --iterations 3", "xyz", "next", "")
+        self.assertIn("resuming from", resumed["server"].text())
+
+    def test_epsilon_adds_up(self):
+        policy = "--max-epsilon 20 --threads 1"
+        first = self.train(f"--iterations 2 {FAST} privacy.epsilon=3 {sites.HOPELESS}", "a", settings="", policy=policy)
+        self.synthesize("a", 500, 1)
+        second = self.train("--continue-from run --set privacy.epsilon=2", "ab", "next", "", policy)
+        spent = [run["server"].result()["privacy"] for run in (first, second)]
+        self.assertAlmostEqual(spent[1]["epsilon"], 2, delta=0.05)
+        for folder in "next", folder_of("a", "next"), folder_of("b", "next"):
+            for key in "epsilon", "epsilon_replace", "delta":
+                self.assertAlmostEqual(provenance(folder)["privacy"][key], spent[0][key] + spent[1][key])
+        self.assertGreater(second["a"].result()["privacy"]["epsilon"], 3.5)
+        self.assertAlmostEqual(second["b"].result()["privacy"]["epsilon"], 2, delta=0.05)
+
+    def test_a_private_run_does_not_launder_an_open_one(self):
+        self.train("", "a")
+        after = self.train(f"--continue-from run {sites.PRIVATE}", "a", "next", "", "--max-epsilon 50 --threads 1")
+        self.assertIn("will record no privacy guarantee", after["server"].text())
+        self.assertIsNone(provenance("next")["privacy"])
+        self.assertIn("start anew: a has no private checkpoint", after["a"].text())
+
+    def test_sites_learn_why_the_server_cannot_start(self):
+        header = json.dumps({"weight": {"dtype": "F32", "shape": [1, 1], "data_offsets": [0, 4]}}).encode()
+        Path("other.safetensors").write_bytes(struct.pack("<Q", len(header)) + header + bytes(4))
+        server = self.serve("--set generator.init_from=other.safetensors", sites=2)
+        for site in [self.join(TRUST, name) for name in "ab"]:
+            self.assertIn("the server cannot start the run: no layer of", site.wait(3))
+        server.wait(3)
+
+    def test_a_late_site_fetches_the_generator(self):
+        server = self.serve("--late 2", sites=3)
+        server.wait_for("waiting for")
+        for name in "bc":
+            self.join(TRUST + " --check", name, "b.safetensors").wait()
+        self.join(TRUST).wait()
+        self.assertIn("b and c missed the generator", server.wait())
+        late = self.join(TRUST + " --json", "b")
+        late.wait_for("agon serve --share")
+        self.agon(f"serve --share --out run --listen {self.address} --allow a,b,d")
+        self.assertEqual(Path(late.result()["generator"]).read_bytes(), Path("run/generator.safetensors").read_bytes())
+        for name in "cd":  # one is no longer allowed, and one was not in the run
+            self.assertIn("does not share its generator", self.join(TRUST, name, "b.safetensors").wait(2))
+        self.assertEqual([event["peer"] for event in sites.events("run/audit.jsonl", "shared")], ["b"])
+
+    def test_consent_survives_a_resume(self):
+        server = self.serve()
+        server.wait_for("waiting for")
+        consent = self.join(TRUST + " --check --json").result()["settings_hash"]
+        self.join(TRUST).wait()
+        server.wait()
+        self.serve("--resume").wait_for("waiting for")
+        self.assertEqual(self.join(TRUST + " --check --json").result()["settings_hash"], consent)
+        self.join(f"{TRUST} --consent {consent}").wait()
+
+
+if __name__ == "__main__":
+    unittest.main()
