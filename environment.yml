@@ -19,6 +19,8 @@ dependencies:
   - hdf5
   - libarchive
   - libgrpc
+  # For its copy of GDCM, because the package gdcm lacks the headers.
+  - libitk-devel>=5.4.7,<5.5
   - libjpeg-turbo
   - libpng
   - libprotobuf

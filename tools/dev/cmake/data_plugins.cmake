@@ -55,9 +55,10 @@ else()
 endif()
 
 # Debian's package config of GDCM asks for its programs and language bindings, so the libraries are found by hand.
-find_path(GDCM_INCLUDE_DIR gdcmReader.h PATH_SUFFIXES gdcm-3.2 gdcm-3.0 ${same_toolchain})
+# The conda environment has the copy in ITK.
+find_path(GDCM_INCLUDE_DIR gdcmReader.h PATH_SUFFIXES gdcm-3.2 gdcm-3.0 ITK-5.4 ${same_toolchain})
 foreach(part MSFF DSED Common)
-  find_library(GDCM_${part}_LIBRARY gdcm${part} ${same_toolchain})
+  find_library(GDCM_${part}_LIBRARY NAMES gdcm${part} libitkgdcm${part}-5.4.so.1 ${same_toolchain})
 endforeach()
 if(GDCM_INCLUDE_DIR AND GDCM_MSFF_LIBRARY)
   agon_data_plugin(dicom SOURCES datasets/image/plugins/dicom.cpp INCLUDES ${GDCM_INCLUDE_DIR} LIBRARIES ${CMAKE_DL_LIBS})
