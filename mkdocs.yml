@@ -45,6 +45,7 @@ nav:
       - how-to/federation.md
       - how-to/certificates.md
       - how-to/monitor.md
+      - how-to/deploy.md
       - how-to/differential-privacy.md
       - how-to/summaries.md
       - how-to/own-algorithm.md

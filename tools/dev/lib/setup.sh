@@ -31,6 +31,7 @@ packages_of() {
     ci) echo git ccache clang-format debootstrap libopenblas0-pthread python3-pil python3-nbclient \
       python3-ipykernel python3-pip python3-gdcm python3-h5py python3-nibabel python3-pydicom python3-skimage python3-tifffile \
       python3-grpcio python3-protobuf ;;
+    deploy) echo podman crun netavark aardvark-dns catatonit iptables iproute2 procps docker-compose systemd systemd-container ;;
     ccache) echo ccache ;;
     extra) echo clang libclang-rt-dev libomp-dev shellcheck python3-torch chromium chromium-driver python3-selenium ;;
     data) echo dataset-fashion-mnist ;;
@@ -39,7 +40,7 @@ packages_of() {
     torch) echo python3-torch libopenblas0-pthread ;;
     prometheus) echo prometheus ;;
     slurm) echo slurmctld slurmd slurm-client munge ;;
-    *) echo "setup: unknown package group '$1'; the groups are build, test, docs, bundle, ci, ccache, extra, data, venv, plots, torch, prometheus, slurm" >&2; return 2 ;;
+    *) echo "setup: unknown package group '$1'; the groups are build, test, docs, bundle, ci, deploy, ccache, extra, data, venv, plots, torch, prometheus, slurm" >&2; return 2 ;;
   esac
 }
 
