@@ -308,7 +308,7 @@ GeneratorSpec export_onnx(const std::string& source, const std::string& out, con
 }
 
 void sample_into(const std::string& out, const SampleArguments& arguments, const Frontend& frontend) {
-  check_writable(out);
+  check_output_path(out);
   if (!arguments.save_latents.empty()) check_latents_path(arguments.save_latents, "--save-latents");
   if (arguments.save_latents == out) fail(ErrorCode::kUsage, "--save-latents and --out are both {}; change one", out);
   check_not_overwriting(out, generator_file(arguments.source));

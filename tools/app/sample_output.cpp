@@ -366,15 +366,20 @@ bool keeps_source_values(const std::string& path) {
   return !path.ends_with(".png") && !path.ends_with(".webp") && !path.ends_with(".safetensors");
 }
 
-void check_output(const SampleOutput& output, const GeneratorSpec& spec, int64_t count) {
-  const std::string& path = output.path;
+void check_output_path(const std::string& path) {
   check_writable(path);
-  const auto is = [&](auto... suffixes) { return (path.ends_with(suffixes) || ...); };
-  if (!is(".png", ".webp", ".safetensors", ".npz", ".npy", "/") && !stack_format(path))
+  const auto is_suffix = [&](const char* suffix) { return path.ends_with(suffix); };
+  if (std::ranges::none_of(std::array{".png", ".webp", ".safetensors", ".npz", ".npy", "/"}, is_suffix) &&
+      !stack_format(path))
     fail(ErrorCode::kUsage,
          "--out is {}, expected a name that ends in .png, .safetensors, .npz, .npy, .tif, .nii.gz, .webp or, for a "
          "folder of images, /",
          path);
+}
+
+void check_output(const SampleOutput& output, const GeneratorSpec& spec, int64_t count) {
+  const std::string& path = output.path;
+  const auto is = [&](auto... suffixes) { return (path.ends_with(suffixes) || ...); };
   if (!output.layout.empty() && output.layout != "nnunet" && output.layout != "classes")
     fail(ErrorCode::kUsage, "--layout is {}, expected classes or nnunet", output.layout);
   if (is("/")) return check_folder(output, spec);

@@ -28,6 +28,9 @@ std::optional<Window> source_window(const GeneratorSpec& spec);
 /// Returns true if `path` selects a format that keeps the values of source_window(), and false if it takes 8 bits.
 bool keeps_source_values(const std::string& path);
 
+/// Throws Error(kUsage) if `path` cannot be written, or selects no format.
+void check_output_path(const std::string& path);
+
 /// Throws Error(kUsage) if `output` cannot hold `count` samples of `spec`, or would mix them with other images.
 void check_output(const SampleOutput& output, const GeneratorSpec& spec, int64_t count);
 
