@@ -635,12 +635,12 @@ TEST(Commands, WhatCannotBeDoneLeavesNothing) {
   };
   split_into("four", 4)();
   split_into("four", 4)();  // again is fine
+  EXPECT_NO_THROW(preview(odd, folder / "bands.png"));
   fs::create_directories(folder / "blocked/worker-1.safetensors");
   expect_refused({
       {"more images than fit into memory", [&] { preview(data, folder / "p.png", int64_t{1} << 62); },
        "preview images per class", ErrorCode::kUsage},
       {"an image's name", [&] { preview(data, folder / "p.jpg"); }, "ends in .png", ErrorCode::kUsage},
-      {"five channels", [&] { preview(odd, folder / "p.png"); }, "found 5 in odd"},
       {"shards of more workers", split_into("four", 2), "the shards of more than 2 workers", ErrorCode::kUsage},
       {"a shard's name is taken", split_into("blocked", 2), "a folder of that name already exists", ErrorCode::kRun},
   });
