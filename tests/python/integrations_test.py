@@ -78,7 +78,7 @@ class Models(Case):
         first = run.sample(1, output_type="pil", seed=1)[0][0]
         np.testing.assert_array_equal(first, run.sample(1, seed=1)[0][0].transpose(1, 2, 0))
         self.assertGreater(run.project([first], steps=100).psnr[0], 30)
-        run.save_pretrained("model", description="Noise.")
+        train(IMAGES).save_pretrained("model", description="Noise.")
         card = huggingface_hub.ModelCard.load("model/README.md")
         self.assertEqual((card.data.library_name, card.data.pipeline_tag), ("agon", "unconditional-image-generation"))
 

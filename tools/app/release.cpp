@@ -100,6 +100,10 @@ std::string audit_section(const json& record) {
   std::string text =
       fmt::format("The verdict is **{}**, for {} samples. Passing an audit is not a privacy guarantee.\n\n",
                   markdown_text(record.at("verdict")), markdown_text(record.value("samples", json())));
+  if (record.at("verdict") != "pass")
+    text +=
+        "**The audit could not rule out a leak.** A person must weigh these findings before this folder is passed "
+        "on:\n\n";
   for (const json& reason : record.at("reasons")) text += fmt::format("- {}\n", markdown_text(reason));
   return text;
 }
@@ -111,8 +115,8 @@ void write_model(const Generator& generator, const std::string& folder, const st
   const std::optional<Provenance> provenance = Provenance::parse(spec.provenance, "the generator");
   json config = model_config(spec);
   config.update({{"description", utf8_text(description)}, {"audit", verdict}});
-  const std::string card =
-      fmt::format(R"({}{}tags:
+  const std::string card = fmt::format(
+      R"({}{}tags:
 - gan
 - synthetic-data
 ---
@@ -139,11 +143,15 @@ import agon
 generator = agon.Generator.from_pretrained("path/to/this/folder")  # or its name on the Hugging Face Hub
 samples, labels = generator.sample(16{})
 ```
+
+On the command line, `agon sample` takes this folder in place of a run.
 )",
-                  kCardStart, generates_floats(spec) ? "" : "pipeline_tag: unconditional-image-generation\n",
-                  description.empty() ? "The author has not described the data." : utf8_text(description),
-                  data_rows(spec, provenance), markdown_text(guarantee_text(provenance)), audit_section(verdict),
-                  contents, spec.given_channels() > 0 ? ", conditions=\"path/to/conditions\"" : "");
+      kCardStart,
+      generates_floats(spec) || spec.classes > 0 || spec.condition() ? ""
+                                                                     : "pipeline_tag: unconditional-image-generation\n",
+      description.empty() ? "The author has not described the data." : utf8_text(description),
+      data_rows(spec, provenance), markdown_text(guarantee_text(provenance)), audit_section(verdict), contents,
+      spec.given_channels() > 0 ? ", conditions=\"path/to/conditions\"" : "");
   AtomicFileGroup draft(folder);
   generator.save(draft.path("model.safetensors"));
   draft.write("config.json", config.dump(2, ' ', false, json::error_handler_t::replace) + "\n");
@@ -271,7 +279,8 @@ AuditResult release(AuditArguments arguments, const std::string& folder, const s
 
 ## Samples
 
-`{}` holds {} of the audited samples; {} were left out as possible copies of training images. New samples of the
+`{}` holds {} of the audited samples; {} were left out because they lie close to a training image, which can also happen by
+chance. New samples of the
 generator have not been searched for copies. `sha256sum --check SHA256SUMS` verifies all files.
 )",
                           samples, format_count(result.filtered->kept),

@@ -332,6 +332,8 @@ void add_release(CLI::App& program) {
     if (*as_json) return fmt::print("{}\n", json_text(result.to_json()));
     fmt::print("{}wrote {} with {} of {} samples\n", audit_summary(result.audit, result.provenance), *out,
                result.filtered->kept, result.filtered->total);
+    if (result.audit.verdict == Verdict::kReview)
+      fmt::print("Do not pass it on until the reasons above are settled; --fail-on review would have refused it.\n");
   });
 }
 
