@@ -9,6 +9,7 @@
 #include <cstring>
 #include <nlohmann/json.hpp>
 
+#include "datasets/image/codecs/samples.h"
 #include "engine/text.h"
 #include "kernels/error.h"
 
@@ -23,14 +24,6 @@ T load_element(const std::byte* from) {
   std::memcpy(bytes.data(), from, sizeof(T));
   if (kBigEndian) std::ranges::reverse(bytes);
   return std::bit_cast<T>(bytes);
-}
-
-double from_float16(uint16_t bits) {
-  const int exponent = bits >> 10 & 31, fraction = bits & 1023;
-  const double magnitude = exponent == 31  ? (fraction ? NAN : INFINITY)
-                           : exponent == 0 ? fraction * 0x1p-24
-                                           : (fraction + 1024) * 0x1p-25 * (1 << exponent);
-  return bits >> 15 ? -magnitude : magnitude;
 }
 
 using ElementConverter = double (*)(const std::byte*);

@@ -1,14 +1,13 @@
 // Image grids, PNG encoding and resizing.
 #include "datasets/image/image.h"
 
-#include <png.h>
-
 #include <algorithm>
 #include <array>
 #include <cmath>
 #include <cstring>
 #include <numeric>
 
+#include "datasets/image/encode.h"
 #include "engine/io/files.h"
 #include "engine/random.h"
 #include "kernels/error.h"
@@ -240,19 +239,9 @@ Image pad_to(const Image& image, int64_t height, int64_t width) {
 }  // namespace
 
 std::string encode_png(const uint8_t* pixels, int64_t height, int64_t width, int64_t channels) {
-  constexpr png_uint_32 kFormats[] = {PNG_FORMAT_GRAY, PNG_FORMAT_GA, PNG_FORMAT_RGB, PNG_FORMAT_RGBA};
-  if (channels < 1 || channels > 4)
-    fail(ErrorCode::kRun, "cannot encode a PNG of {} channels, expected 1 to 4", channels);
-  png_image image{.version = PNG_IMAGE_VERSION,
-                  .width = static_cast<png_uint_32>(width),
-                  .height = static_cast<png_uint_32>(height),
-                  .format = kFormats[channels - 1]};
-  png_alloc_size_t size = PNG_IMAGE_PNG_SIZE_MAX(image);
-  std::string png(size, '\0');
-  if (!png_image_write_to_memory(&image, png.data(), &size, 0, pixels, 0, nullptr))
-    fail(ErrorCode::kRun, "cannot encode a PNG of {} x {} x {}: {}", height, width, channels, +image.message);
-  png.resize(size);
-  return png;
+  Raster raster{.height = height, .width = width, .channels = channels};
+  raster.samples.assign(pixels, pixels + height * raster.row_bytes());
+  return encode_image("PNG", raster);
 }
 
 void write_png(const std::string& path, const uint8_t* pixels, int64_t height, int64_t width, int64_t channels) {

@@ -160,7 +160,7 @@ bool append_png(const Raster& raster, std::string* file) {
                PNG_FILTER_TYPE_DEFAULT);
   const png_text text{PNG_TEXT_COMPRESSION_NONE, const_cast<char*>("privacy"),
                       const_cast<char*>(raster.privacy.c_str())};
-  png_set_text(png, info, &text, 1);
+  if (!raster.privacy.empty()) png_set_text(png, info, &text, 1);
   png_write_info(png, info);
   png_set_swap(png);
   for (int64_t y = 0; y < raster.height; ++y)
@@ -171,7 +171,7 @@ bool append_png(const Raster& raster, std::string* file) {
 }
 
 std::string encode_png_raster(const Raster& raster) {
-  if (raster.frames != 1 || raster.channels > 4 || raster.type.kind != SampleType::kUnsigned)
+  if (raster.frames != 1 || raster.channels < 1 || raster.channels > 4 || raster.type.kind != SampleType::kUnsigned)
     fail(ErrorCode::kUsage, "expected one image of unsigned integers with up to 4 channels for a PNG file; use TIFF");
   std::string file;
   if (!append_png(raster, &file))
