@@ -245,7 +245,6 @@ bool prefers_data_parallel(const Settings& settings, const Problem& problem) {
 
 /// Returns the model of discriminator.backbone, or "" for none. Warns once if the default cannot be had.
 std::string choose_backbone(const Settings& settings, const Problem& problem) {
-  constexpr const char* kDefault = "timm/mobilenetv3_small_100.lamb_in1k";
   const RunConfig& config = config_of(settings);
   if (config.discriminator.backbone != "auto")
     return config.discriminator.backbone == "none" ? "" : config.discriminator.backbone;
@@ -257,8 +256,8 @@ std::string choose_backbone(const Settings& settings, const Problem& problem) {
                             : problem.relative_tflop() < 0.5;
   static bool is_missing = false;  // Each try may wait for the network.
   if (!problem.is_color || problem.image.channels != 3 || is_short || is_missing) return "";
-  const std::string reason = model_problem(kDefault);
-  if (reason.empty()) return kDefault;
+  const std::string reason = model_problem(kDefaultBackbone);
+  if (reason.empty()) return kDefaultBackbone;
   is_missing = true;
   spdlog::warn(
       "warning: training without a pretrained backbone, with which color samples are much sharper (a Frechet distance "

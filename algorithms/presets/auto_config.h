@@ -6,6 +6,9 @@
 
 namespace agon {
 
+/// Names the pretrained model that `auto` puts into the discriminators of color images.
+inline constexpr const char* kDefaultBackbone = "timm/mobilenetv3_small_100.lamb_in1k";
+
 /// Describes the GPUs that auto_config() plans for. The default stands for CPUs.
 struct Hardware {
   int64_t gpus = 0;           ///< one for each rank

@@ -134,6 +134,12 @@ bool is_color_or_gray(int64_t channels, const PixelInfo& info) {
   return channels == 1 || (is_drawable(channels) && !info.contains("bands") && !info.contains("--depth"));
 }
 
+std::optional<int> slice_axis_of(const PixelInfo& info) {
+  for (const int axis : {0, 1})
+    if (info.contains("--slice-axis") && info.at("--slice-axis") == std::to_string(axis)) return axis;
+  return std::nullopt;
+}
+
 std::optional<Window> range_of(const PixelInfo& info, const std::string& name) {
   return info.contains(name) ? parse_range(info.at(name)) : std::nullopt;
 }

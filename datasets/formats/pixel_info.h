@@ -32,6 +32,9 @@ PixelInfo options_only(PixelInfo info);
 /// Returns true if images are gray, RGB, or RGB and alpha, and false for bands, volumes and other numbers of channels.
 bool is_color_or_gray(int64_t channels, const PixelInfo& info);
 
+/// Returns the axis along which volumes were cut, if the user has chosen another than the last.
+std::optional<int> slice_axis_of(const PixelInfo& info);
+
 /// Returns the range LOW:HIGH that a property holds; nullopt if it is absent or something else.
 std::optional<Window> range_of(const PixelInfo& info, const std::string& name);
 /// Formats the lowest and highest value of a dataset for the property "values", with two significant digits.

@@ -7,6 +7,7 @@
 #include <nlohmann/json.hpp>
 #include <numeric>
 
+#include "algorithms/presets/auto_config.h"
 #include "datasets/arrays/npz.h"
 #include "datasets/float_samples.h"
 #include "datasets/formats/pixel_info.h"
@@ -82,15 +83,14 @@ std::vector<std::vector<float>> load_targets(const std::string& path, const Gene
 
 /// Returns the model whose features project() compares, or "".
 std::string projection_extractor(const std::string& wanted, const GeneratorSpec& spec, const Frontend& frontend) {
-  constexpr const char* kDefault = "timm/mobilenetv3_small_100.lamb_in1k";
   if (!wanted.empty()) return wanted == "none" ? "" : wanted;
   const auto [height, width, channels] = spec.sample;
   if (generates_floats(spec) || channels == 4 || !is_color_or_gray(channels, spec.pixels) ||
       std::min(height, width) < 32)
     return "";
-  const std::string reason = model_problem(kDefault);
+  const std::string reason = model_problem(kDefaultBackbone);
   if (!reason.empty()) frontend.print("agon: comparing pixels only (`--extractor none` silences this): {}\n", reason);
-  return reason.empty() ? kDefault : "";
+  return reason.empty() ? kDefaultBackbone : "";
 }
 
 /// Returns the first stages of a pretrained `model`, which respond to edges and textures.

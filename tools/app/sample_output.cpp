@@ -105,9 +105,7 @@ Raster raster_of(const Dataset& samples, const GeneratorSpec& spec, int64_t firs
                 .is_color = channels > 1 && is_color_or_gray(channels, spec.pixels),
                 .type = samples.is_float() ? source_type(spec) : SampleType{},
                 .volumes = is_volume(spec) ? count : 1};
-  for (const int axis : {0, 1})
-    if (spec.pixels.contains("--slice-axis") && spec.pixels.at("--slice-axis") == std::to_string(axis))
-      raster.slice_axis = axis;
+  raster.slice_axis = slice_axis_of(spec.pixels).value_or(raster.slice_axis);
   for (int64_t frame = 0; frame < raster.frames; ++frame)
     for (int64_t p = 0; p < area; ++p)
       for (int64_t k = 0; k < raster.channels; ++k) {

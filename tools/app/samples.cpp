@@ -147,9 +147,7 @@ std::optional<Dataset> load_samples(const std::string& source, const Dataset& re
   }
   const PixelInfo real_pixels = pixel_info(real.notes());
   if (real_pixels.contains("--depth") && detect_format(source).kind == "folder") options.depth = real.channels();
-  for (const int axis : {0, 1})
-    if (real_pixels.contains("--slice-axis") && real_pixels.at("--slice-axis") == std::to_string(axis))
-      options.slice_axis = axis;
+  options.slice_axis = slice_axis_of(real_pixels).value_or(options.slice_axis);
   const std::optional<Window> window = range_of(real_pixels, "window");
   if (window && needs_window(source, options)) options.window = window;
   const bool is_packed = is_packed_file(source, options);
