@@ -123,8 +123,9 @@ class Latents(Case):
         psnr = 10 * np.log10(255**2 / np.maximum(errors, 1e-3))
         self.assertGreaterEqual((psnr > 30).sum(), 9, psnr)
         np.testing.assert_allclose(np.minimum(result["psnr"], 40), np.minimum(psnr, 40), atol=1)
+        self.assertEqual(result["images"][:2], ["wanted[0]", "wanted[1]"])
         Image.fromarray(noise(40, 50, 3)).save("photo.jpg")
-        self.assertRegex(self.agon("project run photo.jpg --label 3 --steps 5 --out z.npz"), r"PSNR \d\.\d dB, class 3")
+        self.assertRegex(self.agon("project run photo.jpg --label 3 --steps 5 --out z.npz"), r"photo.jpg: PSNR \d\.\d dB, class 3")
 
 
 class Sources(Case):

@@ -188,15 +188,20 @@ nlohmann::json project(const ProjectArguments& arguments, const Frontend& fronte
       open_for_sampling(device, {.source = arguments.source, .attributes = arguments.attributes}, frontend);
   const GeneratorSpec& spec = generator.spec();
   std::vector<std::vector<float>> targets;
-  for (const std::string& path : arguments.images)
-    std::ranges::move(load_targets(path, spec), std::back_inserter(targets));
+  nlohmann::json result;
+  for (const std::string& path : arguments.images) {
+    const std::vector<std::vector<float>> images = load_targets(path, spec);
+    targets.insert(targets.end(), images.begin(), images.end());
+    for (size_t i = 0; i < images.size(); ++i)
+      result["images"].push_back(utf8_text(images.size() == 1 ? path : fmt::format("{}[{}]", path, i)));
+  }
   if (targets.empty()) fail(ErrorCode::kUsage, "expected at least one image to project");
   const std::string extractor = projection_extractor(arguments.extractor, spec, frontend);
   Projector projector(device, generator,
                       choose_labels({arguments.label}, std::max<int64_t>(1, spec.classes), arguments.seed, spec),
                       extractor.empty() ? nullptr : projection_features(extractor, spec.sample), arguments.seed);
 
-  nlohmann::json result = {{"extractor", extractor.empty() ? nlohmann::json() : nlohmann::json(extractor)}};
+  result["extractor"] = extractor.empty() ? nlohmann::json() : nlohmann::json(extractor);
   LabeledLatents found;
   Progress progress(frontend);
   const std::string stage = fmt::format("projecting {} {}", targets.size(), targets.size() == 1 ? "image" : "images");

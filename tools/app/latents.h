@@ -46,9 +46,10 @@ struct ProjectArguments {
   std::string device = "auto";
 };
 
-/// Finds and writes the latent vector of each image, after fitting it to the generator's size. Returns `psnr` [images]
-/// in dB, `labels` [images] as names if there are classes, and `extractor`. Throws Error(kUsage) for bad arguments, and
-/// Error(kData) for images that cannot be read or do not suit the generator.
+/// Finds and writes the latent vector of each image, after fitting it to the generator's size. Returns `images`, as
+/// "PATH" or "PATH[INDEX]", `psnr` [images] in dB, `labels` [images] as names if there are classes, and `extractor`.
+/// Throws Error(kUsage) for bad arguments, and Error(kData) for images that cannot be read or do not suit the
+/// generator.
 nlohmann::json project(const ProjectArguments& arguments, const Frontend& frontend);
 
 }  // namespace agon::app

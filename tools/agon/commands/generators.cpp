@@ -209,7 +209,7 @@ void add_project(CLI::App& program) {
     const nlohmann::json result = project(*arguments, terminal());
     if (*as_json) return fmt::print("{}\n", json_text(result));
     for (size_t i = 0; i < result["psnr"].size(); ++i)
-      fmt::print("image {}: PSNR {:.1f} dB{}\n", i, result["psnr"][i].get<double>(),
+      fmt::print("{}: PSNR {:.1f} dB{}\n", printable(result["images"][i]), result["psnr"][i].get<double>(),
                  result.contains("labels") ? ", class " + printable(result["labels"][i]) : "");
     fmt::print("wrote {}; agon sample --latents shows the result\n", arguments->out);
   });
