@@ -414,7 +414,7 @@ void judge_membership(Audit& audit, const AuditRun& run) {
                                  strong ? "" : "slightly ", attack.roc.auc.value));
   else if (attack.inconclusive())
     audit.add_reason(unmeasured, fmt::format("There are too few unseen real images, or they differ too much from the "
-                                             "training images, to tell {}.",
+                                             "training images, to tell {}. Pass more from the same source as --unseen.",
                                              question));
   if (const auto& segmenter = audit.segmenter_attack; segmenter && segmenter->flagged())
     audit.add_reason(Verdict::kReview,

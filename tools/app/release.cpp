@@ -279,9 +279,9 @@ AuditResult release(AuditArguments arguments, const std::string& folder, const s
 
 ## Samples
 
-`{}` holds {} of the audited samples; {} were left out because they lie close to a training image, which can also happen by
-chance. New samples of the
-generator have not been searched for copies. `sha256sum --check SHA256SUMS` verifies all files.
+`{}` holds {} of the audited samples; {} were left out because they lie close to a training image, which can also
+happen by chance. New samples of the generator have not been searched for copies. `sha256sum --check SHA256SUMS`
+verifies all files.
 )",
                           samples, format_count(result.filtered->kept),
                           format_count(result.filtered->total - result.filtered->kept)));
