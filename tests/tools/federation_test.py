@@ -98,6 +98,18 @@ class FederationTest(sites.SitesTest):
         self.train(f"--continue-from next {FROZEN}", "a", "other", "")
         self.assertNotEqual(discriminator("a", "other"), discriminator("a", "next"))
 
+    def test_a_run_belongs_to_its_server(self):
+        self.train("", "a")
+        before = contents(folder_of("a", "run"))
+        self.address = self.address.replace("127.0.0.1", "localhost")
+        for flags in "--share", "--sites 1 --resume --iterations 50":
+            server = self.agon(f"serve --out run --listen {self.address} {flags}")
+            self.assertIn("only if you know that its server has moved", self.join(TRUST).wait(2))
+            server.kill()
+        self.assertEqual(contents(folder_of("a", "run")), before)
+        (folder_of("a", "run") / "origin.json").unlink()
+        self.assertIn("resuming from", self.train("--resume --iterations 50", "a", settings="")["server"].text())
+
     def test_cyclic_continues_with_a_new_class_and_resumes(self):
         for name, classes in ("x", 2), ("y", 2), ("z", 3):
             pack(name, 30 + ord(name), classes)

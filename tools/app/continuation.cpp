@@ -163,6 +163,16 @@ void write_run_origin(const std::string& folder, const std::string& server, cons
   write_atomically(folder + kOriginFile, run_origin(server, trainer));
 }
 
+void check_run_origin(const std::string& folder, const std::string& server) {
+  const std::string file = folder + kOriginFile;
+  if (!std::filesystem::exists(file)) return;
+  if (const std::string first = UntrustedJson::parse(read_text(file), file).at("server").text(1000); first != server)
+    fail(ErrorCode::kUsage,
+         "this site took part in that run at {}, and not at {}; only if you know that its server has moved, remove {} "
+         "and join again",
+         first, server, file);
+}
+
 std::string load_earlier_discriminators(Trainer& trainer, const std::string& out, const std::string& server,
                                         bool is_private) try {
   const Settings& settings = trainer.settings();

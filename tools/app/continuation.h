@@ -31,6 +31,10 @@ Settings with_class_count(Settings settings, int64_t classes);
 /// Records in a site's `folder` for a run what load_earlier_discriminators() needs to know about that run.
 void write_run_origin(const std::string& folder, const std::string& server, const Trainer& trainer);
 
+/// Throws Error(kUsage) if a site's `folder` for a run belongs to another `server`. Any of the run's sites knows its
+/// ID.
+void check_run_origin(const std::string& folder, const std::string& server);
+
 /// Gives a site's workers the discriminators that they had in the run that `trainer` continues, if the site's folder
 /// `out` has them from the same `server`. With `is_private`, uses only those that were trained under a privacy budget.
 /// Returns what it has done, for the log, or "" if that is not up to the site.

@@ -144,6 +144,7 @@ class SiteSession {
     CheckResult result{.terms = {own_.metadata, offer, run.settings, cost, arguments_.limits}};
     if (privacy_) result.terms.budget = privacy_->budget();
     if (on_terms) on_terms(result.terms);
+    check_run_origin(run_folder(offer), arguments_.server);
     consent_.load(run_folder(offer));
     consent_.accept_offer(offer.run_id, offer.settings);
     if (offer.manifest) consent_.accept_manifest(manifest, run.settings);
@@ -226,6 +227,7 @@ class SiteSession {
            "receive it",
            offer_->run_id, offer.run_id);
     const std::string folder = run_folder(offer);
+    check_run_origin(folder, arguments_.server);
     const int64_t used = folder_bytes(folder) + audit_log_bytes(arguments_.out);
     arguments_.limits.check({.disk = static_cast<double>(used + offer.bytes)});
     say("the run has ended; fetching its generator ({})", format_bytes(static_cast<double>(offer.bytes)));
@@ -280,6 +282,7 @@ class SiteSession {
   void on_accepted(const std::string& payload) {
     if (const std::optional<GeneratorOffer> generator = GeneratorOffer::from_json(payload)) throw RunEnded{*generator};
     RunOffer offer = RunOffer::from_json(payload);
+    check_run_origin(run_folder(offer), arguments_.server);
     consent_.load(run_folder(offer));
     consent_.accept_offer(offer.run_id, offer.settings);
     if (privacy_) privacy_->require_known_epsilon(offer.settings);
