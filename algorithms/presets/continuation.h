@@ -12,6 +12,8 @@ namespace agon {
 struct ContinuationOptions {
   Keys keys;
   std::string run = keys.text("run.continues", "", "ID of the run that this one continues; set by --continue-from.");
+  int64_t iteration = keys.integer("run.continues_at", 0, {0},
+                                   "Iteration that the run in run.continues had reached; set by --continue-from.");
   nlohmann::json privacy = keys.list(
       "run.earlier_privacy", "Privacy guarantee of the run that this one continues, if any; set by --continue-from.");
 

@@ -4,6 +4,7 @@
     federation_test.py BUILD [TEST...]     a folder with bin/agon; exit code 77: the build has no gRPC plugin
 """
 import json
+import shutil
 import struct
 import unittest
 from pathlib import Path
@@ -142,6 +143,26 @@ class FederationTest(sites.SitesTest):
         self.assertIn("will record no privacy guarantee", after["server"].text())
         self.assertIsNone(provenance("next")["privacy"])
         self.assertIn("start anew: a has no private checkpoint", after["a"].text())
+        forged = 'run.earlier_privacy=[{epsilon=0,epsilon_replace=0,delta=0,unit="image"}]'
+        self.assertIn("set only by", self.serve(f"--resume --set '{forged}'", out="next", settings="").wait(2))
+        self.assertIn("remove generator.frozen_weights", self.serve(
+            "--continue-from run --set generator.frozen_weights=run/generator.safetensors", out="third", settings="").wait(2))
+
+    def test_training_that_was_not_counted_is_not_continued(self):
+        self.train("", "a")
+        shutil.copytree("run", "backup")
+        counted = discriminator("a", "run")
+        waiting = self.agon(f"serve --continue-from run --sites 1 --out stale --listen {self.address}")
+        waiting.wait_for("waiting for")
+        summary = json.loads(Path("run/summary.json").read_text())
+        Path("run/summary.json").write_text(json.dumps({**summary, "iterations": summary["iterations"] + 1}))
+        self.assertIn("has changed since iteration", self.join(TRUST).wait(2))
+        waiting.wait(2)
+
+        self.train(f"--resume --iterations {summary['iterations'] + 1}", "a", settings="")
+        self.assertNotEqual(discriminator("a", "run"), counted)
+        self.train(f"--continue-from backup {FROZEN}", "a", "next", "")
+        self.assertEqual(discriminator("a", "next"), counted)
 
     def test_sites_learn_why_the_server_cannot_start(self):
         header = json.dumps({"weight": {"dtype": "F32", "shape": [1, 1], "data_offsets": [0, 4]}}).encode()

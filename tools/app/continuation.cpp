@@ -3,6 +3,7 @@
 #include <algorithm>
 #include <cerrno>
 #include <cmath>
+#include <cstdlib>
 #include <filesystem>
 #include <nlohmann/json.hpp>
 
@@ -19,6 +20,7 @@
 #include "engine/io/safetensors.h"
 #include "engine/text.h"
 #include "tools/app/sources.h"
+#include "tools/app/status.h"
 
 namespace agon::app {
 namespace {
@@ -33,13 +35,15 @@ bool server_has_discriminator(const std::string& run) {
   return file.contains("discriminator.weights") || file.contains("average discriminator.weights");
 }
 
-/// Returns the part of the latest checkpoint in `folder`, or "" if it has none.
-std::string latest_part_in(const std::string& folder) {
+/// Returns the part of the latest checkpoint in `folder` up to the iteration `last`, or "" if it has none.
+std::string latest_part_in(const std::string& folder, int64_t last = INT64_MAX) {
+  constexpr std::string_view kPrefix = "iteration-";
   std::string latest;
   std::error_code missing;
   for (const auto& entry : std::filesystem::directory_iterator(folder, missing))
     if (const std::string name = entry.path().filename();
-        name.starts_with("iteration-") && name.find(".part-") != name.npos && name.ends_with(".safetensors"))
+        name.starts_with(kPrefix) && name.find(".part-") != name.npos && name.ends_with(".safetensors") &&
+        std::strtoll(name.c_str() + kPrefix.size(), nullptr, 10) <= last)
       latest = std::max(latest, entry.path().string());
   return latest;
 }
@@ -100,14 +104,17 @@ std::string served_run_id(const std::string& folder) { return read_text(folder +
 void continue_run(Settings& settings, const std::string& earlier, bool quiet, const Frontend& frontend) {
   const Settings before = settings_of_run(earlier);
   const auto is_kept = [&](const char* key) { return settings.raw(key) == before.raw(key); };
-  if (!is_kept("generator.init_from") || !is_kept("discriminator.init_from"))
-    fail(ErrorCode::kUsage, "--continue-from takes the initial weights from {}; remove the init_from keys", earlier);
+  for (const char* key :
+       {"generator.init_from", "discriminator.init_from", "generator.frozen_weights", "discriminator.frozen_weights"})
+    if (!is_kept(key))
+      fail(ErrorCode::kUsage, "--continue-from takes the initial weights from {}; remove {}", earlier, key);
   const std::string path = std::filesystem::canonical(earlier);
   const bool has_discriminators = algorithm_of(settings).has_discriminators,
              is_here = has_discriminators && server_has_discriminator(path);
   settings.set_text("generator.init_from", path);
   settings.set_text("discriminator.init_from", is_here ? path : "");
   settings.set_text("run.continues", served_run_id(path));
+  settings.set_integer("run.continues_at", checkpoint_status(path).iteration);
   settings.set("world.ranks=[]");
   if (config_of(settings).privacy.epsilon > 0)  // The noise that reaches it depends on the sites' sizes.
     for (const char* key : {"privacy.noise_multiplier", "privacy.embedding_noise_multiplier"})
@@ -118,7 +125,8 @@ void continue_run(Settings& settings, const std::string& earlier, bool quiet, co
   const std::optional<Provenance> provenance =
       Provenance::parse(SafetensorsFile::open(file).metadata("provenance"), file);
   nlohmann::json guarantees = nlohmann::json::array();
-  if (provenance && !provenance->overall.is_null() && folder_state(path) == FolderState::kFinished) {
+  if (is_private(before) && provenance && !provenance->overall.is_null() &&
+      folder_state(path) == FolderState::kFinished) {
     guarantees.push_back(provenance->overall);
     guarantees.back().erase("mechanisms");
   }
@@ -137,6 +145,16 @@ void continue_run(Settings& settings, const std::string& earlier, bool quiet, co
                  : is_here           ? "and the discriminator of " + earlier
                  : obstacle ? fmt::format("of {}; the discriminators start anew, because {}", earlier, obstacle)
                             : fmt::format("of {}, and from the discriminators that its sites have kept", earlier));
+}
+
+void check_earlier_run_unchanged(const Settings& settings) {
+  const auto link = settings.get<ContinuationOptions>();
+  if (link.run.empty()) return;
+  const std::string earlier = config_of(settings).generator.init_from;
+  check_served_run(earlier, "--continue-from");
+  if (served_run_id(earlier) != link.run || checkpoint_status(earlier).iteration != link.iteration)
+    fail(ErrorCode::kUsage, "the run to continue from has changed since iteration {}; start again with an empty --out",
+         link.iteration);
 }
 
 void check_discriminator_is_here(const Settings& settings) {
@@ -176,7 +194,8 @@ void check_run_origin(const std::string& folder, const std::string& server) {
 std::string load_earlier_discriminators(Trainer& trainer, const std::string& out, const std::string& server,
                                         bool is_private) try {
   const Settings& settings = trainer.settings();
-  const std::string id = settings.get<ContinuationOptions>().run;
+  const auto link = settings.get<ContinuationOptions>();
+  const std::string& id = link.run;
   const std::map<std::string, BatchedModel*> models = trainer.context().state().models();
   if (id.empty() || !config_of(settings).discriminator.init_from.empty() || !models.contains("discriminators") ||
       obstacle_to_own_discriminators(settings))
@@ -186,7 +205,8 @@ std::string load_earlier_discriminators(Trainer& trainer, const std::string& out
   for (const auto& entry : std::filesystem::directory_iterator(out))
     if (const std::string name = entry.path().filename(); name.starts_with(id + "-") || (name == id && !is_private))
       folder = std::max(folder, entry.path().string());
-  const std::string part = folder.empty() ? "" : latest_part_in(folder);
+  // Later ones, from a copy of the run that went on, have spent an epsilon that the new run does not count.
+  const std::string part = folder.empty() ? "" : latest_part_in(folder, link.iteration);
   if (part.empty())
     fail(ErrorCode::kData, "{} has no {}checkpoint of the earlier run", out, is_private ? "private " : "");
   if (read_text(folder + kOriginFile) != run_origin(server, trainer))

@@ -22,6 +22,10 @@ std::string served_run_id(const std::string& folder);
 /// follow from the sites. Throws Error(kUsage) if an override names other initial weights.
 void continue_run(Settings& settings, const std::string& earlier, bool quiet, const Frontend& frontend);
 
+/// Throws Error(kUsage) if the run that `settings` continue is in use, or has trained on since continue_run() counted
+/// its epsilon. Call it just before its weights are loaded.
+void check_earlier_run_unchanged(const Settings& settings);
+
 /// Throws Error(kUsage) if discriminator.init_from names a run whose discriminators have stayed at its sites.
 void check_discriminator_is_here(const Settings& settings);
 

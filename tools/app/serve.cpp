@@ -446,6 +446,7 @@ TrainResult run_server(ServeArguments arguments, Frontend& frontend, const std::
       return made;
     });
     joined = registry->connected();
+    if (list_checkpoints(checkpoint_folder(arguments.out)).empty()) check_earlier_run_unchanged(settings);
     if (previous.empty()) folder.save_sites(json_text(json::parse(manifest.to_json()).at("sites")));
     RunSetup run = make_run_setup(manifest, eval_data);
     settings = std::move(run.settings);

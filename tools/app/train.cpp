@@ -102,6 +102,9 @@ Settings settings_to_resume(const TrainArguments& arguments, const std::string& 
     if (name_of(settings.text(key)) != name_of(before.text(key)))
       fail(ErrorCode::kUsage, "{} applies only to new runs, but {} has already started; choose another --out", key,
            folder);
+  for (const Settings::Option& option : keys_of<ContinuationOptions>())
+    if (settings.raw(option.key) != before.raw(option.key))
+      fail(ErrorCode::kUsage, "{} is set only by agon serve --continue-from; remove it", option.key);
   if (arguments.source.empty()) return settings;
   const SettingsSource source = settings_source(arguments.source);
   Settings named = resolve_settings(source.text, source.origin, overrides_of(arguments));
@@ -238,8 +241,10 @@ TrainResult train(TrainArguments arguments, Frontend& frontend, const DataProvid
     Settings settings = resolve_settings(source.text, source.origin, overrides_of(arguments));
     locate_data(settings);
     // Copied settings may go with other initial weights, so only --continue-from may vouch for those.
-    if (const auto link = settings.get<ContinuationOptions>(); !link.run.empty() || !link.privacy.empty()) {
+    if (const auto link = settings.get<ContinuationOptions>();
+        !link.run.empty() || link.iteration > 0 || !link.privacy.empty()) {
       settings.set_text("run.continues", "");
+      settings.set_integer("run.continues_at", 0);
       settings.set("run.earlier_privacy=[]");
     }
     if (!arguments.out.empty()) return settings;
