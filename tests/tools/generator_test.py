@@ -255,6 +255,13 @@ class Releases(Case):
         for path in pathlib.Path("copies").rglob("dataset.json"):
             path.unlink()
         self.assertIn("verdict is fail", self.agon(f"release run/generator.safetensors --data copies --out refused {AUDIT}", 5))
+
+        # A weaker audit does not undo that.
+        self.assertIn("that verdict stands", self.agon(f"audit run {AUDIT}"))
+        self.assertIn("that verdict stands", self.agon(f"release run --out refused {AUDIT}", 5))
+        self.assertIn("verdict is fail", self.agon("export run --out model/"))
+        os.remove("run/verdict.json")
+        self.assertIn("Too few samples", self.agon(f"audit run {AUDIT}"))
         self.assertFalse([name for name in os.listdir() if "refused" in name])
 
 

@@ -139,6 +139,12 @@ AuditResult audit(const AuditArguments& arguments, const Frontend& frontend) {
   }
   result.notes.insert(result.notes.begin(), real.notes.begin(), real.notes.end());
   for (const std::string& doubt : doubts) result.add_reason(Verdict::kReview, doubt);
+  if (constexpr size_t kMinSamples = 100; generator && result.memorization.matches.size() < kMinSamples)
+    result.add_reason(
+        Verdict::kReview,
+        fmt::format(
+            "Too few samples were checked to tell whether the generator copies. Raise --samples to at least {}.",
+            kMinSamples));
   int64_t trained = 0, groups = 0;  // A generator that protects groups does not tell how many images they have.
   for (const Provenance::Part& part : provenance ? provenance->data : real.parts) {
     trained += part.images;

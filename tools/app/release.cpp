@@ -56,6 +56,19 @@ json stored_verdict(const fs::path& folder, const Generator& generator) {
   return nullptr;
 }
 
+/// Returns whether `folder` records that these weights have failed an audit. A weaker audit must not undo that.
+bool has_failed(const fs::path& folder, const Generator& generator) {
+  const json record = stored_verdict(folder, generator);
+  return !record.is_null() && record.at("verdict") == name(Verdict::kFail);
+}
+
+std::string earlier_failure_text(const fs::path& folder) {
+  return fmt::format(
+      "an earlier audit of these weights has failed, and that verdict stands; if it was given the wrong data, remove "
+      "{} from the run's folder{}",
+      kVerdictFile, fs::exists(folder / kVerdictFile) ? "" : ", and export the model again");
+}
+
 /// Returns text from a generator's file as Markdown that shows just that text.
 std::string markdown_text(const json& text) {
   std::string escaped;
@@ -209,8 +222,11 @@ json model_config(const GeneratorSpec& spec) {
 
 void record_verdict(const std::string& source, const Generator& generator, const Audit& audit,
                     const Frontend& frontend) try {
-  if (const fs::path folder = folder_holding(source);
-      fs::exists(folder / "config.toml") || !read_site_note(folder).empty())
+  const fs::path folder = folder_holding(source);
+  if (!fs::exists(folder / "config.toml") && read_site_note(folder).empty()) return;
+  if (audit.verdict != Verdict::kFail && has_failed(folder, generator))
+    frontend.print("agon: warning: {}\n", earlier_failure_text(folder));
+  else
     write_atomically(folder / kVerdictFile, json_text(verdict_record(generator, audit)) + "\n");
 } catch (const Error& error) {
   frontend.print("agon: warning: a model card will not have this verdict: {}\n", error.what());
@@ -254,6 +270,8 @@ AuditResult release(AuditArguments arguments, const std::string& folder, const s
          "the samples of {} contain real masks or channels as their conditions, and cannot be released; agon export "
          "writes the model alone",
          arguments.source);
+  if (const fs::path origin = folder_holding(arguments.source); has_failed(origin, generator))
+    fail(ErrorCode::kVerdict, "nothing was released, because {}", earlier_failure_text(origin));
 
   const DraftFolder draft(target);
   const std::string samples = generates_floats(spec) ? "samples.npz" : "samples/";

@@ -12,7 +12,8 @@ namespace agon::app {
 nlohmann::json model_config(const GeneratorSpec& spec);
 
 /// Records the verdict of an audit of `generator` in the run's or site's folder that holds `source`, for save_model().
-/// Does nothing if there is no such folder, and only warns if it cannot be written.
+/// Keeps an earlier "fail" of the same weights. Does nothing if there is no such folder, and only warns if it cannot be
+/// written.
 void record_verdict(const std::string& source, const Generator& generator, const Audit& audit,
                     const Frontend& frontend);
 
@@ -27,7 +28,8 @@ using AuditPageWriter = std::function<void(const AuditArguments&, const AuditRes
 
 /// Audits the generator `arguments.source`, and creates `folder` with what save_model() writes, the audited samples
 /// that are not copies, audit.html without images, and SHA256SUMS. The folder appears whole or not at all. Throws
-/// Error(kVerdict) if the verdict is "fail" or reaches `arguments.fail_on`, and otherwise like audit().
+/// Error(kVerdict) if this or an earlier verdict is "fail", or if it reaches `arguments.fail_on`, and otherwise like
+/// audit().
 AuditResult release(AuditArguments arguments, const std::string& folder, const std::string& description,
                     const AuditPageWriter& write_page, const Frontend& frontend);
 
