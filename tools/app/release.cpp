@@ -123,8 +123,14 @@ std::string audit_section(const json& record) {
 
 /// Writes the files of save_model(). `contents` is a further section of the card.
 void write_model(const Generator& generator, const std::string& folder, const std::string& description,
-                 const json& verdict, const std::string& contents) {
+                 const json& verdict, const std::string& contents, const Frontend& frontend) {
   const GeneratorSpec& spec = generator.spec();
+  if (!spec.annotations.attributes.empty())
+    frontend.print(
+        "agon: warning: the model holds the names of its attributes ({:.300}), and their ranges and distribution, "
+        "which "
+        "the audit does not cover\n",
+        printable(format_list(spec.annotations.attribute_names())));
   const std::optional<Provenance> provenance = Provenance::parse(spec.provenance, "the generator");
   json config = model_config(spec);
   config.update({{"description", utf8_text(description)}, {"audit", verdict}});
@@ -249,7 +255,7 @@ void save_model(const std::string& source, const std::string& folder, const std:
                            ? stored_object(origin / "config.json").value("description", json())
                            : json();
   write_model(generator, folder, description.empty() && earlier.is_string() ? earlier.get<std::string>() : description,
-              verdict, "");
+              verdict, "", frontend);
   if (verdict.is_null() || verdict.at("verdict") != "pass")
     frontend.print("agon: warning: {}, and the model card says so\n",
                    verdict.is_null() ? "these weights have not been audited (agon audit)"
@@ -302,7 +308,8 @@ happen by chance. New samples of the generator have not been searched for copies
 verifies all files.
 )",
                           samples, format_count(result.filtered->kept),
-                          format_count(result.filtered->total - result.filtered->kept)));
+                          format_count(result.filtered->total - result.filtered->kept)),
+              frontend);
   write_atomically(draft.path() / "SHA256SUMS", checksums_of(draft.path()));
   fs::rename(draft.path(), target);
   result.page = fs::path(folder) / "audit.html";
