@@ -171,7 +171,7 @@ FileLock::~FileLock() {
 }
 
 bool is_locked(const std::string& path) {
-  const int file = open(path.c_str(), O_RDONLY | O_CLOEXEC);
+  const int file = open(path.c_str(), O_RDONLY | O_CLOEXEC | O_NONBLOCK);  // A FIFO would wait for a writer.
   const bool taken = file >= 0 && flock(file, LOCK_SH | LOCK_NB) != 0;
   if (file >= 0) close(file);
   return taken;

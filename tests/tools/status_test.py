@@ -131,6 +131,12 @@ class StatusTest(unittest.TestCase):
         os.makedirs("run/status.json")
         self.assertIn("agon status does not describe this run", self.agon(f"{train} --out run"))
         self.assertEqual(json.loads(Path("run/summary.json").read_text())["iterations"], 40)
+        os.remove("diverged/status.lock")
+        os.mkfifo("diverged/status.lock")
+        self.assertEqual(self.status("diverged")["state"], "failed")
+        os.remove("diverged/status.json")
+        Path("diverged/summary.json").write_text('{"privacy":' + "[" * 200_000 + "]" * 200_000 + "}")
+        self.agon("status diverged", code=3)
 
     def test_a_waiting_server_names_its_sites(self):
         serve = f"serve small.toml --sites 2 --listen {self.address} --out run"

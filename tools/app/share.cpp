@@ -28,8 +28,8 @@ void share_generator(const ServeArguments& arguments, const Frontend& frontend) 
                              .interrupted = folder_state(run) != FolderState::kFinished};
   std::set<std::string> members;
   for (const Site& site : served_sites(run)) members.insert(site.metadata.site);
-  for (const nlohmann::json& event : summary.at("events").unchecked())
-    if (event.value("kind", "") == "removed") members.erase(event.value("site", ""));
+  for (const UntrustedJson& event : summary.at("events").list(0, UntrustedJson::kMaxCount))
+    if (event.at("kind").text(100) == "removed" && event.contains("site")) members.erase(event.at("site").text(1000));
   if (!arguments.allow.empty())
     std::erase_if(members, [&](const std::string& name) { return std::ranges::count(arguments.allow, name) == 0; });
   if (members.empty()) fail(ErrorCode::kUsage, "--allow names no site of the run in {}", run);

@@ -156,7 +156,7 @@ json RunStatus::to_json() const {
 RunStatus checkpoint_status(const std::string& folder) try {
   const std::string config = folder + "/config.toml", file = folder + "/summary.json";
   const json settings = parse_toml(read_text(config), config);
-  const json summary = std::filesystem::exists(file) ? json::parse(read_text(file)) : json::object();
+  const json summary = std::filesystem::exists(file) ? parse_untrusted_json(read_text(file)) : json::object();
   RunStatus status;
   status.state = summary.value("interrupted", true) ? "interrupted" : "finished";
   if (const std::string failure = folder + "/failure.txt"; std::filesystem::exists(failure)) {

@@ -200,7 +200,6 @@ void add_serve(CLI::App& program) {
       ->type_name("RUN");
   CLI::Option* share = command->add_flag("--share")->description(
       "Do not train, but send the generator of the run in --out to its sites when they join, until Ctrl-C");
-  for (const char* flag : {"--continue-from", "--resume", "--iterations", "--minutes", "--set"}) share->excludes(flag);
   command
       ->add_option("--late", arguments->late,
                    "Number of sites that may join after the start; each must first register with agon join --check")
@@ -239,6 +238,8 @@ void add_serve(CLI::App& program) {
       "    --cert keys/server.crt --key keys/server.key --ca keys/ca.crt\n"
       "  agon serve --sites 4 --continue-from runs/first --out runs/second --listen 127.0.0.1:7000\n"
       "  agon serve --share --out runs/first --listen 127.0.0.1:7000");
+  for (const char* flag : {"--continue-from", "--resume", "--iterations", "--minutes", "--set", "--metrics"})
+    share->excludes(flag);
   command->callback([=] {
     if (share->count() > 0) return share_generator(*arguments, terminal());
     if (sites->count() == 0) throw CLI::RequiredError("--sites");
