@@ -150,6 +150,8 @@ class Federation:
     def join(self, name, port=None, folder=None, stack=None):
         private = ["--max-epsilon", 1000, "--max-run-epsilon", 1000, "--ledger", f"{name}/ledger"]
         policy = private if PRIVATE[0] in self.settings else ["--trust-server"]
+        for origin in (folder or self.folder).glob(f"{name}/*/origin.json"):  # Each relay has a port of its own.
+            origin.unlink()
         return Agon(stack or self.stack, folder or self.folder, name, "join", f"127.0.0.1:{port or self.port}", "--data",
                     DATA / name, "--name", name, "--out", name, "--device", "cpu", "--threads", 1, *policy)
 
