@@ -142,7 +142,7 @@ agon_component(agon_codecs UNITY FOLDERS datasets/image/codecs)
 include(tools/dev/cmake/data_plugins.cmake)
 include(tools/dev/cmake/protocol.cmake)
 if(AGON_FUZZ)  # the fuzzers need only the parsers
-  target_sources(agon_codecs PRIVATE kernels/runtime/open_plugin.cpp)
+  target_sources(agon_codecs PRIVATE kernels/runtime/log.cpp kernels/runtime/open_plugin.cpp)
   target_compile_definitions(agon_codecs PRIVATE AGON_PLUGIN_ABI="${AGON_PLUGIN_ABI}")
   add_subdirectory(tests/fuzz)
   return()

@@ -2,7 +2,6 @@
 #include "datasets/commands.h"
 
 #include <fmt/ranges.h>
-#include <spdlog/spdlog.h>
 
 #include <algorithm>
 #include <atomic>
@@ -20,6 +19,7 @@
 #include "engine/io/files.h"
 #include "engine/text.h"
 #include "kernels/error.h"
+#include "kernels/runtime/log.h"
 
 namespace agon {
 namespace {
@@ -212,7 +212,7 @@ std::vector<std::string> convert(const std::string& kind, const std::string& sou
     };
   std::vector<std::string> written = pack(destination, source, raw.train, raw.test);
   if (4 * (dark + white) > raw.train.count)
-    spdlog::warn(
+    log_warning(
         "{}: {} of the {} training images are black or white throughout; check --window and --size, and whether "
         "masks are among the images",
         source, dark + white, raw.train.count);

@@ -1,5 +1,4 @@
 // Loads a built-in dataset, a packed file, or any format that a reader recognizes.
-#include <spdlog/spdlog.h>
 #include <algorithm>
 #include <cstring>
 #include <filesystem>
@@ -18,6 +17,7 @@
 #include "engine/io/checksum.h"
 #include "engine/text.h"
 #include "kernels/error.h"
+#include "kernels/runtime/log.h"
 
 namespace agon {
 namespace {
@@ -43,18 +43,18 @@ void warn_about_split(const RawSplit& train, const RawSplit& test) {
   constexpr const char* kAdvice = "provide a test split, or pass --hold-out no";
   const int64_t all = train.count + test.count;
   if (test.count < kMinUsefulHeldOut)
-    spdlog::warn("{}: only {} of its {} images are held out, too few for reliable scores and audits; {}", train.name,
-                 test.count, all, kAdvice);
+    log_warning("{}: only {} of its {} images are held out, too few for reliable scores and audits; {}", train.name,
+                test.count, all, kAdvice);
   else if (4 * test.count > all)
-    spdlog::warn("{} has so few patients or volumes that {} of its {} images are held out; {}", train.name, test.count,
-                 all, kAdvice);
+    log_warning("{} has so few patients or volumes that {} of its {} images are held out; {}", train.name, test.count,
+                all, kAdvice);
   const auto check = [&](const char* kind, const std::vector<int32_t>& trained, const std::vector<int32_t>& held,
                          const std::vector<std::string>& names) {
     std::set<int32_t> lost(held.begin(), held.end());
     for (const int32_t index : trained) lost.erase(index);
     if (!lost.empty())
-      spdlog::warn("{}: all images of the {} \"{}\"{} are held out; {}", train.name, kind, names[*lost.begin()],
-                   lost.size() > 1 ? fmt::format(" and of {} more", lost.size() - 1) : "", kAdvice);
+      log_warning("{}: all images of the {} \"{}\"{} are held out; {}", train.name, kind, names[*lost.begin()],
+                  lost.size() > 1 ? fmt::format(" and of {} more", lost.size() - 1) : "", kAdvice);
   };
   check("class", train.labels, test.labels, train.class_names);
   check("site", train.sites, test.sites, train.site_names);
@@ -113,13 +113,13 @@ DataSource with_options(DataSource source, const std::string& path, const ReadOp
   }
   if (options.window || !(options.labels + options.group_column + options.site_column).empty() ||
       options.mask_threshold || !options.mask_classes.empty())
-    spdlog::warn(
+    log_warning(
         "{} is already converted, so --window, --labels, --mask-classes, --mask-threshold and columns have no effect "
         "on it",
         path);
   if (!changes_samples(train, options)) {
     check_notes_allowed(train.notes(), options, path);
-    for (const std::string& warning : class_warnings(train.class_names())) spdlog::warn("{}: {}", path, warning);
+    for (const std::string& warning : class_warnings(train.class_names())) log_warning("{}: {}", path, warning);
     return source;
   }
   if (train.is_float() && changes_shape(train, options))
@@ -138,8 +138,8 @@ DataSource load_packed(const std::string& path, bool with_test) {
     if (!with_test || unscaled) return source;
     if (source.train.count() * source.train.values_per_item() <= kMaxCopied)
       return in_memory(hold_out_packed(source.train));
-    spdlog::warn("there is no {}, and {} is too large to split automatically: scores are computed on training images",
-                 sibling, path);
+    log_warning("there is no {}, and {} is too large to split automatically: scores are computed on training images",
+                sibling, path);
     return source;
   }
   source.test = rescale(read_packed(sibling), units_of(source.train));
@@ -214,8 +214,8 @@ RawSource hold_out(RawSource source) {
       all.notes.push_back(
           dependence_note("Nothing is held out, but with one more record several images may be", "--hold-out no"));
     if (all.count >= kMinImagesToSplit)
-      spdlog::warn("{} has too few distinct images or patients to hold any out: scores are computed on training images",
-                   all.name);
+      log_warning("{} has too few distinct images or patients to hold any out: scores are computed on training images",
+                  all.name);
     return source;
   }
   // Name all classes now, because the highest label may end up in only one of the splits.

@@ -2,7 +2,6 @@
 #include "datasets/sites.h"
 
 #include <fmt/ranges.h>
-#include <spdlog/spdlog.h>
 #include <algorithm>
 #include <cmath>
 #include <filesystem>
@@ -19,6 +18,7 @@
 #include "datasets/mixed_folder.h"
 #include "engine/text.h"
 #include "kernels/error.h"
+#include "kernels/runtime/log.h"
 
 namespace agon {
 namespace {
@@ -343,8 +343,8 @@ class DifferenceFinder {
       if (classes.empty() && !std::ranges::all_of(part.classes, is_foreground_class))
         classes = class_difference(seen.classes, seen.place, part.classes, place, /*subset_is_fine=*/true);
     }
-    for (const std::string& message : pixels) spdlog::warn("warning: {}", message);
-    if (!classes.empty()) spdlog::warn("warning: {}", classes);
+    for (const std::string& message : pixels) log_warning("warning: {}", message);
+    if (!classes.empty()) log_warning("warning: {}", classes);
     // Parts that agree with an earlier one, and have no other properties, tell nothing new.
     const auto covers = [&](const Part& seen) {
       return seen.classes.size() >= part.classes.size() &&
@@ -490,7 +490,7 @@ Site load_site(const std::string& path, std::string name, ReadOptions options) {
     files = {path};
   } else if (const OtherData other = find_other_data(path, "packed"); !other.message.empty()) {
     if (options.per_record) fail_mixed_folder(path, other);
-    spdlog::warn("warning: {}: {}", path, other.message);
+    log_warning("warning: {}: {}", path, other.message);
   }
   std::vector<Dataset> data;
   for (const std::string& file : files)
@@ -619,15 +619,15 @@ void warn_about_differences(const DataSource& source) {
   const AnnotationInfo& all = source.sites->all().annotations;
   for (const DatasetMetadata& site : source.sites->metadata()) {
     if (site.annotations.mask_values.size() == 1)
-      spdlog::warn(
+      log_warning(
           "warning: all masks of site {} are empty; if its images were not annotated, they teach that what they "
           "show is background",
           site.site);
     std::vector<std::string> lacking = all.attribute_names();
     for (const AnnotationInfo::Attribute& own : site.annotations.attributes) std::erase(lacking, own.name);
     if (!lacking.empty())
-      spdlog::warn("warning: site {} lacks the attributes {:.200}, which are taken as 0 there", site.site,
-                   format_list(lacking));
+      log_warning("warning: site {} lacks the attributes {:.200}, which are taken as 0 there", site.site,
+                  format_list(lacking));
   }
   if (source.train.count() == 0) return;
   const DatasetMetadata evaluation = metadata_of(source.train);
@@ -636,7 +636,7 @@ void warn_about_differences(const DataSource& source) {
   if (const std::string message = class_difference(source.sites->all().classes, "the federation", evaluation.classes,
                                                    "the evaluation data", /*subset_is_fine=*/false);
       !message.empty())
-    spdlog::warn("warning: {}", message);
+    log_warning("warning: {}", message);
 }
 
 }  // namespace agon

@@ -74,7 +74,6 @@ endforeach()
 # Their double-precision references take longer to run than to optimize.
 set_source_files_properties(kernels/matrix_kernels_test.cpp engine/nn/layers_test.cpp PROPERTIES SKIP_PRECOMPILE_HEADERS ON COMPILE_OPTIONS -O3)
 target_sources(cuda_test PRIVATE ${PROJECT_SOURCE_DIR}/kernels/cuda/mixing_plan.cpp)
-target_link_libraries(cuda_test PRIVATE spdlog::spdlog)
 target_link_libraries(stream_test PRIVATE agon_cpu)
 target_link_libraries(nccl_test PRIVATE agon_cuda_emulated)
 add_dependencies(nccl_test agon_nccl_emulated)

@@ -1,5 +1,4 @@
 // Reads checkpoints, see checkpoint.h.
-#include <spdlog/spdlog.h>
 #include <algorithm>
 #include <filesystem>
 #include <limits>
@@ -15,6 +14,7 @@
 #include "engine/comm/communicator.h"
 #include "engine/io/safetensors.h"
 #include "engine/text.h"
+#include "kernels/runtime/log.h"
 
 namespace agon {
 namespace {
@@ -353,7 +353,7 @@ bool read_checkpoint(const std::string& path, const CheckpointTarget& target, st
     return false;
   }
   if (!part_error.empty())
-    spdlog::warn("{}; this site's workers restart with copies of another site's models", part_error);
+    log_warning("{}; this site's workers restart with copies of another site's models", part_error);
   return true;
 }
 

@@ -1,7 +1,5 @@
 #include "algorithms/checkpoint/pretrained.h"
 
-#include <spdlog/spdlog.h>
-
 #include <algorithm>
 #include <cmath>
 #include <cstring>
@@ -16,6 +14,7 @@
 #include "engine/config/toml.h"
 #include "engine/io/files.h"
 #include "engine/text.h"
+#include "kernels/runtime/log.h"
 
 namespace agon {
 namespace {
@@ -240,10 +239,10 @@ void PretrainedWeights::apply() {
     if (!std::ranges::all_of(models, &BatchedModel::on_server)) broadcast_floats(processes, loaded.values);
     for (BatchedModel* model : models) copy_to_replicas(loaded.values, *model);
     if (!context_.world().is_server()) continue;
-    spdlog::info("{}: {}", network.name(), loaded.summary);
-    for (const std::string& warning : loaded.warnings) spdlog::warn("{}: {}", network.name(), warning);
+    log_info("{}: {}", network.name(), loaded.summary);
+    for (const std::string& warning : loaded.warnings) log_warning("{}: {}", network.name(), warning);
     if (context_.privacy())
-      spdlog::warn("{}: epsilon does not cover the data on which the initial weights were trained", network.name());
+      log_warning("{}: epsilon does not cover the data on which the initial weights were trained", network.name());
   }
   loaded_.clear();
 }

@@ -1,6 +1,5 @@
 #include "algorithms/core/aggregation.h"
-
-#include <spdlog/spdlog.h>
+#include "kernels/runtime/log.h"
 
 namespace agon {
 
@@ -19,7 +18,7 @@ RobustAggregation::RobustAggregation(const TrainContext& context, int64_t worker
         options.rule.name, key, aggregation_.tolerate, min_workers(), unit_, workers, unit_);
   if (rule() == Aggregation::Rule::kTrimmedMean && aggregation_.tolerate == 0 && world_.screening() &&
       world_.is_server())
-    spdlog::warn("algorithm.aggregation \"trimmed-mean\" trims nothing; set {} to at least 1", key);
+    log_warning("algorithm.aggregation \"trimmed-mean\" trims nothing; set {} to at least 1", key);
 }
 
 int64_t RobustAggregation::min_workers() const {
@@ -29,7 +28,7 @@ int64_t RobustAggregation::min_workers() const {
 
 Aggregation RobustAggregation::over(int64_t workers) {
   if (workers < min_workers() && !std::exchange(warned_, true) && world_.is_server())
-    spdlog::warn(
+    log_warning(
         "iteration {}: a {} has only {} workers, but robust aggregation needs {} to tolerate {} Byzantine ones; "
         "attacks can now affect the generator",
         world_.iteration(), unit_, workers, min_workers(), aggregation_.tolerate);

@@ -1,7 +1,5 @@
 #include "algorithms/core/context.h"
 
-#include <spdlog/spdlog.h>
-
 #include <algorithm>
 #include <cmath>
 #include <map>
@@ -19,6 +17,7 @@
 #include "engine/nn/torch_layout.h"
 #include "engine/text.h"
 #include "kernels/runtime/counting_device.h"
+#include "kernels/runtime/log.h"
 
 namespace agon {
 namespace {
@@ -333,7 +332,7 @@ void warn_about_capped_counts(const Sites& sites) {
   const std::vector<double> scales = sites.count_scales();
   for (size_t worker = 0; const DatasetMetadata& site : sites.metadata()) {
     if (scales[worker] < 1)
-      spdlog::warn(
+      log_warning(
           "warning: site {} reports over ten times as many samples as the median site; {:.3g}% of them count in "
           "weighted averages and epoch lengths",
           site.site, 100 * scales[worker]);
@@ -506,7 +505,7 @@ void TrainContext::init_shards(const Dataset& data, const Partition& partition,
       unbounded->name);
   // A site with a budget must go on, because the server would learn from a failure what values it has.
   if (!sites_ || !sites_->budget()) fail(ErrorCode::kData, "{}", problem);
-  spdlog::warn("warning: {}. In this run, its values are clipped to [0, 1]", problem);
+  log_warning("warning: {}. In this run, its values are clipped to [0, 1]", problem);
 }
 
 void check_allowed_at_sites(const Settings& settings) {

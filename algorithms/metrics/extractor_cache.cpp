@@ -1,5 +1,4 @@
 // Caches trained feature extractors on disk, so that runs on the same data share one.
-#include <spdlog/spdlog.h>
 #include <unistd.h>
 
 #include <cerrno>
@@ -11,6 +10,7 @@
 #include "engine/io/files.h"
 #include "kernels/error.h"
 #include "kernels/runtime/cache_folder.h"
+#include "kernels/runtime/log.h"
 
 namespace agon {
 namespace {
@@ -60,7 +60,7 @@ FeatureExtractor cached_extractor(std::shared_ptr<Device> device, const DataSour
       if (std::error_code ignored; fs::exists(folder + name, ignored)) try {
           return FeatureExtractor::open(device, folder + name);
         } catch (const Error& error) {
-          spdlog::warn("{}; retraining the feature extractor", error.what());
+          log_warning("{}; retraining the feature extractor", error.what());
         }
     return std::nullopt;
   };
@@ -73,8 +73,8 @@ FeatureExtractor cached_extractor(std::shared_ptr<Device> device, const DataSour
   const std::string path = folder + name, lock = path + ".lock";
   std::optional<FileLock> file_lock(std::in_place, lock, FileLock::IfTaken::kFail);
   if (file_lock->error() == EWOULDBLOCK) {
-    spdlog::warn("waiting for another agon process to train the feature extractor for this dataset (lock file {})",
-                 lock);
+    log_warning("waiting for another agon process to train the feature extractor for this dataset (lock file {})",
+                lock);
     file_lock.emplace(lock, FileLock::IfTaken::kWait);
     if (std::optional<FeatureExtractor> extractor = load_cached()) return std::move(*extractor);
   }
@@ -82,7 +82,7 @@ FeatureExtractor cached_extractor(std::shared_ptr<Device> device, const DataSour
   try {
     extractor.save(path);
   } catch (const Error& error) {
-    spdlog::warn("cannot cache the feature extractor, so the next run will retrain it: {}", error.what());
+    log_warning("cannot cache the feature extractor, so the next run will retrain it: {}", error.what());
   }
   return extractor;
 }

@@ -2,8 +2,6 @@
 // tested on real images, with 10 IID workers and one seed; docs/results/auto.md has the whole search.
 #include "algorithms/presets/auto_config.h"
 
-#include <spdlog/spdlog.h>
-
 #include <algorithm>
 #include <array>
 #include <cmath>
@@ -19,6 +17,7 @@
 #include "algorithms/presets/preset_files.h"
 #include "algorithms/presets/resolve_settings.h"
 #include "engine/config/toml.h"
+#include "kernels/runtime/log.h"
 
 namespace agon {
 
@@ -259,7 +258,7 @@ std::string choose_backbone(const Settings& settings, const Problem& problem) {
   const std::string reason = model_problem(kDefaultBackbone);
   if (reason.empty()) return kDefaultBackbone;
   is_missing = true;
-  spdlog::warn(
+  log_warning(
       "warning: training without a pretrained backbone, with which color samples are much sharper (a Frechet distance "
       "that is lower by a third to three quarters): {}. Name the folder as discriminator.backbone, or set that to "
       "none",

@@ -1,12 +1,12 @@
 #include "algorithms/train/checkpointer.h"
 
-#include <spdlog/spdlog.h>
 #include <algorithm>
 #include <nlohmann/json.hpp>
 #include <vector>
 
 #include "engine/comm/communicator.h"
 #include "kernels/error.h"
+#include "kernels/runtime/log.h"
 
 namespace agon {
 
@@ -38,7 +38,7 @@ void Checkpointer::save(const nlohmann::json& trainer_state, const std::function
 bool Checkpointer::load_latest(const CheckpointTarget& target) {
   std::vector<std::string> damaged;
   latest_ = read_newest_checkpoint(folder_, target, damaged);
-  for (const std::string& reason : damaged) spdlog::warn("skipped a damaged checkpoint: {}", reason);
+  for (const std::string& reason : damaged) log_warning("skipped a damaged checkpoint: {}", reason);
   return !latest_.empty();
 }
 

@@ -1,6 +1,5 @@
 #include "algorithms/train/membership_manager.h"
 
-#include <spdlog/spdlog.h>
 #include <algorithm>
 #include <nlohmann/json.hpp>
 
@@ -8,6 +7,7 @@
 #include "algorithms/core/options.h"
 #include "engine/comm/communicator.h"
 #include "engine/io/checksum.h"
+#include "kernels/runtime/log.h"
 
 namespace agon {
 
@@ -48,8 +48,8 @@ void MembershipManager::report_incidents() {
   const int64_t iteration = context_.world().iteration();
   for (const auto& [worker, kind, detail] : screening->take_incidents()) {
     record({iteration, worker, kind, -1, screening->site_of(worker), detail});
-    spdlog::warn("iteration {}: {} {}; {}", iteration, screening->site_of(worker), detail,
-                 kind == "restarted" ? fmt::format("the models of worker {} are reinitialized", worker) : kind);
+    log_warning("iteration {}: {} {}; {}", iteration, screening->site_of(worker), detail,
+                kind == "restarted" ? fmt::format("the models of worker {} are reinitialized", worker) : kind);
   }
 }
 
@@ -88,7 +88,7 @@ void MembershipManager::review() {
       }
       record(event);
       if (world.is_server() && !is_removed(worker))
-        spdlog::warn("iteration {}: {} {}; removed from the run", event.iteration, event.site, event.detail);
+        log_warning("iteration {}: {} {}; removed from the run", event.iteration, event.site, event.detail);
       screening->record_removal(worker);
       algorithm_.remove_worker(worker);
     } else if (const Replica replica = workers.replica_of(worker); replica && verdicts[worker] == Screening::kRestart) {
@@ -119,8 +119,7 @@ void MembershipManager::apply_schedule() {
     const bool joins = event.kind == "joined";
     const bool is_alive = workers.is_alive(event.worker);
     if (joins && is_alive && world.is_server())
-      spdlog::warn("world.join is ignored at iteration {}: worker {} is already alive", world.iteration(),
-                   event.worker);
+      log_warning("world.join is ignored at iteration {}: worker {} is already alive", world.iteration(), event.worker);
     if (joins == is_alive || workers.alive().empty() || !is_connected(event.worker) || is_removed(event.worker))
       continue;
     if (joins)

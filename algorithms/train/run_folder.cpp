@@ -1,6 +1,5 @@
 #include "algorithms/train/run_folder.h"
 
-#include <spdlog/spdlog.h>
 #include <algorithm>
 #include <cerrno>
 #include <cinttypes>
@@ -22,6 +21,7 @@
 #include "engine/io/files.h"
 #include "engine/text.h"
 #include "kernels/error.h"
+#include "kernels/runtime/log.h"
 
 namespace agon {
 namespace {
@@ -43,7 +43,7 @@ std::vector<json> read_metrics(const std::string& path) {
     if (object.is_object() && object.value("iteration", json()).is_number_integer()) {
       lines.push_back(std::move(object));
     } else if (!text.eof() && warned.insert(fmt::format("{} {}", path, number)).second) {
-      spdlog::warn("line {} of {} is damaged and was skipped", number, path);
+      log_warning("line {} of {} is damaged and was skipped", number, path);
     }
   }
   return lines;

@@ -1,7 +1,5 @@
 #include "algorithms/train/trainer.h"
 
-#include <spdlog/spdlog.h>
-
 #include <algorithm>
 #include <cmath>
 #include <nlohmann/json.hpp>
@@ -24,6 +22,7 @@
 #include "algorithms/train/speed.h"
 #include "algorithms/train/stopwatch.h"
 #include "datasets/held_out.h"
+#include "kernels/runtime/log.h"
 
 namespace agon {
 
@@ -38,7 +37,7 @@ Settings choose_settings(const Settings& open, const DataSource& data, Communica
   const DeviceProperties device = open_device(config_of(settings).run.device, 1)->properties();
   if (const std::string warning = memory_warning(settings, plan_memory(settings, shape, device), device);
       !warning.empty())
-    spdlog::warn("warning: {}", warning);
+    log_warning("warning: {}", warning);
   return settings;
 }
 
@@ -426,7 +425,7 @@ void Trainer::roll_back() {
   }
   impl_->checkpointer.make_overdue();  // The next failure then finds this one in the checkpoint.
   if (inputs.processes->rank() == 0)
-    spdlog::warn("a process failed at iteration {}; rolling back to iteration {}", failed_at, iteration());
+    log_warning("a process failed at iteration {}; rolling back to iteration {}", failed_at, iteration());
 }
 
 Summary Trainer::fit() {

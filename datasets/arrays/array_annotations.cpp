@@ -1,7 +1,6 @@
 #include "datasets/arrays/array_annotations.h"
 
 #include <fmt/ranges.h>
-#include <spdlog/spdlog.h>
 
 #include <cfloat>
 #include <cmath>
@@ -12,6 +11,7 @@
 #include "datasets/formats/parallel.h"
 #include "engine/io/checksum.h"
 #include "kernels/error.h"
+#include "kernels/runtime/log.h"
 
 namespace agon {
 
@@ -49,7 +49,7 @@ void warn_about_mask_channel(const SampleReader& reader, const SampleAxes& axes,
     for (int64_t i = 0; i < area; ++i)
       first.insert(reader.value(n, i)), last.insert(reader.value(n, reader.size() - 1 - i));
   if (first.size() > kFewValues && last.size() > 1 && last.size() <= kFewValues && last.contains(0))
-    spdlog::warn(
+    log_warning(
         "{}: the last channel has only the values {}; if it is a mask, pass --masks last-channel, which keeps "
         "generated masks discrete",
         path, fmt::join(last, ", "));

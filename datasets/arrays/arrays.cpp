@@ -2,7 +2,6 @@
 #include "datasets/arrays/arrays.h"
 
 #include <fmt/ranges.h>
-#include <spdlog/spdlog.h>
 
 #include <algorithm>
 #include <cfloat>
@@ -25,6 +24,7 @@
 #include "engine/io/checksum.h"
 #include "engine/text.h"
 #include "kernels/error.h"
+#include "kernels/runtime/log.h"
 
 namespace agon {
 namespace {
@@ -320,7 +320,7 @@ void survey_values(const std::vector<ArraySplit>& splits, const SampleAxes& axes
                                                  : range_of(pixel_info(notes), "window").value_or(byte_range({}));
   const auto narrow = std::ranges::count_if(ranges, [&](const Window& range) { return uses_little_of(range, window); });
   if (axes.is_image() ? 5 * narrow >= std::ssize(ranges) : uses_little_of(all, window))
-    spdlog::warn(
+    log_warning(
         "{}: {} of {} samples examined cover less than a twelfth of the window {:g}:{:g}, and are nearly uniform; "
         "check "
         "that all have the same units and bit depth, and that the window suits them",

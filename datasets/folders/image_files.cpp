@@ -3,7 +3,6 @@
 #include "datasets/folders/image_files.h"
 
 #include <fmt/ranges.h>
-#include <spdlog/spdlog.h>
 #include <algorithm>
 #include <atomic>
 #include <cmath>
@@ -22,6 +21,7 @@
 #include "engine/io/checksum.h"
 #include "engine/text.h"
 #include "kernels/error.h"
+#include "kernels/runtime/log.h"
 
 namespace agon {
 namespace {
@@ -308,7 +308,7 @@ class ImageSet {
     find_bad_files();
     for (const File& file : files_) {
       if (!file.is_bad()) continue;
-      spdlog::warn("skipped: {}", file.error);
+      log_warning("skipped: {}", file.error);
       listing_.skipped.push_back({file.entry->name, "cannot be decoded"});
     }
     std::erase_if(files_, [](const File& file) { return file.is_bad(); });
@@ -591,7 +591,7 @@ class ImageSet {
     });
     if (examined > 0) set_pixel_info(notes_, "values", values_text(all));
     if (misfits > 0)
-      spdlog::warn(
+      log_warning(
           "{}: {} of {} files examined cover less than a twelfth of the window {}, or lie mostly above it; check that "
           "all have the same units and bit depth, and that the window suits them",
           listing_.name, misfits, examined, window_text(window_));
@@ -665,7 +665,7 @@ class ImageSet {
       for (size_t i = step - 1; i < pixels.size(); i += step) pixels[i] = window_pixel(frame.values[i], {0, 255});
     const auto is_nan = [](float value) { return std::isnan(value); };
     if (std::ranges::any_of(frame.values, is_nan) && !warned_of_nan_.exchange(true))
-      spdlog::warn("{} contains NaN; such values become black, in any file", file.entry->name);
+      log_warning("{} contains NaN; such values become black, in any file", file.entry->name);
     return pixels;
   }
 

@@ -1,5 +1,4 @@
 // Matches the rows of tables to image files, and takes labels, attributes, groups, sites and splits from their columns.
-#include <spdlog/spdlog.h>
 
 #include <algorithm>
 #include <cmath>
@@ -18,6 +17,7 @@
 #include "engine/io/files.h"
 #include "engine/text.h"
 #include "kernels/error.h"
+#include "kernels/runtime/log.h"
 
 namespace agon {
 namespace {
@@ -364,10 +364,10 @@ class RowValues {
            kMaxAttributes, tree_.name, attributes.size(), *attributes.begin());
     listing.attribute_names = {attributes.begin(), attributes.end()};
     for (const std::string& warning : warnings_)
-      if (!listing.is_trial) spdlog::warn("{}", warning);
+      if (!listing.is_trial) log_warning("{}", warning);
     for (const std::string& pair : look_alikes({sites.begin(), sites.end()}))
       if (!listing.is_trial)
-        spdlog::warn("{} in column {} are two sites; spell them alike if they are one", pair, request_.site);
+        log_warning("{} in column {} are two sites; spell them alike if they are one", pair, request_.site);
     std::vector<std::string> notes = notes_;
     if (with_labels) {
       classes.erase("");
@@ -446,8 +446,8 @@ std::vector<std::string> candidate_tables(const Listing& listing) {
 }
 
 void log_not_read(const MatchedTable& table, const std::string& reason) {
-  spdlog::warn("{} was not read: {}. To take labels from it, pass --labels {}:COLUMN{}", table.name, reason, table.path,
-               table.table.columns.empty() ? "" : "; its columns are " + table.column_list());
+  log_warning("{} was not read: {}. To take labels from it, pass --labels {}:COLUMN{}", table.name, reason, table.path,
+              table.table.columns.empty() ? "" : "; its columns are " + table.column_list());
 }
 
 /// Returns why a table that the user did not name is not used; empty if it is.

@@ -1,7 +1,6 @@
 #include "datasets/folders/mask_pairs.h"
 
 #include <fmt/ranges.h>
-#include <spdlog/spdlog.h>
 
 #include <algorithm>
 #include <cmath>
@@ -17,6 +16,7 @@
 #include "engine/io/checksum.h"
 #include "engine/text.h"
 #include "kernels/error.h"
+#include "kernels/runtime/log.h"
 
 namespace agon {
 namespace {
@@ -162,7 +162,7 @@ void read_declared_names(const FileTree& tree, const std::string& path, const Re
   if (!classes.empty() && options.mask_classes.empty() && !options.mask_threshold)
     properties["mask classes"] = names_text(classes);
 } catch (const Error&) {
-  spdlog::warn("warning: {}{} cannot be read as JSON, and is ignored", tree.prefix, path);
+  log_warning("warning: {}{} cannot be read as JSON, and is ignored", tree.prefix, path);
 }
 
 /// Throws Error(kData) for `problems`, unless there are none or they may be skipped.
@@ -172,7 +172,7 @@ void report_unpaired(std::vector<std::string> problems, const std::string& sourc
   std::ranges::sort(problems);
   problems.resize(std::min(count, kShown));
   if (count > kShown) problems.push_back(fmt::format("and {} more", count - kShown));
-  if (count > 0 && options.skip_bad) return spdlog::warn("skipped: {}", fmt::join(problems, "; "));
+  if (count > 0 && options.skip_bad) return log_warning("skipped: {}", fmt::join(problems, "; "));
   if (count > 0)
     fail(ErrorCode::kData,
          "expected one mask of the same size for each image in {}; fix these files, pass --skip-bad to leave them out, "
@@ -448,7 +448,7 @@ void warn_about_unpaired_masks(const ImageFiles& files, const ReadOptions& optio
     } catch (const Error&) {  // Reading the images reports it.
     }
   if (4 * std::min(images, masks.size()) >= sample.size())
-    spdlog::warn(
+    log_warning(
         "warning: many files look like segmentation masks, such as {}, but are read as images; {}, or pass --masks "
         "none if they are images",
         masks.front(), kPatternAdvice);
@@ -489,7 +489,7 @@ RawSource read_mask_pairs(ImageFiles files, const ReadOptions& options) {
   report_unpaired(std::move(problems), files.name, files.train.empty() ? ReadOptions() : options);
 
   if (!displaced.empty())
-    spdlog::warn(
+    log_warning(
         "warning: {} masks, such as {}, have another spacing or origin than their images; they are matched voxel by "
         "voxel, so check them with agon data preview",
         displaced.size(), displaced.front());

@@ -1,13 +1,13 @@
 // Parallel passes over a dataset.
 #include "datasets/formats/parallel.h"
 
-#include <spdlog/spdlog.h>
 #include <algorithm>
 #include <exception>
 #include <thread>
 #include <vector>
 
 #include "kernels/available_cores.h"
+#include "kernels/runtime/log.h"
 
 namespace agon {
 
@@ -26,7 +26,7 @@ void ParallelPass::run(int64_t count, const std::function<void(int64_t index)>& 
     const int64_t done = ++done_;
     const auto now = std::chrono::steady_clock::now();
     if (auto last = last_logged_.load(); now - last >= kLogEvery && last_logged_.compare_exchange_strong(last, now))
-      spdlog::info("{}: {} of {} ({}%)", action_, done, total_, 100 * done / total_);
+      log_info("{}: {} of {} ({}%)", action_, done, total_, 100 * done / total_);
   };
   const auto take_runs = [&] {
     try {

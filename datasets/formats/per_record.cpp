@@ -1,10 +1,10 @@
 #include "datasets/formats/per_record.h"
 
 #include <fmt/ranges.h>
-#include <spdlog/spdlog.h>
 
 #include "datasets/formats/window.h"
 #include "kernels/error.h"
+#include "kernels/runtime/log.h"
 
 namespace agon {
 namespace {
@@ -42,7 +42,7 @@ void check_per_record(const std::vector<std::string>& notes, const std::string& 
 
 void log_privacy_caveats(const std::vector<std::string>& notes, const std::string& source) {
   for (const std::string& note : notes)
-    if (note.starts_with(kCaveatMark)) spdlog::warn("warning: {}: {}", source, note);
+    if (note.starts_with(kCaveatMark)) log_warning("warning: {}: {}", source, note);
 }
 
 }  // namespace agon

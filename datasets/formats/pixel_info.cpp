@@ -1,7 +1,6 @@
 #include "datasets/formats/pixel_info.h"
 
 #include <fmt/ranges.h>
-#include <spdlog/spdlog.h>
 
 #include <algorithm>
 #include <cmath>
@@ -9,6 +8,7 @@
 #include "datasets/image/image.h"
 #include "engine/io/checksum.h"
 #include "engine/text.h"
+#include "kernels/runtime/log.h"
 
 namespace agon {
 namespace {
@@ -176,7 +176,7 @@ std::vector<std::string> pixel_differences(const PixelInfo& one, const std::stri
 void warn_about_pixels(const PixelInfo& one, const std::string& one_place, const PixelInfo& other,
                        const std::string& other_place) {
   for (const std::string& message : pixel_differences(one, one_place, other, other_place))
-    spdlog::warn("warning: {}", message);
+    log_warning("warning: {}", message);
 }
 
 }  // namespace agon

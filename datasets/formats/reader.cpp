@@ -2,7 +2,6 @@
 #include "datasets/formats/reader.h"
 
 #include <fmt/ranges.h>
-#include <spdlog/spdlog.h>
 #include <unistd.h>
 #include <algorithm>
 #include <cmath>
@@ -22,6 +21,7 @@
 #include "engine/io/checksum.h"
 #include "engine/text.h"
 #include "kernels/error.h"
+#include "kernels/runtime/log.h"
 
 namespace agon {
 namespace {
@@ -155,12 +155,12 @@ std::string skipped_count(size_t count, const std::string& reason) {
 /// Warns about classes that are probably not what the user means.
 void warn_about_classes(const RawSource& source) {
   const RawSplit& train = source.train;
-  for (const std::string& warning : class_warnings(train.class_names)) spdlog::warn("{}: {}", train.name, warning);
+  for (const std::string& warning : class_warnings(train.class_names)) log_warning("{}: {}", train.name, warning);
   if (!source.test || train.labels.empty()) return;
   const std::set<int32_t> trained(train.labels.begin(), train.labels.end());
   const auto unseen = std::ranges::find_if(source.test->labels, [&](int32_t one) { return !trained.contains(one); });
   if (unseen != source.test->labels.end())
-    spdlog::warn(
+    log_warning(
         "{}: class \"{}\" is only in the test split; check that both splits name and number their classes alike",
         train.name, *unseen < std::ssize(train.class_names) ? train.class_names[*unseen] : std::to_string(*unseen));
 }
@@ -169,12 +169,12 @@ void warn_about_classes(const RawSource& source) {
 void log_report(const RawSource& source) {
   constexpr size_t kMaxNames = 5;
   for (const std::string& note : source.train.notes)
-    if (!is_privacy_note(note) && !is_pixel_note(note)) spdlog::warn("{}: {}", source.train.name, note);
+    if (!is_privacy_note(note) && !is_pixel_note(note)) log_warning("{}: {}", source.train.name, note);
   for (auto& [reason, names] : by_reason(source.skipped)) {
     const size_t count = names.size();
     names.resize(std::min(count, kMaxNames));
     if (count > kMaxNames) names.push_back(fmt::format("{} more, which agon data info lists", count - kMaxNames));
-    spdlog::warn("{}: {}: {}", source.train.name, skipped_count(count, reason), format_list(names));
+    log_warning("{}: {}: {}", source.train.name, skipped_count(count, reason), format_list(names));
   }
 }
 
@@ -353,7 +353,7 @@ RawSource read_raw(const Reader& reader, const std::filesystem::path& path, cons
       fail(ErrorCode::kUsage, "expected a size from 1 to {} pixels, got {}", kMaxImageSide, side);
   RawSource source = readable([&] { return reader.read(path, options); });
   if (const OtherData other = readable([&] { return find_other_data(path, reader.kind); }); !other.message.empty()) {
-    spdlog::warn("warning: {}: {}", path.string(), other.message);
+    log_warning("warning: {}: {}", path.string(), other.message);
     source.train.notes.push_back(mixed_folder_note());
   }
   for (RawSplit* split : source.splits())

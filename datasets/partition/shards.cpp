@@ -1,12 +1,11 @@
 #include "datasets/partition/shards.h"
 
-#include <spdlog/spdlog.h>
-
 #include <algorithm>
 #include <cmath>
 #include <numeric>
 
 #include "datasets/formats/masks.h"
+#include "kernels/runtime/log.h"
 
 namespace agon {
 namespace {
@@ -131,7 +130,7 @@ void Shards::cache_features(int64_t replicas, const Extractor& extract) {
   std::ranges::sort(cached_);
   cached_.erase(std::unique(cached_.begin(), cached_.end()), cached_.end());
   const int64_t count = std::ssize(cached_);
-  spdlog::info("computing the frozen features of {} samples", count);
+  log_info("computing the frozen features of {} samples", count);
 
   std::vector<int64_t> offsets(count + 1);  // of shards with one sample each
   std::iota(offsets.begin(), offsets.end(), 0);

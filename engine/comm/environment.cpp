@@ -2,13 +2,14 @@
 #include "engine/comm/environment.h"
 
 #include <fcntl.h>
-#include <spdlog/spdlog.h>
 #include <sys/file.h>
 #include <unistd.h>
 
 #include <algorithm>
 #include <cstdlib>
 #include <set>
+
+#include "kernels/runtime/log.h"
 
 namespace agon {
 namespace {
@@ -46,13 +47,13 @@ bool started_by_srun() {
 void warn_of_unused_tasks() {
   const int64_t allocated = env_number("SLURM_NTASKS", 1), started = env_number("SLURM_STEP_NUM_TASKS", allocated);
   if (!started_by_srun() && allocated > 1)
-    spdlog::warn(
+    log_warning(
         "training in one process: the SLURM job has {} tasks, but agon was not started by srun; to use them all, "
         "export MASTER_ADDR and MASTER_PORT and run srun agon train ...",
         allocated);
   else if (started > 1 && env_number("SLURM_PROCID", 0) == 0)
-    spdlog::warn("each of srun's {} tasks trains on its own; for a single run, export MASTER_ADDR and MASTER_PORT",
-                 started);
+    log_warning("each of srun's {} tasks trains on its own; for a single run, export MASTER_ADDR and MASTER_PORT",
+                started);
 }
 
 }  // namespace

@@ -1,11 +1,10 @@
 // Transport selection, and the transport that stages device memory on the host.
 #include "engine/comm/transport.h"
 
-#include <spdlog/spdlog.h>
-
 #include <algorithm>
 
 #include "engine/comm/relay.h"
+#include "kernels/runtime/log.h"
 #include "kernels/runtime/plugin.h"
 
 namespace agon {
@@ -147,7 +146,7 @@ std::shared_ptr<Transport> open_transport(const std::string& kind, std::shared_p
   if (!obstacle.empty() && kind == "nccl")
     fail(ErrorCode::kUsage, "world.transport is \"nccl\", but {}; to do without NCCL, set it to \"host\"", obstacle);
   if (!obstacle.empty() && queue && processes->rank() == 0)
-    spdlog::warn("sending tensors through host memory instead of NCCL, because {}", obstacle);
+    log_warning("sending tensors through host memory instead of NCCL, because {}", obstacle);
   return host_transport(device, processes);
 }
 

@@ -2,8 +2,6 @@
 // floating-point key is always a double, so that a round trip through TOML is bitwise identical.
 #include "engine/config/settings.h"
 
-#include <spdlog/spdlog.h>
-
 #include <algorithm>
 #include <cmath>
 #include <map>
@@ -14,6 +12,7 @@
 #include "engine/config/toml.h"
 #include "engine/text.h"
 #include "kernels/error.h"
+#include "kernels/runtime/log.h"
 
 namespace agon {
 namespace {
@@ -167,7 +166,7 @@ struct Settings::Impl {
       static std::set<std::string> warned;  // A sweep applies the same settings to each of its runs.
       const std::string text = fmt::format("{} has no effect here and is ignored ({})", key, where);
       const std::lock_guard lock(guard);
-      if (warned.insert(text).second) spdlog::warn(text);
+      if (warned.insert(text).second) log_warning("{}", text);
       return;
     }
     if (!values.contains(key)) unknown(key, where);

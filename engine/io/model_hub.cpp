@@ -4,7 +4,6 @@
 
 #include <fcntl.h>
 #include <spawn.h>
-#include <spdlog/spdlog.h>
 #include <sys/stat.h>
 #include <sys/wait.h>
 #include <unistd.h>
@@ -21,6 +20,7 @@
 #include "engine/text.h"
 #include "kernels/error.h"
 #include "kernels/runtime/cache_folder.h"
+#include "kernels/runtime/log.h"
 
 namespace agon {
 namespace {
@@ -146,7 +146,7 @@ class CachedModel {
   }
 
   void download_all() {
-    spdlog::warn("downloading {}{} into {}", name_, model_source() ? " from the server" : "", folder_);
+    log_warning("downloading {}{} into {}", name_, model_source() ? " from the server" : "", folder_);
     if (model_source()) return receive(kConfig, pin_.config), receive(kWeights, pin_.weights);
     if (!is_hex(revision_, 40)) revision_ = "main";
     download(kConfig, pin_.config);

@@ -1,6 +1,5 @@
 // Opens devices by name: the built-in CPU backend and GPU plugins.
 #include <dlfcn.h>
-#include <spdlog/spdlog.h>
 
 #include <algorithm>
 #include <charconv>
@@ -10,6 +9,7 @@
 
 #include "kernels/cpu/open.h"
 #include "kernels/error.h"
+#include "kernels/runtime/log.h"
 #include "kernels/runtime/missing_driver.h"
 #include "kernels/runtime/plugin.h"
 
@@ -89,7 +89,7 @@ std::shared_ptr<Device> open_best(int threads) {
     reason = error.what();
   }
   static std::once_flag warned;
-  std::call_once(warned, [&] { spdlog::warn("falling back to the CPU: {}", reason); });
+  std::call_once(warned, [&] { log_warning("falling back to the CPU: {}", reason); });
   return cpu::open(threads);
 }
 

@@ -1,5 +1,4 @@
 // Attacks of one site on the others, in every algorithm. Ranks are threads, and the attacker rewrites its messages.
-#include <spdlog/spdlog.h>
 
 #include <bit>
 #include <cmath>
@@ -10,6 +9,7 @@
 #include "datasets/sites.h"
 #include "engine/comm/threads.h"
 #include "engine/io/safetensors.h"
+#include "kernels/runtime/log.h"
 #include "tests/support/refused.h"
 #include "tests/support/training.h"
 
@@ -149,7 +149,7 @@ const std::set<std::string> kAttacker = {"a"}, kNobody = {};
 
 class Screened : public testing::Test {
  protected:
-  void SetUp() override { spdlog::set_level(spdlog::level::err); }
+  void SetUp() override { raise_log_level(LogLevel::kError); }
 };
 
 struct Row {

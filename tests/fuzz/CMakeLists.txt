@@ -8,7 +8,7 @@ if(TARGET agon_wire)  # the protocol's handlers, without gRPC
   set_target_properties(protocol_handlers PROPERTIES UNITY_BUILD ON)
   target_compile_options(protocol_handlers PRIVATE -fsanitize=undefined -fno-sanitize-recover=undefined)
   target_link_options(protocol_handlers INTERFACE -fsanitize=undefined)
-  target_link_libraries(protocol_handlers PUBLIC agon agon_wire spdlog::spdlog)
+  target_link_libraries(protocol_handlers PUBLIC agon agon_wire)
 else()
   list(FILTER AGON_FUZZ_SOURCES EXCLUDE REGEX /hostile_)
 endif()

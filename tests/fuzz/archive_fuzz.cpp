@@ -1,5 +1,4 @@
 // libFuzzer target: any bytes as a zip or tar archive of images, whose members are listed, labeled and read.
-#include <spdlog/spdlog.h>
 #include <sys/mman.h>
 #include <unistd.h>
 
@@ -9,11 +8,12 @@
 
 #include "datasets/folders/listing.h"
 #include "kernels/error.h"
+#include "kernels/runtime/log.h"
 
 extern "C" int LLVMFuzzerTestOneInput(const uint8_t* data, size_t size) {
   static const int file = memfd_create("archive", 0);
   if (ftruncate(file, 0) != 0 || pwrite(file, data, size, 0) != static_cast<ssize_t>(size)) std::abort();
-  spdlog::set_level(spdlog::level::off);
+  agon::raise_log_level(agon::LogLevel::kOff);
   try {
     const agon::FileTree tree = agon::open_file_tree(fmt::format("/proc/self/fd/{}", file));
     for (const agon::FileTree::File& member : tree.files) {

@@ -1,8 +1,8 @@
 // libFuzzer target: any frames, silences and reconnections of two sites in a run with rank 0 and an honest site. The
 // honest site must never be removed, and neither it nor rank 0 may get a frame that violates the protocol.
-#include <spdlog/spdlog.h>
 
 #include "engine/comm/grpc/coordinator.h"
+#include "kernels/runtime/log.h"
 #include "tests/fuzz/frames.h"
 
 namespace agon {
@@ -146,7 +146,7 @@ void run(FrameSource source) {
 }  // namespace agon
 
 extern "C" int LLVMFuzzerTestOneInput(const uint8_t* data, size_t size) {
-  spdlog::set_level(spdlog::level::off);
+  agon::raise_log_level(agon::LogLevel::kOff);
   agon::run({data, size});
   return 0;
 }

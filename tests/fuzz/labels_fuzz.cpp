@@ -1,15 +1,15 @@
 // libFuzzer target: any bytes as a table of labels beside a few images. The first byte selects the format and options.
-#include <spdlog/spdlog.h>
 
 #include <cstddef>
 #include <cstdint>
 
 #include "datasets/folders/listing.h"
 #include "kernels/error.h"
+#include "kernels/runtime/log.h"
 
 extern "C" int LLVMFuzzerTestOneInput(const uint8_t* data, size_t size) {
   if (size == 0) return 0;
-  spdlog::set_level(spdlog::level::off);
+  agon::raise_log_level(agon::LogLevel::kOff);
   const char* const names[] = {"labels.csv", "metadata.jsonl", "dataset.json", "a/metadata.csv"};
   const std::string name = names[data[0] & 3];
   const agon::FileTree tree{.files = {{"a/1.png"}, {"a/2.png"}, {"b/2.png"}, {"b/3.png"}, {name}},

@@ -1,8 +1,6 @@
 // Tests the CUDA runtime on the emulated device: plugins, graphs, memory, autotuning and device failures.
 #include <dlfcn.h>
 #include <gtest/gtest.h>
-#include <spdlog/sinks/stdout_sinks.h>
-#include <spdlog/spdlog.h>
 
 #include <cmath>
 #include <cstdlib>
@@ -13,6 +11,7 @@
 #include "algorithms/presets/presets.h"
 #include "kernels/cuda/mixing_plan.h"
 #include "kernels/error.h"
+#include "kernels/runtime/log.h"
 #include "kernels/runtime/missing_driver.h"
 #include "kernels/runtime/plugin.h"
 #include "tests/kernels/cuda_emulation/control.h"
@@ -211,7 +210,7 @@ TEST_F(PluginTest, FindsVendorLibrariesInTheToolkit) {
 TEST_F(PluginTest, AutoWarnsWhenTheGpuIsUnusable) {
   if (dlopen("libcuda.so.1", RTLD_LAZY)) GTEST_SKIP() << "this machine has an NVIDIA driver";
   GTEST_FLAG_SET(death_test_style, "threadsafe");  // in a new process
-  spdlog::set_default_logger(spdlog::stderr_logger_mt("agon"));
+  log_to_stderr("agon");
   EXPECT_EXIT(open_auto_with("libagon_cuda_stale.so", 0), testing::ExitedWithCode(0),
               "falling back to the CPU: .*was built for agon 0.0.1");
   EXPECT_EXIT(open_auto_with("libagon_cuda_emulated.so", 46), testing::ExitedWithCode(0),

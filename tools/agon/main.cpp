@@ -2,8 +2,6 @@
 // (0 success, 2 invalid usage or configuration, 3 invalid or missing data, 4 the run failed, 5 an audit reached
 // --fail-on).
 #include <fcntl.h>
-#include <spdlog/sinks/stdout_color_sinks.h>
-#include <spdlog/spdlog.h>
 #include <sys/prctl.h>
 #include <sys/stat.h>
 #include <unistd.h>
@@ -22,6 +20,7 @@
 #include "engine/comm/communicator.h"
 #include "engine/comm/environment.h"
 #include "kernels/error.h"
+#include "kernels/runtime/log.h"
 #include "tools/agon/commands/program.h"
 #include "tools/agon/commands/terminal.h"
 #include "tools/app/errors.h"
@@ -108,11 +107,10 @@ int main(int count, char** values) {
   std::signal(SIGBUS, agon::cli::on_bus_error);
   std::signal(SIGCHLD, SIG_DFL);  // An inherited SIG_IGN would make waitpid() lose exit statuses.
   // Progress and warnings go to stderr: stdout is for results.
-  spdlog::set_default_logger(spdlog::stderr_color_mt("agon"));
-  spdlog::set_pattern("agon: %v");
+  agon::log_to_stderr("agon");
   try {
     if (!agon::cli::is_distributed_command(count, values)) agon::set_communicator(agon::local_communicator());
-    if (agon::communicator()->rank() != 0) spdlog::set_level(spdlog::level::off);  // Only rank 0 logs.
+    if (agon::communicator()->rank() != 0) agon::raise_log_level(agon::LogLevel::kOff);  // Only rank 0 logs.
     const int code = agon::cli::run_and_print(count, values);
     std::signal(SIGTERM, SIG_IGN);  // A launcher may send it during a slow shutdown.
     if (agon::communicator()->rank() == 0) agon::report_exit_code(code);

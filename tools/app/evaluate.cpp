@@ -1,6 +1,5 @@
 #include "tools/app/evaluate.h"
 
-#include <spdlog/spdlog.h>
 #include <algorithm>
 #include <cmath>
 #include <filesystem>
@@ -18,6 +17,7 @@
 #include "datasets/read_options.h"
 #include "engine/io/files.h"
 #include "engine/text.h"
+#include "kernels/runtime/log.h"
 #include "tools/app/audit_data.h"
 #include "tools/app/errors.h"
 #include "tools/app/progress.h"
@@ -60,7 +60,7 @@ void warn_about_other_data(const std::string& run, const GeneratorSpec& spec, co
   if (const std::string message = class_difference(spec.class_names, "the generator", real.class_names(), real.name(),
                                                    /*subset_is_fine=*/false);
       !message.empty())
-    spdlog::warn("warning: {}", message);
+    log_warning("warning: {}", message);
 }
 
 /// Holds the statistics of real features in the format of pytorch-fid.

@@ -1,7 +1,5 @@
 #include "tools/app/samples.h"
 
-#include <spdlog/spdlog.h>
-
 #include <algorithm>
 #include <filesystem>
 #include <set>
@@ -15,6 +13,7 @@
 #include "datasets/held_out.h"
 #include "datasets/image/image.h"
 #include "engine/io/safetensors.h"
+#include "kernels/runtime/log.h"
 #include "tools/app/sources.h"
 
 namespace agon::app {
@@ -54,8 +53,8 @@ Dataset as_pixels(const Dataset& samples, const std::optional<Window>& real_wind
   // Bright images in [-1, 1] have no negative values, so a minority suffices.
   const Window window = is_real ? *real_window : is_wide ? Window{0, 255} : Window{10 * negative > count ? -1. : 0., 1};
   const std::string choice = fmt::format("{:g} is taken as black and {:g} as white", window.low, window.high);
-  spdlog::warn("{} holds floats from {:g} to {:g}; {}", samples.name(), std::ranges::min(values),
-               std::ranges::max(values), choice);
+  log_warning("{} holds floats from {:g} to {:g}; {}", samples.name(), std::ranges::min(values),
+              std::ranges::max(values), choice);
   if (doubts &&
       ((large > 0 && small > 0) || (is_wide ? beyond > 0 && !is_real : negative > 0 && 2 * negative <= count)))
     doubts->push_back(fmt::format(
@@ -96,8 +95,8 @@ void note_unread_samples(const std::string& path, const RawSource& raw, std::vec
     }
   std::erase_if(unread, [](const SkippedFile& file) { return !may_hold_images(file.name); });
   if (!unread.empty()) {
-    spdlog::warn("{} was not audited ({}){}", unread.front().name, unread.front().reason,
-                 unread.size() > 1 ? fmt::format(", nor were {} more files", unread.size() - 1) : "");
+    log_warning("{} was not audited ({}){}", unread.front().name, unread.front().reason,
+                unread.size() > 1 ? fmt::format(", nor were {} more files", unread.size() - 1) : "");
     doubts.push_back(
         fmt::format("Files among the samples that may hold images were not audited: {}. Remove them, or "
                     "audit them on their own.",
@@ -108,7 +107,7 @@ void note_unread_samples(const std::string& path, const RawSource& raw, std::vec
         fmt::format("{} more samples form a test split, which was not audited. Audit it on its own.", raw.test->count));
   for (const std::string& note : raw.train.notes) {
     const auto has = [&](const char* text) { return note.find(text) != note.npos; };
-    if (!is_privacy_note(note) && !is_pixel_note(note)) spdlog::warn("{}: {}", path, note);
+    if (!is_privacy_note(note) && !is_pixel_note(note)) log_warning("{}: {}", path, note);
     if (note.starts_with("Not used: ") && (!note.starts_with("Not used: \"provenance\" (strings") || has(" and ")))
       doubts.push_back(
           "The samples come with other arrays, which were not audited. Remove them, or audit them on their own.");

@@ -1,7 +1,5 @@
 // agon-bench: microbenchmarks of the device operations, at the shapes of the papers' networks, on every device found.
 #include <fmt/format.h>
-#include <spdlog/sinks/stdout_color_sinks.h>
-#include <spdlog/spdlog.h>
 
 #include <CLI/CLI.hpp>
 #include <algorithm>
@@ -10,6 +8,7 @@
 #include <string_view>
 
 #include "kernels/error.h"
+#include "kernels/runtime/log.h"
 #include "tools/bench/bench.h"
 
 namespace agon::bench {
@@ -150,8 +149,7 @@ int run(int argc, char** argv) {
 
 int main(int argc, char** argv) {
   // Warnings go to stderr, because stdout is for results.
-  spdlog::set_default_logger(spdlog::stderr_color_mt("agon-bench"));
-  spdlog::set_pattern("agon-bench: %v");
+  agon::log_to_stderr("agon-bench");
   try {
     return agon::bench::run(argc, argv);
   } catch (const agon::Error& error) {

@@ -1,9 +1,10 @@
 #include "engine/comm/grpc/coordinator.h"
 
 #include <fmt/ranges.h>
-#include <spdlog/spdlog.h>
 
 #include <cmath>
+
+#include "kernels/runtime/log.h"
 
 namespace agon {
 namespace {
@@ -85,7 +86,7 @@ void Coordinator::on_close(const PeerPtr& peer) {
   const auto is_responsive = [&](const PeerPtr& other) { return other != peer && other->last_seen > resumed_at_; };
   if (launched_ && peer->rank >= 0 && !done_ && !stopping_ && overslept_ && now_ - resumed_at_ < Seconds(2) &&
       std::ranges::none_of(peers_, is_responsive)) {  // unlike sites, launched ranks do not reconnect
-    spdlog::error(
+    log_error(
         "the server (rank 0) was suspended for too long and all other ranks have exited; restart the run with "
         "--resume");
     abort(static_cast<int>(ErrorCode::kRun));
@@ -263,8 +264,8 @@ void Coordinator::check_stalls(Seconds elapsed) {
     if (has_moved) peer->stalled = {};
     if (peer->rank < 0 || !holds_up(*peer)) continue;
     if (peer->stalled < kStallWarning && peer->stalled + elapsed >= kStallWarning)
-      spdlog::warn("waiting for \"{}\", which is connected but has held up the run for {} s", peer->name,
-                   kStallWarning.count());
+      log_warning("waiting for \"{}\", which is connected but has held up the run for {} s", peer->name,
+                  kStallWarning.count());
     peer->stalled += elapsed;
   }
   for (const PeerPtr& peer : std::vector(peers_))
@@ -506,7 +507,7 @@ void Coordinator::revoke(const PeerPtr& peer) {
   const auto lock = enter();
   if (!peer->connected) return;
   if (is_stranger(peer)) return refuse(peer, "its certificate has been revoked");
-  spdlog::warn("removed \"{}\" because its certificate has been revoked", peer->name);
+  log_warning("removed \"{}\" because its certificate has been revoked", peer->name);
   remove(peer, "uses a certificate that has been revoked", ErrorCode::kUsage);
 }
 
@@ -552,8 +553,8 @@ void Coordinator::stop() {
 
 void Coordinator::refuse(PeerPtr peer, const std::string& reason, ErrorCode code, const char* prefix) {
   if (audit("refused", *peer, {{"reason", reason}}))
-    spdlog::warn("rejected {}: {}", peer->name.empty() ? "the peer at " + peer->address : '"' + peer->name + '"',
-                 reason);
+    log_warning("rejected {}: {}", peer->name.empty() ? "the peer at " + peer->address : '"' + peer->name + '"',
+                reason);
   peer->sink->close({code, prefix + reason});
   disconnect(peer, "was refused");
 }
@@ -570,7 +571,7 @@ void Coordinator::penalize(PeerPtr peer, const std::string& reason) {
   peer->admitted_at = now_;  // this connection makes up for nothing
   peer->stalled = {};
   const bool banned = ++(*options_.address.conduct)[peer->name].offenses >= kMaxOffenses;
-  spdlog::warn("{} \"{}\" because it {}", banned ? "banned" : "removed", peer->name, reason);
+  log_warning("{} \"{}\" because it {}", banned ? "banned" : "removed", peer->name, reason);
   remove(peer, reason, banned ? ErrorCode::kUsage : ErrorCode::kRun);
 }
 
@@ -614,7 +615,7 @@ void Coordinator::cancel_rejoins() {
 
 void Coordinator::announce_failure(const Peer& peer, const std::string& reason) {
   if (!fault_tolerant_) {
-    spdlog::error("\"{}\" {} before training started", peer.name, reason);
+    log_error("\"{}\" {} before training started", peer.name, reason);
     if (launched_) return abort(static_cast<int>(ErrorCode::kRun));
     return root_->sink->send(failure_frame());  // rank 0 restarts the rendezvous, and all sites join again
   }
@@ -637,7 +638,7 @@ void Coordinator::charge_departure(const Peer& peer) {
   if (conduct.stalled > options_.address.stall_timeout) {
     conduct.stalled = 0;
     const bool banned = ++conduct.offenses >= kMaxOffenses;
-    spdlog::warn("\"{}\" has repeatedly held up the run and then left{}", peer.name, banned ? ", and is banned" : "");
+    log_warning("\"{}\" has repeatedly held up the run and then left{}", peer.name, banned ? ", and is banned" : "");
     audit("removed", peer, {{"reason", "repeatedly held up the run and then left"}, {"banned", banned}});
     if (banned) return;
   }
@@ -653,14 +654,14 @@ void Coordinator::charge_departure(const Peer& peer) {
   const std::string reason = fmt::format("has left the run {} times in quick succession", count);
   if (count >= kMaxInterruptions) {
     conduct.offenses = kMaxOffenses;
-    spdlog::warn("banned \"{}\" because it {}", peer.name, reason);
+    log_warning("banned \"{}\" because it {}", peer.name, reason);
     audit("banned", peer, {{"reason", reason}});
     return;
   }
   const Seconds backoff(std::ldexp(options_.address.rejoin_delay, count - 2));
   conduct.backoff_end = now_ + std::chrono::duration_cast<Time::duration>(backoff);
   if (audit("backoff", peer, {{"reason", reason}, {"seconds", backoff.count()}}))
-    spdlog::warn("\"{}\" {}, and may rejoin in {:g} s", peer.name, reason, backoff.count());
+    log_warning("\"{}\" {}, and may rejoin in {:g} s", peer.name, reason, backoff.count());
 }
 
 // Counts per certificate, so that one peer's flood hides no events of another.

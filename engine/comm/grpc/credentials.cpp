@@ -3,7 +3,6 @@
 #include <grpc/support/log.h>
 #include <grpcpp/create_channel.h>
 #include <grpcpp/security/credentials.h>
-#include <spdlog/spdlog.h>
 
 #ifdef AGON_GRPC_LOGS_WITH_ABSEIL
 #include <absl/log/globals.h>
@@ -20,6 +19,7 @@
 
 #include "engine/comm/grpc/rate_limit.h"
 #include "engine/io/files.h"
+#include "kernels/runtime/log.h"
 
 namespace agon {
 namespace {
@@ -91,8 +91,8 @@ struct HandshakeFailures {
     nlohmann::json fields = {{"reason", "the TLS handshake failed: " + peer.refusal},
                              {"omitted_before", std::exchange(quota.omitted, 0)}};
     if (peer.is_revoked) fields.update({{"peer", peer.common_name}, {"fingerprint", peer.fingerprint}});
-    spdlog::warn("rejected {}, whose TLS handshake failed: {}",
-                 peer.is_revoked ? '"' + peer_text(peer.common_name) + '"' : "an unauthenticated peer", peer.refusal);
+    log_warning("rejected {}, whose TLS handshake failed: {}",
+                peer.is_revoked ? '"' + peer_text(peer.common_name) + '"' : "an unauthenticated peer", peer.refusal);
     log->write("refused", fields);
   }
 

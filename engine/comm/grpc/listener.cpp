@@ -5,7 +5,6 @@
 #include <netdb.h>
 #include <netinet/tcp.h>
 #include <poll.h>
-#include <spdlog/spdlog.h>
 #include <sys/resource.h>
 #include <unistd.h>
 
@@ -14,6 +13,7 @@
 #include <system_error>
 
 #include "engine/comm/tls/socket.h"
+#include "kernels/runtime/log.h"
 
 namespace agon {
 namespace {
@@ -123,7 +123,7 @@ void Listener::poll_once() {
     if (file->revents != 0) accept_from(file->fd);
 
   if (dropped_ == 0 || !log_limit_.try_take(now)) return;
-  spdlog::warn("closed {} idle connection{}, the last from {}", dropped_, dropped_ == 1 ? "" : "s", last_dropped_);
+  log_warning("closed {} idle connection{}, the last from {}", dropped_, dropped_ == 1 ? "" : "s", last_dropped_);
   log_.write("idle", {{"count", std::exchange(dropped_, 0)}, {"address", last_dropped_}});
 }
 

@@ -2,7 +2,6 @@
 #include <grpcpp/generic/async_generic_service.h>
 #include <grpcpp/generic/generic_stub.h>
 #include <grpcpp/grpcpp.h>
-#include <spdlog/spdlog.h>
 #include <sys/stat.h>
 
 #include <thread>
@@ -13,6 +12,7 @@
 #include "engine/comm/grpc/credentials.h"
 #include "engine/comm/grpc/listener.h"
 #include "engine/comm/grpc/stream.h"
+#include "kernels/runtime/log.h"
 
 namespace agon {
 namespace {
@@ -295,8 +295,8 @@ class RemoteClient final
     const int backoff = frame.backoff();
     Client::on_frame(std::move(frame));
     if (backoff > 0 && is_open())
-      spdlog::warn("this site has left the run repeatedly, so the server readmits it in {} s; check the network",
-                   backoff);
+      log_warning("this site has left the run repeatedly, so the server readmits it in {} s; check the network",
+                  backoff);
   }
   void hang_up(const Error& reason) override { close(reason); }
   void on_end() override {

@@ -5,12 +5,12 @@
 #include <openssl/pem.h>
 #include <openssl/ssl.h>
 #include <openssl/x509v3.h>
-#include <spdlog/spdlog.h>
 
 #include <algorithm>
 #include <memory>
 
 #include "engine/io/files.h"
+#include "kernels/runtime/log.h"
 
 namespace agon {
 namespace {
@@ -277,7 +277,7 @@ void check_server_files(const Credentials& files) {
   load_key_pair(files);
   const std::string problem =
       Verifier(files).problem(read_certificates(files.certificate).get(), X509_PURPOSE_SSL_SERVER);
-  if (!problem.empty()) spdlog::warn("sites may refuse this server: its certificate {} {}", files.certificate, problem);
+  if (!problem.empty()) log_warning("sites may refuse this server: its certificate {} {}", files.certificate, problem);
 }
 
 void probe_tls(const Address& address, Route& route) {

@@ -4,7 +4,6 @@
 #ifndef AGON_WITHOUT_CUDNN
 #include <cudnn.h>
 #endif
-#include <spdlog/spdlog.h>
 
 #include <algorithm>
 #include <array>
@@ -17,6 +16,7 @@
 #include "kernels/cuda/runtime/context.h"
 #include "kernels/cuda/transpose.h"
 #include "kernels/error.h"
+#include "kernels/runtime/log.h"
 
 namespace agon::cuda {
 
@@ -241,15 +241,15 @@ cudnnHandle_t create_handle(cudaStream_t stream) {
   cudnnHandle_t handle = nullptr;
   // The builds for CUDA 12 and 13 have the same file names, but each loads its own version of cuBLAS.
   if (const size_t cuda = cudnnGetCudartVersion() / 1000; cuda != CUDART_VERSION / 1000) {
-    spdlog::warn(
+    log_warning(
         "computing convolutions without cuDNN: found {0} for CUDA {1}, expected one for CUDA {2}; install it (pip "
         "install nvidia-cudnn-cu{2}) and rebuild",
         Cudnn::version(), cuda, CUDART_VERSION / 1000);
     return nullptr;
   }
   if (const cudnnStatus_t status = cudnnCreate(&handle); status != CUDNN_STATUS_SUCCESS) {
-    spdlog::warn("computing convolutions without cuDNN: {} failed to initialize ({})", Cudnn::version(),
-                 cudnnGetErrorString(status));
+    log_warning("computing convolutions without cuDNN: {} failed to initialize ({})", Cudnn::version(),
+                cudnnGetErrorString(status));
     return nullptr;
   }
   check(cudnnSetStream(handle, stream), "initializing cuDNN");

@@ -2,7 +2,6 @@
 #include "kernels/cuda/runtime/autotuner.h"
 
 #include <fmt/ranges.h>
-#include <spdlog/spdlog.h>
 
 #include <algorithm>
 #include <array>
@@ -15,6 +14,7 @@
 #include "kernels/cuda/runtime/graph.h"
 #include "kernels/error.h"
 #include "kernels/runtime/cache_folder.h"
+#include "kernels/runtime/log.h"
 
 namespace fs = std::filesystem;
 
@@ -106,7 +106,7 @@ void Autotuner::autotune(const std::string& shape, const std::vector<Algo>& algo
       check(cudaStreamSynchronize(context.stream()), "autotuning");  // throws again if the GPU was lost
       results.push_back(fmt::format("{} {}: {}", algo.name, kFailed, error.what()));
       if (failed_.insert(algo.name).second)
-        spdlog::warn("the autotuner skips {} for {}, and wherever else it fails: {}", algo.name, shape, error.what());
+        log_warning("the autotuner skips {} for {}, and wherever else it fails: {}", algo.name, shape, error.what());
     }
   }
   if (!path_.empty()) {

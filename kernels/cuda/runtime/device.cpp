@@ -1,7 +1,6 @@
 // The CUDA backend's implementation of Device, and the plugin's entry point.
 #include <fmt/format.h>
 #include <fmt/ranges.h>
-#include <spdlog/spdlog.h>
 
 #include <array>
 #include <mutex>
@@ -11,6 +10,7 @@
 #include "kernels/cuda/runtime/event.h"
 #include "kernels/cuda/runtime/graph_cache.h"
 #include "kernels/error.h"
+#include "kernels/runtime/log.h"
 #include "kernels/runtime/plugin.h"
 
 #ifndef AGON_CUDA_ARCHITECTURES  // the emulators run on no real architecture
@@ -35,7 +35,7 @@ std::string description_of(int index) {
 /// Tensors are stored in fp32, so bf16 would convert both operands for every call, and could not use cuDNN.
 Precision instead_of_bf16() {
   static std::once_flag warned;
-  std::call_once(warned, [] { spdlog::warn("run.precision \"bf16\" is for CPUs; computing in tf32 on this GPU"); });
+  std::call_once(warned, [] { log_warning("run.precision \"bf16\" is for CPUs; computing in tf32 on this GPU"); });
   return Precision::kTf32;
 }
 

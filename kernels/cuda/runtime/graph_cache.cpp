@@ -1,8 +1,6 @@
 // Captures repeated lists of operations as CUDA graphs and replays them.
 #include "kernels/cuda/runtime/graph_cache.h"
 
-#include <spdlog/spdlog.h>
-
 #include <algorithm>
 #include <bit>
 #include <cstdlib>
@@ -11,6 +9,7 @@
 
 #include "kernels/cuda/fusion.h"
 #include "kernels/error.h"
+#include "kernels/runtime/log.h"
 
 namespace agon::cuda {
 namespace {
@@ -136,8 +135,8 @@ void GraphCache::capture(Entry& entry) {
     check(cudaStreamSynchronize(context_.stream()), "capturing a graph");  // throws again if the GPU was lost
     for (void* memory : std::exchange(entry.matrices, {})) context_.memory().release(memory);
     entry.eager = true;
-    spdlog::warn("launching {} operations eagerly because CUDA graph capture failed: {}", entry.operations.size(),
-                 error.what());
+    log_warning("launching {} operations eagerly because CUDA graph capture failed: {}", entry.operations.size(),
+                error.what());
   }
 }
 

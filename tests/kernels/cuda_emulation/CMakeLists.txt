@@ -10,7 +10,7 @@ target_include_directories(agon_cuda_emulated PRIVATE ${CMAKE_CURRENT_SOURCE_DIR
 target_compile_definitions(agon_cuda_emulated PRIVATE AGON_CUDA_KIND="cuda-emulated")
 target_compile_options(agon_cuda_emulated PRIVATE -O2 -ffp-contract=off -fno-math-errno -Wno-unknown-pragmas
                        $<$<STREQUAL:${CMAKE_SYSTEM_PROCESSOR},x86_64>:-march=x86-64-v3>)  # fused multiply-adds
-target_link_libraries(agon_cuda_emulated PRIVATE fmt::fmt spdlog::spdlog)
+target_link_libraries(agon_cuda_emulated PRIVATE agon)
 set_source_files_properties(${PROJECT_SOURCE_DIR}/kernels/cuda/runtime/device.cpp PROPERTIES COMPILE_DEFINITIONS AGON_PLUGIN_ABI="${AGON_PLUGIN_ABI}")
 
 # The NCCL plugin for the device "cuda-emulated", which passes messages through files.

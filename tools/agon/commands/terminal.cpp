@@ -1,6 +1,5 @@
 #include "tools/agon/commands/terminal.h"
 
-#include <spdlog/spdlog.h>
 #include <sys/ioctl.h>
 #include <unistd.h>
 
@@ -13,6 +12,7 @@
 #include "engine/comm/communicator.h"
 #include "engine/comm/environment.h"
 #include "kernels/error.h"
+#include "kernels/runtime/log.h"
 #include "tools/agon/commands/stop_requests.h"
 
 namespace agon::cli {
@@ -86,9 +86,7 @@ Frontend& terminal() {
   return *frontend;
 }
 
-void hide_read_progress() {
-  if (spdlog::should_log(spdlog::level::info)) spdlog::set_level(spdlog::level::warn);
-}
+void hide_read_progress() { raise_log_level(LogLevel::kWarning); }
 
 void install_stop_handlers(const std::string& resume_hint, const std::function<bool()>& print_result) {
   // Initialize the function-local statics before a signal handler can use them.

@@ -8,7 +8,7 @@ if(GRPC_INCLUDE_DIR AND GRPCPP_LIBRARY AND GRPC_LIBRARY AND GPR_LIBRARY AND TARG
   message(STATUS "grpc plugin: yes")
   file(GLOB AGON_GRPC_SOURCES CONFIGURE_DEPENDS engine/comm/grpc/*.cpp)
   add_library(agon_grpc MODULE ${AGON_GRPC_SOURCES})
-  target_link_libraries(agon_grpc PRIVATE agon spdlog::spdlog Threads::Threads ${GRPCPP_LIBRARY} ${GRPC_LIBRARY} ${GPR_LIBRARY})
+  target_link_libraries(agon_grpc PRIVATE agon Threads::Threads ${GRPCPP_LIBRARY} ${GRPC_LIBRARY} ${GPR_LIBRARY})
   target_link_libraries(agon_grpc PRIVATE agon_wire)
   set_target_properties(agon_grpc PROPERTIES UNITY_BUILD ${AGON_UNITY} UNITY_BUILD_BATCH_SIZE 0)  # gRPC's headers cost more than our code
   target_compile_definitions(agon_grpc PRIVATE AGON_PLUGIN_ABI="${AGON_PLUGIN_ABI}")

@@ -1,0 +1,31 @@
+#include "kernels/runtime/log.h"
+
+#include <spdlog/sinks/stdout_color_sinks.h>
+#include <spdlog/spdlog.h>
+
+#include <algorithm>
+#include <array>
+
+namespace agon {
+namespace {
+
+spdlog::level::level_enum to_spdlog(LogLevel level) {
+  using namespace spdlog::level;
+  return std::array{info, warn, err, off}[static_cast<int>(level)];
+}
+
+}  // namespace
+
+void log_to_stderr(const char* program) {
+  spdlog::set_default_logger(spdlog::stderr_color_mt(program));
+  spdlog::set_pattern("%n: %v");
+}
+
+void raise_log_level(LogLevel level) { spdlog::set_level(std::max(spdlog::get_level(), to_spdlog(level))); }
+
+void log_message(LogLevel level, fmt::string_view message, fmt::format_args args) {
+  const std::string text = fmt::vformat(message, args);
+  spdlog::default_logger_raw()->log(to_spdlog(level), spdlog::string_view_t(text));
+}
+
+}  // namespace agon
