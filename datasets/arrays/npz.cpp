@@ -13,6 +13,7 @@
 #include <nlohmann/json.hpp>
 
 #include "datasets/formats/archive.h"
+#include "datasets/formats/signature.h"
 #include "engine/io/files.h"
 #include "engine/text.h"
 #include "kernels/error.h"
@@ -147,8 +148,8 @@ class NpzCursor {
 
 /// Returns the header of an .npy file (version 1.0), padded to a multiple of 64 bytes.
 std::string npy_header(const NumpyArray& array) {
-  std::string text = fmt::format("{{'descr': '{}', 'fortran_order': False, 'shape': ({},), }}", array.type,
-                                 fmt::join(array.shape, ", "));
+  std::string text = fmt::format("{{'descr': '{}', 'fortran_order': False, 'shape': ({}{}", array.type,
+                                 fmt::join(array.shape, ", "), kNpySignature);
   constexpr size_t kPrefixBytes = 10;  // magic string, version, header length
   text.append(63 - (kPrefixBytes + text.size()) % 64, ' ');
   text += '\n';

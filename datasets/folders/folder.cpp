@@ -52,10 +52,8 @@ const RegisterReader kFolder({.kind = "folder",
 }  // namespace
 
 bool has_images(const fs::path& folder) {
-  return std::any_of(fs::directory_iterator(folder), {}, [](const fs::directory_entry& entry) {
-    const std::string name = entry.path().filename();
-    return !name.starts_with('.') && without_image_suffix(name) != name;
-  });
+  const FileTree tree = open_file_tree(folder);
+  return std::ranges::any_of(tree.files, [&](const FileTree::File& file) { return is_image_file(tree, file); });
 }
 
 }  // namespace agon

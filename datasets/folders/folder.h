@@ -4,7 +4,7 @@
 
 namespace agon {
 
-/// Returns true if `folder` directly contains a file with the suffix of an image.
+/// Returns true if there is an image file at any depth below `folder`. Throws Error(kData) if it cannot be read.
 bool has_images(const std::filesystem::path& folder);
 
 }  // namespace agon

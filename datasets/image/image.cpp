@@ -249,7 +249,9 @@ void write_png(const std::string& path, const uint8_t* pixels, int64_t height, i
 }
 
 void write_png(const std::string& path, const Image& image) {
-  write_png(path, image.pixels.data(), image.height, image.width, image.channels);
+  Raster raster{.height = image.height, .width = image.width, .channels = image.channels, .is_plot = true};
+  raster.samples.assign(image.pixels.begin(), image.pixels.end());
+  write_atomically(path, encode_image("PNG", raster));
 }
 
 Image make_grid(const uint8_t* images, int64_t count, int64_t height, int64_t width, int64_t channels,

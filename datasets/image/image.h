@@ -19,7 +19,7 @@ struct Image {
 std::string encode_png(const uint8_t* pixels, int64_t height, int64_t width, int64_t channels);
 /// Writes `pixels` [height, width, channels] atomically as a PNG file. Throws Error(kRun) on failure.
 void write_png(const std::string& path, const uint8_t* pixels, int64_t height, int64_t width, int64_t channels);
-/// Writes an image atomically as a PNG file. Throws Error(kRun) on failure.
+/// Writes a grid or a plot like the above, with a signature that keeps it from being read as a training image.
 void write_png(const std::string& path, const Image& image);
 
 /// Limits the width and height of a grid, in pixels.

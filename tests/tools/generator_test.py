@@ -48,7 +48,7 @@ class Case(unittest.TestCase):
 
     def agon(self, words, code=0):
         result = subprocess.run([BUILD / "bin/agon", *words.split()], capture_output=True, text=True, timeout=300,
-                                env=dict(os.environ, AGON_CACHE="cache", OMP_NUM_THREADS="1"))
+                                env=dict(os.environ, AGON_CACHE="cache", XDG_STATE_HOME=os.path.abspath("state"), OMP_NUM_THREADS="1"))
         self.assertEqual(result.returncode, code, result.stderr)
         return result.stdout + result.stderr
 
@@ -263,6 +263,54 @@ class Releases(Case):
         os.remove("run/verdict.json")
         self.assertIn("Too few samples", self.agon(f"audit run {AUDIT}"))
         self.assertFalse([name for name in os.listdir() if "refused" in name])
+
+
+class OutputsTest(Case):
+    def check_refused(self, words, path):
+        before = pathlib.Path(path).read_bytes()
+        self.assertIn("--force", self.agon(words, 2))
+        self.assertEqual(pathlib.Path(path).read_bytes(), before)
+
+    @needs("tiff", "nifti", "webp")
+    def test_commands_replace_only_their_own_files(self):
+        np.savez("data.npz", images=noise(120, 16, 16), labels=np.arange(120) % 2)
+        self.train("data.npz")
+        rows = [(f"sample run --count 2 --out a.{suffix}", f"a.{suffix}") for suffix in "png npy npz safetensors tif nii nii.gz".split()]
+        rows += [(words, words.split()[-1]) for words in (
+            "sample run --count 1 --interpolate 3 --out a.webp", "sample run --count 1 --out b.png --save-latents b.npz",
+            "project run b.png --steps 1 --out c.npz", "eval run --data data.npz --extractor random --samples 20 --save-stats d.npz",
+            "export run --out a.onnx", "export run --discriminator --out b.onnx", "report run --out a.html",
+            f"audit run {AUDIT} --out b.html", f"audit run {AUDIT} --without-copies e.npz", "data preview data.npz c.png",
+            "data convert data.npz b.safetensors", "extractor --data data.npz --epochs 1 --out c.safetensors")]
+        rows += [("data synth ring d.safetensors --count 9", "d-test.safetensors"), ("compare run --out t", "t.csv"),
+                 ("compare run --out t", "t.tex"), ("data split data.npz parts --workers 2", "parts/worker-1.safetensors"),
+                 ("export run --out model/", "model/README.md"), ("reference pages", "pages/keys.md"),
+                 ("summarize --data data.npz --trust-server --out s.safetensors", "s.html")]
+        for words, path in rows:
+            with self.subTest(words):
+                pathlib.Path(new(path)).write_text("my thesis")
+                self.check_refused(words, path)
+                self.agon(f"{words} --force")
+                self.assertNotEqual(pathlib.Path(path).read_bytes(), b"my thesis")
+                self.agon(words)
+        pathlib.Path(new("folder/dataset.json")).write_text("{}")
+        self.check_refused("sample run --count 2 --out folder/", "folder/dataset.json")
+        np.save("a.npy", np.load("a.npy"))
+        Image.open("a.png").save("a.png")
+        for path in "a.npy", "a.png", "b.safetensors", "b-test.safetensors", "c.safetensors":
+            self.check_refused(f"sample run --count 2 --out {path}", path)
+        self.check_refused("data convert b.safetensors b.safetensors --size 8", "b.safetensors")
+        self.check_refused("data convert data.npz run/generator.safetensors", "run/generator.safetensors")
+
+    def test_the_data_of_a_run_stay_even_if_agon_wrote_them(self):
+        np.save("real.npy", noise(60, 16, 16))
+        self.train("real.npy")
+        self.check_refused("sample run --count 2 --out real.npy", "real.npy")
+        self.agon("sample run --count 60 --out fake.npy")
+        self.agon(f"train --data fake.npy --iterations 2 --out second {FAST}")
+        os.symlink("fake.npy", "link.npy")
+        for source, out in ("second", "fake.npy"), ("second/generator.safetensors", "link.npy"):
+            self.check_refused(f"sample {source} --count 2 --out {out}", out)
 
 
 if __name__ == "__main__":

@@ -14,6 +14,7 @@
 #include "tools/app/audit_run.h"
 #include "tools/app/errors.h"
 #include "tools/app/evaluate.h"
+#include "tools/app/outputs.h"
 #include "tools/app/progress.h"
 #include "tools/app/release.h"
 #include "tools/app/sample.h"
@@ -89,6 +90,8 @@ AuditResult audit(const AuditArguments& arguments, const Frontend& frontend) {
   if (!std::filesystem::exists(arguments.source)) generator_file(arguments.source);  // Throws "not found".
   const std::string out = audit_page_path(arguments);
   check_without_copies(arguments);
+  check_may_replace(out, frontend);
+  check_may_replace(arguments.without_copies, frontend, datasets_of(arguments.source));
   const auto device = open_device(arguments.device, static_cast<int>(arguments.threads));
   const std::string recorded = stored_provenance(arguments.source);
   const std::optional<Provenance> provenance = Provenance::parse(recorded, arguments.source);
@@ -124,7 +127,7 @@ AuditResult audit(const AuditArguments& arguments, const Frontend& frontend) {
   if (generator && generator->spec().given_masks) generator->set_conditions(conditions_of(train, generator->spec()));
   const GeneratorSpec spec = generator ? generator->spec() : spec_of(*samples, recorded);
   const SampleOutput output{arguments.without_copies, arguments.layout};
-  if (!output.path.empty()) check_output(output, spec, /*count=*/1);
+  if (!output.path.empty()) check_output(output, spec, /*count=*/1, frontend);
   if (generator && output.path.empty()) {
     result = audit_generator(device, *generator, real.data, options);
   } else {

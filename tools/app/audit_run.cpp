@@ -12,8 +12,9 @@
 #include "engine/io/onnx.h"
 #include "engine/io/safetensors.h"
 #include "engine/nn/torch_layout.h"
+#include "kernels/error.h"
 #include "tools/app/audit_data.h"
-#include "tools/app/errors.h"
+#include "tools/app/outputs.h"
 #include "tools/app/sources.h"
 
 namespace agon::app {
@@ -158,6 +159,7 @@ AuditRun open_audit_run(const std::string& source, const AuditData& data, int64_
 std::string export_discriminator(const std::string& source, const std::string& out, const Frontend& frontend) {
   check_writable(out);
   if (!out.ends_with(".onnx")) fail(ErrorCode::kUsage, "--out is {}, expected a name that ends in .onnx", out);
+  check_may_replace(out, frontend);
   const std::string folder = run_folder_of(source);
   if (folder.empty())
     fail(ErrorCode::kData, "expected a run folder, whose checkpoints hold the discriminators, got {}", source);

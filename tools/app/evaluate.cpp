@@ -20,6 +20,7 @@
 #include "kernels/runtime/log.h"
 #include "tools/app/audit_data.h"
 #include "tools/app/errors.h"
+#include "tools/app/outputs.h"
 #include "tools/app/progress.h"
 #include "tools/app/samples.h"
 #include "tools/app/sources.h"
@@ -162,6 +163,8 @@ Scores evaluate(const EvalArguments& arguments, const Frontend& frontend) {
     fail(ErrorCode::kUsage, "--save-stats is {}, expected a name that ends in .npz", arguments.save_stats);
   Settings settings = eval_settings(arguments);
   if (!std::filesystem::exists(arguments.source)) generator_file(arguments.source);  // Throws "not found".
+  check_not_overwriting(arguments.save_stats, arguments.source);
+  check_may_replace(arguments.save_stats, frontend, datasets_of(arguments.source, {arguments.data}));
   ReadOptions options = read_options(settings);
   if (const std::optional<StatisticsFile> real = StatisticsFile::read(arguments.data)) {
     if (arguments.extractor.empty()) settings.set_text("eval.extractor", kDinov2);

@@ -40,6 +40,8 @@ struct Frontend {
   std::function<DataSource(const ReadOptions&)> load_data;          ///< Opens data.path = kInMemory; may be empty.
   std::function<std::vector<Site>(const ReadOptions&)> load_sites;  ///< Opens data.sites = kInMemory; may be empty.
 
+  bool force = false;  ///< Lets outputs replace any file; see check_may_replace().
+
   std::atomic<bool> stop = false;     ///< Stops train() and serve() after the current iteration, with a checkpoint.
   std::atomic<bool> cancel = false;   ///< Makes any call throw when it next reports progress.
   std::atomic<int64_t> progress = 0;  ///< See Trainer::set_progress_counter(). Stays -1 once a stopped run has ended.

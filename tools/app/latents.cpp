@@ -16,6 +16,7 @@
 #include "engine/nn/projector.h"
 #include "engine/text.h"
 #include "tools/app/errors.h"
+#include "tools/app/outputs.h"
 #include "tools/app/progress.h"
 #include "tools/app/sample.h"
 #include "tools/app/samples.h"
@@ -183,6 +184,7 @@ nlohmann::json project(const ProjectArguments& arguments, const Frontend& fronte
   check_range("--steps", arguments.steps, 1, 1'000'000);
   check_latents_path(arguments.out, "--out");
   for (const std::string& path : arguments.images) check_not_overwriting(arguments.out, path);
+  check_may_replace(arguments.out, frontend, datasets_of(arguments.source));
   const std::shared_ptr<Device> device = open_device(arguments.device);
   Generator generator =
       open_for_sampling(device, {.source = arguments.source, .attributes = arguments.attributes}, frontend);

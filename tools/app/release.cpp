@@ -7,8 +7,9 @@
 #include "algorithms/train/run_folder.h"
 #include "engine/io/files.h"
 #include "engine/text.h"
-#include "tools/app/errors.h"
+#include "kernels/error.h"
 #include "tools/app/format.h"
+#include "tools/app/outputs.h"
 #include "tools/app/sample.h"
 #include "tools/app/sample_files.h"
 #include "tools/app/sample_output.h"
@@ -246,8 +247,10 @@ void save_model(const std::string& source, const std::string& folder, const std:
     if (fs::exists(fs::path(folder) / file))
       fail(ErrorCode::kUsage, "{} holds a run or a release; choose another folder for the model", folder);
   for (const char* file : {"README.md", "config.json", "model.safetensors"})
-    if (fs::exists(fs::path(folder) / file) && !(fs::exists(card) && read_text(card).starts_with(kCardStart)))
-      fail(ErrorCode::kUsage, "{} has a {} that agon did not write; remove it, or choose another folder", folder, file);
+    if (!frontend.force && fs::exists(fs::path(folder) / file) &&
+        !(fs::exists(card) && read_text(card).starts_with(kCardStart)))
+      fail(ErrorCode::kUsage, "{} has a {} that agon did not write; choose another folder, or pass --force", folder,
+           file);
   const Generator generator = open_generator(open_device("cpu"), source, frontend);
   const fs::path origin = folder_holding(source);
   const json verdict = stored_verdict(origin, generator);

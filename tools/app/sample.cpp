@@ -19,6 +19,7 @@
 #include "tools/app/errors.h"
 #include "tools/app/format.h"
 #include "tools/app/latents.h"
+#include "tools/app/outputs.h"
 #include "tools/app/sample_output.h"
 #include "tools/app/sources.h"
 
@@ -302,6 +303,7 @@ GeneratorSpec export_onnx(const std::string& source, const std::string& out, con
   if (std::filesystem::path(out).extension() != ".onnx")
     fail(ErrorCode::kUsage, "--out is {}, expected a name that ends in .onnx", out);
   check_not_overwriting(out, source);
+  check_may_replace(out, frontend);
   const Generator generator = open_generator(open_device("cpu"), source, frontend);
   generator.save_onnx(out);
   return generator.spec();
@@ -313,6 +315,8 @@ void sample_into(const std::string& out, const SampleArguments& arguments, const
   if (arguments.save_latents == out) fail(ErrorCode::kUsage, "--save-latents and --out are both {}; change one", out);
   check_not_overwriting(out, generator_file(arguments.source));
   check_not_overwriting(out, arguments.latents);
+  const auto datasets = datasets_of(arguments.source, {arguments.conditions, arguments.labels.front()});
+  for (const std::string& path : {out, arguments.save_latents}) check_may_replace(path, frontend, datasets);
   Generator generator = open_for_sampling(open_device(arguments.device), arguments, frontend);
   GeneratorSpec spec = generator.spec();
   if (arguments.eight_bit) spec.pixels.erase("window");
@@ -336,7 +340,7 @@ void sample_into(const std::string& out, const SampleArguments& arguments, const
     const int64_t cycle = std::min<int64_t>(spec.classes, 50);
     output.grid.columns = cycle * std::max<int64_t>(1, std::llround(std::sqrt(count) / cycle));
   }
-  check_output(output, spec, count);
+  check_output(output, spec, count, frontend);
   const Dataset samples =
       generate_samples(generator, labels, arguments.seed, arguments.eight_bit || !keeps_source_values(out),
                        "samples of " + arguments.source);

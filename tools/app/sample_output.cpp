@@ -18,12 +18,14 @@
 #include "datasets/formats/masks.h"
 #include "datasets/formats/packed.h"
 #include "datasets/formats/pixel_info.h"
+#include "datasets/formats/signature.h"
 #include "datasets/image/encode.h"
 #include "datasets/image/scatter_plot.h"
 #include "engine/io/files.h"
 #include "engine/text.h"
-#include "tools/app/errors.h"
+#include "kernels/error.h"
 #include "tools/app/format.h"
+#include "tools/app/outputs.h"
 #include "tools/app/sample.h"
 
 namespace agon::app {
@@ -242,7 +244,7 @@ void write_folder(const SampleOutput& output, Dataset samples, const GeneratorSp
     }
   }
   if (!annotations.attributes.empty()) draft.write("attributes.csv", attribute_table(files, annotations));
-  nlohmann::json table = {{"labels", nullptr}, {"provenance", spec.provenance}};
+  nlohmann::json table = {{"labels", nullptr}, {"provenance", spec.provenance}, {"source", kGeneratedSignature}};
   if (nnunet)
     table.update(nnunet_description(channels, count, annotations.mask_values, suffix));
   else if (spec.classes > 0)
@@ -332,7 +334,7 @@ void write_numpy(const SampleOutput& output, const Dataset& samples, const Gener
 }
 
 /// Throws Error(kUsage) if `output` is a folder that cannot hold samples of `spec`.
-void check_folder(const SampleOutput& output, const GeneratorSpec& spec) {
+void check_folder(const SampleOutput& output, const GeneratorSpec& spec, const Frontend& frontend) {
   const bool has_masks = !spec.annotations.mask_values.empty();
   if (generates_floats(spec) && spec.sample.height == 1)
     fail(ErrorCode::kUsage,
@@ -344,12 +346,11 @@ void check_folder(const SampleOutput& output, const GeneratorSpec& spec) {
     fail(ErrorCode::kUsage, "--layout classes needs classes and no masks, but this generator has {}; remove it",
          has_masks ? "masks" : "no classes");
   folder_format(output, spec);
-  std::vector<std::string> folders = class_folders(spec);
-  folders.insert(folders.end(), {"", "images", "masks", "imagesTr", "labelsTr"});
-  for (const std::string& inner : folders)
-    if (std::filesystem::is_directory(output.path + inner) && has_images(output.path + inner))
-      fail(ErrorCode::kUsage,
-           "{} already contains images, which would be mixed with the new ones; choose another folder", output.path);
+  if (std::filesystem::is_directory(output.path) && has_images(output.path))
+    fail(ErrorCode::kUsage, "{} already contains images, which would be mixed with the new ones; choose another folder",
+         output.path);
+  if (is_generated(output.path)) return;
+  for (const char* table : {"dataset.json", "attributes.csv"}) check_may_replace(output.path + table, frontend);
 }
 
 }  // namespace
@@ -375,12 +376,12 @@ void check_output_path(const std::string& path) {
          path);
 }
 
-void check_output(const SampleOutput& output, const GeneratorSpec& spec, int64_t count) {
+void check_output(const SampleOutput& output, const GeneratorSpec& spec, int64_t count, const Frontend& frontend) {
   const std::string& path = output.path;
   const auto is = [&](auto... suffixes) { return (path.ends_with(suffixes) || ...); };
   if (!output.layout.empty() && output.layout != "nnunet" && output.layout != "classes")
     fail(ErrorCode::kUsage, "--layout is {}, expected classes or nnunet", output.layout);
-  if (is("/")) return check_folder(output, spec);
+  if (is("/")) return check_folder(output, spec, frontend);
   if (!output.layout.empty() || !output.format.empty())
     fail(ErrorCode::kUsage, "{} writes a folder; end --out in /",
          output.layout.empty() ? "--format " + output.format : "--layout " + output.layout);

@@ -32,7 +32,7 @@ bool keeps_source_values(const std::string& path);
 void check_output_path(const std::string& path);
 
 /// Throws Error(kUsage) if `output` cannot hold `count` samples of `spec`, or would mix them with other images.
-void check_output(const SampleOutput& output, const GeneratorSpec& spec, int64_t count);
+void check_output(const SampleOutput& output, const GeneratorSpec& spec, int64_t count, const Frontend& frontend);
 
 /// Writes `samples` of `spec` atomically, after check_output(). Floats are written in the units of their windows.
 /// Throws Error(kRun) on failure.

@@ -92,14 +92,14 @@ Settings read_request(const SummarizeArguments& arguments) {
   return resolve_settings(toml, arguments.request, own);
 }
 
-void check_summarize_arguments(const SummarizeArguments& arguments, const Settings& settings) {
+void check_summarize_arguments(const SummarizeArguments& arguments, const Settings& settings, bool force) {
   arguments.check();
   if (!arguments.out.ends_with(".safetensors"))
     fail(ErrorCode::kUsage, "--out is {}, expected a name that ends in .safetensors", arguments.out);
-  if (std::filesystem::exists(arguments.out)) try {
+  if (!force && std::filesystem::exists(arguments.out)) try {
       DataSummary::load(arguments.out);
     } catch (const Error&) {
-      fail(ErrorCode::kUsage, "{} exists and is not a summary; remove it, or choose another --out", arguments.out);
+      fail(ErrorCode::kUsage, "{} exists and is not a summary; choose another --out, or pass --force", arguments.out);
     }
   if (arguments.certificate.empty() != arguments.key.empty())
     fail(ErrorCode::kUsage, "expected both --cert and --key, or neither");
@@ -374,7 +374,7 @@ SummarizeResult summarize(SummarizeArguments arguments, const Frontend& frontend
   if (policy.max_epsilon && arguments.honest > policy.max_honest)
     changes.push_back(fmt::format("--honest {}", arguments.honest = policy.max_honest));
   if (!changes.empty()) frontend.print("agon: {} sets {}\n", AdminPolicy::kPath, format_list(changes));
-  check_summarize_arguments(arguments, request);
+  check_summarize_arguments(arguments, request, frontend.force);
   std::optional<SiteKey> key;
   if (!arguments.key.empty()) key.emplace(arguments.certificate, arguments.key);
   const std::vector<Certificate> participants = participants_of(arguments, key);

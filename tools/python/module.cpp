@@ -263,6 +263,7 @@ NB_MODULE(_core, module) {
                             return fmt::format("resume with the same call and out={}, resume=True", json_text(folder));
                           }};
            })
+      .def_rw("force", &Frontend::force)
       .def("set_data", set_data)
       .def("set_sites", set_sites)
       .def("set_observer",

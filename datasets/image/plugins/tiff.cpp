@@ -416,7 +416,7 @@ std::string encode(const Raster& raster) {
                                         : raster.type.kind == SampleType::kSigned ? SAMPLEFORMAT_INT
                                                                                   : SAMPLEFORMAT_UINT) &&
               set(TIFFTAG_PHOTOMETRIC, raster.is_color ? PHOTOMETRIC_RGB : PHOTOMETRIC_MINISBLACK) &&
-              set(TIFFTAG_PLANARCONFIG, PLANARCONFIG_CONTIG) &&
+              set(TIFFTAG_PLANARCONFIG, PLANARCONFIG_CONTIG) && set(TIFFTAG_SOFTWARE, kGeneratedSignature) &&
               (frame > 0 || set(TIFFTAG_IMAGEDESCRIPTION, description.c_str())) &&
               (extra.empty() || set(TIFFTAG_EXTRASAMPLES, static_cast<int>(extra.size()), extra.data())) &&
               TIFFWriteEncodedStrip(file.get(), 0, page.data(), page_bytes) == page_bytes &&

@@ -4,6 +4,7 @@
 #include <webp/encode.h>
 #include <webp/mux.h>
 
+#include <cstring>
 #include <memory>
 
 #include "datasets/image/codecs/codec.h"
@@ -74,6 +75,12 @@ std::string encode(const Raster& raster) {
   if (!success || !WebPAnimEncoderAdd(encoder.get(), nullptr, timestamp, nullptr) ||
       !WebPAnimEncoderAssemble(encoder.get(), &data))
     fail(ErrorCode::kRun, "cannot encode a WebP file: {}", encoder ? WebPAnimEncoderGetError(encoder.get()) : "");
+  const std::unique_ptr<WebPMux, decltype(&WebPMuxDelete)> mux(WebPMuxCreate(&data, /*copy_data=*/1), WebPMuxDelete);
+  WebPDataClear(&data);
+  const WebPData signature{reinterpret_cast<const uint8_t*>(kGeneratedSignature), std::strlen(kGeneratedSignature)};
+  if (WebPMuxSetChunk(mux.get(), "ISFT", &signature, /*copy_data=*/0) != WEBP_MUX_OK ||  // RIFF's tag for the software
+      WebPMuxAssemble(mux.get(), &data) != WEBP_MUX_OK)
+    fail(ErrorCode::kRun, "cannot add metadata to a WebP file");
   const std::string file(reinterpret_cast<const char*>(data.bytes), data.size);
   WebPDataClear(&data);
   return file;

@@ -211,6 +211,7 @@ void compare(const std::vector<std::string>& paths, bool as_json, std::string ou
   const auto differing = differing_settings(settings);
   const auto values = results(runs);
   if (!out.empty()) {
+    check_results_path(out, terminal());
     std::vector<ComparedRun> ended = runs;
     std::erase_if(ended, std::mem_fn(&ComparedRun::interrupted));
     if (std::ranges::all_of(ended, &ComparedRun::failed))
@@ -271,6 +272,7 @@ void add_compare(CLI::App& program) {
           "These use each run's mean score over the last 20% of its iterations")
       ->check(writable)
       ->type_name("NAME");
+  add_force_flag(*command);
   command->footer(
       "Examples:\n"
       "  agon compare runs/md-gan-mnist-mlp-1 runs/fl-gan-mnist-mlp-1\n"

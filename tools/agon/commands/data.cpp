@@ -1,14 +1,17 @@
 // agon data: converts, inspects, generates and partitions datasets.
 #include <CLI/CLI.hpp>
+#include <filesystem>
 #include <memory>
 #include <utility>
 
 #include "algorithms/metrics/inception.h"
 #include "datasets/commands.h"
+#include "datasets/formats/packed.h"
 #include "engine/text.h"
 #include "kernels/error.h"
 #include "tools/agon/commands/commands.h"
 #include "tools/agon/commands/options.h"
+#include "tools/app/outputs.h"
 #include "tools/app/sources.h"
 
 namespace agon::cli {
@@ -23,6 +26,14 @@ const Dataset& chosen_split(const DataSource& source, const std::string& name) {
   if (name != "test") fail(ErrorCode::kUsage, "--split is {}, expected train or test", name);
   if (!source.test) fail(ErrorCode::kData, "this dataset has no test split; use --split train");
   return *source.test;
+}
+
+/// Checks that the packed dataset `destination` and its test split may be written.
+void check_destination(const std::string& destination, const std::string& source = "") {
+  if (!destination.ends_with(".safetensors")) return;  // Writing reports it.
+  for (const std::string& path : {destination, test_sibling(destination)})
+    check_may_replace(path, terminal(), {std::filesystem::is_directory(source) ? "" : source},
+                      path == destination ? Packed::kDataset : Packed::kTestSplit);
 }
 
 void add_convert(CLI::App& data) {
@@ -45,6 +56,7 @@ void add_convert(CLI::App& data) {
       ->type_name("NAME");
   kinds += fmt::format("  {:<12}{}\n", "inception",
                        "pytorch-fid's Inception-v3 weights as .safetensors; use DST with --extractor");
+  add_force_flag(*command);
   command->footer("Kinds:\n" + kinds +
                   "Examples:\n"
                   "  agon data convert photos/ photos.safetensors --size 48x64 --resize pad --skip-bad\n"
@@ -60,9 +72,13 @@ void add_convert(CLI::App& data) {
     ReadOptions options = data_options(arguments->assignments);
     options.attribute_file = arguments->attribute_file;
     options.attribute = arguments->attribute;
-    if (kind != "inception") return print_files(convert(kind, source, destination, options));
+    if (kind != "inception") {
+      check_destination(destination, source);
+      return print_files(convert(kind, source, destination, options));
+    }
     if (!arguments->assignments.empty() || !(options.attribute + options.attribute_file).empty())
       fail(ErrorCode::kUsage, "flags such as --size apply to datasets, not to inception; remove them");
+    check_may_replace(destination, terminal(), {source}, Packed::kExtractor);
     convert_inception(source, destination);
     print_files({destination});
   });
@@ -102,7 +118,9 @@ void add_preview(CLI::App& data) {
   add_integer_option(*command, "--per-class", arguments->per_class, 1, "Number of images per class (default: 16)")
       ->type_name("N");
   add_read_options(*command, arguments->assignments);
+  add_force_flag(*command);
   command->callback([arguments] {
+    check_may_replace(arguments->out, terminal(), {arguments->source});
     const DataSource source = open_dataset(arguments->source, data_options(arguments->assignments));
     preview(chosen_split(source, arguments->split), arguments->out, arguments->per_class);
   });
@@ -124,8 +142,12 @@ void add_synth(CLI::App& data) {
   add_integer_option(*command, "--test-count", arguments->options.test_count, 1, "Number of test samples")
       ->type_name("N");
   add_seed_option(*command, arguments->options.seed, "Random seed (default: 1)");
+  add_force_flag(*command);
   command->footer("Example:\n  agon data synth strokes strokes.safetensors --count 60000");
-  command->callback([arguments] { print_files(synth(arguments->name, arguments->destination, arguments->options)); });
+  command->callback([arguments] {
+    check_destination(arguments->destination);
+    print_files(synth(arguments->name, arguments->destination, arguments->options));
+  });
 }
 
 void add_split(CLI::App& data) {
@@ -171,6 +193,7 @@ void add_split(CLI::App& data) {
       ->type_name("F");
   add_seed_option(*command, arguments->options.seed, "Seed of the partition (default: 1); training uses run.seed");
   add_read_options(*command, arguments->assignments);
+  add_force_flag(*command);
   command->footer(
       "Examples:\n"
       "  agon data split mnist/ shards/ --workers 3 --partition skew --skew 60\n"
@@ -181,6 +204,10 @@ void add_split(CLI::App& data) {
       fail(ErrorCode::kUsage, "agon data split expects either a folder to write to or --preview, {}",
            arguments->preview ? "and got both" : "and got neither");
     const ReadOptions options = data_options(arguments->assignments);
+    std::error_code missing;
+    for (const auto& file : std::filesystem::directory_iterator(arguments->folder, missing))
+      if (!options.site_column.empty() || file.path().filename().string().starts_with("worker-"))
+        check_destination(file.path(), arguments->source);
     if (!options.site_column.empty()) {
       if (command->count("--workers") + command->count("--partition") > 0)
         fail(ErrorCode::kUsage, "--workers and --partition do not apply with --site-column; remove them");

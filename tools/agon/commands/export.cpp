@@ -40,6 +40,7 @@ void add_export(CLI::App& program) {
   command->add_flag("--discriminator", *discriminator,
                     "Export the first discriminator of the run instead, which maps `image` (and `label`) to `logits`");
   add_plugin_option(*command);
+  add_force_flag(*command);
   command->footer(
       "Inputs: `noise` [n, latent_dim], standard normal, and `label` [n] if the generator is conditional.\n"
       "Output: `image` [n, channels, height, width] in [-1, 1], or [n, values] for points.\n"

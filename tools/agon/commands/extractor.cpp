@@ -10,6 +10,7 @@
 #include "tools/agon/commands/commands.h"
 #include "tools/agon/commands/options.h"
 #include "tools/app/format.h"
+#include "tools/app/outputs.h"
 #include "tools/app/progress.h"
 #include "tools/app/sources.h"
 
@@ -41,6 +42,7 @@ void add_extractor(CLI::App& program) {
   command->add_flag("--json", arguments->json, "Print accuracy and hash as JSON on one line");
   command->add_flag("--quiet", arguments->quiet, "Do not print progress");
   add_read_options(*command, arguments->reading);
+  add_force_flag(*command);
   command->footer(
       "Examples:\n"
       "  agon extractor --data mnist/ --out mnist-extractor.safetensors\n"
@@ -49,6 +51,7 @@ void add_extractor(CLI::App& program) {
     if (!arguments->out.ends_with(".safetensors"))
       fail(ErrorCode::kUsage, "--out is {}, expected a name that ends in .safetensors", arguments->out);
     check_not_overwriting(arguments->out, arguments->data);
+    check_may_replace(arguments->out, terminal(), {}, Packed::kExtractor);
     if (arguments->quiet) hide_read_progress();
     const DataSource data = open_dataset(arguments->data, data_options(arguments->reading));
     AtomicFile file(arguments->out);  // Fail before training if the file cannot be created.

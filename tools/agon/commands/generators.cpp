@@ -145,6 +145,7 @@ void add_sample(CLI::App& program) {
   add_seed_option(*command, arguments->seed, "Seed of the latent vectors (default: 1)");
   add_plugin_option(*command);
   add_device_option(*command, arguments->device);
+  add_force_flag(*command);
   command->footer(
       "Folders, arrays and packed datasets can be used with --data, agon eval and agon audit. A folder can be read by "
       "clean-fid "
@@ -200,6 +201,7 @@ void add_project(CLI::App& program) {
   add_plugin_option(*command);
   add_device_option(*command, arguments->device);
   const auto as_json = add_json_flag(*command, "Print the PSNR and the class of each image as JSON on one line");
+  add_force_flag(*command);
   command->footer(
       "The latent vector of a real image reveals that image; no privacy guarantee covers it.\n"
       "Examples:\n"
@@ -248,6 +250,7 @@ void add_eval(CLI::App& program) {
   add_device_option(*command, arguments->device);
   const auto as_json = add_json_flag(*command, "Print the scores as JSON on one line");
   add_read_options(*command, arguments->reading);
+  add_force_flag(*command);
   command->footer(
       "The real data are read with the run's data.size, data.window and so on, unless flags override them.\n"
       "Examples:\n"
@@ -287,6 +290,7 @@ void add_audit(CLI::App& program) {
       ->type_name("N");
   add_audit_options(command, arguments.get());
   const auto as_json = add_json_flag(*command, "Print the result as JSON on one line");
+  add_force_flag(*command);
   command->footer(
       "The verdict is pass, review or fail. Without --fail-on, the exit code is 0 for all three. Without --no-images, "
       "the page shows real training images: do not release it.\n"

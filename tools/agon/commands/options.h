@@ -8,6 +8,7 @@
 
 #include "tools/agon/commands/terminal.h"
 #include "tools/app/errors.h"
+#include "tools/app/outputs.h"
 #include "tools/app/train.h"
 
 namespace agon::cli {
@@ -46,6 +47,12 @@ inline std::shared_ptr<bool> add_json_flag(CLI::App& command, const std::string&
   const auto as_json = std::make_shared<bool>();
   command.add_flag("--json", *as_json, description);
   return as_json;
+}
+
+/// Adds --force, which sets Frontend::force.
+inline void add_force_flag(CLI::App& command) {
+  command.add_flag("--force", terminal().force,
+                   "Replace a file even if it holds the input data, or agon did not write it");
 }
 
 /// Adds --seed, which accepts the same values as run.seed.

@@ -24,6 +24,8 @@
 #include "engine/nn/network.h"
 #include "tools/agon/commands/commands.h"
 #include "tools/agon/commands/layers.h"
+#include "tools/agon/commands/options.h"
+#include "tools/app/outputs.h"
 
 namespace agon::cli {
 namespace markdown {
@@ -285,8 +287,11 @@ void add_reference(CLI::App& program) {
   CLI::App* command = program.add_subcommand("reference", "Write the reference pages of the documentation as Markdown");
   command->group("");  // Hides the command from --help.
   command->add_option("DIR", *folder, "Output folder, usually docs/reference")->required();
+  add_force_flag(*command);
   command->callback([folder, &program] {
     std::filesystem::create_directories(*folder);
+    for (const char* page : {"/keys.md", "/commands.md", "/layers.md", "/presets.md"})
+      check_may_replace(*folder + page, terminal());
     write_atomically(*folder + "/keys.md", markdown::keys_page());
     write_atomically(*folder + "/commands.md", markdown::page("Commands", markdown::command_section(program, "agon")));
     write_atomically(*folder + "/layers.md", markdown::layers_page());

@@ -16,6 +16,7 @@
 #include "tools/agon/report/record.h"
 #include "tools/agon/report/report_page.h"
 #include "tools/agon/report/summary_page.h"
+#include "tools/app/outputs.h"
 
 namespace agon::cli {
 namespace {
@@ -68,10 +69,12 @@ void add_report(CLI::App& program) {
   command->add_flag("--follow", arguments->follow,
                     "Update the page every five seconds until the runs finish; browsers reload it automatically");
   add_plugin_option(*command);
+  add_force_flag(*command);
   command->footer("Example:\n  agon report runs/md-gan-mnist-mlp-1 runs/fl-gan-mnist-mlp-1 --out compared.html");
   command->callback([arguments] {
     if (!arguments->out.ends_with(".html") && !arguments->out.ends_with(".htm"))
       fail(ErrorCode::kUsage, "--out is {}, expected a name that ends in .html", arguments->out);
+    check_may_replace(arguments->out, terminal());
     if (const std::string& first = arguments->runs.front();
         arguments->runs.size() == 1 && first.ends_with(".safetensors")) {
       write_atomically(arguments->out, summary_page(DataSummary::load(first)));

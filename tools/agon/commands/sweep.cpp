@@ -250,6 +250,7 @@ void sweep(SweepArguments arguments) {
   const Sweep sweep = open_sweep(arguments.source, sets, arguments.seeds);
   check_runs(sweep, arguments.only);
   if (arguments.out.empty()) arguments.out = "runs/" + sweep.name;
+  check_results_path(arguments.out + "/sweep", terminal());
 
   // Validate all runs before training the first one.
   std::vector<SweptRun> runs;
@@ -302,6 +303,7 @@ void add_sweep(CLI::App& program) {
   command->add_flag("--retry", arguments->retry, "Resume failed runs from their latest checkpoints");
   command->add_flag("--json", arguments->json, "Print the results or the plan as JSON on the last line of stdout");
   command->add_flag("--quiet", arguments->quiet, "Do not print progress");
+  add_force_flag(*command);
   command->footer(
       "Built-in sweeps:\n" + names +
       "A sweep file:\n"

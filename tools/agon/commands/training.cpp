@@ -11,6 +11,7 @@
 #include "tools/agon/report/summary_page.h"
 #include "tools/app/format.h"
 #include "tools/app/join.h"
+#include "tools/app/outputs.h"
 #include "tools/app/serve.h"
 #include "tools/app/share.h"
 #include "tools/app/summarize.h"
@@ -73,8 +74,9 @@ void add_budget_options(CLI::App& command, BudgetArguments& arguments) {
 }
 
 void print_summary(const SummarizeArguments& arguments, bool as_json) {
-  const auto [summary, ledger, is_repeated] = summarize(arguments, terminal());
   const std::string page = std::filesystem::path(arguments.out).replace_extension(".html");
+  check_may_replace(page, terminal());
+  const auto [summary, ledger, is_repeated] = summarize(arguments, terminal());
   write_atomically(page, summary_page(summary, ledger));
   const nlohmann::json privacy = guarantee_of(summary);
   if (as_json)
@@ -360,6 +362,7 @@ void add_summarize(CLI::App& program) {
   const auto as_json = add_json_flag(*command, "Print the result as JSON on the last line of stdout");
   command->add_flag("--quiet", arguments->quiet, "Do not print progress");
   add_read_options(*command, arguments->reading);
+  add_force_flag(*command);
   command->footer(
       "Either --max-epsilon or --trust-server is required. The process gives up its access to the network before it "
       "opens the data.\nIf /etc/agon/policy.toml exists, it overrides weaker flags.\n\n"

@@ -9,6 +9,8 @@
 
 #include <nlohmann/json.hpp>
 
+#include "tools/app/frontend.h"
+
 namespace agon::cli {
 
 /// Describes one run of a sweep.
@@ -81,5 +83,8 @@ std::vector<std::string> failure_points(const Sweep& sweep, const std::vector<Sw
 /// Writes PATH.csv (mean, standard deviation and p-value of every value), PATH.tex (scores only) and PATH.html
 /// (charts).
 void write_results(const std::string& path, const Sweep& sweep, const std::vector<SweepPoint>& points);
+
+/// Throws Error(kUsage) if write_results() would replace a file that agon did not write.
+void check_results_path(const std::string& path, const app::Frontend& frontend);
 
 }  // namespace agon::cli

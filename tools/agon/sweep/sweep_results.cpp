@@ -16,6 +16,7 @@
 #include "tools/agon/report/scores.h"
 #include "tools/agon/sweep/sweep.h"
 #include "tools/app/format.h"
+#include "tools/app/outputs.h"
 
 namespace agon::cli {
 namespace {
@@ -513,9 +514,13 @@ std::string sweep_page(const Sweep& sweep, const std::vector<SweepPoint>& points
 
 }  // namespace
 
+void check_results_path(const std::string& path, const app::Frontend& frontend) {
+  for (const char* suffix : {".csv", ".tex", ".html"}) app::check_may_replace(path + suffix, frontend);
+}
+
 void write_results(const std::string& path, const Sweep& sweep, const std::vector<SweepPoint>& points) {
   write_atomically(path + ".csv", sweep_csv(points));
-  write_atomically(path + ".tex", sweep_latex(points));
+  write_atomically(path + ".tex", "% Written by agon.\n" + sweep_latex(points));
   write_atomically(path + ".html", sweep_page(sweep, points));
 }
 

@@ -47,7 +47,7 @@ class _Console:
 
 
 def execute(work: Callable[..., T], *arguments: Any, data: Data, monitor: Monitor | None = None,
-            is_training: bool = False, silent: bool = False) -> T:
+            is_training: bool = False, silent: bool = False, force: bool = False) -> T:
     """Return work(frontend, *arguments), which runs in a new thread.
 
     Training waits for `monitor`, so that it stops at the iteration that the monitor has seen. If an exception such as
@@ -87,6 +87,7 @@ def execute(work: Callable[..., T], *arguments: Any, data: Data, monitor: Monito
                 monitored.put(None)
 
     frontend = _core.Frontend(events.put, console.columns)
+    frontend.force = force
     data.attach(frontend)
     if monitor:
         frontend.set_observer(on_new_metrics)

@@ -65,16 +65,16 @@ class Generator:
         generator._describe()  # Validates the file.
         return generator
 
-    def save_pretrained(self, folder: PathLike, *, description: str = "") -> None:
+    def save_pretrained(self, folder: PathLike, *, description: str = "", force: bool = False) -> None:
         """Write `config.json`, `model.safetensors` and the model card `README.md`, like `agon export --out FOLDER/`.
 
         The card holds `description`, the size and the classes of the training data, epsilon, and the verdict of the latest
         `audit()` of these weights. `huggingface_hub.upload_folder()` publishes the folder.
 
         Raises:
-            UsageError: If `folder` holds a run, or files of these names that agon did not write.
+            UsageError: If `folder` holds a run or, without `force`, files of these names that agon did not write.
         """
-        _engine.execute(_core.save_model, encode(self.path), encode(folder), encode(description), data=self._data)
+        _engine.execute(_core.save_model, encode(self.path), encode(folder), encode(description), data=self._data, force=force)
 
     def _describe(self) -> dict[str, Any]:
         return json.loads(_engine.execute(_core.model_config, encode(self.path), data=self._data, silent=True))
@@ -219,9 +219,10 @@ class Generator:
             raise UsageError("there are no real data to compare with; pass them as evaluate(images, labels)")
         else:
             data = to_data(images, labels)
+        force = options.pop("force", False)
         arguments = fill(_core.EvalArguments(), data.keywords, dict(options, samples=samples, extractor=extractor, seed=seed, device=device))
         arguments.source = encode(self.path)
-        return Scores(json.loads(_engine.execute(_core.evaluate, arguments, data=data)))
+        return Scores(json.loads(_engine.execute(_core.evaluate, arguments, data=data, force=force)))
 
     def audit(self, images: Any = None, labels: Any = None, *, eval_data: Any = None, samples: int | None = None,
               fail_on: Literal["review", "fail"] | None = None, no_images: bool = False, out: PathLike | None = None,
@@ -256,21 +257,23 @@ class Generator:
         return self._audit(_core.release, images, labels, eval_data, dict(options, samples=samples, fail_on=fail_on),
                            encode(folder), encode(description))
 
-    def _audit(self, call: Any, images: Any, labels: Any, eval_data: Any, options: Mapping[str, Any], *more: bytes) -> AuditResult:
+    def _audit(self, call: Any, images: Any, labels: Any, eval_data: Any, options: dict[str, Any], *more: bytes) -> AuditResult:
         if images is None and eval_data is not None:
             raise UsageError("expected eval_data together with the training images, got only eval_data")
         data = self._data if images is None else to_data(images, labels, eval_data)
+        force = options.pop("force", False)
         arguments = fill(_core.AuditArguments(), {} if images is None or data.sites else data.keywords, options)
         arguments.source = encode(self.path)
-        return AuditResult(json.loads(_engine.execute(call, arguments, *more, data=data)))
+        return AuditResult(json.loads(_engine.execute(call, arguments, *more, data=data, force=force)))
 
-    def export(self, out: PathLike) -> None:
+    def export(self, out: PathLike, *, force: bool = False) -> None:
         """Write the generator as an ONNX model, like `agon export`.
 
         The model maps `noise` [n, latent_dim] and, if it is conditional, `label` [n] (indices into `class_names`) to
-        `image` [n, C, H, W] in [-1, 1], also if the training data had other units.
+        `image` [n, C, H, W] in [-1, 1], also if the training data had other units. `force` replaces a file that agon
+        did not write.
         """
-        _engine.execute(_core.export_onnx, encode(self.path), encode(out), data=self._data)
+        _engine.execute(_core.export_onnx, encode(self.path), encode(out), data=self._data, force=force)
 
     def to_torch(self) -> torch.nn.Module:
         """Return a PyTorch module with the inputs and outputs of `export()`, in evaluation mode.

@@ -1,0 +1,27 @@
+#pragma once
+
+// Recognizes the files that agon wrote by their contents, so that they are still known after a copy or a move.
+
+#include <cstddef>
+#include <span>
+#include <string>
+#include <string_view>
+
+namespace agon {
+
+/// Holds the number of bytes at each end of a file in which signatures are sought.
+constexpr size_t kSignatureBytes = 4096;
+
+/// Ends the header of the NumPy arrays that agon writes. The format has no metadata, but whitespace is free.
+constexpr std::string_view kNpySignature = ",),     }";
+
+/// Returns true if `signature` is near the start or the end of `file`. Searches the decompressed start of gzip data.
+bool has_signature(std::span<const std::byte> file, std::string_view signature);
+
+/// Returns true if `text`, the contents of a dataset.json, describes a folder of `agon sample`.
+bool describes_samples(std::span<const std::byte> text);
+
+/// Returns true if `path` is a file or folder of generated samples. Returns false if it cannot be read.
+bool is_generated(const std::string& path);
+
+}  // namespace agon

@@ -1,0 +1,28 @@
+// Checks where a call is to write, before it does its work.
+#pragma once
+
+#include <string>
+#include <vector>
+
+#include "tools/app/frontend.h"
+
+namespace agon::app {
+
+/// Lists what a .safetensors file can be written for. It replaces only a file with the same purpose.
+enum class Packed { kSamples, kDataset, kTestSplit, kExtractor };
+
+/// Throws Error(kUsage) if the file or folder `path` cannot be created.
+void check_writable(const std::string& path);
+
+/// Throws Error(kUsage) if the output `out` and the input `source` are the same file.
+void check_not_overwriting(const std::string& out, const std::string& source);
+
+/// Throws Error(kUsage) if `path` is a file that agon did not write, or is part of one of `datasets`, which are files
+/// or folders. Frontend::force turns this check off.
+void check_may_replace(const std::string& path, const Frontend& frontend, const std::vector<std::string>& datasets = {},
+                       Packed purpose = Packed::kSamples);
+
+/// Returns `others` and the datasets of the run that `source`, a run folder or a file in one, belongs to.
+std::vector<std::string> datasets_of(const std::string& source, std::vector<std::string> others = {});
+
+}  // namespace agon::app
