@@ -10,6 +10,7 @@
 #include "datasets/formats/packed.h"
 #include "datasets/formats/per_record.h"
 #include "datasets/formats/pixel_info.h"
+#include "datasets/formats/signature.h"
 #include "datasets/formats/window.h"
 #include "datasets/held_out.h"
 #include "datasets/sites.h"
@@ -142,6 +143,7 @@ DataSource load_packed(const std::string& path, bool with_test) {
                 sibling, path);
     return source;
   }
+  check_not_generated(sibling, path);
   source.test = rescale(read_packed(sibling), units_of(source.train));
   check_alike(source.train, path, *source.test, sibling);
   warn_about_pixels(pixel_info(source.train.notes()), path, pixel_info(source.test->notes()), sibling);

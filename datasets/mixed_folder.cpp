@@ -17,13 +17,10 @@ namespace fs = std::filesystem;
 /// Counts the files of one sample each in the folder `path` that the format `kind` may leave out: images, .npy files.
 std::pair<int64_t, int64_t> count_sample_files(const fs::path& path, const std::string& kind) {
   const FileTree tree = open_file_tree(path);
-  std::vector<std::string> runs;
-  for (const FileTree::File& file : tree.files)
-    if (file.path.ends_with("/config.toml")) runs.push_back(fs::path(file.path).remove_filename());
   const bool is_celeba = fs::absolute(path / "").lexically_normal().parent_path().filename() == "img_align_celeba";
   int64_t images = 0, arrays = 0;
   for (const FileTree::File& file : tree.files) try {
-      if (std::ranges::any_of(runs, [&](const std::string& run) { return file.path.starts_with(run); })) continue;
+      if ((kind != "folder" || file.path.ends_with(".npy")) && is_generated_file(tree, file.path)) continue;
       if (kind == "celeba" && (is_celeba || file.path.starts_with("img_align_celeba/"))) continue;
       if (file.path.ends_with(".npy"))
         arrays += kind != "arrays" || file.path.find('/') != std::string::npos ||

@@ -14,6 +14,7 @@
 #include "datasets/float_samples.h"
 #include "datasets/formats/masks.h"
 #include "datasets/formats/packed.h"
+#include "datasets/formats/signature.h"
 #include "datasets/held_out.h"
 #include "datasets/mixed_folder.h"
 #include "engine/text.h"
@@ -480,6 +481,8 @@ Site load_site(const std::string& path, std::string name, ReadOptions options) {
   if (fs::is_directory(path, ignored)) {
     const std::vector<std::string> all = list_data_paths(path);
     std::copy_if(all.begin(), all.end(), std::back_inserter(files), is_packed);
+    if (std::ranges::all_of(files, is_generated) && files.size() < all.size()) files.clear();
+    erase_generated(files);
     for (const std::string& other : all)
       if (!files.empty() && fs::is_directory(other, ignored))
         fail(ErrorCode::kData,
@@ -518,7 +521,9 @@ Site make_site(const std::string& name, std::vector<Dataset> data) {
 
 std::vector<Site> load_sites(const std::string& folder, const ReadOptions& options) {
   std::vector<Site> sites;
-  for (const std::string& path : list_data_paths(folder)) sites.push_back(load_site(path, "", options));
+  std::vector<std::string> paths = list_data_paths(folder);
+  erase_generated(paths);
+  for (const std::string& path : paths) sites.push_back(load_site(path, "", options));
   if (sites.empty()) fail(ErrorCode::kData, "expected a file or folder for each site in {}, found none", folder);
   return sites;
 }

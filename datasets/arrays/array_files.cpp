@@ -8,8 +8,10 @@
 #include "datasets/arrays/arrays.h"
 #include "datasets/arrays/hdf5.h"
 #include "datasets/arrays/npz.h"
+#include "datasets/folders/folder.h"
 #include "datasets/folders/listing.h"
 #include "datasets/formats/packed.h"
+#include "datasets/formats/signature.h"
 #include "engine/text.h"
 #include "kernels/error.h"
 
@@ -93,7 +95,10 @@ void add_sibling_files(std::vector<NamedArray>& arrays, const fs::path& path) {
     return own.split == ArrayName::kTrain && name.split != ArrayName::kNone && (name.word == own.word || is_target);
   };
   for (const fs::path& file : array_files(path.parent_path(), belongs))
-    if (file.extension() == path.extension()) add_array_file(arrays, file);
+    if (file.extension() == path.extension()) {
+      check_not_generated(file, path);
+      add_array_file(arrays, file);
+    }
 }
 
 /// Adds the arrays of the file that `labels` names, if any, and returns `labels` with an array's name in its place.
@@ -123,10 +128,15 @@ RawSource read_packed_splits(const std::string& path, const ReadOptions& options
 }
 
 RawSource read_array_files(const fs::path& path, const ReadOptions& given) {
+  if (path.extension() == ".safetensors") check_not_generated(test_sibling(path), path);
   if (is_packed_file(path, given)) return read_packed_splits(path, given);
   std::vector<NamedArray> arrays;
   if (fs::is_directory(path)) {
-    for (const fs::path& file : array_files(path, [](const ArrayName&) { return true; })) add_array_file(arrays, file);
+    const std::vector<fs::path> all = array_files(path, [](const ArrayName&) { return true; });
+    std::vector<std::string> files(all.begin(), all.end());
+    if (!given.keeps_generated && !std::ranges::all_of(array_files(path, names_images), is_generated))
+      erase_generated(files);
+    for (const std::string& file : files) add_array_file(arrays, file);
   } else {
     arrays = arrays_in_file(path);
     if (path.extension() == ".safetensors" && fs::exists(test_sibling(path))) {
@@ -145,7 +155,10 @@ RawSource read_array_files(const fs::path& path, const ReadOptions& given) {
 }
 
 bool is_array_source(const fs::path& path) {
-  if (fs::is_directory(path)) return !array_files(path, names_images).empty();
+  if (fs::is_directory(path)) {
+    const std::vector<fs::path> files = array_files(path, names_images);
+    return !files.empty() && !(std::ranges::all_of(files, is_generated) && has_images(path));
+  }
   if (has_array_suffix(path)) return true;
   return fs::is_regular_file(path) &&
          (starts_with_magic(MappedFile(path), "\x93NUMPY") || starts_with_magic(MappedFile(path), kHdf5Magic));

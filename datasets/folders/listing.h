@@ -50,6 +50,9 @@ bool read_label_tables(const FileTree& tree, const ReadOptions& options, Listing
 
 /// Returns true if `file` has the suffix or the content of an image.
 bool is_image_file(const FileTree& tree, const FileTree::File& file);
+
+/// Returns true if a file has the signature of a sample or a plot of agon, or is the dataset.json of samples.
+bool is_generated_file(const FileTree& tree, const std::string& path);
 /// Returns `path` without its suffix if that is an image's, such as ".JPG" or ".nii.gz".
 std::string_view without_image_suffix(std::string_view path);
 /// Returns true if `path` has the suffix of a CSV, TSV or JSON Lines file, or is a dataset.json.

@@ -47,7 +47,8 @@ struct ReadOptions {
   std::string attributes;                ///< "none", or [FILE:]COLUMN,... or names of arrays; empty: by the labels
   int64_t depth = 0;   ///< the frames of a file are one volume, whose channels are this many slices; 0: they are images
   int64_t crops = 16;  ///< patches of each image, with Resize::kRandomCrop
-  bool flip = false;   ///< each image also occurs mirrored
+  bool keeps_generated = false;  ///< generated images are read even if there are real ones beside them
+  bool flip = false;             ///< each image also occurs mirrored
 
   /// Returns the number of samples that are cut from an image of `height` x `from_width` pixels.
   int64_t crops_of(int64_t height, int64_t from_width) const {

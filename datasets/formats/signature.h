@@ -6,6 +6,7 @@
 #include <span>
 #include <string>
 #include <string_view>
+#include <vector>
 
 namespace agon {
 
@@ -23,5 +24,11 @@ bool describes_samples(std::span<const std::byte> text);
 
 /// Returns true if `path` is a file or folder of generated samples. Returns false if it cannot be read.
 bool is_generated(const std::string& path);
+
+/// Removes generated samples from the `paths` that make up a dataset, with a warning, unless all are generated.
+void erase_generated(std::vector<std::string>& paths);
+
+/// Throws Error(kData) if `part`, which its name makes a part of the real dataset `path`, holds generated samples.
+void check_not_generated(const std::string& part, const std::string& path);
 
 }  // namespace agon
