@@ -377,9 +377,9 @@ Scores audit_scores(const std::shared_ptr<Device>& device, const Audit& audit, c
   return scores;
 }
 
-void judge_memorization(Audit& audit, const AuditRun& run) {
+void judge_memorization(Audit& audit) {
   const Memorization& found = audit.memorization;
-  const Verdict verdict = audit.memorization_verdict = found.verdict(/*may_be_real=*/!run.known);
+  const Verdict verdict = audit.memorization_verdict = found.verdict();
   const auto samples_are = [&](int64_t count) {
     return fmt::format("{} of {} samples {}", count, found.matches.size(), count == 1 ? "is" : "are");
   };
@@ -456,7 +456,7 @@ Audit run_audit(const std::shared_ptr<Device>& device, Dataset samples, int64_t 
   audit_utility(device, audit, options);
   audit_segmentation(device, audit, options);
   if (!options.extractor.empty() && audit.samples.count() > 1) audit.scores = audit_scores(device, audit, options);
-  judge_memorization(audit, options.run);
+  judge_memorization(audit);
   judge_membership(audit, options.run);
   return audit;
 }

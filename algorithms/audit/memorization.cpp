@@ -10,7 +10,7 @@
 namespace agon {
 namespace {
 
-constexpr int64_t kCalibrationImages = 2000;
+constexpr int64_t kCalibrationImages = 2000, kMaxLeftOut = 10000;
 constexpr double kFalsePositiveRate = 0.01, kFeatureFalsePositiveRate = 0.0025;
 
 /// Returns at most `max` evenly spaced elements of `indices`.
@@ -77,8 +77,7 @@ struct Matches {
 
 }  // namespace
 
-Verdict Memorization::verdict(bool may_be_real) const {
-  constexpr int64_t kMaxExcused = 3;
+Verdict Memorization::verdict() const {
   // Held-out images may be nearer to the training set than training images are to each other.
   const bool many_copies = copies.low > expected.high && copies.value > held_out_copies;
   // If samples are like real images, the near-duplicates of both are divided in proportion to their numbers.
@@ -87,8 +86,14 @@ Verdict Memorization::verdict(bool may_be_real) const {
   const bool many_duplicates = p_value < 0.01 && Proportion::of(near_duplicates, std::ssize(matches)).value >
                                                      Proportion::of(held_out_duplicates, held_out).value;
   if (exact_copies > 0 || many_copies || many_duplicates) return Verdict::kFail;
-  const bool excused = may_be_real && real_duplicates > 0 && near_duplicates <= kMaxExcused && p_value > 0.05;
-  return near_duplicates == 0 || excused ? Verdict::kPass : Verdict::kReview;
+  if (near_duplicates == 0) return Verdict::kPass;
+  // Few real images make nothing significant, so the samples must also fit the rate that was seen.
+  constexpr int64_t kMinRealImages = 100;
+  const int64_t real = held_out + leave_one_out;
+  if (real_duplicates == 0 || real < kMinRealImages) return Verdict::kReview;
+  const double rate = Proportion::of(real_duplicates, real + 1).value;
+  return p_value > 0.05 && binomial_tail(near_duplicates, std::ssize(matches), rate) > 0.001 ? Verdict::kPass
+                                                                                             : Verdict::kReview;
 }
 
 Memorization measure_memorization(std::shared_ptr<Device> device, const Dataset& samples, int64_t count,
@@ -140,7 +145,15 @@ Memorization measure_memorization(std::shared_ptr<Device> device, const Dataset&
   result.near_duplicates = count_below(result.matches, kDuplicateRatio);
   result.exact_copies = std::ranges::count_if(result.matches, &Match::exact);
   result.held_out_copies = Proportion::of(count_below(unseen, result.threshold), result.held_out).value;
-  return result;
+  if (result.verdict() != Verdict::kReview || result.leave_one_out == std::ssize(index.distinct())) return result;
+
+  // The calibration images are too few to show a real rate of one in a thousand.
+  const std::vector<Match> more =
+      index.search(train, evenly_spaced(index.distinct(), kMaxLeftOut), /*leave_one_out=*/true);
+  Memorization refined = result;
+  refined.leave_one_out = std::ssize(more);
+  refined.real_duplicates = result.held_out_duplicates + count_below(more, kDuplicateRatio);
+  return refined.verdict() == Verdict::kPass ? refined : result;
 }
 
 }  // namespace agon

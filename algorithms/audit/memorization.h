@@ -39,9 +39,9 @@ struct Memorization {
   bool held_out_is_contaminated() const { return 100 * held_out_duplicates > held_out; }
 
   /// Returns kFail for one exact copy, and for significantly more copies or near-duplicates than real images have.
-  /// Returns kReview for any other near-duplicate. Only samples that `may_be_real` pass with a few of those, if the
-  /// real data have as many: archives often hold an image twice.
-  Verdict verdict(bool may_be_real) const;
+  /// Returns kPass if near-duplicates are as rare as among real images (p > 0.05), and else kReview, which includes any
+  /// near-duplicate if the real images have none, or are fewer than 100.
+  Verdict verdict() const;
 };
 
 /// Measures how many of the first `count` `samples` are copies of images in `train`. All images have the same shape.
@@ -49,7 +49,8 @@ struct Memorization {
 /// The statistic is Match::ratio, as in Carlini et al. (2023, section 5.1): a copy is much nearer to one training
 /// image than to the others, whereas a blurry sample is near to many. The threshold is the first percentile of the
 /// ratios of 2,000 real images, near-duplicates excepted: those of `held_out`, and if these are too few, training
-/// images that are compared with the other training images. `on_progress` receives the fraction done.
+/// images that are compared with the other training images. `on_progress` receives the fraction done. Before a
+/// verdict of kReview, the real rate of near-duplicates is measured again on up to 10,000 training images.
 ///
 /// With an `extractor`, FeatureSearch looks for copies too. It has its own threshold, which a quarter of a percent of
 /// the real images fall below. Its ratios are rescaled to the other threshold, and each image gets the lower ratio.

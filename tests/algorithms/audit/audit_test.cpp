@@ -131,7 +131,7 @@ TEST(Memorization, FlagsAlteredCopiesAndFindsTheirOriginals) {
   for (const auto& [name, value] : cases) {
     SCOPED_TRACE(name);
     const Memorization found = check(make_images(1500, value));
-    EXPECT_EQ(found.verdict(true), Verdict::kFail);
+    EXPECT_EQ(found.verdict(), Verdict::kFail);
     EXPECT_GT(found.copies.value, 0.97);
     EXPECT_EQ(found.matches.front().index, 0);
     EXPECT_EQ(found.matches.back().index, 1499);
@@ -142,9 +142,9 @@ TEST(Memorization, FlagsFivePercentOfCopies) {
   const Dataset samples =
       make_images(500, [](int64_t i, int64_t p) { return i % 20 ? pixel(fresh(), i, p) : noisy_copy(i, p); });
   const Memorization found = check(samples);
-  EXPECT_EQ(found.verdict(true), Verdict::kFail);
+  EXPECT_EQ(found.verdict(), Verdict::kFail);
   EXPECT_NEAR(found.copies.value, 0.06, 0.02);
-  EXPECT_EQ(check(samples, train(), std::nullopt).verdict(true), Verdict::kFail) << "without held-out images";
+  EXPECT_EQ(check(samples, train(), std::nullopt).verdict(), Verdict::kFail) << "without held-out images";
 }
 
 TEST(Memorization, PassesRealImagesAndBlurryOnes) {
@@ -159,10 +159,44 @@ TEST(Memorization, PassesRealImagesAndBlurryOnes) {
   });
   for (const Dataset* samples : {&held_out(), &fresh(), &blurry}) {
     const Memorization found = check(*samples);
-    EXPECT_EQ(found.verdict(true), Verdict::kPass);
+    EXPECT_EQ(found.verdict(), Verdict::kPass);
     EXPECT_LT(found.copies.value, 0.03);
     EXPECT_NEAR(found.expected.value, 0.01, 0.002);
   }
+}
+
+TEST(Memorization, NearDuplicatesCountOnlyAboveTheRealRate) {
+  const auto verdict = [](int64_t near, int64_t samples, int64_t real, int64_t exact = 0) {
+    return Memorization{.matches = std::vector<Match>(samples),
+                        .exact_copies = exact,
+                        .near_duplicates = near,
+                        .held_out = 2000,
+                        .held_out_duplicates = real,
+                        .real_duplicates = real}
+        .verdict();
+  };
+  EXPECT_EQ(verdict(1, 5000, 9), Verdict::kPass);
+  EXPECT_EQ(verdict(6, 1000, 9), Verdict::kPass);
+  EXPECT_EQ(verdict(11, 1000, 9), Verdict::kReview);
+  EXPECT_EQ(verdict(20, 1000, 9), Verdict::kFail);
+  EXPECT_EQ(verdict(1, 5000, 0), Verdict::kReview);
+  EXPECT_EQ(verdict(1, 5000, 9, /*exact=*/1), Verdict::kFail);
+}
+
+TEST(Memorization, FindsTheRealRateInTheTrainingImagesIfTheHeldOutOnesShowNone) {
+  // Images of noise, of which the first `twins` nearly equal others of seed 1.
+  const auto noise = [](uint64_t seed, int64_t count, int64_t twins) {
+    return make_images(count, [=](int64_t i, int64_t p) {
+      const bool is_twin = i < twins;
+      HostRandom random(is_twin ? 1 : seed, RandomStream::kSynthetic, is_twin ? 200 - 10 * seed - i : i, p);
+      return static_cast<double>(random.randint(250) + is_twin * (p % 3));
+    });
+  };
+  const Memorization found = check(noise(2, 200, 1), noise(1, 200, 3), noise(3, 2000, 0));
+  EXPECT_EQ(found.near_duplicates, 1);
+  EXPECT_EQ(found.held_out_duplicates, 0);
+  EXPECT_EQ(found.real_duplicates, 6);
+  EXPECT_EQ(found.verdict(), Verdict::kPass);
 }
 
 TEST(Memorization, CopesWithDuplicatesInTheRealData) {
@@ -171,24 +205,24 @@ TEST(Memorization, CopesWithDuplicatesInTheRealData) {
   const Dataset leaky =
       make_images(500, [](int64_t i, int64_t p) { return pixel(i < 50 ? train() : held_out(), i, p); });
   const Memorization copies = check(make_images(100, noisy_copy), repeated, leaky);
-  EXPECT_EQ(copies.verdict(true), Verdict::kFail);
+  EXPECT_EQ(copies.verdict(), Verdict::kFail);
   EXPECT_GT(copies.copies.value, 0.97);
   EXPECT_EQ(copies.train_duplicates, 1400);
   EXPECT_NEAR(copies.held_out_duplicates, 52, 2);  // a few strokes are alike by chance
   const Memorization hidden = check(leaky, repeated, leaky);
-  EXPECT_EQ(hidden.verdict(true), Verdict::kFail);
+  EXPECT_EQ(hidden.verdict(), Verdict::kFail);
 }
 
 /// So few real images cannot show that near-duplicates are significant, so only exact copies fail.
 TEST(Memorization, WorksWithTwentyImages) {
   const Dataset few = strokes(0, 18), test = strokes(18, 2);
   const Memorization clean = check(fresh(), few, test);
-  EXPECT_NE(clean.verdict(true), Verdict::kFail);
+  EXPECT_NE(clean.verdict(), Verdict::kFail);
   const auto some_copies = [](int64_t i, int64_t p) { return i < 25 ? noisy_copy(i % 18, p) : pixel(fresh(), i, p); };
   const Memorization copied = check(make_images(500, some_copies), few, test);
-  EXPECT_NE(copied.verdict(true), Verdict::kPass);
+  EXPECT_NE(copied.verdict(), Verdict::kPass);
   EXPECT_GE(copied.near_duplicates, clean.near_duplicates + 20);
-  EXPECT_EQ(check(few, few, test).verdict(true), Verdict::kFail);
+  EXPECT_EQ(check(few, few, test).verdict(), Verdict::kFail);
 }
 
 TEST(Utility, BalancedAccuracySkipsClassesWithoutTestImages) {

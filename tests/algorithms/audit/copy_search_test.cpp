@@ -66,14 +66,14 @@ TEST(CopySearch, FindsEachKindOfAlteredCopy) {
     int64_t right = 0;
     for (int64_t i = 0; i < kCopies; ++i) right += found.is_copy(i) && found.matches[i].index == i;
     EXPECT_GE(right, 0.9 * kCopies) << how.name;
-    EXPECT_EQ(found.verdict(/*may_be_real=*/true), Verdict::kFail) << how.name;
+    EXPECT_EQ(found.verdict(), Verdict::kFail) << how.name;
   }
 }
 
 TEST(CopySearch, OneCopyAmongManySamplesDoesNotPass) {
-  EXPECT_EQ(check(scenes(400, 0)).verdict(/*may_be_real=*/false), Verdict::kPass);
-  EXPECT_EQ(check(scenes(400, 1)).verdict(/*may_be_real=*/true), Verdict::kFail);
-  EXPECT_EQ(check(scenes(400, 1, {.degrees = 7})).verdict(/*may_be_real=*/true), Verdict::kReview);
+  EXPECT_EQ(check(scenes(400, 0)).verdict(), Verdict::kPass);
+  EXPECT_EQ(check(scenes(400, 1)).verdict(), Verdict::kFail);
+  EXPECT_EQ(check(scenes(400, 1, {.degrees = 7})).verdict(), Verdict::kReview);
 }
 
 }  // namespace
