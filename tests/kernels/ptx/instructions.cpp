@@ -115,6 +115,13 @@ Operation integer_operation(std::string_view name) {
   if (name == "rem") return lanewise([](T a, T b) -> T { return b != 0 ? Wide{a} % b : -1; });
   if (name == "min") return lanewise([](T a, T b) { return std::min(a, b); });
   if (name == "max") return lanewise([](T a, T b) { return std::max(a, b); });
+  if (name == "bfe")  // extracts a bit field, and extends its sign if T has one
+    return lanewise([](T a, uint8_t position, uint8_t length) -> T {
+      if (length == 0) return 0;
+      const auto field = static_cast<T>(Wide{a} >> (position < kBits ? position : kBits));
+      const uint32_t rest = length < kBits ? kBits - length : 0;
+      return static_cast<T>(field << rest) >> rest;
+    });
   if constexpr (std::is_signed_v<T>) {
     if (name == "abs") return lanewise([](T a) -> T { return a < 0 ? -a : a; });
     if (name == "shr") return lanewise([](T a, uint32_t n) -> T { return a >> std::min(n, kBits - 1); });
