@@ -11,6 +11,7 @@
 #include "algorithms/multi_discriminator/pipelined_scatter.h"
 #include "algorithms/multi_discriminator/server_generator.h"
 #include "algorithms/multi_discriminator/swaps.h"
+#include "engine/text.h"
 
 namespace agon {
 namespace {
@@ -116,7 +117,7 @@ class DataParallelMdGan final : public Algorithm {
       if (conflicts)
         fail(ErrorCode::kUsage,
              "{} is {}, which needs the generator on the server; remove it, or algorithm.data_parallel", key,
-             context.settings().raw(key).dump());
+             json_text(context.settings().raw(key)));
   }
 
   void iterate() override {

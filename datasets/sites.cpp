@@ -425,7 +425,7 @@ DatasetMetadata DatasetMetadata::from_json(const std::string& text) {
   bool valid = true;
   const auto in_range = [](int64_t number, int64_t min) { return number >= min && number <= INT32_MAX; };
   try {
-    const nlohmann::json json = nlohmann::json::parse(text);
+    const nlohmann::json json = parse_json(text);
     json.at("site").get_to(parsed.site);
     const auto shape = json.at("shape").get<std::array<int64_t, 3>>();
     parsed.channels = shape[0];

@@ -80,11 +80,17 @@ bool is_utf8(const std::string& text) {
   }
 }
 
-std::string json_text(const nlohmann::json& value) {
-  return value.dump(-1, ' ', false, nlohmann::json::error_handler_t::replace);
+std::string json_text(const nlohmann::json& value, int indent, bool ensure_ascii) {
+  return value.dump(indent, ' ', ensure_ascii, nlohmann::json::error_handler_t::replace);
 }
 
-std::string utf8_text(const std::string& text) { return nlohmann::json::parse(json_text(text)).get<std::string>(); }
+nlohmann::json parse_json(std::string_view text) { return nlohmann::json::parse(text); }
+
+nlohmann::json try_parse_json(std::string_view text) {
+  return nlohmann::json::parse(text, nullptr, /*allow_exceptions=*/false);
+}
+
+std::string utf8_text(const std::string& text) { return parse_json(json_text(text)).get<std::string>(); }
 
 nlohmann::json parse_untrusted_json(const std::string& text) {
   static constexpr int kMaxDepth = 100;
@@ -93,7 +99,7 @@ nlohmann::json parse_untrusted_json(const std::string& text) {
       fail(ErrorCode::kData, "expected JSON of at most {} levels from a peer, got more", kMaxDepth);
     return true;
   };
-  nlohmann::json json = nlohmann::json::parse(text, limit_depth, /*allow_exceptions=*/false);
+  nlohmann::json json = nlohmann::json::parse(std::string_view(text), limit_depth, /*allow_exceptions=*/false);
   if (json.is_discarded()) fail(ErrorCode::kData, "expected JSON from a peer, got a malformed message");
   return json;
 }

@@ -7,6 +7,8 @@
 
 #include <nlohmann/json_fwd.hpp>
 
+#include "engine/text.h"
+
 namespace agon {
 
 /// Returns the number of insertions, deletions, substitutions and adjacent transpositions that turn `a` into `b`.
@@ -32,8 +34,15 @@ double parse_double(std::string_view text);
 
 /// Returns true if `text` is valid UTF-8, which TOML and JSON require but file names do not.
 bool is_utf8(const std::string& text);
-/// Serializes `value` on one line. Bytes that are not valid UTF-8 become U+FFFD.
-std::string json_text(const nlohmann::json& value);
+
+// Use these instead of json::dump() and json::parse(), which cost each translation unit seconds of compile time.
+
+/// Serializes `value` on one line, or with `indent` spaces a level. Bytes that are not valid UTF-8 become U+FFFD.
+std::string json_text(const nlohmann::json& value, int indent = -1, bool ensure_ascii = false);
+/// Parses JSON. Throws nlohmann::json::exception if it is invalid.
+nlohmann::json parse_json(std::string_view text);
+/// Parses JSON. Returns a value that is_discarded() if it is invalid.
+nlohmann::json try_parse_json(std::string_view text);
 /// Parses JSON from a peer. Throws Error(kData) if it is invalid, or nested so deeply that copying it could overflow
 /// the stack.
 nlohmann::json parse_untrusted_json(const std::string& text);

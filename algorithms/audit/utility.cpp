@@ -6,6 +6,7 @@
 #include <numbers>
 
 #include "algorithms/metrics/classifier.h"
+#include "engine/text.h"
 
 namespace agon {
 namespace {
@@ -20,7 +21,7 @@ std::shared_ptr<const Network> utility_network(const Dataset& data, int64_t clas
       "flatten", "dropout 0.3", "linear 128", "relu", "dropout 0.3", "linear {}"])",
                                          classes);
   return std::make_shared<Network>("classifier", Shape{data.height(), data.width(), data.channels()},
-                                   parse_layers(nlohmann::json::parse(layers), "classifier", classes));
+                                   parse_layers(parse_json(layers), "classifier", classes));
 }
 
 /// Returns the correct `predictions` of each patient of `test`.

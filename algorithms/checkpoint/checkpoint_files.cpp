@@ -10,6 +10,7 @@
 #include <set>
 
 #include "engine/io/files.h"
+#include "engine/text.h"
 #include "kernels/error.h"
 
 namespace fs = std::filesystem;
@@ -115,8 +116,8 @@ std::string fallback_generator(const std::string& path) {
   const std::string best = path + "/" + kBestGeneratorFile, failure = path + "/failure.txt";
   if (std::error_code ignored; !fs::exists(best, ignored)) return "";
   if (fs::exists(failure)) return read_text(failure).find("diverged") == std::string::npos ? "" : best;
-  const auto summary =
-      nlohmann::json::parse(std::ifstream(path + "/summary.json"), nullptr, /*allow_exceptions=*/false);
+  if (!fs::is_regular_file(path + "/summary.json")) return "";
+  const auto summary = try_parse_json(read_text(path + "/summary.json"));
   if (!summary.contains("collapse") || !summary.contains("/best/iteration"_json_pointer)) return "";
   return summary["best"]["iteration"] < summary.value("iterations", nlohmann::json()) ? best : "";
 }

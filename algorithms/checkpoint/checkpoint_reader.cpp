@@ -366,7 +366,7 @@ std::string read_newest_checkpoint(const std::string& folder, const CheckpointTa
   std::vector<int64_t> iterations;
   for (auto path = paths.rbegin(); path != paths.rend(); ++path) iterations.push_back(iteration_of(*path));
   const UntrustedJson newest_first =
-      UntrustedJson::parse(processes.broadcast(nlohmann::json(iterations).dump()), "the list of checkpoints");
+      UntrustedJson::parse(processes.broadcast(json_text(nlohmann::json(iterations))), "the list of checkpoints");
   for (const UntrustedJson& iteration : newest_first.list(0, 1 << 20)) {
     const std::string path = checkpoint_path(folder, iteration.count());
     if (read_checkpoint(path, target, damaged)) return path;

@@ -15,6 +15,7 @@
 #include "engine/io/checksum.h"
 #include "engine/io/files.h"
 #include "engine/io/safetensors.h"
+#include "engine/text.h"
 
 namespace agon {
 namespace {
@@ -233,7 +234,7 @@ std::string write_checkpoint(const std::string& folder, TrainContext& context, c
       {{"parts", parts}, {checkpoint_format::kOptimizers, optimizers}, {"losses", losses}, {"trainer", info.trainer}});
   writer.metadata("kind", checkpoint_format::kMainKind);
   writer.metadata(checkpoint_format::kFingerprint, info.fingerprint);
-  writer.metadata("description", description.dump());
+  writer.metadata("description", json_text(description));
   writer.write(path);
   prune_checkpoints(path, keep, world.processes().size());
   return path;

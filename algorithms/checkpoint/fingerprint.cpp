@@ -66,7 +66,7 @@ std::string run_fingerprint(const Settings& settings, const TrainContext& contex
   if (context.privacy() && config_of(settings).data.partition.kind != "iid")
     for (const char* key :
          {"data.partition", "data.skew", "data.alpha", "data.smallest_shard", "data.shards_per_worker"})
-      privacy += fmt::format(" {}={}", key, settings.raw(key).dump());
+      privacy += fmt::format(" {}={}", key, json_text(settings.raw(key)));
   return fmt::format("{} with {} workers, batch {}, seed {}{}; generator {}; discriminator {}; data {:016x}",
                      config_of(settings).algorithm.name, gan.workers, gan.batch, gan.seed, privacy,
                      gan.generator.network->fingerprint(),
@@ -133,7 +133,7 @@ void check_ranks_agree(Communicator& processes, const Settings& settings, const 
   for (const Settings::Option& option : settings.options())
     if (!is_machine_specific(option.key) && root.raw(option.key) != settings.raw(option.key))
       fail(ErrorCode::kUsage, "{} is {} on rank {}, but {} on rank 0; start all ranks with the same settings",
-           option.key, settings.raw(option.key).dump(), processes.rank(), root.raw(option.key).dump());
+           option.key, json_text(settings.raw(option.key)), processes.rank(), json_text(root.raw(option.key)));
 }
 
 }  // namespace agon

@@ -137,10 +137,9 @@ StateDict read_checkpoint_weights(const SafetensorsFile& checkpoint, const Netwo
     saved = spec.network;
     if (own.name() == "discriminator") {
       const nlohmann::json keys = parse_toml(read_text(run + "/config.toml"), run + "/config.toml").at(own.name());
-      const nlohmann::json layers =
-          keys.at("layers").empty()
-              ? nlohmann::json::parse(architecture(keys.at("net").get<std::string>()).discriminator)
-              : keys.at("layers");
+      const nlohmann::json layers = keys.at("layers").empty()
+                                        ? parse_json(architecture(keys.at("net").get<std::string>()).discriminator)
+                                        : keys.at("layers");
       std::vector<Network::Input> inputs{{"input", spec.adversarial_part()->output()}};
       if (spec.condition()) inputs.push_back({"condition", *spec.condition()});
       saved = std::make_shared<Network>(own.name(), inputs, parse_layers(layers, own.name(), 1 + spec.classes),
@@ -167,7 +166,7 @@ StateDict read_weights(const Settings& settings, const Network& network) {
   auto [file, prefix] = open_weights(settings, network.name());
   if (file.metadata("kind").starts_with("agon checkpoint")) return read_checkpoint_weights(file, network);
   file.verify();
-  const nlohmann::json mixture = nlohmann::json::parse(file.metadata("mixture"), nullptr, /*allow_exceptions=*/false);
+  const nlohmann::json mixture = try_parse_json(file.metadata("mixture"));
   if (prefix.empty() && mixture.is_array() && std::ranges::all_of(mixture, &nlohmann::json::is_number))
     prefix = fmt::format("members.{}", std::max_element(mixture.begin(), mixture.end()) - mixture.begin());
   return read_state_dict(file, network.name(), prefix);

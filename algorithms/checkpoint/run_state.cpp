@@ -3,6 +3,7 @@
 #include <algorithm>
 
 #include "algorithms/checkpoint/checkpoint_format.h"
+#include "engine/text.h"
 
 namespace agon {
 namespace {
@@ -40,7 +41,7 @@ RunState::RunState(const UntrustedJson& saved, TrainContext& context)
 RunState RunState::broadcast(TrainContext& context) {
   nlohmann::json state = save(context);
   if (const PrivacyEngine* privacy = context.privacy()) state[kReplayedKey] = privacy->replayed_iterations();
-  return {UntrustedJson::parse(context.world().processes().broadcast(state.dump()), "the server's state"), context};
+  return {UntrustedJson::parse(context.world().processes().broadcast(json_text(state)), "the server's state"), context};
 }
 
 void RunState::restore() const try {

@@ -82,10 +82,10 @@ StateHashes hash_state(TrainContext& context) {
     add(rows.name, rows.values.data, std::ssize(context.membership().local_workers()) * rows.count());
   const json values = context.state().values();
   for (const auto& [name, value] : values.items()) {
-    const std::string text = value.dump();
+    const std::string text = json_text(value);
     parts[name] = checksum64(text.data(), text.size());
   }
-  const std::string trace = context.trace().to_json().dump();
+  const std::string trace = json_text(context.trace().to_json());
   parts["messages and simulated time"] = checksum64(trace.data(), trace.size());
   return parts;
 }
@@ -112,7 +112,7 @@ std::string check_plan(const Settings& settings) {
         "agon plan predicts that {} iterations send {}, but they send {}; the plan skips iterations that look "
         "identical, so use trace().due(K) for an action every K iterations, and call trace().mark_change_at(K) before "
         "a change at iteration K",
-        kMany, skipping["traffic"]["total"].dump(), whole["traffic"]["total"].dump());
+        kMany, json_text(skipping["traffic"]["total"]), json_text(whole["traffic"]["total"]));
   const json planned = plan(settings, shape_of(data));
   Trainer trainer(settings, data);
   const Summary summary = trainer.fit();
@@ -121,7 +121,8 @@ std::string check_plan(const Settings& settings) {
       "settings, the iteration and rng().shared_random(), but not on learned values; after a random choice, call "
       "trace().mark_change_at(world().iteration() + 1) so that the plan does not skip the next iteration";
   if (const json sent = summary.comm_stats.to_json(); sent != planned["traffic"]["total"])
-    return fmt::format("a run sends {}, but the plan says {}{}", sent.dump(), planned["traffic"]["total"].dump(), why);
+    return fmt::format("a run sends {}, but the plan says {}{}", json_text(sent),
+                       json_text(planned["traffic"]["total"]), why);
   // The plan multiplies identical iterations, which rounds differently.
   const double seconds = planned["seconds_simulated"];
   if (std::abs(summary.seconds_simulated - seconds) > 1e-9 * seconds)
@@ -130,8 +131,8 @@ std::string check_plan(const Settings& settings) {
   const json flops = summary.to_json()["flops"];
   for (const auto& [name, count] : flops.items())
     if (planned["flops"][name] != count)
-      return fmt::format("a run computes {} FLOPs ({}), but the plan says {}{}", count.dump(), name,
-                         planned["flops"][name].dump(), why);
+      return fmt::format("a run computes {} FLOPs ({}), but the plan says {}{}", json_text(count), name,
+                         json_text(planned["flops"][name]), why);
   const BatchedModel::Memory held = trainer.context().state().memory();
   for (const auto& [name, bytes] : {std::pair{"weights", held.weights},
                                     {"gradients", held.gradients},
@@ -140,7 +141,7 @@ std::string check_plan(const Settings& settings) {
     if (planned["memory"][name] != bytes)
       return fmt::format(
           "a run allocates {} bytes of {}, but the plan says {}; create all models in the algorithm's constructor",
-          bytes, name, planned["memory"][name].dump());
+          bytes, name, json_text(planned["memory"][name]));
   return "";
 }
 

@@ -6,6 +6,7 @@
 
 #include "algorithms/core/algorithm.h"
 #include "algorithms/core/options.h"
+#include "engine/text.h"
 
 namespace agon {
 namespace {
@@ -76,7 +77,7 @@ void describe_annotations(GeneratorSpec& spec, const Settings& settings, const D
 }
 
 void check_reads_condition(const nlohmann::json& layers, const char* network, const GeneratorSpec& spec) {
-  if (spec.condition() && spec.condition_channels == 0 && layers.dump().find("\"condition\"") == std::string::npos)
+  if (spec.condition() && spec.condition_channels == 0 && json_text(layers).find("\"condition\"") == std::string::npos)
     fail(ErrorCode::kUsage,
          "no layer of the {} takes the input \"condition\", which holds the {}; leave out the preset to get networks "
          "that do, or {}",

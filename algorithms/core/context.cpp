@@ -182,7 +182,7 @@ GeneratorSpec make_generator_spec(const Settings& settings, const DataShape& dat
     layers.push_back(SegmenterSplit::layer(generated, masks));
     build();
   }
-  spec.layers = layers.dump();
+  spec.layers = json_text(layers);
   return spec;
 }
 
@@ -309,7 +309,7 @@ Placement placement_of(const Settings& settings, int64_t workers, int processes)
   std::vector<int64_t> ranks;
   for (const nlohmann::json& rank : config_of(settings).world.ranks) {
     if (!rank.is_number_integer())
-      fail(ErrorCode::kUsage, "world.ranks contains {}, expected integer ranks such as [0, 0, 1, 2]", rank.dump());
+      fail(ErrorCode::kUsage, "world.ranks contains {}, expected integer ranks such as [0, 0, 1, 2]", json_text(rank));
     ranks.push_back(rank.get<int64_t>());
   }
   return ranks.empty() ? place_evenly(workers, processes, config_of(settings).world.server)

@@ -6,6 +6,7 @@
 
 #include "algorithms/core/options.h"
 #include "engine/random.h"
+#include "engine/text.h"
 #include "kernels/error.h"
 
 namespace agon {
@@ -16,7 +17,7 @@ std::vector<Event> parse_events(const nlohmann::json& list, const std::string& k
                                 int64_t workers) {
   std::vector<Event> events;
   for (const auto& entry : list) {
-    const std::string text = entry.is_string() ? entry.get<std::string>() : entry.dump();
+    const std::string text = entry.is_string() ? entry.get<std::string>() : json_text(entry);
     long long iteration = 0, worker = 0;
     int used = 0;
     if (std::sscanf(text.c_str(), "%lld:%lld%n", &iteration, &worker, &used) != 2 ||

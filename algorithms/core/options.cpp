@@ -2,6 +2,7 @@
 
 #include "datasets/read_options.h"
 #include "engine/nn/network.h"
+#include "engine/text.h"
 
 namespace agon {
 
@@ -127,7 +128,7 @@ nlohmann::json layer_list(const Settings& settings, const std::string& network) 
   const RunConfig::Model& model = config_of(settings).model(network);
   if (!model.layers.empty()) return model.layers;
   const Architecture& named = architecture(model.net);
-  return nlohmann::json::parse(network == "generator" ? named.generator : named.discriminator);
+  return parse_json(network == "generator" ? named.generator : named.discriminator);
 }
 
 }  // namespace agon

@@ -155,7 +155,7 @@ std::string DataSummary::session() const {
 }
 
 json DataSummary::metadata() const {
-  json result = {{"site", json::parse(site.to_json())}, {"source", source},     {"request", request},
+  json result = {{"site", parse_json(site.to_json())},  {"source", source},     {"request", request},
                  {"features", features_json(features)}, {"backbone", backbone}, {"detail", detail},
                  {"certificate", certificate}};
   if (noise_multiplier > 0) result["privacy"] = {{"noise_multiplier", noise_multiplier}, {"delta", delta}};

@@ -160,7 +160,7 @@ std::vector<float> truncate_logits(const Network& network, const BatchedModel& m
 }  // namespace
 
 std::shared_ptr<const Network> extractor_network(const ExtractorCard& card) {
-  std::vector<LayerSpec> layers = parse_layers(nlohmann::json::parse(card.layers), "feature extractor", card.classes);
+  std::vector<LayerSpec> layers = parse_layers(parse_json(card.layers), "feature extractor", card.classes);
   if (layers.size() > 1) layers.end()[-2].is_output = true;  // the features
   return std::make_shared<Network>("feature extractor", card.input, layers);
 }
@@ -210,7 +210,7 @@ FeatureExtractor FeatureExtractor::read(std::shared_ptr<Device> device, const Sa
   ExtractorCard card;
   std::vector<float> weights, state;
   try {
-    card = card_from_json(nlohmann::json::parse(file.metadata("card")));
+    card = card_from_json(parse_json(file.metadata("card")));
     const auto is_valid = [](int64_t side) { return side >= 1 && side <= kMaxSide; };
     if (!is_valid(card.input.height) || !is_valid(card.input.width) || !is_valid(card.input.channels) ||
         card.input.size() > kMaxValues || card.classes < 1 || (card.inception && card.input.channels != 3))
@@ -240,7 +240,7 @@ void FeatureExtractor::save(AtomicFile& file) const {
 void write_extractor(AtomicFile& file, const ExtractorCard& card, const std::vector<TorchArray>& weights) {
   SafetensorsWriter writer;
   writer.metadata("kind", kFileKind);
-  writer.metadata("card", to_json(card).dump());
+  writer.metadata("card", json_text(to_json(card)));
   for (const TorchArray& array : weights) writer.add(array.name, "F32", array.shape, array.values.data());
   writer.write(file);
 }
@@ -348,7 +348,7 @@ FeatureExtractor random_extractor(std::shared_ptr<Device> device, const Shape& s
   const ExtractorCard card{.input = shape,
                            .classes = 2,
                            .unlabeled = true,
-                           .layers = extractor_layers(shape, 2).dump(),
+                           .layers = json_text(extractor_layers(shape, 2)),
                            .source = "nothing (random weights)"};
   std::vector<float> weights, state;
   init_parameters(*extractor_network(card), Init::kTorch, /*seed=*/0, /*replica=*/0, /*stream=*/0, weights, state);
@@ -407,7 +407,7 @@ FeatureExtractor train_extractor(std::shared_ptr<Device> device, const DataSourc
                      .source = utf8_text(train.name()),
                      .checksum = data.train.checksum()};
   for (std::string& name : card.class_names) name = utf8_text(name);
-  card.layers = extractor_layers(card.input, card.classes).dump();
+  card.layers = json_text(extractor_layers(card.input, card.classes));
 
   const int64_t images = std::min(train.count(), data.train.count()), batch = std::min(options.batch, images);
   const int64_t steps =
@@ -436,7 +436,7 @@ FeatureExtractor train_extractor(std::shared_ptr<Device> device, const DataSourc
   card.tested = test_set.count();
   card.tested_on = tested ? "test" : "train";
   if (!unlabeled) card.classes = classes;  // keep only the logits of untransformed images
-  card.layers = extractor_layers(card.input, card.classes).dump();
+  card.layers = json_text(extractor_layers(card.input, card.classes));
   const std::vector<float> weights = truncate_logits(*extractor_network(card), model);
   card.accuracy = FeatureExtractor(device, card, weights).accuracy(test_set);
   return FeatureExtractor(std::move(device), std::move(card), weights);

@@ -7,6 +7,7 @@
 
 #include "algorithms/metrics/extractor.h"
 #include "engine/io/safetensors.h"
+#include "engine/text.h"
 #include "kernels/error.h"
 
 namespace agon {
@@ -161,7 +162,7 @@ void convert_inception(const std::string& weights, const std::string& destinatio
   const Inception inception;
   const ExtractorCard card{.input = {kSide, kSide, 3},
                            .classes = kClasses,
-                           .layers = inception.layers.dump(),
+                           .layers = json_text(inception.layers),
                            .source = "ImageNet (Inception-v3)",
                            .inception = true};
   const auto network = extractor_network(card);

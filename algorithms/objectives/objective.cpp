@@ -85,7 +85,7 @@ std::vector<TermSpec> parse_terms(const nlohmann::json& list, const std::string&
     fail(ErrorCode::kUsage, "{} has {} terms, expected at most {}", key, list.size(), kMaxTerms);
   std::vector<TermSpec> specs;
   for (nlohmann::json entry : list) {
-    const std::string place = fmt::format("{}[{}]", key, specs.size()), given = entry.dump();
+    const std::string place = fmt::format("{}[{}]", key, specs.size()), given = json_text(entry);
     if (entry.is_string()) {
       std::istringstream words(entry.get<std::string>());
       std::string type, weight = "1", rest;

@@ -3,6 +3,7 @@
 
 #include "algorithms/checkpoint/pretrained.h"
 #include "algorithms/presets/auto_rules.h"
+#include "engine/text.h"
 
 namespace agon::auto_rules {
 namespace {
@@ -29,7 +30,7 @@ json bias_field(const Shape& image) {
        {{"layer", "group_norm"}, {"num_groups", 1}},
        "scale 0.12",
        {{"layer", "interpolate"}, {"size", {image.height, image.width}}, {"mode", "bilinear"}, {"name", "gain"}}});
-  const json copy = json::parse(R"([{"layer": "scale", "factor": 1, "input": "gain"}])"), same = json::array();
+  const json copy = parse_json(R"([{"layer": "scale", "factor": 1, "input": "gain"}])"), same = json::array();
   const json product = json::array({{{"layer", "mul"}, {"branches", json::array({same, copy})}}});
   return {{"layer", "add"}, {"name", "bias_field"}, {"branches", json::array({same, gain, product})}};  // black is -1
 }

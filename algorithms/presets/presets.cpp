@@ -173,7 +173,7 @@ struct Composition {
     }
     const std::string about = fmt::format(
         "{} on {} with {}: N = {}, b = {}{}", algorithm->text("title"), data->text("title"), network->text("title"),
-        settings["world"]["workers"].dump(), settings["algorithm"]["batch_size"].dump(), notes);
+        json_text(settings["world"]["workers"]), json_text(settings["algorithm"]["batch_size"]), notes);
     settings["about"] = about;
     return {name, about, format_settings(settings)};
   }

@@ -9,6 +9,7 @@
 #include "algorithms/presets/continuation.h"
 #include "algorithms/presets/presets.h"
 #include "engine/config/toml.h"
+#include "engine/text.h"
 
 namespace agon {
 namespace {
@@ -19,7 +20,7 @@ void check_plugins(const nlohmann::json& named, const std::string& origin) {
   if (named.empty() || !loaded_plugins().empty()) return;
   std::string flags;
   for (const nlohmann::json& file : named)
-    flags += " --plugin " + (file.is_string() ? file.get<std::string>() : file.dump());
+    flags += " --plugin " + (file.is_string() ? file.get<std::string>() : json_text(file));
   fail(ErrorCode::kUsage, "{} uses a plugin, which is loaded only on request; if you trust it, add{}", origin, flags);
 }
 

@@ -34,7 +34,7 @@ struct LedgerLock : FileLock {
 }
 
 json read_ledger(const std::string& path) {
-  const json ledger = json::parse(read_text(path), nullptr, /*allow_exceptions=*/false);
+  const json ledger = try_parse_json(read_text(path));
   const auto is_valid = [](const json& entry) {
     const auto at_least = [&](const char* key, double min) {
       return entry.contains(key) && entry[key].is_number() && entry[key] >= min;
@@ -50,7 +50,7 @@ json read_ledger(const std::string& path) {
   return ledger;
 }
 
-void write_ledger(const std::string& path, const json& ledger) { write_atomically(path, ledger.dump(2) + "\n"); }
+void write_ledger(const std::string& path, const json& ledger) { write_atomically(path, json_text(ledger, 2) + "\n"); }
 
 json ledger_entry(const GaussianMechanism& mechanism, const std::string& purpose, int64_t steps) {
   return {{"time", fmt::format("{:%FT%TZ}", fmt::gmtime(std::time(nullptr)))},

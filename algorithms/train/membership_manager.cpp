@@ -7,6 +7,7 @@
 #include "algorithms/core/options.h"
 #include "engine/comm/communicator.h"
 #include "engine/io/checksum.h"
+#include "engine/text.h"
 #include "kernels/runtime/log.h"
 
 namespace agon {
@@ -186,7 +187,7 @@ void MembershipManager::remove_failed_workers(const std::string& last_checkpoint
 void MembershipManager::check_consistency() const {
   const World& world = context_.world();
   const std::string view =
-      nlohmann::json{world.iteration(), world.membership().alive(), world.comm_stats().to_json()}.dump();
+      json_text(nlohmann::json{world.iteration(), world.membership().alive(), world.comm_stats().to_json()});
   const auto hash = static_cast<int64_t>(checksum64(view.data(), view.size()));
   if (world.processes().broadcast(hash) != hash)
     fail(ErrorCode::kRun,

@@ -4,6 +4,7 @@
 #include <utility>
 
 #include "algorithms/train/provenance.h"
+#include "engine/text.h"
 
 namespace agon {
 
@@ -66,6 +67,6 @@ Generator& OutputGenerator::load(std::vector<MixtureComponent> components) {
   return *model_;
 }
 
-std::string OutputGenerator::provenance() const { return Provenance::of(context_, data_).to_json().dump(); }
+std::string OutputGenerator::provenance() const { return json_text(Provenance::of(context_, data_).to_json()); }
 
 }  // namespace agon

@@ -5,6 +5,7 @@
 #include "algorithms/metrics/diversity.h"
 #include "algorithms/metrics/evaluation.h"
 #include "datasets/float_samples.h"
+#include "engine/text.h"
 
 namespace agon {
 namespace {
@@ -127,7 +128,7 @@ std::string RunEvaluator::diagnose_collapse(Generator& generator) const {
   const nlohmann::json last = scores_json_->value("fd_train", scores_json_->value("fd", nlohmann::json()));
   if (best_ && last.is_number() && last.get<double>() > kMaxRegression * -best_->metric.first)
     return fmt::format("training has diverged: the Frechet distance rose from {:.3g} at iteration {} to {:.3g}",
-                       -best_->metric.first, best_->record->at("iteration").dump(), last.get<double>());
+                       -best_->metric.first, json_text(best_->record->at("iteration")), last.get<double>());
   return "";
 }
 

@@ -39,7 +39,7 @@ std::vector<json> read_metrics(const std::string& path) {
   int64_t number = 0;
   for (std::string line; std::getline(text, line);) {
     ++number;
-    json object = json::parse(line, nullptr, /*allow_exceptions=*/false);
+    json object = try_parse_json(line);
     if (object.is_object() && object.value("iteration", json()).is_number_integer()) {
       lines.push_back(std::move(object));
     } else if (!text.eof() && warned.insert(fmt::format("{} {}", path, number)).second) {
@@ -52,7 +52,7 @@ std::vector<json> read_metrics(const std::string& path) {
 /// Returns a run's summary.json. The result is not an object if it is missing or damaged.
 json read_summary(const std::string& folder) {
   const std::string file = folder + "/summary.json";
-  return fs::exists(file) ? json::parse(read_text(file), nullptr, /*allow_exceptions=*/false) : json();
+  return fs::exists(file) ? try_parse_json(read_text(file)) : json();
 }
 
 /// Describes each setting that differs between two TOML texts, for a run that resumes. Ignores the run's length, its
@@ -68,7 +68,7 @@ std::vector<std::string> changed_settings(const std::string& before, const std::
       const std::string key = section + "." + name;
       if (section == "eval" || !affects_results(key) || ignored.contains(key)) continue;
       const json was = old.value(section, json::object()).value(name, value);
-      if (was != value) list.push_back(fmt::format("{} changed from {} to {}", key, was.dump(), value.dump()));
+      if (was != value) list.push_back(fmt::format("{} changed from {} to {}", key, json_text(was), json_text(value)));
     }
   return list;
 }
@@ -243,7 +243,7 @@ void RunFolder::on_train_begin(const Trainer& trainer) {
     const auto iteration = line["iteration"].get<int64_t>();
     if (iteration > trainer.iteration()) continue;
     if (line.value("kind", json()) == "evaluation") last_evaluation_ = iteration;
-    kept += line.dump() + "\n";
+    kept += json_text(line) + "\n";
   }
   // The new files are written before the summary changes, so that a full disk leaves a finished run finished.
   AtomicFile config(path_ + "/config.toml"), metrics(file);
@@ -251,7 +251,7 @@ void RunFolder::on_train_begin(const Trainer& trainer) {
       data_comments(trainer.data(), trainer.settings()) + trainer.settings().to_toml(/*with_descriptions=*/true);
   if (trainer.iteration() > 0)
     for (const std::string& change : changed_settings(read_text(path_ + "/config.toml"), settings))
-      kept += json{{"kind", "settings"}, {"iteration", trainer.iteration()}, {"event", change}}.dump() + "\n";
+      kept += json_text(json{{"kind", "settings"}, {"iteration", trainer.iteration()}, {"event", change}}) + "\n";
   config.write(settings.data(), settings.size());
   config.sync();
   metrics.write(kept.data(), kept.size());
@@ -260,7 +260,7 @@ void RunFolder::on_train_begin(const Trainer& trainer) {
   json summary = read_summary(path_);
   if (summary.is_object() && trainer.iteration() > 0 && summary.value("iterations", json()) == trainer.iteration()) {
     summary["interrupted"] = true;
-    write_atomically(path_ + "/summary.json", summary.dump(2) + "\n");
+    write_atomically(path_ + "/summary.json", json_text(summary, 2) + "\n");
   } else {
     outdated.push_back("/summary.json");
   }
@@ -294,7 +294,7 @@ void RunFolder::on_log(const LogRecord& record) {
   if (record.privacy)
     line.update({{"epsilon", record.privacy->epsilon}, {"epsilon_replace", record.privacy->epsilon_replace}});
   for (const CellMetrics& cell : record.cells) line["cells"].push_back(cell_json(cell));
-  metrics_->append(line.dump());
+  metrics_->append(json_text(line));
 }
 
 void RunFolder::on_evaluate(int64_t iteration, double seconds_training, const Scores& scores) {
@@ -306,7 +306,7 @@ void RunFolder::on_evaluate(int64_t iteration, double seconds_training, const Sc
   line["seconds_training"] = seconds_training;
   line["seconds_simulated"] = trainer_->seconds_simulated();
   line["bytes"] = trainer_->context().world().comm_stats().total().bytes;
-  metrics_->append(line.dump());
+  metrics_->append(json_text(line));
 }
 
 std::string RunFolder::checked_path(const std::string& name) const {
@@ -321,7 +321,7 @@ void RunFolder::on_best_generator(const Generator& generator) { generator.save(c
 void RunFolder::on_event(const Event& event) {
   json line = {{"kind", "event"}, {"iteration", event.iteration}, {"worker", event.worker}, {"event", event.kind}};
   if (!event.site.empty()) line.update({{"site", event.site}, {"detail", event.detail}});
-  metrics_->append(line.dump());
+  metrics_->append(json_text(line));
 }
 
 std::string RunFolder::sample_path(int64_t iteration) const {
@@ -356,7 +356,7 @@ void RunFolder::on_before_checkpoint() {
 
 void RunFolder::save(const Summary& summary, const Generator& generator) {
   generator.save(checked_path("generator.safetensors"));
-  write_atomically(checked_path("summary.json"), summary.to_json().dump(2) + "\n");
+  write_atomically(checked_path("summary.json"), json_text(summary.to_json(), 2) + "\n");
 }
 void RunFolder::on_checkpoint(const Summary& summary, const Generator& generator) {
   save(summary, generator);

@@ -8,6 +8,7 @@
 #include "algorithms/core/annotated_data.h"
 #include "algorithms/core/options.h"
 #include "algorithms/train/stopwatch.h"
+#include "engine/text.h"
 
 namespace agon {
 namespace {
@@ -108,7 +109,8 @@ Settings convert_minutes(Settings settings, const DataShape& data, const Hardwar
   std::string measured;
   for (int round = 0; round < (hardware.gpus > 0 ? 4 : 2); ++round) {
     const Settings resolved = auto_config(trial, data, hardware);
-    const std::string size = resolved.raw("generator.layers").dump() + resolved.raw("algorithm.batch_size").dump();
+    const std::string size =
+        json_text(resolved.raw("generator.layers")) + json_text(resolved.raw("algorithm.batch_size"));
     if (std::exchange(measured, size) == size) break;
     const std::string budget =
         fmt::format("run.tflop={:.3g}", training_flops(resolved, data, hardware.gpus) * seconds / 1e12);
@@ -132,7 +134,7 @@ Settings complete_settings(Settings settings, const DataShape& data, Communicato
   for (int64_t* value : {&hardware.gpus, &hardware.gpu.multiprocessors, &hardware.gpu.compute_capability})
     *value = processes.broadcast(*value);
   for (const std::string key : {"run.minutes", "run.tflop"})
-    settings.set(key + "=" + processes.broadcast(settings.raw(key).dump()));
+    settings.set(key + "=" + processes.broadcast(json_text(settings.raw(key))));
   return auto_config(std::move(settings), data, hardware);
 }
 

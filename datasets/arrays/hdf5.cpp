@@ -57,7 +57,7 @@ std::vector<NamedArray> list_hdf5(const std::string& path) {
   if (!plugin) fail(ErrorCode::kData, "cannot read {}: {}", path, reason);
   std::vector<NamedArray> arrays;
   const FileBytes listing = call_hdf5(path, [&](int out) { return plugin->list(path.c_str(), out); });
-  for (const nlohmann::json& entry : nlohmann::json::parse(hdf5_text(listing))) {
+  for (const nlohmann::json& entry : parse_json(hdf5_text(listing))) {
     NamedArray array{.name = entry.at("name"), .shape = entry.at("shape").get<std::vector<int64_t>>()};
     array.load = [plugin, path, name = array.name] {
       return call_hdf5(path, [&](int out) { return plugin->read(path.c_str(), name.c_str(), out); });

@@ -150,7 +150,7 @@ void read_declared_names(const FileTree& tree, const std::string& path, const Re
     std::map<std::string, std::string> names;
     if (const auto entries = table.find(key); entries != table.end() && entries->is_object())
       for (const auto& [name, value] : entries->items())
-        value.is_string() ? names[name] = value.get<std::string>() : names[value.dump()] = name;
+        value.is_string() ? names[name] = value.get<std::string>() : names[json_text(value)] = name;
     return names;
   };
   std::vector<std::string> contrasts, classes;

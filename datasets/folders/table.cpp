@@ -100,7 +100,7 @@ std::string cell_text(const nlohmann::json& value) {
     return "[" + items + "]";
   }
   if (value.is_structured()) return std::string(Table::kNested);
-  return value.is_string() ? trimmed(value.get<std::string>()) : value.is_null() ? "" : value.dump();
+  return value.is_string() ? trimmed(value.get<std::string>()) : value.is_null() ? "" : json_text(value);
 }
 
 /// Builds a table from JSON objects, whose keys may differ.
@@ -139,14 +139,14 @@ Table parse_json_lines(std::string_view text, const std::string& path) {
   for (int64_t line = 1; !text.empty(); ++line) {
     const size_t end = std::min(text.find('\n'), text.size() - 1) + 1;
     if (const std::string object = trimmed(text.substr(0, end)); !object.empty())
-      rows.add(nlohmann::json::parse(object, nullptr, /*allow_exceptions=*/false), "line", line);
+      rows.add(try_parse_json(object), "line", line);
     text.remove_prefix(end);
   }
   return rows.finish();
 }
 
 Table parse_json_table(std::string_view text, const std::string& path) {
-  const nlohmann::json json = nlohmann::json::parse(text, nullptr, /*allow_exceptions=*/false);
+  const nlohmann::json json = try_parse_json(text);
   if (json.is_discarded()) fail(ErrorCode::kData, "{} is not valid JSON; it may be truncated", path);
   if (json.is_array()) {
     ObjectRows rows(text.size(), path);

@@ -199,12 +199,14 @@ std::string SafetensorsFile::metadata(const std::string& key, const std::string&
   return found == metadata_.end() ? otherwise : found->second;
 }
 
-json SafetensorsFile::metadata_json(const std::string& key) const { return json::parse(metadata(key), is_shallow<64>); }
+json SafetensorsFile::metadata_json(const std::string& key) const {
+  return json::parse(std::string_view(metadata(key)), is_shallow<64>);
+}
 
 std::vector<std::string> SafetensorsFile::names(const std::string& key) const {
   const std::string text = metadata(key, "[]");
   try {
-    return json::parse(text).get<std::vector<std::string>>();
+    return parse_json(text).get<std::vector<std::string>>();
   } catch (const json::exception&) {
     fail(ErrorCode::kData, "{} has the metadata {} = \"{}\", expected a JSON list of strings", path_, key, text);
   }
@@ -293,7 +295,7 @@ uint64_t SafetensorsWriter::write(AtomicFile& file) const {
     offset += entry->bytes;
   }
   const auto written = [&] { return header.dump(-1, ' ', false, json::error_handler_t::replace); };
-  header["__metadata__"][kHeaderChecksumKey] = checksum_of(json::parse(written()));
+  header["__metadata__"][kHeaderChecksumKey] = checksum_of(parse_json(written()));
   std::string text = written();
   const uint64_t length =
       (sizeof(uint64_t) + text.size() + kAlignment - 1) / kAlignment * kAlignment - sizeof(uint64_t);

@@ -19,7 +19,7 @@ SampleUnits SampleUnits::from_json(const std::string& text, int64_t channels, in
                                    const std::string& source) {
   if (text.empty()) return {};
   try {
-    const nlohmann::json json = nlohmann::json::parse(text);
+    const nlohmann::json json = parse_json(text);
     SampleUnits units;
     json.at("windows").get_to(units.windows);
     json.at("shape").get_to(units.shape);

@@ -31,7 +31,7 @@ std::vector<double> read_mixture_weights(const SafetensorsFile& file) {
   const std::string text = file.metadata("mixture");
   if (text.empty()) return {1};
   try {
-    const auto mixture_weights = nlohmann::json::parse(text).get<std::vector<double>>();
+    const auto mixture_weights = parse_json(text).get<std::vector<double>>();
     const auto valid = [](double weight) { return weight >= 0 && std::isfinite(weight); };
     if (std::all_of(mixture_weights.begin(), mixture_weights.end(), valid) &&
         std::accumulate(mixture_weights.begin(), mixture_weights.end(), 0.0) > 0)
@@ -251,7 +251,7 @@ void Generator::save(const std::string& path) const {
       arrays.push_back(std::move(array));
     }
   }
-  if (mixture_weights.size() > 1) writer.metadata("mixture", nlohmann::json(mixture_weights).dump());
+  if (mixture_weights.size() > 1) writer.metadata("mixture", json_text(nlohmann::json(mixture_weights)));
   for (const TorchArray& array : arrays) writer.add(array.name, "F32", array.shape, array.values.data());
   writer.write(path);
 }

@@ -49,7 +49,7 @@ nlohmann::json table_of_text(const std::string& text, const std::string& path) {
 /// Reads an argument that every layer has. Returns false if `key` is another one.
 bool parse_common_argument(LayerSpec& spec, const std::string& key, const nlohmann::json& value) {
   const auto expect = [&](bool is_valid, const char* what) {
-    if (!is_valid) fail(ErrorCode::kUsage, "{}: \"{}\" is {}, expected {}", spec.where, key, value.dump(), what);
+    if (!is_valid) fail(ErrorCode::kUsage, "{}: \"{}\" is {}, expected {}", spec.where, key, json_text(value), what);
   };
   if (key == "name") {
     spec.name = value.is_string() ? value.get<std::string>() : "";
@@ -75,7 +75,7 @@ LayerSpec parse_table(const nlohmann::json& table, const std::string& path, int6
   if (!table.contains("layer") || !table["layer"].is_string())
     fail(ErrorCode::kUsage,
          "{}: expected a string or a table such as {{layer = \"linear\", out_features = 512}}, found {}", path,
-         table.dump());
+         json_text(table));
   const std::string type = table["layer"];
   LayerSpec spec(type, {}, fmt::format("{} \"{}\"", path, type));
   const LayerKind& kind = layer_kind(type, spec.where);
@@ -90,7 +90,7 @@ LayerSpec parse_table(const nlohmann::json& table, const std::string& path, int6
     }
     const bool nested = key == "branches";
     if (!value.is_array() || (nested && !std::ranges::all_of(value, &nlohmann::json::is_array)))
-      fail(ErrorCode::kUsage, "{}: \"{}\" is {}, expected a list of {}layers", spec.where, key, value.dump(),
+      fail(ErrorCode::kUsage, "{}: \"{}\" is {}, expected a list of {}layers", spec.where, key, json_text(value),
            nested ? "lists of " : "");
     if (!nested) spec.lists[key] = parse_layer_list(value, path + "." + key, heads);
     for (size_t i = 0; nested && i < value.size(); ++i)
@@ -130,7 +130,7 @@ void Arguments::set(const std::string& key, const nlohmann::json& value) {
     numbers[key] = value[0];
     if (value[1] != value[0]) numbers[key + ".1"] = value[1];
   } else {
-    fail(ErrorCode::kUsage, "{}: \"{}\" is {}, expected a number", where, key, value.dump());
+    fail(ErrorCode::kUsage, "{}: \"{}\" is {}, expected a number", where, key, json_text(value));
   }
 }
 
@@ -195,7 +195,7 @@ std::vector<LayerSpec> parse_layers(const nlohmann::json& list, const std::strin
                                     const std::vector<std::string>& places) {
   if (!list.is_array() || list.empty())
     fail(ErrorCode::kUsage, "{}.layers is {}, expected a list such as [\"linear 512\", \"tanh\"]", network,
-         list.dump());
+         json_text(list));
   // Bounds the work before any layer is built. A layer has a few dozen values at most.
   constexpr size_t kMaxValues = 1 << 15;
   std::vector<const nlohmann::json*> values{&list};

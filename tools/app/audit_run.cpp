@@ -12,6 +12,7 @@
 #include "engine/io/onnx.h"
 #include "engine/io/safetensors.h"
 #include "engine/nn/torch_layout.h"
+#include "engine/text.h"
 #include "kernels/error.h"
 #include "tools/app/audit_data.h"
 #include "tools/app/outputs.h"
@@ -144,7 +145,7 @@ AuditRun open_audit_run(const std::string& source, const AuditData& data, int64_
     run.note = fmt::format("No discriminator was attacked: {}.", error.what());
   };
   try {
-    const nlohmann::json summary = nlohmann::json::parse(read_text(folder + "/summary.json"));
+    const nlohmann::json summary = parse_json(read_text(folder + "/summary.json"));
     const std::string checkpoint = audited_checkpoint(source, folder);
     if (checkpoint.empty()) fail(ErrorCode::kData, "{} has no checkpoint", folder);
     load_discriminators(run, checkpoint, folder, summary, data, max_discriminators);

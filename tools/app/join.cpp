@@ -123,7 +123,7 @@ class SiteSession {
     log().write(only_checks ? "check" : "join",
                 {{"server", arguments_.server},
                  {"data", arguments_.data},
-                 {"metadata", json::parse(own_.metadata.to_json())},
+                 {"metadata", parse_json(own_.metadata.to_json())},
                  {"policy", privacy_ ? json{{"max_epsilon", privacy_->budget().epsilon},
                                             {"delta", privacy_->budget().delta},
                                             {"unit", privacy_->unit()}}
@@ -166,7 +166,7 @@ class SiteSession {
       next_attempt = Clock::now() + std::chrono::seconds(1);
       std::optional<JoinResponse> response;
       try {
-        json metadata = json::parse(own_.metadata.to_json());
+        json metadata = parse_json(own_.metadata.to_json());
         if (offer_) metadata["run"] = offer_->run_id;  // lets the server refuse before this site takes a slot
         try {
           response = join_server(address_, {own_.metadata.site, json_text(metadata)},

@@ -107,9 +107,8 @@ void check_own_entry(const std::vector<Site>& sites, const DatasetMetadata& own)
   const auto is_own = [&](const Site& site) { return site.metadata.site == own.site; };
   if (const auto entries = std::count_if(sites.begin(), sites.end(), is_own); entries != 1)
     fail_manifest_mismatch(own, "1 entry", std::to_string(entries));
-  const nlohmann::json expected = nlohmann::json::parse(own.to_json());
-  const nlohmann::json got =
-      nlohmann::json::parse(std::find_if(sites.begin(), sites.end(), is_own)->metadata.to_json());
+  const nlohmann::json expected = parse_json(own.to_json());
+  const nlohmann::json got = parse_json(std::find_if(sites.begin(), sites.end(), is_own)->metadata.to_json());
   for (const auto& [field, value] : expected.items())
     if (const nlohmann::json stated = got.value(field, nlohmann::json()); stated != value)
       fail_manifest_mismatch(own, fmt::format("{} = {}", field, json_text(value)), json_text(stated));
@@ -169,7 +168,7 @@ Settings resolve_for_sites(const Settings& settings, const std::vector<DatasetMe
   Settings resolved = auto_config(convert_minutes(with_class_count(settings, shape.classes), shape), shape);
   resolved.set_integer("world.workers", std::ssize(worker_ranks));
   resolved.set_text("world.transport", "host");  // NCCL would open its own, unencrypted connections
-  resolved.set("world.ranks=" + nlohmann::json(worker_ranks).dump());
+  resolved.set("world.ranks=" + json_text(nlohmann::json(worker_ranks)));
   return resolve_settings(resolved.to_toml(), "the run's settings", {});  // sets every key
 }
 

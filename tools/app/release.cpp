@@ -174,7 +174,7 @@ On the command line, `agon sample` takes this folder in place of a run.
       spec.given_channels() > 0 ? ", conditions=\"path/to/conditions\"" : "");
   AtomicFileGroup draft(folder);
   generator.save(draft.path("model.safetensors"));
-  draft.write("config.json", config.dump(2, ' ', false, json::error_handler_t::replace) + "\n");
+  draft.write("config.json", json_text(config, 2) + "\n");
   draft.write("README.md", card);
   draft.commit();
 }

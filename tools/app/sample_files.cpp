@@ -22,7 +22,7 @@ std::string stored_provenance(const std::string& source) try {
   const std::string path = holds_generator(source) ? generator_file(source) : source;
   if (std::filesystem::is_directory(path)) {
     if (!std::filesystem::exists(path + "/dataset.json")) return "";
-    const nlohmann::json table = nlohmann::json::parse(read_text(path + "/dataset.json"));
+    const nlohmann::json table = parse_json(read_text(path + "/dataset.json"));
     return table.is_object() ? table.value("provenance", "") : "";
   }
   if (path.ends_with(".npz")) {

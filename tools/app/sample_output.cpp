@@ -86,7 +86,7 @@ std::string privacy_text(const GeneratorSpec& spec) {
   const std::optional<Provenance> provenance = Provenance::parse(spec.provenance, "the generator");
   if (!provenance) return "unknown";
   const nlohmann::json privacy = provenance->to_json().at("privacy");
-  return privacy.is_null() ? "none" : privacy.dump(-1, ' ', /*ensure_ascii=*/true);
+  return privacy.is_null() ? "none" : json_text(privacy, -1, /*ensure_ascii=*/true);
 }
 
 /// Appends a value of the `type` that source_type() has chosen.

@@ -77,7 +77,7 @@ class SiteRegistry {
            request.name, site.workers.size(), arguments_.max_workers);
     if (site.site != request.name)
       fail(ErrorCode::kData, "expected the site name {} in the dataset metadata, got {}", request.name, site.site);
-    if (const json metadata = json::parse(request.metadata); metadata.contains("run") && metadata["run"] != run_id_)
+    if (const json metadata = parse_json(request.metadata); metadata.contains("run") && metadata["run"] != run_id_)
       fail(ErrorCode::kUsage,
            "site {} tried to rejoin its earlier run, but the server has started a different one; run agon join again "
            "to take part in it",
@@ -124,7 +124,7 @@ class SiteRegistry {
     const std::string text = site.to_json();
     audit_.write(request.participates ? "accepted" : "checked",
                  {{"peer", request.name},
-                  {"metadata", text.size() <= kMaxLoggedBytes ? json::parse(text) : json(describe_site(site))}});
+                  {"metadata", text.size() <= kMaxLoggedBytes ? parse_json(text) : json(describe_site(site))}});
     RunOffer offer{run_id_, offered_};
     if (request.run_started) {
       offer.manifest = cached_manifest();
@@ -447,7 +447,7 @@ TrainResult run_server(ServeArguments arguments, Frontend& frontend, const std::
     });
     joined = registry->connected();
     if (list_checkpoints(checkpoint_folder(arguments.out)).empty()) check_earlier_run_unchanged(settings);
-    if (previous.empty()) folder.save_sites(json_text(json::parse(manifest.to_json()).at("sites")));
+    if (previous.empty()) folder.save_sites(json_text(parse_json(manifest.to_json()).at("sites")));
     RunSetup run = make_run_setup(manifest, eval_data);
     settings = std::move(run.settings);
     return run.data;

@@ -31,7 +31,8 @@ std::vector<std::string> changed_keys(const Settings& agreed, const Settings& no
   for (const Settings::Option& option : agreed.options())
     if (const std::string& key = option.key;
         !is_machine_specific(key) && now.has(key) && now.raw(key) != agreed.raw(key))
-      changes.push_back(fmt::format("{} from {:.60} to {:.60}", key, agreed.raw(key).dump(), now.raw(key).dump()));
+      changes.push_back(
+          fmt::format("{} from {:.60} to {:.60}", key, json_text(agreed.raw(key)), json_text(now.raw(key))));
   return changes;
 }
 
@@ -113,7 +114,7 @@ void Consent::accept_offer(const std::string& run_id, const Settings& offer) {
 void Consent::accept_manifest(const RunManifest& manifest, const Settings& resolved) {
   Settings offer = offer_.value();
   if (config_of(offer).run.minutes > 0 && config_of(offer).run.tflop == 0)  // depends on the server's speed
-    offer.set("run.tflop=" + resolved.raw("run.tflop").dump());
+    offer.set("run.tflop=" + json_text(resolved.raw("run.tflop")));
   const Settings expected = resolved_ ? *resolved_ : resolve_for_sites(offer, in_rank_order(manifest.sites));
   if (settings_hash(expected) != settings_hash(resolved)) fail_changed_settings(changed_keys(expected, resolved));
   resolved_ = resolved;

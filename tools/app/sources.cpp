@@ -311,13 +311,13 @@ namespace {
 /// Warns if the workers' generators differ, as after gossip: the run's scores are then means over all of them.
 void warn_of_other_generators(const std::string& run, const Frontend& frontend) {
   if (!fs::exists(run + "/summary.json")) return;
-  const nlohmann::json summary = nlohmann::json::parse(read_text(run + "/summary.json"), nullptr, false);
+  const nlohmann::json summary = try_parse_json(read_text(run + "/summary.json"));
   const auto scores = summary.find("scores");
   if (scores == summary.end() || !scores->contains("generators") || scores->contains("ranking") ||
       (*scores)["generators"] == 1 || (scores->contains("fd_deviation") && (*scores)["fd_deviation"] == 0))
     return;
   frontend.print("agon: using the first of {} workers' generators; the best one is in generator-best.safetensors\n",
-                 (*scores)["generators"].dump());
+                 json_text((*scores)["generators"]));
 }
 
 /// Averages the weights and running statistics of all generators, like a round of FedAvg.

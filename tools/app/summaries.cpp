@@ -385,7 +385,7 @@ void adopt_summaries(Settings& settings, const std::vector<DataSummary>& summari
 std::vector<Site> served_sites(const std::string& folder) {
   std::vector<DatasetMetadata> sites;
   if (const std::string text = RunFolder::sites_of(folder); !text.empty())
-    for (const nlohmann::json& site : nlohmann::json::parse(text))
+    for (const nlohmann::json& site : parse_json(text))
       sites.push_back(DatasetMetadata::from_json(site.get<std::string>()));
   return remote_sites(sites);
 }

@@ -93,7 +93,7 @@ Settings settings_to_resume(const TrainArguments& arguments, const std::string& 
                        recorded = parse_toml(text, config).value("/algorithm/name"_json_pointer, algorithm);
   if (algorithm != recorded)
     fail(ErrorCode::kUsage, "{} was started with algorithm.name = {}; choose another --out to train {}", folder,
-         recorded.dump(), algorithm.dump());
+         json_text(recorded), json_text(algorithm));
   check_config_complete(settings, text, config, overrides_of(arguments));
   keep_backbone_start(settings, before);
   // Compare file names only, because the file may have moved.
@@ -113,7 +113,7 @@ Settings settings_to_resume(const TrainArguments& arguments, const std::string& 
        {"algorithm.name", "generator.net", "generator.layers", "discriminator.net", "discriminator.layers"})
     if (settings.raw(key) != named.raw(key) && !(needs_auto_config(named) && !named.is_set(key)))
       fail(ErrorCode::kUsage, "{} was started with {} = {}, but {} sets {}; choose another --out, or resume without {}",
-           folder, key, settings.raw(key).dump(), source.origin, named.raw(key).dump(), arguments.source);
+           folder, key, json_text(settings.raw(key)), source.origin, json_text(named.raw(key)), arguments.source);
   if (arguments.quiet || communicator()->rank() != 0 || needs_auto_config(named)) return settings;
   // These routinely differ from the preset, because --data or the sites determine them.
   const std::set<std::string> determined_elsewhere = {"data.path", "world.workers", "world.ranks", "world.transport"};
@@ -121,8 +121,8 @@ Settings settings_to_resume(const TrainArguments& arguments, const std::string& 
     const std::string& key = option.key;
     if (determined_elsewhere.contains(key)) continue;
     if (named.has(key) && named.raw(key) != settings.raw(key))
-      frontend.print("agon: keeping the run's {} = {}, although {} sets {}\n", key, settings.raw(key).dump(),
-                     source.origin, named.raw(key).dump());
+      frontend.print("agon: keeping the run's {} = {}, although {} sets {}\n", key, json_text(settings.raw(key)),
+                     source.origin, json_text(named.raw(key)));
   }
   return settings;
 }

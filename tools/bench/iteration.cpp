@@ -13,6 +13,7 @@
 #include "algorithms/plan/plan.h"
 #include "algorithms/presets/auto_config.h"
 #include "algorithms/train/trainer.h"
+#include "engine/text.h"
 #include "tools/app/sources.h"
 #include "tools/bench/bench.h"
 
@@ -120,14 +121,13 @@ void print_estimate(const std::string& name, const Settings& settings, bool json
              name, expected.seconds * 1e6, workers, batch, expected.nodes, expected.bytes * 1e-6);
   const nlohmann::json parts = print_op_timings(expected.parts);
   if (json)
-    fmt::print("{}\n", nlohmann::json({{"preset", name},
-                                       {"microseconds", expected.seconds * 1e6},
-                                       {"nodes", expected.nodes},
-                                       {"bytes", expected.bytes},
-                                       {"workers", workers},
-                                       {"batch", batch},
-                                       {"parts", parts}})
-                           .dump());
+    fmt::print("{}\n", json_text(nlohmann::json({{"preset", name},
+                                                 {"microseconds", expected.seconds * 1e6},
+                                                 {"nodes", expected.nodes},
+                                                 {"bytes", expected.bytes},
+                                                 {"workers", workers},
+                                                 {"batch", batch},
+                                                 {"parts", parts}})));
 }
 
 IterationTiming iterate(Settings settings, int iterations) {
@@ -202,25 +202,26 @@ void run_iterations(const IterationOptions& run) {
   if (run.parts)
     parts = print_op_timings(time_operations(open_device(run.device, run.threads), few_iterations(settings)));
   if (run.json)
-    fmt::print("{}\n", nlohmann::json({{"preset", source.name},
-                                       {"device", measured.device},
-                                       {"parts", parts},
-                                       {"microseconds", measured.seconds * 1e6},
-                                       {"microseconds_queueing", measured.seconds_queueing * 1e6},
-                                       {"iterations_per_second", 1 / measured.seconds},
-                                       {"workers", measured.workers},
-                                       {"batch", measured.batch},
-                                       {"iterations", measured.count},
-                                       {"roofline",
-                                        {{"microseconds", min * 1e6},
-                                         {"times", measured.seconds / min},
-                                         {"bytes", measured.min.bytes},
-                                         {"flops", measured.min.flops},
-                                         {"bytes_per_second", roofline.bytes_per_second},
-                                         {"flops_per_second", flops_per_second},
-                                         {"microseconds_launch", roofline.launch_seconds * 1e6}}},
-                                       {"memory", {{"bytes", measured.memory}, {"planned", measured.memory_planned}}}})
-                           .dump());
+    fmt::print(
+        "{}\n",
+        json_text(nlohmann::json({{"preset", source.name},
+                                  {"device", measured.device},
+                                  {"parts", parts},
+                                  {"microseconds", measured.seconds * 1e6},
+                                  {"microseconds_queueing", measured.seconds_queueing * 1e6},
+                                  {"iterations_per_second", 1 / measured.seconds},
+                                  {"workers", measured.workers},
+                                  {"batch", measured.batch},
+                                  {"iterations", measured.count},
+                                  {"roofline",
+                                   {{"microseconds", min * 1e6},
+                                    {"times", measured.seconds / min},
+                                    {"bytes", measured.min.bytes},
+                                    {"flops", measured.min.flops},
+                                    {"bytes_per_second", roofline.bytes_per_second},
+                                    {"flops_per_second", flops_per_second},
+                                    {"microseconds_launch", roofline.launch_seconds * 1e6}}},
+                                  {"memory", {{"bytes", measured.memory}, {"planned", measured.memory_planned}}}})));
 }
 
 }  // namespace agon::bench

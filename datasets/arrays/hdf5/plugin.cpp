@@ -11,6 +11,7 @@
 
 #include "datasets/arrays/hdf5.h"
 #include "datasets/formats/archive.h"
+#include "engine/text.h"
 
 namespace agon {
 namespace {
@@ -107,7 +108,7 @@ bool list_datasets(const char* path, int out) {
       entry["name"] = name;
       all.push_back(std::move(entry));
     }
-    write_text(out, all.dump(-1, ' ', false, nlohmann::json::error_handler_t::replace));
+    write_text(out, json_text(all));
   });
 }
 

@@ -18,7 +18,8 @@ constexpr int64_t kLastStage = 4;
 /// Reads a model's config.json. Throws Error(kData) if it is not JSON.
 nlohmann::json read_config(const std::string& path) {
   const std::string text = read_text(path);
-  if (!nlohmann::json::accept(text)) fail(ErrorCode::kData, "its config.json is invalid: expected JSON in {}", path);
+  if (try_parse_json(text).is_discarded())
+    fail(ErrorCode::kData, "its config.json is invalid: expected JSON in {}", path);
   return parse_untrusted_json(text);
 }
 

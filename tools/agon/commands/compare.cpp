@@ -60,7 +60,7 @@ std::vector<ComparedRun> read_compared(const std::vector<std::string>& paths) {
     for (const json& line : record.metrics)
       if (line.value("kind", "") == "settings")
         runs.back().settings["run"]["changes"].push_back(
-            fmt::format("{}: {}", line["iteration"].dump(), line.value("event", "")));
+            fmt::format("{}: {}", json_text(line["iteration"]), line.value("event", "")));
     if (json& last = runs.back().summary; last.contains("scores")) last["scores"] = scores_of_result(last["scores"]);
     if (failed)
       print_stderr("{} failed: {}\n", path, record.failure);

@@ -5,6 +5,7 @@
 
 #include "algorithms/coevolution/coevolution.h"
 #include "engine/io/files.h"
+#include "engine/text.h"
 #include "kernels/error.h"
 #include "tools/agon/report/chart.h"
 #include "tools/agon/report/dashboard_script.h"
@@ -51,7 +52,7 @@ json frames_of(const CellLists& lists, const char* key) {
   for (const auto& [epoch, cells] : lists) {
     json values;
     for (const json& cell : *cells)
-      if (cell.contains(key)) values[cell["cell"].dump()] = cell[key];
+      if (cell.contains(key)) values[json_text(cell["cell"])] = cell[key];
     if (!values.is_null()) frames.push_back(json::array({epoch, std::move(values)}));
   }
   return frames;
@@ -85,7 +86,7 @@ Torus grid_of(const ReportedRun& run) {
       (rows > 0 && cells.get<int64_t>() % rows.get<int64_t>() != 0))
     fail(ErrorCode::kData,
          "{}/config.toml: expected world.workers from 1 to {} and an algorithm.rows that divides it, got {} and {}",
-         run.record.path, kMaxDashboardCells, cells.dump(), rows.dump());
+         run.record.path, kMaxDashboardCells, json_text(cells), json_text(rows));
   return Torus(cells.get<int64_t>(), rows.get<int64_t>());
 }
 
@@ -120,7 +121,7 @@ std::string dashboard_of(const ReportedRun& run) {
 <h3 class=selection></h3><div class="charts history"></div>
 <script type=application/json>{}</script></div>
 )html",
-                     escape_html(run.label), data.dump());
+                     escape_html(run.label), json_text(data));
 }
 
 }  // namespace

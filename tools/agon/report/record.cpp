@@ -92,7 +92,7 @@ void check_cells(const json& line, const std::string& where) {
     if (!cell.is_object() || !cell.contains("cell"))
       fail(ErrorCode::kData, "{}: cells contains {}, expected objects with a cell", where, cell.type_name());
     check_type(cell, "cell", kInteger, where + ": cells");
-    const std::string in_cell = fmt::format("{}: cell {}", where, cell["cell"].dump());
+    const std::string in_cell = fmt::format("{}: cell {}", where, json_text(cell["cell"]));
     for (const ScoreKind& kind : kCellMetrics) check_type(cell, kind.key, kNumber, in_cell);
     for (const auto& [list, element] : {std::pair{"mixture_members", kInteger}, {"mixture_weights", kNumber}}) {
       check_type(cell, list, kArray, in_cell);
@@ -107,7 +107,7 @@ void check_cells(const json& line, const std::string& where) {
 }
 
 void check_metrics(const json& line, const std::string& file) {
-  const std::string where = fmt::format("{}: iteration {}", file, line["iteration"].dump());
+  const std::string where = fmt::format("{}: iteration {}", file, json_text(line["iteration"]));
   for (const char* text : {"kind", "event"}) check_type(line, text, kString, where);
   check_type(line, "worker", kInteger, where);
   check_scores(line, where);
@@ -136,7 +136,7 @@ RunRecord read_record(const std::string& folder) {
 }
 
 json read_summary(const std::string& folder) {
-  json summary = json::parse(read_text(summary_file(folder)), nullptr, /*allow_exceptions=*/false);
+  json summary = try_parse_json(read_text(summary_file(folder)));
   check_summary(summary, summary_file(folder));
   return without_unreliable_scores(std::move(summary));
 }
@@ -190,7 +190,7 @@ std::string why_incomparable(const std::vector<json>& scores) {
 void check_summary(const std::string& folder) {
   std::error_code ignored;
   if (!std::filesystem::is_regular_file(summary_file(folder), ignored)) return;
-  const json summary = json::parse(read_text(summary_file(folder)), nullptr, /*allow_exceptions=*/false);
+  const json summary = try_parse_json(read_text(summary_file(folder)));
   if (summary.is_object()) check_summary(summary, summary_file(folder));
 }
 

@@ -5,6 +5,7 @@
 #include <map>
 
 #include "datasets/image/image.h"
+#include "engine/text.h"
 #include "tools/agon/report/chart.h"
 #include "tools/agon/report/report_page.h"
 #include "tools/app/format.h"
@@ -128,7 +129,7 @@ std::string summary_page(const DataSummary& summary, const nlohmann::json& ledge
       "classes), the size of the images, and the names of classes and attributes. <code>source</code> is a hash of the "
       "name, or of the host and the path.</p>\n"
       "<pre style=\"white-space:pre-wrap;overflow-wrap:anywhere\">{}</pre>\n",
-      summary.unit(), escape_html(summary.metadata().dump(1, ' ', false, nlohmann::json::error_handler_t::replace)));
+      summary.unit(), escape_html(json_text(summary.metadata(), 1)));
   if (summary.masked.empty())
     body += "<h2>What the server learns about each class</h2>\n" + summary_classes(summary, layout);
   body += fmt::format("<h2>All sums</h2>\n<p>Each pixel is one number{}.</p>\n",

@@ -9,6 +9,7 @@
 #include "algorithms/metrics/student.h"
 #include "engine/config/toml.h"
 #include "engine/io/files.h"
+#include "engine/text.h"
 #include "kernels/error.h"
 #include "tools/agon/report/chart.h"
 #include "tools/agon/report/costs.h"
@@ -85,7 +86,7 @@ std::string eval_setup(const SweepRun& run, const json& summary) {
   const json scores = summary.value("scores", json::object());
   std::string eval_group;
   for (const char* name : {"extractor_hash", "modes_total", "samples", "averaged_at"})
-    eval_group += scores.value(name, json()).dump() + " ";
+    eval_group += json_text(scores.value(name, json())) + " ";
   for (const auto& [key, value] : run.at)
     if (key == "data.path") eval_group += format_setting(value);
   return eval_group;
