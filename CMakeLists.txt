@@ -152,6 +152,7 @@ agon_component(agon_nn UNITY FOLDERS engine/nn)
 agon_component(agon_layers FOLDERS engine/nn/layers)
 agon_component(agon_comm FOLDERS engine/comm)
 agon_component(agon_distributed UNITY FOLDERS engine/distributed engine/sim)
+agon_component(agon_linalg FOLDERS algorithms/linalg)
 agon_component(agon_core UNITY FOLDERS algorithms/core algorithms/objectives algorithms/privacy)
 target_link_libraries(agon_core PRIVATE OpenSSL::Crypto)  # for the certificates of secure aggregation
 agon_component(agon_families UNITY FOLDERS algorithms/coevolution algorithms/federated algorithms/multi_discriminator)

@@ -1,12 +1,12 @@
 #include "algorithms/audit/copy_search.h"
 
-#include <Eigen/Cholesky>
-#include <Eigen/Eigenvalues>
 #include <algorithm>
 #include <array>
 #include <bitset>
 #include <cmath>
 #include <numbers>
+
+#include "algorithms/linalg/linalg.h"
 
 namespace agon {
 namespace copy_search {
@@ -181,12 +181,12 @@ std::vector<float> whitening_of(const std::shared_ptr<Device>& device, const std
     for (int p = 0; p < kPatchArea; ++p)
       columns[p * count + i] = taper[p] * patches[i * total / count * kPatchArea + p];
   const std::vector<float> moments = row_products(device, columns, columns, count);
-  const Eigen::SelfAdjointEigenSolver<Eigen::MatrixXd> solver(
-      Eigen::MatrixXd(Eigen::Map<const Eigen::MatrixXf>(moments.data(), kPatchArea, kPatchArea).cast<double>()));
+  const auto [values, vectors] =
+      linalg::eigh(Eigen::Map<const Eigen::MatrixXf>(moments.data(), kPatchArea, kPatchArea).cast<double>());
   for (int k = kPatchArea - kFeatures; k < kPatchArea; ++k) {
-    const double scale = 1 / std::sqrt(solver.eigenvalues()[k] / count + kRidge);
+    const double scale = 1 / std::sqrt(values[k] / count + kRidge);
     float sum = 0;
-    for (int p = 0; p < kPatchArea; ++p) sum += whitening.emplace_back(solver.eigenvectors()(p, k) * taper[p] * scale);
+    for (int p = 0; p < kPatchArea; ++p) sum += whitening.emplace_back(vectors(p, k) * taper[p] * scale);
     for (float& value : std::span(whitening).last(kPatchArea)) value -= sum / kPatchArea;  // ignores brightness
   }
   return whitening;
@@ -315,13 +315,13 @@ class Aligner {
       for (int t = 0; t <= s; ++t) gram(s, t) = gram(t, s) = dot(masked_.data() + s * kArea, terms_.data() + t * kArea);
       gram(s, s) += 1e-3;  // flat images and stripes leave some terms undetermined
     }
-    const Eigen::LLT<Eigen::MatrixXd> solver(gram);
-    Eigen::VectorXd fit(kTerms);
+    const Eigen::Matrix<double, kTerms, kTerms> inverse = linalg::inverse_spd(gram);
+    Eigen::Matrix<double, kTerms, 1> fit;
     for (int step = 0; step < kSteps; ++step) {
       warp(plane, map, warped);
       for (int t = 0; t < kTerms; ++t) fit[t] = dot(masked_.data() + t * kArea, warped);
       const double slope = (fit[1] - gram(0, 1) * fit[0] / inside) / (gram(1, 1) - gram(0, 1) * gram(0, 1) / inside);
-      solver.solveInPlace(fit);
+      fit = inverse.lazyProduct(fit).eval();
       const auto change = [&](int t) { return static_cast<float>(fit[t] / slope); };
       const Affine update{1 + change(2) / kCenter, change(3) / kCenter,     change(4),
                           change(5) / kCenter,     1 + change(6) / kCenter, change(7)};

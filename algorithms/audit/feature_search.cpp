@@ -1,13 +1,14 @@
 #include "algorithms/audit/feature_search.h"
 
-#include <Eigen/Core>
 #include <algorithm>
 #include <cmath>
+
+#include "algorithms/linalg/linalg.h"
 
 namespace agon {
 namespace {
 
-using FeatureRows = Eigen::Matrix<float, Eigen::Dynamic, Eigen::Dynamic, Eigen::RowMajor>;
+using FeatureRows = linalg::RowMatrixXf;
 
 FeatureExtractor::Output with_unit_norm(FeatureExtractor::Output output) {
   Eigen::Map<FeatureRows> rows(output.features.data(), output.count, output.width);
@@ -44,7 +45,8 @@ std::vector<Match> FeatureSearch::find(std::span<const float> queries, std::span
   std::vector<Match> matches;
   std::vector<std::pair<float, int32_t>> nearest;
   for (int64_t first = 0; first < all.rows(); first += kChunk) {
-    const FeatureRows cosines = all.middleRows(first, std::min(kChunk, all.rows() - first)) * train.transpose();
+    const FeatureRows cosines =
+        linalg::matmul_nt_f32(all.middleRows(first, std::min(kChunk, all.rows() - first)), train);
     for (int64_t i = 0; i < cosines.rows(); ++i) {
       nearest.clear();
       for (int64_t j = 0; j < train_.count; ++j)

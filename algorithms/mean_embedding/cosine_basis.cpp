@@ -4,6 +4,8 @@
 #include <cmath>
 #include <numbers>
 
+#include "algorithms/linalg/linalg.h"
+
 namespace agon {
 namespace {
 
@@ -39,7 +41,8 @@ CosineBasis::CosineBasis(const FeatureSpec& spec) : sample_(spec.sample), weight
     const Wave& wave = waves_[k];
     Eigen::RowVectorXf channels = Eigen::RowVectorXf::Unit(C, wave.c);
     if (wave.c < colors) channels.head(colors) = cosine(wave.c, colors);
-    Eigen::Map<Matrix>(horizontal_.row(k).data(), W, C) = cosine(wave.j, W).transpose() * channels;
+    Eigen::Map<Matrix>(horizontal_.row(k).data(), W, C) =
+        linalg::matmul_f32(Matrix(cosine(wave.j, W).transpose()), channels);
     // Amplitudes fall with the frequency. Undoing most of that spreads the signal evenly over the noisy features.
     weights_[k] = static_cast<float>(std::pow(wave.frequency, 0.375));
   }
@@ -52,7 +55,8 @@ CosineBasis::CosineBasis(const FeatureSpec& spec) : sample_(spec.sample), weight
 }
 
 Eigen::VectorXf CosineBasis::project(std::span<const float> x) const {
-  const Matrix partial = vertical_ * (Matrix::Map(x.data(), sample_.height, origin_.size()).rowwise() - origin_);
+  const Matrix partial =
+      linalg::matmul_f32(vertical_, Matrix::Map(x.data(), sample_.height, origin_.size()).rowwise() - origin_);
   Eigen::VectorXf z(weights_.size());
   for (int64_t k = 0; k < z.size(); ++k) z[k] = weights_[k] * partial.row(waves_[k].i).dot(horizontal_.row(k));
   return z;
@@ -61,7 +65,7 @@ Eigen::VectorXf CosineBasis::project(std::span<const float> x) const {
 CosineBasis::Matrix CosineBasis::reconstruct(const Eigen::VectorXf& z) const {
   Matrix partial = Matrix::Zero(vertical_.rows(), horizontal_.cols());
   for (int64_t k = 0; k < z.size(); ++k) partial.row(waves_[k].i) += z[k] / weights_[k] * horizontal_.row(k);
-  Matrix x = vertical_.transpose() * partial;
+  Matrix x = linalg::matmul_f32(vertical_.transpose(), partial);
   x.rowwise() += origin_;
   return x;
 }

@@ -1,16 +1,17 @@
 #include "algorithms/mean_embedding/denoising.h"
 
-#include <Eigen/Eigenvalues>
-#include <Eigen/SVD>
 #include <algorithm>
 #include <array>
 #include <cmath>
 #include <map>
 
+#include "algorithms/linalg/linalg.h"
+
 namespace agon {
 namespace {
 
 using Eigen::ArrayXd, Eigen::MatrixXd, Eigen::VectorXd;
+using linalg::matmul, linalg::matmul_tn;
 using Wave = CosineBasis::Wave;
 
 constexpr double kNegligible = 1e-100;
@@ -23,10 +24,10 @@ double semicircle_edge(int64_t size, double error) { return 2 * std::sqrt(static
 
 /// Keeps the eigenvalues of `noisy` beyond `edge`, shrunk for the least squared error (Gavish & Donoho 2017).
 MatrixXd shrink_eigenvalues(const MatrixXd& noisy, double edge) {
-  const Eigen::SelfAdjointEigenSolver<MatrixXd> solver(noisy);
-  const ArrayXd values = solver.eigenvalues();
+  const linalg::Eigh eigen = linalg::eigh(noisy);
+  const ArrayXd values = eigen.values;
   const VectorXd shrunk = values.sign() * (values.square() - edge * edge).max(0).sqrt();
-  return solver.eigenvectors() * shrunk.asDiagonal() * solver.eigenvectors().transpose();
+  return matmul(eigen.vectors * shrunk.asDiagonal(), eigen.vectors.transpose());
 }
 
 /// Sorts entries into numbered bins by a key.
@@ -62,12 +63,12 @@ MatrixXd denoise_means(const MatrixXd& means, const VectorXd& errors, const std:
   const ArrayXd variances = errors.array().square();
   VectorXd weights = (variances + kNegligible).inverse();
   weights /= weights.sum();
-  const ArrayXd common = means.transpose() * weights;
+  const ArrayXd common = matmul_tn(means, weights);
   const double common_noise = (weights.array().square() * variances).sum();
   const ArrayXd kept = common * wiener_gain(bin_means(common.square(), bins.of) - common_noise, common_noise);
 
   MatrixXd result = means.rowwise() - common.matrix().transpose();
-  const ArrayXd between = (result.cwiseAbs2().transpose() * weights).array() - weights.dot(variances.matrix());
+  const ArrayXd between = matmul_tn(result.cwiseAbs2(), weights).array() - weights.dot(variances.matrix());
   const ArrayXd signal = (between.max(0) * bin_means(between, bins.of).max(0)).sqrt();
   for (int64_t y = 0; y < means.rows(); ++y)
     result.row(y) = kept + result.row(y).transpose().array() * wiener_gain(signal, variances[y]);
@@ -103,7 +104,7 @@ CovarianceDenoiser::CovarianceDenoiser(const MatrixXd& covariance, const MatrixX
   // can be told from noise.
   const int64_t K = covariance.rows();
   common_ = variances.matrix().asDiagonal();
-  const MatrixXd residual = covariance - common_, products = deviations_ * deviations_.transpose();
+  const MatrixXd residual = covariance - common_, products = matmul(deviations_, deviations_.transpose());
   const ArrayXd scales = products.reshaped(), energy = bin_sums(scales.square(), pairs.of);
   const ArrayXd correlations = bin_sums(scales * residual.reshaped().array(), pairs.of) / energy;
   const ArrayXd kept = correlations * (1 - 2 * noise / energy / (correlations.square() + kNegligible)).max(0);
@@ -113,8 +114,8 @@ CovarianceDenoiser::CovarianceDenoiser(const MatrixXd& covariance, const MatrixX
 
   constexpr int64_t kSubspace = 64;
   is_precise_ = semicircle_edge(kSubspace, class_error) < 0.006 * variances.sum();
-  const Eigen::SelfAdjointEigenSolver<MatrixXd> total(MatrixXd(common_ + between));
-  subspace_ = total.eigenvectors().rightCols(error > 0 ? std::min(K, is_precise_ ? 2 * kSubspace : kSubspace) : K);
+  const linalg::Eigh total = linalg::eigh(common_ + between);
+  subspace_ = total.vectors.rightCols(error > 0 ? std::min(K, is_precise_ ? 2 * kSubspace : kSubspace) : K);
 }
 
 MatrixXd CovarianceDenoiser::denoise(const MatrixXd& covariance, double error) const {
@@ -122,9 +123,9 @@ MatrixXd CovarianceDenoiser::denoise(const MatrixXd& covariance, double error) c
   // also removes variance that only other classes have. Where the noise exceeds any plausible difference, little is
   // kept.
   const double plausible = 0.3 * deviations_.squaredNorm(), edge = semicircle_edge(subspace_.cols(), error);
-  const MatrixXd difference =
-      shrink_eigenvalues(subspace_.transpose() * (covariance - common_) * subspace_, (is_precise_ ? 0.3 : 0.6) * edge);
-  return common_ + subspace_ * difference * subspace_.transpose() / (1 + std::pow(edge / plausible, 2));
+  const MatrixXd difference = shrink_eigenvalues(matmul(matmul_tn(subspace_, covariance - common_), subspace_),
+                                                 (is_precise_ ? 0.3 : 0.6) * edge);
+  return common_ + matmul(matmul(subspace_, difference), subspace_.transpose()) / (1 + std::pow(edge / plausible, 2));
 }
 
 VectorXd CovarianceDenoiser::denoise_column(const VectorXd& covariances, double error) const {
@@ -134,20 +135,19 @@ VectorXd CovarianceDenoiser::denoise_column(const VectorXd& covariances, double 
 }
 
 MatrixXd principal_axes(const MatrixXd& covariance, int64_t rank, double max_variance) {
-  const Eigen::SelfAdjointEigenSolver<MatrixXd> solver(covariance);
-  VectorXd variances = solver.eigenvalues().cwiseMax(0);
+  const linalg::Eigh eigen = linalg::eigh(covariance);
+  VectorXd variances = eigen.values.cwiseMax(0);
   if (variances.sum() > max_variance) variances *= max_variance / variances.sum();
-  const MatrixXd axes = solver.eigenvectors() * variances.cwiseSqrt().asDiagonal();
+  const MatrixXd axes = eigen.vectors * variances.cwiseSqrt().asDiagonal();
   return axes.rightCols(rank).rowwise().reverse();
 }
 
 MatrixXd align_axes(const MatrixXd& axes, const MatrixXd& reference) {
   if (axes.cols() == 0) return axes;
   if (axes.cols() == axes.rows())
-    return axes * (axes.colwise().norm().array() + kNegligible).inverse().matrix().asDiagonal() * axes.transpose();
-  const Eigen::JacobiSVD<MatrixXd, Eigen::NoQRPreconditioner> svd(axes.transpose() * reference,
-                                                                  Eigen::ComputeFullU | Eigen::ComputeFullV);
-  return axes * MatrixXd(svd.matrixU() * svd.matrixV().transpose());
+    return matmul(axes * (axes.colwise().norm().array() + kNegligible).inverse().matrix().asDiagonal(),
+                  axes.transpose());
+  return matmul(axes, linalg::nearest_orthogonal(matmul_tn(axes, reference)));
 }
 
 }  // namespace agon

@@ -1,19 +1,19 @@
 // The feature maps whose loss is the maximum mean discrepancy.
 #include "algorithms/mean_embedding/features.h"
 
-#include <Eigen/Core>
 #include <algorithm>
 #include <cmath>
 #include <optional>
 
 #include "algorithms/core/model_utils.h"
+#include "algorithms/linalg/linalg.h"
 #include "engine/nn/batched_model.h"
 #include "engine/random.h"
 
 namespace agon {
 namespace {
 
-using Matrix = Eigen::Matrix<float, Eigen::Dynamic, Eigen::Dynamic, Eigen::RowMajor>;
+using Matrix = linalg::RowMatrixXf;
 
 Eigen::Map<const Matrix> as_rows(std::span<const float> values, int64_t rows) {
   return {values.data(), rows, std::ssize(values) / rows};
@@ -23,7 +23,7 @@ Eigen::Map<const Matrix> as_rows(std::span<const float> values, int64_t rows) {
 Matrix denoised_means(const FeatureMeans& noisy) {
   Matrix means = as_rows(std::vector<float>(noisy.means.begin(), noisy.means.end()), std::ssize(noisy.counts));
   const Eigen::RowVectorXf weights = Eigen::RowVectorXd::Map(noisy.counts.data(), means.rows()).cast<float>();
-  const Eigen::RowVectorXf common = weights * means / weights.sum();
+  const Eigen::RowVectorXf common = linalg::matmul_f32(weights, means) / weights.sum();
   for (int64_t y = 0; y < means.rows(); ++y) {
     const Eigen::RowVectorXf deviation = means.row(y) - common;
     const double noise = static_cast<double>(means.cols()) * std::pow(noisy.errors[y], 2);
@@ -62,8 +62,8 @@ class FourierFeatures final : public FeatureMap {
   double loss_flops() const override { return 2 * embed_flops(); }
 
   void embed(std::span<const float> x, std::span<const float>, std::span<double> features) override {
-    const Eigen::VectorXf phases = frequencies() * as_rows(x, 1).row(0).transpose();
-    Eigen::Map<Eigen::RowVectorXd>(features.data(), size()) = features_of(phases.transpose()).cast<double>();
+    const Matrix phases = linalg::matmul_nt_f32(as_rows(x, 1), frequencies());
+    Eigen::Map<Eigen::RowVectorXd>(features.data(), size()) = features_of(phases).cast<double>();
   }
 
   void set_target(const std::map<std::string, FeatureMeans>& statistics) override {
@@ -72,12 +72,12 @@ class FourierFeatures final : public FeatureMap {
 
   float add_gradient(const Generated& batch, std::span<float> gradient) override {
     const int64_t B = std::ssize(batch.labels);
-    const Matrix phi = features_of(as_rows(batch.samples, B) * frequencies().transpose());
+    const Matrix phi = features_of(linalg::matmul_nt_f32(as_rows(batch.samples, B), frequencies()));
     float loss = 0;
     const Matrix dphi = mmd_gradient(phi, batch.labels, means_, loss);
     const Matrix dphases = dphi.rightCols(count_).cwiseProduct(phi.leftCols(count_)) -
                            dphi.leftCols(count_).cwiseProduct(phi.rightCols(count_));
-    Eigen::Map<Matrix>(gradient.data(), B, sample_.size()) += dphases * frequencies();
+    Eigen::Map<Matrix>(gradient.data(), B, sample_.size()) += linalg::matmul_f32(dphases, frequencies());
     return loss;
   }
 

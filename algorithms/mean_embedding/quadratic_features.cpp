@@ -1,9 +1,9 @@
-#include <Eigen/Cholesky>
 #include <algorithm>
 #include <cmath>
 #include <numbers>
 #include <optional>
 
+#include "algorithms/linalg/linalg.h"
 #include "algorithms/mean_embedding/denoising.h"
 #include "engine/random.h"
 
@@ -11,6 +11,7 @@ namespace agon {
 namespace {
 
 using Eigen::MatrixXd, Eigen::VectorXd, Eigen::VectorXf;
+using linalg::matmul, linalg::matmul_tn;
 
 constexpr double kOffset = 0.12;  // the constant in u: about half the norm of the coefficients of an image
 
@@ -72,19 +73,19 @@ class QuadraticFeatures final : public FeatureMap {
     double variance = std::pow(pooled.errors.front(), 2);
     if (by_class != statistics.end() && variance > 0) {
       const FeatureMeans& second = by_class->second;
-      const VectorXd sum = MatrixXd::Map(second.means.data(), triangle(), classes) * shares;
+      const VectorXd sum = matmul(MatrixXd::Map(second.means.data(), triangle(), classes), shares);
       const double other = shares.cwiseProduct(VectorXd::Map(second.errors.data(), classes)).squaredNorm();
       within += variance / (variance + other) * (from_triangle(sum.data(), dimension_) - within);
       variance *= other / (variance + other);
     }
-    within -= means.transpose() * shares.asDiagonal() * means;
+    within -= matmul_tn(shares.asDiagonal() * means, means);
     const double error = std::sqrt(variance / 2);
-    const MatrixXd centered = (means.rowwise() - shares.transpose() * means).middleCols(1, K_);
+    const MatrixXd centered = (means.rowwise() - matmul_tn(shares, means).row(0)).middleCols(1, K_);
     const double class_error =
         by_class == statistics.end()
             ? INFINITY
             : shares.dot(VectorXd::Map(by_class->second.errors.data(), classes)) / std::numbers::sqrt2;
-    const CovarianceDenoiser denoiser(within.block(1, 1, K_, K_), centered.transpose() * shares.asDiagonal() * centered,
+    const CovarianceDenoiser denoiser(within.block(1, 1, K_, K_), matmul_tn(shares.asDiagonal() * centered, centered),
                                       error, class_error, basis().waves());
 
     // The coefficients depend on the attributes by one linear regression for all classes.
@@ -92,11 +93,11 @@ class QuadraticFeatures final : public FeatureMap {
     for (int64_t a = 0; a < A_; ++a)
       cross.col(a) = denoiser.denoise_column(within.col(1 + K_ + a).segment(1, K_), error);
     const VectorXd attribute_variances = among.diagonal().cwiseMax(0);
-    if (A_ > 0) among = [root = principal_axes(among, A_)] { return MatrixXd(root * root.transpose()); }();
+    if (A_ > 0) among = [root = principal_axes(among, A_)] { return matmul(root, root.transpose()); }();
     among.diagonal().array() +=
         2 * std::sqrt(static_cast<double>(A_)) * error + 1e-3 * attribute_variances.array() + 1e-12;
-    const MatrixXd slopes = A_ > 0 ? MatrixXd(among.llt().solve(cross.transpose()).transpose()) : cross;
-    const MatrixXd explained = slopes * cross.transpose();
+    const MatrixXd slopes = A_ > 0 ? matmul(cross, linalg::inverse_spd(among)) : cross;
+    const MatrixXd explained = matmul(slopes, cross.transpose());
 
     // The mean and the variance of a unit vector add up to 1.
     const double max_variance = std::max(1 - shares.dot(means.rowwise().squaredNorm()), std::min(0.1, 50 * error));
@@ -106,8 +107,8 @@ class QuadraticFeatures final : public FeatureMap {
     for (int64_t y = 0; y < classes; ++y) {
       MatrixXd axes = common_axes;
       if (by_class != statistics.end()) {
-        const MatrixXd own = from_triangle(&by_class->second.means[y * triangle()], dimension_) -
-                             means.row(y).transpose() * means.row(y);
+        const MatrixXd own =
+            from_triangle(&by_class->second.means[y * triangle()], dimension_) - matmul_tn(means.row(y), means.row(y));
         const MatrixXd covariance =
             denoiser.denoise(own.block(1, 1, K_, K_), by_class->second.errors[y] / std::numbers::sqrt2);
         axes = principal_axes(covariance - explained, rank_,
@@ -121,9 +122,10 @@ class QuadraticFeatures final : public FeatureMap {
       const double trust = 1 / (1 + std::pow(errors[y] / (0.1 * common_offset + 1e-9), 2));
       const double scale = kOffset / std::max({std::lerp(common_offset, means(y, 0), trust), 2 * errors[y], 1e-9});
       const VectorXd attributes = scale / attribute_weight() * means.row(y).tail(A_).transpose();
-      Gaussian& gaussian = gaussians_.emplace_back(Gaussian{
-          (scale * means.row(y).segment(1, K_).transpose() - attribute_weight() * slopes * attributes).cast<float>(),
-          (scale * axes).cast<float>(), (attribute_weight() * slopes).cast<float>()});
+      Gaussian& gaussian = gaussians_.emplace_back(
+          Gaussian{(scale * means.row(y).segment(1, K_).transpose() - attribute_weight() * matmul(slopes, attributes))
+                       .cast<float>(),
+                   (scale * axes).cast<float>(), (attribute_weight() * slopes).cast<float>()});
       calibrate_masks(gaussian, (scale * means.row(y).segment(1, K_).transpose()).cast<float>(), scale * errors[y]);
       if (A_ == 0) continue;
       const VectorXd deviations = scale / attribute_weight() * attribute_variances.cwiseSqrt();

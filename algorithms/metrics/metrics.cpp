@@ -1,22 +1,19 @@
 #include "algorithms/metrics/metrics.h"
 
-#include <Eigen/Cholesky>
-#include <Eigen/Eigenvalues>
 #include <algorithm>
 #include <cmath>
 #include <limits>
 #include <numeric>
 #include <string_view>
 
+#include "algorithms/linalg/linalg.h"
 #include "kernels/error.h"
 
 namespace agon {
 namespace {
 
 using Matrix = Eigen::MatrixXd;  // one column per sample
-
-/// Returns a^T b. All products go through this function, since each Eigen instantiation is slow to compile.
-Matrix product(const Matrix& a, const Matrix& b) { return a.transpose() * b; }
+using linalg::matmul_tn;
 
 /// Validates `values` [count, width] and converts them to a matrix of doubles.
 Matrix matrix(std::span<const float> values, int64_t count, int64_t width, int64_t min, std::string_view what) {
@@ -55,7 +52,7 @@ struct Distances {
     Eigen::VectorXd distances;
     for (int64_t first = 0; first < a.cols(); first += kBlock) {
       const int64_t count = std::min(kBlock, a.cols() - first);
-      const Matrix products = product(b, a.middleCols(first, count));
+      const Matrix products = matmul_tn(b, a.middleCols(first, count));
       for (int64_t i = 0; i < count; ++i) {
         distances = b_squares.array() + a_squares[first + i] - 2 * products.col(i).array();
         visit(first + i, distances);
@@ -91,7 +88,7 @@ double kernel_sum(const Matrix& a, const Matrix& b) {
   for (int64_t i = 0; i < a.cols(); i += kBlock)
     for (int64_t j = 0; j < b.cols(); j += kBlock) {
       const Matrix products =
-          product(a.middleCols(i, std::min(kBlock, a.cols() - i)), b.middleCols(j, std::min(kBlock, b.cols() - j)));
+          matmul_tn(a.middleCols(i, std::min(kBlock, a.cols() - i)), b.middleCols(j, std::min(kBlock, b.cols() - j)));
       sum += (products.array() / static_cast<double>(a.rows()) + 1.0).cube().sum();
     }
   return sum;
@@ -143,16 +140,15 @@ FeatureStatistics feature_statistics(std::span<const float> features, int64_t co
   x /= std::sqrt(static_cast<double>(count - 1));
   if (count > width) {  // a Cholesky factor is 10x faster than a matrix square root
     x.transposeInPlace();
-    const Eigen::LDLT<Matrix> cholesky(product(x, x));
-    const Matrix lower = cholesky.matrixL();
-    x = cholesky.transpositionsP().transpose() * (lower * root_of_spectrum(cholesky.vectorD()).asDiagonal());
+    const auto [factor, diagonal] = linalg::ldl(matmul_tn(x, x));
+    x = factor * root_of_spectrum(diagonal).asDiagonal();
   }
   return {count, width, {mean.begin(), mean.end()}, {x.data(), x.data() + x.size()}};
 }
 
 std::vector<double> covariance_of(const FeatureStatistics& s) {
   const Matrix rows = Eigen::Map<const Matrix>(s.factor.data(), s.width, std::min(s.count, s.width)).transpose();
-  const Matrix covariance = product(rows, rows);
+  const Matrix covariance = matmul_tn(rows, rows);
   return {covariance.data(), covariance.data() + covariance.size()};
 }
 
@@ -161,8 +157,8 @@ FeatureStatistics statistics_from_moments(std::vector<double> mean, std::span<co
   if (width < 1 || std::ssize(covariance) != width * width)
     fail(ErrorCode::kUsage, "expected a covariance of {0} x {0} values, got {1}", width, covariance.size());
   // Unlike a Cholesky factor, this root is stable if rounding has made a singular covariance indefinite.
-  const Eigen::SelfAdjointEigenSolver<Matrix> solver(Eigen::Map<const Matrix>(covariance.data(), width, width));
-  const Matrix factor = solver.eigenvectors() * root_of_spectrum(solver.eigenvalues()).asDiagonal();
+  const auto [values, vectors] = linalg::eigh(Eigen::Map<const Matrix>(covariance.data(), width, width));
+  const Matrix factor = vectors * root_of_spectrum(values).asDiagonal();
   return {width, width, std::move(mean), {factor.data(), factor.data() + factor.size()}};
 }
 
@@ -177,11 +173,10 @@ double frechet_distance(const FeatureStatistics& a, const FeatureStatistics& b) 
 
   // For any factors A A^T = S1 and B B^T = S2, the eigenvalues of S1^1/2 S2 S1^1/2 equal those of (A^T B)^T (A^T B),
   // apart from zeros.
-  Matrix mixed = product(factor_a, factor_b);
+  Matrix mixed = matmul_tn(factor_a, factor_b);
   if (mixed.rows() < mixed.cols()) mixed.transposeInPlace();
-  const Eigen::SelfAdjointEigenSolver<Matrix> cross(product(mixed, mixed), Eigen::EigenvaluesOnly);
   const double distance = (mean_a - mean_b).squaredNorm() + factor_a.squaredNorm() + factor_b.squaredNorm() -
-                          2 * root_of_spectrum(cross.eigenvalues()).sum();
+                          2 * root_of_spectrum(linalg::eigvalsh(matmul_tn(mixed, mixed))).sum();
   return std::max(0.0, distance);  // rounding can make it slightly negative for equal sets
 }
 

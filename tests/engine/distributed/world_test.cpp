@@ -3,11 +3,11 @@
 
 #include <gtest/gtest.h>
 
-#include <Eigen/Dense>
 #include <map>
 #include <nlohmann/json.hpp>
 #include <set>
 
+#include "algorithms/linalg/linalg.h"
 #include "engine/nn/torch_layout.h"
 #include "tests/support/devices.h"
 
@@ -286,7 +286,8 @@ TEST(World, AveragingRecomputesSingularVectors) {
       arrays[array.name.substr(array.name.rfind('.') + 1)] = Eigen::Map<const Eigen::MatrixXf>(
           array.values.data(), array.shape.back(), std::ssize(array.values) / array.shape.back());
     const float sigma = (arrays.at("_v").transpose() * arrays.at("original") * arrays.at("_u"))(0, 0);
-    EXPECT_NEAR(sigma, Eigen::JacobiSVD<Eigen::MatrixXf>(arrays.at("original")).singularValues()[0], 0.01f);
+    const Eigen::MatrixXd weight = arrays.at("original").cast<double>();
+    EXPECT_NEAR(sigma, std::sqrt(linalg::eigvalsh(linalg::matmul_tn(weight, weight)).maxCoeff()), 0.01f);
     EXPECT_NEAR(arrays.at("_u").norm(), 1, 1e-5);
   }
 }
