@@ -1,5 +1,5 @@
 cmake_minimum_required(VERSION 3.22)
-# Releases use -O2; the CPU kernels set -O3 and the tests -Og, each on their own targets.
+# Releases use -O2; the CPU kernels, cold code (AGON_COLD) and the tests set their own levels.
 set(CMAKE_CXX_FLAGS_RELEASE "-O2 -DNDEBUG" CACHE STRING "C++ flags of Release builds")
 project(agon VERSION 0.1.0 DESCRIPTION "Distributed GAN training" LANGUAGES CXX)
 
@@ -43,7 +43,10 @@ endif()
 if(AGON_WERROR AND CMAKE_CXX_COMPILER_ID STREQUAL GNU AND CMAKE_CXX_COMPILER_VERSION MATCHES "^12[.]" AND NOT AGON_SANITIZE)
   add_compile_options($<$<COMPILE_LANGUAGE:CXX>:-Werror>)
 endif()
+# Options for code whose speed does not matter. It compiles in two thirds of the time.
+set(AGON_COLD "$<$<AND:$<CONFIG:Release>,$<COMPILE_LANG_AND_ID:CXX,GNU>>:-O1$<SEMICOLON>-fno-inline-functions-called-once>")
 if(AGON_SANITIZE)
+  set(AGON_COLD -fno-inline-functions-called-once --param=asan-instrumentation-with-call-threshold=0)
   # AddressSanitizer reports null dereferences anyway, and UBSan's check for them costs a fifth of the compile time.
   add_compile_options(-fsanitize=address,undefined -fno-sanitize=null,vptr,object-size
                       -fno-sanitize-recover=undefined -fno-omit-frame-pointer)
@@ -93,14 +96,16 @@ target_compile_features(agon PUBLIC cxx_std_20)
 target_include_directories(agon PUBLIC $<BUILD_INTERFACE:${PROJECT_SOURCE_DIR}>
                                        $<INSTALL_INTERFACE:${CMAKE_INSTALL_INCLUDEDIR}/agon>)
 target_link_libraries(agon PUBLIC fmt::fmt nlohmann_json::nlohmann_json)
+# Bind to the library's own copies of inline functions: a program's are less optimized, and not instrumented.
+target_link_options(agon PRIVATE -Wl,-Bsymbolic-functions)
 include(tools/dev/cmake/public_headers.cmake)
 include(tools/dev/cmake/plugin_abi.cmake)
 
-# agon_component(NAME [UNITY] FOLDERS folder...) adds the sources directly in these folders to libagon.so, as the object
-# library NAME. UNITY compiles them as one translation unit, which takes a third of the time; it requires that their
-# file-local names differ.
+# agon_component(NAME [HOT] FOLDERS folder...) adds the sources directly in these folders to libagon.so, as the object
+# library NAME. They are one translation unit, which takes a third of the time, so their file-local names must differ.
+# HOT is for code that loops over pixels or features.
 function(agon_component name)
-  cmake_parse_arguments(PARSE_ARGV 1 arg UNITY "" FOLDERS)
+  cmake_parse_arguments(PARSE_ARGV 1 arg HOT "" FOLDERS)
   list(TRANSFORM arg_FOLDERS APPEND /*.cpp)
   file(GLOB sources CONFIGURE_DEPENDS ${arg_FOLDERS})
   add_library(${name} OBJECT ${sources})
@@ -109,15 +114,42 @@ function(agon_component name)
   target_link_libraries(${name} PRIVATE fmt::fmt nlohmann_json::nlohmann_json Threads::Threads ZLIB::ZLIB JPEG::JPEG PNG::PNG
                                         LibArchive::LibArchive ${XXHASH_LIBRARY} ${SODIUM_LIBRARY} spdlog::spdlog Eigen3::Eigen
                                         ${UTF8PROC_LIBRARY} ${CMAKE_DL_LIBS})
-  if(arg_UNITY)
-    set_target_properties(${name} PROPERTIES UNITY_BUILD ${AGON_UNITY} UNITY_BUILD_BATCH_SIZE 0)
+  set_target_properties(${name} PROPERTIES UNITY_BUILD ${AGON_UNITY} UNITY_BUILD_BATCH_SIZE 0)
+  target_link_libraries(agon PRIVATE ${name})
+  if(arg_HOT)  # GCC crashes on a precompiled header of another optimization level.
+    return()
   endif()
+  target_compile_options(${name} PRIVATE ${AGON_COLD})
   if(name STREQUAL agon_io)  # the first component; the others reuse its precompiled header
-    target_precompile_headers(${name} PRIVATE <nlohmann/json.hpp> <fmt/format.h> <algorithm> <filesystem> <functional> <map> <memory>)
+    target_precompile_headers(${name} PRIVATE <nlohmann/json.hpp> <fmt/format.h> <fmt/ranges.h> <algorithm> <chrono>
+                              <filesystem> <fstream> <functional> <map> <memory> <mutex> <set> <span> <thread>)
   else()
     target_precompile_headers(${name} REUSE_FROM agon_io)
   endif()
-  target_link_libraries(agon PRIVATE ${name})
+endfunction()
+
+# agon_cuda_sources(TARGET KERNELS) adds the CUDA backend to a target, and sets KERNELS to its .cu files. With AGON_UNITY
+# these are two files that include all kernels, because CMake has unity builds for CUDA only from 3.31 on.
+function(agon_cuda_sources target result)
+  set(folder ${PROJECT_SOURCE_DIR}/kernels/cuda)
+  file(GLOB_RECURSE host CONFIGURE_DEPENDS ${folder}/*.cpp)
+  file(GLOB_RECURSE others CONFIGURE_DEPENDS ${folder}/*.cu)
+  set(kernels ${others})
+  if(AGON_UNITY)
+    file(GLOB gemms ${folder}/conv/*.cu ${folder}/gemm.cu)
+    list(REMOVE_ITEM others ${gemms})
+    foreach(group gemms others)
+      string(REPLACE "${PROJECT_SOURCE_DIR}/" "" paths "${${group}}")
+      string(REGEX REPLACE "([^;]+);?" "#include \"\\1\"\n" includes "${paths}")
+      file(CONFIGURE OUTPUT ${group}.cu CONTENT "${includes}")
+    endforeach()
+    set(kernels ${CMAKE_CURRENT_BINARY_DIR}/gemms.cu ${CMAKE_CURRENT_BINARY_DIR}/others.cu)
+  endif()
+  target_sources(${target} PRIVATE ${host} ${kernels})
+  set_source_files_properties(${host} PROPERTIES UNITY_GROUP host)
+  set_source_files_properties(${folder}/conv/cudnn_conv.cpp PROPERTIES SKIP_UNITY_BUILD_INCLUSION ON)
+  set_target_properties(${target} PROPERTIES UNITY_BUILD ${AGON_UNITY} UNITY_BUILD_MODE GROUP)
+  set(${result} ${kernels} PARENT_SCOPE)
 endfunction()
 
 # agon_skip_plugin(KIND REASON...) leaves the reason in the plugin's place, where open_plugin() finds it for its message.
@@ -135,10 +167,10 @@ function(agon_skip_plugin kind)
   install(FILES ${CMAKE_LIBRARY_OUTPUT_DIRECTORY}/libagon_${kind}.skipped DESTINATION ${CMAKE_INSTALL_LIBDIR})
 endfunction()
 
-agon_component(agon_io UNITY FOLDERS engine engine/config engine/io)
-agon_component(agon_datasets UNITY FOLDERS datasets datasets/arrays datasets/folders datasets/formats datasets/image
-                                           datasets/partition datasets/synthetic)
-agon_component(agon_codecs UNITY FOLDERS datasets/image/codecs)
+agon_component(agon_io FOLDERS engine engine/config engine/io)
+agon_component(agon_datasets FOLDERS datasets datasets/arrays datasets/folders datasets/formats datasets/partition)
+agon_component(agon_images HOT FOLDERS datasets/image datasets/synthetic)
+agon_component(agon_codecs HOT FOLDERS datasets/image/codecs)
 include(tools/dev/cmake/data_plugins.cmake)
 include(tools/dev/cmake/protocol.cmake)
 if(AGON_FUZZ)  # the fuzzers need only the parsers
@@ -147,23 +179,19 @@ if(AGON_FUZZ)  # the fuzzers need only the parsers
   add_subdirectory(tests/fuzz)
   return()
 endif()
-agon_component(agon_runtime UNITY FOLDERS kernels/runtime)
-agon_component(agon_nn UNITY FOLDERS engine/nn)
-agon_component(agon_layers FOLDERS engine/nn/layers)
-agon_component(agon_comm FOLDERS engine/comm)
-agon_component(agon_distributed UNITY FOLDERS engine/distributed engine/sim)
-agon_component(agon_linalg FOLDERS algorithms/linalg)
-agon_component(agon_core UNITY FOLDERS algorithms/core algorithms/objectives algorithms/privacy)
+agon_component(agon_runtime FOLDERS kernels/runtime)
+agon_component(agon_nn FOLDERS engine/nn engine/nn/layers)
+agon_component(agon_distributed FOLDERS engine/comm engine/distributed engine/sim)
+agon_component(agon_linalg HOT FOLDERS algorithms/linalg)
+agon_component(agon_core FOLDERS algorithms/core algorithms/objectives algorithms/privacy)
 target_link_libraries(agon_core PRIVATE OpenSSL::Crypto)  # for the certificates of secure aggregation
-agon_component(agon_families UNITY FOLDERS algorithms/coevolution algorithms/federated algorithms/multi_discriminator)
-agon_component(agon_mean_embedding UNITY FOLDERS algorithms/mean_embedding)
-agon_component(agon_algorithms FOLDERS algorithms)
-agon_component(agon_metrics UNITY FOLDERS algorithms/metrics)
-agon_component(agon_audit UNITY FOLDERS algorithms/audit)
-agon_component(agon_checkpoint UNITY FOLDERS algorithms/checkpoint)
-agon_component(agon_train UNITY FOLDERS algorithms/conformance algorithms/plan algorithms/presets algorithms/train)
+agon_component(agon_algorithms FOLDERS algorithms algorithms/coevolution algorithms/federated algorithms/multi_discriminator)
+agon_component(agon_mean_embedding FOLDERS algorithms/mean_embedding)
+agon_component(agon_metrics FOLDERS algorithms/metrics)
+agon_component(agon_audit HOT FOLDERS algorithms/audit)
+agon_component(agon_train FOLDERS algorithms/checkpoint algorithms/conformance algorithms/plan algorithms/presets algorithms/train)
 include(tools/dev/cmake/presets.cmake)
-agon_component(agon_app UNITY FOLDERS tools/app)  # here, so that the sanitizers cover what it reads from peers
+agon_component(agon_app FOLDERS tools/app)  # here, so that the sanitizers cover what it reads from peers
 # Compiled separately: the first changes with the plugin ABI, and compiler caches skip the second, which embeds a file.
 set_source_files_properties(kernels/runtime/open_plugin.cpp PROPERTIES SKIP_UNITY_BUILD_INCLUSION ON
                             COMPILE_DEFINITIONS AGON_PLUGIN_ABI="${AGON_PLUGIN_ABI}")

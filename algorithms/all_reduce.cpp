@@ -25,7 +25,7 @@ class AllReduce final : public Algorithm {
   LocalGans gans_;
 };
 
-const AlgorithmRegistration registration{
+const AlgorithmRegistration all_reduce_registration{
     {"all-reduce",
      "synchronous data parallelism: one GAN, with gradients averaged over the workers by all-reduce",
      {},

@@ -92,7 +92,7 @@ class Cyclic final : public Algorithm {
   BatchedModel& discriminator_;  // likewise
 };
 
-const AlgorithmRegistration registration{
+const AlgorithmRegistration cyclic_registration{
     {.name = "cyclic",
      .description = "cyclic weight transfer: one GAN trains at each worker in turn, for few bytes (Chang et al. 2018)",
      .options = keys_of<CyclicOptions>({{"algorithm.local_steps", "4"}}),

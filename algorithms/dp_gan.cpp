@@ -156,7 +156,7 @@ class DpGan final : public Algorithm {
   int64_t step_ = 0;       // l
 };
 
-const AlgorithmRegistration registration{
+const AlgorithmRegistration dp_gan_registration{
     {.name = "dp-gan",
      .description = "DP-GAN: a start from DP-MERF, then several DP-SGD steps per generator step (Bie et al. 2023)",
      .options = keys_of<DpGanOptions>(),

@@ -45,7 +45,7 @@ class DpMerf final : public Algorithm {
   MeanLoss& loss_;
 };
 
-const AlgorithmRegistration registration{
+const AlgorithmRegistration dp_merf_registration{
     {.name = "dp-merf",
      .description =
          "DP-MERF: each worker sends one noisy summary, to which the server fits the generator (Harder et al. 2021)",

@@ -43,7 +43,7 @@ class F2u final : public Algorithm {
   WeightedFeedback feedback_;
 };
 
-const AlgorithmRegistration registration{
+const AlgorithmRegistration f2u_registration{
     {"f2u",
      "F2U: for each sample, the generator follows the most forgiving discriminator (Yonetani et al. 2019)",
      {},

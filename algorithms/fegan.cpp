@@ -61,7 +61,7 @@ class FeGan final : public Algorithm {
 
 const std::vector<std::string> check_overrides = {"algorithm.client_fraction=0.67",
                                                   "data.partition=skew"};  // skew 0: balanced classes
-const AlgorithmRegistration registration{
+const AlgorithmRegistration fegan_registration{
     {"fegan", "FeGAN: FedAvg with class-balanced client sampling and KL weighting (Guirguis et al. 2020)",
      keys_of<FeGanOptions>({{"algorithm.round_iterations", "30"}}), make<FeGan>, check_overrides}};
 

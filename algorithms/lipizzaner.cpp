@@ -119,7 +119,7 @@ class Lipizzaner final : public Algorithm {
   Mixtures mixtures_;
 };
 
-const AlgorithmRegistration registration{
+const AlgorithmRegistration lipizzaner_registration{
     {.name = "lipizzaner",
      .description = "Lipizzaner: spatial coevolution of GANs on a toroidal grid (Schmiedlechner et al. 2018)",
      .options = LipizzanerOptions::options(),

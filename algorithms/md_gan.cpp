@@ -154,7 +154,7 @@ std::unique_ptr<Algorithm> make_md_gan(TrainContext& context) {
   return context.settings().get<MdGanOptions>().data_parallel ? make<DataParallelMdGan>(context) : make<MdGan>(context);
 }
 
-const AlgorithmRegistration registration{
+const AlgorithmRegistration md_gan_registration{
     {.name = "md-gan",
      .description =
          "MD-GAN: one generator on the server, one discriminator per worker, swapped periodically (Hardy et al. 2019)",

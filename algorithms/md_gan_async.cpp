@@ -108,7 +108,7 @@ class MdGanAsync final : public Algorithm {
   std::vector<Turn> turns_;  // [N]
 };
 
-const AlgorithmRegistration registration{
+const AlgorithmRegistration md_gan_async_registration{
     {.name = "md-gan-async",
      .description = "asynchronous MD-GAN: the server applies each feedback as it arrives in simulated time",
      .options = keys_of<SwapOptions>(),

@@ -67,7 +67,7 @@ class UaGan final : public Algorithm {
   WeightedFeedback feedback_;
 };
 
-const AlgorithmRegistration registration{
+const AlgorithmRegistration ua_gan_registration{
     {"ua-gan",
      "UA-GAN: the generator trains against the weighted mean odds of all discriminators (Zhang et al. 2021)",
      {},

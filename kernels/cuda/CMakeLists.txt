@@ -1,7 +1,7 @@
 # Builds libagon_cuda.so: kernels with nvcc, the rest with the host compiler. It links to the CUDA runtime, cuBLAS and,
 # if found, cuDNN, but never to the driver's libcuda, which machines without a GPU lack.
-file(GLOB_RECURSE sources CONFIGURE_DEPENDS *.cpp *.cu)
-add_library(agon_cuda MODULE ${sources})
+add_library(agon_cuda MODULE)
+agon_cuda_sources(agon_cuda kernel_sources)
 target_include_directories(agon_cuda PRIVATE ${PROJECT_SOURCE_DIR} ${CUDAToolkit_INCLUDE_DIRS})
 target_compile_definitions(agon_cuda PRIVATE AGON_CUDA_KIND="cuda")
 set_target_properties(agon_cuda PROPERTIES CXX_VISIBILITY_PRESET hidden CUDA_VISIBILITY_PRESET hidden
@@ -13,7 +13,7 @@ list(GET cuda_architectures -1 newest)
 list(APPEND code --generate-code=arch=compute_${newest},code=compute_${newest})
 # Fused multiply-adds are explicit in the formulas, so that all devices round identically. Tests read the PTX as text.
 target_compile_options(agon_cuda PRIVATE
-  "$<$<COMPILE_LANGUAGE:CUDA>:${code};--fmad=false;--no-compress;--expt-relaxed-constexpr;--diag-suppress=554;-Xcompiler=-Wall,-Wextra,-Wno-missing-field-initializers>")
+  "$<$<COMPILE_LANGUAGE:CUDA>:${code};--fmad=false;--no-compress;--expt-relaxed-constexpr;--diag-suppress=554;-Xcompiler=-Wall,-Wextra,-Wno-missing-field-initializers,-Wno-subobject-linkage>")
 target_link_libraries(agon_cuda PRIVATE agon CUDA::cublas ${cudnn_library} CUDA::cudart_static)
 list(JOIN cuda_architectures , numbers)
 set_source_files_properties(runtime/device.cpp PROPERTIES

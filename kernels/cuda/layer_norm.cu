@@ -21,7 +21,7 @@ __device__ float row_mean(int64_t count, Value value) {
 }
 
 template <int64_t kLanes>
-struct Forward {
+struct LayerNormForward {
   ops::LayerNorm op;
   __device__ void operator()(int64_t r, int64_t row) const {
     const float *x = op.x.at(r) + row * op.cols, *gamma = op.gamma.at(r), *beta = op.beta.at(r);
@@ -39,7 +39,7 @@ struct Forward {
 
 /// Computes dx as batch normalization does, with sums within a row.
 template <int64_t kLanes>
-struct InputGradient {
+struct LayerNormInputGradient {
   ops::LayerNormGrad op;
   __device__ void operator()(int64_t r, int64_t row) const {
     const float *x = op.x.at(r) + row * op.cols, *dy = op.dy.at(r) + row * op.cols, *gamma = op.gamma.at(r);
@@ -82,11 +82,11 @@ void launch_rows(Context& context, const Op& op) {
 
 }  // namespace
 
-void launch(Context& context, const ops::LayerNorm& op) { launch_rows<Forward>(context, op); }
+void launch(Context& context, const ops::LayerNorm& op) { launch_rows<LayerNormForward>(context, op); }
 
 void launch(Context& context, const ops::LayerNormGrad& op) {
   if (op.dgamma) sum_rows(context, {op.replicas, 1, op.rows, op.cols}, ParameterGradients{op});
-  if (op.dx) launch_rows<InputGradient>(context, op);
+  if (op.dx) launch_rows<LayerNormInputGradient>(context, op);
 }
 
 }  // namespace agon::cuda

@@ -14,7 +14,7 @@ AGON_DEVICE_INLINE float similarity(const float* a, const float* b, int64_t dims
 }
 
 /// Computes one element of y: a copy of x, or the similarity of sample i to its group under kernel k.
-struct Forward {
+struct MinibatchForward {
   ops::MinibatchDiscrimination op;
   Divisor cols, batch;  // cols = features + kernels
 
@@ -36,7 +36,7 @@ struct Forward {
 };
 
 /// c_ijk occurs in o_ik and in o_jk, so dm_ikd = sum over j of -(do_ik + do_jk) c_ijk sign(m_ikd - m_jkd).
-struct Backward {
+struct MinibatchBackward {
   ops::MinibatchDiscriminationGrad op;
   Divisor dims, kernels, batch, features;
   uint32_t projections;  // elements of dm; those of dx follow
@@ -70,14 +70,15 @@ struct Backward {
 
 void launch(Context& context, const ops::MinibatchDiscrimination& op) {
   const int64_t cols = op.features + op.kernels;
-  launch_each_index(context, op.replicas, op.groups * op.batch * cols, Forward{op, Divisor(cols), Divisor(op.batch)});
+  launch_each_index(context, op.replicas, op.groups * op.batch * cols,
+                    MinibatchForward{op, Divisor(cols), Divisor(op.batch)});
 }
 
 void launch(Context& context, const ops::MinibatchDiscriminationGrad& op) {
   const int64_t samples = op.groups * op.batch, projections = samples * op.kernels * op.dims;
   launch_each_index(context, op.replicas, projections + (op.dx ? samples * op.features : 0),
-                    Backward{op, Divisor(op.dims), Divisor(op.kernels), Divisor(op.batch), Divisor(op.features),
-                             static_cast<uint32_t>(projections)});
+                    MinibatchBackward{op, Divisor(op.dims), Divisor(op.kernels), Divisor(op.batch),
+                                      Divisor(op.features), static_cast<uint32_t>(projections)});
 }
 
 }  // namespace agon::cuda

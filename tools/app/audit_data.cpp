@@ -176,9 +176,11 @@ void check_provenance(AuditSource& real, const Provenance& provenance, const std
                       const std::string& run, bool has_unseen) {
   // A private generator has no checksums, but a site's note and a run's checkpoint do.
   const std::vector<Provenance::Part> noted = read_site_note(folder);
-  const std::optional<bool> fits = !noted.empty()                          ? are_among(real.parts, noted)
-                                   : !run.empty() && provenance.sites == 0 ? checkpoint_fits(run, real.parts.front())
-                                                                           : std::optional<bool>();
+  std::optional<bool> fits;
+  if (!noted.empty())
+    fits = are_among(real.parts, noted);
+  else if (!run.empty() && provenance.sites == 0)
+    fits = checkpoint_fits(run, real.parts.front());
   AuditData& data = real.data;
   if (!are_among(real.parts, provenance.data) || fits == false) {
     data.unknown = "It is not known which of these images were trained on.";

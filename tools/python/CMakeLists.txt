@@ -20,7 +20,7 @@ endif()
 set(package ${CMAKE_BINARY_DIR}/python/agon)
 nanobind_add_module(agon_python NB_DOMAIN agon NB_SUPPRESS_WARNINGS module.cpp)
 target_link_libraries(agon_python PRIVATE agon_report spdlog::spdlog)
-add_dependencies(agon_python agon_cli)
+add_dependencies(agon_python agon_cli agon_data_plugins)
 set_target_properties(agon_python PROPERTIES OUTPUT_NAME _core LIBRARY_OUTPUT_DIRECTORY ${package} INSTALL_RPATH $ORIGIN/lib)
 
 file(MAKE_DIRECTORY ${package})

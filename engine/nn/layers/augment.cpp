@@ -6,8 +6,6 @@
 namespace agon {
 namespace {
 
-using Direction = ops::Augment::Direction;
-
 class Augment final : public Layer {
  public:
   explicit Augment(const LayerSpec& spec)
@@ -27,12 +25,12 @@ class Augment final : public Layer {
   }
   LayerTraits traits(const Shape&) const override { return {.curvature = Curvature::kNone, .random = true}; }
   std::string to_onnx(const OnnxContext& o) const override { return o.x; }
-  void forward(const LayerContext& c) const override { run(c, Direction::kForward, c.x, c.y); }
-  void backward(const LayerContext& c) const override { run(c, Direction::kBackward, c.dy, c.dx); }
-  void jvp(const LayerContext& c) const override { run(c, Direction::kLinear, c.x, c.y); }
+  void forward(const LayerContext& c) const override { run(c, ops::Augment::Direction::kForward, c.x, c.y); }
+  void backward(const LayerContext& c) const override { run(c, ops::Augment::Direction::kBackward, c.dy, c.dx); }
+  void jvp(const LayerContext& c) const override { run(c, ops::Augment::Direction::kLinear, c.x, c.y); }
 
  private:
-  void run(const LayerContext& c, Direction direction, const Tensor& from, const Tensor& to) const {
+  void run(const LayerContext& c, ops::Augment::Direction direction, const Tensor& from, const Tensor& to) const {
     if (mask_channels_ == 0) return augment(c, direction, color_, from, to);
     // The key gives both parts the same translation and cutout.
     const auto part = [&](int64_t first, int64_t channels, float color) {
@@ -46,7 +44,8 @@ class Augment final : public Layer {
     part(0, from.shape.channels - mask_channels_, color_);
     part(from.shape.channels - mask_channels_, mask_channels_, 0);
   }
-  void augment(const LayerContext& c, Direction direction, float color, const Tensor& from, const Tensor& to) const {
+  void augment(const LayerContext& c, ops::Augment::Direction direction, float color, const Tensor& from,
+               const Tensor& to) const {
     const bool on = c.training && c.calibration_momentum == 0;  // identity in evaluation and calibration
     c.device.run(ops::Augment{.direction = direction,
                               .replicas = c.replicas,
@@ -67,7 +66,7 @@ class Augment final : public Layer {
   std::string where_;
 };
 
-const LayerRegistration registration{
+const LayerRegistration augment_registration{
     {"augment",
      {"color", "translation", "cutout", "mask_channels"},
      "Applies differentiable augmentation (DiffAugment) to real and generated images during training. Options: color = "

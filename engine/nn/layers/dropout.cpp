@@ -34,7 +34,7 @@ class Dropout final : public Layer {
   float rate_;
 };
 
-const LayerRegistration registration{
+const LayerRegistration dropout_registration{
     {"dropout",
      {"p"},
      "Zeroes each value with probability p during training, and scales the others by 1 / (1 - p). Options: p = 0.5.",

@@ -87,7 +87,7 @@ class Linear final : public BiasedLayer {
   int64_t out_;
 };
 
-const LayerRegistration registration{
+const LayerRegistration linear_registration{
     {"linear",
      {"out_features", "bias", "spectral_norm", "channels_last"},
      "Applies a linear transformation to a flat input. Options: out_features (required), bias = true, "

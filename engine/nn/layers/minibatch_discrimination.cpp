@@ -136,7 +136,7 @@ class MinibatchDiscrimination final : public Layer {
   std::string where_;
 };
 
-const LayerRegistration registration{
+const LayerRegistration minibatch_discrimination_registration{
     {"minibatch_discrimination",
      {"kernels", "dims"},
      "Appends features that measure each sample's similarity to the rest of its batch (Salimans et al. 2016). "

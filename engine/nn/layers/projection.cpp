@@ -6,9 +6,9 @@
 namespace agon {
 namespace {
 
-class Projection final : public Layer {
+class ClassProjection final : public Layer {
  public:
-  explicit Projection(const LayerSpec& spec) : classes_(spec.in.channels - 1), where_(spec.where) {}
+  explicit ClassProjection(const LayerSpec& spec) : classes_(spec.in.channels - 1), where_(spec.where) {}
 
   Shape output(const Shape& in) const override {
     if (!in.flat() || in.channels < 2)
@@ -43,13 +43,13 @@ class Projection final : public Layer {
   std::string where_;
 };
 
-const LayerRegistration registration{
+const LayerRegistration projection_registration{
     {"projection",
      {},
      "Ends a projection discriminator (Miyato & Koyama 2018): adds the unconditional output of the preceding \"linear "
      "heads\" "
      "to the output for the sample's class. Replaces the auxiliary classifier.",
-     make_layer<Projection>,
+     make_layer<ClassProjection>,
      {},
      R"("projection")",
      "lambda x, label: x[:, :1] + x.gather(1, 1 + label[:, None])"}};

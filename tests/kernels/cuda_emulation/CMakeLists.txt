@@ -1,11 +1,10 @@
 # Compiles the CUDA backend a second time, with the host compiler and against the headers in this folder.
-file(GLOB_RECURSE sources CONFIGURE_DEPENDS ${PROJECT_SOURCE_DIR}/kernels/cuda/*.cpp ${PROJECT_SOURCE_DIR}/kernels/cuda/*.cu *.cpp)
+file(GLOB_RECURSE sources CONFIGURE_DEPENDS *.cpp)
 list(FILTER sources EXCLUDE REGEX "stale_plugin|stand_in_driver")
-set(kernel_sources ${sources})
-list(FILTER kernel_sources INCLUDE REGEX "\\.cu$")
+add_library(agon_cuda_emulated SHARED ${sources})  # shared, because the NCCL plugin and tests link to it
+agon_cuda_sources(agon_cuda_emulated kernel_sources)
 # Sanitizers instrument only the backend's host code; guard bytes around each allocation check the kernels.
 set_source_files_properties(${kernel_sources} PROPERTIES LANGUAGE CXX COMPILE_OPTIONS "-x;c++;-fno-sanitize=all")
-add_library(agon_cuda_emulated SHARED ${sources})  # shared, because the NCCL plugin and tests link to it
 target_include_directories(agon_cuda_emulated PRIVATE ${CMAKE_CURRENT_SOURCE_DIR} ${PROJECT_SOURCE_DIR})
 target_compile_definitions(agon_cuda_emulated PRIVATE AGON_CUDA_KIND="cuda-emulated")
 target_compile_options(agon_cuda_emulated PRIVATE -O2 -ffp-contract=off -fno-math-errno -Wno-unknown-pragmas

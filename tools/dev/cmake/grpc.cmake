@@ -12,6 +12,7 @@ if(GRPC_INCLUDE_DIR AND GRPCPP_LIBRARY AND GRPC_LIBRARY AND GPR_LIBRARY AND TARG
   target_link_libraries(agon_grpc PRIVATE agon_wire)
   set_target_properties(agon_grpc PROPERTIES UNITY_BUILD ${AGON_UNITY} UNITY_BUILD_BATCH_SIZE 0)  # gRPC's headers cost more than our code
   target_compile_definitions(agon_grpc PRIVATE AGON_PLUGIN_ABI="${AGON_PLUGIN_ABI}")
+  target_compile_options(agon_grpc PRIVATE ${AGON_COLD})
   file(GLOB AGON_TLS_SOURCES CONFIGURE_DEPENDS engine/comm/tls/*.cpp)
   target_sources(agon_grpc PRIVATE ${AGON_TLS_SOURCES})
   target_link_libraries(agon_grpc PRIVATE OpenSSL::SSL)
