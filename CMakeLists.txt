@@ -14,7 +14,7 @@ if(DEFINED ENV{AGON_CPU_LEVELS})
 endif()
 set(AGON_CPU_LEVELS baseline x86-64-v3 x86-64-v4 CACHE STRING "x86-64 levels that CPU kernels are compiled for")
 set(AGON_CUDA_ARCHITECTURES "$ENV{AGON_CUDA_ARCHITECTURES}" CACHE STRING
-    "GPU architectures, such as 75;90, or all. Empty: those of this machine's GPUs, or all if it has none")
+    "GPU architectures, such as 75;90, or all. Empty: those of this machine's GPUs, or 75 if it has none")
 
 set(CMAKE_CXX_STANDARD 20)
 set(CMAKE_CXX_STANDARD_REQUIRED ON)

@@ -31,10 +31,8 @@ if(NOT wanted MATCHES "^(all|[0-9;]*)$")
   message(FATAL_ERROR "AGON_CUDA_ARCHITECTURES is \"${wanted}\", expected all, a list such as \"75;90\", or nothing")
 elseif(NOT wanted AND local_gpus)
   set(wanted ${local_gpus})
-elseif(NOT wanted AND SKBUILD)  # pip shows no progress, so the build must be short; the PTX serves all newer GPUs
+elseif(NOT wanted)  # Its PTX serves all newer GPUs.
   set(wanted 75)
-elseif(NOT wanted)
-  set(wanted all)
 endif()
 execute_process(COMMAND ${nvcc} --list-gpu-code OUTPUT_VARIABLE known)
 string(REGEX MATCHALL "[0-9]+" known "${known}")
