@@ -3,10 +3,12 @@ if(TARGET agon_cuda)
   add_subdirectory(kernels/ptx)
 endif()
 add_compile_options($<$<CONFIG:Release>:-Og>)  # tests compile in half the time; the code under test is optimized
+set(bin ${CMAKE_RUNTIME_OUTPUT_DIRECTORY})
+file(MAKE_DIRECTORY ${bin})
 
 # add_device_test(NAME PROGRAM DEVICE ALGO FILTER) runs the cases of PROGRAM that match FILTER on a CUDA device.
 function(add_device_test name program device algo filter)
-  add_test(NAME ${name} COMMAND ${program} --gtest_filter=${filter})
+  add_test(NAME ${name} COMMAND ${bin}/${program} --gtest_filter=${filter})
   set_tests_properties(${name} PROPERTIES TIMEOUT 900 COST 100  # long ones first
                        ENVIRONMENT "AGON_TEST_DEVICE=${device};AGON_CUDA_ALGO=${algo}")
   if(device STREQUAL cuda-ptx)
@@ -15,7 +17,7 @@ function(add_device_test name program device algo filter)
   endif()
 endfunction()
 
-# Every *_test.cpp is one GoogleTest executable, named after its file. Tests of device code (tests/support/devices.h) run
+# Every *_test.cpp is one test and one target, named after its file. Tests of device code (tests/support/devices.h) run
 # as NAME on the CPU, and as NAME.cuda, which skips where there is no GPU (or fails, with AGON_REQUIRE_CUDA=1). They
 # also run nvcc's output, as NAME.cuda-ptx; or as NAME.cuda-emulated if that would take too long, or there is no nvcc.
 find_package(GTest REQUIRED)
@@ -24,7 +26,7 @@ include(GoogleTest)
 # Precompiling these headers saves a third of a test's compile time. Targets that reuse them need identical options, so
 # all use the compiler's default for position-independent code.
 set(CMAKE_POSITION_INDEPENDENT_CODE OFF)
-add_library(test_devices OBJECT support/devices.cpp)
+add_library(test_devices OBJECT support/devices.cpp support/main.cpp)
 target_link_libraries(test_devices PRIVATE agon GTest::gtest)
 target_precompile_headers(test_devices PRIVATE <gtest/gtest.h> <nlohmann/json.hpp> <fmt/format.h> <filesystem> <fstream>
                                                <functional> <random> <thread>)
@@ -38,11 +40,34 @@ foreach(plugin agon_grpc agon_mpi)
     add_dependencies(transports ${plugin})
   endif()
 endforeach()
+
+# add_to_program(PROGRAM SOURCE) adds a file to a GoogleTest program, which it creates if necessary.
+function(add_to_program program source)
+  if(NOT TARGET ${program})
+    add_executable(${program} $<TARGET_OBJECTS:test_devices>)
+    target_link_libraries(${program} PRIVATE agon GTest::gtest ZLIB::ZLIB JPEG::JPEG Eigen3::Eigen ${CMAKE_DL_LIBS})
+    target_precompile_headers(${program} REUSE_FROM test_devices)
+  else()
+    set_target_properties(${program} PROPERTIES UNITY_BUILD ${AGON_UNITY} UNITY_BUILD_BATCH_SIZE 12)
+  endif()
+  target_sources(${program} PRIVATE ${source})
+endfunction()
+
+# The files of a top-level folder share a program, each in its own namespace, and bin/NAME is a link to it
+# (support/main.cpp). These have other options or libraries, register broken algorithms, or start themselves.
+set(standalone communicator_test conformance_test cuda_test layers_test matrix_kernels_test mpi_test nccl_test ptx_test stream_test)
 foreach(source ${AGON_TESTS_SOURCES})
   get_filename_component(name ${source} NAME_WE)
-  add_executable(${name} ${source} $<TARGET_OBJECTS:test_devices>)
-  target_link_libraries(${name} PRIVATE agon GTest::gtest_main ZLIB::ZLIB JPEG::JPEG Eigen3::Eigen ${CMAKE_DL_LIBS})
-  target_precompile_headers(${name} REUSE_FROM test_devices)
+  if(name IN_LIST standalone)
+    add_to_program(${name} ${source})
+  else()
+    file(RELATIVE_PATH path ${CMAKE_CURRENT_SOURCE_DIR} ${source})
+    string(REGEX REPLACE "/.*" _tests program ${path})
+    add_to_program(${program} ${source})
+    file(CREATE_LINK ${program} ${bin}/${name} SYMBOLIC)
+    add_custom_target(${name})
+    add_dependencies(${name} ${program})
+  endif()
   file(STRINGS ${source} emulates REGEX "cuda-emulated")
   if(emulates)
     add_dependencies(${name} agon_cuda_emulated)
@@ -50,9 +75,9 @@ foreach(source ${AGON_TESTS_SOURCES})
   if(source MATCHES "/tests/datasets/[^/]*$")
     add_dependencies(${name} agon_data_plugins)
   elseif(source MATCHES "/tests/tools/[^/]*$" AND NOT name STREQUAL export_test)  # they run the program
-    add_dependencies(${name} agon_cli transports)
+    add_dependencies(${name} agon_cli agon_data_plugins transports)
   endif()
-  add_test(NAME ${name} COMMAND ${name})
+  add_test(NAME ${name} COMMAND ${bin}/${name})
   set_tests_properties(${name} PROPERTIES TIMEOUT 1800)  # cli_test takes over ten minutes under the sanitizers on a busy machine
   file(STRINGS ${source} on_devices REGEX "#include \"tests/.*/(devices|guarded|model_case|training).h\"")
   if(on_devices AND NOT name MATCHES "^(auto_on_gpu|cuda|mean_embedding|nccl|privacy|sites|utilization)_test$")
@@ -72,7 +97,7 @@ foreach(source ${AGON_TESTS_SOURCES})
   endif()
 endforeach()
 # Their double-precision references take longer to run than to optimize.
-set_source_files_properties(kernels/matrix_kernels_test.cpp engine/nn/layers_test.cpp PROPERTIES SKIP_PRECOMPILE_HEADERS ON COMPILE_OPTIONS -O3)
+set_source_files_properties(kernels/matrix_kernels_test.cpp engine/nn/layers_test.cpp PROPERTIES SKIP_PRECOMPILE_HEADERS ON COMPILE_OPTIONS -O2)
 target_sources(cuda_test PRIVATE ${PROJECT_SOURCE_DIR}/kernels/cuda/mixing_plan.cpp)
 target_link_libraries(stream_test PRIVATE agon_cpu)
 target_link_libraries(nccl_test PRIVATE agon_cuda_emulated)
@@ -92,7 +117,7 @@ set_tests_properties(conformance_test matrix_kernels_test PROPERTIES COST 150)  
 set_tests_properties(evaluation_test PROPERTIES RUN_SERIAL ON COST 200)
 # Its processes wait for each other most of the time, so that two halves run side by side.
 set_tests_properties(processes_test PROPERTIES COST 200 ENVIRONMENT "GTEST_TOTAL_SHARDS=2;GTEST_SHARD_INDEX=0")
-add_test(NAME processes_test.more COMMAND processes_test)
+add_test(NAME processes_test.more COMMAND ${bin}/processes_test)
 set_tests_properties(processes_test.more PROPERTIES TIMEOUT 900 COST 200 ENVIRONMENT "GTEST_TOTAL_SHARDS=2;GTEST_SHARD_INDEX=1")
 
 # The other GEMM and convolution algorithms, against the same references.

@@ -2,7 +2,7 @@
 #include "tests/algorithms/sequential_reference.h"
 
 namespace agon {
-namespace {
+namespace algorithm_test {
 
 using namespace training;
 
@@ -111,5 +111,5 @@ TEST(Local, IsFlGanWithoutAverages) {
   EXPECT_EQ(b.algorithm().num_generators(), 1) << "only the server's average is evaluated";
 }
 
-}  // namespace
+}  // namespace algorithm_test
 }  // namespace agon

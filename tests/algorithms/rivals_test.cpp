@@ -7,7 +7,7 @@
 #include "tests/algorithms/sequential_reference.h"
 
 namespace agon {
-namespace {
+namespace rivals_test {
 
 using namespace training;
 
@@ -550,5 +550,5 @@ TEST(Schedule, ChannelsAndFairness) {
   EXPECT_LT(*std::min_element(best.begin(), best.end()), 100) << "best-channels should starve some device";
 }
 
-}  // namespace
+}  // namespace rivals_test
 }  // namespace agon

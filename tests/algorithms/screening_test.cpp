@@ -14,7 +14,7 @@
 #include "tests/support/training.h"
 
 namespace agon {
-namespace {
+namespace screening_test {
 
 using namespace training;
 using Overrides = std::vector<std::string>;
@@ -454,5 +454,5 @@ TEST_F(Screened, FedAvgClipsUpdatesAndAggregatesRobustly) {
         "needs 7 workers per round", ErrorCode::kUsage}});
 }
 
-}  // namespace
+}  // namespace screening_test
 }  // namespace agon

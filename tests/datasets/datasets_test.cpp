@@ -16,7 +16,7 @@
 #include "tests/support/data_files.h"
 
 namespace agon {
-namespace {
+namespace datasets_test {
 
 namespace fs = std::filesystem;
 
@@ -683,5 +683,5 @@ TEST(RealData, CelebaPart) {
   EXPECT_EQ(data.height(), 32);
 }
 
-}  // namespace
+}  // namespace datasets_test
 }  // namespace agon

@@ -14,7 +14,7 @@
 #include "tests/support/data_files.h"
 
 namespace agon {
-namespace {
+namespace image_test {
 
 std::span<const std::byte> bytes_of(const std::string& text) { return std::as_bytes(std::span(text)); }
 
@@ -156,5 +156,5 @@ TEST(Crop, ResizesLikeStb) {
                             123, 36, 169, 246, 173, 147, 72,  0,   113, 212, 209, 227, 255, 60,  23,  77,  135, 194}));
 }
 
-}  // namespace
+}  // namespace image_test
 }  // namespace agon

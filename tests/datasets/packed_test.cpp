@@ -7,7 +7,7 @@
 #include "tests/support/data_files.h"
 
 namespace agon {
-namespace {
+namespace packed_test {
 
 TEST(Packed, FilesOfOtherProgramsWithByteOrLongLabels) {
   const ScratchFolder folder;
@@ -131,5 +131,5 @@ TEST(Packed, BadFilesAreRefused) {
   });
 }
 
-}  // namespace
+}  // namespace packed_test
 }  // namespace agon

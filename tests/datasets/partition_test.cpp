@@ -8,7 +8,7 @@
 #include "tests/support/refused.h"
 
 namespace agon {
-namespace {
+namespace partition_test {
 
 /// `per_class` samples of each class, class by class.
 std::vector<int32_t> labels_of(int64_t classes, int64_t per_class) {
@@ -233,5 +233,5 @@ TEST(Partition, BadRequestsAreRefused) {
   });
 }
 
-}  // namespace
+}  // namespace partition_test
 }  // namespace agon

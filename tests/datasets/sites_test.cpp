@@ -9,7 +9,7 @@
 #include "tools/app/registration.h"
 
 namespace agon::training {
-namespace {
+namespace sites_test {
 
 using namespace app;
 
@@ -519,5 +519,5 @@ TEST(Sites, KeepCheckpointIfRewriteFails) {
   EXPECT_EQ(run.train({}, /*resumes=*/true), run.as_one_process());
 }
 
-}  // namespace
+}  // namespace sites_test
 }  // namespace agon::training

@@ -9,7 +9,7 @@
 #include "tests/support/data_files.h"
 
 namespace agon {
-namespace {
+namespace synthetic_test {
 
 TEST(Synthetic, IsAFunctionOfSeedAndItem) {
   for (const std::string& name : synthetic_names()) {
@@ -105,5 +105,5 @@ TEST(Synthetic, StrokesLookLikeTheirClassesButVary) {
   EXPECT_LT(rim, 1e-3 * static_cast<double>(data.train.count()));
 }
 
-}  // namespace
+}  // namespace synthetic_test
 }  // namespace agon

@@ -5,7 +5,7 @@
 #include "tests/support/training.h"
 
 namespace agon {
-namespace {
+namespace auto_on_gpu_test {
 
 /// Returns the gradients of the twelfth iteration, by layer and replica. It replays the graph with the lazy penalty.
 std::map<std::string, std::vector<float>> gradients_on(const std::string& device, Settings settings,
@@ -89,5 +89,5 @@ TEST(AutoOnGpu, GradientsMatchTheCpu) {
   }
 }
 
-}  // namespace
+}  // namespace auto_on_gpu_test
 }  // namespace agon

@@ -4,7 +4,7 @@
 #include "tests/support/data_files.h"
 
 namespace agon {
-namespace {
+namespace available_cores_test {
 
 TEST(AvailableCores, ReadsTheQuotaOfCgroups) {
   struct Case {
@@ -50,5 +50,5 @@ TEST(AvailableCores, ReadsTheQuotaOfCgroups) {
   }
 }
 
-}  // namespace
+}  // namespace available_cores_test
 }  // namespace agon

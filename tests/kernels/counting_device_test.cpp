@@ -6,7 +6,7 @@
 #include "kernels/error.h"
 
 namespace agon {
-namespace {
+namespace counting_device_test {
 
 TEST(Cost, MatchesHandCalculation) {
   const auto expect = [](const Cost& found, double flops, double numbers) {
@@ -57,5 +57,5 @@ TEST(CountingDevice, AccumulatesCostsAndStoresNothing) {
   EXPECT_EQ((device->total() * 2).bytes, 2 * device->total().bytes);
 }
 
-}  // namespace
+}  // namespace counting_device_test
 }  // namespace agon

@@ -795,7 +795,7 @@ TEST(MixingPlan, FollowsTheStructureOfTheMatrix) {
   EXPECT_EQ(cycles.route, Route::kRotate);
   EXPECT_EQ(cycles.begin, (Words{0, 2, 4}));
   EXPECT_EQ(cycles.column, (Words{0, 2, 3, 4}));
-  const std::vector<guarded::Term> mean = {{0, 0.5f}, {2, 0.5f}};
+  const std::vector<guarded::MixingTerm> mean = {{0, 0.5f}, {2, 0.5f}};
   const auto average = make_mixing_plan(*matrix_of({mean, {{1, 1}}, mean}), true);
   EXPECT_EQ(average.route, Route::kBroadcast);
   EXPECT_EQ(average.target, (Words{0, 2}));

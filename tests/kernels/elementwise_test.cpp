@@ -6,7 +6,7 @@
 #include "tests/kernels/guarded.h"
 
 namespace agon {
-namespace {
+namespace elementwise_test {
 
 using namespace guarded;
 
@@ -396,5 +396,5 @@ TEST(Advance, CountsAfterEverythingBeforeIt) {
   EXPECT_EQ(counter.host().at(0), 5u);
 }
 
-}  // namespace
+}  // namespace elementwise_test
 }  // namespace agon

@@ -66,10 +66,10 @@ class Operands {
 };
 
 /// Holds the column and weight of an entry of a mixing matrix.
-using Term = std::pair<int64_t, float>;
+using MixingTerm = std::pair<int64_t, float>;
 
 /// Returns the mixing matrix with these rows.
-inline std::shared_ptr<const ops::Mix::Rows> matrix_of(const std::vector<std::vector<Term>>& rows) {
+inline std::shared_ptr<const ops::Mix::Rows> matrix_of(const std::vector<std::vector<MixingTerm>>& rows) {
   ops::Mix::Rows matrix{.begin = {0}};
   for (const auto& row : rows) {
     for (const auto& [column, weight] : row) matrix.column.push_back(column), matrix.weight.push_back(weight);

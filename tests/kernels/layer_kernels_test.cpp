@@ -5,7 +5,7 @@
 #include "tests/kernels/guarded.h"
 
 namespace agon {
-namespace {
+namespace layer_kernels_test {
 
 using namespace guarded;
 
@@ -479,5 +479,5 @@ TEST(MinibatchDiscriminationGrad, IsZeroBetweenEqualSamples) {
   EXPECT_EQ(dm.host(), std::vector<float>(4, 0.f));
 }
 
-}  // namespace
+}  // namespace layer_kernels_test
 }  // namespace agon

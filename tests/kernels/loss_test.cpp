@@ -7,7 +7,7 @@
 #include "tests/support/refused.h"
 
 namespace agon {
-namespace {
+namespace loss_test {
 
 using namespace guarded;
 using ops::GanLossKind;
@@ -227,5 +227,5 @@ TEST(SoftmaxLoss, RejectsAnOutOfRangeLabel) {
   expect_refused({{"label 3 of 3 classes", [&] { device->synchronize(); }, "label 3"}});
 }
 
-}  // namespace
+}  // namespace loss_test
 }  // namespace agon

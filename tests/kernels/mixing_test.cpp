@@ -4,16 +4,16 @@
 #include "tests/kernels/guarded.h"
 
 namespace agon {
-namespace {
+namespace mixing_test {
 
 using namespace guarded;
 
 struct MatrixRow {
   const char* name;
-  std::vector<std::vector<Term>> rows;
+  std::vector<std::vector<MixingTerm>> rows;
   bool exact;  ///< only moves values
 };
-const std::vector<Term> kMean{{0, 0.25f}, {1, 0.25f}, {2, 0.25f}, {3, 0.25f}};
+const std::vector<MixingTerm> kMean{{0, 0.25f}, {1, 0.25f}, {2, 0.25f}, {3, 0.25f}};
 const MatrixRow kMatrices[] = {
     {"identity", {{{0, 1}}, {{1, 1}}, {{2, 1}}, {{3, 1}}}, true},
     {"swap", {{{1, 1}}, {{0, 1}}, {{2, 1}}, {{3, 1}}}, true},
@@ -97,7 +97,7 @@ TEST(Mix, DoesNotSpreadNanFromAnExcludedWorker) {
   std::vector<float> host(3 * kCount, 1.f);
   std::fill_n(host.begin() + kCount, kCount, std::numeric_limits<float>::quiet_NaN());
   models.set(host);
-  const std::vector<Term> mean{{0, 0.5f}, {2, 0.5f}};
+  const std::vector<MixingTerm> mean{{0, 0.5f}, {2, 0.5f}};
   device->run(ops::Mix{kCount, {models.data(), kCount}, {models.data(), kCount}, matrix_of({mean, {{1, 1}}, mean})});
   const auto found = models.host();
   for (int64_t i = 0; i < 3 * kCount; ++i) {
@@ -131,5 +131,5 @@ TEST(Select, MovesIntegersUnchanged) {
   }
 }
 
-}  // namespace
+}  // namespace mixing_test
 }  // namespace agon

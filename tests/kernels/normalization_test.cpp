@@ -5,7 +5,7 @@
 #include "tests/kernels/guarded.h"
 
 namespace agon {
-namespace {
+namespace normalization_test {
 
 using namespace guarded;
 using Doubles = std::vector<double>;
@@ -263,5 +263,5 @@ TEST(LayerNormGrad, EqualsTheGradientOfTheFormula) {
       }
 }
 
-}  // namespace
+}  // namespace normalization_test
 }  // namespace agon

@@ -4,7 +4,7 @@
 #include "tests/kernels/guarded.h"
 
 namespace agon {
-namespace {
+namespace optimizers_test {
 
 using namespace guarded;
 using Kind = ops::Optimizer::Kind;
@@ -217,5 +217,5 @@ TEST(DenseStep, TakesMoreInputsThanAGridHasRows) {
   EXPECT_EQ(found.back(), -0.25f);
 }
 
-}  // namespace
+}  // namespace optimizers_test
 }  // namespace agon

@@ -11,7 +11,7 @@
 #include "tests/kernels/guarded.h"
 
 namespace agon {
-namespace {
+namespace random_test {
 
 using namespace guarded;
 using ops::RandomFill;
@@ -401,5 +401,5 @@ TEST(LoadBatch, RejectsAnEmptyShard) {
   EXPECT_THROW(device->synchronize(), Error);
 }
 
-}  // namespace
+}  // namespace random_test
 }  // namespace agon

@@ -10,7 +10,7 @@
 #include "tests/kernels/guarded.h"
 
 namespace agon {
-namespace {
+namespace robust_test {
 
 using namespace guarded;
 using Codec = ops::Compress::Codec;
@@ -304,5 +304,5 @@ TEST(RobustMix, ToleratesByzantineNan) {
   }
 }
 
-}  // namespace
+}  // namespace robust_test
 }  // namespace agon

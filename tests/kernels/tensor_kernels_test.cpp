@@ -8,7 +8,7 @@
 #include "tests/kernels/guarded.h"
 
 namespace agon {
-namespace {
+namespace tensor_kernels_test {
 
 using namespace guarded;
 using Axes = ops::MapReduce::Axes;
@@ -285,5 +285,5 @@ TEST(Resize, EqualsTheFiltersOfPyTorchAndTheirTransposes) {
       for (const bool backwards : {false, true}) expect_resize(row, mode, antialias, backwards);
 }
 
-}  // namespace
+}  // namespace tensor_kernels_test
 }  // namespace agon

@@ -12,7 +12,7 @@
 #include "tests/support/training.h"
 
 namespace agon {
-namespace {
+namespace utilization_test {
 
 using cuda_emulation::Control;
 
@@ -252,5 +252,5 @@ TEST_F(EmulatedGpu, ThePlanNamesWhatToChangeIfTheMemoryDoesNotSuffice) {
   EXPECT_NE(warning(2'000, {kNoHeads, "world.workers=500"}).find("set algorithm.discriminators"), std::string::npos);
 }
 
-}  // namespace
+}  // namespace utilization_test
 }  // namespace agon

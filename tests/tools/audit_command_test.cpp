@@ -2,7 +2,7 @@
 #include "tests/support/command_line.h"
 
 namespace agon::command_line {
-namespace {
+namespace audit_command_test {
 
 const std::string kTinyGan =
     "agon train md-gan-mnist-mlp --iterations 2 --quiet --set run.threads=1 --set run.evaluate_every=0 "
@@ -96,5 +96,5 @@ TEST_F(AuditCommand, ExplainsMistakes) {
                    {"agon audit points", 2, {"2D points", "agon eval"}}});
 }
 
-}  // namespace
+}  // namespace audit_command_test
 }  // namespace agon::command_line

@@ -2,7 +2,7 @@
 #include "tests/support/command_line.h"
 
 namespace agon::command_line {
-namespace {
+namespace auto_command_test {
 
 const std::string kTrain = "agon train --data small.safetensors --set run.threads=1 eval.samples=50 --json ";
 
@@ -81,5 +81,5 @@ TEST_F(AutoCommand, CollapsedOrDivergedRunKeepsItsBestGenerator) {
   }
 }
 
-}  // namespace
+}  // namespace auto_command_test
 }  // namespace agon::command_line

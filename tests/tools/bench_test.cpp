@@ -5,7 +5,7 @@
 #include "tests/support/command_line.h"
 
 namespace agon::command_line {
-namespace {
+namespace bench_test {
 
 const std::string kBench = "'" + build_folder() + "/bin/agon-bench' ";
 
@@ -188,5 +188,5 @@ TEST_F(BenchTest, TheNetworksOfThePapersHaveTheirRows) {
   EXPECT_GT(row["GFLOP/s"], 0);
 }
 
-}  // namespace
+}  // namespace bench_test
 }  // namespace agon::command_line

@@ -9,7 +9,7 @@
 #include "tests/support/command_line.h"
 
 namespace agon::command_line {
-namespace {
+namespace cli_test {
 
 TEST_F(Cli, ErrorsAreOneMessageWithTheExitCodeOfTheirKind) {
   std::ofstream(folder_ / "bad.toml") << "[algorithm]\nname = \"md-gan\"\nbatch_size = \"ten\"\n";
@@ -1031,5 +1031,5 @@ TEST_F(Cli, FullDiskLeavesNoPartialFiles) {
   umount(disk.c_str());
 }
 
-}  // namespace
+}  // namespace cli_test
 }  // namespace agon::command_line

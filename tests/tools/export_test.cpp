@@ -22,7 +22,7 @@
 #include "tests/support/data_files.h"
 
 namespace agon {
-namespace {
+namespace export_test {
 
 constexpr int64_t kClasses = 3;  // default
 
@@ -474,5 +474,5 @@ TEST(PyTorch, ComputesTheSame) {
   EXPECT_EQ(WEXITSTATUS(status), 0);
 }
 
-}  // namespace
+}  // namespace export_test
 }  // namespace agon

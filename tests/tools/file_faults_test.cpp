@@ -4,7 +4,7 @@
 #include "tests/support/command_line.h"
 
 namespace agon::command_line {
-namespace {
+namespace file_faults_test {
 
 struct FileFault {
   int64_t at = 0;  ///< Number of the call that is hit, from 1; 0: none.
@@ -243,5 +243,5 @@ TEST_F(FileFaults, MultiFileDatasetsAreNeverMixed) {
   }
 }
 
-}  // namespace
+}  // namespace file_faults_test
 }  // namespace agon::command_line

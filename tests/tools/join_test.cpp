@@ -3,7 +3,7 @@
 #include "tests/support/command_line.h"
 
 namespace agon::command_line {
-namespace {
+namespace join_test {
 
 constexpr const char* kPrivacyWarning = "the server's operator can reconstruct this site's images";
 
@@ -590,5 +590,5 @@ TEST_F(Sites, WritePrivateCheckpointFiles) {
   EXPECT_GE(parts, 2) << "a folder for the run, with checkpoints";
 }
 
-}  // namespace
+}  // namespace join_test
 }  // namespace agon::command_line

@@ -2,7 +2,7 @@
 #include "tests/support/command_line.h"
 
 namespace agon::command_line {
-namespace {
+namespace plugin_test {
 
 class Plugin : public Cli {
  protected:
@@ -100,5 +100,5 @@ TEST_F(Plugin, ReportsACrashDuringCheck) {
   EXPECT_NE(outcome.out.find(": the algorithm crashed; "), std::string::npos) << outcome.out;
 }
 
-}  // namespace
+}  // namespace plugin_test
 }  // namespace agon::command_line

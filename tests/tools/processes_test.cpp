@@ -5,7 +5,7 @@
 #include "tests/support/command_line.h"
 
 namespace agon::command_line {
-namespace {
+namespace processes_test {
 
 class Processes : public Cli {
  protected:
@@ -754,5 +754,5 @@ TEST_F(Processes, LogBadInputOnce) {
   }
 }
 
-}  // namespace
+}  // namespace processes_test
 }  // namespace agon::command_line

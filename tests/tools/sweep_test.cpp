@@ -5,7 +5,7 @@
 #include "tests/support/command_line.h"
 
 namespace agon::command_line {
-namespace {
+namespace sweep_test {
 
 class SweepCli : public Cli {
  protected:
@@ -486,5 +486,5 @@ TEST_F(SweepCli, TestsSignificanceOverSeeds) {
   EXPECT_EQ(csv("table.csv")[1][0], "1") << "run";
 }
 
-}  // namespace
+}  // namespace sweep_test
 }  // namespace agon::command_line

@@ -13,7 +13,7 @@
 #include "tests/support/refused.h"
 
 namespace agon {
-namespace {
+namespace audit_test {
 
 constexpr int64_t kSide = 28, kArea = kSide * kSide;
 
@@ -319,5 +319,5 @@ TEST(Audit, RefusesBadInputs) {
                   {"two images", [&] { audit_samples(cpu(), fresh(), {strokes(0, 2)}); }, "at least 3 different"}});
 }
 
-}  // namespace
+}  // namespace audit_test
 }  // namespace agon

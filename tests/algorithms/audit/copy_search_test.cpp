@@ -9,7 +9,7 @@
 #include "engine/random.h"
 
 namespace agon {
-namespace {
+namespace copy_search_test {
 
 constexpr int64_t kSide = 40, kTrain = 200;
 
@@ -76,5 +76,5 @@ TEST(CopySearch, OneCopyAmongManySamplesDoesNotPass) {
   EXPECT_EQ(check(scenes(400, 1, {.degrees = 7})).verdict(), Verdict::kReview);
 }
 
-}  // namespace
+}  // namespace copy_search_test
 }  // namespace agon

@@ -13,7 +13,7 @@
 #include "tests/support/data_files.h"
 
 namespace agon {
-namespace {
+namespace pretrained_test {
 
 using namespace std::string_literals;
 using Names = std::vector<std::string>;
@@ -225,5 +225,5 @@ TEST(InitFrom, NamesWhatItCannotLoad) {
   });
 }
 
-}  // namespace
+}  // namespace pretrained_test
 }  // namespace agon

@@ -9,7 +9,7 @@
 #include "tests/support/refused.h"
 
 namespace agon {
-namespace {
+namespace coevolution_test {
 
 using Cells = std::vector<int64_t>;
 
@@ -152,5 +152,5 @@ TEST(Mixture, SamplesComeInProportion) {
   EXPECT_NEAR(static_cast<double>(different) / kCount, 0.01, 0.005);
 }
 
-}  // namespace
+}  // namespace coevolution_test
 }  // namespace agon

@@ -7,7 +7,7 @@
 #include "tests/support/training.h"
 
 namespace agon {
-namespace {
+namespace lipizzaner_test {
 
 using namespace training;
 
@@ -523,5 +523,5 @@ TEST(Lipizzaner, RejectsInvalidSettings) {
        {"tournament", start_grid({"algorithm.tournament=0"}), "algorithm.tournament", ErrorCode::kUsage}});
 }
 
-}  // namespace
+}  // namespace lipizzaner_test
 }  // namespace agon

@@ -9,7 +9,7 @@
 #include "tests/support/training.h"
 
 namespace agon::training {
-namespace {
+namespace mean_embedding_test {
 
 constexpr Shape kSample{4, 3, 2};
 
@@ -203,5 +203,5 @@ TEST(MeanEmbedding, DpGanSendsEachWorkerFakesOfItsOwnClasses) {
   }
 }
 
-}  // namespace
+}  // namespace mean_embedding_test
 }  // namespace agon::training

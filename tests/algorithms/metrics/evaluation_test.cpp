@@ -16,7 +16,7 @@
 #include "tests/support/data_files.h"
 
 namespace agon {
-namespace {
+namespace evaluation_test {
 
 Settings settings(const std::vector<std::string>& assignments) {
   Settings s;
@@ -377,5 +377,5 @@ TEST(RealMnist, IsClassifiedAndScoresWell) {
   EXPECT_GT(*bad.fd, 20 * *real.fd);
 }
 
-}  // namespace
+}  // namespace evaluation_test
 }  // namespace agon

@@ -17,7 +17,7 @@
 #include "tests/support/data_files.h"
 
 namespace agon {
-namespace {
+namespace extractor_test {
 
 /// Sets an environment variable for the lifetime of this object.
 class ScopedEnv {
@@ -343,5 +343,5 @@ TEST(ExtractorCache, FallsBackToAnotherFolder) {
   EXPECT_EQ(reports, 0);
 }
 
-}  // namespace
+}  // namespace extractor_test
 }  // namespace agon

@@ -14,7 +14,7 @@
 #include "tests/support/folders.h"
 
 namespace agon {
-namespace {
+namespace inception_test {
 
 /// Compares `found` with PyTorch's result, and checks that its samples differ by far more than the tolerance.
 void expect_near(const std::vector<float>& found, const SafeTensor& expected, double tolerance) {
@@ -110,5 +110,5 @@ TEST(Inception, NamesTheInvalidTensor) {
   });
 }
 
-}  // namespace
+}  // namespace inception_test
 }  // namespace agon

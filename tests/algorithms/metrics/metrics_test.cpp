@@ -11,7 +11,7 @@
 #include "kernels/error.h"
 
 namespace agon {
-namespace {
+namespace metrics_test {
 
 constexpr float kNan = std::numeric_limits<float>::quiet_NaN();
 
@@ -219,5 +219,5 @@ TEST(Metrics, RejectEmptyAndMismatchedInput) {
   EXPECT_EQ(error_code_of([&] { mode_coverage(x, 8, std::vector<float>{0, 0}, 1, 2, 0); }), ErrorCode::kUsage);
 }
 
-}  // namespace
+}  // namespace metrics_test
 }  // namespace agon

@@ -5,7 +5,7 @@
 #include "tests/support/training.h"
 
 namespace agon {
-namespace {
+namespace class_aware_test {
 
 using namespace training;
 
@@ -122,5 +122,5 @@ TEST(Learning, ClassAwareScatterCoversOneClassPerWorker) {
   EXPECT_LT(*paper.high_quality, 0.2);
 }
 
-}  // namespace
+}  // namespace class_aware_test
 }  // namespace agon

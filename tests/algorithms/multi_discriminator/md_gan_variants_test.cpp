@@ -6,7 +6,7 @@
 #include "tests/algorithms/sequential_reference.h"
 
 namespace agon {
-namespace {
+namespace md_gan_variants_test {
 
 using namespace training;
 
@@ -255,5 +255,5 @@ TEST(Learning, MdGanVariantsCoverTheRing) {
   }
 }
 
-}  // namespace
+}  // namespace md_gan_variants_test
 }  // namespace agon

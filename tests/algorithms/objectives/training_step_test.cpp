@@ -12,7 +12,7 @@
 #include "tests/support/data_files.h"
 
 namespace agon {
-namespace {
+namespace training_step_test {
 
 /// Has a frozen backbone with a head on each of two levels, every kind of term, and the examples of a plugin.
 constexpr const char* kFeatures = R"(
@@ -122,5 +122,5 @@ TEST(TrainingStep, EqualsPyTorch) {
   EXPECT_EQ(WEXITSTATUS(status), 0);
 }
 
-}  // namespace
+}  // namespace training_step_test
 }  // namespace agon

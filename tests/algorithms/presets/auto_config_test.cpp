@@ -15,7 +15,7 @@
 #include "tests/support/refused.h"
 
 namespace agon {
-namespace {
+namespace auto_config_test {
 
 const DataShape kMnist{.sample = {28, 28, 1}, .classes = 10, .count = 60000};
 
@@ -353,5 +353,5 @@ TEST(Diversity, IsTheDifferenceWithinClasses) {
   EXPECT_EQ(diversity({0, 1, 2, 3}), std::nullopt);
 }
 
-}  // namespace
+}  // namespace auto_config_test
 }  // namespace agon

@@ -17,7 +17,7 @@
 #include "tests/support/refused.h"
 
 namespace agon {
-namespace {
+namespace presets_test {
 
 DataShape shape_of(const std::string& data) {
   if (data == "cifar10") return {.sample = {32, 32, 3}, .classes = 10, .count = 50000};
@@ -259,5 +259,5 @@ TEST(Presets, AFileExtendsAPresetAndErrorsNameTheFile) {
        {"unknown preset", [] { preset("md-gan-minst-mlp"); }, "did you mean \"md-gan-mnist-mlp\"?", usage}});
 }
 
-}  // namespace
+}  // namespace presets_test
 }  // namespace agon

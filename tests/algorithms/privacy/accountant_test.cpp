@@ -6,7 +6,7 @@
 #include "algorithms/privacy/accountant.h"
 
 namespace agon {
-namespace {
+namespace accountant_test {
 
 struct Row {
   double rate, noise;
@@ -92,5 +92,5 @@ TEST(Accountant, IsMonotoneAtTheExtremes) {
 
 TEST(Accountant, IsZeroWithoutSteps) { EXPECT_EQ(Accountant(0.01, 1).epsilon(0, 1e-5), 0); }
 
-}  // namespace
+}  // namespace accountant_test
 }  // namespace agon

@@ -10,7 +10,7 @@
 #include "tests/support/training.h"
 
 namespace agon {
-namespace {
+namespace dp_sgd_test {
 
 using namespace models;
 using nlohmann::json;
@@ -628,5 +628,5 @@ TEST(DpSgdStep, PoissonSamplingIsUniformAndIndependent) {
       << "the variance of the batch size implies dependent draws";
 }
 
-}  // namespace
+}  // namespace dp_sgd_test
 }  // namespace agon

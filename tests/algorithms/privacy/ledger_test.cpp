@@ -8,7 +8,7 @@
 #include "tests/support/refused.h"
 
 namespace agon {
-namespace {
+namespace ledger_test {
 
 constexpr PrivacyBudget kBudget{0.8, 1e-5};
 constexpr GaussianMechanism kStep{0.02, 1.5};
@@ -92,5 +92,5 @@ TEST(PrivacyLedger, RefusesDamagedFiles) {
        {"no hashes", with_file(R"({"paths": [], "releases": []})"), "other.hashes is missing"}});
 }
 
-}  // namespace
+}  // namespace ledger_test
 }  // namespace agon

@@ -16,7 +16,7 @@
 #include "tests/support/training.h"
 
 namespace agon::training {
-namespace {
+namespace privacy_test {
 
 using Bytes = std::vector<std::byte>;
 
@@ -530,5 +530,5 @@ TEST(P2PBatch, SendsTheBytesThatCommStatsCounts) {
   }
 }
 
-}  // namespace
+}  // namespace privacy_test
 }  // namespace agon::training

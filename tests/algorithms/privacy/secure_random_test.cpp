@@ -14,7 +14,7 @@
 #include <vector>
 
 namespace agon {
-namespace {
+namespace secure_random_test {
 
 using Key = std::array<uint8_t, 32>;
 
@@ -126,5 +126,5 @@ TEST(SecureRandom, TheLowBitsOfANoisyValueRevealNothing) {
   }
 }
 
-}  // namespace
+}  // namespace secure_random_test
 }  // namespace agon

@@ -10,7 +10,7 @@
 #include "tests/support/training.h"
 
 namespace agon {
-namespace {
+namespace training_test {
 
 using namespace training;
 
@@ -772,5 +772,5 @@ TEST(Training, RejectsInvalidSettings) {
        {"device", start(kRing, {"run.device=tpu"}), "unknown device", usage}});
 }
 
-}  // namespace
+}  // namespace training_test
 }  // namespace agon

@@ -10,7 +10,7 @@
 #include "tests/support/folders.h"
 
 namespace agon {
-namespace {
+namespace transport_test {
 
 std::vector<std::vector<std::tuple<bool, int, size_t>>> grouped_calls(const std::vector<P2POp>& ops, int rank,
                                                                       const std::vector<int>& ranks) {
@@ -106,5 +106,5 @@ TEST(NcclPlugin, LoadsWithoutGpu) {
   EXPECT_NE(plugin->open, nullptr);
 }
 
-}  // namespace
+}  // namespace transport_test
 }  // namespace agon

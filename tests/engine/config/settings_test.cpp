@@ -13,7 +13,7 @@
 #include "kernels/error.h"
 
 namespace agon {
-namespace {
+namespace settings_test {
 
 Settings example() {
   Settings settings;
@@ -287,5 +287,5 @@ TEST(Settings, MaliciousInputGivesOneErrorMessage) {
   EXPECT_EQ(read("# " + std::string(500, '.') + "\nrun.seed = 1"), "no error");
 }
 
-}  // namespace
+}  // namespace settings_test
 }  // namespace agon

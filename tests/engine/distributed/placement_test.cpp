@@ -6,7 +6,7 @@
 #include "tests/support/refused.h"
 
 namespace agon {
-namespace {
+namespace placement_test {
 
 struct Row {
   int64_t workers;
@@ -64,5 +64,5 @@ TEST(Placement, RejectsIdleProcesses) {
        {"a server that must share", [] { place_evenly(5, 6, kShared); }, "at most 5", ErrorCode::kUsage}});
 }
 
-}  // namespace
+}  // namespace placement_test
 }  // namespace agon

@@ -12,7 +12,7 @@
 #include "tests/support/devices.h"
 
 namespace agon {
-namespace {
+namespace world_test {
 
 constexpr int64_t kBatch = 2;         // b
 const Shape kSample{1, 3, 2};         // d = 6
@@ -407,5 +407,5 @@ TEST(CommStats, CountsAndRestores) {
   EXPECT_THROW(restored.restore(comm_stats.entries_json(), 2), InvalidState) << "worker 2 does not exist";
 }
 
-}  // namespace
+}  // namespace world_test
 }  // namespace agon

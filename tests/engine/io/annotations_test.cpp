@@ -7,7 +7,7 @@
 #include "kernels/error.h"
 
 namespace agon {
-namespace {
+namespace annotations_test {
 
 /// Returns 300 samples in two classes. `a` and `b` exclude each other, `b` means 20 more years, and one sample is
 /// unique.
@@ -65,5 +65,5 @@ TEST(AnnotationInfo, ReadsItsJsonAndRefusesAnyOther) {
   }
 }
 
-}  // namespace
+}  // namespace annotations_test
 }  // namespace agon

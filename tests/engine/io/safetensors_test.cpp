@@ -12,7 +12,7 @@
 #include "tests/support/data_files.h"
 
 namespace agon {
-namespace {
+namespace safetensors_test {
 
 namespace fs = std::filesystem;
 
@@ -293,5 +293,5 @@ TEST(Text, NearestNameAndLists) {
   EXPECT_EQ(format_list({}), "");
 }
 
-}  // namespace
+}  // namespace safetensors_test
 }  // namespace agon

@@ -9,7 +9,7 @@
 #include "tests/support/folders.h"
 
 namespace agon {
-namespace {
+namespace backbones_test {
 
 using nlohmann::json;
 
@@ -83,5 +83,5 @@ INSTANTIATE_TEST_SUITE_P(Hub, Backbones,
                                          "timm/mobilenetv3_small_100.lamb_in1k", "timm/efficientnet_b0.ra_in1k",
                                          "facebook/dinov2-small"));
 
-}  // namespace
+}  // namespace backbones_test
 }  // namespace agon

@@ -13,7 +13,7 @@
 #include "tests/support/refused.h"
 
 namespace agon {
-namespace {
+namespace batched_model_test {
 
 using namespace models;
 
@@ -343,5 +343,5 @@ TEST(BatchedModel, RefusesViewsOfReplicasThatDoNotExist) {
   expect_refused(bad);
 }
 
-}  // namespace
+}  // namespace batched_model_test
 }  // namespace agon

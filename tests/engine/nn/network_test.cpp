@@ -14,7 +14,7 @@
 #include "tests/support/refused.h"
 
 namespace agon {
-namespace {
+namespace network_test {
 
 Network network_of(const std::string& layers, const Shape& input, int64_t heads = 11) {
   return Network("generator", input, parse_layers(nlohmann::json::parse(layers), "generator", heads));
@@ -298,5 +298,5 @@ TEST(Layers, EveryExampleIsALayer) {
   }
 }
 
-}  // namespace
+}  // namespace network_test
 }  // namespace agon

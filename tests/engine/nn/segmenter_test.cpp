@@ -8,7 +8,7 @@
 #include "tests/support/devices.h"
 
 namespace agon {
-namespace {
+namespace segmenter_test {
 
 std::vector<float> normal_values(int64_t count, uint64_t seed) {
   HostRandom random(seed, RandomStream::kSampling);
@@ -92,5 +92,5 @@ TEST(Segmenter, LargerImagesGetMoreLevels) {
   EXPECT_TRUE(network.find([](const Network::Node& node) { return node.out.height == 8; }));
 }
 
-}  // namespace
+}  // namespace segmenter_test
 }  // namespace agon

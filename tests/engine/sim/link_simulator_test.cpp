@@ -10,7 +10,7 @@
 #include "tests/support/training.h"
 
 namespace agon {
-namespace {
+namespace link_simulator_test {
 
 using training::kRing;
 using training::settings_of;
@@ -186,5 +186,5 @@ TEST(LinkSimulator, FromSettings) {
   EXPECT_THROW(settings_of(kRing, {"sim.kind=tube"}), Error);
 }
 
-}  // namespace
+}  // namespace link_simulator_test
 }  // namespace agon
