@@ -10,10 +10,8 @@ import json
 import os
 import pathlib
 import pty
-import random
 import shutil
 import signal
-import socket
 import subprocess
 import sys
 import tempfile
@@ -26,6 +24,9 @@ import numpy as np
 
 import agon
 from agon._engine import PROGRAM
+
+sys.path.append(os.path.join(os.path.dirname(os.path.abspath(__file__)), "../support"))
+from ports import reserve_port
 
 LIMIT = 300  # seconds
 ENDLESS = 10**8  # iterations
@@ -60,12 +61,8 @@ def command_json(*words):
     return json.loads(command(*words, "--json").stdout)
 
 
-def free_address():
-    """Returns an unused port below those that the system hands out to other tests."""
-    while True:
-        with socket.socket() as probe, contextlib.suppress(OSError):
-            probe.bind(("127.0.0.1", random.randrange(10000, 20000)))
-            return f"127.0.0.1:{probe.getsockname()[1]}"
+def reserve_address():
+    return f"127.0.0.1:{reserve_port()}"
 
 
 class Case(unittest.TestCase):
@@ -395,7 +392,7 @@ class Sites(Case):
         return handle
 
     def test_serve_and_join(self):
-        address, seen, sites = free_address(), [], {"a": make_data(seed=1), "b": make_data(seed=2)}
+        address, seen, sites = reserve_address(), [], {"a": make_data(seed=1), "b": make_data(seed=2)}
         server = self.start(agon.serve(address, 2, allow=["a", "b"], callback=seen.append, iterations=4, world_timeout=LIMIT, **QUICK))
         joined = [self.start(agon.join(address, *sites["a"], name="a", trust_server=True, device="cpu"))]
         while {site["name"]: site["state"] for site in server.status.sites or []} != {"a": "connected", "b": "awaited"}:
@@ -411,7 +408,7 @@ class Sites(Case):
     def test_a_callback_stops_the_server(self):
         np.savez("data.npz", IMAGES, LABELS)
         for out, stop, error in (("true", lambda: True, None), ("raise", lambda: 1 / 0, ZeroDivisionError)):
-            site = subprocess.Popen([PROGRAM, "join", address := free_address(), "--data", "data.npz", "--trust-server", "--device", "cpu"],
+            site = subprocess.Popen([PROGRAM, "join", address := reserve_address(), "--data", "data.npz", "--trust-server", "--device", "cpu"],
                                     stderr=subprocess.DEVNULL)
             self.addCleanup(site.wait)
             self.addCleanup(site.kill)

@@ -47,16 +47,17 @@ inline std::vector<json> logged_losses(const fs::path& run) {
   return lines;
 }
 
-/// Returns a currently unused TCP port on the loopback interface.
-inline uint16_t free_port() {
-  const int fd = socket(AF_INET, SOCK_STREAM, 0);
+/// Returns a TCP port on the loopback interface that the system gives to nobody else until this process ends. A server
+/// can listen there with SO_REUSEADDR.
+inline uint16_t reserve_port() {
+  const int fd = socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC, 0), yes = 1;
+  setsockopt(fd, SOL_SOCKET, SO_REUSEADDR, &yes, sizeof(yes));
   sockaddr_in address{};
   socklen_t length = sizeof(address);
   address.sin_family = AF_INET;
   address.sin_addr.s_addr = htonl(INADDR_LOOPBACK);
   EXPECT_EQ(bind(fd, reinterpret_cast<sockaddr*>(&address), length), 0);
   getsockname(fd, reinterpret_cast<sockaddr*>(&address), &length);
-  close(fd);
   return ntohs(address.sin_port);
 }
 

@@ -93,7 +93,7 @@ class Sites : public Cli {
     });
   }
 
-  const int port_ = free_port();
+  const int port_ = reserve_port();
   std::vector<pid_t> children_;
 };
 

@@ -12,21 +12,12 @@ import time
 import unittest
 from pathlib import Path
 
+sys.path.append(os.path.join(os.path.dirname(os.path.abspath(__file__)), "../support"))
+from ports import reserve_port
+
 AGON = str(Path(sys.argv.pop(1)).resolve() / "bin/agon")
 TRAIN = [AGON, "train", "md-gan-ring-mlp", "--iterations", "50", "--json", "--quiet"]
 os.environ["PATH"] += ":/usr/sbin"
-
-
-def free_port():
-    """Returns a free port whose successor is free too, because torchrun's processes use that."""
-    while True:
-        with socket.socket() as first, socket.socket() as second:
-            first.bind(("", 0))
-            try:
-                second.bind(("", first.getsockname()[1] + 1))
-                return first.getsockname()[1]
-            except OSError:
-                continue
 
 
 class LaunchersTest(unittest.TestCase):
@@ -66,7 +57,7 @@ class LaunchersTest(unittest.TestCase):
         self.wait_until((folder / "munge").exists, "munged")
         settings = {
             "ClusterName": "test", "SlurmctldHost": f"{host}(127.0.0.1)", "SlurmUser": user, "SlurmdUser": user,
-            "SlurmctldPort": free_port(), "SlurmdPort": free_port(), "AuthInfo": f"socket={folder}/munge",
+            "SlurmctldPort": reserve_port(), "SlurmdPort": reserve_port(), "AuthInfo": f"socket={folder}/munge",
             "StateSaveLocation": folder / "state", "SlurmdSpoolDir": folder / "spool",
             "SlurmctldPidFile": folder / "slurmctld.pid", "SlurmdPidFile": folder / "slurmd.pid",
             "ProctrackType": "proctrack/linuxproc", "MpiDefault": "none", "SlurmdParameters": "config_overrides",
@@ -84,7 +75,7 @@ class LaunchersTest(unittest.TestCase):
         self.start_slurm(cpus=3)
         train = " ".join(TRAIN)
         (self.folder / "job").write_text(f"""#!/bin/sh -e
-export MASTER_ADDR=$(hostname) MASTER_PORT={free_port()}
+export MASTER_ADDR=$(hostname) MASTER_PORT={reserve_port()}
 srun --ntasks=3 --no-kill {train} --out srun
 {train} --out without-srun
 """)
@@ -98,7 +89,7 @@ srun --ntasks=3 --no-kill {train} --out srun
             self.skipTest("needs the package python3-torch")
         # With Python 3.11, PyTorch 1.13 cannot parse its own defaults of --redirects and --tee.
         self.run_command(python, "-m", "torch.distributed.run", "--nnodes", "1", "--nproc_per_node", "3", "--rdzv_backend", "c10d",
-                         "--rdzv_endpoint", f"localhost:{free_port()}", "--redirects", "1", "--tee", "1", "--no_python",
+                         "--rdzv_endpoint", f"localhost:{reserve_port(2)}", "--redirects", "1", "--tee", "1", "--no_python",
                          *TRAIN, "--out", "torchrun")
         self.assert_distributed("torchrun")
 

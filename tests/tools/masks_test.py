@@ -7,12 +7,14 @@ import json
 import os
 import pathlib
 import shutil
-import socket
 import struct
 import subprocess
 import sys
 import tempfile
 import unittest
+
+sys.path.append(os.path.join(os.path.dirname(os.path.abspath(__file__)), "../support"))
+from ports import reserve_port
 
 ROOT = os.path.abspath(os.path.join(os.path.dirname(__file__), "../.."))
 sys.dont_write_bytecode = True
@@ -388,8 +390,7 @@ class SitesTest(Case):
         self.put_sites(a=1, b=255)
         flags = "--iterations 12 --set algorithm.local_steps=3 --set gan.site_condition=true --json"
         together = json.loads(self.agon(f"train {FAST} --set data.sites=sites {flags} --out run"))
-        with socket.create_server(("127.0.0.1", 0)) as probe:
-            address = f"127.0.0.1:{probe.getsockname()[1]}"
+        address = f"127.0.0.1:{reserve_port()}"
         sites = [subprocess.Popen([AGON, *f"join {address} --data sites/{name} --name {name} --trust-server --device cpu --quiet".split()],
                                   env=self.environment, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) for name in "ab"]
         for site in sites:

@@ -6,13 +6,15 @@
 import json
 import os
 import pathlib
-import socket
 import struct
 import subprocess
 import sys
 import tempfile
 import unicodedata
 import unittest
+
+sys.path.append(os.path.join(os.path.dirname(os.path.abspath(__file__)), "../support"))
+from ports import reserve_port
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 sys.dont_write_bytecode = True
@@ -416,9 +418,7 @@ class Sites(Case):
             self.assertIn(text, said)
 
     def serve(self, flags):
-        with socket.socket() as free:
-            free.bind(("127.0.0.1", 0))
-            address = f"127.0.0.1:{free.getsockname()[1]}"
+        address = f"127.0.0.1:{reserve_port()}"
         return address, self.start(f"serve --sites 2 --listen {address} --out run {FAST} {flags}")
 
     @needs("grpc")

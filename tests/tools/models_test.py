@@ -5,7 +5,6 @@ import http.server
 import json
 import os
 import re
-import socket
 import subprocess
 import sys
 import tempfile
@@ -14,6 +13,9 @@ import unittest
 from pathlib import Path
 
 import numpy as np
+
+sys.path.append(os.path.join(os.path.dirname(os.path.abspath(__file__)), "../support"))
+from ports import reserve_port
 
 BUILD = Path(sys.argv.pop(1)).resolve()
 MOBILENET = "timm/mobilenetv3_small_100.lamb_in1k"
@@ -341,10 +343,7 @@ class Sites(Case):
         plan = subprocess.run([BUILD / "bin/agon", "plan", "heads.toml", "--data", "real.npz"], capture_output=True, text=True, timeout=300)
         if "cannot get the model" in plan.stderr:
             self.skipTest(plan.stderr)
-        reserved = self.enterContext(socket.socket())  # keeps other tests from being given the port
-        reserved.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        reserved.bind(("127.0.0.1", 0))
-        address = f"127.0.0.1:{reserved.getsockname()[1]}"
+        address = f"127.0.0.1:{reserve_port()}"
         serve = f"serve heads.toml --sites 1 --iterations 3 --listen {address} --out run --quiet"
         server = self.enterContext(subprocess.Popen([BUILD / "bin/agon", *serve.split()]))
         self.addCleanup(server.kill)

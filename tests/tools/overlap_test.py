@@ -14,6 +14,9 @@ import threading
 import time
 import unittest
 
+sys.path.append(os.path.join(os.path.dirname(os.path.abspath(__file__)), "../support"))
+from ports import reserve_port
+
 BUILD = os.path.abspath(sys.argv.pop(1))
 LIMIT = 120  # seconds for anything
 RUN = "md-gan-ring-mlp --json --set algorithm.overlap=true algorithm.swap_epochs=0 run.evaluate_every=0 run.threads=1 world.timeout=300"
@@ -44,8 +47,7 @@ class Overlap(unittest.TestCase):
         # Two batches of labeled points outweigh one batch and all other messages, and fit into HTTP/2's first window.
         batch, point_bytes = 2000, 12
         run = f"{RUN} run.iterations=4 algorithm.batch_size={batch} algorithm.kappa=1 gan.conditional=yes"
-        with socket.create_server(("127.0.0.1", 0)) as unused:
-            port = unused.getsockname()[1]
+        port = reserve_port()
         server = self.start(f"serve {run} --sites 1 --listen 127.0.0.1:{port} --out run")
         for _ in range(20 * LIMIT):
             with socket.socket() as probe:

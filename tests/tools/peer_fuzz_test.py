@@ -18,7 +18,6 @@ import os
 import random
 import re
 import shutil
-import socket
 import struct
 import subprocess
 import tempfile
@@ -27,7 +26,7 @@ import unittest
 import unittest.mock
 from pathlib import Path
 
-from protocol_test import BUILD, LIMIT, call, grpc, serialize, wire
+from protocol_test import BUILD, LIMIT, call, grpc, reserve_port, serialize, wire
 
 CASES = int(os.environ.get("AGON_FUZZ_CASES", 7))
 SEED = os.environ.get("AGON_FUZZ_SEED", "1")
@@ -137,10 +136,7 @@ class Federation:
         self.stack, self.settings = stack, SCENARIOS[scenario]
         self.folder = Path(stack.enter_context(tempfile.TemporaryDirectory()))
         (self.folder / "small.toml").write_text(SMALL)
-        reserved = stack.enter_context(socket.socket())  # keeps other tests from being given the port
-        reserved.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        reserved.bind(("127.0.0.1", 0))
-        self.port = reserved.getsockname()[1]
+        self.port = reserve_port()
 
     def serve(self, *words, sites=2):
         sets = [word for setting in self.settings for word in ("--set", setting)]

@@ -665,7 +665,7 @@ TEST_P(FaultInjection, LauncherExitTerminatesAllRanks) {
 /// Starts the ranks manually, without a launcher.
 TEST_F(WithoutMpi, RendezvousRejectsMismatchedProcesses) {
   const auto by_hand = [&](const std::string& first, const std::string& then) {
-    return run("export MASTER_ADDR=127.0.0.1 MASTER_PORT=" + std::to_string(free_port()) +
+    return run("export MASTER_ADDR=127.0.0.1 MASTER_PORT=" + std::to_string(reserve_port()) +
                " WORLD_SIZE=2; (RANK=0 agon train " + command_line::kSmall +
                "--iterations 20 --json --quiet --out run " + first + ") & " + then + "wait $!");
   };
@@ -694,7 +694,7 @@ TEST_F(WithoutMpi, RendezvousRejectsMismatchedProcesses) {
 TEST_F(WithoutMpi, ResumesWithoutSharedFilesystem) {
   const auto train = [&](const std::string& arguments) {
     const std::string command = " agon train --quiet --json --out run " + arguments;
-    return run("export MASTER_ADDR=127.0.0.1 MASTER_PORT=" + std::to_string(free_port()) + " WORLD_SIZE=2; " +
+    return run("export MASTER_ADDR=127.0.0.1 MASTER_PORT=" + std::to_string(reserve_port()) + " WORLD_SIZE=2; " +
                "mkdir -p elsewhere; (cd elsewhere; RANK=1" + command + ") & RANK=0" + command + "; wait $!");
   };
   const Outcome begun = train(command_line::kSmall + "--iterations 10");

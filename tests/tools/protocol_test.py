@@ -11,12 +11,14 @@ import json
 import os
 import pathlib
 import shutil
-import socket
 import subprocess
 import sys
 import tempfile
 import time
 import unittest
+
+sys.path.append(os.path.join(os.path.dirname(os.path.abspath(__file__)), "../support"))
+from ports import reserve_port
 
 BUILD = pathlib.Path(sys.argv.pop(1)).resolve()
 try:
@@ -101,11 +103,7 @@ class Run:
         self.test, self.processes = test, {}
         self.folder = pathlib.Path(tempfile.mkdtemp())
         test.addCleanup(shutil.rmtree, self.folder)
-        self.reserved = socket.socket()  # keeps other tests from being given the port
-        test.addCleanup(self.reserved.close)
-        self.reserved.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        self.reserved.bind(("127.0.0.1", 0))
-        self.port = self.reserved.getsockname()[1]
+        self.port = reserve_port()
         sets = [word for setting in defaults + list(settings) for word in ("--set", setting)]
         self.start("server", "serve", preset, "--sites", sites, "--listen", f"127.0.0.1:{self.port}",
                    "--out", "run", "--json", *sets, *flags)

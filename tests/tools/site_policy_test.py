@@ -8,13 +8,15 @@ import os
 import shlex
 import shutil
 import signal
-import socket
 import subprocess
 import sys
 import tempfile
 import time
 import unittest
 from pathlib import Path
+
+sys.path.append(os.path.join(os.path.dirname(os.path.abspath(__file__)), "../support"))
+from ports import reserve_port
 
 BUILD = Path(sys.argv.pop(1)).resolve()
 if not (BUILD / "lib/libagon_grpc.so").exists():
@@ -97,8 +99,7 @@ class SitesTest(unittest.TestCase):
         self.addCleanup(folder.cleanup)
         self.addCleanup(os.chdir, os.getcwd())
         os.chdir(folder.name)
-        with socket.create_server(("127.0.0.1", 0)) as free:
-            self.address = f"127.0.0.1:{free.getsockname()[1]}"
+        self.address = f"127.0.0.1:{reserve_port()}"
         Path("small.toml").write_text(SMALL)
         for seed, name in enumerate("ab", 1):
             self.agon(f"data synth ring {name}.safetensors --count 400 --seed {seed}").wait()

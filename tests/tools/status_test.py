@@ -18,6 +18,9 @@ import urllib.parse
 import urllib.request
 from pathlib import Path
 
+sys.path.append(os.path.join(os.path.dirname(os.path.abspath(__file__)), "../support"))
+from ports import reserve_port
+
 BUILD = Path(sys.argv.pop(1)).resolve()
 if not shutil.which("promtool") or not all((BUILD / f"lib/libagon_{kind}.so").exists() for kind in ("grpc", "prometheus")):
     print("skipped: needs Prometheus, and the gRPC and prometheus plugins")
@@ -29,11 +32,6 @@ algorithm = {batch_size = 8}
 generator = {layers = ["linear 16", "relu", "linear 2"]}
 discriminator = {layers = ["linear 16", "leaky_relu 0.2", "linear heads"]}
 """
-
-
-def free_port():
-    with socket.create_server(("127.0.0.1", 0)) as free:
-        return free.getsockname()[1]
 
 
 def get(port, path, host="127.0.0.1"):
@@ -58,7 +56,7 @@ class StatusTest(unittest.TestCase):
         os.chdir(folder.name)
         os.environ.update(AGON_CACHE=f"{folder.name}/cache", XDG_STATE_HOME=f"{folder.name}/state", CUDA_VISIBLE_DEVICES="")
         Path("small.toml").write_text(SMALL)
-        self.address = f"127.0.0.1:{free_port()}"
+        self.address = f"127.0.0.1:{reserve_port()}"
         self.agon("data synth ring a.safetensors --count 400")
 
     def start(self, command, program=BUILD / "bin/agon", log="log"):
@@ -156,7 +154,7 @@ class StatusTest(unittest.TestCase):
             self.assertIn("(--metrics)", self.agon(f"{serve} --metrics {taken.getsockname()[1]}", code=2))
 
     def test_prometheus_follows_a_run_that_loses_a_site(self):
-        at_server, at_site, at_prometheus = free_port(), free_port(), free_port()
+        at_server, at_site, at_prometheus = reserve_port(), reserve_port(), reserve_port()
         Path("prometheus.yml").write_text(json.dumps({"global": {"scrape_interval": "500ms"}, "scrape_configs": [
             {"job_name": "agon", "static_configs": [{"targets": [f"127.0.0.1:{at_server}", f"127.0.0.1:{at_site}"]}]}]}))
         self.start(f"--config.file=prometheus.yml --storage.tsdb.path=tsdb --web.listen-address=127.0.0.1:{at_prometheus}",
@@ -218,7 +216,7 @@ class StatusTest(unittest.TestCase):
             self.assertEqual((site["state"], site["epsilon"], site["max_epsilon"]), ("finished", spent, 5))
             self.assertEqual(served["epsilon"], json.loads(Path(run, "summary.json").read_text())["privacy"]["epsilon"])
         self.assertGreater(site["epsilon"], 1.2 * served["epsilon"])
-        port = free_port()
+        port = reserve_port()
         self.start(f"{join} --metrics {port}")
         self.until(lambda: metrics(port).get("agon_privacy_epsilon", 0), lambda value: abs(value - spent) < 1e-6)
 

@@ -20,6 +20,9 @@ import threading
 import time
 import unittest
 
+sys.path.append(os.path.join(os.path.dirname(os.path.abspath(__file__)), "../support"))
+from ports import reserve_port
+
 BUILD = os.path.abspath(sys.argv.pop(1))
 AGON = os.path.join(BUILD, "bin", "agon")
 LIMIT = 120  # seconds for anything
@@ -118,8 +121,7 @@ def setUpModule():
 class Tls(unittest.TestCase):
     def serve(self, flags=tls("keys/server"), max_files=None):
         """Starts a server that waits for sites, and returns its port."""
-        with socket.create_server(("127.0.0.1", 0)) as unused:
-            port = unused.getsockname()[1]
+        port = reserve_port()
         self.out = tempfile.mkdtemp(dir=".")
         with open(f"{self.out}.log", "w") as log:
             server = subprocess.Popen([AGON, *f"serve md-gan-ring-mlp --sites 2 --listen 127.0.0.1:{port} --out {self.out} {flags}".split()],

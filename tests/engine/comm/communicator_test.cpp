@@ -25,7 +25,7 @@
 namespace agon {
 namespace {
 
-using command_line::free_port;
+using command_line::reserve_port;
 using Seconds = std::chrono::duration<double>;
 
 std::shared_ptr<Communicator> connect_at(uint16_t port, int rank, int size, const std::string& job = "") {
@@ -98,7 +98,7 @@ bool all_to_all(Communicator& processes, const std::vector<size_t>& sizes) {
 }
 
 TEST_F(GrpcCommunicator, MessagesArriveWholeAndInOrder) {
-  const uint16_t port = free_port();
+  const uint16_t port = reserve_port();
   expect_success(fork_all(5, [&](int rank) {
     const auto processes = connect_at(port, rank, 5);
     bool ok = processes->rank() == rank && processes->size() == 5;
@@ -111,7 +111,7 @@ TEST_F(GrpcCommunicator, MessagesArriveWholeAndInOrder) {
 }
 
 TEST_F(GrpcCommunicator, MessageSizeMismatchThrows) {
-  const uint16_t port = free_port();
+  const uint16_t port = reserve_port();
   expect_success(fork_all(2, [&](int rank) {
     const auto processes = connect_at(port, rank, 2);
     int64_t numbers[2] = {1, 2};
@@ -135,7 +135,7 @@ TEST_F(GrpcCommunicator, BoundsIterationLead) {
   using Counter = std::atomic<int64_t>;
   auto* const started = static_cast<Counter*>(
       mmap(nullptr, 3 * sizeof(Counter), PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1, 0));
-  const uint16_t port = free_port();
+  const uint16_t port = reserve_port();
   expect_success(fork_all(3, [&](int rank) {
     const auto processes = connect_at(port, rank, 3);
     bool ok = true;
@@ -154,7 +154,7 @@ TEST_F(GrpcCommunicator, BoundsIterationLead) {
 
 /// Ranks that run at different speeds act after the same iteration, whichever rank made the request.
 TEST_F(GrpcCommunicator, ControlRequestsTakeEffectInTheSameIteration) {
-  const uint16_t port = free_port();
+  const uint16_t port = reserve_port();
   expect_success(fork_all(4, [&](int rank) {
     const auto processes = connect_at(port, rank, 4);
     const auto run_until = [&](int64_t iteration, uint8_t request, int64_t from) {
@@ -176,7 +176,7 @@ TEST_F(GrpcCommunicator, ControlRequestsTakeEffectInTheSameIteration) {
 }
 
 TEST_F(GrpcCommunicator, AssignsRanksInNameOrder) {
-  const uint16_t port = free_port();
+  const uint16_t port = reserve_port();
   int refused[2];  // pipe: the last site joins after Paris has been rejected
   ASSERT_EQ(pipe(refused), 0);
   expect_success(fork_all(5, [&](int number) {
@@ -222,7 +222,7 @@ TEST_F(GrpcCommunicator, AssignsRanksInNameOrder) {
 
 /// The server goes on sending heartbeats while it reviews a request, and the site does not wait for ever.
 TEST_F(GrpcCommunicator, SiteGivesUpOnAnUnansweredRequest) {
-  const Address address{.host = "127.0.0.1", .port = free_port(), .stall_timeout = 1};
+  const Address address{.host = "127.0.0.1", .port = reserve_port(), .stall_timeout = 1};
   const auto children = fork_all(2, [&](int rank) {
     try {
       if (rank == 0) open_server(address, 1, [](const JoinRequest&) { return std::to_string(pause()); });
@@ -279,8 +279,9 @@ void record_connection(int listener, uint16_t port, std::string& recorded) {
 }
 
 TEST_F(GrpcCommunicator, RejectsUnauthenticatedPeers) {
-  const uint16_t port = free_port(), proxy = free_port();
-  const int listener = socket(AF_INET, SOCK_STREAM, 0);
+  const uint16_t port = reserve_port(), proxy = reserve_port();
+  const int listener = socket(AF_INET, SOCK_STREAM, 0), yes = 1;
+  setsockopt(listener, SOL_SOCKET, SO_REUSEADDR, &yes, sizeof(yes));
   sockaddr_in endpoint{};
   endpoint.sin_family = AF_INET;
   endpoint.sin_addr.s_addr = htonl(INADDR_LOOPBACK);
@@ -361,7 +362,7 @@ TEST_F(GrpcCommunicator, AuthenticatesSitesByCertificate) {
   for (const auto& [name, by] :
        {std::pair{"ca", ""}, {"other", ""}, {"server", "ca"}, {"site-1", "ca"}, {"site-2", "ca"}})
     ASSERT_EQ(certify(name, by), 0) << name;
-  const uint16_t port = free_port();
+  const uint16_t port = reserve_port();
   const auto address = [&](const std::string& name) {
     const std::string file = folder + "/" + name;
     return Address{"127.0.0.1", port, {file + ".crt", file + ".key", folder + "/ca.crt"}};
@@ -396,7 +397,7 @@ TEST_F(GrpcCommunicator, AuthenticatesSitesByCertificate) {
 
 /// Aachen is killed and rejoins as a new process. All ranks see it rejoin in the same iteration.
 TEST_F(GrpcCommunicator, SiteRejoinsAfterFailure) {
-  const uint16_t port = free_port();
+  const uint16_t port = reserve_port();
   const Address address{"127.0.0.1", port};
   const auto work = [](Communicator& processes, int64_t iteration, bool dies) {
     bool ok = true;
@@ -432,7 +433,7 @@ TEST_F(GrpcCommunicator, SiteRejoinsAfterFailure) {
 
 /// Aachen asks for a stop from the start, and Basel later. Cork never does, and leaves.
 TEST_F(GrpcCommunicator, SitesStopTheRunOnlyUnanimously) {
-  const Address address{"127.0.0.1", free_port()};
+  const Address address{"127.0.0.1", reserve_port()};
   expect_success(fork_all(4, [&](int rank) {
     const char* const names[] = {"", "Aachen", "Basel", "Cork"};
     const auto processes = rank == 0 ? open_server(address, 3, [](const JoinRequest&) { return std::string(); })
@@ -455,7 +456,7 @@ TEST_F(GrpcCommunicator, SitesStopTheRunOnlyUnanimously) {
 }
 
 TEST_F(GrpcCommunicator, BannedSiteStaysOutAndIsAudited) {
-  const uint16_t port = free_port();
+  const uint16_t port = reserve_port();
   const auto log = [&](int rank) { return fmt::format("{}audit-{}-{}.jsonl", testing::TempDir(), port, rank); };
   int refused[2];  // pipe: the server ends after it has refused the site
   ASSERT_EQ(pipe(refused), 0);
@@ -502,7 +503,7 @@ TEST_F(GrpcCommunicator, BannedSiteStaysOutAndIsAudited) {
 
 /// Kills or suspends one rank during an exchange. The others must detect it, reconfigure and continue.
 void fail_one_rank(int signal) {
-  const uint16_t port = free_port();
+  const uint16_t port = reserve_port();
   constexpr int kSize = 4, kVictim = 2;
   const auto children = fork_all(kSize, [&](int rank) {
     const auto processes = connect_at(port, rank, kSize);
@@ -534,7 +535,7 @@ TEST_F(GrpcCommunicator, SurvivesKilledRank) { fail_one_rank(SIGKILL); }
 TEST_F(GrpcCommunicator, EvictsSuspendedRank) { fail_one_rank(SIGSTOP); }
 
 TEST_F(GrpcCommunicator, RootFailureReachesAllRanks) {
-  const uint16_t port = free_port();
+  const uint16_t port = reserve_port();
   expect_success(fork_all(3,
                           [&](int rank) {
                             const auto processes = connect_at(port, rank, 3);
@@ -552,7 +553,7 @@ TEST_F(GrpcCommunicator, RootFailureReachesAllRanks) {
 
 TEST_F(GrpcCommunicator, AbortPropagatesExitCode) {
   for (const int aborting : {0, 2}) {
-    const uint16_t port = free_port();
+    const uint16_t port = reserve_port();
     const auto children = fork_all(3, [&](int rank) {
       const auto processes = connect_at(port, rank, 3);
       all_to_all(*processes, {10});
