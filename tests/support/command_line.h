@@ -61,6 +61,31 @@ inline uint16_t reserve_port() {
   return ntohs(address.sin_port);
 }
 
+/// Polls `ready` for about a minute. Returns false on timeout.
+inline bool wait_for(const std::function<bool()>& ready) {
+  for (int i = 0; i < 60000; ++i) {
+    if (ready()) return true;
+    std::this_thread::sleep_for(std::chrono::milliseconds(1));
+  }
+  return false;
+}
+
+/// Waits until a process has computed for another half second, and so is inside a long iteration however busy the
+/// machine is. Returns false on timeout.
+inline bool wait_until_busy(pid_t process) {
+  clockid_t clock{};
+  if (clock_getcpuclockid(process, &clock) != 0) return false;
+  const auto seconds = [&] {
+    timespec time{};
+    clock_gettime(clock, &time);
+    return time.tv_sec + 1e-9 * time.tv_nsec;
+  };
+  return wait_for([&, before = seconds()] { return seconds() > before + 0.5; });
+}
+
+/// Holds world.timeout in seconds: for tests in which no heartbeat may expire, and for those that wait until one does.
+constexpr int kLongTimeout = 30, kExpiringTimeout = 3;
+
 /// Holds the result of a finished command.
 struct Outcome {
   int code = -1;    ///< Exit code, or 128 + the signal number.
@@ -145,15 +170,6 @@ class Cli : public testing::Test {
     const Outcome outcome = finish(child);
     EXPECT_LT(std::chrono::steady_clock::now() - start, std::chrono::seconds(20));
     return outcome;
-  }
-
-  /// Polls `ready` for about a minute. Returns false on timeout.
-  static bool wait_for(const std::function<bool()>& ready) {
-    for (int i = 0; i < 60000; ++i) {
-      if (ready()) return true;
-      std::this_thread::sleep_for(std::chrono::milliseconds(1));
-    }
-    return false;
   }
 
   fs::path folder_;

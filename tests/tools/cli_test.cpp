@@ -792,7 +792,7 @@ TEST_F(Cli, SignalAbortsALongIteration) {
   const json two = json::parse(run("agon train " + kEpochs + "--iterations 2 --quiet --json --out run").last_line());
   const pid_t second = start("agon train --resume --out run --iterations 3 --json " + kForMinutes);
   ASSERT_TRUE(wait_for([&] { return contents(folder_ / "stderr").find("resuming from") != std::string::npos; }));
-  std::this_thread::sleep_for(std::chrono::seconds(1));
+  EXPECT_TRUE(wait_until_busy(second));
   const Outcome interrupted = stop(second, second, SIGINT);
   EXPECT_EQ(interrupted.code, 0) << interrupted.err;
   EXPECT_NE(interrupted.err.find(
@@ -812,7 +812,7 @@ TEST_F(Cli, SignalAbortsALongIteration) {
   // Without a checkpoint there is no result.
   const pid_t first = start("agon train " + kEpochs + kForMinutes + "--out first");
   ASSERT_TRUE(wait_for([&] { return fs::exists(folder_ / "first/metrics.jsonl"); }));
-  std::this_thread::sleep_for(std::chrono::seconds(1));
+  EXPECT_TRUE(wait_until_busy(first));
   const Outcome stopped = stop(first, first, SIGTERM);
   EXPECT_EQ(stopped.code, 4) << stopped.err;
   EXPECT_NE(stopped.err.find("there is no checkpoint yet"), std::string::npos) << stopped.err;
@@ -820,9 +820,10 @@ TEST_F(Cli, SignalAbortsALongIteration) {
   // A second signal exits immediately.
   const pid_t third = start("agon train " + kEpochs + kForMinutes + "--out third");
   ASSERT_TRUE(wait_for([&] { return fs::exists(folder_ / "third/metrics.jsonl"); }));
-  std::this_thread::sleep_for(std::chrono::seconds(1));
+  EXPECT_TRUE(wait_until_busy(third));
   kill(third, SIGINT);
-  std::this_thread::sleep_for(std::chrono::seconds(1));
+  EXPECT_TRUE(wait_for([&] { return contents(folder_ / "stderr").find("Ctrl-C again") != std::string::npos; }));
+  std::this_thread::sleep_for(std::chrono::milliseconds(600));  // Signals within half a second are one request.
   const Outcome quit = stop(third, third, SIGINT);
   EXPECT_EQ(quit.code, 4) << quit.err;
   EXPECT_EQ(quit.err.find("did not finish in time"), std::string::npos) << quit.err;

@@ -6,6 +6,7 @@ namespace agon::command_line {
 namespace join_test {
 
 constexpr const char* kPrivacyWarning = "the server's operator can reconstruct this site's images";
+const std::string kExpiring = fmt::format("--set world.timeout={} ", kExpiringTimeout);
 
 class Sites : public Cli {
  protected:
@@ -81,8 +82,7 @@ class Sites : public Cli {
       for (int i = 0; i < times && at != std::string::npos; ++i) at = log().find(text, at + (i > 0));
       return at != std::string::npos;
     };
-    for (int i = 0; i < 3000 && !found(); ++i) std::this_thread::sleep_for(std::chrono::milliseconds(10));
-    return found() ? testing::AssertionSuccess() : testing::AssertionFailure() << name << " says: " << log();
+    return wait_for(found) ? testing::AssertionSuccess() : testing::AssertionFailure() << name << " says: " << log();
   }
 
   /// Waits for a checkpoint of this iteration or a later one: a run keeps only its two newest.
@@ -176,7 +176,7 @@ TEST_F(Sites, MayFailWithoutEndingTheRun) {
 }
 
 TEST_F(Sites, RejoinAfterFailure) {
-  const pid_t server = serve("--set run.iterations=100000000 --set run.log_every=100 --set world.timeout=0.5");
+  const pid_t server = serve("--set run.iterations=100000000 --set run.log_every=100 " + kExpiring);
   const pid_t one = spawn("one", join("sites/site-1", "")), two = spawn("two", join("sites/site-2.safetensors", ""));
   // Simulate a network outage at one site, then restart the other.
   ASSERT_TRUE(logs("server", "100/"));
@@ -217,7 +217,7 @@ TEST_F(Sites, ReconnectBeforeTheStart) {
 }
 
 TEST_F(Sites, RejoinOnlyTheirOwnRun) {
-  const std::string flags = "--set run.checkpoint_every=20 --set world.timeout=0.5 ";
+  const std::string flags = "--set run.checkpoint_every=20 " + kExpiring;
   const pid_t server = serve(flags + "--set run.iterations=100000000");
   const pid_t one = spawn("one", join("sites/site-1", "")), two = spawn("two", join("sites/site-2.safetensors", ""));
   ASSERT_TRUE(wait_for_checkpoint(40));
@@ -313,7 +313,7 @@ TEST_F(Sites, FreeTheirSlotIfTheyLeaveBeforeTheStart) {
 }
 
 TEST_F(Sites, ReconnectAfterTotalOutage) {
-  const pid_t server = serve("--set run.iterations=2000 --set run.checkpoint_every=50 --set world.timeout=0.5");
+  const pid_t server = serve("--set run.iterations=2000 --set run.checkpoint_every=50 " + kExpiring);
   const pid_t one = spawn("one", join("sites/site-1", "")), two = spawn("two", join("sites/site-2.safetensors", ""));
   ASSERT_TRUE(wait_for_checkpoint(150));
   for (const pid_t site : {one, two}) kill(site, SIGSTOP);
@@ -433,7 +433,7 @@ TEST_F(Sites, LeaveIfTheRunChangesBeforeTheStart) {
 }
 
 TEST_F(Sites, AreNotAwaitedIfTheyLeftBeforeAnOutage) {
-  const pid_t server = serve("--set run.iterations=100000000 --set run.log_every=100 --set world.timeout=0.5");
+  const pid_t server = serve("--set run.iterations=100000000 --set run.log_every=100 " + kExpiring);
   const pid_t one = spawn("one", join("sites/site-1", "")), two = spawn("two", join("sites/site-2.safetensors", ""));
   ASSERT_TRUE(logs("server", "100/"));
   kill(two, SIGINT);

@@ -207,8 +207,12 @@ class Recording:
         follows_size = last is not None and self.items[last][:3] == size and parse_json(message.data) is not None
         self.items.insert(last + 1 if follows_size else len(self.items), message)
 
-    def replay(self, items):
-        """Plays the server with `items`. Returns the site's exit code and output, and the messages that it has sent."""
+    def replay(self, items, until=None):
+        """Plays the server with `items`. Returns the site's exit code and output, and the messages that it has sent.
+
+        The replay ends when the site hangs up, or until(messages) is true. Without `until`, a changed transcript may leave
+        the site waiting for ever, so the replay goes on whenever the site seems idle; any outcome of that is valid.
+        """
         sent, calls, progress = [], [], [-1]
 
         def read(requests):
@@ -235,7 +239,7 @@ class Recording:
                         yield wire.ServerFrame(data=wire.Data(peer=step.peer, generation=step.generation, chunks=[step.data]))
                     elif step is not None:
                         yield step
-                (wait_until if is_unchanged else site.wait_until_idle)(reader.done)
+                (wait_until if is_unchanged or until else site.wait_until_idle)(lambda: reader.done() or (until and until(sent)))
             context.abort(grpc.StatusCode.PERMISSION_DENIED, "the fuzzer has ended")
 
         with concurrent.futures.ThreadPoolExecutor(1) as readers, contextlib.ExitStack() as stack:
@@ -430,8 +434,8 @@ def setUpModule():
 
 
 class HostileServer(unittest.TestCase):
-    def replay(self, recording, items):
-        code, log, sent, last_event = recording.replay(items)
+    def replay(self, recording, items, until=None):
+        code, log, sent, last_event = recording.replay(items, until)
         self.assertIn(code, (0, 2, 3, 4), log)
         self.assertNotRegex(log, FAULT)
         self.assertNotIn("\x1b", log)
@@ -448,8 +452,8 @@ class HostileServer(unittest.TestCase):
         return recordings
 
     def expect_no_more_than(self, sent, recording, items):
-        """Checks that a site has `sent` no more than after `items`. On a busy machine, a replay may end before the site has sent all."""
-        self.assertTrue(any(len(sent) <= len(self.replay(recording, items)[2]) for _ in range(5)), len(sent))
+        """Checks that a site has `sent` no more than it does after `items`."""
+        self.assertLessEqual(len(sent), len(self.replay(recording, items, until=lambda more: len(more) >= len(sent))[2]))
 
     def test_fuzz(self):
         codes = collections.Counter()
@@ -504,7 +508,7 @@ class HostileServer(unittest.TestCase):
             self.assertTrue(vulnerable, "expected a checkpoint at which worker 0 has no model, and its site has one")
             for recording in vulnerable:
                 items = with_failure(recording.items, recording.state, [2], rejoin=dict(recording.state, living=[0, 1]))
-                code, log, sent = self.replay(recording, items)
+                code, log, sent = self.replay(recording, items, until=lambda _: False)
                 self.assertEqual(code, 3, log)
                 self.assertIn("expected no site to rejoin", log)
                 self.expect_no_more_than(sent, recording, items[:json_indices(items)[-1] - 1])
@@ -514,7 +518,7 @@ class HostileServer(unittest.TestCase):
             for hosts, living in ([0, 1, 2], [0, 1, 2]), ([2], [0, 1]), ([-1], [0, 1, 2]), ([], [0, 1, 2]):
                 header = parse_json(resume.items[index].data)
                 header["description"].update(hosts=hosts, living=living)
-                code, log, sent = self.replay(resume, with_json(resume.items, index, header))
+                code, log, sent = self.replay(resume, with_json(resume.items, index, header), until=lambda _: False)
                 self.assertEqual(code, 3, log)
                 self.assertRegex(log, "at /description/hosts.* the server is faulty or has been modified")
                 self.expect_no_more_than(sent, resume, resume.items[:index])

@@ -40,13 +40,14 @@ class Processes : public Cli {
   }
   /// Launches three ranks and sends `signal` to `rank` once training has started.
   Outcome run_with_failure(int rank, int signal, const std::string& over, const std::string& settings) {
-    const pid_t launcher = start("agon launch --ranks 3 --over " + over +
-                                 " -- train md-gan-ring-mlp --set world.timeout=1 --out run --json " + settings);
-    pid_t victim = -1;
-    for (int polls = 0; polls < 3000 && victim < 0 && !has_ended(launcher); ++polls) {
-      std::this_thread::sleep_for(std::chrono::milliseconds(10));
-      if (contents(folder_ / "run/metrics.jsonl").find("\"log\"") != std::string::npos) victim = process(rank);
-    }
+    const pid_t launcher = start(fmt::format(
+        "agon launch --ranks 3 --over {} -- train md-gan-ring-mlp --set world.timeout={} --out run --json {}", over,
+        signal == SIGSTOP ? kExpiringTimeout : kLongTimeout, settings));
+    wait_for([&] { return has_ended(launcher) || fs::exists(folder_ / "run/metrics.jsonl"); });
+    const pid_t victim = process(rank);
+    wait_for([&] {
+      return has_ended(launcher) || contents(folder_ / "run/metrics.jsonl").find("\"log\"") != std::string::npos;
+    });
     EXPECT_GT(victim, 0) << "no process " << rank;
     if (victim > 0) kill(victim, signal);
     return finish(launcher);
@@ -406,8 +407,7 @@ TEST_F(OverNccl, ReconnectsAfterFailure) {
     fs::remove_all(folder_ / "run");
     const int64_t before = connections();
     const Outcome outcome = run_with_failure(
-        1, signal, "grpc",
-        "--set world.transport=nccl --set world.timeout=4 --set run.log_every=2 --iterations 100 " + kTiny);
+        1, signal, "grpc", "--set world.transport=nccl --set run.log_every=2 --iterations 100 " + kTiny);
     ASSERT_EQ(outcome.code, 0) << outcome.err;
     const json summary = json::parse(outcome.last_line());
     EXPECT_EQ(summary["iterations"], 100);
@@ -452,7 +452,8 @@ TEST_F(WithoutMpi, FailureKeepsTrainingTime) {
       "agon launch --ranks 3 --over grpc -- train md-gan-ring-mlp --out run --json --iterations 10000000 "
       "--set run.log_every=0 --set run.evaluate_every=0 --set run.sample_every=0 --set run.checkpoint_every=0");
   ASSERT_TRUE(wait_for([&] { return fs::exists(folder_ / "run/metrics.jsonl"); }));
-  std::this_thread::sleep_for(std::chrono::seconds(2));
+  EXPECT_TRUE(wait_until_busy(process(0)));
+  std::this_thread::sleep_for(std::chrono::milliseconds(1500));  // the time that must be counted
   kill(process(1), SIGKILL);
   ASSERT_TRUE(wait_for([&] { return contents(folder_ / "stderr").find("lost at iteration") != std::string::npos; }));
   kill(launcher, SIGTERM);
@@ -493,7 +494,7 @@ TEST_P(Failures, SignalOnAnyRankAbortsLongIteration) {
     const pid_t launcher = start("agon launch --ranks 3 --over " + std::string(GetParam()) +
                                  " -- train --resume --out run --iterations 3 " + kForMinutes);
     ASSERT_TRUE(wait_for([&] { return contents(folder_ / "stderr").find("resuming from") != std::string::npos; }));
-    std::this_thread::sleep_for(std::chrono::seconds(1));
+    EXPECT_TRUE(wait_until_busy(process(0)));
     const Outcome outcome = stop(launcher, rank < 0 ? launcher : process(rank), SIGTERM);
     EXPECT_EQ(outcome.code, 0) << outcome.err;
     EXPECT_NE(outcome.err.find("did not finish in time"), std::string::npos) << outcome.err;
@@ -507,10 +508,10 @@ TEST_P(Failures, SignalOnAnyRankAbortsLongIteration) {
 TEST_P(Failures, SuspendingAllRanksIsNoFailure) {
   const std::string settings = "md-gan-ring-mlp --set world.workers=4 --set run.log_every=50 --iterations 1000 ";
   const pid_t launcher = start("agon launch --ranks 3 --over " + std::string(GetParam()) + " -- train " + settings +
-                               "--set world.timeout=0.5 --out run --json");
+                               fmt::format("--set world.timeout={} --out run --json", kExpiringTimeout));
   ASSERT_TRUE(wait_for([&] { return contents(folder_ / "run/metrics.jsonl").find("\"log\"") != std::string::npos; }));
   kill(launcher, SIGTSTP);
-  std::this_thread::sleep_for(std::chrono::seconds(2));
+  std::this_thread::sleep_for(std::chrono::seconds(2 * kExpiringTimeout + 1));
   kill(launcher, SIGCONT);
   const Outcome outcome = finish(launcher);
   ASSERT_EQ(outcome.code, 0) << outcome.err;
@@ -518,11 +519,12 @@ TEST_P(Failures, SuspendingAllRanksIsNoFailure) {
 }
 
 TEST_P(Failures, ServerFailureLeavesValidCheckpoint) {
-  const Outcome outcome = fail_with_six_workers(0, SIGKILL, "--iterations 3000 --set run.checkpoint_every=20");
+  const Outcome outcome = fail_with_six_workers(0, SIGKILL, "--iterations 10000000 --set run.checkpoint_every=20");
   EXPECT_EQ(outcome.code, 4) << outcome.err;
   EXPECT_NE(outcome.err.find("agon: lost the connection to the server (rank 0)"), std::string::npos) << outcome.err;
-  const json resumed = trained(needs_mpi() ? 2 : 1, "--resume --out run --iterations 300");
-  const json whole = trained(1, "md-gan-ring-mlp --set world.workers=6 --iterations 300 --out whole");
+  const std::string later = fmt::format(" --iterations {}", logged_losses(folder_ / "run").back()[0].get<int>() + 100);
+  const json resumed = trained(needs_mpi() ? 2 : 1, "--resume --out run" + later);
+  const json whole = trained(1, "md-gan-ring-mlp --set world.workers=6 --out whole" + later);
   EXPECT_EQ(resumed["weights_hash"], whole["weights_hash"]);
   EXPECT_EQ(resumed["traffic"], whole["traffic"]);
 }
@@ -550,7 +552,8 @@ class FaultInjection : public Failures {
     double pause = 0;           ///< seconds
   };
 
-  /// Runs three ranks with a fault. Checks that all exit in time and leave no temporary files.
+  /// Runs three ranks with a fault. Checks that all exit in time and leave no temporary files. The timeout may be
+  /// short, because expect_consistent() also holds if a healthy rank is evicted.
   Outcome inject(const InjectedFault& what, const std::string& settings = "") {
     fs::remove_all(folder_ / "run");
     const pid_t launcher = start(std::string("agon launch --ranks 3 --over ") + GetParam() + " -- train " + kRun +
@@ -652,7 +655,8 @@ TEST_P(FaultInjection, LauncherExitTerminatesAllRanks) {
     fs::remove_all(folder_ / "run");
     const pid_t launcher =
         start(std::string("agon launch --ranks 3 --over ") + GetParam() + " -- train " + command_line::kSmall +
-              "--set world.timeout=1 --set run.log_every=10 --iterations 10000000 --out run");
+              "--set world.timeout=2 --set run.log_every=10 --iterations 10000000 --out run");  // expires before a stop
+                                                                                                // is aborted
     ASSERT_TRUE(wait_for([&] { return contents(folder_ / "run/metrics.jsonl").find("\"log\"") != std::string::npos; }));
     kill(process(1), SIGSTOP);  // rank 1 hangs
     const Outcome outcome = stop(launcher, launcher, signal);

@@ -1,6 +1,8 @@
 // The gRPC communicator, in forked processes: messages, authentication, failures and control requests.
 #include <gtest/gtest.h>
+#include <poll.h>
 #include <signal.h>
+#include <sys/eventfd.h>
 #include <sys/mman.h>
 #include <sys/wait.h>
 #include <unistd.h>
@@ -25,7 +27,7 @@
 namespace agon {
 namespace {
 
-using command_line::reserve_port;
+using command_line::kExpiringTimeout, command_line::kLongTimeout, command_line::reserve_port, command_line::wait_for;
 using Seconds = std::chrono::duration<double>;
 
 std::shared_ptr<Communicator> connect_at(uint16_t port, int rank, int size, const std::string& job = "") {
@@ -38,6 +40,21 @@ class GrpcCommunicator : public testing::Test {
     if (!std::filesystem::exists(build_folder() + "/lib/libagon_grpc.so"))
       GTEST_SKIP() << "this build has no gRPC plugin";
   }
+};
+
+/// Signals an event to the processes that are forked after its construction.
+class SharedEvent {
+ public:
+  ~SharedEvent() { close(file_); }
+  void set() const { eventfd_write(file_, 1); }
+  /// Returns whether the event has been set, or is within `milliseconds`.
+  bool wait(int milliseconds = 60'000) const {
+    pollfd event{file_, POLLIN};
+    return poll(&event, 1, milliseconds) == 1;
+  }
+
+ private:
+  const int file_ = eventfd(0, 0);
 };
 
 /// Forks ranks 0 .. size - 1, which exit with 0 if `act` returns true. Returns their PIDs.
@@ -177,8 +194,7 @@ TEST_F(GrpcCommunicator, ControlRequestsTakeEffectInTheSameIteration) {
 
 TEST_F(GrpcCommunicator, AssignsRanksInNameOrder) {
   const uint16_t port = reserve_port();
-  int refused[2];  // pipe: the last site joins after Paris has been rejected
-  ASSERT_EQ(pipe(refused), 0);
+  const SharedEvent refused;  // the last site joins after Paris has been rejected
   expect_success(fork_all(5, [&](int number) {
     const Address address{"127.0.0.1", port};
     if (number == 0) {
@@ -199,8 +215,8 @@ TEST_F(GrpcCommunicator, AssignsRanksInNameOrder) {
       try {
         join_server(address, request);
       } catch (const Error& error) {
-        return write(refused[1], "", 1) == 1 && error.code() == ErrorCode::kData &&
-               error.what() == std::string("expected digits, \"Paris\" has cats");
+        refused.set();
+        return error.code() == ErrorCode::kData && error.what() == std::string("expected digits, \"Paris\" has cats");
       }
       return false;
     }
@@ -208,8 +224,7 @@ TEST_F(GrpcCommunicator, AssignsRanksInNameOrder) {
       request.participates = false;
       const JoinResponse asked = join_server(address, request);
       if (asked.payload != "welcome Aachen" || asked.processes) return false;
-      char gone = 0;
-      if (read(refused[0], &gone, 1) != 1) return false;
+      if (!refused.wait()) return false;
       request.participates = true;
     }
     const JoinResponse response = join_server(address, request);
@@ -246,7 +261,7 @@ int connect_raw(uint16_t port) {
   endpoint.sin_port = htons(port);
   while (connect(s, reinterpret_cast<const sockaddr*>(&endpoint), sizeof(endpoint)) != 0)
     std::this_thread::sleep_for(Seconds(0.01));
-  const timeval limit{10, 0};
+  const timeval limit{60, 0};
   setsockopt(s, SOL_SOCKET, SO_RCVTIMEO, &limit, sizeof(limit));
   return s;
 }
@@ -261,8 +276,8 @@ bool is_closed(int s) {
   return closed;
 }
 
-/// Proxies one connection and records the first bytes that its client sends.
-void record_connection(int listener, uint16_t port, std::string& recorded) {
+/// Proxies one connection and records the first bytes that its client sends. Sets `is_full` when it has enough.
+void record_connection(int listener, uint16_t port, std::string& recorded, std::atomic<bool>& is_full) {
   const int ends[2] = {accept(listener, nullptr, nullptr), connect_raw(port)};
   std::thread back([&] {
     char bytes[4096];
@@ -271,7 +286,7 @@ void record_connection(int listener, uint16_t port, std::string& recorded) {
   });
   char bytes[4096];
   for (ssize_t got; (got = recv(ends[0], bytes, sizeof(bytes), 0)) > 0;) {
-    if (recorded.size() <= 4096) recorded.append(bytes, got);
+    if (!is_full) is_full = recorded.append(bytes, got).size() > 4096;
     send(ends[1], bytes, got, MSG_NOSIGNAL);
   }
   shutdown(ends[1], SHUT_RDWR);
@@ -289,11 +304,11 @@ TEST_F(GrpcCommunicator, RejectsUnauthenticatedPeers) {
   ASSERT_EQ(bind(listener, reinterpret_cast<const sockaddr*>(&endpoint), sizeof(endpoint)), 0);
   ASSERT_EQ(listen(listener, 4), 0);
   const std::string log = testing::TempDir() + "rejected-peers-" + std::to_string(port);
-  const auto work = [](Communicator& processes) {
+  const SharedEvent started, attacked;
+  const auto work = [&](Communicator& processes) {
+    started.set();
     bool ok = true;
-    for (const auto begin = std::chrono::steady_clock::now();
-         processes.broadcast(static_cast<int64_t>(std::chrono::steady_clock::now() - begin < Seconds(7)));)
-      ok = ok && all_to_all(processes, {100, 5000});
+    while (!processes.broadcast(int64_t{attacked.wait(10)})) ok = ok && all_to_all(processes, {100, 5000});
     processes.final_barrier();
     processes.wait_for_root();
     return ok;
@@ -303,16 +318,16 @@ TEST_F(GrpcCommunicator, RejectsUnauthenticatedPeers) {
       if (!std::freopen(log.c_str(), "w", stdout)) return false;
       std::setvbuf(stdout, nullptr, _IONBF, 0);
       const auto processes = open_server({"127.0.0.1", port}, 2, [](const JoinRequest&) { return std::string(); });
-      processes->enable_fault_tolerance(2);
+      processes->enable_fault_tolerance(kLongTimeout);
       return work(*processes);
     }
     const JoinRequest request{number == 1 ? "Aachen" : "Basel", number == 3 ? std::string(5 << 20, 'x') : ""};
     if (number <= 2) {
       const JoinResponse response = join_server({"127.0.0.1", number == 1 ? proxy : port}, request);
-      response.processes->enable_fault_tolerance(2);
+      response.processes->enable_fault_tolerance(kLongTimeout);
       return work(*response.processes);
     }
-    std::this_thread::sleep_for(Seconds(1));  // 3 sends an oversized request, 4 a duplicate name
+    if (!started.wait()) return false;  // 3 sends an oversized request, 4 a duplicate name
     try {
       join_server({"127.0.0.1", port}, request);
     } catch (const Error& error) {
@@ -321,8 +336,8 @@ TEST_F(GrpcCommunicator, RejectsUnauthenticatedPeers) {
     return false;
   });
   std::string recorded;
-  recorded.reserve(1 << 14);
-  std::thread recorder([&] { record_connection(listener, port, recorded); });
+  std::atomic<bool> is_recorded = false;
+  std::thread recorder([&] { record_connection(listener, port, recorded, is_recorded); });
   const int slow = connect_raw(port);  // sends the HTTP/2 preface one byte at a time
   std::thread slow_sender([&] {
     for (const char c : std::string("PRI * HTTP/2.0")) {
@@ -333,19 +348,22 @@ TEST_F(GrpcCommunicator, RejectsUnauthenticatedPeers) {
   const int noisy = connect_raw(port);
   send(noisy, std::string(1000, 'x').data(), 1000, MSG_NOSIGNAL);
   EXPECT_TRUE(is_closed(noisy));
-  std::this_thread::sleep_for(Seconds(2));
+  EXPECT_TRUE(wait_for([&] { return is_recorded.load(); }));
   const int replay = connect_raw(port);
   EXPECT_GT(send(replay, recorded.data(), recorded.size(), MSG_NOSIGNAL), 4096);
   slow_sender.join();
   EXPECT_TRUE(is_closed(slow));
-  expect_success(children);
+  expect_success({children[3], children[4]});
+  for (const char* name : {"Aachen", "Basel"}) {  // the replay and the duplicate name
+    const std::string refusal = fmt::format("tried to join as \"{}\", which is already connected", name);
+    EXPECT_TRUE(wait_for([&] { return command_line::contents(log).find(refusal) != std::string::npos; }))
+        << command_line::contents(log);
+  }
+  attacked.set();
+  expect_success({children[0], children[1], children[2]});
   recorder.join();
   close(replay);
-  const std::string report = command_line::contents(log);
   std::filesystem::remove(log);
-  for (const char* name : {"Aachen", "Basel"})  // the replay and the duplicate name
-    EXPECT_NE(report.find(fmt::format("tried to join as \"{}\", which is already connected", name)), std::string::npos)
-        << report;
 }
 
 TEST_F(GrpcCommunicator, AuthenticatesSitesByCertificate) {
@@ -399,7 +417,8 @@ TEST_F(GrpcCommunicator, AuthenticatesSitesByCertificate) {
 TEST_F(GrpcCommunicator, SiteRejoinsAfterFailure) {
   const uint16_t port = reserve_port();
   const Address address{"127.0.0.1", port};
-  const auto work = [](Communicator& processes, int64_t iteration, bool dies) {
+  const SharedEvent died;
+  const auto work = [&](Communicator& processes, int64_t iteration, bool dies) {
     bool ok = true;
     for (bool rejoined = false; !rejoined || !processes.any(processes.rank() == 0 && iteration >= 2000); ++iteration)
       try {
@@ -411,6 +430,8 @@ TEST_F(GrpcCommunicator, SiteRejoinsAfterFailure) {
       } catch (const ProcessFailure&) {
         processes.reconfigure();
         ok = ok && !processes.is_connected(1) && processes.is_connected(2);
+        processes.barrier();
+        died.set();
       }
     processes.final_barrier();
     processes.wait_for_root();
@@ -419,12 +440,12 @@ TEST_F(GrpcCommunicator, SiteRejoinsAfterFailure) {
   const auto children = fork_all(4, [&](int number) {
     if (number == 0) {
       const auto processes = open_server(address, 2, [](const JoinRequest&) { return std::string(); });
-      processes->enable_fault_tolerance(0.5);
+      processes->enable_fault_tolerance(kLongTimeout);
       return work(*processes, 0, false);
     }
-    if (number == 3) std::this_thread::sleep_for(Seconds(1));  // joins after the first Aachen has died
+    if (number == 3 && !died.wait()) return false;
     const JoinResponse response = join_server(address, {number == 2 ? "Basel" : "Aachen", ""});
-    response.processes->enable_fault_tolerance(0.5);
+    response.processes->enable_fault_tolerance(kLongTimeout);
     if ((response.iteration >= 0) != (number == 3)) return false;
     return work(*response.processes, std::max<int64_t>(0, response.iteration), number == 1);
   });
@@ -438,7 +459,7 @@ TEST_F(GrpcCommunicator, SitesStopTheRunOnlyUnanimously) {
     const char* const names[] = {"", "Aachen", "Basel", "Cork"};
     const auto processes = rank == 0 ? open_server(address, 3, [](const JoinRequest&) { return std::string(); })
                                      : join_server(address, {names[rank], ""}).processes;
-    processes->enable_fault_tolerance(30);
+    processes->enable_fault_tolerance(kLongTimeout);
     for (int64_t iteration = 0; rank != 3 || iteration < 200;) try {
         if (processes->sync_control(iteration, rank == 1 || (rank == 2 && iteration >= 50) ? 2 : 0) == 2) {
           processes->final_barrier();
@@ -458,20 +479,18 @@ TEST_F(GrpcCommunicator, SitesStopTheRunOnlyUnanimously) {
 TEST_F(GrpcCommunicator, BannedSiteStaysOutAndIsAudited) {
   const uint16_t port = reserve_port();
   const auto log = [&](int rank) { return fmt::format("{}audit-{}-{}.jsonl", testing::TempDir(), port, rank); };
-  int refused[2];  // pipe: the server ends after it has refused the site
-  ASSERT_EQ(pipe(refused), 0);
+  const SharedEvent refused;  // the server ends after it has refused the site
   expect_success(fork_all(2, [&](int rank) {
     const Address address{.host = "127.0.0.1", .port = port, .log = AuditLog(log(rank))};
     const auto processes = rank == 0 ? open_server(address, 1, [](const JoinRequest&) { return std::string(); })
                                      : join_server(address, {"Aachen", ""}).processes;
-    processes->enable_fault_tolerance(30);
+    processes->enable_fault_tolerance(kLongTimeout);
     try {
       processes->barrier();
       if (rank == 0) processes->ban(1, "sent nonsense");
       if (rank == 1) processes->barrier();
     } catch (const ProcessFailure&) {
-      char byte = 0;
-      const bool ok = read(refused[0], &byte, 1) == 1;
+      const bool ok = refused.wait();
       processes->wait_for_root();
       return ok;
     } catch (const Evicted& error) {
@@ -481,7 +500,8 @@ TEST_F(GrpcCommunicator, BannedSiteStaysOutAndIsAudited) {
       join_server(address, {"Aachen", ""});
     } catch (const Error& error) {
       set_communicator(local_communicator());
-      return write(refused[1], "", 1) == 1 && error.code() == ErrorCode::kUsage;
+      refused.set();
+      return error.code() == ErrorCode::kUsage;
     }
     return false;
   }));
@@ -505,9 +525,10 @@ TEST_F(GrpcCommunicator, BannedSiteStaysOutAndIsAudited) {
 void fail_one_rank(int signal) {
   const uint16_t port = reserve_port();
   constexpr int kSize = 4, kVictim = 2;
+  const SharedEvent removed;
   const auto children = fork_all(kSize, [&](int rank) {
     const auto processes = connect_at(port, rank, kSize);
-    processes->enable_fault_tolerance(0.5);
+    processes->enable_fault_tolerance(signal == SIGSTOP ? kExpiringTimeout : kLongTimeout);
     try {
       for (bool fails = rank == kVictim; all_to_all(*processes, {100, 200000}); fails = false)
         if (fails) raise(signal);
@@ -517,6 +538,7 @@ void fail_one_rank(int signal) {
     } catch (const ProcessFailure&) {
     }
     processes->reconfigure();
+    removed.set();
     bool ok =
         !processes->is_connected(kVictim) && processes->is_connected(3) && processes->is_logging_rank() == (rank == 0);
     for (int turn = 0; turn < 5; ++turn) ok = ok && all_to_all(*processes, {100, 1 << 20});
@@ -525,7 +547,7 @@ void fail_one_rank(int signal) {
     return ok;
   });
   if (signal == SIGSTOP) {
-    std::this_thread::sleep_for(Seconds(2));
+    EXPECT_TRUE(removed.wait());
     kill(children[kVictim], SIGCONT);
   }
   expect_success(children, signal == SIGKILL ? kVictim : -1);
@@ -539,7 +561,7 @@ TEST_F(GrpcCommunicator, RootFailureReachesAllRanks) {
   expect_success(fork_all(3,
                           [&](int rank) {
                             const auto processes = connect_at(port, rank, 3);
-                            processes->enable_fault_tolerance(0.5);
+                            processes->enable_fault_tolerance(kLongTimeout);
                             try {
                               all_to_all(*processes, {10});
                               if (rank == 0) raise(SIGKILL);

@@ -214,7 +214,10 @@ ncclResult_t ncclCommInitRankConfig(ncclComm_t* comm, int ranks, ncclUniqueId id
   return ncclInProgress;
 }
 ncclResult_t ncclCommGetAsyncError(ncclComm_t comm, ncclResult_t* state) {
-  if (!comm->connected) comm->connected = cuda_emulation_control()->nccl_connects && comm->link->complete();
+  // A link that is to deliver nothing needs no peers, so a short timeout expires in the transfer, and never here.
+  if (!comm->connected)
+    comm->connected =
+        cuda_emulation_control()->nccl_connects && (comm->link->complete() || !cuda_emulation_control()->nccl_delivers);
   const bool busy = !comm->connected || (comm->polls_left > 0 && comm->polls_left-- > 0);
   *state = comm->link->failed ? ncclInvalidUsage : busy ? ncclInProgress : ncclSuccess;
   if (busy || !comm->pending) return ncclSuccess;
