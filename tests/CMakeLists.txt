@@ -187,15 +187,11 @@ add_executable(print_frames datasets/print_frames.cpp)
 target_link_libraries(print_frames PRIVATE agon)
 add_dependencies(print_frames agon_data_plugins)
 
-# The commands in the documentation.
-add_test(NAME docs_test COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/docs/docs_test.py ${CMAKE_BINARY_DIR})
-set_tests_properties(docs_test PROPERTIES TIMEOUT 900 COST 150)
-
 # The Python package, from build/python.
 if(TARGET agon_python)
   set(python ${AGON_PYTHON})
 else()  # The tests exist even so, because their labels tell tools/test to install nanobind.
-  set(python sh -c "echo this build has no Python module && exit 77")
+  set(python sh -c "echo skipped: this build has no Python module && exit 77")
 endif()
 foreach(name api_test benchmark_test integrations_test)
   add_test(NAME python_${name} COMMAND ${python} ${CMAKE_CURRENT_SOURCE_DIR}/python/${name}.py --verbose)
@@ -208,14 +204,25 @@ add_test(NAME check_includes_catches COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/tools/c
 
 add_test(NAME nvidia_test COMMAND ${CMAKE_COMMAND} -P ${CMAKE_CURRENT_SOURCE_DIR}/tools/nvidia_test.cmake)
 
-# Exit code 77: no Python here has the script's packages.
-add_test(NAME image_formats_test COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/datasets/image_formats_test.py ${CMAKE_BINARY_DIR})
-set_tests_properties(image_formats_test PROPERTIES TIMEOUT 900 SKIP_RETURN_CODE 77)
-add_test(NAME weights_test COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/algorithms/presets/weights_test.py ${CMAKE_BINARY_DIR})
-set_tests_properties(weights_test PROPERTIES TIMEOUT 900 SKIP_RETURN_CODE 77)
-foreach(name arrays_test dashboard_test federation_test generator_test image_dataset_test launchers_test layout_test masks_test meaning_test membership_test models_test neighbors_test networks_test overlap_test peer_fuzz_test protocol_test reproduce_test site_policy_test status_test summaries_test tls_test)
-  add_test(NAME ${name} COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/tools/${name}.py ${CMAKE_BINARY_DIR})
-  set_tests_properties(${name} PROPERTIES TIMEOUT 900 SKIP_RETURN_CODE 77)
+# add_script_test(NAME SCRIPT ARGUMENT...) runs a script on this build. One that cannot run prints only "skipped: REASON".
+function(add_script_test name script)
+  add_test(NAME ${name} COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/${script} ${CMAKE_BINARY_DIR} ${ARGN})
+  set_tests_properties(${name} PROPERTIES TIMEOUT 900 SKIP_REGULAR_EXPRESSION "^skipped: ")
+endfunction()
+add_script_test(docs_test docs/docs_test.py)
+add_script_test(image_formats_test datasets/image_formats_test.py)
+add_script_test(weights_test algorithms/presets/weights_test.py)
+add_script_test(count_skips_test tools/count_skips_test.sh)
+file(GLOB scripts CONFIGURE_DEPENDS tools/*_test.py)
+list(FILTER scripts EXCLUDE REGEX "(launchers|masks)_test")
+foreach(script ${scripts})
+  get_filename_component(name ${script} NAME_WE)
+  add_script_test(${name} tools/${name}.py --verbose)
+endforeach()
+add_script_test(masks_test.reading tools/masks_test.py --verbose -k .Reading)
+add_script_test(masks_test tools/masks_test.py --verbose -k *.[A-QS-Z]*Test.*)  # the other classes
+foreach(launcher slurm torchrun)
+  add_script_test(launchers_test.${launcher} tools/launchers_test.py --verbose -k ${launcher})
 endforeach()
 
 add_subdirectory(tsan EXCLUDE_FROM_ALL)

@@ -1,4 +1,4 @@
-# Labels the tests of tests/CMakeLists.txt. `fast` selects the tests of the edit loop. The other labels tell tools/test
+# Labels the tests of tests/CMakeLists.txt. `fast` selects the tests of the edit loop. Labels with a colon tell tools/test
 # what a test needs: build:TARGET, pip:PACKAGE, and apt:GROUP for a group of tools/dev/lib/setup.sh.
 
 # Each takes at most about three seconds and needs no further packages. Together they must stay well under a minute.
@@ -10,26 +10,48 @@ set(fast
     robust_test safetensors_test secure_random_test segmenter_test settings_test stream_test synthetic_test
     tensor_kernels_test world_test)
 
-# By default, a GoogleTest program needs itself and its device, and a script needs the program and the transports.
+# Tests of damaged files and of hostile peers, which CI repeats under the sanitizers.
+set(hostile
+    annotations_test arrays_test datasets_test image_dataset_test image_formats_test image_test layout_test masks_test.reading
+    packed_test peer_fuzz_test protocol_test safetensors_test settings_test site_policy_test tls_test)
+
+# Tests whose processes depend on each other. They mostly wait, so each takes one of ctest's slots, and other tests
+# take two; tools/test has two slots a core, and one more.
+set(processes
+    communicator_test federation_test join_test mpi_test nccl_test overlap_test peer_fuzz_test processes_test protocol_test
+    site_policy_test status_test tls_test launchers_test)
+
+# Tests that are left to tools/release-check, for what they install.
+set(release launchers_test.slurm python_integrations_test)
+
+# By default, a GoogleTest program needs itself and its device, and a script needs these.
+set(script build:agon_with_plugins apt:references)
+set(needs_count_skips_test "")
+set(needs_dashboard_test ${script} apt:browser)
+foreach(test inception_test pretrained_test training_step_test)
+  set(needs_${test} build:${test} apt:references apt:torch)
+endforeach()
 set(needs_check_includes "")
 set(needs_check_includes_catches "")
 set(needs_nvidia_test "")
-set(needs_docs_test build:agon_cli build:agon_bench build:transports build:emulated_devices build:md_gan_weighted build:layer_and_term
+set(needs_docs_test ${script} build:agon_bench build:emulated_devices build:md_gan_weighted build:layer_and_term
     pip:onnx)  # for its NumPy
-set(needs_export_test build:export_test pip:onnx pip:onnxruntime)
-set(needs_image_formats_test build:print_frames)
-set(needs_launchers_test build:agon_cli build:transports apt:slurm apt:torch)
-set(needs_masks_test build:agon_cli build:transports pip:onnx pip:onnxruntime)
-set(needs_networks_test build:agon_cli build:transports build:layer_and_term)
-set(needs_status_test build:agon_cli build:transports apt:prometheus)
-set(needs_summaries_test build:agon_cli apt:plots)
-set(needs_reproduce_test build:agon_cli apt:plots)
-set(needs_python_api_test build:transports pip:nanobind)
+set(needs_export_test build:export_test apt:torch pip:onnx pip:onnxruntime)
+set(needs_image_formats_test build:print_frames apt:references)
+set(needs_launchers_test.slurm ${script} apt:slurm)
+set(needs_launchers_test.torchrun ${script} apt:torch)
+set(needs_masks_test ${script} pip:onnx pip:onnxruntime)
+set(needs_masks_test.reading ${needs_masks_test})
+set(needs_networks_test ${script} build:layer_and_term)
+set(needs_status_test ${script} apt:prometheus)
+set(needs_reproduce_test ${script} apt:plots apt:torch)
+set(needs_python_api_test ${script} pip:nanobind)
 if(TARGET agon_python)
   list(APPEND needs_python_api_test build:agon_python)
 endif()
-set(needs_python_benchmark_test ${needs_python_api_test} build:md_gan_weighted apt:plots pip:optuna)
-set(needs_python_integrations_test ${needs_python_api_test} pip:datasets pip:mlflow-skinny pip:mypy pip:optuna pip:tensorboard)
+set(needs_python_benchmark_test ${needs_python_api_test} build:md_gan_weighted apt:plots apt:torch pip:optuna)
+set(needs_python_integrations_test ${needs_python_api_test} apt:notebook apt:torch
+    pip:datasets pip:mlflow-skinny pip:mypy pip:optuna pip:tensorboard)
 
 add_custom_target(fast_tests)
 get_directory_property(tests TESTS)
@@ -44,13 +66,24 @@ foreach(test ${tests})
   elseif(TARGET ${program})
     set(labels build:${program})
   else()
-    set(labels build:agon_cli build:transports)
+    set(labels ${script})
   endif()
-  if(test IN_LIST fast)
-    list(APPEND labels fast)
-    if(TARGET ${test})
-      add_dependencies(fast_tests ${test})
+  foreach(label fast hostile release)
+    if(test IN_LIST ${label})
+      list(APPEND labels ${label})
     endif()
+  endforeach()
+  if(test IN_LIST fast AND TARGET ${test})
+    add_dependencies(fast_tests ${test})
+  endif()
+  if(program IN_LIST processes)
+    list(APPEND labels processes)
+    set_tests_properties(${test} PROPERTIES PROCESSORS 1 COST 300)
+  else()
+    set_tests_properties(${test} PROPERTIES PROCESSORS 2)
+  endif()
+  if(NOT TARGET ${program})  # Python leaks
+    set_property(TEST ${test} APPEND PROPERTY ENVIRONMENT ASAN_OPTIONS=detect_leaks=0)
   endif()
   set_property(TEST ${test} PROPERTY LABELS ${labels})
   if(NOT program MATCHES "^(backbones|models|utilization)_test$")  # The others must not depend on which models a machine has.

@@ -3,7 +3,10 @@ name: CI
 on:
   push:
     branches: [main]
+    tags: ["*"]
   pull_request:
+  schedule:
+    - cron: "0 3 * * 1"
 
 permissions:
   contents: read
@@ -11,10 +14,10 @@ permissions:
 jobs:
   ci:
     runs-on: ubuntu-latest
-    timeout-minutes: 90
+    timeout-minutes: 360
     container:
       image: debian:12
-      options: --privileged  # .ci/run mounts a tmpfs and tests the bundle in a chroot
+      options: --privileged  # tests mount file systems
     steps:
       - name: Install git
         run: |
@@ -28,3 +31,6 @@ jobs:
           key: ccache-${{ github.sha }}
           restore-keys: ccache-
       - run: bash .ci/run
+        timeout-minutes: 90
+      - run: tools/release-check
+        if: github.event_name == 'schedule' || github.ref_type == 'tag'

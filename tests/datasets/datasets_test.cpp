@@ -650,7 +650,7 @@ TEST(Commands, WhatCannotBeDoneLeavesNothing) {
 
 TEST(RealData, Mnist) {
   const std::string path = real_data("mnist");
-  if (path.empty()) GTEST_SKIP() << "no MNIST in ../shared/data or $AGON_DATA";
+  if (path.empty()) GTEST_SKIP() << "needs a dataset: no MNIST in $AGON_DATA";
   const DataSource data = load_data(path, 1);
   EXPECT_EQ(data.train.count(), 60000);
   EXPECT_EQ(data.train.class_counts(),
@@ -664,7 +664,7 @@ TEST(RealData, Mnist) {
 
 TEST(RealData, CifarPart) {
   const std::string path = real_data("cifar10-part");
-  if (path.empty()) GTEST_SKIP() << "no part of CIFAR-10 in ../shared/data or $AGON_DATA";
+  if (path.empty()) GTEST_SKIP() << "needs a dataset: no part of CIFAR-10 in $AGON_DATA";
   const DataSource data = load_data(path, 1);
   EXPECT_EQ(data.train.count(), 7728);
   EXPECT_EQ(data.train.class_name(9), "truck");
@@ -675,7 +675,7 @@ TEST(RealData, CifarPart) {
 TEST(RealData, CelebaPart) {
   const ScratchFolder folder;
   const std::string path = real_data("celeba-part");
-  if (path.empty()) GTEST_SKIP() << "no part of CelebA in ../shared/data or $AGON_DATA";
+  if (path.empty()) GTEST_SKIP() << "needs a dataset: no part of CelebA in $AGON_DATA";
   convert("celeba", path, folder / "c.safetensors", {.size = 32});
   const Dataset data = load_data(folder / "c.safetensors", 1).train;
   EXPECT_NEAR(data.count(), 900, 30);  // a hash holds out about a tenth

@@ -422,6 +422,6 @@ if __name__ == "__main__":
     gdcm.Trace.WarningOff()
     gdcm.Trace.ErrorOff()
     if len(sys.argv) == 2:
-        unittest.main(argv=sys.argv[:1], warnings="ignore")
+        unittest.main(argv=sys.argv[:1], warnings="ignore", verbosity=2)
     for verdict, remarks in compare_folders(map(pathlib.Path, sys.argv[2:])).items():
         print(f"{verdict}: {len(remarks)}", *(f"  {name}: {remark}" for name, remark in remarks.items() if remark), sep="\n")

@@ -51,7 +51,7 @@ TEST(Png, UnwritablePlaceIsARunError) {
 
 TEST(Jpeg, TruncatedImagesAreRefused) {
   const std::string folder = real_data("celeba-part");
-  if (folder.empty()) GTEST_SKIP() << "no part of CelebA in ../shared/data or $AGON_DATA";
+  if (folder.empty()) GTEST_SKIP() << "needs a dataset: no part of CelebA in $AGON_DATA";
   const std::string file = read_text(folder + "/201600.jpg");
   const Frame image = decoded(file);
   EXPECT_EQ(image.pixels.size(), 128u * 128 * 3);

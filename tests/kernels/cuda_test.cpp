@@ -160,7 +160,7 @@ TEST_F(PluginTest, AutoFallsBackToTheCpu) {
 }
 
 TEST_F(PluginTest, AutoOpensNoPluginWithoutADriver) {
-  if (dlopen("libcuda.so.1", RTLD_LAZY)) GTEST_SKIP() << "this machine has an NVIDIA driver";
+  if (dlopen("libcuda.so.1", RTLD_LAZY)) GTEST_SKIP() << "needs another device: this machine has an NVIDIA driver";
   GTEST_FLAG_SET(death_test_style, "threadsafe");  // in a new process
   const auto opened = [] {
     std::ifstream maps("/proc/self/maps");
@@ -208,7 +208,7 @@ TEST_F(PluginTest, FindsVendorLibrariesInTheToolkit) {
 }
 
 TEST_F(PluginTest, AutoWarnsWhenTheGpuIsUnusable) {
-  if (dlopen("libcuda.so.1", RTLD_LAZY)) GTEST_SKIP() << "this machine has an NVIDIA driver";
+  if (dlopen("libcuda.so.1", RTLD_LAZY)) GTEST_SKIP() << "needs another device: this machine has an NVIDIA driver";
   GTEST_FLAG_SET(death_test_style, "threadsafe");  // in a new process
   log_to_stderr("agon");
   EXPECT_EXIT(open_auto_with("libagon_cuda_stale.so", 0), testing::ExitedWithCode(0),
@@ -457,7 +457,8 @@ TEST_F(GraphTest, FollowsMembershipChanges) {
 
 TEST_F(CudaTest, NvccAndTheHostCompilerTrainIdentically) {
   std::string reason;
-  if (!open_plugin("cuda-ptx", kDevicePluginEntry, reason)) GTEST_SKIP() << reason;
+  if (std::filesystem::exists(build_folder() + "/lib/libagon_cuda.skipped")) GTEST_SKIP() << "needs a GPU: no nvcc";
+  ASSERT_TRUE(open_plugin("cuda-ptx", kDevicePluginEntry, reason)) << reason;
   for (const std::string& base : {kRing, kStrokes}) {
     Iterations interpreted(settings_of(base, {"run.device=cuda-ptx"})), compiled(emulated(base, {}));
     interpreted.run(3), compiled.run(3);  // eagerly, captured and replayed

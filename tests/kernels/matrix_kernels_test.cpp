@@ -543,7 +543,7 @@ TEST_P(ConvolutionTest, DoesNotDependOnThreadsOrNeighbors) {
 }
 
 TEST(Tf32, IsFp32OnTheCpu) {
-  if (!testing_cpu()) GTEST_SKIP() << "GPUs have tf32 tensor cores";
+  if (!testing_cpu()) GTEST_SKIP() << "needs another device: GPUs have tf32 tensor cores";
   const GemmCase gemm{"odd", 3, 5, 7, 9};
   GemmRun fp32(gemm), tf32(gemm);
   fp32.execute({gemm, Kind::kNN, Precision::kFp32, false});

@@ -111,7 +111,7 @@ class Utilization : public EmulatedGpu, public testing::WithParamInterface<Workl
   void SetUp() override {
     EmulatedGpu::SetUp();
     if (const std::string reason = GetParam().name == "backbone" ? model_problem(kBackbone) : ""; !reason.empty())
-      GTEST_SKIP() << reason;
+      GTEST_SKIP() << "needs the model hub: " << reason;
   }
   Settings settings_for(const Gpu& gpu, std::vector<std::string> overrides = {}) {
     play(gpu);

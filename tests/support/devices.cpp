@@ -19,7 +19,7 @@ class DeviceEnvironment : public testing::Environment {
     } catch (const Error& error) {
       const char* required = std::getenv("AGON_REQUIRE_CUDA");
       if (required && std::string(required) == "1") FAIL() << error.what();
-      GTEST_SKIP() << error.what();
+      GTEST_SKIP() << (test_device_name() == "cuda" ? "needs a GPU: " : "") << error.what();
     }
   }
 };

@@ -365,7 +365,8 @@ def onnx_error(folder, expected, wanted):
     try:
         import onnx
         import onnxruntime
-    except ImportError:
+    except ImportError as error:
+        print(f"partly skipped: {error}")
         return {}
     path = os.path.join(folder, "generator.onnx")
     onnx.checker.check_model(onnx.load(path), full_check=True)

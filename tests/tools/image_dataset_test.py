@@ -141,7 +141,7 @@ class ImageDatasetTest(unittest.TestCase):
             self.assertIn("pass the same --window", self.agon(command, 3))
         for command in f"{private} out.safetensors", "join localhost:1 --trust-server --check --data out.safetensors":
             self.assertIn("convert it again with --window", self.agon(command, 3))
-        self.agon("plan --set data.sites=sites --window 0:4095")
+        self.agon("plan --iterations 10 --set data.sites=sites --window 0:4095")
         self.convert("sites/0 --window 0:4095")
         self.agon(f"{private} out.safetensors")
 

@@ -230,7 +230,7 @@ class Audits(Case):
         done = subprocess.run([BUILD / "bin/agon", "eval", "new.npz", "--data", "unseen.npz", "--extractor", MOBILENET, "--json"],
                               capture_output=True, text=True, timeout=300)
         if "cannot get the model" in done.stderr:
-            self.skipTest(done.stderr)
+            self.skipTest(f"needs the model hub: {done.stderr}")
         pixels, both, new = (self.audit(samples, f"--extractor {model} --json")
                              for samples, model in [("copies", "none"), ("copies", MOBILENET), ("new", MOBILENET)])
         self.assertEqual((pixels["scores"], pixels["memorization"]["extractor"]), (None, None))
@@ -342,7 +342,7 @@ class Sites(Case):
         Path("heads.toml").write_text(HEADS.replace("lab/tiny", MOBILENET))
         plan = subprocess.run([BUILD / "bin/agon", "plan", "heads.toml", "--data", "real.npz"], capture_output=True, text=True, timeout=300)
         if "cannot get the model" in plan.stderr:
-            self.skipTest(plan.stderr)
+            self.skipTest(f"needs the model hub: {plan.stderr}")
         address = f"127.0.0.1:{reserve_port()}"
         serve = f"serve heads.toml --sites 1 --iterations 3 --listen {address} --out run --quiet"
         server = self.enterContext(subprocess.Popen([BUILD / "bin/agon", *serve.split()]))

@@ -21,6 +21,7 @@ BUILD = os.path.abspath(sys.argv.pop(1))
 LIMIT = 120  # seconds for anything
 RUN = "md-gan-ring-mlp --json --set algorithm.overlap=true algorithm.swap_epochs=0 run.evaluate_every=0 run.threads=1 world.timeout=300"
 if not os.path.exists(os.path.join(BUILD, "lib", "libagon_grpc.so")):
+    print("skipped: this build has no gRPC plugin")
     sys.exit(77)
 
 

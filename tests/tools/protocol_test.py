@@ -24,9 +24,11 @@ BUILD = pathlib.Path(sys.argv.pop(1)).resolve()
 try:
     import google.protobuf  # noqa: F401
     import grpc
-except ImportError:
+except ImportError as error:
+    print(f"skipped: {error}")
     sys.exit(77)
 if not shutil.which("protoc") or not (BUILD / "lib/libagon_grpc.so").exists():
+    print("skipped: needs protoc and the gRPC plugin")
     sys.exit(77)
 with tempfile.TemporaryDirectory() as generated:
     subprocess.run(["protoc", "--python_out", generated, "protocol.proto"], check=True,

@@ -140,7 +140,7 @@ def test_baseline(folder):
     """The baseline of `speed` exits unless its networks have as many parameters as agon's."""
     python, agon, run = interpreter.with_modules("torch"), os.path.join(folder, "build", "bin", "agon"), os.path.join(folder, "auto")
     if not python:
-        return print("the baseline is skipped: no Python here has torch")
+        return print("partly skipped: no Python here has torch")
     subprocess.run([agon, "train", "--data", "strokes", "--workers", "2", "--iterations", "1", "--out", run, "--quiet", "--set", "run.threads=1",
                     "run.evaluate_every=0", "generator.ema_decay=0"], check=True, timeout=300, stdout=subprocess.DEVNULL)
     for subject in (run, "md-gan-mnist-mlp"):

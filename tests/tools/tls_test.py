@@ -29,6 +29,7 @@ LIMIT = 120  # seconds for anything
 CA_CONFIG = "[ca]\ndefault_ca=x\n[x]\ndatabase=index\nnew_certs_dir=.\nrand_serial=yes\ndefault_md=sha256\npolicy=p\n[p]\nCN=supplied\n"
 PAST, FUTURE = "20200101000000Z", "20990101000000Z"
 if not os.path.exists(os.path.join(BUILD, "lib", "libagon_grpc.so")) or not shutil.which("openssl"):
+    print("skipped: needs openssl and the gRPC plugin")
     sys.exit(77)
 
 

@@ -252,7 +252,7 @@ TEST(RealData, IsRankedFirstWithAndWithoutLabels) {
       expect_real_first(extractor, data, &generator);
     }
   }
-  if (sets == 0) GTEST_SKIP() << "no real datasets found; set AGON_DATA";
+  if (sets == 0) GTEST_SKIP() << "needs a dataset: no real datasets found; set AGON_DATA";
 }
 
 TEST(Evaluation, StandardErrorsMatchResampling) {
@@ -362,7 +362,7 @@ TEST(Scores, AsJsonAndText) {
 
 TEST(RealMnist, IsClassifiedAndScoresWell) {
   const std::string path = real_data("mnist");
-  if (path.empty()) GTEST_SKIP() << "MNIST not found; set AGON_DATA";
+  if (path.empty()) GTEST_SKIP() << "needs a dataset: MNIST not found; set AGON_DATA";
   const DataSource mnist = load_data(path, 1);
   Evaluator e(cpu(), settings({}), mnist,
               [](const ExtractorProgress&) { FAIL() << "the MNIST feature extractor must not be retrained"; });

@@ -45,7 +45,7 @@ def main():
     processor += ", AVX-512" if " avx512vl" in Path("/proc/cpuinfo").read_text() else ""
     records = "--record" in sys.argv
     if processor != record["processor"] and not records:
-        print(f"skipped: the hashes were recorded on {record['processor']}, not on {processor}")
+        print(f"skipped: needs another CPU: the hashes were recorded on {record['processor']}, not on {processor}")
         return 77
     only = [word for word in sys.argv[2:] if word != "--record"]
     changed = []

@@ -291,7 +291,7 @@ TEST(BestGenerator, IsKeptAndSurvivesAResume) {
 }
 
 TEST(Graphs, ReplayEqualsEagerLaunches) {
-  if (testing_cpu()) GTEST_SKIP() << "the CPU has no graphs";
+  if (testing_cpu()) GTEST_SKIP() << "needs another device: the CPU has no graphs";
   for (const auto& [name, kind] : algorithm_kinds())
     for (const std::string& base : {kRing, kStrokes}) {
       SCOPED_TRACE(name);

@@ -97,10 +97,10 @@ TEST(DefaultGpu, IsLocalRankModuloGpuCount) {
 
 TEST(NcclPlugin, LoadsWithoutGpu) {
   if (!std::filesystem::exists(build_folder() + "/lib/libagon_nccl.so"))
-    GTEST_SKIP() << "this build has no NCCL plugin";
+    GTEST_SKIP() << "needs a GPU: this build has no NCCL plugin";
   std::string reason;
   const auto* plugin = static_cast<const TransportPlugin*>(open_plugin("nccl", kTransportPluginEntry, reason));
-  if (!plugin && reason.find("it needs libnccl") != std::string::npos) GTEST_SKIP() << reason;
+  if (!plugin && reason.find("it needs libnccl") != std::string::npos) GTEST_SKIP() << "needs a GPU: " << reason;
   ASSERT_TRUE(plugin) << reason;
   EXPECT_NE(plugin->gpu_id, nullptr);
   EXPECT_NE(plugin->open, nullptr);

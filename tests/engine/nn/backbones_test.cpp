@@ -31,7 +31,7 @@ class Backbones : public testing::TestWithParam<const char*> {
     try {
       files_ = find_model(GetParam());
     } catch (const Error& error) {
-      GTEST_SKIP() << "SKIPPED: " << error.what();
+      GTEST_SKIP() << "needs the model hub: " << error.what();
     }
   }
   std::shared_ptr<const Network> build(json layers, const Shape& input = kImage) const {

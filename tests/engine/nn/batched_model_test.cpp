@@ -81,7 +81,7 @@ class SignalStorm {
 TEST(BatchedModel, IsUnaffectedBySignals) {
   const Case c({"net", R"(["linear 128","relu","linear 128","relu","linear 2"])", {1, 1, 96}, 200}, 4);
   const auto device = test_device(2);
-  if (device->name() != "cpu") GTEST_SKIP() << "only the CPU backend uses oneDNN";
+  if (device->name() != "cpu") GTEST_SKIP() << "needs another device: only the CPU backend uses oneDNN";
   BatchedModel model = make_model(c, device, false);
   TensorBuffer x(device, 4, 200, c.row.input);
   x.set(c.x);

@@ -2,8 +2,8 @@
 # Source it, then call `install_packages GROUP...`; or run it: bash tools/dev/lib/setup.sh GROUP...
 # shellcheck shell=bash
 
-# A compiler process needs up to 1 GB, so the available memory limits ninja's default of cores + 2 jobs.
-jobs=$(awk -v max="$(($(nproc) + 2))" '/^MemAvailable/ { n = int($2 / 1e6); print(n < 1 ? 1 : n < max ? n : max) }' /proc/meminfo)
+# A compiler process needs up to 1.5 GB, so the available memory limits ninja's jobs.
+jobs=$(awk -v max="$(nproc)" '/^MemAvailable/ { n = int($2 / 1.5e6); print(n < 1 ? 1 : n < max ? n : max) }' /proc/meminfo)
 export CMAKE_BUILD_PARALLEL_LEVEL=${CMAKE_BUILD_PARALLEL_LEVEL:-$jobs}
 
 agon_cache=${XDG_CACHE_HOME:-$HOME/.cache}/agon
@@ -16,8 +16,8 @@ use_ccache() {
   export CCACHE_SLOPPINESS=pch_defines,time_macros,include_file_mtime,include_file_ctime,locale
 }
 
-# Prints the packages of a group; add new dependencies here and to environment.yml. All groups are required except `extra`, whose packages
-# are used by checks that are skipped without them, and `data`, for which the quickstart has a substitute.
+# Prints the packages of a group; add new dependencies here and to environment.yml. All groups are required except
+# `data`, for which the quickstart has a substitute.
 packages_of() {
   case "$1" in
     build) echo cmake ninja-build g++ libdnnl-dev libeigen3-dev libcli11-dev libtomlplusplus-dev nlohmann-json3-dev \
@@ -28,19 +28,21 @@ packages_of() {
     test) echo libgtest-dev python3 ;;
     docs) echo mkdocs mkdocs-material ;;
     bundle) echo patchelf pigz python3 ;;
-    ci) echo git ccache clang-format debootstrap libopenblas0-pthread python3-pil python3-nbclient \
-      python3-ipykernel python3-pip python3-gdcm python3-h5py python3-nibabel python3-pydicom python3-skimage python3-tifffile \
-      python3-grpcio python3-protobuf ;;
+    lint) echo git clang-format shellcheck ;;
+    references) echo python3-pil python3-gdcm python3-h5py python3-nibabel python3-pydicom python3-skimage python3-tifffile \
+      python3-scipy python3-grpcio python3-protobuf ;;
+    browser) echo chromium chromium-driver python3-selenium ;;
+    notebook) echo python3-nbclient python3-ipykernel ;;
     deploy) echo podman crun netavark aardvark-dns catatonit iptables iproute2 procps docker-compose systemd systemd-container ;;
-    ccache) echo ccache ;;
-    extra) echo clang libclang-rt-dev libomp-dev shellcheck python3-torch chromium chromium-driver python3-selenium ;;
+    ccache | debootstrap | prometheus) echo "$1" ;;
+    pip) echo python3-pip ;;
+    fuzz) echo clang libclang-rt-dev libomp-dev ;;
     data) echo dataset-fashion-mnist ;;
     venv) echo python3-venv python3-dev ;;  # for what comes from PyPI, and the Python module
     plots) echo python3-matplotlib python3-scipy ;;
     torch) echo python3-torch libopenblas0-pthread ;;
-    prometheus) echo prometheus ;;
     slurm) echo slurmctld slurmd slurm-client munge ;;
-    *) echo "setup: unknown package group '$1'; the groups are build, test, docs, bundle, ci, deploy, ccache, extra, data, venv, plots, torch, prometheus, slurm" >&2; return 2 ;;
+    *) echo "setup: unknown package group '$1'; see packages_of in ${BASH_SOURCE[0]}" >&2; return 2 ;;
   esac
 }
 
@@ -66,7 +68,7 @@ install_packages() {
     for package in $packages; do
       package_installed "$package" && continue
       case "$group" in
-        extra | data) optional+=("$package") ;;
+        data) optional+=("$package") ;;
         *) missing+=("$package") ;;
       esac
     done
@@ -170,19 +172,56 @@ configure_build() {
 # Configures build/ and builds a preset, one process at a time: ninja has no lock of its own.
 build_preset() { configure_build && flock build/.lock cmake --build --preset "$1"; }
 
-# install_references PACKAGE...: adds packages that Debian lacks from PyPI to the virtual environment build/references.
-# NumPy keeps the major version that the system's PyTorch and SciPy were built for; newer PyArrow refuses NumPy 1.
+# install_references PACKAGE...: adds packages that Debian lacks from PyPI to the virtual environment build/references,
+# in the versions of tests/constraints.txt.
 install_references() {
-  local folder=build/references package major missing=()
+  local folder=build/references package missing=()
+  cmp -s tests/constraints.txt $folder/constraints.txt || rm -f $folder/installed
   for package; do grep -qsw -- "$package" $folder/installed || missing+=("$package"); done
   [ ${#missing[@]} -gt 0 ] || return 0
+  install_packages venv
   echo "setup: installing ${missing[*]} into $folder"
-  major=$(/usr/bin/python3 -c 'import numpy; print(numpy.__version__.split(".")[0])') &&
-    /usr/bin/python3 -m venv --system-site-packages $folder &&
-    echo "pyarrow<$((major == 1 ? 22 : 1000))" >$folder/constraints &&
-    $folder/bin/pip install --quiet --disable-pip-version-check --retries 1 -c $folder/constraints "numpy==$major.*" "${missing[@]}" &&
+  /usr/bin/python3 -m venv --system-site-packages $folder &&
+    cp tests/constraints.txt $folder &&
+    $folder/bin/pip install --quiet --disable-pip-version-check --no-compile -c tests/constraints.txt "${missing[@]}" &&
     echo "${missing[*]}" >>$folder/installed ||
     echo "setup: could not install them; the tests that need them will be SKIPPED"
+}
+
+# needs KIND ARGUMENT...: sets `needed` to the labels KIND:... (tests/labels.cmake) of the tests that ctest's arguments select.
+needs() { mapfile -t needed < <(ctest --print-labels "${@:2}" | sed -n "s/^ *$1://p"); }
+
+# prepare_tests ARGUMENT...: installs and builds what the tests need that ctest's arguments select.
+prepare_tests() {
+  local needed
+  set_up_dependencies test
+  configure_build
+  needs apt "$@"
+  install_packages "${needed[@]}"
+  needs pip "$@"
+  install_references "${needed[@]}"
+  [[ ${needed[*]} != *nanobind* ]] || configure_build >/dev/null
+  needs build "$@"
+  [ ${#needed[@]} -eq 0 ] || flock build/.lock cmake --build --preset default --target "${needed[@]}"
+}
+
+# Puts temporary files into memory if there are 4 GB. Tests write thousands of checkpoints, and each waits for fsync.
+use_memory_for_tmp() {
+  if grep -q ' /dev/shm .*noexec' /proc/mounts; then return; fi  # Some tests run scripts that they write.
+  if [ "$(df --output=avail -k /dev/shm 2>/dev/null | tail -n 1)" -gt 4000000 ] 2>/dev/null; then export TMPDIR=${TMPDIR:-/dev/shm}; fi
+}
+
+# run_tests COMMAND...: runs a ctest command, and lists the slowest tests and the skips. If CI is set, a skip that
+# an installation could avoid is an error.
+run_tests() {
+  local status=0 log=build/Testing/Temporary/LastTest.log
+  use_memory_for_tmp
+  # Scripts use the first Python that has their packages. More slots than cores, because many tests wait (tests/labels.cmake).
+  PATH=$PWD/build/references/bin:$PATH CTEST_PARALLEL_LEVEL=${CTEST_PARALLEL_LEVEL:-$((2 * $(nproc) + 1))} "$@" || status=$?
+  echo "slowest tests:"
+  awk '/^[0-9]+\/[0-9]+ Test: / { name = $3 } /^Test time = / { printf "%6.0f s  %s\n", $4, name }' $log | sort -rn | sed -n 1,10p
+  tools/dev/lib/count-skips ${CI:+--strict} $log || status=1
+  return $status
 }
 
 if [ "${BASH_SOURCE[0]}" = "$0" ]; then
