@@ -102,9 +102,11 @@ class Memory {
   }
   void open(bool accessible) {
     if (key_ >= 0) pkey_set(key_, accessible ? 0 : PKEY_DISABLE_ACCESS);
-    if (accessible == accessible_) return;
     accessible_ = accessible;
-    if (key_ < 0 && end_ > 0) mprotect(base_, end_, accessible ? PROT_READ | PROT_WRITE : PROT_NONE);
+    // mprotect() visits every page, which takes too long for the gigabytes of a device that computes nothing.
+    const bool is_mapped = accessible || !control().computes;
+    if (key_ < 0 && is_mapped != std::exchange(is_mapped_, is_mapped))
+      mprotect(base_, mapped_, is_mapped ? PROT_READ | PROT_WRITE : PROT_NONE);
   }
   void* allocate(size_t bytes) {
     if (used_ + control().used_by_others + bytes > control().memory) return nullptr;
@@ -119,7 +121,7 @@ class Memory {
       offset = end_;
       end_ += (size + 4095) / 4096 * 4096;
       if (end_ > kReserved) die("out of address space");
-      pkey_mprotect(base_ + offset, end_ - offset, PROT_READ | PROT_WRITE, key_);  // plain mprotect() if key_ is -1
+      if (end_ > mapped_) grow();
     }
     constexpr size_t kLarge = 4 << 20;  // filling larger blocks would dominate the tests' run time
     if (bytes <= kLarge && control().computes) std::memset(base_ + offset, 0xff, bytes);  // NaN as a float
@@ -162,14 +164,23 @@ class Memory {
   size_t used() const { return used_; }
 
  private:
+  /// Maps the memory up to `end_`, in huge pages if it will be used, which makes open() faster.
+  void grow() {
+    constexpr size_t kHugePage = 2 << 20;
+    const size_t bytes = (end_ - mapped_ + kHugePage - 1) / kHugePage * kHugePage;
+    pkey_mprotect(base_ + mapped_, bytes, PROT_READ | PROT_WRITE, key_);  // plain mprotect() if key_ is -1
+    if (control().computes) madvise(base_ + mapped_, bytes, MADV_HUGEPAGE);
+    mapped_ += bytes;
+  }
+
   static constexpr size_t kReserved = size_t{1} << 38;
   struct Block {
     size_t bytes, size;
   };
   std::byte* base_;
   const int key_ = pkey_alloc(0, PKEY_DISABLE_ACCESS);  // -1 if unsupported
-  size_t end_ = 0, used_ = 0;
-  bool accessible_ = false;
+  size_t end_ = 0, mapped_ = 0, used_ = 0;
+  bool accessible_ = false, is_mapped_ = false;
   std::map<size_t, Block> blocks_;
   std::multimap<size_t, size_t> free_;
 };
