@@ -33,10 +33,14 @@ def run_shortened(arguments):
             at = arguments.index(flag)
             del arguments[at:at + 2]
         arguments += ["--iterations", str(2 * ITERATIONS if "--resume" in arguments else ITERATIONS)]
+        if any(argument.startswith("tools/examples/networks/") for argument in arguments):
+            arguments += ["--set", "eval.extractor=random", "eval.samples=20"]
     elif command == "sweep" and "--help" not in arguments:
         arguments += ["--set", f"run.iterations={ITERATIONS}"]
     elif command in ("audit", "release") and "--help" not in arguments:
         arguments += ["--steps", "10"]
+        if arguments[1].startswith(("runs/", "generator")):
+            arguments += ["--samples", "200"]
     os.execv(os.environ["AGON_UNDER_TEST"], [os.environ["AGON_UNDER_TEST"], *arguments])
 
 
