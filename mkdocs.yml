@@ -89,4 +89,5 @@ nav:
       - reference/protocol.md
   - Development:
       - developer/testing.md
+      - developer/ci.md
       - changelog.md
