@@ -316,19 +316,23 @@ class UnitTest(Case):
         agon("summarize request.toml --data all.npz --trust-server --out all.safetensors")
         expected = read("all.safetensors")[0]
 
-        def lower_bound(flags):
+        def canary_scores(flags):
             summarize("d", "--allow-hopeless " + flags)
             released = read("d.safetensors")[0]
             directions = expected["mean"] / np.linalg.norm(expected["mean"], axis=1, keepdims=True)
-            scores = np.sqrt(0.55) * (directions * released["mean"]).sum(1) + np.sqrt(0.03) * released["counts"][:, 0]
-            members, others = scores[included], np.delete(scores, included)
+            return np.sqrt(0.55) * (directions * released["mean"]).sum(1) + np.sqrt(0.03) * released["counts"][:, 0]
+
+        def lower_bound(flags):
+            # The noise has no seed. With a single draw, the bound sometimes misses the planted fault.
+            scores = np.stack([canary_scores(f"{flags}-{draw}") for draw in range(8)], axis=1)
+            members, others = scores[included].ravel(), np.delete(scores, included, 0).ravel()
             self.assertGreater(members.mean(), others.mean())
             hits, false = (members > 3).sum(), (others > 3).sum()  # two standard deviations of the noise
             low, high = stats.beta.ppf(1e-4, hits, len(members) - hits + 1), stats.beta.ppf(1 - 1e-4, false + 1, len(others) - false)
             return np.log((low - delta) / high)  # Clopper-Pearson
 
         self.assertLess(lower_bound("--ledger honest"), epsilon)
-        self.assertGreater(lower_bound("--ledger faulty --group-column none"), epsilon)
+        self.assertGreater(lower_bound("--group-column none --ledger faulty"), epsilon)
 
 
 class SecureAggregationTest(Case):
