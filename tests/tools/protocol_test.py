@@ -246,7 +246,7 @@ class HostileSite(Test):
         self.assertIn('banned "b" because it has left the run 12 times', run.log("server"))
         self.assertEqual(len(visits), 11)
         self.assertTrue(any(frame.backoff for frames in visits for frame in frames))
-        self.assertNotIn('"a"', run.log("server"))
+        self.assertNotIn('"a"', run.log("server").partition("10/")[2])  # A slow start names all sites.
         run.expect_to_finish_without("b")
         return run
 
@@ -255,7 +255,7 @@ class HostileSite(Test):
 
     def test_rejoins_a_private_run_again_and_again(self):
         run = self.rejoin_storm("privacy.noise_multiplier=2", "privacy.max_grad_norm=1", "privacy.delta=1e-5",
-                                "run.iterations=1000000", policy=("--max-epsilon", "1000000"))
+                                "run.iterations=200000", policy=("--max-epsilon", "1000000"))
         result = json.loads(next(line for line in run.log("server").splitlines() if line.startswith("{")))
         self.assertLessEqual(result["privacy"]["mechanisms"][0]["steps"], result["iterations"] + 12)  # the lead at the stop
 

@@ -400,7 +400,7 @@ class SitePolicyTest(SitesTest):
 
     def test_huge_networks_are_refused(self):
         for out, units, flags, message in [("one", 100000, "", "--max-memory is 2"), ("two", 10000, "", "--max-disk is"),
-                                           ("three", 2000, "--max-memory 10MB", "--max-memory is 10")]:
+                                           ("three", 40000, "--max-memory 600MB", "--max-memory is 600")]:
             server = self.serve(f"""--set 'discriminator.layers=["linear 2000", "linear {units}", "linear heads"]'""", out=out)
             self.assertIn(message, self.join(f"--trust-server {flags}").wait(2))
             server.kill()
