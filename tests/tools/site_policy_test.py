@@ -370,7 +370,8 @@ class SitePolicyTest(SitesTest):
         self.assertRegex(self.join("--max-epsilon 1").wait(), r"(?s)not worth its privacy budget.*saving this site's")
 
     def test_the_administrator_overrides_flags(self):
-        prefix = ["unshare", "--map-root-user", "--mount", "sh", "-c", 'mount --bind etc /etc && exec "$@"', "sh"]
+        as_root = ["--map-root-user"] if os.getuid() else []  # A chroot has no user namespaces.
+        prefix = ["unshare", *as_root, "--mount", "sh", "-c", 'mount --bind etc /etc && exec "$@"', "sh"]
         os.makedirs("etc/agon")
         for name in "ld.so.cache", "alternatives":
             subprocess.run(["cp", "-a", f"/etc/{name}", "etc"], check=False)
