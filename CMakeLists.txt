@@ -95,7 +95,7 @@ set_target_properties(agon PROPERTIES VERSION ${PROJECT_VERSION} SOVERSION 0)
 target_compile_features(agon PUBLIC cxx_std_20)
 target_include_directories(agon PUBLIC $<BUILD_INTERFACE:${PROJECT_SOURCE_DIR}>
                                        $<INSTALL_INTERFACE:${CMAKE_INSTALL_INCLUDEDIR}/agon>)
-target_link_libraries(agon PUBLIC fmt::fmt nlohmann_json::nlohmann_json)
+target_link_libraries(agon PUBLIC fmt::fmt nlohmann_json::nlohmann_json $<BUILD_INTERFACE:Threads::Threads>)
 # Bind to the library's own copies of inline functions: a program's are less optimized, and not instrumented.
 target_link_options(agon PRIVATE -Wl,-Bsymbolic-functions)
 include(tools/dev/cmake/public_headers.cmake)
