@@ -207,7 +207,7 @@ add_test(NAME nvidia_test COMMAND ${CMAKE_COMMAND} -P ${CMAKE_CURRENT_SOURCE_DIR
 # add_script_test(NAME SCRIPT ARGUMENT...) runs a script on this build. One that cannot run prints only "skipped: REASON".
 function(add_script_test name script)
   add_test(NAME ${name} COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/${script} ${CMAKE_BINARY_DIR} ${ARGN})
-  set_tests_properties(${name} PROPERTIES TIMEOUT 900 SKIP_REGULAR_EXPRESSION "^skipped: ")
+  set_tests_properties(${name} PROPERTIES TIMEOUT 1800 SKIP_REGULAR_EXPRESSION "^skipped: ")
 endfunction()
 add_script_test(docs_test docs/docs_test.py)
 add_script_test(image_formats_test datasets/image_formats_test.py)

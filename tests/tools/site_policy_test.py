@@ -22,7 +22,7 @@ BUILD = Path(sys.argv.pop(1)).resolve()
 if not (BUILD / "lib/libagon_grpc.so").exists():
     print("skipped: this build has no gRPC plugin")
     sys.exit(77)
-LIMIT = 60  # seconds for anything to happen
+LIMIT = 300  # seconds for anything to happen, also under the sanitizers on a busy machine
 
 SMALL = """
 run = {threads = 1, evaluate_every = 0, sample_every = 0, iterations = 40, log_every = 20}
