@@ -22,15 +22,19 @@ std::vector<std::string> read_class_names(const NamedArray& array, const std::st
   return names;
 }
 
-void read_masks(const NamedArray& array, MaskDecoder& decoder, RawSplit& split, const std::string& path) {
-  std::vector<int64_t> shape = array.shape, expected{split.count, split.height, split.width};
+void check_mask_shape(const NamedArray& array, int64_t count, int64_t height, int64_t width, const std::string& path) {
+  std::vector<int64_t> shape = array.shape, expected{count, height, width};
   if (std::erase(shape, 1), std::erase(expected, 1);
-      shape != expected || !array.type.is_number() || array.shape.size() < 2 || array.shape[0] != split.count)
+      shape != expected || !array.type.is_number() || array.shape.size() < 2 || array.shape[0] != count)
     fail(
         ErrorCode::kData,
         "expected masks of numbers [{}, {}, {}], one for each image, found {} in {}; take the argmax of one-hot masks, "
         "or pass --masks none",
-        split.count, split.height, split.width, array.text(), path);
+        count, height, width, array.text(), path);
+}
+
+void read_masks(const NamedArray& array, MaskDecoder& decoder, RawSplit& split, const std::string& path) {
+  check_mask_shape(array, split.count, split.height, split.width, path);
   const SampleReader reader(array, {}, path);
   const auto masks = split.annotations.masks = std::make_shared<std::vector<uint8_t>>(split.count * reader.size());
   ParallelPass("reading the masks of " + path, split.count).run(split.count, [&](int64_t n) {

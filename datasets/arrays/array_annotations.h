@@ -8,7 +8,9 @@ namespace agon {
 
 /// Reads an array of strings as names.
 std::vector<std::string> read_class_names(const NamedArray& array, const std::string& path);
-/// Reads masks [count, height, width], which may have a further axis of size 1.
+/// Checks that `array` holds masks [count, height, width], which may have a further axis of size 1.
+void check_mask_shape(const NamedArray& array, int64_t count, int64_t height, int64_t width, const std::string& path);
+/// Reads a mask for each sample of `split`.
 void read_masks(const NamedArray& array, MaskDecoder& decoder, RawSplit& split, const std::string& path);
 /// Warns if the last channel of 8-bit images has as few values as a mask, while the first has many.
 void warn_about_mask_channel(const SampleReader& reader, const SampleAxes& axes, const std::string& path);

@@ -26,10 +26,6 @@ bool starts_with_magic(const MappedFile& file, std::string_view magic) {
   return std::string_view(reinterpret_cast<const char*>(file.bytes().data()), file.bytes().size()).starts_with(magic);
 }
 
-bool has_array_suffix(const fs::path& path) {
-  return std::ranges::count(std::array{".npy", ".npz", ".h5", ".hdf5", ".safetensors"}, path.extension()) > 0;
-}
-
 std::vector<NamedArray> safetensors_arrays(const std::string& path) {
   const auto file = std::make_shared<const SafetensorsFile>(SafetensorsFile::open(path));
   file->verify();
@@ -130,27 +126,8 @@ RawSource read_packed_splits(const std::string& path, const ReadOptions& options
 RawSource read_array_files(const fs::path& path, const ReadOptions& given) {
   if (path.extension() == ".safetensors") check_not_generated(test_sibling(path), path);
   if (is_packed_file(path, given)) return read_packed_splits(path, given);
-  std::vector<NamedArray> arrays;
-  if (fs::is_directory(path)) {
-    const std::vector<fs::path> all = array_files(path, [](const ArrayName&) { return true; });
-    std::vector<std::string> files(all.begin(), all.end());
-    if (!given.keeps_generated && !std::ranges::all_of(array_files(path, names_images), is_generated))
-      erase_generated(files);
-    for (const std::string& file : files) add_array_file(arrays, file);
-  } else {
-    arrays = arrays_in_file(path);
-    if (path.extension() == ".safetensors" && fs::exists(test_sibling(path))) {
-      for (NamedArray& array : arrays_in_file(test_sibling(path))) {
-        array.name = "test/" + array.name;
-        arrays.push_back(std::move(array));
-      }
-    } else if (arrays.size() == 1) {
-      add_sibling_files(arrays, path);
-      if (arrays.size() > 1) arrays[0].name = path.stem();
-    }
-  }
   ReadOptions options = given;
-  options.labels = add_labels_file(arrays, path, given.labels);
+  const std::vector<NamedArray> arrays = list_array_files(path, options);
   return read_arrays(arrays, path, options);
 }
 
@@ -281,4 +258,33 @@ const RegisterReader kParquet({.kind = "parquet",
                                .rank = 60});
 
 }  // namespace
+
+bool has_array_suffix(const fs::path& path) {
+  return std::ranges::count(std::array{".npy", ".npz", ".h5", ".hdf5", ".safetensors"}, path.extension()) > 0;
+}
+
+std::vector<NamedArray> list_array_files(const fs::path& path, ReadOptions& options) {
+  std::vector<NamedArray> arrays;
+  if (fs::is_directory(path)) {
+    const std::vector<fs::path> all = array_files(path, [](const ArrayName&) { return true; });
+    std::vector<std::string> files(all.begin(), all.end());
+    if (!options.keeps_generated && !std::ranges::all_of(array_files(path, names_images), is_generated))
+      erase_generated(files);
+    for (const std::string& file : files) add_array_file(arrays, file);
+  } else {
+    arrays = arrays_in_file(path);
+    if (path.extension() == ".safetensors" && fs::exists(test_sibling(path))) {
+      for (NamedArray& array : arrays_in_file(test_sibling(path))) {
+        array.name = "test/" + array.name;
+        arrays.push_back(std::move(array));
+      }
+    } else if (arrays.size() == 1) {
+      add_sibling_files(arrays, path);
+      if (arrays.size() > 1) arrays[0].name = path.stem();
+    }
+  }
+  options.labels = add_labels_file(arrays, path, options.labels);
+  return arrays;
+}
+
 }  // namespace agon

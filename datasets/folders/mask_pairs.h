@@ -9,6 +9,16 @@ namespace agon {
 /// "train_images", and "" for "imagesTr". The result is a part of `name`.
 std::string_view without_role(std::string_view name);
 
+/// Describes what the path of a file alone says about its part in a pair.
+struct MaskRole {
+  std::string key;  ///< is equal for an image and its mask
+  bool is_mask;
+  bool is_ignored;  ///< the file matches neither pattern of ReadOptions::masks
+};
+
+/// Returns the role of the file at `path`, by the patterns in options.masks, or else by the words in it.
+MaskRole mask_role(const std::string& path, const ReadOptions& options);
+
 /// Moves the masks among the images of `listing` to ListedImage::mask, and further contrasts to ListedImage::contrasts.
 /// Files belong together if their paths are equal without_role(): images/1.png and masks/1.png, or 1.png and
 /// 1_mask.png. Contrasts have one more word: 1_0000.nii.gz and 1_0001.nii.gz, or 1_flair.nii and 1_t2.nii. Other
