@@ -1,19 +1,12 @@
 // DP-MERF: differentially private mean embeddings with random features (Harder, Adamczewski & Park, AISTATS 2021).
 //
-// The paper has one curator. Here each worker releases the embedding of its own shard, once, and the server adds them
-// up. Everything after that is post-processing, so the generator can train for any time at no further privacy cost.
-// Images get quadratic features by default, which train better classifiers than the paper's; those of a frozen
-// network make it DP-MEPF (Harder et al., TMLR 2023). The summaries may also come from files (agon summarize).
-#include "algorithms/mean_embedding/mean_embedding.h"
+// The noisy embeddings come from algorithms/privacy, one for each site. Everything here is post-processing, so the
+// generator can train for any time at no further privacy cost. On ordinary data, the workers send exact embeddings.
+// Images get quadratic features by default, which train better classifiers than the paper's.
+#include "algorithms/summaries/mean_embedding.h"
 
 namespace agon {
 namespace {
-
-struct DpMerfOptions {
-  Keys keys;
-  EmbeddingOptions embedding{keys};
-  RequestOptions request{keys};
-};
 
 class DpMerf final : public Algorithm {
  public:
@@ -27,7 +20,7 @@ class DpMerf final : public Algorithm {
         loss_(context.state().add_loss(MeanLoss::Role::kGenerator, G_.model())) {}
 
   void iterate() override {
-    // Workers, once: per class, the noisy sum of unit-norm features and the noisy count. Server: add, and divide.
+    // Once: per class, the sum of unit-norm features and the count. Server: add, and divide.
     embedding_.gather();
 
     // Server: one step that moves the mean features of G's samples toward those of the data.
@@ -48,13 +41,12 @@ class DpMerf final : public Algorithm {
 const AlgorithmRegistration dp_merf_registration{
     {.name = "dp-merf",
      .description =
-         "DP-MERF: each worker sends one noisy summary, to which the server fits the generator (Harder et al. 2021)",
-     .options = keys_of<DpMerfOptions>(
+         "DP-MERF: each worker sends one summary, to which the server fits the generator (Harder et al. 2021)",
+     .options = keys_of<SummaryOptions>(
          {{"algorithm.batch_size", "100", "Batch size of the server's generator steps, in samples."}}),
      .make = make<DpMerf>,
      .has_discriminators = false,
-     .expects_privacy = true,
-     .releases_statistic = true}};
+     .fits_summaries = true}};
 
 }  // namespace
 }  // namespace agon

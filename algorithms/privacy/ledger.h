@@ -1,88 +1,53 @@
 #pragma once
 
-#include <cstdint>
-#include <map>
+#include <optional>
 #include <string>
 #include <vector>
 
-#include "algorithms/privacy/accountant.h"
-#include "datasets/dataset.h"
+#include "algorithms/privacy/data_summary.h"
+#include "engine/io/files.h"
 
 namespace agon {
 
-/// Records every differentially private release of one dataset on disk before it happens, and refuses those that would
-/// exceed the budget.
+/// Keeps one privacy budget in a folder: the list of all summaries that it has paid for, and a copy of each.
 ///
-/// The ledger folder has a JSON file for each version of each dataset, which lists the mechanisms that ran on it. The
-/// spent budget is the composition of all versions that were read from the same path, or that share more than 1% of the
-/// samples of the smaller one. Copying, renaming, resizing or extending a dataset therefore does not reset it.
-/// Processes may share the folder. All methods throw Error(kData) if a file is damaged, and Error(kRun) if one cannot
-/// be written.
+/// A ledger knows nothing about the data. All that is paid from it adds up, in the unit of the first summary. All
+/// methods throw Error(kData) if a file is damaged, and Error(kRun) if one cannot be written.
 class PrivacyLedger {
  public:
-  /// Opens the ledger of `data`, which was read from `path`. With `per_group`, the budget and all new mechanisms are
-  /// per group, and otherwise per image. Entries in the other unit are converted.
-  PrivacyLedger(std::string folder, const Dataset& data, const std::string& path, PrivacyBudget budget,
-                bool per_group = false);
-  PrivacyLedger(const PrivacyLedger&) = delete;
-  PrivacyLedger& operator=(const PrivacyLedger&) = delete;
+  /// Opens or creates the ledger in `folder`, with the limit `max_epsilon` at `delta`. Waits for other processes that
+  /// have opened it.
+  PrivacyLedger(std::string folder, double max_epsilon, double delta);
 
-  /// Returns all recorded steps, including reserved ones. With `alone`, counts only the noise that this site has added
-  /// itself: the cost if all that it has trusted in secure aggregation collude.
-  Accountant total(bool alone = false);
-  /// Returns the epsilon spent so far, including reserved steps, plus that of `planned`.
-  double epsilon(const Accountant& planned = {}) { return total().compose(planned).epsilon(budget_.delta); }
-  /// Works like epsilon(), for replacing a sample instead of adding or removing one.
-  double epsilon_replace(const Accountant& planned = {}) {
-    return total().compose(planned).epsilon_replace(budget_.delta);
-  }
-  /// Returns how many more steps of `mechanism` the budget allows after `planned`.
-  int64_t affordable_steps(const GaussianMechanism& mechanism, const Accountant& planned = {});
+  /// Returns "image" or "group", or "" if nothing has been spent.
+  const std::string& unit() const { return unit_; }
+  /// Returns the epsilon spent so far. With `alone`, counts only the noise that this site has added itself: the cost if
+  /// all that it has trusted in secure aggregation collude.
+  double epsilon(bool alone = false) const { return epsilon_with({}, alone); }
 
-  /// Describes the run that the site has agreed to.
-  struct Run {
-    std::string id;          ///< its steps add up over all processes that have had this ID
-    std::string purpose;     ///< a note for the reader of the file
-    double max_epsilon = 0;  ///< what the run alone may spend
-    /// The hash that was passed to --consent, if any. Runs that share it count as one, because the server chooses IDs.
-    std::string consent = {};
-    double own_variance = 1;  ///< the fraction of the noise's variance that this site adds, in secure aggregation
-  };
-  /// Returns how many more steps of `mechanism` the limit of `run` allows after `planned`.
-  int64_t consented_steps(const GaussianMechanism& mechanism, const Run& run, const Accountant& planned = {});
-
-  /// Pays for one step of `mechanism`. Call it before the step releases anything. To save writes, steps are reserved in
-  /// blocks of 1/32 of those taken so far, which a crash forfeits. Returns whether it has reserved a new block.
-  /// Throws Error(kRun) if the step would exceed the budget or the limit of `run`.
-  bool spend(const GaussianMechanism& mechanism, const Run& run);
-  /// Gives back the reserved steps that were not taken.
-  void release_reservation();
-
-  /// Returns the path of this version's file.
-  std::string path() const { return folder_ + "/" + name_ + ".json"; }
+  /// Returns the summary that was paid for as `id`, if there is one.
+  std::optional<DataSummary> find(const std::string& id) const;
+  /// Throws Error(kUsage) if `summary` has another unit or would exceed the limit, or if `masks`, which identifies its
+  /// masks or is empty, has been used.
+  void check(const DataSummary& summary, const std::string& masks) const;
+  /// Calls check(), and pays for `summary`. It may leave the site afterwards; a crash before that costs nothing.
+  void spend(const std::string& id, const DataSummary& summary, const std::string& masks);
 
  private:
-  /// Implements total(). The caller holds the folder's lock.
-  Accountant spent(bool alone = false);
-  /// Returns the composition of the recorded steps of a run on this version. The caller holds the lock.
-  Accountant spent_in(const Run& run);
-  /// Returns whether the version `name` shares enough samples with this one.
-  bool overlaps(const std::string& name);
+  struct Entry {
+    std::string id, masks, time, request;
+    double noise_multiplier, own_noise_multiplier;
+  };
+
+  double epsilon_with(std::vector<double> noise_multipliers, bool alone) const;
+  std::string path_of(const std::string& id) const { return folder_ + "/" + id + ".safetensors"; }
+  void write() const;
 
   const std::string folder_;
-  const std::string name_;    // the dataset's checksum
-  const std::string source_;  // its canonical path
-  const PrivacyBudget budget_;
-  const std::string unit_;
-  const int64_t largest_group_;
-  std::vector<uint64_t> hashes_;  // of the distinct samples, sorted
-  std::map<std::string, bool> overlaps_;
-
-  // The entry of the file that spend() adds to.
-  GaussianMechanism mechanism_;
-  int64_t entry_ = -1;
-  int64_t taken_ = 0;
-  int64_t reserved_ = 0;
+  const double max_epsilon_, delta_;
+  std::optional<FileLock> lock_;
+  std::string unit_;
+  std::vector<Entry> entries_;
 };
 
 }  // namespace agon

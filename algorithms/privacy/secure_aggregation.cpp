@@ -7,7 +7,6 @@
 #include <array>
 
 #include "algorithms/privacy/secure_random.h"
-#include "engine/erase.h"
 #include "engine/io/checksum.h"
 #include "engine/io/files.h"
 #include "engine/text.h"
@@ -72,10 +71,17 @@ bool Certificate::verifies(const std::string& message, const std::string& signat
          EVP_DigestVerify(context.get(), der.data(), size, bytes_of(message), message.size()) == 1;
 }
 
-std::string Certificate::problem_with(const std::string& authority) const {
+std::string Certificate::problem_with(const std::string& authority, const std::string& revocations) const {
   const Owned<X509_STORE, X509_STORE_free> store(X509_STORE_new());
   if (X509_STORE_load_file(store.get(), authority.c_str()) != 1)
     fail(ErrorCode::kUsage, "expected the PEM certificate of a CA in {}, found none", authority);
+  if (!revocations.empty()) {
+    X509_LOOKUP* const lookup = X509_STORE_add_lookup(store.get(), X509_LOOKUP_file());
+    if (X509_load_crl_file(lookup, revocations.c_str(), X509_FILETYPE_PEM) < 1 &&
+        X509_load_crl_file(lookup, revocations.c_str(), X509_FILETYPE_ASN1) < 1)
+      fail(ErrorCode::kUsage, "expected a certificate revocation list in {}, found none", revocations);
+    X509_STORE_set_flags(store.get(), X509_V_FLAG_CRL_CHECK);
+  }
   const Owned<X509_STORE_CTX, X509_STORE_CTX_free> context(X509_STORE_CTX_new());
   if (X509_STORE_CTX_init(context.get(), store.get(), x509_.get(), nullptr) == 1 &&
       X509_verify_cert(context.get()) == 1)
@@ -126,7 +132,7 @@ void SiteKey::add_masks(std::span<uint64_t> values, const std::vector<Certificat
     crypto_auth_hmacsha256_final(&hmac, seed.data());
     SecureRandom keystream(seed);
     for (uint64_t& value : values) value += own < theirs ? keystream.bits() : -keystream.bits();
-    erase_values(secret);
+    sodium_memzero(secret.data(), secret.size());
     sodium_memzero(seed.data(), seed.size());
   }
 }

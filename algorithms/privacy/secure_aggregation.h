@@ -30,9 +30,9 @@ class Certificate {
   std::string fingerprint() const;
   /// Returns whether the key's owner has made the hexadecimal `signature` of `message`.
   bool verifies(const std::string& message, const std::string& signature) const;
-  /// Returns why the CA in the file `authority` does not vouch for the certificate now, or "" if it does. Throws
-  /// Error(kUsage) if the file holds no certificate.
-  std::string problem_with(const std::string& authority) const;
+  /// Returns why the CA in the file `authority` does not vouch for the certificate now, or "" if it does. `revocations`
+  /// names the CA's CRL (PEM or DER), or is empty. Throws Error(kUsage) if a file is not what it should be.
+  std::string problem_with(const std::string& authority, const std::string& revocations) const;
 
  private:
   friend class SiteKey;
@@ -58,11 +58,5 @@ class SiteKey {
   Certificate certificate_;
   std::shared_ptr<evp_pkey_st> key_;
 };
-
-/// Returns the fraction of the noise's variance that one of `sites` must add if it takes `honest` others to be honest.
-/// Each adds at least 1 / `sites`, and the others may count on no more, so sites need not agree on `honest`.
-inline double noise_variance_share(int64_t sites, int64_t honest) {
-  return static_cast<double>(sites - honest) / static_cast<double>(sites);
-}
 
 }  // namespace agon

@@ -1,9 +1,7 @@
 #include "algorithms/privacy/secure_random.h"
 
-#include <pthread.h>
 #include <sodium.h>
 
-#include <atomic>
 #include <cmath>
 #include <numbers>
 
@@ -11,15 +9,6 @@
 
 namespace agon {
 namespace {
-
-std::atomic<uint64_t> fork_count = 0;  // incremented in the child of each fork()
-
-/// Initializes libsodium and the fork handler once, and returns fork_count.
-uint64_t init_secure_random() {
-  static const bool ready = sodium_init() >= 0 && pthread_atfork(nullptr, nullptr, [] { ++fork_count; }) == 0;
-  if (!ready) fail(ErrorCode::kRun, "cannot initialize libsodium, which differential privacy needs for its noise");
-  return fork_count;
-}
 
 /// Covers exp(-x^2 / 2), x >= 0, with rectangles of equal area: layer i is [0, x[i]] by [y[i], y[i + 1]]. The part of
 /// layer 0 beyond kTail stands for the tail.
@@ -52,16 +41,15 @@ struct Ziggurat {
   double y[kLayers + 1] = {};
 };
 
-const Ziggurat& the_ziggurat() {
-  static const Ziggurat ziggurat;
-  return ziggurat;
-}
-
 }  // namespace
 
-SecureRandom::SecureRandom() : forks_(init_secure_random()) { randombytes_buf(key_.data(), key_.size()); }
+SecureRandom::SecureRandom() {
+  if (sodium_init() < 0)
+    fail(ErrorCode::kRun, "cannot initialize libsodium, which differential privacy needs for its noise");
+  randombytes_buf(key_.data(), key_.size());
+}
 
-SecureRandom::SecureRandom(const std::array<uint8_t, 32>& key) : key_(key), forks_(init_secure_random()) {}
+SecureRandom::SecureRandom(const std::array<uint8_t, 32>& key) : SecureRandom() { key_ = key; }
 
 SecureRandom::~SecureRandom() {
   sodium_memzero(key_.data(), key_.size());
@@ -69,10 +57,6 @@ SecureRandom::~SecureRandom() {
 }
 
 void SecureRandom::refill() {
-  if (forks_ != fork_count) {
-    forks_ = fork_count;
-    randombytes_buf(key_.data(), key_.size());
-  }
   std::array<uint8_t, crypto_stream_chacha20_ietf_NONCEBYTES> nonce = {};
   for (size_t i = 0; i < sizeof(nonce_); ++i) nonce[nonce.size() - 1 - i] = static_cast<uint8_t>(nonce_ >> 8 * i);
   ++nonce_;
@@ -82,7 +66,7 @@ void SecureRandom::refill() {
 }
 
 uint64_t SecureRandom::bits() {
-  if (next_ == words_.size() || forks_ != fork_count.load(std::memory_order_relaxed)) refill();
+  if (next_ == words_.size()) refill();
   return words_[next_++];
 }
 
@@ -95,7 +79,7 @@ double SecureRandom::exponential() {
 }
 
 double SecureRandom::normal() {
-  const Ziggurat& ziggurat = the_ziggurat();
+  static const Ziggurat ziggurat;
   for (;;) {
     const uint64_t word = bits(), i = Ziggurat::layer(word);
     const double x = ziggurat.position(word);
@@ -110,15 +94,8 @@ double SecureRandom::normal() {
 }
 
 void SecureRandom::add_noise(std::span<double> values, double stddev, double step) {
-  const double per_step = 1 / step, steps = stddev / step;
-  const Ziggurat& ziggurat = the_ziggurat();
-  if (forks_ != fork_count) refill();
-  for (double& value : values) {
-    const bool is_quick = next_ < words_.size() && ziggurat.is_inside(words_[next_]);  // the usual case of normal()
-    const double noise = is_quick ? ziggurat.position(words_[next_++]) : normal();
-    // Adding 0 turns -0 into +0, whose sign would tell from which side the sum was rounded.
-    value = (std::rint(value * per_step + steps * noise) + 0.0) * step;
-  }
+  // Adding 0 turns -0 into +0, whose sign would tell from which side the sum was rounded.
+  for (double& value : values) value = (std::rint(value / step + stddev / step * normal()) + 0.0) * step;
 }
 
 }  // namespace agon

@@ -9,8 +9,7 @@ namespace agon {
 
 /// Draws secret random numbers from the keystream of ChaCha20 (RFC 8439).
 ///
-/// No keystream is used twice: each object has its own key, which cannot be read, copied or saved, and takes a new one
-/// in the child of a fork(). Not thread-safe.
+/// No keystream is used twice: each object has its own key, which cannot be read, copied or saved. Not thread-safe.
 class SecureRandom {
  public:
   /// Takes a key from the operating system. Throws Error(kRun) if libsodium cannot be initialized.
@@ -27,7 +26,7 @@ class SecureRandom {
   /// Returns a uniformly distributed multiple of 2^-53 in (0, 1].
   double uniform();
   /// Returns a standard normal number, by the ziggurat method (Marsaglia and Tsang 2000). The tails are not truncated.
-  /// To release a secret value, use add_noise(), or round the sum to an integer.
+  /// To release a secret value, use add_noise().
   double normal();
 
   /// Adds Gaussian noise to each of `values` and rounds the sum to a multiple of `stddev` / 1024; `stddev` > 0.
@@ -49,7 +48,6 @@ class SecureRandom {
   std::array<uint64_t, 512> words_;
   size_t next_ = words_.size();
   uint64_t nonce_ = 0;
-  uint64_t forks_;  // the process's fork count when key_ was drawn
 };
 
 }  // namespace agon

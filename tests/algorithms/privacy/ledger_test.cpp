@@ -1,95 +1,60 @@
-// A site's privacy ledger: what counts as the same dataset, and crashes.
+// A site's privacy ledger: its limit, its unit, and crashes.
 #include "algorithms/privacy/ledger.h"
 
-#include <cmath>
-#include <numeric>
+#include <filesystem>
 
+#include "algorithms/privacy/accountant.h"
 #include "tests/support/data_files.h"
 #include "tests/support/refused.h"
 
 namespace agon {
 namespace ledger_test {
 
-constexpr PrivacyBudget kBudget{0.8, 1e-5};
-constexpr GaussianMechanism kStep{0.02, 1.5};
-const PrivacyLedger::Run kRun{"1f", "test", 1e6};
-
-/// Returns the points `first` to `first` + `count` - 1 of the number line.
-Dataset points(int first, int count, std::vector<int32_t> groups = {}) {
-  const auto values = std::make_shared<std::vector<float>>(count);
-  std::iota(values->begin(), values->end(), static_cast<float>(first));
-  return Dataset({.name = "points",
-                  .count = count,
-                  .channels = 1,
-                  .height = 1,
-                  .width = 1,
-                  .floats = values->data(),
-                  .storage = values,
-                  .annotations = {.groups = std::move(groups)}});
+DataSummary summary_for(const std::string& unit) {
+  Settings settings = Request::default_settings();
+  settings.read_toml(R"(data = {size = "2", channels = 1, classes = ""}
+                        privacy.epsilon = 1)",
+                     "request");
+  settings.set_text("privacy.unit", unit);
+  DataSummary summary{.request = Request::of(settings), .site = "a"};
+  summary.values.resize(summary.layout().size());
+  return summary;
 }
 
-double epsilon_of(int64_t steps) {
-  return Accountant(kStep.sample_rate, kStep.noise_multiplier).epsilon(steps, kBudget.delta);
-}
-
-TEST(PrivacyLedger, FollowsTheSamplesAndThePath) {
+TEST(PrivacyLedger, AddsUpAcrossProcessesAndStopsAtTheLimit) {
   const ScratchFolder folder;
-  PrivacyLedger ledger(folder.path(), points(0, 1000), "a", kBudget);
-  for (int step = 0; step < 100; ++step) ledger.spend(kStep, kRun);
-  ledger.release_reservation();
-  const auto spent = [&](const Dataset& data, const char* path) {
-    return PrivacyLedger(folder.path(), data, path, kBudget).epsilon();
-  };
-  EXPECT_EQ(spent(points(0, 1000), "copy"), epsilon_of(100));
-  EXPECT_EQ(spent(points(0, 1001), "extended"), epsilon_of(100));
-  EXPECT_EQ(spent(points(500, 5), "subset"), epsilon_of(100));
-  EXPECT_EQ(spent(points(5000, 1000), "./a"), epsilon_of(100)) << "the same files, read with other options";
-  EXPECT_EQ(spent(points(995, 1000), "other"), 0);
+  const DataSummary summary = summary_for("image");
+  const auto spend = [&](const char* id) { PrivacyLedger(folder.path(), 2, 1e-5).spend(id, summary, ""); };
+  for (const char* id : {"a", "b", "c"}) spend(id);
+  expect_refused({{"fourth", [&] { spend("d"); }, "above --max-epsilon 2", ErrorCode::kUsage}});
+  const PrivacyLedger ledger(folder.path(), 2, 1e-5);
+  EXPECT_EQ(ledger.epsilon(), gaussian_epsilon({3.732, 3.732, 3.732}, 1e-5));
+  EXPECT_EQ(ledger.find("b")->digest(), summary.digest());
+  EXPECT_FALSE(ledger.find("d"));
 }
 
-TEST(PrivacyLedger, RecordsBeforeEachStepAndStopsAtTheLimit) {
+TEST(PrivacyLedger, HasOneUnitAndUsesMasksOnce) {
   const ScratchFolder folder;
-  // Two processes spend from one budget.
-  PrivacyLedger one(folder.path(), points(0, 1000), "a", kBudget), two(folder.path(), points(0, 999), "b", kBudget);
-  PrivacyLedger after_crash(folder.path(), points(0, 1000), "a", kBudget);
-  const int64_t affordable = one.affordable_steps(kStep);
-  EXPECT_LE(epsilon_of(affordable), kBudget.epsilon);
-  EXPECT_GT(epsilon_of(affordable + 1), kBudget.epsilon);
-  int64_t steps = 0;
-  for (int64_t attempt = 0; attempt < 2 * affordable; ++attempt) try {
-      (attempt % 2 ? one : two).spend(kStep, kRun);
-      ASSERT_GE(after_crash.epsilon() + 1e-12, epsilon_of(++steps));
-    } catch (const Error& error) {
-      ASSERT_NE(std::string(error.what()).find("is used up"), std::string::npos) << error.what();
-    }
-  EXPECT_EQ(steps, affordable);
+  PrivacyLedger ledger(folder.path(), 10, 1e-5);
+  ledger.spend("a", summary_for("image"), "masks");
+  expect_refused(
+      {{"unit", [&] { ledger.spend("b", summary_for("group"), ""); }, "counts epsilon per image", ErrorCode::kUsage},
+       {"masks", [&] { ledger.spend("b", summary_for("image"), "masks"); }, "masks twice", ErrorCode::kUsage}});
 }
 
-TEST(PrivacyLedger, ConvertsBetweenImagesAndGroups) {
-  const Dataset data = points(0, 5, {0, 0, 0, 1, 2});
-  const GaussianMechanism release{1, 24, 1.5};
-  for (const bool first_per_group : {false, true}) {
-    const ScratchFolder folder;
-    PrivacyLedger(folder.path(), data, "a", kBudget, first_per_group).spend(release, kRun);
-    EXPECT_DOUBLE_EQ(PrivacyLedger(folder.path(), data, "a", kBudget, !first_per_group).epsilon(),
-                     Accountant(1, first_per_group ? 24 / 1.5 : 24 / 3).epsilon(kBudget.delta));
-  }
-}
-
-TEST(PrivacyLedger, RefusesDamagedFiles) {
+TEST(PrivacyLedger, NeverStartsFromZeroAfterDamage) {
   const ScratchFolder folder;
-  PrivacyLedger ledger(folder.path(), points(0, 10), "a", kBudget);
-  const auto with_file = [&](const char* text) {
+  PrivacyLedger(folder.path(), 10, 1e-5).spend("a", summary_for("image"), "");
+  const auto open_with = [&](const char* text) {
     return [&, text] {
-      folder.put("other.json", text);
-      ledger.spend(kStep, kRun);
+      std::filesystem::remove(folder.path() + "/ledger.json");
+      if (text) folder.put("ledger.json", text);
+      PrivacyLedger(folder.path(), 10, 1e-5);
     };
   };
-  expect_refused(
-      {{"empty", with_file(""), "other.json is missing or damaged"},
-       {"refund", with_file(R"({"paths": [], "releases": [{"sample_rate": 1, "noise_multiplier": 1, "steps": -5}]})"),
-        "damaged"},
-       {"no hashes", with_file(R"({"paths": [], "releases": []})"), "other.hashes is missing"}});
+  expect_refused({{"missing", open_with(nullptr), "the spent budget is unknown"},
+                  {"empty", open_with(""), "the spent budget is unknown"},
+                  {"no noise", open_with(R"({"unit": "image", "summaries": [{"id": "a"}]})"), "is unknown"}});
 }
 
 }  // namespace ledger_test

@@ -1,10 +1,7 @@
 // The keystream, the distributions and the keys of SecureRandom. Statistical tests use a fixed key.
 #include "algorithms/privacy/secure_random.h"
 
-#include <fmt/ranges.h>
 #include <gtest/gtest.h>
-#include <sys/wait.h>
-#include <unistd.h>
 
 #include <algorithm>
 #include <bit>
@@ -66,24 +63,7 @@ TEST(SecureRandom, NoKeystreamIsUsedTwice) {
   SecureRandom first, second;
   for (size_t i = 0; i < kWords; ++i) words.insert(first.bits());
   for (int i = 0; i < 5; ++i) words.insert({first.bits(), second.bits()});
-
-  int ends[2];
-  ASSERT_EQ(pipe(ends), 0);
-  const pid_t child = fork();
-  ASSERT_GE(child, 0);
-  std::array<uint64_t, 1000> own, childs;  // the rest of the buffer, and the next one
-  for (uint64_t& word : own) word = second.bits();
-  std::array<double, 8> noise = {};
-  first.add_noise(noise, 1);
-  own.back() = std::hash<std::string>()(fmt::format("{}", fmt::join(noise, " ")));
-  if (child == 0) _exit(write(ends[1], &own, sizeof(own)) != sizeof(own));
-  close(ends[1]);
-  ASSERT_EQ(waitpid(child, nullptr, 0), child);
-  ASSERT_EQ(read(ends[0], &childs, sizeof(childs)), std::ssize(childs) * 8);
-  close(ends[0]);
-  words.insert(own.begin(), own.end());
-  words.insert(childs.begin(), childs.end());
-  EXPECT_EQ(words.size(), kWords + 10 + 2 * own.size());
+  EXPECT_EQ(words.size(), kWords + 10);
 }
 
 TEST(SecureRandom, NormalNumbersFitTheDistributionIntoItsTails) {

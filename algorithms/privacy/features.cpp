@@ -1,10 +1,10 @@
-#include "algorithms/mean_embedding/cosine_basis.h"
+#include "algorithms/privacy/features.h"
 
 #include <algorithm>
 #include <cmath>
 #include <numbers>
 
-#include "algorithms/linalg/linalg.h"
+#include "engine/random.h"
 
 namespace agon {
 namespace {
@@ -18,6 +18,10 @@ Eigen::RowVectorXf cosine(int64_t index, int64_t size) {
 }
 
 }  // namespace
+
+double FeatureSpec::attribute_weight() const {
+  return kOffset / std::sqrt(static_cast<double>(std::max<int64_t>(1, attributes)));
+}
 
 CosineBasis::CosineBasis(const FeatureSpec& spec) : sample_(spec.sample), weights_(spec.frequencies) {
   const auto [H, W, C] = sample_;
@@ -68,6 +72,50 @@ CosineBasis::Matrix CosineBasis::reconstruct(const Eigen::VectorXf& z) const {
   Matrix x = linalg::matmul_f32(vertical_.transpose(), partial);
   x.rowwise() += origin_;
   return x;
+}
+
+FourierBasis::FourierBasis(const FeatureSpec& spec) : frequencies(spec.frequencies, spec.sample.size()) {
+  // The length scale of Harder et al. for MNIST, in proportion to the distance between samples. Points can have
+  // structure at much smaller scales, so their kernel is a sum over several octaves.
+  const double length = 0.73 * std::sqrt(static_cast<double>(spec.sample.size()));
+  const int64_t octaves = spec.sample.flat() ? 6 : 1;
+  HostRandom random(spec.seed, RandomStream::kAlgorithm, kServerRandomId);
+  for (int64_t f = 0; f < spec.frequencies; ++f)
+    for (float& value : frequencies.row(f))
+      value = static_cast<float>(std::ldexp(random.normal() / length, static_cast<int>(f % octaves)));
+}
+
+linalg::RowMatrixXf FourierBasis::project(const linalg::RowsView& samples) const {
+  const linalg::RowMatrixXf phases = linalg::matmul_nt_f32(samples, frequencies);
+  linalg::RowMatrixXf phi(phases.rows(), 2 * phases.cols());
+  phi << phases.array().cos(), phases.array().sin();
+  return phi / std::sqrt(static_cast<float>(phases.cols()));
+}
+
+Embedding::Embedding(const FeatureSpec& spec) : spec_(spec) {
+  if (spec.is_fourier)
+    fourier_.emplace(spec);
+  else
+    cosines_.emplace(spec);
+}
+
+void Embedding::embed(std::span<const float> x, std::span<const float> attributes, std::span<double> features) const {
+  using Eigen::VectorXd;
+  features[0] = 1;
+  if (fourier_) {
+    Eigen::RowVectorXd::Map(&features[1], 2 * spec_.frequencies) =
+        fourier_->project(linalg::RowMatrixXf::Map(x.data(), 1, std::ssize(x))).cast<double>();
+    return;
+  }
+  Eigen::Map<VectorXd> u(&features[1], spec_.dimension());
+  u << FeatureSpec::kOffset, cosines_->project(x).cast<double>(),
+      spec_.attribute_weight() * Eigen::VectorXf::Map(attributes.data(), spec_.attributes).cast<double>();
+  u.normalize();
+  // The off-diagonal entries of the triangle stand for two, so they are multiplied by sqrt(2).
+  for (int64_t i = 0, at = 1 + u.size(); i < u.size(); at += ++i) {
+    VectorXd::Map(&features[at], i) = std::numbers::sqrt2 * u[i] * u.head(i);
+    features[at + i] = u[i] * u[i];
+  }
 }
 
 }  // namespace agon

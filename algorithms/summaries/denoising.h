@@ -7,7 +7,7 @@
 #include <cmath>
 #include <vector>
 
-#include "algorithms/mean_embedding/cosine_basis.h"
+#include "algorithms/privacy/features.h"
 
 namespace agon {
 

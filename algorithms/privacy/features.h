@@ -1,10 +1,12 @@
+// The features of one sample, whose sums make up a summary. They depend on that sample and on public settings alone.
 #pragma once
 
-#include <Eigen/Core>
+#include <optional>
 #include <span>
 #include <vector>
 
-#include "algorithms/mean_embedding/features.h"
+#include "algorithms/linalg/linalg.h"
+#include "algorithms/privacy/request.h"
 
 namespace agon {
 
@@ -12,7 +14,7 @@ namespace agon {
 /// transform also runs across the channels of the image, but not across those of its mask.
 class CosineBasis {
  public:
-  using Matrix = Eigen::Matrix<float, Eigen::Dynamic, Eigen::Dynamic, Eigen::RowMajor>;
+  using Matrix = linalg::RowMatrixXf;
   /// Describes one basis function.
   struct Wave {
     int64_t i, j, c;   ///< indices along the height, the width and the channels
@@ -38,6 +40,34 @@ class CosineBasis {
   Matrix horizontal_;          // [K, W C]
   Eigen::VectorXf weights_;    // [K]
   Eigen::RowVectorXf origin_;  // [W C]
+};
+
+/// Computes random Fourier features of a Gaussian kernel (Rahimi & Recht 2007).
+struct FourierBasis {
+  /// Draws the frequencies from `spec.seed`.
+  explicit FourierBasis(const FeatureSpec& spec);
+  /// Maps samples [B, H W C] to their features [B, 2 K], the cosines and then the sines.
+  linalg::RowMatrixXf project(const linalg::RowsView& samples) const;
+
+  linalg::RowMatrixXf frequencies;  ///< [K, H W C]
+};
+
+/// Maps samples to the features that a FeatureSpec describes.
+class Embedding {
+ public:
+  /// Computes the basis.
+  explicit Embedding(const FeatureSpec& spec);
+
+  /// Computes the features of one sample, in blocks of unit L2 norm: a 1, and then either the Fourier features, or the
+  /// unit vector u along a constant, the DCT coefficients and the attributes, and the lower triangle of u u^T.
+  /// Thread-safe.
+  ///   x [H, W, C] in [-1, 1]   attributes [A], normalized   features [FeatureSpec::size()]
+  void embed(std::span<const float> x, std::span<const float> attributes, std::span<double> features) const;
+
+ private:
+  const FeatureSpec spec_;
+  std::optional<CosineBasis> cosines_;
+  std::optional<FourierBasis> fourier_;
 };
 
 }  // namespace agon

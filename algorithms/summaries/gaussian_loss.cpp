@@ -4,7 +4,8 @@
 #include <optional>
 
 #include "algorithms/linalg/linalg.h"
-#include "algorithms/mean_embedding/denoising.h"
+#include "algorithms/summaries/denoising.h"
+#include "algorithms/summaries/summary_loss.h"
 #include "engine/random.h"
 
 namespace agon {
@@ -13,9 +14,9 @@ namespace {
 using Eigen::MatrixXd, Eigen::VectorXd, Eigen::VectorXf;
 using linalg::matmul, linalg::matmul_tn;
 
-constexpr double kOffset = 0.12;  // the constant in u: about half the norm of the coefficients of an image
+constexpr double kOffset = FeatureSpec::kOffset;
 
-/// Returns the symmetric matrix [size, size] whose lower triangle embed() has written to `values`.
+/// Returns the symmetric matrix [size, size] whose lower triangle Embedding::embed() has written to `values`.
 MatrixXd from_triangle(const double* values, int64_t size) {
   MatrixXd matrix(size, size);
   for (int64_t i = 0; i < size; ++i)
@@ -31,31 +32,18 @@ void keep_variance(MatrixXd& axes, double variance) {
   }
 }
 
-class QuadraticFeatures final : public FeatureMap {
+class GaussianLoss final : public SummaryLoss {
  public:
-  QuadraticFeatures(const FeatureSpec& spec, int64_t latents, bool ends_in_tanh)
+  GaussianLoss(const FeatureSpec& spec, int64_t latents, bool ends_in_tanh)
       : spec_(spec),
         K_(spec.frequencies),
         A_(spec.attributes),
-        dimension_(1 + K_ + A_),
+        dimension_(spec.dimension()),
         rank_(std::min(K_, latents)),
         ends_in_tanh_(ends_in_tanh) {}
 
-  int64_t size() const override { return dimension_ + triangle(); }
-  double embed_flops() const override { return transform_flops() + 4 * static_cast<double>(size()); }
+  double embed_flops() const override { return transform_flops() + 4 * static_cast<double>(spec_.size() - 1); }
   double loss_flops() const override { return transform_flops() + 2 * static_cast<double>(K_ * (rank_ + A_)); }
-
-  /// The off-diagonal entries of the triangle stand for two, so they are multiplied by sqrt(2).
-  void embed(std::span<const float> x, std::span<const float> attributes, std::span<double> features) override {
-    Eigen::Map<VectorXd> u(features.data(), dimension_);
-    u << kOffset, basis().project(x).cast<double>(),
-        attribute_weight() * VectorXf::Map(attributes.data(), A_).cast<double>();
-    u.normalize();
-    for (int64_t i = 0, at = dimension_; i < dimension_; at += ++i) {
-      VectorXd::Map(&features[at], i) = std::numbers::sqrt2 * u[i] * u.head(i);
-      features[at + i] = u[i] * u[i];
-    }
-  }
 
   void set_target(const std::map<std::string, FeatureMeans>& statistics) override {
     const FeatureMeans &first = statistics.at("mean"), &pooled = statistics.at("pooled_second_moment");
@@ -73,7 +61,7 @@ class QuadraticFeatures final : public FeatureMap {
     double variance = std::pow(pooled.errors.front(), 2);
     if (by_class != statistics.end() && variance > 0) {
       const FeatureMeans& second = by_class->second;
-      const VectorXd sum = matmul(MatrixXd::Map(second.means.data(), triangle(), classes), shares);
+      const VectorXd sum = matmul(MatrixXd::Map(second.means.data(), spec_.triangle(), classes), shares);
       const double other = shares.cwiseProduct(VectorXd::Map(second.errors.data(), classes)).squaredNorm();
       within += variance / (variance + other) * (from_triangle(sum.data(), dimension_) - within);
       variance *= other / (variance + other);
@@ -107,8 +95,8 @@ class QuadraticFeatures final : public FeatureMap {
     for (int64_t y = 0; y < classes; ++y) {
       MatrixXd axes = common_axes;
       if (by_class != statistics.end()) {
-        const MatrixXd own =
-            from_triangle(&by_class->second.means[y * triangle()], dimension_) - matmul_tn(means.row(y), means.row(y));
+        const MatrixXd own = from_triangle(&by_class->second.means[y * spec_.triangle()], dimension_) -
+                             matmul_tn(means.row(y), means.row(y));
         const MatrixXd covariance =
             denoiser.denoise(own.block(1, 1, K_, K_), by_class->second.errors[y] / std::numbers::sqrt2);
         axes = principal_axes(covariance - explained, rank_,
@@ -121,14 +109,14 @@ class QuadraticFeatures final : public FeatureMap {
       // The constant entry tells by how much the normalization has scaled the samples of the class.
       const double trust = 1 / (1 + std::pow(errors[y] / (0.1 * common_offset + 1e-9), 2));
       const double scale = kOffset / std::max({std::lerp(common_offset, means(y, 0), trust), 2 * errors[y], 1e-9});
-      const VectorXd attributes = scale / attribute_weight() * means.row(y).tail(A_).transpose();
-      Gaussian& gaussian = gaussians_.emplace_back(
-          Gaussian{(scale * means.row(y).segment(1, K_).transpose() - attribute_weight() * matmul(slopes, attributes))
-                       .cast<float>(),
-                   (scale * axes).cast<float>(), (attribute_weight() * slopes).cast<float>()});
+      const VectorXd attributes = scale / spec_.attribute_weight() * means.row(y).tail(A_).transpose();
+      Gaussian& gaussian = gaussians_.emplace_back(Gaussian{
+          (scale * means.row(y).segment(1, K_).transpose() - spec_.attribute_weight() * matmul(slopes, attributes))
+              .cast<float>(),
+          (scale * axes).cast<float>(), (spec_.attribute_weight() * slopes).cast<float>()});
       calibrate_masks(gaussian, (scale * means.row(y).segment(1, K_).transpose()).cast<float>(), scale * errors[y]);
       if (A_ == 0) continue;
-      const VectorXd deviations = scale / attribute_weight() * attribute_variances.cwiseSqrt();
+      const VectorXd deviations = scale / spec_.attribute_weight() * attribute_variances.cwiseSqrt();
       components_.push_back({static_cast<int32_t>(y),
                              first.counts[y],
                              {attributes.begin(), attributes.end()},
@@ -177,8 +165,6 @@ class QuadraticFeatures final : public FeatureMap {
   };
 
   bool is_image() const { return std::min(spec_.sample.height, spec_.sample.width) >= 8; }
-  int64_t triangle() const { return dimension_ * (dimension_ + 1) / 2; }
-  double attribute_weight() const { return kOffset / std::sqrt(static_cast<double>(std::max<int64_t>(1, A_))); }
 
   /// Returns the basis, computed on first use because a dry run does not need it.
   const CosineBasis& basis() { return basis_ ? *basis_ : basis_.emplace(spec_); }
@@ -239,8 +225,8 @@ std::vector<float> mean_image(const FeatureSpec& spec, std::span<const float> su
   return {image.data(), image.data() + image.size()};
 }
 
-std::unique_ptr<FeatureMap> quadratic_features(const FeatureSpec& spec, int64_t latents, bool ends_in_tanh) {
-  return std::make_unique<QuadraticFeatures>(spec, latents, ends_in_tanh);
+std::unique_ptr<SummaryLoss> gaussian_loss(const FeatureSpec& spec, int64_t latents, bool ends_in_tanh) {
+  return std::make_unique<GaussianLoss>(spec, latents, ends_in_tanh);
 }
 
 }  // namespace agon

@@ -6,46 +6,46 @@
 #include <string>
 #include <vector>
 
-#include "algorithms/mean_embedding/features.h"
-#include "datasets/sites.h"
+#include "algorithms/privacy/request.h"
 
 namespace agon {
 
 /// Lays out a summary as a list of statistics, each a sum of one block of features over all records.
 ///
 /// A record's features in a block have at most the norm sqrt(share), and the shares add up to 1. One record therefore
-/// changes the whole summary by at most 1 in the L2 norm, and a share is the part of the budget that a statistic gets.
+/// changes all sums together by at most 1 in the L2 norm, and a share is the part of the budget that a statistic gets.
 struct SummaryLayout {
+  /// Limits size(), so that a file has less than 20 MB.
+  static constexpr int64_t kMaxValues = 2'400'000;
+
   /// Describes one statistic.
   struct Statistic {
     std::string name;
-    int64_t feature;  ///< where its block begins among a 1 and the features of all FeatureMaps
+    int64_t feature;  ///< where its block begins among the features of a sample
     int64_t rows;     ///< one for each class, or 1 if all classes are pooled
     int64_t size;     ///< of a row
     double share;
-    bool is_signed;     ///< two records' blocks can have a negative inner product
-    int64_t first = 0;  ///< where it begins in the summary
+    int64_t first;  ///< where it begins in the summary
+
+    /// Returns where the row for the class `label` begins in the summary.
+    int64_t row_of(int64_t label) const { return first + (rows > 1 ? label : 0) * size; }
   };
 
   /// Lays out the features of `spec` for `classes` >= 1. `detail`, from 0 to 1, moves the budget from the class means
-  /// to the class covariances. Throws Error(kUsage) if the summary would be too large.
+  /// to the class covariances, and changes nothing but the shares.
   SummaryLayout(const FeatureSpec& spec, int64_t classes, double detail);
-  /// Returns the detail that suits `records` at all sites together, if the sum of their summaries has the `noise`.
-  static double detail_for(double records, int64_t classes, double noise);
 
   /// Returns the number of values.
   int64_t size() const { return statistics.back().first + statistics.back().rows * statistics.back().size; }
-  /// Returns GaussianMechanism::replace_sensitivity.
-  double replace_sensitivity() const;
-  /// Returns by which factor `values` [size()] exceed what `records` and noise with the standard deviation `noise` can
-  /// explain. For an honest summary, that is above 1 with a probability of less than 1e-10.
-  double excess(std::span<const float> values, double records, double noise) const;
 
   std::vector<Statistic> statistics;  ///< the first is "counts"
 };
 
-/// Holds a summary of one site's data, or the sum of those of several.
+/// Holds a summary of one site's data, or the sum of those of several. Only `records` and the sums depend on the data.
 struct DataSummary {
+  /// Gives the part of the budget that pays for `records`. The sums get the rest.
+  static constexpr double kCountShare = 0.01;
+
   /// Describes a site's part in secure aggregation; see secure_aggregation.h.
   struct Aggregation {
     std::vector<std::string> sites;         ///< names of all participants; empty without secure aggregation
@@ -53,16 +53,12 @@ struct DataSummary {
     int64_t honest = 0;                     ///< how many of the others this site takes to be honest
   };
 
-  DatasetMetadata site;  ///< with one worker, whose counts are evenly spread
-  std::string source;    ///< is equal in all summaries of one site
-  std::string request;   ///< algorithm.request
-  FeatureSpec features;
-  std::string backbone;  ///< name of the model in `features`
-  double detail = 0;     ///< see SummaryLayout
-  /// Gives the noise multiplier of the guarantee, which in secure aggregation includes honest sites' noise; 0 for none.
-  double noise_multiplier = 0;
-  double delta = 0;
+  Request request;
+  std::string site;    ///< its name
+  std::string source;  ///< is equal in all summaries of one site
   Aggregation aggregation;
+  int64_t records = 1;           ///< their number with noise, but at least 1
+  double detail = 0;             ///< see SummaryLayout; follows from the request and `records`
   std::vector<float> values;     ///< [layout().size()]; empty in secure aggregation
   std::vector<uint64_t> masked;  ///< in their place: multiples of step(), plus the masks, modulo 2^64
   std::string certificate;       ///< PEM; empty if the summary is not signed
@@ -71,19 +67,21 @@ struct DataSummary {
   // Set by the server, and not stored.
   double noise = 0;   ///< standard deviation of the noise in `values`
   double weight = 1;  ///< in the sum of all summaries
-  int64_t worker = 0;
 
   /// Returns the layout of the values.
-  SummaryLayout layout() const { return {features, std::max<int64_t>(1, std::ssize(site.classes)), detail}; }
-  /// Returns the number of records: of groups, or else of samples.
-  int64_t records() const;
-  /// Returns "group" or "image".
-  std::string unit() const { return site.groups.at(0) > 0 ? "group" : "image"; }
-  /// Returns the fraction of the variance of the noise that this site has added.
+  SummaryLayout layout() const { return {request.features, request.classes(), detail}; }
+  /// Returns the standard deviation of the noise in `records`.
+  double count_noise() const { return request.noise_multiplier / std::sqrt(kCountShare); }
+  /// Returns the standard deviation of the noise in each sum, with that of the sites that are taken to be honest.
+  double sum_noise() const { return request.noise_multiplier / std::sqrt(1 - kCountShare); }
+  /// Returns the fraction of the variance of that noise that this site adds. Each of N sites adds at least 1 / N, and
+  /// the others count on no more, so sites need not agree on Aggregation::honest.
   double own_variance() const;
+  /// Returns the noise multiplier of the guarantee that holds if all other sites collude.
+  double own_noise_multiplier() const { return request.noise_multiplier * std::sqrt(own_variance()); }
   /// Returns the unit of `masked`.
   double step() const;
-  /// Returns the SHA-256 of all that the participants of one secure aggregation must agree on.
+  /// Returns the SHA-256 of the whole request and of all participants, on which the masks depend.
   std::string session() const;
   /// Returns the SHA-256 of all that is stored, except the signature.
   std::string digest() const;
@@ -96,10 +94,10 @@ struct DataSummary {
   static DataSummary load(const std::string& path);
 };
 
-/// Returns DataSummary::source for a site that goes by `name`.
-std::string summary_source(const std::string& name);
+/// Returns the SHA-256 of a JSON value, as 64 hexadecimal digits.
+std::string sha256_of_json(const nlohmann::json& value);
 
-/// Returns the file name for the summary of `worker`: that of its site, with a number if that has several.
-std::string summary_file_name(const Sites& sites, int64_t worker);
+/// Throws Error(kUsage) unless `name` is fit for messages and file names.
+void check_site_name(const std::string& name);
 
 }  // namespace agon

@@ -1,4 +1,4 @@
-#include "algorithms/mean_embedding/denoising.h"
+#include "algorithms/summaries/denoising.h"
 
 #include <algorithm>
 #include <array>
