@@ -7,6 +7,7 @@ import fcntl
 import hashlib
 import json
 import os
+import pty
 import random
 import shlex
 import shutil
@@ -14,6 +15,7 @@ import struct
 import subprocess
 import sys
 import tempfile
+import time
 import unittest
 from pathlib import Path
 
@@ -28,7 +30,10 @@ except ImportError:
     sys.exit(77)
 
 DTYPES = {"F32": np.float32, "U64": np.uint64, "U8": np.uint8, "I32": np.int32, "I64": np.int64}
-REQUEST = 'privacy.epsilon = 2\nalgorithm.frequencies = 12\ndata.classes = "0,1"\nalgorithm.expected_records = 1200\n'
+REQUEST = """privacy = {epsilon = 2, unit = "image"}
+algorithm = {frequencies = 12, expected_records = 1200}
+data = {size = "8", channels = 1, classes = "0,1"}
+"""
 FAST = "--set run.threads=1 --iterations"
 
 
@@ -54,6 +59,14 @@ def sha256(data):
     return hashlib.sha256(data).hexdigest()
 
 
+def json_hash(value):
+    return sha256(json.dumps(value, separators=(",", ":"), sort_keys=True).encode())
+
+
+def described(path):
+    return json.loads(read(path)[1]["summary"])
+
+
 def forge(source, path, change, key=None):
     """Copies a summary after change(tensors, description), as an attacker would: without stale checksums, and signed with `key`."""
     tensors, metadata = read(source)
@@ -67,7 +80,7 @@ def forge(source, path, change, key=None):
         body += tensor.tobytes()
     if key:
         plain, masked = (b"", body) if "aggregation" in description else (body, b"")
-        digest = sha256((json.dumps(description, separators=(",", ":"), sort_keys=True) + sha256(plain) + sha256(masked)).encode())
+        digest = json_hash([description, sha256(plain), sha256(masked)])
         header["__metadata__"]["signature"] = subprocess.check_output(["openssl", "dgst", "-sha256", "-sign", key], input=digest.encode()).hex()
     text = json.dumps(header).encode()
     Path(path).write_bytes(struct.pack("<Q", len(text)) + text + body)
@@ -85,8 +98,8 @@ def write_site(name, seed, count=400, **more):
     np.savez(name, **{"images": images.astype(np.uint8), "labels": labels, **more})
 
 
-def summarize(site, flags="", request="request.toml", code=0, out=None):
-    return agon(f"summarize {request} --data {site}.npz --max-epsilon 3 --out {out or site}.safetensors --json {flags}", code)
+def summarize(site, flags="", request="request.toml", code=0, out=None, ledger=None):
+    return agon(f"summarize {request} --data {site}.npz --max-epsilon 3 --ledger {ledger or site} --out {out or site}.safetensors --json {flags}", code)
 
 
 def sample(run, count=200):
@@ -124,7 +137,6 @@ class FilesTest(Case):
         self.assertTrue(json.loads(summarize("a").stdout)["repeated"])
         self.assertEqual(Path("a.safetensors").read_bytes(), first)
         self.assertIn("above --max-epsilon 3", summarize("a", "--set privacy.epsilon=2.5", code=2).stderr)
-        self.assertAlmostEqual(json.loads(summarize("a", request="", out="rest").stdout)["ledger"]["epsilon"], 3, delta=0.01)
         for site in "abc":
             os.remove(site + ".npz")
 
@@ -136,8 +148,8 @@ class FilesTest(Case):
         agon(f"train --summaries two/summaries c.safetensors --out late {FAST} 200")
         self.assert_learned("late")
         provenance = json.loads(read("late/generator.safetensors")[1]["provenance"])
-        self.assertEqual((provenance["sites"], provenance["privacy"]["unit"]), (3, "image"))
-        self.assertAlmostEqual(provenance["privacy"]["epsilon"], 2, delta=0.01)
+        self.assertEqual(provenance["privacy"], {"epsilon": 2, "delta": 1e-5, "unit": "image"})
+        self.assertIn("reads no data", agon("train --summaries c.safetensors --data strokes --out scored", 2).stderr)
 
     def test_refuses_bad_files_by_name_and_uses_the_others(self):
         for site in "abc":
@@ -145,18 +157,16 @@ class FilesTest(Case):
         Path("truncated.safetensors").write_bytes(Path("c.safetensors").read_bytes()[:-9])
         Path("flipped.safetensors").write_bytes(Path("c.safetensors").read_bytes()[:-2] + b"ab")
         shutil.copy("a.safetensors", "copy.safetensors")
-        forge("a.safetensors", "renamed.safetensors", lambda _, about: (about["site"].update(site="z"), about.update(source="z")))
+        forge("a.safetensors", "renamed.safetensors", lambda _, about: about.update(site="z", source="z"))
         forge("c.safetensors", "nan.safetensors", lambda tensors, _: tensors["mean"].fill(np.nan))
         forge("c.safetensors", "large.safetensors", lambda tensors, _: tensors["mean"].__imul__(30))
-        forge("c.safetensors", "backbone.safetensors", lambda tensors, about: (
-            about["features"].update(backbone_sha256="0" * 64, backbone_features=1), about.update(backbone="../model"),
-            tensors.update(backbone_features=np.zeros((2, 1), np.float32), backbone_squares=np.zeros((2, 1), np.float32))))
+        forge("c.safetensors", "huge.safetensors", lambda _, about: about["request"].update({"data.size": "4096"}))
         for seed, (name, flags) in enumerate({"classes": "--classes 0,1,2", "size": "--size 4", "study": "--set algorithm.request=other"}.items()):
             write_site(name, 10 + seed)
             summarize(name, flags)
         agon("data convert c.npz dataset.safetensors")
         reasons = {"truncated": "", "flipped": "checksum", "copy": "second summary", "renamed": "second summary", "nan": "finite",
-                   "large": "forged", "backbone": "backbone", "classes": 'got "2"', "size": "4x4x1", "study": '"other"',
+                   "large": "forged", "huge": "at most", "classes": 'got "2"', "size": "4x4x1", "study": '"other"',
                    "dataset": "agon summarize", "missing": ""}
         log = agon(f"train --summaries {' '.join(name + '.safetensors' for name in ['a', 'b', *reasons])} --out run {FAST} 5").stderr
         for name, reason in reasons.items():
@@ -168,28 +178,14 @@ class FilesTest(Case):
     def test_one_file_cannot_displace_the_others(self):
         for site in "abc":
             summarize(site)
-        summarize("a", "--size 4 --ledger other", out="small")
-        forge("c.safetensors", "floats.safetensors", lambda _, about: about["site"].update(points=True))
-        forge("c.safetensors", "many.safetensors", lambda _, about: about["site"].update(workers=[[60000, 60000]]))
-        forge("c.safetensors", "delta.safetensors", lambda _, about: (about["site"].update(workers=[[10**6, 10**6]]),
-                                                                      about["privacy"].update(delta=1e-100)))
-        files = "floats small small small many delta a b".split()
+        summarize("a", "--size 4", ledger="other", out="small")
+        forge("c.safetensors", "many.safetensors", lambda tensors, about: (
+            about.update(records=10**9), about["request"].update({"privacy.delta": 1e-30}), [one.__imul__(-10**6) for one in tensors.values()]))
+        files = "small small small many a b".split()
         log = agon(f"train --summaries {' '.join(name + '.safetensors' for name in files)} --out run {FAST} 1").stderr
-        self.assertEqual([line.split()[3] for line in log.splitlines() if "refused" in line],
-                         [name + ".safetensors:" for name in "many floats small small small".split()])
-        privacy = json.loads(read("run/generator.safetensors")[1]["provenance"])["privacy"]
-        self.assertTrue(2 < privacy["epsilon"] < 3 and 1e-9 < privacy["delta"] < 0.5e-6, privacy)
-
-    def test_whether_a_repeat_is_free_tells_nothing_about_the_data(self):
-        np.savez("deep.npz", images=np.full((400, 1, 8, 8), 1000, np.uint16), labels=np.arange(400) % 2)
-        results = [json.loads(summarize("deep", f"--set privacy.epsilon=1 --set data.window={window}").stdout)["repeated"]
-                   for window in ("5000:5001", "4000:4001", "5000:5001")]  # All make all images black.
-        self.assertEqual(results, [False, False, True])
-
-    def test_pays_for_no_file_that_a_server_would_refuse(self):
-        for assignment in "algorithm.request=" + "x" * 300, "privacy.delta=1e-200":
-            self.assertIn("nothing has been spent", summarize("a", f"--allow-hopeless --set {assignment}", code=2).stderr)
-        self.assertAlmostEqual(json.loads(summarize("a").stdout)["ledger"]["epsilon"], 2, delta=0.01)
+        self.assertEqual([line.split()[3] for line in log.splitlines() if "refused" in line], 3 * ["small.safetensors:"])
+        self.assertRegex(log, "summary of c is much larger .* weight [0-9.]+e-06")
+        self.assertEqual(result_of("run")["privacy"], {"epsilon": 2, "delta": 1e-5, "unit": "image"})
 
     def test_survives_any_description(self):
         """Replaces one value of the metadata at a time. The file is then refused or used, but the run always ends well."""
@@ -214,22 +210,32 @@ class FilesTest(Case):
             forge("b.safetensors", "fuzzed.safetensors", change)
             agon(f"train --summaries a.safetensors fuzzed.safetensors --out run{index} {FAST} 1")
 
-    def test_a_request_names_no_file(self):
-        for line in 'data.labels = "/etc/passwd:root"', 'run.plugins = ["x.so"]', 'algorithm.backbone = "/tmp"', "privacy.noise_multiplier = 0.01":
+    def test_a_request_names_no_file_and_no_column(self):
+        for line in 'data.labels = "/etc/passwd:root"', 'run.plugins = ["x.so"]', 'data.attributes = "hiv"', 'extends = "auto"':
             Path("hostile.toml").write_text(line)
             self.assertIn(line.split()[0], summarize("a", request="hostile.toml", code=2).stderr)
         self.assertFalse(os.path.exists("state"))
 
+    def test_a_request_cannot_claim_much_memory_or_a_file_that_no_server_reads(self):
+        many = ",".join(map(str, range(1000)))
+        for flags in ("--size 513", "--size 512 --set data.channels=0 --depth 1024", f"--classes {many} --set algorithm.frequencies=2000 --size 64",
+                      "--size 512 --set algorithm.features=fourier --set algorithm.frequencies=2000", "--set algorithm.request=" + "x" * 300):
+            self.assertRegex(summarize("a", flags, code=2).stderr, "expected (at most|printable)")
+        self.assertAlmostEqual(json.loads(summarize("a").stdout)["ledger"]["epsilon"], 2, delta=0.01)
+
     def test_links_no_network_library_and_cannot_open_a_socket(self):
         self.assertNotRegex(subprocess.check_output(["ldd", BUILD / "bin/agon"], text=True), "libssl|grpc|curl|libmpi")
         summarize("a")
-        # The process waits for the ledger's lock, by when it has opened the data.
-        with open("state/agon/ledger/summaries/.lock") as lock:
+        # The process waits for the ledger's lock, before it opens the data.
+        with open("state/agon/ledgers/a/.lock") as lock:
             fcntl.flock(lock, fcntl.LOCK_EX)
             child = subprocess.Popen([BUILD / "bin/agon", *"summarize request.toml --data b.npz --max-epsilon 3 --out b.safetensors".split(),
-                                      "--ledger", "state/agon/ledger"], stderr=subprocess.PIPE, text=True)
+                                      "--ledger", "state/agon/ledgers/a"], stderr=subprocess.PIPE, text=True)
             self.addCleanup(child.kill)
-            self.assertIn("summarizing", next(line for line in child.stderr if "summarizing" in line or "seccomp" in line))
+            deadline = time.monotonic() + 100
+            while not any(link.resolve().name == ".lock" for link in Path(f"/proc/{child.pid}/fd").iterdir()):
+                self.assertLess(time.monotonic(), deadline)
+                time.sleep(0.05)
             self.assertRegex(Path(f"/proc/{child.pid}/status").read_text(), r"Seccomp:\s*2")
         child.communicate(timeout=300)
 
@@ -237,7 +243,7 @@ class FilesTest(Case):
         generator = np.random.default_rng(0)
         images = generator.normal(128, 25, (2000, 1, 1, 1)) + generator.normal(0, 2, (2000, 1, 8, 8))
         np.savez("d.npz", images=images.clip(0, 255).astype(np.uint8), labels=np.arange(2000) % 2)
-        agon("summarize --data d.npz --max-epsilon 500 --out d.safetensors")
+        agon("summarize request.toml --data d.npz --max-epsilon 500 --set privacy.epsilon=500 --set algorithm.frequencies=0 --out d.safetensors")
         agon(f"train --summaries d.safetensors --out run {FAST} 500")
         samples = sample("run")["images"].reshape(-1, 64)
         self.assertAlmostEqual(samples.mean(1).std(), 25, delta=5)
@@ -251,9 +257,9 @@ class FilesTest(Case):
             mask[y:y + 4, x:x + 4] = 1
         images = 40 + 100 * masks + 80 * bright[:, None, None]
         np.savez("d.npz", images=images[:, None].astype(np.uint8), masks=masks, labels=np.zeros(3000, int), age=ages, bright=bright * 1)
-        flags = "--attributes age,bright --mask-classes 0,1 --classes 0 --set algorithm.frequencies=64"
-        self.assertIn("privacy.attribute_ranges", summarize("d", flags, request="", code=3).stderr)
-        summarize("d", flags + " --set privacy.attribute_ranges=age=0:100", request="")
+        flags = "--attributes age,bright --mask-classes 0,1 --classes 0 --size 16 --set algorithm.frequencies=64 --set privacy.epsilon=3"
+        self.assertIn("privacy.attribute_ranges", summarize("d", flags + " --check").stderr)
+        summarize("d", flags + " --set privacy.attribute_ranges=age=0:100")
         agon(f"train --summaries d.safetensors --out run {FAST} 300")
         samples = sample("run", 400)
         age, is_bright = samples["attributes"].T
@@ -266,41 +272,110 @@ class FilesTest(Case):
         self.assertGreater(image[mask].mean() - image[~mask].mean(), 30)
 
 
-class UnitTest(Case):
-    def test_groups_are_the_unit_where_they_are_known(self):
-        write_site("p", 5, 600, groups=np.arange(600) // 60)
-        self.assertRegex(summarize("p", "--set algorithm.expected_records=0", code=2).stderr, "10 groups .* too few.*No privacy budget")
-        result = json.loads(summarize("p").stdout)
-        self.assertEqual((result["records"], result["privacy"]["unit"]), (10, "group"))
-        self.assertNotIn("600", json.dumps(json.loads(read("p.safetensors")[1]["summary"])["site"]), "the number of images is private")
-        self.assertEqual([entry["unit"] for path in Path("state/agon/ledger").glob("*.json") for entry in json.loads(path.read_text())["releases"]],
-                         ["group"])
-        self.assertIn("has 60 images, the bound is 579", summarize("p", "--unit image --ledger other").stderr)
-        for index, (flags, unit) in enumerate([("", "group"), ("privacy.unit=image", "image"), ("algorithm.name=md-gan", "group"),
-                                               ("algorithm.name=md-gan privacy.unit=image", "image")]):
-            log = agon(f"train --data p.npz --classes 0,1 --out run{index} {FAST} 3 --set privacy.epsilon=1 {flags}").stderr
-            self.assertEqual(json.loads(read(f"run{index}/generator.safetensors")[1]["provenance"])["privacy"]["unit"], unit)
-            self.assertEqual("which has 60 images" in log, unit == "image")
-        agon("audit run0 --data p.npz --samples 100 --steps 10 --out audit.html")
-        self.assertIn("for each group", Path("audit.html").read_text())
-        self.assertIn("--group-column", agon("train --data a.npz --set privacy.epsilon=1 privacy.unit=group --out none", 2).stderr)
+class PrivateRunTest(Case):
+    def test_summarizes_once_and_never_opens_the_data_again(self):
+        train = f"train request.toml --data a.npz --out run {FAST} 200 --set generator.schedule=constant"
+        self.assertIn("a has 400 records", agon(train).stderr)
+        os.remove("a.npz")
+        agon("train --resume --out run --iterations 210")
+        agon(f"train request.toml --summaries run/summaries --out again {FAST} 210 --set generator.schedule=constant")
+        self.assertEqual(result_of("run")["weights_hash"], result_of("again")["weights_hash"])
+        self.assertEqual(result_of("run")["privacy"], {"epsilon": 2, "delta": 1e-5, "unit": "image"})
+        self.assert_learned(sorted(Path("run/checkpoints").glob("iteration-*"))[-1])
+        write_site("a", 0)
+        shutil.rmtree("run/summaries")
+        self.assertIn("would spend epsilon again", agon("train --resume --out run --iterations 220", 3).stderr)
 
-    def test_one_patient_cannot_change_what_is_sent_without_noise(self):
-        groups = np.arange(400) // 20
+    def test_each_site_is_summarized_alone(self):
+        os.mkdir("sites")
+        for site in "abc":
+            shutil.move(site + ".npz", "sites")
+        agon(f"train request.toml --set data.sites=sites --out run {FAST} 200")
+        self.assertEqual([described(path)["site"] for path in sorted(Path("run/summaries").iterdir())], list("abc"))
+        self.assert_learned("run")
+
+    def test_needs_dp_merf(self):
+        for flags in "md-gan-strokes-mlp", "--set algorithm.name=fl-gan":
+            self.assertIn("trains dp-merf", agon(f"train {flags} --data strokes --set privacy.epsilon=1 --out run", 2).stderr)
+        self.assertEqual(json.loads(agon("plan --data strokes --set privacy.epsilon=1 --json").stdout)["privacy"]["epsilon"], 1)
+
+    def test_an_error_for_a_missing_flag_prints_a_command_that_works(self):
+        write_site("p", 5, groups=np.arange(400) // 20)
+        np.savez("deep.npz", images=np.arange(400 * 64, dtype=np.uint16).reshape(400, 8, 8))
+        for command, unit in ((f"train --data p.npz --set privacy.epsilon=1 --out run {FAST} 1", "group"),
+                              ("summarize --data deep.npz --max-epsilon 1 --out s.safetensors", "image")):
+            program, suggested = agon(command + " --json", 2).stderr.splitlines()[-1].split(None, 1)
+            self.assertEqual(Path(program), BUILD / "bin/agon")
+            self.assertEqual(json.loads(agon(suggested).stdout)["privacy"]["unit"], unit)
+
+
+class BudgetTest(Case):
+    def test_epsilon_is_always_explicit(self):
+        """The rest of a budget once depended on the size of the largest patient, and the noise revealed it."""
+        Path("request.toml").write_text(REQUEST.replace("epsilon = 2, ", ""))
+        self.assertIn("--set privacy.epsilon=3", summarize("a", code=2).stderr)
+
+    def test_a_ledger_is_one_budget_whatever_the_files(self):
+        summarize("a", ledger="study")
+        os.rename("a.npz", "renamed.npz")
+        summarize("renamed", "--size 4", ledger="study")
+        self.assertIn("above --max-epsilon 3", summarize("b", "--size 6", ledger="study", code=2).stderr)
+        agon("summarize request.toml --data b.npz --max-epsilon 2 --out b.safetensors")
+        self.assertIn("ledgers/default has spent", agon("summarize request.toml --data c.npz --max-epsilon 2 --out c.safetensors", 2).stderr)
+
+    def test_a_request_cannot_lower_the_unit(self):
+        write_site("p", 5, 600, groups=np.arange(600) // 60)
+        self.assertIn("epsilon protects single images", summarize("p", ledger="images").stderr)
+        self.assertIn("counts epsilon per image", summarize("p", "--group-column groups", ledger="images", code=2).stderr)
+        result = json.loads(summarize("p", "--group-column groups").stdout)
+        self.assertEqual((result["records"], result["privacy"]["unit"]), (10, "group"))
+        self.assertIn("--group-column groups", summarize("p", "--set algorithm.request=next", code=2).stderr)
+
+    def test_the_site_sees_its_patients_before_it_spends(self):
+        write_site("p", 5, 600, groups=np.arange(600) // 60)
+        done = summarize("p", "--group-column groups --check --set algorithm.expected_records=0")
+        self.assertRegex(done.stderr, "p has 10 patients .* with 600 images\n.*too few")
+        self.assertEqual(json.loads(done.stdout)["ledger"]["epsilon"], 0)
+        for answer, code in (b"n\n", 2), (b"y\n", 0):
+            self.assertFalse(os.path.exists("p.safetensors"))
+            user, terminal = pty.openpty()
+            os.write(user, answer)
+            command = "summarize request.toml --data p.npz --group-column groups --max-epsilon 2 --ledger ./asked --out p.safetensors"
+            self.assertEqual(subprocess.run([BUILD / "bin/agon", *command.split()], stdin=terminal, stderr=terminal, timeout=300).returncode, code)
+            os.close(terminal)
+            shown = b""
+            while b"[y/N]" not in shown:
+                shown += os.read(user, 1 << 16)
+            os.close(user)
+            self.assertRegex(shown.decode(), r"(?s)10 patients.*Spend epsilon 2 on each group")
+
+    def test_nothing_public_depends_on_the_records_without_noise(self):
+        counts = set()
+        for i in range(6):
+            write_site("a", 0, 400 + i // 5)
+            summarize("a", "--set privacy.epsilon=0.5 --allow-hopeless", ledger=f"l{i}")
+            about = described("a.safetensors")
+            counts.add(about.pop("records"))
+            if i == 0:
+                first = about
+            self.assertEqual(about, first)
+        self.assertGreater(len(counts), 2)
+
+    def test_a_file_always_comes_back(self):
+        """Whether a request was refused once told its author which values a patient's mask has."""
         masks = np.zeros((400, 8, 8), np.uint8)
-        masks[:, 0, 0] = 1 + (groups == 0)
-        write_site("rare", 0, groups=groups, labels=np.where(groups == 0, 2, np.arange(400) % 2))
-        write_site("masks", 0, groups=groups, masks=masks)
-        for odd, header in ("color", "P6 8 8"), ("size", "P5 9 9"):
-            for i in range(8):
-                Path(odd, f"patient{i // 2}").mkdir(parents=True, exist_ok=True)
-                Path(odd, f"patient{i // 2}/{i}.pgm").write_bytes(f"{header if i < 2 else 'P5 8 8'} 255\n".encode() + bytes(range(i, i + 192)))
-        folders = " --labels none --group-column folder"
-        for data, remedy in ("rare.npz", "--classes 0,1,2"), ("masks.npz", "--mask-classes 0,1,2"), ("color" + folders, "--channels 1"), \
-                            ("size" + folders, "--size 8"):
-            command = f"summarize --data {data} --max-epsilon 1 --set algorithm.frequencies=4 --allow-hopeless --out p.safetensors --ledger l{remedy[2:5]}"
-            self.assertIn("a private run needs " + remedy.split()[0], agon(command, 3).stderr)
-            agon(f"{command} {remedy}")
+        masks[0, 0, 0] = 7
+        write_site("a", 0, masks=masks)
+        for i, flags in enumerate(["--mask-classes 0,7", "--mask-classes 0,3", "--classes rare", "--set algorithm.expected_records=0 --classes 0,1,2,3,4,5,6"]):
+            summarize("a", flags, ledger=f"l{i}")
+        self.assertIn("Nothing has been spent", summarize("a", "--set algorithm.expected_records=9", code=2).stderr)
+
+    def test_whether_a_repeat_is_free_tells_nothing_about_the_data(self):
+        first = summarize("a") and Path("a.safetensors").read_bytes()
+        write_site("a", 9)
+        self.assertIn("even if the data have changed", summarize("a").stderr)
+        self.assertEqual(Path("a.safetensors").read_bytes(), first)
+        self.assertFalse(json.loads(summarize("a", "--window 0:9").stdout)["repeated"])  # which changes no pixel
 
     def test_canaries_stay_under_epsilon_unless_a_patient_is_not_bounded(self):
         """Audits one summary (Steinke et al. 2023). Each canary is a patient with 6 equal images and a class of its own.
@@ -312,27 +387,28 @@ class UnitTest(Case):
         images, included = generator.integers(0, 256, (count, 1, 4, 4), np.uint8), np.flatnonzero(generator.random(count) < 0.5)
         np.savez("all.npz", images=images, labels=np.arange(count))
         np.savez("d.npz", **{key: values.repeat(6, 0) for key, values in {"images": images[included], "labels": included, "groups": included}.items()})
-        Path("request.toml").write_text(f'privacy.epsilon = {epsilon}\ndata.classes = "{",".join(map(str, range(count)))}"')
+        Path("request.toml").write_text(f"""privacy = {{epsilon = {epsilon}, unit = "image"}}
+                                            data = {{size = "4", channels = 1, classes = "{",".join(map(str, range(count)))}"}}""")
         agon("summarize request.toml --data all.npz --trust-server --out all.safetensors")
         expected = read("all.safetensors")[0]
 
-        def canary_scores(flags):
-            summarize("d", "--allow-hopeless " + flags)
+        def canary_scores(flags, draw):
+            summarize("d", flags, ledger=f"{len(flags)}-{draw}")
             released = read("d.safetensors")[0]
             directions = expected["mean"] / np.linalg.norm(expected["mean"], axis=1, keepdims=True)
             return np.sqrt(0.55) * (directions * released["mean"]).sum(1) + np.sqrt(0.03) * released["counts"][:, 0]
 
         def lower_bound(flags):
             # The noise has no seed. With a single draw, the bound sometimes misses the planted fault.
-            scores = np.stack([canary_scores(f"{flags}-{draw}") for draw in range(8)], axis=1)
+            scores = np.stack([canary_scores(flags, draw) for draw in range(8)], axis=1)
             members, others = scores[included].ravel(), np.delete(scores, included, 0).ravel()
             self.assertGreater(members.mean(), others.mean())
             hits, false = (members > 3).sum(), (others > 3).sum()  # two standard deviations of the noise
             low, high = stats.beta.ppf(1e-4, hits, len(members) - hits + 1), stats.beta.ppf(1 - 1e-4, false + 1, len(others) - false)
             return np.log((low - delta) / high)  # Clopper-Pearson
 
-        self.assertLess(lower_bound("--ledger honest"), epsilon)
-        self.assertGreater(lower_bound("--group-column none --ledger faulty"), epsilon)
+        self.assertLess(lower_bound("--group-column groups"), epsilon)
+        self.assertGreater(lower_bound(""), epsilon)
 
 
 class SecureAggregationTest(Case):
@@ -346,11 +422,11 @@ class SecureAggregationTest(Case):
                          " ".join(f"keys/site-{n}.crt" for n in peers), **more)
 
     def test_the_server_sees_one_sum_with_the_noise_that_each_site_counts_on(self):
-        Path("request.toml").write_text(REQUEST.replace("12\n", "64\n"))
+        Path("request.toml").write_text(REQUEST.replace("12,", "64,"))
         for honest, variance in ((2, 2, 2), 1), ((0, 1, 2), 2):
-            flags = f"--set algorithm.request=round{variance} --ledger ledger{variance}"
-            results = [json.loads(self.masked(site, h, flags=flags).stdout) for site, h in zip("abc", honest)]
-            noise = results[0]["privacy"]["noise_multiplier"]
+            flags = f"--set algorithm.request=round{variance}"
+            results = [json.loads(self.masked(site, h, flags=flags, ledger=f"{site}{variance}").stdout) for site, h in zip("abc", honest)]
+            noise = results[0]["privacy"]["noise_multiplier"] / np.sqrt(0.99)
             values = [read(site + ".safetensors")[0]["second_moment"] for site in "abc"]
             total = (values[0] + values[1] + values[2]).view(np.int64) * noise / np.sqrt(3) / 1024
             self.assertAlmostEqual(stats.median_abs_deviation(total.ravel(), scale="normal") / noise, np.sqrt(variance), delta=0.1)
@@ -370,13 +446,11 @@ class SecureAggregationTest(Case):
             self.masked(site)
         train = f"train --ca keys/ca.crt {FAST} 1 --summaries forged.safetensors a.safetensors b.safetensors c.safetensors --out "
         for source, reason in ("site-4", "not one of the participants"), ("site-2", "signature"):
-            forge("a.safetensors", "forged.safetensors", lambda _, about, source=source: (
-                about["site"].update(site="site-4"),
-                about.update(certificate=Path("keys/site-4.crt").read_text(), source=sha256(source.encode())[:32])), key="keys/site-4.key")
+            forge("a.safetensors", "forged.safetensors", lambda _, about, source=source: about.update(
+                site="site-4", certificate=Path("keys/site-4.crt").read_text(), source=json_hash(source)), key="keys/site-4.key")
             self.assertRegex(agon(train + source).stderr, f"refused forged.safetensors: .*{reason}.*\n.*training on 3 of 4")
 
     def test_an_incomplete_aggregation_does_not_outvote_a_usable_file(self):
-        self.assertIn("data.classes", self.masked("a", request="", flags="--set privacy.epsilon=2", code=2).stderr)
         for site in "ab":
             self.masked(site)
         summarize("c", "--set algorithm.request=alone")
@@ -388,9 +462,9 @@ class SecureAggregationTest(Case):
         train = f"train --out run {FAST} 1 --summaries a.safetensors b.safetensors "
         self.assertRegex(agon(train, 3).stderr, "refused a.safetensors: .*site-3.*nothing has been revealed")
         self.assertIn("second summary", agon(train + "a.safetensors", 3).stderr)
-        self.masked("c", peers=(1, 2, 4), flags="--ledger other", out="invented")
+        self.masked("c", peers=(1, 2, 4), ledger="other", out="invented")
         self.assertIn("site-4", agon(train + "invented.safetensors", 3).stderr)
-        self.masked("c", flags="--ledger old --set algorithm.request=old", out="replayed")
+        self.masked("c", ledger="old", flags="--set algorithm.request=old", out="replayed")
         self.assertIn('for the request "old"', agon(train + "replayed.safetensors", 3).stderr)
         forge("c.safetensors", "changed.safetensors", lambda tensors, _: tensors["mean"].__iadd__(np.uint64(1)))
         self.assertRegex(agon(train + "changed.safetensors", 3).stderr, "refused changed.safetensors: .*signature")
@@ -401,8 +475,33 @@ class SecureAggregationTest(Case):
         self.masked("a", out="again")
         self.assertTrue((flat("again.safetensors") == flat("a.safetensors")).all())
         self.assertIn("masks twice", self.masked("a", honest=1, code=2).stderr)
-        write_site("a", 9)
-        self.assertIn("masks twice", self.masked("a", code=2).stderr)
+
+    def test_masks_are_bound_to_the_whole_request(self):
+        """An author once blacked out two sites by their windows, and read the third."""
+        self.masked("a")
+        self.masked("b")
+        for i, line in enumerate(['window = "0:1"', 'resize = "pad"', "slice_axis = 0"]):
+            Path("other.toml").write_text(REQUEST.replace("channels = 1", "channels = 1, " + line))
+            self.masked("c", request="other.toml", ledger=f"l{i}")
+            total = flat("a.safetensors") + flat("b.safetensors") + flat("c.safetensors")
+            self.assertGreater(stats.kstest(total / 2.0**64, "uniform").pvalue, 1e-6)
+        self.assertIn("only if all sites use data.window", self.masked("c", flags="--window 0:1").stderr)
+
+    def test_a_participant_cannot_dictate_the_sum(self):
+        for site in "abc":
+            self.masked(site)
+        train = f"train --ca keys/ca.crt --out run {FAST} 1 --summaries a.safetensors b.safetensors forged.safetensors"
+        for records, reason in (10**9, "site-3 claims 1000000000 records"), (400, "times as large as its records"):
+            forge("c.safetensors", "forged.safetensors", lambda tensors, about, records=records: (
+                about.update(records=records), tensors["mean"].__iadd__(np.uint64(10**9))), key="keys/site-3.key")
+            self.assertIn(reason, agon(train, 3).stderr)
+
+    def test_a_revoked_site_is_refused(self):
+        for n, site in enumerate("ab", 1):
+            summarize(site, f"--cert keys/site-{n}.crt --key keys/site-{n}.key")
+        agon("certificates keys --revoke keys/site-2.crt")
+        log = agon(f"train --summaries a.safetensors b.safetensors --ca keys/ca.crt --crl keys/ca.crl --out run {FAST} 1").stderr
+        self.assertRegex(log, "refused b.safetensors: .*revoked\n.*training on 1 of 2")
 
 
 if __name__ == "__main__":

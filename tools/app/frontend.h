@@ -5,6 +5,7 @@
 
 #include <atomic>
 #include <functional>
+#include <map>
 #include <memory>
 #include <string>
 #include <vector>
@@ -12,6 +13,7 @@
 namespace agon {
 class Observer;
 struct DataSource;
+struct NamedArray;
 struct ReadOptions;
 struct Site;
 }  // namespace agon
@@ -35,10 +37,15 @@ struct Frontend {
   std::function<void(const std::string& folder)> on_stoppable = [](const std::string&) {};
   /// Runs when serve() returns to waiting for its sites, and ignores `stop` again.
   std::function<void()> on_waiting = [] {};
+  /// Asks a `question` that is answered with yes or no. Without anybody to ask, the answer is yes.
+  std::function<bool(const std::string& question)> confirm = [](const std::string&) { return true; };
+  std::string command;                 ///< The command line, for errors that suggest another; may be empty.
   std::shared_ptr<Observer> observer;  ///< Observes train() and serve(), after the run folder; may be null.
 
   std::function<DataSource(const ReadOptions&)> load_data;          ///< Opens data.path = kInMemory; may be empty.
   std::function<std::vector<Site>(const ReadOptions&)> load_sites;  ///< Opens data.sites = kInMemory; may be empty.
+  /// Returns the arrays of either, by the name of their site, for a private run; may be empty.
+  std::function<std::map<std::string, std::vector<NamedArray>>()> load_arrays;
 
   bool force = false;  ///< Lets outputs replace any file; see check_may_replace().
 

@@ -20,6 +20,7 @@
 #include "engine/text.h"
 #include "kernels/error.h"
 #include "tools/app/sample_files.h"
+#include "tools/app/summaries.h"
 
 namespace agon::app {
 
@@ -156,8 +157,7 @@ json recorded_settings(const std::string& folder) {
 ReadOptions data_options(const Settings& settings) {
   ReadOptions options = read_options(settings);
   const bool has_sites = !(config_of(settings).data.sites + options.site_column).empty();
-  options.per_record = is_private(settings);
-  options.data_dependent = !has_sites && !options.per_record;
+  options.data_dependent = !has_sites;
   return options;
 }
 
@@ -175,9 +175,7 @@ std::vector<std::string> read_like_run(const std::string& folder, const std::str
   const json recorded = parse_toml(read_text(config), config);
   json run = recorded.value("data", json::object());
   const json privacy = recorded.value("privacy", json::object());
-  if (run.value("hold_out", json()) == "auto" &&
-      (privacy.value("epsilon", json(0)) > 0 || privacy.value("noise_multiplier", json(0)) > 0))
-    run["hold_out"] = "no";
+  if (privacy.value("epsilon", json(0)) > 0) run["hold_out"] = "no";
   const fs::path own = run.contains("path") && run["path"].is_string() ? run["path"].get<std::string>() : "",
                  given = absolute_data_path(data);
   const bool is_own = data.empty() || given == own || (!path_exists(own) && given.filename() == own.filename());
@@ -193,8 +191,7 @@ std::vector<std::string> read_like_run(const std::string& folder, const std::str
 }
 
 std::string data_cache_key(const Settings& settings) {
-  std::string key = fmt::format("{}\n{}\n{} {}", config_of(settings).data.path, config_of(settings).data.sites,
-                                data_options(settings).data_dependent, data_options(settings).per_record);
+  std::string key = fmt::format("{}\n{}", config_of(settings).data.path, config_of(settings).data.sites);
   for (const Settings::Option& option : read_keys()) key += "\n" + json_text(settings.raw(option.key));
   return key;
 }
@@ -229,9 +226,7 @@ std::optional<DataSource> find_dataset(const std::string& name, const ReadOption
 }
 
 std::optional<DataSource> evaluation_data(const Settings& settings, const Frontend& frontend) {
-  ReadOptions options = data_options(settings);
-  if (!config_of(settings).data.sites.empty()) options.per_record = false;  // Nothing trains on these data.
-  return find_dataset(config_of(settings).data.path, options, config_of(settings).run.seed, frontend);
+  return find_dataset(config_of(settings).data.path, data_options(settings), config_of(settings).run.seed, frontend);
 }
 
 std::vector<Site> open_sites(const std::string& folder, const ReadOptions& options, const Frontend& frontend) {
@@ -260,8 +255,7 @@ void locate_data(Settings& settings) {
     if (const std::string file = settings.text(key);
         file.find('/') != std::string::npos || file.ends_with(".safetensors"))
       settings.set_text(key, absolute_data_path(file));
-  for (const char* key : {"discriminator.backbone", "eval.extractor", "algorithm.backbone"}) {
-    if (!settings.has(key)) continue;
+  for (const char* key : {"discriminator.backbone", "eval.extractor"}) {
     if (const std::string model = absolute_model_path(settings.text(key)); model != settings.text(key))
       settings.set_text(key, model);
   }
@@ -301,9 +295,7 @@ DataShape data_shape(const Settings& settings, const Frontend& frontend) {
           .value_bytes = split->is_float() ? 4 : 1,
           .class_names = split->class_names,
           .labels = split->labels,
-          .annotations = AnnotationInfo::of(split->annotations, split->labels),
-          .groups = split->annotations.group_count(),
-          .largest_group = split->annotations.largest_group()};
+          .annotations = AnnotationInfo::of(split->annotations, split->labels)};
 }
 
 namespace {
@@ -361,13 +353,14 @@ Generator open_generator(std::shared_ptr<Device> device, const std::string& path
   const fs::path run = checkpoint.parent_path().parent_path();
   if (!fs::exists(run / "config.toml"))
     fail(ErrorCode::kData, "{} is a checkpoint outside a run folder; expected config.toml in {}", path, run.string());
-  const Settings settings = settings_of_run(run.string(), {"run.device=" + device->name()});
+  Settings settings = settings_of_run(run.string(), {"run.device=" + device->name()});
   try {
-    Trainer trainer(settings, open_data(settings, frontend));
+    const std::vector<DataSummary> summaries = kept_summaries(run, settings, frontend);
+    const DataSource data =
+        summaries.empty() ? open_data(settings, frontend) : summaries_data_source(summaries, settings, frontend);
+    Trainer trainer(settings, data);
     trainer.resume_from(file);
-    Generator generator = mean ? mean_generator(trainer) : trainer.generator();
-    generator.set_provenance(stored_provenance(file));  // The rebuilt trainer does not know of replayed iterations.
-    return generator;
+    return mean ? mean_generator(trainer) : trainer.generator();
   } catch (const Error& error) {
     const std::string latest = (run / "generator.safetensors").string();
     if (mean || error.code() != ErrorCode::kData || !fs::exists(latest)) throw;

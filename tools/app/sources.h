@@ -37,7 +37,7 @@ Settings settings_of_config(const std::string& text, const std::string& config,
 /// the settings cannot be resolved, for example without the run's plugin, returns config.toml as written.
 nlohmann::json recorded_settings(const std::string& folder);
 
-/// Returns the options with which a run reads its data. With sites or DP-SGD, they must not depend on the data.
+/// Returns the options with which a run reads its data. With sites, they must not depend on the data.
 ReadOptions data_options(const Settings& settings);
 
 /// Returns the options that `assignments` select, each key=value for one of read_keys().

@@ -1,99 +1,175 @@
 #include "tools/app/summarize.h"
 
-#include <linux/filter.h>
-#include <linux/seccomp.h>
-#include <sys/prctl.h>
+#include <fmt/ranges.h>
 #include <sys/stat.h>
-#include <sys/syscall.h>
 #include <unistd.h>
 
 #include <algorithm>
 #include <cmath>
-#include <deque>
 #include <filesystem>
 #include <map>
-#include <numeric>
 
 #include "algorithms/core/options.h"
-#include "algorithms/mean_embedding/mean_embedding.h"
-#include "algorithms/presets/auto_config.h"
-#include "algorithms/presets/resolve_settings.h"
+#include "algorithms/privacy/accountant.h"
+#include "algorithms/privacy/ledger.h"
+#include "algorithms/privacy/mechanism.h"
 #include "algorithms/privacy/secure_aggregation.h"
+#include "datasets/read_options.h"
+#include "datasets/sites.h"
+#include "datasets/synthetic/synthetic.h"
 #include "engine/config/toml.h"
-#include "engine/io/checksum.h"
-#include "engine/io/files.h"
 #include "engine/text.h"
-#include "tools/app/sites.h"
+#include "tools/app/confinement.h"
+#include "tools/app/format.h"
+#include "tools/app/site_policy.h"
 #include "tools/app/sources.h"
+#include "tools/app/suggested_flags.h"
 
 namespace agon::app {
 namespace {
 
 using nlohmann::json;
 
-/// Makes socket() fail in all threads and children of this process, for good. Returns whether the kernel can do that.
-bool forbid_sockets() {
-  constexpr uint32_t kOtherAbi = 0x40000000;  // x32 numbers its calls from here
-  sock_filter rules[] = {BPF_STMT(BPF_LD | BPF_W | BPF_ABS, offsetof(seccomp_data, nr)),
-                         BPF_JUMP(BPF_JMP | BPF_JGE | BPF_K, kOtherAbi, 3, 0),
-                         BPF_JUMP(BPF_JMP | BPF_JEQ | BPF_K, SYS_socket, 2, 0),
-                         BPF_JUMP(BPF_JMP | BPF_JEQ | BPF_K, /*io_uring_setup=*/425, 1, 0),
-                         BPF_STMT(BPF_RET | BPF_K, SECCOMP_RET_ALLOW),
-                         BPF_STMT(BPF_RET | BPF_K, SECCOMP_RET_ERRNO | EACCES)};
-  const sock_fprog program{static_cast<unsigned short>(std::size(rules)), rules};
-  return prctl(PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0) == 0 &&
-         syscall(SYS_seccomp, SECCOMP_SET_MODE_FILTER, SECCOMP_FILTER_FLAG_TSYNC, &program) == 0;
-}
+// ---- The request ----------------------------------------------------------------------------------------------------
 
-/// The keys that a request may have. None names a file.
-const std::vector<std::string> kRequestKeys = {"algorithm.backbone",
-                                               "algorithm.expected_records",
-                                               "algorithm.expected_sites",
-                                               "algorithm.features",
-                                               "algorithm.frequencies",
-                                               "algorithm.request",
-                                               "data.channels",
-                                               "data.classes",
-                                               "data.depth",
-                                               "data.mask_classes",
-                                               "data.mask_threshold",
-                                               "data.resize",
-                                               "data.size",
-                                               "data.slice_axis",
-                                               "data.window",
-                                               "gan.conditional",
-                                               "privacy.attribute_ranges",
-                                               "privacy.delta",
-                                               "privacy.epsilon",
-                                               "privacy.unit",
-                                               "run.seed"};
-
-/// Returns the settings of the request, with the site's own on top.
-Settings read_request(const SummarizeArguments& arguments) {
-  const std::string text = arguments.request.empty() ? "" : read_text(arguments.request);
-  const json table = parse_toml(text, arguments.request);
-  std::string toml = "extends = \"auto\"\nalgorithm.name = \"dp-merf\"\n";
+/// Returns the settings of the untrusted request in the file `path`, or the defaults if that is empty.
+Settings read_request(const std::string& path) {
+  constexpr size_t kMaxBytes = 1 << 18;
+  Settings settings = Request::default_settings();
+  if (path.empty()) return settings;
+  at_most(kMaxBytes, "the size of the request in bytes", std::ssize(MappedFile(path).bytes()));
+  const std::string text = read_text(path);
+  const json table = parse_toml(text, path);
   for (const auto& [section, keys] : table.items())
-    for (const auto& [name, value] : keys.items()) {
-      const std::string key = keys.is_object() ? section + "." + name : section;
-      if (key == "algorithm.name" && value == "dp-merf") continue;
-      if (std::ranges::count(kRequestKeys, key) == 0)
+    for (const auto& [name, value] : keys.items())
+      if (const std::string key = keys.is_object() ? section + "." + name : section;
+          std::ranges::count(Request::allowed_keys(), key) == 0)
         fail(ErrorCode::kUsage, "expected only {} in the request {}, found {:.100}; ask its author to remove that key",
-             format_list(kRequestKeys), arguments.request, printable(key));
-      toml += fmt::format("{} = {}\n", key, to_toml(value));
-    }
-  const Settings requested = resolve_settings(toml, arguments.request, {});
-  check_allowed_at_sites(requested);
-  constexpr int64_t kMaxSide = 512;
-  if (const ReadOptions reading = data_options(requested); std::max(reading.size, reading.width) > kMaxSide)
-    fail(ErrorCode::kUsage, "expected a data.size of at most {} in the request {}", kMaxSide, arguments.request);
-  std::vector<std::string> own = arguments.assignments;
-  own.insert(own.end(), arguments.reading.begin(), arguments.reading.end());
-  return resolve_settings(toml, arguments.request, own);
+             format_list(Request::allowed_keys()), path, printable(key));
+  settings.read_toml(text, path);
+  return settings;
 }
 
-void check_summarize_arguments(const SummarizeArguments& arguments, const Settings& settings, bool force) {
-  arguments.check();
+/// Returns where the site's labels, patients, masks and attributes are. Throws Error(kUsage) for flags that would make
+/// several records of one, or treat a record in the light of others.
+ReadOptions site_options(const Settings& settings) {
+  ReadOptions options = read_options(settings);
+  if (options.group_column == "none") options.group_column.clear();
+  if (options.flip || !options.site_column.empty() || options.hold_out.value_or(false))
+    fail(ErrorCode::kUsage,
+         "--flip, --site-column and --hold-out do not apply to a summary; remove them. To hold images out, move them "
+         "to a folder test/");
+  return options;
+}
+
+/// Returns `settings` with the shape and the classes of a built-in dataset, which are public.
+Settings with_built_in_shape(Settings settings, const std::string& path) {
+  if (!is_synthetic(path)) return settings;
+  const Dataset data = synthesize(path, {.count = 100, .test_count = 1}).train;
+  if (data.is_float()) fail(ErrorCode::kUsage, "summaries are of images, but {} holds points; try strokes", path);
+  std::vector<std::string> classes;
+  for (int64_t label = 0; label < data.classes(); ++label) classes.push_back(data.class_name(label));
+  for (const std::string& assignment :
+       {fmt::format("data.size={}", data.height()), fmt::format("data.channels={}", data.channels()),
+        fmt::format("data.classes={}", fmt::join(classes, ",")), std::string("privacy.unit=image")})
+    if (!settings.is_set(assignment.substr(0, assignment.find('=')))) settings.set(assignment);
+  return settings;
+}
+
+/// Returns `settings` with the unit "group" if the site has named its patients. A request cannot ask for less.
+Settings with_site_unit(Settings settings) {
+  if (!site_options(settings).group_column.empty()) settings.set("privacy.unit=group");
+  return settings;
+}
+
+/// Returns why `records` at all sites are too few for the noise of `summary`, or "" if they are enough.
+std::string too_few_records(const DataSummary& summary, int64_t records, int64_t sites) {
+  constexpr double kMinSignalToNoise = 50;
+  const Request& request = summary.request;
+  const double noise = summary.own_noise_multiplier() * std::sqrt(static_cast<double>(sites));
+  const double needed = kMinSignalToNoise * static_cast<double>(request.classes()) * noise;
+  if (static_cast<double>(records) >= needed) return "";
+  return fmt::format(
+      "{} {} at {} site{} are too few for privacy.epsilon = {:g}, so expect mostly noise; useful samples need about "
+      "{:.0f}, or a larger epsilon",
+      records, request.unit == "group" ? "groups (patients)" : "images", sites, sites == 1 ? "" : "s", request.epsilon,
+      100 * std::ceil(needed / 100));
+}
+
+int64_t expected_sites(const DataSummary& summary) {
+  return std::max<int64_t>({1, summary.request.expected_sites, std::ssize(summary.aggregation.sites)});
+}
+
+// ---- What only the site is told
+// ---------------------------------------------------------------------------------------
+
+/// Adds up `records` for `summary`, and tells the site what it is about to spend epsilon on.
+RecordSums sum_and_report(const DataSummary& summary, const Records& records, bool quiet, const Frontend& frontend) {
+  constexpr size_t kShown = 3;
+  const Request& request = summary.request;
+  RecordSums sums = sum_records(request, records);
+  const auto warn = [&](const std::string& text) {
+    if (!text.empty()) frontend.print("agon: warning: {}: {}\n", summary.site, printable(text));
+  };
+  if (!quiet)
+    frontend.print("agon: {} has {} {} with {} images\n", summary.site, format_count(sums.records),
+                   request.unit == "group" ? "patients (groups)" : "records", format_count(sums.images));
+  for (auto& [reason, names] : sums.left_out) {
+    std::ranges::sort(names);
+    warn(fmt::format("left out {} that {}: {}{}", format_count(std::ssize(names)), reason,
+                     fmt::join(std::span(names).first(std::min(names.size(), kShown)), "; "),
+                     names.size() > kShown ? "; ..." : ""));
+  }
+  if (request.epsilon == 0) return sums;
+  warn(records.warning);
+  if (request.delta * static_cast<double>(sums.records) >= 1)
+    warn(fmt::format("privacy.delta is {:g}, but should be less than 1 / {} records", request.delta, sums.records));
+  if (sums.records == 0)
+    warn("no record fits the request, so the summary is pure noise");
+  else if (request.expected_records == 0)
+    warn(too_few_records(summary, expected_sites(summary) * sums.records, expected_sites(summary)));
+  return sums;
+}
+
+std::string dataset_name(const std::string& path) {
+  const std::filesystem::path whole = (std::filesystem::absolute(path) / "").lexically_normal().parent_path();
+  return printable(whole.stem().string().substr(0, 90));
+}
+
+// ---- The site's policy ----------------------------------------------------------------------------------------------
+
+/// Replaces the arguments that are weaker than the administrator's policy, and says so.
+void apply_policy(SummarizeArguments& arguments, const Frontend& frontend) {
+  const AdminPolicy policy = AdminPolicy::load();
+  if (!policy.max_epsilon) return;
+  std::vector<std::string> changes;
+  const auto require = [&](bool is_fine, const char* flag, auto& value, const auto& required) {
+    if (is_fine) return;
+    value = required;
+    changes.push_back(fmt::format("{} {}", flag, required));
+  };
+  if (std::exchange(arguments.trust_server, false)) changes.push_back("no --trust-server");
+  require(arguments.max_epsilon.value_or(INFINITY) <= *policy.max_epsilon, "--max-epsilon", arguments.max_epsilon,
+          *policy.max_epsilon);
+  require(arguments.delta <= SummarizeArguments().delta, "--delta", arguments.delta, SummarizeArguments().delta);
+  require(policy.unit != "group" || arguments.unit == "group", "--unit", arguments.unit, policy.unit);
+  require(arguments.ledger == *policy.ledger, "--ledger", arguments.ledger, *policy.ledger);
+  require(arguments.honest <= policy.max_honest, "--honest", arguments.honest, policy.max_honest);
+  if (!changes.empty()) frontend.print("agon: {} sets {}\n", AdminPolicy::kPath, format_list(changes));
+}
+
+void check_summarize_arguments(const SummarizeArguments& arguments, bool force) {
+  if (arguments.max_epsilon.has_value() == arguments.trust_server)
+    fail(ErrorCode::kUsage,
+         "expected either --max-epsilon E, which limits what anybody can learn about a record by differential privacy, "
+         "or --trust-server, which adds no noise; got {}",
+         arguments.trust_server ? "both" : "neither");
+  if (const double epsilon = arguments.max_epsilon.value_or(1);
+      !(epsilon >= 0.01 && epsilon <= 1e6 && arguments.delta >= 1e-30 && arguments.delta <= 1e-3))
+    fail(ErrorCode::kUsage,
+         "expected a --max-epsilon from 0.01 to 1e6 (1 is strict, and 10 is weak) and a --delta from 1e-30 to 1e-3, "
+         "got {} and {}",
+         epsilon, arguments.delta);
   if (!arguments.out.ends_with(".safetensors"))
     fail(ErrorCode::kUsage, "--out is {}, expected a name that ends in .safetensors", arguments.out);
   if (!force && std::filesystem::exists(arguments.out)) try {
@@ -103,17 +179,38 @@ void check_summarize_arguments(const SummarizeArguments& arguments, const Settin
     }
   if (arguments.certificate.empty() != arguments.key.empty())
     fail(ErrorCode::kUsage, "expected both --cert and --key, or neither");
-  if (config_of(settings).privacy.noise_multiplier > 0 || config_of(settings).algorithm.name != "dp-merf")
-    fail(ErrorCode::kUsage, "agon summarize derives the noise from epsilon and uses dp-merf; remove other such keys");
   if (arguments.peers.empty() && arguments.honest != 0)
     fail(ErrorCode::kUsage,
          "--honest applies only to secure aggregation; pass the other sites' certificates as --peers");
-  if (!arguments.peers.empty() &&
-      (arguments.key.empty() || arguments.trust_server || config_of(settings).privacy.epsilon == 0))
+  if (!arguments.peers.empty() && (arguments.key.empty() || arguments.trust_server))
     fail(ErrorCode::kUsage,
-         "secure aggregation needs --cert, --key, --max-epsilon, and a request with the privacy.epsilon that all sites "
-         "spend; add what is missing, or remove --peers");
+         "secure aggregation needs --cert, --key and --max-epsilon; add what is missing, or remove --peers");
 }
+
+std::string ledger_folder(const std::string& name) {
+  if (name.find('/') != name.npos || name == "." || name == "..") return name;
+  return state_folder("--ledger") + "/ledgers/" + (name.empty() ? "default" : name);
+}
+
+/// Returns the request with the site's keys and flags on top. Its unit is the strictest that anybody asks for.
+Settings site_settings(const Settings& requested, const SummarizeArguments& arguments, const std::string& ledger_unit) {
+  Settings settings = requested;
+  for (const std::string& assignment : arguments.assignments) {
+    const std::string key = trimmed(assignment.substr(0, assignment.find('=')));
+    if (std::ranges::count(Request::allowed_keys(), key) +
+            std::ranges::count(read_keys(), key, &Settings::Option::key) ==
+        0)
+      fail(ErrorCode::kUsage, "expected one of {} for --set, got {}", format_list(Request::allowed_keys(), "or"), key);
+    settings.set(assignment, "command line");
+  }
+  if (arguments.trust_server) settings.set("privacy.epsilon=0");
+  if (!arguments.unit.empty() && config_of(settings).privacy.unit != "group")
+    settings.set_text("privacy.unit", arguments.unit);
+  if (ledger_unit == "group") settings.set("privacy.unit=group");
+  return with_built_in_shape(with_site_unit(settings), arguments.data);
+}
+
+// ---- Secure aggregation ---------------------------------------------------------------------------------------------
 
 /// Returns the certificates of this site and its peers, in the order of their fingerprints; none without peers.
 std::vector<Certificate> participants_of(const SummarizeArguments& arguments, const std::optional<SiteKey>& key) {
@@ -133,336 +230,171 @@ std::vector<Certificate> participants_of(const SummarizeArguments& arguments, co
   return all;
 }
 
-std::string short_hash(const json& value) {
-  const std::string text = json_text(value);
-  return sha256_of(std::as_bytes(std::span(text))).substr(0, 32);
+/// Warns about keys that this site has changed. The masks cancel only if all sites do the same.
+void warn_about_own_keys(const Settings& requested, const Request& request, const Frontend& frontend) {
+  std::vector<std::string> changed;
+  for (const std::string& key : Request::allowed_keys())
+    if (requested.raw(key) != request.keys.at(key)) changed.push_back(key + " = " + to_toml(request.keys.at(key)));
+  if (!changed.empty())
+    frontend.print("agon: warning: the masks cancel only if all sites use {}, which the request does not say\n",
+                   printable(format_list(changed)));
 }
 
-/// Identifies the samples with the `checksum`, as read for `request`. Two requests that read them differently never
-/// share a copy, even if the samples come out equal: the server would learn that fact without noise, and for free.
-std::string samples_id(uint64_t checksum, const Settings& request) {
-  json parts = json::array({checksum});
-  for (const std::string& key : kRequestKeys)
-    if (key.starts_with("data.")) parts.push_back(request.raw(key));
-  return short_hash(parts);
+/// Returns the summary of a site before any record is read.
+DataSummary blank_summary(const Request& request, const SummarizeArguments& arguments,
+                          const std::optional<SiteKey>& key, const std::vector<Certificate>& participants) {
+  const std::string name = key ? key->certificate().name() : arguments.name;
+  if (!arguments.name.empty() && arguments.name != name)
+    fail(ErrorCode::kUsage, "--name is {}, but the certificate is that of {}; remove it", arguments.name, name);
+  char host[65] = "";
+  gethostname(host, sizeof(host) - 1);
+  DataSummary summary{.request = request,
+                      .site = name.empty() ? dataset_name(arguments.data) : name,
+                      .source = sha256_of_json(
+                          name.empty() ? json{host, std::filesystem::weakly_canonical(arguments.data)} : json(name)),
+                      .aggregation = {.honest = arguments.honest},
+                      .certificate = key ? key->certificate().pem() : ""};
+  check_site_name(summary.site);
+  for (const Certificate& one : participants) {
+    summary.aggregation.sites.push_back(one.name());
+    summary.aggregation.fingerprints.push_back(one.fingerprint());
+  }
+  return summary;
 }
 
-/// Throws Error(kUsage) unless `summary`, once it has values, will load. Tries that with zeros, at `path`.
-void check_will_load(DataSummary summary, const std::string& path) {
-  summary.aggregation.sites.empty() ? summary.values.resize(summary.layout().size())
-                                    : summary.masked.resize(summary.layout().size());
-  summary.save(path);
-  std::string problem;
-  try {
-    DataSummary::load(path);
-  } catch (const Error& error) {
-    problem = error.what();
-  }
-  std::filesystem::remove(path);
-  if (!problem.empty())
-    fail(ErrorCode::kUsage, "the request asks for what no server could read, and nothing has been spent: {}", problem);
+/// Implements summarize() for complete arguments. `ledger` is null with --trust-server.
+SummarizeResult answer(const Settings& requested, const Settings& settings, const SummarizeArguments& arguments,
+                       PrivacyLedger* ledger, const Frontend& frontend) {
+  std::optional<SiteKey> key;
+  if (!arguments.key.empty()) key.emplace(arguments.certificate, arguments.key);
+  const std::vector<Certificate> participants = participants_of(arguments, key);
+  const Request request = Request::of(settings);
+  if (ledger && request.epsilon == 0) throw MissingFlag("expected the request to state privacy.epsilon");
+  if (!participants.empty() && !arguments.request.empty()) warn_about_own_keys(requested, request, frontend);
+  const ReadOptions site = site_options(settings);
+  SummarizeResult result{blank_summary(request, arguments, key, participants)};
+  DataSummary& summary = result.summary;
+
+  // Nothing here depends on a record, so neither does whether a summary is new, repeated or refused.
+  const std::string id =
+      sha256_of_json({summary.metadata(), site.labels, site.group_column, site.masks, site.attributes});
+  const std::string masks =
+      participants.empty() ? "" : sha256_of_json({summary.session(), key->certificate().fingerprint()});
+  if (std::optional<DataSummary> earlier = ledger ? ledger->find(id) : std::nullopt; earlier && !arguments.check)
+    return {.summary = std::move(*earlier), .is_repeated = true};
+  else if (ledger && !earlier)
+    ledger->check(summary, masks);
+  if (const std::string reason = too_few_records(summary, request.expected_records, expected_sites(summary));
+      request.expected_records > 0 && !reason.empty() && !arguments.allow_hopeless)
+    fail(ErrorCode::kUsage, "by the request's own numbers, {}. Nothing has been spent; to go on, pass --allow-hopeless",
+         reason);
+
+  const RecordSums sums =
+      sum_and_report(summary, open_records(arguments.data, request, site), arguments.quiet, frontend);
+  size_t left_out = 0;
+  for (const auto& [reason, names] : sums.left_out) left_out += names.size();
+  result.counts = {{"records", sums.records}, {"images", sums.images}, {"left_out", left_out}};
+  if (arguments.check) return result;
+  if (!ledger)
+    frontend.print("agon: warning: with --trust-server the summary has no noise, and can reveal single images\n");
+  else if (!arguments.quiet &&
+           !frontend.confirm(fmt::format("Spend epsilon {:g} on each {}?", request.epsilon, request.unit)))
+    fail(ErrorCode::kUsage, "stopped; nothing has been spent");
+
+  summary = add_noise(summary, sums);
+  if (!participants.empty()) key->add_masks(summary.masked, participants, summary.session());
+  if (key) summary.signature = key->sign(summary.digest());
+  if (ledger) ledger->spend(id, summary, masks);
+  return result;
 }
 
-/// Computes the summaries of one site's data.
-class Summarizer {
- public:
-  Summarizer(const SummarizeArguments& arguments, const Settings& request, const Site& site)
-      : arguments_(arguments),
-        request_(request),
-        site_(site),
-        data_(sites_data_source({site}, nullptr)),
-        context_(auto_config(run_settings(), shape_of(data_)), data_, local_communicator()),
-        embedding_(context_) {}
-
-  /// Returns the summary without its values, noise and detail.
-  DataSummary describe(const std::vector<Certificate>& participants) const {
-    DataSummary summary = embedding_.describe(0);
-    const std::vector<int64_t>& sizes = context_.gan().shard_sizes;
-    const int64_t records = std::accumulate(sizes.begin(), sizes.end(), int64_t{0});
-    summary.site.workers = {even_counts(records, summary.site.workers[0].size())};
-    summary.site.groups = {std::ranges::count(site_.metadata.groups, 0) == 0 ? records : 0};
-    summary.noise_multiplier = summary.detail = 0;
-    for (const Certificate& one : participants) {
-      summary.aggregation.sites.push_back(one.name());
-      summary.aggregation.fingerprints.push_back(one.fingerprint());
-    }
-    summary.aggregation.honest = arguments_.honest;
-    return summary;
-  }
-
-  /// Sets the noise of `summary`, and the detail that suits it.
-  void set_noise(DataSummary& summary, double noise) const {
-    const auto peers = static_cast<double>(summary.aggregation.sites.size());
-    summary.noise_multiplier = noise;
-    // Participants of a secure aggregation must arrive at the same layout, so their own counts cannot enter.
-    summary.detail = peers > 0 && request_.get<RequestOptions>().records == 0
-                         ? 0.5
-                         : SummaryLayout::detail_for(expected_records(summary), std::ssize(summary.site.workers[0]),
-                                                     noise * std::sqrt(peers > 0 ? 1 : expected_sites(summary)));
-  }
-
-  /// Throws Error(kUsage) if all sites together have too few records for the noise of `summary`.
-  void check_not_hopeless(const DataSummary& summary) const {
-    if (config_of(request_).privacy.allow_hopeless) return;
-    const auto records = static_cast<int64_t>(expected_records(summary));
-    const DataShape all{.classes = std::ssize(summary.site.classes),
-                        .count = records,
-                        .groups = summary.unit() == "group" ? records : 0,
-                        .summaries = std::llround(expected_sites(summary) * summary.own_variance())};
-    const std::string reason = too_few_samples(
-        context_.settings(), all, {Accountant(1, summary.noise_multiplier).epsilon(summary.delta), summary.delta});
-    if (reason.empty()) return;
-    fail(ErrorCode::kUsage,
-         "{}. This assumes {:g} site{} (algorithm.expected_sites and algorithm.expected_records in the request). No "
-         "privacy budget has been spent; to go on all the same, pass --allow-hopeless",
-         reason, expected_sites(summary), expected_sites(summary) == 1 ? "" : "s");
-  }
-
-  /// Returns the values of `summary` without noise.
-  std::vector<double> exact_sums(const DataSummary& summary) {
-    const SummaryLayout layout = summary.layout();
-    std::vector<double> sums(layout.size());
-    for (int64_t worker = 0; worker < context_.gan().workers; ++worker)
-      std::ranges::transform(sums, embedding_.exact_sums(worker, layout), sums.begin(), std::plus());
-    return sums;
-  }
-
- private:
-  /// Returns the settings of a run that would send this summary. Its noise is a placeholder.
-  Settings run_settings() const {
-    Settings settings = request_;
-    for (const char* assignment : {"run.iterations=1", "privacy.epsilon=0", "privacy.unit=auto"})
-      settings.set(assignment);
-    settings.set_text("run.device", arguments_.device);
-    if (arguments_.trust_server) return settings;
-    settings.set("privacy.noise_multiplier=1");
-    if (config_of(settings).privacy.delta == 0)
-      settings.set("privacy.delta=" + to_toml(arguments_.budget(site_.metadata).delta));
-    return settings;
-  }
-  double expected_sites(const DataSummary& summary) const {
-    return static_cast<double>(
-        std::max<int64_t>({1, request_.get<RequestOptions>().sites, std::ssize(summary.aggregation.sites)}));
-  }
-  double expected_records(const DataSummary& summary) const {
-    const int64_t stated = request_.get<RequestOptions>().records;
-    return stated > 0 ? static_cast<double>(stated) : expected_sites(summary) * static_cast<double>(summary.records());
-  }
-
-  const SummarizeArguments& arguments_;
-  const Settings& request_;
-  const Site& site_;
-  const DataSource data_;
-  TrainContext context_;
-  MeanEmbedding embedding_;
-};
-
-/// Pays for the summaries of one site, and keeps a copy of each in the ledger's folder.
-class SummaryAccount {
- public:
-  /// Opens the ledgers of `site`, with the samples_id() `samples`. Waits for other summaries with the same folder.
-  SummaryAccount(const SummarizeArguments& arguments, const Site& site, std::string samples)
-      : budget_(arguments.budget(site.metadata)),
-        folder_(arguments.ledger_folder() + "/summaries"),
-        samples_(std::move(samples)) {
-    for (size_t n = 0; n < site.data.size(); ++n)
-      ledgers_.emplace_back(arguments.ledger_folder(), site.data[n], site.paths.at(n), budget_,
-                            site.metadata.groups.at(n) > 0);
-    make_folder(folder_);
-    if (lock_.emplace(folder_ + "/.lock", FileLock::IfTaken::kWait).error() != 0)
-      fail(ErrorCode::kRun, "cannot lock {}; choose a local folder with --ledger", folder_);
-  }
-
-  /// Returns the path of the copy of the summary that is described by `summary`, which may not exist yet. Throws
-  /// Error(kUsage) if the site with this `fingerprint` has used its masks for other values.
-  std::string copy_of(const DataSummary& summary, const std::string& fingerprint) const {
-    const std::string session = short_hash({summary.session(), summary.aggregation.sites.empty() ? "" : fingerprint});
-    const std::string name = fmt::format("{}-{}.safetensors", session,
-                                         short_hash({samples_, summary.unit(), summary.aggregation.honest,
-                                                     summary.noise_multiplier > 0 ? 0 : budget_.epsilon}));
-    for (const auto& file : std::filesystem::directory_iterator(folder_))
-      if (const std::string other = file.path().filename();
-          !summary.aggregation.sites.empty() && other.starts_with(session) && other != name)
-        fail(ErrorCode::kUsage,
-             "this site has answered this request with other data, data.* keys or --honest, and using the masks twice "
-             "would reveal the difference; send the earlier summary, {}, or ask for a request with a new "
-             "algorithm.request",
-             file.path().string());
-    return folder_ + "/" + name;
-  }
-
-  /// Returns the noise that spends all that is left.
-  double noise_for_the_rest() {
-    double noise = 0;
-    for (PrivacyLedger& ledger : ledgers_)
-      noise = std::max(noise, calibrate_noise(budget_.epsilon, budget_.delta, 1, 1, ledger.total()));
-    if (noise < calibrate_noise(0.1 * budget_.epsilon, budget_.delta)) return noise;
-    fail(ErrorCode::kUsage,
-         "this site's data have spent epsilon {:.4g}, which leaves next to nothing of --max-epsilon {:g}; the ledger "
-         "is {}",
-         spent()["epsilon"].get<double>(), budget_.epsilon, ledgers_.front().path());
-  }
-
-  /// Throws Error(kUsage) if the budget does not allow `summary`.
-  void check(const DataSummary& summary) {
-    for (PrivacyLedger& ledger : ledgers_)
-      if (const double total = ledger.epsilon(Accountant(1, summary.noise_multiplier)); total > budget_.epsilon)
-        fail(ErrorCode::kUsage,
-             "this site's data have spent epsilon {:.4g}, and the request would bring that to {:.4g}, above "
-             "--max-epsilon {:g}; ask for a lower privacy.epsilon; the ledger is {}",
-             ledger.epsilon(), total, budget_.epsilon, ledger.path());
-  }
-
-  void pay(const DataSummary& summary) {
-    const GaussianMechanism mechanism{1, summary.noise_multiplier, summary.layout().replace_sensitivity()};
-    const PrivacyLedger::Run run{.id = short_hash({summary.session(), std::time(nullptr)}),
-                                 .purpose = summary.request.empty() ? "summary" : "summary for " + summary.request,
-                                 .max_epsilon = budget_.epsilon,
-                                 .own_variance = summary.own_variance()};
-    for (PrivacyLedger& ledger : ledgers_) ledger.spend(mechanism, run);
-  }
-
-  /// Returns SummarizeResult::ledger.
-  json spent() {
-    double epsilon = 0, replace = 0, alone = 0;
-    for (PrivacyLedger& ledger : ledgers_) {
-      epsilon = std::max(epsilon, ledger.epsilon());
-      replace = std::max(replace, ledger.epsilon_replace());
-      alone = std::max(alone, ledger.total(/*alone=*/true).epsilon(budget_.delta));
-    }
-    return {{"max_epsilon", budget_.epsilon},
-            {"delta", budget_.delta},
-            {"epsilon", epsilon},
-            {"epsilon_replace", replace},
-            {"epsilon_if_all_collude", alone}};
-  }
-
- private:
-  const PrivacyBudget budget_;
-  const std::string folder_;
-  const std::string samples_;
-  std::deque<PrivacyLedger> ledgers_;
-  std::optional<FileLock> lock_;
-};
-
-/// Sets the values of `summary` to `sums` with its noise, and with its masks if there are `participants`.
-void release_sums(DataSummary& summary, std::vector<double> sums, const std::optional<SiteKey>& key,
-                  const std::vector<Certificate>& participants) {
-  SecureRandom random;
-  if (participants.empty()) {
-    random.add_noise(sums, summary.noise_multiplier);
-    summary.values.assign(sums.begin(), sums.end());
-    return;
-  }
-  random.add_noise(sums, summary.noise_multiplier * std::sqrt(summary.own_variance()), summary.step());
-  for (const double value : sums) summary.masked.push_back(static_cast<uint64_t>(std::llround(value / summary.step())));
-  key->add_masks(summary.masked, participants, summary.session());
+/// Returns the paths of a run's data: data.path, or one for each site.
+std::vector<std::string> run_data_paths(const Settings& settings) {
+  const auto& data = config_of(settings).data;
+  const std::string path = data.sites.empty() ? data.path : data.sites;
+  return path == kInMemory    ? std::vector{path}
+         : data.sites.empty() ? std::vector{require_data_path(path)}
+                              : list_sites(path);
 }
 
 }  // namespace
 
 SummarizeResult summarize(SummarizeArguments arguments, const Frontend& frontend) {
-  const Settings request = read_request(arguments);
-  const auto is_unit = [](const std::string& assignment) { return assignment.starts_with("privacy.unit"); };
-  // A request may ask for more protection than the site's default, but not for less.
-  if (const std::string& unit = config_of(request).privacy.unit;
-      arguments.unit == "auto" && arguments.max_epsilon &&
-      (unit == "group" || std::ranges::any_of(arguments.assignments, is_unit)))
-    arguments.unit = unit;
-  const AdminPolicy policy = AdminPolicy::load();
-  std::vector<std::string> changes = arguments.apply(policy);
-  if (policy.max_epsilon && arguments.honest > policy.max_honest)
-    changes.push_back(fmt::format("--honest {}", arguments.honest = policy.max_honest));
-  if (!changes.empty()) frontend.print("agon: {} sets {}\n", AdminPolicy::kPath, format_list(changes));
-  check_summarize_arguments(arguments, request, frontend.force);
-  std::optional<SiteKey> key;
-  if (!arguments.key.empty()) key.emplace(arguments.certificate, arguments.key);
-  const std::vector<Certificate> participants = participants_of(arguments, key);
-  if (key && !arguments.name.empty() && arguments.name != key->certificate().name())
-    fail(ErrorCode::kUsage, "--name is {}, but the certificate is that of {}; remove it", arguments.name,
-         key->certificate().name());
-  if (key) arguments.name = key->certificate().name();
-
-  // All that may need the network comes before the data are opened.
-  if (const std::string& backbone = request.get<EmbeddingOptions>().backbone; backbone != "none")
-    find_training_model(backbone);
-  if (arguments.max_epsilon) flush_denormals();
-  const std::shared_ptr<Device> device = open_device(arguments.device);
   if (!forbid_sockets())
     frontend.print(
         "agon: warning: this kernel has no seccomp filters, so nothing keeps this process from the network\n");
   umask(077);
+  const Settings requested = read_request(arguments.request);
+  apply_policy(arguments, frontend);
+  check_summarize_arguments(arguments, frontend.force);
+  arguments.data = require_data_path(arguments.data);
+  std::optional<PrivacyLedger> ledger;
+  if (arguments.max_epsilon) ledger.emplace(ledger_folder(arguments.ledger), *arguments.max_epsilon, arguments.delta);
+  if (ledger && ledger->unit().empty() && !arguments.quiet)
+    frontend.print("agon: nothing has been spent from the ledger {}\n", ledger_folder(arguments.ledger));
 
-  ReadOptions reading = data_options(request);
-  reading.per_record = arguments.max_epsilon.has_value();
-  Site site = load_site(require_data_path(arguments.data), arguments.name, reading);
-  const uint64_t checksum = site.metadata.checksum;
-  site.metadata = arguments.max_epsilon ? arguments.public_metadata(site.metadata, frontend)
-                                        : site.metadata.without_statistics(/*per_group=*/false);
-  site.metadata.annotations = site.metadata.annotations.without_statistics(config_of(request).privacy.attribute_ranges);
-  DatasetMetadata::from_json(site.metadata.to_json());  // validates the names
-  if (!arguments.quiet) frontend.print("agon: summarizing {}: {}\n", site.metadata.site, describe_site(site.metadata));
-
-  Summarizer summarizer(arguments, request, site);
-  SummarizeResult result{summarizer.describe(participants)};
-  DataSummary& summary = result.summary;
-  if (key) summary.certificate = key->certificate().pem();
-  if (!participants.empty() && !summary.site.classes.empty() && reading.classes.empty())
-    fail(ErrorCode::kUsage,
-         "the masks of a secure aggregation cancel only if all sites have the same list of classes; ask for a request "
-         "that lists them in data.classes");
-  if (arguments.trust_server) {
-    frontend.print("agon: warning: with --trust-server the summary has no noise, and can reveal single images\n");
-    summarizer.set_noise(summary, 0);
-    std::ranges::copy(summarizer.exact_sums(summary), std::back_inserter(summary.values));
-  } else {
-    SummaryAccount account(arguments, site, samples_id(checksum, request));
-    const double epsilon = config_of(request).privacy.epsilon;
-    if (epsilon > 0) summarizer.set_noise(summary, calibrate_noise(std::max(epsilon, 0.01), summary.delta));
-    const std::string copy = account.copy_of(summary, key ? key->certificate().fingerprint() : "");
-    if ((result.is_repeated = std::filesystem::exists(copy))) {
-      summary = DataSummary::load(copy);
-    } else {
-      if (epsilon == 0) summarizer.set_noise(summary, account.noise_for_the_rest());
-      account.check(summary);
-      summarizer.check_not_hopeless(summary);
-      check_will_load(summary, arguments.out + ".draft");
-      std::vector<double> sums = summarizer.exact_sums(summary);  // first, so that a kill forfeits no budget
-      account.pay(summary);
-      release_sums(summary, std::move(sums), key, participants);
-      summary.save(copy);
-    }
-    result.ledger = account.spent();
-    int64_t largest = 1;
-    for (size_t n = 0; n < site.data.size(); ++n)
-      if (site.metadata.groups[n] == 0) largest = std::max(largest, site.data[n].annotations().largest_group());
-    if (largest > 1)
-      frontend.print("agon: warning: {}\n", unused_groups_warning(Accountant(1, summary.noise_multiplier),
-                                                                  summary.delta, largest, "--unit image"));
+  const Settings settings = site_settings(requested, arguments, ledger ? ledger->unit() : "");
+  try {
+    SummarizeResult result = answer(requested, settings, arguments, ledger ? &*ledger : nullptr, frontend);
+    if (!arguments.check) result.summary.save(arguments.out);
+    if (ledger)
+      result.ledger = {{"max_epsilon", *arguments.max_epsilon},
+                       {"delta", arguments.delta},
+                       {"epsilon", ledger->epsilon()},
+                       {"epsilon_if_all_collude", ledger->epsilon(/*alone=*/true)}};
+    return result;
+  } catch (const MissingFlag& error) {
+    fail_with_suggested_flags(error.what(), settings, arguments.data, arguments.max_epsilon.value_or(0), frontend);
   }
+}
 
-  char host[65] = "";
-  gethostname(host, sizeof(host) - 1);
-  summary.site.site = site.metadata.site;
-  summary.source = arguments.name.empty()
-                       ? short_hash({utf8_text(host), utf8_text(std::filesystem::weakly_canonical(arguments.data))})
-                       : summary_source(arguments.name);
-  summary.certificate = key ? key->certificate().pem() : "";  // A copy may have been made with another key.
-  if (key) summary.signature = key->sign(summary.digest());
-  summary.save(arguments.out);
-  return result;
+Request request_of_run(const Settings& settings, const Frontend& frontend) try {
+  return Request::of(with_built_in_shape(with_site_unit(settings), config_of(settings).data.path));
+} catch (const MissingFlag& error) {
+  fail_with_suggested_flags(error.what(), settings, run_data_paths(settings).front(),
+                            config_of(settings).privacy.epsilon, frontend);
+}
+
+std::vector<DataSummary> summarize_run_data(const Settings& settings, bool quiet, const Frontend& frontend) {
+  const std::vector<std::string> paths = run_data_paths(settings);
+  std::map<std::string, std::vector<NamedArray>> arrays;
+  if (paths.front() == kInMemory && !frontend.load_arrays) require_data_path(kInMemory);  // Throws.
+  if (paths.front() == kInMemory) arrays = frontend.load_arrays();
+  Settings for_all = settings;
+  for_all.set_integer("algorithm.expected_sites", std::ssize(paths) * std::max<int64_t>(1, std::ssize(arrays)));
+  const Request request = request_of_run(for_all, frontend);
+  const ReadOptions site = site_options(settings);
+
+  std::vector<DataSummary> summaries;
+  const auto add = [&](const std::string& name, const std::string& path, const std::function<Records()>& open) {
+    const DataSummary blank{.request = request, .site = name, .source = std::to_string(summaries.size())};
+    check_site_name(name);
+    try {
+      const RecordSums sums = sum_and_report(blank, open(), quiet, frontend);
+      if (sums.records == 0)
+        fail(ErrorCode::kData, "expected records that fit the stated shape and classes in {}, found none", path);
+      summaries.push_back(add_noise(blank, sums));
+    } catch (const MissingFlag& error) {
+      fail_with_suggested_flags(error.what(), with_site_unit(settings), path, request.epsilon, frontend);
+    }
+  };
+  for (const auto& site_arrays : arrays)
+    add(site_arrays.first, kInMemory,
+        [&] { return open_records(site_arrays.second, site_arrays.first, request, site); });
+  for (const std::string& path : arrays.empty() ? paths : std::vector<std::string>())
+    add(dataset_name(path), path, [&] { return open_records(path, request, site); });
+  return summaries;
 }
 
 json guarantee_of(const DataSummary& summary) {
-  if (summary.noise_multiplier == 0) return nullptr;
-  const Accountant cost(1, summary.noise_multiplier, summary.layout().replace_sensitivity());
-  const Accountant alone(1, summary.noise_multiplier * std::sqrt(summary.own_variance()));
-  return {{"unit", summary.unit()},
-          {"delta", summary.delta},
-          {"noise_multiplier", summary.noise_multiplier},
-          {"epsilon", cost.epsilon(summary.delta)},
-          {"epsilon_replace", cost.epsilon_replace(summary.delta)},
-          {"epsilon_if_all_collude", alone.epsilon(summary.delta)}};
+  const Request& request = summary.request;
+  if (request.epsilon == 0) return nullptr;
+  const double alone = gaussian_epsilon({summary.own_noise_multiplier()}, request.delta);
+  return {{"unit", request.unit},
+          {"delta", request.delta},
+          {"noise_multiplier", request.noise_multiplier},
+          {"epsilon", request.epsilon},
+          {"epsilon_if_all_collude", alone > request.epsilon ? round_up(alone) : request.epsilon}};
 }
 
 }  // namespace agon::app

@@ -11,6 +11,7 @@
 #include "algorithms/plan/plan.h"
 #include "algorithms/presets/auto_config.h"
 #include "algorithms/presets/continuation.h"
+#include "algorithms/presets/presets.h"
 #include "algorithms/train/membership_manager.h"
 #include "algorithms/train/speed.h"
 #include "datasets/formats/reader.h"
@@ -23,7 +24,7 @@
 #include "tools/app/progress.h"
 #include "tools/app/sources.h"
 #include "tools/app/status_monitor.h"
-#include "tools/app/summaries.h"
+#include "tools/app/summarize.h"
 
 namespace agon::app {
 namespace {
@@ -156,43 +157,71 @@ void check_outside_dataset(const std::string& folder, const std::string& data) {
          data);
 }
 
-/// Opens the summaries of a run: those among its arguments, which it then keeps, or those that it has kept.
+/// Returns the settings of a new run. One that trains on summaries, which a private run does, defaults to dp-merf.
+Settings new_run_settings(SettingsSource source, std::vector<std::string> overrides, bool has_summaries) {
+  bool names_algorithm = false;
+  for (const TomlText& text : with_bases(source.text, source.origin)) {
+    const nlohmann::json table = parse_toml(text.text, text.origin),
+                         epsilon = table.value("/privacy/epsilon"_json_pointer, nlohmann::json(0));
+    names_algorithm |= table.contains("/algorithm/name"_json_pointer);
+    has_summaries |= epsilon.is_number() && epsilon > 0;
+  }
+  for (const std::string& assignment : overrides)
+    has_summaries |= assignment.starts_with("privacy.epsilon") &&
+                     parse_double(trimmed(assignment.substr(assignment.find('=') + 1))) > 0;
+  if (has_summaries && !names_algorithm) overrides.insert(overrides.begin(), "algorithm.name=dp-merf");
+  // A request names no networks.
+  if (has_summaries && !has_preset(source.name) && !parse_toml(source.text, source.origin).contains("extends"))
+    source.text.insert(0, "extends = \"auto\"\n");
+  Settings settings = resolve_settings(source.text, source.origin, overrides);
+  if (const AlgorithmKind& algorithm = algorithm_of(settings);
+      (has_summaries || is_private(settings)) && !algorithm.fits_summaries)
+    fail(ErrorCode::kUsage,
+         "a private run trains dp-merf on a summary of the data, but algorithm.name is {}; leave out the preset or "
+         "that key",
+         algorithm.name);
+  return settings;
+}
+
+/// Finds the summaries of a run: those that it has kept, or else new ones, which it keeps when it begins.
 class SummarySource final : public Observer {
  public:
   SummarySource(const TrainArguments& arguments, const Frontend& frontend)
       : arguments_(arguments), frontend_(frontend) {}
 
-  /// Implements DataProvider.
-  DataSource open(Settings& settings) {
+  /// Returns the data of the run. After this, the real data are closed, and nothing opens them again.
+  DataSource open(Settings& settings, bool resumes) {
     if (communicator()->size() > 1)
       fail(ErrorCode::kUsage, "training on summaries takes one process; run agon train alone");
-    const std::optional<DataSource> eval_data =
-        arguments_.data.empty() ? evaluation_data(settings, frontend_) : open_data(settings, frontend_);
-    if (!has_all_summaries(arguments_.out)) {
-      opened_ = open_summaries(arguments_.summaries, arguments_.authority, settings, eval_data, frontend_);
-      return opened_->data;
+    if (arguments_.workers && arguments_.workers != 1)
+      frontend_.print("agon: --workers has no effect, because a private run has one summary for each site\n");
+    const std::vector<DataSummary> kept = kept_summaries(arguments_.out, settings, frontend_);
+    if (!arguments_.summaries.empty())
+      new_ = screen_summaries(arguments_.summaries, arguments_.authority,
+                              kept.empty() ? settings : Request::default_settings(), frontend_);
+    if (!kept.empty()) {
+      if (!new_.empty() &&
+          !std::ranges::is_permutation(std::exchange(new_, {}), kept, {}, &DataSummary::digest, &DataSummary::digest))
+        fail(ErrorCode::kUsage,
+             "{} was started with other summaries; train on these with another --out and without --resume, which costs "
+             "no epsilon",
+             arguments_.out);
+      return summaries_data_source(kept, settings, frontend_);
     }
-    const DataSource kept = kept_summaries(arguments_.out, settings, eval_data, frontend_);
-    if (arguments_.summaries.empty()) return kept;
-    Settings open = settings;
-    open.set("privacy.epsilon=0");
-    const DataSource given =
-        open_summaries(arguments_.summaries, arguments_.authority, open, eval_data, frontend_).data;
-    const auto values = [](const auto& summary) -> const auto& { return summary->values; };
-    if (std::ranges::is_permutation(given.summaries, kept.summaries, {}, values, values)) return kept;
-    fail(ErrorCode::kUsage,
-         "{} was started with other summaries; train on these with another --out and without --resume, which costs no "
-         "epsilon",
-         arguments_.out);
+    if (resumes && new_.empty() && std::filesystem::exists(checkpoint_folder(arguments_.out)))
+      fail(ErrorCode::kData, "{} is missing, and a new summary would spend epsilon again; restore it",
+           summary_folder(arguments_.out));
+    if (new_.empty()) new_ = summarize_run_data(settings, arguments_.quiet, frontend_);
+    return summaries_data_source(new_, settings, frontend_);
   }
   void on_train_begin(const Trainer&) override {
-    if (opened_) std::exchange(opened_, std::nullopt)->keep_in(arguments_.out);
+    if (!new_.empty()) keep_summaries(std::exchange(new_, {}), arguments_.out);
   }
 
  private:
   const TrainArguments& arguments_;
   const Frontend& frontend_;
-  std::optional<OpenedSummaries> opened_;
+  std::vector<DataSummary> new_;
 };
 
 }  // namespace
@@ -201,10 +230,15 @@ PlanResult plan_run(const SettingsArguments& arguments, const Frontend& frontend
   if (arguments.source.empty() && overrides_of(arguments).empty())
     fail(ErrorCode::kUsage, "agon plan expects --data PATH, a preset or a TOML file (agon presets lists them)");
   const SettingsSource source = settings_source(arguments.source.empty() ? "auto" : arguments.source);
-  Settings settings = resolve_settings(source.text, source.origin, overrides_of(arguments));
-  const DataShape shape = data_shape(settings, frontend);
+  Settings settings = new_run_settings(source, overrides_of(arguments), /*has_summaries=*/false);
+  std::optional<DataSource> summarized;
+  if (is_private(settings))  // Its cost does not depend on the data.
+    summarized =
+        summaries_data_source({{.request = request_of_run(settings, frontend), .site = "data"}}, settings, frontend);
+  const DataShape shape = summarized ? shape_of(*summarized) : data_shape(settings, frontend);
   settings = complete_settings(settings, shape, *local_communicator());
   nlohmann::json result = plan(settings, shape);
+  if (summarized) result["privacy"] = parse_json(summarized->guarantee);
   const DeviceProperties device = open_device(config_of(settings).run.device, 1)->properties();
   const nlohmann::json memory = plan_memory(settings, shape, device);
   result["memory"].update(memory);
@@ -219,12 +253,11 @@ TrainResult train(TrainArguments arguments, Frontend& frontend, const DataProvid
   const auto is_data = [](const std::string& key) {
     return key.starts_with("data.path") || key.starts_with("data.sites");
   };
-  if (arguments.summaries.empty() && !arguments.authority.empty())
-    fail(ErrorCode::kUsage, "--ca applies only to --summaries; remove it");
-  if (!arguments.summaries.empty() && arguments.workers)
-    fail(ErrorCode::kUsage, "--workers does not apply with --summaries, where each site is one; remove it");
-  if (!arguments.summaries.empty())
-    arguments.assignments.insert(arguments.assignments.begin(), "algorithm.name=dp-merf");
+  if (const auto& [ca, crl] = arguments.authority;
+      (arguments.summaries.empty() && !ca.empty()) || (ca.empty() && !crl.empty()))
+    fail(ErrorCode::kUsage, "--ca applies only to --summaries, and --crl only with --ca; remove it");
+  if (!arguments.summaries.empty() && std::ranges::any_of(overrides_of(arguments), is_data))
+    fail(ErrorCode::kUsage, "a run on --summaries reads no data; remove --data, and score it later with agon eval");
   const bool can_start = !arguments.source.empty() || !arguments.summaries.empty() || provide_data ||
                          std::ranges::any_of(overrides_of(arguments), is_data);
   if (!can_start && !(arguments.resume && !arguments.out.empty()))
@@ -233,20 +266,12 @@ TrainResult train(TrainArguments arguments, Frontend& frontend, const DataProvid
          "with --out RUN");
 
   const auto fresh = [&] {
-    SettingsSource source = settings_source(arguments.source.empty() ? "auto" : arguments.source);
-    // A request names no networks, so it extends `auto`, as it does at the sites.
-    if (!arguments.summaries.empty() && source.origin == arguments.source &&
-        !parse_toml(source.text, source.origin).contains("extends"))
-      source.text.insert(0, "extends = \"auto\"\n");
-    Settings settings = resolve_settings(source.text, source.origin, overrides_of(arguments));
+    const SettingsSource source = settings_source(arguments.source.empty() ? "auto" : arguments.source);
+    Settings settings = provide_data ? resolve_settings(source.text, source.origin, overrides_of(arguments))
+                                     : new_run_settings(source, overrides_of(arguments), !arguments.summaries.empty());
     locate_data(settings);
     // Copied settings may go with other initial weights, so only --continue-from may vouch for those.
-    if (const auto link = settings.get<ContinuationOptions>();
-        !link.run.empty() || link.iteration > 0 || !link.privacy.empty()) {
-      settings.set_text("run.continues", "");
-      settings.set_integer("run.continues_at", 0);
-      settings.set("run.earlier_privacy=[]");
-    }
+    if (!settings.get<ContinuationOptions>().run.empty()) settings.set_text("run.continues", "");
     if (!arguments.out.empty()) return settings;
     const bool is_run = source.origin == (std::filesystem::path(arguments.source) / "config.toml").string();
     arguments.out = arguments.resume && is_run  // Resume in place.
@@ -287,12 +312,11 @@ TrainResult train(TrainArguments arguments, Frontend& frontend, const DataProvid
     if (!resumes) check_outside_dataset(arguments.out, config_of(settings).data.path);
     record = std::make_shared<RunFolder>(arguments.out, resumes);
     data = provide_data(settings, resumes, *record);
-  } else if (!arguments.summaries.empty() ||
-             (resumes && config_of(settings).data.sites.empty() && read_options(settings).site_column.empty() &&
-              has_all_summaries(arguments.out))) {
+  } else if (!arguments.summaries.empty() || is_private(settings) ||
+             (resumes && std::filesystem::exists(summary_folder(arguments.out)))) {
     if (state != FolderState::kEmpty) record = std::make_shared<RunFolder>(arguments.out, resumes);  // may refuse it
     const auto source = std::make_shared<SummarySource>(arguments, frontend);
-    data = source->open(settings);
+    data = source->open(settings, resumes);
     observer = source;
   }
   frontend.on_stoppable(arguments.out);
@@ -319,9 +343,8 @@ TrainResult train(TrainArguments arguments, Frontend& frontend, const DataProvid
     else
       frontend.print("written to {}\n", arguments.out);
     if (!summary.interrupted && summary.iterations < summary.planned_iterations)
-      frontend.print(
-          "stopped after iteration {} of {}, because {}\n", summary.iterations, summary.planned_iterations,
-          summary.budget_spent ? "iterations that ran twice have used up privacy.epsilon" : "no worker was left");
+      frontend.print("stopped after iteration {} of {}, because no worker was left\n", summary.iterations,
+                     summary.planned_iterations);
     if (summary.first_exchange > summary.iterations)
       frontend.print("warning: the workers never exchanged models; the first exchange is at iteration {}\n",
                      summary.first_exchange);
@@ -357,7 +380,6 @@ Summary train_into(const std::string& folder, const Settings& settings, const Da
   const bool is_root = communicator()->rank() == 0;  // Only rank 0 writes the run folder.
   if (is_root && !record) record = std::make_shared<RunFolder>(folder, resumes);
   trainer.set_checkpoint_folder(checkpoint_folder(folder));
-  if (is_root) trainer.set_summary_folder(summary_folder(folder));
   trainer.set_progress_counter(frontend.progress);
   if (resumes) resume(trainer, folder, is_root && !quiet, frontend);
   if (is_root && !quiet && communicator()->name() == "mpi" && std::getenv("OMPI_COMM_WORLD_SIZE") &&

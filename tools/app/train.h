@@ -11,6 +11,7 @@
 #include "algorithms/train/run_folder.h"
 #include "algorithms/train/trainer.h"
 #include "tools/app/frontend.h"
+#include "tools/app/summaries.h"
 
 namespace agon::app {
 
@@ -44,7 +45,7 @@ struct TrainArguments : SettingsArguments {
   bool resume = false;                 ///< Continue the run in `out`, if there is one.
   bool quiet = false;                  ///< Report only warnings.
   std::vector<std::string> summaries;  ///< Files of summarize(), or folders of them, to train on in place of data.
-  std::string authority;               ///< Certificate of the CA whose sites must have signed them; may be empty.
+  SummaryAuthority authority;
 };
 
 /// Holds the result of train() and serve().

@@ -3,6 +3,7 @@
 #include <sys/ioctl.h>
 #include <unistd.h>
 
+#include <cctype>
 #include <chrono>
 #include <csignal>
 #include <cstdlib>
@@ -27,6 +28,13 @@ int terminal_columns() {
   if (isatty(STDERR_FILENO) != 1 || !kind || std::string_view(kind) == "dumb") return 0;
   winsize size{};
   return ioctl(STDERR_FILENO, TIOCGWINSZ, &size) == 0 && size.ws_col > 0 ? size.ws_col : 80;
+}
+
+/// Implements Frontend::confirm.
+bool ask_at_terminal(const std::string& question) {
+  if (isatty(STDIN_FILENO) != 1 || isatty(STDERR_FILENO) != 1) return true;
+  print_stderr("{} [y/N] ", question);
+  return std::tolower(std::getchar()) == 'y';
 }
 
 /// Returns a flag that is true on rank 0. Cached, because a signal handler cannot call communicator().
@@ -81,8 +89,9 @@ void enforce_stop_timeout(const std::string& resume_hint, const std::function<bo
 
 Frontend& terminal() {
   // Never destroyed, because the watchdog thread outlives main().
-  static auto* const frontend =
-      new Frontend{.write = [](const std::string& text) { print_stderr("{}", text); }, .columns = terminal_columns};
+  static auto* const frontend = new Frontend{.write = [](const std::string& text) { print_stderr("{}", text); },
+                                             .columns = terminal_columns,
+                                             .confirm = ask_at_terminal};
   return *frontend;
 }
 

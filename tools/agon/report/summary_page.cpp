@@ -4,6 +4,7 @@
 #include <cmath>
 #include <map>
 
+#include "algorithms/summaries/summary_loss.h"
 #include "datasets/image/image.h"
 #include "engine/text.h"
 #include "tools/agon/report/chart.h"
@@ -32,14 +33,14 @@ std::string summary_guarantee(const DataSummary& summary, const nlohmann::json& 
     return "<p><strong>None.</strong> This summary has no noise. Whoever knows the other images can recover one from "
            "it.</p>\n";
   const auto number = [](const nlohmann::json& from, const char* key) { return from[key].get<double>(); };
+  const Request& request = summary.request;
   std::string html = fmt::format(
-      "<p>Differential privacy with <strong>epsilon {:.3g}</strong> and delta {:g} for each <strong>{}</strong>, if "
-      "one "
-      "is added or removed; epsilon {:.3g} if one is replaced. This holds for the sums below, and for every generator "
-      "and sample that is computed from them.{}</p>\n",
-      number(guarantee, "epsilon"), summary.delta,
-      summary.unit() == "group" ? "group (all images of a patient)" : "image", number(guarantee, "epsilon_replace"),
-      summary.unit() == "group" ? "" : " A person with several images is protected less.");
+      "<p>Differential privacy with <strong>epsilon {:g}</strong> and delta {:g} if one <strong>{}</strong> is added "
+      "or "
+      "removed, with the noise multiplier {:g}. This holds for the sums below, and for every generator and sample that "
+      "is computed from them alone.{}</p>\n",
+      request.epsilon, request.delta, request.unit == "group" ? "group (all images of a patient)" : "image",
+      request.noise_multiplier, request.unit == "group" ? "" : " A person with several images is protected less.");
   if (const auto& [sites, fingerprints, honest] = summary.aggregation; !sites.empty()) {
     html += fmt::format(
         "<p>The sums are masked, and can be read only as part of the total of these {} sites. This site takes "
@@ -53,14 +54,10 @@ std::string summary_guarantee(const DataSummary& summary, const nlohmann::json& 
       html += fmt::format("<tr><td>{}<td><code>{}</code>\n", escape_html(sites[i]), escape_html(fingerprints[i]));
     html += "</table>\n";
   }
-  if (!summary.features.backbone.empty())
-    html +=
-        "<p>Some features come from a pretrained network. The images on which that was trained are taken to be "
-        "public, and are not protected.</p>\n";
   if (ledger.is_null()) return html;
   return html + fmt::format(
-                    "<p>With all earlier releases, these data have spent epsilon {:.3g} of {:g}; {:.3g} if all sites "
-                    "that they have "
+                    "<p>With all earlier releases, the ledger has spent epsilon {:.3g} of {:g}; {:.3g} if all sites "
+                    "that it has "
                     "trusted collude. This is from the ledger, and not in the file.</p>\n",
                     number(ledger, "epsilon"), number(ledger, "max_epsilon"), number(ledger, "epsilon_if_all_collude"));
 }
@@ -70,17 +67,18 @@ std::string summary_classes(const DataSummary& summary, const SummaryLayout& lay
   constexpr int64_t kMaxImages = 100;
   const Statistic& counts = layout.statistics.front();
   const auto means = std::ranges::find(layout.statistics, "mean", &Statistic::name);
-  const auto [H, W, C] = summary.features.sample;
-  const int64_t shown = summary.site.channels == 3 ? 3 : 1;
+  const auto [H, W, C] = summary.request.features.sample;
+  const int64_t shown = C - summary.request.features.mask_channels == 3 ? 3 : 1;
   std::string html = fmt::format("<table><tr><th>class<th>count, ± {:.0f}<th>mean, as far as it is sent\n",
-                                 summary.noise_multiplier / std::sqrt(counts.share));
+                                 summary.sum_noise() / std::sqrt(counts.share));
   for (int64_t y = 0; y < counts.rows; ++y) {
-    html += fmt::format("<tr><td>{}<td>{:.0f}<td>",
-                        summary.site.classes.empty() ? "all" : escape_html(summary.site.classes[y]),
-                        summary.values[y] / std::sqrt(counts.share));
+    html +=
+        fmt::format("<tr><td>{}<td>{:.0f}<td>",
+                    summary.request.reading.classes.empty() ? "all" : escape_html(summary.request.reading.classes[y]),
+                    summary.values[y] / std::sqrt(counts.share));
     if (means == layout.statistics.end() || y >= kMaxImages || H * W > 1 << 18) continue;
-    const std::vector<float> image =
-        mean_image(summary.features, std::span(summary.values).subspan(means->first + y * means->size, means->size));
+    const std::vector<float> image = mean_image(
+        summary.request.features, std::span(summary.values).subspan(means->first + y * means->size, means->size));
     std::vector<uint8_t> pixels;
     for (int64_t at = 0; at < H * W * shown; ++at) pixels.push_back(gray_level(image[at / shown * C + at % shown]));
     html += inline_image(pixels, W, shown, "alt=\"the mean of the class\" width=96 height=96") + "\n";
@@ -95,9 +93,7 @@ std::string statistic_section(const DataSummary& summary, const Statistic& stati
       {"mean", "for each class, the sum of the images' lowest spatial frequencies, and of their attributes"},
       {"pooled_second_moment", "the sum over all classes of the products of each two of those"},
       {"second_moment", "the same for each class"},
-      {"fourier_features", "for each class, the sum of random Fourier features"},
-      {"backbone_features", "for each class, the sum of the pretrained network's pooled activations"},
-      {"backbone_squares", "the same for their squares"}};
+      {"fourier_features", "for each class, the sum of random Fourier features"}};
   constexpr int64_t kWidth = 720;
   const int64_t size = statistic.rows * statistic.size;
   double squares = 1e-30;
@@ -119,23 +115,24 @@ std::string statistic_section(const DataSummary& summary, const Statistic& stati
 std::string summary_page(const DataSummary& summary, const nlohmann::json& ledger) {
   const SummaryLayout layout = summary.layout();
   std::string body = fmt::format(
-      "<p>The file holds {} sums over {} {}s, and the description below. It holds no image, and nothing else. The "
+      "<p>The file holds {} sums over about {} {}s, and the description below. It holds no image, and nothing else. "
+      "The "
       "digest of its contents is <code>{}</code>.</p>\n<h2>Guarantee</h2>\n{}",
-      format_count(layout.size()), format_count(summary.records()), summary.unit(), summary.digest(),
+      format_count(layout.size()), format_count(summary.records), summary.request.unit, summary.digest(),
       summary_guarantee(summary, ledger));
   body += fmt::format(
-      "<h2>Sent without noise</h2>\n<p>The site's name, the number of {}s (under <code>workers</code>, spread evenly "
-      "over the "
-      "classes), the size of the images, and the names of classes and attributes. <code>source</code> is a hash of the "
-      "name, or of the host and the path.</p>\n"
+      "<h2>Description</h2>\n<p>The request as this site has completed it, and the site's name. <code>source</code> is "
+      "a "
+      "hash of the name, or of the host and the path. Only <code>records</code>, which has noise, and "
+      "<code>detail</code>, which follows from it, depend on the data.</p>\n"
       "<pre style=\"white-space:pre-wrap;overflow-wrap:anywhere\">{}</pre>\n",
-      summary.unit(), escape_html(json_text(summary.metadata(), 1)));
+      escape_html(json_text(summary.metadata(), 1)));
   if (summary.masked.empty())
     body += "<h2>What the server learns about each class</h2>\n" + summary_classes(summary, layout);
   body += fmt::format("<h2>All sums</h2>\n<p>Each pixel is one number{}.</p>\n",
                       summary.masked.empty() ? "" : ". The masks make all of them uniformly random");
   for (const Statistic& statistic : layout.statistics) body += statistic_section(summary, statistic);
-  return html_page("Summary of " + summary.site.site, body);
+  return html_page("Summary of " + summary.site, body);
 }
 
 }  // namespace agon::cli

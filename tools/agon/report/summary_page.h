@@ -4,7 +4,7 @@
 #include <nlohmann/json.hpp>
 #include <string>
 
-#include "algorithms/mean_embedding/data_summary.h"
+#include "algorithms/privacy/data_summary.h"
 
 namespace agon::cli {
 
