@@ -29,10 +29,6 @@ class Cyclic final : public Algorithm {
         D_(context, Place::kWorkers, {.counts_steps = true}),
         generator_(add_server_model("generator", gan().generator.network, gan().generator_options)),
         discriminator_(add_server_model("discriminator", gan().discriminator, gan().discriminator_options)) {
-    if (context.privacy())
-      fail(ErrorCode::kUsage,
-           "cyclic trains the generator on the labels of real batches, which DP-SGD does not "
-           "protect; leave out algorithm.name, or use md-gan");
     if (gan().conditional()) oversample(context.settings().get<CyclicOptions>().oversampling);
   }
 

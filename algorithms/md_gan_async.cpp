@@ -16,7 +16,6 @@ class MdGanAsync final : public Algorithm {
         F_(context.device(), D_.model().capacity(), gan().batch, gan().sample()),
         turns_(static_cast<size_t>(gan().workers)) {
     context.state().add("feedback", F_.view());
-    context.state().declare_releasable(F_);
     context.state().add(
         "turns", [this] { return nlohmann::json(turns_); },
         [this](const UntrustedJson& saved) {

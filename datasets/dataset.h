@@ -119,7 +119,7 @@ class Dataset {
 };
 
 class Sites;         // datasets/sites.h
-struct DataSummary;  // algorithms/mean_embedding/data_summary.h
+struct DataSummary;  // algorithms/privacy/data_summary.h
 
 /// Holds the data of a run. If `sites` is set, workers train on their sites' data, and `train` and `test`, which may
 /// then be empty, are used only for evaluation.
@@ -129,6 +129,8 @@ struct DataSource {
   std::shared_ptr<const Sites> sites = nullptr;
   /// Holds the summaries that stand in for the samples of `sites`, which no process has; usually empty.
   std::vector<std::shared_ptr<const DataSummary>> summaries = {};
+  /// Holds the privacy guarantee of `summaries` as a JSON object {epsilon, delta, unit}, or "" if there is none.
+  std::string guarantee = {};
 };
 
 /// Loads the dataset that `--data` names: a packed .safetensors file (with its "-test" sibling), MNIST or other IDX

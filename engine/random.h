@@ -24,7 +24,6 @@ enum class RandomStream : uint32_t {
   kSynthetic = 12,         ///< items of the built-in datasets
   kNetwork = 13,           ///< link simulator: positions, fading, stragglers
   kPenalty = 14,           ///< dropout masks in the gradient penalty's pass
-  kPrivacy = 15,           ///< dropout and augmentation of real samples in DP-SGD; the seed is secret
   kRounding = 16,          ///< stochastic rounding of models sent as bfloat16
   kGeneratorDropout = 17,  ///< dropout masks in generators
   kBlend = 18,             ///< WGAN-GP's interpolation between real and generated samples

@@ -95,13 +95,6 @@ std::vector<T> to_host(Device& device, const T* from, int64_t count) {
   return values;
 }
 
-/// Queues the zeroing of `count` elements of 4 or 8 bytes.
-template <class T>
-void fill_zeros(Device& device, T* data, int64_t count) {
-  static_assert(sizeof(T) % sizeof(float) == 0);
-  if (count > 0) device.run(ops::Fill{1, count * int64_t{sizeof(T) / sizeof(float)}, {reinterpret_cast<float*>(data)}});
-}
-
 /// Owns an array of T in device memory. Move-only.
 template <class T>
 class Buffer {

@@ -61,8 +61,6 @@ enum class Precision {
   kFp32,  ///< no rounding
   kTf32,  ///< 10 mantissa bits on tensor cores; fp32 elsewhere
   kBf16,  ///< bfloat16, round to nearest even, on the CPU; tf32 on a GPU
-  /// No rounding, and on a GPU no library, so that a replica's result depends neither on its index nor on the others.
-  kExact,
 };
 
 /// Selects an element-wise activation function (see kernels/common/formulas.h).
@@ -513,51 +511,6 @@ struct MinibatchDiscriminationGrad {
   bool operator==(const MinibatchDiscriminationGrad&) const = default;
 };
 
-/// Accumulates the squared norms of a dense layer's per-sample gradients for DP-SGD, without materializing them
-/// (Goodfellow 2015): per_sample_sq_norm += (|x|^2 + bias) |dy|^2.
-/// Computes in double, where no square of a float underflows or overflows. The result is infinite if |x|^2 exceeds the
-/// range of float: such an x would amplify the rounding error of a denormal dy beyond the clipping bound.
-struct GradientNorms {
-  int64_t replicas;                      ///< R
-  int64_t rows;                          ///< samples
-  int64_t in;                            ///< input features; with 0, x is not read and the bias term |dy|^2 remains
-  int64_t out;                           ///< output features
-  StridedPtr<const float> x;             ///< [R, rows, in]
-  StridedPtr<const float> dy;            ///< [R, rows, out]
-  bool bias = true;                      ///< includes the gradient of the bias
-  StridedPtr<float> per_sample_sq_norm;  ///< [R, rows], accumulated
-  bool operator==(const GradientNorms&) const = default;
-};
-
-/// Adds a layer's clipped per-sample gradients to a sum, in double, for DP-SGD (Abadi et al. 2016):
-///   sum += min(1, max_norm / sqrt(sq_norm[s])) concat(x[s], 1 if `bias`)^T dy[s]    for each sample s
-/// A sample whose squared norm is infinite or NaN is skipped, and none of its values is read.
-struct ClippedSum {
-  int64_t samples;             ///< S
-  int64_t in;                  ///< input features; with 0, x is not read
-  int64_t out;                 ///< output features
-  StridedPtr<const float> x;   ///< [S, in]
-  StridedPtr<const float> dy;  ///< [S, out]
-  bool bias;                   ///< includes the gradient of the bias
-  const float* sq_norm;        ///< [S] squared norm of each sample's gradient, over all layers
-  double max_norm;             ///< positive
-  double* sum;                 ///< [in + bias, out], accumulated
-  bool operator==(const ClippedSum&) const = default;
-};
-
-/// Adds noise to the result of ClippedSum, rounds it to hide the low bits, and zeroes `sum` and `noise`:
-///   y = scale step round(sum / step + noise), or y = scale sum without noise
-struct NoisyMean {
-  int64_t replicas;          ///< R
-  int64_t count;             ///< elements per replica
-  StridedPtr<double> sum;    ///< [R, count]
-  StridedPtr<float> y;       ///< [R, count] output
-  double scale;              ///< 1 / batch size
-  StridedPtr<double> noise;  ///< [R, count] in units of `step`, optional
-  double step = 1;           ///< resolution of the noisy sum
-  bool operator==(const NoisyMean&) const = default;
-};
-
 /// Selects the adversarial loss. With l the logit and D = sigmoid(l), the losses on real data, on generated data and of
 /// the generator are:
 enum class GanLossKind {
@@ -947,11 +900,10 @@ struct Advance {
   X(Gemm) X(Convolution) X(BiasActivation) X(BiasActivationGrad) X(BatchNorm) X(BatchNormGrad) \
   X(LayerNorm) X(LayerNormGrad) X(Dropout) X(Pool) X(PoolGrad) X(Upsample) X(UpsampleGrad) \
   X(Transpose) X(Embedding) X(EmbeddingGrad) X(Projection) X(MinibatchDiscrimination) \
-  X(MinibatchDiscriminationGrad) X(GradientNorms) X(GanLoss) X(GradientPenalty) X(Blend) X(SoftmaxLoss) \
+  X(MinibatchDiscriminationGrad) X(GanLoss) X(GradientPenalty) X(Blend) X(SoftmaxLoss) \
   X(SingularVector) X(Divide) X(SpectralGrad) X(Augment) X(Step) X(DenseStep) X(Count) X(Fill) \
   X(RandomFill) X(RandomLabels) X(LoadBatch) X(Mix) X(Select) X(RobustMix) X(Compress) X(Decompress) \
-  X(Axpby) X(Advance) X(BatchedGemm) X(MapReduce) X(Softmax) X(SoftmaxGrad) X(Resize) \
-  X(ClippedSum) X(NoisyMean)
+  X(Axpby) X(Advance) X(BatchedGemm) X(MapReduce) X(Softmax) X(SoftmaxGrad) X(Resize)
 // clang-format on
 
 }  // namespace agon

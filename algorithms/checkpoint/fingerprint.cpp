@@ -17,8 +17,6 @@ namespace {
 /// ...}.
 using FingerprintField = std::vector<std::string>;
 
-constexpr const char* kNoPrivacy = "no privacy.noise_multiplier";
-
 std::vector<std::string> split_at(const std::string& text, const std::string& separator) {
   std::vector<std::string> pieces;
   size_t begin = 0;
@@ -30,7 +28,7 @@ std::vector<std::string> split_at(const std::string& text, const std::string& se
   return pieces;
 }
 
-/// Splits a fingerprint into algorithm, workers, batch size, seed, privacy, generator, discriminator and data.
+/// Splits a fingerprint into algorithm, workers, batch size, seed, generator, discriminator and data.
 std::vector<FingerprintField> fingerprint_fields(const std::string& fingerprint) {
   std::vector<FingerprintField> sections;
   for (const std::string& piece : split_at(fingerprint, "; ")) {
@@ -42,8 +40,6 @@ std::vector<FingerprintField> fingerprint_fields(const std::string& fingerprint)
   std::vector<FingerprintField> fields;
   for (const std::string& half : split_at(sections.front().front(), " with "))
     for (const std::string& item : split_at(half, ", ")) fields.push_back({item});
-  constexpr size_t kFieldsBeforePrivacy = 4;
-  if (fields.size() == kFieldsBeforePrivacy) fields.push_back({kNoPrivacy});
   fields.insert(fields.end(), sections.begin() + 1, sections.end());
   return fields;
 }
@@ -61,24 +57,18 @@ std::string describe_field(const FingerprintField& field, size_t index) {
 
 std::string run_fingerprint(const Settings& settings, const TrainContext& context, const DataSource& data) {
   const GanConfig& gan = context.gan();
-  std::string privacy = context.privacy() ? ", " + context.privacy()->fingerprint() : "";
-  // Another partition would move samples to workers that have not yet spent the budget.
-  if (context.privacy() && config_of(settings).data.partition.kind != "iid")
-    for (const char* key :
-         {"data.partition", "data.skew", "data.alpha", "data.smallest_shard", "data.shards_per_worker"})
-      privacy += fmt::format(" {}={}", key, json_text(settings.raw(key)));
-  return fmt::format("{} with {} workers, batch {}, seed {}{}; generator {}; discriminator {}; data {:016x}",
-                     config_of(settings).algorithm.name, gan.workers, gan.batch, gan.seed, privacy,
+  return fmt::format("{} with {} workers, batch {}, seed {}; generator {}; discriminator {}; data {:016x}",
+                     config_of(settings).algorithm.name, gan.workers, gan.batch, gan.seed,
                      gan.generator.network->fingerprint(),
                      gan.discriminator ? gan.discriminator->fingerprint() : "none",
                      data.sites ? data.sites->all().checksum : data.train.checksum());
 }
 
 bool is_resumable(const std::string& stored, const std::string& current) {
-  constexpr size_t kBatch = 2, kPrivacy = 4;
+  constexpr size_t kBatch = 2;
   std::vector<FingerprintField> before = fingerprint_fields(stored);
   const std::vector<FingerprintField> now = fingerprint_fields(current);
-  if (before.size() > kPrivacy && now.at(kPrivacy).front() == kNoPrivacy) before[kBatch] = now[kBatch];
+  if (before.size() > kBatch) before[kBatch] = now.at(kBatch);
   return before == now;
 }
 
@@ -121,13 +111,15 @@ bool is_machine_specific(const std::string& key) {
   return keys.contains(key);
 }
 
-void check_ranks_agree(Communicator& processes, const Settings& settings, const std::string& fingerprint) {
+void check_fingerprints_agree(Communicator& processes, const std::string& fingerprint) {
   // Each rank derives the timing of collectives from its data and settings, so a mismatch would deadlock.
   if (const std::string root = processes.broadcast(fingerprint); root != fingerprint)
     fail(ErrorCode::kData, "rank {} does not see the same data and settings as the run on rank 0: {}", processes.rank(),
          fingerprint_difference(root, fingerprint));
-  if (processes.size() == 1) return;
+}
 
+void check_settings_agree(Communicator& processes, const Settings& settings) {
+  if (processes.size() == 1) return;
   Settings root = settings;
   root.read_toml(processes.broadcast(settings.to_toml()), "the settings of rank 0");
   for (const Settings::Option& option : settings.options())

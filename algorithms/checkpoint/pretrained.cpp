@@ -240,8 +240,6 @@ void PretrainedWeights::apply() {
     if (!context_.world().is_server()) continue;
     log_info("{}: {}", network.name(), loaded.summary);
     for (const std::string& warning : loaded.warnings) log_warning("{}: {}", network.name(), warning);
-    if (context_.privacy())
-      log_warning("{}: epsilon does not cover the data on which the initial weights were trained", network.name());
   }
   loaded_.clear();
 }

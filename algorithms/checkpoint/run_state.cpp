@@ -6,12 +6,6 @@
 #include "engine/text.h"
 
 namespace agon {
-namespace {
-
-/// Names PrivacyEngine::replayed_iterations() in a broadcast. A checkpoint lacks it: see PrivacyRecord.
-constexpr const char* kReplayedKey = "replayed";
-
-}  // namespace
 
 nlohmann::json RunState::save(TrainContext& context) {
   return {{"iteration", context.world().iteration()},
@@ -39,17 +33,14 @@ RunState::RunState(const UntrustedJson& saved, TrainContext& context)
 }
 
 RunState RunState::broadcast(TrainContext& context) {
-  nlohmann::json state = save(context);
-  if (const PrivacyEngine* privacy = context.privacy()) state[kReplayedKey] = privacy->replayed_iterations();
-  return {UntrustedJson::parse(context.world().processes().broadcast(json_text(state)), "the server's state"), context};
+  const std::string state = json_text(save(context));
+  return {UntrustedJson::parse(context.world().processes().broadcast(state), "the server's state"), context};
 }
 
 void RunState::restore() const try {
   context_.rng().set_iteration(iteration_);
   context_.trace().restore(saved_.at(checkpoint_format::kTrace));
   context_.state().restore(saved_.at("algorithm"));
-  if (context_.privacy() && saved_.contains(kReplayedKey))
-    context_.privacy()->set_replayed_iterations(saved_.at(kReplayedKey).integer(0, INT32_MAX));
 } catch (const Error& error) {
   if (error.code() != ErrorCode::kUsage || !context_.is_site()) throw;
   throw InvalidState(error.what());  // The site has agreed to the server's settings.

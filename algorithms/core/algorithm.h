@@ -96,7 +96,7 @@ struct AlgorithmKind {
   std::unique_ptr<Algorithm> (*make)(TrainContext& context);  ///< throws Error(kUsage) for unsupported settings
   std::vector<std::string> check_overrides = {};  ///< key=value overrides for the short runs of `agon check`
 
-  // Traits: what automatic settings, estimates and privacy accounting must know before the algorithm is constructed.
+  // Traits: what automatic settings and estimates must know before the algorithm is constructed.
   bool has_discriminators = true;       ///< false: the discriminator.* keys have no effect
   bool single_worker = false;           ///< trains on all data in one place
   bool swaps_discriminators = false;    ///< uses Swaps
@@ -104,9 +104,7 @@ struct AlgorithmKind {
   bool evolves_learning_rates = false;  ///< supports neither schedules, EMA nor gradient penalties
   bool iterates_over_epochs = false;    ///< an iteration is an epoch, not a batch
   bool takes_turns = false;             ///< an iteration is algorithm.local_steps steps of one worker
-  bool expects_privacy = false;         ///< is meant for differential privacy, so a run without it gets a warning
-  bool releases_statistic = false;      ///< calls PrivacyEngine::release() in its first iteration
-  bool warm_starts = false;             ///< first fits the generator to that statistic, for algorithm.warm_start steps
+  bool fits_summaries = false;          ///< trains on DataSource::summaries, or makes exact ones in its first iteration
 };
 /// Constructs a `Kind` from the context and `arguments`; use `make<MyAlgorithm>` as AlgorithmKind::make.
 template <class Kind, auto... arguments>

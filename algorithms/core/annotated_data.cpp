@@ -4,7 +4,6 @@
 #include <map>
 #include <utility>
 
-#include "algorithms/core/algorithm.h"
 #include "algorithms/core/options.h"
 #include "engine/text.h"
 
@@ -54,26 +53,19 @@ AnnotationInfo with_site_attributes(const DataShape& data) {
 void describe_annotations(GeneratorSpec& spec, const Settings& settings, const DataShape& data) {
   const RunConfig::Gan& gan = config_of(settings).gan;
   spec.annotations = gan.site_condition && !data.worker_sites.empty() ? with_site_attributes(data) : data.annotations;
-  if (is_private(settings))
-    spec.annotations = spec.annotations.without_statistics(config_of(settings).privacy.attribute_ranges);
   spec.given_masks = gan.masks == MaskSource::kCondition;
   const bool has_masks = !spec.annotations.mask_values.empty(), has_attributes = !spec.annotations.attributes.empty();
   if (gan.masks != MaskSource::kGenerate && !has_masks)
     fail(ErrorCode::kUsage, "gan.masks is \"{}\", but the data have no masks; remove it", gan.masks.name);
-  if (gan.masks == MaskSource::kSegment && is_private(settings))
-    fail(
-        ErrorCode::kUsage,
-        "gan.masks is \"segment\", but differential privacy does not cover the segmenter, which trains on real images; "
-        "remove it");
   if (gan.masks == MaskSource::kSegment && gan.latent_dim == 0)
     fail(ErrorCode::kUsage, "gan.masks is \"segment\", which needs a gan.latent_dim of at least 1, got 0");
   if (has_masks && gan.condition_channels > 0)
     fail(ErrorCode::kUsage,
          "gan.condition_channels is set, but the data have masks; use gan.masks=condition, or --masks none");
-  const bool has_dp_sgd = is_private(settings) && algorithm_of(settings).has_discriminators;
-  if (has_attributes && (spec.given_masks || gan.condition_channels > 0 || has_dp_sgd))
-    fail(ErrorCode::kUsage, "{} cannot be combined with attributes; pass --attributes none, and no gan.site_condition",
-         has_dp_sgd ? "DP-SGD, unlike dp-merf," : "a given mask or channel");
+  if (has_attributes && (spec.given_masks || gan.condition_channels > 0))
+    fail(ErrorCode::kUsage,
+         "a given mask or channel cannot be combined with attributes; pass --attributes none, and no "
+         "gan.site_condition");
 }
 
 void check_reads_condition(const nlohmann::json& layers, const char* network, const GeneratorSpec& spec) {

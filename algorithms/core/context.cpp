@@ -2,7 +2,6 @@
 
 #include <algorithm>
 #include <cmath>
-#include <map>
 #include <nlohmann/json.hpp>
 #include <numeric>
 #include <utility>
@@ -12,8 +11,6 @@
 #include "algorithms/core/options.h"
 #include "datasets/float_samples.h"
 #include "datasets/formats/masks.h"
-#include "datasets/formats/per_record.h"
-#include "engine/distributed/router.h"
 #include "engine/nn/torch_layout.h"
 #include "engine/text.h"
 #include "kernels/runtime/counting_device.h"
@@ -259,17 +256,16 @@ GanConfig make_gan_config(const Settings& settings, const DataShape& data) {
                                      : "the data have none");
   }
   if (gan.discriminator) gan.objective = Objective(terms, gan.discriminator, classes);
-  if (gan.discriminator && !is_private(settings)) gan.split = split_discriminator(gan);
+  if (gan.discriminator) gan.split = split_discriminator(gan);
   if (const double start = config.discriminator.backbone_start; start > 0 && gan.discriminator) {
     if (!gan.split || !gan.split->beside)
       fail(ErrorCode::kUsage,
-           "discriminator.backbone_start is {:g}, which needs frozen layers on the input, a last layer and penalties "
-           "that do not depend on them, and no DP-SGD; set it to 0",
+           "discriminator.backbone_start is {:g}, which needs frozen layers on the input, and a last layer and "
+           "penalties that do not depend on them; set it to 0",
            start);
     gan.backbone_start += std::llround(start * static_cast<double>(iterations_of(settings)));
   }
   gan.feature_cache = config.discriminator.feature_cache * 1'000'000;
-  gan.releases_statistic = algorithm_of(settings).releases_statistic;
   gan.links = std::make_shared<LinkSimulator>(config.sim, gan.workers, gan.seed);
   return gan;
 }
@@ -292,17 +288,6 @@ int64_t GanConfig::cached_bytes_per_sample() const {
   return samples * static_cast<double>(bytes) <= static_cast<double>(feature_cache) ? bytes : 0;
 }
 
-PrivacyEngine::Setup GanConfig::privacy_setup() const {
-  const Objective::Entry* const term = objective.find([](const auto& entry) { return entry.kind->needs_real_samples; });
-  return {.discriminator = discriminator,
-          .shard_sizes = shard_sizes,
-          .batch = batch,
-          .local_steps = local_steps,
-          .precision = precision,
-          .term_with_real_samples = term ? term->where : "",
-          .releases_statistic = releases_statistic};
-}
-
 namespace {
 
 Placement placement_of(const Settings& settings, int64_t workers, int processes) {
@@ -322,12 +307,6 @@ Settings with_site_workers(Settings settings, const DataShape& data) {
   return settings;
 }
 
-/// Returns the fewest samples that a worker needs. Batches wrap around a small shard, except for the Poisson samples of
-/// DP-SGD.
-int64_t min_shard_size(const Settings& settings, const GanConfig& gan) {
-  return is_private(settings) && gan.discriminator ? gan.batch : 1;
-}
-
 void warn_about_capped_counts(const Sites& sites) {
   const std::vector<double> scales = sites.count_scales();
   for (size_t worker = 0; const DatasetMetadata& site : sites.metadata()) {
@@ -341,28 +320,22 @@ void warn_about_capped_counts(const Sites& sites) {
 }
 
 /// Enables screening if world.screening asks for it. Without sites, every worker counts as one.
-void init_screening(const Settings& settings, const DataSource& data, World& world, StateRegistry& state) {
+void init_screening(const Settings& settings, const DataSource& data, World& world) {
   if (data.sites && data.summaries.empty() &&
       std::ranges::any_of(data.sites->partition().shards, [](const auto& shard) { return shard.empty(); }))
     check_allowed_at_sites(settings);  // Some sites are in other processes.
-  Screening::Options options{.clip_factor = config_of(settings).world.clip_factor};
   if (const std::string mode = config_of(settings).world.screening; mode == "off" || (mode == "auto" && !data.sites))
     return;
+  std::vector<std::string> sites;
   for (int64_t worker = 0; worker < world.membership().workers(); ++worker)
-    options.sites.push_back(data.sites ? data.sites->site_of(worker) : fmt::format("worker {}", worker));
-  world.enable_screening(std::move(options));
-  Screening& screening = *world.screening();
-  state.add(
-      "screening", [&screening] { return screening.to_json(); },
-      [&screening](const UntrustedJson& saved) { screening.restore(saved); });
+    sites.push_back(data.sites ? data.sites->site_of(worker) : fmt::format("worker {}", worker));
+  world.enable_screening(std::move(sites));
 }
 
-void check_batches(const Settings& settings, const GanConfig& gan) {
-  const int64_t smallest = std::ranges::min(gan.shard_sizes), min = min_shard_size(settings, gan);
-  if (smallest < min)
-    fail(ErrorCode::kUsage, "the smallest of the {} shards has {} {}, expected at least {}; use fewer workers{}",
-         gan.workers, smallest, is_private(settings) ? "records (images or groups)" : "samples", min,
-         min > 1 ? " or, for DP-SGD, a smaller algorithm.batch_size" : "");
+void check_batches(const GanConfig& gan) {
+  if (std::ranges::min(gan.shard_sizes) == 0)
+    fail(ErrorCode::kUsage, "the smallest of the {} shards has 0 samples, expected at least 1; use fewer workers",
+         gan.workers);
   if (const int64_t largest = std::ranges::max(gan.shard_sizes); gan.discriminator && largest < gan.batch)
     fail(ErrorCode::kUsage,
          "algorithm.batch_size is {}, but even the largest of the {} shards has {} samples; use fewer workers or a "
@@ -372,41 +345,9 @@ void check_batches(const Settings& settings, const GanConfig& gan) {
 
 }  // namespace
 
-DataShape in_records(const Settings& settings, DataShape data) {
-  if (!is_private(settings)) return data;
-  const std::string& unit = config_of(settings).privacy.unit;
-  const std::vector<int64_t> sizes = sizes_of(data.workers);
-  data.worker_groups.resize(sizes.size());
-  for (size_t n = 0; n < sizes.size(); ++n) {
-    int64_t& groups = data.worker_groups[n];
-    if (unit == "image" && groups < sizes[n]) groups = 0;  // A site that protects its groups counts nothing else.
-    if (groups == 0) continue;
-    data.workers[n] = even_counts(groups, data.workers[n].size());
-    data.count -= sizes[n] - groups;
-  }
-  if (unit == "image" || !sizes.empty()) data.groups = 0;
-  if (data.groups > 0) {
-    data.count = data.groups;
-    data.labels.clear();
-  }
-  if (unit == "group" && !is_per_group(data))
-    fail(ErrorCode::kUsage,
-         "privacy.unit is \"group\", but {} do not say which images belong together; name the patients with "
-         "--group-column, or remove the key",
-         sizes.empty() ? "the data" : "the data of some sites");
-  return data;
-}
-
-bool is_per_group(const DataShape& records) {
-  return records.workers.empty() ? records.groups > 0 : std::ranges::count(records.worker_groups, 0) == 0;
-}
-
 std::vector<std::vector<int64_t>> worker_class_counts(const Settings& settings, const DataShape& data) {
-  if (!data.workers.empty()) return in_records(settings, data).workers;
+  if (!data.workers.empty()) return data.workers;
   const RunConfig& config = config_of(settings);
-  if (is_private(settings))
-    return PerRecordPartition(data.classes, config.world.workers, config.data.partition)
-        .expected_counts(in_records(settings, data).count);
   std::vector<int32_t> labels = data.labels;
   if (labels.empty() && data.classes > 0)
     for (int64_t i = 0; i < data.count; ++i) labels.push_back(static_cast<int32_t>(i % data.classes));
@@ -421,27 +362,29 @@ TrainContext::TrainContext(const Settings& settings, const DataSource& data, std
     : settings_(with_site_workers(settings, shape_of(data))),
       device_(device ? std::move(device) : open_device(config().run.device, static_cast<int>(config().run.threads))),
       gan_(make_gan_config(settings_, shape_of(data))),
-      sites_(data.sites),
       summaries_(data.summaries) {
-  if (!summaries_.empty() && (gan_.discriminator || !gan_.releases_statistic))
+  if (is_private(settings_) && summaries_.empty())
+    fail(ErrorCode::kUsage,
+         "privacy.epsilon is {:g}, but the data are not summaries, and training adds no noise; use agon train or agon "
+         "summarize, which summarize them, or remove the key",
+         config().privacy.epsilon);
+  if (!summaries_.empty() && !algorithm_of(settings_).fits_summaries)
     fail(ErrorCode::kUsage, "algorithm.name is {}, but only dp-merf trains on summaries; remove the key",
          config().algorithm.name);
-  const DataShape records = in_records(settings_, shape_of(data));
   if (config().gan.site_condition && !data.sites)
     fail(ErrorCode::kUsage,
          "gan.site_condition is set, but the data are not at sites; use data.sites or --site-column");
   gan_.generator.units = data.sites ? data.sites->all().units : units_of(data.train);
-  gan_.generator.pixels = released_pixel_info(data, is_private(settings_));
+  gan_.generator.pixels = released_pixel_info(data);
   Partition split;
   if (data.sites) {
-    gan_.shard_sizes = sizes_of(records.workers);
+    gan_.shard_sizes = sizes_of(data.sites->all().workers);
     gan_.count_scales = data.sites->count_scales();
-    check_site_shards(settings, gan_, *data.sites);
+    check_site_shards(*data.sites);
     if (processes->rank() == 0) warn_about_capped_counts(*data.sites);
   } else {
-    if (is_private(settings_)) check_per_record(data.train.notes(), data.train.name());
     gan_.shard_sizes = sizes_of(worker_class_counts(settings_, shape_of(data)));
-    check_batches(settings_, gan_);
+    check_batches(gan_);
     split = partition_of_run(settings_, data.train);
   }
   world_ = std::make_unique<World>(device_, gan_.seed, processes,
@@ -449,17 +392,9 @@ TrainContext::TrainContext(const Settings& settings, const DataSource& data, std
   processes->enable_fault_tolerance(config().world.timeout);
   world_->set_transport(open_transport(config().world.transport, device_, processes, config().world.stall_timeout),
                         config().world.all_reduce == "ordered" ? AllReduceOrder::kOrdered : AllReduceOrder::kAuto);
-  std::map<int64_t, PrivacyEngine::Groups> groups;
   const Dataset& local = data.sites ? data.sites->local_dataset() : data.train;
-  for (int64_t n = 0; is_private(settings_) && (data.sites || records.groups > 0) && n < gan_.workers; ++n)
-    if (const std::vector<int32_t>& shard = (data.sites ? data.sites->partition() : split).shards[n];
-        !shard.empty() && (!data.sites || records.worker_groups[n] > 0))
-      groups[n] = local.annotations().positions_by_group(shard);
   if (data.sites) {
-    std::vector<std::vector<int64_t>> class_counts = data.sites->all().workers;
-    for (const auto& [n, own] : groups)  // The metadata may count groups.
-      class_counts[n] = even_counts(std::ssize(data.sites->partition().shards[n]), class_counts[n].size());
-    init_shards(local, data.sites->partition(), std::move(class_counts), records.worker_sites);
+    init_shards(local, data.sites->partition(), data.sites->all().workers, shape_of(data).worker_sites);
   } else {
     std::vector<std::vector<int64_t>> class_counts = split.class_counts(data.train.labels(), data.train.classes());
     for (int64_t worker = 0; worker < gan_.workers; ++worker)  // as at sites, a process has only its own shards
@@ -468,12 +403,7 @@ TrainContext::TrainContext(const Settings& settings, const DataSource& data, std
   }
   gan_.generator.conditions = conditions_of(data.test ? *data.test : local, gan_.generator);
   state_ = std::make_unique<StateRegistry>(*world_);
-  init_screening(settings_, data, *world_, *state_);
-  std::shared_ptr<BudgetGuard> guard = data.sites ? data.sites->budget() : nullptr;
-  if (guard && !is_private(settings_))
-    fail(ErrorCode::kUsage, "this site's data have a privacy budget, but the run does not use differential privacy");
-  if (!guard) guard = std::make_shared<TargetGuard>(PrivacyBudget{config().privacy.epsilon, config().privacy.delta});
-  init_privacy(std::move(guard), records, std::move(groups));
+  init_screening(settings_, data, *world_);
 }
 
 void TrainContext::init_shards(const Dataset& data, const Partition& partition,
@@ -486,26 +416,16 @@ void TrainContext::init_shards(const Dataset& data, const Partition& partition,
   if (info.attributes.empty()) return;
   const size_t all = info.attributes.size(), own = data.annotations().attribute_names.size();  // The sites come last.
   std::vector<float> values(data.count() * all);
-  const AnnotationInfo::Attribute* unbounded = nullptr;
   for (size_t n = 0; n < partition.shards.size(); ++n)
     for (size_t a = 0; a < all; ++a) {
       const bool is_own_site = a >= own && info.attributes[a].name == site_attribute(worker_sites.at(n));
       const AnnotationInfo::Attribute& attribute = info.attributes[a];
       for (const int32_t i : partition.shards[n]) {
         const double value = a < own ? data.annotations().attributes[i * own + a] : is_own_site;
-        if (!attribute.is_number && value != 0 && value != 1) unbounded = &attribute;
         values[i * all + a] = attribute.normalize(std::clamp(value, attribute.low, attribute.high));
       }
     }
   shards_->set_conditions(std::ssize(info.attributes), values);
-  if (!unbounded) return;
-  const std::string problem = fmt::format(
-      "the attribute {0} has other values than 0 and 1, so it needs a range that does not come from the data; set "
-      "privacy.attribute_ranges to \"{0}=LOW:HIGH\", or pass --attributes none",
-      unbounded->name);
-  // A site with a budget must go on, because the server would learn from a failure what values it has.
-  if (!sites_ || !sites_->budget()) fail(ErrorCode::kData, "{}", problem);
-  log_warning("warning: {}. In this run, its values are clipped to [0, 1]", problem);
 }
 
 void check_allowed_at_sites(const Settings& settings) {
@@ -517,15 +437,16 @@ void check_allowed_at_sites(const Settings& settings) {
          "gan.condition_channels is {}, but the conditions are a part of the sites' data, which the server must not "
          "see; set it to 0 to generate all channels",
          config.gan.condition_channels);
-  for (const char* network : {"generator", "discriminator"})
+  for (const char* network : {"generator", "discriminator"}) {
     if (!config.model(network).frozen_weights.empty())
       fail(ErrorCode::kUsage, "{}.frozen_weights is set, but a site reads no file that the server names; remove it",
            network);
-  if (const nlohmann::json& layers = config.discriminator.layers; !layers.empty())
-    for (const LayerSpec& spec : layers_with_models(parse_layers(layers, "discriminator", 1)))
-      check_model_is_pinned(spec.texts.at("model"), spec.where);
-  if (const char* key = "algorithm.backbone"; settings.has(key) && settings.text(key) != "none")
-    check_model_is_pinned(settings.text(key), key);
+    if (const nlohmann::json& layers = config.model(network).layers; !layers.empty())
+      for (const LayerSpec& spec : layers_with_models(parse_layers(layers, network, 1)))
+        check_model_is_pinned(spec.texts.at("model"), spec.where);
+  }
+  if (const std::string& backbone = config.discriminator.backbone; backbone != "auto" && backbone != "none")
+    check_model_is_pinned(backbone, "discriminator.backbone");
   if (const char* key = "algorithm.data_parallel"; settings.has(key) && settings.raw(key) == true)
     fail(ErrorCode::kUsage, "{} is for the GPUs of a cluster; remove it, or use the algorithm all-reduce", key);
   if (const char* key = "algorithm.byzantine_workers"; settings.has(key) && settings.integer(key) > 0)
@@ -535,27 +456,11 @@ void check_allowed_at_sites(const Settings& settings) {
          key, settings.integer(key));
 }
 
-void check_site_shards(const Settings& settings, const GanConfig& gan, const Sites& sites) {
-  const std::vector<int64_t> sizes =
-      sizes_of(in_records(settings, {.workers = sites.all().workers, .worker_groups = sites.all().groups}).workers);
+void check_site_shards(const Sites& sites) {
+  const std::vector<int64_t> sizes = sizes_of(sites.all().workers);
   for (int64_t worker = 0; worker < std::ssize(sizes); ++worker)
-    if (const int64_t size = sizes[worker]; size < min_shard_size(settings, gan))
-      fail(ErrorCode::kUsage,
-           "a worker at site {} has {} {}, expected at least {}; with DP-SGD, use a smaller algorithm.batch_size",
-           sites.site_of(worker), size, size == sites.all().groups[worker] ? "groups" : "samples",
-           min_shard_size(settings, gan));
-  PrivacyEngine::Setup setup = gan.privacy_setup();
-  setup.shard_sizes = sizes;
-  if (!PrivacyEngine::enabled(settings, setup)) return;
-  std::map<uint64_t, int64_t> owners;  // by checksum; sites that withhold theirs have a ledger instead
-  for (int64_t worker = 0; worker < std::ssize(sizes); ++worker)
-    if (const auto [owner, is_new] = owners.emplace(sites.all().checksums[worker], worker);
-        !is_new && owner->first != 0)
-      fail(
-          ErrorCode::kUsage,
-          "worker {} at {} has the same data as worker {} at {}, but privacy accounting assumes that each sample is at "
-          "one worker; remove the duplicate",
-          worker, sites.site_of(worker), owner->second, sites.site_of(owner->second));
+    if (sizes[worker] == 0)
+      fail(ErrorCode::kUsage, "a worker at site {} has 0 samples, expected at least 1", sites.site_of(worker));
 }
 
 TrainContext::TrainContext(const Settings& settings, const DataShape& data)
@@ -565,7 +470,7 @@ TrainContext::TrainContext(const Settings& settings, const DataShape& data)
   const std::vector<std::vector<int64_t>> class_counts = worker_class_counts(settings_, data);
   gan_.shard_sizes = sizes_of(class_counts);
   gan_.count_scales = data.count_scales;
-  if (data.workers.empty() || min_shard_size(settings_, gan_) > 1) check_batches(settings_, gan_);  // sites may be tiny
+  if (data.workers.empty()) check_batches(gan_);  // sites may be tiny
   world_ = std::make_unique<World>(device_, gan_.seed, local_communicator(), placement_of(settings, gan_.workers, 1),
                                    gan_.links);
   const GeneratorSpec& spec = gan_.generator;
@@ -575,25 +480,6 @@ TrainContext::TrainContext(const Settings& settings, const DataShape& data)
   split_off_channels(*shards_, spec);
   if (!spec.annotations.attributes.empty()) shards_->set_conditions(std::ssize(spec.annotations.attributes), {});
   state_ = std::make_unique<StateRegistry>(*world_);
-  init_privacy(std::make_shared<TargetGuard>(PrivacyBudget{}), in_records(settings_, data));  // There are no samples.
-}
-
-void TrainContext::init_privacy(std::shared_ptr<BudgetGuard> guard, const DataShape& records,
-                                std::map<int64_t, PrivacyEngine::Groups> groups) {
-  privacy_ = PrivacyEngine::make(settings_, gan_.privacy_setup(), device_, std::move(guard));
-  if (!privacy_) return;
-  shards_->seal(gan_.shard_sizes);
-  privacy_->set_groups(std::move(groups), is_per_group(records));
-  std::vector<int64_t> positions = shards_->positions();
-  for (size_t n = 0; n < records.worker_groups.size(); ++n)
-    if (records.worker_groups[n] > 0) positions[n] = records.worker_groups[n];
-  privacy_->set_positions(std::move(positions));
-  world_->router().restrict_sources(
-      [state = state_.get()](const void* data, size_t bytes) { return state->is_releasable(data, bytes); });
-  state_->add_per_worker("private steps", privacy_->steps());
-  // All ranks must agree on the iteration at which the budget ends.
-  if (config().privacy.epsilon > 0)
-    state_->add("private steps per iteration", privacy_->steps_per_iteration(), 0, kMaxSteps * kMaxSteps);
 }
 
 BatchedModel& TrainContext::add_model(const std::string& name, std::shared_ptr<const Network> network,
@@ -616,12 +502,9 @@ DataShape shape_of(const DataSource& data) {
                   .class_names = train.class_names(),
                   .labels = train.labels(),
                   .annotations = data.sites ? data.sites->all().annotations
-                                            : AnnotationInfo::of(train.annotations(), train.labels()),
-                  .groups = data.sites ? 0 : train.annotations().group_count(),
-                  .largest_group = (data.sites ? data.sites->local_dataset() : train).annotations().largest_group()};
+                                            : AnnotationInfo::of(train.annotations(), train.labels())};
   if (!data.sites) return shape;
   const DatasetMetadata& all = data.sites->all();
-  shape.worker_groups = all.groups;
   shape.summaries = std::ssize(data.summaries);
   const std::vector<int64_t> sizes = sizes_of(all.workers);
   shape.classes = std::ssize(all.classes);

@@ -4,7 +4,6 @@
 
 #include "algorithms/core/state_registry.h"
 #include "algorithms/objectives/objective.h"
-#include "algorithms/privacy/privacy_engine.h"
 #include "datasets/dataset.h"
 #include "datasets/partition/shards.h"
 #include "engine/config/settings.h"
@@ -31,20 +30,11 @@ struct DataShape {
   std::vector<double> count_scales = {};  ///< [worker], see Sites::count_scales(); empty without sites
   AnnotationInfo annotations = {};
   std::vector<std::string> worker_sites = {};  ///< [worker], the name of its site; empty without sites
-  int64_t groups = 0;                          ///< without sites, the number of groups; 0 if they are not known
-  std::vector<int64_t> worker_groups = {};     ///< [worker], the same at sites
-  int64_t largest_group = 1;                   ///< samples, among those in this process
-  int64_t summaries = 0;                       ///< see DataSource::summaries; each has the noise of one worker
+  int64_t summaries = 0;                       ///< the number of DataSource::summaries
 };
 /// Returns the shape of the training data, over all sites if there are any.
 DataShape shape_of(const DataSource& data);
-/// Returns `data` as differential privacy sees them: where privacy.unit makes groups the records, the counts are those
-/// of the groups, and elsewhere the groups are 0. Changes nothing without privacy, or when it is applied again. Throws
-/// Error(kUsage) if the unit is "group" and some data have none.
-DataShape in_records(const Settings& settings, DataShape data);
-/// Returns whether the result of in_records() has only groups as records.
-bool is_per_group(const DataShape& records);
-/// Returns the record counts [worker][class] of the sites, or else of the split that data.partition describes.
+/// Returns the sample counts [worker][class] of the sites, or else of the split that data.partition describes.
 /// Unlabeled data have one column. Throws Error(kUsage) if the data cannot be split in that way.
 std::vector<std::vector<int64_t>> worker_class_counts(const Settings& settings, const DataShape& data);
 
@@ -53,8 +43,7 @@ struct GanConfig {
   GeneratorSpec generator;
   std::shared_ptr<const Network> discriminator;  ///< null unless AlgorithmKind::has_discriminators
   Objective objective;                           ///< without terms if there is no discriminator
-  /// Holds the discriminator's parts if its passes can share frozen features: without DP-SGD, and if no penalty
-  /// depends on them.
+  /// Holds the discriminator's parts if its passes can share frozen features, because no penalty depends on them.
   std::optional<BackboneSplit> split;
   int64_t backbone_start = 1;  ///< first iteration that computes more than BackboneSplit::beside
   int64_t feature_cache = 0;   ///< discriminator.feature_cache, in bytes
@@ -68,7 +57,6 @@ struct GanConfig {
   std::shared_ptr<const LinkSimulator> links;  ///< simulated machines and links
   std::vector<int64_t> shard_sizes;            ///< [N] samples per worker
   std::vector<double> count_scales;            ///< see DataShape::count_scales
-  bool releases_statistic = false;             ///< see AlgorithmKind
 
   /// Returns whether the generator takes class labels.
   bool conditional() const { return generator.classes > 0; }
@@ -89,17 +77,14 @@ struct GanConfig {
   int64_t discriminator_parameters() const { return discriminator ? discriminator->parameters() : 0; }
   /// Returns the bytes of frozen features that are kept for each real sample, or 0 if they do not fit.
   int64_t cached_bytes_per_sample() const;
-  /// Returns the part of this configuration that differential privacy depends on.
-  PrivacyEngine::Setup privacy_setup() const;
 };
 
 /// Builds the networks for `data`. Leaves shard_sizes empty. Throws Error(kUsage) if generator, discriminator and data
 /// do not fit together.
 GanConfig make_gan_config(const Settings& settings, const DataShape& data);
 
-/// Throws Error(kUsage) if a worker at a site has no samples or, with DP-SGD, fewer than a batch or the same data as
-/// another worker.
-void check_site_shards(const Settings& settings, const GanConfig& gan, const Sites& sites);
+/// Throws Error(kUsage) if a worker at a site has no samples.
+void check_site_shards(const Sites& sites);
 
 /// Works like find_model() for a model that trains a generator. Throws Error(kUsage) for one that scores generators.
 ModelFiles find_training_model(const std::string& name);
@@ -119,7 +104,7 @@ enum class Place { kServer, kWorkers };
 class TrainContext {
  public:
   /// Partitions `data` and sets up the World over `processes`, on `device` (null: run.device). Throws Error(kUsage) for
-  /// invalid settings, and for a run without differential privacy on data that have a Site::budget.
+  /// invalid settings, and if they ask for differential privacy but the data are not summaries.
   TrainContext(const Settings& settings, const DataSource& data,
                std::shared_ptr<Communicator> processes = communicator(), std::shared_ptr<Device> device = nullptr);
   /// Sets up a dry run: all participants in this process, on the counting device, without samples. Throws Error(kUsage)
@@ -150,8 +135,6 @@ class TrainContext {
   /// Returns the registry of everything that is checkpointed.
   StateRegistry& state() { return *state_; }
   const StateRegistry& state() const { return *state_; }
-  /// Returns the mechanisms and the accountant of differential privacy, or null unless is_private().
-  PrivacyEngine* privacy() const { return privacy_.get(); }
   /// Returns whether this process holds sites' data and not the server.
   bool is_site() const { return !gan_.count_scales.empty() && !world_->is_server(); }
   /// Returns whether a worker that has lost its models can rejoin with copies of another worker's.
@@ -167,14 +150,8 @@ class TrainContext {
   void set_attribute_components(std::vector<AnnotationInfo::Component> components) {
     gan_.generator.annotations.components = std::move(components);
   }
-  /// Returns the sites of the run, or null.
-  const Sites* sites() const { return sites_.get(); }
   /// Returns DataSource::summaries.
   const std::vector<std::shared_ptr<const DataSummary>>& summaries() const { return summaries_; }
-  /// Returns the folder in which this process keeps the summaries that it sends or receives; empty for none.
-  const std::string& summary_folder() const { return summary_folder_; }
-  /// Sets summary_folder().
-  void set_summary_folder(std::string folder) { summary_folder_ = std::move(folder); }
 
   /// Creates a batched model and registers it under `name`. It has one replica on the server, or one for each of the
   /// local `workers`; without shared initialization, each replica gets its worker's initial weights. `options` describe
@@ -187,9 +164,6 @@ class TrainContext {
   /// Uploads `data`, the samples of this process, with their masks and conditions as the networks take them.
   void init_shards(const Dataset& data, const Partition& partition, std::vector<std::vector<int64_t>> class_counts,
                    const std::vector<std::string>& worker_sites);
-  /// Sets up differential privacy if the settings ask for it, with `guard`, for the result of in_records().
-  void init_privacy(std::shared_ptr<BudgetGuard> guard, const DataShape& records,
-                    std::map<int64_t, PrivacyEngine::Groups> groups = {});
 
   Settings settings_;
   std::shared_ptr<Device> device_;
@@ -197,11 +171,8 @@ class TrainContext {
   std::unique_ptr<World> world_;
   std::unique_ptr<Shards> shards_;
   std::unique_ptr<StateRegistry> state_;
-  std::unique_ptr<PrivacyEngine> privacy_;
   int64_t fixed_models_ = 0;
-  std::shared_ptr<const Sites> sites_;
   std::vector<std::shared_ptr<const DataSummary>> summaries_;
-  std::string summary_folder_;
 };
 
 /// Converts E `epochs` over shards of m = `mean_shard` samples to iterations: max(1, floor(m E / b)), or 0 (never) for

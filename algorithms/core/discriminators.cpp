@@ -27,7 +27,6 @@ Discriminators::Discriminators(TrainContext& context, Place place, const Options
       loss_(context.state().add_loss(MeanLoss::Role::kDiscriminator, model_)),
       generator_loss_(context.state().add_loss(MeanLoss::Role::kGenerator, model_)) {
   if (!idle_.empty()) feedback_ = TensorBuffer(context.device(), model_.capacity(), batch_, context.gan().sample());
-  context.state().declare_releasable(feedback_);
   if (place == Place::kWorkers)
     model_.set_replicas(std::min(model_.capacity(), std::ssize(context.membership().local_workers())));
   if (context.gan().split) prepare_features();
@@ -170,7 +169,6 @@ void Discriminators::step(int64_t l, const GradHook& grad_hook) {
     fail(ErrorCode::kUsage,
          "the server's discriminator cannot be trained, because the server has no data; train the workers' "
          "discriminators and average them, as algorithms/ren.cpp does");
-  if (context_.privacy()) return dp_sgd_step(l, grad_hook);
   context_.shards().sample(key(RandomStream::kSamples, l), static_cast<uint32_t>(context_.gan().local_steps), real());
   if (uses_backbone()) load_features(l);
   const ScoredBatch both =
@@ -196,74 +194,6 @@ Tensor Discriminators::step_and_feedback(const Batch& fake, int64_t l) {
   step(l);
   return feedback(fake, uses_backbone() ? backbone_->features() : std::vector<Tensor>{},
                   key(RandomStream::kDropout, l));
-}
-
-PerSampleClipping::Loss Discriminators::per_sample_loss(bool is_real) const {
-  return [this, is_real](const Executor& pass, const Labels& labels) {
-    const ScoredBatch sample = ScoredBatch::of(pass, {pass.inputs.front(), labels}), absent;
-    phase().objective.discriminator_loss(pass.common.math(), is_real ? sample : absent, is_real ? absent : sample, 1,
-                                         {});
-  };
-}
-
-void Discriminators::dp_sgd_step(int64_t l, const GradHook& grad_hook) {
-  Device& device = *context_.device();
-  PrivacyEngine& privacy = *context_.privacy();
-  privacy.account(context_.trace().active_workers(), context_.world().iteration());
-  const int64_t first = first_worker_ + model_.first(), R = model_.replicas();
-  std::vector<int64_t> workers;
-  for (int64_t r = 0; r < R; ++r) workers.push_back(context_.membership().local_workers().at(first + r));
-  const PrivacyEngine::PoissonBatch drawn = privacy.sample(workers);
-  const auto load = [&](int64_t r, int64_t begin, const Tensor& x, const Labels& labels) {
-    context_.shards().sample_at({drawn.positions.at(r) + begin, 0},
-                                context_.rng().key_for_worker(workers[r], RandomStream::kSamples), {x, labels});
-  };
-  const StridedPtr<double> sums = clipping_.clipped_sum({drawn.sizes, privacy.max_rows(), load, drawn.key, drawn.ids},
-                                                        per_sample_loss(/*is_real=*/true), privacy.max_grad_norm());
-  // Add the noise before the gradient of the generated samples, which can be large enough to absorb the noise
-  // in rounding. Everything after that is post-processing.
-  const int64_t P = model_.network().parameters();
-  const StridedPtr<float> noisy_mean = model_.reserve(noisy_mean_, P, &BatchedModel::Memory::gradients);
-  privacy.noisy_mean(sums, noisy_mean);
-
-  const Batch fake = fake_batch();
-  const ScoredBatch scored = score(fake, {}, key(RandomStream::kDropout, l));
-  // The cost trace, which all processes must agree on, counts b real samples.
-  const PassFlops& flops = model_.pass_flops();
-  const double per_sample_flops = flops.forward + flops.backward[static_cast<int>(Grads::kParams)];
-  model_.record_compute(per_sample_flops, 2);
-  scratch_.release();
-  if (R > 0)
-    phase().objective.discriminator_loss(model_.math(scratch_), {}, scored, 1.f / static_cast<float>(batch_),
-                                         loss_.sums());
-  loss_.count_pass();
-  if (privacy.clips_fakes()) {
-    model_.record_compute(per_sample_flops, 2);
-    set_clipped_gradients(fake, drawn);
-  } else {
-    model_.backward(Grads::kParams);
-  }
-  if (R > 0) device.run(ops::Axpby{.replicas = R, .count = P, .x = noisy_mean, .y = model_.gradients()});
-  penalize(due_penalties(l), l);   // at generated samples only
-  for (int64_t r = 0; r < R; ++r)  // Generated samples alone would unbalance the discriminator.
-    if (drawn.repeats[r]) device.run(ops::Fill{1, P, {model_.gradients().at(r), 0}});
-  if (grad_hook) grad_hook(model_);
-  model_.optimizer().step();
-}
-
-void Discriminators::set_clipped_gradients(const Batch& fake, const PrivacyEngine::PoissonBatch& drawn) {
-  const int64_t R = model_.replicas();
-  if (R == 0) return;
-  Device& device = *context_.device();
-  const PrivacyEngine& privacy = *context_.privacy();
-  const auto load = [&](int64_t r, int64_t begin, const Tensor& x, const Labels& labels) {
-    copy(device, fake.replicas(r, 1).rows(begin, x.batch), {x, labels});
-  };
-  const StridedPtr<const uint32_t> ids{drawn.ids.data + privacy.max_rows(), drawn.ids.stride};
-  const StridedPtr<double> sums = clipping_.clipped_sum({std::vector(R, batch_), batch_, load, drawn.key, ids},
-                                                        per_sample_loss(/*is_real=*/false), privacy.max_grad_norm());
-  device.run(
-      ops::NoisyMean{R, model_.network().parameters(), sums, model_.gradients(), 1 / static_cast<double>(batch_)});
 }
 
 ScoredBatch Discriminators::score_real(const RandomKey& key) {

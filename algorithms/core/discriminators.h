@@ -6,7 +6,6 @@
 #include "algorithms/core/context.h"
 #include "algorithms/core/model_utils.h"
 #include "engine/nn/gradient_penalty.h"
-#include "engine/nn/per_sample_clipping.h"
 
 namespace agon {
 
@@ -33,16 +32,13 @@ class Discriminators {
   Batch fake_batch() const { return active_slice(input_).rows(batch_, batch_); }
   /// Returns the buffer [N, b, ...] for the generated batch X^(g); fill it before feedback().
   Batch feedback_batch();
-  /// Returns the real batch X^(r) [N, b, ...] of the last step. Throws Error(kUsage) under DP-SGD.
-  Batch real() const {
-    context_.shards().check_not_sealed();
-    return active_slice(input_).rows(0, batch_);
-  }
+  /// Returns the real batch X^(r) [N, b, ...] of the last step.
+  Batch real() const { return active_slice(input_).rows(0, batch_); }
 
   /// Takes L optimizer steps on J_disc(X^(r), X^(d)), each with a fresh X^(r) (DISCLEARNINGSTEP in the paper). A second
   /// call in the same iteration draws the same real batches.
   void train_step();
-  /// Takes step `l` of the L steps, with DP-SGD if it is enabled. Throws Error(kUsage) on the server.
+  /// Takes step `l` of the L steps. Throws Error(kUsage) on the server.
   void step(int64_t l, const GradHook& grad_hook = {});
   /// Takes step `l` on `fake` [N, b, ...], and then returns feedback() on the same batch, whose frozen features are
   /// computed once.
@@ -97,16 +93,10 @@ class Discriminators {
   Tensor feedback(const Batch& fake, const std::vector<Tensor>& features, const RandomKey& key);
   /// Returns the last real batch with a copy of its outputs, as far as the generator's loss needs them.
   ScoredBatch score_real(const RandomKey& key);
-  /// Returns the discriminator's loss on a single real or generated sample, for DP-SGD. It is not logged.
-  PerSampleClipping::Loss per_sample_loss(bool is_real) const;
   /// Returns the rows of `all` that belong to the model's current replica slice.
   Batch active_slice(const BatchBuffer& all) const { return all.view().replicas(model_.first(), model_.replicas()); }
   /// Returns the model owners that are not idle.
   std::vector<int64_t> active_workers() const;
-  /// Takes step `l` with DP-SGD: Poisson-samples X^(r), clips its per-sample gradients, and adds noise to their sum.
-  void dp_sgd_step(int64_t l, const GradHook& grad_hook);
-  /// Overwrites the model's gradients with the mean of the clipped per-sample gradients of `fake` [N, b, ...].
-  void set_clipped_gradients(const Batch& fake, const PrivacyEngine::PoissonBatch& drawn);
 
   TrainContext& context_;
   Place place_;
@@ -118,16 +108,14 @@ class Discriminators {
   Phase early_;  // if is_early()
   BatchedModel& model_;
   int64_t first_worker_ = 0;
-  BatchBuffer input_;           // [N, 2 b]: X^(r), which DP-SGD leaves unused, then X^(d)
+  BatchBuffer input_;           // [N, 2 b]: X^(r), then X^(d)
   BatchBuffer feedback_batch_;  // [N, b]: X^(g); allocated on first use
   TensorBuffer feedback_;       // [N, b]: F_n; only if some workers are idle
-  Buffer<float> noisy_mean_;    // [N, P]: the noisy mean of the clipped gradients, in DP-SGD
   Scratch scratch_{model_};     // of the terms
   std::optional<FrozenBackbone> backbone_;
   std::vector<BatchBuffer> features_;  // [N, 2 b] each, of input_
   bool has_cache_ = false;
   GradientPenalty penalty_{model_};
-  PerSampleClipping clipping_{model_};
   MeanLoss& loss_;
   MeanLoss& generator_loss_;
 };

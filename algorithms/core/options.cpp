@@ -112,9 +112,6 @@ int64_t iterations_of(const Settings& settings) {
 
 Partition partition_of_run(const Settings& settings, const Dataset& train) {
   const RunConfig& config = config_of(settings);
-  if (is_private(settings))
-    return PerRecordPartition(train.classes(), config.world.workers, config.data.partition)
-        .assign(train, config.privacy.unit != "image");
   return partition(train.labels(), train.count(), train.classes(), config.world.workers, config.data.partition);
 }
 

@@ -37,8 +37,8 @@ struct RunConfig {
     double minutes = keys.number(
         "run.minutes", 0, {0, 1e7},
         "Training budget in minutes, which a short timing on this machine converts to run.tflop if that is 0.");
-    uint64_t seed = keys.integer("run.seed", 1, {0},
-                                 "Seed of all random numbers, except the sampling and noise of differential privacy.");
+    uint64_t seed =
+        keys.integer("run.seed", 1, {0}, "Seed of all random numbers, except the noise of differential privacy.");
     std::string device = keys.text(
         "run.device", "auto",
         "Device to train on: auto, cpu, cuda or cuda:K; with cuda, each process on a machine takes a GPU of its own.");
@@ -94,11 +94,8 @@ struct RunConfig {
                     "to connect, or for one transfer.");
     std::string screening = keys.choice(
         "world.screening", "auto", {"auto", "on", "off"},
-        "Whether the server distrusts the workers: it drops their non-finite feedback, gradients and models, clips "
-        "outsize ones, and removes sites that keep sending them; auto means on if the data are at sites.");
-    double clip_factor =
-        keys.number("world.clip_factor", 10, {1, 1000},
-                    "Largest norm that screening accepts, as a multiple of the median norm over the sites.");
+        "Whether the server drops the workers' feedback, gradients and models if they are NaN, infinite or otherwise "
+        "invalid; auto means on if the data are at sites.");
     OrWord<int64_t> crash_every =
         keys.integer_or({"auto"}, "world.crash_every", 0, {0},
                         "Iterations between simulated fail-stop crashes of a random worker; 0 disables them, and "
@@ -205,6 +202,22 @@ struct RunConfig {
                                          "real samples are computed once and kept; larger ones are computed anew.");
   };
 
+  /// Says how the data are to be summarized before training (docs/how-to/differential-privacy.md).
+  struct Privacy {
+    Keys keys;
+    double epsilon = keys.number("privacy.epsilon", 0, {0, 1e6},
+                                 "Epsilon of the noisy summary on which the generator trains instead of the data: 1 "
+                                 "is strict, 10 is weak, and 0 means no differential privacy.");
+    double delta = keys.number("privacy.delta", 1e-5, {1e-30, 1e-3},
+                               "Delta of the (epsilon, delta) guarantee, which should be less than 1 / records.");
+    std::string unit = keys.choice("privacy.unit", "", {"", "image", "group"},
+                                   "What epsilon protects: an image, or a group, such as all images of a patient.");
+    std::string attribute_ranges =
+        keys.text("privacy.attribute_ranges", "",
+                  "Public ranges of the attributes that are numbers, as NAME=LOW:HIGH,...; values outside are clipped. "
+                  "In a summary, all other attributes must be 0 or 1.");
+  };
+
   struct Algorithm {
     Keys keys;
     std::string name = keys.text(
@@ -225,7 +238,7 @@ struct RunConfig {
   Generator generator{{keys.section("generator")}};
   Discriminator discriminator{{keys.section("discriminator")}};
   LinkSimulator::Options sim = sim_options(keys);
-  PrivacyOptions privacy{keys};
+  Privacy privacy{keys};
   Algorithm algorithm{keys};
 
   /// Returns the section `name`, which is "generator" or "discriminator".
@@ -237,13 +250,16 @@ struct RunConfig {
 /// Returns settings.get<RunConfig>().
 const RunConfig& config_of(const Settings& settings);
 
+/// Returns whether `settings` ask for differential privacy.
+inline bool is_private(const Settings& settings) { return config_of(settings).privacy.epsilon > 0; }
+
 /// Returns the declarations of RunConfig and of read_keys().
 std::vector<Settings::Option> run_options();
 
 /// Returns run.iterations. Throws Error(kUsage) if it is still "auto".
 int64_t iterations_of(const Settings& settings);
 
-/// Returns the shards that a run with `settings` makes of `train`. A private run uses a PerRecordPartition.
+/// Returns the shards that a run with `settings` makes of `train`.
 Partition partition_of_run(const Settings& settings, const Dataset& train);
 
 /// Returns the layers of `network` ("generator" or "discriminator"): its `layers` key or, if that is empty, those of

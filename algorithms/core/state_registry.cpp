@@ -75,14 +75,6 @@ MeanLoss& StateRegistry::add_loss(MeanLoss::Role role, const BatchedModel& model
   return loss;
 }
 
-bool StateRegistry::is_releasable(const void* data, size_t bytes) const {
-  return std::ranges::any_of(models_, [&](const Entry& entry) { return entry.model.contains(data, bytes); }) ||
-         std::ranges::any_of(releasable_, [&](const Tensor& x) {
-           return x.replicas > 0 &&
-                  lies_within(data, bytes, x.data, (x.replicas - 1) * x.stride + x.size_per_replica());
-         });
-}
-
 std::map<std::string, BatchedModel*> StateRegistry::models() {
   std::map<std::string, BatchedModel*> list;
   for (Entry& entry : models_)
@@ -145,9 +137,11 @@ StateRegistry::Sums StateRegistry::sums_of(const MeanLoss& loss) const {
 
 void StateRegistry::drain(MeanLoss& loss) {
   Sums sums = sums_of(loss);
-  if (world_.screening() && !loss.model_->on_server()) {  // The mean is over the workers whose losses were accepted.
+  const auto is_dropped = [](float sum) { return std::isnan(sum); };
+  // The mean is over the workers whose losses were accepted. If none was, training has diverged.
+  if (world_.screening() && !loss.model_->on_server() && !std::ranges::all_of(sums.values, is_dropped)) {
     const int64_t workers = std::ssize(sums.values);
-    std::erase_if(sums.values, [](float sum) { return std::isnan(sum); });
+    std::erase_if(sums.values, is_dropped);
     sums.passes = std::llround(static_cast<double>(sums.passes) * static_cast<double>(sums.values.size()) /
                                static_cast<double>(workers));
   }

@@ -82,13 +82,6 @@ class StateRegistry {
   /// Returns a new loss accumulator for the replicas of `model`.
   MeanLoss& add_loss(MeanLoss::Role role, const BatchedModel& model);
 
-  /// Lets workers send `tensor` in a private run. It must only ever hold values that are computed from models and
-  /// generated samples, and its memory must last as long as the algorithm.
-  void declare_releasable(const Tensor& tensor) { releasable_.push_back(tensor); }
-  /// Returns whether `bytes` bytes at `data` lie within a registered model or a tensor that was declared releasable.
-  /// In a private run, real samples never enter a model's memory; see PerSampleClipping.
-  bool is_releasable(const void* data, size_t bytes) const;
-
   /// Runs `fn` on `workers` only, by slicing all worker models to their replicas. Calls `fn` once per range of
   /// consecutive local replicas, and at least once unless `workers` is empty.
   template <class Fn>
@@ -177,7 +170,6 @@ class StateRegistry {
   World& world_;
   std::deque<Entry> models_;
   std::vector<Rows> rows_;
-  std::vector<Tensor> releasable_;
   std::map<std::string, Value> values_;
   std::deque<MeanLoss> losses_;
 };

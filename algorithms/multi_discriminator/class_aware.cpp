@@ -72,10 +72,6 @@ ClassAwareScatter::ClassAwareScatter(TrainContext& context) : context_(context) 
          rule.name);
   for (int64_t n = 0; n < gan.workers; ++n) weights_.push_back(gan.sample_counts({n}).front());
   if (!gan.conditional()) return;
-  if (context.privacy())
-    fail(ErrorCode::kUsage,
-         "algorithm.scatter \"class-aware\" uses the workers' class counts, which DP-SGD does not protect; set it to "
-         "\"round-robin\"");
   ClassCounts counts = context.shards().class_counts();
   // A capped count may be false, so the table of labels does not grow with it beyond this.
   constexpr int64_t kMaxCappedImages = 1'000'000;

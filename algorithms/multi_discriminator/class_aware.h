@@ -40,7 +40,7 @@ struct ScatterOptions {
 class ClassAwareScatter {
  public:
   /// Sorts the workers' shards by class and repeats the images of rare classes as algorithm.oversampling says. Throws
-  /// Error(kUsage) with robust aggregation, and for a conditional GAN under DP-SGD, where class counts are private.
+  /// Error(kUsage) with robust aggregation.
   explicit ClassAwareScatter(TrainContext& context);
 
   /// Fills `labels` [1, at least owners * b] on the server, for batches that are scattered with shift 0.

@@ -99,9 +99,7 @@ WeightedFeedback::WeightedFeedback(TrainContext& context)
       logits_(context.device(), world_.membership().workers(), batch_, {}),
       by_sample_(context.device(), batch_, world_.membership().workers(), context.gan().sample()),
       aggregate_(context.device(), 1, batch_, context.gan().sample()),
-      weights_(context.device(), batch_ * world_.membership().workers()) {
-  context.state().declare_releasable(heads_);
-}
+      weights_(context.device(), batch_ * world_.membership().workers()) {}
 
 Tensor WeightedFeedback::gather(Discriminators& D, const Labels& y, const WeightFn& weight_fn) {
   Device& device = world_.device();
@@ -116,10 +114,10 @@ Tensor WeightedFeedback::gather(Discriminators& D, const Labels& y, const Weight
                               .x = model.output().block(),
                               .y = heads_.view().block()});
   const Tensor logits{heads_.view().data, model.replicas(), b, {}, heads_.view().stride};
-  std::vector<bool> accepted;
+  std::vector<bool> accepted, has_logits;
   world_.trace().concurrently([&] {
     accepted = world_.gather(F, feedback_.view());
-    world_.gather(logits, logits_.view(), /*screened=*/false);
+    has_logits = world_.gather(logits, logits_.view());
   });
   if (!world_.is_server()) return aggregate_.view();
 
@@ -129,7 +127,11 @@ Tensor WeightedFeedback::gather(Discriminators& D, const Labels& y, const Weight
     for (int64_t n = 0; n < N; ++n) source.push_back(n * b + i);
   const StridedPtr<float> by_sample{by_sample_.view().data, d};
   device.run(ops::Mix{d, {feedback_.view().data, d}, by_sample, selection(source)});
-  weights_.set(weights(screened_logits(accepted), y, weight_fn));
+  std::vector<float> all_logits = logits_.host();
+  constexpr float kNoSay = -1e30f;  // for the workers whose messages the screening has dropped
+  for (int64_t n = 0; n < N; ++n)
+    if (!accepted[n] || !has_logits[n]) std::fill_n(all_logits.begin() + n * b, b, kNoSay);
+  weights_.set(weights(all_logits, y, weight_fn));
   device.run(ops::Gemm{.replicas = b,
                        .m = 1,
                        .n = d,
@@ -138,31 +140,6 @@ Tensor WeightedFeedback::gather(Discriminators& D, const Labels& y, const Weight
                        .b = {by_sample.data, N * d},
                        .c = {aggregate_.view().data, d}});
   return aggregate_.view();
-}
-
-std::vector<float> WeightedFeedback::screened_logits(const std::vector<bool>& accepted) const {
-  std::vector<float> logits = logits_.host();
-  Screening* const screening = world_.screening();
-  if (!screening) return logits;
-  // Honest logits have no common scale: a worker that lacks a class rejects its samples by any margin. But above
-  // kMaxLogit, D(x) is 1 in float32, so that one worker could silence all others.
-  constexpr float kMaxLogit = 17, kNoSay = -1e30f;
-  const std::vector<int64_t>& owners = world_.membership().owners();
-  const auto row = [&](size_t n) { return std::span(logits).subspan(n * batch_, batch_); };
-  std::vector<Screening::Message> messages;
-  for (size_t n = 0; n < owners.size(); ++n) {
-    double largest = 0;
-    for (const float logit : row(n)) largest = std::isfinite(logit) ? std::max<double>(largest, logit) : INFINITY;
-    messages.push_back({owners[n], largest});
-  }
-  const std::vector<double> factors = screening->screen("logits", Screening::Bound::kAbsolute, messages);
-  for (size_t n = 0; n < owners.size(); ++n) {
-    if (factors[n] > 0 && messages[n].norm > kMaxLogit)
-      screening->report(owners[n], "dropped", "sent saturated logits");
-    for (float& logit : row(n))
-      if (!accepted[n] || factors[n] == 0 || logit > kMaxLogit) logit = kNoSay;
-  }
-  return logits;
 }
 
 std::vector<float> WeightedFeedback::weights(const std::vector<float>& logits, const Labels& labels,

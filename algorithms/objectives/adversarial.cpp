@@ -11,8 +11,8 @@ class AdversarialLoss final : public Term {
   AdversarialLoss(ops::GanLossKind kind, bool paired) : kind_(kind), paired_(paired) {}
 
   void discriminator_loss(const LossContext& c) const override {
-    if (c.real) run(c, ops::GanRole::kReal, c.real, c.fake);
-    if (c.fake) run(c, ops::GanRole::kFake, c.fake, c.real);
+    run(c, ops::GanRole::kReal, c.real, c.fake);
+    run(c, ops::GanRole::kFake, c.fake, c.real);
   }
   void generator_loss(const LossContext& c) const override { run(c, ops::GanRole::kGenerator, c.fake, c.real); }
   std::optional<ops::GanLossKind> pointwise_loss() const override {

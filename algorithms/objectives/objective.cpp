@@ -195,7 +195,7 @@ ops::GanLoss Objective::pointwise_loss(const std::string& algorithm) const {
 
 void Objective::discriminator_loss(const Math& math, const ScoredBatch& real, const ScoredBatch& fake, float scale,
                                    const StridedPtr<float>& loss) const {
-  add_losses(/*of_generator=*/false, math, real, fake, scale, loss ? loss : math.scratch.take(1));
+  add_losses(/*of_generator=*/false, math, real, fake, scale, loss);
 }
 
 Tensor Objective::generator_loss(const Math& math, const ScoredBatch& real, const ScoredBatch& fake,

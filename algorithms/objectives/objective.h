@@ -63,8 +63,8 @@ class Objective {
   /// Error(kUsage), naming `algorithm`, unless it is pointwise, has weight 1, and there is one logit per sample.
   ops::GanLoss pointwise_loss(const std::string& algorithm) const;
 
-  /// Queues the discriminator's loss, adds its mean to `loss` [R] unless that is null, and writes `scale` times each
-  /// sample's output gradients. One of the batches may be absent unless loss_with_real_samples().
+  /// Queues the discriminator's loss, adds its mean to `loss` [R], and writes `scale` times each sample's output
+  /// gradients.
   void discriminator_loss(const Math& math, const ScoredBatch& real, const ScoredBatch& fake, float scale,
                           const StridedPtr<float>& loss) const;
   /// Queues the generator's loss, adds its mean to `loss` [R], and writes each generated sample's output gradients.

@@ -27,8 +27,7 @@ struct LossInput {
 /// Holds the arguments of a loss, for all replicas at once. The Objective applies the term's weight.
 struct LossContext {
   Math math;
-  /// Absent from the generator's loss unless TermKind::needs_real_samples; it has no gradient there. DP-SGD passes real
-  /// and generated samples in separate calls, with the other one absent.
+  /// Absent from the generator's loss unless TermKind::needs_real_samples; it has no gradient there.
   LossInput real;
   LossInput fake;
   float scale;             ///< 1 / b gives the gradient of the mean loss, and 1 gives b times that
@@ -78,7 +77,7 @@ struct TermKind {
   std::string name;  ///< as written in gan.terms
   Role role;
   /// The generator's loss or the penalty reads real samples, or the discriminator's loss relates them to other samples.
-  /// DP-SGD rejects such terms, and so do algorithms that train the generator where there are no data.
+  /// Algorithms that train the generator where there are no data reject such losses.
   bool needs_real_samples = false;
   std::string description;                ///< what the term does, with its options and their defaults
   std::string torch;                      ///< the PyTorch equivalent

@@ -147,13 +147,9 @@ class DryRun {
     const std::vector<int64_t> alive = world().membership().alive();
     Cost segment_cost;
     double effort = 0;
-    std::vector<int64_t> none;
-    std::vector<int64_t>& steps = context.privacy() ? context.privacy()->steps() : none;
-    const std::vector<int64_t> steps_before = steps;
     int64_t i = begin;
     while (i <= last && (effort < max_effort || !world().trace().ends_period())) {
       const Cost before = counted();
-      const std::vector<int64_t> previous_steps = steps;
       world().rng().set_iteration(i - 1);
       world().next_iteration();
       algorithm->run_iteration();
@@ -173,14 +169,11 @@ class DryRun {
       effort += kOperation * static_cast<double>(step.launches) + kMessage * static_cast<double>(messages) +
                 kTimed * static_cast<double>((timed - 1) * messages);
       segment_cost += step * static_cast<double>(repeats);
-      for (size_t n = 0; n < steps.size(); ++n) steps[n] += (repeats - 1) * (steps[n] - previous_steps[n]);
       i += repeats;
     }
     const double times = static_cast<double>(last - begin + 1) / static_cast<double>(i - begin);
     estimated = estimated || times > 1;
     seconds += (times - 1) * (world().trace().clock().seconds() - seconds_before);
-    for (size_t n = 0; n < steps.size(); ++n)
-      steps[n] += std::llround((times - 1) * static_cast<double>(steps[n] - steps_before[n]));
     cost += segment_cost * times;
     accumulate(times);
   }
@@ -312,22 +305,22 @@ int64_t dry_run(const Settings& settings, const DataShape& data, int64_t iterati
 
 void check_settings(const Settings& settings, const DataSource& data) {
   DryRun estimate(settings, shape_of(data));
-  if (data.sites) check_site_shards(settings, estimate.context.gan(), *data.sites);
+  if (data.sites) check_site_shards(*data.sites);
   PretrainedWeights(estimate.context).load();
 }
 
 Settings first_iterations(Settings settings) {
   constexpr int64_t kIterations = 48;  // a multiple of the usual periods of lazy regularization
   settings.set_integer("run.iterations", kIterations);
-  for (const char* assignment : {"world.crash=[]", "world.join=[]", "world.crash_every=0", "generator.warmup=0",
-                                 "discriminator.warmup=0", "privacy.epsilon=0"})
+  for (const char* assignment :
+       {"world.crash=[]", "world.join=[]", "world.crash_every=0", "generator.warmup=0", "discriminator.warmup=0"})
     settings.set(assignment);
   return settings;
 }
 
 FlopEstimate estimate_flops(const Settings& settings, const DataShape& data) {
   Settings trial = first_iterations(settings);
-  bool has_first_step = algorithm_of(settings).releases_statistic;  // that makes the first iteration cost more
+  bool has_first_step = algorithm_of(settings).fits_summaries;  // that makes the first iteration cost more
   const auto flops_of = [&](int64_t iterations) {
     trial.set_integer("run.iterations", iterations);
     DryRun run(trial, data);
@@ -364,17 +357,6 @@ json plan(const Settings& settings, const DataShape& data, bool every_iteration)
   const Cost each = run.cost * (1 / static_cast<double>(run.completed));
   result["device"] = {{"flops", each.flops}, {"bytes", each.bytes}, {"launches", each.launches}};
   if (run.estimated) result["estimated"] = true;
-  if (PrivacyEngine* privacy = run.context.privacy()) {
-    const PrivacyEngine::Spent spent = privacy->spent();
-    if (const double target = config_of(settings).privacy.epsilon; target > 0 && spent.epsilon > target)
-      fail(ErrorCode::kUsage,
-           "privacy.epsilon is {:g}, but {} iterations with privacy.noise_multiplier = {:g} would spend {:.4g}; raise "
-           "privacy.epsilon{}, or start a new run with privacy.noise_multiplier = 0, which derives the noise",
-           target, run.iterations, config_of(settings).privacy.noise_multiplier, spent.epsilon,
-           gan.discriminator ? " or lower run.iterations" : "");
-    result["privacy"] = spent.to_json();
-    result["privacy"]["steps"] = std::ranges::max(privacy->steps());
-  }
   result["seconds_simulated"] = run.seconds;
   result["memory"] = memory_json(run.context, data);
   const BatchedModel::Memory at_workers = run.context.state().memory(/*with_server=*/false);

@@ -18,7 +18,7 @@ void check_settings(const Settings& settings, const DataSource& data);
 /// longest period of a periodic action such as a swap, in iterations, or 0 if there is none.
 int64_t dry_run(const Settings& settings, const DataShape& data, int64_t iterations = 1);
 
-/// Returns `settings` for a few typical iterations, without scheduled failures, warm-up or a target epsilon.
+/// Returns `settings` for a few typical iterations, without scheduled failures or warm-up.
 Settings first_iterations(Settings settings);
 
 /// Holds the FLOPs of all participants together.
@@ -37,14 +37,13 @@ FlopEstimate estimate_flops(const Settings& settings, const DataShape& data);
 ///   parameters         {generator, embedding, discriminator}
 ///   flops              flops_json(), and {generator, discriminator} for the forward pass of one sample
 ///   device             {flops, bytes, launches} of a mean iteration in a single process
-///   privacy            PrivacyEngine::Spent::to_json(), and {steps} of the busiest worker; only if is_private()
 ///   seconds_simulated  time of the whole run on the simulated machines and links (sim.*)
 ///   memory             memory_json(), and {per_worker, checkpoint_per_worker} for the models of a mean worker
 ///   traffic            {per_iteration, per_exchange: {kind: bytes per worker}, total: {kind: {bytes, messages}},
 ///                      server, worker}
 ///   estimated          true if totals and seconds are extrapolated, which happens for long runs with many messages
 /// A sequence of identical iterations is executed once and multiplied. `every_iteration` turns this off, for tests.
-/// Throws like check_settings(), and Error(kUsage) if the run would exceed privacy.epsilon.
+/// Throws like check_settings().
 nlohmann::json plan(const Settings& settings, const DataShape& data, bool every_iteration = false);
 
 /// Returns the FLOPs of a mean iteration: per_iteration for all participants together, server_per_iteration, and

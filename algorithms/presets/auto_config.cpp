@@ -10,12 +10,12 @@
 #include "algorithms/core/aggregation.h"
 #include "algorithms/core/algorithm.h"
 #include "algorithms/core/options.h"
-#include "algorithms/mean_embedding/mean_embedding.h"
 #include "algorithms/multi_discriminator/class_aware.h"
 #include "algorithms/plan/plan.h"
 #include "algorithms/presets/auto_rules.h"
 #include "algorithms/presets/preset_files.h"
 #include "algorithms/presets/resolve_settings.h"
+#include "algorithms/summaries/mean_embedding.h"
 #include "engine/config/toml.h"
 #include "kernels/runtime/log.h"
 
@@ -26,10 +26,6 @@ namespace auto_rules {
 void set_default(Settings& settings, const std::string& key, const nlohmann::json& value) {
   settings.raw(key);  // Throws if there is no such key.
   settings.declare({{key, to_toml(value)}});
-}
-
-int64_t smallest_shard(const Settings& settings, const DataShape& data) {
-  return std::ranges::min(sizes_of(worker_class_counts(settings, data)));
 }
 
 }  // namespace auto_rules
@@ -72,8 +68,7 @@ bool is_color_or_masked(const DataShape& data) {
 /// generator draws itself teach a U-Net next to nothing (docs/results/sites.md).
 bool prefers_segmenter(const Settings& settings, const DataShape& data) {
   if (settings.is_set("gan.masks")) return config_of(settings).gan.masks == MaskSource::kSegment;
-  return data.annotations.mask_channels() > 0 && !is_private(settings) && is_open(settings, "generator") &&
-         is_open(settings, "discriminator");
+  return data.annotations.mask_channels() > 0 && is_open(settings, "generator") && is_open(settings, "discriminator");
 }
 
 /// Returns true if cyclic should replace md-gan, which over sites sends 35 times the bytes for images of 64 x 64
@@ -86,7 +81,7 @@ bool prefers_cyclic(const Settings& settings, const DataShape& data) {
   };
   const bool is_annotated = data.annotations != AnnotationInfo() || config_of(settings).gan.site_condition;
   const bool saves_traffic = !data.workers.empty() && (is_large_image(data) || is_annotated);
-  return !is_private(settings) && (saves_traffic || prefers_segmenter(settings, data)) &&
+  return (saves_traffic || prefers_segmenter(settings, data)) &&
          std::ranges::none_of(algorithm_of(settings).options, asks_for_md_gan);
 }
 
@@ -107,7 +102,7 @@ double default_gan_tflop(const DataShape& data) {
 bool is_gaussian(const Settings& settings, const DataShape& data) {
   if (algorithm_of(settings).has_discriminators || data.value_bytes > 1 || !is_open(settings, "generator"))
     return false;
-  const std::string& features = settings.get<EmbeddingOptions>().features;
+  const std::string& features = settings.get<SummaryOptions>().features;
   return features == "quadratic" || (features == "auto" && !data.sample.flat());
 }
 
@@ -115,17 +110,15 @@ bool is_gaussian(const Settings& settings, const DataShape& data) {
 double default_tflop(const Settings& settings, const DataShape& data) {
   if (algorithm_of(settings).has_discriminators) return default_gan_tflop(data);
   if (is_gaussian(settings, data))
-    return (settings.get<EmbeddingOptions>().backbone == "none" ? 0.75 : 2) *
-           std::ceil(static_cast<double>(data.sample.height * data.sample.width) / (128 * 128));
+    return 0.75 * std::ceil(static_cast<double>(data.sample.height * data.sample.width) / (128 * 128));
   return data.sample.flat() ? 0.1
                             : std::ceil(static_cast<double>(data.sample.height * data.sample.width) / kMnistPixels);
 }
 
-/// A discriminator that sees only a few hundred images overfits them, so small datasets get fewer workers. For a target
-/// epsilon there is one, because each adds its own noise.
+/// A discriminator that sees only a few hundred images overfits them, so small datasets get fewer workers.
 int64_t default_workers(const Settings& settings, const Problem& problem) {
   if (algorithm_of(settings).single_worker || algorithm_of(settings).takes_turns) return 1;
-  if (problem.has_target) return 1;
+  if (problem.has_summaries) return 1;
   const int64_t workers = std::clamp<int64_t>(problem.count / 500, 1, problem.is_color ? 4 : 10);
   return problem.gpus > 1 ? std::max<int64_t>(1, workers / problem.gpus) * problem.gpus : workers;
 }
@@ -178,16 +171,15 @@ void choose_hyperparameters(Settings& settings, const Problem& problem, const Da
   const int64_t batch = algorithm.takes_turns
                             ? batch_size(problem, 1, 1, /*at_sites=*/false)
                             : batch_size(problem, workers, active_discriminators(settings), !data.workers.empty());
-  choose("algorithm.batch_size",
-         problem.is_private ? std::clamp<int64_t>(smallest_shard(settings, data), 1, batch) : batch);
+  choose("algorithm.batch_size", batch);
   if (algorithm.evolves_learning_rates) return;
   choose("gan.latent_dim", 64);  // MNIST: 92.5 with 16, 93.5 with 64, 93.3 with 160
   // MNIST loses about a point if either rate is halved, if both are raised two- to threefold, or with beta1 = 0.5.
   // Deeper networks need lower rates: on X-rays (four levels) the discriminators' loss explodes at 5e-3, and not at
   // 2.5e-3. Lowering their rate alone, below the generator's, costs variety (Frechet distance 5.9 against 3.1).
-  // Noisy gradients need lower rates too. Wide generators of color images get them as a precaution against collapse.
+  // Wide generators of color images get them as a precaution against collapse.
   const double slowdown =
-      std::max(1.0, static_cast<double>(problem.levels()) / 2) * (problem.has_target ? 2 : 1) *
+      std::max(1.0, static_cast<double>(problem.levels()) / 2) *
       (problem.is_color ? std::sqrt(std::max(1.0, static_cast<double>(channels_at(problem, problem.levels())) / 64))
                         : 1);
   for (const auto& [network, learning_rate] :
@@ -204,18 +196,15 @@ void choose_hyperparameters(Settings& settings, const Problem& problem, const Da
   // Without, a swap in every iteration keeps the generator from blending the shards (Frechet distance 96 against 427).
   if (algorithm.swaps_discriminators)
     choose("algorithm.swap_epochs", problem.classes == 0 && !problem.is_iid ? json("every-iteration") : json(0.0));
-  // Class-aware scatter needs exact class counts. It gives each worker its own batch, which rules out robust
-  // aggregation and a choice of kappa.
-  if (!problem.is_private && algorithm.scatters_by_class &&
-      settings.get<AggregationOptions>().rule.value == Aggregation::Rule::kMean &&
+  // Class-aware scatter gives each worker its own batch, which rules out robust aggregation and a choice of kappa.
+  if (algorithm.scatters_by_class && settings.get<AggregationOptions>().rule.value == Aggregation::Rule::kMean &&
       settings.get<ScatterOptions>().kappa.value == 1)
     choose("algorithm.scatter", "class-aware");
   // R1 + R2 (Huang et al. 2024) is the largest single gain: Fashion-MNIST reaches 77.3, against 69.4 with spectral
   // normalization and 64.6 with neither. The weight is uncritical between 0.2 and 1 on MNIST.
-  // R1 uses real samples, which DP-SGD does not allow.
-  choose("discriminator.penalty", problem.is_private ? "r2" : "r1r2");
+  choose("discriminator.penalty", "r1r2");
   choose("discriminator.penalty_weight", problem.image.flat() ? 0.01 : 1.0);
-  choose("discriminator.penalty_every", problem.is_private ? 1 : 4);
+  choose("discriminator.penalty_every", 4);
   // The memory savers. Discriminators that stayed in place would leave out the other workers' data.
   if (algorithm.swaps_discriminators && active_discriminators(settings) < workers) {
     choose("algorithm.swap_epochs", "every-iteration");
@@ -232,8 +221,8 @@ void choose_hyperparameters(Settings& settings, const Problem& problem, const Da
 /// large enough and have the classes of all data.
 bool prefers_data_parallel(const Settings& settings, const Problem& problem) {
   const auto is_set = [&](const char* key) { return settings.is_set(key); };
-  return problem.gpus > 1 && settings.has("algorithm.data_parallel") && !problem.is_private &&
-         (problem.is_iid || problem.classes == 0) && config_of(settings).algorithm.batch_size >= 8 &&
+  return problem.gpus > 1 && settings.has("algorithm.data_parallel") && (problem.is_iid || problem.classes == 0) &&
+         config_of(settings).algorithm.batch_size >= 8 &&
          active_discriminators(settings) == config_of(settings).world.workers &&
          std::ranges::none_of(
              std::array{"gan.shared_init", "algorithm.kappa", "algorithm.overlap", "algorithm.discriminators",
@@ -270,7 +259,6 @@ std::string choose_backbone(const Settings& settings, const Problem& problem) {
 /// (2022) do. From the start and with the full weight, they made the generator collapse. Returns all layers.
 json add_heads(Settings& settings, const Problem& problem, const std::string& model, json pixel) {
   json layers = backbone_with_heads(problem, model), terms = config_of(settings).gan.terms;
-  if (problem.is_private) fail(ErrorCode::kUsage, "discriminator.backbone is not for private runs; remove it");
   if (problem.levels() == 0)
     fail(ErrorCode::kUsage, "discriminator.backbone needs images of at least 8 x 8 pixels, got {}; remove it",
          problem.image.text());
@@ -314,7 +302,7 @@ FlopEstimate run_flops(Settings settings, const DataShape& data) {
 /// Returns `settings` with the networks that are open, and their hyperparameters.
 Settings with_networks(Settings settings, const Problem& problem, const DataShape& data) {
   choose_hyperparameters(settings, problem, data);
-  if (!problem.is_private) apply_tuned_settings(settings, problem);  // The benchmark adds no noise.
+  if (!problem.has_summaries) apply_tuned_settings(settings, problem);  // The benchmark adds no noise.
   if (const int64_t batch = config_of(settings).algorithm.batch_size; problem.batch_factor > 1)
     set_default(settings, "algorithm.batch_size",
                 std::max(batch, std::min(static_cast<int64_t>(static_cast<double>(batch) * problem.batch_factor),
@@ -338,8 +326,7 @@ double scale_up(const Settings& open, Problem& problem, const DataShape& data, c
   constexpr int64_t kMaxWidth = 64;
   constexpr double kPixelsPerMultiprocessor = 4096;  // an assumption, as are the bounds below
   const double ratio = problem.relative_tflop() / kMeasuredTflop;
-  if (ratio <= 1 || !problem.is_gan || problem.is_private || problem.levels() == 0 ||
-      algorithm_of(open).iterates_over_epochs)
+  if (ratio <= 1 || !problem.is_gan || problem.levels() == 0 || algorithm_of(open).iterates_over_epochs)
     return INFINITY;
   const auto step_flops = [&](const Settings& settings) {
     return run_flops(settings, data).per_iteration / static_cast<double>(steps_per_turn(settings));
@@ -404,7 +391,7 @@ void choose_turn_length(Settings& settings, const Problem& problem, const DataSh
 
 bool needs_auto_config(const Settings& settings) {
   return config_of(settings).run.iterations.word == "auto" || is_open(settings, "generator") ||
-         is_open(settings, "discriminator") || needs_privacy_keys(settings);
+         is_open(settings, "discriminator");
 }
 
 bool has_measured_width(const Settings& settings, const DataShape& data) {
@@ -420,15 +407,13 @@ double planned_epochs(const Settings& settings, const DataShape& data) {
          static_cast<double>(data.count);
 }
 
-Settings auto_config(Settings settings, const DataShape& shape, const Hardware& hardware) {
+Settings auto_config(Settings settings, const DataShape& data, const Hardware& hardware) {
   if (!needs_auto_config(settings)) return settings;
-  const DataShape data = in_records(settings, shape);
-  const bool chooses_privacy = needs_privacy_keys(settings);
-  const bool calibrates = chooses_privacy && config_of(settings).privacy.noise_multiplier == 0;
-  if (!settings.is_set("algorithm.name") && is_open(settings, "discriminator")) {
-    // The samples of dp-merf trained the best classifiers at every epsilon (docs/results/privacy.md).
-    if (chooses_privacy) settings = with_algorithm(settings, "dp-merf");
-    if (prefers_cyclic(settings, data)) settings = with_algorithm(settings, "cyclic");
+  if (!settings.is_set("algorithm.name")) {
+    if (data.summaries > 0)
+      settings = with_algorithm(settings, "dp-merf");
+    else if (is_open(settings, "discriminator") && prefers_cyclic(settings, data))
+      settings = with_algorithm(settings, "cyclic");
   }
   const bool given_masks = config_of(settings).gan.masks == MaskSource::kCondition,
              takes_turns = algorithm_of(settings).takes_turns;
@@ -439,13 +424,11 @@ Settings auto_config(Settings settings, const DataShape& shape, const Hardware& 
       .classes = config_of(settings).gan.conditional == "no" || given_masks ? 0 : data.classes,
       .count = data.count,
       .tflop = given > 0 ? given : default_tflop(settings, data),
-      .is_private = is_private(settings),
-      .has_target = config_of(settings).privacy.epsilon > 0,
+      .has_summaries = data.summaries > 0,
       .is_gan = algorithm_of(settings).has_discriminators,
       .is_iid = data.workers.empty() && config_of(settings).data.partition.kind == "iid",
       .is_float = data.value_bytes > 1,
-      .is_color = (config_of(settings).algorithm.name == "md-gan" || takes_turns) && !is_private(settings) &&
-                  is_color_or_masked(data),
+      .is_color = (config_of(settings).algorithm.name == "md-gan" || takes_turns) && is_color_or_masked(data),
       .has_masks = !given_masks && data.annotations.mask_channels() > 0,
       .mask_channels = config_of(settings).gan.masks == MaskSource::kGenerate ? data.annotations.mask_channels() : 0,
       .given_masks = given_masks,
@@ -472,15 +455,12 @@ Settings auto_config(Settings settings, const DataShape& shape, const Hardware& 
            data.sample.text(), kMaxAutoSide);
     if (!data.workers.empty()) settings.set_integer("world.workers", std::ssize(data.workers));
     problem.inherited = inherited_levels(settings, problem);
-    // DP-SGD's bound is derived for fp32.
-    if (hardware.gpu.compute_capability >= 80 && !(problem.is_private && problem.is_gan))
-      set_default(settings, "run.precision", "tf32");
+    if (hardware.gpu.compute_capability >= 80) set_default(settings, "run.precision", "tf32");
     open = settings;
     max_steps = scale_up(open, problem, data, hardware);
     settings = with_networks(open, problem, data);
     if (takes_turns) choose_turn_length(settings, problem, data);
   }
-  if (chooses_privacy) choose_privacy_keys(settings, problem, data);
   if (config_of(settings).run.iterations.word == "auto") {
     const FlopEstimate flops = run_flops(settings, data);
     const double once = flops.once / 1e12, each = flops.per_iteration / 1e12;
@@ -506,10 +486,9 @@ Settings auto_config(Settings settings, const DataShape& shape, const Hardware& 
     if (augments(problem))
       settings.set("discriminator.layers=" + to_toml(with_networks(open, problem, data).raw("discriminator.layers")));
   }
-  if (calibrates) calibrate(settings, data);
   if (chooses_networks) {  // An evaluation costs as much as a few iterations.
     const int64_t unit = takes_turns ? 10 : 100, tenth = (iterations_of(settings) + 10 * unit - 1) / (10 * unit) * unit;
-    set_default(settings, "run.evaluate_every", problem.is_private ? 0 : tenth);
+    set_default(settings, "run.evaluate_every", problem.has_summaries ? 0 : tenth);  // Scores need real samples.
     set_default(settings, "run.sample_every", tenth);
     set_default(settings, "run.log_every", problem.pixels() > 64 * 64 ? unit / 5 : unit);
     set_default(settings, "eval.samples", problem.pixels() > 64 * 64 ? 200 : 500);
@@ -520,9 +499,7 @@ Settings auto_config(Settings settings, const DataShape& shape, const Hardware& 
 std::vector<std::string> auto_config_warnings(const Settings& settings, const DataShape& data) {
   constexpr int64_t kMinIterations = 500, kMinImages = 200, kMinPerClass = 10;
   std::vector<std::string> warnings;
-  if (is_private(settings))
-    warnings = privacy_warnings(settings, data);
-  else if (const AlgorithmKind& algorithm = algorithm_of(settings); algorithm.expects_privacy)
+  if (const AlgorithmKind& algorithm = algorithm_of(settings); algorithm.fits_summaries && data.summaries == 0)
     warnings.push_back(algorithm.name +
                        " adds no noise without privacy.epsilon, so this run is not differentially private");
   if (!algorithm_of(settings).has_discriminators && !data.annotations.mask_values.empty())
@@ -531,7 +508,7 @@ std::vector<std::string> auto_config_warnings(const Settings& settings, const Da
   const std::vector<int64_t> sizes = sizes_of(data.workers);  // empty without sites
   const int64_t min_size = std::max(kMinPerClass, config_of(settings).algorithm.batch_size);
   if (const auto tiny = std::ranges::count_if(sizes, [&](int64_t size) { return size < min_size; });
-      tiny > 0 && !is_private(settings) && algorithm_of(settings).has_discriminators)
+      tiny > 0 && algorithm_of(settings).has_discriminators)
     warnings.push_back(fmt::format(
         "{} of the sites' {} workers {} fewer than {} images (the smallest has {}); they take part with repeated "
         "images, which the generator is likely to copy; run `agon audit` there before releasing samples",
@@ -549,11 +526,11 @@ std::vector<std::string> auto_config_warnings(const Settings& settings, const Da
                     "such images; look at the samples during the run, and lower the learning rates if they collapse",
                     width_of(settings), measured_width(is_color_or_masked(data))));
   if (const int64_t iterations = iterations_of(settings);
-      iterations * steps < kMinIterations && !algorithm_of(settings).iterates_over_epochs && !has_warm_start(settings))
+      iterations * steps < kMinIterations && !algorithm_of(settings).iterates_over_epochs)
     warnings.push_back(fmt::format(
         "{} iterations are too few for recognizable samples, which take at least {}; raise --minutes or run.tflop",
         iterations, (kMinIterations + steps - 1) / steps));
-  if (is_private(settings)) return warnings;
+  if (data.summaries > 0) return warnings;
   if (data.count < kMinImages)
     warnings.push_back(fmt::format(
         "with only {} training images, the generator is likely to copy them; run `agon audit` before releasing samples",

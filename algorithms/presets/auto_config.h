@@ -23,11 +23,10 @@ bool needs_auto_config(const Settings& settings);
 ///   generator.net or discriminator.net = "auto"  chooses that network, and the defaults of the batch size, the number
 ///                                                of workers, the optimizers, EMA, evaluation and MD-GAN's keys
 ///   run.iterations = "auto"                      spends run.tflop, or a default budget if that is 0
-///   privacy.epsilon > 0                          calibrates the noise, and chooses the defaults of the other privacy
-///                                                keys, the batch size and, with automatic networks, the algorithm
+/// On summaries, the default algorithm is dp-merf.
 /// With GPUs, automatic networks get tf32, at least one worker for each GPU and, as the budget allows, a larger batch.
 /// Ignores run.minutes; see complete_settings(). Throws Error(kData) for images larger than 512 x 512 pixels, and
-/// Error(kUsage) if the budget is too small for one iteration or privacy.epsilon cannot be reached.
+/// Error(kUsage) if the budget is too small for one iteration.
 Settings auto_config(Settings settings, const DataShape& data, const Hardware& hardware = {});
 
 /// Returns whether the networks that auto_config() has chosen are no wider than those that were measured.
@@ -36,13 +35,6 @@ bool has_measured_width(const Settings& settings, const DataShape& data);
 double planned_epochs(const Settings& settings, const DataShape& data);
 /// Limits the epochs of small images without augmentation, and those that a GPU's default budget buys.
 inline constexpr double kManyEpochs = 500;
-
-/// Returns the warning that `spent`, which is per image because of `cause`, protects the largest group much less.
-std::string unused_groups_warning(const Accountant& spent, double delta, int64_t largest_group, const char* cause);
-
-/// Returns why a private run on `data` that spends `budget` will give mostly noise, or "" if it has enough samples.
-/// Uses only public counts.
-std::string too_few_samples(const Settings& settings, const DataShape& data, PrivacyBudget budget);
 
 /// Returns what to do if the data or the budgets are too small for a useful result, one message each. Takes the result
 /// of auto_config().

@@ -10,10 +10,9 @@ namespace {
 
 using nlohmann::json;
 
-/// For color images, the discriminator's FLOPs are better spent on iterations. DP-SGD adds noise to every weight.
+/// For color images, the discriminator's FLOPs are better spent on iterations.
 int64_t discriminator_channels(const Problem& problem, int64_t level) {
   const int64_t channels = channels_at(problem, level);
-  if (problem.has_target) return channels / 2;
   return problem.is_color && channels_at(problem, problem.levels()) > 32 ? std::max<int64_t>(8, channels / 2)
                                                                          : channels;
 }
@@ -46,11 +45,11 @@ int64_t channels_at(const Problem& problem, int64_t level) {
     return depth < known ? problem.inherited[depth].channels
                          : std::max<int64_t>(8, problem.inherited.back().channels >> (depth - known + 1));
   const double budget = problem.relative_tflop();
-  const int64_t width = problem.width > 0                       ? problem.width
-                        : problem.has_target || !problem.is_gan ? 16
-                        : budget < 2                            ? 8
-                        : budget < 12                           ? 16
-                                                                : measured_width(problem.is_color);
+  const int64_t width = problem.width > 0 ? problem.width
+                        : !problem.is_gan ? 16
+                        : budget < 2      ? 8
+                        : budget < 12     ? 16
+                                          : measured_width(problem.is_color);
   return width << std::min<int64_t>(level - 1, 2);
 }
 
@@ -97,7 +96,7 @@ json auto_generator(const Problem& problem) {
   const int64_t levels = problem.levels();
   if (levels == 0) add({"linear 128", "relu", "linear 128", "relu"});  // points, or images too small for convolutions
   // A hidden layer lets each class have its own linear map from z, which is what quadratic features describe.
-  if (levels > 0 && (problem.has_target || !problem.is_gan)) add({"linear 128", "batch_norm", "relu"});
+  if (levels > 0 && !problem.is_gan) add({"linear 128", "batch_norm", "relu"});
   start_image(problem.at(levels), levels > 0 ? channels_at(problem, levels) : channels);
   for (int64_t level = levels - 1; level >= 0; --level) {
     const int64_t filters = level > 0 ? channels_at(problem, level) : channels;
@@ -149,8 +148,7 @@ json auto_generator(const Problem& problem) {
 // stripes and lack ribs. For color images, the threshold separates the runs of docs/results/color.md as they were made.
 bool augments(const Problem& problem) {
   const bool is_large = problem.is_color ? !problem.has_masks && !problem.given_masks : problem.levels() > 3;
-  return !problem.is_float && !problem.has_target && problem.levels() > 0 &&
-         problem.epochs > (is_large ? 100 : kManyEpochs);
+  return !problem.is_float && problem.levels() > 0 && problem.epochs > (is_large ? 100 : kManyEpochs);
 }
 
 json auto_discriminator(const Problem& problem) {
@@ -165,8 +163,6 @@ json auto_discriminator(const Problem& problem) {
     if (!layers.empty()) layers.back()["name"] = "augmented";
     layers.push_back({{"layer", "cat"}, {"inputs", {layers.empty() ? "input" : "augmented", "condition"}}});
   }
-  // Input dropout is among the best settings that were found for dp-gan (docs/results/privacy.md).
-  if (!problem.is_float && problem.has_target && problem.levels() > 0) layers.push_back("dropout 0.2");
   for (int64_t level = 1; level <= problem.levels(); ++level) {
     const Size2d in = problem.at(level - 1);  // a kernel of 3 rounds an odd side up
     json conv = {{"layer", "conv2d"},
@@ -180,8 +176,7 @@ json auto_discriminator(const Problem& problem) {
   layers.push_back("flatten");
   if (problem.levels() == 0) add({"linear 128", "leaky_relu 0.2"});
   // A hidden layer is better than a third convolution, with fewer FLOPs (MNIST at 5 TFLOP: 95.3 against 94.4).
-  // DP-SGD adds noise to every weight, and that layer has most of them.
-  add({problem.has_target ? "linear 32" : "linear 64", "leaky_relu 0.2"});
+  add({"linear 64", "leaky_relu 0.2"});
   if (problem.has_attributes)  // Features times an embedding of the attributes, as a projection does for a class.
     add({{{"layer", "flatten"}, {"name", "features"}},
          {{"layer", "linear"}, {"out_features", 64}, {"input", "condition"}, {"name", "embedding"}},

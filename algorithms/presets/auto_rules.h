@@ -25,16 +25,15 @@ struct Level {
 /// Holds what the rules depend on.
 struct Problem {
   Shape image;
-  int64_t classes;  ///< 0: unconditional
-  int64_t count;    ///< training images of all workers
-  double tflop;     ///< budget
-  bool is_private;  ///< differential privacy
-  bool has_target;  ///< privacy.epsilon
-  bool is_gan;      ///< false: dp-merf
-  bool is_iid;      ///< the workers' shards are known to be alike
-  bool is_float;    ///< the samples are floats, not pixels
-  /// The rules of docs/results/color.md apply: md-gan or cyclic without privacy, on images of at least 32 x 32 pixels
-  /// that are RGB or have masks.
+  int64_t classes;     ///< 0: unconditional
+  int64_t count;       ///< training images of all workers
+  double tflop;        ///< budget
+  bool has_summaries;  ///< the data are noisy summaries
+  bool is_gan;         ///< false: dp-merf
+  bool is_iid;         ///< the workers' shards are known to be alike
+  bool is_float;       ///< the samples are floats, not pixels
+  /// The rules of docs/results/color.md apply: md-gan or cyclic, on images of at least 32 x 32 pixels that are RGB or
+  /// have masks.
   bool is_color;
   bool has_masks = false;     ///< samples get masks, from the generator or from its segmenter
   int64_t mask_channels = 0;  ///< that the generator draws itself, after those of `image`
@@ -63,8 +62,6 @@ struct Problem {
 
 /// Replaces the default of `key`, so that a value that was set explicitly stays.
 void set_default(Settings& settings, const std::string& key, const nlohmann::json& value);
-/// Returns the number of samples of the worker that has the fewest.
-int64_t smallest_shard(const Settings& settings, const DataShape& data);
 
 // ---- Networks -------------------------------------------------------------------------------------------------------
 
@@ -81,18 +78,5 @@ nlohmann::json auto_discriminator(const Problem& problem);
 /// Returns stages 2 to 4 of the pretrained `model`, and a small head on each (Sauer et al. 2021), as the outputs
 /// "head2" to "head4". The first judges patches, and the others whole images with their class.
 nlohmann::json backbone_with_heads(const Problem& problem, const std::string& model);
-
-// ---- A target epsilon -----------------------------------------------------------------------------------------------
-
-/// Returns whether the generator is fitted to a released statistic before DP-SGD begins.
-bool has_warm_start(const Settings& settings);
-/// Returns whether there is a target epsilon, and a key that must still be derived from it.
-bool needs_privacy_keys(const Settings& settings);
-/// Chooses everything about privacy that the length of the run depends on, and sets a provisional noise multiplier.
-void choose_privacy_keys(Settings& settings, const Problem& problem, const DataShape& data);
-/// Sets the smallest noise multiplier with which the whole run stays within the target.
-void calibrate(Settings& settings, const DataShape& data);
-/// Returns what a user should know before a run spends its privacy budget.
-std::vector<std::string> privacy_warnings(const Settings& settings, const DataShape& data);
 
 }  // namespace agon::auto_rules

@@ -16,15 +16,14 @@ struct Image;
 
 /// Holds the metrics of one logging interval (run.log_every).
 struct LogRecord {
-  int64_t iteration = 0;                             ///< Iterations completed.
-  int64_t iterations = 0;                            ///< run.iterations.
-  double seconds_training = 0;                       ///< Wall time so far, excluding setup, evaluation and checkpoints.
-  double iterations_per_second = 0;                  ///< Throughput since the previous record.
-  double seconds_left = 0;                           ///< Remaining training time at that throughput.
-  double seconds_simulated = 0;                      ///< Time so far on the simulated machines and links (sim.*).
-  StateRegistry::Losses losses;                      ///< Mean losses since the previous record.
-  std::optional<PrivacyEngine::Spent> privacy = {};  ///< Privacy budget spent so far; empty if not private.
-  std::vector<CellMetrics> cells = {};               ///< State of each alive cell; empty except for Lipizzaner.
+  int64_t iteration = 0;                ///< Iterations completed.
+  int64_t iterations = 0;               ///< run.iterations.
+  double seconds_training = 0;          ///< Wall time so far, excluding setup, evaluation and checkpoints.
+  double iterations_per_second = 0;     ///< Throughput since the previous record.
+  double seconds_left = 0;              ///< Remaining training time at that throughput.
+  double seconds_simulated = 0;         ///< Time so far on the simulated machines and links (sim.*).
+  StateRegistry::Losses losses;         ///< Mean losses since the previous record.
+  std::vector<CellMetrics> cells = {};  ///< State of each alive cell; empty except for Lipizzaner.
 };
 
 /// Receives callbacks from Trainer::fit(). Override the ones you need; the defaults do nothing.
@@ -55,7 +54,7 @@ class Observer {
   virtual void on_before_checkpoint() {}
   /// Runs after a checkpoint is written, with the result that the run would have if it were interrupted there.
   virtual void on_checkpoint(const Summary& /*summary*/, const Generator& /*generator*/) {}
-  /// Runs when a worker fails, joins or is removed. On rank 0, it also runs for the other decisions of the screening.
+  /// Runs when a worker fails or joins. On rank 0, it also runs when the screening drops a message.
   virtual void on_event(const Event& /*event*/) {}
   /// Runs when training has finished or was stopped. Sites receive the generator, so it runs there too.
   virtual void on_train_end(const Summary& /*summary*/, const Generator& /*generator*/) {}

@@ -18,7 +18,6 @@ void ProgressLogger::log(double seconds_training, const std::string& last_checkp
                    .seconds_training = seconds_training,
                    .seconds_simulated = context_.trace().clock().seconds(),
                    .losses = context_.state().take_losses()};
-  if (const PrivacyEngine* privacy = context_.privacy()) record.privacy = privacy->spent();
 
   const bool discriminator_is_finite = std::isfinite(record.losses.discriminator.value_or(0));
   if (!discriminator_is_finite || !std::isfinite(record.losses.generator.value_or(0)))

@@ -14,13 +14,12 @@ namespace agon {
 class TrainContext;
 
 /// Describes the guarantee of a generator, and the data that it was trained on. It is released with the generator and
-/// its samples, so it holds no names, and for a private run nothing about the data but their public sizes.
+/// its samples, so it holds no names, and for a private run nothing about the data.
 struct Provenance {
   /// Describes a set of training images.
   struct Part {
     int64_t images = 0;
-    std::string checksum;  ///< Dataset::checksum() as text; empty in a private run
-    int64_t groups = 0;    ///< if known. Where they are the unit of privacy, only they are public, and `images` is 0.
+    std::string checksum;  ///< Dataset::checksum() as text; empty if a site has withheld it
 
     /// Returns the description of `data`, with its checksum.
     static Part of(const Dataset& data);
@@ -28,24 +27,20 @@ struct Provenance {
     bool fits(const Part& other) const;
   };
 
-  nlohmann::json spent;     ///< PrivacyEngine::Spent::to_json(); null without differential privacy
-  bool pretrained = false;  ///< training began with weights from a file, whose data `spent` does not cover
-  std::vector<Part> data;   ///< the training split; with sites, that of each worker
+  nlohmann::json privacy;  ///< DataSource::guarantee, {epsilon, delta, unit}; null if there is none, or if `pretrained`
+  bool pretrained = false;  ///< training began with weights from a file, whose data no guarantee covers
+  std::vector<Part> data;   ///< the training split; with sites, that of each worker; empty for a run on summaries
   bool test_split = false;  ///< the data had a test split, their own or a held-out one; false with sites
   bool all_used = true;     ///< every image of `data` was given to a worker
   int64_t workers = 0;
   int64_t sites = 0;  ///< 0 if one dataset was partitioned
 
-  /// Holds the guarantee of the generator as a whole, or null: `spent`, plus that of the runs that this one continues.
-  nlohmann::json overall = {};
-
-  /// Returns the provenance of the generators of a run at its current iteration. It is the same on every rank.
+  /// Returns the provenance of the generators of a run. It is the same on every rank.
   static Provenance of(const TrainContext& context, const DataSource& data);
   /// Parses the result of to_json(). Returns nullopt for "". Throws Error(kData), naming `source`, if it is invalid.
   static std::optional<Provenance> parse(const std::string& text, const std::string& source);
 
-  /// Returns the JSON object. `spent` is its field `privacy`. If the run was pretrained, that field is `overall`, and
-  /// `spent` is `fine_tuning_privacy`.
+  /// Returns the JSON object.
   nlohmann::json to_json() const;
 };
 

@@ -100,7 +100,7 @@ RunEvaluator::Evaluation RunEvaluator::evaluate_mixtures(const std::vector<Gener
 }
 
 void RunEvaluator::update_best(Evaluation& evaluation) {
-  if (!evaluation.metric || context_.privacy()) return;  // Epsilon would not cover a selection by real samples.
+  if (!evaluation.metric) return;
   if (best_ && !are_comparable(evaluation.scores.to_json(), best_->record->at("scores"))) best_.reset();
   if (best_ && !(*evaluation.metric > best_->metric)) return;
   // The samples that selected the winner would bias its scores, so it is evaluated again with another seed.
@@ -119,7 +119,7 @@ std::string RunEvaluator::diagnose_collapse(Generator& generator) const {
   constexpr double kTypicalDiversity = 20;  // a low value, for a server without data
   if (context_.world().iteration() < kMinIterations || data_.train.is_points()) return "";
   const double generated = pixel_diversity(generator);
-  const std::optional<double> real = context_.privacy() ? std::nullopt : pixel_diversity(quantize(data_.train));
+  const std::optional<double> real = pixel_diversity(quantize(data_.train));
   if (!real && data_.train.is_float()) return "";  // there is no typical value for them
   if (generated < kMinRelativeDiversity * real.value_or(kTypicalDiversity))
     return fmt::format("the generator has collapsed: samples{} differ by {:.1f} of 255 gray levels{}",

@@ -13,7 +13,6 @@
 #include <system_error>
 
 #include "algorithms/core/context.h"
-#include "algorithms/privacy/privacy_engine.h"
 #include "datasets/image/scatter_plot.h"
 #include "datasets/sites.h"
 #include "engine/config/toml.h"
@@ -74,10 +73,9 @@ std::vector<std::string> changed_settings(const std::string& before, const std::
 }
 
 /// Returns the notes of the training data, such as their window, as TOML comments.
-std::string data_comments(const DataSource& data, const Settings& settings) {
+std::string data_comments(const DataSource& data) {
   std::vector<std::string> notes = data.train.notes();
-  PixelInfo pixels = data.sites ? data.sites->all().pixels : pixel_info(notes);
-  if (is_private(settings)) pixels = options_only(pixels);
+  const PixelInfo pixels = data.sites ? data.sites->all().pixels : pixel_info(notes);
   std::erase_if(notes, is_pixel_note);
   if (!pixels.empty()) notes.push_back(pixel_note(pixels));
   std::string text;
@@ -247,8 +245,7 @@ void RunFolder::on_train_begin(const Trainer& trainer) {
   }
   // The new files are written before the summary changes, so that a full disk leaves a finished run finished.
   AtomicFile config(path_ + "/config.toml"), metrics(file);
-  const std::string settings =
-      data_comments(trainer.data(), trainer.settings()) + trainer.settings().to_toml(/*with_descriptions=*/true);
+  const std::string settings = data_comments(trainer.data()) + trainer.settings().to_toml(/*with_descriptions=*/true);
   if (trainer.iteration() > 0)
     for (const std::string& change : changed_settings(read_text(path_ + "/config.toml"), settings))
       kept += json_text(json{{"kind", "settings"}, {"iteration", trainer.iteration()}, {"event", change}}) + "\n";
@@ -291,8 +288,6 @@ void RunFolder::on_log(const LogRecord& record) {
                {"seconds_simulated", record.seconds_simulated}};
   if (record.losses.discriminator) line["loss_discriminator"] = *record.losses.discriminator;
   if (record.losses.generator) line["loss_generator"] = *record.losses.generator;
-  if (record.privacy)
-    line.update({{"epsilon", record.privacy->epsilon}, {"epsilon_replace", record.privacy->epsilon_replace}});
   for (const CellMetrics& cell : record.cells) line["cells"].push_back(cell_json(cell));
   metrics_->append(json_text(line));
 }

@@ -54,7 +54,6 @@ double training_flops(Settings settings, const DataShape& data, int64_t gpus) {
   for (const char* assignment :
        {"privacy.epsilon=0", "data.partition=iid", "world.ranks=[]", "world.server=auto", "world.transport=host"})
     settings.set(assignment);
-  if (algorithm_of(settings).warm_starts) settings.set("algorithm.warm_start=0");
   const int64_t count = config_of(settings).world.workers * config_of(settings).algorithm.batch_size;
   const DataSource blank{.train = blank_dataset(data, settings, count)};
   settings.set("gan.site_condition=false");  // The blank data have those attributes.
@@ -82,7 +81,7 @@ Settings with_gpu_budget(Settings settings, const DataShape& data, const Hardwar
   constexpr double kMinutesPerTflop = 0.3;  // on two cores
   const RunConfig& config = config_of(settings);
   if (config.run.iterations.word.empty() || config.run.tflop > 0 || config.run.minutes > 0 ||
-      config.generator.net != "auto" || is_private(settings) || !algorithm_of(settings).has_discriminators ||
+      config.generator.net != "auto" || data.summaries > 0 || !algorithm_of(settings).has_discriminators ||
       data.sample.flat())
     return settings;
   const double on_cpus = config_of(auto_config(settings, data)).run.tflop;

@@ -30,7 +30,7 @@ nlohmann::json Summary::to_json() const {
                          {"interrupted", interrupted}};
   if (best) json["best"] = *best;
   if (!collapse.empty()) json["collapse"] = collapse;
-  if (privacy) json["privacy"] = privacy->to_json();
+  if (privacy) json["privacy"] = *privacy;
   return json;
 }
 
@@ -50,7 +50,6 @@ Summary summarize(TrainContext& context, const GeneratorWeights& generator) {
   summary.weights_hash = weights_hash(generator);
   summary.device = fmt::format("{}: {}", context.device()->name(), context.device()->description());
   summary.transport = context.world().transport().name();
-  if (const PrivacyEngine* privacy = context.privacy()) summary.privacy = privacy->spent();
   return summary;
 }
 

@@ -39,17 +39,16 @@ struct Summary {
   std::string device;         ///< Device name and description.
   std::string transport;      ///< Transport::name(): "local", "mpi", "grpc" or "nccl".
   std::vector<Event> events;  ///< Worker failures and joins, in order.
-  std::optional<PrivacyEngine::Spent> privacy;  ///< Privacy budget spent; empty without differential privacy.
-  bool budget_spent = false;  ///< Whether privacy.epsilon ended the run early, which replayed iterations can cause.
-  std::string collapse;       ///< Why the final generator is unusable; empty if nothing suggests that it is.
-  bool interrupted = false;   ///< Whether the run stopped early and can be resumed.
+  std::shared_ptr<const nlohmann::json> privacy;  ///< Provenance::privacy; null without a guarantee.
+  std::string collapse;      ///< Why the final generator is unusable; empty if nothing suggests that it is.
+  bool interrupted = false;  ///< Whether the run stopped early and can be resumed.
 
   /// Returns the JSON object that is stored as summary.json.
   nlohmann::json to_json() const;
 };
 
 /// Returns a summary with the fields that follow from the context and the first generator's weights. Wall times,
-/// scores and events are left for the caller to fill in.
+/// scores, events and privacy are left for the caller to fill in.
 Summary summarize(TrainContext& context, const GeneratorWeights& generator);
 
 }  // namespace agon

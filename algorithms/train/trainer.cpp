@@ -15,8 +15,8 @@
 #include "algorithms/train/checkpointer.h"
 #include "algorithms/train/membership_manager.h"
 #include "algorithms/train/output_generator.h"
-#include "algorithms/train/privacy_record.h"
 #include "algorithms/train/progress_logger.h"
+#include "algorithms/train/provenance.h"
 #include "algorithms/train/run_evaluator.h"
 #include "algorithms/train/sample_writer.h"
 #include "algorithms/train/speed.h"
@@ -58,7 +58,6 @@ struct Trainer::Impl {
   struct Inputs {
     std::shared_ptr<Communicator> processes;
     std::string checkpoint_folder = {};
-    std::string summary_folder = {};
     std::string resumed_from = {};  ///< Argument of resume_from().
     ExtractorCallback extractor_callback = {};
     std::atomic<int64_t>* progress_counter = nullptr;
@@ -81,14 +80,15 @@ struct Trainer::Impl {
         evaluator(settings, data, context, *algorithm, output, observers),
         samples(context, data, output, observers),
         progress(context, *algorithm, observers, iterations),
-        privacy_record(context),
         pretrained(context) {
     if (data.test && !data.sites) check_alike(data.train, data.train.name(), *data.test, data.test->name());
-    check_ranks_agree(processes(), settings, fingerprint);
-    if (config_of(settings).privacy.epsilon > 0)
-      plan(settings, shape_of(data));  // Also rejects a run that would exceed it.
-    else if (context.privacy())
-      dry_run(settings, shape_of(data));  // Rejects algorithms that bypass DP-SGD.
+    check_fingerprints_agree(processes(), fingerprint);
+    // Sites in other processes have their settings from the server, which keeps its own keys to itself.
+    if (!data.sites || !context.config().data.sites.empty()) check_settings_agree(processes(), settings);
+    if (!data.guarantee.empty() && Provenance::of(context, data).pretrained)
+      log_warning(
+          "warning: epsilon does not cover the data on which the initial weights were trained, so the generator "
+          "states no privacy guarantee");
   }
 
   // ---- The loop -----------------------------------------------------------------------------------------------------
@@ -112,7 +112,6 @@ struct Trainer::Impl {
       }
     }
     result->summary.interrupted = unfinished();
-    result->summary.budget_spent = is_budget_spent();
     if (context.world().is_server() || data.sites) notify(&Observer::on_train_end, *result);
     return result->summary;
   }
@@ -127,7 +126,6 @@ struct Trainer::Impl {
       membership.resume(workers_without_state, sites_can_rejoin());
     progress.begin_interval(training_time.seconds());
     saved = iteration() > 0;  // A resumed run already has this checkpoint.
-    privacy_record.load();
     evaluator.attach_to_algorithm();
     training_time.start();
   }
@@ -147,8 +145,6 @@ struct Trainer::Impl {
   }
 
   void run_iteration() {
-    membership.review();
-    if (privacy_record.needs_reservation()) untimed([&] { privacy_record.reserve(training_time.seconds()); });
     context.world().next_iteration();
     algorithm->run_iteration();
     context.device()->flush();
@@ -183,7 +179,6 @@ struct Trainer::Impl {
       save_checkpoint();  // Stores what the evaluation has selected: the top mixture and the best generator.
     }
     if (!sampled) write_samples();
-    privacy_record.release();
     progress.publish_saving();  // Observers will write the generator, which may be large.
     Result result = gather_result();
     if (context.world().is_server() && !unfinished())
@@ -199,7 +194,6 @@ struct Trainer::Impl {
     training_time.stop();
     progress.publish_iteration();
     membership.remove_failed_workers(checkpointer.latest());
-    privacy_record.account_for_failure(iterations);
     // The ranks were interrupted at different points, so all of them must repeat these actions.
     saved = sampled = false;
     evaluated_at = -1;
@@ -259,6 +253,8 @@ struct Trainer::Impl {
     membership.report_incidents();
     result.summary.events = membership.events();
     evaluator.add_to(result.summary);
+    if (const nlohmann::json privacy = Provenance::of(context, data).privacy; !privacy.is_null())
+      result.summary.privacy = std::make_shared<nlohmann::json>(privacy);
     return result;
   }
 
@@ -273,11 +269,7 @@ struct Trainer::Impl {
   Communicator& processes() const { return context.world().processes(); }
   Transport& transport() const { return context.world().transport(); }
   int64_t iteration() const { return context.world().iteration(); }
-  bool unfinished() const { return iteration() < iterations && membership.can_continue() && !is_budget_spent(); }
-  /// Returns whether replayed iterations have used up privacy.epsilon before the end of the run.
-  bool is_budget_spent() const {
-    return iteration() < iterations && context.privacy() && context.privacy()->affordable_iterations() == 0;
-  }
+  bool unfinished() const { return iteration() < iterations && membership.can_continue(); }
   bool due(int64_t interval) const { return interval > 0 && iteration() % interval == 0; }
   /// Returns whether a site that has lost its models can continue with copies of another site's.
   bool sites_can_rejoin() const { return data.sites && context.world().is_distributed() && context.allows_rejoin(); }
@@ -318,7 +310,6 @@ struct Trainer::Impl {
   RunEvaluator evaluator;
   SampleWriter samples;
   ProgressLogger progress;
-  PrivacyRecord privacy_record;
   PretrainedWeights pretrained;
   Stopwatch training_time;
 
@@ -342,14 +333,7 @@ void Trainer::add_observer(std::shared_ptr<Observer> observer) { impl_->observer
 void Trainer::set_checkpoint_folder(const std::string& folder) {
   impl_->inputs.checkpoint_folder = folder;
   impl_->checkpointer.set_folder(folder);
-  impl_->privacy_record.set_folder(folder);
-  if (PrivacyEngine* privacy = impl_->context.privacy()) privacy->set_release_folder(folder, impl_->fingerprint);
   impl_->evaluator.set_extractor_folder(folder);
-}
-
-void Trainer::set_summary_folder(const std::string& folder) {
-  impl_->inputs.summary_folder = folder;
-  impl_->context.set_summary_folder(folder);
 }
 
 void Trainer::set_extractor_callback(ExtractorCallback callback) {
@@ -381,7 +365,6 @@ void Trainer::resume_from(const std::string& checkpoint) {
 void Trainer::rejoin_at(int64_t iteration) {
   impl_->context.rng().set_iteration(iteration);
   impl_->rejoined_at = iteration;
-  if (PrivacyEngine* privacy = impl_->context.privacy()) privacy->skip(PrivacyRecord::kMaxLead);
 }
 
 Summary Trainer::fit(const std::atomic<bool>& stop) {
@@ -412,7 +395,6 @@ void Trainer::roll_back() {
       impl_ = std::make_unique<Impl>(settings, data, inputs.processes, /*rolls_back=*/true);
       impl_->observers = observers;
       set_checkpoint_folder(inputs.checkpoint_folder);
-      set_summary_folder(inputs.summary_folder);
       set_extractor_callback(inputs.extractor_callback);
       if (inputs.progress_counter) set_progress_counter(*inputs.progress_counter);
       if (inputs.processes->broadcast(int64_t{has_checkpoint}))

@@ -38,8 +38,6 @@ class Trainer {
   void add_observer(std::shared_ptr<Observer> observer);
   /// Sets the folder for checkpoints. None are written without one.
   void set_checkpoint_folder(const std::string& folder);
-  /// Sets the folder in which dp-merf keeps the summaries of sites: all of them on the server, and its own at a site.
-  void set_summary_folder(const std::string& folder);
   /// Sets the function that receives progress if the first evaluation has to train a feature extractor.
   void set_extractor_callback(ExtractorCallback callback);
   /// Sets a counter that another thread can poll. It holds the current iteration, or -1 while this rank writes a

@@ -39,30 +39,6 @@ struct Partition {
 Partition partition(const std::vector<int32_t>& labels, int64_t count, int64_t classes, int64_t workers,
                     const PartitionOptions& options);
 
-/// Partitions data for a private run, in which no sample may affect where another goes.
-///
-/// The scheme of `options` splits a public stand-in with balanced classes, whose size does not depend on the data. Each
-/// real sample then goes where a member of its class in the stand-in went, which a hash of its values picks.
-class PerRecordPartition {
- public:
-  /// Splits the stand-in. `classes` is 0 for unlabeled data. Throws like partition(), and Error(kUsage) if the scheme
-  /// gives a sample to several workers.
-  PerRecordPartition(int64_t classes, int64_t workers, PartitionOptions options);
-
-  /// Returns the class counts [workers][classes] that `count` samples in balanced classes are expected to give. Their
-  /// sums are the public shard sizes, from which sample rates and weights must be computed.
-  std::vector<std::vector<int64_t>> expected_counts(int64_t count) const;
-  /// Assigns the samples of `data`. With `per_group`, each group that the data know stays together, and counts as a
-  /// member of its lowest class. Throws Error(kUsage) if a worker gets none.
-  Partition assign(const Dataset& data, bool per_group = false) const;
-
- private:
-  int64_t classes_;  // at least 1
-  int64_t workers_;
-  uint64_t seed_;
-  std::vector<int32_t> owners_;  // [members of a class, classes]: the worker, or -1
-};
-
 /// Returns the names of all registered partitioners, sorted.
 std::vector<std::string> partition_kinds();
 

@@ -124,7 +124,6 @@ void Shards::upload_feature_indices() {
 }
 
 void Shards::cache_features(int64_t replicas, const Extractor& extract) {
-  check_not_sealed();
   if (!cached_.empty() || indices_.size() == 0 || !device_->holds_data()) return;
   cached_ = indices_.host();
   std::ranges::sort(cached_);
@@ -159,7 +158,6 @@ void Shards::cache_features(int64_t replicas, const Extractor& extract) {
 }
 
 void Shards::sample_features(const RandomKey& key, uint32_t draws, const std::vector<Tensor>& to) const {
-  check_not_sealed();
   for (size_t i = 0; i < to.size(); ++i)
     device_->run(ops::LoadBatch{.replicas = to[i].replicas,
                                 .batch = to[i].batch,
@@ -175,7 +173,6 @@ void Shards::sample_features(const RandomKey& key, uint32_t draws, const std::ve
 }
 
 void Shards::sort_by_class(const std::vector<int64_t>& repeats) {
-  check_not_sealed();
   const std::vector<int32_t>& labels = data_.labels();
   if (labels.empty()) return;  // a dry run, or a server without data
   const std::vector<int32_t> indices = indices_.host();
@@ -190,20 +187,7 @@ void Shards::sort_by_class(const std::vector<int64_t>& repeats) {
   upload_indices(sorted);
 }
 
-void Shards::check_not_sealed() const {
-  if (sealed_)
-    fail(ErrorCode::kUsage,
-         "the algorithm reads the workers' data outside of the discriminators' steps, where DP-SGD does not protect "
-         "them; use another algorithm, or train without differential privacy");
-}
-
-void Shards::sample(const RandomKey& key, uint32_t draws, const Batch& to) const {
-  check_not_sealed();
-  read({}, key, draws, to);
-}
-
 void Shards::sample_masks(const RandomKey& key, uint32_t draws, const Tensor& to) const {
-  check_not_sealed();
   if (to.replicas > 0) gather(masks_, {}, key, draws, {to, {}});
 }
 

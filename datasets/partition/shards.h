@@ -39,8 +39,8 @@ class Shards {
         samples_{sample} {}
 
   /// Samples each worker's next batch into `to` [N, b, H, W, C], without replacement within an epoch. The position is a
-  /// function of the key's iteration and draw, with `draws` batches per iteration. Throws Error(kUsage) after seal().
-  void sample(const RandomKey& key, uint32_t draws, const Batch& to) const;
+  /// function of the key's iteration and draw, with `draws` batches per iteration.
+  void sample(const RandomKey& key, uint32_t draws, const Batch& to) const { read({}, key, draws, to); }
   /// Reads samples by index: row r of `positions` indexes the shard of worker key.workers[r].
   ///   positions [N, b];  to [N, b, H, W, C], overwritten
   void sample_at(const StridedPtr<const int32_t>& positions, const RandomKey& key, const Batch& to) const {
@@ -52,8 +52,7 @@ class Shards {
   /// Maps samples [R, 1, H, W, C] to their features, [R, 1, ...] each.
   using Extractor = std::function<std::vector<Tensor>(const Tensor& samples)>;
   /// Computes and keeps the features of all local shards, unless they are kept already. Each sample is a replica of its
-  /// own, so that its features do not depend on the others; `extract` gets at most `replicas` at once. Throws
-  /// Error(kUsage) after seal().
+  /// own, so that its features do not depend on the others; `extract` gets at most `replicas` at once.
   void cache_features(int64_t replicas, const Extractor& extract);
   /// Overwrites `to`, [N, b, ...] each, with the cached features of the batch that sample() draws with these arguments.
   void sample_features(const RandomKey& key, uint32_t draws, const std::vector<Tensor>& to) const;
@@ -65,26 +64,13 @@ class Shards {
   void sample_masks(const RandomKey& key, uint32_t draws, const Tensor& to) const;
   /// Makes `values` [samples, count] each sample's Batch::condition. They are empty if this process has no samples.
   void set_conditions(int64_t count, const std::vector<float>& values);
-  /// Restricts access for a private run: afterwards only sample_at() reads data, and size() returns `public_sizes`
-  /// [workers].
-  void seal(std::vector<int64_t> public_sizes) {
-    sealed_ = true;
-    sizes_ = std::move(public_sizes);
-  }
-  /// Returns the numbers of positions [workers] that sample_at() accepts. Only private mechanisms may depend on them.
-  std::vector<int64_t> positions() const { return sizes_of(class_counts_); }
-  /// Throws Error(kUsage) after seal().
-  void check_not_sealed() const;
 
   /// Returns the number of samples m_n of a worker.
   int64_t size(int64_t worker) const { return sizes_[worker]; }
   /// Returns a worker's number of samples of class `label`, or of all classes if `label` is negative.
   int64_t size(int64_t worker, int64_t label) const { return label < 0 ? size(worker) : class_counts()[worker][label]; }
-  /// Returns the class counts [workers][classes]; unlabeled data count as one class. Throws Error(kUsage) after seal().
-  const std::vector<std::vector<int64_t>>& class_counts() const {
-    check_not_sealed();
-    return class_counts_;
-  }
+  /// Returns the class counts [workers][classes]; unlabeled data count as one class.
+  const std::vector<std::vector<int64_t>>& class_counts() const { return class_counts_; }
   /// Returns the KL divergence of `worker`'s class distribution from the pooled one of `workers`, weighted by its
   /// fraction m_n / |B| of their samples (FeGAN's score; Guirguis et al. 2020).
   double divergence(int64_t worker, const std::vector<int64_t>& workers) const;
@@ -111,7 +97,6 @@ class Shards {
               const Batch& to) const;
   void read(const StridedPtr<const int32_t>& positions, const RandomKey& key, uint32_t draws, const Batch& to) const;
 
-  bool sealed_ = false;
   std::shared_ptr<Device> device_;
   Dataset data_;  // keeps the memory alive for devices that read host memory
   Shape sample_;

@@ -86,14 +86,6 @@ StridedPtr<float> BatchedModel::reserve(Buffer<float>& buffer, int64_t count, in
   return active_rows(buffer);
 }
 
-StridedPtr<float> BatchedModel::reserve(Buffer<float>& buffer, int64_t rows, int64_t count, int64_t Memory::*category) {
-  if (const int64_t size = rows * replica_stride(count); size > buffer.size()) {
-    memory_.*category += (size - buffer.size()) * static_cast<int64_t>(sizeof(float));
-    buffer = Buffer<float>(device_, size);
-  }
-  return {buffer.data(), replica_stride(count)};
-}
-
 ReplicaRows<float> BatchedModel::all_rows(const Buffer<float>& buffer) const {
   return {{buffer.data(), buffer ? replica_stride(buffer.size() / capacity_) : 0}, capacity_};
 }
@@ -230,12 +222,6 @@ std::vector<BatchedModel::Arena> BatchedModel::arenas() const {
   if (moments > 0) list.push_back({Arena::Kind::kMoment1, "moment1", P, all_rows(optimizer_->moment1_), true});
   if (moments > 1) list.push_back({Arena::Kind::kMoment2, "moment2", P, all_rows(optimizer_->moment2_), true});
   return list;
-}
-
-bool BatchedModel::contains(const void* data, size_t bytes) const {
-  const auto any_contains = [&](const auto&... buffers) { return (lies_within(data, bytes, buffers) || ...); };
-  return any_contains(weights_, state_, gradients_, workspace_, optimizer_->moment1_, optimizer_->moment2_,
-                      optimizer_->step_counts_, optimizer_->learning_rates_);
 }
 
 int64_t BatchedModel::model_floats(bool with_optimizer_state) const {

@@ -47,7 +47,7 @@ PassFlops count_flops(std::shared_ptr<const Network> network, int64_t batch = 1,
 ///   weights [R, P]   state [R, S] (PyTorch's buffers)   gradients [R, P] (allocated on demand)
 /// Frozen parameters [F] are shared by all replicas, and by all models of the network on the device.
 ///
-/// Training is done by separate parts: Optimizer, Ema, GradientPenalty and PerSampleClipping.
+/// Training is done by separate parts: Optimizer, Ema and GradientPenalty.
 class BatchedModel {
  public:
   /// Allocates and initializes the replicas. Without options.shared_init, replica r is seeded by replica_ids[r]
@@ -133,9 +133,6 @@ class BatchedModel {
   };
   /// Returns the weights, then the state and the optimizer's moments where they exist.
   std::vector<Arena> arenas() const;
-  /// Returns whether `bytes` bytes at `data` lie within the model's weights, state, gradients, optimizer state or
-  /// activations. That excludes the memory of its training parts, such as PerSampleClipping.
-  bool contains(const void* data, size_t bytes) const;
   /// Returns the number of floats needed to send one replica.
   int64_t model_floats(bool with_optimizer_state) const;
 
@@ -170,7 +167,7 @@ class BatchedModel {
   /// Holds device memory use, in bytes, without the padding between replicas.
   struct Memory {
     int64_t weights;      ///< including the state and, in the first model to use them, frozen parameters
-    int64_t gradients;    ///< including the buffers of gradient penalties and per-sample clipping
+    int64_t gradients;    ///< including the buffers of gradient penalties
     int64_t moments;      ///< optimizer state
     int64_t activations;  ///< for the largest pass so far
     /// Returns the sum.
@@ -198,8 +195,6 @@ class BatchedModel {
   /// Grows `buffer` to at least `count` floats per replica, counts it in memory() under `category`, and returns
   /// active_rows(buffer). Growing replaces the contents with zeros.
   StridedPtr<float> reserve(Buffer<float>& buffer, int64_t count, int64_t Memory::*category);
-  /// Works like reserve() for a number of `rows` that is not that of the replicas, and returns all of them.
-  StridedPtr<float> reserve(Buffer<float>& buffer, int64_t rows, int64_t count, int64_t Memory::*category);
   /// Returns the active replicas' rows of a `buffer` from reserve(), or null if it is empty.
   StridedPtr<float> active_rows(const Buffer<float>& buffer) const;
   /// Returns the FLOPs of the latest forward pass and its backward passes; zero without a cost trace.

@@ -69,7 +69,7 @@ struct LayerContext {
   /// and augmentation are off.
   float calibration_momentum = 0;
   bool intra_op = false;                   ///< see ModelOptions::intra_op
-  Precision precision = Precision::kFp32;  ///< for all GEMMs and convolutions; DP-SGD relies on it
+  Precision precision = Precision::kFp32;  ///< for all GEMMs and convolutions
   Scratch& scratch;                        ///< temporary memory, valid during this call
   StridedPtr<const int32_t> labels;        ///< [R, B] or null
   RandomKey key;                           ///< unique to this layer and pass, if LayerTraits::random is set
@@ -156,7 +156,7 @@ struct LayerTraits {
   bool random = false;            ///< uses LayerContext::key
   bool stateful = false;          ///< in training, the output depends on buffers that each pass updates
   bool batch_statistics = false;  ///< normalizes over the batch in training, and keeps running statistics
-  bool mixes_samples = false;     ///< in training, an output depends on other samples of the batch; DP-SGD rejects it
+  bool mixes_samples = false;     ///< in training, an output depends on other samples of the batch
   bool rearranges = false;        ///< every output value is an input value
   bool input_embedding = false;   ///< when first in a list, it is the module "embedding", outside the numbered ones
   std::optional<std::pair<Activation, float>> activation = {};  ///< what Layer::fuse() is offered, with its slope

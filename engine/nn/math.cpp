@@ -46,20 +46,7 @@ Factor operator*(float alpha, Factor factor) {
 
 StridedPtr<float> Scratch::take(int64_t floats) {
   if (used_ == buffers_.size()) buffers_.emplace_back();
-  auto& [buffer, size] = buffers_[used_++];
-  if (floats > size && buffer) erase(buffer, size);  // It may hold private data, and is about to be freed.
-  size = std::max(size, floats);
-  return replicas_ > 0 ? model_->reserve(buffer, replicas_, size, &BatchedModel::Memory::activations)
-                       : model_->reserve(buffer, size, &BatchedModel::Memory::activations);
-}
-
-void Scratch::erase(const Buffer<float>& buffer, int64_t floats) const {
-  if (replicas_ > 0) return fill_zeros(model_->device(), buffer.data(), buffer.size());
-  model_->device().run(ops::Fill{model_->replicas(), floats, model_->active_rows(buffer)});
-}
-
-void Scratch::erase() {
-  for (const auto& [buffer, size] : buffers_) erase(buffer, size);
+  return model_->reserve(buffers_[used_++], floats, &BatchedModel::Memory::activations);
 }
 
 void Math::run(const View& y, const Product& value, bool accumulate) const {

@@ -64,25 +64,19 @@ inline Product operator*(const Factor& first, const View& second) { return {firs
 /// returns the same addresses and allocates nothing.
 class Scratch {
  public:
-  /// Binds to `model`, which must outlive this object and counts the memory. A positive number of `replicas` takes the
-  /// place of the model's own.
-  explicit Scratch(BatchedModel& model, int64_t replicas = 0) : model_(&model), replicas_(replicas) {}
+  /// Binds to `model`, which must outlive this object and counts the memory.
+  explicit Scratch(BatchedModel& model) : model_(&model) {}
 
   /// Returns memory [R, floats] with unspecified contents, which is valid until release().
   StridedPtr<float> take(int64_t floats);
   /// Makes all memory available again.
   void release() { used_ = 0; }
-  /// Zeroes all memory.
-  void erase();
 
  private:
   friend class BatchedModel;
 
-  void erase(const Buffer<float>& buffer, int64_t floats) const;
-
   BatchedModel* model_;
-  int64_t replicas_;
-  std::deque<std::pair<Buffer<float>, int64_t>> buffers_;  // with their floats per replica
+  std::deque<Buffer<float>> buffers_;
   size_t used_ = 0;
 };
 

@@ -26,20 +26,6 @@ struct ReplicaRows : StridedPtr<T> {
   int64_t replicas = 0;  ///< number of blocks
 };
 
-/// Returns whether `bytes` bytes at `data` lie within `count` elements at `begin`.
-template <class T>
-bool lies_within(const void* data, size_t bytes, const T* begin, int64_t count) {
-  const size_t size = static_cast<size_t>(count) * sizeof(T);
-  const uintptr_t offset = reinterpret_cast<uintptr_t>(data) - reinterpret_cast<uintptr_t>(begin);
-  return begin && offset <= size && bytes <= size - offset;
-}
-
-/// Returns whether `bytes` bytes at `data` lie within `buffer`.
-template <class T>
-bool lies_within(const void* data, size_t bytes, const Buffer<T>& buffer) {
-  return lies_within(data, bytes, buffer.data(), buffer.size());
-}
-
 /// Returns the replicas of `tensor`.
 inline ReplicaRows<float> replica_rows(const Tensor& tensor) { return {tensor.block(), tensor.replicas}; }
 

@@ -12,14 +12,14 @@ inline constexpr int64_t kMaxBytes = int64_t{256} << 20;  ///< an algorithm that
 /// Returns the bytes of the patches [R, B H' W', Kh Kw Cin] of im2col, or 0 if it cannot compute the convolution.
 inline int64_t im2col_bytes(const ops::Convolution& op) {
   const int64_t bytes = 4 * op.replicas * op.batch * op.out_height * op.out_width * op.kernel.area() * op.in_channels;
-  return op.groups == 1 && op.precision != Precision::kExact && bytes <= kMaxBytes ? bytes : 0;
+  return op.groups == 1 && bytes <= kMaxBytes ? bytes : 0;
 }
 
 /// Returns the bytes of x and y with the replicas as groups of channels, or 0 if they cannot be computed that way.
 inline int64_t grouped_bytes(const ops::Convolution& op) {
   const int64_t bytes = 4 * op.replicas * op.batch *
                         (op.height * op.width * op.in_channels + op.out_height * op.out_width * op.out_channels);
-  return op.replicas > 1 && op.precision != Precision::kExact && bytes <= kMaxBytes ? bytes : 0;
+  return op.replicas > 1 && bytes <= kMaxBytes ? bytes : 0;
 }
 
 }  // namespace agon::workspace

@@ -58,7 +58,6 @@ std::string shape_of(const ops::Gemm& op) {
 void launch(Context& context, const ops::Gemm& op) { launch(context, op, ops::BiasActivationGrad{}); }
 
 void launch(Context& context, const ops::Gemm& op, const ops::BiasActivationGrad& grad) {
-  if (op.precision == Precision::kExact) return gemm_tiles(context, op, grad);
   const bool may_autotune = !context.capturing && !op.accumulate;  // timing would accumulate repeatedly
   context.autotuner().run(shape_of(op),
                           {{"cublas",

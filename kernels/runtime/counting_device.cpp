@@ -109,11 +109,6 @@ Cost cost(const ops::MinibatchDiscriminationGrad& o) {
   return memory_cost(o.replicas * o.groups * o.batch *
                      ((1 + if_given(o.dx.data, 1)) * o.features + 2 * o.kernels * (1 + o.dims)));
 }
-Cost cost(const ops::GradientNorms& o) { return memory_cost(o.replicas * o.rows * (o.in + o.out + 2)); }
-Cost cost(const ops::ClippedSum& o) {
-  return gemm_cost(o.samples * o.in * o.out, o.samples * (o.in + o.out + 1) + 4 * (o.in + o.bias) * o.out);
-}
-Cost cost(const ops::NoisyMean& o) { return memory_cost((5 + if_given(o.noise.data, 4)) * o.replicas * o.count); }
 Cost cost(const ops::GanLoss& o) { return memory_cost(o.replicas * o.batch * (2 * (1 + o.classes) + 1)); }
 Cost cost(const ops::GradientPenalty& o) { return memory_cost(3 * o.replicas * o.batch * o.cols); }
 Cost cost(const ops::Blend& o) { return memory_cost(3 * o.replicas * o.batch * o.cols); }

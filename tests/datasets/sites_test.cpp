@@ -127,15 +127,6 @@ TEST(Sites, RejectIncompatibleData) {
     };
   };
   const auto parse = [](const char* text) { return [text] { DatasetMetadata::from_json(text); }; };
-  const auto twice = [&] {
-    std::filesystem::create_directories(folder / "twice/a");
-    for (const char* name : {"twice/a/0.safetensors", "twice/a/1.safetensors", "twice/b.safetensors"})
-      write_packed(folder / name, images(std::string(name) == "twice/a/0.safetensors" ? 30 : 20, 28).train, "train");
-    const Settings s =
-        settings_of(kStrokes, {"algorithm.batch_size=5", "discriminator.layers=[\"flatten\", \"linear heads\"]",
-                               "privacy.noise_multiplier=1", "privacy.max_grad_norm=1", "privacy.delta=0.001"});
-    TrainContext(s, sites_data_source(load_sites(folder / "twice"), nullptr));
-  };
   expect_refused({
       {"size", both("size", images(20, 5)),
        "expected labeled images of 1 x 4 x 4 as in site a, found labeled images of 1 x 5 x 5 in site b"},
@@ -149,7 +140,6 @@ TEST(Sites, RejectIncompatibleData) {
          sites_data_source({load_site(folder / "size/a.safetensors")}, &ring);
        },
        "expected labeled points of 2 x 1 x 1 as in the evaluation data"},
-      {"the same data twice", twice, "worker 2 at b has the same data as worker 1 at a", ErrorCode::kUsage},
       {"missing folder", [&] { load_sites(folder / "none"); }, "cannot read the folder"},
       {"unknown pixel property",
        parse(R"({"site":"a","shape":[1,4,4],"points":false,"classes":[],"workers":[[5]],"pixels":{"x":"1"}})"),
@@ -175,18 +165,12 @@ TEST(Sites, NeedNoDataAtTheServer) {
   ASSERT_TRUE(summary.scores);
   EXPECT_NE(summary.scores->note.find("no evaluation data"), std::string::npos);
 
-  // A site with fewer samples than a batch repeats them, except under DP-SGD.
+  // A site with fewer samples than a batch repeats them.
   EXPECT_EQ(Trainer(settings_of(kRing, {"algorithm.batch_size=250", "run.iterations=2"}),
                     sites_data_source(load_sites(folder.path()), nullptr))
                 .fit()
                 .iterations,
             2);
-  expect_refused({{"a small site",
-                   [&] {
-                     Trainer(settings_of(kRing, {"algorithm.batch_size=150", "privacy.noise_multiplier=1"}),
-                             sites_data_source(load_sites(folder.path()), nullptr));
-                   },
-                   "a worker at site worker-0 has 100 samples", ErrorCode::kUsage}});
 }
 
 /// A site that claims two billion samples must not postpone the first round, outweigh the others or end the run.
@@ -299,10 +283,11 @@ TEST(Sites, RejectForgedManifests) {
 
 /// A site that resumes or rejoins receives the run's state from the server, and indexes its buffers with it.
 TEST(Sites, RejectForgedState) {
-  const Settings settings = settings_of(
-      kRing, {"world.workers=3", "privacy.noise_multiplier=1", "privacy.max_grad_norm=1", "privacy.delta=1e-5"});
+  const Settings settings = settings_of(kRing, {"world.workers=3"});
   TrainContext context(settings, shape_of(data_of(settings, 600)));
   World& world = context.world();
+  std::vector<int64_t> steps(3);
+  context.state().add_per_worker("steps", steps);
   expect_refused({
       {"alive",
        [&] {
@@ -319,9 +304,9 @@ TEST(Sites, RejectForgedState) {
       {"iteration", [&] { world.rng().set_iteration(-1); }, "expected an iteration"},
       {"step counts",
        [&] {
-         context.state().restore(nlohmann::json{{"private steps", {0}}});
+         context.state().restore(nlohmann::json{{"steps", {0}}});
        },
-       "expected a list of 3 values, got [0] at /private steps"},
+       "expected a list of 3 values, got [0] at /steps"},
       {"nesting", [] { parse_untrusted_json(std::string(1000000, '[') + std::string(1000000, ']')); }, "levels"},
       {"run ID", [] { RunOffer::from_json(R"({"run": "../x", "settings": "", "others": [], "missing_sites": 0})"); },
        "not a hexadecimal"},

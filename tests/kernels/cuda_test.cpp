@@ -781,7 +781,6 @@ TEST_F(AutotunerTest, OnlyTf32IsRoundedToTf32) {
     EXPECT_EQ(sum_by(algo, convolution, Precision::kFp32), exact);
     EXPECT_EQ(sum_by(algo, convolution, Precision::kTf32), uses_tensor_cores ? rounded : exact);
     EXPECT_EQ(sum_by(algo, convolution, Precision::kBf16), uses_tensor_cores ? rounded : exact) << "it means tf32";
-    EXPECT_EQ(sum_by(algo, convolution, Precision::kExact), exact);
     control().compute_capability = 75;
     EXPECT_EQ(sum_by(algo, convolution, Precision::kTf32), exact) << "a T4 has no tf32";
     control().compute_capability = 90;

@@ -34,7 +34,7 @@ struct Workload {
 };
 void PrintTo(const Workload& workload, std::ostream* out) { *out << workload.name; }
 
-const std::string kEpsilon = "privacy.epsilon=10", kNoHeads = "discriminator.backbone=none";
+const std::string kNoHeads = "discriminator.backbone=none";
 constexpr const char* kBackbone = "timm/mobilenetv3_small_100.lamb_in1k";
 const Workload kWorkloads[] = {
     {"gray_28", {28, 28, 1}, 60'000},  // The two copies are the scheduled learning rates.
@@ -45,16 +45,8 @@ const Workload kWorkloads[] = {
      2'000,
      {std::string("discriminator.backbone=") + kBackbone, "discriminator.backbone_start=0"}},
     {"masks", {64, 64, 3}, 2'000, {"algorithm.local_steps=8"}},
-    {"dp_sgd", {28, 28, 1}, 60'000, {kEpsilon, "algorithm.name=md-gan", "run.tflop=10"}, 3, 7},
-    // Three steps of DP-SGD. The loss on the mean embedding is computed on the host.
-    {"dp_gan",
-     {28, 28, 1},
-     6'000,
-     {kEpsilon, "algorithm.name=dp-gan", "algorithm.warm_start=2", "run.tflop=10"},
-     9,
-     22,
-     1},
-    {"dp_merf", {28, 28, 1}, 6'000, {kEpsilon, "run.tflop=1"}, 4, 5, 1},
+    // The loss on the mean embedding is computed on the host.
+    {"dp_merf", {28, 28, 1}, 6'000, {"algorithm.name=dp-merf", "world.workers=1", "run.tflop=1"}, 4, 5, 1},
 };
 
 /// Returns black images in ten classes, with masks if the workload's name says so.
@@ -69,8 +61,6 @@ DataSource data_of(const Workload& workload) {
                            .images = pixels->data(),
                            .storage = pixels};
   for (int32_t i = 0; i < workload.count; ++i) contents.labels.push_back(i % 10);
-  for (int64_t i = 0; i < workload.count; ++i)
-    std::memcpy(&(*pixels)[i * workload.shape.size()], &i, 4);  // distinct records
   if (workload.name == "masks") {
     contents.annotations.mask_values = {0, 255};
     contents.annotations.masks = std::make_shared<std::vector<uint8_t>>(workload.count * height * width);
@@ -135,7 +125,7 @@ TEST_P(Utilization, ASteadyIterationIsAFewGraphs) {
   TrainContext context(settings_for(kT4), data_);
   const std::unique_ptr<Algorithm> algorithm = make_algorithm(context);
   iterate(context, *algorithm, 130);  // The EMA's decay is constant from iteration 128 to 255.
-  // A Poisson batch of a rare size, and a worker's rare kind of turn, are launched eagerly at first.
+  // A worker's rare kind of turn is launched eagerly at first.
   constexpr int kIterations = 40;
   int64_t steady = 0;
   for (int i = 0; i < kIterations; ++i) {
@@ -152,7 +142,7 @@ TEST_P(Utilization, ASteadyIterationIsAFewGraphs) {
       fmt::print("{} graphs, {} copies, {} waits\n", graphs, control().host_copies - before.host_copies,
                  control().waits - before.waits);
   }
-  EXPECT_GE(steady, kIterations - (context.privacy() ? 10 : 4));
+  EXPECT_GE(steady, kIterations - 4);
 }
 
 /// Launches each operation alone, and notes those that leave more than half of the multiprocessors idle although each

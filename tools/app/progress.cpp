@@ -15,12 +15,6 @@ namespace {
 
 using Clock = std::chrono::steady_clock;
 
-std::string privacy_text(const std::optional<PrivacyEngine::Spent>& spent) {
-  return spent ? fmt::format("  epsilon {} (replace-one {})", format_number(spent->epsilon),
-                             format_number(spent->epsilon_replace))
-               : "";
-}
-
 }  // namespace
 
 Progress::Progress(const Frontend& frontend) : frontend_(frontend), last_shown_(Clock::now() - std::chrono::hours(1)) {}
@@ -77,12 +71,6 @@ void Progress::on_train_begin(const Trainer& trainer) {
     frontend_.print("budget: {} iterations, {}; change it with --minutes or --set run.tflop\n",
                     format_count(iterations), format_flops(estimate_flops(settings, shape).total(iterations)));
   }
-  if (const double epsilon = config_of(settings).privacy.epsilon; !is_site_ && epsilon > 0)
-    frontend_.print(
-        "privacy: epsilon at most {:g} (replace-one {:.3g}) at delta {:g} per {}, with noise multiplier {:g}\n",
-        epsilon, plan(settings, shape)["privacy"]["epsilon_replace"].get<double>(), config_of(settings).privacy.delta,
-        is_per_group(in_records(settings, shape)) ? "group (patient)" : "image",
-        config_of(settings).privacy.noise_multiplier);
   if (!is_site_)
     for (const std::string& warning : auto_config_warnings(settings, shape)) frontend_.print("warning: {}\n", warning);
   if (trainer.iteration() > 0) frontend_.print("resuming from iteration {}\n", format_count(trainer.iteration()));
@@ -95,8 +83,7 @@ void Progress::on_log(const LogRecord& record) {
   show(fmt::format("{}/{}  {} it/s  loss D {} G {}{}  {} left", format_count(record.iteration),
                    format_count(record.iterations), format_number(record.iterations_per_second),
                    loss(record.losses.discriminator), loss(record.losses.generator),
-                   (is_site_ ? "" : privacy_text(record.privacy)) + (scores_.empty() ? "" : "  " + scores_),
-                   format_duration(record.seconds_left)),
+                   scores_.empty() ? "" : "  " + scores_, format_duration(record.seconds_left)),
        fraction, record.iteration == record.iterations);
 }
 
@@ -123,9 +110,9 @@ void Progress::on_event(const Event& event) {
 void Progress::on_train_end(const Summary& summary, const Generator&) {
   clear();
   if (summary.scores) scores_ = summary.scores->text();
-  frontend_.print("trained {} iterations in {}, {} it/s{}{}\n", format_count(summary.iterations),
+  frontend_.print("trained {} iterations in {}, {} it/s{}\n", format_count(summary.iterations),
                   format_duration(summary.seconds_training), format_number(summary.iterations_per_second),
-                  is_site_ ? "" : privacy_text(summary.privacy), scores_.empty() ? "" : "; " + scores_);
+                  scores_.empty() ? "" : "; " + scores_);
 }
 
 void Progress::show_stage(const std::string& stage, double fraction) {

@@ -246,7 +246,7 @@ Estimate estimate(const IterationRunner& iterate) {
                    other = std::max(moved / kBandwidth, cublas_seconds(p));
       const bool next_is_fused = i + 1 < by_tiles.size() && by_tiles[i + 1].nodes == 0;
       const int64_t others = by_library[i].nodes + (next_is_fused ? by_library[i + 1].nodes : 0);
-      const bool library = p.precision != Precision::kExact && p.im2col_bytes <= double(workspace::kMaxBytes) &&
+      const bool library = p.im2col_bytes <= double(workspace::kMaxBytes) &&
                            other + kNodeSeconds * double(others) < own + kNodeSeconds * double(nodes);
       seconds = library ? other : own;
       if (library) nodes = others;

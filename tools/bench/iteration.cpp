@@ -87,7 +87,6 @@ DataShape capped_data_shape(const Settings& settings) {
 /// Returns a runner of two iterations, for per-operation analysis. It passes the run's GanConfig to `on_config`.
 IterationRunner few_iterations(Settings settings, const std::function<void(const GanConfig& gan)>& on_config = {}) {
   settings.set_text("world.transport", "host");  // NCCL needs a CUDA stream, which Recorder lacks.
-  settings.set("privacy.epsilon=0");
   return [=](const std::shared_ptr<Device>& device, const std::function<void()>& after_each) {
     TrainContext context(settings, random_dataset(capped_data_shape(settings)), communicator(), device);
     const std::unique_ptr<Algorithm> algorithm = make_algorithm(context);
@@ -131,7 +130,6 @@ void print_estimate(const std::string& name, const Settings& settings, bool json
 }
 
 IterationTiming iterate(Settings settings, int iterations) {
-  settings.set("privacy.epsilon=0");  // The data are random, so any number of steps may run.
   const int64_t resident = memory_of_process("VmRSS");
   const DataShape shape = capped_data_shape(settings);
   TrainContext context(settings, random_dataset(shape));

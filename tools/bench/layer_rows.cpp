@@ -171,15 +171,6 @@ void add_regularizers(const Bench& bench, int64_t R) {
     return ops::Projection{
         R, kBatch, kClasses, a.ints(R, kBatch), a.floats(R, kBatch * (1 + kClasses)), a.floats(R, kBatch)};
   });
-  add_operation(bench, with_replicas("gradient norms", R), 2 * R * kSize, [=](Arena& a) {
-    return ops::GradientNorms{.replicas = R,
-                              .rows = kBatch,
-                              .in = kWidth,
-                              .out = kWidth,
-                              .x = a.floats(R, kSize),
-                              .dy = a.floats(R, kSize),
-                              .per_sample_sq_norm = a.floats(R, kBatch)};
-  });
   add_operation(bench, with_replicas("gradient penalty", R), R * kSize, [=](Arena& a) {
     return ops::GradientPenalty{
         R, kBatch, kWidth, a.floats(R, kSize), a.floats(R, kSize), a.floats(R, 1), /*weight=*/1.f, /*target=*/0.f};

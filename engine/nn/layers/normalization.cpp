@@ -469,8 +469,8 @@ const LayerRegistration conditional_batch_norm{
 const LayerRegistration group_norm{
     {"group_norm",
      {"num_groups", "eps"},
-     "Applies group normalization over the pixels and a group of channels of each sample; unlike batch_norm, it works "
-     "with DP-SGD. Options: num_groups (required; divides the channels), eps = 1e-5.",
+     "Applies group normalization over the pixels and a group of channels of each sample. "
+     "Options: num_groups (required; divides the channels), eps = 1e-5.",
      make_layer<GroupNorm>,
      {},
      R"("group_norm 4")",

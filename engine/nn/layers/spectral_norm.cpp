@@ -120,7 +120,6 @@ class SpectralNorm final : public Layer {
                              .a = W,
                              .b = vector,
                              .c = product,
-                             .precision = c.precision == Precision::kExact ? c.precision : Precision::kFp32,
                              .intra_op = c.intra_op});
     };
     if (c.training) {

@@ -22,7 +22,6 @@ void launch(Context& context, const ops::Convolution& op, const ops::BiasActivat
     launch(context, grad);
   };
   const auto own_kernel = is_depthwise(op) ? convolve_depthwise : convolve_implicit_gemm;
-  if (op.precision == Precision::kExact) return own_kernel(context, op, grad);
   std::vector<Algo> algos{{"implicit", [&] { own_kernel(context, op, grad); }}};
   if (workspace::im2col_bytes(op) > 0)
     algos.push_back({"im2col", [&] {

@@ -1,7 +1,6 @@
 // Class-aware scatter: labels, oversampling, feedback weights, and learning from non-IID data.
 #include "algorithms/multi_discriminator/class_aware.h"
 
-#include "tests/support/refused.h"
 #include "tests/support/training.h"
 
 namespace agon {
@@ -85,13 +84,6 @@ TEST(ClassAwareScatter, SendsOneBatchPerWorker) {
     return train(settings_of(kStrokes, {scatter})).comm_stats.received(MessageKind::kBatches, 0).bytes;
   };
   EXPECT_EQ(2 * bytes("algorithm.scatter=class-aware"), bytes("algorithm.scatter=round-robin"));
-}
-
-TEST(ClassAwareScatter, RefusesPrivateClassCounts) {
-  expect_refused({{"DP-SGD",
-                   start(kRing, {"algorithm.scatter=class-aware", "gan.conditional=yes", "privacy.noise_multiplier=1",
-                                 "privacy.max_grad_norm=1", "privacy.delta=1e-5"}),
-                   "class counts, which DP-SGD does not protect", ErrorCode::kUsage}});
 }
 
 TEST(ClassAwareScatter, IsIndependentOfPlacement_processes) {

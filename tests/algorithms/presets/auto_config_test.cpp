@@ -97,8 +97,6 @@ TEST(AutoConfig, TheBatchGrowsWithTheGpusButNotWithinTheMeasuredBudgets) {
   }
   EXPECT_EQ(images_per_iteration(for_budget(10, kMnist, kH100)), 100);
   EXPECT_EQ(for_budget(3e5, kMnist, kEightH100, {"data.partition=one-class"}).raw("algorithm.data_parallel"), false);
-  EXPECT_EQ(for_budget(10, kMnist, kH100, {"privacy.epsilon=10", "algorithm.name=dp-gan"}).text("run.precision"),
-            "fp32");
 }
 
 TEST(AutoConfig, EightGpusAreSixTimesAsFastAsOneByTheCostModel) {
@@ -154,14 +152,12 @@ TEST(AutoConfig, ItsResultNeedsNoData) {
   EXPECT_EQ(longer.integer("run.iterations") / 10, again.integer("run.iterations"));
 }
 
-TEST(AutoConfig, WorksWithEveryAlgorithmAndWithDpSgd) {
+TEST(AutoConfig, WorksWithEveryAlgorithm) {
   for (const auto& [name, kind] : algorithm_kinds()) {
     std::vector<std::string> overrides{"algorithm.name=" + name, "run.iterations=2"};
     if (name == "lipizzaner") overrides.insert(overrides.end(), {"gan.conditional=no", "world.workers=9"});
     EXPECT_NO_THROW(dry_run(auto_config(unresolved(overrides), kMnist), kMnist)) << name;
   }
-  const Settings with_dp = unresolved({"privacy.noise_multiplier=1", "privacy.max_grad_norm=1", "privacy.delta=1e-5"});
-  EXPECT_NO_THROW(dry_run(auto_config(with_dp, kMnist), kMnist));
 }
 
 TEST(AutoConfig, EveryAlgorithmButTheBaselinesCommunicates) {
@@ -210,30 +206,15 @@ TEST(AutoConfig, FitsItsChoicesToThoseOfTheUser) {
   runs({"algorithm.aggregation=median", "algorithm.byzantine_workers=2"}, kMnist);
   runs({R"(discriminator.layers=["flatten", "linear 8", "batch_norm", "linear heads"])"}, kMnist);
   runs({"data.partition=one-class"}, {{28, 28, 1}, 4, 100});
-  runs({"privacy.noise_multiplier=1", "privacy.max_grad_norm=1", "privacy.delta=1e-5"},
-       {.sample = {28, 28, 1}, .count = 903, .workers = {{900}, {3}}});
 }
 
-TEST(AutoConfig, ATargetEpsilonSelectsDpMerfAndIsSpent) {
-  const DataShape faces{.sample = {64, 48, 3}, .count = 9000};
-  for (const DataShape& data : {kMnist, faces})
-    for (const std::string algorithm : {"", "dp-gan", "md-gan"}) {
-      std::vector<std::string> overrides = {"privacy.epsilon=2", "world.workers=3"};
-      if (!algorithm.empty()) overrides.push_back("algorithm.name=" + algorithm);
-      const Settings settings = auto_config(unresolved(overrides), data);
-      EXPECT_EQ(settings.text("algorithm.name"), algorithm.empty() ? "dp-merf" : algorithm);
-      const double epsilon = plan(settings, data)["privacy"]["epsilon"];
-      EXPECT_LE(epsilon, 2) << algorithm;
-      EXPECT_GT(epsilon, 1.98) << algorithm;
-    }
-}
-
-TEST(AutoConfig, KeepsAGivenNoiseBesideATargetEpsilon) {
-  const Settings settings = auto_config(unresolved({"privacy.epsilon=3", "privacy.noise_multiplier=5"}), kMnist);
+TEST(AutoConfig, SummariesSelectDpMerfWithoutScores) {
+  // Without summaries, these data would select cyclic and get a warning about their size.
+  const DataShape data{.sample = {64, 48, 3}, .count = 90, .workers = {{40}, {50}}, .summaries = 2};
+  const Settings settings = auto_config(unresolved({"privacy.epsilon=2"}), data);
   EXPECT_EQ(settings.text("algorithm.name"), "dp-merf");
-  EXPECT_EQ(settings.number("privacy.noise_multiplier"), 5);
-  EXPECT_EQ(settings.number("privacy.delta"), 1e-5);
-  EXPECT_FALSE(needs_auto_config(settings));
+  EXPECT_EQ(settings.integer("run.evaluate_every"), 0);
+  EXPECT_EQ(auto_config_warnings(settings, data), std::vector<std::string>());
 }
 
 TEST(AutoConfig, WarnsIfAPrivateAlgorithmRunsWithoutNoise) {
@@ -241,19 +222,6 @@ TEST(AutoConfig, WarnsIfAPrivateAlgorithmRunsWithoutNoise) {
       auto_config_warnings(auto_config(unresolved({"algorithm.name=dp-merf"}), kMnist), kMnist);
   ASSERT_EQ(warnings.size(), 1);
   EXPECT_NE(warnings[0].find("not differentially private"), std::string::npos);
-}
-
-TEST(AutoConfig, WarnsIfTheDataAreTooFewForTheEpsilon) {
-  const auto warns = [](int64_t count, int workers) {
-    const DataShape data{{28, 28, 1}, 10, count};
-    const Settings settings =
-        auto_config(unresolved({"privacy.epsilon=1", fmt::format("world.workers={}", workers)}), data);
-    return fmt::to_string(fmt::join(auto_config_warnings(settings, data), "\n")).find("too few for privacy.epsilon") !=
-           std::string::npos;
-  };
-  EXPECT_TRUE(warns(600, 1));
-  EXPECT_FALSE(warns(6000, 1));
-  EXPECT_TRUE(warns(6000, 30));
 }
 
 TEST(AutoConfig, SpendsTheBudgetOfAFile) {

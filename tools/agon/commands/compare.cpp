@@ -104,8 +104,8 @@ std::vector<std::pair<std::string, std::vector<json>>> results(const std::vector
   for (const std::string& name : score_names(runs))
     add(name, [&](const json& summary) { return summary.value("scores", json::object()).value(name, json()); });
   if (std::any_of(runs.begin(), runs.end(), [](const ComparedRun& run) { return run.summary.contains("privacy"); }))
-    for (const char* name : {"epsilon", "epsilon_replace"})
-      add(name, [&](const json& summary) { return summary.value("privacy", json::object()).value(name, json()); });
+    add("epsilon",
+        [](const json& summary) { return summary.value("privacy", json::object()).value("epsilon", json()); });
   for (const char* name : {"iterations", "iterations_per_second"})
     add(name, [&](const json& summary) { return summary.value(name, json()); });
   for (const char* name : kCosts)

@@ -65,17 +65,10 @@ void print_plan(const json& plan, const Settings& settings) {
   fmt::print("simulated time              {} on the machines and links of the sim.* keys\n",
              format_duration(plan["seconds_simulated"].get<double>()));
 
-  if (plan.contains("privacy")) {
-    fmt::print(
-        "privacy                     epsilon {:.3g} at delta {:g} for adding or removing a sample, {:.3g} for "
-        "replacing one\n",
-        plan["privacy"]["epsilon"].get<double>(), plan["privacy"]["delta"].get<double>(),
-        plan["privacy"]["epsilon_replace"].get<double>());
-    for (const json& use : plan["privacy"]["mechanisms"])
-      fmt::print("  {:<26}noise multiplier {:g}, sample rate {:.3g}, {} step{}\n", use["name"].get<std::string>(),
-                 use["noise_multiplier"].get<double>(), use["sample_rate"].get<double>(),
-                 format_count(integer(use, "steps")), use["steps"] == 1 ? "" : "s");
-  }
+  if (const auto privacy = plan.find("privacy"); privacy != plan.end())
+    fmt::print("privacy                     epsilon {:.3g} at delta {:g} per {}\n",
+               privacy->at("epsilon").get<double>(), privacy->at("delta").get<double>(),
+               privacy->at("unit").get<std::string>());
 
   fmt::print("\nmemory\n");
   for (const std::string name :

@@ -14,6 +14,7 @@
 #include "tools/agon/report/record.h"
 #include "tools/agon/report/scores.h"
 #include "tools/app/format.h"
+#include "tools/app/registration.h"
 #include "tools/app/sources.h"
 #include "tools/app/summaries.h"
 
@@ -183,8 +184,6 @@ json latest_summary(const RunRecord& run) {
     summary.erase(key);
     if (line.contains(key) && line[key].is_number()) summary[key] = line[key];
   }
-  for (const char* key : {"epsilon", "epsilon_replace"})
-    if (line.contains(key)) summary["privacy"][key] = line[key];
   return summary;
 }
 
@@ -204,7 +203,7 @@ std::string result_table(const std::vector<ReportedRun>& runs) {
   for (const ScoreKind& score : shown) html += fmt::format("<th>{}", score.title);
   const bool any_private =
       std::ranges::any_of(runs, [](const auto& run) { return latest_summary(run.record).contains("privacy"); });
-  if (any_private) html += "<th>epsilon<th>delta<th>replace-one epsilon";
+  if (any_private) html += "<th>epsilon<th>delta";
   html += "<th>it/s<th>training<th>evaluation<th>bytes sent<th>weights hash\n";
   for (const ReportedRun& run : runs) {
     const json summary = latest_summary(run.record), scores = last_scores(run);
@@ -215,8 +214,7 @@ std::string result_table(const std::vector<ReportedRun>& runs) {
                                                                         : "");
     for (const ScoreKind& score : shown) html += "<td>" + score_cell(scores, score.key);
     const json spent = summary.value("privacy", json::object());
-    if (any_private)
-      html += "<td>" + cell(spent, "epsilon") + "<td>" + cell(spent, "delta") + "<td>" + cell(spent, "epsilon_replace");
+    if (any_private) html += "<td>" + cell(spent, "epsilon") + "<td>" + cell(spent, "delta");
     html += fmt::format("<td>{}<td>{}<td>{}<td>{}<td><code>{}</code>\n", cell(summary, "iterations_per_second"),
                         format_duration(summary.value("seconds_training", -1.0)),
                         format_duration(summary.value("seconds_evaluating", -1.0)),
@@ -360,8 +358,12 @@ std::string charts(const std::string& body) { return body.empty() ? "" : "<div c
 /// Returns the shape of a run's training data. A server knows it from the metadata of its sites.
 DataShape training_shape(const std::string& path, const Settings& settings, ShapeCache& shapes,
                          const app::Frontend& frontend) {
-  if (const std::vector<Site> sites = app::served_sites(path); !sites.empty())
+  if (const std::vector<Site> sites = app::remote_sites(app::served_sites(path)); !sites.empty())
     return shape_of(sites_data_source(sites, nullptr));
+  if (const std::vector<DataSummary> summaries = app::kept_summaries(path, settings, frontend); !summaries.empty()) {
+    Settings unused = settings;
+    return shape_of(app::summaries_data_source(summaries, unused, frontend));
+  }
   const std::string data = app::data_cache_key(settings);
   try {
     if (!shapes.contains(data)) shapes[data] = app::data_shape(settings, frontend);

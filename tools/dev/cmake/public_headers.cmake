@@ -43,7 +43,6 @@ set(AGON_PUBLIC_HEADERS
     engine/nn/lr_schedule.h
     engine/nn/network.h
     engine/nn/optimizer.h
-    engine/nn/per_sample_clipping.h
     engine/nn/replica_rows.h
     engine/nn/segmenter.h
     engine/nn/tensor.h
@@ -84,17 +83,10 @@ set(AGON_PUBLIC_HEADERS
     algorithms/metrics/evaluation.h
     algorithms/metrics/extractor.h
     algorithms/metrics/metrics.h
-    algorithms/mean_embedding/data_summary.h
-    algorithms/mean_embedding/features.h
-    algorithms/mean_embedding/mean_embedding.h
     algorithms/multi_discriminator/feedback.h
     algorithms/multi_discriminator/server_generator.h
     algorithms/multi_discriminator/swaps.h
     algorithms/presets/presets.h
-    algorithms/privacy/accountant.h
-    algorithms/privacy/budget_guard.h
-    algorithms/privacy/privacy_engine.h
-    algorithms/privacy/secure_random.h
     algorithms/conformance/conformance.h
     algorithms/core/faults.h
     algorithms/train/observer.h
