@@ -63,7 +63,6 @@ SPACES = {
     "lipizzaner": {**COMMON, "generator.learning_rate": (2e-4, 2e-4, 4e-3), "discriminator.learning_rate": (2e-4, 2e-4, 4e-3)},
     "ren-parallel": REN,
     "gossip-ind": {**COMMON, "algorithm.round_iterations": (200, 2, 600)},
-    "dp-gan": {**COMMON, "algorithm.local_steps": (3, 1, 5)},
 }
 
 

@@ -16,7 +16,7 @@ SCORES = {"accuracy": ("downstream accuracy, %", 1), "fd": ("Fréchet distance",
 COSTS = {"tflop": ("TFLOP of all participants", 1), "bytes": ("traffic, GB", 1e9), "seconds": ("simulated seconds", 1)}  # title, unit
 FAMILIES = {"#0072B2": ("md-gan", "md-gan-async", "ua-gan", "f2u"), "#E69F00": ("fedgan", "fl-gan", "fegan", "cyclic"),
             "#009E73": ("ren-serial", "ren-parallel"), "#CC79A7": ("gossip", "gossip-ind", "lipizzaner"), "#D55E00": ("all-reduce",),
-            "#56B4E9": ("dp-merf", "dp-gan"), "#000000": ("standalone", "local")}
+            "#56B4E9": ("dp-merf",), "#000000": ("standalone", "local")}
 STYLES = {name: (color, marker) for color, names in FAMILIES.items() for name, marker in zip(names, "os^D")}
 
 
