@@ -57,7 +57,6 @@ nav:
       - concepts/auto.md
       - concepts/fault-tolerance.md
       - concepts/security.md
-      - concepts/screening.md
       - concepts/metrics.md
       - concepts/cost-model.md
       - concepts/cpu-backend.md

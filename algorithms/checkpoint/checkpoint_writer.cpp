@@ -16,6 +16,7 @@
 #include "engine/io/files.h"
 #include "engine/io/safetensors.h"
 #include "engine/text.h"
+#include "kernels/runtime/log.h"
 
 namespace agon {
 namespace {
@@ -29,15 +30,15 @@ class Diverged : public Error {
 };
 
 /// Streams `count` floats from the device to a file in chunks, which avoids a host copy of a large model.
-/// If `checked`, throws Diverged, with `what` in the message, at the first value that is not finite.
-void stream_floats(const World& world, const float* from, int64_t count, bool checked, const std::string& what,
+/// Throws Diverged, with `what` in the message, at the first value that is not finite.
+void stream_floats(const World& world, const float* from, int64_t count, const std::string& what,
                    const SafetensorsWriter::Sink& sink) {
   constexpr int64_t kChunk = 1 << 18;
   std::vector<float> chunk(std::min(count, kChunk));
   for (int64_t begin = 0; begin < count; begin += kChunk) {
     const auto n = static_cast<size_t>(std::min(kChunk, count - begin));
     world.device().download(chunk.data(), from + begin, n * sizeof(float));
-    for (size_t i = 0; checked && i < n; ++i)
+    for (size_t i = 0; i < n; ++i)
       if (!std::isfinite(chunk[i]))
         throw Diverged(ErrorCode::kRun,
                        fmt::format("training diverged: a value in {} is NaN or infinite at iteration {}; no checkpoint "
@@ -51,13 +52,12 @@ void stream_floats(const World& world, const float* from, int64_t count, bool ch
 void add_model(SafetensorsWriter& writer, const std::string& name, const BatchedModel& model, const World& world) {
   const int64_t R =
       world.is_distributed() && !model.on_server() ? std::ssize(world.membership().local_workers()) : model.replicas();
-  const bool checked = model.on_server() || !world.screening();  // With screening, single workers may diverge.
   for (const BatchedModel::Arena& arena : model.arenas()) {
     const std::string what = fmt::format("the {} of the {}", arena.name, name);
     writer.add_streamed(name + "." + arena.name, "F32", {R, arena.count},
-                        [&world, arena, R, checked, what](const SafetensorsWriter::Sink& sink) {
+                        [&world, arena, R, what](const SafetensorsWriter::Sink& sink) {
                           for (int64_t r = 0; r < R; ++r)
-                            stream_floats(world, arena.rows.at(r), arena.count, checked, what, sink);
+                            stream_floats(world, arena.rows.at(r), arena.count, what, sink);
                         });
   }
 }
@@ -67,7 +67,7 @@ void add_rows(SafetensorsWriter& writer, const StateRegistry::Rows& rows, const 
   const int64_t count =
       rows.count() * replica_rows(rows.values).slice(0, std::ssize(world.membership().local_workers())).replicas;
   writer.add_streamed(rows.name, "F32", {count}, [&world, rows, count](const SafetensorsWriter::Sink& sink) {
-    stream_floats(world, rows.values.data, count, !world.screening(), "the " + rows.name, sink);
+    stream_floats(world, rows.values.data, count, "the " + rows.name, sink);
   });
 }
 
@@ -111,8 +111,7 @@ void sanitize_error(PartStatus& status) {
 }
 
 /// Gathers the status of every rank on rank 0, and returns them by rank. On every rank, element 0 is rank 0's status
-/// with the first error that any rank reported. With screening, the checkpoint does without the parts that have failed,
-/// unless all have. Collective.
+/// with the first error that any rank reported. Collective.
 std::vector<PartStatus> exchange_status(const World& world, const PartStatus& own) {
   Communicator& processes = world.processes();
   std::vector<PartStatus> all(processes.size());
@@ -135,13 +134,9 @@ std::vector<PartStatus> exchange_status(const World& world, const PartStatus& ow
     sanitize_error(status);
     if (!*outcome.error) outcome = status;
   }
-  if (world.screening() && world.is_server()) {
-    std::vector<int64_t> failed = world.membership().owners();
-    std::erase_if(failed, [&](int64_t worker) { return !*all[world.membership().rank_of(worker)].error; });
-    if (failed.size() < world.membership().owners().size()) outcome = own;
-    for (const int64_t worker : failed)
-      world.screening()->report(worker, "dropped", "reported that its part of a checkpoint was not written");
-  }
+  for (const int64_t worker : world.membership().owners())  // An operator must know which site has stopped the run.
+    if (const int rank = world.membership().rank_of(worker); world.screening() && rank != 0 && *all[rank].error)
+      log_warning("{} cannot write its part of the checkpoint", world.screening()->site_of(worker));
   outcome.checksum = own.checksum;
   outcome.keep_from = own.keep_from;
   processes.exchange(outcome_sends, outcome_receives);

@@ -49,19 +49,7 @@ void Algorithm::init_ema() {
 
 GeneratorWeights Algorithm::generator(int64_t index) const {
   const BatchedModel& model = ema_ ? ema_->average() : eval_generators();
-  const ModelTest gives_finite_samples = [this](const GeneratorWeights& weights) {  // Finite weights can overflow.
-    Generator probe(context_.device(), gan().generator);
-    probe.set(probe.recalibrate(weights));
-    std::vector<int32_t> labels(32);
-    for (int32_t i = 0; int32_t & label : labels)
-      label = static_cast<int32_t>(i++ % std::max<int64_t>(1, gan().generator.classes));
-    const Tensor x = probe.sample(labels, gan().seed, RandomStream::kEvaluation, 0);
-    return std::ranges::all_of(to_host<float>(probe.device(), x.data, x.size_per_replica()),
-                               [](float value) { return std::abs(value) < 1e15f; });
-  };
-  if (!model.on_server())
-    return num_generators() == 1 ? fetch_replicated(world(), model, gives_finite_samples)
-                                 : fetch_model(world(), model, workers().owners()[index], gives_finite_samples);
+  if (!model.on_server()) return fetch_model(world(), model, workers().owners()[index]);
   if (!world().is_server()) return {};
   return {model.replica_weights(0), model.replica_state(0)};
 }

@@ -12,12 +12,11 @@
 
 namespace agon {
 
-/// Describes a change of membership, simulated or real, or a decision of the screening.
+/// Describes a change of membership, simulated or real, or a message that the screening has dropped.
 struct Event {
   int64_t iteration;  ///< The change takes effect after this iteration.
   int64_t worker;     ///< From 0.
-  /// Is "lost" if the worker failed and its shard is gone, and "joined" if it joined or rejoined. Screening adds
-  /// "clipped" and "dropped" for a message, "restarted" for a worker's models, and "removed" for its site.
+  /// Is "lost" if the worker failed and its shard is gone, "joined" if it joined or rejoined, or "dropped".
   std::string kind;
   int64_t source = -1;      ///< For a join, the alive worker whose models were copied.
   std::string site = {};    ///< For screening, on rank 0: the name of the worker's site.

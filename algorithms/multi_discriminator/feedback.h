@@ -108,9 +108,6 @@ class WeightedFeedback {
   Tensor gather(Discriminators& D, const Labels& y, const WeightFn& weight_fn);
 
  private:
-  /// Returns the gathered logits [N, b]. Those that screening drops, or whose feedback is not `accepted`, are replaced
-  /// with a large negative value, which stands for a discriminator that has no say.
-  std::vector<float> screened_logits(const std::vector<bool>& accepted) const;
   /// Returns the weights [b, N] for `logits` [N, b].
   std::vector<float> weights(const std::vector<float>& logits, const Labels& labels, const WeightFn& weight_fn) const;
 

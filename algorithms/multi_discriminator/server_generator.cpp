@@ -54,7 +54,7 @@ void ServerGenerator::gather_conditions() {
   const Batch real = real_.view(std::ssize(world_.membership().local_workers()));
   context_.shards().sample(world_.rng().worker_key(RandomStream::kSamples, steps - 1), steps, real);
   const Tensor& all = gathered_.view();
-  world_.gather({real.condition.data, real.x.replicas, all.batch, all.shape, all.stride}, all, /*screened=*/false);
+  world_.gather({real.condition.data, real.x.replicas, all.batch, all.shape, all.stride}, all);
   if (!world_.is_server()) return;
   std::vector<int64_t> owners;
   for (int64_t batch = 0; batch < batches_; ++batch) owners.push_back((batch + batches() - 1) % batches());

@@ -38,76 +38,14 @@ void MembershipManager::record(const Event& event) {
   for (const auto& observer : observers_) observer->on_event(event);
 }
 
-bool MembershipManager::is_removed(int64_t worker) const {
-  const Screening* const screening = context_.world().screening();
-  return screening && screening->is_removed(worker);
-}
-
 void MembershipManager::report_incidents() {
   Screening* const screening = context_.world().screening();
   if (!screening) return;
   const int64_t iteration = context_.world().iteration();
-  for (const auto& [worker, kind, detail] : screening->take_incidents()) {
-    record({iteration, worker, kind, -1, screening->site_of(worker), detail});
-    log_warning("iteration {}: {} {}; {}", iteration, screening->site_of(worker), detail,
-                kind == "restarted" ? fmt::format("the models of worker {} are reinitialized", worker) : kind);
+  for (const auto& [worker, detail] : screening->take_incidents()) {
+    record({iteration, worker, "dropped", -1, screening->site_of(worker), detail});
+    log_warning("iteration {}: {} {}; dropped", iteration, screening->site_of(worker), detail);
   }
-}
-
-int64_t MembershipManager::next_to_ban() const {
-  const Membership& workers = context_.membership();
-  std::set<int> exempt = banned_ranks_;
-  exempt.insert(Membership::server_rank());
-  for (int64_t worker = 0; worker < workers.workers(); ++worker)
-    if (!is_removed(worker)) exempt.insert(workers.rank_of(worker));
-  for (int64_t worker = 0; worker < workers.workers(); ++worker)
-    if (!exempt.contains(workers.rank_of(worker)) && is_connected(worker)) return worker;
-  return -1;
-}
-
-void MembershipManager::review() {
-  World& world = context_.world();
-  Screening* const screening = world.screening();
-  if (!screening || world.iteration() % Screening::kReviewEvery != 0) return;
-  Communicator& processes = world.processes();
-  const Membership& workers = world.membership();
-  check_divergence(world);
-  std::string verdicts = screening->verdicts();
-  const bool has_news = verdicts.find_first_not_of(Screening::kKeep) != std::string::npos || next_to_ban() >= 0;
-  if (!processes.broadcast(int64_t{has_news})) return;
-
-  context_.state().flush_losses();
-  report_incidents();
-  verdicts = processes.broadcast(verdicts);
-  verdicts.resize(workers.workers(), Screening::kKeep);
-  for (const int64_t worker : std::vector<int64_t>(workers.alive())) {
-    if (verdicts[worker] == Screening::kRemove && workers.size() > 1) {
-      Event event{world.iteration(), worker, "removed"};
-      if (world.is_server()) {
-        event.site = screening->site_of(worker);
-        event.detail = screening->removal_reason(worker);
-      }
-      record(event);
-      if (world.is_server() && !is_removed(worker))
-        log_warning("iteration {}: {} {}; removed from the run", event.iteration, event.site, event.detail);
-      screening->record_removal(worker);
-      algorithm_.remove_worker(worker);
-    } else if (const Replica replica = workers.replica_of(worker); replica && verdicts[worker] == Screening::kRestart) {
-      for (const auto& [name, model] : context_.state().models())
-        if (!model->on_server()) restart_replica(*model, replica);
-      for (const StateRegistry::Rows& rows : context_.state().rows())
-        world.device().run(ops::Fill{1, rows.count(), {rows.at(replica.index()), 0}});
-    }
-  }
-  algorithm_.reset_workers(workers.alive());  // A ban has this effect, and results must not depend on the placement.
-  processes.barrier();  // If a process fails before all have carried out the verdicts, the review is repeated.
-  for (const int64_t worker : workers.alive())
-    if (verdicts[worker] == Screening::kRestart) screening->record_restart(worker);
-  for (int64_t worker = 0; world.is_server() && (worker = next_to_ban()) >= 0;) {
-    banned_ranks_.insert(workers.rank_of(worker));
-    processes.ban(workers.rank_of(worker), screening->removal_reason(worker));
-  }
-  processes.barrier();  // No rank begins an iteration that the ban would interrupt.
 }
 
 void MembershipManager::apply_schedule() {
@@ -121,8 +59,7 @@ void MembershipManager::apply_schedule() {
     const bool is_alive = workers.is_alive(event.worker);
     if (joins && is_alive && world.is_server())
       log_warning("world.join is ignored at iteration {}: worker {} is already alive", world.iteration(), event.worker);
-    if (joins == is_alive || workers.alive().empty() || !is_connected(event.worker) || is_removed(event.worker))
-      continue;
+    if (joins == is_alive || workers.alive().empty() || !is_connected(event.worker)) continue;
     if (joins)
       algorithm_.add_worker(event.worker, workers.is_alive(event.source) ? event.source : workers.alive().front());
     else
@@ -217,7 +154,7 @@ void MembershipManager::rejoin_workers(const std::function<bool(int rank)>& is_b
   const int64_t iteration = context_.world().iteration();
   const int64_t source = workers.alive().empty() ? -1 : workers.alive().front();  // -1: there are no models to copy
   for (const int64_t worker : schedule_.alive(iteration + 1)) {
-    if (workers.is_alive(worker) || !is_back(workers.rank_of(worker)) || is_removed(worker)) continue;
+    if (workers.is_alive(worker) || !is_back(workers.rank_of(worker))) continue;
     algorithm_.add_worker(worker, source);
     record({iteration, worker, "joined", source});
   }

@@ -3,7 +3,6 @@
 
 #include <cstdint>
 #include <functional>
-#include <set>
 #include <string>
 #include <utility>
 #include <vector>
@@ -24,7 +23,7 @@ class AllWorkersFailed : public Error {
 };
 
 /// Removes and adds workers during a run: simulated failures and joins from the FaultSchedule, real process failures
-/// (fail-stop), sites that rejoin, and sites that the Screening removes. All methods that change membership are
+/// (fail-stop), and sites that rejoin. All methods that change membership are
 /// collective.
 class MembershipManager {
  public:
@@ -40,9 +39,6 @@ class MembershipManager {
   /// Applies the failures and joins that are scheduled after the current iteration.
   void apply_schedule();
 
-  /// Carries out the screening's verdicts if a review is due: restarts workers, and removes and bans sites. Call it
-  /// before each iteration. Throws ProcessFailure if a site's process is banned.
-  void review();
   /// Logs the screening's latest incidents and records them as events. Not a collective.
   void report_incidents();
 
@@ -85,10 +81,6 @@ class MembershipManager {
   bool outlives_workers() const;
   /// Returns whether the process of `worker` is connected.
   bool is_connected(int64_t worker) const;
-  /// Returns whether the screening has removed the site of `worker`.
-  bool is_removed(int64_t worker) const;
-  /// Returns a worker of a removed site whose process has yet to be banned, or -1.
-  int64_t next_to_ban() const;
   /// Stores an event and passes it to the observers.
   void record(const Event& event);
 
@@ -97,7 +89,6 @@ class MembershipManager {
   const Observers& observers_;
   const FaultSchedule schedule_;
   std::vector<Event> events_;
-  std::set<int> banned_ranks_;
 };
 
 }  // namespace agon

@@ -99,11 +99,6 @@ class Communicator {
   /// Another thread may call it at any time except during reconfigure().
   virtual void check_failures([[maybe_unused]] bool wait = false) {}
 
-  /// Removes a misbehaving site from the run and refuses it from then on. Call it on rank 0. Throws ProcessFailure once
-  /// `rank` is removed, and does nothing if the ranks are not sites.
-  ///   reason: continues the sentence "this site ...", as in "sent non-finite feedback 10 times"
-  virtual void ban([[maybe_unused]] int rank, [[maybe_unused]] const std::string& reason) {}
-
   /// Returns whether this process reports to the user: rank 0 or, after its failure, the lowest surviving rank.
   virtual bool is_logging_rank() const { return rank() == 0; }
 

@@ -4,7 +4,6 @@ namespace agon {
 
 void P2PBatch::add(int from, const void* source, int to, void* target, size_t bytes) {
   if (bytes == 0) return;
-  if (from != to && from == transport_.processes().rank()) transport_.check_source(source, bytes);
   if (from != to)
     ops_.push_back({from, source, to, target, bytes});
   else if (from == transport_.processes().rank() && source != target)

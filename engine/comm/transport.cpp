@@ -92,14 +92,6 @@ std::map<int, NcclStatus> all_gather_statuses(Communicator& processes, const Ncc
 
 }  // namespace
 
-void Transport::check_source(const void* data, size_t bytes) const {
-  if (is_releasable_ && bytes > 0 && !is_releasable_(data, bytes))
-    fail(ErrorCode::kUsage,
-         "a worker was about to send {} bytes that are not releasable; a private run sends only models, their "
-         "gradients and feedback, and tensors that were passed to StateRegistry::declare_releasable()",
-         bytes);
-}
-
 void Transport::scatter(std::byte* buffer, std::span<const size_t> bytes) {
   batch_send_recv(rooted_ops(processes().rank(), buffer, bytes, /*to_root=*/false));
 }

@@ -1,6 +1,5 @@
 #pragma once
 
-#include <functional>
 #include <map>
 #include <memory>
 #include <span>
@@ -54,13 +53,6 @@ class Transport {
   /// has_all_reduce().
   virtual void all_reduce(float* data, int64_t count);
 
-  /// Tests whether `bytes` bytes of device memory may leave this process.
-  using ReleaseTest = std::function<bool(const void* data, size_t bytes)>;
-  /// Lets this rank send only memory that passes `is_releasable`.
-  void restrict_sources(ReleaseTest is_releasable) { is_releasable_ = std::move(is_releasable); }
-  /// Throws Error(kUsage) if this rank may not send that memory. P2PBatch and MessageBatch call it for every message.
-  void check_source(const void* data, size_t bytes) const;
-
   /// Returns this rank's device.
   const std::shared_ptr<Device>& device() const { return device_; }
   /// Returns the communicator between the ranks.
@@ -69,7 +61,6 @@ class Transport {
  private:
   std::shared_ptr<Device> device_;
   std::shared_ptr<Communicator> processes_;
-  ReleaseTest is_releasable_;  // empty: everything is
 };
 
 /// Returns a transport that stages data in host memory and sends it through `processes`. It works with every device.

@@ -6,12 +6,6 @@
 
 namespace agon {
 
-void MessageBatch::push(const Message& message) {
-  if (message.from == rank_ && message.to != rank_)
-    transport_.check_source(message.source, static_cast<size_t>(message.rows * message.cols) * sizeof(float));
-  messages_.push_back(message);
-}
-
 void MessageBatch::run_rooted(void (Transport::*collective)(std::byte*, std::span<const size_t>)) {
   const auto peer = [](const Message& message) { return std::max(message.from, message.to); };
   std::vector<size_t> bytes(transport_.processes().size());

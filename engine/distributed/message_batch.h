@@ -25,11 +25,11 @@ class MessageBatch {
   /// Adds a compressed copy of `source` [rows, cols] on rank `from` to `target` on rank `to`. Each row is one sample.
   /// `error` [rows, cols] is the sender's residual for error feedback, or null.
   void add(int from, const float* source, int to, float* target, int64_t rows, int64_t cols, float* error = nullptr) {
-    push({from, source, to, target, rows, cols, from == to ? Compression{} : compression_, error});
+    messages_.push_back({from, source, to, target, rows, cols, from == to ? Compression{} : compression_, error});
   }
   /// Adds a copy of integers [rows, cols], which are never compressed.
   void add(int from, const int32_t* source, int to, int32_t* target, int64_t rows, int64_t cols) {
-    push({from, source, to, target, 1, rows * cols});
+    messages_.push_back({from, source, to, target, 1, rows * cols});
   }
 
   /// Sends messages that all come from rank 0, as one buffer per rank.
@@ -57,7 +57,6 @@ class MessageBatch {
     bool is_compressed() const { return compression.kind != Compression::Kind::kNone; }
   };
 
-  void push(const Message& message);
   void run_rooted(void (Transport::*collective)(std::byte*, std::span<const size_t>));
   /// Returns the start of storage_, which has at least `bytes` bytes.
   std::byte* reserve(size_t bytes);

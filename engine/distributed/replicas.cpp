@@ -1,7 +1,6 @@
 #include "engine/distributed/replicas.h"
 
 #include <algorithm>
-#include <map>
 
 #include "engine/distributed/router.h"
 
@@ -38,14 +37,10 @@ void copy_replicas(const BatchedModel& from, BatchedModel& to, const std::vector
             ModelArrays::of(to, with_optimizer_state, with_optimizer_state), source);
 }
 
-void restart_replica(BatchedModel& models, Replica replica) {
-  reinitialize(models, ModelArrays::of(models, true, true), replica.index());
-}
-
 void copy_model(World& world, BatchedModel& models, int64_t from, Replica source, int64_t to, Replica target) {
   const ModelArrays arrays = ModelArrays::of(models, true, /*with_rates=*/!world.screening());
   Router::Models sent{arrays, {{world.membership().rank_of(from), source}}, {from}};
-  world.router().screen_or_replace(sent, models, Screening::Bound::kAbsolute, {to});
+  world.router().screen_or_replace(sent, models);
   world.router().deliver(sent, arrays, {{0, {world.membership().rank_of(to), target}}});
   if (!target || !models.trains() || arrays.rates.count > 0) return;
   const auto rate = static_cast<float>(models.optimizer().options().learning_rate);
@@ -61,7 +56,7 @@ void migrate_models(World& world, BatchedModel& models, std::vector<int64_t> new
     targets.push_back({std::ssize(targets), {rank, rank == world.processes().rank() ? arriving++ : -1}});
   }
   Router::Models sent = world.router().of_owners(arrays);
-  world.router().screen_or_replace(sent, models, Screening::Bound::kAbsolute, new_owners);
+  world.router().screen_or_replace(sent, models);
   world.router().deliver(sent, arrays, targets, /*atomic=*/true);
   world.accounting().record_migration(new_owners, models.model_floats(with_optimizer_state));
   world.set_owners(std::move(new_owners));
@@ -78,55 +73,21 @@ void update_halo(World& world, const Neighbors& neighbors, BatchedModel& models)
   for (int to = 0; to < world.processes().size(); ++to)
     for (int64_t slot = std::ssize(workers.local_workers()); const int64_t worker : workers.halo_workers(neighbors, to))
       targets.push_back({workers.owner_index(worker), {to, slot++}});
-  world.router().screen_or_replace(sent, models, Screening::Bound::kWeights);
+  world.router().screen_or_replace(sent, models);
   world.router().deliver(sent, arrays, targets);
 }
 
-GeneratorWeights fetch_model(const World& world, const BatchedModel& models, int64_t worker, const ModelTest& works) {
+GeneratorWeights fetch_model(const World& world, const BatchedModel& models, int64_t worker) {
   if (!world.screening()) return receive_weights(world, models, worker);
   const std::vector<int64_t>& owners = world.membership().owners();
-  const std::string subject = models.network().name() + " weights";
-  const auto is_within = [](const std::vector<float>& values, double max) {
-    return values.empty() || rms_of(values.data(), std::ssize(values)) <= max;
-  };
-  std::vector<int64_t> invalid;
   GeneratorWeights weights;
   for (size_t i = 0; i < owners.size(); ++i) {
     const int64_t candidate = owners[(static_cast<size_t>(world.membership().owner_index(worker)) + i) % owners.size()];
     weights = receive_weights(world, models, candidate);
-    const bool valid = is_within(weights.weights, Screening::kMaxNorm) &&
-                       is_within(weights.state, Screening::kMaxNorm * Screening::kMaxNorm) &&
-                       (!world.is_server() || !works || works(weights));
-    if (world.processes().broadcast(int64_t{valid})) break;
-    invalid.push_back(candidate);
+    if (world.processes().broadcast(int64_t{all_finite(weights.weights) && all_finite(weights.state)})) break;
+    if (world.is_server()) world.screening()->record_drop(candidate, models.network().name() + " weights");
   }
-  if (world.is_server()) world.screening()->reject(subject, invalid);
-  check_divergence(world);
   return weights;
-}
-
-GeneratorWeights fetch_replicated(const World& world, const BatchedModel& models, const ModelTest& works) {
-  if (!world.screening()) return fetch_model(world, models, world.membership().owners().front());
-  std::map<std::string, GeneratorWeights> by_site;
-  std::vector<int64_t> voters;
-  for (const int64_t worker : world.membership().owners())
-    if (const std::string& site = world.screening()->site_of(worker); !by_site.contains(site)) {
-      by_site[site] = fetch_model(world, models, worker, works);
-      voters.push_back(worker);
-    }
-  const auto model_of = [&](int64_t worker) -> const GeneratorWeights& {
-    return by_site[world.screening()->site_of(worker)];
-  };
-  const auto votes = [&](int64_t worker) {
-    return std::ranges::count_if(voters,
-                                 [&](int64_t other) { return model_of(other).weights == model_of(worker).weights; });
-  };
-  const int64_t winner = std::ranges::max(voters, {}, votes);
-  for (const int64_t worker : voters)
-    if (2 * votes(winner) > std::ssize(voters) && model_of(worker).weights != model_of(winner).weights)
-      world.screening()->report(worker, "dropped",
-                                "sent a " + models.network().name() + " that differs from the majority's");
-  return model_of(winner);
 }
 
 }  // namespace agon

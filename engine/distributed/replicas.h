@@ -4,7 +4,6 @@
 // move. The functions that take a World are collective, and screen what the workers send.
 
 #include <cstdint>
-#include <functional>
 #include <vector>
 
 #include "engine/distributed/membership.h"
@@ -20,8 +19,6 @@ class World;
 /// copy: nothing is sent or recorded.
 void copy_replicas(const BatchedModel& from, BatchedModel& to, const std::vector<int64_t>& source,
                    bool with_optimizer_state);
-/// Reinitializes a local replica and its optimizer state.
-void restart_replica(BatchedModel& models, Replica replica);
 
 /// Copies the model and optimizer state of worker `from` to worker `to`. `source` and `target` are their replicas on
 /// this rank, if any. Not recorded.
@@ -33,13 +30,8 @@ void migrate_models(World& world, BatchedModel& models, std::vector<int64_t> new
 /// halo replicas of `models`. Not recorded; see Accounting::record_neighbor_exchange().
 void update_halo(World& world, const Neighbors& neighbors, BatchedModel& models);
 
-/// Tests a model that a worker has sent.
-using ModelTest = std::function<bool(const GeneratorWeights&)>;
 /// Returns the model of `worker` on the server's rank, and empty vectors on the others. Not recorded. If screening
-/// drops it, which it also does unless `works` is empty or returns true on the server, returns the next owner's.
-GeneratorWeights fetch_model(const World& world, const BatchedModel& models, int64_t worker,
-                             const ModelTest& works = {});
-/// Works like fetch_model() for `models` whose weights are the same on all workers. With screening, the sites vote.
-GeneratorWeights fetch_replicated(const World& world, const BatchedModel& models, const ModelTest& works = {});
+/// drops it, returns the next owner's; if it drops all, the last one's.
+GeneratorWeights fetch_model(const World& world, const BatchedModel& models, int64_t worker);
 
 }  // namespace agon

@@ -106,13 +106,6 @@ void aggregate(Device& device, const Aggregation& aggregation, int64_t count, St
 
 // ---- Building blocks ------------------------------------------------------------------------------------------------
 
-void Router::restrict_sources(Transport::ReleaseTest is_releasable) {
-  if (world_.is_server()) return;
-  world_.transport().restrict_sources([this, is_releasable = std::move(is_releasable)](const void* data, size_t bytes) {
-    return lies_within(data, bytes, std::get<Buffer<float>>(sums_)) || is_releasable(data, bytes);
-  });
-}
-
 void Router::round_to(Precision precision, Leg leg, const ModelArrays& arrays, int64_t replicas) {
   if (precision != Precision::kBf16 || replicas == 0) return;
   for (const ModelArrays::Array<float>& array : {arrays.weights, arrays.state, arrays.moment1, arrays.moment2})

@@ -41,8 +41,8 @@ void copy_rows(Device& device, const ModelArrays& from, const ModelArrays& to, c
 /// Overwrites row `row` of `arrays` with a newly initialized model like `models`.
 void reinitialize(const BatchedModel& models, const ModelArrays& arrays, int64_t row);
 
-/// Returns the root mean square of x - `center` [count] in host memory. It is finite if and only if all values are.
-double rms_of(const float* x, int64_t count, const float* center = nullptr);
+/// Returns whether none of the `values` in host memory is NaN or infinite.
+bool all_finite(std::span<const float> values);
 
 /// Queues out = `matrix` in, for a matrix from selection() and rows of `count` values.
 void select_rows(Device& device, int64_t count, StridedPtr<const float> in, StridedPtr<float> out,
@@ -55,7 +55,7 @@ void aggregate(Device& device, const Aggregation& aggregation, int64_t count, St
 
 /// Moves the data of World's collectives, and records nothing. Models take one route, of three stages:
 ///
-///   screen    moves the senders' models to the server, which clips or drops them; does nothing without screening
+///   screen    moves the senders' models to the server, which drops invalid ones; does nothing without screening
 ///   combine   brings the models of each sum to one rank, which computes it; left out if models are only copied
 ///   deliver   sends the results to their receivers
 ///
@@ -91,23 +91,18 @@ class Router {
   /// Returns the models of all owners, whose local replicas are `arrays`, after rounding those to `precision`.
   Models of_owners(const ModelArrays& arrays, Precision precision = Precision::kFp32);
 
-  // Stage 1 (router_screening.cpp). Only the server learns what is dropped, unless stated otherwise.
+  // Stage 1 (screening.cpp). Only the server learns what is dropped, unless stated otherwise.
 
   /// Screens the `senders` among `models`, which are replicas of `like`, and returns which of them are accepted.
-  /// `average` is for Bound::kUpdate.
-  std::vector<bool> screen(Models& models, const std::vector<int64_t>& senders, const BatchedModel& like,
-                           Screening::Bound bound, const BatchedModel* average = nullptr);
-  /// Screens all `models`, and replaces those that are dropped with newly initialized ones. `receivers` [models] lists
-  /// the workers that adopt them, if any do.
-  void screen_or_replace(Models& models, const BatchedModel& like, Screening::Bound bound,
-                         const std::vector<int64_t>& receivers = {});
+  std::vector<bool> screen(Models& models, const std::vector<int64_t>& senders, const BatchedModel& like);
+  /// Screens all `models`, and replaces those that are dropped with newly initialized ones.
+  void screen_or_replace(Models& models, const BatchedModel& like);
   /// Screens the models that `matrix` sends, and returns it without the terms that are dropped. The row of a worker
-  /// that is quarantined, or for which no model is left, becomes empty on every rank.
+  /// for which no other model is left becomes empty on every rank.
   std::shared_ptr<const ops::Mix::Rows> screen_mixing(Models& models, const BatchedModel& like, const Mixing& matrix);
-  /// Clips the gradients in ModelArrays::weights, and zeroes those that are dropped.
+  /// Zeroes the gradients in ModelArrays::weights that are not finite.
   void screen_gradients(const std::string& subject, Models& gradients);
-  /// Clips the server's `rows` [senders, count] in place, zeroes those that are dropped, and returns which are not. Not
-  /// a collective.
+  /// Zeroes the server's `rows` [senders, count] that are not finite, and returns which are kept. Not a collective.
   std::vector<bool> screen_gradients(const std::string& subject, const std::vector<int64_t>& senders,
                                      StridedPtr<float> rows, int64_t count);
 
@@ -141,9 +136,6 @@ class Router {
   T* staging(int64_t count) {
     return reserve<T>(staging_, count);
   }
-  /// Lets this rank send only memory that passes `is_releasable`, and the results of combine(). Does not restrict the
-  /// server. Call it after World::set_transport().
-  void restrict_sources(Transport::ReleaseTest is_releasable);
 
  private:
   using Storage = std::tuple<Buffer<float>, Buffer<int32_t>>;

@@ -1,214 +1,169 @@
+// The first stage of the route: what a worker sends goes to the server, which drops it if it is invalid.
 #include "engine/distributed/screening.h"
 
-#include <fmt/format.h>
 #include <algorithm>
 #include <cmath>
-#include <nlohmann/json.hpp>
-#include <set>
+#include <numeric>
+
+#include "engine/distributed/router.h"
 
 namespace agon {
 namespace {
 
-/// Returns the smaller of the two middle values, so that one of two sites cannot raise the bound. 0 if there are none.
-double lower_median(const std::vector<double>& sorted) { return sorted.empty() ? 0 : sorted[(sorted.size() - 1) / 2]; }
-
-/// Returns the larger of the two middle values, so that one of two sites cannot get the other removed.
-double upper_median(const std::vector<double>& sorted) { return sorted.empty() ? 0 : sorted[sorted.size() / 2]; }
-
-/// Returns the smallest median that a bound is based on. It keeps tiny messages from clipping the others to nothing.
-double min_median(Screening::Bound bound) {
-  switch (bound) {
-    case Screening::Bound::kGradient:
-      return 1e-5;
-    case Screening::Bound::kUpdate:
-      return 1e-4;
-    case Screening::Bound::kMoments:
-      return 1e-3;
-    case Screening::Bound::kWeights:
-      return 0.1;
-    case Screening::Bound::kAbsolute:
-      break;
+/// Makes a row in device memory readable on the host, without a copy where the device allows it.
+class HostRow {
+ public:
+  HostRow(Device& device, const float* data, int64_t count) {
+    device.synchronize();
+    if (count > 0 && !device.reads_host_memory()) copy_ = to_host(device, data, count);
+    values_ = {copy_.empty() ? data : copy_.data(), static_cast<size_t>(count)};
   }
-  return Screening::kMaxNorm;
+  /// Refers to row `row` of `array`, or to nothing if the array is absent.
+  HostRow(Device& device, const ModelArrays::Array<float>& array, int64_t row)
+      : HostRow(device, array.count > 0 ? array.rows.at(row) : nullptr, array.count) {}
+  std::span<const float> values() const { return values_; }
+
+ private:
+  std::vector<float> copy_;
+  std::span<const float> values_;
+};
+
+/// Returns whether spectral normalization can go on from `state`. It divides by sigma = v^T W u, so vectors or weights
+/// that are zero would become NaN at the next worker.
+bool has_valid_singular_vectors(const Network& network, std::span<const float> weights, std::span<const float> state) {
+  const auto is_unit = [](std::span<const float> x) {
+    return std::abs(std::inner_product(x.begin(), x.end(), x.begin(), 0.0) - 1) < 0.5;
+  };
+  for (const Network::Node& node : network.nodes())
+    for (size_t i = 0, weight = 0; i < node.parameters.size() && !node.spec.frozen; ++i) {
+      if (node.parameters[i].role == Parameter::Role::kWeight) weight = i;
+      if (node.parameters[i].role != Parameter::Role::kSingularU) continue;
+      const auto u = state.subspan(node.offsets[i], node.parameters[i].size()),
+                 v = state.subspan(node.offsets[i + 1], node.parameters[i + 1].size());
+      const float* const W = weights.data() + node.offsets[weight];  // [v.size(), u.size()]
+      double sigma = 0;
+      for (size_t row = 0; row < v.size(); ++row)
+        sigma += v[row] * std::inner_product(u.begin(), u.end(), W + row * u.size(), 0.0);
+      if (!is_unit(u) || !is_unit(v) || std::abs(sigma) < 1e-9) return false;
+    }
+  return true;
 }
 
-/// Returns the entry of `key`, or a default one.
-template <class Map>
-typename Map::mapped_type entry_or_default(const Map& map, const typename Map::key_type& key) {
-  const auto found = map.find(key);
-  return found == map.end() ? typename Map::mapped_type{} : found->second;
+/// Returns whether training can go on from row `row` of `arrays`, which holds a replica of `like`.
+bool is_valid_model(const BatchedModel& like, const ModelArrays& arrays, int64_t row) {
+  Device& device = like.device();
+  const HostRow weights(device, arrays.weights, row), state(device, arrays.state, row),
+      moment1(device, arrays.moment1, row), moment2(device, arrays.moment2, row), rate(device, arrays.rates, row);
+  for (const HostRow* array : {&weights, &state, &moment1, &moment2, &rate})
+    if (!all_finite(array->values())) return false;
+  const HostRow& squares = like.optimizer().options().kind == OptimizerKind::kRmsProp ? moment1 : moment2;
+  for (const HostRow* array : {&squares, &rate})
+    if (std::ranges::any_of(array->values(), [](float value) { return value < 0; })) return false;
+  const int32_t steps = arrays.steps.count > 0 ? to_host<int32_t>(device, arrays.steps.rows.at(row), 1).front() : 0;
+  return steps >= 0 && steps <= INT32_MAX / 2 &&
+         has_valid_singular_vectors(like.network(), weights.values(), state.values());
+}
+
+/// Returns the indices of all `models`.
+std::vector<int64_t> all_of_them(const Router::Models& models) {
+  std::vector<int64_t> indices(models.at.size());
+  std::iota(indices.begin(), indices.end(), 0);
+  return indices;
 }
 
 }  // namespace
 
-std::vector<double> Screening::site_norms(const std::map<int64_t, Latest>& latest) const {
-  std::map<std::string, std::vector<double>> by_site;
-  for (const int64_t worker : membership_.alive())
-    if (const double norm = entry_or_default(latest, worker).norm; norm >= 0) by_site[site_of(worker)].push_back(norm);
-  std::vector<double> norms;
-  for (auto& [site, own] : by_site) {
-    std::ranges::sort(own);
-    norms.push_back(upper_median(own));
-  }
-  std::ranges::sort(norms);
-  return norms;
-}
-
-int64_t Screening::alive_sites() const {
-  std::set<std::string> names;
-  for (const int64_t worker : membership_.alive()) names.insert(site_of(worker));
-  return std::ssize(names);
-}
-
-std::vector<double> Screening::screen(const std::string& subject, Bound bound, const std::vector<Message>& messages) {
-  std::map<int64_t, Latest>& latest = latest_[subject];
-  for (const auto& [worker, norm] : messages) {
-    latest[worker].valid = norm <= kMaxNorm;  // Clipping can keep a diverged run finite.
-    if (std::isfinite(norm)) latest[worker].norm = norm;
-  }
-  const std::vector<double> norms = site_norms(latest);
-  const bool clips = bound != Bound::kWeights && bound != Bound::kAbsolute;
-  // If sites take turns, the first one has nothing to be compared with. It gets the smallest bound, and no blame.
-  const bool is_first = norms.size() == 1 && alive_sites() > 1 && bound != Bound::kMoments && clips;
-  const double median = is_first ? 0 : lower_median(norms);
-  const double factor = options_.clip_factor * (bound == Bound::kMoments ? 10 : 1);
-  const double max = std::min(factor * std::max(median, min_median(bound)), kMaxNorm);
-  const double min = bound == Bound::kWeights ? std::max(median, 1e-4) / std::max(factor, 10.0) : 0;
-  // Honest norms on non-IID data differ by orders of magnitude, but only because some are tiny.
-  const double malformed = 1e3 * std::clamp(upper_median(norms), 0.1, 1e3);
-
-  std::vector<double> factors;
-  for (const auto& [worker, norm] : messages) {
-    const bool valid = std::isfinite(norm), accepted = valid && norm >= min && norm <= max;
-    factors.push_back(accepted ? 1 : valid && clips ? max / norm : 0);
-    if (accepted || (is_first && norm <= malformed)) continue;
-    const std::string what = fmt::format("sent {} {}",
-                                         !valid       ? "non-finite or invalid"
-                                         : norm < min ? "undersized"
-                                                      : "outsize",
-                                         subject);
-    if (!valid || norm > malformed) record_malformed(worker, what);
-    report(worker, valid && clips ? "clipped" : "dropped", what);
-  }
-  if (std::ranges::none_of(membership_.alive(), [&](int64_t worker) { return entry_or_default(latest, worker).valid; }))
-    record_divergence(subject);
-  return factors;
-}
-
-void Screening::reject(const std::string& subject, const std::vector<int64_t>& workers) {
-  if (workers.size() == membership_.owners().size()) record_divergence(subject);
-  for (const int64_t worker : workers) report(worker, "dropped", "sent non-finite or invalid " + subject);
-}
-
-void Screening::record_divergence(const std::string& subject) {
-  if (!divergence_.empty()) return;
-  for (const int64_t worker : membership_.alive())
-    if (const Worker record = entry_or_default(workers_, worker);
-        record.needs_restart && rng_.iteration() - record.received_at <= 2 * kReviewEvery)
-      return;
-  divergence_ = fmt::format(
-      "training diverged: all workers sent huge, NaN or infinite {} at iteration {}; try a lower learning rate",
-      subject, rng_.iteration());
-}
-
-void Screening::report(int64_t worker, const std::string& kind, const std::string& what) {
-  const Worker record = entry_or_default(workers_, worker);
-  if (record.needs_restart || !divergence_.empty()) return;  // It may be a victim.
-  const int64_t count = ++counts_[fmt::format("{} {} {}", worker, kind, what)];
+void Screening::record_drop(int64_t worker, const std::string& subject) {
+  const int64_t count = ++counts_[{worker, subject}];
   int64_t leading = count;
   while (leading % 10 == 0) leading /= 10;
   if (leading != 1) return;
-  incidents_.push_back({worker, kind,
-                        what + (count > 1 ? fmt::format(" {} times", count) : "") +
-                            (record.source.empty() ? "" : ", while holding a model from " + record.source)});
+  incidents_.push_back(
+      {worker, "sent non-finite or invalid " + subject + (count > 1 ? fmt::format(" {} times", count) : "")});
 }
 
-void Screening::record_malformed(int64_t worker, const std::string& what) {
-  Worker& record = workers_[worker];
-  // The quarantine outlasts the next review. It doubles with every restart, so that restarts cannot hide the cause.
-  record.quarantined_until = rng_.iteration() + (2 * kReviewEvery << std::min<int64_t>(record.restarts, 30));
-  if (record.source.empty()) {
-    Site& site = sites_[site_of(worker)];
-    if (std::exchange(site.last_strike, rng_.iteration()) != rng_.iteration()) ++site.strikes;
-    site.offense = what;
-  } else if (!std::exchange(record.needs_restart, true)) {
-    incidents_.push_back(
-        {worker, "restarted", fmt::format("{}, possibly because of a model from {}", what, record.source)});
+bool all_finite(std::span<const float> values) {
+  return std::ranges::all_of(values, [](float value) { return std::isfinite(value); });
+}
+
+std::vector<bool> Router::screen_gradients(const std::string& subject, const std::vector<int64_t>& senders,
+                                           StridedPtr<float> rows, int64_t count) {
+  std::vector<bool> accepted(senders.size(), true);
+  if (!world_.screening() || !world_.is_server()) return accepted;
+  for (int64_t r = 0; r < std::ssize(senders); ++r) {
+    if (all_finite(HostRow(world_.device(), rows.at(r), count).values())) continue;
+    accepted[r] = false;
+    world_.screening()->record_drop(senders[r], subject);
+    world_.device().run(ops::Fill{.replicas = 1, .count = count, .y = {rows.at(r), count}});
   }
+  return accepted;
 }
 
-void Screening::record_transfer(int64_t source, int64_t worker) {
-  const std::string origin =
-      site_of(source) != site_of(worker) ? site_of(source) : entry_or_default(workers_, source).source;
-  if (origin.empty()) return;
-  workers_[worker].source = origin;
-  workers_[worker].received_at = rng_.iteration();
+void Router::screen_gradients(const std::string& subject, Models& gradients) {
+  if (!world_.screening()) return;
+  move_to_server(gradients, all_of_them(gradients));
+  screen_gradients(subject, gradients.workers, gradients.arrays.weights.rows, gradients.arrays.weights.count);
 }
 
-bool Screening::is_quarantined(int64_t worker) const {
-  return rng_.iteration() < entry_or_default(workers_, worker).quarantined_until;
-}
-
-std::string Screening::verdicts() const {
-  std::set<std::string> offenders;
-  for (const int64_t worker : membership_.alive())
-    if (entry_or_default(sites_, site_of(worker)).strikes >= kMaxStrikes) offenders.insert(site_of(worker));
-  const auto offends = [&](int64_t worker) { return offenders.contains(site_of(worker)); };
-  const bool removes =
-      2 * std::ssize(offenders) <= alive_sites() && !std::ranges::all_of(membership_.owners(), offends);
-  std::string verdicts(membership_.workers(), kKeep);
-  for (const int64_t worker : membership_.alive())
-    if (removes && offends(worker))
-      verdicts[worker] = kRemove;
-    else if (entry_or_default(workers_, worker).needs_restart)
-      verdicts[worker] = kRestart;
-  return verdicts;
-}
-
-void Screening::record_restart(int64_t worker) {
-  Worker& record = workers_[worker];
-  record = {.quarantined_until = record.quarantined_until, .restarts = record.restarts + 1};
-  for (auto& [subject, latest] : latest_) latest.erase(worker);
-}
-
-bool Screening::is_removed(int64_t worker) const { return entry_or_default(sites_, site_of(worker)).removed; }
-
-std::string Screening::removal_reason(int64_t worker) const {
-  const Site site = entry_or_default(sites_, site_of(worker));
-  return fmt::format("{} (malformed messages in {} iterations)", site.offense, site.strikes);
-}
-
-nlohmann::json Screening::to_json() const {
-  nlohmann::json latest = nlohmann::json::array(), workers = latest, sites = latest;
-  for (const auto& [subject, by_worker] : latest_)
-    for (const auto& [worker, l] : by_worker) latest.push_back({subject, worker, l.norm, l.valid});
-  for (const auto& [worker, w] : workers_)
-    workers.push_back({worker, w.source, w.received_at, w.quarantined_until, w.restarts, w.needs_restart});
-  for (const auto& [name, s] : sites_) sites.push_back({name, s.strikes, s.last_strike, s.offense, s.removed});
-  return {{"latest", latest}, {"workers", workers}, {"sites", sites}, {"incidents", counts_}};
-}
-
-void Screening::restore(const UntrustedJson& saved) {
-  constexpr int64_t kMaxSubjects = 64, kMaxCount = UntrustedJson::kMaxCount;
-  constexpr size_t kMaxText = 1000;
-  const int64_t N = membership_.workers();
-  latest_.clear();
-  workers_.clear();
-  sites_.clear();
-  counts_.clear();
-  for (const UntrustedJson& entry : saved.at("latest").list(0, kMaxSubjects * N)) {
-    const std::vector<UntrustedJson> l = entry.list(4);
-    latest_[l[0].text(kMaxText)][l[1].integer(0, N - 1)] = {l[2].number(), l[3].flag()};
+std::vector<bool> Router::screen(Models& models, const std::vector<int64_t>& senders, const BatchedModel& like) {
+  std::vector<bool> accepted(senders.size(), true);
+  if (!world_.screening()) return accepted;
+  move_to_server(models, senders);
+  for (int64_t r = 0; world_.is_server() && r < std::ssize(senders); ++r) {
+    accepted[r] = is_valid_model(like, models.arrays, r);
+    if (!accepted[r])
+      world_.screening()->record_drop(models.workers.at(senders[r]), like.network().name() + " weights");
   }
-  for (const UntrustedJson& entry : saved.at("workers").list(0, N)) {
-    const std::vector<UntrustedJson> w = entry.list(6);
-    workers_[w[0].integer(0, N - 1)] = {w[1].text(kMaxText), w[2].count(), w[3].count(), w[4].count(), w[5].flag()};
+  return accepted;
+}
+
+void Router::screen_or_replace(Models& models, const BatchedModel& like) {
+  const std::vector<bool> accepted = screen(models, all_of_them(models), like);
+  for (int64_t r = 0; r < std::ssize(accepted); ++r)
+    if (!accepted[r]) reinitialize(like, models.arrays, r);
+}
+
+std::shared_ptr<const ops::Mix::Rows> Router::screen_mixing(Models& models, const BatchedModel& like,
+                                                            const Mixing& matrix) {
+  if (!world_.screening()) return matrix.shared_rows();
+  const ops::Mix::Rows& rows = matrix.rows();
+  std::vector<int64_t> receivers, senders, place(models.at.size(), -1);  // place: by owner, its index in `senders`
+  for (int64_t i = 0; i < matrix.workers(); ++i) {
+    if (matrix.identity_row(i)) continue;
+    receivers.push_back(i);
+    for (int64_t e = rows.begin[i]; e < rows.begin[i + 1]; ++e)
+      if (const int64_t j = rows.column[e]; place[j] < 0) {
+        place[j] = std::ssize(senders);
+        senders.push_back(j);
+      }
   }
-  for (const UntrustedJson& entry : saved.at("sites").list(0, N)) {
-    const std::vector<UntrustedJson> s = entry.list(5);
-    sites_[s[0].text(kMaxText)] = {s[1].count(), s[2].integer(-1, kMaxCount), s[3].text(kMaxText), s[4].flag()};
+  if (receivers.empty()) return matrix.shared_rows();
+  const std::vector<bool> accepted = screen(models, senders, like);
+  const auto is_dropped = [&](int64_t j) { return !accepted[place[j]]; };
+
+  std::vector<uint8_t> changes(receivers.size(), false);
+  for (size_t r = 0; world_.is_server() && r < receivers.size(); ++r)
+    for (int64_t i = receivers[r], e = rows.begin[i]; e < rows.begin[i + 1]; ++e)
+      if (rows.column[e] != i && !is_dropped(rows.column[e])) changes[r] = true;
+  world_.processes().broadcast(changes.data(), changes.size());
+
+  ops::Mix::Rows kept;  // The terms that remain of a row keep its sum.
+  for (size_t r = 0; r < receivers.size(); ++r) {
+    if (!changes[r]) continue;
+    const int64_t i = receivers[r];
+    kept.begin.resize(i + 1, std::ssize(kept.column));
+    float total = 0, remaining = 0;
+    for (int64_t e = rows.begin[i]; e < rows.begin[i + 1]; ++e) {
+      total += rows.weight[e];
+      if (is_dropped(rows.column[e])) continue;
+      remaining += rows.weight[e];
+      kept.column.push_back(rows.column[e]);
+      kept.weight.push_back(rows.weight[e]);
+    }
+    for (float& weight : std::span(kept.weight).subspan(kept.begin[i])) weight *= total / remaining;
   }
-  for (const auto& [incident, count] : saved.at("incidents").members()) counts_[incident] = count.count();
+  kept.begin.resize(matrix.workers() + 1, std::ssize(kept.column));
+  return std::make_shared<const ops::Mix::Rows>(std::move(kept));
 }
 
 }  // namespace agon

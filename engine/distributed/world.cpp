@@ -8,7 +8,6 @@
 
 #include "engine/comm/relay.h"
 #include "engine/distributed/router.h"
-#include "engine/text.h"
 #include "kernels/common/mixing.h"
 
 namespace agon {
@@ -146,7 +145,7 @@ Tensor World::upload_feedback(const Tensor& feedback, const Tensor& out, const R
   return all;
 }
 
-std::vector<bool> World::gather(const Tensor& feedback, const Tensor& out, bool screened) {
+std::vector<bool> World::gather(const Tensor& feedback, const Tensor& out) {
   std::vector<int64_t> identity(membership_.owners().size());
   std::iota(identity.begin(), identity.end(), 0);
   if (is_server() && out.replicas < std::ssize(identity))
@@ -154,8 +153,7 @@ std::vector<bool> World::gather(const Tensor& feedback, const Tensor& out, bool 
          identity.size(), out.replicas);
   const Tensor all = upload_feedback(feedback, out, {});
   if (is_server()) device_->run(ops::Mix{out.size_per_replica(), all.block(), out.block(), selection(identity)});
-  return screened ? router_->screen_gradients("feedback", membership_.owners(), out.block(), out.size_per_replica())
-                  : std::vector<bool>(identity.size(), true);
+  return router_->screen_gradients("feedback", membership_.owners(), out.block(), out.size_per_replica());
 }
 
 void World::reduce(const Tensor& feedback, int64_t shift, float scale, const Tensor& sums, int64_t batches,
@@ -241,14 +239,11 @@ std::vector<float> World::gather_statistics(const std::vector<int64_t>& workers,
       in.push_back({from, &rows[r * count], bytes});
   if (is_distributed()) processes_->exchange(out, in);
   if (!is_server()) return {};
-  if (!screening_) return rows;
-
-  std::vector<Screening::Message> messages;
-  for (int64_t r = 0; r < std::ssize(workers); ++r) messages.push_back({workers[r], rms_of(&rows[r * count], count)});
-  // A statistic is sent once, so a bound that depended on the other sites would let one of them erase it for good.
-  const std::vector<double> factors = screening_->screen("statistics", Screening::Bound::kAbsolute, messages);
-  for (int64_t i = 0; i < std::ssize(rows); ++i)
-    if (factors[i / count] == 0) rows[i] = 0;
+  for (int64_t r = 0; screening_ && r < std::ssize(workers); ++r)
+    if (const std::span row = std::span(rows).subspan(r * count, count); !all_finite(row)) {
+      std::ranges::fill(row, 0.f);
+      screening_->record_drop(workers[r], "statistics");
+    }
   return rows;
 }
 
@@ -270,15 +265,6 @@ void World::all_gather_bytes(const void* values, void* all, size_t bytes, bool t
       if (to != processes_->rank() && processes_->is_connected(to)) out.push_back({to, slot, bytes});
   }
   if (is_distributed()) processes_->exchange(out, in);
-}
-
-void check_divergence(const World& world) {
-  Communicator& processes = world.processes();
-  const Screening* const screening = world.screening();
-  if (!screening || !processes.broadcast(int64_t{!screening->divergence().empty()})) return;
-  const std::string message = printable(processes.broadcast(screening->divergence()));
-  processes.barrier();  // Rank 0 must not end the run before every rank knows why.
-  fail(ErrorCode::kRun, "{}", message);
 }
 
 bool any_about(const World& world, int64_t worker, bool flag) {

@@ -76,8 +76,6 @@ struct ValidRange {
 class Router;
 class World;
 
-/// Throws Error(kRun) on every rank if the screening has found that training has diverged. Collective.
-void check_divergence(const World& world);
 /// Returns whether `flag` is true on any rank. With screening, only the server and the rank of `worker` count.
 /// Collective.
 bool any_about(const World& world, int64_t worker, bool flag);
@@ -90,8 +88,8 @@ bool any_about(const World& world, int64_t worker, bool flag);
 /// means Membership::owners(), in that order. A collective throws ProcessFailure if a rank dies during the call (or
 /// earlier, if Transport::is_asynchronous()), and records its messages in trace() unless stated otherwise.
 ///
-/// After enable_screening(), each collective begins with a stage in which the server clips or drops what the workers
-/// send, as Screening decides. The messages that trace() records stay the same.
+/// After enable_screening(), each collective begins with a stage in which the server drops what is invalid in the
+/// workers' messages, such as a NaN. The messages that trace() records stay the same.
 class World {
  public:
   /// Creates a single-process world with the default simulated network.
@@ -111,9 +109,9 @@ class World {
   void scatter(const Batch& batches, const std::vector<ScatterTarget>& targets, const Compression& compression = {});
   /// Gathers every worker's feedback on the server.
   ///   feedback [local workers, b, ...];  out [at least workers, b, ...], overwritten on the server
-  /// Returns on the server which rows were accepted; screening replaces the others with zeros. `screened` is false for
-  /// values that the caller screens. Throws Error(kUsage) if the shapes differ.
-  std::vector<bool> gather(const Tensor& feedback, const Tensor& out, bool screened = true);
+  /// Returns on the server which rows were accepted; screening replaces the others with zeros.
+  /// Throws Error(kUsage) if the shapes differ.
+  std::vector<bool> gather(const Tensor& feedback, const Tensor& out);
   /// Sums on the server, for each of the k = `batches` batches scattered with `shift`, the feedback of the workers that
   /// received it, in worker order and times `scale`. A batch that no worker received gets 0. A Byzantine-robust rule
   /// replaces each term of a batch's sum with the rule's result.
@@ -128,12 +126,12 @@ class World {
   Tensor recv(int64_t worker, const Tensor& feedback);
   /// Gathers on the server a statistic of `count` host values from each of `workers`, which must be alive. Calls
   /// `statistic` for the local ones, except in a dry run.
-  /// Returns [workers, count] on the server, and nothing elsewhere or in a dry run. Screening clips or zeroes rows.
+  /// Returns [workers, count] on the server, and nothing elsewhere or in a dry run. Screening zeroes rows.
   std::vector<float> gather_statistics(const std::vector<int64_t>& workers, int64_t count,
                                        const std::function<std::vector<float>(int64_t worker)>& statistic);
   /// Gathers host values from all workers on every rank. Not recorded. Screening enforces the `valid` range.
   ///   values [local workers, per_worker] -> [workers, per_worker]
-  /// Throws like check_divergence(), and InvalidState if the server passes on a value that is out of range.
+  /// Throws InvalidState if the server passes on a value that is out of range.
   template <class T>
   std::vector<T> all_gather(std::vector<T> values, int64_t per_worker = 1, const ValidRange<T>& valid = {}) const {
     const bool screened = screening_ && !valid.subject.empty();
@@ -144,15 +142,12 @@ class World {
     if (!screened) return all;
 
     const auto is_valid = [&](T value) { return value >= valid.min && value <= valid.max; };
-    std::vector<int64_t> invalid;
     for (size_t r = 0; is_server() && r < membership_.owners().size(); ++r) {
       const std::span<T> own(all.data() + r * count, count);
       if (std::ranges::all_of(own, is_valid)) continue;
       std::ranges::fill(own, valid.fallback);
-      invalid.push_back(membership_.owners()[r]);
+      screening_->record_drop(membership_.owners()[r], valid.subject);
     }
-    if (is_server()) screening_->reject(valid.subject, invalid);
-    check_divergence(*this);
     processes_->broadcast(all.data(), all.size() * sizeof(T));
     for (const T value : all)
       if (!is_valid(value) && std::memcmp(&value, &valid.fallback, sizeof(T)) != 0)
@@ -169,7 +164,7 @@ class World {
   /// Copies the weights and running statistics of the server's model to the replica of `worker`. `precision` is as in
   /// mix(), and the server's model is rounded to it.
   void send(int64_t worker, BatchedModel& server, BatchedModel& models, MessageKind kind, Precision precision);
-  /// Copies the replica of `worker` back to the server's model. Screening clips their difference, or drops it.
+  /// Copies the replica of `worker` back to the server's model, unless screening drops it.
   void recv(int64_t worker, BatchedModel& models, BatchedModel& server, MessageKind kind, Precision precision);
   /// Replaces every worker's gradients with the mean over all workers, as DistributedDataParallel does.
   /// set_transport() selects the order of the sum. Recorded as a ring all-reduce.
@@ -181,7 +176,7 @@ class World {
   void mix(BatchedModel& models, const Mixing& matrix, MessageKind kind, Route route, OptimizerState optimizer_state,
            Precision precision = Precision::kFp32);
   /// Performs a round of FedAvg with a `matrix` from Mixing::average(), and stores the result in the model `server`,
-  /// too. Screening clips each model's difference from `server`, which must hold the previous average.
+  /// too. If screening drops all models, the result is `server`, which must hold the previous average.
   /// Throws Error(kUsage) like mix().
   void average(BatchedModel& models, const Mixing& matrix, BatchedModel& server, MessageKind kind,
                const AverageOptions& options = {});
@@ -189,10 +184,9 @@ class World {
   // Screening.
 
   /// Screens what workers send from now on. Call it on every rank, before the algorithm is constructed.
-  void enable_screening(Screening::Options options) {
-    screening_ = std::make_unique<Screening>(std::move(options), membership_, rng_);
-  }
-  /// Returns the screening, or null if the workers are trusted.
+  ///   sites [N], the name of each worker's site
+  void enable_screening(std::vector<std::string> sites) { screening_ = std::make_unique<Screening>(std::move(sites)); }
+  /// Returns the screening, or null if messages are not checked.
   Screening* screening() const { return screening_.get(); }
 
   // Accessors.

@@ -72,7 +72,7 @@ void World::average(BatchedModel& models, const Mixing& matrix, BatchedModel& se
   const ModelArrays last_average = ModelArrays::of(server, /*with_optimizer_state=*/false);
 
   Router::Models sent = router_->of_owners(arrays, options.precision);
-  const std::vector<bool> accepted = router_->screen(sent, senders, models, Screening::Bound::kUpdate, &server);
+  const std::vector<bool> accepted = router_->screen(sent, senders, models);
   ops::Mix::Rows mean;
   for (int64_t e = 0; e < terms; ++e)
     if (accepted[e]) {
@@ -111,7 +111,7 @@ void World::send(int64_t worker, BatchedModel& server, BatchedModel& models, Mes
 void World::recv(int64_t worker, BatchedModel& models, BatchedModel& server, MessageKind kind, Precision precision) {
   const int64_t sender = membership_.owner_index(worker);
   Router::Models sent = router_->of_owners(ModelArrays::of(models, /*with_optimizer_state=*/false), precision);
-  const bool accepted = router_->screen(sent, {sender}, models, Screening::Bound::kUpdate, &server).front();
+  const bool accepted = router_->screen(sent, {sender}, models).front();
   const Router::Models received = router_->combine(sent, *selection({sender}), {Membership::server_rank()});
   if (is_server() && accepted)
     copy_rows(*device_, received.arrays, ModelArrays::of(server, /*with_optimizer_state=*/false), {0});

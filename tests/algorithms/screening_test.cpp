@@ -1,4 +1,4 @@
-// Attacks of one site on the others, in every algorithm. Ranks are threads, and the attacker rewrites its messages.
+// Invalid messages of one site, in every algorithm. Ranks are threads, and the attacker rewrites its messages.
 
 #include <bit>
 #include <cmath>
@@ -22,6 +22,8 @@ using Overrides = std::vector<std::string>;
 /// Rewrites a message in place. Messages of one byte, such as those of barriers, arrive as an empty span.
 using Attack = std::function<void(std::span<float> message)>;
 
+constexpr size_t kPartStatusBytes = 512;
+
 /// Passes all messages on, after `attack` has rewritten them.
 class Relay final : public Communicator {
  public:
@@ -34,6 +36,7 @@ class Relay final : public Communicator {
     std::vector<std::vector<float>> copies;
     for (Outgoing& message : sent) {
       if (!attack) break;
+      if (message.bytes == kPartStatusBytes && !lies_about_checkpoints) continue;
       std::vector<float>& copy = copies.emplace_back(message.bytes / 4 + 1, 1e-45f);  // its first byte is 1
       if (message.bytes > 1) std::memcpy(copy.data(), message.data, message.bytes);
       attack({copy.data(), message.bytes / 4});
@@ -42,11 +45,10 @@ class Relay final : public Communicator {
     inner_->exchange(sent, in);
   }
   uint8_t sync_control(int64_t, uint8_t) override { return 0; }  // A site cannot stop the run.
-  void ban(int rank, const std::string&) override { banned.push_back(rank); }
   void abort(int exit_code) override { std::_Exit(exit_code); }
 
+  bool lies_about_checkpoints = false;
   Attack attack;  // An attacker also answers every yes-or-no question with yes.
-  std::vector<int> banned;
 
  private:
   std::shared_ptr<Communicator> inner_;
@@ -80,7 +82,6 @@ Settings run_settings(Overrides overrides, const std::string& toml = kRing) {
 
 struct Outcome {
   Summary summary;
-  std::vector<int> banned;
   float largest = 0;  // magnitude in the final generator and in the state of the server and the honest sites
 
   /// Returns the sites that are named in events of `kinds`.
@@ -100,6 +101,7 @@ struct Federation {
   std::vector<int> workers = {1, 1, 1};
   std::string toml = kRing;
   std::string resume_in = {};  // a folder of checkpoints
+  bool lies_about_checkpoints = false;
 
   Outcome run() const {
     std::vector<int> ranks;
@@ -116,6 +118,7 @@ struct Federation {
       const int rank = relay->rank();
       Trainer trainer(settings, data, relay);
       if (rank == 1) relay->attack = attack;
+      relay->lies_about_checkpoints = lies_about_checkpoints;
       trainer.set_checkpoint_folder(folder);
       trainer.resume();
       const Summary summary = trainer.fit();
@@ -127,7 +130,7 @@ struct Federation {
                               std::back_inserter(values[rank]));
       if (rank != 0) return;
       std::ranges::copy(generator.weights, std::back_inserter(values[0]));
-      outcome = {summary, relay->banned};
+      outcome = {summary};
     });
     for (const std::vector<float>& own : values)
       for (const float value : own)
@@ -136,12 +139,9 @@ struct Federation {
   }
 };
 
-/// Trains on the same sites as a Federation, in one process. Resumes from `folder` if it has a checkpoint.
-Outcome simulate(const Overrides& overrides, const std::vector<int>& workers = {1, 1, 1},
-                 const std::string& folder = "") {
+/// Trains on the same sites as a Federation, in one process.
+Outcome simulate(const Overrides& overrides, const std::vector<int>& workers = {1, 1, 1}) {
   Trainer trainer(run_settings(overrides), sites_of(workers), local_communicator());
-  trainer.set_checkpoint_folder(folder);
-  if (!folder.empty()) trainer.resume();
   return {trainer.fit()};
 }
 
@@ -155,7 +155,6 @@ class Screened : public testing::Test {
 struct Row {
   std::string name;
   Overrides overrides;
-  bool removes = true;  // false if nothing that the attacker sends reaches training, or it cannot be told from a victim
 };
 
 const Row kRows[] = {
@@ -166,7 +165,7 @@ const Row kRows[] = {
     {"md_gan_top_k", {"algorithm.compress_feedback=top-k", "algorithm.error_feedback=true"}},
     {"md_gan_median", {"algorithm.aggregation=median", "algorithm.byzantine_tolerance=1"}},
     {"md_gan_join", {"world.join=[\"2:2\", \"4:2\", \"6:2\"]", "world.crash=[\"3:2\", \"5:2\"]"}},
-    {"md_gan_roaming", {"algorithm.discriminators=2", "algorithm.swap_optimizer_state=transfer"}, false},
+    {"md_gan_roaming", {"algorithm.discriminators=2", "algorithm.swap_optimizer_state=transfer"}},
     {"md_gan_async", {"algorithm.name=md-gan-async"}},
     {"ua_gan", {"algorithm.name=ua-gan"}},
     {"f2u", {"algorithm.name=f2u"}},
@@ -183,113 +182,113 @@ const Row kRows[] = {
     {"ren_serial", {"algorithm.name=ren-serial"}},
     {"ren_parallel", {"algorithm.name=ren-parallel", "algorithm.aggregation=trimmed-mean"}},
     {"lipizzaner", {"algorithm.name=lipizzaner", "run.iterations=20", "eval.samples=50"}},
-    {"local", {"algorithm.name=local"}, false},
+    {"local", {"algorithm.name=local"}},
 };
 
 class EveryAlgorithm : public Screened, public testing::WithParamInterface<Row> {};
 INSTANTIATE_TEST_SUITE_P(Rows, EveryAlgorithm, testing::ValuesIn(kRows),
                          [](const auto& row) { return row.param.name + "_threads"; });
 
-TEST_P(EveryAlgorithm, SurvivesMalformedValuesInEveryMessage) {
-  for (const float value : {NAN, -1e18f}) {
+TEST_P(EveryAlgorithm, SurvivesNonFiniteValuesInEveryMessage) {
+  for (const float value : {NAN, -INFINITY}) {
     SCOPED_TRACE(value);
     const Outcome outcome = Federation{GetParam().overrides, plant(value)}.run();
     EXPECT_FALSE(outcome.summary.interrupted);
     EXPECT_LT(outcome.largest, 10);
-    EXPECT_TRUE(outcome.sites({"dropped", "clipped", "restarted"}).contains("a")) << outcome.events();
-    EXPECT_FALSE(outcome.sites({"dropped"}).contains("b") || outcome.sites({"dropped"}).contains("c"))
-        << outcome.events();
-    if (!GetParam().removes) continue;
-    EXPECT_EQ(outcome.sites({"removed"}), kAttacker) << outcome.events();
-    EXPECT_EQ(outcome.banned, std::vector{1});
+    EXPECT_EQ(outcome.sites({"dropped"}), kAttacker) << outcome.events();
   }
 }
 
-TEST_P(EveryAlgorithm, HonestSitesGetTheResultOfOneProcess) {
+TEST_P(EveryAlgorithm, HonestSitesGetTheResultOfOneProcessWithoutScreening) {
   const std::vector<int> workers = {2, 1, 2};
   Overrides overrides = GetParam().overrides;
-  overrides.push_back("world.clip_factor=1.1");  // so that there is something to clip
-  Outcome apart = Federation{overrides, {}, workers}.run(), together = simulate(overrides, workers);
+  const Outcome apart = Federation{overrides, {}, workers}.run(), together = simulate(overrides, workers);
   EXPECT_EQ(apart.summary.weights_hash, together.summary.weights_hash);
   EXPECT_EQ(apart.events(), together.events());
-  EXPECT_EQ(apart.sites({"removed", "restarted"}), kNobody);
+  EXPECT_EQ(apart.sites({"dropped"}), kNobody);
 
-  // Screening changes only what it reports, and the first message if sites take turns.
-  if (std::set<std::string>{"md_gan_async", "md_gan_roaming", "fegan", "cyclic"}.contains(GetParam().name)) return;
-  overrides.back() = "world.clip_factor=1000";
-  together = simulate(overrides, workers);
-  overrides.back() = "world.screening=off";
+  overrides.push_back("world.screening=off");
   const Summary unscreened = simulate(overrides, workers).summary;
-  EXPECT_EQ(together.summary.weights_hash, unscreened.weights_hash) << together.events();
+  EXPECT_EQ(together.summary.weights_hash, unscreened.weights_hash);
   EXPECT_EQ(together.summary.comm_stats.to_json(), unscreened.comm_stats.to_json());
 }
 
 using Attacks = Screened;
 
-TEST_F(Attacks, HugeFeedbackFreezesTheGeneratorOnlyWithoutScreening_threads) {
-  const Overrides once = {"algorithm.swap_epochs=0"};
-  const auto huge_once = [] {
-    return [sent = 0](std::span<float> message) mutable {
-      if (message.size() == 10 && ++sent == 7) message[3] = 1e18f;
-    };
-  };
-  const Outcome outcome = Federation{once, huge_once()}.run();
-  EXPECT_LT(outcome.largest, 10);
-  EXPECT_EQ(outcome.events(),
-            R"([{"detail":"sent outsize feedback","iteration":7,"kind":"clipped","site":"a","worker":0}])");
-  EXPECT_GT((Federation{{once[0], "world.screening=off"}, huge_once()}.run().largest), 1e20) << "Adam's second moment";
+/// Checks that the attack of `federation` stops the run with `message`, that no checkpoint holds a NaN or an infinity,
+/// and that the run then resumes to the result that it has without the attack.
+void expect_stop_and_resume(Federation federation, const std::string& message) {
+  const ScratchFolder folder;
+  federation.resume_in = folder / "run";
+  expect_refused({{"attack", [&] { federation.run(); }, message, ErrorCode::kRun}});
+  ASSERT_FALSE(list_checkpoints(folder / "run").empty());
+  for (const auto& entry : std::filesystem::directory_iterator(folder / "run")) {
+    if (entry.path().extension() != ".safetensors") continue;
+    const SafetensorsFile file = SafetensorsFile::open(entry.path());
+    for (const SafeTensor& tensor : file.tensors())
+      EXPECT_TRUE(tensor.dtype != "F32" ||
+                  std::ranges::all_of(tensor.values<float>(), [](float x) { return std::isfinite(x); }))
+          << tensor.name << " in " << entry.path();
+  }
+  federation.attack = {};
+  const Outcome resumed = federation.run();
+  EXPECT_EQ(resumed.summary.weights_hash, simulate(federation.overrides).summary.weights_hash);
+  EXPECT_EQ(resumed.sites({"lost"}), kNobody);
 }
 
-TEST_F(Attacks, OneOfTwoSitesIsRemovedButCannotFrameTheOther_threads) {
-  for (const char* algorithm : {"algorithm.name=md-gan", "algorithm.name=fl-gan", "algorithm.name=all-reduce"}) {
-    SCOPED_TRACE(algorithm);
-    for (const float value : {NAN, 1e18f}) {
-      const Outcome outcome = Federation{{algorithm}, plant(value), {1, 1}}.run();
-      EXPECT_LT(outcome.largest, 10);
-      EXPECT_EQ(outcome.sites({"removed"}), kAttacker) << outcome.events();
-    }
-    const Attack zeros = [](std::span<float> message) { std::ranges::fill(message, 0.f); };
-    EXPECT_EQ((Federation{{algorithm}, zeros, {1, 1}}.run().sites({"removed"})), kNobody);
+TEST_F(Attacks, ValuesThatOverflowLaterStopTheRunAtItsLastGoodCheckpoint_threads) {
+  // Feedback has 10 values, and a discriminator 41. The first checkpoint, of iteration 35, precedes each attack.
+  for (const auto& [algorithm, size, skipped] :
+       {std::tuple{"md-gan", 10u, 40}, {"md-gan", 41u, 10}, {"cyclic", 41u, 15}, {"fl-gan", 41u, 10}}) {
+    SCOPED_TRACE(fmt::format("{} {}", algorithm, size));
+    const Attack attack = [size = size, skipped = skipped, sent = 0](std::span<float> message) mutable {
+      if (message.size() == size && ++sent > skipped) std::ranges::fill(message, 1e30f);
+    };
+    expect_stop_and_resume({{fmt::format("algorithm.name={}", algorithm)}, attack}, "training diverged");
   }
 }
 
-TEST_F(Attacks, ManyWorkersDoNotOwnTheMedian_threads) {
-  const Attack amplify = [](std::span<float> message) {
-    for (float& value : message) value *= message.size() == 70 ? 1e5f : 1;
-  };
-  const Outcome outcome = Federation{{"algorithm.swap_epochs=0"}, amplify, {7, 1, 1}}.run();
-  EXPECT_LT(outcome.largest, 10);
-  EXPECT_EQ(outcome.sites({"clipped"}), kAttacker);
-  EXPECT_EQ(outcome.sites({"removed"}), kAttacker);
-}
-
-TEST_F(Attacks, OneSiteCannotOutweighOrEraseTheSumsOfDpMerf_threads) {
-  const auto pooled_samples = [](float factor, const std::vector<int>& workers) {
-    constexpr size_t kWidth = 1 + 2 * 50;  // a count, and a sine and a cosine for each frequency
-    const Attack scale = [=](std::span<float> message) {
-      for (float& value : message) value *= message.size() == kWidth ? factor : 1;
+TEST_F(Attacks, ZeroedSpectralNormVectorsOrWeightsDoNotReachTheNextSite_threads) {
+  const Overrides overrides = {
+      "algorithm.name=cyclic", "algorithm.local_steps=2",
+      R"(discriminator.layers=[{layer = "linear", out_features = 10, spectral_norm = true}, "relu", "linear 1"])"};
+  EXPECT_EQ(Federation{overrides}.run().events(), "[]");
+  for (const size_t size : {12, 41}) {  // the two vectors, and the weights
+    const Attack attack = [size](std::span<float> message) {
+      if (message.size() == size) std::ranges::fill(message, 0.f);
     };
-    const ScratchFolder folder;
-    const Overrides merf = {"algorithm.name=dp-merf", "algorithm.frequencies=50", "gan.conditional=no",
-                            "run.iterations=2"};
-    Federation{merf, scale, workers, kRing, folder / "run"}.run();
-    const nlohmann::json state =
-        SafetensorsFile::open(list_checkpoints(folder / "run").back()).metadata_json("description");
-    return state.at("algorithm").at("mean embedding").at("sums").at(0).get<double>();
-  };
-  for (const float factor : {1.f, 5.f}) EXPECT_NEAR(pooled_samples(factor, {60, 1, 1}), 1000 + 40, 1.1) << factor;
-  for (const float factor : {NAN, 0.f}) EXPECT_NEAR(pooled_samples(factor, {1, 1}), 20, 0.1) << factor;
+    const Outcome outcome = Federation{overrides, attack}.run();
+    EXPECT_EQ(outcome.summary.iterations, 80);
+    EXPECT_LT(outcome.largest, 10);
+    EXPECT_EQ(outcome.sites({"dropped"}), kAttacker) << outcome.events();
+  }
 }
 
-TEST_F(Attacks, NanLossesAndFalseCheckpointErrorsAreOnlyReported_threads) {
+TEST_F(Attacks, NonFiniteSumsOfDpMerfAreLeftOut_threads) {
+  const Overrides merf = {"algorithm.name=dp-merf", "algorithm.frequencies=50", "gan.conditional=no",
+                          "run.iterations=2"};
+  const Outcome outcome = Federation{merf, plant(NAN, 100)}.run();
+  EXPECT_LT(outcome.largest, 10);
+  EXPECT_NE(outcome.events().find("invalid statistics"), std::string::npos) << outcome.events();
+}
+
+TEST_F(Attacks, AFalseCheckpointErrorStopsTheRunAtItsLastGoodCheckpoint_threads) {
+  const Attack lie = [sent = 0](std::span<float> message) mutable {
+    if (message.size_bytes() == kPartStatusBytes && ++sent > 1)
+      std::strcpy(reinterpret_cast<char*>(&message[4]), "a lie");
+  };
+  expect_stop_and_resume({.attack = lie, .lies_about_checkpoints = true}, "a lie");
+}
+
+TEST_F(Attacks, NanLossesAndFalseClaimsAffectNoOtherSite_threads) {
   const Attack lie = [](std::span<float> message) {
-    if (message.size() <= 2 || message.size() == 128) std::ranges::fill(message, std::bit_cast<float>(-1));
+    if (message.size() <= 2) std::ranges::fill(message, std::bit_cast<float>(-1));
   };
   const ScratchFolder folder;
   const Outcome outcome =
       Federation{.overrides = {"run.iterations=50"}, .attack = lie, .resume_in = folder / "run"}.run();
   EXPECT_EQ(outcome.sites({"dropped"}), kAttacker);
-  for (const char* subject : {"losses", "loss counts", "learning rates", "step counts", "part of a checkpoint"})
+  for (const char* subject : {"losses", "loss counts", "learning rates", "step counts"})
     EXPECT_NE(outcome.events().find(subject), std::string::npos) << subject;
   EXPECT_EQ(outcome.summary.weights_hash, simulate({"run.iterations=50"}).summary.weights_hash);
 
@@ -299,31 +298,15 @@ TEST_F(Attacks, NanLossesAndFalseCheckpointErrorsAreOnlyReported_threads) {
   for (const Event& event : resumed.summary.events) EXPECT_EQ(event.worker, 0) << resumed.events();
 }
 
-TEST_F(Attacks, TheVictimOfAPoisonedDiscriminatorIsNotBlamed_threads) {
-  // These weights have an ordinary norm, but amplify the feedback a millionfold.
-  const Overrides overrides = {
-      R"(discriminator.layers=["linear 20", "linear 20", "linear 20", "linear 20", "linear 20", "linear heads"])",
-      "gan.loss=wasserstein", "algorithm.swap_epochs=3"};
-  const Attack poison = [](std::span<float> message) {
-    if (message.size() > 1000) std::ranges::fill(message, 0.9f);
-  };
-  const Outcome outcome = Federation{overrides, poison}.run();
-  EXPECT_LT(outcome.largest, 100);
-  EXPECT_EQ(outcome.sites({"removed", "dropped"}), kNobody) << outcome.events();
-  EXPECT_NE(outcome.events().find("sent outsize feedback, possibly because of a model from a"), std::string::npos);
-}
-
-TEST_F(Attacks, ImpossibleOptimizerStateAndEmptyModelsAreDropped_threads) {
+TEST_F(Attacks, NegativeSecondMomentsAreDropped_threads) {
   const Overrides overrides = {"algorithm.swap_optimizer_state=transfer"};
   // A discriminator travels as weights, first moments and second moments, of 41 values each.
-  for (const auto& [arena, value] : {std::pair{0, 0.f}, {2, 0.f}, {2, -1e-9f}}) {
-    const Attack attack = [arena = arena, value = value, sent = 0](std::span<float> message) mutable {
-      if (message.size() == 41 && sent++ % 3 == arena) std::ranges::fill(message, value);
-    };
-    const Outcome outcome = Federation{overrides, attack}.run();
-    EXPECT_LT(outcome.largest, 10);
-    EXPECT_EQ(outcome.sites({"dropped"}), kAttacker) << outcome.events();
-  }
+  const Attack attack = [sent = 0](std::span<float> message) mutable {
+    if (message.size() == 41 && sent++ % 3 == 2) std::ranges::fill(message, -1e-9f);
+  };
+  const Outcome outcome = Federation{overrides, attack}.run();
+  EXPECT_LT(outcome.largest, 10);
+  EXPECT_EQ(outcome.sites({"dropped"}), kAttacker) << outcome.events();
 }
 
 TEST_F(Attacks, BuffersAreScreened_threads) {
@@ -334,56 +317,7 @@ TEST_F(Attacks, BuffersAreScreened_threads) {
       Federation{{"algorithm.name=fl-gan", R"(generator.layers=["linear 12", "batch_norm", "linear 2"])"}, attack}
           .run();
   EXPECT_LT(outcome.largest, 100);
-  EXPECT_EQ(outcome.sites({"removed"}), kAttacker) << outcome.events();
-}
-
-TEST_F(Attacks, SaturatedLogitsDoNotSilenceTheOtherSites_threads) {
-  const auto logits_of = [](float logit) {
-    const Attack attack = [logit](std::span<float> message) {
-      if (message.size() == 5) std::ranges::fill(message, logit);
-    };
-    return Federation{{"algorithm.name=ua-gan"}, attack}.run().summary.weights_hash;
-  };
-  EXPECT_EQ(logits_of(100), logits_of(-1e30f));
-}
-
-TEST_F(Attacks, TheFirstSiteCannotSubstituteTheFinalGenerator_threads) {
-  const Attack substitute = [](std::span<float> message) {
-    if (message.size() == 86) message[0] = 0.5f;  // in gradients, too
-  };
-  const Outcome outcome = Federation{{"algorithm.name=all-reduce"}, substitute}.run();
-  EXPECT_NE(outcome.events().find("differs from the majority"), std::string::npos) << outcome.events();
-  EXPECT_EQ(outcome.sites({"dropped"}), kAttacker);
-}
-
-TEST_F(Attacks, AGeneratorThatOverflowsIsNotEvaluated_threads) {
-  const Attack overflow = [](std::span<float> message) {
-    if (message.size() > 1000) std::ranges::fill(message, 9000.f);
-  };
-  const std::string layers =
-      R"(["linear 20", "linear 20", "linear 20", "linear 20", "linear 20", "linear 20", "linear 20", "linear 2"])";
-  const Outcome outcome =
-      Federation{{"algorithm.name=local", "run.evaluate_every=80", "generator.layers=" + layers}, overflow}.run();
-  EXPECT_LT(outcome.largest, 100);
-  EXPECT_EQ(outcome.sites({"dropped"}), kAttacker);
-}
-
-TEST_F(Attacks, SimulatedAttackersAreRemovedAsInOneProcessAndAfterAResume_threads) {
-  for (const char* attack : {"algorithm.attack=nan", "algorithm.attack_scale=1e18"}) {
-    Overrides overrides = {"algorithm.byzantine_workers=1", attack, "algorithm.swap_epochs=0.25"};
-    const Outcome together = simulate(overrides);
-    const Outcome apart = Federation{overrides}.run();
-    EXPECT_EQ(together.sites({"removed"}).size(), 1u);
-    EXPECT_EQ(apart.summary.weights_hash, together.summary.weights_hash);
-    const ScratchFolder folder;
-    Outcome resumed;
-    for (const int iterations : {3, 10, 13, 80}) {
-      overrides.push_back(fmt::format("run.iterations={}", iterations));
-      resumed = simulate(overrides, {1, 1, 1}, folder / "run");
-    }
-    EXPECT_EQ(resumed.summary.weights_hash, together.summary.weights_hash);
-    EXPECT_EQ(resumed.sites({"removed"}), together.sites({"removed"}));
-  }
+  EXPECT_EQ(outcome.sites({"dropped"}), kAttacker) << outcome.events();
 }
 
 TEST_F(Screened, DivergenceIsStillReported) {
@@ -399,7 +333,7 @@ TEST_F(Screened, IsOffInSimulationsUnlessRequested) {
   Overrides overrides = {"algorithm.byzantine_workers=1", "algorithm.attack=nan"};
   expect_refused({{"unscreened", [&] { train(run_settings(overrides)); }, "training diverged", ErrorCode::kRun}});
   overrides.push_back("world.screening=on");
-  EXPECT_EQ(Outcome{train(run_settings(overrides))}.sites({"removed"}).size(), 1u);
+  EXPECT_EQ(Outcome{train(run_settings(overrides))}.sites({"dropped"}).size(), 1u);
 }
 
 TEST_F(Screened, RealSitesRefuseToSimulateAttacks) {
@@ -411,21 +345,7 @@ TEST_F(Screened, RealSitesRefuseToSimulateAttacks) {
                    "would make real sites attack", ErrorCode::kUsage}});
 }
 
-TEST_F(Screened, NormsThatDifferByOrdersOfMagnitudeAreClippedWithoutRemoval) {
-  World world(open_device(test_device_name(), 1), 3, 1);
-  world.enable_screening({.sites = {"a", "b", "c"}});
-  TensorBuffer feedback(world.shared_device(), 3, 1, {1, 1, 1}), sum(world.shared_device(), 1, 1, {1, 1, 1});
-  for (int i = 0; i < 100; ++i) {
-    world.next_iteration();
-    feedback.set(std::vector<float>{1e-9f, 1e-3f, 50});
-    world.reduce(feedback, 0, 1, sum, 1);
-    ASSERT_NEAR(sum.host()[0], 1e-3 + 10 * 1e-3, 1e-7);
-  }
-  EXPECT_EQ(world.screening()->verdicts(), std::string(3, Screening::kKeep));
-  EXPECT_EQ(world.screening()->take_incidents().size(), 3u) << "the 1st, 10th and 100th";
-}
-
-TEST_F(Screened, FedAvgClipsUpdatesAndAggregatesRobustly) {
+TEST_F(Screened, FedAvgAggregatesRobustly) {
   const auto average = [](bool screened, Aggregation aggregation) {
     TrainContext context(settings_of(kRing, {screened ? "world.screening=on" : "world.screening=off"}),
                          synthesize("ring", {.count = 50, .test_count = 10, .seed = 1}));
@@ -444,7 +364,7 @@ TEST_F(Screened, FedAvgClipsUpdatesAndAggregatesRobustly) {
   };
   using Rule = Aggregation::Rule;
   EXPECT_NEAR(average(false, {}), (10 + 90) / 5.0, 1e-4);
-  EXPECT_NEAR(average(true, {}), (10 + 30) / 5.0, 1e-4);
+  EXPECT_NEAR(average(true, {}), (10 + 90) / 5.0, 1e-4);
   EXPECT_NEAR(average(false, {Rule::kMedian, 1}), 3, 1e-4);
   EXPECT_NEAR(average(true, {Rule::kTrimmedMean, 1}), 3, 1e-4);
   EXPECT_NEAR(average(false, {Rule::kKrum, 1}), 2, 1e-4);

@@ -133,7 +133,7 @@ void run(FrameSource source) {
         send_honestly(make_frame(&ClientFrame::set_ready, generation));
         break;
       case 8:
-        source.ConsumeBool() ? coordinator.ban(hostile, "misbehaved") : coordinator.finish();
+        coordinator.finish();
         break;
       default:
         coordinator.on_frame(peers[hostile], next_frame(source));

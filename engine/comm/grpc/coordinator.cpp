@@ -307,7 +307,7 @@ bool Coordinator::has_place(const PeerPtr& peer, bool participates) {
   if (participates && !is_banned(name)) {
     if (ended || (started && !names_.contains(name)))
       return no(fmt::format("it tried to join as \"{}\" after the run had {}; {}", name, ended ? "ended" : "started",
-                            names_.contains(name) ? "agon serve --share can send it the generator" : kNewSiteAdvice));
+                            names_.contains(name) ? "ask the operator for the generator" : kNewSiteAdvice));
     // This may be the same site reconnecting before its old connection has timed out. With a certificate as proof it
     // replaces a silent connection; otherwise it has to retry.
     const PeerPtr other = waiting_.contains(name) ? waiting_[name] : started ? members_[rank_of(name)] : nullptr;
@@ -509,14 +509,6 @@ void Coordinator::revoke(const PeerPtr& peer) {
   if (is_stranger(peer)) return refuse(peer, "its certificate has been revoked");
   log_warning("removed \"{}\" because its certificate has been revoked", peer->name);
   remove(peer, "uses a certificate that has been revoked", ErrorCode::kUsage);
-}
-
-void Coordinator::ban(int rank, const std::string& reason) {
-  const auto lock = enter();
-  if (launched_ || !is_between(rank, 1, size() - 1)) return;
-  (*options_.address.conduct)[*std::next(names_.begin(), rank - 1)].offenses = kMaxOffenses;
-  const auto waiting = waiting_.find(*std::next(names_.begin(), rank - 1));  // it may have left and come back meanwhile
-  penalize(waiting == waiting_.end() ? members_[rank] : waiting->second, reason);
 }
 
 void Coordinator::finish() {

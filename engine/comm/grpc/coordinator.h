@@ -79,8 +79,6 @@ class Coordinator {
   void enable_fault_tolerance(Seconds timeout);
   /// Notes that all ranks have readmitted `ranks`, unless `generation` has ended.
   void confirm_rejoined(std::span<const int> ranks, int generation);
-  /// Implements Communicator::ban().
-  void ban(int rank, const std::string& reason);
   /// Tells all ranks that the results are written.
   void finish();
   /// Returns whether all ranks other than 0 have disconnected.

@@ -173,10 +173,6 @@ class RootClient final : public Client, public Relay, private grpc::CallbackGene
     coordinator_.enable_fault_tolerance(Seconds(timeout));
     check_failures(/*wait=*/false);  // only rank 0 is told of earlier failures
   }
-  void ban(int rank, const std::string& reason) override {
-    coordinator_.ban(rank, reason);
-    check_failures(/*wait=*/false);
-  }
   void wait_for_root() override {
     coordinator_.finish();
     wait_until(2 * timeout_.load(), [&] { return coordinator_.all_disconnected(); });

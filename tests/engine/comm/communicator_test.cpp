@@ -476,51 +476,6 @@ TEST_F(GrpcCommunicator, SitesStopTheRunOnlyUnanimously) {
   }));
 }
 
-TEST_F(GrpcCommunicator, BannedSiteStaysOutAndIsAudited) {
-  const uint16_t port = reserve_port();
-  const auto log = [&](int rank) { return fmt::format("{}audit-{}-{}.jsonl", testing::TempDir(), port, rank); };
-  const SharedEvent refused;  // the server ends after it has refused the site
-  expect_success(fork_all(2, [&](int rank) {
-    const Address address{.host = "127.0.0.1", .port = port, .log = AuditLog(log(rank))};
-    const auto processes = rank == 0 ? open_server(address, 1, [](const JoinRequest&) { return std::string(); })
-                                     : join_server(address, {"Aachen", ""}).processes;
-    processes->enable_fault_tolerance(kLongTimeout);
-    try {
-      processes->barrier();
-      if (rank == 0) processes->ban(1, "sent nonsense");
-      if (rank == 1) processes->barrier();
-    } catch (const ProcessFailure&) {
-      const bool ok = refused.wait();
-      processes->wait_for_root();
-      return ok;
-    } catch (const Evicted& error) {
-      if (error.code() != ErrorCode::kUsage) return false;
-    }
-    try {
-      join_server(address, {"Aachen", ""});
-    } catch (const Error& error) {
-      set_communicator(local_communicator());
-      refused.set();
-      return error.code() == ErrorCode::kUsage;
-    }
-    return false;
-  }));
-  for (const int rank : {0, 1}) {
-    std::map<std::string, nlohmann::json> events;
-    std::istringstream lines(command_line::contents(log(rank)));
-    std::filesystem::remove(log(rank));
-    for (std::string line; std::getline(lines, line);) {
-      const nlohmann::json event = nlohmann::json::parse(line);
-      events[event["event"]] = event;
-    }
-    ASSERT_EQ(events.size(), 4u) << lines.str();
-    EXPECT_EQ(events["connected"]["peer"], rank == 0 ? "Aachen" : "");
-    EXPECT_NE(events["removed"]["reason"].dump().find("sent nonsense"), std::string::npos);
-    EXPECT_NE(events["refused"]["reason"].dump().find("it is banned"), std::string::npos);
-    EXPECT_GT(events["disconnected"]["bytes"][rank == 0 ? "received" : "sent"]["data"], 0);
-  }
-}
-
 /// Kills or suspends one rank during an exchange. The others must detect it, reconfigure and continue.
 void fail_one_rank(int signal) {
   const uint16_t port = reserve_port();
