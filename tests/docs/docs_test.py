@@ -26,7 +26,7 @@ ITERATIONS = 4
 def run_shortened(arguments):
     """Replaces this process by agon, with training cut to a few iterations."""
     command = arguments[arguments.index("--") + 1] if "--" in arguments else next(iter(arguments), "")
-    if command in ("train", "serve") and not {"--help", "--share"} & set(arguments):
+    if command in ("train", "serve") and "--help" not in arguments:
         # Training a feature extractor on all of `strokes` would take minutes.
         arguments = ["my-images" if argument == "strokes" else argument for argument in arguments]
         for flag in {"--iterations", "--minutes"} & set(arguments):

@@ -35,8 +35,8 @@ for k in 1 2 3; do
   rm -f data/site-$k/ring-test.safetensors
 done
 chmod -R a+rwX data  # so that only the deployment keeps a site from writing there
-settings='--set algorithm.name=md-gan --set algorithm.batch_size=8 --set run.threads=1 --set run.evaluate_every=0 --set privacy.noise_multiplier=2 --set privacy.max_grad_norm=1 --set privacy.delta=1e-5 --set run.checkpoint_every=20'
-policy='--max-epsilon 1000 --max-run-epsilon 1000 --threads 1'
+settings='--set algorithm.name=md-gan --set algorithm.batch_size=8 --set run.threads=1 --set run.evaluate_every=0 --set run.checkpoint_every=20'
+policy='--trust-server --threads 1'
 
 compose() {
   printf '[storage]\ndriver = "overlay"\ngraphroot = "%s/images"\nrunroot = "/run/images"\n' "$PWD" >storage.conf
@@ -70,7 +70,7 @@ compose() {
   timeout 60 podman stop trial_site-2_1  # It would be killed only after five minutes.
   docker-compose up --detach
   [ "$(podman wait trial_{server,site-1,site-2,site-3}_1 | sort -u)" = 0 ]
-  ls state/server/run/generator.safetensors state/site-{1,2,3}/{site/*/generator.safetensors,ledger/*.json}
+  ls state/server/run/generator.safetensors state/site-{1,2,3}/site/*/generator.safetensors
 }
 
 units() {
@@ -120,7 +120,7 @@ units() {
   inside systemctl start $server  # The site has been waiting.
   wait_until have_ended
   grep -q "\"iteration\":$iterations," $run/audit.jsonl
-  ls os/var/lib/agon/{b/*/generator.safetensors,ledger/*.json}
+  ls os/var/lib/agon/b/*/generator.safetensors
   inside systemctl start $server $site  # as after a reboot
   have_ended
 

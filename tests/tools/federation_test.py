@@ -4,7 +4,6 @@
     federation_test.py BUILD [TEST...]     a folder with bin/agon; exit code 77: the build has no gRPC plugin
 """
 import json
-import shutil
 import struct
 import unittest
 from pathlib import Path
@@ -52,11 +51,11 @@ def contents(folder):
 
 
 class FederationTest(sites.SitesTest):
-    def train(self, flags, names, out="run", settings="small.toml", policy=TRUST):
+    def train(self, flags, names, out="run", settings="small.toml"):
         """Runs a server and its sites to the end, and returns all processes by name."""
         processes = {"server": self.serve(flags, len(names), out, settings)}
         processes["server"].wait_for("waiting for")
-        processes.update({name: self.join(policy + " --json", name) for name in names})
+        processes.update({name: self.join(TRUST + " --json", name) for name in names})
         for process in processes.values():
             process.wait()
         return processes
@@ -103,10 +102,9 @@ class FederationTest(sites.SitesTest):
         self.train("", "a")
         before = contents(folder_of("a", "run"))
         self.address = self.address.replace("127.0.0.1", "localhost")
-        for flags in "--share", "--sites 1 --resume --iterations 50":
-            server = self.agon(f"serve --out run --listen {self.address} {flags}")
-            self.assertIn("only if you know that its server has moved", self.join(TRUST).wait(2))
-            server.kill()
+        server = self.serve("--resume --iterations 50", settings="")
+        self.assertIn("only if you know that its server has moved", self.join(TRUST).wait(2))
+        server.kill()
         self.assertEqual(contents(folder_of("a", "run")), before)
         (folder_of("a", "run") / "origin.json").unlink()
         self.assertIn("resuming from", self.train("--resume --iterations 50", "a", settings="")["server"].text())
@@ -124,45 +122,12 @@ class FederationTest(sites.SitesTest):
         resumed = self.train("--continue-from run --resume --iterations 3", "xyz", "next", "")
         self.assertIn("resuming from", resumed["server"].text())
 
-    def test_epsilon_adds_up(self):
-        policy = "--max-epsilon 20 --threads 1"
-        first = self.train(f"--iterations 2 {FAST} privacy.epsilon=3 {sites.HOPELESS}", "a", settings="", policy=policy)
-        self.synthesize("a", 500, 1)
-        second = self.train("--continue-from run --set privacy.epsilon=2", "ab", "next", "", policy)
-        spent = [run["server"].result()["privacy"] for run in (first, second)]
-        self.assertAlmostEqual(spent[1]["epsilon"], 2, delta=0.05)
-        for folder in "next", folder_of("a", "next"), folder_of("b", "next"):
-            for key in "epsilon", "epsilon_replace", "delta":
-                self.assertAlmostEqual(provenance(folder)["privacy"][key], spent[0][key] + spent[1][key])
-        self.assertGreater(second["a"].result()["privacy"]["epsilon"], 3.5)
-        self.assertAlmostEqual(second["b"].result()["privacy"]["epsilon"], 2, delta=0.05)
-
-    def test_a_private_run_does_not_launder_an_open_one(self):
+    def test_a_continued_run_keeps_its_link_and_its_weights(self):
         self.train("", "a")
-        after = self.train(f"--continue-from run {sites.PRIVATE}", "a", "next", "", "--max-epsilon 50 --threads 1")
-        self.assertIn("will record no privacy guarantee", after["server"].text())
-        self.assertIsNone(provenance("next")["privacy"])
-        self.assertIn("start anew: a has no private checkpoint", after["a"].text())
-        forged = 'run.earlier_privacy=[{epsilon=0,epsilon_replace=0,delta=0,unit="image"}]'
-        self.assertIn("set only by", self.serve(f"--resume --set '{forged}'", out="next", settings="").wait(2))
+        self.train("--continue-from run", "a", "next", "")
+        self.assertIn("set only by", self.serve("--resume --set run.continues=ab", out="next", settings="").wait(2))
         self.assertIn("remove generator.frozen_weights", self.serve(
             "--continue-from run --set generator.frozen_weights=run/generator.safetensors", out="third", settings="").wait(2))
-
-    def test_training_that_was_not_counted_is_not_continued(self):
-        self.train("", "a")
-        shutil.copytree("run", "backup")
-        counted = discriminator("a", "run")
-        waiting = self.agon(f"serve --continue-from run --sites 1 --out stale --listen {self.address}")
-        waiting.wait_for("waiting for")
-        summary = json.loads(Path("run/summary.json").read_text())
-        Path("run/summary.json").write_text(json.dumps({**summary, "iterations": summary["iterations"] + 1}))
-        self.assertIn("has changed since iteration", self.join(TRUST).wait(2))
-        waiting.wait(2)
-
-        self.train(f"--resume --iterations {summary['iterations'] + 1}", "a", settings="")
-        self.assertNotEqual(discriminator("a", "run"), counted)
-        self.train(f"--continue-from backup {FROZEN}", "a", "next", "")
-        self.assertEqual(discriminator("a", "next"), counted)
 
     def test_sites_learn_why_the_server_cannot_start(self):
         header = json.dumps({"weight": {"dtype": "F32", "shape": [1, 1], "data_offsets": [0, 4]}}).encode()
@@ -172,20 +137,13 @@ class FederationTest(sites.SitesTest):
             self.assertIn("the server cannot start the run: no layer of", site.wait(3))
         server.wait(3)
 
-    def test_a_late_site_fetches_the_generator(self):
+    def test_the_server_names_the_sites_that_missed_the_generator(self):
         server = self.serve("--late 2", sites=3)
         server.wait_for("waiting for")
         for name in "bc":
             self.join(TRUST + " --check", name, "b.safetensors").wait()
         self.join(TRUST).wait()
         self.assertIn("b and c missed the generator", server.wait())
-        late = self.join(TRUST + " --json", "b")
-        late.wait_for("agon serve --share")
-        self.agon(f"serve --share --out run --listen {self.address} --allow a,b,d")
-        self.assertEqual(Path(late.result()["generator"]).read_bytes(), Path("run/generator.safetensors").read_bytes())
-        for name in "cd":  # one is no longer allowed, and one was not in the run
-            self.assertIn("does not share its generator", self.join(TRUST, name, "b.safetensors").wait(2))
-        self.assertEqual([event["peer"] for event in sites.events("run/audit.jsonl", "shared")], ["b"])
 
     def test_consent_survives_a_resume(self):
         server = self.serve()

@@ -1,11 +1,14 @@
 // agon serve and agon join on this machine: results, admission of sites, and fault tolerance.
 #include "algorithms/checkpoint/checkpoint_files.h"
+#include "algorithms/core/algorithm.h"
+#include "algorithms/presets/resolve_settings.h"
 #include "tests/support/command_line.h"
+#include "tools/app/shared_settings.h"
 
 namespace agon::command_line {
 namespace join_test {
 
-constexpr const char* kPrivacyWarning = "the server's operator can reconstruct this site's images";
+constexpr const char* kPrivacyWarning = "the server and the other sites can learn about this site's images";
 const std::string kExpiring = fmt::format("--set world.timeout={} ", kExpiringTimeout);
 
 class Sites : public Cli {
@@ -32,13 +35,6 @@ class Sites : public Cli {
     Cli::TearDown();
   }
 
-  /// Returns the events of a summary, except that messages were clipped, which can happen to honest sites.
-  static json membership_events(const json& summary) {
-    json events = json::array();
-    for (const json& event : summary["events"])
-      if (event["kind"] != "clipped") events.push_back(event);
-    return events;
-  }
   static std::string tls_flags(const std::string& who, const std::string& folder = "keys") {
     return fmt::format(" --cert {0}/{1}.crt --key {0}/{1}.key --ca {0}/ca.crt ", folder, who);
   }
@@ -52,8 +48,8 @@ class Sites : public Cli {
                  fmt::format("serve {} --sites 2 --listen 127.0.0.1:{} --out run --json {}", kSmall, port_, more));
   }
   std::string join(const std::string& data, const std::string& more) const {
-    return fmt::format("join 127.0.0.1:{} --data {} --out {}-parts {} {}", port_, data, fs::path(data).stem().string(),
-                       more.find("--max-epsilon") == std::string::npos ? "--trust-server" : "", more);
+    return fmt::format("join 127.0.0.1:{} --data {} --out {}-parts --trust-server {}", port_, data,
+                       fs::path(data).stem().string(), more);
   }
   /// Waits for a child to exit. Fails if it logs nothing for two minutes; a dry run under the sanitizers can take one.
   Outcome wait_exit(pid_t child, const std::string& name) {
@@ -110,7 +106,7 @@ TEST_F(Sites, MatchSingleProcess) {
   EXPECT_EQ(json::parse(joined.last_line())["iterations"], 60);
   const json summary = json::parse(served.last_line());
   EXPECT_EQ(summary["workers"], 3);
-  EXPECT_TRUE(membership_events(summary).empty());
+  EXPECT_TRUE(summary["events"].empty());
 
   const Outcome single = run("agon train " + kSmall + flags + "--set data.sites=sites --out alone --json");
   ASSERT_EQ(single.code, 0) << single.err;
@@ -169,7 +165,7 @@ TEST_F(Sites, MayFailWithoutEndingTheRun) {
   const Outcome served = wait_exit(server, "server");
   ASSERT_EQ(served.code, 0) << served.err;
   EXPECT_EQ(wait_exit(one, "one").code, 0);
-  const json events = membership_events(json::parse(served.last_line()));
+  const json events = json::parse(served.last_line())["events"];
   ASSERT_EQ(events.size(), 1u);
   EXPECT_EQ(events[0]["worker"], 2);
   EXPECT_EQ(events[0]["kind"], "lost");
@@ -197,7 +193,7 @@ TEST_F(Sites, RejoinAfterFailure) {
   EXPECT_EQ(wait_exit(two, "two").code, 0);
   std::vector<std::string> events;
   const json summary = json::parse(served.last_line());
-  for (const json& event : membership_events(summary))
+  for (const json& event : summary["events"])
     events.push_back(fmt::format("{} {}", event["worker"].get<int>(), event["kind"].get<std::string>()));
   EXPECT_EQ(events, (std::vector<std::string>{"2 lost", "2 joined", "0 lost", "1 lost", "0 joined", "1 joined"}));
 }
@@ -268,7 +264,7 @@ TEST_F(Sites, MayJoinLate) {
   const Outcome served = wait_exit(server, "server");
   ASSERT_EQ(served.code, 0) << served.err;
   EXPECT_EQ(wait_exit(one, "one").code + wait_exit(two, "two").code, 0);
-  EXPECT_EQ(membership_events(json::parse(served.last_line())).size(), 2u) << "two joins and no failure";
+  EXPECT_EQ(json::parse(served.last_line())["events"].size(), 2u) << "two joins and no failure";
 }
 
 TEST_F(Sites, DisplaceACheckWithAMisspelledClass) {
@@ -554,28 +550,6 @@ TEST_F(Sites, MayStopTogetherWithTheServer) {
   }
 }
 
-TEST_F(Sites, LeaveIfDpSgdIsDisabled) {
-  const pid_t server = serve(
-      "--set run.iterations=100000000 --set privacy.noise_multiplier=1 --set privacy.max_grad_norm=1 --set "
-      "privacy.delta=1e-5 --set run.log_every=100");
-  const pid_t one = spawn("one", join("sites/site-1", "")), two = spawn("two", join("sites/site-2.safetensors", ""));
-  for (const char* site : {"one", "two"}) ASSERT_TRUE(logs(site, "taking part in md-gan"));
-  ASSERT_TRUE(logs("server", "100/")) << "by now, the sites have the resolved settings";
-  kill(server, SIGKILL);
-  wait_exit(server, "server");
-  std::string config = contents(folder_ / "run/config.toml");
-  const std::string noise = "\nnoise_multiplier = ";
-  ASSERT_EQ(config.at(config.find(noise) + noise.size()), '1');
-  config[config.find(noise) + noise.size()] = '0';
-  std::ofstream(folder_ / "run/config.toml") << config;
-  spawn("other", fmt::format("serve --resume --sites 2 --listen 127.0.0.1:{} --out run", port_));
-  for (const auto& [child, name] : {std::pair{one, "one"}, {two, "two"}}) {
-    const Outcome outcome = wait_exit(child, name);
-    EXPECT_EQ(outcome.code, 2) << name;
-    EXPECT_NE(outcome.err.find("has changed privacy.noise_multiplier from 1"), std::string::npos) << outcome.err;
-  }
-}
-
 TEST_F(Sites, WritePrivateCheckpointFiles) {
   const pid_t server = serve("--set run.iterations=20 --set run.checkpoint_every=10");
   const pid_t one = spawn("one", join("sites/site-1", "")), two = spawn("two", join("sites/site-2.safetensors", ""));
@@ -588,6 +562,35 @@ TEST_F(Sites, WritePrivateCheckpointFiles) {
         << part.path();
   }
   EXPECT_GE(parts, 2) << "a folder for the run, with checkpoints";
+}
+
+TEST(SharedSettings, EveryKeyIsSharedOrLocal) {
+  // Any other free text or list could hold a path, and needs a look before it is shared.
+  const std::set<std::string> open_ended = {"algorithm.name",       "algorithm.request", "discriminator.backbone",
+                                            "discriminator.layers", "discriminator.net", "gan.terms",
+                                            "generator.layers",     "generator.net",     "run.continues",
+                                            "world.crash",          "world.join",        "world.ranks"};
+  for (const auto& [name, kind] : algorithm_kinds()) {
+    const Settings settings = resolve_settings("", "the test", {"algorithm.name=" + name});
+    for (const Settings::Option& option : settings.options()) {
+      const app::KeyScope scope = app::key_scope(option.key);
+      const json& value = settings.raw(option.key);
+      EXPECT_NE(scope, app::KeyScope::kUnlisted) << option.key;
+      if (scope != app::KeyScope::kShared || !option.choices.empty()) continue;
+      EXPECT_TRUE(value.is_number() || value.is_boolean() || open_ended.contains(option.key)) << option.key;
+    }
+  }
+}
+
+TEST(SharedSettings, ANewKeyIsNeitherSentNorAccepted) {
+  Settings settings = resolve_settings("", "the test", {});
+  settings.declare({{"algorithm.table", "\"\"", "A file."}});
+  app::check_can_share(settings);
+  settings.set_text("algorithm.table", "scans/table.csv");
+  EXPECT_THROW(app::check_can_share(settings), Error);
+  EXPECT_EQ(app::shared_toml(settings).find("table"), std::string::npos);
+  for (const char* key : {"algorithm.table", "algorithm.", "algorithm.name batch_size", "name", "other.name"})
+    EXPECT_EQ(app::key_scope(key), app::KeyScope::kUnlisted) << key;
 }
 
 }  // namespace join_test

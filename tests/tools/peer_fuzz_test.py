@@ -14,6 +14,7 @@ import contextlib
 import copy
 import itertools
 import json
+import math
 import os
 import random
 import re
@@ -39,23 +40,21 @@ gan.latent_dim = 4
 generator.layers = ["linear 8", "relu", "linear 2"]
 discriminator.layers = ["linear 40", "leaky_relu 0.2", "linear heads"]
 """
-PRIVATE = ["privacy.noise_multiplier=1", "privacy.max_grad_norm=1", "privacy.delta=1e-5"]
 SWAPS = ["algorithm.swap_epochs=0.2", "algorithm.swap_optimizer_state=transfer"]
 SCENARIOS = {
-    "swaps": PRIVATE + SWAPS + ["algorithm.compress_feedback=top-k"],
-    "roaming": PRIVATE + SWAPS + ["algorithm.discriminators=1", "run.seed=2"],  # the model is at worker 1 at a checkpoint
-    "unscreened": PRIVATE + SWAPS + ["world.screening=off"],
-    "async": PRIVATE + SWAPS + ["algorithm.name=md-gan-async"],
-    "fedavg": PRIVATE + ["algorithm.name=fl-gan", "algorithm.round_iterations=4"],
-    "dp-gan": PRIVATE + ["algorithm.name=dp-gan", "algorithm.warm_start=2", "algorithm.frequencies=8",
-                         "privacy.embedding_noise_multiplier=1"],
+    "swaps": SWAPS + ["algorithm.compress_feedback=top-k"],
+    "roaming": SWAPS + ["algorithm.discriminators=1", "run.seed=2"],  # the model is at worker 1 at a checkpoint
+    "unscreened": SWAPS + ["world.screening=off"],
+    "async": SWAPS + ["algorithm.name=md-gan-async"],
+    "fedavg": ["algorithm.name=fl-gan", "algorithm.round_iterations=4"],
+    "all-reduce": ["algorithm.name=all-reduce"],
     "cyclic": ["algorithm.name=cyclic", "algorithm.local_steps=2", "algorithm.model_bits=16"],
     "fegan": ["algorithm.name=fegan", "algorithm.round_iterations=4"],
 }
 WORKERS = {"a": [0, 1], "b": [2]}
 CHECKPOINT_STATUS_BYTES = 512  # one more message, the end of a barrier, completes the checkpoint
 # A sanitizer has fired, or something got past the boundary and was stopped only by a later barrier.
-FAULT = re.compile("Sanitizer|runtime error:|replica index out of range|not releasable|internal error|threw \"|"
+FAULT = re.compile("Sanitizer|runtime error:|replica index out of range|internal error|threw \"|"
                    "json\\.exception|_M_range_check|terminate called")
 INTEGERS = [-1, 0, 1, 2, 3, 4, 255, 10**6, 2**31 - 1, 2**31, 2**53, 2**63 - 1, -2**63]
 
@@ -144,12 +143,10 @@ class Federation:
                     f"127.0.0.1:{self.port}", "--out", "run", "--json", "--rejoin-delay", 0, *sets, *words)
 
     def join(self, name, port=None, folder=None, stack=None):
-        private = ["--max-epsilon", 1000, "--max-run-epsilon", 1000, "--ledger", f"{name}/ledger"]
-        policy = private if PRIVATE[0] in self.settings else ["--trust-server"]
         for origin in (folder or self.folder).glob(f"{name}/*/origin.json"):  # Each relay has a port of its own.
             origin.unlink()
         return Agon(stack or self.stack, folder or self.folder, name, "join", f"127.0.0.1:{port or self.port}", "--data",
-                    DATA / name, "--name", name, "--out", name, "--device", "cpu", "--threads", 1, *policy)
+                    DATA / name, "--name", name, "--out", name, "--device", "cpu", "--threads", 1, "--trust-server")
 
     def checkpoint_state(self, iteration):
         file = (self.folder / f"run/checkpoints/iteration-{iteration:09}.safetensors").read_bytes()
@@ -466,25 +463,6 @@ class HostileServer(unittest.TestCase):
                             codes[self.replay(recording, mutated_transcript(recording, random.Random(seed)))[0]] += 1
         print("cases by exit code:", dict(codes))
 
-    def test_names_a_pretrained_model(self):
-        """A site that planned such a run would download the model, or read one of its own folders."""
-        def down(frames):
-            for frame in frames:
-                if frame.WhichOneof("kind") == "accept":
-                    offer = json.loads(frame.accept)
-                    offer["settings"] = ('discriminator.layers = [{layer = "residual", body = '
-                                         '[{layer = "pretrained", model = "/"}]}, "linear 1"]')
-                    frame.accept = json.dumps(offer).encode()
-                yield frame
-
-        with contextlib.ExitStack() as stack:
-            federation = Federation(stack, "roaming")
-            server = federation.serve()
-            wait_until(lambda: "waiting for" in server.log())
-            site = federation.join("a", relay(stack, federation.port, down=down))
-            self.assertEqual(site.exit_code(), 2, site.log())
-            self.assertIn("loads only those whose hashes it knows", site.log())
-
     def test_sends_another_model_than_the_pinned_one(self):
         def play(requests, context):
             offer = {"run": "ab", "others": [], "missing_sites": 0,
@@ -524,6 +502,14 @@ class HostileServer(unittest.TestCase):
                 self.expect_no_more_than(sent, resume, resume.items[:index])
 
 
+def is_finite(path):
+    """Returns whether all floats in a safetensors file are finite."""
+    stored = path.read_bytes()
+    end = 8 + struct.unpack_from("<Q", stored)[0]
+    spans = [entry["data_offsets"] for entry in json.loads(stored[8:end]).values() if entry.get("dtype") == "F32"]
+    return all(math.isfinite(value) for begin, stop in spans for value, in struct.iter_unpack("<f", stored[end + begin:end + stop]))
+
+
 class HostileSite(unittest.TestCase):
     def test_fuzz(self):
         for scenario in sorted(set(SCENARIOS) - {"roaming", "unscreened"}):  # These trust the sites to stay, or to be honest.
@@ -555,12 +541,19 @@ class HostileSite(unittest.TestCase):
         server = federation.serve("--set", "world.stall_timeout=20", sites=3)
         honest = [federation.join(name) for name in "ac"]
         federation.join("b", relay(federation.stack, federation.port, up))
+        code = server.exit_code()
         for process in server, *honest:
-            self.assertEqual(process.exit_code(), 0, process.log())
             self.assertNotRegex(process.log(), FAULT)
+        self.assertNotRegex(server.log(), '(removed|banned) "[ac]"')
+        for checkpoint in federation.folder.rglob("iteration-*.safetensors"):
+            self.assertTrue(is_finite(checkpoint), checkpoint)
+        if code == 4:  # Finite values can make training diverge, and a site can refuse to write its part.
+            self.assertRegex(server.log(), "training diverged|b cannot write its part")
+            return
+        self.assertEqual([process.exit_code() for process in (server, *honest)], [0, 0, 0], server.log())
         result = json.loads(re.findall(r"^\{.*", server.log(), re.MULTILINE)[-1])  # A warning about the site may follow.
         self.assertEqual(result["iterations"], 60)
-        self.assertEqual([event for event in result["events"] if event["kind"] in ("lost", "removed") and event["worker"] != 2], [])
+        self.assertEqual([event for event in result["events"] if event["kind"] == "lost" and event["worker"] != 2], [])
 
 
 if __name__ == "__main__":

@@ -1,5 +1,8 @@
 // Algorithm plugins, tested with the template in tools/examples/algorithm.
+#include "algorithms/core/algorithm.h"
+#include "algorithms/core/plugins.h"
 #include "tests/support/command_line.h"
+#include "tools/app/shared_settings.h"
 
 namespace agon::command_line {
 namespace plugin_test {
@@ -98,6 +101,24 @@ TEST_F(Plugin, ReportsACrashDuringCheck) {
   const Outcome outcome = finish(child);
   EXPECT_EQ(outcome.code, 4) << outcome.err;
   EXPECT_NE(outcome.out.find(": the algorithm crashed; "), std::string::npos) << outcome.out;
+}
+
+TEST_F(Plugin, SharesOnlyKeysThatCannotNameAFile) {
+  const auto scopes_are_right = [&] {
+    const AlgorithmRegistration registration{{.name = "mine",
+                                              .options = {{"algorithm.rate", "0.5", "A number."},
+                                                          {"algorithm.mode", "\"a\"", "A choice.", {"a", "b"}},
+                                                          {"algorithm.table", "\"\"", "Text."},
+                                                          {"algorithm.tables", "[]", "A list."},
+                                                          {"run.threads", "1", "A new default."}},
+                                              .make = nullptr}};
+    const auto is_shared = [](const char* key) { return app::key_scope(key) == app::KeyScope::kShared; };
+    if (is_shared("algorithm.rate")) return false;  // Without a plugin, only the list counts.
+    load_plugin(folder_ / "mine.so");
+    return is_shared("algorithm.rate") && is_shared("algorithm.mode") && !is_shared("algorithm.table") &&
+           !is_shared("algorithm.tables") && !is_shared("algorithm.other") && !is_shared("run.threads");
+  };
+  EXPECT_EXIT(std::_Exit(!scopes_are_right()), testing::ExitedWithCode(0), "");  // A registration cannot be undone.
 }
 
 }  // namespace plugin_test

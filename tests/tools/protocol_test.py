@@ -5,7 +5,6 @@
 """
 import concurrent.futures
 import contextlib
-import hashlib
 import itertools
 import json
 import os
@@ -110,16 +109,16 @@ class Run:
         self.start("server", "serve", preset, "--sites", sites, "--listen", f"127.0.0.1:{self.port}",
                    "--out", "run", "--json", *sets, *flags)
 
-    def start(self, name, *words):
+    def start(self, name, *words, prefix=()):
         environment = dict(os.environ, XDG_STATE_HOME=str(self.folder / "state"))
         with open(self.folder / name, "w") as log:
-            process = subprocess.Popen([BUILD / "bin/agon", *map(str, words)], cwd=self.folder, env=environment,
+            process = subprocess.Popen([*prefix, BUILD / "bin/agon", *map(str, words)], cwd=self.folder, env=environment,
                                        stdout=log, stderr=log)
         self.processes[name] = process
         self.test.addCleanup(process.wait)
         self.test.addCleanup(process.kill)
 
-    def join(self, name, up=None, down=None, policy=("--trust-server",)):
+    def join(self, name, up=None, down=None, flags=(), prefix=()):
         """Starts a site. With `up` or `down`, which rewrite a stream of frames, it connects through a relay."""
         def relay(requests, context):
             responses = call(self.port, up(requests) if up else requests)
@@ -143,7 +142,7 @@ class Run:
             server.start()
             self.test.addCleanup(server.stop, 0)
         self.start(name, "join", f"127.0.0.1:{port}", "--data", self.test.data, "--name", name, "--out", name + "-parts",
-                   *policy, "--device", "cpu")
+                   "--trust-server", "--device", "cpu", *flags, prefix=prefix)
         return self
 
     def log(self, name):
@@ -195,7 +194,12 @@ class HostileSite(Test):
         run.wait_for("server", 'banned "b" because it sent a message of the wrong size')
         self.assertEqual(run.exit_code("b"), 2)
         self.assertIn("was banned from the run", run.log("b"))
+        self.assertIn("it is banned", visit(run.port, run.join_request("b"), "accept"))
         run.expect_to_finish_without("b")
+        for log in "run/audit.jsonl", "b-parts/audit.jsonl":
+            events = [json.loads(line) for line in run.log(log).splitlines()]
+            self.assertLessEqual({"connected", "removed", "disconnected", "refused"}, {event["event"] for event in events})
+            self.assertTrue(all("wrong size" in event["reason"] for event in events if event["event"] == "removed"))
 
     def test_sends_another_site_the_wrong_length(self):
         def extend(frame):
@@ -216,10 +220,9 @@ class HostileSite(Test):
 
         for settings in [], ["algorithm.overlap=true"], ["algorithm.name=all-reduce"]:
             run = Run(self, 2, "run.iterations=60", "run.log_every=20", *settings).join("a").join("b", up=each(poison))
-            self.assertEqual((run.exit_code("server"), run.exit_code("a")), (0, 0), run.log("server"))
-            self.assertRegex(run.log("server"), "iteration 10: b sent non-finite .* removed from the run")
-            self.assertNotEqual(run.exit_code("b"), 0)
-            self.assertIn("sent non-finite", run.log("b"))
+            self.assertEqual([run.exit_code(name) for name in ("server", "a", "b")], [0, 0, 0], run.log("server"))
+            self.assertRegex(run.log("server"), "b sent non-finite .* 10 times; dropped")
+            self.assertNotIn("a sent", run.log("server"))
 
     def test_floods_another_site(self):
         senders = set()
@@ -234,10 +237,9 @@ class HostileSite(Test):
         run.expect_to_finish_without("b")
         self.assertEqual(senders, {0})
 
-    def rejoin_storm(self, *settings, policy=("--trust-server",), **options):
-        """The site "b" leaves whenever it is readmitted, until it is banned. Returns the run, which has ended."""
-        run = Run(self, 2, "run.log_every=10", *settings, flags=["--rejoin-delay", 0.002], **options)
-        run.join("a", policy=policy).join("b", policy=policy).wait_for("server", "10/")
+    def test_rejoins_and_leaves_again_and_again(self):
+        run = Run(self, 2, "run.log_every=10", flags=["--rejoin-delay", 0.002])
+        run.join("a").join("b").wait_for("server", "10/")
         run.processes["b"].kill()
         run.wait_for("server", "worker 1 lost")
         join, visits, deadline = run.join_request("b"), [], time.monotonic() + LIMIT
@@ -248,16 +250,6 @@ class HostileSite(Test):
         self.assertTrue(any(frame.backoff for frames in visits for frame in frames))
         self.assertNotIn('"a"', run.log("server").partition("10/")[2])  # A slow start names all sites.
         run.expect_to_finish_without("b")
-        return run
-
-    def test_rejoins_and_leaves_again_and_again(self):
-        self.rejoin_storm()
-
-    def test_rejoins_a_private_run_again_and_again(self):
-        run = self.rejoin_storm("privacy.noise_multiplier=2", "privacy.max_grad_norm=1", "privacy.delta=1e-5",
-                                "run.iterations=200000", policy=("--max-epsilon", "1000000"))
-        result = json.loads(next(line for line in run.log("server").splitlines() if line.startswith("{")))
-        self.assertLessEqual(result["privacy"]["mechanisms"][0]["steps"], result["iterations"] + 12)  # the lead at the stop
 
     def test_leaves_before_it_is_readmitted(self):
         kinds = []
@@ -272,7 +264,7 @@ class HostileSite(Test):
         self.assertEqual(kinds.count("failure"), 1)
 
     def test_claims_a_huge_dataset_and_floods_with_checks(self):
-        run = Run(self, 2, "privacy.epsilon=1", preset="auto", defaults=["run.threads=1"])
+        run = Run(self, 2, "algorithm.name=dp-merf", preset="auto", defaults=["run.threads=1"])
 
         def check(shape, classes=("x", "y"), count=1000):
             claim = {"site": "c", "shape": shape, "points": False, "classes": classes, "workers": [[count] * len(classes)]}
@@ -378,25 +370,67 @@ class HostileSite(Test):
 
 
 class HostileServer(Test):
-    def test_shares_a_bad_generator(self):
-        def answer(payload):
-            yield wire.ServerFrame(accept=payload)
+    def offer(self, run, name, settings, as_manifest=False, **options):
+        """Lets the site `name` check an offer with `settings`, or one of a run whose manifest has them."""
+        offer = {"run": "ab", "others": [], "missing_sites": 0, "settings": "" if as_manifest else settings}
+
+        def answer(_):
+            if as_manifest:
+                metadata = json.loads(run.log(name + "-parts/audit.jsonl").splitlines()[0])["metadata"]
+                offer["manifest"] = json.dumps({"sites": [json.dumps(metadata)], "settings": settings, "resumes": False,
+                                                "pretrained": [False, False]})
+            yield wire.ServerFrame(accept=json.dumps(offer).encode())
             time.sleep(0.5)
 
+        run.join(name, down=answer, flags=["--check"], **options)
+        return run.exit_code(name), run.log(name)
+
+    def test_asks_whether_a_path_exists(self):
+        """The site once opened this path to choose its networks, and went on only if the patient's folder existed."""
+        if not shutil.which("strace") or subprocess.run(["strace", "true"], capture_output=True, check=False).returncode != 0:
+            self.skipTest("needs strace")
         run = Run(self, 2)
-        offer = {"run": "ab", "sha256": hashlib.sha256(b"junk").hexdigest(), "bytes": 4, "iterations": 1, "interrupted": False}
-        for name, lie, part, code, message in [
-                ("junk", {}, b"junk", 3, "expected a valid generator"),
-                ("altered", {}, b"bunk", 3, "its hash is not the announced one"),
-                ("long", {}, b"junk!", 3, "expected 4 bytes of the generator, got 5"),
-                ("huge", {"bytes": 1 << 30}, b"", 2, "--max-disk"),
-                ("path", {"run": "../x"}, b"", 3, "not a hexadecimal number")]:
-            with self.subTest(name):
-                answers = iter([json.dumps({"generator": offer | lie}).encode(), part])
-                run.join(name, down=lambda frames: answer(next(answers)))
-                self.assertEqual(run.exit_code(name), code, run.log(name))
-                self.assertIn(message, run.log(name))
-                self.assertEqual(list(run.folder.rglob("*generator.safetensors*")), [])
+        settings = f'generator.net = "auto"\ngenerator.init_from = "scans/patient1006/../../../..{self.data}"'
+        for as_manifest in False, True:
+            outcomes = []
+            for exists in False, True:
+                for folder in "scans", "a-parts":
+                    shutil.rmtree(run.folder / folder, ignore_errors=True)
+                (run.folder / "scans" / ("patient1006" if exists else "other")).mkdir(parents=True)
+                outcomes.append(self.offer(run, "a", settings, as_manifest, prefix=["strace", "-f", "-e", "trace=%file", "-o", "calls"]))
+                self.assertIn(self.data, run.log("calls"))
+                self.assertNotIn("scans", run.log("calls"))
+            self.assertEqual(outcomes[0], outcomes[1])
+            self.assertEqual(outcomes[0][0], 2)
+            self.assertIn("sets generator.init_from, which a site does not accept", outcomes[0][1])
+
+    def test_offers_settings_that_are_not_listed(self):
+        run = Run(self, 2)
+        keys = ["discriminator.init_from", "generator.frozen_weights", "data.path", "data.sites", "data.labels", "data.masks",
+                "eval.extractor", "run.device", "run.plugins", "extends", '"generator.init_from"', "algorithm.of_a_plugin"]
+        nested = '[{layer = "residual", body = [{layer = "pretrained", model = "scans/x"}]}, "linear 1"]'
+        cases = [(f'{key} = "scans/x"', f"sets {key.strip(chr(34))}, which a site does not accept") for key in keys]
+        cases += [(settings, "loads only those whose hashes it knows") for settings in (
+            'discriminator.backbone = "scans/x"', f"generator.layers = {nested}", f"discriminator.layers = {nested}")]
+        for k, ((settings, message), as_manifest) in enumerate(itertools.product(cases, (False, True))):
+            with self.subTest(settings, as_manifest=as_manifest):
+                code, log = self.offer(run, f"site-{k}", settings, as_manifest)
+                self.assertEqual(code, 2, log)
+                self.assertIn(message, log)
+
+    def test_an_honest_one_keeps_its_paths_to_itself(self):
+        first = Run(self, 1, "run.iterations=2").join("a")
+        self.assertEqual(first.exit_code("server"), 0, first.log("server"))
+        received = []
+        run = Run(self, 1, "run.iterations=2", f"generator.init_from={first.folder}/run", flags=["--data", self.data])
+        run.join("a", down=each(lambda frame: received.append(serialize(frame)) or [frame]))
+        self.assertEqual((run.exit_code("server"), run.exit_code("a")), (0, 0), run.log("server"))
+        self.assertRegex(run.log("server"), r"generator: loaded (\d+) of \1 parameters")
+        self.assertIn(b"generator.layers", b"".join(received))
+        for path in first.folder, self.data:
+            self.assertNotIn(str(path).encode(), b"".join(received))
+        self.assertEqual(next(run.folder.glob("a-parts/*/generator.safetensors")).read_bytes(),
+                         (run.folder / "run/generator.safetensors").read_bytes())
 
     def test_violates_the_protocol(self):
         def give_rank_0(frame):

@@ -204,21 +204,5 @@ class StatusTest(unittest.TestCase):
         status = self.status("run", lambda now: now["state"] == "waiting")
         self.assertEqual((site_states(status), status["iteration"]), ({"north": "awaited", "south": "awaited"}, served["iteration"]))
 
-    def test_a_site_shows_the_epsilon_of_all_its_runs(self):
-        private = "--iterations 40 --set privacy.noise_multiplier=1.5 privacy.max_grad_norm=1 privacy.delta=1e-3"
-        join = f"join {self.address} --data a.safetensors --max-epsilon 5 --delta 1e-3 --name a --out site --json"
-        for run in "first", "second":
-            server = self.start(f"serve small.toml {private} --sites 1 --listen {self.address} --out {run}")
-            self.status(run, lambda now: now["state"] == "waiting")
-            spent = json.loads(self.agon(join).splitlines()[0])["privacy"]["epsilon"]
-            self.assertEqual(server.wait(LIMIT), 0)
-            site, served = self.status("site"), self.status(run)
-            self.assertEqual((site["state"], site["epsilon"], site["max_epsilon"]), ("finished", spent, 5))
-            self.assertEqual(served["epsilon"], json.loads(Path(run, "summary.json").read_text())["privacy"]["epsilon"])
-        self.assertGreater(site["epsilon"], 1.2 * served["epsilon"])
-        port = reserve_port()
-        self.start(f"{join} --metrics {port}")
-        self.until(lambda: metrics(port).get("agon_privacy_epsilon", 0), lambda value: abs(value - spent) < 1e-6)
-
 
 unittest.main()

@@ -3,7 +3,6 @@
 #include <algorithm>
 #include <cerrno>
 #include <cmath>
-#include <cstdlib>
 #include <filesystem>
 #include <nlohmann/json.hpp>
 
@@ -12,7 +11,6 @@
 #include "algorithms/core/algorithm.h"
 #include "algorithms/core/options.h"
 #include "algorithms/presets/continuation.h"
-#include "algorithms/train/provenance.h"
 #include "algorithms/train/run_folder.h"
 #include "datasets/sites.h"
 #include "engine/config/toml.h"
@@ -20,7 +18,6 @@
 #include "engine/io/safetensors.h"
 #include "engine/text.h"
 #include "tools/app/sources.h"
-#include "tools/app/status.h"
 
 namespace agon::app {
 namespace {
@@ -35,15 +32,13 @@ bool server_has_discriminator(const std::string& run) {
   return file.contains("discriminator.weights") || file.contains("average discriminator.weights");
 }
 
-/// Returns the part of the latest checkpoint in `folder` up to the iteration `last`, or "" if it has none.
-std::string latest_part_in(const std::string& folder, int64_t last = INT64_MAX) {
-  constexpr std::string_view kPrefix = "iteration-";
+/// Returns the part of the latest checkpoint in `folder`, or "" if it has none.
+std::string latest_part_in(const std::string& folder) {
   std::string latest;
   std::error_code missing;
   for (const auto& entry : std::filesystem::directory_iterator(folder, missing))
     if (const std::string name = entry.path().filename();
-        name.starts_with(kPrefix) && name.find(".part-") != name.npos && name.ends_with(".safetensors") &&
-        std::strtoll(name.c_str() + kPrefix.size(), nullptr, 10) <= last)
+        name.starts_with("iteration-") && name.find(".part-") != name.npos && name.ends_with(".safetensors"))
       latest = std::max(latest, entry.path().string());
   return latest;
 }
@@ -53,8 +48,7 @@ const char* obstacle_to_own_discriminators(const Settings& settings) {
   const auto is = [&](const char* key, const nlohmann::json& value) {
     return settings.has(key) && settings.raw(key) == value;
   };
-  if (is("algorithm.name", "all-reduce") || is("algorithm.shared_discriminator", true))
-    return "all workers need the same one, which the server does not have";
+  if (is("algorithm.name", "all-reduce")) return "all workers need the same one, which the server does not have";
   if (settings.has("algorithm.discriminators") && !is("algorithm.discriminators", 0))
     return "algorithm.discriminators is set";
   return nullptr;
@@ -91,15 +85,14 @@ void load_discriminator_rows(const std::string& path, BatchedModel& model) {
 
 }  // namespace
 
-void check_served_run(const std::string& folder, const char* flag) {
+void check_served_run(const std::string& folder) {
   if (RunFolder::sites_of(folder).empty() || !std::filesystem::exists(folder + "/generator.safetensors"))
-    fail(ErrorCode::kUsage, "{} expects the folder of a run of agon serve with a generator, but {} is none", flag,
-         folder);
+    fail(ErrorCode::kUsage,
+         "--continue-from expects the folder of a run of agon serve with a generator, but {} is none", folder);
   if (FileLock(folder + "/.lock", FileLock::IfTaken::kFail).error() == EWOULDBLOCK)
-    fail(ErrorCode::kUsage, "{} expects a run that has ended, but {} is in use; stop its server first", flag, folder);
+    fail(ErrorCode::kUsage, "--continue-from expects a run that has ended, but {} is in use; stop its server first",
+         folder);
 }
-
-std::string served_run_id(const std::string& folder) { return read_text(folder + "/.identity"); }
 
 void continue_run(Settings& settings, const std::string& earlier, bool quiet, const Frontend& frontend) {
   const Settings before = settings_of_run(earlier);
@@ -113,31 +106,8 @@ void continue_run(Settings& settings, const std::string& earlier, bool quiet, co
              is_here = has_discriminators && server_has_discriminator(path);
   settings.set_text("generator.init_from", path);
   settings.set_text("discriminator.init_from", is_here ? path : "");
-  settings.set_text("run.continues", served_run_id(path));
-  settings.set_integer("run.continues_at", checkpoint_status(path).iteration);
+  settings.set_text("run.continues", read_text(path + "/.identity"));
   settings.set("world.ranks=[]");
-  if (config_of(settings).privacy.epsilon > 0)  // The noise that reaches it depends on the sites' sizes.
-    for (const char* key : {"privacy.noise_multiplier", "privacy.embedding_noise_multiplier"})
-      if (settings.has(key) && before.has(key) && is_kept(key)) settings.set(std::string(key) + "=0");
-
-  // The checkpoints of an unfinished run may be ahead of its generator's record.
-  const std::string file = path + "/generator.safetensors";
-  const std::optional<Provenance> provenance =
-      Provenance::parse(SafetensorsFile::open(file).metadata("provenance"), file);
-  nlohmann::json guarantees = nlohmann::json::array();
-  if (is_private(before) && provenance && !provenance->overall.is_null() &&
-      folder_state(path) == FolderState::kFinished) {
-    guarantees.push_back(provenance->overall);
-    guarantees.back().erase("mechanisms");
-  }
-  settings.set("run.earlier_privacy=" + to_toml(guarantees));
-  const nlohmann::json guarantee = settings.get<ContinuationOptions>().guarantee();
-  if (is_private(settings) == guarantee.is_null())
-    frontend.print("agon: warning: the new generator will record no privacy guarantee, because {}\n",
-                   guarantee.is_null() ? earlier + " has none, or is unfinished" : "this run is not private");
-  else if (!guarantee.is_null())
-    frontend.print("agon: the new generator's epsilon will be that of this run plus {:.3g} from {}\n",
-                   guarantee["epsilon"].get<double>(), earlier);
   if (quiet) return;
   const char* const obstacle = obstacle_to_own_discriminators(settings);
   frontend.print("agon: continuing from the generator {}\n",
@@ -145,16 +115,6 @@ void continue_run(Settings& settings, const std::string& earlier, bool quiet, co
                  : is_here           ? "and the discriminator of " + earlier
                  : obstacle ? fmt::format("of {}; the discriminators start anew, because {}", earlier, obstacle)
                             : fmt::format("of {}, and from the discriminators that its sites have kept", earlier));
-}
-
-void check_earlier_run_unchanged(const Settings& settings) {
-  const auto link = settings.get<ContinuationOptions>();
-  if (link.run.empty()) return;
-  const std::string earlier = config_of(settings).generator.init_from;
-  check_served_run(earlier, "--continue-from");
-  if (served_run_id(earlier) != link.run || checkpoint_status(earlier).iteration != link.iteration)
-    fail(ErrorCode::kUsage, "the run to continue from has changed since iteration {}; start again with an empty --out",
-         link.iteration);
 }
 
 void check_discriminator_is_here(const Settings& settings) {
@@ -191,11 +151,9 @@ void check_run_origin(const std::string& folder, const std::string& server) {
          first, server, file);
 }
 
-std::string load_earlier_discriminators(Trainer& trainer, const std::string& out, const std::string& server,
-                                        bool is_private) try {
+std::string load_earlier_discriminators(Trainer& trainer, const std::string& out, const std::string& server) try {
   const Settings& settings = trainer.settings();
-  const auto link = settings.get<ContinuationOptions>();
-  const std::string& id = link.run;
+  const std::string& id = settings.get<ContinuationOptions>().run;
   const std::map<std::string, BatchedModel*> models = trainer.context().state().models();
   if (id.empty() || !config_of(settings).discriminator.init_from.empty() || !models.contains("discriminators") ||
       obstacle_to_own_discriminators(settings))
@@ -203,12 +161,9 @@ std::string load_earlier_discriminators(Trainer& trainer, const std::string& out
   // The server names the run, so its ID is only compared with the names of the site's own folders.
   std::string folder;
   for (const auto& entry : std::filesystem::directory_iterator(out))
-    if (const std::string name = entry.path().filename(); name.starts_with(id + "-") || (name == id && !is_private))
-      folder = std::max(folder, entry.path().string());
-  // Later ones, from a copy of the run that went on, have spent an epsilon that the new run does not count.
-  const std::string part = folder.empty() ? "" : latest_part_in(folder, link.iteration);
-  if (part.empty())
-    fail(ErrorCode::kData, "{} has no {}checkpoint of the earlier run", out, is_private ? "private " : "");
+    if (entry.path().filename().string() == id) folder = entry.path();
+  const std::string part = folder.empty() ? "" : latest_part_in(folder);
+  if (part.empty()) fail(ErrorCode::kData, "{} has no checkpoint of the earlier run", out);
   if (read_text(folder + kOriginFile) != run_origin(server, trainer))
     fail(ErrorCode::kData, "the earlier run had other classes or another server address ({}{})", folder, kOriginFile);
   load_discriminator_rows(part, *models.at("discriminators"));

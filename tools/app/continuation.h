@@ -12,19 +12,12 @@ namespace agon::app {
 inline constexpr const char* kContinueAdvice =
     "to train on with other sites or data, the server's operator starts a new run with agon serve --continue-from RUN";
 
-/// Throws Error(kUsage) unless `folder` holds a generator of serve(), and is not in use. `flag` names it in messages.
-void check_served_run(const std::string& folder, const char* flag);
+/// Throws Error(kUsage) unless `folder` holds a generator of serve(), and is not in use.
+void check_served_run(const std::string& folder);
 
-/// Returns the ID of the run in `folder`, which has passed check_served_run().
-std::string served_run_id(const std::string& folder);
-
-/// Makes `settings`, those of the run in `earlier` with overrides, start from its networks. Reopens the settings that
-/// follow from the sites. Throws Error(kUsage) if an override names other initial weights.
+/// Makes `settings`, those of the run in `earlier` with overrides, start from its networks.
+/// Throws Error(kUsage) if an override names other initial weights.
 void continue_run(Settings& settings, const std::string& earlier, bool quiet, const Frontend& frontend);
-
-/// Throws Error(kUsage) if the run that `settings` continue is in use, or has trained on since continue_run() counted
-/// its epsilon. Call it just before its weights are loaded.
-void check_earlier_run_unchanged(const Settings& settings);
 
 /// Throws Error(kUsage) if discriminator.init_from names a run whose discriminators have stayed at its sites.
 void check_discriminator_is_here(const Settings& settings);
@@ -40,9 +33,8 @@ void write_run_origin(const std::string& folder, const std::string& server, cons
 void check_run_origin(const std::string& folder, const std::string& server);
 
 /// Gives a site's workers the discriminators that they had in the run that `trainer` continues, if the site's folder
-/// `out` has them from the same `server`. With `is_private`, uses only those that were trained under a privacy budget.
+/// `out` has them from the same `server`.
 /// Returns what it has done, for the log, or "" if that is not up to the site.
-std::string load_earlier_discriminators(Trainer& trainer, const std::string& out, const std::string& server,
-                                        bool is_private);
+std::string load_earlier_discriminators(Trainer& trainer, const std::string& out, const std::string& server);
 
 }  // namespace agon::app

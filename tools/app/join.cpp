@@ -25,17 +25,20 @@
 #include "tools/app/progress.h"
 #include "tools/app/registration.h"
 #include "tools/app/sample_files.h"
-#include "tools/app/share.h"
+#include "tools/app/shared_settings.h"
 #include "tools/app/site_policy.h"
 #include "tools/app/sites.h"
 #include "tools/app/sources.h"
 #include "tools/app/status_monitor.h"
-#include "tools/app/summaries.h"
 
 namespace agon::app {
 namespace {
 
 using nlohmann::json;
+
+constexpr const char* kTrustWarning =
+    "the server and the other sites can learn about this site's images, or reconstruct them, and any of them can spoil "
+    "the model";
 
 /// Returns the stem of the certificate's file name, which agon certificates also uses as the common name. Without TLS,
 /// returns the host name, followed by the dataset's name if the server is on this machine.
@@ -48,15 +51,19 @@ std::string default_site_name(const Address& address, const std::string& data) {
 }
 
 /// Replaces the arguments that are weaker than the administrator's policy, and says so. Throws Error(kUsage) for a
-/// connection that it forbids.
+/// run or a connection that it forbids.
 void apply_admin_policy(const AdminPolicy& policy, JoinArguments& arguments, const Frontend& frontend) {
   const char* const path = AdminPolicy::kPath;
+  if (policy.max_epsilon)
+    fail(ErrorCode::kUsage,
+         "{} requires differential privacy (max_epsilon), which agon join does not have; take part with agon summarize",
+         path);
   if (!policy.servers.empty() && std::ranges::count(policy.servers, arguments.server) == 0)
     fail(ErrorCode::kUsage, "expected a server that {} lists ({}), got {}; ask this machine's administrator", path,
          format_list(policy.servers), arguments.server);
   if (policy.require_tls && arguments.credentials.certificate.empty())
     fail(ErrorCode::kUsage, "{} requires TLS; pass --cert, --key and --ca", path);
-  std::vector<std::string> changes = arguments.apply(policy);
+  std::vector<std::string> changes;
   const auto cap = [&](const char* flag, auto& value, const auto& limit) {
     if (!limit || (std::optional(value).has_value() && value <= *limit)) return;
     value = *limit;
@@ -69,11 +76,10 @@ void apply_admin_policy(const AdminPolicy& policy, JoinArguments& arguments, con
 }
 
 void check_join_arguments(const JoinArguments& arguments, const Address& address) {
-  arguments.check();
-  if (const double epsilon = arguments.max_run_epsilon.value_or(1); !(epsilon >= 0.01 && epsilon <= 1e6))
-    fail(ErrorCode::kUsage, "--max-run-epsilon is {}, expected 0.01 to 1e6", epsilon);
-  if (arguments.trust_server && arguments.max_run_epsilon)
-    fail(ErrorCode::kUsage, "--max-run-epsilon applies only with --max-epsilon; remove it");
+  if (!arguments.trust_server)
+    fail(ErrorCode::kUsage,
+         "expected --trust-server, because {}; to take part without trusting anybody, use agon summarize",
+         kTrustWarning);
   if (arguments.credentials.certificate.empty() && !arguments.credentials.insecure && !is_localhost(address.host))
     fail(ErrorCode::kUsage,
          "{} is another machine, which requires TLS; pass --cert, --key and --ca, or --insecure to send everything "
@@ -107,27 +113,13 @@ class SiteSession {
         arguments_(std::move(arguments)),
         address_(std::move(address)),
         own_(std::move(own)),
-        checksum_(own_.metadata.checksum),
-        terms_(ConsentTerms::parse(arguments_.consent)),
-        consent_(terms_.hash) {
-    if (arguments_.max_epsilon) {
-      own_.metadata = arguments_.public_metadata(own_.metadata, frontend);
-      privacy_ = PrivacyPolicy::attach(own_, arguments_.budget(own_.metadata), arguments_.max_run_epsilon,
-                                       arguments_.ledger_folder(), log());
-    } else {
-      frontend_.print(
-          "agon: warning: with --trust-server, the server's operator can reconstruct this site's images unless the run "
-          "uses differential privacy, and nothing limits its epsilon\n");
-    }
+        consent_(arguments_.consent) {
+    frontend_.print("agon: warning: {}\n", kTrustWarning);
     const SiteLimits& limits = arguments_.limits;
     log().write(only_checks ? "check" : "join",
                 {{"server", arguments_.server},
                  {"data", arguments_.data},
                  {"metadata", parse_json(own_.metadata.to_json())},
-                 {"policy", privacy_ ? json{{"max_epsilon", privacy_->budget().epsilon},
-                                            {"delta", privacy_->budget().delta},
-                                            {"unit", privacy_->unit()}}
-                                     : json{{"trust_server", true}}},
                  {"limits", {{"memory", limits.memory}, {"disk", limits.disk}, {"threads", limits.threads}}}});
     log().check();
     set_model_source([this](const std::string& hash, int64_t part) { return request_part({hash, part}); });
@@ -142,16 +134,12 @@ class SiteSession {
     const RunSetup run = make_run_setup(manifest, own_, rank_in(manifest, own_.metadata.site), arguments_.device);
     const SiteCost cost = estimate_site_cost(run, own_.metadata, /*whole_run=*/true);
     CheckResult result{.terms = {own_.metadata, offer, run.settings, cost, arguments_.limits}};
-    if (privacy_) result.terms.budget = privacy_->budget();
     if (on_terms) on_terms(result.terms);
     check_run_origin(run_folder(offer), arguments_.server);
     consent_.load(run_folder(offer));
     consent_.accept_offer(offer.run_id, offer.settings);
     if (offer.manifest) consent_.accept_manifest(manifest, run.settings);
     arguments_.limits.check(cost);
-    if (privacy_) privacy_->require_known_epsilon(offer.settings);
-    result.hopeless = warn_if_hopeless(run, cost);
-    if (privacy_) result.forecast = forecast_privacy(run.settings, cost, offer, /*iteration=*/0);
     return result;
   }
 
@@ -168,12 +156,8 @@ class SiteSession {
       try {
         json metadata = parse_json(own_.metadata.to_json());
         if (offer_) metadata["run"] = offer_->run_id;  // lets the server refuse before this site takes a slot
-        try {
-          response = join_server(address_, {own_.metadata.site, json_text(metadata)},
-                                 [this](const std::string& payload) { on_accepted(payload); });
-        } catch (const RunEnded& ended) {
-          return receive_generator(ended.offer);
-        }
+        response = join_server(address_, {own_.metadata.site, json_text(metadata)},
+                               [this](const std::string& payload) { on_accepted(payload); });
       } catch (const RootFailure&) {  // disconnected while waiting for the other sites
       } catch (const Error& error) {
         monitor_->set_connected(false);
@@ -183,8 +167,8 @@ class SiteSession {
         const bool persists = std::exchange(last_error, error.what()) == error.what() || !offer_;
         if (persists && last_printed != last_error)
           frontend_.print(
-              "agon: {}; trying again for 24 hours (press Ctrl-C to give up); if the run has ended, its operator can "
-              "send the generator with agon serve --share\n",
+              "agon: {}; trying again for 24 hours (press Ctrl-C to give up); if the run has ended, ask its operator "
+              "for the generator\n",
               printable(last_printed = last_error));
         continue;
       }
@@ -199,44 +183,15 @@ class SiteSession {
 
   /// Records why the site leaves without finishing.
   void record_error(const Error& error) {
-    json fields = {{"reason", error.what()}, {"exit_code", error.exit_code()}};
-    try {
-      if (privacy_) fields["epsilon"] = privacy_->settle();
-    } catch (const Error&) {  // the ledger keeps the reservation, which is safe
-    }
-    log().write(error.code() == ErrorCode::kRun ? "failed" : "refused", fields);
+    log().write(error.code() == ErrorCode::kRun ? "failed" : "refused",
+                {{"reason", error.what()}, {"exit_code", error.exit_code()}});
   }
 
  private:
-  /// Ends a connection on which the server has offered a generator instead of a run.
-  struct RunEnded {
-    GeneratorOffer offer;
-  };
-
   const AuditLog& log() const { return address_.log; }
 
   std::string request_part(const ModelRequest& request) const {
     return join_server(address_, {own_.metadata.site, request.to_json(), /*participates=*/false}).payload;
-  }
-
-  /// Fetches the generator of a run that has ended without this site.
-  JoinResult receive_generator(const GeneratorOffer& offer) {
-    if (offer_ && offer.run_id != offer_->run_id)
-      fail(ErrorCode::kUsage,
-           "this site agreed to run {}, but the server now offers the generator of run {}; run agon join again to "
-           "receive it",
-           offer_->run_id, offer.run_id);
-    const std::string folder = run_folder(offer);
-    check_run_origin(folder, arguments_.server);
-    const int64_t used = folder_bytes(folder) + audit_log_bytes(arguments_.out);
-    arguments_.limits.check({.disk = static_cast<double>(used + offer.bytes)});
-    say("the run has ended; fetching its generator ({})", format_bytes(static_cast<double>(offer.bytes)));
-    fetch_generator(
-        offer, [this](const ModelRequest& request) { return request_part(request); }, own_.metadata, folder);
-    Summary summary;
-    summary.iterations = offer.iterations;
-    summary.interrupted = offer.interrupted;
-    return report(summary, json::object(), folder + "/generator.safetensors", "");
   }
 
   template <class... Values>
@@ -247,50 +202,17 @@ class SiteSession {
   void open_status() {
     monitor_->set_own_site(own_.metadata);
     monitor_->set_connected(false);
-    if (privacy_)
-      privacy_->watch([monitor = monitor_, budget = privacy_->budget()](double epsilon, double epsilon_replace) {
-        monitor->set_budget(epsilon, epsilon_replace, budget.delta, budget.epsilon);
-      });
     monitor_->open(arguments_.out);
     say("to watch this site, run agon status {}", shell_quote(arguments_.out));
   }
 
-  /// Calls PrivacyPolicy::check(), and warns if a limit is reached before the end of the run.
-  PrivacyPolicy::Forecast forecast_privacy(const Settings& settings, const SiteCost& cost, const RunOffer& offer,
-                                           int64_t iteration) {
-    const PrivacyPolicy::Forecast forecast = privacy_->check(settings, cost, offer.run_id, arguments_.server, terms_,
-                                                             iteration, PrivacyEngine::has_releases(run_folder(offer)));
-    if (!forecast.warning.empty()) frontend_.print("agon: warning: {}\n", forecast.warning);
-    if (!forecast.limit.empty())
-      frontend_.print(
-          "agon: warning: the whole run would need epsilon {:.3g}, so this site will stop by iteration {} of {} ({}); "
-          "if other sites continue, it will not receive the final generator\n",
-          forecast.final, format_count(forecast.iterations), format_count(cost.iterations), forecast.limit);
-    return forecast;
-  }
-
-  /// Warns if the sites have too few samples for the run's epsilon, and returns whether they have.
-  bool warn_if_hopeless(const RunSetup& run, const SiteCost& cost) const {
-    if (cost.delta == 0) return false;
-    const double target = config_of(run.settings).privacy.epsilon;
-    const std::string reason =
-        too_few_samples(run.settings, shape_of(run.data), {target > 0 ? target : cost.epsilon, cost.delta});
-    if (!reason.empty()) frontend_.print("agon: warning: this run is not worth its privacy budget: {}\n", reason);
-    return !reason.empty();
-  }
-
   void on_accepted(const std::string& payload) {
-    if (const std::optional<GeneratorOffer> generator = GeneratorOffer::from_json(payload)) throw RunEnded{*generator};
     RunOffer offer = RunOffer::from_json(payload);
     check_run_origin(run_folder(offer), arguments_.server);
     consent_.load(run_folder(offer));
     consent_.accept_offer(offer.run_id, offer.settings);
-    if (privacy_) privacy_->require_known_epsilon(offer.settings);
     const bool is_open = needs_auto_config(offer.settings) && !offer.settings.is_set("algorithm.name");
-    say("taking part in {} with the settings {}{}",
-        !is_open                     ? config_of(offer.settings).algorithm.name
-        : is_private(offer.settings) ? "a private run"
-                                     : "a run",
+    say("taking part in {} with the settings {}{}", is_open ? "a run" : config_of(offer.settings).algorithm.name,
         settings_hash(offer.settings), offer.manifest ? "" : "; waiting for the other sites");
     monitor_->set_connected(true);
     monitor_->update(
@@ -298,11 +220,8 @@ class SiteSession {
     offer_ = std::move(offer);
   }
 
-  /// Returns the site's folder for a run. A private run must not resume from models that were trained without its
-  /// ledger.
-  std::string run_folder(const auto& offer) const {
-    return fmt::format("{}/{}{}", arguments_.out, offer.run_id, privacy_ ? "-" + checksum_text(checksum_) : "");
-  }
+  /// Returns the site's folder for a run.
+  std::string run_folder(const RunOffer& offer) const { return arguments_.out + "/" + offer.run_id; }
 
   /// Returns the setup of the run, once the site's policy has accepted it.
   RunSetup accept_run(const JoinResponse& response) {
@@ -319,8 +238,7 @@ class SiteSession {
       log().write("consent", {{"run", offer_->run_id},
                               {"settings_hash", settings_hash(offer_->settings)},
                               {"settings", parse_toml(run.settings.to_toml(), "the run's settings")}});
-      cost_ = estimate_site_cost(run, own_.metadata, /*whole_run=*/privacy_ != nullptr);
-      if (privacy_) warn_if_hopeless(run, *cost_);
+      cost_ = estimate_site_cost(run, own_.metadata, /*whole_run=*/false);
     }
     arguments_.limits.check(*cost_);
     log().check();
@@ -341,39 +259,23 @@ class SiteSession {
     write_site_note(folder, own_);
     Trainer trainer(run.settings, run.data, response.processes);
     trainer.set_checkpoint_folder(folder);
-    trainer.set_summary_folder(summary_folder(folder));
     write_run_origin(folder, arguments_.server, trainer);
     if (response.iteration >= 0) {
       trainer.rejoin_at(response.iteration);
     } else if (!run.resumes || !trainer.resume()) {
-      const std::string outcome =
-          load_earlier_discriminators(trainer, arguments_.out, arguments_.server, privacy_ != nullptr);
+      const std::string outcome = load_earlier_discriminators(trainer, arguments_.out, arguments_.server);
       if (!outcome.empty()) say("{}", outcome);
     }
-    std::atomic<bool> budget_ends = false;
-    std::optional<PrivacyPolicy::Permit> permit;
-    std::string limit;
-    if (privacy_) {
-      const PrivacyPolicy::Forecast forecast = forecast_privacy(run.settings, *cost_, *offer_, trainer.iteration());
-      say("{}", describe_forecast(forecast, privacy_->budget()));
-      permit.emplace(*privacy_, trainer, forecast, budget_ends);
-      limit = forecast.limit;
-    }
     say("saving this site's checkpoints in {}; keep them until the run has finished", folder);
-    if (!trainer.context().gan().discriminator)
-      say("this run needs one message from this site, which is kept in {}; once progress is shown, you may leave with "
-          "Ctrl-C, or stay to receive the generator",
-          summary_folder(folder));
     const auto saver = std::make_shared<GeneratorSaver>(folder + "/generator.safetensors");
     trainer.add_observer(saver);
     trainer.add_observer(monitor_);
     trainer.set_progress_counter(monitor_->progress_counter());
     if (!arguments_.quiet) trainer.add_observer(std::make_shared<Progress>(frontend_));
-    const Summary summary = trainer.fit(budget_ends);
+    const Summary summary = trainer.fit();
     response.processes->wait_for_root();  // the server may still fail to write the results, and resume later
     set_communicator(local_communicator());
-    return report(summary, traffic_by_site(summary.comm_stats, *run.data.sites)[own_.metadata.site], saver->path,
-                  summary.interrupted && budget_ends ? limit : "");
+    return report(summary, traffic_by_site(summary.comm_stats, *run.data.sites)[own_.metadata.site], saver->path);
   } catch (const ProcessFailure&) {  // another site failed before training started
     return std::nullopt;
   } catch (const RootFailure&) {
@@ -383,22 +285,14 @@ class SiteSession {
     return std::nullopt;
   }
 
-  /// Logs and returns the result. `limit` is the flag that has stopped the run, if any.
-  JoinResult report(const Summary& summary, const json& traffic, const std::string& generator,
-                    const std::string& limit) {
+  /// Logs and returns the result.
+  JoinResult report(const Summary& summary, const json& traffic, const std::string& generator) {
     JoinResult result{own_.metadata.site, summary, traffic, generator};
-    if (privacy_)
-      result.privacy = {privacy_->settle(), privacy_->epsilon_replace(), privacy_->budget().delta, privacy_->unit()};
     log().write("finished", result.to_json());
     log().check();
     say("{} after {} iterations; the generator is {}",
-        !limit.empty()        ? fmt::format("the privacy budget ({}) stopped the run", limit)
-        : summary.interrupted ? "the server interrupted the run"
-                              : "the server finished the run",
+        summary.interrupted ? "the server interrupted the run" : "the server finished the run",
         format_count(summary.iterations), generator);
-    if (privacy_)
-      say("this site's data have spent epsilon {:.3g} of {:g} (replace-one {:.3g}) per {}", result.privacy->epsilon,
-          privacy_->budget().epsilon, result.privacy->epsilon_replace, privacy_->unit());
     return result;
   }
 
@@ -407,11 +301,8 @@ class SiteSession {
   const JoinArguments arguments_;
   const Address address_;
   Site own_;
-  const uint64_t checksum_;  // of the data; a private site removes it from own_.metadata
-  const ConsentTerms terms_;
   Consent consent_;
-  std::shared_ptr<PrivacyPolicy> privacy_;  // null with --trust-server
-  std::optional<RunOffer> offer_;           // the latest one
+  std::optional<RunOffer> offer_;  // the latest one
   std::optional<SiteCost> cost_;
 };
 
@@ -423,7 +314,6 @@ auto with_session(JoinArguments arguments, const Frontend& frontend, bool only_c
   if (arguments.limits.threads == 0) arguments.limits.threads = std::max(1, available_cores() / 2);
   apply_admin_policy(AdminPolicy::load(), arguments, frontend);
   check_join_arguments(arguments, address);
-  if (arguments.max_epsilon) flush_denormals();  // before any thread exists
   if (const std::string cache = cache_folder(); !cache.empty())
     try {  // before umask(), because the cache may be shared
       make_folder(cache);
@@ -432,9 +322,7 @@ auto with_session(JoinArguments arguments, const Frontend& frontend, bool only_c
   umask(077);  // checkpoints are private
   const auto monitor =
       std::make_shared<StatusMonitor>(frontend, "site", arguments.server, only_checks ? "" : arguments.metrics);
-  ReadOptions reading = data_options(arguments.reading);
-  reading.per_record = arguments.max_epsilon.has_value();
-  Site own = load_site(arguments.data, arguments.name, reading);
+  Site own = load_site(arguments.data, arguments.name, data_options(arguments.reading));
   if (arguments.name.empty()) own.metadata.site = default_site_name(address, own.metadata.site);
   DatasetMetadata::from_json(own.metadata.to_json());  // validates the names locally
   if (!arguments.quiet) frontend.print("agon: site {} with {}\n", own.metadata.site, describe_site(own.metadata));
@@ -467,59 +355,27 @@ auto with_session(JoinArguments arguments, const Frontend& frontend, bool only_c
 
 std::string default_site_folder(const std::string& site) { return state_folder("--out") + "/sites/" + site; }
 
-std::string describe_forecast(const PrivacyPolicy::Forecast& forecast, const PrivacyBudget& budget) {
-  return fmt::format(
-      "epsilon {:.3g} after the run, {:.3g} so far, at most {:g} (--max-epsilon), at delta {:g} per {}; replace-one "
-      "{:.3g} "
-      "after the run; with repeated iterations, this run alone may spend {:.3g} (--max-run-epsilon)",
-      forecast.final, forecast.spent, budget.epsilon, budget.delta, forecast.unit, forecast.final_replace,
-      forecast.run_limit);
-}
-
-std::string CheckResult::consent() const {
-  return ConsentTerms{settings_hash(terms.offer.settings), forecast ? std::optional(forecast->run_limit) : std::nullopt}
-      .text();
-}
+std::string CheckResult::consent() const { return settings_hash(terms.offer.settings); }
 
 json CheckResult::to_json() const {
   const SiteCost& cost = terms.cost;
-  json result = {
-      {"site", terms.site.site},
-      {"fits", true},
-      {"hopeless", hopeless},
-      {"algorithm", config_of(terms.settings).algorithm.name},
-      {"noise", config_of(terms.settings).privacy.noise_multiplier},
-      {"settings", parse_toml(terms.settings.to_toml(), "the run's settings")},
-      {"settings_hash", consent()},
-      {"memory", std::llround(cost.memory)},
-      {"disk", std::llround(cost.disk)},
-      {"traffic", {{"sent_bytes", std::llround(cost.sent)}, {"received_bytes", std::llround(cost.received)}}}};
-  if (cost.delta > 0)
-    result["privacy"] = {{"epsilon", cost.epsilon}, {"epsilon_replace", cost.epsilon_replace}, {"delta", cost.delta}};
-  if (forecast)
-    result["privacy"] = {{"epsilon", forecast->final},
-                         {"epsilon_replace", forecast->final_replace},
-                         {"delta", terms.budget->delta},
-                         {"unit", forecast->unit},
-                         {"spent", forecast->spent},
-                         {"max_run_epsilon", forecast->run_limit},
-                         {"affordable_iterations", forecast->iterations}};
-  return result;
+  return {{"site", terms.site.site},
+          {"fits", true},
+          {"algorithm", config_of(terms.settings).algorithm.name},
+          {"settings", parse_toml(terms.settings.to_toml(), "the run's settings")},
+          {"settings_hash", consent()},
+          {"memory", std::llround(cost.memory)},
+          {"disk", std::llround(cost.disk)},
+          {"traffic", {{"sent_bytes", std::llround(cost.sent)}, {"received_bytes", std::llround(cost.received)}}}};
 }
 
 json JoinResult::to_json() const {
-  json result = {{"site", site},
-                 {"iterations", summary.iterations},
-                 {"interrupted", summary.interrupted},
-                 {"seconds_training", summary.seconds_training},
-                 {"traffic", traffic},
-                 {"generator", generator}};
-  if (privacy)
-    result["privacy"] = {{"epsilon", privacy->epsilon},
-                         {"epsilon_replace", privacy->epsilon_replace},
-                         {"delta", privacy->delta},
-                         {"unit", privacy->unit}};
-  return result;
+  return {{"site", site},
+          {"iterations", summary.iterations},
+          {"interrupted", summary.interrupted},
+          {"seconds_training", summary.seconds_training},
+          {"traffic", traffic},
+          {"generator", generator}};
 }
 
 CheckResult check_site(const JoinArguments& arguments, const Frontend& frontend,

@@ -3,13 +3,14 @@
 
 #include <nlohmann/json.hpp>
 
+#include "algorithms/train/trainer.h"
 #include "engine/comm/rendezvous.h"
 #include "tools/app/site_policy.h"
 
 namespace agon::app {
 
 /// Holds the arguments of join() and check_site(). AdminPolicy overrides those that are weaker.
-struct JoinArguments : BudgetArguments {
+struct JoinArguments {
   std::string server;                ///< HOST:PORT
   std::string data;                  ///< Dataset file or folder.
   std::vector<std::string> reading;  ///< key=value, for read_keys()
@@ -20,21 +21,16 @@ struct JoinArguments : BudgetArguments {
   std::string metrics;  ///< [HOST:]PORT for /healthz and /metrics; empty: none.
   Credentials credentials;
   SiteLimits limits;
-  std::optional<double> max_run_epsilon;  ///< For this run alone.
-  bool quiet = false;                     ///< Report only warnings.
+  bool trust_server = false;  ///< Required: the server and the other sites can learn about the images.
+  bool quiet = false;         ///< Report only warnings.
 };
 
 /// Holds the result of join().
 struct JoinResult {
-  struct Spent {
-    double epsilon, epsilon_replace, delta;
-    std::string unit;
-  };
   std::string site;
   Summary summary;
-  nlohmann::json traffic;        ///< See traffic_by_site().
-  std::string generator;         ///< Path of this site's copy.
-  std::optional<Spent> privacy;  ///< Over all runs; empty with `trust_server`.
+  nlohmann::json traffic;  ///< See traffic_by_site().
+  std::string generator;   ///< Path of this site's copy.
 
   /// Returns the result as `agon join --json` prints it.
   nlohmann::json to_json() const;
@@ -42,7 +38,7 @@ struct JoinResult {
 
 /// Takes part in a run. Waits for a server that is not up yet, and reconnects after failures. Throws Error(kUsage) if
 /// the site's policy refuses the run, Error(kData) for bad data or a faulty server, and Error(kRun) if the run fails.
-/// It needs a process of its own: it sets the umask and the floating-point mode, and exits if it exceeds `limits`.
+/// It needs a process of its own: it sets the umask, and exits if it exceeds `limits`.
 JoinResult join(const JoinArguments& arguments, const Frontend& frontend);
 
 /// Returns the folder that the site with this name uses if JoinArguments::out is empty.
@@ -55,16 +51,13 @@ struct SiteTerms {
   Settings settings;  ///< Resolved as if the missing sites were like this one.
   SiteCost cost;
   SiteLimits limits;
-  std::optional<PrivacyBudget> budget;  ///< Empty with `trust_server`.
 };
 
 /// Holds the result of check_site().
 struct CheckResult {
   SiteTerms terms;
-  bool hopeless = false;                            ///< The sites have too few samples for the run's epsilon.
-  std::optional<PrivacyPolicy::Forecast> forecast;  ///< Empty with `trust_server`.
 
-  /// Returns the value of JoinArguments::consent that admits only these settings and this cap on epsilon.
+  /// Returns the value of JoinArguments::consent that admits only these settings.
   std::string consent() const;
   /// Returns the result as `agon join --check --json` prints it.
   nlohmann::json to_json() const;
@@ -74,8 +67,5 @@ struct CheckResult {
 /// own process. `on_terms` may be empty; it also receives terms that the site then refuses.
 CheckResult check_site(const JoinArguments& arguments, const Frontend& frontend,
                        const std::function<void(const SiteTerms&)>& on_terms = {});
-
-/// Describes the effect of a run on `budget` in one line.
-std::string describe_forecast(const PrivacyPolicy::Forecast& forecast, const PrivacyBudget& budget);
 
 }  // namespace agon::app

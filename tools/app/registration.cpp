@@ -6,18 +6,15 @@
 #include <algorithm>
 #include <nlohmann/json.hpp>
 
-#include "algorithms/checkpoint/fingerprint.h"
 #include "algorithms/core/algorithm.h"
 #include "algorithms/core/options.h"
 #include "algorithms/presets/auto_config.h"
-#include "algorithms/presets/continuation.h"
 #include "algorithms/presets/resolve_settings.h"
+#include "algorithms/train/run_folder.h"
 #include "algorithms/train/speed.h"
-#include "engine/config/toml.h"
-#include "engine/io/checksum.h"
-#include "engine/io/model_hub.h"
 #include "engine/text.h"
 #include "tools/app/continuation.h"
+#include "tools/app/shared_settings.h"
 
 namespace agon::app {
 
@@ -27,32 +24,20 @@ std::vector<Site> remote_sites(const std::vector<DatasetMetadata>& all) {
   return sites;
 }
 
-namespace {
-
-/// Parses a server's settings. They are checked at once, because even a plan builds their networks.
-Settings settings_from_server(const std::string& toml, const std::string& source,
-                              const std::vector<std::string>& overrides) {
-  Settings settings = resolve_settings(toml, source, overrides);
-  check_allowed_at_sites(settings);
-  settings.get<ContinuationOptions>().guarantee();  // validates it
-  return settings;
+std::vector<DatasetMetadata> served_sites(const std::string& folder) {
+  std::vector<DatasetMetadata> sites;
+  if (const std::string text = RunFolder::sites_of(folder); !text.empty())
+    for (const nlohmann::json& site : parse_json(text))
+      sites.push_back(DatasetMetadata::from_json(site.get<std::string>()));
+  return sites;
 }
+
+namespace {
 
 /// Constructs the algorithm without data, to raise configuration errors before the run starts.
 void check_run(const Settings& settings, const DataSource& data) {
   TrainContext trial(settings, shape_of(data));
   algorithm_of(settings).make(trial);
-}
-
-/// Returns the keys that are set and not machine-specific as TOML, in alphabetical order.
-std::string shared_settings_toml(const Settings& settings) {
-  std::map<std::string, std::string> lines;
-  for (const Settings::Option& option : settings.options())
-    if (settings.is_set(option.key) && !is_machine_specific(option.key))
-      lines[option.key] = to_toml(settings.raw(option.key));
-  std::string text;
-  for (const auto& [key, value] : lines) text += fmt::format("{} = {}\n", key, value);
-  return text;
 }
 
 std::vector<std::string> metadata_texts(const std::vector<DatasetMetadata>& sites) {
@@ -140,19 +125,24 @@ void check_usable(const Settings& settings, const std::vector<DatasetMetadata>& 
   try {
     const DataShape shape = shape_of(data);
     const Settings resolved = auto_config(with_class_count(settings, shape.classes), shape);
-    check_site_shards(resolved, make_gan_config(resolved, shape), *data.sites);
+    check_site_shards(*data.sites);
   } catch (const Error& error) {
     throw Error(ErrorCode::kData, error.what());
   }
 }
 
 std::string RunManifest::to_json() const {
-  return json_text({{"sites", metadata_texts(sites)}, {"settings", settings}, {"resumes", resumes}});
+  return json_text({{"sites", metadata_texts(sites)},
+                    {"settings", settings},
+                    {"resumes", resumes},
+                    {"pretrained", {pretrained_generator, pretrained_discriminator}}});
 }
 
 RunManifest RunManifest::from_json(const std::string& text) try {
   const UntrustedJson json = UntrustedJson::parse(text, "the manifest");
-  return {parse_sites(json.at("sites")), json.at("settings").text(kMaxSettingsBytes), json.at("resumes").flag()};
+  const std::vector<UntrustedJson> pretrained = json.at("pretrained").list(2);
+  return {parse_sites(json.at("sites")), json.at("settings").text(kMaxSettingsBytes), json.at("resumes").flag(),
+          pretrained[0].flag(), pretrained[1].flag()};
 } catch (const InvalidState& error) {
   fail_malformed_manifest(error.what());
 }
@@ -176,19 +166,12 @@ RunManifest make_manifest(const std::vector<DatasetMetadata>& sites, const Setti
   const Settings resolved = resolve_for_sites(settings, sites);
   const DataSource data = sites_data_source(remote_sites(sites), nullptr);
   check_run(resolved, data);
-  return {data.sites->metadata(), resolved.to_toml(), resumes};
-}
-
-void check_not_hopeless(const RunManifest& manifest) {
-  const Settings settings = settings_from_server(manifest.settings, "the server's run manifest", {});
-  const PrivacyBudget target{config_of(settings).privacy.epsilon, config_of(settings).privacy.delta};
-  if (target.epsilon == 0 || config_of(settings).privacy.allow_hopeless) return;
-  const DataSource data = sites_data_source(remote_sites(manifest.sites), nullptr);
-  if (const std::string reason = too_few_samples(settings, shape_of(data), target); !reason.empty())
-    fail(ErrorCode::kUsage,
-         "{}; no privacy budget has been spent; to run all the same, the server's operator can set "
-         "privacy.allow_hopeless=true",
-         reason);
+  return {.sites = data.sites->metadata(),
+          .settings = shared_toml(resolved),
+          .resumes = resumes,
+          .pretrained_generator = !config_of(resolved).generator.init_from.empty(),
+          .pretrained_discriminator = !config_of(resolved).discriminator.init_from.empty(),
+          .server_settings = resolved.to_toml()};
 }
 
 std::vector<DatasetMetadata> in_rank_order(std::vector<DatasetMetadata> sites) {
@@ -202,14 +185,9 @@ int rank_in(const RunManifest& manifest, const std::string& site) {
   return found == sites.end() ? 0 : 1 + static_cast<int>(found - sites.begin());
 }
 
-std::string settings_hash(const Settings& settings) {
-  const std::string text = shared_settings_toml(settings);
-  return sha256_of(std::as_bytes(std::span(text)));
-}
-
 std::string RunOffer::to_json() const {
   nlohmann::json json = {{"run", run_id},
-                         {"settings", shared_settings_toml(settings)},
+                         {"settings", shared_toml(settings)},
                          {"others", metadata_texts(others)},
                          {"missing_sites", missing_sites}};
   if (manifest) json["manifest"] = manifest->to_json();
@@ -218,29 +196,14 @@ std::string RunOffer::to_json() const {
 
 RunOffer RunOffer::from_json(const std::string& text) try {
   const UntrustedJson json = UntrustedJson::parse(text, "the offer");
-  RunOffer offer{
-      .run_id = parse_run_id(json.at("run")),
-      .settings = settings_from_server(json.at("settings").text(kMaxSettingsBytes), "the server's offer", {}),
-      .others = parse_sites(json.at("others")),
-      .missing_sites = json.at("missing_sites").integer(0, kMaxOfferedSites)};
+  RunOffer offer{.run_id = parse_run_id(json.at("run")),
+                 .settings = settings_from_server(json.at("settings").text(kMaxSettingsBytes), "the server's offer"),
+                 .others = parse_sites(json.at("others")),
+                 .missing_sites = json.at("missing_sites").integer(0, kMaxOfferedSites)};
   if (json.contains("manifest")) offer.manifest = RunManifest::from_json(json.at("manifest").text(kMaxManifestBytes));
   return offer;
 } catch (const InvalidState& error) {
   fail_malformed_manifest(error.what());
-}
-
-std::string GeneratorOffer::to_json() const {
-  const nlohmann::json fields = {
-      {"run", run_id}, {"sha256", hash}, {"bytes", bytes}, {"iterations", iterations}, {"interrupted", interrupted}};
-  return json_text({{"generator", fields}});
-}
-
-std::optional<GeneratorOffer> GeneratorOffer::from_json(const std::string& text) {
-  if (!text.starts_with(R"({"generator":)")) return std::nullopt;
-  const UntrustedJson json = UntrustedJson::parse(text, "the offer of a generator").at("generator");
-  return GeneratorOffer{parse_run_id(json.at("run")), json.at("sha256").text(64),
-                        json.at("bytes").integer(1, kMaxModelPart * kModelPartBytes), json.at("iterations").count(),
-                        json.at("interrupted").flag()};
 }
 
 std::string ModelRequest::to_json() const { return json_text({{"model_file", hash}, {"part", part}}); }
@@ -259,15 +222,16 @@ RunManifest provisional_manifest(const RunOffer& offer, const DatasetMetadata& o
 }
 
 RunManifest broadcast_manifest(Communicator& processes, const std::function<RunManifest()>& make) {
-  std::string text;
+  RunManifest manifest;
   try {
-    text = make().to_json();
+    manifest = make();
   } catch (const Error& error) {
     processes.broadcast(json_text({{"error", error.what()}, {"exit_code", error.exit_code()}}));
     processes.barrier();  // every site has received the error
     throw;
   }
-  return RunManifest::from_json(processes.broadcast(text));
+  processes.broadcast(manifest.to_json());
+  return manifest;
 }
 
 RunManifest receive_manifest(Communicator& processes) try {
@@ -285,37 +249,28 @@ RunManifest receive_manifest(Communicator& processes) try {
   fail_malformed_manifest(error.what());
 }
 
-namespace {
-
-RunSetup setup_from(const RunManifest& manifest, const std::vector<std::string>& overrides, const Site* own,
-                    const DataSource* eval_data) {
-  std::vector<Site> sites = remote_sites(manifest.sites);
-  if (own) {
-    // Buffer sizes and sample indices are derived from this entry. sites_data_source() checks the other entries against
-    // it.
-    check_own_entry(sites, own->metadata);
-    for (Site& site : sites)
-      if (site.metadata.site == own->metadata.site) site = *own;
-  }
-  return {settings_from_server(manifest.settings, "the server's run manifest", overrides),
-          sites_data_source(std::move(sites), eval_data), manifest.resumes};
-}
-
-}  // namespace
-
 RunSetup make_run_setup(const RunManifest& manifest, const std::optional<DataSource>& eval_data) {
-  RunSetup run = setup_from(manifest, {}, nullptr, eval_data ? &*eval_data : nullptr);
+  RunSetup run{resolve_settings(manifest.server_settings, "the run's settings", {}),
+               sites_data_source(remote_sites(manifest.sites), eval_data ? &*eval_data : nullptr), manifest.resumes};
   warn_about_differences(run.data);
   return run;
 }
 
 RunSetup make_run_setup(const RunManifest& manifest, const Site& own, int rank, const std::string& device) {
-  RunSetup run = setup_from(manifest, {"run.device=" + device, "run.threads=0"}, &own, nullptr);
+  std::vector<Site> sites = remote_sites(manifest.sites);
+  // Buffer sizes and sample indices are derived from this entry. sites_data_source() checks the others against it.
+  check_own_entry(sites, own.metadata);
+  for (Site& site : sites)
+    if (site.metadata.site == own.metadata.site) site = own;
+  RunSetup run{settings_from_server(manifest.settings, "the server's run manifest"),
+               sites_data_source(std::move(sites), nullptr), manifest.resumes};
   check_own_placement(run, own.metadata, rank);
+  if (needs_auto_config(run.settings)) fail_manifest_mismatch(own.metadata, "resolved settings", "\"auto\"");
   warn_about_differences(run.data);
-  run.settings.set_text("data.path", "");
-  if (config_of(run.settings).run.keep_checkpoints > 2)
-    run.settings.set_integer("run.keep_checkpoints", 2);  // bounds the site's disk usage
+  run.settings.set_text("run.device", device);
+  // Only the server reads these files. The site records that there are some.
+  if (manifest.pretrained_generator) run.settings.set_text("generator.init_from", "(at the server)");
+  if (manifest.pretrained_discriminator) run.settings.set_text("discriminator.init_from", "(at the server)");
   return run;
 }
 

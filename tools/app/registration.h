@@ -14,6 +14,9 @@ namespace agon::app {
 /// Returns sites that have the given metadata and no local data.
 std::vector<Site> remote_sites(const std::vector<DatasetMetadata>& all);
 
+/// Returns the sites that serve() has recorded in a run folder; none for other runs.
+std::vector<DatasetMetadata> served_sites(const std::string& folder);
+
 /// Checks that a run with `settings` can train on `sites`. Throws Error(kData) if their datasets are incompatible with
 /// each other, with `eval_data` or with the networks.
 void check_usable(const Settings& settings, const std::vector<DatasetMetadata>& sites,
@@ -22,8 +25,11 @@ void check_usable(const Settings& settings, const std::vector<DatasetMetadata>& 
 /// Holds what the server sends to every site. A site can set up the run from it at any time, also when it rejoins.
 struct RunManifest {
   std::vector<DatasetMetadata> sites;  ///< all sites, in worker order
-  std::string settings;                ///< resolved settings as TOML; world.ranks places each worker on its site
-  bool resumes = false;                ///< resume from the latest checkpoint
+  std::string settings;  ///< shared_toml() of the resolved settings; world.ranks places each worker on its site
+  bool resumes = false;  ///< resume from the latest checkpoint
+  bool pretrained_generator = false;      ///< the server has generator.init_from
+  bool pretrained_discriminator = false;  ///< the server has discriminator.init_from
+  std::string server_settings = {};       ///< all resolved settings as TOML; never sent
 
   /// Serializes the manifest. Bump VERSION_CURRENT in protocol.proto if the format changes.
   std::string to_json() const;
@@ -39,17 +45,10 @@ Settings resolve_for_sites(const Settings& settings, const std::vector<DatasetMe
 /// run with these settings and data.
 RunManifest make_manifest(const std::vector<DatasetMetadata>& sites, const Settings& settings, bool resumes);
 
-/// Throws Error(kUsage) if the sites of `manifest` have too few samples for privacy.epsilon, unless
-/// privacy.allow_hopeless is set.
-void check_not_hopeless(const RunManifest& manifest);
-
 /// Returns the sites in rank order, which is the order of their names.
 std::vector<DatasetMetadata> in_rank_order(std::vector<DatasetMetadata> sites);
 /// Returns the rank of `site`, or 0 if the manifest does not list it.
 int rank_in(const RunManifest& manifest, const std::string& site);
-
-/// Returns the SHA-256 of the keys that are set, without those that are machine-specific, as 64 hexadecimal digits.
-std::string settings_hash(const Settings& settings);
 
 /// Holds the server's answer to a join request: what the site is asked to agree to.
 struct RunOffer {
@@ -66,22 +65,8 @@ struct RunOffer {
   static RunOffer from_json(const std::string& text);
 };
 
-/// Holds the server's answer to a join request once the run has ended: the generator, which the site may request.
-struct GeneratorOffer {
-  std::string run_id;  ///< hexadecimal
-  std::string hash;    ///< SHA-256 of the file
-  int64_t bytes = 0;
-  int64_t iterations = 0;
-  bool interrupted = false;  ///< the run has not reached its last iteration
-
-  /// Serializes the offer. Bump VERSION_CURRENT in protocol.proto if the format changes.
-  std::string to_json() const;
-  /// Parses untrusted output of to_json(), and returns nothing for other JSON. Throws Error(kData) if it is malformed.
-  static std::optional<GeneratorOffer> from_json(const std::string& text);
-};
-
-/// Holds a site's request for a part of a pinned model or of an offered generator. It takes the place of the dataset
-/// metadata in a check, and the server answers with up to kModelPartBytes of the file.
+/// Holds a site's request for a part of a pinned model. It takes the place of the dataset metadata in a check,
+/// and the server answers with up to kModelPartBytes of the file.
 struct ModelRequest {
   std::string hash;  ///< SHA-256 of the file
   int64_t part = 0;
@@ -109,7 +94,7 @@ struct RunSetup {
   bool resumes = false;  ///< resume from the latest checkpoint
 };
 
-/// Builds the server's setup.
+/// Builds the server's setup from the result of make_manifest().
 RunSetup make_run_setup(const RunManifest& manifest, const std::optional<DataSource>& eval_data);
 /// Builds the setup of the site `own`, which has `rank` and trains on `device`. The manifest is untrusted. Throws
 /// Error(kData) if it misstates the site's dataset or workers, or lists an incompatible dataset.

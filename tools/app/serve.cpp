@@ -22,13 +22,14 @@
 #include "engine/comm/rendezvous.h"
 #include "engine/config/toml.h"
 #include "engine/io/files.h"
+#include "engine/io/model_hub.h"
 #include "engine/text.h"
 #include "tools/app/continuation.h"
 #include "tools/app/registration.h"
+#include "tools/app/shared_settings.h"
 #include "tools/app/sites.h"
 #include "tools/app/sources.h"
 #include "tools/app/status_monitor.h"
-#include "tools/app/summaries.h"
 
 namespace agon::app {
 namespace {
@@ -90,9 +91,8 @@ class SiteRegistry {
     const auto& pinned = request.run_started ? known_ : previous_;
     if (const auto own = pinned.find(request.name); own != pinned.end() && own->second.to_json() != site.to_json())
       fail(ErrorCode::kData,
-           "the dataset of site {} has changed since the run started; join with the original --data, and with "
-           "--max-epsilon or --trust-server as before; {}",
-           request.name, kContinueAdvice);
+           "the dataset of site {} has changed since the run started; join with the original --data; {}", request.name,
+           kContinueAdvice);
     const auto is_available = [&](const std::string& name) {
       return name == request.name || connected_.contains(name);
     };
@@ -103,7 +103,6 @@ class SiteRegistry {
            "has connected",
            format_list({part_holders_.begin(), part_holders_.end()}), request.name);
     if (request.participates) connected_.insert(request.name);
-    most_connected_ = std::max(most_connected_, static_cast<int>(connected_.size()));
     const bool joins_late =
         !request.participates && !request.run_started && late_ > 0 && !connected_.contains(request.name);
     if (const char* key = "algorithm.discriminators";
@@ -146,11 +145,6 @@ class SiteRegistry {
     if (may_join_late_.contains(name)) return true;
     known_.erase(name);
     return false;
-  }
-  /// Returns the largest number of sites that have been connected at once.
-  int most_connected() {
-    const std::lock_guard lock(mutex_);
-    return most_connected_;
   }
   /// Returns the sites that have connected to take part.
   std::set<std::string> connected() {
@@ -230,7 +224,6 @@ class SiteRegistry {
   std::set<std::string> connected_;                  // excludes sites that only sent a check request
   std::set<std::string> may_join_late_;              // took part before a resume, or sent a check request
   std::optional<RunManifest> manifest_;
-  int most_connected_ = 0;
 };
 
 constexpr const char* kOfferFile = "/.offer";
@@ -283,18 +276,11 @@ struct AuditObserver final : Observer {
     absent.clear();
     for (const DatasetMetadata& site : sites->metadata()) absent.insert(site.site);
     for (const int64_t worker : alive) absent.erase(sites->site_of(worker));
-    for (const Event& event : summary.events)
-      if (event.kind == "removed") absent.erase(event.site);
   }
   void write_totals(const std::string& event, const Summary& summary) const {
-    json fields = {{"iteration", summary.iterations},
-                   {"weights_hash", summary.weights_hash},
-                   {"traffic", traffic_by_site(summary.comm_stats, *sites)}};
-    if (summary.privacy)
-      fields.update({{"epsilon", summary.privacy->epsilon},
-                     {"epsilon_replace", summary.privacy->epsilon_replace},
-                     {"delta", summary.privacy->delta}});
-    log.write(event, fields);
+    log.write(event, {{"iteration", summary.iterations},
+                      {"weights_hash", summary.weights_hash},
+                      {"traffic", traffic_by_site(summary.comm_stats, *sites)}});
     log.check();
   }
 
@@ -302,7 +288,7 @@ struct AuditObserver final : Observer {
   std::string folder;
   RunOffer offer;
   const Trainer* running = nullptr;
-  std::set<std::string> absent;  // at the end of the run, without having been removed
+  std::set<std::string> absent;  // at the end of the run
   std::shared_ptr<const Sites> sites;
 };
 
@@ -344,6 +330,10 @@ TrainResult run_server(ServeArguments arguments, Frontend& frontend, const std::
   bool all_disconnected = false;
   std::set<std::string> joined;  // the sites that have received the manifest
   const auto wait_for_sites = [&](Settings& settings, bool resumes, const RunFolder& folder) {
+    if (config_of(settings).privacy.epsilon > 0)
+      fail(ErrorCode::kUsage,
+           "privacy.epsilon is set, but agon serve has no differential privacy; let each site run agon summarize, and "
+           "train with agon train --summaries");
     if (!config_of(settings).data.sites.empty())
       fail(ErrorCode::kUsage,
            "data.sites cannot be used with agon serve, where each site loads its own data; remove it, or use agon "
@@ -355,7 +345,7 @@ TrainResult run_server(ServeArguments arguments, Frontend& frontend, const std::
       continue_run(settings, arguments.continue_from, arguments.quiet, frontend);
     address.stall_timeout = config_of(settings).world.stall_timeout;
     // Fail early on everything that can be checked without the sites.
-    check_allowed_at_sites(settings);
+    check_can_share(settings);
     open_device(config_of(settings).run.device);
     if (!resumes) check_weight_files(settings);
     if (!resumes) check_discriminator_is_here(settings);
@@ -370,13 +360,12 @@ TrainResult run_server(ServeArguments arguments, Frontend& frontend, const std::
            "flags such as --size and --window apply to --data, which this server lacks; pass them to agon join");
     if (eval_data) {
       const DataShape shape = shape_of(*eval_data);
-      const Settings resolved = auto_config(with_class_count(settings, shape.classes), shape);
-      PrivacyEngine::enabled(resolved, make_gan_config(resolved, shape).privacy_setup());
+      make_gan_config(auto_config(with_class_count(settings, shape.classes), shape), shape);
     }
     std::vector<DatasetMetadata> previous;  // the sites of the run being resumed
     std::vector<std::string> names;
-    if (resumes)
-      for (const Site& site : served_sites(folder.path())) names.push_back(previous.emplace_back(site.metadata).site);
+    if (resumes) previous = served_sites(folder.path());
+    for (const DatasetMetadata& site : previous) names.push_back(site.site);
     std::set<std::string> part_holders;  // sites with a part of any checkpoint
     std::set<std::string> latest;        // sites with a part of the latest checkpoint
     if (!previous.empty()) {
@@ -414,39 +403,16 @@ TrainResult run_server(ServeArguments arguments, Frontend& frontend, const std::
                      expected.empty() ? "" : ": " + printable(monitor->status().awaited_sites()));
     if (arguments.credentials.certificate.empty() && !arguments.credentials.insecure)
       frontend.print("agon: no certificates given, so only sites on this machine can join\n");
-    if (!arguments.quiet && resumes && folder_state(folder.path()) == FolderState::kFinished && !arguments.iterations)
-      frontend.print("agon: this run has finished; to send its generator to a site that missed it, use --share\n");
     if (!arguments.credentials.certificate.empty() && arguments.allow.empty())
       frontend.print("agon: any certificate of the CA can join; name the sites with --allow\n");
-    // With all summaries at hand, sites are only given the chance to come back for the generator.
-    constexpr double kGraceSeconds = 10;
-    const bool has_summaries = resumes && has_all_summaries(folder.path());
-    address.start_timeout = has_summaries ? kGraceSeconds : 0;
-    std::shared_ptr<SiteRegistry> registry;
-    std::shared_ptr<Communicator> processes;
-    while (!processes) try {
-        registry = std::make_shared<SiteRegistry>(arguments, settings, offered, folder.run_id(), eval_data, resumes,
-                                                  previous, part_holders, late, address.log, frontend, monitor);
-        processes = open_server(
-            address, arguments.sites, [registry](const JoinRequest& request) { return registry->on_join(request); },
-            [registry](const std::string& name) { return registry->on_leave(name); }, late, names);
-      } catch (const SitesAbsent&) {
-        if (const int absent = arguments.sites - registry->most_connected();
-            absent < arguments.sites && absent > late) {
-          late = absent;
-          monitor->await_sites(folder.path(), arguments.sites, expected);
-          continue;
-        }
-        if (!arguments.quiet) frontend.print("agon: going on without the sites, whose summaries are all here\n");
-        return kept_summaries(folder.path(), settings, eval_data, frontend);
-      }
-    const RunManifest manifest = broadcast_manifest(*processes, [&] {
-      RunManifest made = registry->manifest();
-      check_not_hopeless(made);
-      return made;
-    });
+    const auto registry =
+        std::make_shared<SiteRegistry>(arguments, settings, offered, folder.run_id(), eval_data, resumes, previous,
+                                       part_holders, late, address.log, frontend, monitor);
+    const std::shared_ptr<Communicator> processes = open_server(
+        address, arguments.sites, [registry](const JoinRequest& request) { return registry->on_join(request); },
+        [registry](const std::string& name) { return registry->on_leave(name); }, late, names);
+    const RunManifest manifest = broadcast_manifest(*processes, [&] { return registry->manifest(); });
     joined = registry->connected();
-    if (list_checkpoints(checkpoint_folder(arguments.out)).empty()) check_earlier_run_unchanged(settings);
     if (previous.empty()) folder.save_sites(json_text(parse_json(manifest.to_json()).at("sites")));
     RunSetup run = make_run_setup(manifest, eval_data);
     settings = std::move(run.settings);
@@ -457,16 +423,14 @@ TrainResult run_server(ServeArguments arguments, Frontend& frontend, const std::
     audit->sites = nullptr;
     const bool is_new = !arguments.resume || folder_state(arguments.out) == FolderState::kEmpty;
     if (!arguments.continue_from.empty()) {
-      if (is_new) check_served_run(arguments.continue_from, "--continue-from");
+      if (is_new) check_served_run(arguments.continue_from);
       arguments.source = is_new ? (std::filesystem::path(".") / arguments.continue_from).string() : "";  // no preset
     }
     try {
       const TrainResult result = train(arguments, frontend, wait_for_sites, audit, monitor);
       if (!arguments.quiet && !result.summary.interrupted && !audit->absent.empty())
-        frontend.print(
-            "agon: {} missed the generator; to send it, run agon serve --share --out {} with the same --listen and "
-            "certificates\n",
-            format_list({audit->absent.begin(), audit->absent.end()}), result.folder);
+        frontend.print("agon: {} missed the generator; send {}/generator.safetensors by other means\n",
+                       format_list({audit->absent.begin(), audit->absent.end()}), result.folder);
       return result;
     } catch (const AllWorkersFailed&) {  // the server's own network may be down
       if (frontend.stop) throw;

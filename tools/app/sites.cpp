@@ -1,7 +1,6 @@
 #include "tools/app/sites.h"
 
 #include <nlohmann/json.hpp>
-#include <numeric>
 
 #include "kernels/error.h"
 #include "tools/app/format.h"
@@ -34,18 +33,17 @@ std::string describe_site(const DatasetMetadata& site) {
   int64_t samples = 0;
   for (const auto& counts : site.workers)
     for (const int64_t count : counts) samples += count;
-  const bool counts_groups = std::accumulate(site.groups.begin(), site.groups.end(), int64_t{0}) == samples;
-  return fmt::format(
-      "{} {}{} of {} x {} x {}{}{}{} for {} worker{}", format_count(samples), counts_groups ? "groups of " : "",
-      !site.points                    ? "images"
-      : site.height * site.width == 1 ? "points"
-                                      : "float samples",
-      site.channels, site.height, site.width,
-      site.classes.empty() ? ""
-                           : fmt::format(" in {} class{}", site.classes.size(), site.classes.size() == 1 ? "" : "es"),
-      site.annotations.mask_values.empty() ? "" : ", with masks,",
-      site.annotations.attributes.empty() ? "" : " with attributes", site.workers.size(),
-      site.workers.size() == 1 ? "" : "s");
+  return fmt::format("{} {} of {} x {} x {}{}{}{} for {} worker{}", format_count(samples),
+                     !site.points                    ? "images"
+                     : site.height * site.width == 1 ? "points"
+                                                     : "float samples",
+                     site.channels, site.height, site.width,
+                     site.classes.empty()
+                         ? ""
+                         : fmt::format(" in {} class{}", site.classes.size(), site.classes.size() == 1 ? "" : "es"),
+                     site.annotations.mask_values.empty() ? "" : ", with masks,",
+                     site.annotations.attributes.empty() ? "" : " with attributes", site.workers.size(),
+                     site.workers.size() == 1 ? "" : "s");
 }
 
 nlohmann::json traffic_by_site(const CommStats& comm_stats, const Sites& sites) {

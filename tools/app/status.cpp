@@ -37,10 +37,6 @@ void visit_status(Status& status, const Visit& visit) {
   visit("iterations_per_second", status.iterations_per_second);
   visit("seconds_left", status.seconds_left);
   visit("traffic_bytes", status.traffic_bytes);
-  visit("epsilon", status.epsilon);
-  visit("epsilon_replace", status.epsilon_replace);
-  visit("delta", status.delta);
-  visit("max_epsilon", status.max_epsilon);
   visit("expected_sites", status.expected_sites);
   visit("sites", status.sites);
   visit("classes", status.classes);
@@ -121,12 +117,6 @@ std::vector<std::vector<std::string>> RunStatus::rows() const {
                     iterations_per_second ? fmt::format(", {} it/s", format_number(*iterations_per_second)) : ""));
   if (seconds_left) add("time left", format_duration(*seconds_left));
   if (traffic_bytes > 0) add("traffic", format_bytes(static_cast<double>(traffic_bytes)));
-  if (epsilon)
-    add("epsilon", fmt::format("{:.3g}{} (replace-one {:.3g}) at delta {:g}", *epsilon,
-                               max_epsilon ? fmt::format(" of {:g}", *max_epsilon) : "", epsilon_replace.value_or(NAN),
-                               delta.value_or(NAN)));
-  else if (!algorithm.empty() && !max_epsilon)
-    add("epsilon", "unbounded: no differential privacy");
   if (updated > 0 && updated < 1e11)
     add("updated", fmt::format("{:%F %T} UTC", fmt::gmtime(static_cast<std::time_t>(updated))));
   return all;
@@ -169,12 +159,6 @@ RunStatus checkpoint_status(const std::string& folder) try {
   if (const json planned = settings.value("/run/iterations"_json_pointer, json()); planned.is_number_integer())
     status.iterations = planned.get<int64_t>();
   for (const json& kind : summary.value("traffic", json::object())) status.traffic_bytes += kind.value("bytes", 0LL);
-  const json spent = summary.value("privacy", json::object());
-  status.epsilon = number_or_nothing(spent.value("epsilon", json()));
-  status.epsilon_replace = number_or_nothing(spent.value("epsilon_replace", json()));
-  status.delta = number_or_nothing(spent.value("delta", json()));
-  if (const double target = settings.value("/privacy/epsilon"_json_pointer, 0.0); target > 0)
-    status.max_epsilon = target;
   return status;
 } catch (const json::exception& error) {
   fail(ErrorCode::kData, "config.toml or summary.json in {} is damaged ({}); restore it", folder, error.what());

@@ -15,7 +15,7 @@ inline constexpr const char *kStatusFile = "status.json", *kStatusLockFile = "st
 /// Describes one site of a run.
 struct SiteStatus {
   std::string name;
-  /// Is "awaited", "connected", "lost" during training, "removed" by screening, "disconnected" otherwise, as after the
+  /// Is "awaited", "connected", "lost" during training, "disconnected" otherwise, as after the
   /// end, or "local" in a run without a server.
   std::string state = "awaited";
   std::string data = {};       ///< See describe_site(); empty until the site is known.
@@ -40,14 +40,9 @@ struct RunStatus {
   std::optional<double> iterations_per_second;
   std::optional<double> seconds_left;  ///< Only while training.
   int64_t traffic_bytes = 0;           ///< Training messages of all participants; at a site, its own.
-  /// Is the epsilon spent by this run, or at a site with a budget by all runs. Empty without differential privacy.
-  std::optional<double> epsilon;
-  std::optional<double> epsilon_replace;  ///< Like `epsilon`, for replacing a sample.
-  std::optional<double> delta;
-  std::optional<double> max_epsilon;  ///< privacy.epsilon, or a site's budget.
-  int64_t expected_sites = 0;         ///< On a server: --sites. It may know more or fewer names while it waits.
-  std::vector<SiteStatus> sites;      ///< A site lists only itself.
-  std::vector<std::string> classes;   ///< Names, in the order of their labels; at a site, its own.
+  int64_t expected_sites = 0;          ///< On a server: --sites. It may know more or fewer names while it waits.
+  std::vector<SiteStatus> sites;       ///< A site lists only itself.
+  std::vector<std::string> classes;    ///< Names, in the order of their labels; at a site, its own.
 
   /// Returns whether `state` is that of a running process.
   bool is_live() const;

@@ -157,23 +157,6 @@ void StatusMonitor::set_connected(bool connected) {
   });
 }
 
-void StatusMonitor::set_budget(double epsilon, double epsilon_replace, double delta, double max_epsilon) {
-  update([&](RunStatus& status) {
-    has_budget_ = true;
-    status.epsilon = epsilon;
-    status.epsilon_replace = epsilon_replace;
-    status.delta = delta;
-    status.max_epsilon = max_epsilon;
-  });
-}
-
-void StatusMonitor::set_spent(RunStatus& status, const std::optional<PrivacyEngine::Spent>& spent) const {
-  if (!spent || has_budget_) return;
-  status.epsilon = spent->epsilon;
-  status.epsilon_replace = spent->epsilon_replace;
-  status.delta = spent->delta;
-}
-
 void StatusMonitor::read_trainer(RunStatus& status) const {
   const World& world = trainer_->context().world();
   for (SiteStatus& site : status.sites) site.sent_bytes = site.received_bytes = 0;
@@ -190,11 +173,8 @@ void StatusMonitor::read_trainer(RunStatus& status) const {
   for (int64_t worker = 0; worker < std::ssize(site_of_worker_); ++worker) {
     if (site_of_worker_[worker] < 0) continue;
     std::string& state = status.sites[site_of_worker_[worker]].state;
-    if (state == "removed") continue;
     if (status.role == "train")
       state = "local";
-    else if (!world.is_distributed())  // a server that has all summaries goes on alone
-      state = "disconnected";
     else if (world.processes().is_connected(world.membership().rank_of(worker)))
       state = "connected";
     else if (state == "connected")
@@ -203,8 +183,6 @@ void StatusMonitor::read_trainer(RunStatus& status) const {
 }
 
 void StatusMonitor::on_train_begin(const Trainer& trainer) {
-  const PrivacyEngine* const privacy = trainer.context().privacy();
-  const auto spent = privacy ? std::optional(privacy->spent()) : std::nullopt;
   const RunConfig& config = config_of(trainer.settings());
   const DataSource& data = trainer.data();
   own_progress_ = 0;
@@ -215,8 +193,6 @@ void StatusMonitor::on_train_begin(const Trainer& trainer) {
     status.algorithm = config.algorithm.name;
     status.iteration = trainer.iteration();
     status.iterations = iterations_of(trainer.settings());
-    if (!has_budget_ && config.privacy.epsilon > 0) status.max_epsilon = config.privacy.epsilon;
-    set_spent(status, spent);
     site_of_worker_.clear();
     if (!is_site) {
       status.classes = data.sites ? data.sites->all().classes : data.train.class_names();
@@ -238,18 +214,12 @@ void StatusMonitor::on_log(const LogRecord& record) {
     status.iteration = record.iteration;
     status.iterations_per_second = record.iterations_per_second;
     status.seconds_left = record.seconds_left;
-    set_spent(status, record.privacy);
     read_trainer(status);
   });
 }
 
 void StatusMonitor::on_event(const Event& event) {
-  if (event.kind != "lost" && event.kind != "joined" && event.kind != "removed") return;
-  update([&](RunStatus& status) {
-    if (event.kind == "removed" && event.worker < std::ssize(site_of_worker_) && site_of_worker_[event.worker] >= 0)
-      status.sites[site_of_worker_[event.worker]].state = "removed";
-    read_trainer(status);
-  });
+  if (event.kind != "dropped") update([&](RunStatus& status) { read_trainer(status); });
 }
 
 void StatusMonitor::on_train_end(const Summary& summary, const Generator&) {
@@ -257,7 +227,6 @@ void StatusMonitor::on_train_end(const Summary& summary, const Generator&) {
     interrupted_ = summary.interrupted;
     status.iteration = summary.iterations;
     status.iterations_per_second = summary.iterations_per_second;
-    set_spent(status, summary.privacy);
     read_trainer(status);
   });
 }

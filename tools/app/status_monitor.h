@@ -60,8 +60,6 @@ class StatusMonitor final : public Observer {
   void set_own_site(const DatasetMetadata& site);
   /// Records whether this site is connected, and so is "waiting" rather than "connecting".
   void set_connected(bool connected);
-  /// Sets the epsilon of a site with a budget, which from then on replaces that of the run.
-  void set_budget(double epsilon, double epsilon_replace, double delta, double max_epsilon);
 
   /// Returns a counter for Trainer::set_progress_counter(), to be used if the front end's is not.
   std::atomic<int64_t>& progress_counter() { return own_progress_; }
@@ -75,7 +73,6 @@ class StatusMonitor final : public Observer {
  private:
   /// Updates the sites' connections and traffic. Call it on the trainer's thread.
   void read_trainer(RunStatus& status) const;
-  void set_spent(RunStatus& status, const std::optional<PrivacyEngine::Spent>& spent) const;
   /// Writes the status if it has changed. Returns why it could not, or "".
   std::string write();
   void close(const std::optional<std::string>& error);
@@ -87,7 +84,6 @@ class StatusMonitor final : public Observer {
   mutable std::mutex mutex_;  // for the next group
   mutable RunStatus status_;
   std::set<std::string> expected_names_;
-  bool has_budget_ = false;
   bool interrupted_ = false;
   const Trainer* trainer_ = nullptr;
   std::vector<int64_t> site_of_worker_;  // [workers], index into status_.sites, or -1

@@ -1,7 +1,7 @@
 # A server and three sites on one machine; see docs/how-to/deploy.md. Beside this file, it expects
 #   keys/                        from `agon certificates keys --sites 3 --host server`
 #   data/site-K/                 the dataset of site K
-#   state/server/, state/site-K/ the run, and each site's privacy ledger. Not volumes, which `down --volumes` deletes.
+#   state/server/, state/site-K/ the run, and each site's checkpoints. Not volumes, which `down --volumes` deletes.
 # SERVER_OPTIONS are further flags of `agon serve`, and SITE_OPTIONS of `agon join`.
 
 x-agon: &agon
@@ -28,7 +28,7 @@ services:
     command: >-
       serve --listen 0.0.0.0:7000 --sites 3 --allow site-1,site-2,site-3 --out run --resume --metrics 9464
       --cert /run/secrets/server.crt --key /run/secrets/server.key --ca /run/secrets/ca.crt
-      ${SERVER_OPTIONS:?set it in .env, for example to --minutes 10 --set privacy.epsilon=8}
+      ${SERVER_OPTIONS:?set it in .env, for example to --minutes 10}
     secrets: [ca.crt, server.crt, server.key]
     volumes:
       - {type: bind, source: ./state/server, target: /var/lib/agon}
@@ -39,7 +39,7 @@ services:
     command: >-
       join server:7000 --data /data --out site --metrics 9464
       --cert /run/secrets/site-1.crt --key /run/secrets/site-1.key --ca /run/secrets/ca.crt
-      ${SITE_OPTIONS:?set it in .env, for example to --max-epsilon 8}
+      ${SITE_OPTIONS:?set it in .env, for example to --trust-server}
     secrets: [ca.crt, site-1.crt, site-1.key]
     volumes:
       - {type: bind, source: ./data/site-1, target: /data, read_only: true}
@@ -51,7 +51,7 @@ services:
     command: >-
       join server:7000 --data /data --out site --metrics 9464
       --cert /run/secrets/site-2.crt --key /run/secrets/site-2.key --ca /run/secrets/ca.crt
-      ${SITE_OPTIONS:?set it in .env, for example to --max-epsilon 8}
+      ${SITE_OPTIONS:?set it in .env, for example to --trust-server}
     secrets: [ca.crt, site-2.crt, site-2.key]
     volumes:
       - {type: bind, source: ./data/site-2, target: /data, read_only: true}
@@ -63,7 +63,7 @@ services:
     command: >-
       join server:7000 --data /data --out site --metrics 9464
       --cert /run/secrets/site-3.crt --key /run/secrets/site-3.key --ca /run/secrets/ca.crt
-      ${SITE_OPTIONS:?set it in .env, for example to --max-epsilon 8}
+      ${SITE_OPTIONS:?set it in .env, for example to --trust-server}
     secrets: [ca.crt, site-3.crt, site-3.key]
     volumes:
       - {type: bind, source: ./data/site-3, target: /data, read_only: true}

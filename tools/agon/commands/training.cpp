@@ -13,7 +13,6 @@
 #include "tools/app/join.h"
 #include "tools/app/outputs.h"
 #include "tools/app/serve.h"
-#include "tools/app/share.h"
 #include "tools/app/summarize.h"
 
 namespace agon::cli {
@@ -50,55 +49,32 @@ void add_metrics_option(CLI::App& command, std::string& address) {
       ->type_name("[HOST:]PORT");
 }
 
-void add_budget_options(CLI::App& command, BudgetArguments& arguments) {
-  command
-      .add_option("--max-epsilon", arguments.max_epsilon,
-                  "Take part only with differential privacy, and stop before this dataset has spent epsilon E over "
-                  "all runs")
-      ->type_name("E");
-  command.add_flag("--trust-server", arguments.trust_server,
-                   "Take part without a privacy budget; the server's operator can then reconstruct the images");
-  command
-      .add_option("--delta", arguments.delta,
-                  "Delta for --max-epsilon (default: 1e-5, or 0.5 / samples from 100,000 samples on)")
-      ->type_name("D");
-  command
-      .add_option("--unit", arguments.unit,
-                  "What --max-epsilon protects: an image, or a group such as a patient (default: the group if the data "
-                  "name their groups)")
-      ->type_name("image|group");
-  command
-      .add_option("--ledger", arguments.ledger,
-                  "Folder that records the spent budget of all datasets (default: ~/.local/state/agon/ledger)")
-      ->type_name("DIR");
-}
-
 void print_summary(const SummarizeArguments& arguments, bool as_json) {
   const std::string page = std::filesystem::path(arguments.out).replace_extension(".html");
   check_may_replace(page, terminal());
-  const auto [summary, ledger, is_repeated] = summarize(arguments, terminal());
-  write_atomically(page, summary_page(summary, ledger));
+  const auto [summary, counts, ledger, is_repeated] = summarize(arguments, terminal());
   const nlohmann::json privacy = guarantee_of(summary);
-  if (as_json)
-    fmt::print("{}\n", json_text({{"site", summary.site.site},
-                                  {"summary", arguments.out},
-                                  {"page", page},
-                                  {"records", summary.records()},
-                                  {"privacy", privacy},
-                                  {"ledger", ledger},
-                                  {"repeated", is_repeated}}));
-  if (arguments.quiet) return;
+  nlohmann::json result = {{"site", summary.site}, {"privacy", privacy}, {"ledger", ledger}, {"repeated", is_repeated}};
+  result.update(counts);
+  if (!arguments.check) {
+    write_atomically(page, summary_page(summary, ledger));
+    result.update({{"summary", arguments.out}, {"page", page}});
+  }
+  if (as_json) fmt::print("{}\n", json_text(result));
   if (is_repeated)
-    print_stderr("agon: this site has answered this request before; this is the same summary, at no cost\n");
-  if (!privacy.is_null())
     print_stderr(
-        "agon: epsilon {:.3g} per {} (replace-one {:.3g}) at delta {:g}{}; this site's data have spent {:.3g} of "
-        "{:g}\n",
-        privacy["epsilon"].get<double>(), summary.unit(), privacy["epsilon_replace"].get<double>(), summary.delta,
-        arguments.honest > 0
-            ? fmt::format(", or {:.3g} if all other sites collude", privacy["epsilon_if_all_collude"].get<double>())
-            : "",
-        ledger["epsilon"].get<double>(), ledger["max_epsilon"].get<double>());
+        "agon: {} has answered this request before; this is the same summary, at no cost, even if the data have "
+        "changed. A new one needs another algorithm.request\n",
+        summary.site);
+  if (arguments.quiet) return;
+  if (!privacy.is_null())
+    print_stderr("agon: epsilon {:g} per {} at delta {:g}{}; the ledger has spent {:.3g} of {:g}\n",
+                 summary.request.epsilon, summary.request.unit, summary.request.delta,
+                 summary.aggregation.honest > 0 ? fmt::format(", or {:.3g} if all other sites collude",
+                                                              privacy["epsilon_if_all_collude"].get<double>())
+                                                : "",
+                 ledger["epsilon"].get<double>(), ledger["max_epsilon"].get<double>());
+  if (arguments.check) return print_stderr("agon: nothing was spent or written; to do so, leave out --check\n");
   print_stderr("agon: wrote {} ({}); {} shows all that is in it\n", arguments.out,
                format_bytes(static_cast<double>(std::filesystem::file_size(arguments.out))), page);
 }
@@ -121,7 +97,7 @@ void run_training(const TrainArguments& arguments, bool as_json, const std::func
 }
 
 void print_terms(const SiteTerms& terms) {
-  const auto& [site, offer, settings, cost, limits, budget] = terms;
+  const auto& [site, offer, settings, cost, limits] = terms;
   fmt::print("{}\n", printable(settings.to_toml(), /*keep_newlines=*/true));
   if (!offer.manifest && config_of(offer.settings).run.minutes > 0)
     fmt::print("The run's length follows from the server's speed; this assumes that of this machine.\n");
@@ -133,11 +109,6 @@ void print_terms(const SiteTerms& terms) {
   fmt::print("disk       {} of {} (--max-disk)\n", format_bytes(cost.disk), format_bytes(limits.disk));
   fmt::print("threads    {} (--threads)\n", limits.threads);
   fmt::print("traffic    {} out, {} in\n", format_bytes(cost.sent), format_bytes(cost.received));
-  if (cost.delta == 0)
-    fmt::print("privacy    none: epsilon is unbounded\n");
-  else if (!budget)
-    fmt::print("privacy    epsilon {:.3g} (replace-one {:.3g}) at delta {:g}, which this site does not enforce\n",
-               cost.epsilon, cost.epsilon_replace, cost.delta);
   std::fflush(stdout);
 }
 
@@ -145,9 +116,8 @@ void print_check(const JoinArguments& arguments, bool as_json) {
   const CheckResult result = check_site(arguments, terminal(), as_json ? nullptr : print_terms);
   if (as_json)
     fmt::print("{}\n", json_text(result.to_json()));
-  else if (result.forecast)
-    fmt::print("privacy    {}\n", describe_forecast(*result.forecast, *result.terms.budget));
-  if (!as_json) fmt::print("settings   {}\n", result.consent());
+  else
+    fmt::print("settings   {}\n", result.consent());
   std::fflush(stdout);
   if (!arguments.quiet)
     print_stderr("agon: the server accepts this dataset; to join only with these settings, pass --consent {}\n",
@@ -163,10 +133,15 @@ void add_train(CLI::App& program) {
   const auto as_json = add_training_options(*command, *arguments);
   command
       ->add_option("--summaries", arguments->summaries,
-                   "Train on these files of agon summarize, or on folders of them; --data is then only for evaluation")
+                   "Train on these files of agon summarize, or on folders of them, in place of --data")
       ->type_name("FILE");
   command
-      ->add_option("--ca", arguments->authority, "Accept only summaries that are signed with a certificate of this CA")
+      ->add_option("--ca", arguments->authority.certificate,
+                   "Accept only summaries that are signed with a certificate of this CA")
+      ->type_name("FILE");
+  command
+      ->add_option("--crl", arguments->authority.revocations,
+                   "List of the certificates that this CA has revoked (PEM or DER)")
       ->type_name("FILE");
   command->footer(
       "Ctrl-C stops the run within seconds; --resume continues from its latest checkpoint.\n"
@@ -193,15 +168,11 @@ void add_serve(CLI::App& program) {
   const auto as_json = add_training_options(*command, *arguments);
   command->get_option("--data")->description(
       "Dataset used only for evaluation (default: the preset's dataset, if it is found)");
-  CLI::Option* sites =
-      command->add_option("--sites", arguments->sites, "Number of sites in the run; required unless --share")
-          ->type_name("K");
+  command->add_option("--sites", arguments->sites, "Number of sites in the run")->required()->type_name("K");
   command
       ->add_option("--continue-from", arguments->continue_from,
                    "Start from the settings and networks of an earlier run, with sites and data that may have changed")
       ->type_name("RUN");
-  CLI::Option* share = command->add_flag("--share")->description(
-      "Do not train, but send the generator of the run in --out to its sites when they join, until Ctrl-C");
   command
       ->add_option("--late", arguments->late,
                    "Number of sites that may join after the start; each must first register with agon join --check")
@@ -232,19 +203,15 @@ void add_serve(CLI::App& program) {
   add_metrics_option(*command, arguments->metrics);
   add_tls_options(*command, arguments->credentials);
   command->footer(
-      "Without differential privacy (privacy.epsilon), the server's operator can reconstruct the sites' images.\n"
+      "The server and the sites can learn about each site's images, and any of them can spoil the model.\n"
+      "For differential privacy, see agon summarize.\n"
       "Create the TLS files with agon certificates. Without them, all sites must run on this machine,\n"
       "unless the server and all sites pass --insecure.\n\n"
       "Examples:\n"
       "  agon serve --sites 3 --minutes 10 --listen 0.0.0.0:7000 \\\n"
       "    --cert keys/server.crt --key keys/server.key --ca keys/ca.crt\n"
-      "  agon serve --sites 4 --continue-from runs/first --out runs/second --listen 127.0.0.1:7000\n"
-      "  agon serve --share --out runs/first --listen 127.0.0.1:7000");
-  for (const char* flag : {"--continue-from", "--resume", "--iterations", "--minutes", "--set", "--metrics"})
-    share->excludes(flag);
+      "  agon serve --sites 4 --continue-from runs/first --out runs/second --listen 127.0.0.1:7000");
   command->callback([=] {
-    if (share->count() > 0) return share_generator(*arguments, terminal());
-    if (sites->count() == 0) throw CLI::RequiredError("--sites");
     terminal().resume_hint = [](const std::string&) { return "resume with the same command and --resume"; };
     run_training(*arguments, *as_json, [&] { return serve(*arguments, terminal()); });
   });
@@ -262,18 +229,23 @@ void add_join(CLI::App& program) {
                    "Dataset file or folder; a folder of .safetensors files gives one worker per file")
       ->required()
       ->type_name("PATH");
-  add_budget_options(*command, *arguments);
+  command->add_flag("--trust-server", arguments->trust_server,
+                    "Accept that the server and the other sites can learn about this site's images, or reconstruct "
+                    "them, and that any of them can spoil the model; required");
   command
-      ->add_option("--max-run-epsilon", arguments->max_run_epsilon,
-                   "Epsilon that this run alone may spend, over all restarts (default: what it plans, with 10% more "
-                   "steps for iterations that are repeated after a crash)")
-      ->type_name("E");
+      ->add_option_function<std::string>("--max-epsilon",
+                                         [](const std::string&) {
+                                           fail(ErrorCode::kUsage,
+                                                "agon join has no differential privacy, and so no --max-epsilon; to "
+                                                "take part without trusting anybody, "
+                                                "run agon summarize --max-epsilon, or else pass --trust-server");
+                                         })
+      ->group("");  // not in the help
   const auto only_checks = std::make_shared<bool>();
-  command->add_flag("--check", *only_checks,
-                    "Print the run's settings, final epsilon, memory and traffic, and exit without training");
+  command->add_flag("--check", *only_checks, "Print the run's settings, memory and traffic, and exit without training");
   command
       ->add_option("--consent", arguments->consent,
-                   "Join only with the settings and the cap on epsilon that --check has printed as this value")
+                   "Join only with the settings for which --check has printed this value")
       ->type_name("HASH");
   const auto add_size = [&](const char* flag, int64_t& bytes, const char* description) {
     command->add_option(flag, bytes, description)
@@ -306,10 +278,11 @@ void add_join(CLI::App& program) {
   command->add_flag("--quiet", arguments->quiet, "Do not print progress");
   add_read_options(*command, arguments->reading);
   command->footer(
-      "Either --max-epsilon or --trust-server is required. Ctrl-C leaves the run, which continues without this "
-      "site.\nIf /etc/agon/policy.toml exists, it overrides weaker flags.\n\n"
+      "To take part without trusting anybody, use agon summarize instead.\n"
+      "Ctrl-C leaves the run, which continues without this site.\n"
+      "If /etc/agon/policy.toml exists, it overrides weaker flags.\n\n"
       "Examples:\n"
-      "  agon join server.example.org:7000 --data xrays.safetensors --max-epsilon 3 --check \\\n"
+      "  agon join server.example.org:7000 --data xrays.safetensors --trust-server --check \\\n"
       "    --cert site-1.crt --key site-1.key --ca ca.crt");
   command->callback([=] {
     if (arguments->quiet) hide_read_progress();
@@ -324,16 +297,33 @@ void add_summarize(CLI::App& program) {
   CLI::App* command = program.add_subcommand(
       "summarize", "Write a site's private summary for agon train --summaries, without a network");
   command->add_option("REQUEST.toml", arguments->request,
-                      "What the server asks for, such as privacy.epsilon (default: all that --max-epsilon leaves)");
+                      "What the server asks for: epsilon, its unit, and the size, channels and classes of the images");
   command->add_option("--data", arguments->data, "Dataset file or folder")->required()->type_name("PATH");
   command->add_option("--out", arguments->out, "The summary; a page with the same name shows what is in it")
       ->required()
       ->check(writable)
       ->type_name("FILE.safetensors");
-  add_budget_options(*command, *arguments);
-  command->add_flag_callback(
-      "--allow-hopeless", [arguments] { arguments->assignments.push_back("privacy.allow_hopeless=true"); },
-      "Spend the budget although the sites have too few records for useful samples");
+  command
+      ->add_option("--max-epsilon", arguments->max_epsilon,
+                   "Refuse a request that would bring the ledger above epsilon E, over all its summaries")
+      ->type_name("E");
+  command->add_option("--delta", arguments->delta, "Delta for --max-epsilon (default: 1e-5)")->type_name("D");
+  command
+      ->add_option(
+          "--ledger", arguments->ledger,
+          "Name of the budget to pay from, in ~/.local/state/agon/ledgers, or a folder if it has a / (default: "
+          "default)")
+      ->type_name("NAME|DIR/");
+  command
+      ->add_option("--unit", arguments->unit,
+                   "What epsilon protects: an image, or a group such as a patient; group overrides the request")
+      ->check(CLI::IsMember({"image", "group"}).description(""))
+      ->type_name("image|group");
+  command->add_flag("--trust-server", arguments->trust_server,
+                    "Add no noise; the summary can then reveal single images");
+  command->add_flag("--check", arguments->check, "Count the patients and what would be left out, and spend nothing");
+  command->add_flag("--allow-hopeless", arguments->allow_hopeless,
+                    "Spend the budget although the request expects too few records for useful samples");
   command
       ->add_option_function<std::vector<std::string>>(
           "--set",
@@ -358,10 +348,10 @@ void add_summarize(CLI::App& program) {
                      "Number of --peers that are trusted not to collude with the server, which lets this site add less "
                      "noise (default: 0)")
       ->type_name("H");
-  add_device_option(*command, arguments->device);
-  const auto as_json = add_json_flag(*command, "Print the result as JSON on the last line of stdout");
-  command->add_flag("--quiet", arguments->quiet, "Do not print progress");
-  add_read_options(*command, arguments->reading);
+  const auto as_json =
+      add_json_flag(*command, "Print the result as JSON on the last line of stdout; it is not private");
+  command->add_flag("--quiet", arguments->quiet, "Do not print progress, and do not ask before spending");
+  add_read_options(*command, arguments->assignments);
   add_force_flag(*command);
   command->footer(
       "Either --max-epsilon or --trust-server is required. The process gives up its access to the network before it "

@@ -41,9 +41,6 @@ class StatusCollector final : public prometheus::Collectable {
     add("agon_completed_iterations", "Iterations completed.", status.iteration);
     if (status.iterations > 0) add("agon_planned_iterations", "Iterations of the whole run.", status.iterations);
     add("agon_remaining_seconds", "Estimated training time left.", status.seconds_left);
-    add("agon_privacy_epsilon", "Epsilon spent by the run, or by all runs at a site with a budget.", status.epsilon);
-    add("agon_privacy_max_epsilon", "The limit of agon_privacy_epsilon.", status.max_epsilon);
-    add("agon_privacy_delta", "The delta at which epsilon is stated.", status.delta);
     if (status.role == "server") {
       add("agon_expected_sites", "Sites of the run.", status.expected_sites);
       add("agon_connected_sites", "Sites that are connected.", status.connected_sites());
