@@ -169,7 +169,7 @@ void list_archive(FileTree& tree) {
 /// Lists a folder recursively.
 class FolderWalk {
  public:
-  explicit FolderWalk(FileTree& tree) : tree_(tree) {}
+  FolderWalk(FileTree& tree, bool follows_links) : tree_(tree), follows_links_(follows_links) {}
 
   /// Adds the contents of `folder`, which is empty or ends in "/".
   void add(const std::string& folder) {
@@ -205,6 +205,8 @@ class FolderWalk {
           {path, is_link ? "is a broken link; fix or remove it" : "is unreadable: " + error.message()});
     else if (!entry.is_directory(ignored))
       tree_.skipped.push_back({entry.path(), kSpecialReason});
+    else if (is_link && !follows_links_)
+      tree_.skipped.push_back({entry.path(), "link to a folder"});
     else if (is_link)
       follow(entry.path(), path);
     else
@@ -224,6 +226,7 @@ class FolderWalk {
   }
 
   FileTree& tree_;
+  const bool follows_links_;
   std::vector<std::string> links_;  // the real folders of the links that lead to the current folder
   std::map<std::string, int> visits_;
 };
@@ -238,13 +241,13 @@ bool is_zip_or_tar(const fs::path& path) {
   return is_zip(source) || is_tar(source);
 }
 
-FileTree open_file_tree(const fs::path& path) {
+FileTree open_file_tree(const fs::path& path, bool follows_links) {
   FileTree tree{.name = path, .prefix = path / ""};
   if (is_zip_or_tar(path)) {
     list_archive(tree);
   } else {
     if (fs::is_directory(path)) {
-      FolderWalk(tree).add("");
+      FolderWalk(tree, follows_links).add("");
     } else {
       tree.prefix = fs::path(path).remove_filename();
       tree.files.push_back({path.filename()});

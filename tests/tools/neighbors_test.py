@@ -160,7 +160,8 @@ class NeighborsTest(unittest.TestCase):
                 for path, contents in records:
                     archive.writestr(path, contents)
             return "--data data/x.zip"
-        self.check(write, [(f"a/{i}.png", png(pixels(i))) for i in range(COUNT)], [[("b/x.png", NEW[1])], [HOSTILE[6]]])
+        self.check(write, [(f"a/{i}.png", png(pixels(i))) for i in range(COUNT)], [[("b/x.png", NEW[1])], [HOSTILE[6]]],
+                   ABC + " --labels folders")
 
     def test_16_bits(self):
         neighbors = [[("a/!.png", png(pixels(1000, high=4096)))], [("a/hot.png", png(np.full((8, 8), 65535, np.uint16)))]]
@@ -185,6 +186,31 @@ class NeighborsTest(unittest.TestCase):
                                                          ("n", "a", "", 5), ("n", "a", "Q", "old"))]
         self.check(write, records, neighbors, count=COUNT // 2,
                    flags=ABC + " --labels t.csv:label --group-column patient --attributes age --set privacy.attribute_ranges=age=0:99")
+
+    def test_a_row_names_only_its_own_file(self):
+        """Files with the names of others once took their rows, and rows for another suffix erased them."""
+        def write(records):
+            rows = "".join(f"{path},a,{patient}\n" for path, patient in records if patient)
+            return write_files([(path, png(pixels(len(path) + int(pathlib.Path(path).stem)))) for path, _ in records]
+                               + [("t.csv", f"file,label,patient\n{rows}".encode()), ("evil/t.csv", b"file\n")])
+        neighbors = [[("99.png", "Q")], [(f"{i}.jpg", "Q") for i in range(COUNT)], [(f"evil/{i}.png", None) for i in range(COUNT)]]
+        self.check(write, [(f"{i}.png", f"P{i}") for i in range(COUNT)], neighbors, ABC + " --labels t.csv:label --group-column patient")
+
+    def test_a_link_to_a_folder_repeats_nothing(self):
+        def write(records):
+            source = write_files(records)
+            os.symlink("../a", "data/b/link")
+            return source
+        sums = self.release(write_files, class_folders(), ABC)[0]
+        self.assertTrue((self.release(write, class_folders(), ABC)[0] == sums).all())
+        self.assertIn("links to folders", self.said)
+
+    def test_a_forgotten_flag_spends_nothing(self):
+        write_files([(f"images/{i}.png", png(pixels(i))) for i in range(9)]
+                    + [("t.csv", ("file,label\n" + "".join(f"images/{i}.png,a\n" for i in range(9))).encode())])
+        self.agon(f"summarize --data data {ABC} --max-epsilon 1 --set privacy.epsilon=1 --unit image --out s.safetensors", (2,))
+        self.agon(self.said.splitlines()[-1].split(None, 1)[1])
+        self.assertIn("has 9 records", self.said)
 
     def test_a_dicom_patient_is_the_patient_id_alone(self):
         """Series folders once counted as patients, and so did each spelling of a name."""

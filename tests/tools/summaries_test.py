@@ -173,6 +173,8 @@ class FilesTest(Case):
             self.assertRegex(log, f"refused {name}.safetensors: .*{reason}")
         agon(f"train --summaries a.safetensors b.safetensors --out clean {FAST} 5")
         self.assertEqual(result_of("run")["weights_hash"], result_of("clean")["weights_hash"])
+        log = agon(f"train request.toml --summaries size.safetensors a.safetensors --out asked {FAST} 1").stderr
+        self.assertIn("refused size.safetensors: data.size", log)
         self.assertIn("found none", agon("train --summaries nan.safetensors --out none", 3).stderr)
 
     def test_one_file_cannot_displace_the_others(self):
@@ -259,6 +261,7 @@ class FilesTest(Case):
         np.savez("d.npz", images=images[:, None].astype(np.uint8), masks=masks, labels=np.zeros(3000, int), age=ages, bright=bright * 1)
         flags = "--attributes age,bright --mask-classes 0,1 --classes 0 --size 16 --set algorithm.frequencies=64 --set privacy.epsilon=3"
         self.assertIn("privacy.attribute_ranges", summarize("d", flags + " --check").stderr)
+        self.assertIn("asks for masks", summarize("d", flags + " --masks none", code=2).stderr)
         summarize("d", flags + " --set privacy.attribute_ranges=age=0:100")
         agon(f"train --summaries d.safetensors --out run {FAST} 300")
         samples = sample("run", 400)
@@ -360,6 +363,11 @@ class BudgetTest(Case):
                 first = about
             self.assertEqual(about, first)
         self.assertGreater(len(counts), 2)
+
+    def test_a_window_that_blacks_out_the_images_is_reported(self):
+        np.savez("a.npz", images=np.random.default_rng(0).random((400, 8, 8)), labels=np.arange(400) % 2)
+        self.assertIn("nearly uniform", summarize("a", "--window 0:255 --check").stderr)
+        self.assertNotIn("nearly uniform", summarize("a", "--window 0:1 --check").stderr)
 
     def test_a_file_always_comes_back(self):
         """Whether a request was refused once told its author which values a patient's mask has."""

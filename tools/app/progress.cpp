@@ -63,7 +63,8 @@ void Progress::on_train_begin(const Trainer& trainer) {
                     world.transport().name());
   frontend_.print("parameters: generator {}, discriminator {}; {} training samples of {}\n",
                   format_count(gan.generator.network->parameters()), format_count(gan.discriminator_parameters()),
-                  format_count(shape_of(data).count), gan.generator.sample.text());
+                  (data.summaries.empty() ? "" : "summaries of about ") + format_count(shape_of(data).count),
+                  gan.generator.sample.text());
   const DataShape shape = shape_of(data);
   is_site_ = !trainer.context().world().is_server();
   if (!is_site_ && (config_of(settings).run.tflop > 0 || config_of(settings).generator.net == "auto")) {

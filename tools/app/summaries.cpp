@@ -182,6 +182,7 @@ class SummaryScreen {
   void check_request(const Settings& settings) {
     const auto& wanted = settings.get<SummaryOptions>();
     const auto& privacy = config_of(settings).privacy;
+    const Settings defaults = Request::default_settings();
     refuse_if([&](const DataSummary& summary) -> std::string {
       const FeatureSpec& spec = summary.request.features;
       const char* const key =
@@ -192,6 +193,11 @@ class SummaryScreen {
               : nullptr;
       if (key)
         return fmt::format("{} is {}, but it has {}", key, to_toml(settings.raw(key)), describe_features(summary));
+      for (const std::string& own : Request::allowed_keys())
+        if (const nlohmann::json& value = settings.raw(own); own.starts_with("data.") && own != "data.classes" &&
+                                                             value != defaults.raw(own) &&
+                                                             value != summary.request.keys.at(own))
+          return fmt::format("{} is {}, but it has {}", own, to_toml(value), to_toml(summary.request.keys.at(own)));
       if (privacy.unit == "group" && summary.request.unit != "group") return "privacy.unit is group, but it has image";
       if (const double epsilon = epsilon_of(summary, privacy.delta); privacy.epsilon > 0 && epsilon > privacy.epsilon)
         return fmt::format("privacy.epsilon is {:g}, but it has {:.4g} at delta {:g}", privacy.epsilon, epsilon,
@@ -427,11 +433,13 @@ DataSource summaries_data_source(std::vector<DataSummary> summaries, Settings& s
           sum->site, sum->weight);
     data.summaries.push_back(sum);
   }
-  for (const DataSummary& summary : summaries)
-    if (const Request& first = summaries.front().request; summary.request.reading.window != first.reading.window)
-      frontend.print("agon: warning: {} has another data.window than {}\n", summary.site, summaries.front().site);
 
   const Request& first = summaries.front().request;
+  for (const DataSummary& summary : summaries)
+    for (const char* key :
+         {"data.window", "data.resize", "data.slice_axis", "data.mask_classes", "data.mask_threshold"})
+      if (summary.request.keys.at(key) != first.keys.at(key))
+        frontend.print("agon: warning: {} has another {} than {}\n", summary.site, key, summaries.front().site);
   settings.set_text("algorithm.request", first.name);
   settings.set_text("algorithm.features", first.features.is_fourier ? "fourier" : "quadratic");
   settings.set_integer("algorithm.frequencies", first.features.frequencies);

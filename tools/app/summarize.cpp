@@ -59,6 +59,8 @@ ReadOptions site_options(const Settings& settings) {
     fail(ErrorCode::kUsage,
          "--flip, --site-column and --hold-out do not apply to a summary; remove them. To hold images out, move them "
          "to a folder test/");
+  if (options.masks == "none" && (options.mask_threshold || !options.mask_classes.empty()))
+    fail(ErrorCode::kUsage, "the request asks for masks, but --masks is none; ask for one without data.mask_classes");
   return options;
 }
 
@@ -120,6 +122,7 @@ RecordSums sum_and_report(const DataSummary& summary, const Records& records, bo
                      fmt::join(std::span(names).first(std::min(names.size(), kShown)), "; "),
                      names.size() > kShown ? "; ..." : ""));
   }
+  if (2 * sums.uniform_images > sums.images) warn("most images are nearly uniform; check that data.window suits them");
   if (request.epsilon == 0) return sums;
   warn(records.warning);
   if (request.delta * static_cast<double>(sums.records) >= 1)
@@ -134,6 +137,13 @@ RecordSums sum_and_report(const DataSummary& summary, const Records& records, bo
 std::string dataset_name(const std::string& path) {
   const std::filesystem::path whole = (std::filesystem::absolute(path) / "").lexically_normal().parent_path();
   return printable(whole.stem().string().substr(0, 90));
+}
+
+/// Returns DataSummary::source for a site without a name.
+std::string source_of(const std::string& path) {
+  char host[65] = "";
+  gethostname(host, sizeof(host) - 1);
+  return sha256_of_json({host, std::filesystem::weakly_canonical(path)});
 }
 
 // ---- The site's policy ----------------------------------------------------------------------------------------------
@@ -246,12 +256,9 @@ DataSummary blank_summary(const Request& request, const SummarizeArguments& argu
   const std::string name = key ? key->certificate().name() : arguments.name;
   if (!arguments.name.empty() && arguments.name != name)
     fail(ErrorCode::kUsage, "--name is {}, but the certificate is that of {}; remove it", arguments.name, name);
-  char host[65] = "";
-  gethostname(host, sizeof(host) - 1);
   DataSummary summary{.request = request,
                       .site = name.empty() ? dataset_name(arguments.data) : name,
-                      .source = sha256_of_json(
-                          name.empty() ? json{host, std::filesystem::weakly_canonical(arguments.data)} : json(name)),
+                      .source = name.empty() ? source_of(arguments.data) : sha256_of_json(name),
                       .aggregation = {.honest = arguments.honest},
                       .certificate = key ? key->certificate().pem() : ""};
   check_site_name(summary.site);
@@ -367,7 +374,7 @@ std::vector<DataSummary> summarize_run_data(const Settings& settings, bool quiet
 
   std::vector<DataSummary> summaries;
   const auto add = [&](const std::string& name, const std::string& path, const std::function<Records()>& open) {
-    const DataSummary blank{.request = request, .site = name, .source = std::to_string(summaries.size())};
+    const DataSummary blank{.request = request, .site = name, .source = source_of(path == kInMemory ? name : path)};
     check_site_name(name);
     try {
       const RecordSums sums = sum_and_report(blank, open(), quiet, frontend);

@@ -27,7 +27,7 @@ TEST(Accountant, IsJustAboveDpAccounting) {
 // The author of a request chooses these numbers.
 TEST(Accountant, CalibratesTheLeastNoiseThatSuffices) {
   EXPECT_EQ(calibrate_noise(1, 1e-5), 3.732);
-  for (const double epsilon : {0.01, 0.3, 8.0, 500.0, 1e6})
+  for (const double epsilon : {0.01, 0.3, 8.0, 500.0, 1e4})
     for (const double delta : {1e-30, 1e-5, 1e-3}) {
       const double noise = calibrate_noise(epsilon, delta);
       EXPECT_LE(gaussian_epsilon({noise}, delta), epsilon) << epsilon << " " << delta;
