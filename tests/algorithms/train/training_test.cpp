@@ -5,6 +5,7 @@
 
 #include "algorithms/checkpoint/checkpoint_files.h"
 #include "algorithms/train/run_folder.h"
+#include "engine/comm/threads.h"
 #include "engine/io/files.h"
 #include "engine/io/safetensors.h"
 #include "tests/support/training.h"
@@ -691,6 +692,31 @@ TEST(Penalty, CanBeLazy) {
   };
   EXPECT_EQ(after(2, "r1"), after(2, "none"));
   EXPECT_NE(after(4, "r1"), after(4, "none"));
+}
+
+TEST(Training, SendsTheBytesThatCommStatsCounts_processes) {
+  for (const auto& [batches, feedback] : {std::pair{"none", "none"}, {"bf16", "bf16"}, {"int8", "top-k"}}) {
+    SCOPED_TRACE(feedback);
+    // A single batch would be sent once but counted twice.
+    const Settings settings =
+        settings_of(kStrokes, {"algorithm.kappa=2", "algorithm.batch_size=10", "run.iterations=8", "run.device=cpu",
+                               fmt::format("algorithm.compress_batches={}", batches),
+                               fmt::format("algorithm.compress_feedback={}", feedback)});
+    const DataSource data = data_of(settings, 60);
+    CommStats counted;
+    std::vector<std::vector<std::byte>> sent;
+    const auto fit = [&](std::shared_ptr<Communicator> processes) {
+      const Summary summary = Trainer(settings, data, processes).fit();
+      if (processes->rank() == 0) counted = summary.comm_stats;
+    };
+    run_as_processes(4, fit, &sent);
+    EXPECT_GT(counted.total(MessageKind::kDiscriminators).bytes, 0);
+    const auto expected = static_cast<double>(counted.total().bytes);
+    double bytes = 0;
+    for (const std::vector<std::byte>& message : sent) bytes += static_cast<double>(message.size());
+    EXPECT_GE(bytes, expected);
+    EXPECT_LE(bytes, 1.02 * expected + static_cast<double>(settings.to_toml().size())) << "the settings are sent once";
+  }
 }
 
 TEST(Training, StatesTheGuaranteeOfItsDataUnlessItIsPretrained) {
