@@ -35,7 +35,7 @@ uint64_t fingerprint(const DatasetContents& contents) {
 }
 
 void check_annotations(const DatasetContents& contents) {
-  const auto& [masks, mask_values, attributes, names, groups] = contents.annotations;
+  const auto& [masks, mask_values, attributes, names, groups, groups_are_guessed] = contents.annotations;
   const auto check = [&](bool is_valid, const std::string& expected) {
     if (!is_valid) fail(ErrorCode::kData, "expected {} in {}", expected, contents.name);
   };

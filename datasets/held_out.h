@@ -27,7 +27,7 @@ std::optional<RawSplit> training_split(const std::string& path, const ReadOption
 /// its pixels (RawSplit::keys), so its side depends on no other image. Datasets of fewer than 20 images, or of which
 /// nothing would remain, are not split. Warns if the result is of little use.
 RawSource hold_out(RawSource source);
-/// Applies hold_out() if options.holds_out(). Throws Error(kData) if options.per_record forbids the result.
+/// Applies hold_out() if options.holds_out().
 RawSource hold_out(RawSource source, const ReadOptions& options);
 
 /// Returns for each image whether hold_out() moves it to the test split, or an empty vector if it would not split.

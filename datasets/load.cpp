@@ -8,7 +8,6 @@
 #include "datasets/class_names.h"
 #include "datasets/float_samples.h"
 #include "datasets/formats/packed.h"
-#include "datasets/formats/per_record.h"
 #include "datasets/formats/pixel_info.h"
 #include "datasets/formats/signature.h"
 #include "datasets/formats/window.h"
@@ -88,19 +87,10 @@ bool changes_samples(const Dataset& data, const ReadOptions& options) {
   return changes_shape(data, options) || options.flip || !(options.masks + options.attributes).empty();
 }
 
-/// Holds out a part of a packed file. It has numbered its groups, so their sides depend on the records before them.
-RawSource hold_out_packed(const Dataset& packed) {
-  RawSource source = hold_out({.train = unpacked(packed)});
-  if (source.test && !packed.annotations().groups.empty())
-    source.train.notes.push_back(
-        dependence_note("The groups of a packed file are held out by number", "--hold-out no"));
-  return source;
-}
-
 /// Returns `data` with the class list `classes`. The samples are not copied.
 Dataset with_classes(const Dataset& data, const std::vector<std::string>& classes) {
   DatasetContents contents = data.contents();
-  apply_classes(classes, data.name(), contents.labels, contents.class_names, contents.notes);
+  apply_classes(classes, data.name(), contents.labels, contents.class_names);
   return Dataset(std::move(contents));
 }
 
@@ -138,7 +128,7 @@ DataSource load_packed(const std::string& path, bool with_test) {
     const bool unscaled = source.train.is_float() && source.train.windows().empty();
     if (!with_test || unscaled) return source;
     if (source.train.count() * source.train.values_per_item() <= kMaxCopied)
-      return in_memory(hold_out_packed(source.train));
+      return in_memory(hold_out({.train = unpacked(source.train)}));
     log_warning("there is no {}, and {} is too large to split automatically: scores are computed on training images",
                 sibling, path);
     return source;
@@ -167,7 +157,6 @@ DataSource load(const std::string& path_or_name, uint64_t seed, const ReadOption
   if (is_packed_file(path, options)) return with_options(load_packed(path, with_test), path, options);
   RawSource raw = read_raw(detect_format(path), path, options);
   if (with_test) raw = hold_out(std::move(raw));
-  if (options.per_record) check_per_record(raw.train.notes, path);
   const DataSource source = in_memory(raw);
   if (raw.train.sites.empty()) return source;
   raw.train.image = unpacked(source.train).image;  // decoded already
@@ -185,10 +174,7 @@ std::optional<RawSplit> training_split(const std::string& path, const ReadOption
   if (packed.is_float() || changes_samples(packed, options) || !options.classes.empty()) return std::nullopt;
   check_notes_allowed(packed.notes(), options, path);
   const bool whole = fs::exists(test_sibling(path)) || packed.count() * packed.values_per_item() > kMaxCopied;
-  if (whole) return unpacked(packed);
-  const RawSplit train = options.holds_out() ? hold_out_packed(packed).train : unpacked(packed);
-  if (options.per_record) check_per_record(train.notes, train.name);
-  return train;
+  return whole ? unpacked(packed) : hold_out({.train = unpacked(packed)}, options).train;
 }
 
 DataSource load_data(const std::string& path_or_name, uint64_t seed) { return load_data(path_or_name, seed, {}); }
@@ -203,21 +189,16 @@ std::vector<bool> held_out_mask(const RawSplit& all) {
   if (all.count < kMinImagesToSplit) return {};
   const std::vector<bool> chosen = hashed_tenth(all);
   const auto held = std::ranges::count(chosen, true);
-  return held < 2 || held == all.count ? std::vector<bool>() : chosen;
+  return held < 2 || held == all.count ? std::vector<bool>() : chosen;  // one image is too few to score with
 }
 
 RawSource hold_out(RawSource source) {
   RawSplit& all = source.train;
-  if (source.test || all.count < kMinImagesToSplit - 1) return source;
-  const std::vector<bool> chosen = hashed_tenth(all);
-  const auto held = std::ranges::count(chosen, true);
-  if (held < 2 || held == all.count || all.count < kMinImagesToSplit) {  // one image is too few to score with
-    if (held > 0)
-      all.notes.push_back(
-          dependence_note("Nothing is held out, but with one more record several images may be", "--hold-out no"));
-    if (all.count >= kMinImagesToSplit)
-      log_warning("{} has too few distinct images or patients to hold any out: scores are computed on training images",
-                  all.name);
+  if (source.test || all.count < kMinImagesToSplit) return source;
+  const std::vector<bool> chosen = held_out_mask(all);
+  if (chosen.empty()) {
+    log_warning("{} has too few distinct images or patients to hold any out: scores are computed on training images",
+                all.name);
     return source;
   }
   // Name all classes now, because the highest label may end up in only one of the splits.
@@ -230,7 +211,6 @@ RawSource hold_out(RawSource source) {
 
 RawSource hold_out(RawSource source, const ReadOptions& options) {
   if (options.holds_out()) source = hold_out(std::move(source));
-  if (options.per_record) check_per_record(source.train.notes, source.train.name);
   return source;
 }
 

@@ -5,7 +5,6 @@
 
 #include "datasets/arrays/arrays.h"
 #include "datasets/folders/listing.h"
-#include "datasets/formats/per_record.h"
 #include "engine/text.h"
 #include "kernels/error.h"
 
@@ -55,10 +54,6 @@ OtherData find_other_data(const fs::path& path, const std::string& kind) {
   if (!found.empty())
     other.message = fmt::format("reading it in the format {} leaves out {}", kind, format_list(found));
   return other;
-}
-
-std::string mixed_folder_note() {
-  return dependence_note("The folder holds data in two formats", "each in a folder of its own");
 }
 
 void fail_mixed_folder(const fs::path& path, const OtherData& other) {

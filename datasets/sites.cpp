@@ -93,7 +93,11 @@ Annotations concatenate_annotations(const std::vector<Dataset>& parts, const Ann
       keys.push_back(own.groups.empty() ? 0 : 1 + before + own.groups[i]);
     }
   }
-  if (std::ranges::max(keys) > 0) all.groups = number_groups(keys);
+  if (std::ranges::max(keys) == 0) return all;
+  all.groups = number_groups(keys);
+  all.groups_are_guessed = std::ranges::any_of(parts, [](const Dataset& part) {
+    return part.annotations().groups.empty() || part.annotations().groups_are_guessed;
+  });
   return all;
 }
 
@@ -167,8 +171,7 @@ DatasetMetadata metadata_of(const Dataset& data) {
                       .checksums = {data.checksum()},
                       .units = units_of(data),
                       .pixels = pixel_info(data.notes()),
-                      .annotations = AnnotationInfo::of(data.annotations(), data.labels()),
-                      .groups = {data.annotations().group_count()}};
+                      .annotations = AnnotationInfo::of(data.annotations(), data.labels())};
   one.classes = class_names_of(data);
   return one;
 }
@@ -307,7 +310,6 @@ DatasetMetadata merge_metadata(const std::vector<DatasetMetadata>& parts, const 
               kMaxClassCounts);
   all.workers.clear();
   all.checksums.clear();
-  all.groups.clear();
   const auto add_checksum = [&](uint64_t more) {
     const uint64_t both[] = {all.checksum, more};
     all.checksum = checksum64(both, sizeof(both));
@@ -319,8 +321,6 @@ DatasetMetadata merge_metadata(const std::vector<DatasetMetadata>& parts, const 
       for (size_t label = 0; label < std::min(own.size(), labels.size()); ++label) counts[labels[label]] += own[label];
     }
     all.checksums.insert(all.checksums.end(), part.checksums.begin(), part.checksums.end());
-    all.groups.insert(all.groups.end(), part.groups.begin(), part.groups.end());
-    all.groups.resize(all.workers.size());
     if (&part != &parts.front()) add_checksum(part.checksum);
     // A renamed class may change the labels, and a resumed run must notice that.
     if (!keeps_labels(part.classes, all.classes))
@@ -383,27 +383,6 @@ void check_metadata(const Site& site) {
 
 }  // namespace
 
-std::vector<int64_t> even_counts(int64_t total, size_t classes) {
-  std::vector<int64_t> counts(classes);
-  for (int64_t y = 0; y < std::ssize(counts); ++y) counts[y] = (total + y) / std::ssize(counts);
-  return counts;
-}
-
-DatasetMetadata DatasetMetadata::without_statistics(bool per_group) const {
-  DatasetMetadata result = *this;
-  if (!per_group) result.groups.clear();
-  result.groups.resize(workers.size());
-  for (size_t n = 0; n < workers.size(); ++n) {
-    const int64_t images = std::accumulate(workers[n].begin(), workers[n].end(), int64_t{0});
-    result.workers[n] = even_counts(result.groups[n] > 0 ? result.groups[n] : images, workers[n].size());
-  }
-  result.pixels = options_only(pixels);
-  result.annotations = annotations.without_statistics("");
-  result.checksum = 0;
-  std::ranges::fill(result.checksums, 0);
-  return result;
-}
-
 std::string DatasetMetadata::to_json() const {
   nlohmann::json json({{"site", site},
                        {"shape", {channels, height, width}},
@@ -411,7 +390,6 @@ std::string DatasetMetadata::to_json() const {
                        {"classes", classes},
                        {"workers", workers}});
   if (checksum != 0) json.update({{"checksum", checksum}, {"checksums", checksums}});
-  if (std::ranges::any_of(groups, [](int64_t count) { return count > 0; })) json["groups"] = groups;
   if (!units.empty()) json["units"] = units.to_json();
   if (!pixels.empty()) json["pixels"] = pixels;
   if (const std::string text = annotations.to_json(); !text.empty()) json["annotations"] = text;
@@ -445,8 +423,7 @@ DatasetMetadata DatasetMetadata::from_json(const std::string& text) {
     parsed.units =
         SampleUnits::from_json(json.value("units", ""), shape[0], shape[1], shape[2], "the metadata of a site");
     parsed.annotations = AnnotationInfo::from_json(json.value("annotations", ""), "the metadata of a site");
-    parsed.groups = json.value("groups", std::vector<int64_t>(parsed.workers.size()));
-    valid = parsed.checksums.size() == parsed.workers.size() && parsed.groups.size() == parsed.workers.size();
+    valid = parsed.checksums.size() == parsed.workers.size();
     for (const AnnotationInfo::Component& component : parsed.annotations.components)
       valid = valid && component.label < std::max<int64_t>(1, std::ssize(parsed.classes));
     parsed.pixels = json.value("pixels", PixelInfo());
@@ -455,12 +432,9 @@ DatasetMetadata DatasetMetadata::from_json(const std::string& text) {
   } catch (const nlohmann::json::exception&) {
     valid = false;
   }
-  for (size_t n = 0; const std::vector<int64_t>& counts : parsed.workers) {
-    const int64_t before = total;
+  for (const std::vector<int64_t>& counts : parsed.workers) {
     valid = valid && counts.size() == std::max<size_t>(1, parsed.classes.size());
     for (const int64_t count : counts) valid = valid && in_range(count, 0) && in_range(total += count, 0);
-    valid = valid && parsed.groups[n] >= 0 && parsed.groups[n] <= total - before;
-    ++n;
   }
   // Names end up in messages and file names.
   const auto is_printable = [](const std::string& name) { return name.size() <= 255 && printable(name) == name; };
@@ -492,7 +466,6 @@ Site load_site(const std::string& path, std::string name, ReadOptions options) {
   if (files.empty()) {
     files = {path};
   } else if (const OtherData other = find_other_data(path, "packed"); !other.message.empty()) {
-    if (options.per_record) fail_mixed_folder(path, other);
     log_warning("warning: {}: {}", path, other.message);
   }
   std::vector<Dataset> data;
@@ -502,7 +475,6 @@ Site load_site(const std::string& path, std::string name, ReadOptions options) {
   Site site = make_site(name.empty() ? name_of(path) : name, std::move(data));
   DifferenceFinder finder;
   for (size_t n = 0; files.size() > 1 && n < files.size(); ++n) finder.add(metadata_of(site.data[n]), files[n]);
-  site.paths = std::move(files);
   return site;
 }
 
@@ -519,12 +491,16 @@ Site make_site(const std::string& name, std::vector<Dataset> data) {
   return site;
 }
 
-std::vector<Site> load_sites(const std::string& folder, const ReadOptions& options) {
-  std::vector<Site> sites;
+std::vector<std::string> list_sites(const std::string& folder) {
   std::vector<std::string> paths = list_data_paths(folder);
   erase_generated(paths);
-  for (const std::string& path : paths) sites.push_back(load_site(path, "", options));
-  if (sites.empty()) fail(ErrorCode::kData, "expected a file or folder for each site in {}, found none", folder);
+  if (paths.empty()) fail(ErrorCode::kData, "expected a file or folder for each site in {}, found none", folder);
+  return paths;
+}
+
+std::vector<Site> load_sites(const std::string& folder, const ReadOptions& options) {
+  std::vector<Site> sites;
+  for (const std::string& path : list_sites(folder)) sites.push_back(load_site(path, "", options));
   return sites;
 }
 
@@ -548,9 +524,6 @@ Sites::Sites(std::vector<Site> sites) {
       std::iota(shard.begin(), shard.end(), next);
       next += static_cast<int32_t>(shard.size());
     }
-    if (!site.data.empty() && !local.empty() && site.budget != budget_)
-      fail(ErrorCode::kUsage, "site {} shares a process with a site that has another privacy budget", metadata.site);
-    if (!site.data.empty()) budget_ = site.budget;
     local.insert(local.end(), site.data.begin(), site.data.end());
   }
   if (!metadata_.empty()) all_ = merge_metadata(metadata_, places);
@@ -600,10 +573,8 @@ DataSource sites_data_source(std::vector<Site> sites, const DataSource* eval_dat
   return source;
 }
 
-PixelInfo released_pixel_info(const DataSource& source, bool is_private) {
-  const auto released = [&](PixelInfo info) {
-    if (is_private) info = options_only(info);
-    if (info == options_only(info) && info.contains("--window")) info["window"] = info.at("--window");
+PixelInfo released_pixel_info(const DataSource& source) {
+  const auto released = [](PixelInfo info) {
     static const std::set<std::string> kReleased = {"window", "units", "bands", "--depth", "--slice-axis"};
     std::erase_if(info, [](const auto& one) { return !kReleased.contains(one.first); });
     return info;

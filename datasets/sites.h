@@ -25,30 +25,19 @@ struct DatasetMetadata {
   uint64_t checksum = 0;                      ///< checksum of all samples; 0 if the site withholds it
   std::vector<uint64_t> checksums;            ///< [workers], checksum of each worker's samples, or 0
   SampleUnits units;                          ///< of F32 samples
-  PixelInfo pixels;                           ///< what the values mean; only options_only() if the site withholds it
+  PixelInfo pixels;                           ///< what the values mean
   AnnotationInfo annotations;                 ///< of its masks and attributes
-  std::vector<int64_t> groups = {};           ///< [workers], numbers of groups, such as patients; 0 if not known
 
-  /// Returns what a site with a privacy budget tells: no checksums, no statistics, and for each worker only the number
-  /// of its records, spread evenly over the classes. With `per_group`, these are its groups, if it knows them.
-  DatasetMetadata without_statistics(bool per_group) const;
   /// Serializes the metadata for a join request or a run manifest.
   std::string to_json() const;
   /// Parses and validates untrusted output of to_json(). Throws Error(kData) if it is invalid.
   static DatasetMetadata from_json(const std::string& text);
 };
 
-/// Returns `total` spread as evenly as possible over `classes` counts.
-std::vector<int64_t> even_counts(int64_t total, size_t classes);
-
-class BudgetGuard;
-
 /// Holds the data of one site (a client, in federated learning terms).
 struct Site {
-  DatasetMetadata metadata;                       ///< known to all processes
-  std::vector<Dataset> data;                      ///< one dataset per worker; empty if the site is in another process
-  std::vector<std::string> paths = {};            ///< where load_site() has read each of `data`
-  std::shared_ptr<BudgetGuard> budget = nullptr;  ///< if set, only private runs may read `data`, and they pay here
+  DatasetMetadata metadata;   ///< known to all processes
+  std::vector<Dataset> data;  ///< one dataset per worker; empty if the site is in another process
 };
 
 /// Loads the site at `path`: a dataset for one worker, or a folder with one packed file per worker, as `agon data
@@ -57,6 +46,9 @@ Site load_site(const std::string& path, std::string name = "", ReadOptions optio
 
 /// Creates a site with one worker per dataset. Throws Error(kData) if the datasets are incompatible.
 Site make_site(const std::string& name, std::vector<Dataset> data);
+
+/// Returns the path of each site in `folder`, one for each file or subfolder. Throws Error(kData) if there is none.
+std::vector<std::string> list_sites(const std::string& folder);
 
 /// Loads one site from each file or subfolder in `folder`, all into this process. Throws Error(kData) if there is none.
 std::vector<Site> load_sites(const std::string& folder, const ReadOptions& options = {});
@@ -83,15 +75,12 @@ class Sites {
   const Dataset& local_dataset() const { return local_dataset_; }
   /// Returns each worker's indices into local_dataset(). The shards of remote workers are empty.
   const Partition& partition() const { return partition_; }
-  /// Returns Site::budget of the site in this process, or null.
-  const std::shared_ptr<BudgetGuard>& budget() const { return budget_; }
 
  private:
   std::vector<DatasetMetadata> metadata_;
   DatasetMetadata all_;
   Dataset local_dataset_;
   Partition partition_;
-  std::shared_ptr<BudgetGuard> budget_;
 };
 
 /// Builds the data source of a run that trains on `sites` and evaluates on `eval_data`, which may be null. Throws
@@ -99,8 +88,8 @@ class Sites {
 DataSource sites_data_source(std::vector<Site> sites, const DataSource* eval_data);
 
 /// Returns the properties that turn samples back into values of the training data's source: "window", "units", "bands",
-/// "--depth" and "--slice-axis", as far as all sites agree on them. If `is_private`, they follow from options alone.
-PixelInfo released_pixel_info(const DataSource& source, bool is_private);
+/// "--depth" and "--slice-axis", as far as all sites agree on them.
+PixelInfo released_pixel_info(const DataSource& source);
 
 /// Logs a warning for each way in which the sites of `source`, or its evaluation data, may differ without their owners
 /// knowing it: in what their pixels mean, or in the names of their classes. Does nothing without sites.

@@ -18,7 +18,6 @@
 #include "datasets/float_samples.h"
 #include "datasets/formats/masks.h"
 #include "datasets/formats/parallel.h"
-#include "datasets/formats/per_record.h"
 #include "datasets/formats/pixel_info.h"
 #include "datasets/formats/window.h"
 #include "engine/io/checksum.h"
@@ -195,12 +194,6 @@ bool lies_within(const Window& inner, const Window& outer) {
   return inner.low >= outer.low && inner.high <= outer.high;
 }
 
-/// Returns the values that a type of one byte can hold.
-Window byte_range(const ElementType& type) {
-  if (type.kind == ElementType::kBool) return {0, 1};
-  return type.kind == ElementType::kSigned ? Window{-128, 127} : Window{0, 255};
-}
-
 /// Returns the window of each channel of float samples.
 std::vector<Window> float_windows(const std::vector<Window>& ranges, const ElementType& type, const SampleAxes& axes,
                                   const std::string& path, const ReadOptions& options,
@@ -218,11 +211,8 @@ std::vector<Window> float_windows(const std::vector<Window>& ranges, const Eleme
   // One window for all channels preserves the colors of images.
   for (const Window usual : {Window{0, 1}, Window{-1, 1}, Window{0, 255}})
     if (axes.is_image() && lies_within(all, usual) && 2 * (all.high - all.low) > usual.high - usual.low &&
-        std::ranges::all_of(ranges, [&](Window one) { return 4 * (one.high - one.low) > usual.high - usual.low; })) {
-      if (usual != Window{0, 1})  // as only one range is free of this note, neighbors without it agree
-        notes.push_back(dependence_note("One sample can change the range that is taken as usual", "--window"));
+        std::ranges::all_of(ranges, [&](Window one) { return 4 * (one.high - one.low) > usual.high - usual.low; }))
       return common(usual, "the usual range of float images");
-    }
   std::vector<std::string> texts;
   for (size_t c = 0; c < std::min<size_t>(ranges.size(), 8); ++c)
     texts.push_back(fmt::format("{:g} to {:g}", ranges[c].low, ranges[c].high));
@@ -281,7 +271,6 @@ void read_as_pixels(std::vector<ArraySplit>& splits, const std::string& path, co
                     std::vector<std::string>& notes) {
   const Window window = pixel_window(splits, path, options, notes);
   const bool deep = splits[0].samples->type.bytes > 1;
-  if (options.window) set_pixel_info(notes, "--window", window_text(*options.window));
   if (options.window && !deep) notes.push_back("--window has no effect, because the images have 8 bits.");
   if (deep && window != Window{0, 255}) set_pixel_info(notes, "window", window_text(window));
   for (ArraySplit& split : splits) {
@@ -408,7 +397,7 @@ void assign_labels(std::vector<ArraySplit>& splits, const NamedArray* names, con
            list_arrays({splits[0].labels, split.labels}), path);
     labels.back() = read_array_labels(*split.labels, split.raw.count, column, path);
     if (test_names && &split != &splits[0]) renumber(labels.back(), *test_names, *names, path);
-    for (const ArrayLabel& label : labels.back()) ++classes[label];  // counts, until they are numbered
+    for (const ArrayLabel& label : labels.back()) classes.emplace(label, 0);
   }
   const int64_t lowest = classes.begin()->first.first, highest = classes.rbegin()->first.first;
   std::vector<std::string> class_names;
@@ -419,8 +408,6 @@ void assign_labels(std::vector<ArraySplit>& splits, const NamedArray* names, con
            path, lowest < 0 ? lowest : highest);
     for (auto& [label, index] : classes) index = static_cast<int32_t>(label.first);
   } else {
-    if (std::ranges::any_of(classes, [](const auto& one) { return one.second == 1; }))
-      notes.push_back(class_dependence_note());
     for (auto& [label, index] : classes) {
       index = static_cast<int32_t>(class_names.size());
       class_names.push_back(strings ? label.second : std::to_string(label.first));
@@ -509,40 +496,57 @@ ArrayName::ArrayName(const std::string& name) {
   }
 }
 
-RawSource read_arrays(const std::vector<NamedArray>& arrays, const std::string& path, const ReadOptions& options) {
-  if (!options.site_column.empty())
-    fail(ErrorCode::kUsage, "--site-column applies to image files with a table, not to the arrays of {}", path);
-  ArrayList all;
+Window byte_range(const ElementType& type) {
+  if (type.kind == ElementType::kBool) return {0, 1};
+  return type.kind == ElementType::kSigned ? Window{-128, 127} : Window{0, 255};
+}
+
+ChosenArrays choose_arrays(const std::vector<NamedArray>& arrays, const std::string& path, const ReadOptions& options) {
+  ChosenArrays chosen;
+  auto& [all, samples, labels, column, class_names, masks, groups, attributes, axes] = chosen;
   for (const NamedArray& array : arrays)  // `agon sample` writes the latent vectors beside its samples.
     if (array.name != "latents" || array.shape.size() != 2 || arrays.size() == 1) all.push_back(&array);
-  const auto [wanted, column] = split_column(options.labels);
-  const NamedArray& samples = choose_samples(all, wanted, path);
-  const NamedArray* labels = choose_labels(all, samples, wanted, path);
-  const NamedArray* masks = choose_annotation(all, samples, ArrayName::kMasks, options.masks, "--masks", path);
-  const NamedArray* groups =
-      choose_annotation(all, samples, ArrayName::kGroups, options.group_column, "--group-column", path);
-  ArrayList attributes;
+  std::string wanted;
+  std::tie(wanted, column) = split_column(options.labels);
+  samples = &choose_samples(all, wanted, path);
+  labels = choose_labels(all, *samples, wanted, path);
+  masks = choose_annotation(all, *samples, ArrayName::kMasks, options.masks, "--masks", path);
+  groups = choose_annotation(all, *samples, ArrayName::kGroups, options.group_column, "--group-column", path);
   for (const std::string& name : split_list(options.attributes + ","))
-    if (const NamedArray* one = choose_annotation(all, samples, ArrayName::kAttributes, name, "--attributes", path))
+    if (const NamedArray* one = choose_annotation(all, *samples, ArrayName::kAttributes, name, "--attributes", path))
       attributes.push_back(one);
   // Segmentation and regression sets call their targets labels, too.
   if (labels && !masks && labels->shape.size() > 2 && labels->size() > labels->shape[0])
     masks = std::exchange(labels, nullptr);
   if (labels && std::ranges::count(attributes, labels) > 0) labels = nullptr;
-  if (labels && !column && holds_attributes(*labels, path)) attributes.push_back(std::exchange(labels, nullptr));
   if (options.masks == "none") masks = nullptr;
+  for (const NamedArray* array : all)
+    if (!class_names && labels && labels->type.is_number() && !column && array->type.is_string() &&
+        ArrayName(array->name).role == ArrayName::kClassNames)
+      class_names = array;
+  if (!samples->type.is_number())
+    fail(ErrorCode::kData,
+         "expected samples of real numbers, found {} in {}; save one plain array, with numpy.stack() or astype(). "
+         "Pickled objects are never loaded, because that could run code",
+         samples->text(), path);
+  axes = interpret_axes(*samples, path);
+  return chosen;
+}
+
+RawSource read_arrays(const std::vector<NamedArray>& arrays, const std::string& path, const ReadOptions& options) {
+  if (!options.site_column.empty())
+    fail(ErrorCode::kUsage, "--site-column applies to image files with a table, not to the arrays of {}", path);
+  ChosenArrays chosen = choose_arrays(arrays, path, options);
+  ArrayList &all = chosen.all, &attributes = chosen.attributes;
+  const NamedArray &samples = *chosen.samples, *labels = chosen.labels, *masks = chosen.masks, *groups = chosen.groups;
+  const SampleAxes& axes = chosen.axes;
+  if (labels && !chosen.column && holds_attributes(*labels, path)) attributes.push_back(std::exchange(labels, nullptr));
   if (options.attributes == "none") attributes.clear();
   std::vector<ArraySplit> splits{{&samples, labels}};
   for (const ArrayName::Split split : {ArrayName::kTest, ArrayName::kValidation})
     if (const NamedArray* test = counterpart(all, samples, split); test && splits.size() == 1)
       splits.push_back({test, labels ? counterpart(all, *labels, split) : nullptr});
 
-  if (!samples.type.is_number())
-    fail(ErrorCode::kData,
-         "expected samples of real numbers, found {} in {}; save one plain array, with numpy.stack() or astype(). "
-         "Pickled objects are never loaded, because that could run code",
-         samples.text(), path);
-  const SampleAxes axes = interpret_axes(samples, path);
   std::vector<std::string> notes{fmt::format("The array {} is read as {}{}.", samples.text(), axes.names,
                                              axes.hint.empty() ? "" : " by assumption; " + axes.hint)};
   if (labels) notes.push_back(fmt::format("The labels are {}.", labels->text()));
@@ -568,15 +572,12 @@ RawSource read_arrays(const std::vector<NamedArray>& arrays, const std::string& 
   pixels ? read_as_pixels(splits, path, options, notes) : read_as_floats(splits, axes, path, options, notes);
   survey_values(splits, axes, path, options, notes);
   if (labels) {
-    const bool numbered = labels->type.is_number() && !column;
-    const ArrayList names = arrays_where(all, [&](const NamedArray& array, const ArrayName& name) {
-      return name.role == ArrayName::kClassNames && array.type.is_string() && numbered;
-    });
     const ArrayList test_names = arrays_where(all, [&](const NamedArray& array, const ArrayName& name) {
-      return name.split == ArrayName::kTest && name.rest == "classnames" && array.type.is_string() && !names.empty();
+      return name.split == ArrayName::kTest && name.rest == "classnames" && array.type.is_string() &&
+             chosen.class_names;
     });
-    const auto use = [&](const ArrayList& found) { return used.emplace_back(found.empty() ? nullptr : found[0]); };
-    assign_labels(splits, use(names), use(test_names), column, path, notes);
+    used.insert(used.end(), {chosen.class_names, test_names.empty() ? nullptr : test_names[0]});
+    assign_labels(splits, chosen.class_names, used.back(), chosen.column, path, notes);
   }
 
   const auto attribute_names = std::ranges::find_if(all, [&](const NamedArray* array) {
@@ -592,6 +593,7 @@ RawSource read_arrays(const std::vector<NamedArray>& arrays, const std::string& 
     };
     if (const NamedArray* array = own(masks)) read_masks(*array, decoder, split.raw, path);
     if (const NamedArray* array = own(groups)) read_groups(*array, split.raw, path);
+    split.raw.annotations.groups_are_guessed = groups && options.group_column.empty();
     ArrayList columns;
     std::ranges::transform(attributes, std::back_inserter(columns), own);
     if (std::ranges::count(columns, nullptr) == 0) read_attributes(columns, names, split.raw, path);

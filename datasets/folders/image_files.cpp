@@ -10,9 +10,9 @@
 #include <map>
 #include <mutex>
 #include <random>
+#include <set>
 
 #include "datasets/formats/parallel.h"
-#include "datasets/formats/per_record.h"
 #include "datasets/formats/pixel_info.h"
 #include "datasets/formats/window.h"
 #include "datasets/held_out.h"
@@ -118,7 +118,7 @@ class ImageSet {
     if (files_.back().is_test) source.test = make_split(self, /*is_test=*/true);
     choose_window(source);
     note_windows();
-    survey_values();
+    if (options_.surveys) survey_values();
     note_properties();
     note_transparency();
     source.train.notes = notes_;
@@ -132,6 +132,7 @@ class ImageSet {
     ImageHeader header;  // after stack_frames()
     uint64_t key = 0;    // see RawSplit::keys; 0 until hash_files() if the file is in no group
     int64_t first = 0;   // index of its first sample in its split
+    bool group_is_stated = false;
     std::string error;
 
     bool is_bad() const { return !error.empty(); }
@@ -250,24 +251,24 @@ class ImageSet {
       notes_.push_back(fmt::format("In {} {}, {}.", count, count == 1 ? "file" : "files", note));
   }
 
-  /// Sets the keys of the files that are in a group: that of the listing, or else the patient in the header. A patient
-  /// that all headers share is a placeholder, except in a private run, where one record must not regroup the others.
+  /// Sets the keys of the files that are in a group: that of --group-column, or else the patient in the header, or else
+  /// the one that the listing guessed. A patient that all headers share is a placeholder.
   void group_by_patient() {
-    std::map<uint64_t, size_t> patients;  // numbers of files
-    size_t known = 0, most = 0;
-    for (const File& file : files_) {
-      if (file.entry->group != 0 || file.header.patient == 0) continue;
-      most = std::max(most, ++patients[file.header.patient]);
-      ++known;
+    const auto patient_of = [&](const File& file) {
+      return file.entry->group != 0 && !options_.group_column.empty() ? 0 : file.header.patient;
+    };
+    std::set<uint64_t> patients;
+    for (const File& file : files_) patients.insert(patient_of(file));
+    patients.erase(0);
+    size_t known = 0;
+    for (File& file : files_) {
+      const bool by_header = patients.size() > 1 && patient_of(file) != 0;
+      file.key = by_header ? file.header.patient : file.entry->group;
+      file.group_is_stated = options_.group_column.empty() ? by_header : file.entry->group_is_stated;
+      known += by_header;
     }
-    const bool is_placeholder = patients.size() < 2 && !options_.per_record;
-    for (File& file : files_)
-      file.key = file.entry->group != 0 || is_placeholder ? file.entry->group : file.header.patient;
-    if (files_.back().is_test || patients.size() < 2) return;
-    if (patients.size() < known) notes_.push_back("The images of a patient stay on one side of the held-out split.");
-    if (known - most == 1 && options_.holds_out())
-      notes_.push_back(
-          dependence_note("All files but one name the same patient, which decides what is held out", "--hold-out no"));
+    if (!files_.back().is_test && patients.size() < known)
+      notes_.push_back("The images of a patient stay on one side of the held-out split.");
   }
 
   /// Sets the keys of the files that are in no group, from the values of all their frames.
@@ -337,18 +338,6 @@ class ImageSet {
     }
   }
 
-  /// Returns true if `a` and `b` are one file, or in one group.
-  static bool is_same_record(const File& a, const File& b) { return &a == &b || (a.key != 0 && a.key == b.key); }
-
-  /// Returns true if the files for which `is_odd` holds are all of one record, and there are others.
-  bool is_one_record(const std::function<bool(const File&)>& is_odd) const {
-    const auto first = std::ranges::find_if(files_, is_odd);
-    if (first == files_.end()) return false;
-    const auto is_other = [&](const File& file) { return !is_same_record(file, *first); };
-    return std::ranges::any_of(files_, is_other) &&
-           std::ranges::none_of(files_, [&](const File& file) { return is_other(file) && is_odd(file); });
-  }
-
   /// Sets the channels of a dataset in which `first` has bands.
   void choose_bands(const File& first) {
     channels_ = options_.channels > 0 ? options_.channels : first.header.channels;
@@ -378,8 +367,6 @@ class ImageSet {
       notes_.push_back(
           fmt::format("All images are read as RGB, for {} in color among {} files; --channels 1 reads them as gray.",
                       color, files_.size()));
-    if (options_.channels == 0 && is_one_record(is_color))
-      notes_.push_back(dependence_note("One file or group in color makes all images RGB", "--channels"));
   }
 
   /// Sets the size of the dataset's images.
@@ -404,7 +391,6 @@ class ImageSet {
     std::tie(height_, width_) = common->first;
     if (sizes.size() == 1) return;
     const size_t count = files_.size(), same = common->second;
-    bool hangs_on_one = false;
     if (options_.default_height > 0) {
       height_ = options_.default_height;
       width_ = options_.default_width;
@@ -412,24 +398,8 @@ class ImageSet {
       height_ = width_ = kDefaultSide;
     } else if (2 * same <= count || std::max(height_, width_) > kMaxCommonSide) {
       std::ranges::sort(sides);
-      const auto side = [&](size_t rank) { return std::min(kDefaultSide, sides[std::min(rank, count - 1)]); };
-      height_ = width_ = side(count / 2);
-      hangs_on_one = side(count / 2 - 1) != side(count / 2 + 1);
-    } else {
-      hangs_on_one = 2 * same <= count + 2;
+      height_ = width_ = std::min(kDefaultSide, sides[count / 2]);
     }
-    // A group may have any number of files, and so swing any vote.
-    if (options_.default_height == 0 && options_.data_dependent)
-      hangs_on_one |= std::ranges::any_of(files_, [](const File& file) { return file.key != 0; });
-    // If one record has all odd sizes, then the size of the rest is that of the first record or of the second.
-    const auto size_of = [](const File& file) { return std::pair(file.header.height, file.header.width); };
-    const auto second =
-        std::ranges::find_if(files_, [&](const File& file) { return !is_same_record(file, files_[0]); });
-    for (const auto rest : {files_.begin(), second})
-      hangs_on_one |= rest != files_.end() && size_of(*rest) != std::pair(height_, width_) &&
-                      is_one_record([&](const File& file) { return size_of(file) != size_of(*rest); });
-    if (hangs_on_one)
-      notes_.push_back(dependence_note("One file or group can change the size of all images", "--size"));
     notes_.push_back(fmt::format(
         "The images have {} different sizes, and were {} to {} x {} pixels; --size and --resize change this.",
         sizes.size(),
@@ -456,7 +426,7 @@ class ImageSet {
       };
       if (entry.label >= 0) append(split.labels, entry.label);
       if (entry.site >= 0) append(split.sites, entry.site);
-      entries.push_back({.group = file.key, .attributes = entry.attributes});
+      entries.push_back({.group = file.key, .group_is_stated = file.group_is_stated, .attributes = entry.attributes});
       frames.push_back(samples_of(file));
     }
     split.annotations = annotations_of(listing_, entries, frames);
@@ -532,7 +502,6 @@ class ImageSet {
 
   /// Records the window, and notes if the images are not all mapped to pixels in the same way.
   void note_windows() {
-    if (options_.window) set_pixel_info(notes_, "--window", window_text(*options_.window));
     const auto deep = std::ranges::count_if(files_, [](const File& file) { return file.header.deep; });
     if (deep == 0) return;
     if (deep < std::ssize(files_))
@@ -753,6 +722,7 @@ Annotations annotations_of(const ImageFiles& files, std::span<const ImageFiles::
       annotations.attributes.insert(annotations.attributes.end(), entry.attributes.begin(), entry.attributes.end());
   }
   if (has_groups) annotations.groups = number_groups(keys);
+  annotations.groups_are_guessed = has_groups && !std::ranges::all_of(entries, &ImageFiles::Entry::group_is_stated);
   if (has_attributes)
     annotations.attribute_names = files.attribute_names;
   else

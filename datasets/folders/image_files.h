@@ -23,6 +23,7 @@ struct ImageFiles {
     std::string name;                         ///< path, for messages and for `read`
     int32_t label = -1;                       ///< index into `class_names`; -1: unlabeled
     uint64_t group = 0;                       ///< hash of the name of its group, such as a patient; 0: none
+    bool group_is_stated = false;             ///< see Annotations::groups_are_guessed
     int32_t site = -1;                        ///< index into `site_names`; -1: none
     std::vector<float> attributes = {};       ///< one for each of `attribute_names`, or none
     std::string mask = {};                    ///< path of its mask; empty: none

@@ -13,7 +13,6 @@
 #include "datasets/folders/attribute_column.h"
 #include "datasets/folders/listing.h"
 #include "datasets/folders/table.h"
-#include "datasets/formats/per_record.h"
 #include "engine/io/files.h"
 #include "engine/text.h"
 #include "kernels/error.h"
@@ -363,11 +362,9 @@ class RowValues {
       fail(ErrorCode::kData, "expected at most {} attributes in {}, found {}, such as \"{}\"; choose other columns",
            kMaxAttributes, tree_.name, attributes.size(), *attributes.begin());
     listing.attribute_names = {attributes.begin(), attributes.end()};
-    for (const std::string& warning : warnings_)
-      if (!listing.is_trial) log_warning("{}", warning);
+    for (const std::string& warning : warnings_) log_warning("{}", warning);
     for (const std::string& pair : look_alikes({sites.begin(), sites.end()}))
-      if (!listing.is_trial)
-        log_warning("{} in column {} are two sites; spell them alike if they are one", pair, request_.site);
+      log_warning("{} in column {} are two sites; spell them alike if they are one", pair, request_.site);
     std::vector<std::string> notes = notes_;
     if (with_labels) {
       classes.erase("");
@@ -470,9 +467,6 @@ bool read_label_tables(const FileTree& tree, const ReadOptions& options, Listing
   const std::vector<std::string> paths = named ? tables_named(request.file, tree, listing) : candidate_tables(listing);
   if (!request.is_explicit() && (paths.empty() || !request.wants_labels)) return false;
 
-  const auto warn_not_read = [&](const MatchedTable& table, const std::string& reason) {
-    if (!listing.is_trial) log_not_read(table, reason);
-  };
   const ImageIndex index(listing.images);
   std::vector<MatchedTable> tables;
   bool declared_unlabeled = false;
@@ -486,7 +480,7 @@ bool read_label_tables(const FileTree& tree, const ReadOptions& options, Listing
       if (named) throw;
       if (matched.is_standard() && request.wants_labels)
         fail(ErrorCode::kData, "{}; fix it, or pass --labels folders or --labels none", error.what());
-      warn_not_read(matched, error.what());
+      log_not_read(matched, error.what());
       continue;
     }
     if (matched.file_name() == "dataset.json" && !matched.table.columns.empty() && matched.table.rows.empty()) {
@@ -501,16 +495,12 @@ bool read_label_tables(const FileTree& tree, const ReadOptions& options, Listing
     if (const std::string reason = named ? "" : reason_to_ignore(matched, request); reason.empty())
       tables.push_back(std::move(matched));
     else
-      warn_not_read(matched, reason);
+      log_not_read(matched, reason);
   }
   const bool standard = std::ranges::any_of(tables, &MatchedTable::is_standard);
-  if (!named && (request.wants_labels ? declared_unlabeled || !tables.empty() : standard && tables.size() > 1))
-    listing.dependences.push_back(dependence_note(
-        "A table that was not named describes other files",
-        request.wants_labels ? "--labels FILE:COLUMN, --labels folders or --labels none" : "a single table"));
   std::erase_if(tables, [&](const MatchedTable& table) {
     if (!standard || table.is_standard()) return false;
-    warn_not_read(table, "dataset.json and metadata files take precedence");
+    log_not_read(table, "dataset.json and metadata files take precedence");
     return true;
   });
   if (tables.empty() && request.has_columns())
@@ -529,9 +519,7 @@ bool read_label_tables(const FileTree& tree, const ReadOptions& options, Listing
     doubt = error.what();
   }
   if (!doubt.empty())
-    for (const MatchedTable& table : tables) warn_not_read(table, doubt);
-  if (!doubt.empty() && !tables.empty())
-    listing.dependences.push_back(dependence_note("A table is ignored, which one row or file can change", "--labels"));
+    for (const MatchedTable& table : tables) log_not_read(table, doubt);
   if (!doubt.empty() || tables.empty()) {
     if (declared_unlabeled)
       for (ListedImage& image : listing.images) image.label.clear();

@@ -32,11 +32,9 @@ struct Listing {
   std::vector<std::string> other_files;  ///< files that are neither images nor tables in use
   std::vector<std::string> class_names;  ///< in order; empty for unlabeled data
   std::vector<std::string> notes;        ///< recorded in outputs, so they never name a patient's file or folder
-  std::vector<std::string> dependences;  ///< see dependence_note()
   std::vector<std::string> attribute_names = {};
   size_t root = 0;            ///< length of the folders that all images' paths begin with, if these mean nothing
   PixelInfo properties = {};  ///< what the layout says about the pixels
-  bool is_trial = false;      ///< it only tests how stable the result is, so nothing is logged
 };
 
 /// Lists the images of `tree` with their splits, labels, groups and sites. Throws Error(kData) if there are no images,

@@ -10,7 +10,6 @@
 
 #include "datasets/formats/masks.h"
 #include "datasets/formats/parallel.h"
-#include "datasets/formats/per_record.h"
 #include "datasets/formats/pixel_info.h"
 #include "datasets/image/decode.h"
 #include "engine/io/checksum.h"
@@ -305,6 +304,12 @@ RawSource read_contrasts(const ImageFiles& files, const ReadOptions& options) {
 
 std::string_view without_role(std::string_view name) { return RoleName(name).rest; }
 
+MaskRole mask_role(const std::string& path, const ReadOptions& options) {
+  const std::optional<PairPatterns> patterns = PairPatterns::parse(options.masks);
+  const PairKey key = patterns ? patterns->key_of(path) : PairKey::by_words(path);
+  return {key.folder + key.stem, key.is_mask, key.is_ignored};
+}
+
 void pair_masks(FileTree& tree, const ReadOptions& options, Listing& listing) {
   struct Case {
     std::vector<std::string> masks;
@@ -340,11 +345,7 @@ void pair_masks(FileTree& tree, const ReadOptions& options, Listing& listing) {
   const auto paired = std::ranges::count_if(cases, [](const auto& one) { return !one.second.images.empty(); });
   if (options.labels.starts_with("folders") && !has_both_folders && !mask_folders.empty() && options.masks.empty())
     return;
-  if (!patterns && !has_both_folders && 2 * paired <= std::ssize(cases)) {
-    if (paired > 0)
-      listing.dependences.push_back(dependence_note("Some files look like masks", "other names for them"));
-    return;
-  }
+  if (!patterns && !has_both_folders && 2 * paired <= std::ssize(cases)) return;
 
   const auto contrasts_of = [](const Case& one) {
     std::vector<std::string> words;
@@ -411,8 +412,6 @@ void pair_masks(FileTree& tree, const ReadOptions& options, Listing& listing) {
     listing.notes.push_back("The channels are the files that end in " + format_list(usual));
     listing.properties["contrasts"] = names_text(usual);
   }
-  if (votes.size() > 1)
-    listing.dependences.push_back(dependence_note("Most files decide the contrasts", "the same for all"));
   if (listing.images.front().split.empty()) return;
   const auto is_description = [](const std::string& path) { return ("/" + path).ends_with("/dataset.json"); };
   if (const auto found = std::ranges::find_if(listing.other_files, is_description); found != listing.other_files.end())

@@ -5,11 +5,11 @@
 #include <algorithm>
 #include <array>
 #include <cmath>
+#include <map>
 #include <set>
 
 #include "datasets/class_names.h"
 #include "datasets/formats/parallel.h"
-#include "datasets/formats/per_record.h"
 #include "datasets/formats/pixel_info.h"
 #include "kernels/error.h"
 
@@ -92,7 +92,7 @@ std::vector<uint8_t> MaskDecoder::decode(std::span<const double> values, int64_t
     mask.push_back(entry->second);
   }
   const std::lock_guard lock(mutex_);
-  for (const auto& [value, index] : classes) ++masks_with_[value];
+  for (const auto& [value, index] : classes) values_.insert(value);
   lossy_ += is_lossy;
   return mask;
 }
@@ -100,8 +100,7 @@ std::vector<uint8_t> MaskDecoder::decode(std::span<const double> values, int64_t
 void MaskDecoder::finish(RawSource& source) const {
   constexpr size_t kMaxLevelsBelowWhite = 8;
   std::vector<std::string>& notes = source.train.notes;
-  std::vector<int32_t> found;
-  for (const auto& [value, masks] : masks_with_) found.push_back(value);
+  std::vector<int32_t> found(values_.begin(), values_.end());
   const auto refuse = [&](const char* doubt) {
     fail(
         ErrorCode::kData,
@@ -130,8 +129,6 @@ void MaskDecoder::finish(RawSource& source) const {
                         : fmt::format("The masks have the values {}{}; 0 is the background.", mask_values_text(found),
                                       found.back() > 255 ? ", read as 0,1" : ""));
     if (found.back() > 255) set_pixel_info(notes, "mask foreground", mask_values_text(std::array{found.back()}));
-    if (std::ranges::any_of(masks_with_, [](const auto& value) { return value.second == 1; }))
-      notes.push_back(dependence_note("A value occurs in a single mask", "--mask-classes VALUE,VALUE,..."));
   }
   if (lossy_ > 0) notes.push_back(fmt::format("The noise in {} JPEG masks was removed by a threshold of 128.", lossy_));
   for (RawSplit* split : source.splits())
@@ -207,29 +204,26 @@ void label_by_foreground(RawSource& source) {
   const std::vector<uint8_t>& values = source.train.annotations.mask_values;
   if (values.empty() || !source.train.labels.empty()) return;
   std::map<RawSplit*, std::vector<std::string>> names;
-  std::map<std::string, int64_t> counts;
+  std::set<std::string> classes;
   for (RawSplit* split : source.splits())
     for (int64_t i = 0, area = split->height * split->width; split->annotations.masks && i < split->count; ++i) {
       const auto areas = mask_areas(std::span(*split->annotations.masks).subspan(i * area, area));
       uint8_t smallest = 0;
       for (const uint8_t value : values)
         if (value > 0 && areas[value] > 0 && (smallest == 0 || areas[value] < areas[smallest])) smallest = value;
-      ++counts[names[split].emplace_back(smallest == 0        ? "background"
-                                         : values.size() == 2 ? "foreground"
-                                                              : fmt::format("foreground {}", smallest))];
+      classes.insert(names[split].emplace_back(smallest == 0        ? "background"
+                                               : values.size() == 2 ? "foreground"
+                                                                    : fmt::format("foreground {}", smallest)));
     }
   for (auto& [split, own] : names) {
     split->labels.clear();
-    split->class_names.clear();
-    for (const auto& [name, count] : counts) split->class_names.push_back(name);
+    split->class_names.assign(classes.begin(), classes.end());
     for (const std::string& name : own)
-      split->labels.push_back(static_cast<int32_t>(std::distance(counts.begin(), counts.find(name))));
+      split->labels.push_back(static_cast<int32_t>(std::distance(classes.begin(), classes.find(name))));
   }
   std::vector<std::string>& notes = source.train.notes;
   notes.push_back(values.size() > 2 ? "An image's class is the smallest structure in its mask."
                                     : "An image's class says whether its mask has any foreground.");
-  if (std::ranges::any_of(counts, [](const auto& one) { return one.second == 1; }))
-    notes.push_back(class_dependence_note());
 }
 
 Dataset with_mask_channels(const Dataset& data, const std::vector<uint8_t>& mask_values) {

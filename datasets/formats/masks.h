@@ -1,8 +1,8 @@
 // Segmentation masks: reading their classes, resizing them, and turning them into channels and overlays.
 #pragma once
 
-#include <map>
 #include <mutex>
+#include <set>
 
 #include "datasets/formats/reader.h"
 
@@ -37,8 +37,8 @@ class MaskDecoder {
  private:
   const ReadOptions& options_;
   std::mutex mutex_;
-  std::map<int32_t, int64_t> masks_with_;  // numbers of masks, by value
-  int64_t lossy_ = 0;                      // number of masks
+  std::set<int32_t> values_;  // of all masks so far
+  int64_t lossy_ = 0;         // number of masks
 };
 
 /// Resizes a mask [height, width] as resize() does its image. A pixel gets the class that covers most of it,

@@ -8,7 +8,6 @@
 #include <nlohmann/json.hpp>
 
 #include "datasets/float_samples.h"
-#include "datasets/formats/per_record.h"
 #include "engine/io/untrusted_json.h"
 #include "engine/text.h"
 #include "kernels/error.h"
@@ -46,6 +45,7 @@ std::vector<int32_t> read_labels(const SafetensorsFile& file) {
 Annotations read_annotations(const SafetensorsFile& file, const DatasetContents& data) {
   Annotations annotations{.attribute_names = file.names("attribute_names")};
   if (file.contains("groups")) annotations.groups = file.at("groups", "I32", {data.count}).values<int32_t>();
+  annotations.groups_are_guessed = file.metadata("groups") == "guessed";
   if (file.contains("attributes"))
     annotations.attributes =
         file.at("attributes", "F32", {data.count, std::ssize(annotations.attribute_names)}).values<float>();
@@ -61,7 +61,10 @@ Annotations read_annotations(const SafetensorsFile& file, const DatasetContents&
 /// Adds the samples [count, channels, height, width] that `produce` writes, and their annotations.
 void add_samples(SafetensorsWriter& writer, bool is_float, const std::vector<int64_t>& shape,
                  const Annotations& annotations, std::function<void(const SafetensorsWriter::Sink&)> produce) {
-  if (!annotations.groups.empty()) writer.add("groups", "I32", {shape[0]}, annotations.groups.data());
+  if (!annotations.groups.empty()) {
+    writer.add("groups", "I32", {shape[0]}, annotations.groups.data());
+    writer.metadata("groups", annotations.groups_are_guessed ? "guessed" : "stated");
+  }
   if (const std::vector<std::string>& names = annotations.attribute_names; !names.empty()) {
     writer.add("attributes", "F32", {shape[0], std::ssize(names)}, annotations.attributes.data());
     writer.metadata("attribute_names", json_text(names));
@@ -139,9 +142,6 @@ Dataset read_packed(const SafetensorsFile& file, std::shared_ptr<const void> sto
                            .notes = file.names("notes")};
   contents.annotations = read_annotations(file, contents);
   if (file.contains("labels")) contents.labels = read_labels(file);
-  if (const auto& labels = contents.labels;
-      contents.class_names.empty() && !labels.empty() && std::ranges::count(labels, std::ranges::max(labels)) == 1)
-    contents.notes.push_back(class_dependence_note());
   if (images.dtype == "F32") {
     contents.floats = reinterpret_cast<const float*>(images.data);
     if (images.bytes == 0 || reinterpret_cast<uintptr_t>(images.data) % alignof(float) != 0) {
@@ -191,13 +191,8 @@ void write_packed(AtomicFile& file, const Dataset& data, const std::string& spli
     labels.clear();
     for (int32_t index : *subset) labels.push_back(data.labels()[index]);
   }
-  std::vector<std::string> notes = data.notes();
-  if (subset != nullptr)
-    notes.push_back(privacy_caveat_note(
-        "epsilon holds for the samples of this shard, but not for the dataset that it was cut from, in which one "
-        "sample decides where others go."));
   SafetensorsWriter writer;
-  add_description(writer, data.name(), data.class_names(), notes, split, labels);
+  add_description(writer, data.name(), data.class_names(), data.notes(), split, labels);
   if (!provenance.empty()) writer.metadata("provenance", provenance);
 
   const int64_t count = subset != nullptr ? static_cast<int64_t>(subset->size()) : data.count();

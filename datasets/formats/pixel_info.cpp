@@ -15,7 +15,6 @@ namespace {
 
 constexpr std::string_view kPixelNote = "Pixels: ";
 constexpr size_t kMaxPropertyBytes = 64;
-constexpr const char* kWithheld = "withheld";
 
 std::optional<Window> parse_range(const std::string& text) {
   const size_t colon = text.find(':');
@@ -52,7 +51,6 @@ struct PixelProperty {
   const char* advice;
   bool (*differ)(const std::string&, const std::string&) = texts_differ;
   const char* absent = nullptr;  ///< the value of a dataset that lacks the property; null: unknown
-  bool is_substitute = false;    ///< compared only if the option's effect is withheld
 };
 
 constexpr const char *kOneWindow = "if their units are the same, read both with one --window",
@@ -60,8 +58,6 @@ constexpr const char *kOneWindow = "if their units are the same, read both with 
                      *kOneKind = "check that both hold the same kind of images";
 
 constexpr PixelProperty kPixelProperties[] = {
-    {"--window", "--window", kOneWindow, windows_differ, "not given", true},
-    {"--resize", "--resize", kOneResize, texts_differ, "crop", true},
     {"--slice-axis", "--slice-axis", "check that both are cut in the same plane", texts_differ, "2"},
     {"--depth", "--depth", "read both as volumes, or both as images", texts_differ, "not given"},
     {"window", "the window", kOneWindow, windows_differ, "none (8-bit images)"},
@@ -81,11 +77,9 @@ constexpr PixelProperty kPixelProperties[] = {
      "both are read as class 1; if they are two classes, list both at each with --mask-classes"},
 };
 
-bool is_option(const std::string& name) { return name.starts_with("--"); }
-
 bool is_valid_property(const std::string& name, const std::string& value) {
   const auto is_this = [&](const PixelProperty& property) { return name == property.name; };
-  return (name == kWithheld || std::ranges::any_of(kPixelProperties, is_this)) && value.size() <= kMaxPropertyBytes &&
+  return std::ranges::any_of(kPixelProperties, is_this) && value.size() <= kMaxPropertyBytes &&
          printable(value) == value;
 }
 
@@ -124,12 +118,6 @@ bool is_valid(const PixelInfo& info) {
   return std::ranges::all_of(info, [](const auto& one) { return is_valid_property(one.first, one.second); });
 }
 
-PixelInfo options_only(PixelInfo info) {
-  std::erase_if(info, [](const auto& one) { return !is_option(one.first); });
-  info[kWithheld] = "all but options";
-  return info;
-}
-
 bool is_color_or_gray(int64_t channels, const PixelInfo& info) {
   return channels == 1 || (is_drawable(channels) && !info.contains("bands") && !info.contains("--depth"));
 }
@@ -159,10 +147,8 @@ std::string names_text(const std::vector<std::string>& names) {
 
 std::vector<std::string> pixel_differences(const PixelInfo& one, const std::string& one_place, const PixelInfo& other,
                                            const std::string& other_place) {
-  const bool withheld = one.contains(kWithheld) || other.contains(kWithheld);
   std::vector<std::string> messages;
   for (const PixelProperty& property : kPixelProperties) {
-    if (withheld ? !is_option(property.name) : property.is_substitute) continue;
     const auto value = [&](const PixelInfo& info) {
       return info.contains(property.name) ? info.at(property.name).c_str() : property.absent;
     };

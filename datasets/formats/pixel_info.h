@@ -26,8 +26,6 @@ bool is_pixel_note(const std::string& note);
 
 /// Returns true if all names are known, and all values are short and printable.
 bool is_valid(const PixelInfo& info);
-/// Returns the options in `info` and a mark that the rest is withheld. The result does not depend on any sample.
-PixelInfo options_only(PixelInfo info);
 
 /// Returns true if images are gray, RGB, or RGB and alpha, and false for bands, volumes and other numbers of channels.
 bool is_color_or_gray(int64_t channels, const PixelInfo& info);

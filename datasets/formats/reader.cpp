@@ -12,7 +12,6 @@
 #include "datasets/class_names.h"
 #include "datasets/formats/masks.h"
 #include "datasets/formats/parallel.h"
-#include "datasets/formats/per_record.h"
 #include "datasets/formats/pixel_info.h"
 #include "datasets/formats/window.h"
 #include "datasets/held_out.h"
@@ -56,7 +55,10 @@ RawSplit repeated(RawSplit split, int64_t times) {
   std::vector<int32_t> indices;
   for (int32_t i = 0; i < split.count; ++i) indices.insert(indices.end(), times, i);
   RawSplit copies = subset(split, indices);
-  if (times > 1 && copies.annotations.groups.empty()) copies.annotations.groups = indices;
+  if (times > 1 && copies.annotations.groups.empty()) {
+    copies.annotations.groups = indices;
+    copies.annotations.groups_are_guessed = true;
+  }
   return copies;
 }
 
@@ -83,13 +85,11 @@ RawSplit with_flips(const RawSplit& original) {
   return split;
 }
 
-/// Notes that `options` make several samples of one image, which differential privacy would count as several records.
+/// Notes that `options` make several samples of one image.
 void note_copies(const ReadOptions& options, std::vector<std::string>& notes) {
   if (options.flip) notes.push_back("Each image is also used flipped from left to right.");
   if (options.resize == Resize::kRandomCrop)
     notes.push_back(fmt::format("{} random patches were cut from each larger image.", options.crops));
-  if (options.flip || options.resize == Resize::kRandomCrop)
-    notes.push_back(dependence_note("One image becomes several samples", "data without --flip and random-crop"));
 }
 
 /// Resizes or crops the images of a split as `options` say.
@@ -169,31 +169,13 @@ void warn_about_classes(const RawSource& source) {
 void log_report(const RawSource& source) {
   constexpr size_t kMaxNames = 5;
   for (const std::string& note : source.train.notes)
-    if (!is_privacy_note(note) && !is_pixel_note(note)) log_warning("{}: {}", source.train.name, note);
+    if (!is_pixel_note(note)) log_warning("{}: {}", source.train.name, note);
   for (auto& [reason, names] : by_reason(source.skipped)) {
     const size_t count = names.size();
     names.resize(std::min(count, kMaxNames));
     if (count > kMaxNames) names.push_back(fmt::format("{} more, which agon data info lists", count - kMaxNames));
     log_warning("{}: {}: {}", source.train.name, skipped_count(count, reason), format_list(names));
   }
-}
-
-/// Returns true if the attributes were asked for by name, and adding or removing a record would leave them the same.
-bool has_fixed_attributes(const RawSplit& split, const ReadOptions& options) {
-  const std::vector<std::string> asked = split_list(options.attributes.substr(options.attributes.rfind(':') + 1));
-  const bool is_table = std::ranges::any_of(
-      split.notes, [](const std::string& note) { return note.starts_with("The attributes are from"); });
-  const Annotations& found = split.annotations;
-  const size_t count = found.attribute_names.size();
-  for (size_t a = 0; is_table && a < count; ++a) {
-    const std::string& name = found.attribute_names[a];
-    if (std::ranges::count(asked, name) > 0) continue;
-    std::set<int64_t> holders;  // groups, or else samples
-    for (int64_t i = 0; i < split.count; ++i)
-      if (found.attributes[i * count + a] != 0) holders.insert(found.groups.empty() ? i : found.groups[i]);
-    if (holders.size() < 2 || std::ranges::count(asked, name.substr(0, name.find('='))) == 0) return false;
-  }
-  return !asked.empty();
 }
 
 /// Applies options.masks and options.attributes as far as the reader has not.
@@ -215,37 +197,6 @@ void select_annotations(RawSource& source, const ReadOptions& options) {
   if (found.attributes.empty() && !options.attributes.empty() && options.attributes != "none")
     fail(ErrorCode::kData, "--attributes applies to arrays, and to image files with a table, but not to {}; remove it",
          source.train.name);
-  const std::string note =
-      dependence_note("Which attributes there are follows from their values",
-                      "--attributes with columns or arrays that are not lists of names and have no "
-                      "value that occurs once, or --attributes none");
-  const std::string waiver = "No single record decides which attributes there are.";
-  std::vector<std::string>& notes = source.train.notes;
-  std::erase(notes, note);
-  if (found.attributes.empty() || std::ranges::count(notes, waiver) > 0) return;
-  notes.push_back(has_fixed_attributes(source.train, options) ? waiver : note);
-}
-
-/// Notes the classes and the mask values that only one group has. The readers have only counted images.
-void note_group_dependences(RawSplit& split, const ReadOptions& options) {
-  const Annotations& found = split.annotations;
-  const bool finds_mask_values = found.masks && options.mask_classes.empty() && !options.mask_threshold;
-  std::map<int32_t, std::set<int32_t>> classes, mask_values;  // the groups that have each
-  for (int64_t i = 0, area = split.height * split.width; i < std::ssize(found.groups); ++i) {
-    if (!split.labels.empty()) classes[split.labels[i]].insert(found.groups[i]);
-    if (!finds_mask_values) continue;
-    const auto mask = std::span(*found.masks).subspan(i * area, area);
-    for (const uint8_t value : found.mask_values)
-      if (value > 0 && std::ranges::find(mask, value) != mask.end()) mask_values[value].insert(found.groups[i]);
-  }
-  const auto note_if_single = [&](const auto& holders, const std::string& note) {
-    if (std::ranges::any_of(holders, [](const auto& one) { return one.second.size() == 1; }) &&
-        std::ranges::count(split.notes, note) == 0)
-      split.notes.push_back(note);
-  };
-  note_if_single(classes, class_dependence_note());
-  note_if_single(mask_values,
-                 dependence_note("A value occurs in the masks of a single group", "--mask-classes VALUE,VALUE,..."));
 }
 
 template <class Value>
@@ -279,6 +230,10 @@ RawSplit subset(const RawSplit& split, std::vector<int32_t> indices) {
   return part;
 }
 
+RawSplit fit_shape(RawSplit split, const ReadOptions& options) {
+  return scaled(in_channels(std::move(split), options.channels), options);
+}
+
 uint64_t image_key(std::span<const uint8_t> planes, int64_t channels) { return hash_planes(planes, channels); }
 
 uint64_t image_key(std::span<const float> planes, int64_t channels) {
@@ -299,7 +254,7 @@ std::vector<uint64_t> split_keys(const RawSplit& split) {
 }
 
 void apply_classes(const std::vector<std::string>& classes, const std::string& source, std::vector<int32_t>& labels,
-                   std::vector<std::string>& names, std::vector<std::string>& notes) {
+                   std::vector<std::string>& names) {
   std::map<std::string, int32_t> numbers;
   for (const std::string& name : classes) numbers.emplace(name, numbers.size());
   for (int32_t& label : labels) {
@@ -311,7 +266,6 @@ void apply_classes(const std::vector<std::string>& classes, const std::string& s
     label = found->second;
   }
   if (!labels.empty()) names = classes;
-  std::erase(notes, class_dependence_note());
 }
 
 RegisterReader::RegisterReader(Reader reader) {
@@ -352,10 +306,8 @@ RawSource read_raw(const Reader& reader, const std::filesystem::path& path, cons
     if (side < 0 || side > kMaxImageSide)
       fail(ErrorCode::kUsage, "expected a size from 1 to {} pixels, got {}", kMaxImageSide, side);
   RawSource source = readable([&] { return reader.read(path, options); });
-  if (const OtherData other = readable([&] { return find_other_data(path, reader.kind); }); !other.message.empty()) {
-    log_warning("warning: {}: {}", path.string(), other.message);
-    source.train.notes.push_back(mixed_folder_note());
-  }
+  const OtherData other = readable([&] { return find_other_data(path, reader.kind); });
+  if (!other.message.empty()) log_warning("warning: {}: {}", path.string(), other.message);
   for (RawSplit* split : source.splits())
     if (!split->keys) split->keys = [original = *split] { return split_keys(original); };
   select_annotations(source, options);
@@ -373,26 +325,20 @@ RawSource read_raw(const Reader& reader, const std::filesystem::path& path, cons
     if (options.flip) *split = with_flips(*split);
   note_copies(options, source.train.notes);
   label_by_foreground(source);
-  note_group_dependences(source.train, options);
   for (RawSplit* split : source.splits()) {
-    const int64_t classes = classes_of(split->name, split->count, split->labels, split->class_names);
-    if (split->class_names.empty() && std::ranges::count(split->labels, classes - 1) == 1)
-      split->notes.push_back(class_dependence_note());
-    if (!options.classes.empty())
-      apply_classes(options.classes, split->name, split->labels, split->class_names, split->notes);
+    classes_of(split->name, split->count, split->labels, split->class_names);  // checks the labels
+    if (!options.classes.empty()) apply_classes(options.classes, split->name, split->labels, split->class_names);
   }
   if (source.test) check_alike(source.train, source.train.name, *source.test, source.test->name);
   if (!options.classes.empty() && source.train.labels.empty())
     fail(ErrorCode::kData, "--classes lists classes, but {} has no labels; remove it", source.train.name);
-  if (source.test && source.test->count == 1 && options.holds_out())
-    source.train.notes.push_back(dependence_note("One test image keeps others from being held out", "--hold-out no"));
   check_notes_allowed(source.train.notes, options, path);
 
-  if (options.resize) set_pixel_info(source.train.notes, "--resize", resize_name(*options.resize));
   warn_about_classes(source);
   options.on_read ? options.on_read(source) : log_report(source);
   for (const auto& [reason, names] : by_reason(source.skipped))  // no names, which may identify patients
     source.train.notes.push_back(skipped_count(names.size(), reason) + ".");
+  if (!other.message.empty()) source.train.notes.push_back(kMixedFolderNote);
   if (source.test) source.test->notes = source.train.notes;
   return source;
 }

@@ -27,6 +27,7 @@ struct ReadOptions {
   std::string attribute;         ///< celeba: the column that becomes the label, e.g. Smiling
   std::optional<Window> window;  ///< for values of more than 8 bits; default: the file's own, or from the data
   bool data_dependent = true;    ///< false for sites and private runs: the window must not be computed from the data
+  bool surveys = true;           ///< warn if the window does not suit the values of many image files
   bool skip_bad = false;         ///< leave out files that cannot be read, instead of failing
   std::string labels;            ///< FILE:COLUMN of a CSV or JSONL file
   std::string group_column;      ///< column whose values, such as patients, stay on one side of the held-out split
@@ -36,11 +37,8 @@ struct ReadOptions {
   int64_t default_width = 0;     ///< pixels
   /// Receives the notes and skipped files of a source, which are logged if this is null.
   std::function<void(const RawSource&)> on_read;
-  std::vector<std::string> classes;  ///< names of all classes, in the order of their labels; empty: from the data
-  std::optional<bool> hold_out;      ///< data.hold_out; empty for "auto"
-  /// Is true in private runs: data are refused if one record may affect how others are read. It never changes how
-  /// accepted data are read.
-  bool per_record = false;
+  std::vector<std::string> classes;   ///< names of all classes, in the order of their labels; empty: from the data
+  std::optional<bool> hold_out;       ///< data.hold_out; empty for "auto"
   std::string masks;                  ///< "none", "last-channel", an array, or IMAGES=MASKS; empty: by the usual names
   std::vector<int32_t> mask_classes;  ///< values or mask_color()s that become 0, 1, ...; empty: values are kept
   std::optional<double> mask_threshold;  ///< values from this one on become 1, and the others 0
@@ -55,7 +53,7 @@ struct ReadOptions {
     return resize == Resize::kRandomCrop && (height > size || from_width > (width > 0 ? width : size)) ? crops : 1;
   }
   /// Returns whether a run holds out a test split if its data have none. Sites do so only if `hold_out` is true.
-  bool holds_out() const { return hold_out.value_or(!per_record); }
+  bool holds_out() const { return hold_out.value_or(true); }
 };
 
 /// Describes a file that is not part of the dataset.
@@ -94,6 +92,9 @@ struct RawSplit {
 
 /// Returns the samples of `split` at `indices`.
 RawSplit subset(const RawSplit& split, std::vector<int32_t> indices);
+
+/// Converts 8-bit images to the size of `options`, and between gray and RGB if they ask for that.
+RawSplit fit_shape(RawSplit split, const ReadOptions& options);
 
 /// Returns a hash of an image [channels, height, width]. It is the same for gray and for RGB with equal channels, and
 /// for bytes and for floats with the same values.
@@ -141,10 +142,10 @@ const Reader& detect_format(const std::filesystem::path& path);
 /// errors, invalid labels, or splits that do not match.
 RawSource read_raw(const Reader& reader, const std::filesystem::path& path, const ReadOptions& options);
 
-/// Renumbers `labels` for the list `classes`, which replaces `names` (empty: the labels are the names), and drops the
-/// note that the list depends on the data. Throws Error(kData), naming `source`, if a label's class is not listed.
+/// Renumbers `labels` for the list `classes`, which replaces `names` (empty: the labels are the names). Throws
+/// Error(kData), naming `source`, if a label's class is not listed.
 void apply_classes(const std::vector<std::string>& classes, const std::string& source, std::vector<int32_t>& labels,
-                   std::vector<std::string>& names, std::vector<std::string>& notes);
+                   std::vector<std::string>& names);
 
 /// Decodes all images in parallel and passes them to `take` in order, in blocks of a few MiB per core. `take` runs on
 /// another thread.

@@ -4,7 +4,6 @@
 #include <algorithm>
 #include <cmath>
 
-#include "datasets/formats/per_record.h"
 #include "datasets/formats/pixel_info.h"
 #include "kernels/error.h"
 
@@ -36,9 +35,6 @@ void check_notes_allowed(const std::vector<std::string>& notes, const ReadOption
   if (!options.data_dependent && std::ranges::any_of(notes, from_data))
     fail(ErrorCode::kData, "{} was converted with a window {}, but {}; convert it again with --window LOW:HIGH", path,
          kFromData, kWhyNotFromData);
-  if (!options.per_record) return;
-  check_per_record(notes, path);
-  log_privacy_caveats(notes, path);
 }
 
 Window percentile_window(std::vector<float> sample, const Window& type_range, const ReadOptions& options,

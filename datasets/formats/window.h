@@ -33,8 +33,7 @@ bool uses_little_of(const Window& range, const Window& window);
 /// Throws Error(kData), asking for --window, unless the window of `source` may be computed from its values.
 void check_may_use_data(const ReadOptions& options, const std::string& source);
 
-/// Throws Error(kData) if the `notes` of the dataset `path` show a window, or another choice from the data, that
-/// `options` do not allow. Logs their caveats for a private run.
+/// Throws Error(kData) if the `notes` of the dataset `path` show a window from the data, and `options` allow none.
 void check_notes_allowed(const std::vector<std::string>& notes, const ReadOptions& options, const std::string& path);
 
 /// Returns the window from the 0.5th to the 99.5th percentile of the finite values in `sample`, and describes it in

@@ -30,7 +30,8 @@ struct ImageHeader {
   int64_t channels = 0;  ///< 1: gray, 2: gray and alpha, 3: RGB, 4: RGB and alpha
   bool deep = false;     ///< the values are not display-ready 8-bit pixels, and come in Frame::values
   std::string note;  ///< what of the file is not decoded, or why it has no frames; the same phrase for all such files
-  uint64_t patient = 0;  ///< DICOM: a hash of the patient's ID and name, or 0; for grouping files, never to be written
+  uint64_t patient =
+      0;  ///< DICOM: a hash of the PatientID, or 0 if it is empty; for grouping files, never to be written
   std::vector<std::string> remarks;  ///< what else the user must know; the same phrases for all such files
   /// Holds what the file declares of the properties "modality", "units", "intent" and "orientation" (see pixel_info.h).
   std::map<std::string, std::string> properties;

@@ -58,21 +58,13 @@ std::vector<int32_t> number_groups(const std::vector<uint64_t>& keys) {
 Annotations Annotations::subset(std::span<const int32_t> indices, int64_t count) const {
   Annotations part{.mask_values = mask_values,
                    .attributes = rows_at(attributes, indices, count),
-                   .attribute_names = attribute_names};
+                   .attribute_names = attribute_names,
+                   .groups_are_guessed = groups_are_guessed};
   if (masks) part.masks = std::make_shared<std::vector<uint8_t>>(rows_at(*masks, indices, count));
   std::vector<uint64_t> keys;
   for (const int32_t group : rows_at(groups, indices, count)) keys.push_back(uint64_t{1} + group);
   part.groups = number_groups(keys);
   return part;
-}
-
-int64_t Annotations::group_count() const { return std::ssize(std::set(groups.begin(), groups.end())); }
-
-int64_t Annotations::largest_group() const {
-  std::vector<int64_t> sizes(groups.size());
-  int64_t largest = 1;
-  for (const int32_t group : groups) largest = std::max(largest, ++sizes[group]);
-  return largest;
 }
 
 std::vector<std::vector<int32_t>> Annotations::positions_by_group(std::span<const int32_t> indices) const {

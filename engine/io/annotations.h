@@ -26,13 +26,12 @@ struct Annotations {
   std::vector<float> attributes;                ///< [count, A]: numbers in their own units, or 0 and 1
   std::vector<std::string> attribute_names;     ///< [A]
   std::vector<int32_t> groups;                  ///< [count], such as patients, numbered as they first occur
+  /// Is true if `groups` follow from paths, volumes, flips, crops or an array's name, and not for all samples from a
+  /// column or array that the user named, or from DICOM's PatientID. Such groups are good enough only for splits.
+  bool groups_are_guessed = false;
 
   /// Returns the annotations of the samples at `indices`, out of `count`. Renumbers the groups.
   Annotations subset(std::span<const int32_t> indices, int64_t count) const;
-  /// Returns the number of groups; 0 if they are not known.
-  int64_t group_count() const;
-  /// Returns the number of samples in the largest group; 1 if the groups are not known.
-  int64_t largest_group() const;
   /// Returns, for each group among the samples at `indices`, its positions in that list. The groups must be known.
   std::vector<std::vector<int32_t>> positions_by_group(std::span<const int32_t> indices) const;
 };

@@ -290,12 +290,11 @@ class Training(Case):
             self.agon("data preview x.npy x.png")
             np.testing.assert_allclose(np.load("s.npy"), np.full((3, *shape), 1000), atol=50)
 
-    def test_sites_and_private_runs_need_a_window(self):
+    def test_sites_need_a_window(self):
         os.mkdir("sites")
         for name in "ab":
             np.save(f"sites/{name}.npy", RANDOM.normal(5, 1, (30, 2, 16)))
         self.assertIn("--window", self.agon(f"{self.TRAIN} 2 --out run --set data.sites=sites --set data.path=", code=3))
-        self.assertIn("--window", self.agon(f"{self.TRAIN} 2 --data sites/a.npy --set privacy.noise_multiplier=1 --set privacy.max_grad_norm=1", code=3))
         self.agon(f"{self.TRAIN} 2 --out run --set data.sites=sites --set data.path= --window 0:10")
         self.assertEqual(json.loads(load_safetensors("run/generator.safetensors")["units"]), {"shape": [2, 16], "windows": [[0, 10]] * 2})
         os.mkdir("packed")

@@ -132,18 +132,14 @@ class ImageDatasetTest(unittest.TestCase):
         images = self.convert("in")
         self.assertEqual((images.min(), images.max()), (0, 255))
 
-    def test_sites_and_private_runs_never_use_percentiles(self):
+    def test_sites_never_use_percentiles(self):
         for i in range(30):
             put(f"sites/{i % 2}/{i}.png", self.noise(8, 8).astype(np.uint16) * 16)
         self.convert("sites/0")
-        private = "plan --workers 1 --set privacy.noise_multiplier=1 --set privacy.max_grad_norm=1 --set privacy.delta=1e-5 --set algorithm.batch_size=2 --data"
-        for command in "plan --set data.sites=sites", f"{private} sites/0", "join localhost:1 --trust-server --check --data sites/0":
+        for command in "plan --set data.sites=sites", "join localhost:1 --trust-server --check --data sites/0":
             self.assertIn("pass the same --window", self.agon(command, 3))
-        for command in f"{private} out.safetensors", "join localhost:1 --trust-server --check --data out.safetensors":
-            self.assertIn("convert it again with --window", self.agon(command, 3))
+        self.assertIn("convert it again with --window", self.agon("join localhost:1 --trust-server --check --data out.safetensors", 3))
         self.agon("plan --iterations 10 --set data.sites=sites --window 0:4095")
-        self.convert("sites/0 --window 0:4095")
-        self.agon(f"{private} out.safetensors")
 
     def test_alpha(self):
         images = self.noise(12, 8, 8, 4)

@@ -31,7 +31,7 @@ def png(value, side=8):
             + chunk(b"IDAT", zlib.compress((b"\0" + bytes([value]) * side) * side)) + chunk(b"IEND", b""))
 
 
-def dicom(value, patient):
+def dicom(value, patient, name="Doe^Jane"):
     """Returns a DICOM file (explicit VR, little endian) like png()."""
     def tag(group, element, kind, data):
         data += b"\0" * (len(data) % 2)
@@ -41,7 +41,8 @@ def dicom(value, patient):
     numbers = b"".join(tag(0x28, element, b"US", struct.pack("<H", n))
                        for element, n in ((0x10, 8), (0x11, 8), (0x100, 8), (0x101, 8), (0x102, 7), (0x103, 0)))
     return (bytes(128) + b"DICM" + tag(2, 0, b"UL", struct.pack("<I", len(meta))) + meta + tag(8, 0x16, b"UI", sop)
-            + tag(0x10, 0x10, b"PN", patient.encode()) + tag(0x28, 2, b"US", b"\1\0") + tag(0x28, 4, b"CS", b"MONOCHROME2 ")
+            + tag(0x10, 0x10, b"PN", name.encode()) + tag(0x10, 0x20, b"LO", patient.encode())
+            + tag(0x28, 2, b"US", b"\1\0") + tag(0x28, 4, b"CS", b"MONOCHROME2 ")
             + numbers + tag(0x7fe0, 0x10, b"OB", bytes([value]) * 64))
 
 
@@ -66,6 +67,14 @@ def packed(path):
     names = json.loads(header["__metadata__"].get("class_names", "[]"))
     values = images[::len(images) // header["images"]["shape"][0]]
     return list(zip(values, [names[label] for label, in struct.iter_unpack("<i", labels)] or [None] * len(values)))
+
+
+def groups_of(path):
+    """Returns the number of groups in a packed file, and its metadata `groups`."""
+    data = pathlib.Path(path).read_bytes()
+    start = 8 + struct.unpack_from("<Q", data)[0]
+    header = json.loads(data[8:start])
+    return len(set(struct.iter_unpack("<i", data[start:][slice(*header["groups"]["data_offsets"])]))), header["__metadata__"]["groups"]
 
 
 class LayoutTest(unittest.TestCase):
@@ -175,6 +184,37 @@ class LayoutTest(unittest.TestCase):
             train, test = self.convert(source)
             self.assertEqual({label for _, label in train}, labels)
             self.assertFalse({value % 10 for value, _ in train} & {value % 10 for value, _ in test}, source)
+
+    def groups(self, source, flags=""):
+        """Returns the number of groups in the packed file of `source`, and whether they are stated or guessed."""
+        self.convert(source, f"--hold-out no {flags}")
+        return groups_of("out/d.safetensors")
+
+    def test_the_patient_id_alone_overrides_folders(self):
+        for value in range(48):
+            patient, series = value % 6, f"1.2.840.{value % 24}"
+            put(f"series/{'ab'[patient % 2]}/{series}/{value}.dcm", dicom(value, f"P{patient}", name=f"Spelling^{value % 5}"))
+            put(f"nameless/{'ab'[patient % 2]}/{series}/{value}.dcm", dicom(value, "", name=f"Person^{patient}"))
+        self.assertEqual(self.groups("series"), (6, "stated"))
+        self.assertEqual(self.groups("series", "--flip"), (6, "stated"))
+        self.assertEqual(self.groups("nameless"), (24, "guessed"))
+        self.assertEqual(self.groups("series", "--group-column folder"), (24, "guessed"))
+        put("series/t.csv", "file,ward\n" + "".join(f"{value}.dcm,W{value % 4}\n" for value in range(48)))
+        self.assertEqual(self.groups("series", "--group-column ward"), (4, "stated"))
+        os.remove("series/t.csv")
+        put("series/a/1.2.840.99/48.dcm", dicom(48, ""))
+        self.assertEqual(self.groups("series"), (7, "guessed"))
+
+    def test_packed_files_record_whether_groups_were_guessed(self):
+        put_images("d", [f"patient{i % 5}/{i}.png" for i in range(30)])
+        put_images("flat", [f"{i}.png" for i in range(30)])
+        self.assertEqual(self.groups("flat", "--flip"), (30, "guessed"))
+        for first, flags, expected in (("P0", "", (5, "guessed")), ("", "--group-column id", (4, "guessed")),
+                                       ("P0", "--group-column id", (3, "stated"))):
+            put("d/t.csv", f"file,id\n0.png,{first}\n" + "".join(f"{i}.png,P{i % 3}\n" for i in range(1, 30)))
+            self.assertEqual(self.groups("d", f"--labels none {flags}"), expected)
+            self.agon("data split out/d.safetensors out/parts --workers 2")
+            self.assertEqual(groups_of("out/parts/worker-1.safetensors")[1], expected[1])
 
     def test_warns_of_cropping_and_black_images(self):
         put_images("d", ["0.png", "1.png"])

@@ -261,7 +261,6 @@ class ReadingTest(Case):
         for cell in ">89", '"31,5"':
             pathlib.Path("pipes/table.csv").write_text("file,labels,age,angle\n" + "".join(rows).replace(",31,", f",{cell},"))
             self.agon("data info pipes --attributes age", 3, cell)
-        self.agon(f"train {FAST} --data hot.npz --set privacy.epsilon=8 --out run", 3, "--attributes none")
 
 
 class TrainingTest(Case):
@@ -303,8 +302,7 @@ class TrainingTest(Case):
                 samples = self.sample("--count 100")
                 self.assertGreater(dice(samples["masks"] == 1, samples["images"][:, 0] > 120), 0.8)
                 self.assertGreater(dice(samples["masks"] == 2, samples["images"][:, 0] < 25), 0.8)
-        for settings, says in [("algorithm.name=md-gan", "which has no masks"), ("algorithm.name=lipizzaner", "gan.masks"),
-                               ("privacy.epsilon=8", "does not cover the segmenter")]:
+        for settings, says in [("algorithm.name=md-gan", "which has no masks"), ("algorithm.name=lipizzaner", "gan.masks")]:
             self.agon(f"train {FAST} --data d.npz --workers 4 --set gan.masks=segment {settings} --out refused", 2, says)
 
     def test_a_segmenter_resumes_and_initializes(self):

@@ -432,22 +432,10 @@ class Sites(Case):
         self.assertIn("but 0:400 in the evaluation data", said)
         self.assertEqual(said.count("-160:240 in site b"), 1, said)
 
-    @needs("grpc")
-    def test_a_private_site_sends_only_its_options(self):
-        for name in "ab":
-            np.save(f"{name}.npy", RANDOM.integers(-1000, 400, (400, 8, 8), np.int16))
-        address, _ = self.serve("privacy.epsilon=8 --late 1")
-        check = f"join {address} --max-epsilon 10 --threads 1 --check"
-        self.agon(f"{check} --name a --data a.npy --window -1000:400")
-        self.assertIn("--window is -1000:400 in site a, but -160:240 in site b", self.agon(f"{check} --name b --data b.npy --window -160:240"))
-        events = map(json.loads, pathlib.Path("run/audit.jsonl").read_text().splitlines())
-        self.assertEqual([event["metadata"]["pixels"] for event in events if event["event"] == "checked"],
-                         [{"--window": window, "withheld": "all but options"} for window in ("-1000:400", "-160:240")])
-
     def test_a_private_run_records_only_its_options(self):
         np.save("ct.npy", RANDOM.integers(-1000, 400, (400, 8, 8), np.int16))
-        self.agon(f"train --data ct.npy --window -160:240 --workers 1 --out run {FAST} privacy.epsilon=8")
-        self.assertIn("# Data: Pixels: --window = -160:240; withheld = all but options\n", pathlib.Path("run/config.toml").read_text())
+        self.agon(f"train --data ct.npy --window -160:240 --size 8 --channels 1 --labels none --out run {FAST} privacy.epsilon=8 privacy.unit=image")
+        self.assertIn("# Data: Pixels: window = -160:240\n", pathlib.Path("run/config.toml").read_text())
 
 
 unittest.main()

@@ -7,7 +7,6 @@
 #include "datasets/float_samples.h"
 #include "datasets/folders/file_tree.h"
 #include "datasets/formats/packed.h"
-#include "datasets/formats/per_record.h"
 #include "datasets/formats/pixel_info.h"
 #include "datasets/formats/window.h"
 #include "datasets/held_out.h"
@@ -107,11 +106,11 @@ void note_unread_samples(const std::string& path, const RawSource& raw, std::vec
         fmt::format("{} more samples form a test split, which was not audited. Audit it on its own.", raw.test->count));
   for (const std::string& note : raw.train.notes) {
     const auto has = [&](const char* text) { return note.find(text) != note.npos; };
-    if (!is_privacy_note(note) && !is_pixel_note(note)) log_warning("{}: {}", path, note);
+    if (!is_pixel_note(note)) log_warning("{}: {}", path, note);
     if (note.starts_with("Not used: ") && (!note.starts_with("Not used: \"provenance\" (strings") || has(" and ")))
       doubts.push_back(
           "The samples come with other arrays, which were not audited. Remove them, or audit them on their own.");
-    if (note.starts_with("In ") && (has(", only the ") || has(" not read")) && !is_privacy_note(note))
+    if (note.starts_with("In ") && (has(", only the ") || has(" not read")))
       doubts.push_back(note + " The rest was not audited.");
     if (!raw.train.is_float() && note.find(kFromData) != note.npos)
       doubts.push_back(

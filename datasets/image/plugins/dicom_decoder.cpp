@@ -43,13 +43,13 @@ const Tag kSamplesPerPixel(0x0028, 0x0002), kPhotometricInterpretation(0x0028, 0
     kModalityLutSequence(0x0028, 0x3000), kLutDescriptor(0x0028, 0x3002), kLutData(0x0028, 0x3006),
     kFrameVoiLutSequence(0x0028, 0x9132), kPixelValueTransformationSequence(0x0028, 0x9145),
     kSharedFunctionalGroups(0x5200, 0x9229), kPerFrameFunctionalGroups(0x5200, 0x9230), kFloatPixelData(0x7fe0, 0x0008),
-    kDoubleFloatPixelData(0x7fe0, 0x0009), kPixelData(0x7fe0, 0x0010), kPatientName(0x0010, 0x0010),
-    kPatientId(0x0010, 0x0020), kBurnedInAnnotation(0x0028, 0x0301), kVoiLutSequence(0x0028, 0x3010),
-    kModality(0x0008, 0x0060), kPresentationIntentType(0x0008, 0x0068), kUnits(0x0054, 0x1001),
-    kHighBit(0x0028, 0x0102), kPixelPaddingValue(0x0028, 0x0120), kPixelPaddingRangeLimit(0x0028, 0x0121),
-    kPresentationLutShape(0x2050, 0x0020), kPixelSpacing(0x0028, 0x0030), kImagerPixelSpacing(0x0018, 0x1164),
-    kPixelAspectRatio(0x0028, 0x0034), kPixelMeasuresSequence(0x0028, 0x9110), kImageOrientation(0x0020, 0x0037),
-    kPatientOrientation(0x0020, 0x0020), kPlaneOrientationSequence(0x0020, 0x9116);
+    kDoubleFloatPixelData(0x7fe0, 0x0009), kPixelData(0x7fe0, 0x0010), kPatientId(0x0010, 0x0020),
+    kBurnedInAnnotation(0x0028, 0x0301), kVoiLutSequence(0x0028, 0x3010), kModality(0x0008, 0x0060),
+    kPresentationIntentType(0x0008, 0x0068), kUnits(0x0054, 0x1001), kHighBit(0x0028, 0x0102),
+    kPixelPaddingValue(0x0028, 0x0120), kPixelPaddingRangeLimit(0x0028, 0x0121), kPresentationLutShape(0x2050, 0x0020),
+    kPixelSpacing(0x0028, 0x0030), kImagerPixelSpacing(0x0018, 0x1164), kPixelAspectRatio(0x0028, 0x0034),
+    kPixelMeasuresSequence(0x0028, 0x9110), kImageOrientation(0x0020, 0x0037), kPatientOrientation(0x0020, 0x0020),
+    kPlaneOrientationSequence(0x0020, 0x9116);
 
 /// Ends the decoding of a file with `status` unless `condition` holds.
 void require(bool condition, DicomStatus status) {
@@ -299,9 +299,8 @@ class DicomImage {
       return transform.slope != 1 || transform.intercept != 0 ||
              (transform.window != Window{} && transform.window != Window{0, 255});
     };
-    if (const auto patient = std::string(first_text(data, kPatientId)).append(first_text(data, kPatientName));
-        !patient.empty())
-      header_.patient = std::hash<std::string>()(patient);
+    if (const std::string_view id = first_text(data, kPatientId); !id.empty())
+      header_.patient = std::hash<std::string_view>()(id);
     describe_image(data, header_);
     remark(kBurnedIn, first_text(data, kBurnedInAnnotation) == "YES");
     const std::string_view shape = first_text(data, kPresentationLutShape);
