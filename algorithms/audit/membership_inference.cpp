@@ -8,6 +8,7 @@
 #include "algorithms/audit/nearest_neighbors.h"
 #include "algorithms/metrics/classifier.h"
 #include "datasets/formats/reader.h"
+#include "engine/nn/model_limits.h"
 #include "engine/random.h"
 
 namespace agon {
@@ -171,7 +172,7 @@ MembershipAttack MembershipCandidates::attack_segmenter(Generator& generator) co
       }
     return static_cast<float>(-loss);
   };
-  const int64_t batch = std::clamp<int64_t>(kBatchPixels / area, 1, 32);
+  const int64_t batch = affordable_batch(*generator.spec().network, std::min<int64_t>(kBatchPixels / area, 32));
   return evaluate(score_batches(batch, image.channels, segment, log_likelihood), 1);
 }
 

@@ -9,6 +9,7 @@
 #include "algorithms/metrics/metrics.h"
 #include "algorithms/metrics/mixture_sampling.h"
 #include "datasets/float_samples.h"
+#include "engine/nn/model_limits.h"
 #include "engine/random.h"
 #include "kernels/error.h"
 
@@ -436,8 +437,12 @@ Evaluator::Impl::Samples Evaluator::Impl::generate(Generator& generator, uint64_
   if (!real.is_points()) {
     generated.images = generator.images(labels, seed, RandomStream::kEvaluation, iteration);
   } else {
-    const Tensor x = generator.sample(labels, seed, RandomStream::kEvaluation, iteration);
-    generated.points = to_host<float>(generator.device(), x.data, x.size_per_replica());
+    for (int64_t first = 0, chunk = affordable_batch(*spec.network, samples); first < samples; first += chunk) {
+      const Tensor x = generator.sample({labels.begin() + first, labels.begin() + std::min(samples, first + chunk)},
+                                        seed, RandomStream::kEvaluation, iteration, first);
+      std::ranges::copy(to_host<float>(generator.device(), x.data, x.size_per_replica()),
+                        std::back_inserter(generated.points));
+    }
   }
   return generated;
 }

@@ -12,6 +12,7 @@
 #include "engine/io/checksum.h"
 #include "engine/io/safetensors.h"
 #include "engine/nn/init.h"
+#include "engine/nn/model_limits.h"
 #include "engine/nn/torch_layout.h"
 #include "engine/text.h"
 #include "kernels/error.h"
@@ -172,8 +173,14 @@ FeatureExtractor::FeatureExtractor(std::shared_ptr<Device> device, ExtractorCard
       image_shape_(card_.input),
       model_(std::make_unique<BatchedModel>(device_, network, ModelOptions{.intra_op = true, .trains = false})),
       input_(device_, 1,
-             card_.is_published() ? kPublishedChunk : std::clamp<int64_t>(kMaxValues / card_.input.size(), 1, kChunk),
-             card_.input) {}
+             affordable_batch(
+                 *network, card_.is_published() ? kPublishedChunk : std::min(kMaxValues / card_.input.size(), kChunk)),
+             card_.input) {
+  constexpr int64_t kMaxFeatures = 4096;  // their covariance matrix is dense
+  if (const int64_t features = network->output(network->outputs().size() - 1).size(); features > kMaxFeatures)
+    fail(ErrorCode::kData, "expected a feature extractor with at most {} features, got one with {}; use another",
+         kMaxFeatures, features);
+}
 
 FeatureExtractor::FeatureExtractor(std::shared_ptr<Device> device, ExtractorCard card, std::span<const float> weights)
     : FeatureExtractor(std::move(device), card, extractor_network(card)) {
@@ -220,6 +227,7 @@ FeatureExtractor FeatureExtractor::read(std::shared_ptr<Device> device, const Sa
         network->state() + network->frozen() != 0)
       fail(ErrorCode::kData, "its network outputs {}, expected one logit for each of {} classes",
            network->output().text(), card.classes);
+    check_untrusted(*network, file);
     from_torch(*network, file, weights, state);
   } catch (const nlohmann::json::exception& error) {
     fail(ErrorCode::kData, "cannot parse the metadata of the feature extractor file {}: {}", path, error.what());

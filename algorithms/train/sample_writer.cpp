@@ -12,6 +12,7 @@
 #include "datasets/formats/pixel_info.h"
 #include "datasets/image/image.h"
 #include "datasets/image/scatter_plot.h"
+#include "engine/nn/model_limits.h"
 
 namespace agon {
 
@@ -19,7 +20,7 @@ Dataset generate_floats(Generator& generator, const std::vector<int32_t>& labels
                         const std::string& name) {
   const GeneratorSpec& spec = generator.spec();
   const int64_t count = std::ssize(labels), size = spec.sample.size(), channels = spec.sample.channels;
-  const int64_t chunk = spec.sample.flat() ? 4096 : generator.chunk_size();
+  const int64_t chunk = spec.sample.flat() ? affordable_batch(*spec.network, 4096) : generator.chunk_size();
   const auto values = std::make_shared<std::vector<float>>();  // [count, C, H, W]
   values->reserve(count * size);
   Annotations annotations;

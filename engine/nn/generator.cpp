@@ -7,6 +7,7 @@
 
 #include "engine/io/checksum.h"
 #include "engine/io/safetensors.h"
+#include "engine/nn/model_limits.h"
 #include "engine/nn/torch_layout.h"
 #include "engine/text.h"
 
@@ -143,6 +144,11 @@ Generator Generator::open(std::shared_ptr<Device> device, const std::string& pat
     spec.network = std::make_shared<Network>(
         "generator", spec.inputs(), layers,
         NetworkOptions{.frozen_values = [file](const Network& network) { return frozen_from_torch(network, file); }});
+    const int64_t floats = check_untrusted(*spec.network, file);
+    // Commands keep many samples, and a name and a count for each class.
+    if (spec.network->output().size() > kChunkValues + 16 * floats || spec.classes > floats)
+      fail(ErrorCode::kData, "its {} weights are too few for samples of {} in {} classes", floats,
+           spec.network->output().text(), spec.classes);
     if (const Shape& out = spec.network->output();
         spec.given_channels() > 0 && Size2d(out.height, out.width) != Size2d(spec.sample.height, spec.sample.width))
       fail(ErrorCode::kData, "the generator outputs {} for a condition of {}", out.text(), spec.condition()->text());
@@ -311,9 +317,10 @@ void Generator::draw(const std::vector<int32_t>& labels, uint64_t seed, RandomSt
 
 Latents Generator::draw_latents(const std::vector<int32_t>& labels, uint64_t seed) {
   Latents drawn;
-  for (int64_t first = 0, count = std::ssize(labels); first < count; first += chunk_size()) {
-    draw({labels.begin() + first, labels.begin() + std::min(count, first + chunk_size())}, seed,
-         RandomStream::kSampling, 0, first);
+  const int64_t chunk = chunk_size();
+  for (int64_t first = 0, count = std::ssize(labels); first < count; first += chunk) {
+    draw({labels.begin() + first, labels.begin() + std::min(count, first + chunk)}, seed, RandomStream::kSampling, 0,
+         first);
     std::ranges::copy(noise_.host(), std::back_inserter(drawn.vectors));
     std::ranges::copy(attributes_, std::back_inserter(drawn.attributes));
   }
@@ -397,7 +404,9 @@ Tensor Generator::forward(float calibration_momentum) {
       {.training = calibration_momentum > 0, .calibration_momentum = calibration_momentum, .labels = labels_});
 }
 
-int64_t Generator::chunk_size() const { return std::clamp<int64_t>(kChunkValues / spec_.sample.size(), 1, 128); }
+int64_t Generator::chunk_size() const {
+  return affordable_batch(*spec_.network, std::min<int64_t>(kChunkValues / spec_.sample.size(), 128));
+}
 
 std::vector<uint8_t> Generator::images(const std::vector<int32_t>& labels, uint64_t seed, RandomStream stream,
                                        uint64_t iteration, Annotations* annotations) {

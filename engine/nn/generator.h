@@ -76,7 +76,8 @@ class Generator {
  public:
   /// Creates a generator; call set() before using it.
   Generator(std::shared_ptr<Device> device, GeneratorSpec spec);
-  /// Loads a generator.safetensors. Throws Error(kData) if the file is of another kind, corrupt or inconsistent.
+  /// Loads a generator.safetensors. Throws Error(kData) if the file is of another kind, corrupt or inconsistent, or
+  /// if it asks for more memory than its size justifies; see check_untrusted().
   static Generator open(std::shared_ptr<Device> device, const std::string& path);
 
   /// Atomically writes a safetensors file with the state_dict of the equivalent torch.nn.Sequential. The keys of a

@@ -2,11 +2,13 @@
 
 #include <fmt/ranges.h>
 #include <algorithm>
+#include <filesystem>
 #include <mutex>
 #include <set>
 
 #include "engine/io/checksum.h"
 #include "engine/nn/init.h"
+#include "engine/nn/model_limits.h"
 #include "engine/nn/torch_layout.h"
 #include "engine/text.h"
 
@@ -40,6 +42,9 @@ class Network::Builder final : public GraphBuilder {
     network.outputs_.insert(network.outputs_.begin(), last);
     const std::vector<int> readers = count_readers();
     for (Node& node : nodes_) finish(node, readers);
+    int64_t model_bytes = 0;  // A pretrained model chooses the sizes of its layers.
+    for (const auto& [name, files] : models_) model_bytes += std::filesystem::file_size(files.weights);
+    if (!models_.empty()) check_activations(network, model_bytes);
   }
 
   Shape shape(Value value) const override { return values_[value].shape; }

@@ -47,6 +47,9 @@ Projector::Projector(std::shared_ptr<Device> device, Generator& generator, const
     features_.emplace(device_, features, ModelOptions{.intra_op = true, .trains = false, .differentiable = true});
   const int64_t count =
       std::max(std::ssize(labels), std::clamp<int64_t>(kMaxStartValues / spec_.sample.size(), 16, kMaxStarts));
+  if (count * std::max(spec_.sample.size(), spec_.latent) > 32 * kMaxStartValues)
+    fail(ErrorCode::kUsage, "{} samples of {} are too many to start a projection from; choose one class with --label",
+         count, spec_.sample.text());
   for (int64_t i = 0; i < count; ++i) labels_.push_back(labels[i % labels.size()]);
   starts_ = generator.draw_latents(labels_, seed);
   for (int64_t first = 0; first < count; first += generator.chunk_size()) {

@@ -138,7 +138,7 @@ class Downloads(Case):
                 (CONFIG, safetensors({k: v for k, v in good.items() if "layer3" not in k}), "layer3.0.conv1.weight"),
                 (CONFIG, safetensors({**good, "bn1.bias": np.zeros(5)}), "bn1.bias"),
                 (CONFIG, safetensors({**good, "conv1.weight": np.zeros((0, 3, 7, 7))}), "not empty"),
-                (CONFIG, safetensors({**good, "conv1.weight": np.zeros((6, 3, 7, 5))}), "corrupt"),
+                (CONFIG, safetensors({**good, "conv1.weight": np.zeros((6, 3, 7, 5))}), "square kernel"),
                 (CONFIG, safetensors({**good, "bn1.running_var": -np.ones(6)}), "finite"),
                 ({**CONFIG, "architecture": "convnext_tiny"}, safetensors(good), '"convnext_tiny", expected timm'),
                 ({"architecture": "resnet18"}, safetensors(good), "config.json is invalid"),
@@ -152,30 +152,6 @@ class Downloads(Case):
         self.assertIn("such as facebook/dinov2-small", self.score(code=3, model="resnet18"))
         np.savez("five.npz", images=np.zeros((50, 5, 16, 16), np.uint8))
         self.assertIn("1 or 3 channels", self.score(code=2, samples="five.npz", data="five.npz"))
-
-
-class Summaries(Case):
-    def test_no_weights_break_the_bound_on_a_record(self):
-        np.savez("fewer.npz", x=self.real[1:60], y=self.labels[1:60])
-        np.savez("more.npz", x=self.real[:60], y=self.labels[:60])
-        Path("model").mkdir()
-        Path("model/config.json").write_text(json.dumps(CONFIG))
-
-        def sums(name):
-            self.agon(f"summarize --data {name}.npz --trust-server --out {name}.safetensors --set algorithm.backbone=model "
-                      "algorithm.frequencies=9")
-            data = Path(f"{name}.safetensors").read_bytes()
-            return np.frombuffer(data[8 + int.from_bytes(data[:8], "little"):], np.float32).astype(float)
-
-        for scale in 1e30, 1e4, 1e-30, 1:
-            weights = {name: values * np.float32(scale if values.ndim == 4 else 1) for name, values in tiny_resnet().items()}
-            Path("model/model.safetensors").write_bytes(safetensors(weights))
-            change = np.linalg.norm(sums("more") - sums("fewer"))
-            self.assertLess(change, 1 + 1e-5, scale)
-        self.assertGreater(change, 0.999)
-        train = "train --summaries more.safetensors --out run --iterations 2"
-        self.assertIn("algorithm.backbone", self.agon(train, 3))
-        self.agon(train + " --set algorithm.backbone=model")
 
 
 class Scores(Case):

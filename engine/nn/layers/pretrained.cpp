@@ -236,6 +236,8 @@ class Backbone {
   /// Adds a convolution that has a bias, or else is followed by the batch norm `norm`.
   Value conv(Value x, const std::string& module, const std::string& norm = "", int64_t stride = 1, bool pads = true) {
     const std::vector<int64_t> shape = weight_shape(module, 4);
+    if (shape[2] != shape[3])
+      fail(ErrorCode::kData, "expected a square kernel in {}, found {} x {}", module, shape[2], shape[3]);
     const int64_t groups = module.ends_with("conv_dw") ? shape[0] : 1;
     check_channels(x, module, groups * shape[1]);
     LayerSpec spec = part("conv2d", module,
