@@ -40,15 +40,6 @@ ExtractorCallback extractor_progress(const AuditOptions& options, std::string st
   };
 }
 
-void check_auditable(const Dataset& train, const Shape& sample, bool points) {
-  if (train.is_points() || points)
-    fail(ErrorCode::kUsage, "expected images to audit, but {} 2D points or vectors; score them with `agon eval`",
-         points ? "the samples are" : train.name() + " holds");
-  if (const Shape real{train.height(), train.width(), train.channels()}; sample != real)
-    fail(ErrorCode::kUsage, "expected samples of {} like the images in {}, got {}; use the data that was trained on",
-         real.text(), train.name(), sample.text());
-}
-
 /// Runs `audit` on float samples rounded to 8 bits, in the windows of `units`.
 Audit audit_quantized(AuditData data, const SampleUnits& units, const std::function<Audit(const AuditData&)>& audit) {
   data.train = quantize(rescale(data.train, units));
@@ -271,7 +262,9 @@ void audit_membership(const std::shared_ptr<Device>& device, Audit& audit, const
   const auto report = stage_progress(options, "inferring membership");
   audit.privacy = run.privacy;
   audit.membership_note = data.unknown;
-  if (!data.unknown.empty()) return;
+  // An incomplete audit cannot pass, so an attack can then refute a claim, but gain nothing for it.
+  const bool tests_claim = run.privacy && !data.incomplete.empty();
+  if (!data.unknown.empty() && !tests_claim) return;
   auto [members, non_members] = split_by_membership(data);
   auto all = MembershipCandidates::draw(device, members, non_members, kAuditSide, options.seed);
   if (!all) {
@@ -396,17 +389,15 @@ void judge_memorization(Audit& audit) {
 }
 
 void judge_membership(Audit& audit, const AuditRun& run) {
-  // A strict guarantee bounds the attacks that could not be run. Of samples from elsewhere, only copying can be asked.
-  constexpr double kMaxUnmeasuredAuc = 0.75;  // epsilon 1.09; epsilon 3 already allows 0.95
-  const bool is_bounded = run.privacy && run.privacy->auc() <= kMaxUnmeasuredAuc;
-  const Verdict unmeasured = run.known && !is_bounded ? Verdict::kReview : Verdict::kPass;
+  // Of samples from elsewhere, only copying can be asked.
+  const Verdict unmeasured = run.known ? Verdict::kReview : Verdict::kPass;
   const std::string question = "whether the samples reveal who was in the training data";
   if (!audit.sample_attack)
     return audit.add_reason(unmeasured, fmt::format("It was not measured {}. {}", question, audit.membership_note));
   const auto exceeds = [&](const MembershipAttack& attack) { return run.privacy && !run.privacy->allows(attack.roc); };
   const MembershipAttack& attack = *audit.sample_attack;
   if (exceeds(attack) || std::ranges::any_of(audit.discriminator_attacks, exceeds, &Audit::DiscriminatorAttack::attack))
-    audit.add_reason(Verdict::kFail, "An attack succeeds more often than the recorded privacy guarantee allows.");
+    audit.add_reason(Verdict::kFail, "An attack succeeds more often than the claimed privacy guarantee allows.");
   if (const bool strong = attack.roc.auc.value >= kStrongAttackAuc; attack.flagged())
     audit.add_reason(strong ? Verdict::kFail : Verdict::kReview,
                      fmt::format("Somebody who has a real image and the samples can tell {}better than by guessing "
@@ -471,6 +462,15 @@ void Audit::add_reason(Verdict level, std::string text) {
   reasons.insert(std::ranges::upper_bound(reasons, level, std::greater<>(), &Reason::verdict),
                  {level, std::move(text)});
   verdict = reasons.front().verdict;
+}
+
+void check_auditable(const Dataset& train, const Shape& sample, bool points) {
+  if (train.is_points() || points)
+    fail(ErrorCode::kUsage, "expected images to audit, but {} 2D points or vectors; score them with `agon eval`",
+         points ? "the samples are" : train.name() + " holds");
+  if (const Shape real{train.height(), train.width(), train.channels()}; sample != real)
+    fail(ErrorCode::kUsage, "expected samples of {} like the images in {}, got {}; use the data that was trained on",
+         real.text(), train.name(), sample.text());
 }
 
 std::vector<int32_t> audit_labels(const GeneratorSpec& spec, const Dataset& train, int64_t count, uint64_t seed) {

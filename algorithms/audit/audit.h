@@ -28,7 +28,7 @@ struct AuditData {
   Partition workers;                      ///< each worker's indices into `train`; no shards if unknown
   std::vector<std::string> worker_names;  ///< [workers], or empty
   /// Says why `train` and `test` may not be the members and the non-members; empty if they are. If it is set, both are
-  /// searched for copies, and membership inference is not measured.
+  /// searched for copies, and membership inference is measured at most to test a claim of privacy.
   std::string unknown = {};
   /// Says why samples may copy images that the audit does not have; empty if they cannot. Rules out Verdict::kPass.
   std::string incomplete = {};
@@ -49,7 +49,7 @@ struct AuditRun {
 
   bool known = false;                         ///< the samples are known to come from a generator
   Generator* generator = nullptr;             ///< set by audit_generator()
-  std::optional<PrivacyBound> privacy;        ///< empty without differential privacy
+  std::optional<PrivacyBound> privacy;        ///< what the generator claims; it can only make the verdict worse
   std::vector<Discriminator> discriminators;  ///< those to attack
   std::string note;                           ///< why there are none, or not all
   bool own_shards = false;                 ///< a worker's discriminator has seen only its shard of AuditData::workers
@@ -113,7 +113,7 @@ struct Audit {
   std::optional<MembershipAttack> sample_attack;           ///< empty without enough non-members
   std::optional<MembershipAttack> segmenter_attack;        ///< on the generator's segmenter, if it has one
   std::vector<DiscriminatorAttack> discriminator_attacks;  ///< strongest first
-  std::optional<PrivacyBound> privacy;                     ///< the run's guarantee
+  std::optional<PrivacyBound> privacy;                     ///< AuditRun::privacy
   std::string membership_note;                             ///< why attacks are missing; empty if none is
 
   std::vector<std::string> notes;  ///< caveats for the reader, as sentences without names or paths
@@ -123,6 +123,9 @@ struct Audit {
   /// Returns the object that `agon audit --json` prints. It contains no images.
   nlohmann::json to_json() const;
 };
+
+/// Throws Error(kUsage) unless samples of this shape, which may be `points`, can be audited against `train`.
+void check_auditable(const Dataset& train, const Shape& sample, bool points);
 
 /// Returns `count` labels for a generator, in the class proportions of `train` and with a few of each class.
 std::vector<int32_t> audit_labels(const GeneratorSpec& spec, const Dataset& train, int64_t count, uint64_t seed);

@@ -76,9 +76,7 @@ TEST_F(AuditCommand, CopiesFailAScriptAndThePageCanBeShared) {
 }
 
 TEST_F(AuditCommand, SamplesRecordEpsilonButNoChecksum) {
-  succeed(kTinyGan +
-          "--data real.safetensors --set world.workers=2 --set privacy.noise_multiplier=2 "
-          "--set privacy.max_grad_norm=1 --set privacy.delta=1e-5 --out run");
+  succeed("agon train --data strokes --set privacy.epsilon=8 --iterations 2 --quiet --out run");
   succeed("agon sample run --count 50 --out fake.safetensors");
   const json result = audit("fake.safetensors --data real.safetensors");
   EXPECT_GT(result.at("privacy").at("epsilon"), 0);

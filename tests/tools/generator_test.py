@@ -162,7 +162,8 @@ class Sources(Case):
     def test_png_of_16_bits(self):
         for i in range(40):
             Image.fromarray(noise(8, 8, high=4096, dtype=np.uint16)).save(new(f"xray/{i}.png"))
-        self.train("xray --window 0:4095 --set privacy.epsilon=5")
+        self.agon("train --data xray --window 0:4095 --size 8 --channels 1 --labels none --iterations 2 --out run --quiet "
+                  "--set privacy.epsilon=5 privacy.unit=image")
         self.agon("sample run --count 2 --out out/")
         image = Image.open("out/0000001.png")
         np.testing.assert_allclose(image, self.sample("--count 2")["arr_0"][1, ..., 0], atol=0.501)
@@ -220,8 +221,6 @@ class Sources(Case):
             np.testing.assert_array_equal(data["masks"], (patches[..., 0] + patches[..., 1] // 3) % 2)
             np.testing.assert_array_equal(data["groups"], np.arange(300) // 10)
             self.assertEqual([len(set(patches[::2, 0, 0, axis])) for axis in (0, 1)], [13, 19])
-        for data in ("packed.safetensors", "arrays.npz --flip"):
-            self.assertIn("becomes several samples", self.agon(f"train --data {data} --set privacy.epsilon=1 --out private", 3))
         self.train("pairs/images --size 8 --resize random-crop --flip")
 
 
@@ -286,7 +285,7 @@ class OutputsTest(Case):
         rows += [("data synth ring d.safetensors --count 9", "d-test.safetensors"), ("compare run --out t", "t.csv"),
                  ("compare run --out t", "t.tex"), ("data split data.npz parts --workers 2", "parts/worker-1.safetensors"),
                  ("export run --out model/", "model/README.md"), ("reference pages", "pages/keys.md"),
-                 ("summarize --data data.npz --trust-server --out s.safetensors", "s.html")]
+                 ("summarize --data data.npz --size 16 --channels 1 --classes 0,1 --trust-server --out s.safetensors", "s.html")]
         for words, path in rows:
             with self.subTest(words):
                 pathlib.Path(new(path)).write_text("my thesis")

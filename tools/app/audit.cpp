@@ -80,13 +80,17 @@ GeneratorSpec spec_of(const Dataset& samples, const std::string& provenance) {
 
 }  // namespace
 
-AuditResult audit(const AuditArguments& arguments, const Frontend& frontend) {
+void check_arguments(const AuditArguments& arguments) {
   check_range("--samples", arguments.samples, 1, 1'000'000);
   check_range("--steps", arguments.steps, 10, 1'000'000);
   check_range("--max-workers", arguments.max_workers, 0);
   check_range("--threads", arguments.threads, 0, 4096);
   if (!arguments.fail_on.empty() && arguments.fail_on != "review" && arguments.fail_on != "fail")
     fail(ErrorCode::kUsage, "--fail-on is {}, expected review or fail", arguments.fail_on);
+}
+
+AuditResult audit(const AuditArguments& arguments, const Frontend& frontend) {
+  check_arguments(arguments);
   if (!std::filesystem::exists(arguments.source)) generator_file(arguments.source);  // Throws "not found".
   const std::string out = audit_page_path(arguments);
   check_without_copies(arguments);
@@ -110,9 +114,9 @@ AuditResult audit(const AuditArguments& arguments, const Frontend& frontend) {
     options.extractor = find_model(arguments.extractor).name;
   options.run = open_audit_run(arguments.source, real.data, std::max<int64_t>(1, options.utility.max_workers));
   options.run.known = provenance || holds_generator(arguments.source);
-  if (provenance && !provenance->overall.is_null())
-    options.run.privacy = {provenance->overall.at("epsilon").get<double>(),
-                           provenance->overall.at("delta").get<double>()};
+  if (provenance && !provenance->privacy.is_null())
+    options.run.privacy = {provenance->privacy.at("epsilon").get<double>(),
+                           provenance->privacy.at("delta").get<double>()};
   Progress progress(frontend);
   options.on_progress = [&](const std::string& stage, double done) { progress.show_stage(stage, done); };
 
@@ -125,14 +129,20 @@ AuditResult audit(const AuditArguments& arguments, const Frontend& frontend) {
   std::optional<Generator> generator;
   if (!samples) generator.emplace(open_generator(device, arguments.source, frontend));
   if (generator && generator->spec().given_masks) generator->set_conditions(conditions_of(train, generator->spec()));
-  const GeneratorSpec spec = generator ? generator->spec() : spec_of(*samples, recorded);
+  GeneratorSpec spec = generator ? generator->spec() : spec_of(*samples, recorded);
   const SampleOutput output{arguments.without_copies, arguments.layout};
+  if (!output.path.empty() && options.run.privacy) {
+    spec.provenance.clear();
+    frontend.print("agon: warning: {} records no epsilon, because the real images decide which samples it holds\n",
+                   output.path);
+  }
   if (!output.path.empty()) check_output(output, spec, /*count=*/1, frontend);
   if (generator && output.path.empty()) {
     result = audit_generator(device, *generator, real.data, options);
   } else {
     constexpr int64_t kDefaultCount = 5000;
     if (generator) {
+      check_auditable(train, spec.sample, spec.sample == Shape{1, 1, 2});
       samples = generate_samples(*generator,
                                  audit_labels(spec, train, arguments.samples.value_or(kDefaultCount), options.seed),
                                  options.seed, /*eight_bit=*/false);
@@ -148,24 +158,18 @@ AuditResult audit(const AuditArguments& arguments, const Frontend& frontend) {
         fmt::format(
             "Too few samples were checked to tell whether the generator copies. Raise --samples to at least {}.",
             kMinSamples));
-  int64_t trained = 0, groups = 0;  // A generator that protects groups does not tell how many images they have.
-  for (const Provenance::Part& part : provenance ? provenance->data : real.parts) {
-    trained += part.images;
-    if (part.images == 0) groups += part.groups;
-  }
-  const int64_t covered =
-      groups > 0 && train.annotations().group_count() > 0 ? train.annotations().group_count() : train.count();
-  if (real.data.incomplete.empty() && trained + groups > covered)
-    result.add_reason(Verdict::kPass,
-                      fmt::format("This audit covers {} of the {} training {}. Every other site must "
-                                  "run its own audit before a release.",
-                                  covered, trained + groups, groups > 0 ? "records (groups or images)" : "images"));
+  int64_t trained = 0;
+  for (const Provenance::Part& part : provenance ? provenance->data : real.parts) trained += part.images;
+  if (real.data.incomplete.empty() && trained > train.count())
+    result.add_reason(Verdict::kPass, fmt::format("This audit covers {} of the {} training images. Every other site "
+                                                  "must run its own audit before a release.",
+                                                  train.count(), trained));
 
   std::optional<AuditResult::Filtered> filtered;
   if (!output.path.empty())
     filtered = {output.path, write_without_copies(output, *samples, result.memorization, spec, frontend),
                 samples->count()};
-  if (generator) record_verdict(arguments.source, *generator, result, frontend);
+  if (generator && !options.run.privacy) record_verdict(arguments.source, *generator, result, frontend);
   return {std::move(result), provenance, real.name, out, filtered};
 }
 
@@ -173,6 +177,7 @@ nlohmann::json AuditResult::to_json() const {
   nlohmann::json json = audit.to_json();
   json["provenance"] = provenance ? provenance->to_json() : nlohmann::json();
   json["privacy"] = provenance ? json["provenance"]["privacy"] : nlohmann::json();
+  if (!json["privacy"].is_null()) json["privacy_note"] = kClaimNote;
   json["page"] = page;
   if (filtered)
     json["without_copies"] = {{"path", filtered->kept > 0 ? nlohmann::json(filtered->path) : nlohmann::json()},

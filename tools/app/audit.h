@@ -44,6 +44,9 @@ struct AuditResult {
   nlohmann::json to_json() const;
 };
 
+/// Throws Error(kUsage) if a number or `fail_on` is invalid. Opens no file.
+void check_arguments(const AuditArguments& arguments);
+
 /// Audits `source`. Throws Error(kUsage) for bad arguments, and Error(kData) for bad or missing data.
 AuditResult audit(const AuditArguments& arguments, const Frontend& frontend);
 

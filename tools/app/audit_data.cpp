@@ -5,8 +5,6 @@
 #include <string_view>
 #include <unordered_set>
 
-#include "algorithms/checkpoint/checkpoint_files.h"
-#include "algorithms/checkpoint/checkpoint_format.h"
 #include "algorithms/core/options.h"
 #include "algorithms/train/run_folder.h"
 #include "datasets/float_samples.h"
@@ -16,7 +14,6 @@
 #include "datasets/sites.h"
 #include "engine/io/checksum.h"
 #include "engine/io/files.h"
-#include "engine/io/safetensors.h"
 #include "tools/app/sample_files.h"
 #include "tools/app/samples.h"
 #include "tools/app/sources.h"
@@ -69,8 +66,7 @@ std::string only_dataset(const std::string& path) {
 std::vector<Provenance::Part> parts_of(const Sites& sites) {
   std::vector<Provenance::Part> parts;
   for (size_t n = 0; n < sites.all().checksums.size(); ++n)
-    parts.push_back(
-        {std::ssize(sites.partition().shards[n]), checksum_text(sites.all().checksums[n]), sites.all().groups[n]});
+    parts.push_back({std::ssize(sites.partition().shards[n]), checksum_text(sites.all().checksums[n])});
   return parts;
 }
 
@@ -138,20 +134,6 @@ AuditSource all_sites_data(const Settings& settings, const std::string& path, co
   return source;
 }
 
-/// Returns false if the newest checkpoint of `run`, which partitioned one dataset, was made for other data than
-/// `train`, and nullopt if there is no intact checkpoint.
-std::optional<bool> checkpoint_fits(const std::string& run, const Provenance::Part& train) {
-  const std::vector<std::string> checkpoints = list_checkpoints(checkpoint_folder(run));
-  if (checkpoints.empty()) return std::nullopt;
-  try {
-    return SafetensorsFile::open(checkpoints.back())
-        .metadata(checkpoint_format::kFingerprint)
-        .ends_with(train.checksum);
-  } catch (const Error&) {
-    return std::nullopt;  // The attack on the discriminators reports a damaged checkpoint.
-  }
-}
-
 /// Opens the data of a run that partitioned one dataset over its workers.
 AuditSource partitioned_data(const Settings& settings, const Provenance& provenance, const std::string& path,
                              ReadOptions options, const Frontend& frontend) {
@@ -170,29 +152,24 @@ AuditSource partitioned_data(const Settings& settings, const Provenance& provena
   return source;
 }
 
+/// Returns true if the settings of `run` say where its data are.
+bool names_data(const std::string& run) {
+  const Settings settings = settings_of_run(run);
+  return !config_of(settings).data.path.empty() || !config_of(settings).data.sites.empty();
+}
+
 /// Compares `real` with what the generator was trained on, and records what the audit therefore cannot know. `folder`
-/// holds the generator, and `run` is that folder if it is a run's.
-void check_provenance(AuditSource& real, const Provenance& provenance, const std::string& folder,
-                      const std::string& run, bool has_unseen) {
-  // A private generator has no checksums, but a site's note and a run's checkpoint do.
+/// holds the generator.
+void check_provenance(AuditSource& real, const Provenance& provenance, const std::string& folder, bool has_unseen) {
   const std::vector<Provenance::Part> noted = read_site_note(folder);
-  std::optional<bool> fits;
-  if (!noted.empty())
-    fits = are_among(real.parts, noted);
-  else if (!run.empty() && provenance.sites == 0)
-    fits = checkpoint_fits(run, real.parts.front());
   AuditData& data = real.data;
-  if (!are_among(real.parts, provenance.data) || fits == false) {
+  if (!are_among(real.parts, provenance.data) || (!noted.empty() && !are_among(real.parts, noted))) {
     data.unknown = "It is not known which of these images were trained on.";
     data.incomplete =
         "The real images are not exactly those that the generator was trained on, so copies of others would not be "
         "found. Audit with the unchanged training data, read with the same options.";
     return;
   }
-  if (!fits && provenance.data.front().checksum.empty())
-    real.notes.push_back(
-        "A private generator holds no checksum of its data. These images are taken to be the training images because "
-        "their number is the same.");
   if (!provenance.all_used && data.workers.workers() == 0)
     data.unknown = "Only some of these images were trained on, and only the run folder tells which.";
   if (!provenance.pretrained) return;
@@ -220,12 +197,15 @@ AuditSource open_audit_data(const std::string& source, const std::optional<Prove
                             const std::string& path, const std::string& unseen, const std::vector<std::string>& reading,
                             const Frontend& frontend) {
   const std::string run = run_folder_of(source);
-  const bool was_served = !run.empty() && !RunFolder::sites_of(run).empty();
+  // A run on summaries has not seen its data. It names them only if it has made the summaries itself.
+  const bool is_unrecorded = provenance && provenance->data.empty();
+  const bool was_served = !run.empty() && (is_unrecorded ? !names_data(run) : !RunFolder::sites_of(run).empty());
   if (path.empty() && (run.empty() || was_served))
     fail(ErrorCode::kUsage, "{}; pass the images that {} trained on with --data",
          was_served ? "the training images stay at the sites" : source + " is not part of a run folder",
          was_served ? "this site" : "the generator was");
-  const ReadOptions options = data_options(read_like_run(run, path, reading));
+  ReadOptions options = data_options(read_like_run(run, path, reading));
+  if (is_unrecorded) options.hold_out = options.hold_out.value_or(false);  // as for a summary
   AuditSource real = [&] {
     if (run.empty() || was_served) return data_without_run(provenance, path, options, frontend);
     const Settings settings = settings_of_run(run, reading);
@@ -233,7 +213,7 @@ AuditSource open_audit_data(const std::string& source, const std::optional<Prove
     if (sites.empty()) return partitioned_data(settings, provenance.value_or(Provenance()), path, options, frontend);
     return path.empty() || fs::exists(sites) ? all_sites_data(settings, path, frontend) : site_data(path, options);
   }();
-  if (fs::is_directory(real.name) && std::ranges::count(real.data.train.notes(), mixed_folder_note()) > 0)
+  if (fs::is_directory(real.name) && std::ranges::count(real.data.train.notes(), kMixedFolderNote) > 0)
     fail_mixed_folder(real.name, {"it holds two, and copies of what is left out would not be found"});
   if (!unseen.empty()) {
     ReadOptions like = options;
@@ -242,9 +222,13 @@ AuditSource open_audit_data(const std::string& source, const std::optional<Prove
     like.attributes = "none";
     real.data.test = load_data(require_data_path(unseen), /*seed=*/1, like).train;
   }
-  if (provenance)
+  if (provenance && !is_unrecorded)
     check_provenance(real, *provenance, fs::is_directory(source) ? source : fs::absolute(source).parent_path().string(),
-                     run, !unseen.empty());
+                     !unseen.empty());
+  else if (is_unrecorded)
+    real.data.unknown = real.data.incomplete =
+        "A generator that was trained on summaries does not record its training images, so its audit can find leaks, "
+        "but never pass.";
   else if (holds_generator(source))
     real.data.unknown = real.data.incomplete = "The generator does not record which images it was trained on.";
   return real;

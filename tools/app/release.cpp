@@ -87,13 +87,11 @@ std::string data_rows(const GeneratorSpec& spec, const std::optional<Provenance>
     if (!text.empty()) rows += fmt::format("| {} | {} |\n", title, markdown_text(text));
   };
   if (provenance) {
-    int64_t images = 0, groups = 0;
-    for (const Provenance::Part& part : provenance->data)
-      (part.images > 0 ? images : groups) += part.images > 0 ? part.images : part.groups;
-    std::vector<std::string> sizes;
-    if (images > 0) sizes.push_back(format_count(images) + " samples");
-    if (groups > 0) sizes.push_back(format_count(groups) + " groups, such as patients");
-    add("Size", format_list(sizes) + (provenance->sites > 0 ? fmt::format(", at {} sites", provenance->sites) : ""));
+    int64_t images = 0;
+    for (const Provenance::Part& part : provenance->data) images += part.images;
+    if (images > 0)
+      add("Size", format_count(images) + " samples" +
+                      (provenance->sites > 0 ? fmt::format(", at {} sites", provenance->sites) : ""));
     if (provenance->pretrained) add("Initial weights", "from another model, with its own training data");
   }
   add(spec.pixels.contains("--depth") ? "Height x width x depth" : "Height x width x channels",
@@ -107,7 +105,10 @@ std::string data_rows(const GeneratorSpec& spec, const std::optional<Provenance>
   return rows;
 }
 
-std::string audit_section(const json& record) {
+std::string audit_section(const GeneratorSpec& spec, const json& record) {
+  if (claims_privacy(spec.provenance))
+    return "This folder holds no audit, and has not been searched for copies of training images. Either would read the "
+           "real data, which epsilon does not cover.\n";
   if (record.is_null())
     return "**These weights have not been audited.** Their samples may copy training images; `agon audit` looks for "
            "that.\n";
@@ -170,7 +171,7 @@ On the command line, `agon sample` takes this folder in place of a run.
       generates_floats(spec) || spec.classes > 0 || spec.condition() ? ""
                                                                      : "pipeline_tag: unconditional-image-generation\n",
       description.empty() ? "The author has not described the data." : utf8_text(description),
-      data_rows(spec, provenance), markdown_text(guarantee_text(provenance)), audit_section(verdict), contents,
+      data_rows(spec, provenance), markdown_text(guarantee_text(provenance)), audit_section(spec, verdict), contents,
       spec.given_channels() > 0 ? ", conditions=\"path/to/conditions\"" : "");
   AtomicFileGroup draft(folder);
   generator.save(draft.path("model.safetensors"));
@@ -194,7 +195,8 @@ std::string checksums_of(const fs::path& folder) {
 class DraftFolder {
  public:
   explicit DraftFolder(const fs::path& target)
-      : path_(target.parent_path() / ("." + target.filename().string() + ".draft")),
+      : target_(target),
+        path_(target.parent_path() / ("." + target.filename().string() + ".draft")),
         lock_((make_folder(target.parent_path()), path_.string() + ".lock"), FileLock::IfTaken::kFail) {
     if (lock_.error() == EWOULDBLOCK)
       fail(ErrorCode::kUsage, "another process is writing {}; wait for it", target.string());
@@ -207,24 +209,100 @@ class DraftFolder {
     fs::remove(path_.string() + ".lock", ignored);
   }
   const fs::path& path() const { return path_; }
+  /// Adds SHA256SUMS, and moves the folder to its target.
+  void commit() {
+    write_atomically(path_ / "SHA256SUMS", checksums_of(path_));
+    fs::rename(path_, target_);
+  }
 
  private:
+  fs::path target_;
   fs::path path_;
   FileLock lock_;
 };
+
+/// Returns where and how the samples of a release are written into `folder`.
+SampleOutput released_samples(const fs::path& folder, const GeneratorSpec& spec) {
+  if (generates_floats(spec)) return {folder / "samples.npz"};
+  return {folder / "samples/", spec.classes > 0 && spec.annotations.mask_values.empty() ? "classes" : ""};
+}
+
+/// Writes the release of a generator that claims differential privacy, and returns the number of its samples. No real
+/// data must ever reach this function: epsilon covers only what follows from the generator.
+int64_t write_private_release(Generator& generator, std::optional<int64_t> samples, uint64_t seed,
+                              const std::string& description, const fs::path& target, const Frontend& frontend) {
+  constexpr int64_t kDefaultCount = 5000, kDefaultValues = 1 << 28;
+  const GeneratorSpec& spec = generator.spec();
+  const int64_t count = samples.value_or(std::clamp<int64_t>(kDefaultValues / spec.sample.size(), 1, kDefaultCount));
+  DraftFolder draft(target);
+  const SampleOutput output = released_samples(draft.path(), spec);
+  check_output(output, spec, count, frontend);
+  write_samples(output, generate_samples(generator, choose_labels({""}, count, seed, spec), seed, /*eight_bit=*/false),
+                spec, frontend);
+  write_model(
+      generator, draft.path(), description, nullptr,
+      fmt::format("\n## Samples\n\n`{}` holds {} samples{}. `sha256sum --check SHA256SUMS` verifies all files.\n",
+                  released_samples("", spec).path, format_count(count),
+                  spec.classes > 0 ? ", of all classes in turn" : ""),
+      frontend);
+  draft.commit();
+  return count;
+}
+
+/// Audits a generator, and writes its release unless the verdict forbids that.
+AuditResult write_audited_release(const Generator& generator, AuditArguments arguments, const std::string& description,
+                                  const fs::path& target, const AuditPageWriter& write_page, const Frontend& frontend) {
+  if (const fs::path origin = folder_holding(arguments.source); has_failed(origin, generator))
+    fail(ErrorCode::kVerdict, "nothing was released, because {}", earlier_failure_text(origin));
+
+  DraftFolder draft(target);
+  const SampleOutput output = released_samples(draft.path(), generator.spec());
+  arguments.without_copies = output.path;
+  arguments.layout = output.layout;
+  arguments.out = draft.path() / "audit.html";
+  AuditResult result = audit(arguments, frontend);
+  const Audit& found = result.audit;
+  if (found.verdict >= (arguments.fail_on == "review" ? Verdict::kReview : Verdict::kFail) ||
+      result.filtered->kept == 0)
+    fail(ErrorCode::kVerdict, "nothing was released, because the audit's verdict is {}: {} agon audit shows the images",
+         name(found.verdict), found.reasons.empty() ? "All samples are copies." : found.reasons.front().text);
+  if (weights_hash(open_generator(open_device("cpu"), arguments.source, {}).weights()) !=
+      weights_hash(generator.weights()))
+    fail(ErrorCode::kData, "the generator of {} changed during the audit; release it when its run has ended",
+         arguments.source);
+
+  write_page(arguments, result);
+  write_model(generator, draft.path(), description, verdict_record(generator, found),
+              fmt::format(R"(
+[audit.html](audit.html) has the findings.
+
+## Samples
+
+`{}` holds {} of the audited samples; {} were left out because they lie close to a training image, which can also
+happen by chance. New samples of the generator have not been searched for copies. `sha256sum --check SHA256SUMS`
+verifies all files.
+)",
+                          released_samples("", generator.spec()).path, format_count(result.filtered->kept),
+                          format_count(result.filtered->total - result.filtered->kept)),
+              frontend);
+  draft.commit();
+  return result;
+}
 
 }  // namespace
 
 json model_config(const GeneratorSpec& spec) {
   const std::optional<Provenance> provenance = Provenance::parse(spec.provenance, "the generator");
-  return {{"model_type", "agon"},
-          {"latent_dim", spec.latent},
-          {"sample_shape", {spec.sample.channels, spec.sample.height, spec.sample.width}},
-          {"class_names", names_of_classes(spec)},
-          {"attribute_names", spec.annotations.attribute_names()},
-          {"mask_values", spec.annotations.mask_values},
-          {"pixels", spec.pixels},
-          {"provenance", provenance ? provenance->to_json() : json()}};
+  json config = {{"model_type", "agon"},
+                 {"latent_dim", spec.latent},
+                 {"sample_shape", {spec.sample.channels, spec.sample.height, spec.sample.width}},
+                 {"class_names", names_of_classes(spec)},
+                 {"attribute_names", spec.annotations.attribute_names()},
+                 {"mask_values", spec.annotations.mask_values},
+                 {"pixels", spec.pixels},
+                 {"provenance", provenance ? provenance->to_json() : json()}};
+  if (claims_privacy(spec.provenance)) config["privacy_note"] = kClaimNote;
+  return config;
 }
 
 void record_verdict(const std::string& source, const Generator& generator, const Audit& audit,
@@ -253,70 +331,62 @@ void save_model(const std::string& source, const std::string& folder, const std:
            file);
   const Generator generator = open_generator(open_device("cpu"), source, frontend);
   const fs::path origin = folder_holding(source);
-  const json verdict = stored_verdict(origin, generator);
+  const bool is_private = claims_privacy(generator.spec().provenance);
+  const json verdict = is_private ? json() : stored_verdict(origin, generator);  // It depends on the real data.
   const json earlier = fs::exists(origin / "model.safetensors")
                            ? stored_object(origin / "config.json").value("description", json())
                            : json();
   write_model(generator, folder, description.empty() && earlier.is_string() ? earlier.get<std::string>() : description,
               verdict, "", frontend);
-  if (verdict.is_null() || verdict.at("verdict") != "pass")
+  if (!is_private && (verdict.is_null() || verdict.at("verdict") != "pass"))
     frontend.print("agon: warning: {}, and the model card says so\n",
                    verdict.is_null() ? "these weights have not been audited (agon audit)"
                                      : "the audit's verdict is " + printable(verdict.at("verdict")));
 }
 
-AuditResult release(AuditArguments arguments, const std::string& folder, const std::string& description,
-                    const AuditPageWriter& write_page, const Frontend& frontend) {
+ReleaseResult release(AuditArguments arguments, const std::string& folder, const std::string& description,
+                      const AuditPageWriter& write_page, const Frontend& frontend) {
   check_writable(folder + "/");
   const fs::path target = (fs::absolute(folder) / "").lexically_normal().parent_path();
   if (fs::exists(target) && !(fs::is_directory(target) && fs::is_empty(target)))
     fail(ErrorCode::kUsage, "{} exists already; a release needs a new or empty folder", folder);
   generator_file(arguments.source);  // Throws if there is none.
-  const Generator generator = open_generator(open_device("cpu"), arguments.source, frontend);
+  check_arguments(arguments);
+  arguments.no_images = true;
+  Generator generator =
+      open_generator(open_device(arguments.device, static_cast<int>(arguments.threads)), arguments.source, frontend);
   const GeneratorSpec& spec = generator.spec();
   if (spec.given_channels() > 0)
     fail(ErrorCode::kUsage,
          "the samples of {} contain real masks or channels as their conditions, and cannot be released; agon export "
          "writes the model alone",
          arguments.source);
+  if (!claims_privacy(spec.provenance)) {
+    AuditResult result = write_audited_release(generator, arguments, description, target, write_page, frontend);
+    result.page = fs::path(folder) / "audit.html";
+    result.filtered->path = released_samples(folder, spec).path;
+    return {folder, result.filtered->kept, /*is_private=*/false, result};
+  }
+
   if (const fs::path origin = folder_holding(arguments.source); has_failed(origin, generator))
-    fail(ErrorCode::kVerdict, "nothing was released, because {}", earlier_failure_text(origin));
+    frontend.print("agon: warning: {}\n", earlier_failure_text(origin));
+  ReleaseResult result{
+      folder, write_private_release(generator, arguments.samples, arguments.seed, description, target, frontend),
+      /*is_private=*/true};
+  if ((arguments.data + arguments.unseen + arguments.fail_on).empty()) return result;
+  arguments.out = target.string() + "-audit.html";
+  try {
+    result.audit = audit(arguments, frontend);
+    write_page(arguments, *result.audit);
+  } catch (const Error& error) {
+    fail(error.code(), "wrote {}, but could not audit it: {}", folder, error.what());
+  }
+  return result;
+}
 
-  const DraftFolder draft(target);
-  const std::string samples = generates_floats(spec) ? "samples.npz" : "samples/";
-  arguments.without_copies = draft.path() / samples;
-  if (!generates_floats(spec) && spec.classes > 0 && spec.annotations.mask_values.empty()) arguments.layout = "classes";
-  arguments.out = draft.path() / "audit.html";
-  arguments.no_images = true;
-  AuditResult result = audit(arguments, frontend);
-  const Audit& found = result.audit;
-  if (found.verdict >= (arguments.fail_on == "review" ? Verdict::kReview : Verdict::kFail) ||
-      result.filtered->kept == 0)
-    fail(ErrorCode::kVerdict, "nothing was released, because the audit's verdict is {}: {} agon audit shows the images",
-         name(found.verdict), found.reasons.empty() ? "All samples are copies." : found.reasons.front().text);
-  if (weights_hash(open_generator(open_device("cpu"), arguments.source, {}).weights()) !=
-      weights_hash(generator.weights()))
-    fail(ErrorCode::kData, "the generator of {} changed during the audit; release it when its run has ended",
-         arguments.source);
-
-  write_page(arguments, result);
-  write_model(generator, draft.path(), description, verdict_record(generator, found),
-              fmt::format(R"(
-[audit.html](audit.html) has the findings.
-
-## Samples
-
-`{}` holds {} of the audited samples; {} were left out because they lie close to a training image, which can also
-happen by chance. New samples of the generator have not been searched for copies. `sha256sum --check SHA256SUMS`
-verifies all files.
-)",
-                          samples, format_count(result.filtered->kept),
-                          format_count(result.filtered->total - result.filtered->kept)),
-              frontend);
-  write_atomically(draft.path() / "SHA256SUMS", checksums_of(draft.path()));
-  fs::rename(draft.path(), target);
-  result.page = fs::path(folder) / "audit.html";
-  result.filtered->path = fs::path(folder) / samples;
+json ReleaseResult::to_json() const {
+  json result = audit ? audit->to_json() : json::object();
+  result["release"] = {{"folder", folder}, {"samples", samples}};
   return result;
 }
 

@@ -1,6 +1,7 @@
 #include "tools/app/sample.h"
 
 #include <fmt/ranges.h>
+#include <unistd.h>
 
 #include <charconv>
 #include <cmath>
@@ -20,6 +21,7 @@
 #include "tools/app/format.h"
 #include "tools/app/latents.h"
 #include "tools/app/outputs.h"
+#include "tools/app/sample_files.h"
 #include "tools/app/sample_output.h"
 #include "tools/app/sources.h"
 
@@ -248,6 +250,11 @@ Generator open_for_sampling(std::shared_ptr<Device> device, const SampleArgument
 Dataset generate_samples(Generator& generator, const std::vector<int32_t>& labels, uint64_t seed, bool eight_bit,
                          const std::string& name) {
   const GeneratorSpec& spec = generator.spec();
+  const bool as_floats = generates_floats(spec) || (source_window(spec) && !eight_bit);
+  if (const double bytes = static_cast<double>(labels.size() * spec.sample.size()) * (as_floats ? 4 : 1);
+      bytes > static_cast<double>(sysconf(_SC_PHYS_PAGES) * sysconf(_SC_PAGESIZE)))
+    fail(ErrorCode::kUsage, "{} samples of {} need {:.1f} GB, more than this machine's memory; ask for fewer",
+         format_count(std::ssize(labels)), spec.sample.text(), bytes / 1e9);
   if (generates_floats(spec)) return generate_floats(generator, labels, seed, name);
   if (const std::optional<Window> window = source_window(spec); window && !eight_bit) {
     DatasetContents contents = generate_floats(generator, labels, seed, name).contents();
@@ -325,9 +332,19 @@ void sample_into(const std::string& out, const SampleArguments& arguments, const
   const std::string& choice = arguments.labels.front();
   const std::vector<std::string> names = names_of_classes(spec);
   const bool is_name = class_called(choice, names) >= 0;
-  if (!is_name && !names.empty() && choice == std::to_string(labels.front()))
+  const bool cycles = !is_name && (choice.empty() || choice == "cycle");
+  const bool is_index = !is_name && !names.empty() && choice == std::to_string(labels.front());
+  if (is_index)
     frontend.print("agon: --labels {} is the index, from 0, of the class \"{}\"\n", choice,
                    printable(names[labels.front()]));
+  const bool follows_dataset = spec.classes > 0 && !is_name && !cycles && !is_index;
+  if ((follows_dataset || !(arguments.conditions + arguments.latents).empty()) && claims_privacy(spec.provenance)) {
+    spec.provenance.clear();
+    frontend.print("agon: warning: these samples record no epsilon, because real data may have given their {}\n",
+                   follows_dataset             ? "labels"
+                   : arguments.latents.empty() ? "conditions"
+                                               : "latent vectors");
+  }
 
   SampleOutput output{out, arguments.layout, arguments.format};
   output.latents = kept_latents(generator);
@@ -335,7 +352,7 @@ void sample_into(const std::string& out, const SampleArguments& arguments, const
     output.frames = arguments.latents.empty() ? *arguments.interpolate : count;
   } else if (arguments.interpolate) {
     output.grid.columns = *arguments.interpolate;
-  } else if (!is_name && (choice.empty() || choice == "cycle") && spec.classes > 1 && arguments.latents.empty()) {
+  } else if (cycles && spec.classes > 1 && arguments.latents.empty()) {
     // Each column shows one class, and the classes repeat until the grid is nearly square.
     const int64_t cycle = std::min<int64_t>(spec.classes, 50);
     output.grid.columns = cycle * std::max<int64_t>(1, std::llround(std::sqrt(count) / cycle));

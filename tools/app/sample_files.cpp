@@ -41,42 +41,39 @@ std::string stored_provenance(const std::string& source) try {
   fail(ErrorCode::kData, "cannot read the provenance of {} ({}); restore the file", source, error.what());
 }
 
+bool claims_privacy(const std::string& provenance) {
+  const std::optional<Provenance> parsed = Provenance::parse(provenance, "the generator");
+  return parsed && !parsed->privacy.is_null();
+}
+
 std::string guarantee_text(const std::optional<Provenance>& provenance) {
   if (!provenance) return "Unknown: the samples do not record how they were made. Assume that there is none.";
-  const nlohmann::json& spent = provenance->overall.is_null() ? provenance->spent : provenance->overall;
-  if (spent.is_null())
+  const nlohmann::json& claim = provenance->privacy;
+  if (claim.is_null())
     return "None. The model was trained without differential privacy, so nothing limits what the samples can reveal "
            "about a person.";
-  const PrivacyBound bound{spent.at("epsilon").get<double>(), spent.at("delta").get<double>()};
-  const std::string unit = printable(spent.at("unit").get<std::string>());
-  std::string numbers = fmt::format("epsilon {:.3g} and delta {:g} for each {}", bound.epsilon, bound.delta,
-                                    unit == "group" ? "group (all images of a patient)" : unit);
-  if (const nlohmann::json replace = spent.value("epsilon_replace", nlohmann::json()); replace.is_number())
-    numbers += fmt::format(" (epsilon {:.3g} if it is replaced, not removed)", replace.get<double>());
-  if (provenance->overall.is_null())
-    return fmt::format(
-        "None for the model as a whole. Its fine-tuning had differential privacy with {}. That does not cover the "
-        "images on which its initial weights were trained.",
-        numbers);
+  const PrivacyBound bound{claim.at("epsilon").get<double>(), claim.at("delta").get<double>()};
+  const bool per_group = claim.at("unit") == "group";
   return fmt::format(
-      "The model records that it was trained with differential privacy, with {}. A test for whether {} was used, if "
-      "it wrongly says yes for 1% of the unused ones, then finds at most {:.1f}% of the used ones.{}",
-      numbers, unit == "image" ? "an image" : "a group", 100 * bound.tpr(),
-      unit == "image" ? " A person with several images is protected less." : "");
+      "Whoever trained this model claims differential privacy, with epsilon {:.3g} and delta {:g} for each {}; agon "
+      "cannot verify that. If it is true, a test for whether {} was used that wrongly says yes for 1% of the unused "
+      "ones finds at most {:.1f}% of the used ones.{}",
+      bound.epsilon, bound.delta, per_group ? "group (all images of a patient)" : "image",
+      per_group ? "a group" : "an image", 100 * bound.tpr(),
+      per_group ? "" : " A person with several images is protected less.");
 }
 
 void write_site_note(const std::string& folder, const Site& site) {
   std::string text;
   for (const Dataset& data : site.data)
-    text +=
-        fmt::format("{} {} {}\n", data.count(), Provenance::Part::of(data).checksum, data.annotations().group_count());
+    text += fmt::format("{} {}\n", data.count(), Provenance::Part::of(data).checksum);
   write_atomically(folder + kSiteNote, text);
 }
 
 std::vector<Provenance::Part> read_site_note(const std::string& folder) {
   std::vector<Provenance::Part> parts;
   std::ifstream file(folder + kSiteNote);
-  for (Provenance::Part part; file >> part.images >> part.checksum >> part.groups;) parts.push_back(part);
+  for (Provenance::Part part; file >> part.images >> part.checksum;) parts.push_back(part);
   return parts;
 }
 

@@ -13,11 +13,18 @@ namespace agon::app {
 /// JSON; "" if there is none. Throws Error(kData) if a file is malformed.
 std::string stored_provenance(const std::string& source);
 
-/// Returns the privacy guarantee of a generator or its samples, as a few sentences.
+/// Accompanies an epsilon in JSON, as "privacy_note".
+constexpr const char* kClaimNote = "The epsilon is a claim of whoever trained the generator; agon cannot verify it.";
+
+/// Returns true if `provenance`, which is JSON or "", claims differential privacy. Nothing that real data have steered
+/// may carry such a claim. Throws like Provenance::parse().
+bool claims_privacy(const std::string& provenance);
+
+/// Returns what a generator or its samples claim about privacy, as a few sentences.
 std::string guarantee_text(const std::optional<Provenance>& provenance);
 
 /// Records the checksums of a site's data in its `folder` for a run. They stay at the site, where they tell the audit
-/// whether the data have changed; a private generator must not hold them.
+/// whether the data have changed.
 void write_site_note(const std::string& folder, const Site& site);
 
 /// Returns what write_site_note() has recorded in `folder`; empty if there is no intact note.

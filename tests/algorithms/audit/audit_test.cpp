@@ -293,14 +293,14 @@ TEST(Audit, HandlesAnyShapeAndManyClassesOnAnyNumberOfThreads) {
   }
 }
 
-TEST(Audit, OnlyAStrictEpsilonStandsInForAnAttack) {
-  for (const double epsilon : {1., 3., 1e6}) {
+TEST(Audit, NoEpsilonStandsInForAnAttack) {
+  for (const double epsilon : {0., 0.5, 1e6}) {
     const AuditOptions options{.utility = {.steps = 10},
                                .run = {.known = true, .privacy = PrivacyBound{epsilon, 1e-5}}};
     const Dataset samples = make_images(50, [](int64_t i, int64_t p) { return 128 + 40 * noise(i, p); });
     const Audit audit = audit_samples(cpu(), samples, {strokes(0, 100)}, options);
     EXPECT_FALSE(audit.sample_attack);
-    EXPECT_EQ(audit.verdict, epsilon == 1 ? Verdict::kPass : Verdict::kReview) << epsilon;
+    EXPECT_EQ(audit.verdict, Verdict::kReview) << epsilon;
   }
 }
 
@@ -309,6 +309,15 @@ TEST(Audit, FailsIfAnAttackExceedsTheRecordedGuarantee) {
   const nlohmann::json json =
       audit_samples(cpu(), make_images(200, noisy_copy), {strokes(0, 200), held_out()}, options).to_json();
   EXPECT_EQ(json["membership"]["nearest_neighbor"]["bound"]["exceeded"], true);
+  EXPECT_NE(json["reasons"].dump().find("privacy guarantee allows.\",\"verdict\":\"fail"), std::string::npos);
+}
+
+TEST(Audit, TestsAClaimEvenIfTheTrainingImagesAreNotRecorded) {
+  const AuditData data{.train = strokes(0, 200), .test = held_out(), .unknown = "Unknown.", .incomplete = "Unknown."};
+  AuditOptions options{.utility = {.steps = 10}, .run = {.known = true}};
+  EXPECT_FALSE(audit_samples(cpu(), make_images(200, noisy_copy), data, options).sample_attack);
+  options.run.privacy = PrivacyBound{0.5, 1e-5};
+  const nlohmann::json json = audit_samples(cpu(), make_images(200, noisy_copy), data, options).to_json();
   EXPECT_NE(json["reasons"].dump().find("privacy guarantee allows.\",\"verdict\":\"fail"), std::string::npos);
 }
 

@@ -51,6 +51,18 @@ void print_audit(const AuditResult& result, bool no_images) {
     fmt::print("did not write {}: all samples are copies\n", path);
 }
 
+void print_release(const ReleaseResult& result) {
+  if (result.is_private) {
+    if (result.audit) print_audit(*result.audit, /*no_images=*/true);
+    return fmt::print("wrote {} with {} samples; it depends on the generator alone\n", result.folder, result.samples);
+  }
+  const AuditResult& found = *result.audit;
+  fmt::print("{}wrote {} with {} of {} samples\n", audit_summary(found.audit, found.provenance), result.folder,
+             result.samples, found.filtered->total);
+  if (found.audit.verdict == Verdict::kReview)
+    fmt::print("Do not pass it on until the reasons above are settled; --fail-on review would have refused it.\n");
+}
+
 /// Adds the flags that agon audit and agon release share.
 void add_audit_options(CLI::App* command, AuditArguments* arguments) {
   command->add_option("--data", arguments->data, "Real dataset that was trained on (default: that of the run)")
@@ -309,7 +321,7 @@ void add_release(CLI::App& program) {
   const auto arguments = std::make_shared<AuditArguments>();
   const auto out = std::make_shared<std::string>(), description = std::make_shared<std::string>();
   CLI::App* command =
-      program.add_subcommand("release", "Audit a generator, and put all that may be shared into one folder");
+      program.add_subcommand("release", "Put a generator and all else that may be shared into one folder");
   command
       ->add_option("RUN|CHECKPOINT", arguments->source,
                    "A run folder, a checkpoint in one, a site's folder, or a generator file")
@@ -322,22 +334,22 @@ void add_release(CLI::App& program) {
       ->type_name("N");
   command
       ->add_option("--fail-on", arguments->fail_on,
-                   "Refuse the release if the verdict is this one or worse (default: fail)")
+                   "Refuse the release if the verdict is this one or worse (default: fail); for a private generator, "
+                   "only exit with code 5 (default: never)")
       ->type_name("review|fail");
   add_audit_options(command, arguments.get());
   const auto as_json = add_json_flag(*command, "Print the audit's result as JSON on one line");
   command->footer(
       "The folder holds the samples that are not copies, the generator with its model card, the audit's page without "
       "images, and SHA256SUMS. If the release is refused, nothing is written, and the exit code is 5.\n"
+      "If the generator claims differential privacy, the folder holds no audit and does not depend on the data. With "
+      "--data, --unseen or --fail-on, the audit follows, in DIR-audit.html, and stays at home.\n"
       "Example:\n"
       "  agon release runs/mine --out release/ --description 'Chest X-rays of adults, 2019 to 2023'");
   command->callback([=] {
-    const AuditResult result = release(*arguments, *out, *description, write_audit_page, terminal());
-    if (*as_json) return fmt::print("{}\n", json_text(result.to_json()));
-    fmt::print("{}wrote {} with {} of {} samples\n", audit_summary(result.audit, result.provenance), *out,
-               result.filtered->kept, result.filtered->total);
-    if (result.audit.verdict == Verdict::kReview)
-      fmt::print("Do not pass it on until the reasons above are settled; --fail-on review would have refused it.\n");
+    const ReleaseResult result = release(*arguments, *out, *description, write_audit_page, terminal());
+    *as_json ? fmt::print("{}\n", json_text(result.to_json())) : print_release(result);
+    if (result.audit) check_verdict(*arguments, *result.audit);
   });
 }
 

@@ -173,10 +173,11 @@ AuditFinding membership_finding(const Audit& audit) {
     exceeded |= audit.privacy && !audit.privacy->allows(attack.roc);
   }
   finding.text += "Guessing gives AUC 0.50 and TPR 1.0%. ";
-  finding.text += audit.privacy ? fmt::format("Epsilon {:.3g} with delta {:g} allows at most AUC {:.2f} and TPR {}.",
-                                              audit.privacy->epsilon, audit.privacy->delta, audit.privacy->auc(),
-                                              percent(audit.privacy->tpr()))
-                                : "No privacy guarantee bounds the attacks.";
+  finding.text += audit.privacy
+                      ? fmt::format("The claimed epsilon {:.3g} with delta {:g} allows at most AUC {:.2f} and TPR {}.",
+                                    audit.privacy->epsilon, audit.privacy->delta, audit.privacy->auc(),
+                                    percent(audit.privacy->tpr()))
+                      : "No privacy guarantee bounds the attacks.";
   if (blind_auc > 0)
     finding.text += fmt::format(
         "\nThe held-out images differ from the training images (AUC {:.2f} without any model), which widens the "
@@ -185,7 +186,7 @@ AuditFinding membership_finding(const Audit& audit) {
   if (!audit.membership_note.empty()) finding.text += "\n" + audit.membership_note;
 
   if (exceeded) {
-    finding.headline = "Membership inference: an attack exceeds the bound of differential privacy";
+    finding.headline = "Membership inference: an attack exceeds the bound of the claimed epsilon";
     finding.style = "bad";
   } else if (!revealing.empty()) {
     finding.headline = "Membership inference: succeeds against " + format_list(revealing);
@@ -194,7 +195,6 @@ AuditFinding membership_finding(const Audit& audit) {
     finding.headline = "Membership inference: inconclusive";
     finding.style = "c4";
   }
-  if (audit.privacy && !exceeded) finding.headline += ", within the bound of differential privacy";
   return finding;
 }
 
@@ -478,7 +478,7 @@ std::string membership_section(const Audit& audit) {
                        proportion_bar(Proportion{auc, auc, auc}, 6), percent(tpr));
   };
   if (const auto& privacy = audit.privacy)
-    rows.insert(rows.begin(), reference_row(fmt::format("the bound for epsilon {:.3g}", privacy->epsilon),
+    rows.insert(rows.begin(), reference_row(fmt::format("the bound for the claimed epsilon {:.3g}", privacy->epsilon),
                                             privacy->auc(), privacy->tpr()));
   rows.insert(rows.begin(), reference_row("guessing", 0.5, kLowFpr));
   const bool own_shards = std::ranges::any_of(audit.discriminator_attacks, &Audit::DiscriminatorAttack::own_shard);
@@ -501,17 +501,22 @@ const char* const kAuditLimits = R"html(<h2>What this audit cannot tell you</h2>
 another brightness, and if they are mirrored, inverted, shifted by up to a tenth, rotated by up to 10 degrees or cropped to 80%.
 It misses some of these, larger changes, copies of a part of an image, and new images of the same person. The membership inference attacks are simple ones, and measure an average over images. An attacker who trains
 shadow models, uses the generator's weights or sees the messages during training may do better, above all on unusual images.</p>
-<p>For a guarantee, train with differential privacy (<a href="https://arxiv.org/abs/1607.00133">DP-SGD</a>), which bounds what
+<p>For a guarantee, train with differential privacy on summaries, which bounds what
 any one image can contribute. See <code>docs/how-to/differential-privacy.md</code> in agon's documentation.</p>
 )html";
+
+const char* const kStaysAtHome =
+    "<p class=warning><b>This page stays at home.</b> It comes from the real images without noise, so the "
+    "generator's epsilon covers neither its numbers nor its verdict.</p>\n";
 
 std::string audit_page(const Audit& audit, const std::optional<Provenance>& provenance, const std::string& source,
                        const std::string& data) {
   const std::string top = fmt::format("{}<p>{} samples, compared with {}</p>\n", kAuditStyle,
                                       format_count(audit.samples.count()), escape_html(data));
-  const char* const warning =
-      "<p class=warning><b>Do not release this page.</b> It contains real training images. <code>--no-images</code> "
-      "writes one that you can share.</p>\n";
+  const char* const warning = audit.privacy ? kStaysAtHome
+                                            : "<p class=warning><b>Do not release this page.</b> It contains real "
+                                              "training images. <code>--no-images</code> "
+                                              "writes one that you can share.</p>\n";
   return html_page("Audit of " + source, top + warning + advice_section(audit, provenance) + findings_section(audit) +
                                              benefit_section(audit) + utility_section(audit) + class_section(audit) +
                                              memorization_section(audit) + pairs_section(audit) +
@@ -529,8 +534,9 @@ std::string audit_page_without_images(Audit audit, const std::optional<Provenanc
   const std::string top = fmt::format(
       "{}<p>{} synthetic images (<i>samples</i>), compared with {} real images. This page shows no images and no "
       "names. "
-      "Its numbers are averages over real images, which a privacy guarantee of the samples does not cover.</p>\n",
-      kAuditStyle, format_count(audit.samples.count()), format_count(audit.searched.count()));
+      "Its numbers are averages over real images.</p>\n{}",
+      kAuditStyle, format_count(audit.samples.count()), format_count(audit.searched.count()),
+      audit.privacy ? kStaysAtHome : "");
   return html_page("Audit of synthetic images",
                    top + advice_section(audit, provenance) + findings_section(audit) + benefit_section(audit) +
                        utility_section(audit) + memorization_section(audit) + membership_section(audit) + kAuditLimits);
@@ -554,6 +560,7 @@ std::string audit_summary(const Audit& audit, const std::optional<Provenance>& p
     for (std::string line; std::getline(lines, line);) text += "  " + line + "\n";
   }
   for (const std::string& note : audit.notes) text += "Note: " + note + "\n";
+  if (audit.privacy) text += "This audit stays at home: the generator's epsilon does not cover it.\n";
   return text + "Passing this audit is not a privacy guarantee.\n";
 }
 

@@ -1,0 +1,225 @@
+#!/usr/bin/python3
+"""What a claim of privacy does to releases, samples and audits, and what a model's file can make agon allocate.
+
+    release_test.py BUILD [TEST...]     a folder with bin/agon
+"""
+import json
+import os
+import shutil
+import subprocess
+import sys
+import tempfile
+import unittest
+from pathlib import Path
+
+import numpy as np
+
+BUILD = Path(sys.argv.pop(1)).absolute()
+AUDIT = "--steps 10 --samples 100 --max-workers 0 --extractor none --threads 1"
+TRAIN = "train --iterations 2 --device cpu --quiet --set run.threads=1"
+CLAIM = {"epsilon": 0.5, "delta": 1e-5, "unit": "image"}
+RANDOM = np.random.default_rng(0)
+
+
+def noise(*shape):
+    return RANDOM.integers(0, 256, shape, np.uint8)
+
+
+def read_tensors(path):
+    """Returns the tensors of a safetensors file of floats, and its metadata without the checksums."""
+    data = Path(path).read_bytes()
+    start = 8 + int.from_bytes(data[:8], "little")
+    header = json.loads(data[8:start])
+    metadata = {key: value for key, value in header.pop("__metadata__").items() if "checksum" not in key}
+    return {name: np.frombuffer(data[start:][slice(*one["data_offsets"])], "<f4").reshape(one["shape"]) for name, one in header.items()}, metadata
+
+
+def write_tensors(path, tensors, metadata):
+    header, data = {"__metadata__": metadata}, b""
+    for name, values in tensors.items():
+        header[name] = {"dtype": "F32", "shape": values.shape, "data_offsets": [len(data), len(data) + 4 * values.size]}
+        data += values.astype("<f4").tobytes()
+    text = json.dumps(header).encode()
+    Path(path).parent.mkdir(exist_ok=True)
+    Path(path).write_bytes(len(text).to_bytes(8, "little") + text + data)
+
+
+def files_of(folder):
+    return {str(path.relative_to(folder)): path.read_bytes() for path in Path(folder).rglob("*") if path.is_file()}
+
+
+class Case(unittest.TestCase):
+    def setUp(self):
+        os.chdir(self.enterContext(tempfile.TemporaryDirectory()))
+        self.addCleanup(os.chdir, BUILD)
+
+    def agon(self, words, code=0):
+        """Returns the JSON result if `words` ask for one, and else all that agon printed."""
+        done = subprocess.run([BUILD / "bin/agon", *words.split()], capture_output=True, text=True, timeout=300,
+                              env=dict(os.environ, AGON_CACHE="cache", XDG_STATE_HOME=os.path.abspath("state"), OMP_NUM_THREADS="1"))
+        self.assertEqual(done.returncode, code, done.stderr)
+        return json.loads(done.stdout.splitlines()[-1]) if "--json" in words else done.stdout + done.stderr
+
+
+class PrivateGenerators(Case):
+    def setUp(self):
+        super().setUp()
+        np.savez("patients.npz", images=noise(200, 8, 8), labels=(np.arange(200) < 29).astype(int))
+        self.agon(f"{TRAIN} privacy.epsilon=8 privacy.unit=image --data patients.npz --size 8 --channels 1 --classes 0,1 --out run")
+
+    def plant_samples(self):
+        """Writes other data, with other class counts, of which some images are samples that a release has."""
+        self.agon("sample run --count 12 --out planted.npy")
+        np.savez("other.npz", images=np.concatenate([np.load("planted.npy")[..., 0], noise(150, 8, 8)]), labels=np.arange(162) % 2)
+
+    def test_a_release_is_the_same_with_the_data_with_other_data_and_with_none(self):
+        tensors, metadata = read_tensors("run/generator.safetensors")  # A generator that draws one candidate for each class.
+        write_tensors("run/generator.safetensors", {**tensors, "0.weight": 0 * tensors["0.weight"]}, metadata)
+        self.plant_samples()
+        self.assertEqual(self.agon(f"release run --out none {AUDIT} --json"), {"release": {"folder": "none", "samples": 100}})
+        self.assertEqual(self.agon(f"release run --data patients.npz --out own {AUDIT} --json")["page"], os.path.abspath("own-audit.html"))
+        self.assertEqual(self.agon(f"release run --data other.npz --out other {AUDIT} --json")["verdict"], "fail")
+        self.agon(f"release run --data other.npz --fail-on fail --out failed {AUDIT}", 5)
+        self.assertIn("could not audit it", self.agon(f"release run --data missing.npz --out unaudited {AUDIT}", 3))
+        shutil.copy("run/generator.safetensors", "alone.safetensors")
+        shutil.rmtree("run")
+        os.remove("patients.npz")
+        self.agon(f"release alone.safetensors --out elsewhere {AUDIT}")
+
+        expected = files_of("none")
+        for folder in "own", "other", "failed", "unaudited", "elsewhere":
+            self.assertEqual(files_of(folder), expected, folder)
+        self.assertEqual(sorted(os.listdir("none")), ["README.md", "SHA256SUMS", "config.json", "model.safetensors", "samples"])
+        self.assertEqual([len(os.listdir(f"none/samples/{label}")) for label in "01"], [50, 50])
+        self.assertFalse([name for name, contents in expected.items() if b"patients" in contents])
+        self.assertIn("stays at home", Path("own-audit.html").read_text())
+
+    def test_no_verdict_reaches_a_model_folder_or_a_release(self):
+        self.agon("export run --out before/")
+        self.plant_samples()
+        self.assertEqual(self.agon(f"audit run --data other.npz --without-copies clean.npz {AUDIT} --json")["verdict"], "fail")
+        self.assertFalse(os.path.exists("run/verdict.json"))
+        weights_hash = json.loads(Path("run/summary.json").read_text())["weights_hash"]
+        Path("run/verdict.json").write_text(json.dumps({"weights_hash": weights_hash, "verdict": "fail", "reasons": ["Secret."]}))
+        self.agon("export run --out after/")
+        self.assertEqual(files_of("after"), files_of("before"))
+        self.assertIn("has failed", self.agon("release run --samples 4 --out release"))
+        self.assertFalse([name for name, contents in files_of("release").items() if b"Secret" in contents])
+
+    def test_samples_that_data_have_steered_record_no_epsilon(self):
+        np.save("one.npy", noise(1, 8, 8))
+        self.agon("project run one.npy --steps 1 --out found.npz")
+        for words, has_epsilon in (("sample run --count 4 --out", True), ("sample run --count 4 --labels 1 --out", True),
+                                   ("sample run --count 4 --labels patients.npz --out", False), ("sample run --latents found.npz --out", False),
+                                   (f"audit run {AUDIT} --without-copies", False),
+                                   ("audit first.safetensors --data patients.npz --steps 10 --without-copies", False)):
+            for out in "x.safetensors", "x/":
+                with self.subTest(words=words, out=out):
+                    self.assertEqual("no epsilon" in self.agon(f"{words} {out}"), not has_epsilon)
+                    written = files_of(out).values() if out == "x/" else [Path(out).read_bytes()]
+                    self.assertEqual({b"epsilon" in contents for contents in written}, {has_epsilon})
+            shutil.rmtree("x")
+            os.remove("x.safetensors") if os.path.exists("first.safetensors") else os.rename("x.safetensors", "first.safetensors")
+
+    def test_fine_tuning_on_real_data_records_no_epsilon(self):
+        self.agon(f"{TRAIN} run.evaluate_every=0 algorithm.name=dp-merf generator.init_from=run --data patients.npz --out tuned")
+        self.assertIsNone(json.loads(read_tensors("tuned/generator.safetensors")[1]["provenance"])["privacy"])
+
+    def test_epsilon_is_shown_as_a_claim(self):
+        self.agon("export run --out model/")
+        self.assertIn("cannot verify", self.agon(f"audit run --out page.html {AUDIT} --json")["privacy_note"])
+        for text in (self.agon(f"audit run {AUDIT}"), *(Path(file).read_text() for file in ("page.html", "model/README.md", "model/config.json"))):
+            self.assertRegex(text, "(?i)whoever trained.*cannot verify")
+
+
+class Claims(Case):
+    def test_a_claim_improves_no_verdict(self):
+        images, labels = noise(200, 8, 8), np.arange(200) % 2
+        np.savez("data.npz", images=images, labels=labels)
+        self.agon(f"{TRAIN} run.evaluate_every=0 --data data.npz --hold-out no --workers 1 --out run")
+        self.agon("sample run --count 100 --out samples.npy")
+        np.savez("copied.npz", images=images, labels=labels, test_images=np.load("samples.npy")[..., 0], test_labels=labels[:100])
+        tensors, metadata = read_tensors("run/generator.safetensors")
+        recorded = json.loads(metadata.pop("provenance"))
+
+        def verdict(provenance, data):
+            write_tensors("g.safetensors", tensors, {**metadata, "provenance": json.dumps(provenance) if provenance else ""})
+            return self.agon(f"audit g.safetensors --data {data} {AUDIT} --without-copies clean.npz --json")["verdict"]
+
+        claimed, private = {**recorded, "privacy": CLAIM}, {**recorded, "privacy": CLAIM, "data": []}
+        # Without unseen images, membership is not measured.
+        self.assertEqual([verdict(one, "data.npz") for one in (recorded, None, claimed, private)], ["review"] * 4)
+        # Without a record of the training images, the test split is searched for copies too.
+        self.assertEqual([verdict(one, "copied.npz") for one in (None, private)], ["fail"] * 2)
+
+
+class Limits(Case):
+    def peak_mib(self, words, code):
+        """Returns the peak resident memory of agon, and what it printed to stderr."""
+        process = subprocess.Popen(["timeout", "300", BUILD / "bin/agon", *words.split()], stdout=subprocess.DEVNULL, stderr=subprocess.PIPE, text=True)
+        with process.stderr:
+            message = process.stderr.read()
+        _, status, usage = os.wait4(process.pid, 0)
+        process.returncode = os.waitstatus_to_exitcode(status)
+        self.assertEqual(process.returncode, code, message)
+        return usage.ru_maxrss / 1024, message
+
+    def check_refused(self, words, reason):
+        peak, message = self.peak_mib(words, 3)
+        self.assertIn(reason, message)
+        self.assertLess(peak, 500)
+
+    def write_generator(self, layers, **metadata):
+        """Writes a model folder whose generator makes 8 x 8 images, and then applies `layers`."""
+        start = ["linear 64", {"layer": "reshape", "height": 8, "width": 8, "channels": 1}]
+        write_tensors("model/model.safetensors", {"0.weight": np.ones((64, 4)), "0.bias": np.zeros(64)},
+                      {"kind": "agon generator", "latent": "4", "classes": "0", "layers": json.dumps(start + layers), **metadata})
+
+    def test_a_small_generator_file_cannot_ask_for_much(self):
+        np.save("real.npy", noise(30, 8, 8))
+        grown, shrunk = ({"layer": "interpolate", "size": size} for size in (40000, 8))
+        for layers, metadata, reason in (
+                (["flatten", "linear 16000000"], {}, "the file holds only 320"),
+                (["flatten", {"layer": "linear", "out_features": 16000000, "frozen": True}], {}, "the file holds only 320"),
+                ([grown, shrunk], {}, "for one sample"),
+                ([{"layer": "interpolate", "size": size, "mode": "bilinear"} for size in ([1, 40000], [40000, 1])] + [shrunk], {}, "for one sample"),
+                ([{"layer": "interpolate", "size": 4000}], {}, "too few for samples"),
+                ([], {"classes": str(1 << 24)}, "too few for samples")):
+            self.write_generator(layers, **metadata)
+            for words in ("sample model --count 100 --out x.npy", "export model --out x.onnx", "release model --out release",
+                          "eval model --data real.npy --extractor random", "audit model --data real.npy --extractor none",
+                          "project model real.npy --out x.npz"):
+                with self.subTest(layers=layers, words=words):
+                    self.check_refused(words, reason)
+
+    def test_batches_shrink_for_large_activations(self):
+        self.write_generator([{"layer": "interpolate", "size": size} for size in (4000, 8)])  # 61 MiB a sample
+        self.assertLess(self.peak_mib("sample model --count 40 --device cpu --out x.npy", 0)[0], 1500)
+        self.assertEqual(len(np.load("x.npy")), 40)
+
+    def test_a_small_backbone_cannot_ask_for_much(self):
+        np.save("real.npy", noise(30, 16, 16))
+        block = "encoder.layer.0."
+        linears = [f"attention.attention.{name}" for name in ("query", "key", "value")] + ["attention.output.dense", "mlp.fc1", "mlp.fc2"]
+        tensors = {"embeddings.patch_embeddings.projection.weight": np.ones((4, 3, 1, 1)), "layernorm.weight": np.ones(4),
+                   **{f"{block}{name}.weight": np.ones((4, 4)) for name in linears}, **{f"{block}norm{i}.weight": np.ones(4) for i in (1, 2)}}
+        config = {"model_type": "dinov2", "patch_size": 1, "num_attention_heads": 1, "layer_norm_eps": 1e-6}
+        write_tensors("backbone/model.safetensors", tensors, {})
+        Path("backbone/config.json").write_text(json.dumps(config))
+        self.check_refused("eval real.npy --data real.npy --extractor backbone --extractor-size 200", "for one sample")  # 40,000 tokens
+        write_tensors("backbone/model.safetensors", {**tensors, "embeddings.patch_embeddings.projection.weight": np.ones((1, 3, 18000, 1))}, {})
+        self.check_refused("eval real.npy --data real.npy --extractor backbone", "square kernel")
+
+    def test_a_small_feature_extractor_cannot_ask_for_much(self):
+        np.savez("real.npz", images=noise(120, 8, 8), labels=np.arange(120) % 2)
+        self.agon("extractor --data real.npz --epochs 1 --out good.safetensors")
+        metadata = read_tensors("good.safetensors")[1]
+        for layers, reason in ((["flatten", "linear 16000000", "linear 2"], "the file holds only"),
+                               ([{"layer": "interpolate", "size": 200}, "flatten", "linear 2"], "at most 4096 features")):
+            card = json.dumps({**json.loads(metadata["card"]), "layers": json.dumps(layers)})
+            write_tensors("bad.safetensors", {"2.weight": np.ones((2, 40000)), "2.bias": np.ones(2)}, {**metadata, "card": card})
+            self.check_refused("eval real.npz --data real.npz --extractor bad.safetensors", reason)
+
+
+if __name__ == "__main__":
+    unittest.main()
