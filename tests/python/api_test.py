@@ -12,6 +12,7 @@ import pathlib
 import pty
 import shutil
 import signal
+import socket
 import subprocess
 import sys
 import tempfile
@@ -41,6 +42,7 @@ def make_data(count=120, channels=3, seed=0):
 
 
 IMAGES, LABELS = make_data()
+REQUEST = {"privacy_epsilon": 3, "privacy_unit": "image", "size": 8, "channels": 3, "classes": [0, 1, 2]}
 
 
 def train(*data, **settings):
@@ -120,10 +122,16 @@ class SameAsTheCommandLine(Case):
         self.assertIn("not exactly those", str(other["reasons"]))
 
     def test_a_target_epsilon(self):
-        run = train(IMAGES / 255, LABELS, privacy_epsilon=3, window=(0, 1))
-        self.assertAlmostEqual(run.summary["privacy"]["epsilon"], 2.99, delta=0.01)
+        run = train(IMAGES / 255, LABELS, window=(0, 1), **REQUEST)
+        self.assertAlmostEqual(run.summary["privacy"]["epsilon"], 3, delta=0.02)
         self.assertGreaterEqual(run.sample(50)[0].min(), 0)
-        self.assertNotIn("not exactly those", str(run.audit(steps=10, samples=20, threads=1)["reasons"]))
+        self.assertEqual(run.audit(steps=10, samples=20, threads=1).privacy, run.provenance["privacy"])
+        self.assertIsNone(run.release("release", samples=6).verdict)
+        with self.assertRaises(agon.AuditError):
+            run.release("audited", samples=6, steps=10, fail_on="review")
+        self.assertEqual(*(pathlib.Path(folder, "SHA256SUMS").read_text() for folder in ("release", "audited")))
+        by_patient = train(IMAGES, LABELS, groups=np.arange(120) // 4, **{**REQUEST, "privacy_unit": "group"})
+        self.assertEqual(by_patient.provenance["privacy"]["unit"], "group")
         with self.assertRaisesRegex(agon.UsageError, "did you mean 'privacy_epsilon'"):
             train(IMAGES, LABELS, target_epsilon=3)
 
@@ -359,13 +367,13 @@ class Generators(Case):
             run.sample(latents=np.zeros((2, 3)))
 
     def test_save_pretrained_and_from_pretrained(self):
-        run = train(IMAGES, LABELS, privacy_epsilon=3)
+        run = train(IMAGES, LABELS)
         run.save_pretrained("model", description="Noise of three kinds.")
         self.assertIn("have not been audited", pathlib.Path("model/README.md").read_text())
         verdict = run.audit(steps=10, samples=20, threads=1).verdict
         run.save_pretrained("model", description="Noise of three kinds.")
         agon.Generator.from_pretrained("model").save_pretrained("copy")
-        self.assertRegex(pathlib.Path("copy/README.md").read_text(), rf"(?s)Noise of three kinds.*120 samples.*epsilon (3|2\.9).*\*\*{verdict}\*\*")
+        self.assertRegex(pathlib.Path("copy/README.md").read_text(), rf"(?s)Noise of three kinds.*\d samples.*\*\*{verdict}\*\*")
 
         class Hub(http.server.SimpleHTTPRequestHandler):
             def translate_path(self, path):
@@ -384,6 +392,28 @@ class Generators(Case):
                 np.testing.assert_array_equal(agon.Generator.from_pretrained(name).sample(3, seed=1)[0], run.sample(3, seed=1)[0])
             with self.assertRaisesRegex(agon.DataError, "cannot get the model owner/other"):
                 agon.Generator.from_pretrained("owner/other")
+
+
+class Summaries(Case):
+    def test_from_arrays_and_from_a_path(self):
+        np.savez("b.npz", *make_data(seed=2))
+        budget = {"max_epsilon": 4, "ledger": "ledger/", **REQUEST, "privacy_unit": "group"}
+        patients = np.arange(120) // 4
+        first = agon.summarize(IMAGES, LABELS, groups=patients, name="a", out="a.safetensors", **budget)
+        self.assertEqual((first.site, first.records, first.privacy["unit"], first.repeated), ("a", 30, "group", False))
+        self.assertTrue(agon.summarize(IMAGES, LABELS, groups=patients, name="a", out="again.safetensors", **budget).repeated)
+        self.assertEqual(*(pathlib.Path(file).read_bytes() for file in ("a.safetensors", "again.safetensors")))
+        with self.assertRaisesRegex(agon.UsageError, "pass name="):
+            agon.summarize(IMAGES, LABELS, groups=patients, out="c.safetensors", **budget)
+        with self.assertRaisesRegex(agon.UsageError, "--group-column"):
+            agon.summarize("b.npz", out="b.safetensors", **{**budget, "ledger": "other/"})
+
+        np.savez("b.npz", images=IMAGES[::-1], labels=LABELS, ward=patients)
+        second = agon.summarize("b.npz", group_column="ward", out="b.safetensors", **{**budget, "ledger": "other/"})
+        run = train(summaries=[first.summary, pathlib.Path(second.summary)])
+        self.assertEqual((run.summary["workers"], run.provenance["privacy"]["unit"]), (2, "group"))
+        self.assertEqual(run.sample(3)[0].shape, (3, 3, 8, 8))
+        socket.socket().close()  # Only the child has given up the network.
 
 
 class Sites(Case):
@@ -418,10 +448,10 @@ class Sites(Case):
             self.assertTrue(agon.load(out).summary["interrupted"])
 
     def test_errors(self):
-        with self.assertRaisesRegex(agon.UsageError, "^expected either --max-epsilon.*got neither$"):
+        with self.assertRaisesRegex(agon.UsageError, "--trust-server"):
             agon.join("localhost:1", IMAGES).wait(LIMIT)
         with self.assertRaisesRegex(agon.DataError, "expected 120 labels"):
-            agon.join("localhost:1", IMAGES, LABELS[1:], max_epsilon=1).wait(LIMIT)
+            agon.join("localhost:1", IMAGES, LABELS[1:], trust_server=True).wait(LIMIT)
         with self.assertRaisesRegex(agon.UsageError, "--sites is 0"):
             agon.serve("localhost:1", 0).wait(LIMIT)
 

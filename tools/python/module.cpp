@@ -64,14 +64,19 @@ using Bytes = nb::ndarray<const uint8_t, nb::ndim<1>, nb::c_contig, nb::device::
 /// Holds arrays by name, each as NumPy's type string, its shape and its elements in C order.
 using Arrays = std::map<std::string, std::tuple<std::string, std::vector<int64_t>, Bytes>>;
 
-/// Reads arrays like those of an .npz file.
-RawSource read_from_memory(const Arrays& arrays, const std::string& source, const ReadOptions& options) {
+std::vector<NamedArray> named_arrays(const Arrays& arrays) {
   std::vector<NamedArray> named;
   for (const auto& [name, array] : arrays) {
     const auto& [type, shape, bytes] = array;
     const FileBytes elements{std::as_bytes(std::span(bytes.data(), bytes.size())), std::make_shared<Bytes>(bytes)};
     named.push_back({name, ElementType::from_numpy(type), shape, false, [elements] { return elements; }});
   }
+  return named;
+}
+
+/// Reads arrays like those of an .npz file.
+RawSource read_from_memory(const Arrays& arrays, const std::string& source, const ReadOptions& options) {
+  const std::vector<NamedArray> named = named_arrays(arrays);
   return read_raw({.read = [&](const auto&, const auto&) { return read_arrays(named, source, options); }}, source,
                   options);
 }
@@ -98,6 +103,9 @@ Dataset to_dataset(const RawSplit& split, const Arrays::mapped_type* array, cons
 }
 
 void set_data(Frontend& frontend, const Arrays& arrays) {
+  frontend.load_arrays = [arrays] {
+    return std::map<std::string, std::vector<NamedArray>>{{"arrays", named_arrays(arrays)}};
+  };
   frontend.load_data = [arrays](const ReadOptions& options) {
     const RawSource raw = hold_out(read_from_memory(arrays, kInMemory, options), options);
     const auto test = arrays.find("test_images");
@@ -108,6 +116,11 @@ void set_data(Frontend& frontend, const Arrays& arrays) {
 }
 
 void set_sites(Frontend& frontend, const std::map<std::string, Arrays>& by_name) {
+  frontend.load_arrays = [by_name] {
+    std::map<std::string, std::vector<NamedArray>> sites;
+    for (const auto& [name, arrays] : by_name) sites[name] = named_arrays(arrays);
+    return sites;
+  };
   frontend.load_sites = [by_name](const ReadOptions& options) {
     std::vector<Site> sites;
     for (const auto& [name, arrays] : by_name) {
@@ -286,6 +299,7 @@ NB_MODULE(_core, module) {
   nb::class_<TrainArguments, SettingsArguments>(module, "TrainArguments")
       .def(nb::init<>())
       .def_rw("out", &TrainArguments::out)
+      .def_rw("summaries", &TrainArguments::summaries)
       .def_rw("resume", &TrainArguments::resume)
       .def_rw("quiet", &TrainArguments::quiet);
   nb::class_<SampleArguments>(module, "SampleArguments")
@@ -371,7 +385,9 @@ NB_MODULE(_core, module) {
   module.def("release", [](const Frontend& frontend, const AuditArguments& arguments, const std::string& folder,
                            const std::string& description) {
     return released(&frontend, [&] {
-      return json_text(release(arguments, folder, description, cli::write_audit_page, frontend).to_json());
+      const ReleaseResult result = release(arguments, folder, description, cli::write_audit_page, frontend);
+      if (result.audit) check_verdict(arguments, *result.audit);
+      return json_text(result.to_json());
     });
   });
   module.def("save_model", [](const Frontend& frontend, const std::string& source, const std::string& folder,

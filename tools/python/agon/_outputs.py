@@ -80,8 +80,9 @@ class AuditResult(Output):
         utility: Test accuracies after training on `synthetic` and on `real` images.
         memorization: The fraction of `copies`, and more.
         membership: The `auc` and `tpr_at_1pct_fpr` of each attack.
-        privacy: `epsilon` and `delta`, or None.
+        privacy: The `epsilon`, `delta` and `unit` that whoever trained the generator claims, or None.
         page: Path of the report.
+        release: The `folder` and its number of `samples`; only from `Generator.release()`.
     """
 
     verdict: str
@@ -91,6 +92,7 @@ class AuditResult(Output):
     membership: dict[str, Any]
     privacy: dict[str, Any] | None
     page: str
+    release: dict[str, Any] | None
 
 
 class Plan(Output):
@@ -113,6 +115,30 @@ class Plan(Output):
     privacy: dict[str, Any] | None
 
 
+class Summary(Output):
+    """Holds the result of `agon summarize`. It stays at the site; only the file `summary` is sent.
+
+    Attributes:
+        site: Name of the site.
+        summary: Path of the file, for `train(summaries=...)`.
+        page: Path of a page that shows what the file holds.
+        records: Number of images, or of groups.
+        left_out: Number of files or rows that do not fit the request.
+        privacy: The `epsilon`, `delta` and `unit` of the file, or None.
+        ledger: What the site has spent of its budget, or None.
+        repeated: Whether this request had been answered before, so that nothing was spent.
+    """
+
+    site: str
+    summary: str
+    page: str
+    records: int
+    left_out: int
+    privacy: dict[str, Any] | None
+    ledger: dict[str, Any] | None
+    repeated: bool
+
+
 class SiteResult(Output):
     """Holds the result of `agon join`. With `check=True`, it has the run's settings and costs as further fields.
 
@@ -120,13 +146,11 @@ class SiteResult(Output):
         site: Name of the site.
         iterations: Length of the run.
         generator: Path of this site's copy, for `load()`.
-        privacy: What this site has spent, or None.
     """
 
     site: str
     iterations: int
     generator: str | None
-    privacy: dict[str, Any] | None
 
 
 class Status(Output):
@@ -139,7 +163,6 @@ class Status(Output):
         iterations: Iterations planned.
         seconds_left: Only while training.
         traffic_bytes: Of the training messages.
-        epsilon: Spent so far; None without differential privacy.
         sites: Each with its `name` and `state`, such as "connected" or "awaited".
         error: Why the run has failed.
     """
@@ -150,6 +173,5 @@ class Status(Output):
     iterations: int | None
     seconds_left: float | None
     traffic_bytes: int | None
-    epsilon: float | None
     sites: list[dict[str, Any]] | None
     error: str | None

@@ -68,8 +68,9 @@ class Generator:
     def save_pretrained(self, folder: PathLike, *, description: str = "", force: bool = False) -> None:
         """Write `config.json`, `model.safetensors` and the model card `README.md`, like `agon export --out FOLDER/`.
 
-        The card holds `description`, the size and the classes of the training data, epsilon, and the verdict of the latest
-        `audit()` of these weights. `huggingface_hub.upload_folder()` publishes the folder.
+        The card holds `description`, the size and the classes of the training data, and the verdict of the latest
+        `audit()` of these weights. For a private generator, it holds the claimed epsilon in place of size and verdict.
+        `huggingface_hub.upload_folder()` publishes the folder.
 
         Raises:
             UsageError: If `folder` holds a run or, without `force`, files of these names that agon did not write.
@@ -93,8 +94,8 @@ class Generator:
     def provenance(self) -> dict[str, Any] | None:
         """Return what the generator records about its training; None if its file has no such record.
 
-        Its field `privacy` holds the `epsilon`, `delta` and `unit` that cover the generator and all its samples, or is
-        None if nothing does. Arrays have no metadata, so store it beside the samples that you release.
+        Its field `privacy` holds the `epsilon`, `delta` and `unit` that whoever trained the generator claims, or is None.
+        agon cannot verify it. No epsilon covers samples whose labels, conditions or latents come from real data.
         """
         return json.loads(_core.provenance(encode(self.path)))
 
@@ -246,13 +247,16 @@ class Generator:
         return self._audit(_core.audit, images, labels, eval_data, dict(options, samples=samples, fail_on=fail_on, no_images=no_images, out=out))
 
     def release(self, folder: PathLike, images: Any = None, labels: Any = None, *, eval_data: Any = None, description: str = "",
-                samples: int | None = None, fail_on: Literal["review", "fail"] = "fail", **options: Any) -> AuditResult:
+                samples: int | None = None, fail_on: Literal["review", "fail"] | None = None, **options: Any) -> AuditResult:
         """Audit the generator, and put all that may be shared into the new `folder`, like `agon release`.
 
-        The other arguments are those of `audit()` and `save_pretrained()`.
+        The other arguments are those of `audit()` and `save_pretrained()`. The release of a private generator does not
+        depend on the data, and is written first. It is audited only if `images` or `fail_on` is given, into
+        `FOLDER-audit.html`, which stays at home.
 
         Raises:
-            AuditError: If the verdict is at least `fail_on`. Nothing is written then.
+            AuditError: If the verdict is at least `fail_on`, or is "fail" for a generator that is not private. Only the
+                release of a private generator is written then.
         """
         return self._audit(_core.release, images, labels, eval_data, dict(options, samples=samples, fail_on=fail_on),
                            encode(folder), encode(description))

@@ -1,4 +1,4 @@
-"""Training: in this process, or as the server or a site of a federated run."""
+"""Training: in this process, or as the server or a site of a federated run; and summaries to train on."""
 from __future__ import annotations
 
 import contextlib
@@ -18,19 +18,21 @@ from . import _core, _engine
 from ._arguments import encode, fields_of, fill, to_flags
 from ._data import ANNOTATIONS, Data, as_array, is_path, to_data
 from ._errors import DataError, Error, UsageError
-from ._outputs import Plan, SiteResult, Status
+from ._outputs import Plan, SiteResult, Status, Summary
 from ._results import Metrics, PathLike, Run
 
 Config = Union[PathLike, Mapping[str, Any], None]
 Callback = Callable[[Metrics], object]
-_SERVER_FLAGS = "listen sites late allow max_workers rejoin_delay cert key ca crl insecure metrics continue_from share".split()
+_SERVER_FLAGS = "listen sites late allow max_workers rejoin_delay cert key ca crl insecure metrics continue_from".split()
+_SUMMARY_FLAGS = "max_epsilon delta trust_server ledger unit name check allow_hopeless cert key peers honest quiet force".split()
 
 
 def train(images: Any = None, labels: Any = None, *, workers: int | None = None, out: PathLike | None = None,
           config: Config = None, preset: PathLike | None = None, eval_data: Any = None, callback: Callback | None = None,
           minutes: float | None = None, iterations: int | None = None, algorithm: str | Mapping[str, Any] | None = None,
           privacy_epsilon: float | None = None, size: int | tuple[int, int] | None = None, seed: int | None = None,
-          device: str | None = None, resume: bool = False, quiet: bool = False, **settings: Any) -> Run:
+          device: str | None = None, summaries: PathLike | Sequence[PathLike] | None = None, resume: bool = False,
+          quiet: bool = False, **settings: Any) -> Run:
     """Train a GAN, like `agon train` and with bitwise the same result.
 
     Other Python threads keep running meanwhile. Ctrl-C saves a checkpoint and raises `KeyboardInterrupt`.
@@ -41,23 +43,25 @@ def train(images: Any = None, labels: Any = None, *, workers: int | None = None,
             `(images, labels)`. Do not modify arrays while the run uses them.
         labels: Integers or strings [N], or one-hot rows [N, classes]. For a Hugging Face dataset, the name of a column;
             for a path, "FILE:COLUMN". "none" ignores the labels of a dataset.
-        workers: Number of workers that the data are partitioned among; by default one per 500 images, at most 10, and
-            1 with `privacy_epsilon`. Sites bring one worker each.
+        workers: Number of workers that the data are partitioned among; by default one per 500 images, at most 10.
+            Sites and summaries bring one worker each.
         out: The run folder; by default a new one, `runs/run-N`.
         config: Settings as a dict, by key (`{"data.alpha": 0.1}`) or by section (`{"data": {"alpha": 0.1}}`); or what
             `preset` accepts.
         preset: A preset, a TOML file or a run folder to take the settings from; by default they follow from the data.
         eval_data: `(images, labels)` or a dataset that scores are computed on. By default a tenth of `images` is held
-            out for this, except in a private run, and a run on sites has no scores.
+            out for this, and a run on sites has no scores. A private run never has any.
         callback: A function that receives each `Metrics` as it is written, in the calling thread. If it returns True,
             the run saves a checkpoint and stops. If it raises an exception, so does `train()`, after the checkpoint.
         minutes: Training time on this machine, from which the networks and the number of iterations follow.
         iterations: Number of iterations, in place of `minutes`.
         algorithm: Such as "md-gan" or "fl-gan"; by default it follows from the data.
-        privacy_epsilon: Train with differential privacy, and spend this epsilon.
+        privacy_epsilon: Summarize the data with differential privacy and this epsilon, and train on the summary. Needs
+            `size`, `channels`, `classes` (or `labels="none"`) and `privacy_unit` ("image" or "group").
         size: Pixels to which images are resized, as N or (height, width).
         seed: Seed of the run; by default 1, so that a call can be repeated and resumed.
         device: "auto", "cpu", "cuda" or "cuda:K".
+        summaries: Files of `summarize()`, or folders of them, to train on in place of `images`.
         resume: Continue the run in `out`.
         quiet: Print only warnings.
         **settings: Further flags of `agon train` (`flip=True`) and configuration keys (`generator_learning_rate=2e-4`). A
@@ -73,6 +77,10 @@ def train(images: Any = None, labels: Any = None, *, workers: int | None = None,
         RunError: If training diverges, or its files cannot be written.
     """
     arguments = _core.TrainArguments()
+    if summaries is not None:
+        arguments.summaries = [encode(path) for path in ([summaries] if isinstance(summaries, (str, os.PathLike)) else summaries)]
+        if not arguments.summaries:
+            raise UsageError("summaries is empty, expected files of summarize()")
     settings.update(workers=workers, minutes=minutes, iterations=iterations, algorithm=algorithm, privacy_epsilon=privacy_epsilon,
                     size=size, seed=seed, device=device, resume=resume, quiet=quiet)
     data = _fill_settings(arguments, images, labels, eval_data, config, preset, settings)
@@ -92,6 +100,43 @@ def plan(images: Any = None, labels: Any = None, *, workers: int | None = None, 
     settings.update(workers=workers, minutes=minutes, iterations=iterations, privacy_epsilon=privacy_epsilon)
     data = _fill_settings(arguments, images, labels, eval_data, config, preset, settings)
     return Plan(json.loads(_engine.execute(_core.plan, arguments, data=data)))
+
+
+def summarize(images: Any, labels: Any = None, *, out: PathLike, request: Config = None, max_epsilon: float | None = None,
+              trust_server: bool = False, name: str | None = None, ledger: PathLike | None = None, **settings: Any) -> Summary:
+    """Write a site's one message, like `agon summarize`, in a child process that has no network.
+
+    Args:
+        images: This site's data, as for `train()`. Arrays are stored in a private temporary file meanwhile.
+        labels: Their labels [N].
+        out: The .safetensors file to write.
+        request: A TOML file, or its settings as a dict. With `settings`, it must state `privacy_epsilon`, `privacy_unit`,
+            `size`, `channels` and `classes`.
+        max_epsilon: The most that all summaries of the ledger may spend together.
+        trust_server: Write exact sums without a budget, in place of `max_epsilon`.
+        name: Name of the site, by which a repeated request is recognized. Arrays need one.
+        ledger: Name of the budget, or a folder that ends in "/".
+        **settings: Further flags of `agon summarize`, and configuration keys. Beside an array of images, `masks`
+            and `groups` (the patient of each image) may be arrays.
+
+    Raises:
+        UsageError: If the request is incomplete, or exceeds the budget.
+        DataError: If the data are missing or malformed.
+    """
+    source, keys = _source_and_keys(request)
+    annotations = _pop_annotations(settings)
+    data = to_data(images, labels)
+    _add_annotations(data, annotations)
+    if data.arrays and name is None and "cert" not in settings:
+        raise UsageError("arrays have no name by which a repeated request is recognized; pass name='SITE'")
+    if "groups" in annotations:
+        settings.setdefault("group_column", "groups")
+    settings.update(max_epsilon=max_epsilon, trust_server=trust_server, name=name, ledger=ledger)
+    flags = [key.split(".")[1] for key in _core.read_keys()] + _SUMMARY_FLAGS
+    words = ["summarize", *source, *to_flags(keys, flags), *to_flags(settings, flags), "--out", os.fspath(out), "--json"]
+    with contextlib.ExitStack() as resources:
+        child = _engine.Child([*words, *resources.enter_context(_as_file(data))], resources)
+    return Summary(json.loads(child.wait().splitlines()[-1]))
 
 
 class Handle:
@@ -166,7 +211,7 @@ class Site(Handle):
 
 def serve(listen: str, sites: int | None = None, *, out: PathLike | None = None, config: Config = None, preset: PathLike | None = None,
           eval_data: Any = None, callback: Callback | None = None, minutes: float | None = None, iterations: int | None = None,
-          privacy_epsilon: float | None = None, cert: PathLike | None = None, key: PathLike | None = None, ca: PathLike | None = None,
+          cert: PathLike | None = None, key: PathLike | None = None, ca: PathLike | None = None,
           allow: Sequence[str] | None = None, metrics: int | str | None = None, resume: bool = False, **settings: Any) -> Server:
     """Start the server of a federated run in a child process, like `agon serve`, and return at once.
 
@@ -175,7 +220,7 @@ def serve(listen: str, sites: int | None = None, *, out: PathLike | None = None,
 
     Args:
         listen: "HOST:PORT" to listen on.
-        sites: Number of sites that take part, each with `join()` or `agon join`; not needed with `share=True`.
+        sites: Number of sites that take part, each with `join()` or `agon join`.
         cert: The server's certificate, from `agon certificates`.
         key: Its private key.
         ca: Certificate of the authority that has signed those of the sites.
@@ -185,15 +230,15 @@ def serve(listen: str, sites: int | None = None, *, out: PathLike | None = None,
     """
     source, keys = _source_and_keys(config, preset)
     flags = fields_of(_core.TrainArguments) + _SERVER_FLAGS
-    settings.update(listen=listen, sites=sites, minutes=minutes, iterations=iterations, privacy_epsilon=privacy_epsilon, cert=cert,
-                    key=key, ca=ca, allow=allow, metrics=metrics, resume=resume)
+    settings.update(listen=listen, sites=sites, minutes=minutes, iterations=iterations, cert=cert, key=key,
+                    ca=ca, allow=allow, metrics=metrics, resume=resume)
     words = ["serve", *source, *to_flags(keys, flags), *to_flags(settings, flags)]
     with contextlib.ExitStack() as resources:
         folder, data = resources.enter_context(_run_folder(out, resume)), resources.enter_context(_as_file(to_data(eval_data)))
         return Server(_engine.Child([*words, *data, "--out", os.fspath(folder)], resources, _monitor(folder, callback)), folder)
 
 
-def join(server: str, images: Any, labels: Any = None, *, max_epsilon: float | None = None, trust_server: bool = False,
+def join(server: str, images: Any, labels: Any = None, *, trust_server: bool = False,
          name: str | None = None, cert: PathLike | None = None, key: PathLike | None = None, ca: PathLike | None = None,
          out: PathLike | None = None, metrics: int | str | None = None, check: bool = False, **options: Any) -> Site:
     """Take part in a federated run as a site, in a child process, like `agon join`, and return at once.
@@ -202,9 +247,8 @@ def join(server: str, images: Any, labels: Any = None, *, max_epsilon: float | N
         server: "HOST:PORT" of the server. The site waits for a server that has not started yet.
         images: This site's data, as for `train()`. Arrays are stored in a private temporary file during the run.
         labels: Their labels [N].
-        max_epsilon: Take part only with differential privacy, and stop before the data have spent this epsilon.
-        trust_server: Take part without a privacy budget; the server's operator can then reconstruct the images.
-            Exactly one of `max_epsilon` and `trust_server` is required, unless the machine has a policy.
+        trust_server: Must be True. The server and the other sites can learn about the images, and spoil the model;
+            `summarize()` trusts nobody.
         name: Name of the site. To resume a run later, a site with arrays needs a name or a certificate.
         cert: The site's certificate, from `agon certificates`.
         key: Its private key.
@@ -214,7 +258,7 @@ def join(server: str, images: Any, labels: Any = None, *, max_epsilon: float | N
         check: Only ask for the run's settings and costs.
         **options: Further flags of `agon join`.
     """
-    options.update(max_epsilon=max_epsilon, trust_server=trust_server, name=name, cert=cert, key=key, ca=ca, out=out, metrics=metrics, check=check)
+    options.update(trust_server=trust_server, name=name, cert=cert, key=key, ca=ca, out=out, metrics=metrics, check=check)
     with contextlib.ExitStack() as resources:
         data = resources.enter_context(_as_file(to_data(images, labels)))
         return Site(_engine.Child(["join", server, *data, *to_flags(options), "--json"], resources), out and os.path.abspath(out))
@@ -230,18 +274,29 @@ def _source_and_keys(config: Config, *presets: Any) -> tuple[list[str], Mapping[
     return sources, config if isinstance(config, Mapping) else {}
 
 
+def _pop_annotations(settings: dict[str, Any]) -> dict[str, Any]:
+    """Remove the arrays of masks, attributes and groups from `settings`, and return them."""
+    return {name: settings.pop(name) for name in ANNOTATIONS if not isinstance(settings.get(name, ""), (str, type(None)))}
+
+
+def _add_annotations(data: Data, annotations: dict[str, Any]) -> None:
+    if annotations and not data.arrays or annotations and data.sites:
+        raise UsageError(f"arrays of {' and '.join(annotations)} need one array of images; for sites, use .npz files and data_sites=FOLDER")
+    data.arrays.update({name: as_array(value) for name, value in annotations.items()})
+
+
 def _fill_settings(arguments: _core.SettingsArguments, images: Any, labels: Any, eval_data: Any, config: Config,
                    preset: PathLike | None, settings: dict[str, Any]) -> Data:
     """Set the fields of `arguments`, and return the data."""
     is_preset = is_path(images) and (os.fsdecode(images).endswith(".toml") or isinstance(images, str) and _core.has_preset(images))
     sources, keys = _source_and_keys(config, preset, images if is_preset else None)
     arguments.source = encode("".join(sources))
-    annotations = {name: settings.pop(name) for name in ANNOTATIONS if not isinstance(settings.get(name, ""), (str, type(None)))}
+    annotations = _pop_annotations(settings)
+    if "groups" in annotations and settings.get("privacy_epsilon"):
+        settings.setdefault("group_column", "groups")  # A private run takes no array for the patients by its name alone.
     fill(arguments, keys, settings)  # Before the data, whose reading may take long.
     data = to_data(None if is_preset else images, labels, eval_data)
-    if annotations and not data.arrays or annotations and data.sites:
-        raise UsageError(f"arrays of {' and '.join(annotations)} need one array of images; for sites, use .npz files and data_sites=FOLDER")
-    data.arrays.update({name: as_array(value) for name, value in annotations.items()})
+    _add_annotations(data, annotations)
     fill(arguments, data.keywords)
     return data
 
@@ -275,7 +330,7 @@ def _run_folder(out: PathLike | None, resumes: bool) -> Iterator[pathlib.Path]:
 def _as_file(data: Data) -> Iterator[list[str]]:
     """Yield the arguments with which a child process reads `data`."""
     if data.sites:
-        raise DataError("expected one dataset, got a list of sites; each site calls join() with its own")
+        raise DataError("expected one dataset, got a list of sites; each site passes its own")
     if not data.arrays:
         yield to_flags(data.keywords)
         return
