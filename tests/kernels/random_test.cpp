@@ -387,17 +387,18 @@ TEST(LoadBatch, ShowsEverySampleOncePerEpoch) {
 TEST(LoadBatch, ReadsGivenPositionsOfAShard) {
   const ShardsOnDevice data(Shards(1, 1, 1));  // Sample i is the point i / 2.
   const Buffer<int32_t> positions = on_device<int32_t>({3, 0, 6, 6});
-  const Buffer<float> x = on_device(std::vector<float>(4));
-  test_device()->run(ops::LoadBatch{.replicas = 2,
-                                    .batch = 2,
-                                    .channels = 1,
-                                    .height = 1,
-                                    .width = 1,
-                                    .points = data.points.data(),
-                                    .indices = data.indices.data(),
-                                    .begin = data.begin.data(),
-                                    .x = {x.data(), 2},
-                                    .positions = {positions.data(), 2}});
+  const auto device = test_device(1);
+  Buffer<float> x(device, 4);
+  device->run(ops::LoadBatch{.replicas = 2,
+                             .batch = 2,
+                             .channels = 1,
+                             .height = 1,
+                             .width = 1,
+                             .points = data.points.data(),
+                             .indices = data.indices.data(),
+                             .begin = data.begin.data(),
+                             .x = {x.data(), 2},
+                             .positions = {positions.data(), 2}});
   EXPECT_EQ(x.host(), (std::vector{3.f, 1.5f, 5.f, 5.f}));
 }
 
