@@ -278,7 +278,7 @@ class FilesTest(Case):
 class PrivateRunTest(Case):
     def test_summarizes_once_and_never_opens_the_data_again(self):
         train = f"train request.toml --data a.npz --out run {FAST} 200 --set generator.schedule=constant"
-        self.assertIn("a has 400 records", agon(train).stderr)
+        self.assertRegex(agon(train).stderr, "(?s)a has 400 records.*privacy: epsilon 2 per image, delta 1e-05")
         os.remove("a.npz")
         agon("train --resume --out run --iterations 210")
         agon(f"train request.toml --summaries run/summaries --out again {FAST} 210 --set generator.schedule=constant")

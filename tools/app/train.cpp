@@ -317,6 +317,9 @@ TrainResult train(TrainArguments arguments, Frontend& frontend, const DataProvid
     if (state != FolderState::kEmpty) record = std::make_shared<RunFolder>(arguments.out, resumes);  // may refuse it
     const auto source = std::make_shared<SummarySource>(arguments, frontend);
     data = source->open(settings, resumes);
+    if (const auto& privacy = config_of(settings).privacy; !data->guarantee.empty() && !arguments.quiet)
+      frontend.print("privacy: epsilon {:g} per {}, delta {:g}\n", privacy.epsilon,
+                     privacy.unit.empty() ? "image or group" : privacy.unit, privacy.delta);
     observer = source;
   }
   frontend.on_stoppable(arguments.out);
