@@ -97,11 +97,14 @@ class Membership(unittest.TestCase):
         self.assertIn("1 of 2 discriminators", audit("run --samples 200 --max-workers 1")["membership_note"])
 
     def test_private_run_stays_within_its_bound(self):
-        train("--iterations 200 --set privacy.noise_multiplier=12 --set privacy.max_grad_norm=1 --set privacy.delta=1e-5")
-        for attack in audit()["membership"].values():
-            self.assertAlmostEqual(attack["bound"]["auc"], 0.71, delta=0.02)
+        agon("train --data real.safetensors --size 8 --channels 1 --classes 0,1 --set privacy.epsilon=1 "
+             "--set privacy.unit=image --iterations 50 --out run --quiet")
+        attacks = audit("run --samples 200 --data real.safetensors")["membership"]
+        self.assertEqual(list(attacks), ["nearest_neighbor"])
+        for attack in attacks.values():
+            self.assertAlmostEqual(attack["bound"]["auc"], 0.731, delta=0.002)  # e / (1 + e)
             self.assertFalse(attack["bound"]["exceeded"], attack)
-        self.assertIn("within the bound", summary())
+        self.assertIn("claimed epsilon 1 with delta 1e-05 allows at most AUC 0.73", summary("run --samples 200 --data real.safetensors"))
 
     def test_copies_reveal_their_originals(self):
         result = audit("real.safetensors --data real.safetensors")
