@@ -288,6 +288,7 @@ class PrivateRunTest(Case):
         write_site("a", 0)
         shutil.rmtree("run/summaries")
         self.assertIn("would spend epsilon again", agon("train --resume --out run --iterations 220", 3).stderr)
+        self.assertIn("come from those summaries", agon("train --resume --out run --summaries again/summaries", 3).stderr)
 
     def test_each_site_is_summarized_alone(self):
         os.mkdir("sites")

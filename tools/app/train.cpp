@@ -208,8 +208,10 @@ class SummarySource final : public Observer {
              arguments_.out);
       return summaries_data_source(kept, settings, frontend_);
     }
-    if (resumes && new_.empty() && std::filesystem::exists(checkpoint_folder(arguments_.out)))
-      fail(ErrorCode::kData, "{} is missing, and a new summary would spend epsilon again; restore it",
+    if (resumes && std::filesystem::exists(checkpoint_folder(arguments_.out)))
+      fail(ErrorCode::kData,
+           "{} is missing; restore it, because the weights come from those summaries, and a new one would spend "
+           "epsilon again",
            summary_folder(arguments_.out));
     if (new_.empty()) new_ = summarize_run_data(settings, arguments_.quiet, frontend_);
     return summaries_data_source(new_, settings, frontend_);
