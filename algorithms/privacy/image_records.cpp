@@ -36,6 +36,7 @@ class FileTable {
     size_t key = 0;
     for (const char* usual : {"id", "image_id", "image", "path", "file", "filename", "file_name"})  // The last wins.
       key = find(usual).value_or(key);
+    has_suffixes_ = key != find("id") && key != find("image_id");
     for (const std::vector<std::string>& row : table_.rows) {
       std::string file = normalized_name(row[key]);
       std::ranges::replace(file, '\\', '/');
@@ -52,22 +53,24 @@ class FileTable {
     if (const std::optional<size_t> found = find(wanted)) return *found;
     fail(ErrorCode::kData, "expected the column {} in {}, found {:.500}", wanted, path_, format_list(table_.columns));
   }
-  /// Returns the row with the whole path of `file`, with or without its suffix: from the table's folder, from `root`,
-  /// or absolute. It is empty if there is none, or if two disagree.
+  /// Returns the row with the whole path of `file`: from the table's folder, from `root`, or absolute. It is empty
+  /// if there is none, or if two disagree.
   std::vector<std::string> row_of(const std::string& file, const std::string& root) const {
     const auto absolute = [](const fs::path& path) { return fs::absolute(path).lexically_normal(); };
     const fs::path whole = absolute(file);
     for (const fs::path& path :
-         {whole.lexically_relative(absolute(path_).parent_path()), whole.lexically_relative(absolute(root)), whole})
-      for (const std::string name = normalized_name(path.string());
-           const auto& key : {name, std::string(without_image_suffix(name))})
-        if (const auto found = rows_.find(key); found != rows_.end()) return found->second;
+         {whole.lexically_relative(absolute(path_).parent_path()), whole.lexically_relative(absolute(root)), whole}) {
+      const std::string name = normalized_name(path.string());
+      const auto found = rows_.find(has_suffixes_ ? name : std::string(without_image_suffix(name)));
+      if (found != rows_.end()) return found->second;
+    }
     return {};
   }
 
  private:
   const Table table_;
   const std::string path_;
+  bool has_suffixes_;
   std::map<std::string, std::vector<std::string>> rows_;
 };
 
@@ -92,11 +95,11 @@ class ImageRecords {
   /// Returns the records, which `self` reads.
   Records list(const std::shared_ptr<const ImageRecords>& self) {
     read_table();
-    find_masks();
     if (site_.group_column.empty())
       ParallelPass("reading the patients in " + tree_.name, std::ssize(items_)).run(std::ssize(items_), [&](int64_t i) {
         holds([&] { return !(items_[i].patient = patient_id(items_[i])).empty(); });
       });
+    find_masks();
     check_flags_suit_files();
 
     Records result;
@@ -147,12 +150,13 @@ class ImageRecords {
     if (fs::is_regular_file(name)) return {read_text(name), name};
     std::vector<std::string> found;
     for (const FileTree::File& file : tree_.files)
-      if (name.empty() ? is_table_name(file.path) && file.path.find('/') == std::string::npos
-                       : file.path == name || top_ + file.path == name)
+      if (const std::string whole = top_ + file.path;
+          name.empty() ? is_table_name(whole) && whole.find('/') == std::string::npos : whole == name)
         found.push_back(file.path);
     if (found.size() != 1)
-      throw MissingFlag(fmt::format("expected one table {} in {}, found {}; name it with --labels FILE:COLUMN",
-                                    name.empty() ? "of patients or attributes" : name, tree_.name, found.size()));
+      throw MissingFlag(
+          fmt::format("expected one table {} in {}, found {}; pass its whole path as --labels FILE:COLUMN",
+                      name.empty() ? "of patients or attributes" : name, tree_.name, found.size()));
     const FileBytes file = tree_.read(found[0], SIZE_MAX);
     return {{reinterpret_cast<const char*>(file.bytes.data()), file.bytes.size()}, tree_.prefix + found[0]};
   }
@@ -183,15 +187,15 @@ class ImageRecords {
     }
   }
 
-  /// Sets the masks aside. A mask belongs to the image that its path names.
+  /// Sets the masks aside. A mask belongs to the image that its path names, unless it is another patient's.
   void find_masks() {
     const auto role_of = [&](const Item& item) { return mask_role(top_ + item.path, site_); };
     const bool has_masks = request_.features.mask_channels > 0;
-    std::multimap<std::string, std::string> masks;
+    std::multimap<std::pair<std::string, std::string>, std::string> masks;  // by key and patient
     std::erase_if(items_, [&](Item& item) {
       const MaskRole role = role_of(item);
       if (role.is_ignored) item.left_out = "match neither pattern of --masks";
-      if (role.is_mask && has_masks) masks.emplace(role.key, tree_.prefix + item.path);
+      if (role.is_mask && has_masks) masks.emplace(std::pair(role.key, item.patient), tree_.prefix + item.path);
       // A class may be called "mask" too, as in a dataset of faces.
       if (role.is_mask && std::ranges::none_of(folders_of(item), [&](const auto& name) {
             return is_class(name) && without_role(name) != name;
@@ -200,7 +204,8 @@ class ImageRecords {
       return role.is_mask && has_masks;
     });
     for (Item& item : items_)
-      if (const std::string key = role_of(item).key; masks.count(key) == 1) item.mask = masks.find(key)->second;
+      for (const std::string& patient : {std::string(), item.patient})
+        if (const std::pair key(role_of(item).key, patient); masks.count(key) == 1) item.mask = masks.find(key)->second;
   }
 
   /// Throws MissingFlag if not a single file has something that the site must point to. Without this, a forgotten flag
@@ -215,8 +220,8 @@ class ImageRecords {
       require("a row with its whole path and a label", [](const Item& item) { return !item.cells.label.empty(); });
     else if (!request_.reading.classes.empty() && !has_masks && site_.labels.empty())
       require("a folder that may be a class; see --labels", [&](const Item& item) {
-        return std::ranges::any_of(fs::path(item.path).parent_path(), [](const fs::path& folder) {
-          return !without_role(folder.string()).empty() && split_word(folder.string()).empty();
+        return std::ranges::any_of(folders_of(item), [](const std::string& folder) {
+          return !without_role(folder).empty() && split_word(folder).empty();
         });
       });
     if (request_.unit == "group")
@@ -273,7 +278,11 @@ class ImageRecords {
 std::optional<Records> open_image_records(const std::string& path, const Request& request, const ReadOptions& site) {
   if (!fs::exists(path) || (has_array_suffix(path) && !fs::is_directory(path))) return std::nullopt;
   const auto files = std::make_shared<ImageRecords>(open_file_tree(path, /*follows_links=*/false), request, site);
-  if (files->empty()) return std::nullopt;
+  if (files->empty())  // Otherwise, one image would decide whether the other files are read.
+    fail(ErrorCode::kData,
+         "expected image files in {}, found none; name the file of an array, or convert other formats first with agon "
+         "data convert",
+         path);
   if (site.masks == "last-channel")
     fail(ErrorCode::kUsage, "--masks is last-channel, but a summary of image files needs masks in files of their own");
   return files->list(files);

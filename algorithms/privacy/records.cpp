@@ -82,7 +82,7 @@ Rows rows_of(const std::vector<NamedArray>& arrays, const std::string& source, c
   return rows;
 }
 
-/// Returns the rows of a format that says what each of them means: a packed file, IDX or CIFAR.
+/// Returns the rows of a packed file or a built-in dataset.
 Rows rows_of(const Dataset& data, const std::string& source, const ReadOptions& site) {
   const Annotations& own = data.annotations();
   if (!site.group_column.empty() && (site.group_column != "groups" || own.groups.empty() || own.groups_are_guessed))
@@ -216,10 +216,7 @@ Records open_records(const std::vector<NamedArray>& arrays, const std::string& s
 
 Records open_records(const std::string& path, const Request& request, const ReadOptions& site) {
   if (std::optional<Records> files = open_image_records(path, request, site)) return std::move(*files);
-  const std::string kind = !std::filesystem::exists(path) || is_packed_file(path, site) ? "" : detect_format(path).kind;
-  if (kind == "npy-folder")
-    fail(ErrorCode::kData, "expected image files or one array of images, found .npy files in {}; stack them", path);
-  if (kind != "arrays")
+  if (!std::filesystem::exists(path) || is_packed_file(path, site))
     return records_of(rows_of(load_data(path, /*seed=*/1, {.data_dependent = false}).train, path, site), request, site);
   ReadOptions options = site;
   const std::vector<NamedArray> arrays = list_array_files(path, options);

@@ -160,8 +160,7 @@ class NeighborsTest(unittest.TestCase):
                 for path, contents in records:
                     archive.writestr(path, contents)
             return "--data data/x.zip"
-        self.check(write, [(f"a/{i}.png", png(pixels(i))) for i in range(COUNT)], [[("b/x.png", NEW[1])], [HOSTILE[6]]],
-                   ABC + " --labels folders")
+        self.check(write, [(f"a/{i}.png", png(pixels(i))) for i in range(COUNT)], [[("b/x.png", NEW[1])], [HOSTILE[6]]])
 
     def test_16_bits(self):
         neighbors = [[("a/!.png", png(pixels(1000, high=4096)))], [("a/hot.png", png(np.full((8, 8), 65535, np.uint16)))]]
@@ -195,6 +194,31 @@ class NeighborsTest(unittest.TestCase):
                                + [("t.csv", f"file,label,patient\n{rows}".encode()), ("evil/t.csv", b"file\n")])
         neighbors = [[("99.png", "Q")], [(f"{i}.jpg", "Q") for i in range(COUNT)], [(f"evil/{i}.png", None) for i in range(COUNT)]]
         self.check(write, [(f"{i}.png", f"P{i}") for i in range(COUNT)], neighbors, ABC + " --labels t.csv:label --group-column patient")
+
+    def test_rows_without_suffixes(self):
+        def write(paths):
+            rows = "".join(f"{path.rpartition('.')[0]},a,{'Q' if path.endswith('.jpg') else path}\n" for path in paths)
+            return write_files([(path, png(pixels(len(path) + int(path.split(".")[0])))) for path in paths]
+                               + [("t.csv", f"id,label,patient\n{rows}".encode())])
+        self.check(write, [f"{i}.png" for i in range(COUNT)], [["99.jpg"], [f"{i}.png.jpg" for i in range(COUNT)]],
+                   ABC + " --labels t.csv:label --group-column patient")
+
+    def test_a_mask_of_another_patient_is_not_used(self):
+        def write(records):
+            rows = "".join(f"{path},{patient}\n" for path, _, patient in records if patient)
+            return write_files([record[:2] for record in records] + [("t.csv", f"file,patient\n{rows}".encode())])
+
+        def pair(i):
+            return [(f"images/{i}.png", png(pixels(i)), f"P{i}"), (f"masks/{i}.png", png(pixels(i) // 128), None)]
+        self.check(write, [file for i in range(COUNT) for file in pair(i)],
+                   [pair(99), [(f"scans/{i}_seg.png", NEW[1], "Q") for i in range(COUNT)]],
+                   SHAPE + " --labels none --group-column patient --mask-classes 0,1")
+
+    def test_a_folder_is_never_read_as_arrays(self):
+        """One added image would replace all of their rows."""
+        write_arrays([(pixels(i), 0) for i in range(9)])
+        self.agon(f"summarize --data data {SHAPE} --classes 0,1 --trust-server --out s.safetensors", (3,))
+        self.assertIn("name the file of an array", self.said)
 
     def test_a_link_to_a_folder_repeats_nothing(self):
         def write(records):
