@@ -78,8 +78,7 @@ class PrivateGenerators(Case):
         self.plant_samples()
         self.assertEqual(self.agon(f"release run --out none {AUDIT} --json"), {"release": {"folder": "none", "samples": 100}})
         self.assertEqual(self.agon(f"release run --data patients.npz --out own {AUDIT} --json")["page"], os.path.abspath("own-audit.html"))
-        self.assertEqual(self.agon(f"release run --data other.npz --out other {AUDIT} --json")["verdict"], "fail")
-        self.agon(f"release run --data other.npz --fail-on fail --out failed {AUDIT}", 5)
+        self.assertEqual(self.agon(f"release run --data other.npz --out other {AUDIT} --json", 5)["verdict"], "fail")
         self.assertIn("could not audit it", self.agon(f"release run --data missing.npz --out unaudited {AUDIT}", 3))
         shutil.copy("run/generator.safetensors", "alone.safetensors")
         shutil.rmtree("run")
@@ -87,7 +86,7 @@ class PrivateGenerators(Case):
         self.agon(f"release alone.safetensors --out elsewhere {AUDIT}")
 
         expected = files_of("none")
-        for folder in "own", "other", "failed", "unaudited", "elsewhere":
+        for folder in "own", "other", "unaudited", "elsewhere":
             self.assertEqual(files_of(folder), expected, folder)
         self.assertEqual(sorted(os.listdir("none")), ["README.md", "SHA256SUMS", "config.json", "model.safetensors", "samples"])
         self.assertEqual([len(os.listdir(f"none/samples/{label}")) for label in "01"], [50, 50])
@@ -100,10 +99,10 @@ class PrivateGenerators(Case):
         self.assertEqual(self.agon(f"audit run --data other.npz --without-copies clean.npz {AUDIT} --json")["verdict"], "fail")
         self.assertFalse(os.path.exists("run/verdict.json"))
         weights_hash = json.loads(Path("run/summary.json").read_text())["weights_hash"]
-        Path("run/verdict.json").write_text(json.dumps({"weights_hash": weights_hash, "verdict": "fail", "reasons": ["Secret."]}))
+        Path("run/verdict.json").write_text(json.dumps({"weights_hash": weights_hash, "verdict": "review", "reasons": ["Secret."]}))
         self.agon("export run --out after/")
         self.assertEqual(files_of("after"), files_of("before"))
-        self.assertIn("has failed", self.agon("release run --samples 4 --out release"))
+        self.agon("release run --samples 4 --out release")
         self.assertFalse([name for name, contents in files_of("release").items() if b"Secret" in contents])
 
     def test_samples_that_data_have_steered_record_no_epsilon(self):
@@ -151,6 +150,14 @@ class Claims(Case):
         self.assertEqual([verdict(one, "data.npz") for one in (recorded, None, claimed, private)], ["review"] * 4)
         # Without a record of the training images, the test split is searched for copies too.
         self.assertEqual([verdict(one, "copied.npz") for one in (None, private)], ["fail"] * 2)
+
+        np.savez("copies.npz", images=np.concatenate([images, np.load("samples.npy")[..., 0]]), labels=np.arange(300) % 2)
+        self.assertEqual(self.agon(f"audit run --data copies.npz {AUDIT} --json")["verdict"], "fail")
+        write_tensors("run/generator.safetensors", tensors, {**metadata, "provenance": json.dumps(claimed)})
+        for command in "release run --out release", "export run --out model/":
+            self.agon(command, 5)
+        os.remove("run/verdict.json")
+        self.agon(f"release run --data copies.npz {AUDIT} --out release", 5)  # The audit finds the copies again.
 
 
 class Limits(Case):

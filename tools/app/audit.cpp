@@ -122,7 +122,8 @@ AuditResult audit(const AuditArguments& arguments, const Frontend& frontend) {
 
   Audit result;
   std::vector<std::string> doubts;
-  std::optional<Dataset> samples = load_samples(arguments.source, train, data_options(arguments.reading), &doubts);
+  std::optional<Dataset> samples = load_samples(arguments.drawn.empty() ? arguments.source : arguments.drawn, train,
+                                                data_options(arguments.reading), &doubts);
   if (samples && options.samples > 0)
     fail(ErrorCode::kUsage, "--samples applies to a generator, but {} contains samples; remove --samples",
          arguments.source);

@@ -17,6 +17,7 @@ struct AuditArguments {
   bool no_images = false;            ///< Leave images, paths and names out of the page.
   std::string without_copies;        ///< Where to write the samples that are not copies; may be empty.
   std::string layout;                ///< Of `without_copies`; see SampleOutput.
+  std::string drawn = {};            ///< Samples of `source` to audit instead of new ones.
   std::string fail_on;               ///< "review", "fail" or empty; see check_verdict().
   std::string extractor;             ///< A pretrained model, or "none"; by default default_extractor().
   std::optional<int64_t> samples;    ///< See AuditOptions.

@@ -252,9 +252,6 @@ int64_t write_private_release(Generator& generator, std::optional<int64_t> sampl
 /// Audits a generator, and writes its release unless the verdict forbids that.
 AuditResult write_audited_release(const Generator& generator, AuditArguments arguments, const std::string& description,
                                   const fs::path& target, const AuditPageWriter& write_page, const Frontend& frontend) {
-  if (const fs::path origin = folder_holding(arguments.source); has_failed(origin, generator))
-    fail(ErrorCode::kVerdict, "nothing was released, because {}", earlier_failure_text(origin));
-
   DraftFolder draft(target);
   const SampleOutput output = released_samples(draft.path(), generator.spec());
   arguments.without_copies = output.path;
@@ -332,6 +329,8 @@ void save_model(const std::string& source, const std::string& folder, const std:
   const Generator generator = open_generator(open_device("cpu"), source, frontend);
   const fs::path origin = folder_holding(source);
   const bool is_private = claims_privacy(generator.spec().provenance);
+  if (is_private && has_failed(origin, generator))
+    fail(ErrorCode::kVerdict, "nothing was exported, because {}", earlier_failure_text(origin));
   const json verdict = is_private ? json() : stored_verdict(origin, generator);  // It depends on the real data.
   const json earlier = fs::exists(origin / "model.safetensors")
                            ? stored_object(origin / "config.json").value("description", json())
@@ -361,6 +360,9 @@ ReleaseResult release(AuditArguments arguments, const std::string& folder, const
          "the samples of {} contain real masks or channels as their conditions, and cannot be released; agon export "
          "writes the model alone",
          arguments.source);
+  // A private run records no verdict, so this happens to one only if its epsilon was added afterwards.
+  if (const fs::path origin = folder_holding(arguments.source); has_failed(origin, generator))
+    fail(ErrorCode::kVerdict, "nothing was released, because {}", earlier_failure_text(origin));
   if (!claims_privacy(spec.provenance)) {
     AuditResult result = write_audited_release(generator, arguments, description, target, write_page, frontend);
     result.page = fs::path(folder) / "audit.html";
@@ -368,13 +370,13 @@ ReleaseResult release(AuditArguments arguments, const std::string& folder, const
     return {folder, result.filtered->kept, /*is_private=*/false, result};
   }
 
-  if (const fs::path origin = folder_holding(arguments.source); has_failed(origin, generator))
-    frontend.print("agon: warning: {}\n", earlier_failure_text(origin));
   ReleaseResult result{
       folder, write_private_release(generator, arguments.samples, arguments.seed, description, target, frontend),
       /*is_private=*/true};
   if ((arguments.data + arguments.unseen + arguments.fail_on).empty()) return result;
   arguments.out = target.string() + "-audit.html";
+  arguments.drawn = released_samples(target, spec).path;
+  arguments.samples.reset();
   try {
     result.audit = audit(arguments, frontend);
     write_page(arguments, *result.audit);

@@ -335,7 +335,7 @@ void add_release(CLI::App& program) {
   command
       ->add_option("--fail-on", arguments->fail_on,
                    "Refuse the release if the verdict is this one or worse (default: fail); for a private generator, "
-                   "only exit with code 5 (default: never)")
+                   "only exit with code 5")
       ->type_name("review|fail");
   add_audit_options(command, arguments.get());
   const auto as_json = add_json_flag(*command, "Print the audit's result as JSON on one line");
@@ -349,6 +349,7 @@ void add_release(CLI::App& program) {
   command->callback([=] {
     const ReleaseResult result = release(*arguments, *out, *description, write_audit_page, terminal());
     *as_json ? fmt::print("{}\n", json_text(result.to_json())) : print_release(result);
+    if (arguments->fail_on.empty()) arguments->fail_on = "fail";
     if (result.audit) check_verdict(*arguments, *result.audit);
   });
 }
