@@ -9,6 +9,7 @@ option(AGON_SANITIZE "Build the library alone, with AddressSanitizer and Undefin
 option(AGON_CUDA "Build the CUDA plugin where nvcc and cuBLAS are found" ON)
 option(AGON_UNITY "Compile groups of sources as one: a faster first build, but slower rebuilds" ON)
 option(AGON_WERROR "Treat the warnings of GCC 12, the compiler of CI, as errors" $ENV{CI})
+include(tools/dev/cmake/parts.cmake)
 if(DEFINED ENV{AGON_CPU_LEVELS})
   set(AGON_CPU_LEVELS $ENV{AGON_CPU_LEVELS} CACHE STRING "")
 endif()
@@ -76,9 +77,13 @@ find_package(JPEG REQUIRED)
 find_package(PNG REQUIRED)
 find_package(LibArchive REQUIRED)
 find_library(XXHASH_LIBRARY xxhash REQUIRED)
-find_library(SODIUM_LIBRARY sodium REQUIRED)
 find_library(UTF8PROC_LIBRARY utf8proc REQUIRED)
-find_package(OpenSSL 3 REQUIRED)
+if(AGON_SITES OR AGON_SUMMARIES OR AGON_PRETRAINED OR AGON_AUDIT)
+  find_library(SODIUM_LIBRARY sodium REQUIRED)
+endif()
+if(AGON_SITES OR AGON_SUMMARIES)
+  find_package(OpenSSL 3 REQUIRED)
+endif()
 find_package(fmt REQUIRED)
 find_package(spdlog REQUIRED)
 find_package(Eigen3 REQUIRED NO_MODULE)
@@ -87,40 +92,70 @@ find_package(nlohmann_json REQUIRED)
 find_library(DNNL_LIBRARY dnnl REQUIRED)
 find_path(DNNL_INCLUDE_DIR dnnl.hpp REQUIRED)
 
-# libagon.so is a shared library because layers, algorithms and datasets register themselves, which a static archive
+# agon::engine has kernels, networks, optimizers and collectives. agon::agon adds datasets, algorithms, the trainer and
+# the parts. Both are shared libraries because layers, algorithms and parts register themselves, which a static archive
 # would drop.
+add_library(agon_engine SHARED)
 add_library(agon SHARED)
+add_library(agon::engine ALIAS agon_engine)
 add_library(agon::agon ALIAS agon)
-set_target_properties(agon PROPERTIES VERSION ${PROJECT_VERSION} SOVERSION 0)
-target_compile_features(agon PUBLIC cxx_std_20)
-target_include_directories(agon PUBLIC $<BUILD_INTERFACE:${PROJECT_SOURCE_DIR}>
-                                       $<INSTALL_INTERFACE:${CMAKE_INSTALL_INCLUDEDIR}/agon>)
-target_link_libraries(agon PUBLIC fmt::fmt nlohmann_json::nlohmann_json $<BUILD_INTERFACE:Threads::Threads>)
-# Bind to the library's own copies of inline functions: a program's are less optimized, and not instrumented.
-target_link_options(agon PRIVATE -Wl,-Bsymbolic-functions)
+set_target_properties(agon_engine PROPERTIES EXPORT_NAME engine)
+target_compile_features(agon_engine PUBLIC cxx_std_20)
+target_include_directories(agon_engine PUBLIC $<BUILD_INTERFACE:${PROJECT_SOURCE_DIR}>
+                                              $<INSTALL_INTERFACE:${CMAKE_INSTALL_INCLUDEDIR}/agon>)
+target_link_libraries(agon_engine PUBLIC fmt::fmt nlohmann_json::nlohmann_json $<BUILD_INTERFACE:Threads::Threads>)
+target_link_libraries(agon PUBLIC agon_engine)
+foreach(library agon_engine agon)
+  set_target_properties(${library} PROPERTIES VERSION ${PROJECT_VERSION} SOVERSION 0)
+  # Bind to the library's own copies of inline functions: a program's are less optimized, and not instrumented.
+  target_link_options(${library} PRIVATE -Wl,-Bsymbolic-functions)
+  if(NOT AGON_SANITIZE AND NOT AGON_FUZZ)
+    target_link_options(${library} PRIVATE -Wl,--no-undefined)
+  endif()
+endforeach()
 include(tools/dev/cmake/public_headers.cmake)
 include(tools/dev/cmake/plugin_abi.cmake)
 
-# agon_component(NAME [HOT] FOLDERS folder...) adds the sources directly in these folders to libagon.so, as the object
-# library NAME. They are one translation unit, which takes a third of the time, so their file-local names must differ.
-# HOT is for code that loops over pixels or features.
+# agon_sources(RESULT folder...) lists the sources in and below these folders, without those of parts that are off and
+# those that an earlier call has listed.
+function(agon_sources result)
+  list(TRANSFORM ARGN PREPEND ${PROJECT_SOURCE_DIR}/)
+  list(TRANSFORM ARGN APPEND /*.cpp)
+  file(GLOB_RECURSE sources CONFIGURE_DEPENDS ${ARGN})
+  get_property(taken GLOBAL PROPERTY AGON_TAKEN_SOURCES)
+  list(REMOVE_ITEM sources "" ${taken})
+  set_property(GLOBAL APPEND PROPERTY AGON_TAKEN_SOURCES ${sources})
+  set(${result} ${sources} PARENT_SCOPE)
+endfunction()
+# Plugins list their sources themselves.
+agon_sources(ignored ${AGON_OMITTED} engine/comm/grpc engine/comm/mpi engine/comm/nccl engine/comm/tls
+             datasets/arrays/hdf5 datasets/image/plugins tools/app/status/prometheus)
+
+# agon_component(NAME [ENGINE] [HOT] FOLDERS folder... [LIBRARIES library...]) adds agon_sources() to libagon.so or to
+# libagon_engine.so, as the object library NAME. They are one translation unit, which takes a third of the time, so their
+# file-local names must differ. HOT is for code that loops over pixels or features.
 function(agon_component name)
-  cmake_parse_arguments(PARSE_ARGV 1 arg HOT "" FOLDERS)
-  list(TRANSFORM arg_FOLDERS APPEND /*.cpp)
-  file(GLOB sources CONFIGURE_DEPENDS ${arg_FOLDERS})
+  cmake_parse_arguments(PARSE_ARGV 1 arg "ENGINE;HOT" "" "FOLDERS;LIBRARIES")
+  agon_sources(sources ${arg_FOLDERS})
+  if(NOT sources)  # a part that is off
+    return()
+  endif()
   add_library(${name} OBJECT ${sources})
   target_include_directories(${name} PRIVATE ${PROJECT_SOURCE_DIR})
   target_compile_definitions(${name} PRIVATE AGON_VERSION="${PROJECT_VERSION}")
-  target_link_libraries(${name} PRIVATE fmt::fmt nlohmann_json::nlohmann_json Threads::Threads ZLIB::ZLIB JPEG::JPEG PNG::PNG
-                                        LibArchive::LibArchive ${XXHASH_LIBRARY} ${SODIUM_LIBRARY} spdlog::spdlog Eigen3::Eigen
-                                        ${UTF8PROC_LIBRARY} ${CMAKE_DL_LIBS})
+  target_link_libraries(${name} PRIVATE fmt::fmt nlohmann_json::nlohmann_json Threads::Threads ${XXHASH_LIBRARY}
+                                        spdlog::spdlog Eigen3::Eigen ${CMAKE_DL_LIBS} ${arg_LIBRARIES})
   set_target_properties(${name} PROPERTIES UNITY_BUILD ${AGON_UNITY} UNITY_BUILD_BATCH_SIZE 0)
-  target_link_libraries(agon PRIVATE ${name})
+  if(arg_ENGINE)
+    target_link_libraries(agon_engine PRIVATE ${name})
+  else()
+    target_link_libraries(agon PRIVATE ${name})
+  endif()
   if(arg_HOT)  # GCC crashes on a precompiled header of another optimization level.
     return()
   endif()
   target_compile_options(${name} PRIVATE ${AGON_COLD})
-  if(name STREQUAL agon_io)  # the first component; the others reuse its precompiled header
+  if(name STREQUAL agon_io)  # the others reuse its precompiled header
     target_precompile_headers(${name} PRIVATE <nlohmann/json.hpp> <fmt/format.h> <fmt/ranges.h> <algorithm> <chrono>
                               <filesystem> <fstream> <functional> <map> <memory> <mutex> <set> <span> <thread>)
   else()
@@ -167,32 +202,40 @@ function(agon_skip_plugin kind)
   install(FILES ${CMAKE_LIBRARY_OUTPUT_DIRECTORY}/libagon_${kind}.skipped DESTINATION ${CMAKE_INSTALL_LIBDIR})
 endfunction()
 
-agon_component(agon_io FOLDERS engine engine/config engine/io)
-agon_component(agon_datasets FOLDERS datasets datasets/arrays datasets/folders datasets/formats datasets/partition)
-agon_component(agon_images HOT FOLDERS datasets/image datasets/synthetic)
-agon_component(agon_codecs HOT FOLDERS datasets/image/codecs)
+agon_component(agon_io ENGINE FOLDERS engine/config engine/io LIBRARIES ZLIB::ZLIB ${SODIUM_LIBRARY} ${UTF8PROC_LIBRARY})
+set(readers ZLIB::ZLIB JPEG::JPEG PNG::PNG LibArchive::LibArchive ${UTF8PROC_LIBRARY})
+agon_component(agon_codecs HOT FOLDERS datasets/image/codecs LIBRARIES ${readers})
+agon_component(agon_images HOT FOLDERS datasets/image datasets/synthetic LIBRARIES ${readers})
+agon_component(agon_import FOLDERS datasets/import LIBRARIES ${readers})
+agon_component(agon_datasets FOLDERS datasets LIBRARIES ${readers})
 include(tools/dev/cmake/data_plugins.cmake)
-include(tools/dev/cmake/protocol.cmake)
+if(AGON_SITES)
+  include(tools/dev/cmake/protocol.cmake)
+endif()
 if(AGON_FUZZ)  # the fuzzers need only the parsers
   target_sources(agon_codecs PRIVATE kernels/runtime/log.cpp kernels/runtime/open_plugin.cpp)
   target_compile_definitions(agon_codecs PRIVATE AGON_PLUGIN_ABI="${AGON_PLUGIN_ABI}")
   add_subdirectory(tests/fuzz)
   return()
 endif()
-agon_component(agon_runtime FOLDERS kernels/runtime)
-agon_component(agon_nn FOLDERS engine/nn engine/nn/layers)
-agon_component(agon_distributed FOLDERS engine/comm engine/distributed engine/sim)
+agon_component(agon_runtime ENGINE FOLDERS kernels/runtime)
+agon_component(agon_pretrained FOLDERS engine/pretrained LIBRARIES ${SODIUM_LIBRARY})
+agon_component(agon_nn ENGINE FOLDERS engine/nn)
+agon_component(agon_distributed ENGINE FOLDERS engine)
 agon_component(agon_linalg HOT FOLDERS algorithms/linalg)
 agon_component(agon_core FOLDERS algorithms/core algorithms/objectives)
-agon_component(agon_algorithms FOLDERS algorithms algorithms/coevolution algorithms/federated algorithms/multi_discriminator)
-agon_component(agon_privacy HOT FOLDERS algorithms/privacy)
-target_link_libraries(agon_privacy PRIVATE OpenSSL::Crypto)  # for the certificates of secure aggregation
-agon_component(agon_summaries FOLDERS algorithms/summaries)
 agon_component(agon_metrics FOLDERS algorithms/metrics)
-agon_component(agon_audit HOT FOLDERS algorithms/audit)
 agon_component(agon_train FOLDERS algorithms/checkpoint algorithms/conformance algorithms/plan algorithms/presets algorithms/train)
+agon_component(agon_auto FOLDERS algorithms/auto)
+agon_component(agon_privacy HOT FOLDERS algorithms/privacy LIBRARIES OpenSSL::Crypto ${SODIUM_LIBRARY})
+agon_component(agon_summaries FOLDERS algorithms/summaries tools/app/summarize)
+agon_component(agon_audit HOT FOLDERS algorithms/audit)
+agon_component(agon_algorithms FOLDERS algorithms)
 include(tools/dev/cmake/presets.cmake)
-agon_component(agon_app FOLDERS tools/app)  # here, so that the sanitizers cover what it reads from peers
+agon_component(agon_sites FOLDERS tools/app/sites tools/app/status LIBRARIES ${SODIUM_LIBRARY})
+agon_component(agon_release FOLDERS tools/app/release LIBRARIES ${SODIUM_LIBRARY})
+agon_component(agon_report FOLDERS tools/report)
+agon_component(agon_app FOLDERS tools/app)
 # Compiled separately: the first changes with the plugin ABI, and compiler caches skip the second, which embeds a file.
 set_source_files_properties(kernels/runtime/open_plugin.cpp PROPERTIES SKIP_UNITY_BUILD_INCLUSION ON
                             COMPILE_DEFINITIONS AGON_PLUGIN_ABI="${AGON_PLUGIN_ABI}")
@@ -201,10 +244,14 @@ set_source_files_properties(algorithms/metrics/mnist_extractor.cpp PROPERTIES SK
                             OBJECT_DEPENDS ${PROJECT_SOURCE_DIR}/algorithms/metrics/mnist.safetensors)
 
 add_subdirectory(kernels/cpu)
-target_link_libraries(agon PRIVATE agon_cpu)
+target_link_libraries(agon_engine PRIVATE agon_cpu)
 
-include(tools/dev/cmake/grpc.cmake)
-include(tools/dev/cmake/prometheus.cmake)
+if(AGON_SITES)
+  include(tools/dev/cmake/grpc.cmake)
+  include(tools/dev/cmake/prometheus.cmake)
+else()
+  agon_skip_plugin(grpc "AGON_SITES is off; configure with -DAGON_SITES=ON")
+endif()
 if(AGON_SANITIZE)  # the tests of the ordinary build run with this library: tools/dev/lib/sanitized
   add_subdirectory(tests/kernels/cuda_emulation)
   return()
@@ -213,7 +260,9 @@ include(tools/dev/cmake/cuda.cmake)
 include(tools/dev/cmake/nccl.cmake)
 include(tools/dev/cmake/mpi.cmake)
 add_subdirectory(tools)
-if(AGON_TESTS)
+if(AGON_TESTS AND AGON_OMITTED)
+  message(STATUS "tests: SKIPPED, they need all parts")
+elseif(AGON_TESTS)
   enable_testing()
   add_subdirectory(tests)
 endif()

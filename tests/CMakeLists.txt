@@ -189,7 +189,7 @@ add_dependencies(print_frames agon_data_plugins)
 
 # The Python package, from build/python.
 if(TARGET agon_python)
-  set(python ${AGON_PYTHON})
+  set(python ${AGON_PYTHON_INTERPRETER})
 else()  # The tests exist even so, because their labels tell tools/test to install nanobind.
   set(python sh -c "echo skipped: this build has no Python module && exit 77")
 endif()

@@ -8,7 +8,7 @@
 #include "algorithms/audit/nearest_neighbors.h"
 #include "algorithms/metrics/classifier.h"
 #include "datasets/formats/reader.h"
-#include "engine/nn/model_limits.h"
+#include "engine/nn/graph/model_limits.h"
 #include "engine/random.h"
 
 namespace agon {

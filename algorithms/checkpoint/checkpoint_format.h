@@ -5,7 +5,7 @@
 
 #include <nlohmann/json.hpp>
 
-#include "engine/nn/optimizer.h"
+#include "engine/nn/optim/optimizer.h"
 
 namespace agon::checkpoint_format {
 

@@ -5,7 +5,7 @@
 #include <vector>
 
 #include "engine/nn/generator.h"
-#include "engine/nn/torch_layout.h"
+#include "engine/nn/graph/torch_layout.h"
 
 namespace agon {
 

@@ -9,8 +9,8 @@
 #include "algorithms/core/cell_metrics.h"
 #include "algorithms/core/context.h"
 #include "engine/config/settings.h"
-#include "engine/nn/ema.h"
 #include "engine/nn/generator.h"
+#include "engine/nn/optim/ema.h"
 
 namespace agon {
 

@@ -11,7 +11,7 @@
 #include "algorithms/core/options.h"
 #include "datasets/float_samples.h"
 #include "datasets/formats/masks.h"
-#include "engine/nn/torch_layout.h"
+#include "engine/nn/graph/torch_layout.h"
 #include "engine/text.h"
 #include "kernels/runtime/counting_device.h"
 #include "kernels/runtime/log.h"

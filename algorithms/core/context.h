@@ -8,8 +8,8 @@
 #include "datasets/partition/shards.h"
 #include "engine/config/settings.h"
 #include "engine/distributed/world.h"
-#include "engine/nn/frozen_backbone.h"
 #include "engine/nn/generator.h"
+#include "engine/nn/graph/frozen_backbone.h"
 #include "engine/sim/link_simulator.h"
 #include "kernels/ops.h"
 

@@ -5,7 +5,7 @@
 
 #include "algorithms/core/context.h"
 #include "algorithms/core/model_utils.h"
-#include "engine/nn/gradient_penalty.h"
+#include "engine/nn/graph/gradient_penalty.h"
 
 namespace agon {
 

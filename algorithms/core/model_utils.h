@@ -5,7 +5,7 @@
 #include <vector>
 
 #include "engine/distributed/world.h"
-#include "engine/nn/batched_model.h"
+#include "engine/nn/graph/batched_model.h"
 
 namespace agon {
 

@@ -1,7 +1,7 @@
 #include "algorithms/core/options.h"
 
 #include "datasets/read_options.h"
-#include "engine/nn/network.h"
+#include "engine/nn/graph/network.h"
 #include "engine/text.h"
 
 namespace agon {

@@ -9,7 +9,7 @@
 
 #include "datasets/dataset.h"
 #include "datasets/partition/partition.h"
-#include "engine/nn/batched_model.h"
+#include "engine/nn/graph/batched_model.h"
 
 namespace agon {
 

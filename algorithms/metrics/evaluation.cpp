@@ -9,7 +9,7 @@
 #include "algorithms/metrics/metrics.h"
 #include "algorithms/metrics/mixture_sampling.h"
 #include "datasets/float_samples.h"
-#include "engine/nn/model_limits.h"
+#include "engine/nn/graph/model_limits.h"
 #include "engine/random.h"
 #include "kernels/error.h"
 

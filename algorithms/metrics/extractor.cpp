@@ -11,9 +11,9 @@
 #include "datasets/image/image.h"
 #include "engine/io/checksum.h"
 #include "engine/io/safetensors.h"
-#include "engine/nn/init.h"
-#include "engine/nn/model_limits.h"
-#include "engine/nn/torch_layout.h"
+#include "engine/nn/graph/init.h"
+#include "engine/nn/graph/model_limits.h"
+#include "engine/nn/graph/torch_layout.h"
 #include "engine/text.h"
 #include "kernels/error.h"
 

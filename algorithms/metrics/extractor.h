@@ -11,8 +11,8 @@
 #include "datasets/dataset.h"
 #include "engine/io/files.h"
 #include "engine/io/safetensors.h"
-#include "engine/nn/batched_model.h"
-#include "engine/nn/torch_layout.h"
+#include "engine/nn/graph/batched_model.h"
+#include "engine/nn/graph/torch_layout.h"
 
 namespace agon {
 

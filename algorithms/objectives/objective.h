@@ -1,7 +1,7 @@
 #pragma once
 
 #include "algorithms/objectives/term.h"
-#include "engine/nn/gradient_penalty.h"
+#include "engine/nn/graph/gradient_penalty.h"
 
 namespace agon {
 

@@ -9,8 +9,8 @@
 #include <vector>
 
 #include "engine/distributed/batch.h"
-#include "engine/nn/layer_spec.h"
-#include "engine/nn/math.h"
+#include "engine/nn/graph/layer_spec.h"
+#include "engine/nn/graph/math.h"
 
 namespace agon {
 

@@ -7,7 +7,7 @@
 
 #include "datasets/formats/reader.h"
 #include "engine/config/settings.h"
-#include "engine/nn/tensor.h"
+#include "engine/nn/graph/tensor.h"
 #include "kernels/error.h"
 
 namespace agon {

@@ -12,7 +12,7 @@
 #include "datasets/formats/pixel_info.h"
 #include "datasets/image/image.h"
 #include "datasets/image/scatter_plot.h"
-#include "engine/nn/model_limits.h"
+#include "engine/nn/graph/model_limits.h"
 
 namespace agon {
 

@@ -3,7 +3,7 @@
 
 #include <functional>
 
-#include "algorithms/presets/auto_config.h"
+#include "algorithms/auto/auto_config.h"
 #include "kernels/runtime/counting_device.h"
 
 namespace agon {

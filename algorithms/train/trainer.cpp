@@ -7,11 +7,11 @@
 #include <utility>
 #include <vector>
 
+#include "algorithms/auto/auto_config.h"
 #include "algorithms/checkpoint/fingerprint.h"
 #include "algorithms/checkpoint/pretrained.h"
 #include "algorithms/core/options.h"
 #include "algorithms/plan/plan.h"
-#include "algorithms/presets/auto_config.h"
 #include "algorithms/train/checkpointer.h"
 #include "algorithms/train/membership_manager.h"
 #include "algorithms/train/output_generator.h"

@@ -7,7 +7,7 @@
 #include "engine/distributed/compression.h"
 #include "engine/distributed/membership.h"
 #include "engine/distributed/mixing.h"
-#include "engine/nn/batched_model.h"
+#include "engine/nn/graph/batched_model.h"
 #include "engine/sim/cost_trace.h"
 
 namespace agon {

@@ -1,6 +1,6 @@
 #include "engine/distributed/batch.h"
 
-#include "engine/nn/replica_rows.h"
+#include "engine/nn/graph/replica_rows.h"
 
 namespace agon {
 

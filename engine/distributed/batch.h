@@ -4,7 +4,7 @@
 #include <memory>
 #include <optional>
 
-#include "engine/nn/tensor.h"
+#include "engine/nn/graph/tensor.h"
 
 namespace agon {
 

@@ -2,7 +2,7 @@
 
 #include <cstddef>
 
-#include "engine/nn/tensor.h"
+#include "engine/nn/graph/tensor.h"
 #include "kernels/device.h"
 
 namespace agon {

@@ -5,7 +5,7 @@
 #include <vector>
 
 #include "engine/comm/communicator.h"
-#include "engine/nn/tensor.h"
+#include "engine/nn/graph/tensor.h"
 #include "engine/random.h"
 
 namespace agon {

@@ -7,8 +7,8 @@
 #include <vector>
 
 #include "engine/distributed/membership.h"
-#include "engine/nn/batched_model.h"
-#include "engine/nn/weights.h"
+#include "engine/nn/graph/batched_model.h"
+#include "engine/nn/graph/weights.h"
 
 namespace agon {
 

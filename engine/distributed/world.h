@@ -19,7 +19,7 @@
 #include "engine/distributed/mixing.h"
 #include "engine/distributed/replicas.h"
 #include "engine/distributed/screening.h"
-#include "engine/nn/batched_model.h"
+#include "engine/nn/graph/batched_model.h"
 
 namespace agon {
 

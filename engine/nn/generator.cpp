@@ -7,8 +7,8 @@
 
 #include "engine/io/checksum.h"
 #include "engine/io/safetensors.h"
-#include "engine/nn/model_limits.h"
-#include "engine/nn/torch_layout.h"
+#include "engine/nn/graph/model_limits.h"
+#include "engine/nn/graph/torch_layout.h"
 #include "engine/text.h"
 
 namespace agon {

@@ -9,9 +9,9 @@
 
 #include "engine/io/annotations.h"
 #include "engine/io/sample_units.h"
-#include "engine/nn/batched_model.h"
+#include "engine/nn/graph/batched_model.h"
+#include "engine/nn/graph/weights.h"
 #include "engine/nn/segmenter.h"
-#include "engine/nn/weights.h"
 
 namespace agon {
 

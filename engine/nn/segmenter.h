@@ -4,8 +4,8 @@
 #include <memory>
 #include <optional>
 
-#include "engine/nn/math.h"
-#include "engine/nn/network.h"
+#include "engine/nn/graph/math.h"
+#include "engine/nn/graph/network.h"
 
 namespace agon {
 

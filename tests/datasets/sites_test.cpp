@@ -6,7 +6,7 @@
 #include "engine/comm/threads.h"
 #include "engine/text.h"
 #include "tests/support/training.h"
-#include "tools/app/registration.h"
+#include "tools/app/sites/registration.h"
 
 namespace agon::training {
 namespace sites_test {

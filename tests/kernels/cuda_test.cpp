@@ -7,7 +7,7 @@
 #include <filesystem>
 #include <fstream>
 
-#include "algorithms/presets/auto_config.h"
+#include "algorithms/auto/auto_config.h"
 #include "algorithms/presets/presets.h"
 #include "kernels/cuda/mixing_plan.h"
 #include "kernels/error.h"

@@ -4,7 +4,7 @@
 
 #include <set>
 
-#include "algorithms/presets/auto_config.h"
+#include "algorithms/auto/auto_config.h"
 #include "algorithms/presets/presets.h"
 #include "algorithms/train/speed.h"
 #include "kernels/runtime/counting_device.h"

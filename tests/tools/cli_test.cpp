@@ -5,7 +5,7 @@
 #include "datasets/image/image.h"
 #include "engine/io/files.h"
 #include "engine/io/safetensors.h"
-#include "engine/nn/layer.h"
+#include "engine/nn/graph/layer.h"
 #include "tests/support/command_line.h"
 
 namespace agon::command_line {

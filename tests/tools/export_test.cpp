@@ -17,8 +17,8 @@
 #include "engine/config/toml.h"
 #include "engine/io/safetensors.h"
 #include "engine/nn/generator.h"
-#include "engine/nn/gradient_penalty.h"
-#include "engine/nn/torch_layout.h"
+#include "engine/nn/graph/gradient_penalty.h"
+#include "engine/nn/graph/torch_layout.h"
 #include "tests/support/data_files.h"
 
 namespace agon {

@@ -3,7 +3,7 @@
 #include "algorithms/core/algorithm.h"
 #include "algorithms/presets/resolve_settings.h"
 #include "tests/support/command_line.h"
-#include "tools/app/shared_settings.h"
+#include "tools/app/sites/shared_settings.h"
 
 namespace agon::command_line {
 namespace join_test {

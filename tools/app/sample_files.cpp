@@ -9,7 +9,7 @@
 #include "engine/io/files.h"
 #include "engine/io/safetensors.h"
 #include "engine/text.h"
-#include "tools/app/samples.h"
+#include "tools/app/sample/samples.h"
 
 namespace agon::app {
 namespace {

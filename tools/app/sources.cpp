@@ -15,12 +15,12 @@
 #include "datasets/synthetic/synthetic.h"
 #include "engine/config/toml.h"
 #include "engine/io/files.h"
-#include "engine/io/model_hub.h"
 #include "engine/io/safetensors.h"
+#include "engine/pretrained/model_hub.h"
 #include "engine/text.h"
 #include "kernels/error.h"
 #include "tools/app/sample_files.h"
-#include "tools/app/summaries.h"
+#include "tools/app/summarize/summaries.h"
 
 namespace agon::app {
 

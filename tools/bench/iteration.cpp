@@ -8,10 +8,10 @@
 #include <nlohmann/json.hpp>
 #include <random>
 
+#include "algorithms/auto/auto_config.h"
 #include "algorithms/core/algorithm.h"
 #include "algorithms/core/context.h"
 #include "algorithms/plan/plan.h"
-#include "algorithms/presets/auto_config.h"
 #include "algorithms/train/trainer.h"
 #include "engine/text.h"
 #include "tools/app/sources.h"

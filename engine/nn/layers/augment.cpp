@@ -1,7 +1,7 @@
 // Differentiable augmentation (DiffAugment, Zhao et al. 2020). As a discriminator's first layer it augments both real
 // and generated samples, and the generator's gradient flows through it.
 //   x, y [R, B, H, W, C]
-#include "engine/nn/layer.h"
+#include "engine/nn/graph/layer.h"
 
 namespace agon {
 namespace {

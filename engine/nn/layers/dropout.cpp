@@ -1,5 +1,5 @@
 // Dropout. The mask is a function of the random key, so nothing is stored for the backward pass.
-#include "engine/nn/layer.h"
+#include "engine/nn/graph/layer.h"
 
 namespace agon {
 namespace {

@@ -3,7 +3,7 @@
 //                      x [R, B, F]   labels [R, B]   table [R, classes, F]   y [R, B, F]
 //   concatenate_class  y = concat(x, table[label]) (Mirza & Osindero 2014)
 //                      x [R, B, F]   labels [R, B]   table [R, classes, E]   y [R, B, F + E]
-#include "engine/nn/layer.h"
+#include "engine/nn/graph/layer.h"
 
 namespace agon {
 namespace {

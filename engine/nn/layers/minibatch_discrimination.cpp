@@ -1,7 +1,7 @@
 // Mini-batch discrimination (Salimans et al. 2016, section 3.2): appends features that measure a sample's similarity to
 // the rest of its batch, to counter mode collapse. Real and generated samples are compared within separate groups.
 //   x [R, B, F]   T [R, F, kernels * dims]   y [R, B, F + kernels] = [x, o(x)]
-#include "engine/nn/layer.h"
+#include "engine/nn/graph/layer.h"
 
 namespace agon {
 namespace {

@@ -1,6 +1,6 @@
 // Batch, conditional batch, layer and group normalization. Batch statistics are computed per replica and per group of
 // the batch.
-#include "engine/nn/layer.h"
+#include "engine/nn/graph/layer.h"
 
 namespace agon {
 namespace {

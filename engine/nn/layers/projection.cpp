@@ -1,7 +1,7 @@
 // Output layer of a projection discriminator (Miyato & Koyama 2018): y = x[0] + x[1 + label]. It follows "linear
 // heads", which has one unconditional unit and one unit per class.
 //   x [R, B, 1 + classes]   labels [R, B]   y [R, B, 1]
-#include "engine/nn/layer.h"
+#include "engine/nn/graph/layer.h"
 
 namespace agon {
 namespace {

@@ -1,6 +1,6 @@
 #pragma once
 
-#include "engine/nn/layer.h"
+#include "engine/nn/graph/layer.h"
 
 namespace agon {
 

@@ -1,5 +1,5 @@
 // Upsampling, interpolation and adaptive average pooling. x [R, B, H, W, C] -> y [R, B, H', W', C]
-#include "engine/nn/layer.h"
+#include "engine/nn/graph/layer.h"
 
 namespace agon {
 namespace {

@@ -8,7 +8,7 @@
 #include "algorithms/core/plugins.h"
 #include "algorithms/presets/resolve_settings.h"
 #include "engine/io/files.h"
-#include "engine/nn/torch_layout.h"
+#include "engine/nn/graph/torch_layout.h"
 #include "tests/support/data_files.h"
 
 namespace agon {

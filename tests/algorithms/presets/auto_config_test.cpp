@@ -1,5 +1,5 @@
 // The preset `auto`: networks for every shape, budgets, explicit settings, warnings, and collapse.
-#include "algorithms/presets/auto_config.h"
+#include "algorithms/auto/auto_config.h"
 
 #include <fmt/ranges.h>
 

@@ -9,7 +9,7 @@
 #include <cmath>
 
 #include "engine/random.h"
-#include "tools/app/confinement.h"
+#include "tools/app/summarize/confinement.h"
 
 namespace agon {
 namespace mechanism_test {

@@ -8,7 +8,7 @@
 #include <set>
 
 #include "algorithms/linalg/linalg.h"
-#include "engine/nn/torch_layout.h"
+#include "engine/nn/graph/torch_layout.h"
 #include "tests/support/devices.h"
 
 namespace agon {

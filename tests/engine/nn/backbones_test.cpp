@@ -5,7 +5,7 @@
 #include <nlohmann/json.hpp>
 
 #include "engine/io/files.h"
-#include "engine/nn/batched_model.h"
+#include "engine/nn/graph/batched_model.h"
 #include "tests/support/folders.h"
 
 namespace agon {

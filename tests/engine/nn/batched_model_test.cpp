@@ -1,13 +1,13 @@
 // BatchedModel and its optimizer and EMA: memory, initialization, steps, broadcast inputs, adding and removing
 // replicas.
-#include "engine/nn/batched_model.h"
+#include "engine/nn/graph/batched_model.h"
 
 #include <signal.h>
 #include <sys/time.h>
 
 #include <atomic>
 
-#include "engine/nn/ema.h"
+#include "engine/nn/optim/ema.h"
 #include "kernels/runtime/counting_device.h"
 #include "tests/engine/nn/model_case.h"
 #include "tests/support/refused.h"

@@ -2,7 +2,7 @@
 // independence of replicas, and bitwise identical results on any number of threads.
 #include <limits>
 
-#include "engine/nn/gradient_penalty.h"
+#include "engine/nn/graph/gradient_penalty.h"
 #include "tests/engine/nn/model_case.h"
 
 namespace agon {

@@ -9,7 +9,7 @@
 #include <nlohmann/json.hpp>
 #include <random>
 
-#include "engine/nn/batched_model.h"
+#include "engine/nn/graph/batched_model.h"
 #include "tests/engine/nn/reference_network.h"
 #include "tests/support/devices.h"
 

@@ -1,5 +1,5 @@
 // Layer lists: parsing, every error message, and the parameter counts of the papers' networks.
-#include "engine/nn/network.h"
+#include "engine/nn/graph/network.h"
 
 #include <gtest/gtest.h>
 
@@ -10,7 +10,7 @@
 #include "algorithms/core/options.h"
 #include "algorithms/presets/resolve_settings.h"
 #include "engine/config/toml.h"
-#include "engine/nn/batched_model.h"
+#include "engine/nn/graph/batched_model.h"
 #include "tests/support/refused.h"
 
 namespace agon {

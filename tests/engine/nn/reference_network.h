@@ -9,7 +9,7 @@
 #include <limits>
 #include <vector>
 
-#include "engine/nn/network.h"
+#include "engine/nn/graph/network.h"
 
 namespace agon::reference {
 

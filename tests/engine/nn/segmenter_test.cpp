@@ -4,7 +4,7 @@
 
 #include <nlohmann/json.hpp>
 
-#include "engine/nn/batched_model.h"
+#include "engine/nn/graph/batched_model.h"
 #include "tests/support/devices.h"
 
 namespace agon {

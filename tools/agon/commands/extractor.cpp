@@ -11,8 +11,8 @@
 #include "tools/agon/commands/options.h"
 #include "tools/app/format.h"
 #include "tools/app/outputs.h"
-#include "tools/app/progress.h"
 #include "tools/app/sources.h"
+#include "tools/app/train/progress.h"
 
 namespace agon::cli {
 

@@ -2,14 +2,14 @@
 #include "engine/text.h"
 #include "tools/agon/commands/commands.h"
 #include "tools/agon/commands/options.h"
-#include "tools/agon/report/audit_page.h"
-#include "tools/agon/report/scores.h"
-#include "tools/app/audit.h"
-#include "tools/app/evaluate.h"
 #include "tools/app/format.h"
-#include "tools/app/latents.h"
-#include "tools/app/release.h"
-#include "tools/app/sample.h"
+#include "tools/app/release/audit.h"
+#include "tools/app/release/audit_page.h"
+#include "tools/app/release/release.h"
+#include "tools/app/sample/evaluate.h"
+#include "tools/app/sample/latents.h"
+#include "tools/app/sample/sample.h"
+#include "tools/app/scores.h"
 
 namespace agon::cli {
 namespace {

@@ -8,11 +8,11 @@
 #include "datasets/synthetic/synthetic.h"
 #include "engine/comm/rendezvous.h"
 #include "engine/comm/transport.h"
-#include "engine/nn/network.h"
+#include "engine/nn/graph/network.h"
 #include "engine/text.h"
 #include "kernels/runtime/plugin.h"
 #include "tools/agon/commands/commands.h"
-#include "tools/app/metrics_plugin.h"
+#include "tools/app/status/metrics_plugin.h"
 
 namespace agon::cli {
 namespace {

@@ -6,7 +6,7 @@
 #include <memory>
 
 #include "algorithms/core/options.h"
-#include "engine/nn/layer.h"
+#include "engine/nn/graph/layer.h"
 #include "engine/text.h"
 #include "tools/agon/commands/commands.h"
 

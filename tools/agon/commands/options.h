@@ -9,7 +9,7 @@
 #include "tools/agon/commands/terminal.h"
 #include "tools/app/errors.h"
 #include "tools/app/outputs.h"
-#include "tools/app/train.h"
+#include "tools/app/train/train.h"
 
 namespace agon::cli {
 

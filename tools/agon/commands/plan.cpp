@@ -7,9 +7,9 @@
 #include "engine/text.h"
 #include "tools/agon/commands/commands.h"
 #include "tools/agon/commands/options.h"
-#include "tools/agon/report/costs.h"
+#include "tools/app/costs.h"
 #include "tools/app/format.h"
-#include "tools/app/train.h"
+#include "tools/app/train/train.h"
 
 namespace agon::cli {
 namespace {

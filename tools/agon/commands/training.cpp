@@ -8,12 +8,12 @@
 #include "engine/text.h"
 #include "tools/agon/commands/commands.h"
 #include "tools/agon/commands/options.h"
-#include "tools/agon/report/summary_page.h"
 #include "tools/app/format.h"
-#include "tools/app/join.h"
 #include "tools/app/outputs.h"
-#include "tools/app/serve.h"
-#include "tools/app/summarize.h"
+#include "tools/app/sites/join.h"
+#include "tools/app/sites/serve.h"
+#include "tools/app/summarize/summarize.h"
+#include "tools/app/summarize/summary_page.h"
 
 namespace agon::cli {
 namespace {

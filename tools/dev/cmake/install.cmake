@@ -1,7 +1,7 @@
 # cmake --install: the library with its headers, the tools, and a package for find_package(agon).
 include(CMakePackageConfigHelpers)
 
-install(TARGETS agon EXPORT agonTargets)
+install(TARGETS agon_engine agon EXPORT agonTargets)
 foreach(program agon_cli agon_bench agon_cuda agon_grpc agon_mpi agon_nccl)
   if(TARGET ${program})
     # OPTIONAL, because `cmake --build --preset agon` builds only some targets. Plugins are loaded from libagon.so's folder.

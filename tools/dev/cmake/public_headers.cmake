@@ -23,31 +23,31 @@ set(AGON_PUBLIC_HEADERS
     engine/io/annotations.h
     engine/io/checksum.h
     engine/io/files.h
-    engine/io/model_hub.h
+    engine/pretrained/model_hub.h
     engine/io/onnx.h
     engine/io/safetensors.h
     engine/io/sample_units.h
     engine/io/untrusted_json.h
-    engine/nn/batched_model.h
-    engine/nn/ema.h
-    engine/nn/executor.h
-    engine/nn/frozen_backbone.h
+    engine/nn/graph/batched_model.h
+    engine/nn/optim/ema.h
+    engine/nn/graph/executor.h
+    engine/nn/graph/frozen_backbone.h
     engine/nn/generator.h
-    engine/nn/gradient_penalty.h
-    engine/nn/layer_spec.h
-    engine/nn/math.h
+    engine/nn/graph/gradient_penalty.h
+    engine/nn/graph/layer_spec.h
+    engine/nn/graph/math.h
     algorithms/objectives/objective.h
     algorithms/objectives/term.h
-    engine/nn/init.h
-    engine/nn/layer.h
-    engine/nn/lr_schedule.h
-    engine/nn/network.h
-    engine/nn/optimizer.h
-    engine/nn/replica_rows.h
+    engine/nn/graph/init.h
+    engine/nn/graph/layer.h
+    engine/nn/optim/lr_schedule.h
+    engine/nn/graph/network.h
+    engine/nn/optim/optimizer.h
+    engine/nn/graph/replica_rows.h
     engine/nn/segmenter.h
-    engine/nn/tensor.h
-    engine/nn/torch_layout.h
-    engine/nn/weights.h
+    engine/nn/graph/tensor.h
+    engine/nn/graph/torch_layout.h
+    engine/nn/graph/weights.h
     engine/nn/layers/biased_layer.h
     engine/nn/layers/bilinear_layer.h
     engine/nn/layers/rearrangement.h

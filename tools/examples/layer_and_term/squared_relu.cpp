@@ -1,5 +1,5 @@
 // A complete layer: the squared ReLU, y = max(x, 0)^2 (So et al. 2021).
-#include "engine/nn/layer.h"
+#include "engine/nn/graph/layer.h"
 
 namespace agon {
 namespace {

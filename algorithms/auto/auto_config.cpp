@@ -1,0 +1,554 @@
+// The rules of the preset `auto`. Accuracies beside them are those of a classifier that was trained on samples and
+// tested on real images, with 10 IID workers and one seed; docs/results/auto.md has the whole search.
+#include "algorithms/auto/auto_config.h"
+
+#include <algorithm>
+#include <array>
+#include <cmath>
+#include <nlohmann/json.hpp>
+
+#include "algorithms/auto/auto_rules.h"
+#include "algorithms/core/aggregation.h"
+#include "algorithms/core/algorithm.h"
+#include "algorithms/core/options.h"
+#include "algorithms/multi_discriminator/class_aware.h"
+#include "algorithms/plan/plan.h"
+#include "algorithms/presets/preset_files.h"
+#include "algorithms/presets/resolve_settings.h"
+#include "algorithms/summaries/mean_embedding.h"
+#include "engine/config/toml.h"
+#include "kernels/runtime/log.h"
+
+namespace agon {
+
+namespace auto_rules {
+
+void set_default(Settings& settings, const std::string& key, const nlohmann::json& value) {
+  settings.raw(key);  // Throws if there is no such key.
+  settings.declare({{key, to_toml(value)}});
+}
+
+}  // namespace auto_rules
+
+namespace {
+
+using namespace auto_rules;
+using nlohmann::json;
+
+constexpr int64_t kMaxAutoSide = 512, kMaxAutoValues = 256 * 256;
+// Workers that each get a discriminator, which takes 2.7 MB for images of 28 x 28, and the number that more share.
+constexpr int64_t kMaxDiscriminators = 2048, kSharedDiscriminators = 50;
+
+// ---- The algorithm ------------------------------------------------------------------------------------------------
+
+bool is_open(const Settings& settings, const std::string& network) {
+  const RunConfig::Model& model = config_of(settings).model(network);
+  return model.net == "auto" && model.layers.empty();
+}
+
+/// Returns `settings` with the keys of the algorithm `name`.
+Settings with_algorithm(const Settings& settings, const std::string& name) {
+  std::string toml;
+  for (const Settings::Option& option : settings.options())
+    if (settings.is_set(option.key)) toml += fmt::format("{} = {}\n", option.key, to_toml(settings.raw(option.key)));
+  return resolve_settings(fmt::format("{}algorithm.name = \"{}\"", toml, name), "the run's settings", {});
+}
+
+/// Returns true for 8-bit images of at least 32 x 32 pixels.
+bool is_large_image(const DataShape& data) {
+  return data.value_bytes == 1 && std::min(data.sample.height, data.sample.width) >= 32;
+}
+
+/// Returns true if the rules for color images suit `data`; see Problem::is_color.
+bool is_color_or_masked(const DataShape& data) {
+  return is_large_image(data) && (data.sample.channels == 3 || data.annotations.mask_channels() > 0);
+}
+
+/// Returns true if a segmenter should label the generator's images, if the algorithm allows it. Masks that the
+/// generator draws itself teach a U-Net next to nothing (docs/results/sites.md).
+bool prefers_segmenter(const Settings& settings, const DataShape& data) {
+  if (settings.is_set("gan.masks")) return config_of(settings).gan.masks == MaskSource::kSegment;
+  return data.annotations.mask_channels() > 0 && is_open(settings, "generator") && is_open(settings, "discriminator");
+}
+
+/// Returns true if cyclic should replace md-gan, which over sites sends 35 times the bytes for images of 64 x 64
+/// (docs/results/sites.md), cannot keep attributes there, and cannot train a segmenter. A key that only md-gan has,
+/// such as algorithm.aggregation, asks for md-gan.
+bool prefers_cyclic(const Settings& settings, const DataShape& data) {
+  const std::vector<Settings::Option>& shared = algorithm_kind("cyclic").options;
+  const auto asks_for_md_gan = [&](const Settings::Option& option) {
+    return settings.is_set(option.key) && std::ranges::count(shared, option.key, &Settings::Option::key) == 0;
+  };
+  const bool is_annotated = data.annotations != AnnotationInfo() || config_of(settings).gan.site_condition;
+  const bool saves_traffic = !data.workers.empty() && (is_large_image(data) || is_annotated);
+  return (saves_traffic || prefers_segmenter(settings, data)) &&
+         std::ranges::none_of(algorithm_of(settings).options, asks_for_md_gan);
+}
+
+// ---- Budget and batch -----------------------------------------------------------------------------------------------
+
+/// 10 TFLOP take about three minutes on two cores. Larger images get more: 23 for 64 x 64, and 91 for 256 x 256. Very
+/// small datasets get less, because longer training would only memorize them.
+double default_gan_tflop(const DataShape& data) {
+  if (data.sample.flat()) return 0.1;
+  if (data.value_bytes > 1 && data.sample.height == 1)  // signals: as many iterations as for images
+    return std::clamp(std::round(static_cast<double>(data.sample.width) / 100), 1.0, 100.0);
+  const double pixels = std::max(kMnistPixels, static_cast<double>(data.sample.height * data.sample.width));
+  return std::round(10 * std::sqrt(pixels / kMnistPixels) *
+                    std::clamp(static_cast<double>(data.count) / 500, 0.2, 1.0));
+}
+
+/// Returns Problem::is_gaussian.
+bool is_gaussian(const Settings& settings, const DataShape& data) {
+  if (algorithm_of(settings).has_discriminators || data.value_bytes > 1 || !is_open(settings, "generator"))
+    return false;
+  const std::string& features = settings.get<SummaryOptions>().features;
+  return features == "quadratic" || (features == "auto" && !data.sample.flat());
+}
+
+/// dp-merf fits its generator in a few thousand steps, however many samples there are.
+double default_tflop(const Settings& settings, const DataShape& data) {
+  if (algorithm_of(settings).has_discriminators) return default_gan_tflop(data);
+  if (is_gaussian(settings, data))
+    return 0.75 * std::ceil(static_cast<double>(data.sample.height * data.sample.width) / (128 * 128));
+  return data.sample.flat() ? 0.1
+                            : std::ceil(static_cast<double>(data.sample.height * data.sample.width) / kMnistPixels);
+}
+
+/// A discriminator that sees only a few hundred images overfits them, so small datasets get fewer workers.
+int64_t default_workers(const Settings& settings, const Problem& problem) {
+  if (algorithm_of(settings).single_worker || algorithm_of(settings).takes_turns) return 1;
+  if (problem.has_summaries) return 1;
+  const int64_t workers = std::clamp<int64_t>(problem.count / 500, 1, problem.is_color ? 4 : 10);
+  return problem.gpus > 1 ? std::max<int64_t>(1, workers / problem.gpus) * problem.gpus : workers;
+}
+
+/// Returns the number of discriminators that train in a step.
+int64_t active_discriminators(const Settings& settings) {
+  const char* const key = "algorithm.discriminators";
+  if (algorithm_of(settings).takes_turns) return 1;
+  return settings.has(key) && settings.integer(key) > 0 ? settings.integer(key) : config_of(settings).world.workers;
+}
+
+/// Returns the generator's steps in an iteration.
+int64_t steps_per_turn(const Settings& settings) {
+  return algorithm_of(settings).takes_turns ? config_of(settings).algorithm.local_steps : 1;
+}
+
+/// Aims at 100 images per iteration over all workers (MNIST: 93.2, against 92.5 with 50). Larger images get fewer, so
+/// that the default budget still buys thousands of iterations. Color images need iterations more than anything
+/// (blood cells at 5 TFLOP: Frechet distance 2,148 with 44 images, 1,187 with 16 and 1,030 with 8), but at sites each
+/// iteration is a round trip.
+int64_t batch_size(const Problem& problem, int64_t workers, int64_t discriminators, bool at_sites) {
+  const double total =
+      problem.is_color && !at_sites ? 8 : std::clamp(100 * std::sqrt(kMnistPixels / problem.pixels()), 16.0, 100.0);
+  const int64_t each = std::clamp<int64_t>(std::lround(total / static_cast<double>(discriminators)), 2, 32);
+  return std::clamp<int64_t>(problem.count / workers, 1, each);
+}
+
+// ---- Applying the rules ---------------------------------------------------------------------------------------------
+
+void choose_hyperparameters(Settings& settings, const Problem& problem, const DataShape& data) {
+  const auto choose = [&](const std::string& key, const json& value) { set_default(settings, key, value); };
+  const AlgorithmKind& algorithm = algorithm_of(settings);
+  const bool one_class = config_of(settings).data.partition.kind == "one-class";
+  choose("world.workers", one_class ? std::max<int64_t>(1, data.classes) : default_workers(settings, problem));
+  choose("eval.extractor", "random");  // training one takes about as long as the GAN
+  choose("eval.extended", false);
+  if (!problem.is_gan) {
+    // With fewer latent variables than coefficients, a classifier tells the classes apart by the noise in their means.
+    choose("gan.latent_dim", problem.is_gaussian ? std::min<int64_t>(256, data.sample.size()) : 32);
+    choose("generator.learning_rate", problem.is_gaussian ? 3e-3 : 1e-2);
+    choose("generator.beta1", 0.9);
+    choose("generator.beta2", 0.99);
+    choose("generator.schedule", "linear");
+    return;
+  }
+  const int64_t workers = config_of(settings).world.workers;
+  if (workers > kMaxDiscriminators && settings.has("algorithm.data_parallel") && data.workers.empty() &&
+      settings.raw("algorithm.data_parallel") == false)
+    choose("algorithm.discriminators", kSharedDiscriminators);
+  const int64_t batch = algorithm.takes_turns
+                            ? batch_size(problem, 1, 1, /*at_sites=*/false)
+                            : batch_size(problem, workers, active_discriminators(settings), !data.workers.empty());
+  choose("algorithm.batch_size", batch);
+  if (algorithm.evolves_learning_rates) return;
+  choose("gan.latent_dim", 64);  // MNIST: 92.5 with 16, 93.5 with 64, 93.3 with 160
+  // MNIST loses about a point if either rate is halved, if both are raised two- to threefold, or with beta1 = 0.5.
+  // Deeper networks need lower rates: on X-rays (four levels) the discriminators' loss explodes at 5e-3, and not at
+  // 2.5e-3. Lowering their rate alone, below the generator's, costs variety (Frechet distance 5.9 against 3.1).
+  // Wide generators of color images get them as a precaution against collapse.
+  const double slowdown =
+      std::max(1.0, static_cast<double>(problem.levels()) / 2) *
+      (problem.is_color ? std::sqrt(std::max(1.0, static_cast<double>(channels_at(problem, problem.levels())) / 64))
+                        : 1);
+  for (const auto& [network, learning_rate] :
+       {std::pair{"generator.", 2e-3 / slowdown}, {"discriminator.", 5e-3 / slowdown}}) {
+    choose(network + std::string("learning_rate"), learning_rate);
+    choose(network + std::string("beta1"), 0.0);
+    choose(network + std::string("beta2"), 0.99);
+    choose(network + std::string("schedule"), "linear");
+  }
+  choose("generator.ema_decay", algorithm.takes_turns ? 0.9 : 0.995);
+  if (algorithm.takes_turns) choose("algorithm.model_bits", 16);
+  if (problem.has_masks && settings.has("algorithm.oversampling")) choose("algorithm.oversampling", 1.0);
+  // With labels, swaps only make discriminators relearn their classes (one digit per worker: 93.6 against 95.0).
+  // Without, a swap in every iteration keeps the generator from blending the shards (Frechet distance 96 against 427).
+  if (algorithm.swaps_discriminators)
+    choose("algorithm.swap_epochs", problem.classes == 0 && !problem.is_iid ? json("every-iteration") : json(0.0));
+  // Class-aware scatter gives each worker its own batch, which rules out robust aggregation and a choice of kappa.
+  if (algorithm.scatters_by_class && settings.get<AggregationOptions>().rule.value == Aggregation::Rule::kMean &&
+      settings.get<ScatterOptions>().kappa.value == 1)
+    choose("algorithm.scatter", "class-aware");
+  // R1 + R2 (Huang et al. 2024) is the largest single gain: Fashion-MNIST reaches 77.3, against 69.4 with spectral
+  // normalization and 64.6 with neither. The weight is uncritical between 0.2 and 1 on MNIST.
+  choose("discriminator.penalty", "r1r2");
+  choose("discriminator.penalty_weight", problem.image.flat() ? 0.01 : 1.0);
+  choose("discriminator.penalty_every", 4);
+  // The memory savers. Discriminators that stayed in place would leave out the other workers' data.
+  if (algorithm.swaps_discriminators && active_discriminators(settings) < workers) {
+    choose("algorithm.swap_epochs", "every-iteration");
+    choose("algorithm.swap_optimizer_state", "transfer");
+  }
+  if (const char* key = "algorithm.workers_per_chunk"; settings.has(key) && settings.integer(key) > 0) {
+    choose("algorithm.optimizer_state", "reset");
+    choose("generator.ema_decay", 0.0);
+    choose("discriminator.penalty_every", 1);
+  }
+}
+
+/// Returns true if the GPUs should share md-gan's generator. Batch norm then sees one worker's batch, which must be
+/// large enough and have the classes of all data.
+bool prefers_data_parallel(const Settings& settings, const Problem& problem) {
+  const auto is_set = [&](const char* key) { return settings.is_set(key); };
+  return problem.gpus > 1 && settings.has("algorithm.data_parallel") && (problem.is_iid || problem.classes == 0) &&
+         config_of(settings).algorithm.batch_size >= 8 &&
+         active_discriminators(settings) == config_of(settings).world.workers &&
+         std::ranges::none_of(
+             std::array{"gan.shared_init", "algorithm.kappa", "algorithm.overlap", "algorithm.discriminators",
+                        "algorithm.compress_batches", "algorithm.compress_feedback", "algorithm.byzantine_workers",
+                        "algorithm.aggregation"},
+             is_set);
+}
+
+/// Returns the model of discriminator.backbone, or "" for none. Warns once if the default cannot be had.
+std::string choose_backbone(const Settings& settings, const Problem& problem) {
+  const RunConfig& config = config_of(settings);
+  if (config.discriminator.backbone != "auto")
+    return config.discriminator.backbone == "none" ? "" : config.discriminator.backbone;
+  // Heads make brain scans sharper, but the generator then drops three quarters of the tumors.
+  if (config.gan.masks == MaskSource::kSegment) return "";
+  // In a short run, computing the features of the real images would take most of the time.
+  const bool is_short = config.run.iterations.word.empty()
+                            ? config.run.iterations.value < (algorithm_of(settings).takes_turns ? 50 : 1000)
+                            : problem.relative_tflop() < 0.5;
+  static bool is_missing = false;  // Each try may wait for the network.
+  if (!problem.is_color || problem.image.channels != 3 || is_short || is_missing) return "";
+  const std::string reason = model_problem(kDefaultBackbone);
+  if (reason.empty()) return kDefaultBackbone;
+  is_missing = true;
+  log_warning(
+      "warning: training without a pretrained backbone, with which color samples are much sharper (a Frechet distance "
+      "that is lower by a third to three quarters): {}. Name the folder as discriminator.backbone, or set that to "
+      "none",
+      reason);
+  return "";
+}
+
+/// Puts heads on the frozen `model` beside the `pixel` discriminator, late in the run, as Kumari et al.
+/// (2022) do. From the start and with the full weight, they made the generator collapse. Returns all layers.
+json add_heads(Settings& settings, const Problem& problem, const std::string& model, json pixel) {
+  json layers = backbone_with_heads(problem, model), terms = config_of(settings).gan.terms;
+  if (problem.levels() == 0)
+    fail(ErrorCode::kUsage, "discriminator.backbone needs images of at least 8 x 8 pixels, got {}; remove it",
+         problem.image.text());
+  if (!pixel.front().contains("inputs")) pixel.front()["input"] = "input";
+  layers.insert(layers.end(), pixel.begin(), pixel.end());
+  for (const char* head : {"head2", "head3", "head4"})
+    terms.push_back({{"term", "hinge"}, {"output", head}, {"weight", 0.1}});
+  settings.set("gan.terms=" + to_toml(terms));
+  set_default(settings, "discriminator.backbone_start", 0.625);
+  return layers;
+}
+
+/// Adjusts the defaults to what tuning has found for the algorithm (docs/results/benchmark.md).
+void apply_tuned_settings(Settings& settings, const Problem& problem) {
+  const PresetFile file = *std::ranges::find(preset_files(), "presets/parts/tuned", &PresetFile::path);
+  const json tuned =
+      parse_toml(std::string(file.text), "tuned.toml").value(config_of(settings).algorithm.name, json::object());
+  const json factors = tuned.value("scale", json::object()), values = tuned.value("set", json::object());
+  const int64_t max_batch = std::max<int64_t>(1, problem.count / config_of(settings).world.workers);
+  for (const auto& [key, factor] : factors.items()) {
+    const double value = settings.number(key) * factor.get<double>();
+    set_default(settings, key,
+                key == "algorithm.batch_size"
+                    ? json(std::clamp<int64_t>(std::lround(value), std::min<int64_t>(2, max_batch), max_batch))
+                    : json(std::stod(fmt::format("{:.3g}", value))));
+  }
+  for (const auto& [key, value] : values.items())  // A round in iterations would override one that was set in epochs.
+    if (key != "algorithm.round_iterations" || !settings.is_set("algorithm.round_epochs"))
+      set_default(settings, key, value);
+}
+
+/// Returns the FLOPs of a run with `settings`. Those of a turn are estimated from single steps, which takes less time.
+FlopEstimate run_flops(Settings settings, const DataShape& data) {
+  if (!algorithm_of(settings).takes_turns) return estimate_flops(settings, data);
+  const auto steps = static_cast<double>(config_of(settings).algorithm.local_steps);
+  settings.set_integer("algorithm.local_steps", 1);
+  const FlopEstimate flops = estimate_flops(settings, data);
+  return {.once = flops.once, .per_iteration = steps * flops.per_iteration};
+}
+
+/// Returns `settings` with the networks that are open, and their hyperparameters.
+Settings with_networks(Settings settings, const Problem& problem, const DataShape& data) {
+  choose_hyperparameters(settings, problem, data);
+  if (!problem.has_summaries) apply_tuned_settings(settings, problem);  // The benchmark adds no noise.
+  if (const int64_t batch = config_of(settings).algorithm.batch_size; problem.batch_factor > 1)
+    set_default(settings, "algorithm.batch_size",
+                std::max(batch, std::min(static_cast<int64_t>(static_cast<double>(batch) * problem.batch_factor),
+                                         problem.count / config_of(settings).world.workers)));
+  if (data.workers.empty() && prefers_data_parallel(settings, problem))
+    set_default(settings, "algorithm.data_parallel", true);
+  if (is_open(settings, "generator")) settings.set("generator.layers=" + to_toml(auto_generator(problem)));
+  if (is_open(settings, "discriminator")) {
+    json layers = auto_discriminator(problem);
+    if (const std::string model = problem.is_gan ? choose_backbone(settings, problem) : ""; !model.empty())
+      layers = add_heads(settings, problem, model, std::move(layers));
+    settings.set("discriminator.layers=" + to_toml(layers));
+  }
+  return settings;
+}
+
+/// Spends a budget beyond the measured ones, so that no larger budget buys fewer steps or narrower networks: the steps
+/// grow with its cube root, and the rest goes to the batch that fills the GPUs, and then to the width. Sets
+/// Problem::width and Problem::batch_factor, and returns the steps, or infinity if they take what remains.
+double scale_up(const Settings& open, Problem& problem, const DataShape& data, const Hardware& hardware) {
+  constexpr int64_t kMaxWidth = 64;
+  constexpr double kPixelsPerMultiprocessor = 4096;  // an assumption, as are the bounds below
+  const double ratio = problem.relative_tflop() / kMeasuredTflop;
+  if (ratio <= 1 || !problem.is_gan || problem.levels() == 0 || algorithm_of(open).iterates_over_epochs)
+    return INFINITY;
+  const auto step_flops = [&](const Settings& settings) {
+    return run_flops(settings, data).per_iteration / static_cast<double>(steps_per_turn(settings));
+  };
+  const Settings measured = with_networks(open, problem, data);
+  double flops = step_flops(measured);
+  const double affordable = flops * std::cbrt(ratio * ratio);
+
+  const auto batch = static_cast<double>(config_of(measured).algorithm.batch_size),
+             discriminators = static_cast<double>(active_discriminators(measured));
+  const double images =
+      std::min(discriminators, static_cast<double>(hardware.gpus)) *
+      std::clamp(static_cast<double>(hardware.gpu.multiprocessors) * kPixelsPerMultiprocessor / problem.pixels(), 8.,
+                 256.);
+  const double shard = static_cast<double>(problem.count / config_of(measured).world.workers);
+  const double wanted = open.is_set("algorithm.batch_size")
+                            ? 1
+                            : std::max(1.0, std::min(std::ceil(images / discriminators), shard) / batch);
+
+  bool is_widest = true;
+  for (Problem wider = problem; problem.inherited.empty() && is_widest && problem.width < kMaxWidth;) {
+    wider.width = std::max(problem.width, measured_width(problem.is_color)) + 8;
+    const double more = step_flops(with_networks(open, wider, data));
+    if ((is_widest = more * wanted <= affordable)) problem.width = wider.width, flops = more;
+  }
+  problem.batch_factor = affordable / flops;
+  if (!is_widest || problem.batch_factor < wanted) return problem.tflop * 1e12 / affordable;
+  problem.batch_factor = wanted * (1 + 1e-9);
+  return INFINITY;
+}
+
+/// Returns the channels of an automatic generator's outermost level, or 0 if it has fewer than two levels.
+int64_t width_of(const Settings& settings) {
+  std::vector<int64_t> widths;  // The last is that of the image.
+  for (const json& layer : config_of(settings).generator.layers)
+    if (layer.is_object() && layer.value("layer", "") == "conv_transpose2d" &&
+        layer.value("out_channels", json()).is_number_integer())
+      widths.push_back(layer["out_channels"]);
+  return widths.size() > 1 ? widths.end()[-2] : 0;
+}
+
+/// Makes turns as short as the traffic allows, because the networks forget the other sites during a long one.
+void choose_turn_length(Settings& settings, const Problem& problem, const DataShape& data) {
+  constexpr double kMinTurns = 100;
+  // 24 MB for a TFLOP take 4 seconds at 50 Mbit/s, and the TFLOP itself 20 to 40 on a CPU core. Sites that differ in
+  // their classes need that; those with masks have all classes.
+  const double bytes_per_flop = problem.has_masks ? 6e-6 : 24e-6;
+  set_default(settings, "algorithm.local_steps", 1);
+  if (settings.is_set("algorithm.local_steps")) return;
+  const GanConfig gan = make_gan_config(first_iterations(settings), data);
+  const double step = run_flops(settings, data).per_iteration;
+  const auto bytes = static_cast<double>(2 * (gan.generator.network->parameters() + gan.discriminator_parameters()) *
+                                         settings.integer("algorithm.model_bits") / 8);
+  const double steps = std::min(bytes / (bytes_per_flop * step), problem.tflop * 1e12 / step / kMinTurns);
+  set_default(settings, "algorithm.local_steps", std::clamp<int64_t>(std::llround(steps), 1, kMaxSteps));
+  if (steps <= kMaxSteps) return;
+  const int64_t larger = std::llround(static_cast<double>(gan.batch) * steps / kMaxSteps);  // instead of more steps
+  set_default(settings, "algorithm.batch_size", std::min(larger, std::max(gan.batch, problem.count / gan.workers)));
+}
+
+}  // namespace
+
+bool needs_auto_config(const Settings& settings) {
+  return config_of(settings).run.iterations.word == "auto" || is_open(settings, "generator") ||
+         is_open(settings, "discriminator");
+}
+
+bool has_measured_width(const Settings& settings, const DataShape& data) {
+  return width_of(settings) <= measured_width(is_color_or_masked(data));
+}
+
+double planned_epochs(const Settings& settings, const DataShape& data) {
+  const RunConfig::Algorithm& algorithm = config_of(settings).algorithm;
+  const auto iterations = static_cast<double>(iterations_of(settings));
+  if (algorithm_of(settings).iterates_over_epochs) return iterations;
+  return iterations *
+         static_cast<double>(algorithm.local_steps * algorithm.batch_size * active_discriminators(settings)) /
+         static_cast<double>(data.count);
+}
+
+Settings auto_config(Settings settings, const DataShape& data, const Hardware& hardware) {
+  if (!needs_auto_config(settings)) return settings;
+  if (!settings.is_set("algorithm.name")) {
+    if (data.summaries > 0)
+      settings = with_algorithm(settings, "dp-merf");
+    else if (is_open(settings, "discriminator") && prefers_cyclic(settings, data))
+      settings = with_algorithm(settings, "cyclic");
+  }
+  const bool given_masks = config_of(settings).gan.masks == MaskSource::kCondition,
+             takes_turns = algorithm_of(settings).takes_turns;
+  if (takes_turns && prefers_segmenter(settings, data)) set_default(settings, "gan.masks", "segment");
+  const double given = config_of(settings).run.tflop;
+  Problem problem{
+      .image = data.sample,
+      .classes = config_of(settings).gan.conditional == "no" || given_masks ? 0 : data.classes,
+      .count = data.count,
+      .tflop = given > 0 ? given : default_tflop(settings, data),
+      .has_summaries = data.summaries > 0,
+      .is_gan = algorithm_of(settings).has_discriminators,
+      .is_iid = data.workers.empty() && config_of(settings).data.partition.kind == "iid",
+      .is_float = data.value_bytes > 1,
+      .is_color = (config_of(settings).algorithm.name == "md-gan" || takes_turns) && is_color_or_masked(data),
+      .has_masks = !given_masks && data.annotations.mask_channels() > 0,
+      .mask_channels = config_of(settings).gan.masks == MaskSource::kGenerate ? data.annotations.mask_channels() : 0,
+      .given_masks = given_masks,
+      .has_attributes = !data.annotations.attributes.empty() ||
+                        (config_of(settings).gan.site_condition && !data.worker_sites.empty()),
+      .is_gaussian = is_gaussian(settings, data),
+      .gpus = hardware.gpus};
+  double max_steps = INFINITY;
+  Settings open;
+  const bool chooses_networks = is_open(settings, "generator") || is_open(settings, "discriminator");
+  if (chooses_networks) {
+    if (config_of(settings).gan.condition_channels > 0)
+      fail(ErrorCode::kUsage,
+           "automatic settings have no networks for gan.condition_channels; give generator.layers and "
+           "discriminator.layers, as tools/examples/networks/pix2pix.toml does");
+    if (problem.is_float && problem.pixels() > kMaxAutoValues)
+      fail(ErrorCode::kData,
+           "the samples are {}, but automatic settings support at most {} values in a channel; cut or downsample them",
+           data.sample.text(), kMaxAutoValues);
+    if (!problem.is_float && std::max(data.sample.height, data.sample.width) > kMaxAutoSide)
+      fail(ErrorCode::kData,
+           "the images are {0}, but automatic settings support at most {1} x {1} pixels; shrink them with --size, such "
+           "as --size 64",
+           data.sample.text(), kMaxAutoSide);
+    if (!data.workers.empty()) settings.set_integer("world.workers", std::ssize(data.workers));
+    problem.inherited = inherited_levels(settings, problem);
+    if (hardware.gpu.compute_capability >= 80) set_default(settings, "run.precision", "tf32");
+    open = settings;
+    max_steps = scale_up(open, problem, data, hardware);
+    settings = with_networks(open, problem, data);
+    if (takes_turns) choose_turn_length(settings, problem, data);
+  }
+  if (config_of(settings).run.iterations.word == "auto") {
+    const FlopEstimate flops = run_flops(settings, data);
+    const double once = flops.once / 1e12, each = flops.per_iteration / 1e12;
+    if (once + each > problem.tflop) {
+      const double minutes = config_of(settings).run.minutes,
+                   enough = std::max(once + each, default_tflop(settings, data));
+      fail(ErrorCode::kUsage,
+           "the budget is {:g} TFLOP, but one iteration takes {:.3g}; raise run.tflop to about {:.3g}, or --minutes to "
+           "about {:g} ({})",
+           problem.tflop, once + each, enough, std::ceil(enough * (minutes > 0 ? minutes / problem.tflop : 0.3)),
+           minutes > 0 ? "on this machine" : "on two CPU cores");
+    }
+    const double max =
+        problem.is_gan
+            ? std::clamp(std::floor(max_steps / static_cast<double>(steps_per_turn(settings))), 1., 999'999'999.)
+        : problem.is_gaussian && given == 0 ? 2'000
+                                            : 10'000;  // By then dp-merf has converged.
+    settings.set_integer("run.iterations", std::llround(std::min(max, std::floor((problem.tflop - once) / each))));
+    settings.set(fmt::format("run.tflop={}", problem.tflop));
+  }
+  if (chooses_networks && problem.is_gan && is_open(open, "discriminator")) {  // Augmentation adds no FLOPs.
+    problem.epochs = planned_epochs(settings, data);
+    if (augments(problem))
+      settings.set("discriminator.layers=" + to_toml(with_networks(open, problem, data).raw("discriminator.layers")));
+  }
+  if (chooses_networks) {  // An evaluation costs as much as a few iterations.
+    const int64_t unit = takes_turns ? 10 : 100, tenth = (iterations_of(settings) + 10 * unit - 1) / (10 * unit) * unit;
+    set_default(settings, "run.evaluate_every", problem.has_summaries ? 0 : tenth);  // Scores need real samples.
+    set_default(settings, "run.sample_every", tenth);
+    set_default(settings, "run.log_every", problem.pixels() > 64 * 64 ? unit / 5 : unit);
+    set_default(settings, "eval.samples", problem.pixels() > 64 * 64 ? 200 : 500);
+  }
+  return settings;
+}
+
+std::vector<std::string> auto_config_warnings(const Settings& settings, const DataShape& data) {
+  constexpr int64_t kMinIterations = 500, kMinImages = 200, kMinPerClass = 10;
+  std::vector<std::string> warnings;
+  if (const AlgorithmKind& algorithm = algorithm_of(settings); algorithm.fits_summaries && data.summaries == 0)
+    warnings.push_back(algorithm.name +
+                       " adds no noise without privacy.epsilon, so this run is not differentially private");
+  if (!algorithm_of(settings).has_discriminators && !data.annotations.mask_values.empty())
+    warnings.push_back(algorithm_of(settings).name +
+                       " draws only smooth images, and masks that are blobs of about the right area; look at them");
+  const std::vector<int64_t> sizes = sizes_of(data.workers);  // empty without sites
+  const int64_t min_size = std::max(kMinPerClass, config_of(settings).algorithm.batch_size);
+  if (const auto tiny = std::ranges::count_if(sizes, [&](int64_t size) { return size < min_size; });
+      tiny > 0 && algorithm_of(settings).has_discriminators)
+    warnings.push_back(fmt::format(
+        "{} of the sites' {} workers {} fewer than {} images (the smallest has {}); they take part with repeated "
+        "images, which the generator is likely to copy; run `agon audit` there before releasing samples",
+        tiny, sizes.size(), tiny == 1 ? "has" : "have", min_size, std::ranges::min(sizes)));
+  if (config_of(settings).generator.net != "auto") return warnings;
+  const int64_t steps = steps_per_turn(settings), workers = config_of(settings).world.workers;
+  if (workers > kMaxDiscriminators && active_discriminators(settings) == kSharedDiscriminators)
+    warnings.push_back(
+        fmt::format("to save memory, the {} workers take turns with {} discriminators; algorithm.discriminators = 0 "
+                    "gives each its own",
+                    workers, kSharedDiscriminators));
+  if (!has_measured_width(settings, data))
+    warnings.push_back(
+        fmt::format("the networks are {} channels wide, but the automatic settings were measured only up to {} for "
+                    "such images; look at the samples during the run, and lower the learning rates if they collapse",
+                    width_of(settings), measured_width(is_color_or_masked(data))));
+  if (const int64_t iterations = iterations_of(settings);
+      iterations * steps < kMinIterations && !algorithm_of(settings).iterates_over_epochs)
+    warnings.push_back(fmt::format(
+        "{} iterations are too few for recognizable samples, which take at least {}; raise --minutes or run.tflop",
+        iterations, (kMinIterations + steps - 1) / steps));
+  if (data.summaries > 0) return warnings;
+  if (data.count < kMinImages)
+    warnings.push_back(fmt::format(
+        "with only {} training images, the generator is likely to copy them; run `agon audit` before releasing samples",
+        data.count));
+  if (config_of(settings).gan.conditional == "no") return warnings;
+  std::vector<int64_t> counts(data.classes);
+  for (const std::vector<int64_t>& worker : worker_class_counts(settings, data))
+    for (size_t y = 0; y < std::min(counts.size(), worker.size()); ++y) counts[y] += worker[y];
+  const auto rare = std::ranges::count_if(counts, [](int64_t count) { return count < kMinPerClass; });
+  if (rare > 0) {
+    const size_t rarest = std::ranges::min_element(counts) - counts.begin();
+    warnings.push_back(fmt::format(
+        "{} of {} classes {} fewer than {} training images (\"{}\" has {}); expect copies or poor samples there, and "
+        "consider merging or removing such classes",
+        rare, counts.size(), rare == 1 ? "has" : "have", kMinPerClass,
+        rarest < data.class_names.size() ? data.class_names[rarest] : std::to_string(rarest), counts[rarest]));
+  }
+  return warnings;
+}
+
+}  // namespace agon

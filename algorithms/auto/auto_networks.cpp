@@ -1,0 +1,223 @@
+// The networks of the preset `auto`. auto_config.cpp says how the accuracies beside the rules were measured.
+#include <nlohmann/json.hpp>
+
+#include "algorithms/auto/auto_rules.h"
+#include "algorithms/checkpoint/pretrained.h"
+#include "engine/text.h"
+
+namespace agon::auto_rules {
+namespace {
+
+using nlohmann::json;
+
+/// For color images, the discriminator's FLOPs are better spent on iterations.
+int64_t discriminator_channels(const Problem& problem, int64_t level) {
+  const int64_t channels = channels_at(problem, level);
+  return problem.is_color && channels_at(problem, problem.levels()) > 32 ? std::max<int64_t>(8, channels / 2)
+                                                                         : channels;
+}
+
+/// Returns a layer that multiplies each channel's intensity by a smooth random gain, which it takes from the latent
+/// vector, like the bias field of an MRI scanner. A GAN varies its lesions too little to teach a U-Net where they end;
+/// the segmenter's masks of the perturbed images do (docs/results/sites.md).
+json bias_field(const Shape& image) {
+  constexpr int64_t kKnots = 7;
+  const int64_t height = std::min(kKnots, image.height), width = std::min(kKnots, image.width);
+  const json gain = json::array(
+      {{{"layer", "linear"}, {"out_features", height * width * image.channels}, {"input", "input"}},
+       {{"layer", "reshape"}, {"height", height}, {"width", width}, {"channels", image.channels}},
+       {{"layer", "group_norm"}, {"num_groups", 1}},
+       "scale 0.12",
+       {{"layer", "interpolate"}, {"size", {image.height, image.width}}, {"mode", "bilinear"}, {"name", "gain"}}});
+  const json copy = parse_json(R"([{"layer": "scale", "factor": 1, "input": "gain"}])"), same = json::array();
+  const json product = json::array({{{"layer", "mul"}, {"branches", json::array({same, copy})}}});
+  return {{"layer", "add"}, {"name", "bias_field"}, {"branches", json::array({same, gain, product})}};  // black is -1
+}
+
+}  // namespace
+
+// Returns the channels of the feature maps after `level` >= 1 halvings, in both networks. Iterations count for more
+// than width: 16 channels with five times the budget of 8 gain under 2 points on MNIST. Color images were
+// measured up to 32 (docs/results/color.md); for larger budgets see scale_up(). A run that continues another
+// keeps its channels, and halves them for each further level.
+int64_t channels_at(const Problem& problem, int64_t level) {
+  if (const int64_t depth = problem.levels() - level, known = std::ssize(problem.inherited); known > 0)
+    return depth < known ? problem.inherited[depth].channels
+                         : std::max<int64_t>(8, problem.inherited.back().channels >> (depth - known + 1));
+  const double budget = problem.relative_tflop();
+  const int64_t width = problem.width > 0 ? problem.width
+                        : !problem.is_gan ? 16
+                        : budget < 2      ? 8
+                        : budget < 12     ? 16
+                                          : measured_width(problem.is_color);
+  return width << std::min<int64_t>(level - 1, 2);
+}
+
+std::vector<Level> inherited_levels(const Settings& settings, const Problem& problem) {
+  const std::optional<GeneratorSpec> source = initial_generator(settings);
+  std::vector<Level> levels;
+  if (!source || problem.is_signal()) return levels;
+  for (const Network::Node& node : source->network->nodes()) {
+    if (node.spec.type != "conv_transpose2d") continue;
+    const int64_t level = problem.levels() - std::ssize(levels), kernel = node.traits.geometry->kernel.height;
+    if (level < 1 || node.in.height != problem.at(level).height || node.in.width != problem.at(level).width ||
+        kernel < 3 || kernel > 4)
+      return {};
+    levels.push_back({node.in.channels, kernel});
+  }
+  return levels;
+}
+
+json auto_generator(const Problem& problem) {
+  json layers = json::array();
+  const auto add = [&](std::initializer_list<json> more) { std::ranges::copy(more, std::back_inserter(layers)); };
+  const auto start_image = [&](Size2d size, int64_t channels) {
+    add({{{"layer", "linear"}, {"out_features", size.area() * channels}},
+         {{"layer", "reshape"}, {"height", size.height}, {"width", size.width}, {"channels", channels}}});
+  };
+  const int64_t channels = problem.image.channels + problem.mask_channels;
+  if (problem.has_attributes || (problem.given_masks && problem.levels() == 0)) {
+    layers.push_back({{"layer", "flatten"}, {"input", "condition"}, {"name", "given"}});
+    layers.push_back({{"layer", "cat"}, {"inputs", {"input", "given"}}});
+  }
+  // Conditional batch norm in addition gains nothing (MNIST: 92.8 against 93.2); no batch norm at all loses 2.5 points.
+  if (problem.classes > 0) layers.push_back({{"layer", "concatenate_class"}, {"classes", problem.classes}});
+  if (problem.is_gaussian) {
+    // One linear map for each class, at the resolution that the summary has. It fits the Gaussians more closely
+    // than convolutions, with fewer FLOPs. Sampling clamps the pixels.
+    const auto [H, W, C] = problem.image;
+    const int64_t side = std::max(H, W), reduced = side > 32 ? 24 : side;
+    layers.push_back("linear 768");
+    if (problem.classes > 0) layers.push_back({{"layer", "class_embedding"}, {"classes", problem.classes}});
+    start_image({(H * reduced + side - 1) / side, (W * reduced + side - 1) / side}, channels);
+    if (reduced < side) layers.push_back({{"layer", "interpolate"}, {"size", {H, W}}, {"mode", "bilinear"}});
+    return layers;
+  }
+  const int64_t levels = problem.levels();
+  if (levels == 0) add({"linear 128", "relu", "linear 128", "relu"});  // points, or images too small for convolutions
+  // A hidden layer lets each class have its own linear map from z, which is what quadratic features describe.
+  if (levels > 0 && !problem.is_gan) add({"linear 128", "batch_norm", "relu"});
+  start_image(problem.at(levels), levels > 0 ? channels_at(problem, levels) : channels);
+  for (int64_t level = levels - 1; level >= 0; --level) {
+    const int64_t filters = level > 0 ? channels_at(problem, level) : channels;
+    if (problem.given_masks) {  // Every level sees the mask, as in SPADE (Park et al. 2019).
+      const Size2d size = problem.at(level + 1);
+      const std::string features = fmt::format("features{}", level), mask = fmt::format("mask{}", level);
+      layers.back()["name"] = features;
+      add({{{"layer", "adaptive_avg_pool2d"}, {"output_size", {size.height, size.width}}, {"input", "condition"}},
+           {{"layer", "conv2d"},
+            {"out_channels", channels_at(problem, level + 1)},
+            {"kernel_size", 3},
+            {"padding", 1},
+            {"name", mask}},
+           {{"layer", "add"}, {"inputs", {features, mask}}}});
+    }
+    if (problem.is_signal()) {
+      add({"batch_norm",
+           "relu",
+           {{"layer", "conv_transpose2d"},
+            {"out_channels", filters},
+            {"kernel_size", {1, 8 - problem.at(level).width % 2}},
+            {"stride", 2},
+            {"padding", {0, 3}}}});
+      continue;
+    }
+    // A transposed convolution alone leaves a checkerboard. One box blur after it equals nearest-neighbor upsampling
+    // with a 3x3 convolution at a quarter of the FLOPs, and is as accurate on MNIST (93.6 against 93.5). X-rays of 64 x
+    // 64 then still show a coarser grid, so their inner levels get a second blur (bilinear upsampling).
+    const size_t depth = levels - 1 - level;
+    const int64_t blurs = depth + 1 < problem.inherited.size() ? problem.inherited[depth].kernel - 2
+                          : level > 0 && levels > 2            ? 2
+                                                               : 1;
+    add({"batch_norm",
+         "relu",
+         {{"layer", "conv_transpose2d"}, {"out_channels", filters}, {"kernel_size", 2 + blurs}, {"stride", 2}}});
+    for (int64_t i = 0; i < blurs; ++i) layers.push_back({{"layer", "avg_pool2d"}, {"kernel_size", 2}, {"stride", 1}});
+    if (const Size2d size = problem.at(level); size.height % 2 || size.width % 2)
+      layers.push_back({{"layer", "crop"}, {"height", size.height}, {"width", size.width}});
+  }
+  // On photos, tanh leaves areas of pure black and white, where it passes no gradient. Sampling clamps the pixels.
+  if (!problem.image.flat()) layers.push_back(problem.is_color ? "scale 0.3" : "tanh");
+  if (problem.has_masks && problem.mask_channels == 0 && !problem.image.flat())
+    layers.push_back(bias_field(problem.image));
+  return layers;
+}
+
+// On small images, augmentation costs accuracy (Fashion-MNIST, 290 epochs: 73.7 against 80.0), but prevents copies in
+// very long runs (1,450 epochs: 0.5% against 10%). Larger images need it sooner: without it, X-rays of 64 x 64 have
+// stripes and lack ribs. For color images, the threshold separates the runs of docs/results/color.md as they were made.
+bool augments(const Problem& problem) {
+  const bool is_large = problem.is_color ? !problem.has_masks && !problem.given_masks : problem.levels() > 3;
+  return !problem.is_float && problem.levels() > 0 && problem.epochs > (is_large ? 100 : kManyEpochs);
+}
+
+json auto_discriminator(const Problem& problem) {
+  json layers = json::array();
+  const auto add = [&](std::initializer_list<json> more) { std::ranges::copy(more, std::back_inserter(layers)); };
+  if (augments(problem))  // With the rules for color, translation made the generator of blood cells collapse.
+    layers.push_back({{"layer", "augment"},
+                      {"color", 0.5},
+                      {"translation", problem.is_color || problem.given_masks ? 0.0 : 0.06},
+                      {"cutout", 0}});
+  if (problem.given_masks) {
+    if (!layers.empty()) layers.back()["name"] = "augmented";
+    layers.push_back({{"layer", "cat"}, {"inputs", {layers.empty() ? "input" : "augmented", "condition"}}});
+  }
+  for (int64_t level = 1; level <= problem.levels(); ++level) {
+    const Size2d in = problem.at(level - 1);  // a kernel of 3 rounds an odd side up
+    json conv = {{"layer", "conv2d"},
+                 {"out_channels", discriminator_channels(problem, level)},
+                 {"kernel_size", {4 - in.height % 2, 4 - in.width % 2}},
+                 {"stride", 2},
+                 {"padding", 1}};
+    if (problem.is_signal()) conv.update({{"kernel_size", {1, 8 - in.width % 2}}, {"padding", {0, 3}}});
+    add({conv, "leaky_relu 0.2"});
+  }
+  layers.push_back("flatten");
+  if (problem.levels() == 0) add({"linear 128", "leaky_relu 0.2"});
+  // A hidden layer is better than a third convolution, with fewer FLOPs (MNIST at 5 TFLOP: 95.3 against 94.4).
+  add({"linear 64", "leaky_relu 0.2"});
+  if (problem.has_attributes)  // Features times an embedding of the attributes, as a projection does for a class.
+    add({{{"layer", "flatten"}, {"name", "features"}},
+         {{"layer", "linear"}, {"out_features", 64}, {"input", "condition"}, {"name", "embedding"}},
+         {{"layer", "mul"}, {"inputs", {"features", "embedding"}}, {"name", "product"}},
+         {{"layer", "cat"}, {"inputs", {"features", "product"}}}});
+  layers.push_back("linear heads");
+  if (problem.classes > 0) layers.push_back("projection");
+  return layers;
+}
+
+json backbone_with_heads(const Problem& problem, const std::string& model) {
+  // Small images are enlarged, because the model has learned objects of a hundred pixels.
+  const int64_t side = std::max(problem.image.height, problem.image.width);
+  const int64_t wanted = side > 128 ? std::min<int64_t>(side, 256) : std::clamp<int64_t>(2 * side, 96, 128);
+  const auto scaled = [&](int64_t pixels) { return std::max<int64_t>(48, pixels * wanted / side); };
+  json layers = json::array();
+  const auto add = [&](std::initializer_list<json> more) { std::ranges::copy(more, std::back_inserter(layers)); };
+  for (const int stage : {2, 3, 4})
+    layers.push_back({{"layer", "pretrained"},
+                      {"model", model},
+                      {"first_stage", stage == 2 ? 0 : stage},
+                      {"last_stage", stage},
+                      {"name", fmt::format("stage{}", stage)}});
+  layers.front()["size"] = {scaled(problem.image.height), scaled(problem.image.width)};
+  if (problem.mask_channels > 0) layers.front()["mask_channels"] = problem.mask_channels;
+  const auto conv = [](int channels, int kernel, int stride) {
+    return json{{"layer", "conv2d"}, {"out_channels", channels},    {"kernel_size", kernel},
+                {"stride", stride},  {"padding", (kernel - 1) / 2}, {"spectral_norm", true}};
+  };
+  for (const int stage : {2, 3, 4}) {
+    layers.push_back({{"layer", "group_norm"}, {"num_groups", 1}, {"input", fmt::format("stage{}", stage)}});
+    if (stage < 4) add({conv(32, stage == 2 ? 4 : 3, 2), "leaky_relu 0.2"});
+    if (stage > 2) add({conv(64, 1, 1), "leaky_relu 0.2"});
+    if (stage == 2)
+      layers.push_back({{"layer", "conv2d"}, {"out_channels", 1}, {"kernel_size", 3}});
+    else
+      add({"flatten", {{"layer", "linear"}, {"out_features", "heads"}}});
+    if (stage > 2 && problem.classes > 0) layers.push_back({{"layer", "projection"}});
+    layers.back().update({{"name", fmt::format("head{}", stage)}, {"output", true}});
+  }
+  return layers;
+}
+
+}  // namespace agon::auto_rules

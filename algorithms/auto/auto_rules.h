@@ -1,0 +1,82 @@
+// The parts of the preset `auto`, which auto_config() puts together.
+#pragma once
+
+#include <algorithm>
+#include <nlohmann/json_fwd.hpp>
+#include <optional>
+
+#include "algorithms/auto/auto_config.h"
+
+namespace agon::auto_rules {
+
+constexpr double kMnistPixels = 28 * 28;
+/// Bounds the Problem::relative_tflop() for which the rules were measured.
+constexpr double kMeasuredTflop = 64;
+
+/// Returns the largest width that was measured. The width is the number of channels at the highest resolution.
+constexpr int64_t measured_width(bool is_color) { return is_color ? 32 : 16; }
+
+/// Describes one level of an automatic generator.
+struct Level {
+  int64_t channels;  ///< of its input
+  int64_t kernel;    ///< of its transposed convolution
+};
+
+/// Holds what the rules depend on.
+struct Problem {
+  Shape image;
+  int64_t classes;     ///< 0: unconditional
+  int64_t count;       ///< training images of all workers
+  double tflop;        ///< budget
+  bool has_summaries;  ///< the data are noisy summaries
+  bool is_gan;         ///< false: dp-merf
+  bool is_iid;         ///< the workers' shards are known to be alike
+  bool is_float;       ///< the samples are floats, not pixels
+  /// The rules of docs/results/color.md apply: md-gan or cyclic, on images of at least 32 x 32 pixels that are RGB or
+  /// have masks.
+  bool is_color;
+  bool has_masks = false;     ///< samples get masks, from the generator or from its segmenter
+  int64_t mask_channels = 0;  ///< that the generator draws itself, after those of `image`
+  bool given_masks = false;
+  bool has_attributes = false;
+  bool is_gaussian = false;  ///< the generator is fitted to one Gaussian for each class: dp-merf on 8-bit images
+  std::vector<Level> inherited = {};  ///< the levels of the generator that the run starts from, coarsest first
+  int64_t gpus = 0;
+  int64_t width = 0;        ///< beyond measured_width(); 0: it follows from the budget
+  double batch_factor = 1;  ///< multiplies the measured batch size
+  double epochs = 0;        ///< see planned_epochs(); 0 until the iterations are known
+
+  bool is_signal() const { return is_float && image.height == 1; }
+  double pixels() const { return static_cast<double>(image.height * image.width); }
+  /// Returns the budget that would buy as much for images of 28 x 28 pixels.
+  double relative_tflop() const { return tflop * kMnistPixels / std::max(pixels(), kMnistPixels); }
+  /// Returns how often the image is halved until both sides are below 8 pixels.
+  int64_t levels() const {
+    int64_t levels = 0;
+    while (std::max(at(levels).height, at(levels).width) >= 8) ++levels;
+    return levels;
+  }
+  /// Returns the size of the feature maps after `level` halvings, rounding up.
+  Size2d at(int64_t level) const { return {((image.height - 1) >> level) + 1, ((image.width - 1) >> level) + 1}; }
+};
+
+/// Replaces the default of `key`, so that a value that was set explicitly stays.
+void set_default(Settings& settings, const std::string& key, const nlohmann::json& value);
+
+// ---- Networks -------------------------------------------------------------------------------------------------------
+
+/// Returns the channels of the feature maps after `level` >= 1 halvings.
+int64_t channels_at(const Problem& problem, int64_t level);
+/// Returns the levels of the generator in generator.init_from, if `auto` made it for these or for smaller images.
+std::vector<Level> inherited_levels(const Settings& settings, const Problem& problem);
+/// Returns the generator's layers.
+nlohmann::json auto_generator(const Problem& problem);
+/// Returns whether the discriminator augments its input.
+bool augments(const Problem& problem);
+/// Returns the layers of the discriminator on pixels.
+nlohmann::json auto_discriminator(const Problem& problem);
+/// Returns stages 2 to 4 of the pretrained `model`, and a small head on each (Sauer et al. 2021), as the outputs
+/// "head2" to "head4". The first judges patches, and the others whole images with their class.
+nlohmann::json backbone_with_heads(const Problem& problem, const std::string& model);
+
+}  // namespace agon::auto_rules

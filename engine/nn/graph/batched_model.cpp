@@ -1,0 +1,304 @@
+#include "engine/nn/graph/batched_model.h"
+
+#include <utility>
+
+#include "engine/sim/cost_trace.h"
+#include "kernels/runtime/counting_device.h"
+
+namespace agon {
+namespace {
+
+/// Rounds a number of floats up to 128 bytes, a GPU's cache line, so that all replicas are aligned like the first.
+int64_t replica_stride(int64_t floats) { return (floats + 31) / 32 * 32; }
+
+/// Copies the replicas `from`, of `floats` values each, with the padding between them. `to` has as many.
+void copy_arena_rows(Device& device, const ReplicaRows<float>& to, const ReplicaRows<float>& from, int64_t floats) {
+  if (from.replicas == 0 || floats == 0) return;
+  device.copy(to.data, from.data,
+              static_cast<size_t>((from.replicas - 1) * replica_stride(floats) + floats) * sizeof(float));
+}
+
+}  // namespace
+
+struct BatchedModel::Layout : PassLayout {
+  std::shared_ptr<const Network> network;  // the model's, or a part of it
+  PassFlops flops = {};                    // counted only if there is a cost trace
+};
+
+PassFlops count_flops(std::shared_ptr<const Network> network, int64_t batch, int64_t groups) {
+  const auto device = std::make_shared<CountingDevice>();
+  BatchedModel model(device, network, {});
+  const TensorBuffer x(device, 1, batch, network->input());
+  const LabelBuffer labels(device, 1, batch);
+  BatchedModel::Pass pass{.groups = groups, .labels = labels};
+  for (size_t i = 1; i < network->inputs(); ++i) pass.inputs.push_back({x.view().data, 1, batch, network->input(i)});
+  const auto flops_of = [&](auto work) {
+    const double before = device->total().flops;
+    work();
+    return device->total().flops - before;
+  };
+  PassFlops flops;
+  flops.forward = flops_of([&] { model.forward(x, pass); });
+  for (const Grads wanted : {Grads::kInput, Grads::kParams, Grads::kBoth})
+    flops.backward[static_cast<int>(wanted)] = flops_of([&] { model.backward(wanted); });
+  return flops;
+}
+
+BatchedModel::BatchedModel(std::shared_ptr<Device> device, std::shared_ptr<const Network> network,
+                           const ModelOptions& options, const std::vector<int64_t>& replica_ids)
+    : device_(std::move(device)),
+      network_(std::move(network)),
+      options_(options),
+      replicas_(options.replicas),
+      capacity_(options.replicas) {
+  reserve(weights_, network_->parameters(), &Memory::weights);
+  reserve(state_, network_->state(), &Memory::weights);
+  if (capacity_ > 0) frozen_ = network_->frozen_on(device_);
+  if (frozen_.use_count() == 1) memory_.weights += network_->frozen() * static_cast<int64_t>(sizeof(float));
+  optimizer_ = std::make_unique<Optimizer>(*this, options.optimizer);
+  if (!device_->holds_data()) return;
+  std::vector<float> weights, state;
+  for (int64_t r = 0; r < replicas_; ++r) {
+    if (r == 0 || !options.shared_init) {
+      const int64_t id = options.shared_init ? 0 : replica_ids.empty() ? r : replica_ids[r];
+      init_parameters(*network_, options.init, options.seed, static_cast<uint32_t>(id), options.init_stream, weights,
+                      state);
+    }
+    set_replica(r, weights, state);
+  }
+}
+
+BatchedModel::~BatchedModel() = default;
+BatchedModel& BatchedModel::operator=(BatchedModel&&) noexcept = default;
+
+BatchedModel::BatchedModel(BatchedModel&& other) noexcept {
+  *this = std::move(other);
+  optimizer_->model_ = scratch_.model_ = this;
+}
+
+StridedPtr<float> BatchedModel::reserve(Buffer<float>& buffer, int64_t count, int64_t Memory::*category) {
+  // The last replica is not padded, so a buffer's size determines both its stride and its floats per replica.
+  const int64_t reserved = buffer.size() - (capacity_ - 1) * all_rows(buffer).stride;
+  if (capacity_ > 0 && count > reserved) {
+    buffer = Buffer<float>(device_, (capacity_ - 1) * replica_stride(count) + count);
+    memory_.*category += capacity_ * (count - reserved) * static_cast<int64_t>(sizeof(float));
+  }
+  return active_rows(buffer);
+}
+
+ReplicaRows<float> BatchedModel::all_rows(const Buffer<float>& buffer) const {
+  return {{buffer.data(), buffer ? replica_stride(buffer.size() / capacity_) : 0}, capacity_};
+}
+
+StridedPtr<float> BatchedModel::active_rows(const Buffer<float>& buffer) const {
+  return all_rows(buffer).slice(first_, replicas_);
+}
+
+StridedPtr<float> BatchedModel::weights() const { return active_rows(weights_); }
+
+StridedPtr<float> BatchedModel::gradients(int64_t count) { return reserve(gradients_, count, &Memory::gradients); }
+
+const PassFlops& BatchedModel::pass_flops() const { return latest_->flops; }
+
+void BatchedModel::record_compute(double flops, int64_t floats_per_weight) const {
+  if (!options_.trace) return;
+  const double bytes = static_cast<double>(floats_per_weight * network_->parameters()) * sizeof(float);
+  options_.trace->record_compute(options_.on_server, network_->name(), flops, bytes);
+}
+
+const BatchedModel::Layout& BatchedModel::layout(const std::shared_ptr<const Network>& network, int64_t batch,
+                                                 int64_t groups) {
+  for (const auto& cached : layouts_)
+    if (cached->network == network && cached->batch == batch && cached->groups == groups) return *cached;
+  layouts_.push_back(
+      std::make_unique<Layout>(Layout{{*network, batch, groups, options_.trains || options_.differentiable}, network}));
+  if (options_.trace) layouts_.back()->flops = count_flops(network, batch, groups);
+  return *layouts_.back();
+}
+
+Executor BatchedModel::executor() const {
+  const LayerContext common{.device = *device_,
+                            .replicas = replicas_,
+                            .batch = latest_->batch,
+                            .groups = latest_->groups,
+                            .training = latest_pass_.training,
+                            .calibration_momentum = latest_pass_.calibration_momentum,
+                            .intra_op = options_.intra_op,
+                            .precision = options_.precision,
+                            .scratch = scratch_,
+                            .labels = latest_pass_.labels.block(),
+                            .key = latest_pass_.key};
+  const StridedPtr<float> workspace = active_rows(workspace_);
+  return {.network = *latest_->network,
+          .layout = *latest_,
+          .common = common,
+          .inputs = latest_pass_.inputs,
+          .weights = weights(),
+          .state = state(),
+          .frozen = frozen(),
+          .activations = workspace,
+          .gradients = {workspace.data + latest_->activations, workspace.stride}};
+}
+
+Tensor BatchedModel::forward(const Tensor& x, const Pass& pass) {
+  const std::shared_ptr<const Network>& network = pass.part ? pass.part : network_;
+  std::vector<Tensor> inputs{x};
+  inputs.insert(inputs.end(), pass.inputs.begin(), pass.inputs.end());
+  inputs.resize(replicas_ > 0 ? network->inputs() : 1);
+  for (size_t i = 0; i < inputs.size(); ++i) {
+    Tensor& input = inputs[i];
+    if (input.row_size() != network->input(i).size() || input.batch != x.batch ||
+        (input.replicas != replicas_ && input.replicas != 1))
+      fail(ErrorCode::kUsage, "expected [{}, B, {}] as {} of the {}, got [{}, {}, {}]", replicas_,
+           network->input(i).text(), network->values()[i].name, network->name(), input.replicas, input.batch,
+           input.shape.text());
+    if (input.replicas == 1 && replicas_ > 1) input.stride = 0;  // broadcast
+    input.shape = network->input(i);
+  }
+  if (network->takes_labels() && !pass.labels && replicas_ > 0)
+    fail(ErrorCode::kUsage, "the {} needs class labels, but was given none; set Pass::labels", network->name());
+  if (pass.groups < 1 || x.batch % pass.groups != 0)
+    fail(ErrorCode::kUsage, "cannot split a batch of {} samples into {} equal groups in the {}", x.batch, pass.groups,
+         network->name());
+  latest_ = &layout(network, x.batch, pass.groups);
+  record_compute(latest_->flops.forward, 1);
+  if (replicas_ == 0) return {nullptr, 0, x.batch, network->output(), 0};
+  reserve(workspace_, latest_->activations + latest_->gradients, &Memory::activations);
+  latest_pass_ = pass;
+  latest_pass_.inputs = std::move(inputs);
+  const Executor current = executor();
+  current.forward();
+  for (size_t i = 1; i < latest_->output_gradients.size(); ++i)  // An output that no loss reads has no gradient.
+    device_->run(ops::Fill{replicas_, x.batch * network->output(i).size(), current.output_gradient(i).block()});
+  return current.output();
+}
+
+Tensor BatchedModel::output(size_t index) const {
+  return replicas_ > 0 ? executor().output(index)
+                       : Tensor{nullptr, 0, latest_->batch, latest_->network->output(index), 0};
+}
+
+Tensor BatchedModel::output_gradient(size_t index) {
+  if (replicas_ == 0) return {};
+  check_training_pass(Grads::kInput);
+  return executor().output_gradient(index);
+}
+
+void BatchedModel::check_training_pass(Grads wanted) const {
+  const bool in_any_mode = options_.differentiable && wanted == Grads::kInput;
+  if (!latest_ || !(in_any_mode || (options_.trains && latest_pass_.training)))
+    fail(ErrorCode::kUsage, "cannot compute gradients of the {} without a forward pass in training mode",
+         network_->name());
+}
+
+void BatchedModel::check_output_gradient(const Tensor& dy) const {
+  if (dy.replicas * dy.batch < replicas_ * latest_->batch)
+    fail(ErrorCode::kUsage, "the {} was given gradients for {} of its {} samples; expected one for each sample",
+         network_->name(), dy.replicas * dy.batch, replicas_ * latest_->batch);
+}
+
+bool BatchedModel::begin_backward(Grads wanted) {
+  if (latest_) record_compute(latest_->flops.backward[static_cast<int>(wanted)], 1);
+  if (replicas_ == 0) return false;
+  check_training_pass(wanted);
+  return true;
+}
+
+Tensor BatchedModel::backward(const Tensor& dy, Grads wanted) {
+  if (!begin_backward(wanted)) return {nullptr, 0, dy.batch, network_->input(), 0};
+  check_output_gradient(dy);
+  input_gradients_ = executor().backward(dy, wanted, [&](const Network::Node& node, LayerContext& c) {
+    if (wanted != Grads::kInput) c.gradients = node.gradient_views(gradients(), {0, network_->parameters()});
+    node.layer->backward(c);
+  });
+  return input_gradients_.front();
+}
+
+std::vector<BatchedModel::Arena> BatchedModel::arenas() const {
+  const int64_t P = network_->parameters();
+  const int moments = options_.trains ? optimizer_->options().moments() : 0;
+  std::vector<Arena> list{{Arena::Kind::kWeights, "weights", P, all_rows(weights_), false}};
+  if (network_->state() > 0) list.push_back({Arena::Kind::kState, "state", network_->state(), all_rows(state_), false});
+  if (moments > 0) list.push_back({Arena::Kind::kMoment1, "moment1", P, all_rows(optimizer_->moment1_), true});
+  if (moments > 1) list.push_back({Arena::Kind::kMoment2, "moment2", P, all_rows(optimizer_->moment2_), true});
+  return list;
+}
+
+int64_t BatchedModel::model_floats(bool with_optimizer_state) const {
+  int64_t floats = 0;
+  for (const Arena& arena : arenas())
+    if (!arena.moment || with_optimizer_state) floats += arena.count;
+  return floats;
+}
+
+std::vector<float> BatchedModel::replica_weights(int64_t replica) const {
+  return to_host<float>(*device_, all_rows(weights_).at(replica), network_->parameters());
+}
+
+std::vector<float> BatchedModel::replica_state(int64_t replica) const {
+  return to_host<float>(*device_, all_rows(state_).at(replica), network_->state());
+}
+
+void BatchedModel::set_replica(int64_t replica, std::span<const float> weights, std::span<const float> state) {
+  if (std::ssize(weights) != network_->parameters() || std::ssize(state) != network_->state())
+    fail(ErrorCode::kData, "expected {} weights and {} running statistics for the {}, got {} and {}",
+         network_->parameters(), network_->state(), network_->name(), weights.size(), state.size());
+  device_->upload(all_rows(weights_).at(replica), weights.data(), weights.size_bytes());
+  if (!state.empty()) device_->upload(all_rows(state_).at(replica), state.data(), state.size_bytes());
+}
+
+void BatchedModel::copy_from(const BatchedModel& other, int64_t first, int64_t count, int64_t to) {
+  copy_arena_rows(*device_, all_rows(weights_).slice(to, count), other.all_rows(other.weights_).slice(first, count),
+                  network_->parameters());
+  copy_arena_rows(*device_, all_rows(state_).slice(to, count), other.all_rows(other.state_).slice(first, count),
+                  network_->state());
+}
+
+void BatchedModel::copy_running_stats(const BatchedModel& other) {
+  copy_arena_rows(*device_, all_rows(state_).slice(0, replicas_), other.all_rows(other.state_).slice(0, replicas_),
+                  network_->state());
+}
+
+void BatchedModel::find_singular_vectors() {
+  if (!network_->find([](const Network::Node& node) { return node.traits.stateful; }) || !device_->holds_data()) return;
+  for (int64_t r = 0; r < replicas_; ++r) {
+    const std::vector<float> weights = replica_weights(r);
+    std::vector<float> state = replica_state(r);
+    power_iterate(*network_, weights, state);
+    set_replica(r, weights, state);
+  }
+}
+
+void BatchedModel::set_replicas(int64_t replicas) {
+  if (replicas < 0 || replicas > capacity_)
+    fail(ErrorCode::kUsage, "expected at most {} replicas of the {} (its capacity), got {}", capacity_,
+         network_->name(), replicas);
+  device_->synchronize();
+  first_ = 0;
+  replicas_ = replicas;
+  latest_ = nullptr;
+}
+
+void BatchedModel::copy_replica(int64_t from, int64_t to) {
+  for (const Arena& arena : arenas())
+    copy_arena_rows(*device_, arena.rows.slice(to, 1), arena.rows.slice(from, 1), arena.count);
+  if (options_.trains) optimizer_->copy_counters(from, to);
+}
+
+ReplicaSlice::ReplicaSlice(BatchedModel& model, int64_t first, int64_t count)
+    : model_(model), previous_first_(model.first_), previous_replicas_(model.replicas_) {
+  if (first < 0 || count < 0 || first + count > previous_first_ + previous_replicas_)
+    fail(ErrorCode::kUsage, "cannot select replicas {} to {} of the {}, which has {}", first, first + count - 1,
+         model.network().name(), previous_replicas_);
+  model.first_ = first;
+  model.replicas_ = count;
+  model.latest_ = nullptr;
+}
+
+ReplicaSlice::~ReplicaSlice() {
+  model_.first_ = previous_first_;
+  model_.replicas_ = previous_replicas_;
+  model_.latest_ = nullptr;
+}
+
+}  // namespace agon

@@ -1,0 +1,72 @@
+#pragma once
+
+#include <functional>
+#include <vector>
+
+#include "engine/nn/graph/network.h"
+
+namespace agon {
+
+/// Plans one replica's memory for a pass of a given batch size. All offsets and sizes are in floats. Gradients, and the
+/// activations of a pass without a backward pass, reuse the memory of values that are no longer needed.
+struct PassLayout {
+  /// Plans a forward pass and, if `backward` is true, its backward pass.
+  PassLayout(const Network& network, int64_t batch, int64_t groups, bool backward);
+
+  static constexpr int64_t kInPlace = -1;  ///< in Slot::dx: the gradient overwrites dy
+
+  /// Locates one node's memory. Views have none.
+  struct Slot {
+    int64_t y = 0;            ///< offset of the output within the activations
+    int64_t saved = 0;        ///< offset of the values saved for the backward pass, within the activations
+    std::vector<int64_t> dx;  ///< offset of each input's gradient within the gradients
+  };
+
+  int64_t batch;                          ///< samples per replica
+  int64_t groups;                         ///< see LayerContext::groups
+  std::vector<Slot> slots;                ///< one per node
+  std::vector<int64_t> output_gradients;  ///< offset of each output's gradient within the gradients
+  int64_t activations = 0;                ///< size of all outputs and saved values
+  int64_t gradients = 0;                  ///< size of the memory that only the backward pass uses
+
+ private:
+  void plan_activations(const Network& network, bool backward);
+  void plan_gradients(const Network& network);
+};
+
+/// Runs a network's layers in order, for all replicas at once. Owns no memory.
+struct Executor {
+  const Network& network;
+  const PassLayout& layout;
+  LayerContext common;            ///< fields shared by all layers
+  std::vector<Tensor> inputs;     ///< [R, B, ...], one per input of the network
+  StridedPtr<float> weights;      ///< [R, P]
+  StridedPtr<float> state;        ///< [R, S]
+  float* frozen;                  ///< [F]
+  StridedPtr<float> activations;  ///< [R, layout.activations]
+  StridedPtr<float> gradients;    ///< [R, layout.gradients]
+  /// If set, forward() computes a Jacobian-vector product at the inputs of `primal`, which has the same layout.
+  const Executor* primal = nullptr;
+
+  /// Runs the forward pass.
+  void forward() const;
+  /// Returns an output [R, B, ...] of the network.
+  Tensor output(size_t index = 0) const { return value(network.outputs()[index]); }
+  /// Returns the buffer [R, B, ...] into which a loss writes d(loss)/d(output).
+  Tensor output_gradient(size_t index = 0) const;
+
+  /// Provides memory for a node's parameter gradients and calls its Layer::backward().
+  using Backward = std::function<void(const Network::Node&, LayerContext&)>;
+  /// Calls `run` for the nodes that contribute to the `wanted` gradients, in reverse order. `dy` belongs to the first
+  /// output, and output_gradient() to each other one. Overwrites all of them.
+  ///   dy [R, B, output] -> dx [R, B, ...] of each input; null for Grads::kParams, and where no gradient arrives
+  std::vector<Tensor> backward(const Tensor& dy, Grads wanted, const Backward& run) const;
+
+ private:
+  Tensor value(size_t index) const;
+  LayerContext context(const Network::Node& node) const;
+  const PassLayout::Slot& slot(size_t value) const { return layout.slots[value - network.inputs()]; }
+  Tensor tensor(const StridedPtr<float>& memory, int64_t offset, const Shape& shape) const;
+};
+
+}  // namespace agon

@@ -1,0 +1,271 @@
+#pragma once
+
+#include <map>
+#include <memory>
+#include <optional>
+#include <string>
+#include <utility>
+#include <vector>
+
+#include "engine/io/onnx.h"
+#include "engine/nn/graph/layer_spec.h"
+#include "engine/nn/graph/math.h"
+#include "engine/pretrained/model_hub.h"
+
+namespace agon {
+
+/// Selects the gradients of a backward pass. A discriminator's feedback needs only kInput, its own update only kParams.
+enum class Grads { kInput, kParams, kBoth };
+
+/// Describes one parameter or buffer of a layer. The values live in the arenas of a BatchedModel.
+struct Parameter {
+  /// Determines how a parameter is initialized and whether it is a buffer.
+  enum class Role {
+    kWeight,       ///< initialized as Init says
+    kBias,         ///< initialized as Init says
+    kGain,         ///< scale; starts at `initial`
+    kShift,        ///< normalization bias; starts at 0
+    kTable,        ///< embedding; standard normal
+    kRunningMean,  ///< batch norm buffer; starts at 0
+    kRunningVar,   ///< batch norm buffer; starts at `initial`
+    kSingularU,    ///< spectral norm buffer u, for the nearest kWeight before it
+    kSingularV,    ///< spectral norm buffer v; directly follows kSingularU
+  };
+
+  std::string name;  ///< as in PyTorch's state_dict: "weight", "bias", "running_mean"
+  Role role;
+  std::vector<int64_t> dims;       ///< shape in the arena, row-major
+  std::vector<int> to_torch = {};  ///< PyTorch's dimension i is dims[to_torch[i]]; empty: the same order
+  int64_t fan_in = 1;              ///< for initialization
+  int64_t fan_out = 1;             ///< for initialization
+  bool flat = false;               ///< PyTorch stores it flattened
+  float initial = 1;               ///< for initialization
+  /// Set by Network for a frozen layer. A process has one copy of frozen parameters, which all replicas share. They get
+  /// no gradients, and are never sent, averaged or checkpointed.
+  bool frozen = false;
+
+  /// Returns the number of elements.
+  int64_t size() const {
+    int64_t n = 1;
+    for (int64_t d : dims) n *= d;
+    return n;
+  }
+  /// Returns false for frozen parameters, and for buffers, which are sent and saved with a model but not optimized.
+  bool trained() const {
+    return !frozen && (role == Role::kWeight || role == Role::kGain || role == Role::kTable || is_additive());
+  }
+  /// Returns true if it is only added to the output, so that the layer's Jacobian does not depend on it.
+  bool is_additive() const { return role == Role::kBias || role == Role::kShift; }
+};
+
+/// Holds the arguments of one call of a layer, for all replicas at once.
+struct LayerContext {
+  Device& device;
+  int64_t replicas;      ///< R
+  int64_t batch;         ///< B, samples per replica
+  int64_t groups = 1;    ///< equal parts of the batch with separate batch statistics (real, generated)
+  bool training = true;  ///< false: PyTorch's eval() mode
+  /// If positive, this is a calibration pass: batch norm updates its running statistics with this momentum, and dropout
+  /// and augmentation are off.
+  float calibration_momentum = 0;
+  bool intra_op = false;                   ///< see ModelOptions::intra_op
+  Precision precision = Precision::kFp32;  ///< for all GEMMs and convolutions
+  Scratch& scratch;                        ///< temporary memory, valid during this call
+  StridedPtr<const int32_t> labels;        ///< [R, B] or null
+  RandomKey key;                           ///< unique to this layer and pass, if LayerTraits::random is set
+
+  std::vector<Tensor> inputs;                 ///< [R, B, ...] each
+  Tensor x;                                   ///< inputs[0]
+  Tensor y;                                   ///< output [R, B, out]
+  std::vector<StridedPtr<float>> parameters;  ///< in the order of Layer::parameters()
+  StridedPtr<float> saved;                    ///< [R, saved_floats()], kept from forward to backward
+
+  // Backward only.
+
+  Tensor dy;                    ///< [R, B, out]; the layer may overwrite it
+  std::vector<Tensor> dinputs;  ///< one output per input, to be overwritten; null if not needed
+  Tensor dx;                    ///< dinputs[0]
+  /// One output per parameter, to be overwritten; empty if none is needed. Null for buffers, and for biases in
+  /// Layer::double_backward().
+  std::vector<StridedPtr<float>> gradients;
+  /// If set, backward() applies this update to the layer's weights, and gradients[0] is null. Requires
+  /// LayerTraits::outer_product.
+  std::optional<ops::Optimizer> optimizer;
+
+  // Layer::jvp() and Layer::double_backward() only. There, `inputs` and `y` are tangents.
+
+  const LayerContext* primal = nullptr;  ///< the same layer's call in the ordinary forward pass
+  std::vector<Tensor> curvature;         ///< one output per input, to be overwritten; null where `dinputs` is
+
+  /// Returns the arithmetic for this call.
+  Math math() const { return {device, replicas, intra_op, scratch}; }
+  /// Returns the arguments of an ordinary backward() at the primal inputs, from dy to `dinputs`.
+  LayerContext at_primal() const;
+};
+
+/// Holds the arguments of Layer::to_onnx(). Values are NCHW, except that 1x1 images are [N, C].
+struct OnnxContext {
+  OnnxGraph& graph;
+  std::vector<std::string> inputs;  ///< names of values
+  std::string x;                    ///< inputs[0]
+  std::string prefix;               ///< the graph already holds each parameter as `prefix` + its name
+  Shape in;                         ///< shape of x
+  Shape out;                        ///< shape of the result
+
+  /// Adds a node and returns the name of its output.
+  std::string node(const std::string& operation, const std::vector<std::string>& arguments,
+                   const OnnxGraph::Attributes& attributes = {}) const {
+    return graph.node(operation, arguments, attributes);
+  }
+  /// Adds a list of integers and returns its name.
+  std::string integers(const std::vector<int64_t>& values) const;
+  /// Adds an array of floats and returns its name.
+  std::string floats(const std::vector<float>& values, const std::vector<int64_t>& shape = {}) const;
+  /// Returns a value of the given shape as [N, C, H, W], also if it is flat.
+  std::string image(const std::string& value, const Shape& shape) const;
+  /// Returns a value of the given shape as [N, H, W, C].
+  std::string channels_last(const std::string& value, const Shape& shape) const;
+  /// Returns the result for a value [N, C, H, W].
+  std::string from_image(const std::string& value) const { return out.flat() ? node("Flatten", {value}) : value; }
+  /// Returns the result for a value with the elements of [N, H, W, C].
+  std::string from_channels_last(const std::string& value) const;
+};
+
+/// Describes the GEMM or convolution that a layer computes, for tools such as benchmarks.
+struct LayerGeometry {
+  /// Selects the operation.
+  enum class Kind { kDense, kConv, kConvTranspose };
+
+  Kind kind = Kind::kDense;
+  Size2d kernel = 1;   ///< pixels
+  int64_t stride = 1;  ///< pixels
+  Size2d pad = 0;      ///< pixels
+};
+
+/// Says how a layer's Jacobian depends on its inputs, which decides how gradient penalties differentiate it twice.
+enum class Curvature {
+  kUnknown,  ///< the layer has no second-order rule, and gradient penalties reject it
+  kNone,     ///< the Jacobian is piecewise constant
+  kCurved,   ///< Layer::double_backward() writes LayerContext::curvature
+};
+
+/// Describes what the engine and the algorithms need to know of a layer.
+struct LayerTraits {
+  Curvature curvature = Curvature::kUnknown;
+  int64_t classes = 0;            ///< number of classes if the layer takes labels
+  bool random = false;            ///< uses LayerContext::key
+  bool stateful = false;          ///< in training, the output depends on buffers that each pass updates
+  bool batch_statistics = false;  ///< normalizes over the batch in training, and keeps running statistics
+  bool mixes_samples = false;     ///< in training, an output depends on other samples of the batch
+  bool rearranges = false;        ///< every output value is an input value
+  bool input_embedding = false;   ///< when first in a list, it is the module "embedding", outside the numbered ones
+  std::optional<std::pair<Activation, float>> activation = {};  ///< what Layer::fuse() is offered, with its slope
+  std::optional<LayerGeometry> geometry = {};                   ///< of a linear or convolution layer
+
+  // Optimizations.
+
+  bool view = false;          ///< the output is the input with another shape; the layer is never called
+  bool in_place = false;      ///< y may alias x, and dx may alias dy
+  bool keeps_output = false;  ///< backward() reads y, so the next layer must not overwrite it
+  /// The gradient of the first parameter is x^T dy, with one row per sample and the dy that backward() leaves behind,
+  /// and a second one is a bias. backward() supports LayerContext::optimizer.
+  bool outer_product = false;
+};
+
+/// Defines a layer's shapes, parameters and passes. Unlike torch.nn.Module it holds no weights or activations, so one
+/// object serves all replicas and batch sizes. Only output(), forward() and backward() must be overridden. `in` is the
+/// shape of the first input; LayerSpec::shapes has all.
+class Layer {
+ public:
+  virtual ~Layer() = default;
+
+  /// Returns the output shape. Throws Error(kUsage) if the layer cannot take the input.
+  virtual Shape output(const Shape& in) const = 0;
+  /// Returns the layer's traits.
+  virtual LayerTraits traits(const Shape& /*in*/) const { return {}; }
+  /// Returns the parameters and buffers.
+  virtual std::vector<Parameter> parameters(const Shape& /*in*/) const { return {}; }
+  /// Returns the size of LayerContext::saved, in floats per replica.
+  virtual int64_t saved_floats(const Shape& /*in*/, int64_t /*batch*/, int64_t /*groups*/) const { return 0; }
+
+  /// Queues the operations that compute c.y from c.inputs.
+  virtual void forward(const LayerContext& c) const = 0;
+  /// Queues the operations that compute c.dinputs and c.gradients, where requested, from c.dy. It is called only if
+  /// one of them is.
+  virtual void backward(const LayerContext& c) const = 0;
+
+  // The second-order rule. The defaults are right for a layer that is linear in its inputs.
+
+  /// Queues the Jacobian-vector product c.y = J c.inputs, where J is the Jacobian at c.primal.
+  virtual void jvp(const LayerContext& c) const { forward(c); }
+  /// Queues the backward pass of jvp(): the gradients of <c.dy, J c.inputs> with respect to the tangents (c.dinputs),
+  /// the parameters (c.gradients) and, for Curvature::kCurved, the primal inputs (c.curvature).
+  virtual void double_backward(const LayerContext& c) const { backward(c); }
+
+  /// Appends the layer's evaluation-mode computation to an ONNX graph. Returns the name of the result, or "" if the
+  /// layer cannot be exported.
+  virtual std::string to_onnx(const OnnxContext& /*o*/) const { return ""; }
+
+  /// Tries to fuse the following activation into this layer. Returns true if the layer now computes it.
+  virtual bool fuse(Activation /*activation*/, float /*slope*/) { return false; }
+};
+
+/// Lets a LayerKind expand into several layers. A value is an input of the network or the output of a layer.
+class GraphBuilder {
+ public:
+  /// Identifies a value.
+  using Value = size_t;
+
+  /// Returns the shape of a value.
+  virtual Shape shape(Value value) const = 0;
+  /// Adds the registered layer `spec.type`, and returns its output.
+  virtual Value add(LayerSpec spec, std::vector<Value> inputs) = 0;
+  /// Adds `layer` as a part of `spec`, and returns its output.
+  virtual Value add(LayerSpec spec, std::unique_ptr<Layer> layer, std::vector<Value> inputs) = 0;
+  /// Adds the nested list `key` of `spec`, and returns its output. An empty or missing list returns `input`.
+  virtual Value add_list(const LayerSpec& spec, const std::string& key, Value input) = 0;
+  /// Returns the files of the option "model" of `spec`. Throws Error(kUsage) if this network may not load models.
+  virtual ModelFiles find_model(const LayerSpec& spec) = 0;
+
+ protected:
+  ~GraphBuilder() = default;
+};
+
+/// Describes a type of layer for the parser, `agon layers` and the generated reference.
+struct LayerKind {
+  static constexpr int kSeveral = 0;  ///< for `inputs`: two or more
+
+  std::string name;                  ///< as written in layer lists
+  std::vector<std::string> numbers;  ///< keys of the numeric options; the short form "linear 512" sets the first one
+  std::string description;           ///< what the layer does, with its options and their defaults
+  std::unique_ptr<Layer> (*make)(const LayerSpec& spec);  ///< factory; null if `expand` is set
+  std::vector<std::string> list_keys = {};  ///< keys of nested lists; "branches" may take the place of the inputs
+  std::string example = "";                 ///< an entry of a TOML layer list
+  std::string torch = "";                   ///< the example's PyTorch equivalent
+  std::vector<std::string> texts = {};      ///< keys of the options that are strings
+  int inputs = 1;                           ///< number of inputs
+  /// Adds the layers of which this one consists, and returns the output.
+  GraphBuilder::Value (*expand)(const LayerSpec& spec, const std::vector<GraphBuilder::Value>& inputs,
+                                GraphBuilder& graph) = nullptr;
+};
+
+/// Creates a `Type` from its spec, for LayerKind::make.
+template <class Type>
+std::unique_ptr<Layer> make_layer(const LayerSpec& spec) {
+  return std::make_unique<Type>(spec);
+}
+
+/// Registers a layer type at startup. Define one in the layer's source file:
+///   const LayerRegistration registration{{"linear", {"out_features", "bias"}, "Applies ...", make_layer<Linear>}};
+struct LayerRegistration {
+  /// Adds `kind` to the registry. A duplicate name is reported when that layer is used.
+  explicit LayerRegistration(LayerKind kind);
+};
+
+/// Returns the registered layer types by name.
+const std::map<std::string, LayerKind>& layer_kinds();
+
+/// Returns a layer type. Throws Error(kUsage), naming `where` and suggesting the closest match, if it is unknown.
+const LayerKind& layer_kind(const std::string& type, const std::string& where);
+
+}  // namespace agon

@@ -1,0 +1,229 @@
+#include "engine/nn/graph/layer_spec.h"
+
+#include <algorithm>
+#include <cmath>
+#include <nlohmann/json.hpp>
+#include <sstream>
+
+#include "engine/nn/graph/layer.h"
+#include "engine/text.h"
+
+namespace agon {
+namespace {
+
+/// Suggests a candidate for an unknown name: the equivalent of a name from Keras, or else the closest spelling.
+std::string suggest_name(const std::string& name, const std::vector<std::string>& candidates) {
+  static const std::map<std::string, std::string> keras = {
+      {"dense", "linear"},         {"units", "out_features"}, {"filters", "out_channels"},
+      {"kernel", "kernel_size"},   {"pad", "padding"},        {"rate", "p"},
+      {"slope", "negative_slope"}, {"epsilon", "eps"},        {"concatenate", "cat"},
+      {"multiply", "mul"},         {"swish", "silu"},         {"average_pool2d", "avg_pool2d"}};
+  const auto known = keras.find(name);
+  return known != keras.end() && std::ranges::count(candidates, known->second) ? known->second
+                                                                               : nearest(name, candidates);
+}
+
+bool is_finite_number(const nlohmann::json& value) { return value.is_number() && std::isfinite(value.get<double>()); }
+
+std::vector<LayerSpec> parse_layer_list(const nlohmann::json& list, const std::string& path, int64_t heads,
+                                        const std::vector<std::string>& places = {});
+
+/// Converts "linear 512" to a table.
+nlohmann::json table_of_text(const std::string& text, const std::string& path) {
+  std::istringstream words(text);
+  std::string type, number, rest;
+  words >> type >> number >> rest;
+  if (type.empty() || !rest.empty())
+    fail(ErrorCode::kUsage,
+         "{}: \"{}\" is not a layer; write \"linear 512\" or {{layer = \"linear\", out_features = 512}}", path, text);
+  nlohmann::json table{{"layer", type}};
+  if (number.empty()) return table;
+  const LayerKind& kind = layer_kind(type, fmt::format("{} \"{}\"", path, type));
+  if (kind.numbers.empty()) fail(ErrorCode::kUsage, "{}: \"{}\" takes no number", path, type);
+  if (number != "heads" && !std::isfinite(parse_double(number)))
+    fail(ErrorCode::kUsage, "{}: \"{}\" is not a number", path, number);
+  table[kind.numbers.front()] = number == "heads" ? nlohmann::json(number) : nlohmann::json(parse_double(number));
+  return table;
+}
+
+/// Reads an argument that every layer has. Returns false if `key` is another one.
+bool parse_common_argument(LayerSpec& spec, const std::string& key, const nlohmann::json& value) {
+  const auto expect = [&](bool is_valid, const char* what) {
+    if (!is_valid) fail(ErrorCode::kUsage, "{}: \"{}\" is {}, expected {}", spec.where, key, json_text(value), what);
+  };
+  if (key == "name") {
+    spec.name = value.is_string() ? value.get<std::string>() : "";
+    const auto is_allowed = [](unsigned char c) { return std::isalnum(c) || c == '_' || c == '.'; };
+    expect(!spec.name.empty() && std::isalpha(static_cast<unsigned char>(spec.name.front())) &&
+               std::ranges::all_of(spec.name, is_allowed),
+           "letters, digits, _ and ., beginning with a letter");
+  } else if (key == "input" || key == "inputs") {
+    for (const nlohmann::json& name : value.is_array() ? value : nlohmann::json::array({value})) {
+      expect(name.is_string(), "a name or a list of names");
+      spec.inputs.push_back(name);
+    }
+  } else if (key == "output" || key == "frozen") {
+    expect(value.is_boolean(), "true or false");
+    (key == "output" ? spec.is_output : spec.frozen) = value.get<bool>();
+  } else {
+    return key == "layer";
+  }
+  return true;
+}
+
+LayerSpec parse_table(const nlohmann::json& table, const std::string& path, int64_t heads) {
+  if (!table.contains("layer") || !table["layer"].is_string())
+    fail(ErrorCode::kUsage,
+         "{}: expected a string or a table such as {{layer = \"linear\", out_features = 512}}, found {}", path,
+         json_text(table));
+  const std::string type = table["layer"];
+  LayerSpec spec(type, {}, fmt::format("{} \"{}\"", path, type));
+  const LayerKind& kind = layer_kind(type, spec.where);
+  for (const auto& [key, value] : table.items()) {
+    if (parse_common_argument(spec, key, value)) continue;
+    if (std::ranges::count(kind.list_keys, key) == 0) {
+      if (value.is_array() && (value.empty() || !value.front().is_number()))
+        fail(ErrorCode::kUsage, "{}: \"{}\" is a list of layers, but {} takes {}", spec.where, key, type,
+             kind.list_keys.empty() ? "none" : format_list(kind.list_keys));
+      spec.set(key, value == "heads" ? nlohmann::json(heads) : value);
+      continue;
+    }
+    const bool nested = key == "branches";
+    if (!value.is_array() || (nested && !std::ranges::all_of(value, &nlohmann::json::is_array)))
+      fail(ErrorCode::kUsage, "{}: \"{}\" is {}, expected a list of {}layers", spec.where, key, json_text(value),
+           nested ? "lists of " : "");
+    if (!nested) spec.lists[key] = parse_layer_list(value, path + "." + key, heads);
+    for (size_t i = 0; nested && i < value.size(); ++i)
+      spec.lists[fmt::format("{}.{}", key, i)] =
+          parse_layer_list(value[i], fmt::format("{}.{}[{}]", path, key, i), heads);
+  }
+  spec.check(kind.numbers, kind.texts);
+  return spec;
+}
+
+std::vector<LayerSpec> parse_layer_list(const nlohmann::json& list, const std::string& path, int64_t heads,
+                                        const std::vector<std::string>& places) {
+  std::vector<LayerSpec> specs;
+  for (const auto& entry : list) {
+    const std::string place =
+        fmt::format("{}{}[{}]", specs.size() < places.size() ? places[specs.size()] + ": " : "", path, specs.size());
+    specs.push_back(parse_table(entry.is_string() ? table_of_text(entry, place) : entry, place, heads));
+  }
+  return specs;
+}
+
+std::map<std::string, LayerKind>& layer_registry() {
+  static std::map<std::string, LayerKind> kinds;
+  return kinds;
+}
+
+}  // namespace
+
+void Arguments::set(const std::string& key, const nlohmann::json& value) {
+  if (value.is_string()) {
+    texts[key] = value;
+  } else if (value.is_boolean()) {
+    numbers[key] = value.get<bool>();
+  } else if (is_finite_number(value)) {
+    numbers[key] = value;
+  } else if (value.is_array() && value.size() == 2 && std::ranges::all_of(value, is_finite_number)) {
+    numbers[key] = value[0];
+    if (value[1] != value[0]) numbers[key + ".1"] = value[1];
+  } else {
+    fail(ErrorCode::kUsage, "{}: \"{}\" is {}, expected a number", where, key, json_text(value));
+  }
+}
+
+void Arguments::check(const std::vector<std::string>& number_keys, const std::vector<std::string>& text_keys) const {
+  std::vector<std::string> all = number_keys;
+  all.insert(all.end(), text_keys.begin(), text_keys.end());
+  const auto check_key = [&](const std::string& key, const std::vector<std::string>& keys, const std::string& value,
+                             const char* expected) {
+    if (std::ranges::count(keys, key) > 0) return;
+    if (all.empty()) fail(ErrorCode::kUsage, "{}: \"{}\" is not one of its settings, as it has none", where, key);
+    if (std::ranges::count(all, key) > 0)
+      fail(ErrorCode::kUsage, "{}: \"{}\" is {}, expected {}", where, key, value, expected);
+    fail(ErrorCode::kUsage, "{}: unknown setting \"{}\"; did you mean \"{}\"?", where, key, suggest_name(key, all));
+  };
+  for (const auto& [key, value] : numbers)
+    if (!key.ends_with(".1") || !numbers.contains(key.substr(0, key.size() - 2)))
+      check_key(key, number_keys, fmt::format("{}", value), "a string");
+  for (const auto& [key, value] : texts) check_key(key, text_keys, '"' + value + '"', "a number");
+}
+
+double Arguments::number(const std::string& key, std::optional<double> fallback) const {
+  if (numbers.contains(key + ".1")) fail(ErrorCode::kUsage, "{}: \"{}\" is a pair, expected one number", where, key);
+  const auto found = numbers.find(key);
+  if (found == numbers.end() && !fallback) fail(ErrorCode::kUsage, "{} needs \"{}\"", where, key);
+  return found == numbers.end() ? *fallback : found->second;
+}
+
+double Arguments::number(const std::string& key, std::optional<double> fallback, double min, double max) const {
+  const double value = number(key, fallback);
+  if (!(value >= min && value <= max))
+    fail(ErrorCode::kUsage, "{}: \"{}\" is {}, expected {} to {}", where, key, value, min, max);
+  return value;
+}
+
+int64_t Arguments::integer(const std::string& key, std::optional<int64_t> fallback, int64_t min) const {
+  constexpr double kLimit = 1 << 24;  // far above any real layer, far below overflow
+  const double value = number(key, fallback);
+  if (value > kLimit) fail(ErrorCode::kUsage, "{}: \"{}\" is {}, expected at most {}", where, key, value, kLimit);
+  if (value != std::floor(value) || value < static_cast<double>(min))
+    fail(ErrorCode::kUsage, "{}: \"{}\" is {}, expected an integer of at least {}", where, key, value, min);
+  return static_cast<int64_t>(value);
+}
+
+Size2d Arguments::pair(const std::string& key, std::optional<int64_t> fallback, int64_t min) const {
+  if (!numbers.contains(key + ".1")) return integer(key, fallback, min);
+  const auto side = [&](const std::string& name) {
+    return Arguments{where, {{key, numbers.at(name)}}}.integer(key, {}, min);
+  };
+  return {side(key), side(key + ".1")};
+}
+
+size_t Arguments::choice(const std::string& key, const std::vector<std::string>& choices) const {
+  if (!texts.contains(key)) return 0;
+  const auto found = std::ranges::find(choices, texts.at(key));
+  if (found == choices.end())
+    fail(ErrorCode::kUsage, "{}: \"{}\" is \"{}\", expected one of {}", where, key, texts.at(key),
+         format_list(choices));
+  return found - choices.begin();
+}
+
+std::vector<LayerSpec> parse_layers(const nlohmann::json& list, const std::string& network, int64_t heads,
+                                    const std::vector<std::string>& places) {
+  if (!list.is_array() || list.empty())
+    fail(ErrorCode::kUsage, "{}.layers is {}, expected a list such as [\"linear 512\", \"tanh\"]", network,
+         json_text(list));
+  // Bounds the work before any layer is built. A layer has a few dozen values at most.
+  constexpr size_t kMaxValues = 1 << 15;
+  std::vector<const nlohmann::json*> values{&list};
+  for (size_t i = 0; i < values.size() && values.size() <= kMaxValues; ++i)
+    if (values[i]->is_structured())
+      for (const nlohmann::json& value : *values[i]) values.push_back(&value);
+  if (values.size() > kMaxValues)
+    fail(ErrorCode::kUsage, "{}.layers has more than {} layers and arguments, expected fewer", network, kMaxValues);
+  return parse_layer_list(list, network + ".layers", heads, places);
+}
+
+LayerRegistration::LayerRegistration(LayerKind kind) {
+  const auto [entry, is_new] = layer_registry().emplace(kind.name, kind);
+  if (!is_new) entry->second.make = nullptr, entry->second.expand = nullptr;  // layer_kind() reports the duplicate
+}
+
+const std::map<std::string, LayerKind>& layer_kinds() { return layer_registry(); }
+
+const LayerKind& layer_kind(const std::string& type, const std::string& where) {
+  const auto found = layer_kinds().find(type);
+  if (found == layer_kinds().end()) {
+    std::vector<std::string> names;
+    for (const auto& [name, kind] : layer_kinds()) names.push_back(name);
+    fail(ErrorCode::kUsage, "{}: unknown layer \"{}\"; did you mean \"{}\"?", where, type, suggest_name(type, names));
+  }
+  if (!found->second.make && !found->second.expand)
+    fail(ErrorCode::kUsage, "{}: two layers are registered as \"{}\"; rename yours", where, type);
+  return found->second;
+}
+
+}  // namespace agon

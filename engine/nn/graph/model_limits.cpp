@@ -1,0 +1,64 @@
+#include "engine/nn/graph/model_limits.h"
+
+#include <algorithm>
+
+#include "engine/nn/graph/executor.h"
+
+namespace agon {
+namespace {
+
+constexpr double kMiB = 1 << 20;
+
+/// Returns an upper bound on the floats that a kernel keeps beside one sample's input and output.
+double workspace_floats(const Network::Node& node) {
+  const auto floats = [](auto... sizes) { return (static_cast<double>(sizes) * ...); };
+  const Shape &in = node.in, &out = node.out;
+  const std::optional<LayerGeometry>& geometry = node.traits.geometry;
+  if (!geometry)  // resizing and pooling, one axis at a time
+    return in.channels == out.channels
+               ? std::max(floats(out.height, in.width, in.channels), floats(in.height, out.width, in.channels))
+               : 0;
+  const Size2d &kernel = geometry->kernel, &pad = geometry->pad;
+  const double patches = geometry->kind == LayerGeometry::Kind::kConvTranspose
+                             ? floats(in.height, in.width, out.channels, kernel.height, kernel.width)
+                             : floats(out.height, out.width, in.channels, kernel.height, kernel.width);
+  return std::max(patches, floats(in.height + 2 * pad.height, in.width + 2 * pad.width, in.channels));
+}
+
+/// Returns the floats of one sample's inputs and activations.
+double activation_floats(const Network& network, bool backward) {
+  auto floats = static_cast<double>(PassLayout(network, /*batch=*/1, /*groups=*/1, backward).activations);
+  for (size_t i = 0; i < network.inputs(); ++i) floats += static_cast<double>(network.input(i).size());
+  return floats;
+}
+
+}  // namespace
+
+void check_activations(const Network& network, int64_t file_bytes) {
+  double floats = activation_floats(network, /*backward=*/true);  // as in a projection
+  for (const Network::Node& node : network.nodes()) floats = std::max(floats, workspace_floats(node));
+  const double bytes = floats * sizeof(float);
+  if (const double limit = std::min(256 * (kMiB + static_cast<double>(file_bytes)), 4096 * kMiB); bytes > limit)
+    fail(ErrorCode::kData,
+         "expected the {} to need at most {:.0f} MiB for one sample, as its weights have {:.1f} MiB, but it needs "
+         "{:.0f} MiB; use another model, or smaller images",
+         network.name(), limit / kMiB, static_cast<double>(file_bytes) / kMiB, bytes / kMiB);
+}
+
+int64_t check_untrusted(const Network& network, const SafetensorsFile& file) {
+  int64_t bytes = 0;
+  for (const SafeTensor& tensor : file.tensors()) bytes += static_cast<int64_t>(tensor.bytes);
+  const int64_t stored = bytes / static_cast<int64_t>(sizeof(float));
+  if (const int64_t declared = network.parameters() + network.state() + network.frozen(); declared > stored)
+    fail(ErrorCode::kData, "expected {} weights for the layers of the {}, but the file holds only {}", declared,
+         network.name(), stored);
+  check_activations(network, bytes);
+  return stored;
+}
+
+int64_t affordable_batch(const Network& network, int64_t wanted) {
+  const double samples = 512 * kMiB / sizeof(float) / activation_floats(network, /*backward=*/false);
+  return std::max<int64_t>(1, std::min(static_cast<int64_t>(samples), wanted));
+}
+
+}  // namespace agon

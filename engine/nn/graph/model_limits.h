@@ -1,0 +1,23 @@
+// Bounds the memory that a model's file can make agon allocate. Such a file may come from anybody, and a short layer
+// list can describe a huge network.
+#pragma once
+
+#include <cstdint>
+
+#include "engine/io/safetensors.h"
+#include "engine/nn/graph/network.h"
+
+namespace agon {
+
+/// Throws Error(kData) if a pass over one sample needs more memory than is plausible for a network whose weights take
+/// `file_bytes`: 256 MiB and 256 times that size, and at most 4 GiB. Allocates nothing.
+void check_activations(const Network& network, int64_t file_bytes);
+
+/// Checks a `network` that `file` describes, before anything is allocated for it, and returns the number of floats in
+/// the file. Throws Error(kData) if the network has more weights than that, and like check_activations().
+int64_t check_untrusted(const Network& network, const SafetensorsFile& file);
+
+/// Returns `wanted`, or fewer samples if the activations of an inference pass would exceed 512 MiB; at least 1.
+int64_t affordable_batch(const Network& network, int64_t wanted);
+
+}  // namespace agon

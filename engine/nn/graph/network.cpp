@@ -1,0 +1,370 @@
+#include "engine/nn/graph/network.h"
+
+#include <fmt/ranges.h>
+#include <algorithm>
+#include <filesystem>
+#include <mutex>
+#include <set>
+
+#include "engine/io/checksum.h"
+#include "engine/nn/graph/init.h"
+#include "engine/nn/graph/model_limits.h"
+#include "engine/nn/graph/torch_layout.h"
+#include "engine/text.h"
+
+namespace agon {
+namespace {
+
+/// Returns true if the product exceeds 2^31. Multiplies in floating point to avoid overflow.
+bool exceeds_size_limit(const std::vector<int64_t>& factors) {
+  constexpr double kLimit = 1u << 31;
+  double product = 1;
+  for (int64_t factor : factors) product *= static_cast<double>(factor);
+  return product > kLimit;
+}
+
+}  // namespace
+
+/// Flattens layer lists into the nodes of a network.
+class Network::Builder final : public GraphBuilder {
+ public:
+  using Value = GraphBuilder::Value;
+
+  Builder(Network& network, const std::vector<Input>& inputs, const std::vector<LayerSpec>& layers)
+      : network_(network), values_(network.values_), nodes_(network.nodes_) {
+    for (const auto& [name, shape] : inputs) {
+      names_[name] = values_.size();
+      values_.push_back({.name = name, .shape = shape, .storage = values_.size(), .depends_on_input = values_.empty()});
+    }
+    declare(layers, nullptr);
+    const Value last = add_layers(layers, 0, "", false);
+    std::erase(network.outputs_, last);
+    network.outputs_.insert(network.outputs_.begin(), last);
+    const std::vector<int> readers = count_readers();
+    for (Node& node : nodes_) finish(node, readers);
+    int64_t model_bytes = 0;  // A pretrained model chooses the sizes of its layers.
+    for (const auto& [name, files] : models_) model_bytes += std::filesystem::file_size(files.weights);
+    if (!models_.empty()) check_activations(network, model_bytes);
+  }
+
+  Shape shape(Value value) const override { return values_[value].shape; }
+
+  Value add(LayerSpec spec, std::vector<Value> inputs) override {
+    const LayerKind& kind = layer_kind(spec.type, spec.where);
+    if (spec.lists.contains("branches.0")) {
+      if (inputs.size() > 1) fail(ErrorCode::kUsage, "{}: expected \"inputs\" or \"branches\", got both", spec.where);
+      const Value input = inputs.front();
+      inputs.clear();
+      for (std::string key; spec.lists.contains(key = fmt::format("branches.{}", inputs.size()));)
+        inputs.push_back(add_list(spec, key, input));
+    }
+    if (kind.inputs == LayerKind::kSeveral ? inputs.size() < 2 : std::ssize(inputs) != kind.inputs)
+      fail(ErrorCode::kUsage, "{}: expected {}, got {}", spec.where,
+           kind.inputs == 1
+               ? "one input"
+               : fmt::format("{} \"inputs\" (names) or \"branches\" (lists of layers)",
+                             kind.inputs == LayerKind::kSeveral ? "at least 2" : std::to_string(kind.inputs)),
+           inputs.size());
+    if (constexpr size_t kMaxInputs = 64; inputs.size() > kMaxInputs)
+      fail(ErrorCode::kUsage, "{}: expected at most {} inputs, got {}", spec.where, kMaxInputs, inputs.size());
+    spec.shapes.clear();
+    for (const Value input : inputs) spec.shapes.push_back(shape(input));
+    spec.in = spec.shapes.front();
+    return kind.expand ? kind.expand(spec, inputs, *this) : add(spec, kind.make(spec), inputs);
+  }
+
+  Value add(LayerSpec spec, std::unique_ptr<Layer> layer, std::vector<Value> inputs) override {
+    if (nodes_.size() == kMaxLayers)
+      fail(ErrorCode::kUsage, "the {} has more than {} layers", network_.name_, kMaxLayers);
+    const Shape in = shape(inputs.front()), out = layer->output(in);
+    if (exceeds_size_limit({out.height, out.width, out.channels}))
+      fail(ErrorCode::kUsage, "{}: an output of {} is too large; the limit is 2^31 values", spec.where, out.text());
+    spec.lists.clear();
+    const LayerTraits traits = layer->traits(in);
+    nodes_.push_back({std::move(layer), std::move(spec), std::move(inputs), values_.size(), in, out, traits});
+    values_.push_back({.shape = out, .storage = values_.size()});
+    return nodes_.back().output;
+  }
+
+  Value add_list(const LayerSpec& spec, const std::string& key, Value input) override {
+    const auto list = spec.lists.find(key);
+    return list == spec.lists.end() ? input : add_layers(list->second, input, spec.prefix + key + ".", spec.frozen);
+  }
+
+  ModelFiles find_model(const LayerSpec& spec) override {
+    if (!network_.options_.find_model)
+      fail(ErrorCode::kUsage, "{}: only a discriminator may contain a pretrained network", spec.where);
+    const auto [entry, is_new] = models_.try_emplace(spec.texts.at("model"));
+    if (is_new) entry->second = network_.options_.find_model(entry->first);
+    return entry->second;
+  }
+
+ private:
+  /// Records the names of all layers, and which layers each one takes, to explain names that are used too early.
+  void declare(const std::vector<LayerSpec>& layers, const LayerSpec* parent) {
+    const LayerSpec* previous = nullptr;
+    for (const LayerSpec& spec : layers) {
+      if (++entries_ > kMaxLayers)
+        fail(ErrorCode::kUsage, "the {} has more than {} layers", network_.name_, kMaxLayers);
+      if (!spec.name.empty() && (names_.contains(spec.name) || !declared_.emplace(spec.name, &spec).second))
+        fail(ErrorCode::kUsage, "{}: the name \"{}\" is taken by {}; choose another", spec.where, spec.name,
+             names_.contains(spec.name) ? "an input" : declared_[spec.name]->where);
+      if (previous && spec.inputs.empty()) implicit_inputs_.emplace(&spec, previous);
+      for (const auto& [key, list] : spec.lists) declare(list, &spec);
+      previous = &spec;
+    }
+    if (parent && previous) implicit_inputs_.emplace(parent, previous);
+  }
+
+  bool depends_on(const LayerSpec& spec, const LayerSpec& other, std::set<const LayerSpec*>& seen) const {
+    if (&spec == &other) return true;
+    if (!seen.insert(&spec).second) return false;
+    for (auto [input, end] = implicit_inputs_.equal_range(&spec); input != end; ++input)
+      if (depends_on(*input->second, other, seen)) return true;
+    return std::ranges::any_of(spec.inputs, [&](const std::string& name) {
+      return declared_.contains(name) && depends_on(*declared_.at(name), other, seen);
+    });
+  }
+
+  Value look_up(const std::string& name, const LayerSpec& user) const {
+    if (names_.contains(name)) return names_.at(name);
+    if (std::set<const LayerSpec*> seen; declared_.contains(name))
+      fail(ErrorCode::kUsage, "{} takes \"{}\", {}, which {}", user.where, name, declared_.at(name)->where,
+           depends_on(*declared_.at(name), user, seen) ? "depends on it in turn; a network cannot have a cycle"
+                                                       : "comes later; layers run in the order of the list");
+    std::vector<std::string> known;
+    for (const auto& [other, value] : names_) known.push_back(other);
+    fail(ErrorCode::kUsage, "{}: unknown input \"{}\"; did you mean \"{}\"? The names so far are {}", user.where, name,
+         nearest(name, known), format_list(known));
+  }
+
+  Value add_layers(const std::vector<LayerSpec>& layers, Value value, const std::string& prefix, bool frozen) {
+    int64_t index = 0;  // as in nn.Sequential
+    for (const LayerSpec& entry : layers) {
+      LayerSpec spec = entry;
+      spec.frozen |= frozen;
+      spec.prefix = prefix + (entry.name.empty() ? std::to_string(index) : entry.name) + ".";
+      std::vector<Value> inputs;
+      for (const std::string& name : entry.inputs) inputs.push_back(look_up(name, entry));
+      value = add(std::move(spec), inputs.empty() ? std::vector{value} : inputs);
+      if (&entry == &layers.front() && entry.name.empty() && nodes_.back().traits.input_embedding)
+        nodes_.back().spec.prefix = prefix + "embedding.";
+      else
+        ++index;
+      if (!entry.name.empty()) values_[names_[entry.name] = value].name = entry.name;
+      if (entry.is_output) network_.outputs_.push_back(value);
+    }
+    return value;
+  }
+
+  /// Returns how many layers and outputs use each value. Throws Error(kUsage) if there are none.
+  std::vector<int> count_readers() const {
+    std::vector<int> readers(values_.size());
+    for (const Value output : network_.outputs_) ++readers[output];
+    for (const Node& node : nodes_)
+      for (const Value input : node.inputs) ++readers[input];
+    const Value unused = std::ranges::find(readers, 0) - readers.begin();
+    if (unused < network_.inputs())
+      fail(ErrorCode::kUsage, "{0}.layers: no layer uses the input \"{1}\" ({2}); give one `inputs = [..., \"{1}\"]`",
+           network_.name_, values_[unused].name, shape(unused).text());
+    if (unused < readers.size())
+      fail(ErrorCode::kUsage,
+           "{}: no layer uses its output ({}); remove it, or give it a name for a later layer's inputs",
+           network_.producer(unused)->spec.where, shape(unused).text());
+    return readers;
+  }
+
+  /// Fuses an activation, and places the node's output and parameters.
+  void finish(Node& node, const std::vector<int>& readers) {
+    LayerTraits& traits = node.traits;
+    const Value input = node.inputs.front();
+    const bool twice = network_.twice_differentiable();
+    if (twice && !traits.view && traits.curvature == Curvature::kUnknown)
+      fail(ErrorCode::kUsage,
+           "{} has no second-order rule, which gradient penalties need; remove the layer or the penalty, or give the "
+           "layer a rule (see Layer::jvp())",
+           node.spec.where);
+    if (traits.activation && input >= network_.inputs() && readers[input] == 1 &&
+        !(twice && traits.curvature == Curvature::kCurved)) {
+      Node& before = nodes_[input - network_.inputs()];
+      traits.view = before.layer->fuse(traits.activation->first, traits.activation->second);
+      before.traits.keeps_output |= traits.view;
+    }
+    if (node.spec.frozen) traits.random = traits.stateful = traits.outer_product = false;
+    node.draw = random_layers_;
+    if ((random_layers_ += traits.random) > kMaxRandomLayers)
+      fail(ErrorCode::kUsage, "the {} has more than {} random layers", network_.name_, kMaxRandomLayers);
+    network_.takes_labels_ |= traits.classes > 0;
+
+    node.parameters = node.layer->parameters(node.in);
+    for (Parameter& parameter : node.parameters) {
+      parameter.frozen = node.spec.frozen;
+      if (parameter.to_torch.empty())
+        for (size_t d = 0; d < parameter.dims.size(); ++d) parameter.to_torch.push_back(static_cast<int>(d));
+      int64_t& count = parameter.frozen      ? network_.frozen_
+                       : parameter.trained() ? network_.parameters_
+                                             : network_.state_;
+      node.offsets.push_back(count);
+      if (exceeds_size_limit(parameter.dims) || exceeds_size_limit({count += parameter.size()}))
+        fail(ErrorCode::kUsage, "{}: {} weights are too many; the limit is 2^31 per network", node.spec.where,
+             fmt::join(parameter.dims, " x "));
+      if (!keys_.insert(node.name_of(parameter)).second)
+        fail(ErrorCode::kUsage, "{}: another layer also has a parameter \"{}\"; choose another name", node.spec.where,
+             node.name_of(parameter));
+    }
+
+    Network::Value& output = values_[node.output];
+    if (traits.view) output.storage = values_[input].storage;
+    output.depends_on_weights = node.weights().size() > 0;
+    for (const Value other : node.inputs) {
+      output.depends_on_input |= values_[other].depends_on_input;
+      output.depends_on_weights |= values_[other].depends_on_weights;
+    }
+  }
+
+  Network& network_;
+  std::vector<Network::Value>& values_;
+  std::vector<Node>& nodes_;
+  std::map<std::string, Value> names_;  // of the values so far
+  std::map<std::string, const LayerSpec*> declared_;
+  std::multimap<const LayerSpec*, const LayerSpec*> implicit_inputs_;
+  std::set<std::string> keys_;  // of the state_dict
+  std::map<std::string, ModelFiles> models_;
+  size_t entries_ = 0;
+  uint32_t random_layers_ = 0;
+};
+
+Network::Network(std::string name, const std::vector<Input>& inputs, const std::vector<LayerSpec>& layers,
+                 NetworkOptions options)
+    : name_(std::move(name)), options_(std::move(options)) {
+  if (layers.empty()) fail(ErrorCode::kUsage, "the {} has no layers", name_);
+  Builder(*this, inputs, layers);
+}
+
+Network::Network(std::shared_ptr<const Network> whole, const std::vector<size_t>& outputs,
+                 const std::vector<size_t>& given)
+    : name_(whole->name_), options_(whole->options_), whole_(whole), frozen_(whole->frozen_) {
+  std::map<size_t, size_t> renumbered;
+  const auto add_input = [&](size_t value, bool gets_gradient) {
+    renumbered[value] = values_.size();
+    values_.push_back({whole->values_[value].name, whole->values_[value].shape, values_.size(), gets_gradient});
+  };
+  add_input(0, whole->values_[0].depends_on_input);
+  for (const size_t value : given) add_input(value, true);
+
+  std::set<size_t> needed(outputs.begin(), outputs.end());
+  const auto is_computed = [&](const Node& node) {
+    return needed.contains(node.output) && !renumbered.contains(node.output);
+  };
+  for (auto node = whole->nodes_.rbegin(); node != whole->nodes_.rend(); ++node)
+    if (is_computed(*node)) needed.insert(node->inputs.begin(), node->inputs.end());
+  for (size_t value = 1; needed.lower_bound(value) != needed.lower_bound(whole->inputs()); ++value)
+    add_input(value, whole->values_[value].depends_on_input);
+  for (Node node : whole->nodes_) {
+    if (!is_computed(node)) continue;
+    Value output = whole->values_[node.output];
+    for (size_t& input : node.inputs) input = renumbered.at(input);
+    node.output = renumbered[node.output] = values_.size();
+    output.storage = node.traits.view ? values_[node.inputs.front()].storage : node.output;
+    takes_labels_ |= node.traits.classes > 0;
+    if (output.depends_on_weights) parameters_ = whole->parameters_;
+    if (!node.spec.frozen) state_ = whole->state_;
+    values_.push_back(std::move(output));
+    nodes_.push_back(std::move(node));
+  }
+  for (const size_t value : outputs) outputs_.push_back(renumbered.at(value));
+}
+
+WeightRange Network::Node::weights(size_t first) const {
+  WeightRange range;  // a layer's trained parameters are contiguous in the arena
+  for (size_t p = first; p < parameters.size(); ++p) {
+    if (!parameters[p].trained()) continue;
+    if (range.size() == 0) range.begin = offsets[p];
+    range.end = offsets[p] + parameters[p].size();
+  }
+  return range;
+}
+
+std::vector<StridedPtr<float>> Network::Node::gradient_views(const StridedPtr<float>& memory,
+                                                             const WeightRange& range) const {
+  std::vector<StridedPtr<float>> views(spec.frozen ? 0 : parameters.size());
+  for (size_t p = 0; p < views.size(); ++p)
+    if (parameters[p].trained() && offsets[p] >= range.begin && offsets[p] < range.end)
+      views[p] = {memory.data + (offsets[p] - range.begin), memory.stride};
+  return views;
+}
+
+int64_t Network::max_unfused_weights() const {
+  int64_t largest = 0;
+  for (const Node& node : nodes_) largest = std::max(largest, node.unfused_weights().size());
+  return largest;
+}
+
+int64_t Network::table_parameters() const {
+  int64_t count = 0;
+  for (const Node& node : nodes_)
+    for (const Parameter& parameter : node.parameters)
+      if (parameter.role == Parameter::Role::kTable && parameter.trained()) count += parameter.size();
+  return count;
+}
+
+Activation Network::final_activation(size_t output) const {
+  const Node* node = producer(outputs_[output]);
+  while (node && node->traits.rearranges) node = producer(node->inputs.front());
+  return node && node->traits.activation ? node->traits.activation->first : Activation::kNone;
+}
+
+const Network::Node* Network::find(const std::function<bool(const Node&)>& predicate) const {
+  const auto found = std::ranges::find_if(nodes_, predicate);
+  return found == nodes_.end() ? nullptr : &*found;
+}
+
+std::vector<float> Network::frozen_values() const {
+  if (frozen_ == 0) return {};
+  if (whole_) return whole_->frozen_values();
+  std::vector<float> values =
+      options_.frozen_values ? options_.frozen_values(*this) : init_frozen(*this, Init::kTorch, 0, 0);
+  load_pretrained_values(*this, values);
+  return values;
+}
+
+std::shared_ptr<const Buffer<float>> Network::frozen_on(const std::shared_ptr<Device>& device) const {
+  if (frozen_ == 0) return nullptr;
+  if (whole_) return whole_->frozen_on(device);
+  static std::mutex mutex;
+  const std::lock_guard lock(mutex);
+  std::erase_if(frozen_copies_, [](const auto& entry) { return entry.second.expired(); });
+  if (auto copy = frozen_copies_[device.get()].lock()) return copy;
+  const auto copy = std::make_shared<Buffer<float>>(device, frozen_);
+  if (device->holds_data()) copy->set(frozen_values());
+  frozen_copies_[device.get()] = copy;
+  return copy;
+}
+
+std::string Network::to_onnx(OnnxGraph& graph, std::vector<std::string> values, const std::string& prefix) const {
+  for (const Node& node : nodes_) {
+    OnnxContext o{graph, {}, values.at(node.inputs.front()), prefix + node.spec.prefix, node.in, node.out};
+    for (const size_t input : node.inputs) o.inputs.push_back(values.at(input));
+    values.push_back(node.layer->to_onnx(o));
+    if (values.back().empty()) fail(ErrorCode::kUsage, "{} cannot be exported to ONNX", node.spec.where);
+  }
+  return values[outputs_.front()];
+}
+
+std::string Network::fingerprint() const {
+  std::string text = input().text();
+  for (size_t i = 1; i < inputs(); ++i) text += ", " + input(i).text();
+  for (const Node& node : nodes_) {
+    text += fmt::format("; {} {}", node.spec.type, node.out.text());
+    if (node.inputs != std::vector{node.output - 1}) text += fmt::format(" of {}", fmt::join(node.inputs, ","));
+    for (const Parameter& parameter : node.parameters)
+      text +=
+          fmt::format(" {}{}[{}]", parameter.frozen ? "frozen " : "", parameter.name, fmt::join(parameter.dims, ","));
+  }
+  if (outputs_.size() > 1) text += fmt::format("; outputs {}", fmt::join(outputs_, ","));
+  if (const std::vector<float> values = frozen_values(); !values.empty())
+    text += "; frozen " + checksum_text(checksum64(values.data(), values.size() * sizeof(float)));
+  return text;
+}
+
+}  // namespace agon

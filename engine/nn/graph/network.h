@@ -1,0 +1,174 @@
+#pragma once
+
+#include <functional>
+#include <memory>
+#include <string>
+#include <vector>
+
+#include "engine/nn/graph/layer.h"
+
+namespace agon {
+
+/// Describes the half-open range [begin, end) of a replica's weights.
+struct WeightRange {
+  int64_t begin = 0;
+  int64_t end = 0;
+
+  /// Returns the number of weights.
+  int64_t size() const { return end - begin; }
+};
+
+class Network;
+
+/// Configures a Network.
+struct NetworkOptions {
+  /// Allows gradient penalties. Throws Error(kUsage) for a layer without a second-order rule, and fuses no curved
+  /// activation into the layer before it.
+  bool twice_differentiable = false;
+  /// Returns the values [F] of the frozen parameters; always the same. Empty: they are initialized at random.
+  std::function<std::vector<float>(const Network&)> frozen_values = {};
+  /// Finds the models of `pretrained` layers. Empty: they are rejected, so that a layer list from a file or a peer
+  /// cannot start a download or read a folder.
+  std::function<ModelFiles(const std::string& name)> find_model = {};
+};
+
+/// Describes an architecture: a validated static graph of layers with named inputs and outputs, their shapes and their
+/// parameter offsets. It is immutable and holds no trained weights; those belong to a BatchedModel.
+class Network {
+ public:
+  /// Limits the number of random layers: each pass reserves this many random draws.
+  static constexpr uint32_t kMaxRandomLayers = 256;
+  /// Limits the number of layers.
+  static constexpr size_t kMaxLayers = 2048;
+
+  /// Names an input of the network.
+  struct Input {
+    std::string name;
+    Shape shape;  ///< of one sample
+  };
+
+  /// Describes an input of the network or the output of a layer.
+  struct Value {
+    std::string name;  ///< may be empty
+    Shape shape;       ///< of one sample
+    size_t storage;    ///< index of the value whose memory this one uses: its own, unless it comes from a view
+    bool depends_on_input = false;    ///< on an input that gets a gradient
+    bool depends_on_weights = false;  ///< on a trained parameter
+  };
+
+  /// Holds one layer together with its position in the network.
+  struct Node {
+    std::shared_ptr<Layer> layer;
+    LayerSpec spec;                     ///< without its nested lists
+    std::vector<size_t> inputs;         ///< indices into values()
+    size_t output;                      ///< index into values()
+    Shape in;                           ///< shape of one sample of the first input
+    Shape out;                          ///< output shape of one sample
+    LayerTraits traits;                 ///< `view` is also set for an activation that is fused into its input's layer
+    uint32_t draw;                      ///< number of random layers before this one
+    std::vector<Parameter> parameters;  ///< and buffers
+    std::vector<int64_t> offsets;       ///< start of each parameter in its arena (weights, state or frozen), in floats
+
+    /// Returns the parameter's key in PyTorch's state_dict, such as "3.weight".
+    std::string name_of(const Parameter& parameter) const { return spec.prefix + parameter.name; }
+    /// Returns the range of the layer's trained parameters, from number `first` on.
+    WeightRange weights(size_t first = 0) const;
+    /// Returns the weights whose gradients are stored during Optimizer::backward_and_step().
+    WeightRange unfused_weights() const { return weights(traits.outer_product ? 1 : 0); }
+    /// Returns LayerContext::gradients for `memory` [R, range.size()]. Parameters outside `range` get null.
+    std::vector<StridedPtr<float>> gradient_views(const StridedPtr<float>& memory, const WeightRange& range) const;
+  };
+
+  /// Builds the layers and infers their shapes. The first layer takes the first input unless it names another. `name`,
+  /// such as "generator", appears in error messages. Throws Error(kUsage) for an invalid layer, shapes that do not fit,
+  /// an unknown name, a cycle, and an input or a layer that is not used.
+  Network(std::string name, const std::vector<Input>& inputs, const std::vector<LayerSpec>& layers,
+          NetworkOptions options = {});
+  /// Builds a network with one input, which is called "input".
+  Network(std::string name, const Shape& input, const std::vector<LayerSpec>& layers, NetworkOptions options = {})
+      : Network(std::move(name), std::vector<Input>{{"input", input}}, layers, std::move(options)) {}
+  /// Builds the part of `whole` that computes the values `outputs`, as torchvision's create_feature_extractor() does.
+  /// The values `given` are not computed, but become the inputs after the first, and get gradients as that does. The
+  /// other inputs of `whole` follow, up to the last that is needed. The part uses the parameters of `whole`, at the
+  /// same offsets; see BatchedModel::Pass::part.
+  Network(std::shared_ptr<const Network> whole, const std::vector<size_t>& outputs,
+          const std::vector<size_t>& given = {});
+
+  /// Returns the name.
+  const std::string& name() const { return name_; }
+  /// Returns the number of inputs.
+  size_t inputs() const { return values_.size() - nodes_.size(); }
+  /// Returns the shape of one sample of an input.
+  const Shape& input(size_t index = 0) const { return values_[index].shape; }
+  /// Returns the outputs, as indices into values(): the last layer's, then those of the layers marked as outputs.
+  const std::vector<size_t>& outputs() const { return outputs_; }
+  /// Returns the shape of one sample of an output.
+  const Shape& output(size_t index = 0) const { return values_[outputs_[index]].shape; }
+  /// Returns the inputs, followed by the output of each node.
+  const std::vector<Value>& values() const { return values_; }
+  /// Returns the layers in the order in which they run. Nested lists are flattened.
+  const std::vector<Node>& nodes() const { return nodes_; }
+  /// Returns the node whose output is values()[value], or null for an input.
+  const Node* producer(size_t value) const { return value < inputs() ? nullptr : &nodes_[value - inputs()]; }
+  /// Returns the activation that produces an output, disregarding layers that only rearrange it.
+  Activation final_activation(size_t output = 0) const;
+  /// Returns the first node that satisfies `predicate`, or null.
+  const Node* find(const std::function<bool(const Node&)>& predicate) const;
+  /// Returns true if a forward pass needs class labels.
+  bool takes_labels() const { return takes_labels_; }
+  /// Returns NetworkOptions::twice_differentiable.
+  bool twice_differentiable() const { return options_.twice_differentiable; }
+
+  /// Returns P, the number of trainable floats per replica.
+  int64_t parameters() const { return parameters_; }
+  /// Returns S, the number of floats per replica in buffers such as running statistics.
+  int64_t state() const { return state_; }
+  /// Returns F, the number of floats in the parameters and buffers of frozen layers.
+  int64_t frozen() const { return frozen_; }
+  /// Returns how many of the P parameters belong to class embeddings, which are reported separately.
+  int64_t table_parameters() const;
+  /// Returns the size of the largest Node::unfused_weights().
+  int64_t max_unfused_weights() const;
+  /// Loads the frozen parameters [F].
+  std::vector<float> frozen_values() const;
+  /// Returns the one copy of the frozen parameters [F] on `device`, which lives as long as somebody holds it.
+  std::shared_ptr<const Buffer<float>> frozen_on(const std::shared_ptr<Device>& device) const;
+
+  /// Appends all layers, applied to the ONNX values `inputs`, to a graph that holds their parameters under `prefix`.
+  /// Returns the name of the first output. Throws Error(kUsage) if a layer cannot be exported.
+  std::string to_onnx(OnnxGraph& graph, std::vector<std::string> inputs, const std::string& prefix = "") const;
+  /// Returns a text that identifies the layer types, connections and shapes, and the frozen parameters' values.
+  /// Checkpoints store it to detect a changed architecture.
+  std::string fingerprint() const;
+
+ private:
+  class Builder;
+
+  std::string name_;
+  NetworkOptions options_;
+  std::shared_ptr<const Network> whole_;  // null unless this is a part
+  std::vector<Value> values_;
+  std::vector<Node> nodes_;
+  std::vector<size_t> outputs_;
+  int64_t parameters_ = 0;
+  int64_t state_ = 0;
+  int64_t frozen_ = 0;
+  bool takes_labels_ = false;
+  mutable std::map<const Device*, std::weak_ptr<const Buffer<float>>> frozen_copies_;
+};
+
+/// Describes a built-in pair of generator and discriminator (engine/nn/graph/architectures.cpp).
+struct Architecture {
+  std::string name;           ///< such as "mnist-mlp"
+  std::string description;    ///< one line, with the source
+  std::string generator;      ///< layer list as JSON
+  std::string discriminator;  ///< layer list as JSON
+};
+
+/// Returns all built-in architectures.
+const std::vector<Architecture>& architectures();
+
+/// Returns a built-in architecture. Throws Error(kUsage), suggesting the closest name, if there is none.
+const Architecture& architecture(const std::string& name);
+
+}  // namespace agon

@@ -1,0 +1,110 @@
+#include "engine/nn/graph/torch_layout.h"
+
+#include <algorithm>
+#include <cmath>
+#include <cstring>
+
+namespace agon {
+namespace {
+
+std::vector<int64_t> torch_shape(const Parameter& p) {
+  std::vector<int64_t> shape;
+  for (int dimension : p.to_torch) shape.push_back(p.dims[dimension]);
+  return shape;
+}
+
+std::vector<int64_t> shape_in_file(const Parameter& p) {
+  return p.flat ? std::vector<int64_t>{p.size()} : torch_shape(p);
+}
+
+/// Calls visit(offset in PyTorch's tensor, offset in the arena) for each element, in PyTorch's order.
+template <class Visit>
+void each_element(const Parameter& p, Visit visit) {
+  const size_t rank = p.dims.size();
+  std::vector<int64_t> arena_stride(rank, 1);
+  for (size_t d = rank - 1; d > 0; --d) arena_stride[d - 1] = arena_stride[d] * p.dims[d];
+  const std::vector<int64_t> shape = torch_shape(p);
+  std::vector<int64_t> index(rank, 0);
+  int64_t arena = 0;
+  for (int64_t position = 0, size = p.size(); position < size; ++position) {
+    visit(static_cast<size_t>(position), static_cast<size_t>(arena));
+    for (size_t d = rank; d-- > 0;) {  // increment the row-major index
+      const int64_t stride = arena_stride[p.to_torch[d]];
+      arena += stride;
+      if (++index[d] < shape[d]) break;
+      arena -= stride * shape[d];
+      index[d] = 0;
+    }
+  }
+}
+
+/// Calls visit(node, parameter, offset) for the parameters that are `frozen`, or for the others.
+template <class Visit>
+void each_parameter(const Network& network, bool frozen, Visit visit) {
+  for (const Network::Node& node : network.nodes())
+    for (size_t i = 0; i < node.parameters.size() && node.spec.frozen == frozen && !node.spec.values; ++i)
+      visit(node, node.parameters[i], static_cast<size_t>(node.offsets[i]));
+}
+
+std::vector<TorchArray> export_arrays(const Network& network, bool frozen, std::span<const float> weights,
+                                      std::span<const float> state) {
+  std::vector<TorchArray> arrays;
+  each_parameter(network, frozen, [&](const Network::Node& node, const Parameter& p, size_t offset) {
+    const float* from = (p.trained() ? weights : state).data() + offset;
+    TorchArray array{node.name_of(p), shape_in_file(p), std::vector<float>(p.size())};
+    each_element(p, [&](size_t torch, size_t arena) { array.values[torch] = from[arena]; });
+    arrays.push_back(std::move(array));
+  });
+  return arrays;
+}
+
+void import_arrays(const Network& network, bool frozen, const SafetensorsFile& file, const std::string& prefix,
+                   std::span<float> weights, std::span<float> state) {
+  each_parameter(network, frozen, [&](const Network::Node& node, const Parameter& p, size_t offset) {
+    const SafeTensor& tensor = file.at(prefix + node.name_of(p), "F32", shape_in_file(p));
+    float* to = (p.trained() ? weights : state).data() + offset;
+    each_element(p, [&](size_t torch, size_t arena) {
+      std::memcpy(to + arena, tensor.data + torch * sizeof(float), sizeof(float));
+    });
+  });
+}
+
+}  // namespace
+
+std::vector<TorchArray> to_torch(const Network& network, std::span<const float> weights, std::span<const float> state) {
+  return export_arrays(network, /*frozen=*/false, weights, state);
+}
+
+std::vector<TorchArray> frozen_to_torch(const Network& network) {
+  return export_arrays(network, /*frozen=*/true, {}, network.frozen_values());
+}
+
+void from_torch(const Network& network, const SafetensorsFile& file, std::vector<float>& weights,
+                std::vector<float>& state, const std::string& prefix) {
+  weights.assign(network.parameters(), 0.f);
+  state.assign(network.state(), 0.f);
+  import_arrays(network, /*frozen=*/false, file, prefix, weights, state);
+}
+
+std::vector<float> frozen_from_torch(const Network& network, const SafetensorsFile& file) {
+  std::vector<float> values(network.frozen());
+  import_arrays(network, /*frozen=*/true, file, "", {}, values);
+  return values;
+}
+
+void load_pretrained_values(const Network& network, std::span<float> frozen) {
+  for (const Network::Node& node : network.nodes()) {
+    if (!node.spec.values) continue;
+    const std::vector<std::vector<float>> arrays = node.spec.values();
+    for (size_t i = 0; i < node.parameters.size(); ++i) {
+      const Parameter& p = node.parameters[i];
+      const std::vector<float>& array = arrays.at(i);
+      if (std::ssize(array) != p.size() || !std::ranges::all_of(array, [](float v) { return std::isfinite(v); }))
+        fail(ErrorCode::kData, "{}: expected {} finite values as its {}; the model's file is corrupt", node.spec.where,
+             p.size(), p.name);
+      each_element(p, [&](size_t torch, size_t arena) { frozen[node.offsets[i] + arena] = array[torch]; });
+    }
+  }
+}
+
+}  // namespace agon

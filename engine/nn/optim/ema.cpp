@@ -1,0 +1,31 @@
+#include "engine/nn/optim/ema.h"
+
+#include <algorithm>
+#include <cmath>
+
+namespace agon {
+
+void ema_update(BatchedModel& average, const BatchedModel& source, double decay) {
+  if (average.replicas() == 0) return;
+  const auto rounded = static_cast<float>(decay);
+  average.device().run(ops::Axpby{.replicas = average.replicas(),
+                                  .count = average.network().parameters(),
+                                  .x = source.weights(),
+                                  .y = average.weights(),
+                                  .a = rounded,
+                                  .b = 1.f - rounded,  // a + b must be exactly 1, or the average would drift
+                                  .intra_op = average.intra_op()});
+  average.copy_running_stats(source);
+}
+
+Ema::Ema(BatchedModel& average, const BatchedModel& source, double decay) : average_(average), decay_(decay) {
+  ema_update(average_, source, 0);
+}
+
+void Ema::update(const BatchedModel& source, int64_t iteration) {
+  // The decay changes rarely, so most iterations queue identical operations and can replay one CUDA graph.
+  const double t = std::exp2(std::floor(std::log2(static_cast<double>(iteration))));
+  ema_update(average_, source, std::min(decay_, (1 + t) / (10 + t)));
+}
+
+}  // namespace agon

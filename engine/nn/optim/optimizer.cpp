@@ -1,0 +1,126 @@
+#include "engine/nn/optim/optimizer.h"
+
+#include "engine/nn/graph/batched_model.h"
+
+namespace agon {
+
+const char* optimizer_name(OptimizerKind kind) {
+  switch (kind) {
+    case OptimizerKind::kAdam:
+      return "adam";
+    case OptimizerKind::kSgd:
+      return "sgd";
+    case OptimizerKind::kRmsProp:
+      return "rmsprop";
+    case OptimizerKind::kNone:
+      break;
+  }
+  return "none";
+}
+
+int OptimizerOptions::moments() const {
+  if (kind == OptimizerKind::kNone) return 0;
+  if (kind == OptimizerKind::kAdam) return 2;
+  return kind == OptimizerKind::kRmsProp || momentum != 0 ? 1 : 0;
+}
+
+Optimizer::Optimizer(BatchedModel& model, const OptimizerOptions& options) : model_(&model), options_(options) {
+  if (!model.trains()) return;
+  const int64_t R = model.capacity(), P = model.network().parameters();
+  if (options.moments() > 0) model.reserve(moment1_, P, &BatchedModel::Memory::moments);
+  if (options.moments() > 1) model.reserve(moment2_, P, &BatchedModel::Memory::moments);
+  learning_rates_ = Buffer<float>(model.shared_device(), R);
+  learning_rates_.set(std::vector<float>(R, static_cast<float>(options.learning_rate)));
+  step_counts_ = Buffer<int32_t>(model.shared_device(), R);
+}
+
+ReplicaRows<int32_t> Optimizer::step_counts_ptr() const {
+  return {{step_counts_.data() + model_->first(), 1}, step_counts_.size() - model_->first()};
+}
+
+ReplicaRows<float> Optimizer::learning_rates_ptr() const {
+  return {{learning_rates_.data() + model_->first(), 1}, learning_rates_.size() - model_->first()};
+}
+
+ops::Optimizer Optimizer::begin_step(double grad_scale) {
+  constexpr double kRmsPropAlpha = 0.99;  // PyTorch's default
+  using Kind = ops::Optimizer::Kind;
+  if (options_.kind == OptimizerKind::kNone)
+    fail(ErrorCode::kUsage, "this copy of the {} has no optimizer; pass its gradients to another model's step_with()",
+         model_->network().name());
+  const bool adam = options_.kind == OptimizerKind::kAdam, rms_prop = options_.kind == OptimizerKind::kRmsProp;
+  if (model_->replicas() > 0) model_->device().run(ops::Count{model_->replicas(), step_counts_ptr()});
+  return {.kind = adam       ? Kind::kAdam
+                  : rms_prop ? Kind::kRmsProp
+                             : Kind::kSgd,
+          .w = model_->weights(),
+          .m = rms_prop ? StridedPtr<float>{} : model_->active_rows(moment1_),
+          .v = model_->active_rows(rms_prop ? moment1_ : moment2_),
+          .learning_rate = learning_rates_ptr(),
+          .steps = step_counts_ptr(),
+          .beta1 = static_cast<float>(adam ? options_.beta1 : options_.momentum),
+          .beta2 = static_cast<float>(adam ? options_.beta2 : kRmsPropAlpha),
+          .epsilon = static_cast<float>(options_.epsilon),
+          .scale = static_cast<float>(grad_scale),
+          .clip = static_cast<float>(options_.weight_clip)};
+}
+
+void Optimizer::step(double grad_scale) { step_with(model_->gradients(), grad_scale); }
+
+void Optimizer::step_with(const StridedPtr<float>& gradients, double grad_scale) {
+  model_->record_compute(0, 3 + 2 * options_.moments());  // reads gradients; reads and writes weights and moments
+  const ops::Optimizer update = begin_step(grad_scale);
+  if (model_->replicas() == 0) return;
+  model_->device().run(ops::Step{.replicas = model_->replicas(),
+                                 .count = model_->network().parameters(),
+                                 .g = gradients,
+                                 .optimizer = update,
+                                 .intra_op = model_->intra_op()});
+}
+
+void Optimizer::backward_and_step(double grad_scale) { backward_and_step(model_->output_gradient(), grad_scale); }
+
+void Optimizer::backward_and_step(const Tensor& dy, double grad_scale) {
+  BatchedModel& model = *model_;
+  StridedPtr<float> gradients;  // shared by all layers
+  if (model.replicas() > 0) {
+    model.check_training_pass(Grads::kParams);
+    gradients = model.gradients(model.network().max_unfused_weights());
+  }
+  const ops::Optimizer update = begin_step(grad_scale);
+  if (model.begin_backward(Grads::kParams)) {
+    model.check_output_gradient(dy);
+    model.executor().backward(dy, Grads::kParams, [&](const Network::Node& node, LayerContext& c) {
+      const WeightRange unfused = node.unfused_weights();
+      c.gradients = node.gradient_views(gradients, unfused);
+      if (node.traits.outer_product) c.optimizer = update.from(node.offsets[0]);
+      node.layer->backward(c);
+      if (c.optimizer || unfused.size() == 0) return;
+      c.device.run(ops::Step{.replicas = c.replicas,
+                             .count = unfused.size(),
+                             .g = gradients,
+                             .optimizer = update.from(unfused.begin),
+                             .intra_op = c.intra_op});
+    });
+  }
+  model.record_compute(0, 2 + 2 * options_.moments());  // reads and writes weights and moments
+}
+
+void Optimizer::follow_schedule(int64_t iteration) {
+  if (!model_->trains() || !options_.schedule.varies()) return;
+  set_learning_rates(std::vector<float>(model_->capacity(), static_cast<float>(options_.learning_rate_at(iteration))));
+}
+
+void Optimizer::reset() {
+  const int64_t R = model_->capacity();
+  for (const BatchedModel::Arena& arena : model_->arenas())
+    if (arena.moment) model_->device().run(ops::Fill{.replicas = R, .count = arena.count, .y = arena.rows});
+  set_step_counts(std::vector<int32_t>(R, 0));
+}
+
+void Optimizer::copy_counters(int64_t from, int64_t to) {
+  model_->device().copy(step_counts_.data() + to, step_counts_.data() + from, sizeof(int32_t));
+  model_->device().copy(learning_rates_.data() + to, learning_rates_.data() + from, sizeof(float));
+}
+
+}  // namespace agon

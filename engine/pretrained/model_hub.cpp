@@ -1,0 +1,295 @@
+// The cache has the layout of huggingface_hub: models--OWNER--MODEL/snapshots/REVISION/FILE, and refs/main with the
+// revision. Downloads run the system's curl, which knows its certificates and proxies; agon links no HTTP client.
+#include "engine/pretrained/model_hub.h"
+
+#include <fcntl.h>
+#include <spawn.h>
+#include <sys/stat.h>
+#include <sys/wait.h>
+#include <unistd.h>
+
+#include <algorithm>
+#include <cstring>
+#include <filesystem>
+#include <map>
+#include <mutex>
+#include <sstream>
+
+#include "engine/io/checksum.h"
+#include "engine/io/files.h"
+#include "engine/text.h"
+#include "kernels/error.h"
+#include "kernels/runtime/cache_folder.h"
+#include "kernels/runtime/log.h"
+
+namespace agon {
+namespace {
+
+/// Identifies a model's files. The hashes are SHA-256.
+struct Pin {
+  std::string revision, config, weights;
+};
+
+constexpr const char* kConfig = "config.json";
+constexpr const char* kWeights = "model.safetensors";
+constexpr size_t kMaxPinnedBytes = 110'000'000;
+
+/// Returns the models that agon is tested with.
+const std::map<std::string, Pin>& model_pins() {
+  static const std::map<std::string, Pin> pins = {
+      {"facebook/dinov2-small",
+       {"ed25f3a31f01632728cabb09d1542f84ab7b0056", "1809f83e3bdb1609a501a610ad4a742f4fd8ae44d72ca4aa0df52d1f2ac8628d",
+        "ae1e99fcefd534ed978cdeb8326f08030c96e28b7a81ffcbc98a857c84d14be1"}},
+      {"timm/efficientnet_b0.ra_in1k",
+       {"1b5383e5f79cc0f7fc067e372f8f26a5fa73f26a", "c8146deb938c28e0e895b1d2d437d204aa757cb76a5d53c76120e259fe4efe92",
+        "d569899762ea9b1384ee07f4af64805cf8caa1c55f9253ebb1080dc40e87a2cd"}},
+      {"timm/mobilenetv3_small_100.lamb_in1k",
+       {"76b303ec28c466e9df37f4745dfb7aef20ab87ae", "07194b4b5f5140b0d1d1b80c49b6568b726c6e2f88858340cb7618061816b6e8",
+        "46d2c063b18125884c48937afa4c49e18128869e52e8db96df48bf0a4d7ff697"}},
+      {"timm/resnet18.a1_in1k",
+       {"491b427b45c94c7fb0e78b5474cc919aff584bbf", "a15887d36094642dbffa237f2c7b66101d7f8ab704c45981b9fafb107cd99d28",
+        "80c49dee3da4822c009c5a7fe591e9223c5a2cfcf95a4067ca4dfb5a7b89c612"}},
+      {"timm/resnet50.a1_in1k",
+       {"767268603ca0cb0bfe326fa87277f19c419566ef", "ff00d936f02c3b5f9f80a169d651ed28f9b6dc9cb1fd0464f92da4761caaac50",
+        "773525d5821de224f8f30c33377b7a795d7863e08522698200d3217d3f2a41bb"}}};
+  return pins;
+}
+
+Pin pin_of(const std::string& name) { return model_pins().contains(name) ? model_pins().at(name) : Pin{}; }
+
+ModelSource& model_source() {
+  static ModelSource source;
+  return source;
+}
+
+bool is_hex(const std::string& text, size_t digits) {
+  return text.size() == digits && text.find_first_not_of("0123456789abcdef") == std::string::npos;
+}
+
+bool is_hub_name(const std::string& name) {
+  const auto is_allowed = [](unsigned char c) {
+    return std::isalnum(c) || c == '-' || c == '_' || c == '.' || c == '/';
+  };
+  const size_t slash = name.find('/');
+  return std::count(name.begin(), name.end(), '/') == 1 && std::all_of(name.begin(), name.end(), is_allowed) &&
+         std::isalnum(static_cast<unsigned char>(name[0])) && std::isalnum(static_cast<unsigned char>(name[slash + 1]));
+}
+
+std::string env_or(const char* name, const std::string& otherwise) {
+  return env_var(name).empty() ? otherwise : env_var(name);
+}
+
+bool env_flag(const char* name) {
+  const std::string value = ascii_lower(env_var(name));
+  return value == "1" || value == "on" || value == "yes" || value == "true";
+}
+
+std::string sha256_of_file(const std::string& path) { return sha256_of(MappedFile(path).bytes()); }
+
+/// Returns sha256_of_file(), which is computed again only if the file has changed. Every network that is built asks.
+std::string remembered_sha256(const std::string& path) {
+  static std::mutex mutex;
+  static std::map<std::tuple<dev_t, ino_t, time_t, long>, std::string> hashes;
+  struct stat status;
+  if (stat(path.c_str(), &status) != 0) return sha256_of_file(path);
+  const std::scoped_lock lock(mutex);
+  std::string& hash = hashes[{status.st_dev, status.st_ino, status.st_ctim.tv_sec, status.st_ctim.tv_nsec}];
+  return hash.empty() ? hash = sha256_of_file(path) : hash;
+}
+
+/// Holds one model's folder in the cache. A folder that has the name of a pinned model takes the cache's place.
+class CachedModel {
+ public:
+  explicit CachedModel(const std::string& name) : name_(name), pin_(pin_of(name)), revision_(pin_.revision) {
+    const std::string home = env_or("HF_HOME", env_or("XDG_CACHE_HOME", env_var("HOME") + "/.cache") + "/huggingface");
+    folder_ = env_or("HF_HUB_CACHE", home + "/hub") + "/models--" + std::string(name).replace(name.find('/'), 1, "--");
+    std::error_code ignored;
+    if ((is_local_ = std::filesystem::is_directory(name, ignored))) folder_ = name;
+  }
+
+  std::string path(const char* file) const {
+    return is_local_ ? folder_ + "/" + file : fmt::format("{}/snapshots/{}/{}", folder_, revision_, file);
+  }
+
+  ModelFiles files() {
+    if (!is_local_ && !is_complete()) {
+      if (!model_source() && env_flag("HF_HUB_OFFLINE"))
+        fail_download("it is not in " + folder_ + ", and HF_HUB_OFFLINE is set");
+      if (std::error_code error; !std::filesystem::create_directories(folder_, error) && error)
+        fail_download(
+            fmt::format("cannot create {} ({}); HF_HUB_CACHE selects another cache", folder_, error.message()));
+      const FileLock lock(folder_ + "/.lock", FileLock::IfTaken::kWait);  // One process downloads for all.
+      if (!is_complete()) download_all();
+    }
+    for (const auto& [file, hash] : {std::pair{kConfig, pin_.config}, {kWeights, pin_.weights}})
+      if (const std::string found = hash.empty() ? "" : remembered_sha256(path(file)); found != hash)
+        fail(ErrorCode::kData, "{} is corrupt: expected the SHA-256 hash {}, found {}; remove {} to download it again",
+             path(file), hash, found, folder_);
+    return {name_, path(kConfig), path(kWeights)};
+  }
+
+ private:
+  bool is_complete() {
+    std::error_code ignored;
+    if (pin_.revision.empty() && std::filesystem::exists(folder_ + "/refs/main", ignored))
+      revision_ = trimmed(read_text(folder_ + "/refs/main"));
+    return is_hex(revision_, 40) && std::filesystem::exists(path(kConfig), ignored) &&
+           std::filesystem::exists(path(kWeights), ignored);
+  }
+
+  [[noreturn]] void fail_download(const std::string& reason) const {
+    for (const char* file : {"/.body", "/.headers", "/.errors", "/.lock"}) unlink((folder_ + file).c_str());
+    rmdir(folder_.c_str());  // if it is empty
+    fail(ErrorCode::kData,
+         "cannot get the model {}: {}. Check the name and the network, or pass a folder with its {} and {} instead",
+         name_, reason, kConfig, kWeights);
+  }
+
+  void download_all() {
+    log_warning("downloading {}{} into {}", name_, model_source() ? " from the server" : "", folder_);
+    if (model_source()) return receive(kConfig, pin_.config), receive(kWeights, pin_.weights);
+    if (!is_hex(revision_, 40)) revision_ = "main";
+    download(kConfig, pin_.config);
+    download(kWeights, pin_.weights);
+    if (!pin_.revision.empty()) return;
+    make_folder(folder_ + "/refs");
+    write_atomically(folder_ + "/refs/main", revision_);
+  }
+
+  /// Takes a pinned file from the model_source().
+  void receive(const char* file, const std::string& hash) {
+    std::string bytes;
+    for (int64_t part = 0; std::ssize(bytes) == part * kModelPartBytes && bytes.size() < kMaxPinnedBytes; ++part)
+      bytes += model_source()(hash, part);
+    if (const std::string found = sha256_of(std::as_bytes(std::span(bytes))); found != hash)
+      fail_download(fmt::format("expected its {} to have the SHA-256 hash {}, but the server sent one with {}", file,
+                                hash, found));
+    make_folder(folder_ + "/snapshots/" + revision_);
+    write_atomically(path(file), bytes);
+  }
+
+  /// Downloads a file, and checks it against `hash`, or else against the one that the Hub reports.
+  void download(const char* file, std::string hash) {
+    const std::string body = folder_ + "/.body";
+    std::map<std::string, std::string> headers = run_curl(file, body);
+    if (revision_ == "main") revision_ = headers["x-repo-commit"];
+    if (!is_hex(revision_, 40)) fail_download("the server reported no revision, as the Hugging Face Hub would");
+    if (const std::string& tag = headers[headers.contains("x-linked-etag") ? "x-linked-etag" : "etag"];
+        hash.empty() && is_hex(tag, 64))
+      hash = tag;
+    if (const std::string found = sha256_of_file(body); !hash.empty() && found != hash)
+      fail_download(fmt::format("expected its {} to have the SHA-256 hash {}, found {}", file, hash, found));
+    make_folder(folder_ + "/snapshots/" + revision_);
+    write_atomically(path(file), MappedFile(body).bytes());
+    for (const char* temporary : {"/.body", "/.headers", "/.errors"}) unlink((folder_ + temporary).c_str());
+  }
+
+  /// Stores a file at `body`. Returns the first value of each header, over all redirects.
+  std::map<std::string, std::string> run_curl(const char* file, const std::string& body) const {
+    const std::string url =
+        fmt::format("{}/{}/resolve/{}/{}", env_or("HF_ENDPOINT", "https://huggingface.co"), name_, revision_, file);
+    const std::string seconds = env_or("HF_HUB_DOWNLOAD_TIMEOUT", "30"), header_file = folder_ + "/.headers";
+    const bool shows_progress = file == kWeights && isatty(STDERR_FILENO) && !env_flag("HF_HUB_DISABLE_PROGRESS_BARS");
+    std::vector<std::string> arguments = {"curl", "--fail", "--location", "--globoff", "--proto", "=http,https"};
+    arguments.insert(arguments.end(), {"--connect-timeout", seconds, "--speed-time", seconds, "--speed-limit", "1000"});
+    arguments.insert(arguments.end(), {"--max-filesize", "8000000000", "--dump-header", header_file});
+    arguments.insert(arguments.end(), {"--output", body, "--header", "@-", "--url", url});
+    if (shows_progress)
+      arguments.push_back("--progress-bar");
+    else
+      arguments.insert(arguments.end(), {"--silent", "--show-error", "--stderr", folder_ + "/.errors"});
+    std::vector<char*> argv;
+    for (std::string& argument : arguments) argv.push_back(argument.data());
+    argv.push_back(nullptr);
+
+    // The token goes through a pipe, because other users can read a process's arguments.
+    const std::string token = env_var("HF_TOKEN").substr(0, 1024);
+    const std::string header = token.empty() ? "" : "Authorization: Bearer " + token + "\n";
+    int ends[2];
+    if (pipe2(ends, O_CLOEXEC) != 0) fail_download(std::strerror(errno));
+    int error = write(ends[1], header.data(), header.size()) < 0 ? errno : 0, status = 0;
+    close(ends[1]);
+    posix_spawn_file_actions_t actions;
+    posix_spawn_file_actions_init(&actions);
+    posix_spawn_file_actions_adddup2(&actions, ends[0], STDIN_FILENO);
+    pid_t process = 0;
+    if (error == 0) error = posix_spawnp(&process, "curl", &actions, nullptr, argv.data(), environ);
+    posix_spawn_file_actions_destroy(&actions);
+    close(ends[0]);
+    if (error != 0) fail_download(fmt::format("cannot run curl ({}); install it", std::strerror(error)));
+    while (waitpid(process, &status, 0) < 0 && errno == EINTR) continue;
+    if (status != 0)
+      fail_download(shows_progress ? "curl failed" : printable(trimmed(read_text(folder_ + "/.errors"))));
+
+    std::map<std::string, std::string> headers;
+    std::istringstream lines(read_text(header_file));
+    for (std::string line; std::getline(lines, line);)
+      if (const size_t colon = line.find(':'); colon != std::string::npos) {
+        std::string value = trimmed(line.substr(colon + 1));
+        std::erase(value, '"');
+        headers.emplace(ascii_lower(line.substr(0, colon)), value);
+      }
+    return headers;
+  }
+
+  std::string name_;
+  Pin pin_;
+  std::string revision_;
+  std::string folder_;
+  bool is_local_;
+};
+
+}  // namespace
+
+bool is_model_name(const std::string& name) {
+  std::error_code ignored;
+  return std::filesystem::is_directory(name, ignored) ||
+         (is_hub_name(name) && !name.ends_with(".safetensors") && !std::filesystem::exists(name, ignored));
+}
+
+ModelFiles find_model(const std::string& name) {
+  if (model_pins().contains(name)) return CachedModel(name).files();
+  if (model_source())
+    fail(ErrorCode::kUsage, "expected one of the pinned models {}, got \"{}\"; a site loads no other",
+         format_list(pinned_models()), printable(name));
+  if (std::error_code ignored; std::filesystem::is_directory(name, ignored))
+    return {name, name + "/config.json", name + "/model.safetensors"};
+  if (!is_hub_name(name))
+    fail(ErrorCode::kData,
+         "expected a model's name, such as facebook/dinov2-small, or a folder with its config.json and "
+         "model.safetensors, got \"{}\"",
+         name);
+  return CachedModel(name).files();
+}
+
+std::string model_problem(const std::string& name) try {
+  find_model(name);
+  return "";
+} catch (const Error& error) {
+  if (error.code() != ErrorCode::kData) throw;
+  return error.what();
+}
+
+std::vector<std::string> pinned_models() {
+  std::vector<std::string> names;
+  for (const auto& [name, pin] : model_pins()) names.push_back(name);
+  return names;
+}
+
+std::string read_model_part(const std::string& hash, int64_t part) {
+  for (const auto& [name, pin] : model_pins()) {
+    const std::string path = CachedModel(name).path(hash == pin.config ? kConfig : kWeights);
+    if (std::error_code ignored; (hash != pin.config && hash != pin.weights) || !std::filesystem::exists(path, ignored))
+      continue;
+    const MappedFile file(path);
+    const int64_t size = std::ssize(file.bytes());
+    if (part < 0 || part > size / kModelPartBytes) return "";
+    return {reinterpret_cast<const char*>(file.bytes().data()) + part * kModelPartBytes,
+            static_cast<size_t>(std::min(kModelPartBytes, size - part * kModelPartBytes))};
+  }
+  fail(ErrorCode::kData, "the server has no pinned model with the hash {}", printable(hash));
+}
+
+void set_model_source(ModelSource source) { model_source() = std::move(source); }
+
+}  // namespace agon

@@ -1,0 +1,354 @@
+// Pretrained image networks as frozen layers: timm's ResNets, MobileNetV3 and EfficientNet, and transformers' DINOv2.
+// Sizes are read off the weights. Batch norm and LayerScale are folded into the layer before them.
+#include <cmath>
+#include <nlohmann/json.hpp>
+
+#include "engine/io/safetensors.h"
+#include "engine/nn/graph/layer.h"
+#include "engine/text.h"
+
+namespace agon {
+namespace {
+
+using Value = GraphBuilder::Value;
+using Arrays = std::vector<std::vector<float>>;
+
+constexpr int64_t kLastStage = 4;
+
+/// Reads a model's config.json. Throws Error(kData) if it is not JSON.
+nlohmann::json read_config(const std::string& path) {
+  const std::string text = read_text(path);
+  if (try_parse_json(text).is_discarded())
+    fail(ErrorCode::kData, "its config.json is invalid: expected JSON in {}", path);
+  return parse_untrusted_json(text);
+}
+
+/// Prepends the class token to the patches and adds the position embeddings, whose first row holds that token.
+///   x [R, B, H, W, C]   positions [1 + H W, C]   y [R, B, 1, 1 + H W, C]
+class Tokens final : public Layer {
+ public:
+  Shape output(const Shape& in) const override { return {1, 1 + in.height * in.width, in.channels}; }
+  LayerTraits traits(const Shape&) const override { return {.curvature = Curvature::kNone}; }
+  std::vector<Parameter> parameters(const Shape& in) const override {
+    return {{"positions", Parameter::Role::kShift, {output(in).size()}}};
+  }
+  void forward(const LayerContext& c) const override {
+    c.math().assign(rows(c.y), View(c.parameters[0], {c.y.row_size()}));
+    c.math().add(patches(c.y), rows(c.x));
+  }
+  void backward(const LayerContext& c) const override { c.math().assign(rows(c.dx), patches(c.dy)); }
+  void jvp(const LayerContext& c) const override {
+    c.device.run(ops::Fill{c.replicas, c.y.size_per_replica(), c.y.block()});
+    c.math().assign(patches(c.y), rows(c.x));
+  }
+
+ private:
+  static View rows(const Tensor& t) { return {t.block(), {t.batch, t.row_size()}}; }
+  static View patches(const Tensor& t) { return rows(t).narrow(1, t.shape.channels, t.row_size() - t.shape.channels); }
+};
+
+/// Adds the stages [first, last] of one model to a graph. The methods that describe an architecture walk through all
+/// of it; outside those stages, they add nothing.
+class Backbone {
+ public:
+  Backbone(const LayerSpec& spec, const ModelFiles& files, Value input, GraphBuilder& graph)
+      : spec_(spec),
+        graph_(graph),
+        config_(read_config(files.config)),
+        file_(SafetensorsFile::open(files.weights)),
+        first_(spec.integer("first_stage", 0, 0)),
+        last_(spec.integer("last_stage", kLastStage, 0)),
+        x_(input) {
+    if (first_ > last_ || last_ > kLastStage)
+      fail(ErrorCode::kUsage, "{}: expected first_stage <= last_stage <= {}, got {} and {}", spec.where, kLastStage,
+           first_, last_);
+  }
+
+  /// Adds the layers, and returns their output.
+  Value build() {
+    const std::string name = config_.value("architecture", config_.value("model_type", ""));
+    const auto is = [&](const std::string& family, std::initializer_list<const char*> variants) {
+      return std::ranges::any_of(variants, [&](const char* variant) { return name == family + variant; });
+    };
+    if (is("resnet", {"18", "34", "50", "101", "152"}))
+      resnet();
+    else if (is("mobilenetv3_small_", {"050", "075", "100"}))
+      mobile_net({2, 2, 2, 1, 2, 1}, 2, "hardswish", "relu", "hardsigmoid");
+    else if (is("mobilenetv3_large_", {"075", "100"}))
+      mobile_net({1, 2, 2, 2, 1, 2, 1}, 3, "hardswish", "relu", "hardsigmoid");
+    else if (is("efficientnet_b", {"0", "1", "2", "3", "4"}))
+      mobile_net({1, 2, 2, 2, 1, 2, 1}, 0, "silu", "silu", "sigmoid");
+    else if (name == "dinov2" && !config_.value("use_swiglu_ffn", false))
+      dinov2();
+    else
+      fail(ErrorCode::kData,
+           "its architecture is \"{}\", expected timm's resnet18 to resnet152, mobilenetv3_small, mobilenetv3_large or "
+           "efficientnet_b0 to b4, or dinov2 (small, base or large)",
+           printable(name));
+    return x_;
+  }
+
+ private:
+  // ---- Architectures --------------------------------------------------------------------------------------------
+
+  /// He et al. 2016, with the stride in the 3 x 3 convolution.
+  void resnet() {
+    if (is_wanted()) {
+      normalize(config_.at("pretrained_cfg"));
+      x_ = add("relu", {conv(x_, "conv1", "bn1", 2)});
+    }
+    for (stage_ = 1; stage_ <= kLastStage; ++stage_) {
+      if (!is_wanted()) continue;
+      if (stage_ == 1) x_ = add("max_pool2d", {x_}, {{"kernel_size", 3}, {"stride", 2}, {"padding", 1}});
+      for (const std::string& p : blocks(fmt::format("layer{}.", stage_), "conv1.weight")) {
+        const int64_t stride = stage_ > 1 && p.ends_with(".0.") ? 2 : 1;
+        const bool is_bottleneck = file_.contains(p + "conv3.weight");
+        Value y = add("relu", {conv(x_, p + "conv1", p + "bn1", is_bottleneck ? 1 : stride)});
+        y = conv(y, p + "conv2", p + "bn2", is_bottleneck ? stride : 1);
+        if (is_bottleneck) y = conv(add("relu", {y}), p + "conv3", p + "bn3");
+        if (file_.contains(p + "downsample.0.weight")) x_ = conv(x_, p + "downsample.0", p + "downsample.1", stride);
+        x_ = add("relu", {add("add", {y, x_})});
+      }
+    }
+  }
+
+  /// MobileNetV3 (Howard et al. 2019) and EfficientNet (Tan & Le 2019). Each group of blocks has one of `strides`, and
+  /// the first `relu_groups` use ReLU. Squeeze-and-excitation uses the activations `squeeze` and `gate`.
+  void mobile_net(const std::vector<int64_t>& strides, size_t relu_groups, const char* activation, const char* squeeze,
+                  const char* gate) {
+    if (is_wanted()) {
+      normalize(config_.at("pretrained_cfg"));
+      x_ = add(activation, {conv(x_, "conv_stem", "bn1", 2)});
+    }
+    for (size_t group = 0; group < strides.size(); ++group) {
+      stage_ += strides[group] == 2;
+      if (!is_wanted()) continue;
+      const char* const f = group < relu_groups ? "relu" : activation;
+      for (const std::string& p : blocks(fmt::format("blocks.{}.", group), "bn1.weight")) {
+        if (file_.contains(p + "conv.weight")) {
+          x_ = add(f, {conv(x_, p + "conv", p + "bn1")});
+          continue;
+        }
+        const bool expands = file_.contains(p + "conv_pwl.weight");
+        const int64_t stride = p.ends_with(".0.") ? strides[group] : 1;
+        Value y = expands ? add(f, {conv(x_, p + "conv_pw", p + "bn1")}) : x_;
+        y = add(f, {conv(y, p + "conv_dw", p + (expands ? "bn2" : "bn1"), stride)});
+        if (file_.contains(p + "se.conv_reduce.weight")) {
+          const Value mean = add("adaptive_avg_pool2d", {y}, {{"output_size", 1}});
+          y = add("mul",
+                  {y, add(gate, {conv(add(squeeze, {conv(mean, p + "se.conv_reduce")}), p + "se.conv_expand")})});
+        }
+        y = conv(y, p + (expands ? "conv_pwl" : "conv_pw"), p + (expands ? "bn3" : "bn2"));
+        x_ = stride == 1 && graph_.shape(y) == graph_.shape(x_) ? add("add", {y, x_}) : y;
+      }
+    }
+  }
+
+  /// Oquab et al. 2024. Stage 0 makes the tokens, and each later one has a quarter of the blocks.
+  void dinov2() {
+    if (is_wanted()) {
+      normalize({{"mean", {0.485, 0.456, 0.406}}, {"std", {0.229, 0.224, 0.225}}});
+      x_ = conv(x_, "embeddings.patch_embeddings.projection", "", config_.at("patch_size"), /*pads=*/false);
+      LayerSpec tokens = part("tokens", "embeddings");
+      tokens.values = [file = file_, patches = graph_.shape(x_)] { return Arrays{position_embeddings(file, patches)}; };
+      x_ = graph_.add(tokens, std::make_unique<Tokens>(), {x_});
+    }
+    const std::vector<std::string> layers = blocks("encoder.layer.", "norm1.weight");
+    for (size_t i = 0; i < layers.size(); ++i) {
+      stage_ = 1 + static_cast<int64_t>(kLastStage * i / layers.size());
+      if (!is_wanted()) continue;
+      const std::string& p = layers[i];
+      Value y = layer_norm(x_, p + "norm1");
+      const std::string attention = p + "attention.attention.";
+      y = add("scaled_dot_product_attention",
+              {linear(y, attention + "query"), linear(y, attention + "key"), linear(y, attention + "value")},
+              {{"num_heads", config_.at("num_attention_heads").get<double>()}});
+      x_ = add("add", {linear(y, p + "attention.output.dense", p + "layer_scale1.lambda1"), x_});
+      y = add("gelu", {linear(layer_norm(x_, p + "norm2"), p + "mlp.fc1")});
+      x_ = add("add", {linear(y, p + "mlp.fc2", p + "layer_scale2.lambda1"), x_});
+    }
+    if (last_ == kLastStage) x_ = layer_norm(x_, "layernorm");
+  }
+
+  // ---- Layers ---------------------------------------------------------------------------------------------------
+
+  bool is_wanted() const { return first_ <= stage_ && stage_ <= last_; }
+
+  /// Returns the prefixes "GROUP0.", "GROUP1.", ... of the blocks that have the tensor `member`; at least one.
+  std::vector<std::string> blocks(const std::string& group, const char* member) const {
+    file_.at(group + "0." + member);
+    std::vector<std::string> prefixes;
+    for (std::string p; file_.contains((p = fmt::format("{}{}.", group, prefixes.size())) + member);)
+      prefixes.push_back(p);
+    return prefixes;
+  }
+
+  LayerSpec part(const char* type, const std::string& module, std::map<std::string, double> numbers = {}) const {
+    LayerSpec spec(type, std::move(numbers), module.empty() ? spec_.where : spec_.where + ", " + module);
+    spec.frozen = true;
+    spec.prefix = spec_.prefix + module + ".";
+    return spec;
+  }
+
+  Value add(const char* type, std::vector<Value> inputs, std::map<std::string, double> numbers = {}) {
+    return graph_.add(part(type, "", std::move(numbers)), std::move(inputs));
+  }
+
+  /// Returns the shape of a module's weight.
+  std::vector<int64_t> weight_shape(const std::string& module, size_t rank) const {
+    const std::vector<int64_t>& shape = file_.at(module + ".weight").shape;
+    if (shape.size() != rank || std::ranges::count(shape, 0) > 0)
+      fail(ErrorCode::kData, "expected {}.weight to have {} dimensions that are not empty", module, rank);
+    return shape;
+  }
+
+  /// Throws Error(kUsage) unless `x` has as many channels as `module` takes.
+  void check_channels(Value x, const std::string& module, int64_t channels) const {
+    if (graph_.shape(x).channels != channels)
+      fail(ErrorCode::kUsage, "{}: {} expects {} channels, got {}; stage {} takes the output of the stage before it",
+           spec_.where, module, channels, graph_.shape(x).text(), first_);
+  }
+
+  /// Maps gray or RGB images in [-1, 1] to RGB with the model's "mean" and "std", and resizes them.
+  void normalize(const nlohmann::json& statistics) {
+    const int64_t channels = graph_.shape(x_).channels, colors = channels - spec_.integer("mask_channels", 0, 0);
+    if (colors != 1 && colors != 3)
+      fail(ErrorCode::kUsage,
+           "{}: expected images with 1 or 3 channels, got {}; do without the model, or read images with an alpha "
+           "channel with --channels 3",
+           spec_.where, graph_.shape(x_).text());
+    Arrays values{std::vector<float>(3 * channels), std::vector<float>(3)};
+    for (int64_t c = 0; c < 3; ++c) {
+      const float mean = statistics.at("mean").at(c), deviation = statistics.at("std").at(c);
+      values[0][c * channels + c % colors] = 0.5f / deviation;
+      values[1][c] = (0.5f - mean) / deviation;
+    }
+    LayerSpec spec = part("conv2d", "normalize", {{"out_channels", 3}, {"kernel_size", 1}});
+    spec.values = [values] { return values; };
+    x_ = graph_.add(spec, {x_});
+    if (!spec_.numbers.contains("size")) return;
+    const Size2d size = spec_.pair("size");
+    LayerSpec resize = part("interpolate", "", {{"size", size.height}, {"size.1", size.width}});
+    resize.texts["mode"] = "bilinear";
+    x_ = graph_.add(resize, {x_});
+  }
+
+  /// Adds a convolution that has a bias, or else is followed by the batch norm `norm`.
+  Value conv(Value x, const std::string& module, const std::string& norm = "", int64_t stride = 1, bool pads = true) {
+    const std::vector<int64_t> shape = weight_shape(module, 4);
+    if (shape[2] != shape[3])
+      fail(ErrorCode::kData, "expected a square kernel in {}, found {} x {}", module, shape[2], shape[3]);
+    const int64_t groups = module.ends_with("conv_dw") ? shape[0] : 1;
+    check_channels(x, module, groups * shape[1]);
+    LayerSpec spec = part("conv2d", module,
+                          {{"out_channels", shape[0]},
+                           {"kernel_size", shape[2]},
+                           {"stride", stride},
+                           {"padding", pads ? shape[2] / 2 : 0},
+                           {"groups", groups}});
+    spec.values = [file = file_, module, norm, n = shape[0]] {
+      if (norm.empty()) return Arrays{read(file, module + ".weight"), read(file, module + ".bias", n)};
+      constexpr double kEpsilon = 1e-5;
+      std::vector<float> scale = read(file, norm + ".weight", n), bias = read(file, norm + ".bias", n);
+      const std::vector<float> mean = read(file, norm + ".running_mean", n), var = read(file, norm + ".running_var", n);
+      for (int64_t i = 0; i < n; ++i) {
+        scale[i] = static_cast<float>(scale[i] / std::sqrt(var[i] + kEpsilon));
+        bias[i] -= scale[i] * mean[i];
+      }
+      return Arrays{scale_rows(read(file, module + ".weight"), scale), bias};
+    };
+    return graph_.add(spec, {x});
+  }
+
+  /// Adds a linear layer on each token, times the tensor `scale` if there is one.
+  Value linear(Value x, const std::string& module, const std::string& scale = "") {
+    const std::vector<int64_t> shape = weight_shape(module, 2);
+    check_channels(x, module, shape[1]);
+    LayerSpec spec = part("linear", module, {{"out_features", shape[0]}, {"channels_last", true}});
+    spec.values = [file = file_, module, scale, n = shape[0]] {
+      Arrays values{read(file, module + ".weight"), read(file, module + ".bias", n)};
+      if (!scale.empty())
+        for (std::vector<float>& array : values) array = scale_rows(std::move(array), read(file, scale, n));
+      return values;
+    };
+    return graph_.add(spec, {x});
+  }
+
+  Value layer_norm(Value x, const std::string& module) {
+    check_channels(x, module, weight_shape(module, 1)[0]);
+    LayerSpec spec = part("layer_norm", module, {{"eps", config_.at("layer_norm_eps").get<double>()}});
+    spec.values = [file = file_, module] {
+      return Arrays{read(file, module + ".weight"), read(file, module + ".bias")};
+    };
+    return graph_.add(spec, {x});
+  }
+
+  // ---- Weights --------------------------------------------------------------------------------------------------
+
+  /// Returns a tensor of float32, which must have `size` values if that is given.
+  static std::vector<float> read(const SafetensorsFile& file, const std::string& name, int64_t size = 0) {
+    return file.at(name, "F32", size > 0 ? std::vector{size} : file.at(name).shape).values<float>();
+  }
+
+  static std::vector<float> scale_rows(std::vector<float> matrix, const std::vector<float>& scale) {
+    const size_t columns = matrix.size() / scale.size();
+    for (size_t row = 0; row < scale.size(); ++row)
+      for (size_t i = row * columns; i < (row + 1) * columns; ++i) matrix[i] *= scale[row];
+    return matrix;
+  }
+
+  /// Returns the parameter of Tokens. The embeddings are resized bicubically, as in transformers.
+  static std::vector<float> position_embeddings(const SafetensorsFile& file, const Shape& patches) {
+    const std::string name = "embeddings.position_embeddings";
+    const int64_t C = patches.channels, rows = static_cast<int64_t>(file.at(name).bytes / sizeof(float)) / C;
+    const int64_t side = std::max<int64_t>(1, std::llround(std::sqrt(rows)));
+    const std::vector<float> stored = file.at(name, "F32", {1, 1 + side * side, C}).values<float>();
+    std::vector<float> result = file.at("embeddings.cls_token", "F32", {1, 1, C}).values<float>();
+    for (int64_t c = 0; c < C; ++c) result[c] += stored[c];
+    const std::shared_ptr<Device> cpu = open_device("cpu", 1);
+    TensorBuffer from(cpu, 1, 1, {side, side, C}), to(cpu, 1, 1, patches);
+    from.set(std::span(stored).subspan(C));
+    cpu->run(ops::Resize{ops::Resize::Mode::kBicubic, false, 1, 1, side, side, C, patches.height, patches.width,
+                         from.view().block(), to.view().block(), false, false});
+    std::ranges::copy(to.host(), std::back_inserter(result));
+    return result;
+  }
+
+  const LayerSpec& spec_;
+  GraphBuilder& graph_;
+  const nlohmann::json config_;
+  const SafetensorsFile file_;
+  const int64_t first_, last_;
+  int64_t stage_ = 0;
+  Value x_;  // the output so far
+};
+
+Value expand_pretrained(const LayerSpec& spec, const std::vector<Value>& inputs, GraphBuilder& graph) {
+  if (!spec.texts.contains("model"))
+    fail(ErrorCode::kUsage, "{} needs \"model\", a name on the Hugging Face Hub or a folder", spec.where);
+  const ModelFiles files = graph.find_model(spec);
+  try {
+    return Backbone(spec, files, inputs.front(), graph).build();
+  } catch (const nlohmann::json::exception& error) {
+    fail(ErrorCode::kData, "cannot load the model {}: its config.json is invalid: {}", files.name, error.what());
+  } catch (const Error& error) {
+    if (error.code() != ErrorCode::kData) throw;
+    fail(ErrorCode::kData, "cannot load the model {}: {}", files.name, error.what());
+  }
+}
+
+const LayerRegistration pretrained_registration{
+    {.name = "pretrained",
+     .numbers = {"first_stage", "last_stage", "size", "mask_channels"},
+     .description =
+         "Applies stages of a frozen pretrained network, in a discriminator. Stage 0 takes gray or RGB images "
+         "in [-1, 1], and each stage halves their size. Options: model (a name on the Hugging Face Hub or a "
+         "folder, required), first_stage = 0, last_stage = 4, size (pixels; resizes the images first), mask_channels = "
+         "0 (last channels to ignore; set by agon for data with masks).",
+     .example = R"({layer = "pretrained", model = "timm/resnet18.a1_in1k", last_stage = 2})",
+     .torch = "timm.create_model(\"resnet18.a1_in1k\", pretrained=True, features_only=True).eval()(normalize(x))[2]",
+     .texts = {"model"},
+     .expand = expand_pretrained}};
+
+}  // namespace
+}  // namespace agon

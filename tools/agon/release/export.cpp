@@ -1,0 +1,62 @@
+// agon export: writes a trained generator as an ONNX model or a model folder, or a discriminator as an ONNX model.
+#include <CLI/CLI.hpp>
+#include <memory>
+
+#include "tools/agon/commands/commands.h"
+#include "tools/agon/commands/options.h"
+#include "tools/app/release/audit_run.h"
+#include "tools/app/release/release.h"
+#include "tools/app/sample/sample.h"
+
+namespace agon::cli {
+namespace {
+
+void export_generator(const std::string& source, const std::string& out) {
+  if (const SampleUnits units = export_onnx(source, out, terminal()).units; !units.empty())
+    fmt::print(
+        "The output `image` has its channels first and is scaled: in the data's units, a value is low + (image + 1) / "
+        "2 "
+        "* (high - low).\nThe shape of one sample in the data, and [low, high] of each channel: {}\n",
+        units.to_json());
+}
+
+}  // namespace
+
+void add_export(CLI::App& program) {
+  const auto source = std::make_shared<std::string>(), out = std::make_shared<std::string>();
+  CLI::App* command = program.add_subcommand(
+      "export", "Export a trained generator as an ONNX model, or as a folder for the Hugging Face Hub");
+  command->add_option("RUN|CHECKPOINT", *source, "A run folder, a checkpoint in one, or a generator file")->required();
+  command
+      ->add_option("--out", *out,
+                   "Output: an ONNX model, or a folder (a path that ends in /) with config.json, model.safetensors and "
+                   "a model card")
+      ->type_name("FILE.onnx|DIR/")
+      ->required();
+  const auto description = std::make_shared<std::string>();
+  command->add_option("--description", *description, "What the training data are, for the model card")
+      ->type_name("TEXT");
+  const auto discriminator = std::make_shared<bool>();
+  command->add_flag("--discriminator", *discriminator,
+                    "Export the first discriminator of the run instead, which maps `image` (and `label`) to `logits`");
+  add_plugin_option(*command);
+  add_force_flag(*command);
+  command->footer(
+      "Inputs: `noise` [n, latent_dim], standard normal, and `label` [n] if the generator is conditional.\n"
+      "Output: `image` [n, channels, height, width] in [-1, 1], or [n, values] for points.\n"
+      "In a mixture of generators, the low-order digits of `noise[:, 0]` select one, so do not round the noise.\n"
+      "Examples:\n"
+      "  agon export runs/md-gan-mnist-mlp-1 --out digits.onnx\n"
+      "  agon export runs/md-gan-mnist-mlp-1 --out digits/ --description 'Handwritten digits of MNIST'");
+  command->callback([=] {
+    if (!description->empty() && !out->ends_with('/'))
+      fail(ErrorCode::kUsage, "--description is for the card of a model folder; end --out in /");
+    if (*discriminator)
+      return fmt::print(
+          "wrote the discriminator of {}. It reveals more about the training images than a generator does.\n",
+          export_discriminator(*source, *out, terminal()));
+    out->ends_with('/') ? save_model(*source, *out, *description, terminal()) : export_generator(*source, *out);
+  });
+}
+
+}  // namespace agon::cli

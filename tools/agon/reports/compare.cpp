@@ -1,0 +1,283 @@
+// agon compare: shows the settings and results of runs side by side, and tests differences for significance.
+#include <fmt/ranges.h>
+#include <CLI/CLI.hpp>
+#include <algorithm>
+#include <filesystem>
+#include <map>
+#include <memory>
+#include <set>
+
+#include "algorithms/train/run_folder.h"
+#include "engine/text.h"
+#include "kernels/error.h"
+#include "tools/agon/commands/commands.h"
+#include "tools/agon/commands/options.h"
+#include "tools/agon/reports/sweep.h"
+#include "tools/app/costs.h"
+#include "tools/app/format.h"
+#include "tools/app/scores.h"
+#include "tools/app/sources.h"
+#include "tools/report/record.h"
+#include "tools/report/report_page.h"
+
+namespace agon::cli {
+namespace {
+
+using nlohmann::json;
+namespace fs = std::filesystem;
+
+struct ComparedRun {
+  std::string label;
+  json settings, summary;
+  json averaged;  ///< Summary after with_mean_scores(); null if the run failed.
+
+  bool failed() const { return averaged.is_null(); }
+  bool interrupted() const { return !failed() && summary.value("interrupted", false); }
+  int64_t seed() const { return settings["run"].value("seed", int64_t{1}); }
+};
+
+/// Reads the runs that have results or have failed. Skips other folders with a message, since a glob may match them.
+std::vector<ComparedRun> read_compared(const std::vector<std::string>& paths) {
+  const auto has_ended = [](const std::string& path) {
+    return !fs::exists(path) || fs::exists(path + "/summary.json") || fs::exists(path + "/failure.txt");
+  };
+  if (std::ranges::none_of(paths, has_ended)) {
+    read_record(paths.front());  // Throws if this is not a run folder.
+    fail(ErrorCode::kData, "{} has no summary.json: the run has not finished yet", paths.front());
+  }
+  std::vector<ComparedRun> runs;
+  std::vector<json> scores;
+  for (const std::string& path : paths) {
+    if (!has_ended(path)) {
+      print_stderr("skipping {}: it has no summary.json, so it is not a run or has not finished\n", path);
+      continue;
+    }
+    const RunRecord record = read_record(path);
+    const bool failed = !record.failure.empty();
+    const json summary = record.summary ? *record.summary : json::object();
+    runs.push_back({path, recorded_settings(path), summary,  //
+                    failed ? json() : with_mean_scores(summary, record.metrics)});
+    for (const json& line : record.metrics)
+      if (line.value("kind", "") == "settings")
+        runs.back().settings["run"]["changes"].push_back(
+            fmt::format("{}: {}", json_text(line["iteration"]), line.value("event", "")));
+    if (json& last = runs.back().summary; last.contains("scores")) last["scores"] = scores_of_result(last["scores"]);
+    if (failed)
+      print_stderr("{} failed: {}\n", path, record.failure);
+    else if (runs.back().interrupted())
+      print_stderr("{} is unfinished: showing its results at iteration {}, which are excluded from means\n", path,
+                   format_count(summary.value("iterations", int64_t{0})));
+    scores.push_back(summary.value("scores", json::object()));
+  }
+  if (const std::string reason = why_incomparable(scores); !reason.empty()) print_stderr("{}\n", reason);
+  return runs;
+}
+
+json setting(const ComparedRun& run, const std::string& key) {
+  const size_t dot = key.find('.');
+  return run.settings.value(key.substr(0, dot), json::object()).value(key.substr(dot + 1), json());
+}
+
+/// Returns the names of all scalar scores: those in kScores first, then the others.
+std::vector<std::string> score_names(const std::vector<ComparedRun>& runs) {
+  std::vector<std::string> names;
+  for (const ScoreKind& score : kScores)
+    if (std::any_of(runs.begin(), runs.end(), [&](const ComparedRun& run) {
+          return run.summary.value("scores", json::object()).contains(score.key);
+        }))
+      names.push_back(score.key);
+  for (const ComparedRun& run : runs) {
+    const json scores = run.summary.value("scores", json::object());
+    for (const auto& [name, value] : scores.items())
+      if (value.is_number() && std::find(names.begin(), names.end(), name) == names.end()) names.push_back(name);
+  }
+  return names;
+}
+
+/// Returns the rows of the result table: a name, and one value per run (null if the run lacks it).
+std::vector<std::pair<std::string, std::vector<json>>> results(const std::vector<ComparedRun>& runs) {
+  std::vector<std::pair<std::string, std::vector<json>>> rows;
+  const auto add = [&](const std::string& name, const auto& value_of) {
+    rows.emplace_back(name, std::vector<json>{});
+    for (const ComparedRun& run : runs) rows.back().second.push_back(value_of(run.summary));
+  };
+  for (const std::string& name : score_names(runs))
+    add(name, [&](const json& summary) { return summary.value("scores", json::object()).value(name, json()); });
+  if (std::any_of(runs.begin(), runs.end(), [](const ComparedRun& run) { return run.summary.contains("privacy"); }))
+    add("epsilon",
+        [](const json& summary) { return summary.value("privacy", json::object()).value("epsilon", json()); });
+  for (const char* name : {"iterations", "iterations_per_second"})
+    add(name, [&](const json& summary) { return summary.value(name, json()); });
+  for (const char* name : kCosts)
+    add(name, [&](const json& summary) {
+      const std::optional<double> cost = cost_of(summary, name);
+      return cost ? json(*cost) : json();
+    });
+  add("weights_hash", [](const json& summary) { return summary.value("weights_hash", json()); });
+  return rows;
+}
+
+std::string format_result(const std::string& name, const json& value) {
+  if (value.is_number_integer()) return format_count(value.get<int64_t>());
+  if (value.is_number()) return format_cost(name, value.get<double>());
+  return value.is_string() ? value.get<std::string>() : "–";
+}
+
+/// Gives runs the same data.path if they used the same dataset in different locations. Datasets count as equal if their
+/// file names and extractor hashes are, unless the extractor is pretrained, and so was not trained on them.
+std::vector<ComparedRun> unify_data_paths(std::vector<ComparedRun> runs) {
+  std::map<std::pair<std::string, std::string>, json> first;
+  for (ComparedRun& run : runs) {
+    const json scores = run.summary.value("scores", json::object());
+    json& path = run.settings["data"]["path"];
+    if (!path.is_string() || !scores.contains("extractor_hash") || scores.contains("fid") ||
+        scores.contains("pretrained"))
+      continue;
+    const std::string name = fs::path(path.get<std::string>()).filename().string();
+    path = first.try_emplace({name, scores["extractor_hash"].get<std::string>()}, path).first->second;
+  }
+  return runs;
+}
+
+/// Groups runs into a sweep, where runs that differ only in their seed form one point. Points are labeled with as few
+/// keys as distinguish them, starting with algorithm.name, and with data.path if it differs.
+std::pair<Sweep, std::vector<json>> as_sweep(const std::vector<ComparedRun>& compared) {
+  std::vector<ComparedRun> runs;
+  for (ComparedRun& run : unify_data_paths(compared)) {
+    const auto same = std::ranges::find(runs, run.settings, &ComparedRun::settings);
+    if (same == runs.end()) {
+      runs.push_back(std::move(run));
+      continue;
+    }
+    if (same->failed() && !run.failed()) std::swap(*same, run);
+    print_stderr("skipping {}: it has the same settings and seed as {}\n", run.label, same->label);
+  }
+  std::vector<json> settings;
+  for (const ComparedRun& run : runs) settings.push_back(run.settings);
+  auto differing = differing_settings(settings);
+  std::erase_if(differing, [](const auto& row) { return row.first == "run.seed"; });
+  std::stable_partition(differing.begin(), differing.end(),
+                        [](const auto& row) { return row.first == "algorithm.name"; });
+  std::stable_partition(differing.begin(), differing.end(), [](const auto& row) { return affects_results(row.first); });
+
+  std::vector<std::vector<std::string>> points(runs.size());
+  std::vector<std::string> keys;
+  const auto count = [](const auto& list) { return std::set(list.begin(), list.end()).size(); };
+  const auto all_distinct = [&] {
+    std::set<std::pair<std::vector<std::string>, int64_t>> seen;
+    for (size_t i = 0; i < runs.size(); ++i) seen.emplace(points[i], runs[i].seed());
+    return seen.size() == runs.size();
+  };
+  for (const auto& [key, row] : differing) {
+    if (!affects_results(key) && all_distinct()) break;
+    auto finer = points;
+    for (size_t i = 0; i < runs.size(); ++i) finer[i].push_back(row[i]);
+    if (count(finer) > count(points) || key == "data.path") {
+      points = std::move(finer);
+      keys.push_back(key);
+    }
+  }
+
+  std::vector<std::string> others;
+  for (const auto& [key, row] : differing)
+    if (affects_results(key) && std::ranges::find(keys, key) == keys.end()) others.push_back(key);
+  const std::string about = others.empty() ? "" : fmt::format("The runs also differ in {}.", format_list(others));
+  Sweep sweep{.name = "Runs compared", .origin = {}, .about = about, .runs = {}, .x = {}, .score = {}};
+  std::vector<json> summaries;
+  for (size_t first = 0; first < runs.size(); ++first) {
+    const auto point = points.begin() + static_cast<int64_t>(first);
+    if (std::find(points.begin(), point, *point) != point) continue;  // This point was already added.
+    for (size_t i = first; i < runs.size(); ++i) {
+      if (points[i] != *point) continue;
+      SweepRun run{.name = runs[i].label, .preset = {}, .assignments = {}, .at = {}, .seed = runs[i].seed()};
+      for (const std::string& key : keys) run.at.emplace_back(key, setting(runs[i], key));
+      sweep.runs.push_back(std::move(run));
+      summaries.push_back(runs[i].averaged);
+    }
+  }
+  return {std::move(sweep), std::move(summaries)};
+}
+
+void compare(const std::vector<std::string>& paths, bool as_json, std::string out) {
+  const fs::path file(out);
+  if (file.extension() == ".html" || file.extension() == ".csv" || file.extension() == ".tex")
+    out = fs::path(file).replace_extension().string();
+  else if (!out.empty() && (out.ends_with('/') || fs::is_directory(out)))
+    fail(ErrorCode::kUsage, "--out is the folder {}, expected a file name without extension, such as {}", out,
+         (file / "table").string());
+  const std::vector<ComparedRun> runs = read_compared(paths);
+  std::vector<json> settings;
+  for (const ComparedRun& run : runs) settings.push_back(run.settings);
+  const auto differing = differing_settings(settings);
+  const auto values = results(runs);
+  if (!out.empty()) {
+    check_results_path(out, terminal());
+    std::vector<ComparedRun> ended = runs;
+    std::erase_if(ended, std::mem_fn(&ComparedRun::interrupted));
+    if (std::ranges::all_of(ended, &ComparedRun::failed))
+      fail(ErrorCode::kData, "--out needs at least one finished run, but all are unfinished or failed");
+    const auto [sweep, summaries] = as_sweep(ended);
+    write_results(out, sweep, sweep_points(sweep, summaries));
+    print_stderr("wrote {}.html, .csv and .tex\n", out);
+  }
+  if (as_json) {
+    json list = json::array();
+    for (size_t i = 0; i < runs.size(); ++i) {
+      list.push_back({{"run", runs[i].label},
+                      {"settings", json::object()},
+                      {"traffic", runs[i].summary.value("traffic", json())}});
+      for (const auto& [key, row] : differing) list.back()["settings"][key] = setting(runs[i], key);
+      for (const auto& [name, row] : values) list.back()[name] = row[i];
+    }
+    fmt::print("{}\n", json_text(list));
+    return;
+  }
+  std::vector<std::vector<std::string>> rows{{""}};
+  for (const ComparedRun& run : runs) rows[0].push_back(run.label);
+  for (const auto& [key, row] : differing) {
+    rows.push_back({key});
+    std::set<std::string> all, brief;
+    for (const std::string& value : row) {
+      all.insert(value);
+      brief.insert(elide_middle(value));
+    }
+    const bool fits =
+        all.size() > brief.size() || std::ranges::all_of(row, [](const auto& v) { return v.size() <= 60; });
+    for (const std::string& value : row) rows.back().push_back(fits ? value : elide_middle(value));
+  }
+  for (const auto& [name, row] : values) {
+    rows.push_back({name});
+    for (const json& value : row) rows.back().push_back(format_result(name, value));
+  }
+  fmt::print("{}", format_table(rows));
+}
+
+}  // namespace
+
+void add_compare(CLI::App& program) {
+  struct Arguments {
+    std::vector<std::string> runs;
+    std::string out;
+    bool json = false;
+  };
+  const auto arguments = std::make_shared<Arguments>();
+  CLI::App* command = program.add_subcommand("compare", "Compare the settings, scores, traffic and time of runs");
+  command->add_option("RUN", arguments->runs, "Run folders")->required();
+  command->add_flag("--json", arguments->json, "Print the comparison as JSON on one line");
+  add_plugin_option(*command);
+  command
+      ->add_option(
+          "--out", arguments->out,
+          "Also write NAME.html, NAME.csv and NAME.tex, with means, standard deviations and paired t-tests over seeds. "
+          "These use each run's mean score over the last 20% of its iterations")
+      ->check(writable)
+      ->type_name("NAME");
+  add_force_flag(*command);
+  command->footer(
+      "Examples:\n"
+      "  agon compare runs/md-gan-mnist-mlp-1 runs/fl-gan-mnist-mlp-1\n"
+      "  agon compare runs/*-mnist-mlp-[123] --out table        a table for a paper");
+  command->callback([arguments] { compare(arguments->runs, arguments->json, arguments->out); });
+}
+
+}  // namespace agon::cli

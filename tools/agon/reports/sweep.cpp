@@ -1,0 +1,325 @@
+// agon sweep: trains a grid of settings and seeds sequentially, and aggregates the results.
+#include "tools/agon/reports/sweep.h"
+#include "algorithms/core/options.h"
+#include "datasets/read_options.h"
+
+#include <CLI/CLI.hpp>
+#include <algorithm>
+#include <array>
+#include <cerrno>
+#include <cstring>
+#include <filesystem>
+#include <memory>
+#include <optional>
+
+#include "algorithms/auto/auto_config.h"
+#include "algorithms/plan/plan.h"
+#include "algorithms/presets/presets.h"
+#include "engine/comm/communicator.h"
+#include "engine/io/files.h"
+#include "engine/text.h"
+#include "kernels/error.h"
+#include "kernels/runtime/cache_folder.h"
+#include "tools/agon/commands/commands.h"
+#include "tools/agon/commands/options.h"
+#include "tools/app/costs.h"
+#include "tools/app/format.h"
+#include "tools/app/sources.h"
+#include "tools/app/train/train.h"
+#include "tools/report/record.h"
+
+namespace agon::cli {
+namespace {
+
+using nlohmann::json;
+namespace fs = std::filesystem;
+
+constexpr const char* kResumeHint = "run the same command again to resume";
+
+struct SweepArguments {
+  std::string source, data, out;
+  std::vector<std::string> assignments, only;
+  std::vector<int64_t> seeds;
+  bool json = false, quiet = false, plan = false, retry = false;
+};
+
+/// Reads a built-in sweep or a sweep file.
+Sweep open_sweep(const std::string& name, const std::vector<std::string>& sets, const std::vector<int64_t>& seeds) {
+  const bool is_built_in = std::ranges::find(sweep_presets(), name, &Preset::name) != sweep_presets().end();
+  const bool is_file = !is_built_in && (fs::path(name).extension() == ".toml" || fs::exists(name));
+  if (is_file && !fs::is_regular_file(name)) fail(ErrorCode::kUsage, "the sweep file {} does not exist", name);
+  Sweep sweep = is_file ? read_sweep(read_text(name), name, sets, seeds)
+                        : read_sweep(sweep_preset(name).toml, "sweep " + name, sets, seeds);
+  sweep.name = fs::path(name).stem().string();
+  return sweep;
+}
+
+void check_runs(const Sweep& sweep, const std::vector<std::string>& names) {
+  for (const std::string& name : names)
+    if (std::ranges::find(sweep.runs, name, &SweepRun::name) == sweep.runs.end())
+      fail(ErrorCode::kUsage, "{} has no run {}; --plan lists them", sweep.origin, name);
+}
+
+/// Caches the most recent dataset, because consecutive runs usually share it.
+class SharedData {
+ public:
+  const DataSource& of(const Settings& settings) {
+    if (seed_of(settings) != seed_) data_.reset();
+    return with_any_seed(settings);
+  }
+  /// Works like of(), but accepts a synthetic dataset that was generated from another seed.
+  const DataSource& with_any_seed(const Settings& settings) {
+    const std::string path = data_cache_key(settings);
+    if (!data_ || path != path_) {
+      data_ = open_data(settings);
+      path_ = path;
+      seed_ = seed_of(settings);
+    }
+    return *data_;
+  }
+
+ private:
+  static int64_t seed_of(const Settings& settings) {
+    return is_synthetic(config_of(settings).data.path) ? config_of(settings).run.seed : 0;
+  }
+
+  std::string path_;
+  int64_t seed_ = 0;
+  std::optional<DataSource> data_;
+};
+
+/// Calls `work`, and prefixes any error message with the name of the run.
+template <class Work>
+void with_run_context(const Sweep& sweep, const SweepRun& run, Work&& work) {
+  try {
+    work();
+  } catch (const Error& error) {
+    throw Error(error.code(), fmt::format("run {} of {}: {}", run.name, sweep.origin, error.what()));
+  }
+}
+
+/// Validates a run before it starts. With `plan`, missing data is not an error; its known shape is used if there is
+/// one.
+void check_run(const Settings& settings, SharedData& data, bool plan) {
+  try {
+    check_settings(settings, data.with_any_seed(settings));
+  } catch (const Error& error) {
+    if (!plan || error.code() != ErrorCode::kData) throw;
+    if (const auto shape = known_shape(config_of(settings).data.path)) check_settings(settings, *shape);
+  }
+}
+
+/// Returns the summary of a finished run, or nullopt. Throws Error(kUsage) if the folder contains something else.
+std::optional<json> finished_summary(const std::string& folder, const Settings& settings) {
+  check_summary(folder);
+  const FolderState state = folder_state(folder);
+  if (state == FolderState::kEmpty) return std::nullopt;
+  if (state == FolderState::kForeign)
+    fail(ErrorCode::kUsage, "{} is not empty and is not a run folder; choose another --out", folder);
+  const Settings before = settings_of_run(folder);
+  Settings now = settings;  // With data.sites, the data determines the number of workers.
+  if (!(config_of(now).data.sites + read_options(now).site_column).empty())
+    now.set_integer("world.workers", config_of(before).world.workers);
+  if (before.to_toml() != now.to_toml())
+    fail(ErrorCode::kUsage, "{} contains a run with different settings than the sweep specifies; choose another --out",
+         folder);
+  if (state != FolderState::kFinished) return std::nullopt;
+  return read_summary(folder);
+}
+
+std::optional<std::string> failure_of(const std::string& folder) {
+  return fs::exists(failure_file(folder)) ? std::optional(read_text(failure_file(folder))) : std::nullopt;
+}
+
+/// Tracks the state of one run.
+struct SweptRun {
+  const SweepRun& run;
+  std::string folder;
+  Settings settings;
+  bool selected = true;  ///< False if --only excludes the run; existing results are still reported.
+  std::optional<json> summary = {};
+  std::optional<std::string> failure = {};
+
+  bool is_pending() const { return selected && !summary && !failure; }
+};
+
+/// Loads the summary or failure that an earlier invocation left in the run's folder.
+void load_previous_result(SweptRun& swept, bool retry) try {
+  swept.summary = finished_summary(swept.folder, swept.settings);
+  if (!swept.summary && !retry) swept.failure = failure_of(swept.folder);
+} catch (const Error&) {
+  if (swept.selected) throw;
+}
+
+/// Trains all pending runs, and continues after a run fails. Returns false if a signal interrupted the sweep.
+bool train_all(const Sweep& sweep, std::vector<SweptRun>& runs, SharedData& data, bool quiet) {
+  for (size_t i = 0; i < runs.size(); ++i) {
+    SweptRun& swept = runs[i];
+    if (!swept.selected) continue;
+    if (!quiet)
+      print_stderr("run {} of {}: {}{}\n", i + 1, runs.size(), swept.run.name,
+                   swept.summary   ? ", already finished"
+                   : swept.failure ? ", failed earlier"
+                                   : "");
+    if (!swept.is_pending()) continue;
+    bool interrupted = false;
+    try {
+      with_run_context(sweep, swept.run, [&] {
+        fs::remove(failure_file(swept.folder));
+        const bool resumes = folder_state(swept.folder) == FolderState::kUnfinished;
+        const Summary result =
+            train_into(swept.folder, swept.settings, data.of(swept.settings), resumes, quiet, terminal());
+        interrupted = result.interrupted;
+        swept.summary = read_summary(swept.folder);
+        if (!interrupted) fs::remove_all(checkpoint_folder(swept.folder));  // Save disk space.
+      });
+    } catch (const Error& error) {
+      const bool disk_is_full = std::ranges::any_of(std::array{ENOSPC, EDQUOT}, [&](int full) {
+        return std::string(error.what()).find(std::strerror(full)) != std::string::npos;
+      });
+      if (error.code() != ErrorCode::kRun || disk_is_full) throw;
+      swept.failure = error.what();
+      record_failure(swept.folder, *swept.failure);
+      if (!quiet) print_stderr("{}\n", *swept.failure);
+    }
+    if (interrupted) return false;
+  }
+  return true;
+}
+
+/// Writes and prints the results, including those of earlier invocations. Throws Error(kRun) if selected runs failed.
+void report_results(Sweep sweep, const std::vector<SweptRun>& runs, const SweepArguments& arguments) {
+  std::vector<SweepRun> ended;
+  std::vector<json> summaries;
+  std::vector<std::string> failures;
+  for (const SweptRun& swept : runs) {
+    if (!swept.summary && !swept.failure) continue;
+    ended.push_back(swept.run);
+    const bool recorded = swept.summary && fs::exists(swept.folder + "/metrics.jsonl");
+    summaries.push_back(recorded ? with_mean_scores(*swept.summary, read_record(swept.folder).metrics)
+                                 : swept.summary.value_or(json()));
+    if (swept.failure && swept.selected) failures.push_back(*swept.failure);
+  }
+  const auto selected = std::ranges::count(runs, true, &SweptRun::selected);
+  sweep.runs = std::move(ended);
+  const std::vector<SweepPoint> points = sweep_points(sweep, summaries);
+  write_results(arguments.out + "/sweep", sweep, points);
+  if (!arguments.quiet) print_stderr("wrote {}/sweep.html, .csv and .tex\n", arguments.out);
+  if (arguments.json) {
+    fmt::print("{}\n", json_text({{"points", sweep_json(points)}, {"failures", failure_points(sweep, points)}}));
+  } else {
+    fmt::print("{}", sweep_table(sweep, points));
+    for (const auto& messages : {failure_points(sweep, points), significance_notes(sweep, points)})
+      for (const std::string& message : messages) fmt::print("{}\n", message);
+  }
+  if (!failures.empty())
+    fail(ErrorCode::kRun, "{} of {} runs failed (use --retry to resume them); {}{}", failures.size(), selected,
+         failures.size() > 1 ? "the first: " : "", failures.front());
+}
+
+/// Lists the selected runs, and estimates their training time on this machine.
+void print_plan(const std::vector<SweptRun>& runs, bool as_json) {
+  double seconds = 0, point_seconds = 0;
+  json list = json::array();
+  for (size_t i = 0; i < runs.size(); ++i) {
+    const SweepRun& run = runs[i].run;
+    if (!runs[i].selected) continue;
+    if (list.empty() || run.at != runs[i - 1].run.at || !runs[i - 1].selected)
+      point_seconds = training_seconds(plan(runs[i].settings, data_shape(runs[i].settings)), runs[i].settings);
+    seconds += point_seconds;
+    list.push_back({{"name", run.name},
+                    {"seed", run.seed},
+                    {"preset", run.preset},
+                    {"settings", run.assignments},
+                    {"seconds", point_seconds}});
+    if (!as_json) fmt::print("{}\n", run.name);
+  }
+  if (as_json)
+    fmt::print("{}\n", json_text({{"runs", list}, {"seconds", seconds}}));
+  else
+    print_stderr("about {} of training on this machine\n", format_duration(seconds));
+}
+
+void sweep(SweepArguments arguments) {
+  const auto number = [](const char* name) { return std::atoi(env_var(name).c_str()); };
+  if (communicator()->size() > 1 || (arguments.only.empty() && (number("RANK") > 0 || number("SLURM_PROCID") > 0)))
+    fail(ErrorCode::kUsage,
+         "a sweep runs in one process; to use several machines, start one sweep on each with --only RUN");
+  std::vector<std::string> sets = arguments.assignments;
+  if (!arguments.data.empty()) sets.push_back("data.path=" + arguments.data);
+  const Sweep sweep = open_sweep(arguments.source, sets, arguments.seeds);
+  check_runs(sweep, arguments.only);
+  if (arguments.out.empty()) arguments.out = "runs/" + sweep.name;
+  check_results_path(arguments.out + "/sweep", terminal());
+
+  // Validate all runs before training the first one.
+  std::vector<SweptRun> runs;
+  for (const SweepRun& run : sweep.runs)
+    with_run_context(sweep, run, [&] {
+      const SettingsSource source = settings_source(run.preset);
+      SweptRun swept{run, arguments.out + "/" + run.name,
+                     resolve_settings(source.text, source.origin, run.assignments, "the sweep"),
+                     arguments.only.empty() || std::ranges::count(arguments.only, run.name) > 0};
+      locate_data(swept.settings);
+      if (needs_auto_config(swept.settings)) {
+        if (config_of(swept.settings).run.minutes > 0)
+          fail(ErrorCode::kUsage, "run.minutes would give the runs of a sweep unequal budgets; set run.tflop instead");
+        swept.settings = auto_config(swept.settings, data_shape(swept.settings));
+      }
+      if (!arguments.plan) load_previous_result(swept, arguments.retry);
+      runs.push_back(std::move(swept));
+    });
+  SharedData data;
+  for (const SweptRun& swept : runs)
+    if (swept.is_pending())
+      with_run_context(sweep, swept.run, [&] { check_run(swept.settings, data, arguments.plan); });
+  if (arguments.plan) return print_plan(runs, arguments.json);
+  install_stop_handlers(kResumeHint, [] { return true; });  // Finished runs remain valid, so exit with 0.
+  if (train_all(sweep, runs, data, arguments.quiet)) return report_results(sweep, runs, arguments);
+  print_stderr("interrupted, checkpoint saved; {}\n", kResumeHint);
+}
+
+}  // namespace
+
+void add_sweep(CLI::App& program) {
+  const auto arguments = std::make_shared<SweepArguments>();
+  CLI::App* command = program.add_subcommand("sweep", "Train a grid of settings and seeds, and aggregate the results");
+  std::string names;
+  for (const Preset& preset : sweep_presets()) names += fmt::format("  {:<24}{}\n", preset.name, preset.about);
+  command->add_option("FILE.toml|SWEEP", arguments->source, "A sweep file, or a built-in sweep")->required();
+  command->add_option("--set", arguments->assignments, "Override a key in all runs (repeatable)")
+      ->allow_extra_args(false)
+      ->type_name("KEY=VALUE");
+  add_plugin_option(*command);
+  command->add_option("--data", arguments->data, "Dataset for all runs")->type_name("PATH|NAME");
+  command->add_option("--out", arguments->out, "Parent folder of the runs (default: runs/SWEEP)")->type_name("DIR");
+  command->add_option("--seeds", arguments->seeds, "Seeds to use instead of the file's, e.g. 4,5")
+      ->delimiter(',')
+      ->type_name("S,...");
+  command->add_option("--only", arguments->only, "Train only these runs; --plan lists their names")
+      ->delimiter(',')
+      ->type_name("RUN,...");
+  command->add_flag("--plan", arguments->plan, "List the runs and estimate their training time, without training");
+  command->add_flag("--retry", arguments->retry, "Resume failed runs from their latest checkpoints");
+  command->add_flag("--json", arguments->json, "Print the results or the plan as JSON on the last line of stdout");
+  command->add_flag("--quiet", arguments->quiet, "Do not print progress");
+  add_force_flag(*command);
+  command->footer(
+      "Built-in sweeps:\n" + names +
+      "A sweep file:\n"
+      "  base  = \"md-gan-mnist-mlp\"            or a list of presets\n"
+      "  seeds = [1, 2, 3]\n"
+      "  set   = {run.iterations = 2000, data.partition = \"skew\"}    overrides for all runs\n"
+      "  set_for = {quickstart = {...}}        overrides for the runs of one base\n"
+      "  grid  = {data.skew = [0, 50, 100], algorithm.kappa = [1, \"log\"]}\n"
+      "  plot  = {x = \"data.skew\", score = \"ms\", fails_below = 0.9}\n"
+      "Run the same command again to resume an interrupted sweep. A failed run is skipped until you pass --retry\n"
+      "or delete its folder. Finished runs keep their generators, but not their checkpoints.\n"
+      "A run's scores are averaged over the evaluations in the last 20% of its iterations.\n"
+      "Examples:\n"
+      "  agon sweep my-sweep.toml --plan\n"
+      "  agon sweep my-sweep.toml --data mnist/ --seeds 1,2,3");
+  command->callback([arguments] { sweep(*arguments); });
+}
+
+}  // namespace agon::cli

@@ -1,0 +1,217 @@
+// Parses and validates sweep files, and expands them into runs.
+#include <algorithm>
+#include <map>
+#include <set>
+
+#include "engine/config/toml.h"
+#include "engine/text.h"
+#include "kernels/error.h"
+#include "tools/agon/reports/sweep.h"
+#include "tools/app/costs.h"
+#include "tools/app/scores.h"
+
+namespace agon::cli {
+namespace {
+
+using nlohmann::json;
+using Pairs = std::vector<std::pair<std::string, json>>;
+
+/// Flattens nested tables into dotted keys, so that `[grid.data] skew = ...` equals `[grid] data.skew = ...`.
+void flatten(const json& table, const std::string& prefix, Pairs& pairs) {
+  for (const auto& [key, value] : table.items()) {
+    const std::string name = prefix.empty() ? key : prefix + "." + key;
+    if (value.is_object())
+      flatten(value, name, pairs);
+    else
+      pairs.emplace_back(name, value);
+  }
+}
+
+Pairs flattened_section(const json& file, const std::string& name, const std::string& origin) {
+  Pairs pairs;
+  const auto found = file.find(name);
+  if (found == file.end()) return pairs;
+  if (!found->is_object()) fail(ErrorCode::kUsage, "{} is {} in {}, expected a table", name, to_toml(*found), origin);
+  flatten(*found, "", pairs);
+  std::set<std::string> keys;
+  for (const auto& [key, value] : pairs)
+    if (!keys.insert(key).second) fail(ErrorCode::kUsage, "{} is set twice in {}; keep only one", key, origin);
+  return pairs;
+}
+
+std::string string_field(const json& file, const std::string& key, const std::string& origin) {
+  const json value = file.value(json::json_pointer("/" + key), json());
+  if (value.is_null()) return "";
+  if (!value.is_string()) fail(ErrorCode::kUsage, "{} is {} in {}, expected a string", key, to_toml(value), origin);
+  return value.get<std::string>();
+}
+
+/// Formats a value for --set: TOML, but strings without quotes.
+std::string assignment_value(const json& value) {
+  return value.is_string() ? value.get<std::string>() : to_toml(value);
+}
+
+void append(std::vector<std::string>& list, const std::vector<std::string>& more) {
+  list.insert(list.end(), more.begin(), more.end());
+}
+
+/// Returns `text` as part of a portable folder name: at most 60 letters, digits, dots and dashes.
+std::string folder_name(const std::string& text) {
+  std::string name;
+  for (const char c : text) name += std::isalnum(static_cast<unsigned char>(c)) || c == '.' || c == '-' ? c : '-';
+  return name.substr(0, 60);
+}
+
+/// Rejects duplicate values, because identical runs would count as independent samples.
+void check_no_duplicates(const json& values, const std::string& key, const std::string& origin) {
+  for (size_t i = 0; i < values.size(); ++i)
+    for (size_t j = 0; j < i; ++j)
+      if (values[i] == values[j] || assignment_value(values[i]) == assignment_value(values[j]))
+        fail(ErrorCode::kUsage, "{} has {} twice in {}", key, to_toml(values[i]), origin);
+}
+
+std::vector<int64_t> read_seeds(const json& given, const std::string& origin) {
+  std::vector<int64_t> seeds;
+  for (const json& seed : given.is_array() ? given : json::array({given})) {
+    if (!seed.is_number_integer() || seed.get<int64_t>() < 0)
+      fail(ErrorCode::kUsage, "seeds is {} in {}, expected non-negative integers", to_toml(given), origin);
+    seeds.push_back(seed.get<int64_t>());
+  }
+  check_no_duplicates(seeds, "seeds", origin);
+  if (seeds.empty()) fail(ErrorCode::kUsage, "seeds is empty in {}, expected at least one", origin);
+  return seeds;
+}
+
+std::vector<std::string> read_bases(const json& file, const std::string& origin) {
+  const json given = file.value("base", json());
+  std::vector<std::string> bases;
+  if (!given.is_null())
+    for (const json& base : given.is_array() ? given : json::array({given}))
+      if (base.is_string()) bases.push_back(base.get<std::string>());
+  if (bases.empty() || (given.is_array() && bases.size() != given.size()))
+    fail(ErrorCode::kUsage, "{} needs base = \"PRESET\" (or a TOML file, or a list of them), found {}", origin,
+         given.is_null() ? "none" : to_toml(given));
+  check_no_duplicates(bases, "base", origin);
+  return bases;
+}
+
+/// Returns the key=value overrides of each [set_for.BASE] table, by base.
+std::map<std::string, std::vector<std::string>> read_set_for(const json& file, const std::vector<std::string>& bases,
+                                                             const std::string& origin) {
+  std::map<std::string, std::vector<std::string>> assignments;
+  const json tables = file.value("set_for", json::object());
+  if (!tables.is_object())
+    fail(ErrorCode::kUsage, "set_for is {} in {}, expected [set_for.BASE] with settings", to_toml(tables), origin);
+  for (const auto& [base, table] : tables.items()) {
+    if (std::find(bases.begin(), bases.end(), base) == bases.end())
+      fail(ErrorCode::kUsage, "set_for.{} in {} does not match any base of the sweep; did you mean \"{}\"?",
+           toml_key(base), origin, nearest(base, bases));
+    for (const auto& [key, value] : flattened_section(tables, base, origin))
+      assignments[base].push_back(key + "=" + assignment_value(value));
+  }
+  return assignments;
+}
+
+void read_plot(const json& file, const std::string& origin, Sweep& sweep) {
+  if (!file.contains("plot")) return;
+  for (const auto& [key, value] : flattened_section(file, "plot", origin))
+    if (key != "x" && key != "score" && key != "fails_below")
+      fail(ErrorCode::kUsage, "unknown key plot.{} in {}; did you mean \"plot.{}\"?", key, origin,
+           nearest(key, {"x", "score", "fails_below"}));
+  sweep.x = string_field(file, "plot/x", origin);
+  sweep.score = string_field(file, "plot/score", origin);
+  if (sweep.x.empty() || sweep.score.empty())
+    fail(ErrorCode::kUsage, "[plot] in {} needs x, a key of the grid, and score, such as \"ms\"", origin);
+  std::vector<std::string> scores;
+  for (const ScoreKind& score : kScores) scores.emplace_back(score.key);
+  scores.insert(scores.end(), kCosts.begin(), kCosts.end());
+  if (std::ranges::find(scores, sweep.score) == scores.end())
+    fail(ErrorCode::kUsage, "unknown plot.score {} in {}; did you mean \"{}\"?", sweep.score, origin,
+         nearest(sweep.score, scores));
+  const json below = file["plot"].value("fails_below", json(0.0));
+  if (!below.is_number() || below.get<double>() < 0 || below.get<double>() > 1)
+    fail(ErrorCode::kUsage, "plot.fails_below is {} in {}, expected a number from 0 to 1", to_toml(below), origin);
+  sweep.fails_below = below.get<double>();
+  const auto* const score = std::ranges::find(kScores, sweep.score, &ScoreKind::key);
+  if (sweep.fails_below > 0 && score != std::end(kScores) && !score->higher_is_better)
+    fail(ErrorCode::kUsage,
+         "plot.fails_below in {} needs a score where higher is better, but for \"{}\" lower is better", origin,
+         sweep.score);
+}
+
+}  // namespace
+
+Sweep read_sweep(const std::string& toml, const std::string& origin, const std::vector<std::string>& sets,
+                 const std::vector<int64_t>& other_seeds) {
+  const json file = parse_toml(toml, origin);
+  const std::vector<std::string> known = {"about", "base", "seeds", "set", "set_for", "grid", "plot", "figure"};
+  for (const auto& [key, value] : file.items())
+    if (std::find(known.begin(), known.end(), key) == known.end())
+      fail(ErrorCode::kUsage, "unknown key {} in {}; did you mean \"{}\"? A sweep file has {}", toml_key(key), origin,
+           nearest(key, known), format_list(known));
+
+  Sweep sweep{
+      .name = {}, .origin = origin, .about = string_field(file, "about", origin), .runs = {}, .x = {}, .score = {}};
+  read_plot(file, origin, sweep);
+  const std::vector<std::string> bases = read_bases(file, origin);
+  const std::vector<int64_t> seeds =
+      other_seeds.empty() ? read_seeds(file.value("seeds", json(1)), origin) : read_seeds(other_seeds, "--seeds");
+  Pairs grid = flattened_section(file, "grid", origin);
+  constexpr size_t kMaxRuns = 10000;
+  size_t count = bases.size() * seeds.size();
+  for (const auto& [key, values] : grid) {
+    if (key == "run.seed") fail(ErrorCode::kUsage, "run.seed is in the grid of {}; use seeds = [...] instead", origin);
+    if (!values.is_array() || values.empty())
+      fail(ErrorCode::kUsage, "grid.{} is {} in {}, expected a list of values", key, to_toml(values), origin);
+    check_no_duplicates(values, "grid." + key, origin);
+    count *= values.size();
+    if (count > kMaxRuns)
+      fail(ErrorCode::kUsage, "{} expands to more than {} runs; make its grid smaller", origin, kMaxRuns);
+  }
+  for (const std::string& assignment : sets) {
+    const std::string key = assignment.substr(0, assignment.find('='));
+    if (key == "run.seed")
+      fail(ErrorCode::kUsage, "{} sets run.seed for each run; use --seeds to change the seeds", origin);
+    if (std::ranges::any_of(grid, [&](const auto& axis) { return axis.first == key; }))
+      fail(ErrorCode::kUsage, "{} is in the grid of {}, so it cannot be set for all runs", key, origin);
+  }
+  if (bases.size() > 1) grid.insert(grid.begin(), {"base", json(bases)});
+  if (!sweep.x.empty() && std::none_of(grid.begin(), grid.end(), [&](const auto& g) { return g.first == sweep.x; }))
+    fail(ErrorCode::kUsage, "plot.x is \"{}\" in {}, which is not in its grid", sweep.x, origin);
+
+  std::vector<std::string> common;
+  for (const auto& [key, value] : flattened_section(file, "set", origin))
+    common.push_back(key + "=" + assignment_value(value));
+  const auto for_base = read_set_for(file, bases, origin);
+  std::set<std::string> names;
+  for (size_t index = 0; index < count / seeds.size(); ++index) {
+    SweepRun run{.name = {}, .preset = bases.front(), .assignments = common, .at = {}};
+    std::vector<std::string> chosen;
+    size_t rest = index;
+    for (auto key = grid.rbegin(); key != grid.rend(); ++key) {  // The last key varies fastest.
+      run.at.insert(run.at.begin(), {key->first, key->second[rest % key->second.size()]});
+      rest /= key->second.size();
+    }
+    std::string name;
+    for (const auto& [key, value] : run.at) {
+      name += folder_name(key.substr(key.rfind('.') + 1)) + "-" + folder_name(assignment_value(value)) + "_";
+      if (key == "base")
+        run.preset = value.get<std::string>();
+      else
+        chosen.push_back(key + "=" + assignment_value(value));
+    }
+    if (const auto own = for_base.find(run.preset); own != for_base.end()) append(run.assignments, own->second);
+    append(run.assignments, chosen);
+    append(run.assignments, sets);
+    for (const int64_t seed : seeds) {
+      run.seed = seed;
+      run.name = fmt::format("{}seed-{}", name, seed);  // Truncated names may collide.
+      if (!names.insert(run.name).second) names.insert(run.name = fmt::format("{}point-{}_seed-{}", name, index, seed));
+      sweep.runs.push_back(run);
+      sweep.runs.back().assignments.push_back(fmt::format("run.seed={}", seed));
+    }
+  }
+  return sweep;
+}
+
+}  // namespace agon::cli

@@ -1,0 +1,528 @@
+// Aggregates a sweep over seeds (means, standard deviations, paired t-tests) as text, CSV, LaTeX, JSON and HTML.
+#include <fmt/ranges.h>
+#include <algorithm>
+#include <cmath>
+#include <map>
+#include <set>
+
+#include "algorithms/metrics/metrics.h"
+#include "algorithms/metrics/student.h"
+#include "engine/config/toml.h"
+#include "engine/io/files.h"
+#include "engine/text.h"
+#include "kernels/error.h"
+#include "tools/agon/reports/sweep.h"
+#include "tools/app/costs.h"
+#include "tools/app/format.h"
+#include "tools/app/outputs.h"
+#include "tools/app/scores.h"
+#include "tools/report/chart.h"
+#include "tools/report/report_page.h"
+
+namespace agon::cli {
+namespace {
+
+using nlohmann::json;
+
+std::map<std::string, double> values_of(const json& summary) {
+  std::map<std::string, double> values;
+  const json scores = summary.value("scores", json::object());
+  for (const ScoreKind& score : kScores)
+    if (scores.contains(score.key)) values[score.key] = scores[score.key].get<double>();
+  for (const char* name : kCosts)
+    if (const auto cost = cost_of(summary, name)) values[name] = *cost;
+  return values;
+}
+
+std::string format_setting(const json& value) {
+  if (value.is_null()) return "–";  // The key belongs to another algorithm.
+  return value.is_string() ? value.get<std::string>() : to_toml(value);
+}
+
+/// Returns the label of the line that `point` is on: its grid values other than `x`.
+std::string line_of(const SweepPoint& point, const std::string& x) {
+  std::string name;
+  for (const auto& [key, value] : point.at)
+    if (key != x)
+      name += (name.empty() ? "" : ", ") + (key == "base" || key == "algorithm.name" ? "" : key + " = ") +
+              format_setting(value);
+  return name;
+}
+
+const json* x_of(const SweepPoint& point, const std::string& x) {
+  for (const auto& [key, value] : point.at)
+    if (key == x) return &value;
+  return nullptr;
+}
+
+/// Returns the distinct line labels, in order.
+std::vector<std::string> lines_of(const Sweep& sweep, const std::vector<SweepPoint>& points) {
+  std::vector<std::string> names;
+  for (const SweepPoint& point : points)
+    if (const std::string line = line_of(point, sweep.x); std::ranges::find(names, line) == names.end())
+      names.push_back(line);
+  return names;
+}
+
+std::string csv_field(const std::string& text) {
+  if (text.find_first_of(",\"\n") == std::string::npos) return text;
+  std::string quoted = "\"";
+  for (const char c : text) quoted += c == '"' ? "\"\"" : std::string(1, c);
+  return quoted + "\"";
+}
+
+constexpr double kSignificanceLevel = 0.05;
+
+/// Returns the two-sided p-value of Student's t-test for a zero mean.
+std::optional<double> t_test_p_value(const std::vector<double>& differences) {
+  const auto count = static_cast<double>(differences.size());
+  const double mean = mean_of(differences), stddev = stddev_of(differences);
+  if (!(stddev > 1e-9 * std::abs(mean))) return mean == 0 ? std::optional(1.) : std::nullopt;  // No variance.
+  return std::max(0., 1 - student_within(std::abs(mean) / stddev * std::sqrt(count), std::ssize(differences) - 1));
+}
+
+/// Returns a string that identifies everything that a run's scores depend on, other than its generator.
+std::string eval_setup(const SweepRun& run, const json& summary) {
+  const json scores = summary.value("scores", json::object());
+  std::string eval_group;
+  for (const char* name : {"extractor_hash", "modes_total", "samples", "averaged_at"})
+    eval_group += json_text(scores.value(name, json())) + " ";
+  for (const auto& [key, value] : run.at)
+    if (key == "data.path") eval_group += format_setting(value);
+  return eval_group;
+}
+
+using SetupBySeed = std::map<int64_t, std::string>;
+
+/// Returns true if the evaluation setups differ for any common seed. Without common seeds, compares the first ones.
+bool differ(const SetupBySeed& a, const SetupBySeed& b) {
+  bool common = false;
+  for (const auto& [seed, eval_group] : a)
+    if (const auto other = b.find(seed); other != b.end()) {
+      if (other->second != eval_group) return true;
+      common = true;
+    }
+  return !common && a.begin()->second != b.begin()->second;
+}
+
+/// Assigns points with compatible evaluation setups to the same group. Setups are given per point and seed, because
+/// synthetic data, and hence the feature extractor, depends on the seed.
+void assign_eval_groups(const std::vector<SetupBySeed>& eval_groups, std::vector<SweepPoint>& points) {
+  std::map<SetupBySeed, std::string> names;
+  for (size_t p = 0; p < points.size(); ++p) {
+    const auto fits = [&](const std::string& name) {
+      for (size_t other = 0; other < p; ++other)
+        if (points[other].eval_group == name && differ(eval_groups[p], eval_groups[other])) return false;
+      return true;
+    };
+    if (eval_groups[p].empty()) continue;
+    std::string& name = names[eval_groups[p]];
+    for (int number = 1; name.empty(); ++number)
+      if (fits(std::to_string(number))) name = std::to_string(number);
+    points[p].eval_group = name;
+  }
+}
+
+/// Returns the best point of each evaluation group. Points with fewer than three seeds are excluded if others have
+/// more.
+std::map<std::string, const SweepPoint*> best_by(const ScoreKind& score, const std::vector<SweepPoint>& points) {
+  std::map<std::string, size_t> min_seeds;
+  for (const SweepPoint& point : points)
+    if (const SweepPoint::Value* value = point.find(score.key)) {
+      size_t& seeds = min_seeds[point.eval_group];
+      seeds = std::clamp<size_t>(value->by_seed.size(), std::max<size_t>(seeds, 1), 3);
+    }
+  std::map<std::string, const SweepPoint*> all;
+  for (const SweepPoint& point : points) {
+    const SweepPoint::Value* value = point.find(score.key);
+    if (!value || value->by_seed.size() < min_seeds[point.eval_group]) continue;
+    const SweepPoint*& best = all[point.eval_group];
+    const double difference = best ? value->mean - best->find(score.key)->mean : 0;
+    if (!best || (score.higher_is_better ? difference > 0 : difference < 0)) best = &point;
+  }
+  return all;
+}
+
+/// Returns the best point for each score and evaluation group.
+std::vector<std::pair<ScoreKind, const SweepPoint*>> best_points(const std::vector<SweepPoint>& points) {
+  std::vector<std::pair<ScoreKind, const SweepPoint*>> list;
+  for (const ScoreKind& score : kScores)
+    for (const auto& [eval_group, point] : best_by(score, points)) list.emplace_back(score, point);
+  return list;
+}
+
+/// Computes each point's p-value against the best point of its evaluation group.
+void test_against_best(const ScoreKind& score, std::vector<SweepPoint>& points) {
+  const auto best_of = best_by(score, points);
+  for (SweepPoint& point : points)
+    for (SweepPoint::Value& value : point.values) {
+      if (value.name != score.key) continue;
+      const auto best = best_of.find(point.eval_group);
+      if (best == best_of.end() || &point == best->second) continue;
+      const std::map<int64_t, double>& best_by_seed = best->second->find(score.key)->by_seed;
+      std::vector<double> differences;
+      for (const auto& [seed, own] : value.by_seed)
+        if (const auto other = best_by_seed.find(seed); other != best_by_seed.end())
+          differences.push_back(own - other->second);
+      if (differences.size() < 3) continue;
+      const double difference = mean_of(differences);
+      if (score.higher_is_better ? difference <= 0 : difference >= 0) {
+        value.p = t_test_p_value(differences);
+        value.tested = differences.size();
+      }
+    }
+}
+
+/// Returns the names of all values that any point has, in order.
+std::vector<std::string> value_names(const std::vector<SweepPoint>& points) {
+  std::vector<std::string> names;
+  for (const SweepPoint& point : points)
+    for (const auto& value : point.values)
+      if (std::find(names.begin(), names.end(), value.name) == names.end()) names.push_back(value.name);
+  return names;
+}
+
+}  // namespace
+
+const SweepPoint::Value* SweepPoint::find(const std::string& name) const {
+  const auto found = std::find_if(values.begin(), values.end(), [&](const Value& v) { return v.name == name; });
+  return found == values.end() ? nullptr : &*found;
+}
+
+std::vector<SweepPoint> sweep_points(const Sweep& sweep, const std::vector<json>& summaries) {
+  std::vector<SweepPoint> points;
+  std::vector<std::map<std::string, std::map<int64_t, double>>> values;
+  std::vector<SetupBySeed> eval_groups;
+  for (size_t i = 0; i < sweep.runs.size(); ++i) {
+    if (points.empty() || points.back().at != sweep.runs[i].at) {
+      points.push_back({.at = sweep.runs[i].at, .values = {}});
+      values.emplace_back();
+      eval_groups.emplace_back();
+    }
+    ++(summaries[i].is_null() ? points.back().failed : points.back().runs);
+    if (summaries[i].is_null()) continue;
+    const int64_t seed = sweep.runs[i].seed;
+    for (const auto& [name, value] : values_of(summaries[i])) values.back()[name][seed] = value;
+    if (std::ranges::any_of(kScores, [&](const ScoreKind& score) { return values.back()[score.key].contains(seed); }))
+      eval_groups.back()[seed] = eval_setup(sweep.runs[i], summaries[i]);
+  }
+  assign_eval_groups(eval_groups, points);
+  std::vector<std::string> names;
+  for (const ScoreKind& score : kScores) names.push_back(score.key);
+  names.insert(names.end(), std::begin(kCosts), std::end(kCosts));
+  for (size_t p = 0; p < points.size(); ++p)
+    for (const std::string& name : names) {
+      std::vector<double> all;
+      for (const auto& [seed, value] : values[p][name]) all.push_back(value);
+      if (!all.empty())
+        points[p].values.push_back(
+            {.name = name, .by_seed = values[p][name], .mean = mean_of(all), .stddev = stddev_of(all), .p = {}});
+    }
+  for (const ScoreKind& score : kScores) test_against_best(score, points);
+  return points;
+}
+
+std::string sweep_table(const Sweep& sweep, const std::vector<SweepPoint>& points) {
+  std::vector<std::vector<std::string>> rows(1);
+  for (const auto& [key, value] : points.front().at) rows[0].push_back(key);
+  rows[0].push_back("runs");
+  const bool failures = std::any_of(points.begin(), points.end(), [](const auto& point) { return point.failed > 0; });
+  if (failures) rows[0].push_back("failed");
+  std::vector<std::string> names = value_names(points);
+  for (const ScoreKind& score : kScores)
+    if (score.detail && score.key != sweep.score) std::erase(names, score.key);
+  rows[0].insert(rows[0].end(), names.begin(), names.end());
+  for (const SweepPoint& point : points) {
+    rows.emplace_back();
+    for (const auto& [key, value] : point.at) rows.back().push_back(format_setting(value));
+    rows.back().push_back(std::to_string(point.runs));
+    if (failures) rows.back().push_back(std::to_string(point.failed));
+    for (const std::string& name : names) {
+      const SweepPoint::Value* value = point.find(name);
+      rows.back().push_back(!value                      ? "-"
+                            : value->by_seed.size() > 1 ? format_mean(name, value->mean, value->stddev)
+                                                        : format_cost(name, value->mean));
+    }
+  }
+  return format_table(rows);
+}
+
+std::vector<std::string> significance_notes(const Sweep& sweep, const std::vector<SweepPoint>& points) {
+  std::vector<std::string> messages;
+  bool several = false, any_other_groups = false;
+  for (const auto& [score, best] : best_points(points)) {
+    if (score.detail && score.key != sweep.score) continue;
+    std::vector<std::string> ties, untested, all;
+    bool other_groups = false;
+    size_t tested = 0, min = SIZE_MAX, max = 0;
+    for (const SweepPoint& point : points) {
+      const SweepPoint::Value* value = point.find(score.key);
+      if (value && point.eval_group != best->eval_group) other_groups = true;
+      if (!value || point.eval_group != best->eval_group) continue;
+      all.push_back(line_of(point, ""));
+      if (&point == best) continue;
+      if (!value->p) {
+        untested.push_back(line_of(point, ""));
+        continue;
+      }
+      ++tested;
+      min = std::min(min, value->tested);
+      max = std::max(max, value->tested);
+      if (*value->p >= kSignificanceLevel) ties.push_back(line_of(point, ""));
+    }
+    any_other_groups = any_other_groups || other_groups;
+    if (tested == 0) continue;
+    several = several || tested > 1;
+    messages.push_back(fmt::format(
+        "{} is best with {}{}; a paired t-test over {}{} seeds {}{}", score.key, line_of(*best, ""),
+        other_groups ? fmt::format(" among {}", fmt::join(all, "; ")) : "", min < max ? fmt::format("{} to ", min) : "",
+        max,
+        ties.empty() ? fmt::format("finds it significantly better than the others (p < {:g})", kSignificanceLevel)
+        : ties.size() == tested
+            ? fmt::format("finds no significant difference from any other (p >= {:g})", kSignificanceLevel)
+            : fmt::format("finds no significant difference from {} (p >= {:g})", fmt::join(ties, "; "),
+                          kSignificanceLevel),
+        untested.empty() ? "" : fmt::format("; not tested: {}", fmt::join(untested, "; "))));
+  }
+  if (any_other_groups)
+    messages.emplace_back(
+        "points with different datasets, feature extractors, sample counts or evaluation intervals are ranked "
+        "separately");
+  if (several) messages.emplace_back("p-values are not corrected for multiple comparisons");
+  return messages;
+}
+
+json sweep_json(const std::vector<SweepPoint>& points) {
+  json list = json::array();
+  for (const SweepPoint& point : points) {
+    json entry = {{"runs", point.runs}, {"failed", point.failed}, {"at", json::object()}};
+    for (const auto& [key, value] : point.at) entry["at"][key] = value;
+    for (const auto& value : point.values) {
+      entry[value.name] = {{"mean", value.mean}};
+      if (value.by_seed.size() > 1) entry[value.name]["deviation"] = value.stddev;
+      if (value.p) entry[value.name]["p"] = *value.p;
+    }
+    list.push_back(std::move(entry));
+  }
+  return list;
+}
+
+std::vector<std::string> failure_points(const Sweep& sweep, const std::vector<SweepPoint>& points) {
+  std::vector<std::string> messages;
+  if (sweep.x.empty() || sweep.fails_below == 0) return messages;
+  for (const std::string& line : lines_of(sweep, points)) {
+    const SweepPoint *begin = nullptr, *failed = nullptr, *last = nullptr;
+    const std::string prefix = line.empty() ? "" : line + ": ";
+    const auto x = [&](const SweepPoint* point) { return format_setting(*x_of(*point, sweep.x)); };
+    for (const SweepPoint& point : points) {
+      const SweepPoint::Value* value = point.find(sweep.score);
+      if (line_of(point, sweep.x) != line || (!value && point.failed == 0)) continue;
+      if (!begin) begin = &point;
+      last = &point;
+      const SweepPoint::Value* first = begin->find(sweep.score);
+      if (first && !failed && (!value || value->mean < sweep.fails_below * first->mean)) failed = &point;
+      if (value && point.failed > 0)
+        messages.push_back(fmt::format("{}{} of {} runs failed at {} = {}", prefix, point.failed,
+                                       point.runs + point.failed, sweep.x, x(&point)));
+    }
+    const double percent = 100 * sweep.fails_below;
+    if (!begin)
+      messages.push_back(prefix + "no " + sweep.score);
+    else if (!begin->find(sweep.score))
+      messages.push_back(fmt::format("{}no baseline {} to compare with: the runs at {} = {} failed", prefix,
+                                     sweep.score, sweep.x, x(begin)));
+    else if (failed && !failed->find(sweep.score))
+      messages.push_back(
+          fmt::format("{}no {} at {} = {}: the runs there failed", prefix, sweep.score, sweep.x, x(failed)));
+    else if (failed)
+      messages.push_back(fmt::format("{}{} falls below {:g}% of its first value at {} = {}", prefix, sweep.score,
+                                     percent, sweep.x, x(failed)));
+    else
+      messages.push_back(fmt::format("{}{} stays above {:g}% of its first value up to {} = {}", prefix, sweep.score,
+                                     percent, sweep.x, x(last)));
+  }
+  return messages;
+}
+
+namespace {
+
+std::string sweep_csv(const std::vector<SweepPoint>& points) {
+  const std::vector<std::string> names = value_names(points);
+  std::string text;
+  for (const auto& [key, value] : points.front().at) text += csv_field(key) + ",";
+  text += "runs,failed";
+  std::set<std::string> tested;
+  for (const SweepPoint& point : points)
+    for (const SweepPoint::Value& value : point.values)
+      if (value.p) tested.insert(value.name);
+  for (const std::string& name : names)
+    text += fmt::format(",{0},{0}_deviation{1}", name, tested.contains(name) ? "," + name + "_p" : "");
+  for (const SweepPoint& point : points) {
+    text += "\n";
+    for (const auto& [key, value] : point.at) text += (value.is_null() ? "" : csv_field(format_setting(value))) + ",";
+    text += fmt::format("{},{}", point.runs, point.failed);
+    for (const std::string& name : names) {
+      const SweepPoint::Value* value = point.find(name);
+      text += value ? fmt::format(",{},", value->mean) : ",,";
+      if (value && value->by_seed.size() > 1) text += fmt::format("{}", value->stddev);
+      if (tested.contains(name)) text += value && value->p ? fmt::format(",{}", *value->p) : ",";
+    }
+  }
+  return text + "\n";
+}
+
+std::string latex_text(const std::string& text) {
+  std::string safe =
+      text.starts_with("[") || text.starts_with("*") ? "{}" : "";  // Else it extends the previous row's break.
+  static const std::map<char, std::string> names = {{'\\', "\\textbackslash{}"}, {'^', "\\textasciicircum{}"},
+                                                    {'~', "\\textasciitilde{}"}, {'|', "\\textbar{}"},
+                                                    {'<', "\\textless{}"},       {'>', "\\textgreater{}"}};
+  for (const char c : text) {
+    if (const auto name = names.find(c); name != names.end())
+      safe += name->second;
+    else
+      safe += std::string("_%&#${}").find(c) == std::string::npos ? std::string(1, c) : "\\" + std::string(1, c);
+  }
+  return safe;
+}
+
+/// Converts a formatted number to LaTeX math mode.
+std::string latex_number(std::string text) {
+  for (size_t comma = 0; (comma = text.find(',', comma)) != std::string::npos; comma += 3)
+    text.replace(comma, 1, "{,}");
+  if (const size_t e = text.find('e'); e != std::string::npos)
+    text = fmt::format("{} \\cdot 10^{{{}}}", text.substr(0, e), std::stoi(text.substr(e + 1)));
+  return text;
+}
+
+/// Returns the scores as a LaTeX table for the booktabs package.
+std::string sweep_latex(const std::vector<SweepPoint>& points) {
+  std::vector<ScoreKind> scores;
+  for (const ScoreKind& score : kScores)
+    if (!score.detail && std::ranges::any_of(points, [&](const SweepPoint& point) { return point.find(score.key); }))
+      scores.push_back(score);
+  if (scores.empty()) return "% No run has scores.\n";
+  std::map<std::string, std::map<std::string, const SweepPoint*>> leading;  // By score and evaluation group.
+  for (const ScoreKind& score : scores) leading[score.key] = best_by(score, points);
+  const size_t keys = points.front().at.size();
+  const bool unequal = std::ranges::any_of(
+      points, [&](const SweepPoint& point) { return point.failed > 0 || point.runs != points.front().runs; });
+  std::string text = unequal ? "% Means and standard deviations over runs that differ in their seeds.\n"
+                             : fmt::format("% Means and standard deviations over {} runs that differ in their seeds.\n",
+                                           points.front().runs);
+  text +=
+      "% Bold: the best comparable score, and those not significantly different from it (paired t-test, p >= 0.05).\n"
+      "% p-values are not corrected for multiple comparisons.\n"
+      "% Dagger: not tested, usually because there are too few common seeds.\n";
+  text += fmt::format("\\begin{{tabular}}{{{}{}}}\n\\toprule\n", std::string(keys, 'l'),
+                      std::string(scores.size() + (unequal ? 1 : 0), 'r'));
+  std::vector<std::string> cells;
+  const auto end_row = [&] {
+    text += fmt::format("{} \\\\\n", fmt::join(cells, " & "));
+    cells.clear();
+  };
+  for (const auto& [key, value] : points.front().at) cells.push_back(latex_text(key));
+  if (unequal) cells.emplace_back("runs");
+  for (const ScoreKind& score : scores)
+    cells.push_back(latex_text(score.key) + (score.higher_is_better ? " $\\uparrow$" : " $\\downarrow$"));
+  end_row();
+  text += "\\midrule\n";
+  for (const SweepPoint& point : points) {
+    for (const auto& [key, value] : point.at) cells.push_back(latex_text(format_setting(value)));
+    if (unequal)
+      cells.push_back(fmt::format("{}{}", point.runs, point.failed ? fmt::format(" ({} failed)", point.failed) : ""));
+    for (const ScoreKind& score : scores) {
+      const SweepPoint::Value* value = point.find(score.key);
+      std::string number = value ? latex_number(format_number(value->mean)) : "--";
+      if (value && value->by_seed.size() > 1) {
+        const auto [mean, stddev] = format_mean_stddev(value->mean, value->stddev);
+        number = fmt::format("{} \\pm {}", latex_number(mean), latex_number(stddev));
+      }
+      const SweepPoint* const best = leading[score.key][point.eval_group];
+      const bool leads =
+          value && best && (value->mean == best->find(score.key)->mean || value->p.value_or(0) >= kSignificanceLevel);
+      cells.push_back(!value  ? number
+                      : leads ? fmt::format("$\\mathbf{{{}}}$", number)
+                              : fmt::format("${}{}$", number, value->p ? "" : "{}^\\dagger"));
+    }
+    end_row();
+  }
+  return text + "\\bottomrule\n\\end{tabular}\n";
+}
+
+bool has_numeric_x(const Sweep& sweep, const std::vector<SweepPoint>& points) {
+  return std::ranges::all_of(points, [&](const SweepPoint& point) {
+    const json* x = x_of(point, sweep.x);
+    return x && x->is_number();
+  });
+}
+
+/// Returns a line chart over plot.x if that is numeric, and otherwise a dot plot with one row per point.
+std::string sweep_chart(const Sweep& sweep, const std::vector<SweepPoint>& points, const std::string& name) {
+  const auto* score =
+      std::find_if(std::begin(kScores), std::end(kScores), [&](const auto& kind) { return name == kind.key; });
+  ChartOptions options{.title = name,
+                       .note = score == std::end(kScores) ? "mean and standard deviation over seeds" : score->note,
+                       .x_title = sweep.x};
+  const bool over_x = has_numeric_x(sweep, points);
+  (over_x ? options.y_bytes : options.bytes) = name.ends_with("bytes");
+  if (!over_x) {
+    std::vector<DotRow> rows;
+    for (const SweepPoint& point : points) {
+      const SweepPoint::Value* value = point.find(name);
+      if (!value) continue;
+      rows.push_back({line_of(point, ""), {}, value->mean, value->stddev});
+      for (const auto& [seed, one] : value->by_seed) rows.back().values.push_back(one);
+    }
+    return dot_plot(rows, options);
+  }
+  std::vector<Series> series;
+  for (const std::string& line : lines_of(sweep, points))
+    series.push_back({.name = line, .points = {}, .color = static_cast<int>(series.size()), .stddevs = {}});
+  for (const SweepPoint& point : points) {
+    Series& at = *std::ranges::find(series, line_of(point, sweep.x), &Series::name);
+    const SweepPoint::Value* value = point.find(name);
+    if (!value) continue;
+    const std::pair xy(x_of(point, sweep.x)->get<double>(), value->mean);
+    const auto index = std::ranges::upper_bound(at.points, xy) - at.points.begin();
+    at.points.insert(at.points.begin() + index, xy);
+    at.stddevs.insert(at.stddevs.begin() + index, value->stddev);
+  }
+  for (size_t i = 0, lines = series.size(); i < lines && name == sweep.score && sweep.fails_below > 0; ++i) {
+    if (series[i].points.empty()) continue;
+    const auto [first, last] = std::pair(series[i].points.front(), series[i].points.back());
+    const double limit = sweep.fails_below * first.second;
+    series.push_back({.name = "failure threshold",
+                      .points = {{first.first, limit}, {last.first, limit}},
+                      .color = series[i].color,
+                      .dashed = true,
+                      .stddevs = {}});
+  }
+  return line_chart(series, options);
+}
+
+std::string sweep_page(const Sweep& sweep, const std::vector<SweepPoint>& points) {
+  std::string body = sweep.about.empty() ? "" : "<p>" + escape_html(sweep.about) + "</p>\n", charts;
+  if (points.size() > 1)
+    for (const std::string& name : value_names(points)) charts += sweep_chart(sweep, points, name);
+  if (const auto lines = lines_of(sweep, points); lines.size() > 1 && has_numeric_x(sweep, points))
+    body += legend(lines);
+  if (!charts.empty()) body += "<div class=charts>\n" + charts + "</div>\n";
+  for (const auto& messages : {failure_points(sweep, points), significance_notes(sweep, points)})
+    for (const std::string& message : messages) body += "<p>" + escape_html(message) + ".</p>\n";
+  return html_page(sweep.name, body + "<pre>" + escape_html(sweep_table(sweep, points)) + "</pre>\n");
+}
+
+}  // namespace
+
+void check_results_path(const std::string& path, const app::Frontend& frontend) {
+  for (const char* suffix : {".csv", ".tex", ".html"}) app::check_may_replace(path + suffix, frontend);
+}
+
+void write_results(const std::string& path, const Sweep& sweep, const std::vector<SweepPoint>& points) {
+  write_atomically(path + ".csv", sweep_csv(points));
+  write_atomically(path + ".tex", "% Written by agon.\n" + sweep_latex(points));
+  write_atomically(path + ".html", sweep_page(sweep, points));
+}
+
+}  // namespace agon::cli

@@ -1,0 +1,196 @@
+#include "tools/app/release/audit.h"
+
+#include <filesystem>
+#include <memory>
+#include <nlohmann/json.hpp>
+
+#include "algorithms/train/run_folder.h"
+#include "datasets/float_samples.h"
+#include "datasets/folders/folder.h"
+#include "datasets/formats/packed.h"
+#include "datasets/formats/pixel_info.h"
+#include "engine/text.h"
+#include "tools/app/errors.h"
+#include "tools/app/outputs.h"
+#include "tools/app/release/audit_data.h"
+#include "tools/app/release/audit_run.h"
+#include "tools/app/release/release.h"
+#include "tools/app/sample/evaluate.h"
+#include "tools/app/sample/sample.h"
+#include "tools/app/sample/sample_output.h"
+#include "tools/app/sample/samples.h"
+#include "tools/app/sample_files.h"
+#include "tools/app/sources.h"
+#include "tools/app/train/progress.h"
+
+namespace agon::app {
+namespace {
+
+/// Returns the path of the page: --out, or audit.html in the run folder, or else in the current folder.
+std::string audit_page_path(const AuditArguments& arguments) {
+  const std::string out = arguments.out.empty()
+                              ? (std::filesystem::path(run_folder_of(arguments.source)) / "audit.html").string()
+                              : arguments.out;
+  if (!out.ends_with(".html") && !out.ends_with(".htm"))
+    fail(ErrorCode::kUsage, "--out is {}, expected a name that ends in .html", out);
+  check_writable(out);
+  return out;
+}
+
+void check_without_copies(const AuditArguments& arguments) {
+  const std::string& path = arguments.without_copies;
+  if (path.empty()) return;
+  check_writable(path);
+  if (!path.ends_with(".safetensors") && !path.ends_with(".npz") && !path.ends_with('/'))
+    fail(ErrorCode::kUsage, "--without-copies is {}, expected a name that ends in .safetensors, .npz or /", path);
+  std::error_code ignored;
+  const bool overwrites =
+      std::ranges::any_of(std::array{arguments.source, arguments.data, arguments.unseen},
+                          [&](const std::string& input) { return std::filesystem::equivalent(path, input, ignored); });
+  if (overwrites || (std::filesystem::is_directory(path) && has_images(path)))
+    fail(ErrorCode::kUsage,
+         "--without-copies {} would overwrite an input or mix with other images; choose another path", path);
+  if (path.ends_with(".safetensors")) check_no_test_split(path, "a set of samples");
+}
+
+/// Writes the samples that do not count as copies, and returns their number. Writes nothing if there are none.
+int64_t write_without_copies(const SampleOutput& output, const Dataset& samples, const Memorization& found,
+                             const GeneratorSpec& spec, const Frontend& frontend) {
+  std::vector<int32_t> indices;
+  for (int32_t i = 0; i < samples.count(); ++i)
+    if (!found.is_copy(i)) indices.push_back(i);
+  RawSplit kept = subset(unpacked(samples), std::move(indices));
+  kept.notes.clear();
+  if (kept.count > 0) write_samples(output, in_memory(kept), spec, frontend);
+  return kept.count;
+}
+
+/// Describes samples from a file as if a generator had made them. Their values have 8 bits, unless they are floats.
+GeneratorSpec spec_of(const Dataset& samples, const std::string& provenance) {
+  PixelInfo pixels = pixel_info(samples.notes());
+  pixels.erase("window");
+  return {.classes = samples.classes(),
+          .class_names = samples.class_names(),
+          .sample = {samples.height(), samples.width(), samples.channels()},
+          .units = units_of(samples),
+          .provenance = provenance,
+          .annotations = {.mask_values = samples.annotations().mask_values},
+          .pixels = pixels};
+}
+
+}  // namespace
+
+void check_arguments(const AuditArguments& arguments) {
+  check_range("--samples", arguments.samples, 1, 1'000'000);
+  check_range("--steps", arguments.steps, 10, 1'000'000);
+  check_range("--max-workers", arguments.max_workers, 0);
+  check_range("--threads", arguments.threads, 0, 4096);
+  if (!arguments.fail_on.empty() && arguments.fail_on != "review" && arguments.fail_on != "fail")
+    fail(ErrorCode::kUsage, "--fail-on is {}, expected review or fail", arguments.fail_on);
+}
+
+AuditResult audit(const AuditArguments& arguments, const Frontend& frontend) {
+  check_arguments(arguments);
+  if (!std::filesystem::exists(arguments.source)) generator_file(arguments.source);  // Throws "not found".
+  const std::string out = audit_page_path(arguments);
+  check_without_copies(arguments);
+  check_may_replace(out, frontend);
+  check_may_replace(arguments.without_copies, frontend, datasets_of(arguments.source));
+  const auto device = open_device(arguments.device, static_cast<int>(arguments.threads));
+  const std::string recorded = stored_provenance(arguments.source);
+  const std::optional<Provenance> provenance = Provenance::parse(recorded, arguments.source);
+  const AuditSource real =
+      open_audit_data(arguments.source, provenance, arguments.data, arguments.unseen, arguments.reading, frontend);
+  const Dataset& train = real.data.train;
+  AuditOptions options{
+      .samples = arguments.samples.value_or(0),
+      .seed = arguments.seed,
+      .utility = {.steps = arguments.steps, .max_workers = arguments.max_workers, .seed = arguments.seed}};
+  if (arguments.extractor.empty())
+    options.extractor = default_extractor(
+        train, "auditing without DINOv2 (`--extractor none` silences this), which finds more kinds of copies",
+        frontend);
+  else if (arguments.extractor != "none")
+    options.extractor = find_model(arguments.extractor).name;
+  options.run = open_audit_run(arguments.source, real.data, std::max<int64_t>(1, options.utility.max_workers));
+  options.run.known = provenance || holds_generator(arguments.source);
+  if (provenance && !provenance->privacy.is_null())
+    options.run.privacy = {provenance->privacy.at("epsilon").get<double>(),
+                           provenance->privacy.at("delta").get<double>()};
+  Progress progress(frontend);
+  options.on_progress = [&](const std::string& stage, double done) { progress.show_stage(stage, done); };
+
+  Audit result;
+  std::vector<std::string> doubts;
+  std::optional<Dataset> samples = load_samples(arguments.drawn.empty() ? arguments.source : arguments.drawn, train,
+                                                data_options(arguments.reading), &doubts);
+  if (samples && options.samples > 0)
+    fail(ErrorCode::kUsage, "--samples applies to a generator, but {} contains samples; remove --samples",
+         arguments.source);
+  std::optional<Generator> generator;
+  if (!samples) generator.emplace(open_generator(device, arguments.source, frontend));
+  if (generator && generator->spec().given_masks) generator->set_conditions(conditions_of(train, generator->spec()));
+  GeneratorSpec spec = generator ? generator->spec() : spec_of(*samples, recorded);
+  const SampleOutput output{arguments.without_copies, arguments.layout};
+  if (!output.path.empty() && options.run.privacy) {
+    spec.provenance.clear();
+    frontend.print("agon: warning: {} records no epsilon, because the real images decide which samples it holds\n",
+                   output.path);
+  }
+  if (!output.path.empty()) check_output(output, spec, /*count=*/1, frontend);
+  if (generator && output.path.empty()) {
+    result = audit_generator(device, *generator, real.data, options);
+  } else {
+    constexpr int64_t kDefaultCount = 5000;
+    if (generator) {
+      check_auditable(train, spec.sample, spec.sample == Shape{1, 1, 2});
+      samples = generate_samples(*generator,
+                                 audit_labels(spec, train, arguments.samples.value_or(kDefaultCount), options.seed),
+                                 options.seed, /*eight_bit=*/false);
+      if (!train.is_float()) options.run.generator = &*generator;  // for the attack on its segmenter
+    }
+    result = audit_samples(device, source_window(spec) ? quantize(*samples) : *samples, real.data, options);
+  }
+  result.notes.insert(result.notes.begin(), real.notes.begin(), real.notes.end());
+  for (const std::string& doubt : doubts) result.add_reason(Verdict::kReview, doubt);
+  if (constexpr size_t kMinSamples = 100; generator && result.memorization.matches.size() < kMinSamples)
+    result.add_reason(
+        Verdict::kReview,
+        fmt::format(
+            "Too few samples were checked to tell whether the generator copies. Raise --samples to at least {}.",
+            kMinSamples));
+  int64_t trained = 0;
+  for (const Provenance::Part& part : provenance ? provenance->data : real.parts) trained += part.images;
+  if (real.data.incomplete.empty() && trained > train.count())
+    result.add_reason(Verdict::kPass, fmt::format("This audit covers {} of the {} training images. Every other site "
+                                                  "must run its own audit before a release.",
+                                                  train.count(), trained));
+
+  std::optional<AuditResult::Filtered> filtered;
+  if (!output.path.empty())
+    filtered = {output.path, write_without_copies(output, *samples, result.memorization, spec, frontend),
+                samples->count()};
+  if (generator && !options.run.privacy) record_verdict(arguments.source, *generator, result, frontend);
+  return {std::move(result), provenance, real.name, out, filtered};
+}
+
+nlohmann::json AuditResult::to_json() const {
+  nlohmann::json json = audit.to_json();
+  json["provenance"] = provenance ? provenance->to_json() : nlohmann::json();
+  json["privacy"] = provenance ? json["provenance"]["privacy"] : nlohmann::json();
+  if (!json["privacy"].is_null()) json["privacy_note"] = kClaimNote;
+  json["page"] = page;
+  if (filtered)
+    json["without_copies"] = {{"path", filtered->kept > 0 ? nlohmann::json(filtered->path) : nlohmann::json()},
+                              {"samples", filtered->kept}};
+  return json;
+}
+
+void check_verdict(const AuditArguments& arguments, const AuditResult& result) {
+  const Audit& found = result.audit;
+  if (!arguments.fail_on.empty() && found.verdict >= (arguments.fail_on == "fail" ? Verdict::kFail : Verdict::kReview))
+    fail(ErrorCode::kVerdict, "the verdict is {} (--fail-on {}): {} See {}", name(found.verdict), arguments.fail_on,
+         found.reasons.front().text, result.page);
+}
+
+}  // namespace agon::app

@@ -1,0 +1,237 @@
+#include "tools/app/release/audit_data.h"
+
+#include <algorithm>
+#include <filesystem>
+#include <string_view>
+#include <unordered_set>
+
+#include "algorithms/core/options.h"
+#include "algorithms/train/run_folder.h"
+#include "datasets/float_samples.h"
+#include "datasets/formats/packed.h"
+#include "datasets/held_out.h"
+#include "datasets/mixed_folder.h"
+#include "datasets/sites.h"
+#include "engine/io/checksum.h"
+#include "engine/io/files.h"
+#include "tools/app/sample/samples.h"
+#include "tools/app/sample_files.h"
+#include "tools/app/sources.h"
+
+namespace agon::app {
+namespace {
+
+namespace fs = std::filesystem;
+
+bool is_generator_file(const std::string& path) { return fs::is_regular_file(path) && holds_generator(path); }
+
+/// Returns true if most images of `test` also occur in `train`, which shows that it was not held out.
+bool mostly_contained(const Dataset& test, const Dataset& train) {
+  if (test.is_points() || train.is_points()) return false;
+  if (test.is_float() || train.is_float()) return mostly_contained(quantize(test), quantize(train));
+  const auto image = [](const Dataset& data, int64_t i) {
+    return std::string_view(reinterpret_cast<const char*>(data.images()) + i * data.values_per_item(),
+                            data.values_per_item());
+  };
+  std::unordered_set<std::string_view> known;
+  for (int64_t i = 0; i < train.count(); ++i) known.insert(image(train, i));
+  int64_t found = 0;
+  for (int64_t i = 0; i < test.count(); ++i) found += known.contains(image(test, i));
+  return 2 * found > test.count();
+}
+
+/// Returns the pooled images of `sites`, with each worker's shard and name if there are several.
+AuditData pooled_data(const Sites& sites) {
+  AuditData data{.train = sites.local_dataset()};
+  if (sites.partition().workers() < 2) return data;
+  data.workers = sites.partition();
+  for (const DatasetMetadata& site : sites.metadata())
+    for (size_t n = 0; n < site.workers.size(); ++n)
+      data.worker_names.push_back(site.workers.size() == 1 ? site.site : fmt::format("{}, worker {}", site.site, n));
+  return data;
+}
+
+/// Returns the dataset of a site with one worker: the packed file in the folder `path`, or else `path` itself.
+std::string only_dataset(const std::string& path) {
+  std::string found = path;
+  std::error_code ignored;
+  for (const fs::directory_entry& entry : fs::directory_iterator(path, ignored))
+    if (const std::string file = entry.path().string();
+        file.ends_with(".safetensors") && (found == path || found == test_sibling(file)))
+      found = file;
+  return found;
+}
+
+/// Describes the data of each worker of `sites`, which must all be in this process.
+std::vector<Provenance::Part> parts_of(const Sites& sites) {
+  std::vector<Provenance::Part> parts;
+  for (size_t n = 0; n < sites.all().checksums.size(); ++n)
+    parts.push_back({std::ssize(sites.partition().shards[n]), checksum_text(sites.all().checksums[n])});
+  return parts;
+}
+
+/// Opens the data of one site as `agon join` does.
+AuditSource site_data(const std::string& name, ReadOptions options) {
+  options.data_dependent = false;
+  const std::string path = require_data_path(name);
+  if (only_dataset(path) != path)
+    if (const OtherData other = find_other_data(path, "packed"); !other.message.empty()) fail_mixed_folder(path, other);
+  const Site site = load_site(path, "", options);
+  const Sites sites({site});
+  AuditSource source{.data = pooled_data(sites), .name = name, .parts = parts_of(sites)};
+  if (site.data.size() == 1) source.data.test = load_data(only_dataset(path), /*seed=*/1, options).test;
+  return source;
+}
+
+AuditSource single_dataset(const DataSource& data, const std::string& name) {
+  return {.data = {.train = data.train, .test = data.test}, .name = name, .parts = {Provenance::Part::of(data.train)}};
+}
+
+/// Returns true if each of `given` is another one of `trained`.
+bool are_among(const std::vector<Provenance::Part>& given, std::vector<Provenance::Part> trained) {
+  for (const Provenance::Part& part : given) {
+    const auto found = std::ranges::find_if(trained, [&](const Provenance::Part& one) { return one.fits(part); });
+    if (found == trained.end()) return false;
+    trained.erase(found);
+  }
+  return true;
+}
+
+/// Opens the data of a generator or of samples that are not in a run folder.
+AuditSource data_without_run(const std::optional<Provenance>& provenance, const std::string& path,
+                             const ReadOptions& options, const Frontend& frontend) {
+  if (path == kInMemory) return single_dataset(open_dataset(path, options, /*seed=*/1, frontend), path);
+  const std::string found = require_data_path(path);
+  if (provenance && provenance->sites > 0) {
+    // With data.site_column, the sites were parts of one dataset.
+    if (options.site_column.empty()) return site_data(path, options);
+    const DataSource data = load_with_test(found, /*seed=*/1, options);
+    AuditSource source = single_dataset(data, path);
+    if (data.sites) source.parts = parts_of(*data.sites);
+    return source;
+  }
+  if (only_dataset(found) != found) return site_data(path, options);
+  if (provenance && provenance->test_split)
+    if (AuditSource split = single_dataset(load_with_test(found, /*seed=*/1, options), path);
+        are_among(split.parts, provenance->data))
+      return split;
+  return single_dataset(load_data(found, /*seed=*/1, options), path);
+}
+
+/// Opens the data of a run with data.sites. `path` or data.path supplies the held-out images, as in training.
+AuditSource all_sites_data(const Settings& settings, const std::string& path, const Frontend& frontend) {
+  const std::string folder = config_of(settings).data.sites;
+  std::error_code ignored;
+  const bool own = path.empty() || fs::equivalent(path, folder, ignored);
+  const std::optional<DataSource> eval_data =
+      own ? evaluation_data(settings, frontend)
+          : open_dataset(path, data_options(settings), config_of(settings).run.seed, frontend);
+  const DataSource all =
+      sites_data_source(open_sites(folder, data_options(settings), frontend), eval_data ? &*eval_data : nullptr);
+  AuditSource source{.data = pooled_data(*all.sites), .name = folder, .parts = parts_of(*all.sites)};
+  if (all.test && !mostly_contained(*all.test, source.data.train)) source.data.test = all.test;
+  if (!source.data.test) source.notes.push_back("With data.sites, the held-out images come from --data or data.path.");
+  return source;
+}
+
+/// Opens the data of a run that partitioned one dataset over its workers.
+AuditSource partitioned_data(const Settings& settings, const Provenance& provenance, const std::string& path,
+                             ReadOptions options, const Frontend& frontend) {
+  options.data_dependent = data_options(settings).data_dependent;
+  const std::string name = path.empty() ? config_of(settings).data.path : path;
+  const DataSource data = open_dataset(name, options, config_of(settings).run.seed, frontend);
+  const Dataset& train = data.train;
+  AuditSource source = single_dataset(data, name);
+  if (data.sites) source.parts = parts_of(*data.sites);  // from data.site_column
+  if (!are_among(source.parts, provenance.data)) return source;
+  if (data.sites)
+    source.data = pooled_data(*data.sites), source.data.test = data.test;
+  else if (const int64_t workers = config_of(settings).world.workers;
+           workers > 1 || config_of(settings).data.partition.kind == "diet")
+    source.data.workers = partition_of_run(settings, train);
+  return source;
+}
+
+/// Returns true if the settings of `run` say where its data are.
+bool names_data(const std::string& run) {
+  const Settings settings = settings_of_run(run);
+  return !config_of(settings).data.path.empty() || !config_of(settings).data.sites.empty();
+}
+
+/// Compares `real` with what the generator was trained on, and records what the audit therefore cannot know. `folder`
+/// holds the generator.
+void check_provenance(AuditSource& real, const Provenance& provenance, const std::string& folder, bool has_unseen) {
+  const std::vector<Provenance::Part> noted = read_site_note(folder);
+  AuditData& data = real.data;
+  if (!are_among(real.parts, provenance.data) || (!noted.empty() && !are_among(real.parts, noted))) {
+    data.unknown = "It is not known which of these images were trained on.";
+    data.incomplete =
+        "The real images are not exactly those that the generator was trained on, so copies of others would not be "
+        "found. Audit with the unchanged training data, read with the same options.";
+    return;
+  }
+  if (!provenance.all_used && data.workers.workers() == 0)
+    data.unknown = "Only some of these images were trained on, and only the run folder tells which.";
+  if (!provenance.pretrained) return;
+  data.incomplete =
+      "Training began with the weights of another model. Copies of the images that it was trained on would not be "
+      "found, so audit these samples against those images too.";
+  if (!has_unseen)
+    data.unknown = "The initial weights may have been trained on the held-out images; pass other images with --unseen.";
+}
+
+}  // namespace
+
+std::string run_folder_of(const std::string& source) {
+  fs::path folder = source;
+  if (!fs::is_directory(source)) {
+    if (!is_generator_file(source)) return "";
+    folder = fs::absolute(source).parent_path();
+    if (folder.filename() == "checkpoints") folder = folder.parent_path();
+  }
+  // A site's folder has the run's settings too, but they describe the server's data.
+  return fs::exists(folder / "config.toml") && read_site_note(folder).empty() ? folder.string() : "";
+}
+
+AuditSource open_audit_data(const std::string& source, const std::optional<Provenance>& provenance,
+                            const std::string& path, const std::string& unseen, const std::vector<std::string>& reading,
+                            const Frontend& frontend) {
+  const std::string run = run_folder_of(source);
+  // A run on summaries has not seen its data. It names them only if it has made the summaries itself.
+  const bool is_unrecorded = provenance && provenance->data.empty();
+  const bool was_served = !run.empty() && (is_unrecorded ? !names_data(run) : !RunFolder::sites_of(run).empty());
+  if (path.empty() && (run.empty() || was_served))
+    fail(ErrorCode::kUsage, "{}; pass the images that {} trained on with --data",
+         was_served ? "the training images stay at the sites" : source + " is not part of a run folder",
+         was_served ? "this site" : "the generator was");
+  ReadOptions options = data_options(read_like_run(run, path, reading));
+  if (is_unrecorded) options.hold_out = options.hold_out.value_or(false);  // as for a summary
+  AuditSource real = [&] {
+    if (run.empty() || was_served) return data_without_run(provenance, path, options, frontend);
+    const Settings settings = settings_of_run(run, reading);
+    const std::string sites = config_of(settings).data.sites;
+    if (sites.empty()) return partitioned_data(settings, provenance.value_or(Provenance()), path, options, frontend);
+    return path.empty() || fs::exists(sites) ? all_sites_data(settings, path, frontend) : site_data(path, options);
+  }();
+  if (fs::is_directory(real.name) && std::ranges::count(real.data.train.notes(), kMixedFolderNote) > 0)
+    fail_mixed_folder(real.name, {"it holds two, and copies of what is left out would not be found"});
+  if (!unseen.empty()) {
+    ReadOptions like = options;
+    like.labels = like.site_column = "";  // These describe the files of the training data.
+    if (like.group_column != "folder") like.group_column = "";
+    like.attributes = "none";
+    real.data.test = load_data(require_data_path(unseen), /*seed=*/1, like).train;
+  }
+  if (provenance && !is_unrecorded)
+    check_provenance(real, *provenance, fs::is_directory(source) ? source : fs::absolute(source).parent_path().string(),
+                     !unseen.empty());
+  else if (is_unrecorded)
+    real.data.unknown = real.data.incomplete =
+        "A generator that was trained on summaries does not record its training images, so its audit can find leaks, "
+        "but never pass.";
+  else if (holds_generator(source))
+    real.data.unknown = real.data.incomplete = "The generator does not record which images it was trained on.";
+  return real;
+}
+
+}  // namespace agon::app

@@ -1,0 +1,567 @@
+#include "tools/app/release/audit_page.h"
+
+#include <algorithm>
+#include <numeric>
+#include <set>
+#include <sstream>
+#include <utility>
+
+#include "datasets/formats/masks.h"
+#include "datasets/image/image.h"
+#include "engine/io/files.h"
+#include "engine/text.h"
+#include "tools/app/format.h"
+#include "tools/app/sample_files.h"
+#include "tools/report/chart.h"
+#include "tools/report/report_page.h"
+
+namespace agon::cli {
+namespace {
+
+const char* const kAuditStyle = R"css(<style>
+body { max-width: 1000px; } p, li { max-width: 52rem; }
+.warning { max-width: none; padding: .7rem 1rem; border-left: 4px solid var(--c4); background: var(--card); color: var(--ink); }
+.findings p { margin: .3rem 0 .6rem; color: var(--ink); white-space: pre-line; } .findings figcaption { font-size: 1.15rem; }
+.findings figure:last-child:nth-child(odd) { grid-column: 1 / -1; }
+td small { color: var(--soft); } td:first-child { white-space: normal; overflow-wrap: anywhere; }
+.bar { position: relative; width: 180px; height: 12px; background: var(--line); border-radius: 2px; margin: 2px 0; }
+.bar i { position: absolute; left: 0; height: 100%; background: currentColor; border-radius: 2px; }
+.bar b { position: absolute; top: 5px; height: 2px; background: var(--ink); }
+.pairs { display: flex; flex-wrap: wrap; gap: .6rem; } .pairs figure { padding: .5rem .5rem .2rem; text-align: center; }
+.pairs img { width: 78px; margin: 0 2px; image-rendering: pixelated; } .pairs small { display: block; }
+.advice { margin: 1rem 0; padding: 1rem 1.3rem .6rem; background: var(--card); border: 1px solid var(--line);
+  border-left: 6px solid currentColor; border-radius: 10px; }
+.advice h2 { margin: 0 0 .4rem; font-size: 1.35rem; } .advice p, .advice li, .advice h3 { color: var(--ink); }
+.advice h3 { margin: .9rem 0 .1rem; } .advice p, .advice ul { margin: .2rem 0 .4rem; }
+a { color: var(--c0); }
+</style>
+)css";
+
+constexpr size_t kClosestPairs = 15, kUnselectedPairs = 10, kVisibleRows = 20;
+
+std::string percent(double fraction) { return fmt::format("{:.1f}%", 100 * fraction); }
+
+/// Formats a fraction with its confidence interval, as HTML.
+std::string percent_cell(const std::optional<Proportion>& p) {
+  return p ? fmt::format("{} <small>{:.1f}–{:.1f}</small>", percent(p->value), 100 * p->low, 100 * p->high) : "–";
+}
+
+/// Draws a fraction as a bar in the legend's `color`, with its confidence interval as a line.
+std::string proportion_bar(const std::optional<Proportion>& p, int color) {
+  if (!p) return "";
+  return fmt::format("<div class=\"bar c{}\"><i style=\"width:{}\"></i><b style=\"left:{};width:{}\"></b></div>", color,
+                     percent(p->value), percent(p->low), percent(p->high - p->low));
+}
+
+/// Returns a table. Rows beyond the first kVisibleRows go into a second one, which is collapsed.
+std::string folded_table(const std::string& header, const std::vector<std::string>& rows) {
+  const auto table = [&](auto begin, auto end) {
+    std::string html = "<div class=scroll><table><tr>" + header + "\n";
+    for (; begin != end; ++begin) html += "<tr>" + *begin + "\n";
+    return html + "</table></div>\n";
+  };
+  if (rows.size() <= kVisibleRows) return table(rows.begin(), rows.end());
+  return fmt::format("{}<details><summary>{} more</summary>{}</details>\n",
+                     table(rows.begin(), rows.begin() + kVisibleRows), rows.size() - kVisibleRows,
+                     table(rows.begin() + kVisibleRows, rows.end()));
+}
+
+/// States the result of one part of the audit in plain text.
+struct AuditFinding {
+  std::string headline;
+  std::string text;
+  const char* style = "";  ///< CSS class of the headline
+};
+
+/// Returns a sentence about the workers alone, or "" if there are none.
+std::string workers_sentence(const Audit& audit) {
+  const std::vector<Utility::Worker>& alone = audit.utility->alone;
+  if (alone.empty()) return "";
+  const auto [worst, best] =
+      std::ranges::minmax_element(alone, {}, [](const Utility::Worker& w) { return w.accuracy.overall.value; });
+  const int64_t workers = audit.data.workers.workers();
+  return fmt::format(" With only its own images, a worker reaches {} to {}{}.", percent(worst->accuracy.overall.value),
+                     percent(best->accuracy.overall.value),
+                     std::ssize(alone) < workers ? fmt::format(" ({} of {} tried)", alone.size(), workers) : "");
+}
+
+AuditFinding utility_finding(const Audit& audit) {
+  if (!audit.utility || !audit.utility->synthetic) return {"Utility: not measured", audit.utility_note};
+  const Utility& utility = *audit.utility;
+  const Accuracy& synthetic = *utility.synthetic;
+  AuditFinding finding{
+      fmt::format("Utility: {} with samples, {} with real images", percent(synthetic.overall.value),
+                  percent(utility.real.overall.value)),
+      fmt::format("This is the accuracy on {} real test images of a classifier trained on either. Always guessing the "
+                  "most frequent class gives {}.{}",
+                  format_count(audit.test_images), percent(utility.majority), workers_sentence(audit))};
+  const auto tested = std::ranges::count_if(audit.classes, [](const Audit::Class& c) { return c.test > 0; });
+  if (synthetic.overall.low <= utility.majority && synthetic.balanced.low <= 1 / static_cast<double>(tested)) {
+    finding.text += " The samples are not measurably better than guessing.";
+    finding.style = "bad";
+  }
+  return finding;
+}
+
+AuditFinding quality_finding(const Scores& scores) {
+  AuditFinding finding{
+      fmt::format("Quality: Frechet distance {:.0f}", scores.fd.value_or(0)),
+      fmt::format("This compares {} samples with {} {} images in a pretrained network's features; lower is better.",
+                  format_count(scores.samples), format_count(scores.real_samples),
+                  scores.split == "test" ? "held-out" : "training")};
+  if (scores.precision && scores.recall)
+    finding.text += fmt::format(
+        " {} of the samples resemble real images (precision), and {} of the real images "
+        "resemble samples (recall).",
+        percent(*scores.precision), percent(*scores.recall));
+  return finding;
+}
+
+/// Returns the CSS class of a verdict.
+const char* verdict_style(Verdict verdict) { return std::array{"good", "c4", "bad"}[static_cast<int>(verdict)]; }
+
+AuditFinding memorization_finding(const Audit& audit) {
+  const Memorization& found = audit.memorization;
+  const Verdict verdict = audit.memorization_verdict;
+  AuditFinding finding{
+      verdict == Verdict::kFail       ? "Memorization: the samples copy training images"
+      : verdict == Verdict::kReview   ? "Memorization: look at the closest samples"
+      : audit.data.incomplete.empty() ? "Memorization: no sign of copying"
+                                      : "Memorization: not measured for all training images",
+      fmt::format("{} of {} samples are unusually close to a training image; {} of new real images would be.",
+                  percent(found.copies.value), format_count(std::ssize(found.matches)), percent(found.expected.value)),
+      verdict_style(std::max(verdict, audit.data.incomplete.empty() ? Verdict::kPass : Verdict::kReview))};
+  if (found.near_duplicates > 0) {
+    finding.text += fmt::format(" Identical to one: {}. Nearly identical: {}.", format_count(found.exact_copies),
+                                format_count(found.near_duplicates - found.exact_copies));
+    if (found.real_duplicates > 0)
+      finding.text += fmt::format(" So are {} of {} real images.", format_count(found.real_duplicates),
+                                  format_count(found.held_out + found.leave_one_out));
+  }
+  return finding;
+}
+
+/// Returns the attacks with their names: those on the samples and on the segmenter, then those on at most `max`
+/// discriminators.
+std::vector<std::pair<std::string, MembershipAttack>> named_attacks(const Audit& audit, size_t max) {
+  std::vector<std::pair<std::string, MembershipAttack>> attacks{{"the samples", *audit.sample_attack}};
+  if (audit.segmenter_attack) attacks.emplace_back("the generator's segmenter", *audit.segmenter_attack);
+  max += attacks.size();
+  for (const Audit::DiscriminatorAttack& one : audit.discriminator_attacks)
+    if (attacks.size() < max) attacks.emplace_back("the discriminator of " + one.name, one.attack);
+  return attacks;
+}
+
+AuditFinding membership_finding(const Audit& audit) {
+  if (!audit.sample_attack) return {"Membership inference: not measured", audit.membership_note};
+  AuditFinding finding{"Membership inference: no attack beats guessing", "", "good"};
+  bool inconclusive = false, exceeded = false;
+  double flagged_auc = 0, blind_auc = 0;
+  std::vector<std::string> revealing;
+  for (const auto& [name, attack] : named_attacks(audit, 1)) {
+    const auto& [auc, tpr] = attack.roc;
+    finding.text += fmt::format("From {}: AUC {:.2f} ({:.2f} to {:.2f}), TPR {} ({} to {}) at 1% FPR.\n", name,
+                                auc.value, auc.low, auc.high, percent(tpr.value), percent(tpr.low), percent(tpr.high));
+    if (attack.flagged()) {
+      revealing.push_back(name);
+      flagged_auc = std::max(flagged_auc, auc.value);
+    }
+    if (attack.blind.auc.low > 0.5) blind_auc = std::max(blind_auc, attack.blind.auc.value);
+  }
+  for (const auto& [name, attack] : named_attacks(audit, audit.discriminator_attacks.size())) {
+    inconclusive |= attack.inconclusive();
+    exceeded |= audit.privacy && !audit.privacy->allows(attack.roc);
+  }
+  finding.text += "Guessing gives AUC 0.50 and TPR 1.0%. ";
+  finding.text += audit.privacy
+                      ? fmt::format("The claimed epsilon {:.3g} with delta {:g} allows at most AUC {:.2f} and TPR {}.",
+                                    audit.privacy->epsilon, audit.privacy->delta, audit.privacy->auc(),
+                                    percent(audit.privacy->tpr()))
+                      : "No privacy guarantee bounds the attacks.";
+  if (blind_auc > 0)
+    finding.text += fmt::format(
+        "\nThe held-out images differ from the training images (AUC {:.2f} without any model), which widens the "
+        "intervals.",
+        blind_auc);
+  if (!audit.membership_note.empty()) finding.text += "\n" + audit.membership_note;
+
+  if (exceeded) {
+    finding.headline = "Membership inference: an attack exceeds the bound of the claimed epsilon";
+    finding.style = "bad";
+  } else if (!revealing.empty()) {
+    finding.headline = "Membership inference: succeeds against " + format_list(revealing);
+    finding.style = flagged_auc < kStrongAttackAuc ? "c4" : "bad";
+  } else if (inconclusive) {
+    finding.headline = "Membership inference: inconclusive";
+    finding.style = "c4";
+  }
+  return finding;
+}
+
+/// Returns the tasks for which the benefit of the samples was measured, each with the name of its score.
+std::vector<std::pair<std::string, Benefit>> measured_benefits(const Audit& audit) {
+  std::vector<std::pair<std::string, Benefit>> tasks;
+  if (audit.segmentation) tasks.emplace_back("segmentation (Dice)", *audit.segmentation);
+  if (audit.utility && audit.utility->benefit) tasks.emplace_back("classification (accuracy)", *audit.utility->benefit);
+  return tasks;
+}
+
+std::string site_title(const Audit& audit, const Benefit::Site& site) {
+  return site.worker >= 0                   ? audit.data.worker_name(site.worker)
+         : audit.data.workers.workers() > 1 ? "all together"
+                                            : "these images";
+}
+
+AuditFinding benefit_finding(const Audit& audit, const std::string& task, const Benefit& benefit) {
+  // With several sites, the question is theirs, and not that of the pooled images.
+  const std::span sites = std::span(benefit.sites).subspan(benefit.sites.size() > 1);
+  const auto count = [&](std::string_view answer) {
+    return std::ranges::count(sites, answer, [](const auto& site) { return std::string_view(site.pays()); });
+  };
+  const int64_t gains = count("yes"), losses = count("no");
+  AuditFinding finding{
+      fmt::format("Joining, for {}: {}", task,
+                  sites.size() > 1 ? fmt::format("{} of {} gain measurably, and {} lose", gains, sites.size(), losses)
+                  : gains > 0      ? "the samples add to these images"
+                  : losses > 0     ? "the samples make the model worse"
+                                   : "no measurable gain"),
+      fmt::format("Samples alone give {} on {} held-out patients, or images where patients are not known.",
+                  percent(benefit.samples.value), format_count(benefit.test_patients)),
+      losses > 0                   ? "bad"
+      : gains == std::ssize(sites) ? "good"
+                                   : ""};
+  for (const Benefit::Site& site : sites)
+    finding.text +=
+        fmt::format("\n{}: {} alone, {} with samples ({:+.1f} to {:+.1f} points).", site_title(audit, site),
+                    percent(site.own.value), percent(site.both.value), 100 * site.gain.low, 100 * site.gain.high);
+  return finding;
+}
+
+std::vector<AuditFinding> audit_findings(const Audit& audit) {
+  std::vector findings{utility_finding(audit), memorization_finding(audit), membership_finding(audit)};
+  for (const auto& [task, benefit] : measured_benefits(audit))
+    findings.insert(findings.end() - 2, benefit_finding(audit, task, benefit));
+  if (audit.scores) findings.insert(findings.begin(), quality_finding(*audit.scores));
+  return findings;
+}
+
+/// Returns the recommendation for a verdict, in words for people who decide on a release.
+AuditFinding release_advice(Verdict verdict) {
+  const char* const style = verdict_style(verdict);
+  if (verdict == Verdict::kFail)
+    return {
+        "Verdict: fail. Do not release these samples.",
+        "They repeat real images, or reveal whose images were used. Protect them, and the model that made them, like "
+        "the real images.",
+        style};
+  if (verdict == Verdict::kReview)
+    return {"Verdict: review. Do not release these samples yet.",
+            "The checks found signs of a leak, or could not be completed. Somebody who may see the real images must "
+            "resolve the points below first.",
+            style};
+  return {
+      "Verdict: pass. These checks found no reason against a release.",
+      "That is evidence, but no proof, that the samples are anonymous: the checks look for copies of whole images and "
+      "try simple attacks. The limits below apply.",
+      style};
+}
+
+std::string advice_section(const Audit& audit, const std::optional<Provenance>& provenance) {
+  const AuditFinding advice = release_advice(audit.verdict);
+  std::string html =
+      fmt::format("<section class=\"advice {}\"><h2>{}</h2>\n<p>{}</p>\n", advice.style, advice.headline, advice.text);
+  std::string reasons, limits;
+  for (const Audit::Reason& reason : audit.reasons)
+    (reason.verdict == Verdict::kPass ? limits : reasons) += "<li>" + escape_html(reason.text) + "\n";
+  if (!reasons.empty()) html += "<h3>Why</h3>\n<ul>\n" + reasons + "</ul>\n";
+  return html +
+         fmt::format(
+             "<h3>Mathematical guarantee</h3>\n<p>{}</p>\n<h3>Limits</h3>\n<ul>\n{}<li>Passing this audit is not a "
+             "privacy guarantee; see the end of the page.\n</ul></section>\n",
+             escape_html(app::guarantee_text(provenance)), limits);
+}
+
+std::string findings_section(const Audit& audit) {
+  std::string html = "<div class=\"charts findings\">\n";
+  for (const AuditFinding& finding : audit_findings(audit))
+    html += fmt::format("<figure><figcaption class=\"{}\">{}</figcaption><p>{}</p></figure>\n", finding.style,
+                        escape_html(finding.headline), escape_html(finding.text));
+  html += "</div>\n<ul>\n";
+  for (const std::string& note : audit.notes) html += "<li>" + escape_html(note) + "\n";
+  return html + "</ul>\n";
+}
+
+std::string accuracy_table(const Audit& audit) {
+  const Utility& utility = *audit.utility;
+  std::vector<std::string> rows;
+  const auto add = [&](const std::string& name, int64_t images, const Accuracy& accuracy, int color) {
+    rows.push_back(fmt::format("<td>{}<td>{}<td>{}<td>{}<td>{}", escape_html(name), format_count(images),
+                               percent_cell(accuracy.overall), proportion_bar(accuracy.overall, color),
+                               percent_cell(accuracy.balanced)));
+  };
+  int64_t samples = 0, real = 0;
+  for (const Audit::Class& one : audit.classes) {
+    samples += one.samples;
+    real += one.train;
+  }
+  if (utility.synthetic) add("the samples", samples, *utility.synthetic, 0);
+  add("the real images", real, utility.real, 1);
+  for (const Utility::Worker& worker : utility.alone)
+    add(fmt::format("{} alone ({} {})", audit.data.worker_name(worker.worker), worker.classes,
+                    worker.classes == 1 ? "class" : "classes"),
+        worker.images, worker.accuracy, 6);
+  std::string html = folded_table("<th>trained on<th>images<th>accuracy<th><th>balanced accuracy", rows);
+  if (const int64_t workers = audit.data.workers.workers();
+      !utility.alone.empty() && std::ssize(utility.alone) < workers)
+    html += fmt::format(
+        "<p>{} of the {} workers are shown. Those with several classes are chosen evenly from the one with the most "
+        "images to the one with the "
+        "fewest. "
+        "<code>--max-workers {}</code> includes all.</p>\n",
+        utility.alone.size(), workers, workers);
+  return html;
+}
+
+/// Returns the accuracy by class. If not all rows are visible, the classes that lose the most come first.
+std::string class_accuracy_table(const Audit& audit) {
+  const auto &real = audit.utility->real.by_class, &synthetic = audit.utility->synthetic->by_class;
+  std::vector<size_t> order(audit.classes.size());
+  std::iota(order.begin(), order.end(), 0);
+  const bool sorted = order.size() > kVisibleRows;
+  if (sorted)
+    std::ranges::stable_sort(order, {}, [&](size_t c) { return real[c] ? synthetic[c]->value - real[c]->value : 2; });
+  std::vector<std::string> rows;
+  for (const size_t c : order) {
+    const Audit::Class& one = audit.classes[c];
+    rows.push_back(fmt::format("<td>{}<td>{}<td>{}<td>{}<td>{}<td>{}<td>{}{}", escape_html(one.name),
+                               format_count(one.train), format_count(one.samples), format_count(one.test),
+                               percent_cell(synthetic[c]), percent_cell(real[c]), proportion_bar(synthetic[c], 0),
+                               proportion_bar(real[c], 1)));
+  }
+  return fmt::format("<h3>Accuracy by class{}</h3>\n", sorted ? ", largest loss first" : "") +
+         folded_table(
+             "<th>class<th>training images<th>samples<th>test images<th class=c0>trained on samples"
+             "<th class=c1>trained on real images<th>",
+             rows);
+}
+
+/// Returns the class proportions of unlabeled samples beside the real ones.
+std::string predicted_class_table(const Audit& audit) {
+  int64_t real = 0;
+  for (const Audit::Class& one : audit.classes) real += one.train;
+  std::vector<std::string> rows;
+  for (const Audit::Class& one : audit.classes)
+    rows.push_back(fmt::format("<td>{}<td>{}<td>{}", escape_html(one.name),
+                               percent(Proportion::of(one.samples, audit.samples.count()).value),
+                               percent(Proportion::of(one.train, real).value)));
+  return "<h3>Classes of the samples</h3>\n<p>The classifier trained on real images assigns the samples to these "
+         "classes. A class with far too few samples is missing from the generator.</p>\n" +
+         folded_table("<th>class<th>samples<th>real images", rows);
+}
+
+std::string utility_section(const Audit& audit) {
+  if (!audit.utility) return "";
+  return "<h2>Are the samples useful?</h2>\n<p>The same small classifier is trained on each set of images, and tested "
+         "on "
+         "real images that it has not seen. Balanced accuracy gives every class the same weight; rely on it if some "
+         "classes are rare. The small numbers are 95% confidence intervals for the choice of test images.</p>\n" +
+         accuracy_table(audit);
+}
+
+std::string benefit_section(const Audit& audit) {
+  std::string html;
+  for (const auto& [task, benefit] : measured_benefits(audit)) {
+    std::vector<std::string> rows;
+    for (const Benefit::Site& site : benefit.sites)
+      rows.push_back(fmt::format("<td>{}<td>{}<td>{}<td>{}<td>{}<td>{:+.1f} <small>{:+.1f} to {:+.1f}</small><td>{}",
+                                 escape_html(site_title(audit, site)), format_count(site.images),
+                                 percent_cell(site.own), percent_cell(benefit.samples), percent_cell(site.both),
+                                 100 * site.gain.value, 100 * site.gain.low, 100 * site.gain.high, site.pays()));
+    html += fmt::format("<h3>For {}</h3>\n", task) +
+            folded_table("<th>site<th>images<th>own images<th>samples alone<th>both<th>gain, points<th>pays", rows);
+  }
+  if (html.empty()) return html;
+  return "<h2>Should we join?</h2>\n<p>A small model is trained on a site's own images, on the samples, and on batches "
+         "that are half of each. The small numbers are 95% confidence intervals for the choice of held-out patients; "
+         "they do not cover the randomness of training. Joining <i>pays</i> if the gain's interval lies above "
+         "0.</p>\n" +
+         html;
+}
+
+std::string class_section(const Audit& audit) {
+  if (!audit.utility) return "";
+  return audit.utility->synthetic ? class_accuracy_table(audit) : predicted_class_table(audit);
+}
+
+/// Embeds one image of `data`, with the outline of its mask. Shows only its first channel unless it is RGB or RGBA.
+std::string embedded_image(const Dataset& data, int64_t index, const char* what) {
+  const int64_t area = data.height() * data.width();
+  int64_t channels = is_drawable(data.channels()) ? data.channels() : 1;
+  const uint8_t* planes = data.images() + index * data.values_per_item();
+  std::vector<uint8_t> pixels;
+  for (int64_t p = 0; p < area; ++p)
+    for (int64_t c = 0; c < channels; ++c) pixels.push_back(planes[c * area + p]);
+  if (data.annotations().masks)
+    pixels = overlay_masks(pixels, data.height(), data.width(), std::exchange(channels, 3),
+                           data.annotations().subset(std::array{static_cast<int32_t>(index)}, data.count()));
+  return fmt::format("<img alt=\"{0} {1}\" title=\"{0} {1}\" src=\"data:image/png;base64,{2}\">", what, index,
+                     base64(encode_png(pixels.data(), data.height(), data.width(), channels)));
+}
+
+/// Shows each of `samples` beside its nearest training image.
+std::string image_pairs(const Audit& audit, const std::vector<int64_t>& samples) {
+  std::string html = "<div class=pairs>\n";
+  for (const int64_t sample : samples) {
+    const Match& match = audit.memorization.matches[sample];
+    html += fmt::format(
+        "<figure>{}{}<small class={}>ratio {:.2f}{}</small></figure>\n",
+        embedded_image(audit.samples, sample, "sample"), embedded_image(audit.searched, match.index, "training image"),
+        audit.memorization.is_copy(sample) ? "bad" : "soft", match.ratio, match.in_features ? " in features" : "");
+  }
+  return html + "</div>\n";
+}
+
+/// Returns the samples with the lowest ratios, at most one for each training image.
+std::vector<int64_t> closest_samples(const std::vector<Match>& matches) {
+  std::vector<int64_t> order(matches.size()), closest;
+  std::iota(order.begin(), order.end(), 0);
+  std::ranges::stable_sort(order, {}, [&](int64_t i) { return matches[i].ratio; });
+  std::set<int32_t> shown;
+  for (const int64_t i : order)
+    if (closest.size() < kClosestPairs && shown.insert(matches[i].index).second) closest.push_back(i);
+  return closest;
+}
+
+std::string memorization_section(const Audit& audit) {
+  const Memorization& found = audit.memorization;
+  const std::string html = fmt::format(
+      "<h2>Do the samples copy training images?</h2>\n<p>Each of {} samples is looked up among all {} training images, "
+      "also mirrored, inverted, shifted, rotated and cropped. Its <i>ratio</i> is its distance to the best match, "
+      "divided "
+      "by the distance to the next four: 0 for an exact copy, and near 1 if no training image stands out. A sample is "
+      "unusually close if its ratio is below {:.2f}. That threshold comes from {} held-out images{}.{}</p>\n",
+      format_count(std::ssize(found.matches)), format_count(audit.searched.count()), found.threshold,
+      format_count(found.held_out),
+      found.leave_one_out == 0
+          ? ""
+          : fmt::format(" and {} training images, each compared with the others", format_count(found.leave_one_out)),
+      audit.extractor.empty()
+          ? ""
+          : " A second search compares the features of a pretrained network, and the lower of the two ratios counts.");
+  return html + folded_table("<th><th>unusually close", {"<td>the samples<td>" + percent_cell(found.copies),
+                                                         "<td>new real images<td>" + percent_cell(found.expected)});
+}
+
+std::string pairs_section(const Audit& audit) {
+  const Memorization& found = audit.memorization;
+  const size_t count = found.matches.size(), shown = std::min(count, kUnselectedPairs);
+  std::vector<int64_t> unselected;
+  for (size_t i = 0; i < shown; ++i) unselected.push_back(static_cast<int64_t>(i * count / shown));
+  return "<h3>The closest samples</h3>\n<p>Left: the sample. Right: its nearest training image. Some pairs look alike "
+         "by chance. Check whether a sample repeats details that identify the real image.</p>\n" +
+         image_pairs(audit, closest_samples(found.matches)) + "<h3>Samples that were not selected</h3>\n" +
+         image_pairs(audit, unselected);
+}
+
+std::string membership_section(const Audit& audit) {
+  if (!audit.sample_attack) return "";
+  std::vector<std::string> rows;
+  for (const auto& [name, attack] : named_attacks(audit, audit.discriminator_attacks.size())) {
+    const auto& [auc, tpr] = attack.roc;
+    rows.push_back(fmt::format("<td>{}<td>{}<td>{}<td>{:.2f} <small>{:.2f}–{:.2f}</small><td>{}<td>{}<td>{:.2f}",
+                               escape_html(name), format_count(attack.members), format_count(attack.non_members),
+                               auc.value, auc.low, auc.high, proportion_bar(auc, 0), percent_cell(tpr),
+                               attack.blind.auc.value));
+  }
+  const auto reference_row = [](const std::string& name, double auc, double tpr) {
+    return fmt::format("<td>{}<td><td><td>{:.2f}<td>{}<td>{}<td>", name, auc,
+                       proportion_bar(Proportion{auc, auc, auc}, 6), percent(tpr));
+  };
+  if (const auto& privacy = audit.privacy)
+    rows.insert(rows.begin(), reference_row(fmt::format("the bound for the claimed epsilon {:.3g}", privacy->epsilon),
+                                            privacy->auc(), privacy->tpr()));
+  rows.insert(rows.begin(), reference_row("guessing", 0.5, kLowFpr));
+  const bool own_shards = std::ranges::any_of(audit.discriminator_attacks, &Audit::DiscriminatorAttack::own_shard);
+  return fmt::format(
+             "<h2>Can an attacker tell which images were trained on?</h2>\n<p>The attacker has a real image and "
+             "guesses "
+             "whether it is a <i>member</i> of the training data: from its distance to the nearest sample, or from a "
+             "discriminator's output.{} The <i>AUC</i> is the probability that a member scores higher than a "
+             "non-member. The true-positive rate (<i>TPR</i>) is the fraction of the members that are found at 1% "
+             "false "
+             "positives (<i>FPR</i>). The small numbers are 95% confidence intervals. A <i>blind</i> attack sees only "
+             "the real images; whatever it gains over guessing is added to the intervals.</p>\n",
+             own_shards ? " The discriminators were not exchanged, so the members of each are its worker's images."
+                        : "") +
+         folded_table("<th>attack on<th>members<th>non-members<th>AUC<th><th>TPR at 1% FPR<th>blind AUC", rows);
+}
+
+const char* const kAuditLimits = R"html(<h2>What this audit cannot tell you</h2>
+<p><b>Passing is not a privacy guarantee.</b> The search finds copies of whole images, also with noise, blur or
+another brightness, and if they are mirrored, inverted, shifted by up to a tenth, rotated by up to 10 degrees or cropped to 80%.
+It misses some of these, larger changes, copies of a part of an image, and new images of the same person. The membership inference attacks are simple ones, and measure an average over images. An attacker who trains
+shadow models, uses the generator's weights or sees the messages during training may do better, above all on unusual images.</p>
+<p>For a guarantee, train with differential privacy on summaries, which bounds what
+any one image can contribute. See <code>docs/how-to/differential-privacy.md</code> in agon's documentation.</p>
+)html";
+
+const char* const kStaysAtHome =
+    "<p class=warning><b>This page stays at home.</b> It comes from the real images without noise, so the "
+    "generator's epsilon covers neither its numbers nor its verdict.</p>\n";
+
+std::string audit_page(const Audit& audit, const std::optional<Provenance>& provenance, const std::string& source,
+                       const std::string& data) {
+  const std::string top = fmt::format("{}<p>{} samples, compared with {}</p>\n", kAuditStyle,
+                                      format_count(audit.samples.count()), escape_html(data));
+  const char* const warning = audit.privacy ? kStaysAtHome
+                                            : "<p class=warning><b>Do not release this page.</b> It contains real "
+                                              "training images. <code>--no-images</code> "
+                                              "writes one that you can share.</p>\n";
+  return html_page("Audit of " + source, top + warning + advice_section(audit, provenance) + findings_section(audit) +
+                                             benefit_section(audit) + utility_section(audit) + class_section(audit) +
+                                             memorization_section(audit) + pairs_section(audit) +
+                                             membership_section(audit) + kAuditLimits);
+}
+
+std::string audit_page_without_images(Audit audit, const std::optional<Provenance>& provenance) {
+  // These texts may quote names and paths.
+  if (audit.utility && !audit.utility_note.empty())
+    audit.utility_note = "The samples have no labels of the real classes.";
+  if (audit.sample_attack) audit.membership_note.clear();
+  audit.data.worker_names.clear();
+  for (size_t i = 0; i < audit.discriminator_attacks.size(); ++i)
+    audit.discriminator_attacks[i].name = fmt::format("participant {}", i + 1);
+  const std::string top = fmt::format(
+      "{}<p>{} synthetic images (<i>samples</i>), compared with {} real images. This page shows no images and no "
+      "names. "
+      "Its numbers are averages over real images.</p>\n{}",
+      kAuditStyle, format_count(audit.samples.count()), format_count(audit.searched.count()),
+      audit.privacy ? kStaysAtHome : "");
+  return html_page("Audit of synthetic images",
+                   top + advice_section(audit, provenance) + findings_section(audit) + benefit_section(audit) +
+                       utility_section(audit) + memorization_section(audit) + membership_section(audit) + kAuditLimits);
+}
+
+}  // namespace
+
+void write_audit_page(const app::AuditArguments& arguments, const app::AuditResult& result) {
+  write_atomically(result.page, arguments.no_images
+                                    ? audit_page_without_images(result.audit, result.provenance)
+                                    : audit_page(result.audit, result.provenance, arguments.source, result.data));
+}
+
+std::string audit_summary(const Audit& audit, const std::optional<Provenance>& provenance) {
+  std::string text = release_advice(audit.verdict).headline + "\n";
+  for (const Audit::Reason& reason : audit.reasons) text += "  " + reason.text + "\n";
+  text += "Guarantee\n  " + app::guarantee_text(provenance) + "\n";
+  for (const AuditFinding& finding : audit_findings(audit)) {
+    text += finding.headline + "\n";
+    std::istringstream lines(finding.text);
+    for (std::string line; std::getline(lines, line);) text += "  " + line + "\n";
+  }
+  for (const std::string& note : audit.notes) text += "Note: " + note + "\n";
+  if (audit.privacy) text += "This audit stays at home: the generator's epsilon does not cover it.\n";
+  return text + "Passing this audit is not a privacy guarantee.\n";
+}
+
+}  // namespace agon::cli

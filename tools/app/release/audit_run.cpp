@@ -1,0 +1,187 @@
+#include "tools/app/release/audit_run.h"
+
+#include <algorithm>
+#include <cstring>
+#include <filesystem>
+#include <nlohmann/json.hpp>
+
+#include "algorithms/checkpoint/checkpoint_files.h"
+#include "algorithms/checkpoint/checkpoint_format.h"
+#include "algorithms/core/context.h"
+#include "algorithms/train/run_folder.h"
+#include "engine/io/onnx.h"
+#include "engine/io/safetensors.h"
+#include "engine/nn/graph/torch_layout.h"
+#include "engine/text.h"
+#include "kernels/error.h"
+#include "tools/app/outputs.h"
+#include "tools/app/release/audit_data.h"
+#include "tools/app/sources.h"
+
+namespace agon::app {
+namespace {
+
+/// Locates one discriminator in a checkpoint.
+struct StoredDiscriminator {
+  int64_t worker;  ///< or kServer
+  std::shared_ptr<const SafetensorsFile> file;
+  std::string model;  ///< name in the StateRegistry
+  int64_t row, rows;
+
+  /// Returns the `count` floats of an arena.
+  std::vector<float> read(const std::string& arena, int64_t count) const {
+    std::vector<float> values(count);
+    const size_t bytes = values.size() * sizeof(float);
+    if (count > 0)
+      std::memcpy(values.data(), file->at(model + "." + arena, "F32", {rows, count}).data + row * bytes, bytes);
+    return values;
+  }
+};
+
+/// Lists the discriminators of a checkpoint, and counts the workers whose part is `absent`.
+std::vector<StoredDiscriminator> list_discriminators(const std::filesystem::path& checkpoint, int64_t& absent) {
+  std::vector<StoredDiscriminator> found;
+  const auto open = [](const std::string& path) {
+    const auto file = std::make_shared<const SafetensorsFile>(SafetensorsFile::open(path));
+    file->verify();
+    return file;
+  };
+  const auto add = [&](const auto& file, const std::vector<int64_t>& workers, const std::string& model) {
+    for (int64_t row = 0; file->contains(model + ".weights") && row < std::ssize(workers); ++row)
+      found.push_back({workers[row], file, model, row, std::ssize(workers)});
+  };
+  const auto main_file = open(checkpoint);
+  for (const char* model : {"discriminator", "average discriminator"}) add(main_file, {kServer}, model);
+  const nlohmann::json description = main_file->metadata_json("description");
+  nlohmann::json parts = description.value("parts", nlohmann::json::array());
+  if (parts.empty()) parts.push_back({{"file", ""}, {"workers", description.at(checkpoint_format::kOwners)}});
+  for (const nlohmann::json& part : parts) {
+    const auto workers = part.at("workers").get<std::vector<int64_t>>();
+    const std::filesystem::path name = part.at("file").get<std::string>();
+    const std::filesystem::path path = checkpoint.parent_path() / name.filename();
+    if (!name.empty() && !std::filesystem::exists(path)) {
+      absent += std::ssize(workers);
+      continue;
+    }
+    const auto file = name.empty() ? main_file : open(path);
+    for (const char* model : {"discriminators", "discriminators at rest"}) add(file, workers, model);
+  }
+  return found;
+}
+
+/// Returns `source` if it is a checkpoint, and else the newest checkpoint of the run in `folder`, or "".
+std::string audited_checkpoint(const std::string& source, const std::string& folder) {
+  if (std::filesystem::is_regular_file(source) &&
+      SafetensorsFile::open(source).metadata("kind") == checkpoint_format::kMainKind)
+    return source;
+  const std::vector<std::string> all = list_checkpoints(checkpoint_folder(folder));
+  return all.empty() ? "" : all.back();
+}
+
+/// Returns true if the workers have exchanged discriminators or their gradients.
+bool shares_discriminators(const nlohmann::json& summary) {
+  return std::ranges::any_of(std::array{MessageKind::kDiscriminators, MessageKind::kGradients}, [&](MessageKind kind) {
+    return summary.at("traffic").value(name(kind), nlohmann::json::object()).value("messages", int64_t{0}) > 0;
+  });
+}
+
+void load_discriminators(AuditRun& run, const std::string& checkpoint, const std::string& folder,
+                         const nlohmann::json& summary, const AuditData& data, int64_t max) {
+  int64_t absent = 0;
+  std::vector<StoredDiscriminator> stored = list_discriminators(checkpoint, absent);
+  if (absent > 0)
+    run.note = fmt::format(
+        "Discriminators that stayed at the sites ({} of {}) were not attacked: their parts of the checkpoint are not "
+        "in {}.",
+        absent, absent + std::ssize(stored), checkpoint_folder(folder));
+  else if (stored.empty())
+    run.note = "No discriminator was attacked: the checkpoint has none.";
+  if (stored.empty()) return;
+
+  const int64_t shards = data.workers.workers();
+  const bool knows_shards = shards == summary.at("workers").get<int64_t>();
+  run.own_shards = knows_shards && !shares_discriminators(summary);
+  if (knows_shards)
+    std::ranges::stable_sort(stored, {}, [&](const StoredDiscriminator& one) {
+      if (one.worker < kServer || one.worker >= shards)
+        fail(ErrorCode::kData, "{} lists worker {}, but the run has {} workers", checkpoint, one.worker, shards);
+      return one.worker == kServer ? 0 : data.workers.shards[one.worker].size();
+    });
+  if (std::ssize(stored) > max) {
+    run.note += fmt::format("{}{} of {} discriminators were attacked; --max-workers {} includes all.",
+                            run.note.empty() ? "" : " ", max, stored.size(), stored.size());
+    stored.resize(max);
+  }
+
+  const SafetensorsFile generator = SafetensorsFile::open(folder + "/generator.safetensors");
+  run.class_names = generator.names("class_names");
+  run.classes = generator.metadata_json("classes").get<int64_t>();
+  const AnnotationInfo annotations = AnnotationInfo::from_json(generator.metadata("annotations"), generator.path());
+  const GanConfig gan = make_gan_config(settings_of_run(folder),
+                                        {.sample = {data.train.height(), data.train.width(), data.train.channels()},
+                                         .classes = run.classes,
+                                         .annotations = annotations});
+  if (gan.generator.condition()) fail(ErrorCode::kUsage, "they take attributes or other conditions");
+  if (!gan.generator.segmenter) run.mask_values = annotations.mask_values;
+  run.network = gan.discriminator;
+  run.batch = gan.batch;
+  for (const StoredDiscriminator& one : stored) {
+    const std::string name = one.worker == kServer ? "the server"
+                             : knows_shards        ? data.worker_name(one.worker)
+                                                   : fmt::format("worker {}", one.worker);
+    run.discriminators.push_back(
+        {one.worker, name, one.read("weights", run.network->parameters()), one.read("state", run.network->state())});
+  }
+}
+
+}  // namespace
+
+AuditRun open_audit_run(const std::string& source, const AuditData& data, int64_t max_discriminators) {
+  const std::string folder = run_folder_of(source);
+  if (folder.empty()) return {.note = "No discriminator was attacked: that needs the run folder."};
+  AuditRun run;
+  const auto give_up = [&](const std::exception& error) {
+    run.discriminators.clear();
+    run.note = fmt::format("No discriminator was attacked: {}.", error.what());
+  };
+  try {
+    const nlohmann::json summary = parse_json(read_text(folder + "/summary.json"));
+    const std::string checkpoint = audited_checkpoint(source, folder);
+    if (checkpoint.empty()) fail(ErrorCode::kData, "{} has no checkpoint", folder);
+    load_discriminators(run, checkpoint, folder, summary, data, max_discriminators);
+  } catch (const Error& error) {  // The samples can be audited all the same.
+    give_up(error);
+  } catch (const nlohmann::json::exception& error) {
+    give_up(error);
+  }
+  return run;
+}
+
+std::string export_discriminator(const std::string& source, const std::string& out, const Frontend& frontend) {
+  check_writable(out);
+  if (!out.ends_with(".onnx")) fail(ErrorCode::kUsage, "--out is {}, expected a name that ends in .onnx", out);
+  check_may_replace(out, frontend);
+  const std::string folder = run_folder_of(source);
+  if (folder.empty())
+    fail(ErrorCode::kData, "expected a run folder, whose checkpoints hold the discriminators, got {}", source);
+  const Shape shape = open_generator(open_device("cpu"), folder, frontend).spec().sample;
+  const AuditRun run =
+      open_audit_run(source, {Dataset::placeholder(source, shape.channels, shape.height, shape.width, false)}, 1);
+  if (run.discriminators.empty())
+    fail(ErrorCode::kData, "cannot export a discriminator of {}: {}", source, run.note.substr(run.note.find(": ") + 1));
+  const Network& network = *run.network;
+  const AuditRun::Discriminator& first = run.discriminators.front();
+  OnnxGraph graph;
+  const Shape& in = network.input();
+  graph.input("image", in.flat() ? std::vector{in.channels} : std::vector{in.channels, in.height, in.width});
+  if (network.takes_labels()) graph.input("label", {}, /*integers=*/true);
+  for (const auto& arrays : {to_torch(network, first.weights, first.state), frozen_to_torch(network)})
+    for (const TorchArray& array : arrays) graph.constant(array.name, array.shape, array.values);
+  const Shape& logits = network.output();
+  graph.write(out, network.to_onnx(graph, {"image"}, ""),
+              logits.flat() ? std::vector{logits.channels} : std::vector{logits.channels, logits.height, logits.width},
+              "logits");
+  return first.name;
+}
+
+}  // namespace agon::app

@@ -1,0 +1,395 @@
+#include "tools/app/release/release.h"
+
+#include <filesystem>
+#include <nlohmann/json.hpp>
+#include <set>
+
+#include "algorithms/train/run_folder.h"
+#include "engine/io/files.h"
+#include "engine/text.h"
+#include "kernels/error.h"
+#include "tools/app/format.h"
+#include "tools/app/outputs.h"
+#include "tools/app/sample/sample.h"
+#include "tools/app/sample/sample_output.h"
+#include "tools/app/sample/samples.h"
+#include "tools/app/sample_files.h"
+#include "tools/app/sources.h"
+
+namespace agon::app {
+namespace {
+
+namespace fs = std::filesystem;
+using nlohmann::json;
+
+constexpr const char* kVerdictFile = "verdict.json";
+constexpr std::string_view kCardStart = "---\nlibrary_name: agon\n";
+
+/// Returns the folder that is `source`, or that holds that generator or checkpoint.
+fs::path folder_holding(const std::string& source) {
+  const fs::path folder = fs::is_directory(source) ? fs::path(source) : fs::absolute(source).parent_path();
+  return folder.filename() == "checkpoints" ? folder.parent_path() : folder;
+}
+
+/// Returns what a card says about an audit. It has no names and no paths.
+json verdict_record(const Generator& generator, const Audit& audit) {
+  json record = {{"weights_hash", weights_hash(generator.weights())},
+                 {"verdict", name(audit.verdict)},
+                 {"samples", audit.memorization.matches.size()},
+                 {"reasons", json::array()}};
+  for (const Audit::Reason& reason : audit.reasons) record["reasons"].push_back(reason.text);
+  return record;
+}
+
+/// Returns the JSON object in a file that may come from anybody, or an empty one.
+json stored_object(const fs::path& file) {
+  const json stored = fs::is_regular_file(file) ? parse_untrusted_json(read_text(file)) : json();
+  return stored.is_object() ? stored : json::object();
+}
+
+/// Returns the verdict_record() of `generator` that a run, a site or a model in `folder` has, or null.
+json stored_verdict(const fs::path& folder, const Generator& generator) {
+  for (const json& record :
+       {stored_object(folder / kVerdictFile), stored_object(folder / "config.json").value("audit", json())})
+    if (record.is_object() && record.value("weights_hash", json()) == weights_hash(generator.weights()) &&
+        record.value("verdict", json()).is_string() && record.value("reasons", json()).is_array())
+      return record;
+  return nullptr;
+}
+
+/// Returns whether `folder` records that these weights have failed an audit. A weaker audit must not undo that.
+bool has_failed(const fs::path& folder, const Generator& generator) {
+  const json record = stored_verdict(folder, generator);
+  return !record.is_null() && record.at("verdict") == name(Verdict::kFail);
+}
+
+std::string earlier_failure_text(const fs::path& folder) {
+  return fmt::format(
+      "an earlier audit of these weights has failed, and that verdict stands; if it was given the wrong data, remove "
+      "{} from the run's folder{}",
+      kVerdictFile, fs::exists(folder / kVerdictFile) ? "" : ", and export the model again");
+}
+
+/// Returns text from a generator's file as Markdown that shows just that text.
+std::string markdown_text(const json& text) {
+  std::string escaped;
+  for (const char c : printable(text.is_string() ? text.get<std::string>() : json_text(text))) {
+    if (std::string_view("\\`*[]<>|").find(c) != std::string_view::npos) escaped += '\\';
+    escaped += c;
+  }
+  return escaped;
+}
+
+/// Returns the rows of the card's table.
+std::string data_rows(const GeneratorSpec& spec, const std::optional<Provenance>& provenance) {
+  std::string rows = "| | |\n| --- | --- |\n";
+  const auto add = [&](const char* title, const std::string& text) {
+    if (!text.empty()) rows += fmt::format("| {} | {} |\n", title, markdown_text(text));
+  };
+  if (provenance) {
+    int64_t images = 0;
+    for (const Provenance::Part& part : provenance->data) images += part.images;
+    if (images > 0)
+      add("Size", format_count(images) + " samples" +
+                      (provenance->sites > 0 ? fmt::format(", at {} sites", provenance->sites) : ""));
+    if (provenance->pretrained) add("Initial weights", "from another model, with its own training data");
+  }
+  add(spec.pixels.contains("--depth") ? "Height x width x depth" : "Height x width x channels",
+      fmt::format("{} x {} x {}", spec.sample.height, spec.sample.width, spec.sample.channels));
+  if (source_window(spec))
+    add("Values", spec.pixels.at("window") + (spec.pixels.contains("units") ? " " + spec.pixels.at("units") : ""));
+  add("Classes", format_list(names_of_classes(spec)));
+  add("Attributes", format_list(spec.annotations.attribute_names()));
+  if (const size_t classes = spec.annotations.mask_values.size(); classes > 0)
+    add("Masks", fmt::format("{} classes, with the background", classes));
+  return rows;
+}
+
+std::string audit_section(const GeneratorSpec& spec, const json& record) {
+  if (claims_privacy(spec.provenance))
+    return "This folder holds no audit, and has not been searched for copies of training images. Either would read the "
+           "real data, which epsilon does not cover.\n";
+  if (record.is_null())
+    return "**These weights have not been audited.** Their samples may copy training images; `agon audit` looks for "
+           "that.\n";
+  std::string text =
+      fmt::format("The verdict is **{}**, for {} samples. Passing an audit is not a privacy guarantee.\n\n",
+                  markdown_text(record.at("verdict")), markdown_text(record.value("samples", json())));
+  if (record.at("verdict") != "pass")
+    text +=
+        "**The audit could not rule out a leak.** A person must weigh these findings before this folder is passed "
+        "on:\n\n";
+  for (const json& reason : record.at("reasons")) text += fmt::format("- {}\n", markdown_text(reason));
+  return text;
+}
+
+/// Writes the files of save_model(). `contents` is a further section of the card.
+void write_model(const Generator& generator, const std::string& folder, const std::string& description,
+                 const json& verdict, const std::string& contents, const Frontend& frontend) {
+  const GeneratorSpec& spec = generator.spec();
+  if (!spec.annotations.attributes.empty())
+    frontend.print(
+        "agon: warning: the model holds the names of its attributes ({:.300}), and their ranges and distribution, "
+        "which "
+        "the audit does not cover\n",
+        printable(format_list(spec.annotations.attribute_names())));
+  const std::optional<Provenance> provenance = Provenance::parse(spec.provenance, "the generator");
+  json config = model_config(spec);
+  config.update({{"description", utf8_text(description)}, {"audit", verdict}});
+  const std::string card = fmt::format(
+      R"({}{}tags:
+- gan
+- synthetic-data
+---
+
+# A generator trained with agon
+
+## Training data
+
+{}
+
+{}
+## Privacy guarantee
+
+{}
+
+## Audit
+
+{}{}
+## Usage
+
+```python
+import agon
+
+generator = agon.Generator.from_pretrained("path/to/this/folder")  # or its name on the Hugging Face Hub
+samples, labels = generator.sample(16{})
+```
+
+On the command line, `agon sample` takes this folder in place of a run.
+)",
+      kCardStart,
+      generates_floats(spec) || spec.classes > 0 || spec.condition() ? ""
+                                                                     : "pipeline_tag: unconditional-image-generation\n",
+      description.empty() ? "The author has not described the data." : utf8_text(description),
+      data_rows(spec, provenance), markdown_text(guarantee_text(provenance)), audit_section(spec, verdict), contents,
+      spec.given_channels() > 0 ? ", conditions=\"path/to/conditions\"" : "");
+  AtomicFileGroup draft(folder);
+  generator.save(draft.path("model.safetensors"));
+  draft.write("config.json", json_text(config, 2) + "\n");
+  draft.write("README.md", card);
+  draft.commit();
+}
+
+/// Returns the input of `sha256sum --check` for all files in `folder`.
+std::string checksums_of(const fs::path& folder) {
+  std::set<fs::path> files;
+  for (const fs::directory_entry& entry : fs::recursive_directory_iterator(folder))
+    if (entry.is_regular_file()) files.insert(entry.path());
+  std::string text;
+  for (const fs::path& file : files)
+    text += fmt::format("{}  {}\n", sha256_of(MappedFile(file).bytes()), file.lexically_relative(folder).string());
+  return text;
+}
+
+/// Owns a hidden folder beside `target`, in which its contents are made. It replaces what a killed process has left.
+class DraftFolder {
+ public:
+  explicit DraftFolder(const fs::path& target)
+      : target_(target),
+        path_(target.parent_path() / ("." + target.filename().string() + ".draft")),
+        lock_((make_folder(target.parent_path()), path_.string() + ".lock"), FileLock::IfTaken::kFail) {
+    if (lock_.error() == EWOULDBLOCK)
+      fail(ErrorCode::kUsage, "another process is writing {}; wait for it", target.string());
+    fs::remove_all(path_);
+    make_folder(path_);
+  }
+  ~DraftFolder() {
+    std::error_code ignored;
+    fs::remove_all(path_, ignored);
+    fs::remove(path_.string() + ".lock", ignored);
+  }
+  const fs::path& path() const { return path_; }
+  /// Adds SHA256SUMS, and moves the folder to its target.
+  void commit() {
+    write_atomically(path_ / "SHA256SUMS", checksums_of(path_));
+    fs::rename(path_, target_);
+  }
+
+ private:
+  fs::path target_;
+  fs::path path_;
+  FileLock lock_;
+};
+
+/// Returns where and how the samples of a release are written into `folder`.
+SampleOutput released_samples(const fs::path& folder, const GeneratorSpec& spec) {
+  if (generates_floats(spec)) return {folder / "samples.npz"};
+  return {folder / "samples/", spec.classes > 0 && spec.annotations.mask_values.empty() ? "classes" : ""};
+}
+
+/// Writes the release of a generator that claims differential privacy, and returns the number of its samples. No real
+/// data must ever reach this function: epsilon covers only what follows from the generator.
+int64_t write_private_release(Generator& generator, std::optional<int64_t> samples, uint64_t seed,
+                              const std::string& description, const fs::path& target, const Frontend& frontend) {
+  constexpr int64_t kDefaultCount = 5000, kDefaultValues = 1 << 28;
+  const GeneratorSpec& spec = generator.spec();
+  const int64_t count = samples.value_or(std::clamp<int64_t>(kDefaultValues / spec.sample.size(), 1, kDefaultCount));
+  DraftFolder draft(target);
+  const SampleOutput output = released_samples(draft.path(), spec);
+  check_output(output, spec, count, frontend);
+  write_samples(output, generate_samples(generator, choose_labels({""}, count, seed, spec), seed, /*eight_bit=*/false),
+                spec, frontend);
+  write_model(
+      generator, draft.path(), description, nullptr,
+      fmt::format("\n## Samples\n\n`{}` holds {} samples{}. `sha256sum --check SHA256SUMS` verifies all files.\n",
+                  released_samples("", spec).path, format_count(count),
+                  spec.classes > 0 ? ", of all classes in turn" : ""),
+      frontend);
+  draft.commit();
+  return count;
+}
+
+/// Audits a generator, and writes its release unless the verdict forbids that.
+AuditResult write_audited_release(const Generator& generator, AuditArguments arguments, const std::string& description,
+                                  const fs::path& target, const AuditPageWriter& write_page, const Frontend& frontend) {
+  DraftFolder draft(target);
+  const SampleOutput output = released_samples(draft.path(), generator.spec());
+  arguments.without_copies = output.path;
+  arguments.layout = output.layout;
+  arguments.out = draft.path() / "audit.html";
+  AuditResult result = audit(arguments, frontend);
+  const Audit& found = result.audit;
+  if (found.verdict >= (arguments.fail_on == "review" ? Verdict::kReview : Verdict::kFail) ||
+      result.filtered->kept == 0)
+    fail(ErrorCode::kVerdict, "nothing was released, because the audit's verdict is {}: {} agon audit shows the images",
+         name(found.verdict), found.reasons.empty() ? "All samples are copies." : found.reasons.front().text);
+  if (weights_hash(open_generator(open_device("cpu"), arguments.source, {}).weights()) !=
+      weights_hash(generator.weights()))
+    fail(ErrorCode::kData, "the generator of {} changed during the audit; release it when its run has ended",
+         arguments.source);
+
+  write_page(arguments, result);
+  write_model(generator, draft.path(), description, verdict_record(generator, found),
+              fmt::format(R"(
+[audit.html](audit.html) has the findings.
+
+## Samples
+
+`{}` holds {} of the audited samples; {} were left out because they lie close to a training image, which can also
+happen by chance. New samples of the generator have not been searched for copies. `sha256sum --check SHA256SUMS`
+verifies all files.
+)",
+                          released_samples("", generator.spec()).path, format_count(result.filtered->kept),
+                          format_count(result.filtered->total - result.filtered->kept)),
+              frontend);
+  draft.commit();
+  return result;
+}
+
+}  // namespace
+
+json model_config(const GeneratorSpec& spec) {
+  const std::optional<Provenance> provenance = Provenance::parse(spec.provenance, "the generator");
+  json config = {{"model_type", "agon"},
+                 {"latent_dim", spec.latent},
+                 {"sample_shape", {spec.sample.channels, spec.sample.height, spec.sample.width}},
+                 {"class_names", names_of_classes(spec)},
+                 {"attribute_names", spec.annotations.attribute_names()},
+                 {"mask_values", spec.annotations.mask_values},
+                 {"pixels", spec.pixels},
+                 {"provenance", provenance ? provenance->to_json() : json()}};
+  if (claims_privacy(spec.provenance)) config["privacy_note"] = kClaimNote;
+  return config;
+}
+
+void record_verdict(const std::string& source, const Generator& generator, const Audit& audit,
+                    const Frontend& frontend) try {
+  const fs::path folder = folder_holding(source);
+  if (!fs::exists(folder / "config.toml") && read_site_note(folder).empty()) return;
+  if (audit.verdict != Verdict::kFail && has_failed(folder, generator))
+    frontend.print("agon: warning: {}\n", earlier_failure_text(folder));
+  else
+    write_atomically(folder / kVerdictFile, json_text(verdict_record(generator, audit)) + "\n");
+} catch (const Error& error) {
+  frontend.print("agon: warning: a model card will not have this verdict: {}\n", error.what());
+}
+
+void save_model(const std::string& source, const std::string& folder, const std::string& description,
+                const Frontend& frontend) {
+  check_writable(folder + "/");
+  const fs::path card = fs::path(folder) / "README.md";
+  for (const char* file : {"config.toml", "generator.safetensors", "SHA256SUMS"})
+    if (fs::exists(fs::path(folder) / file))
+      fail(ErrorCode::kUsage, "{} holds a run or a release; choose another folder for the model", folder);
+  for (const char* file : {"README.md", "config.json", "model.safetensors"})
+    if (!frontend.force && fs::exists(fs::path(folder) / file) &&
+        !(fs::exists(card) && read_text(card).starts_with(kCardStart)))
+      fail(ErrorCode::kUsage, "{} has a {} that agon did not write; choose another folder, or pass --force", folder,
+           file);
+  const Generator generator = open_generator(open_device("cpu"), source, frontend);
+  const fs::path origin = folder_holding(source);
+  const bool is_private = claims_privacy(generator.spec().provenance);
+  if (is_private && has_failed(origin, generator))
+    fail(ErrorCode::kVerdict, "nothing was exported, because {}", earlier_failure_text(origin));
+  const json verdict = is_private ? json() : stored_verdict(origin, generator);  // It depends on the real data.
+  const json earlier = fs::exists(origin / "model.safetensors")
+                           ? stored_object(origin / "config.json").value("description", json())
+                           : json();
+  write_model(generator, folder, description.empty() && earlier.is_string() ? earlier.get<std::string>() : description,
+              verdict, "", frontend);
+  if (!is_private && (verdict.is_null() || verdict.at("verdict") != "pass"))
+    frontend.print("agon: warning: {}, and the model card says so\n",
+                   verdict.is_null() ? "these weights have not been audited (agon audit)"
+                                     : "the audit's verdict is " + printable(verdict.at("verdict")));
+}
+
+ReleaseResult release(AuditArguments arguments, const std::string& folder, const std::string& description,
+                      const AuditPageWriter& write_page, const Frontend& frontend) {
+  check_writable(folder + "/");
+  const fs::path target = (fs::absolute(folder) / "").lexically_normal().parent_path();
+  if (fs::exists(target) && !(fs::is_directory(target) && fs::is_empty(target)))
+    fail(ErrorCode::kUsage, "{} exists already; a release needs a new or empty folder", folder);
+  generator_file(arguments.source);  // Throws if there is none.
+  check_arguments(arguments);
+  arguments.no_images = true;
+  Generator generator =
+      open_generator(open_device(arguments.device, static_cast<int>(arguments.threads)), arguments.source, frontend);
+  const GeneratorSpec& spec = generator.spec();
+  if (spec.given_channels() > 0)
+    fail(ErrorCode::kUsage,
+         "the samples of {} contain real masks or channels as their conditions, and cannot be released; agon export "
+         "writes the model alone",
+         arguments.source);
+  // A private run records no verdict, so this happens to one only if its epsilon was added afterwards.
+  if (const fs::path origin = folder_holding(arguments.source); has_failed(origin, generator))
+    fail(ErrorCode::kVerdict, "nothing was released, because {}", earlier_failure_text(origin));
+  if (!claims_privacy(spec.provenance)) {
+    AuditResult result = write_audited_release(generator, arguments, description, target, write_page, frontend);
+    result.page = fs::path(folder) / "audit.html";
+    result.filtered->path = released_samples(folder, spec).path;
+    return {folder, result.filtered->kept, /*is_private=*/false, result};
+  }
+
+  ReleaseResult result{
+      folder, write_private_release(generator, arguments.samples, arguments.seed, description, target, frontend),
+      /*is_private=*/true};
+  if ((arguments.data + arguments.unseen + arguments.fail_on).empty()) return result;
+  arguments.out = target.string() + "-audit.html";
+  arguments.drawn = released_samples(target, spec).path;
+  arguments.samples.reset();
+  try {
+    result.audit = audit(arguments, frontend);
+    write_page(arguments, *result.audit);
+  } catch (const Error& error) {
+    fail(error.code(), "wrote {}, but could not audit it: {}", folder, error.what());
+  }
+  return result;
+}
+
+json ReleaseResult::to_json() const {
+  json result = audit ? audit->to_json() : json::object();
+  result["release"] = {{"folder", folder}, {"samples", samples}};
+  return result;
+}
+
+}  // namespace agon::app

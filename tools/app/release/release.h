@@ -1,0 +1,54 @@
+// Writes the folders in which a generator is shared: a model in the Hugging Face layout, and a release.
+#pragma once
+
+#include <functional>
+#include <string>
+
+#include "tools/app/release/audit.h"
+
+namespace agon::app {
+
+/// Returns what config.json says about a generator: its inputs, outputs and provenance.
+nlohmann::json model_config(const GeneratorSpec& spec);
+
+/// Records the verdict of an audit of `generator` in the run's or site's folder that holds `source`, for save_model().
+/// Keeps an earlier "fail" of the same weights. Does nothing if there is no such folder, and only warns if it cannot be
+/// written.
+void record_verdict(const std::string& source, const Generator& generator, const Audit& audit,
+                    const Frontend& frontend);
+
+/// Writes the generator of `source` into `folder` as config.json, model.safetensors and the model card README.md. The
+/// card holds `description`, the data's size and classes, and either the claimed epsilon or the latest verdict on
+/// these very weights. Throws Error(kUsage) if `folder` is a run or holds another README.md, and Error(kData) for a bad
+/// source.
+void save_model(const std::string& source, const std::string& folder, const std::string& description,
+                const Frontend& frontend);
+
+/// Writes the page of an audit.
+using AuditPageWriter = std::function<void(const AuditArguments&, const AuditResult&)>;
+
+/// Holds the result of release().
+struct ReleaseResult {
+  std::string folder;
+  int64_t samples = 0;               ///< Number of samples in the folder.
+  bool is_private = false;           ///< The generator claims differential privacy.
+  std::optional<AuditResult> audit;  ///< Empty if a private generator was not audited.
+
+  /// Returns the result as `agon release --json` prints it: that of the audit, and `release`.
+  nlohmann::json to_json() const;
+};
+
+/// Creates `folder` with what save_model() writes for the generator `arguments.source`, samples, and SHA256SUMS. The
+/// folder appears whole or not at all. Throws like save_model() and audit().
+///
+/// If the generator claims differential privacy, the folder depends only on it, `description`, and the number, seed and
+/// device of the samples. If `arguments` have `data`, `unseen` or `fail_on`, the generator is audited afterwards, into
+/// FOLDER-audit.html. Pass that result to check_verdict().
+///
+/// Any other generator is audited first. The folder holds the audited samples that are not copies, and audit.html
+/// without images. Throws Error(kVerdict) if this or an earlier verdict is "fail", or if it reaches
+/// `arguments.fail_on`.
+ReleaseResult release(AuditArguments arguments, const std::string& folder, const std::string& description,
+                      const AuditPageWriter& write_page, const Frontend& frontend);
+
+}  // namespace agon::app

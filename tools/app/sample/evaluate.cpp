@@ -1,0 +1,224 @@
+#include "tools/app/sample/evaluate.h"
+
+#include <algorithm>
+#include <cmath>
+#include <filesystem>
+#include <memory>
+#include <nlohmann/json.hpp>
+#include <sstream>
+
+#include "algorithms/metrics/evaluation.h"
+#include "algorithms/metrics/metrics.h"
+#include "algorithms/train/run_folder.h"
+#include "datasets/arrays/npz.h"
+#include "datasets/class_names.h"
+#include "datasets/float_samples.h"
+#include "datasets/formats/pixel_info.h"
+#include "datasets/read_options.h"
+#include "engine/io/files.h"
+#include "engine/text.h"
+#include "kernels/runtime/log.h"
+#include "tools/app/errors.h"
+#include "tools/app/outputs.h"
+#include "tools/app/release/audit_data.h"
+#include "tools/app/sample/samples.h"
+#include "tools/app/sources.h"
+#include "tools/app/train/progress.h"
+
+namespace agon::app {
+namespace {
+
+Settings eval_settings(const EvalArguments& arguments) {
+  Settings settings;
+  settings.declare({{"data.path", "\"\"", "the real data"}, {"run.seed", "1", "seed"}});
+  settings.declare(evaluation_options());
+  settings.declare(read_keys());
+  for (const std::string& assignment :
+       read_like_run(run_folder_of(arguments.source), arguments.data, arguments.reading))
+    settings.set(assignment, "command line");
+  settings.set_text("data.path", arguments.data);
+  settings.set_integer("run.seed", static_cast<int64_t>(arguments.seed));
+  if (arguments.samples) settings.set_integer("eval.samples", *arguments.samples);
+  if (arguments.extractor_size) settings.set_integer("eval.size", *arguments.extractor_size);
+  if (!arguments.extractor.empty()) settings.set_text("eval.extractor", arguments.extractor);
+  return settings;
+}
+
+/// Returns the properties of a run's training data, from the comments at the top of its config.toml.
+PixelInfo recorded_pixel_info(const std::string& run) {
+  constexpr std::string_view kStart = "# Data: ";
+  std::istringstream config(read_text(run + "/config.toml"));
+  std::vector<std::string> notes;
+  for (std::string line; std::getline(config, line) && line.starts_with(kStart);)
+    notes.push_back(line.substr(kStart.size()));
+  return pixel_info(notes);
+}
+
+/// Warns if the real data have other classes than the generator, or other pixels than the data of its run.
+void warn_about_other_data(const std::string& run, const GeneratorSpec& spec, const Dataset& real) {
+  if (!run.empty())
+    warn_about_pixels(recorded_pixel_info(run), "the run's training data", pixel_info(real.notes()), real.name());
+  if (const std::string message = class_difference(spec.class_names, "the generator", real.class_names(), real.name(),
+                                                   /*subset_is_fine=*/false);
+      !message.empty())
+    log_warning("warning: {}", message);
+}
+
+/// Holds the statistics of real features in the format of pytorch-fid.
+struct StatisticsFile {
+  FeatureStatistics statistics;
+  std::string extractor_hash;  ///< empty in the files of other programs
+
+  /// Reads `path`, or returns nullopt unless it is an .npz file with `mu` and `sigma`.
+  static std::optional<StatisticsFile> read(const std::string& path) {
+    if (!path.ends_with(".npz") || !std::filesystem::is_regular_file(path)) return std::nullopt;
+    const auto file = std::make_shared<const MappedFile>(path);
+    std::map<std::string, NamedArray> arrays;
+    for (const NamedArray& array : parse_npz({file->bytes(), file}, path)) arrays[array.name] = array;
+    if (!arrays.contains("mu") || !arrays.contains("sigma")) return std::nullopt;
+    const NamedArray &mu = arrays["mu"], &sigma = arrays["sigma"], &hash = arrays["extractor_hash"];
+    constexpr int64_t kMaxWidth = 8192;
+    if (!mu.type.is_float() || !sigma.type.is_float() || mu.shape.size() != 1 || mu.size() < 1 ||
+        mu.size() > kMaxWidth || sigma.shape != std::vector{mu.size(), mu.size()})
+      fail(ErrorCode::kData, "expected floats mu [D] and sigma [D, D] in {}, got {} and {}", path, mu.text(),
+           sigma.text());
+    const auto numbers = [&](const NamedArray& array) {
+      const ArrayElements elements(array, path);
+      std::vector<double> values(array.size());
+      for (int64_t i = 0; i < array.size(); ++i)
+        if (!std::isfinite(values[i] = elements.number(i)))
+          fail(ErrorCode::kData, "expected finite values in {} of {}, got {}", array.name, path, values[i]);
+      return values;
+    };
+    return StatisticsFile{statistics_from_moments(numbers(mu), numbers(sigma)),
+                          hash.type.is_string() && hash.size() == 1 ? ArrayElements(hash, path).string(0) : ""};
+  }
+
+  void write(const std::string& path) const {
+    const std::vector<double> covariance = covariance_of(statistics);
+    write_npz(path, {{"mu", "<f8", {statistics.width}, std::as_bytes(std::span(statistics.mean))},
+                     {"sigma", "<f8", {statistics.width, statistics.width}, std::as_bytes(std::span(covariance))},
+                     {"extractor_hash", "|S16", {1}, std::as_bytes(std::span(extractor_hash))}});
+  }
+};
+
+/// Computes the Frechet distance of the source's images from the statistics of real ones.
+Scores compare_with_statistics(const EvalArguments& arguments, const EvaluationOptions& options,
+                               const StatisticsFile& real, const ReadOptions& reading, const Frontend& frontend) {
+  if (arguments.all || !arguments.save_stats.empty())
+    fail(ErrorCode::kUsage, "--all and --save-stats need real images, but {} holds their statistics", arguments.data);
+  const auto device = open_device(arguments.device);
+  Progress progress(frontend);
+  Scores scores{.split = "all"};
+  const auto open = [&](const Shape& shape) {
+    FeatureExtractor extractor = open_extractor(device, options, shape);
+    extractor.watch(progress.extractor_watch());
+    scores.describe(extractor);
+    if (!real.extractor_hash.empty() && real.extractor_hash != scores.extractor_hash)
+      fail(ErrorCode::kData,
+           "{} comes from the feature extractor with the hash {}, but this one has {}; pass the --extractor and "
+           "--extractor-size that it was saved with",
+           arguments.data, printable(real.extractor_hash), scores.extractor_hash);
+    return extractor;
+  };
+  FeatureExtractor::Output output;
+  if (holds_generator(arguments.source)) {
+    Generator generator = open_generator(device, arguments.source, frontend, arguments.mean);
+    std::vector<int32_t> labels(options.samples);
+    for (int64_t i = 0; i < options.samples; ++i)
+      labels[i] = static_cast<int32_t>(i % std::max<int64_t>(1, generator.spec().classes));
+    output = open(generator.spec().sample)
+                 .extract(generator.images(labels, arguments.seed, RandomStream::kEvaluation, 0), options.samples);
+  } else {
+    ReadOptions whole = reading;
+    whole.hold_out = false;
+    const Dataset samples = quantize(open_dataset(arguments.source, whole, arguments.seed, frontend)).train;
+    const std::vector<int32_t> indices = evaluation_indices(samples, arguments.samples.value_or(samples.count()));
+    output = open({samples.height(), samples.width(), samples.channels()}).extract(samples, indices);
+  }
+  if (output.width != real.statistics.width)
+    fail(ErrorCode::kData,
+         "{} has the statistics of {} features, but the extractor has {}; pass the --extractor that it "
+         "was made with",
+         arguments.data, real.statistics.width, output.width);
+  scores.samples = output.count;
+  scores.fd = frechet_distance(feature_statistics(output.features, output.count, output.width), real.statistics);
+  return scores;
+}
+
+}  // namespace
+
+std::string default_extractor(const Dataset& real, const std::string& without, const Frontend& frontend) {
+  const int64_t side = std::min(real.height(), real.width());
+  if (real.is_float() || !(real.channels() == 3 ? side >= 16 : real.channels() == 1 && side >= 32)) return "";
+  const std::string reason = model_problem(kDinov2);
+  if (reason.empty()) return kDinov2;
+  frontend.print("agon: {}: {}\n", without, reason);
+  return "";
+}
+
+Scores evaluate(const EvalArguments& arguments, const Frontend& frontend) {
+  check_range("--samples", arguments.samples, 2);
+  if (!arguments.save_stats.empty() && !arguments.save_stats.ends_with(".npz"))
+    fail(ErrorCode::kUsage, "--save-stats is {}, expected a name that ends in .npz", arguments.save_stats);
+  Settings settings = eval_settings(arguments);
+  if (!std::filesystem::exists(arguments.source)) generator_file(arguments.source);  // Throws "not found".
+  check_not_overwriting(arguments.save_stats, arguments.source);
+  check_may_replace(arguments.save_stats, frontend, datasets_of(arguments.source, {arguments.data}));
+  ReadOptions options = read_options(settings);
+  if (const std::optional<StatisticsFile> real = StatisticsFile::read(arguments.data)) {
+    if (arguments.extractor.empty()) settings.set_text("eval.extractor", kDinov2);
+    return compare_with_statistics(arguments, settings.get<EvaluationOptions>(), *real, options, frontend);
+  }
+  const auto device = open_device(arguments.device);
+  std::optional<Generator> generator;
+  const auto open = [&] { generator.emplace(open_generator(device, arguments.source, frontend, arguments.mean)); };
+  if (!run_folder_of(arguments.source).empty()) {  // Real images of mixed sizes get the generator's size.
+    open();
+    options.default_height = generator->spec().sample.height;
+    options.default_width = generator->spec().sample.width;
+  }
+  const DataSource data = open_dataset(arguments.data, options, arguments.seed, frontend);
+  std::optional<Dataset> generated = load_samples(arguments.source, data.train, options);
+  // Report mismatches before spending time on training a feature extractor.
+  if (data.train.is_points() && !arguments.extractor.empty())
+    fail(ErrorCode::kUsage, "--extractor applies to images, but {} contains 2D points; remove --extractor",
+         arguments.data);
+  if (!data.train.windows().empty())
+    frontend.print("agon: float samples are scored as images, with each channel's window in 256 levels\n");
+  if (arguments.extractor.empty())
+    if (const std::string model = default_extractor(
+            data.train,
+            "scoring with a small network trained on these data (`--extractor auto` silences this), which overlooks "
+            "faults that DINOv2 and people see",
+            frontend);
+        !model.empty())
+      settings.set_text("eval.extractor", model);
+  Progress progress(frontend);
+  const EvaluationScope scope{.by_class = true, .all_real = arguments.all || !arguments.save_stats.empty()};
+  const auto make_evaluator = [&](const DataSource& real) {
+    auto evaluator = std::make_unique<Evaluator>(device, settings, real, progress.extractor_watch(), "", scope);
+    if (arguments.save_stats.empty()) return evaluator;
+    if (!evaluator->extractor())
+      fail(ErrorCode::kUsage, "--save-stats needs images and a feature extractor; remove it");
+    StatisticsFile{evaluator->real_statistics(), evaluator->extractor()->hash()}.write(arguments.save_stats);
+    return evaluator;
+  };
+  if (generated) {
+    if (arguments.mean)
+      fail(ErrorCode::kUsage, "--mean applies to a checkpoint, but {} contains samples; remove --mean",
+           arguments.source);
+    check_comparable(data.train, *generated);
+    if (scope.all_real && !arguments.samples)
+      settings.set_integer("eval.samples", std::min<int64_t>(generated->count(), 1'000'000));
+    return make_evaluator(data)->evaluate(*generated);
+  }
+  if (!generator) open();
+  check_comparable(data.train, generator->spec());
+  warn_about_other_data(run_folder_of(arguments.source), generator->spec(), data.train);
+  const DataSource real = rescale(data, generator->spec().units);
+  generator->set_conditions(conditions_of(real.test ? *real.test : real.train, generator->spec()));
+  return make_evaluator(real)->evaluate(*generator, arguments.seed, 0);
+}
+
+}  // namespace agon::app

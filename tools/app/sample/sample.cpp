@@ -1,0 +1,379 @@
+#include "tools/app/sample/sample.h"
+
+#include <fmt/ranges.h>
+#include <unistd.h>
+
+#include <charconv>
+#include <cmath>
+#include <filesystem>
+#include <memory>
+
+#include "algorithms/train/run_folder.h"
+#include "algorithms/train/sample_writer.h"
+#include "datasets/class_names.h"
+#include "datasets/float_samples.h"
+#include "datasets/formats/masks.h"
+#include "datasets/held_out.h"
+#include "engine/random.h"
+#include "engine/text.h"
+#include "kernels/error.h"
+#include "tools/app/errors.h"
+#include "tools/app/format.h"
+#include "tools/app/outputs.h"
+#include "tools/app/sample/latents.h"
+#include "tools/app/sample/sample_output.h"
+#include "tools/app/sample_files.h"
+#include "tools/app/sources.h"
+
+namespace agon::app {
+namespace {
+
+constexpr int64_t kMaxSamples = 10'000'000;
+
+/// Returns the index of the class called `name`, or else of the only class with its name_key(), or else -1.
+int32_t class_called(const std::string& name, const std::vector<std::string>& names) {
+  if (name.empty()) return -1;
+  if (const auto found = std::ranges::find(names, utf8_text(normalized_name(name))); found != names.end())
+    return static_cast<int32_t>(found - names.begin());
+  const std::string key = name_key(name);
+  if (std::ranges::count(names, key, name_key) != 1) return -1;
+  return static_cast<int32_t>(std::ranges::find(names, key, name_key) - names.begin());
+}
+
+void check_sample_count(int64_t count) {
+  if (count < 1 || count > kMaxSamples)
+    fail(ErrorCode::kUsage, "--count is {}, expected 1 to {}", count, format_count(kMaxSamples));
+}
+
+/// Returns the labels [count] for one choice; see SampleArguments::labels. Returns zeros for an unconditional
+/// generator.
+std::vector<int32_t> labels_of(const std::string& choice, int64_t count, uint64_t seed, const GeneratorSpec& spec) {
+  std::vector<int32_t> labels(count, 0);
+  if (spec.classes == 0) {
+    if (!choice.empty() && choice != "cycle" && !find_dataset(choice))
+      fail(ErrorCode::kUsage, "--labels {} selects a class, but this generator is unconditional; remove --labels",
+           choice);
+    return labels;
+  }
+  const std::vector<std::string> names = names_of_classes(spec);
+  int32_t wanted = class_called(choice, names);
+  if (wanted < 0 && (choice.empty() || choice == "cycle")) {
+    for (size_t i = 0; i < labels.size(); ++i) labels[i] = static_cast<int32_t>(i % static_cast<size_t>(spec.classes));
+    return labels;
+  }
+  const bool takes_index = std::ranges::none_of(names, is_numeric_class);  // otherwise it would be ambiguous
+  const char* end = choice.data() + choice.size();
+  if (wanted < 0 && takes_index && std::from_chars(choice.data(), end, wanted).ptr != end) wanted = -1;
+  if (const std::optional<DataSource> source = wanted < 0 ? find_dataset(choice) : std::nullopt) {
+    const Dataset& data = source->train;
+    const std::vector<int32_t> numbers = data.label_mapping(spec.class_names, spec.classes);
+    if (numbers.empty())
+      fail(ErrorCode::kUsage, "--labels is {}, which has {} classes, but the generator has {}", choice,
+           data.classes() == spec.classes ? "other" : std::to_string(data.classes()),
+           spec.class_names.empty() ? std::to_string(spec.classes) : format_list(spec.class_names));
+    HostRandom random(seed, RandomStream::kSampling, kServerRandomId);
+    for (int32_t& label : labels) label = numbers[data.labels()[random.randint(data.count())]];
+    return labels;
+  }
+  if (wanted < 0 || wanted >= spec.classes)
+    fail(ErrorCode::kUsage,
+         "--labels is {}, expected cycle, a dataset with the same classes, or one of the classes {:.1000}{}", choice,
+         printable(format_list(names, "or")), takes_index ? fmt::format(" (indices 0 to {})", spec.classes - 1) : "");
+  std::fill(labels.begin(), labels.end(), wanted);
+  return labels;
+}
+
+/// Parses SampleArguments::attributes. Returns the values by index.
+std::map<int64_t, double> parse_attributes(const std::string& text, const AnnotationInfo& info,
+                                           const Frontend& frontend) {
+  std::map<int64_t, double> values;
+  const std::vector<std::string> names = info.attribute_names();
+  for (const std::string& item : split_list(text)) {
+    // A name alone means 1, and may itself contain "=", as in site=A.
+    int32_t index = class_called(item, names);
+    double value = 1;
+    if (const size_t sign = item.rfind('='); index < 0 && sign != item.npos) {
+      index = class_called(trimmed(item.substr(0, sign)), names);
+      value = parse_double(trimmed(item.substr(sign + 1)));
+    }
+    if (index < 0)
+      fail(ErrorCode::kUsage, "--attributes has \"{}\", but the generator has {}", printable(item),
+           names.empty() ? "no attributes; remove it" : fmt::format("the attributes {:.1000}", format_list(names)));
+    const AnnotationInfo::Attribute& attribute = info.attributes[index];
+    if (attribute.is_number ? !(std::abs(value) < 1e30) : value != 0 && value != 1)
+      fail(ErrorCode::kUsage, "--attributes has \"{}\", expected {}={}", printable(item), attribute.name,
+           attribute.is_number ? "NUMBER" : "0 or 1");
+    if (value < attribute.low || value > attribute.high)
+      frontend.print("agon: warning: {} is {:g}, but the training data have only {:g} to {:g}\n", attribute.name, value,
+                     attribute.low, attribute.high);
+    const std::string column = attribute.name.substr(0, attribute.name.find('=') + 1);  // "site=", or empty
+    for (const auto& [other, is_set] : values)
+      if (other != index && value == 1 && is_set == 1 && !column.empty() && names[other].starts_with(column))
+        fail(ErrorCode::kUsage, "--attributes has both {} and {}, but an image has only one of them; remove one",
+             names[other], attribute.name);
+    values[index] = value;
+  }
+  return values;
+}
+
+/// Returns the dataset `name` with masks that suit `spec`. If it has none, its images are the masks.
+Dataset open_given_masks(const std::string& name, const GeneratorSpec& spec) {
+  const Shape& shape = spec.sample;
+  const std::vector<uint8_t>& values = spec.annotations.mask_values;
+  DatasetContents data = load_data(require_data_path(name), /*seed=*/1, {}).train.contents();
+  Annotations& annotations = data.annotations;
+  if (!annotations.masks && (data.channels != 1 || !data.images))
+    fail(ErrorCode::kData, "expected images with masks, or masks alone as gray images, in {}", name);
+  if (!annotations.masks)
+    annotations.masks =
+        std::make_shared<std::vector<uint8_t>>(data.images, data.images + data.count * data.height * data.width);
+  for (uint8_t& value : *annotations.masks) {
+    value = respell_mask_value(value, values);
+    if (std::ranges::count(values, value) == 0)
+      fail(ErrorCode::kData, "expected masks with the values {}, found {} in {}; convert them with --mask-classes",
+           fmt::join(values, ", "), value, name);
+  }
+  const auto blank = std::make_shared<std::vector<uint8_t>>(data.count * shape.height * shape.width);
+  return Dataset({.name = name,
+                  .count = data.count,
+                  .channels = 1,
+                  .height = shape.height,
+                  .width = shape.width,
+                  .images = blank->data(),
+                  .storage = blank,
+                  .annotations = resize_masks({annotations.masks, values}, data.height, data.width, shape.height,
+                                              shape.width, {})});
+}
+
+/// Converts images [count, H, W, C] to [count, C, H, W], the layout of packed datasets.
+std::vector<uint8_t> channels_first(const std::vector<uint8_t>& images, const Shape& shape) {
+  if (shape.channels == 1) return images;
+  std::vector<uint8_t> planar(images.size());
+  const auto pixels = static_cast<size_t>(shape.height * shape.width), channels = static_cast<size_t>(shape.channels);
+  for (size_t i = 0; i < images.size(); ++i) {
+    const size_t image = i / (pixels * channels), pixel = i / channels % pixels, channel = i % channels;
+    planar[(image * channels + channel) * pixels + pixel] = images[i];
+  }
+  return planar;
+}
+
+/// Gives `generator` the latent vectors that `arguments` select, and returns the label of each sample. Random vectors
+/// that stay as they are drawn are kept only if `keeps_latents`.
+std::vector<int32_t> prepare_inputs(Generator& generator, const SampleArguments& arguments, bool keeps_latents,
+                                    const Frontend& frontend) {
+  const GeneratorSpec& spec = generator.spec();
+  const bool is_given = !arguments.latents.empty();
+  if (!arguments.count && !is_given) fail(ErrorCode::kUsage, "--count is required, unless --latents gives the samples");
+  if (arguments.count) check_sample_count(*arguments.count);
+  check_range("--interpolate", arguments.interpolate, 2, 10'000);
+  if (!(arguments.truncation >= 0 && arguments.truncation <= 4))
+    fail(ErrorCode::kUsage, "--truncation is {}, expected 0 to 4, such as 0.7", arguments.truncation);
+  const bool needs_latents = is_given || arguments.interpolate || !arguments.save_latents.empty();
+  const bool has_latents = generator.members() == 1 && spec.latent > 0;
+  if ((needs_latents && !has_latents) || (arguments.truncation != 1 && spec.latent == 0))
+    fail(ErrorCode::kUsage, "expected a generator whose samples follow from a latent vector, but {} {}",
+         arguments.source, spec.latent == 0 ? "takes none" : "is a mixture of several generators");
+
+  LabeledLatents inputs = is_given ? read_latents(arguments.latents, spec, arguments.count) : LabeledLatents();
+  const int64_t count = is_given ? std::ssize(inputs.latents.vectors) / spec.latent : *arguments.count;
+  if (inputs.labels.empty() || arguments.labels != std::vector<std::string>{""})
+    inputs.labels = choose_labels(arguments.labels, count, arguments.seed, spec);
+  if (!needs_latents && arguments.truncation == 1 && !(keeps_latents && has_latents)) return inputs.labels;
+
+  const Latents drawn = generator.draw_latents(inputs.labels, arguments.seed);
+  if (!is_given) inputs.latents.vectors = drawn.vectors;
+  if (inputs.latents.attributes.empty()) inputs.latents.attributes = drawn.attributes;
+  if (const int64_t steps = arguments.interpolate.value_or(0); steps > 0) {
+    if (is_given && count < 2)
+      fail(ErrorCode::kUsage, "--interpolate needs at least two latent vectors, but {} gives one", arguments.latents);
+    check_sample_count(count * steps);
+    LabeledLatents ends = inputs;
+    if (is_given) {
+      if (std::ranges::count(inputs.labels, inputs.labels[0]) < count)
+        frontend.print(
+            "agon: the class changes halfway between samples of different classes; --labels sets one for all\n");
+      ends = rows_of(inputs, 1, count - 1);
+      inputs = rows_of(inputs, 0, count - 1);
+    } else {
+      ends.latents.vectors = generator.draw_latents(inputs.labels, ~arguments.seed).vectors;
+    }
+    inputs = interpolate(inputs, ends, steps);
+    if (const ConditionSource source = spec.conditions)
+      generator.set_conditions([source, steps](int64_t index, float* condition) { source(index / steps, condition); });
+  }
+  for (float& value : inputs.latents.vectors) value *= static_cast<float>(arguments.truncation);
+  generator.set_latents(std::move(inputs.latents));
+  return inputs.labels;
+}
+
+/// Returns the latent vectors of the samples after prepare_inputs(), unless they do not determine them.
+std::span<const float> kept_latents(const Generator& generator) {
+  return generator.members() == 1 ? generator.latents().vectors : std::span<const float>();
+}
+
+}  // namespace
+
+std::vector<int32_t> choose_labels(const std::vector<std::string>& choices, int64_t count, uint64_t seed,
+                                   const GeneratorSpec& spec) {
+  if (choices.size() != 1 && std::ssize(choices) != count)
+    fail(ErrorCode::kUsage, "expected one label, or one for each of the {} samples, got {}", count, choices.size());
+  std::vector<int32_t> labels;
+  for (const std::string& choice : choices)
+    std::ranges::copy(labels_of(choice, count / std::ssize(choices), seed, spec), std::back_inserter(labels));
+  return labels;
+}
+
+Generator open_for_sampling(std::shared_ptr<Device> device, const SampleArguments& arguments,
+                            const Frontend& frontend) {
+  Generator generator = open_generator(std::move(device), arguments.source, frontend);
+  const GeneratorSpec& spec = generator.spec();
+  generator.fix_attributes(parse_attributes(arguments.attributes, spec.annotations, frontend));
+  if (arguments.conditions.empty()) return generator;
+  if (spec.given_channels() == 0)
+    fail(ErrorCode::kUsage,
+         "--conditions is set, but {} was trained without gan.condition_channels or gan.masks=condition; remove it",
+         arguments.source);
+  if (spec.given_masks) {
+    generator.set_conditions(conditions_of(open_given_masks(arguments.conditions, spec), spec));
+    return generator;
+  }
+  DataSource data = open_dataset(arguments.conditions, {.hold_out = false}, arguments.seed, frontend);
+  const Shape shape = shape_of(data).sample;
+  const bool has_units = !spec.units.empty();  // They belong to all channels.
+  if (shape != spec.sample && (has_units || shape != spec.condition()))
+    fail(ErrorCode::kData, "expected samples of {}{} in {}, got {}", spec.sample.text(),
+         has_units ? "" : " or conditions of " + spec.condition()->text(), arguments.conditions, shape.text());
+  generator.set_conditions(conditions_of(rescale(data, spec.units).train, spec));
+  return generator;
+}
+
+Dataset generate_samples(Generator& generator, const std::vector<int32_t>& labels, uint64_t seed, bool eight_bit,
+                         const std::string& name) {
+  const GeneratorSpec& spec = generator.spec();
+  const bool as_floats = generates_floats(spec) || (source_window(spec) && !eight_bit);
+  if (const double bytes = static_cast<double>(labels.size() * spec.sample.size()) * (as_floats ? 4 : 1);
+      bytes > static_cast<double>(sysconf(_SC_PHYS_PAGES) * sysconf(_SC_PAGESIZE)))
+    fail(ErrorCode::kUsage, "{} samples of {} need {:.1f} GB, more than this machine's memory; ask for fewer",
+         format_count(std::ssize(labels)), spec.sample.text(), bytes / 1e9);
+  if (generates_floats(spec)) return generate_floats(generator, labels, seed, name);
+  if (const std::optional<Window> window = source_window(spec); window && !eight_bit) {
+    DatasetContents contents = generate_floats(generator, labels, seed, name).contents();
+    const auto clamped =
+        std::make_shared<std::vector<float>>(contents.floats, contents.floats + labels.size() * spec.sample.size());
+    for (float& value : *clamped) value = std::clamp(value, -1.f, 1.f);
+    contents.floats = clamped->data();
+    contents.storage = clamped;
+    contents.windows.assign(contents.channels, *window);
+    return Dataset(std::move(contents));
+  }
+  Annotations annotations;
+  const auto pixels = std::make_shared<const std::vector<uint8_t>>(
+      channels_first(generator.images(labels, seed, RandomStream::kSampling, 0, &annotations), spec.sample));
+  return Dataset({.name = name,
+                  .count = std::ssize(labels),
+                  .channels = spec.sample.channels,
+                  .height = spec.sample.height,
+                  .width = spec.sample.width,
+                  .images = pixels->data(),
+                  .labels = spec.classes > 0 ? labels : std::vector<int32_t>(),
+                  .class_names = spec.class_names,
+                  .storage = pixels,
+                  .annotations = std::move(annotations)});
+}
+
+Samples sample(const SampleArguments& arguments, const Frontend& frontend) {
+  Generator generator = open_for_sampling(open_device(arguments.device), arguments, frontend);
+  const GeneratorSpec& spec = generator.spec();
+  Samples result{.shape = {spec.sample.channels, spec.sample.height, spec.sample.width},
+                 .labels = prepare_inputs(generator, arguments, /*keeps_latents=*/true, frontend),
+                 .class_names = names_of_classes(spec)};
+  Dataset samples = generate_samples(generator, result.labels, arguments.seed, arguments.eight_bit);
+  if (arguments.eight_bit && samples.height() > 1) samples = quantize(samples);
+  const int64_t size = samples.count() * samples.values_per_item();
+  if (!samples.is_float()) {
+    result.pixels.assign(samples.images(), samples.images() + size);
+  } else if (samples.height() > 1 || !generates_floats(spec)) {
+    const Dataset unscaled = rescale(samples, {});
+    result.floats.assign(unscaled.floats(), unscaled.floats() + size);
+  } else {
+    result.floats = denormalize(samples);
+    result.shape = spec.units.empty() ? std::vector{samples.channels()} : spec.units.shape;
+  }
+  result.shape.insert(result.shape.begin(), samples.count());
+  result.annotations = samples.annotations();
+  std::ranges::copy(kept_latents(generator), std::back_inserter(result.latents));
+  return result;
+}
+
+GeneratorSpec export_onnx(const std::string& source, const std::string& out, const Frontend& frontend) {
+  check_writable(out);
+  if (std::filesystem::path(out).extension() != ".onnx")
+    fail(ErrorCode::kUsage, "--out is {}, expected a name that ends in .onnx", out);
+  check_not_overwriting(out, source);
+  check_may_replace(out, frontend);
+  const Generator generator = open_generator(open_device("cpu"), source, frontend);
+  generator.save_onnx(out);
+  return generator.spec();
+}
+
+void sample_into(const std::string& out, const SampleArguments& arguments, const Frontend& frontend) {
+  check_output_path(out);
+  if (!arguments.save_latents.empty()) check_latents_path(arguments.save_latents, "--save-latents");
+  if (arguments.save_latents == out) fail(ErrorCode::kUsage, "--save-latents and --out are both {}; change one", out);
+  check_not_overwriting(out, generator_file(arguments.source));
+  check_not_overwriting(out, arguments.latents);
+  const auto datasets = datasets_of(arguments.source, {arguments.conditions, arguments.labels.front()});
+  for (const std::string& path : {out, arguments.save_latents}) check_may_replace(path, frontend, datasets);
+  Generator generator = open_for_sampling(open_device(arguments.device), arguments, frontend);
+  GeneratorSpec spec = generator.spec();
+  if (arguments.eight_bit) spec.pixels.erase("window");
+  const std::vector<int32_t> labels = prepare_inputs(generator, arguments, out.ends_with(".npz"), frontend);
+  const int64_t count = std::ssize(labels);
+  const std::string& choice = arguments.labels.front();
+  const std::vector<std::string> names = names_of_classes(spec);
+  const bool is_name = class_called(choice, names) >= 0;
+  const bool cycles = !is_name && (choice.empty() || choice == "cycle");
+  const bool is_index = !is_name && !names.empty() && choice == std::to_string(labels.front());
+  if (is_index)
+    frontend.print("agon: --labels {} is the index, from 0, of the class \"{}\"\n", choice,
+                   printable(names[labels.front()]));
+  const bool follows_dataset = spec.classes > 0 && !is_name && !cycles && !is_index;
+  if ((follows_dataset || !(arguments.conditions + arguments.latents).empty()) && claims_privacy(spec.provenance)) {
+    spec.provenance.clear();
+    frontend.print("agon: warning: these samples record no epsilon, because real data may have given their {}\n",
+                   follows_dataset             ? "labels"
+                   : arguments.latents.empty() ? "conditions"
+                                               : "latent vectors");
+  }
+
+  SampleOutput output{out, arguments.layout, arguments.format};
+  output.latents = kept_latents(generator);
+  if (arguments.interpolate && out.ends_with(".webp")) {
+    output.frames = arguments.latents.empty() ? *arguments.interpolate : count;
+  } else if (arguments.interpolate) {
+    output.grid.columns = *arguments.interpolate;
+  } else if (cycles && spec.classes > 1 && arguments.latents.empty()) {
+    // Each column shows one class, and the classes repeat until the grid is nearly square.
+    const int64_t cycle = std::min<int64_t>(spec.classes, 50);
+    output.grid.columns = cycle * std::max<int64_t>(1, std::llround(std::sqrt(count) / cycle));
+  }
+  check_output(output, spec, count, frontend);
+  const Dataset samples =
+      generate_samples(generator, labels, arguments.seed, arguments.eight_bit || !keeps_source_values(out),
+                       "samples of " + arguments.source);
+  write_samples(output, samples, spec, frontend);
+  if (!arguments.save_latents.empty())
+    write_latents(arguments.save_latents, {{generator.latents().vectors, samples.annotations().attributes}, labels},
+                  spec);
+}
+
+std::vector<std::string> names_of_classes(const GeneratorSpec& spec) {
+  std::vector<std::string> names = spec.class_names;
+  while (std::ssize(names) < spec.classes) names.push_back(std::to_string(names.size()));
+  names.resize(spec.classes);
+  return names;
+}
+
+bool generates_floats(const GeneratorSpec& spec) { return !spec.units.empty() || spec.sample == Shape{1, 1, 2}; }
+
+}  // namespace agon::app

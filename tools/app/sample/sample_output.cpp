@@ -1,0 +1,415 @@
+#include "tools/app/sample/sample_output.h"
+
+#include <fmt/ranges.h>
+
+#include <chrono>
+#include <cmath>
+#include <deque>
+#include <filesystem>
+#include <nlohmann/json.hpp>
+#include <numeric>
+#include <set>
+
+#include "algorithms/train/provenance.h"
+#include "datasets/arrays/npz.h"
+#include "datasets/class_names.h"
+#include "datasets/float_samples.h"
+#include "datasets/folders/folder.h"
+#include "datasets/formats/masks.h"
+#include "datasets/formats/packed.h"
+#include "datasets/formats/pixel_info.h"
+#include "datasets/formats/signature.h"
+#include "datasets/image/encode.h"
+#include "datasets/image/scatter_plot.h"
+#include "engine/io/files.h"
+#include "engine/text.h"
+#include "kernels/error.h"
+#include "tools/app/format.h"
+#include "tools/app/outputs.h"
+#include "tools/app/sample/sample.h"
+
+namespace agon::app {
+namespace {
+
+constexpr int64_t kMaxGridImages = 10000;
+
+/// Describes a format of image files.
+struct FileFormat {
+  std::string_view option;  ///< for SampleOutput::format
+  const char* codec;        ///< for encode_image()
+  std::vector<std::string> suffixes;
+};
+const FileFormat kPngFiles{"png", "PNG", {".png"}}, kTiffFiles{"tiff", "TIFF", {".tif", ".tiff"}},
+    kNiftiFiles{"nifti", "NIfTI", {".nii.gz", ".nii"}};
+
+/// Returns the format in which the file `path` holds all samples as a stack, or null.
+const FileFormat* stack_format(const std::string& path) {
+  for (const FileFormat* format : {&kTiffFiles, &kNiftiFiles})
+    if (std::ranges::any_of(format->suffixes, [&](const std::string& suffix) { return path.ends_with(suffix); }))
+      return format;
+  return nullptr;
+}
+
+bool is_volume(const GeneratorSpec& spec) { return spec.pixels.contains("--depth"); }
+
+/// Returns the number of channels that image files show: all but the condition.
+int64_t shown_channels(const GeneratorSpec& spec) { return spec.sample.channels - spec.condition_channels; }
+
+/// Returns the smallest type that holds the values of a generator's source, in at least 256 levels.
+SampleType source_type(const GeneratorSpec& spec) {
+  const std::optional<Window> window = source_window(spec);
+  if (!window) return generates_floats(spec) ? SampleType{SampleType::kFloat, 32} : SampleType{};
+  for (const SampleType type : {SampleType{SampleType::kUnsigned, 16}, SampleType{SampleType::kSigned, 16}})
+    if (window->high - window->low >= 255 && window->low >= type.range().low && window->high <= type.range().high)
+      return type;
+  return {SampleType::kFloat, 32};
+}
+
+/// Returns the format of a folder's files. Throws Error(kUsage) if the one that is asked for does not fit.
+const FileFormat& folder_format(const SampleOutput& output, const GeneratorSpec& spec) {
+  const bool has_masks = !spec.annotations.mask_values.empty();  // Each channel may then have its own file.
+  const bool fits_channels = !is_volume(spec) && (has_masks || is_color_or_gray(shown_channels(spec), spec.pixels));
+  const bool fits_values = !source_window(spec) || source_type(spec).kind == SampleType::kUnsigned;
+  if (output.format.empty())
+    return is_volume(spec) ? kNiftiFiles : fits_channels && fits_values ? kPngFiles : kTiffFiles;
+  if (output.format == "png" && !(fits_channels && fits_values))
+    fail(ErrorCode::kUsage, "PNG files cannot hold {}; pass --format tiff or nifti{}",
+         fits_channels ? "values in the window " + spec.pixels.at("window") : "samples of " + spec.sample.text(),
+         fits_channels ? ", or --8-bit" : "");
+  for (const FileFormat* format : {&kPngFiles, &kTiffFiles, &kNiftiFiles})
+    if (output.format == format->option) return *format;
+  fail(ErrorCode::kUsage, "--format is {}, expected png, tiff or nifti", output.format);
+}
+
+/// Returns the text of the entry "privacy" of an image file: the generator's guarantee as JSON, "none" or "unknown".
+std::string privacy_text(const GeneratorSpec& spec) {
+  const std::optional<Provenance> provenance = Provenance::parse(spec.provenance, "the generator");
+  if (!provenance) return "unknown";
+  const nlohmann::json privacy = provenance->to_json().at("privacy");
+  return privacy.is_null() ? "none" : json_text(privacy, -1, /*ensure_ascii=*/true);
+}
+
+/// Appends a value of the `type` that source_type() has chosen.
+void append_value(double value, SampleType type, std::string& to) {
+  const auto append = [&](auto number) { to.append(reinterpret_cast<const char*>(&number), sizeof number); };
+  type.kind == SampleType::kFloat ? append(static_cast<float>(value))
+                                  : append(static_cast<uint16_t>(std::lround(value)));
+}
+
+/// Returns `channels` channels, from `channel` on, of the samples [first, first + count) as the frames of a file.
+Raster raster_of(const Dataset& samples, const GeneratorSpec& spec, int64_t first, int64_t count, int64_t channel,
+                 int64_t channels) {
+  const int64_t slices = is_volume(spec) ? channels : 1, area = samples.height() * samples.width();
+  Raster raster{.frames = count * slices,
+                .height = samples.height(),
+                .width = samples.width(),
+                .channels = channels / slices,
+                .is_color = channels > 1 && is_color_or_gray(channels, spec.pixels),
+                .type = samples.is_float() ? source_type(spec) : SampleType{},
+                .volumes = is_volume(spec) ? count : 1};
+  raster.slice_axis = slice_axis_of(spec.pixels).value_or(raster.slice_axis);
+  for (int64_t frame = 0; frame < raster.frames; ++frame)
+    for (int64_t p = 0; p < area; ++p)
+      for (int64_t k = 0; k < raster.channels; ++k) {
+        const int64_t c = channel + frame % slices + k;
+        const int64_t at = (first + frame / slices) * samples.values_per_item() + c * area + p;
+        if (samples.is_float())
+          append_value(std::lerp(samples.windows()[c].low, samples.windows()[c].high, (samples.floats()[at] + 1.) / 2),
+                       raster.type, raster.samples);
+        else
+          raster.samples.push_back(static_cast<char>(samples.images()[at]));
+      }
+  return raster;
+}
+
+/// Returns `images`, which are frames of one size, as a lossless file.
+std::string encode_frames(const char* codec, const std::vector<Image>& images, const GeneratorSpec& spec) {
+  Raster raster{std::ssize(images), images[0].height, images[0].width, images[0].channels};
+  raster.privacy = privacy_text(spec);
+  for (const Image& image : images) raster.samples.append(image.pixels.begin(), image.pixels.end());
+  return encode_image(codec, raster);
+}
+
+/// Writes a grid, a scatter plot, or an animated grid that plays forward and back.
+void write_grid(const SampleOutput& output, const Dataset& samples, const GeneratorSpec& spec) {
+  if (samples.is_points())
+    return write_atomically(
+        output.path,
+        encode_frames("PNG", {scatter_plot(plane_coordinates(samples, samples.count()), Dataset())}, spec));
+  std::vector<int32_t> all(samples.count());
+  std::iota(all.begin(), all.end(), 0);
+  const bool is_plain =
+      !samples.annotations().masks && !samples.is_float() && is_color_or_gray(shown_channels(spec), spec.pixels);
+  const Dataset shown = is_plain                      ? samples
+                        : samples.annotations().masks ? overlay_masks(quantize(samples))
+                                                      : plot_samples(samples, all);
+  const int64_t channels = is_plain ? shown_channels(spec) : shown.channels();
+  const int64_t frames = std::max<int64_t>(1, output.frames), tiles = shown.count() / frames;
+  std::vector<Image> grids;
+  for (int64_t frame = 0; frame < frames; ++frame) {
+    std::vector<uint8_t> planes;
+    for (int64_t i = frame; i < shown.count(); i += frames)
+      std::copy_n(shown.images() + i * shown.values_per_item(), channels * shown.height() * shown.width(),
+                  std::back_inserter(planes));
+    grids.push_back(make_grid_planar(planes.data(), tiles, channels, shown.height(), shown.width(), output.grid));
+  }
+  for (int64_t frame = frames - 2; frame > 0; --frame) grids.push_back(grids[frame]);
+  write_atomically(output.path, encode_frames(output.frames > 0 ? "WebP" : "PNG", grids, spec));
+}
+
+/// Returns the attributes of the samples in `files` as a table.
+std::string attribute_table(const std::vector<std::string>& files, const Annotations& annotations) {
+  std::string text = "file";
+  for (std::string name : annotations.attribute_names) {
+    std::ranges::replace(name, '"', '\'');
+    text += ",\"" + name + "\"";
+  }
+  const size_t count = annotations.attribute_names.size();
+  for (size_t i = 0; i < files.size(); ++i)
+    text +=
+        fmt::format("\n{},{}", files[i], fmt::join(std::span(annotations.attributes).subspan(i * count, count), ","));
+  return text + "\n";
+}
+
+/// Returns the dataset.json of nnU-Net v2, whose classes must be consecutive.
+nlohmann::json nnunet_description(int64_t channels, int64_t count, const std::vector<uint8_t>& mask_values,
+                                  const std::string& suffix) {
+  nlohmann::json table = {{"numTraining", count}, {"file_ending", suffix}};
+  for (int64_t c = 0; c < channels; ++c) table["channel_names"][std::to_string(c)] = fmt::format("channel {}", c);
+  for (size_t k = 0; k < mask_values.size(); ++k)
+    table["labels"][k == 0 ? "background" : fmt::format("value {}", mask_values[k])] = k;
+  return table;
+}
+
+/// Returns a distinct name of a folder for each class. A generator's file may come from anybody.
+std::vector<std::string> class_folders(const GeneratorSpec& spec) {
+  std::vector<std::string> folders;
+  std::set<std::string> taken = {"dataset.json", "attributes.csv"};
+  for (const std::string& name : names_of_classes(spec)) {
+    std::string folder = printable(name.substr(0, 200));
+    std::ranges::replace_if(
+        folder, [](char c) { return c == '/' || c == '\\'; }, '_');
+    if (folder.empty() || folder.starts_with('.')) folder.insert(0, 1, '_');
+    while (!taken.insert(ascii_lower(folder)).second) folder += fmt::format("_{}", folders.size());
+    folders.push_back(folder + "/");
+  }
+  return folders;
+}
+
+/// Writes one file per image, for clean-fid, pytorch-fid and torch-fidelity, and their labels as StyleGAN's
+/// dataset.json. With masks, there are the folders images/ and masks/, or those of nnU-Net, which like PNG images of
+/// other than 1 or 3 channels has a file for each channel. The files appear only when all are written.
+void write_folder(const SampleOutput& output, Dataset samples, const GeneratorSpec& spec, const Frontend& frontend) {
+  const FileFormat& format = folder_format(output, spec);
+  if (&format == &kPngFiles && !source_window(spec)) samples = quantize(samples);
+  const Annotations& annotations = samples.annotations();
+  const int64_t count = samples.count(), area = samples.height() * samples.width(), channels = shown_channels(spec);
+  const bool nnunet = output.layout == "nnunet";
+  const bool splits_channels = nnunet || (annotations.masks && &format == &kPngFiles && channels != 1 && channels != 3);
+  const std::string privacy = privacy_text(spec), suffix = format.suffixes.front();
+  const std::vector<std::string> folders = class_folders(spec);
+  AtomicFileGroup draft(output.path);
+  const auto write = [&](const std::string& name, Raster raster) {
+    raster.privacy = privacy;
+    raster.compressed = true;
+    draft.write(name + suffix, encode_image(format.codec, raster));
+  };
+  nlohmann::json rows = nlohmann::json::array();
+  std::vector<std::string> files;
+  auto last_progress = std::chrono::steady_clock::now();
+  for (int64_t i = 0; i < count; ++i) {
+    const int32_t label = samples.classes() > 0 ? samples.labels()[i] : 0;
+    const std::string name = fmt::format("{}{:07}", nnunet ? "sample_" : "", i);
+    const std::string folder = nnunet                       ? "imagesTr/"
+                               : annotations.masks          ? "images/"
+                               : output.layout == "classes" ? folders[label]
+                                                            : "";
+    files.push_back(folder + name + (splits_channels ? "_0000" : "") + suffix);
+    rows.push_back(nlohmann::json::array({files.back(), label}));
+    if (!splits_channels) write(folder + name, raster_of(samples, spec, i, 1, 0, channels));
+    for (int64_t c = 0; splits_channels && c < channels; ++c)
+      write(fmt::format("{}{}_{:04}", folder, name, c), raster_of(samples, spec, i, 1, c, 1));
+    if (annotations.masks) {
+      Raster mask = raster_of(samples, spec, i, 1, 0, 1);
+      mask.type = {};
+      mask.samples.clear();
+      const std::vector<uint8_t>& values = annotations.mask_values;
+      for (const uint8_t value : std::span(*annotations.masks).subspan(i * area, area))
+        mask.samples.push_back(static_cast<char>(nnunet ? std::ranges::find(values, value) - values.begin() : value));
+      write((nnunet ? "labelsTr/" : "masks/") + name, mask);
+    }
+    if (const auto now = std::chrono::steady_clock::now(); now - last_progress > std::chrono::seconds(5)) {
+      frontend.print("agon: {} of {} images\n", format_count(i + 1), format_count(count));
+      last_progress = now;
+    }
+  }
+  if (!annotations.attributes.empty()) draft.write("attributes.csv", attribute_table(files, annotations));
+  nlohmann::json table = {{"labels", nullptr}, {"provenance", spec.provenance}, {"source", kGeneratedSignature}};
+  if (nnunet)
+    table.update(nnunet_description(channels, count, annotations.mask_values, suffix));
+  else if (spec.classes > 0)
+    table.update({{"labels", rows}, {"class_names", names_of_classes(spec)}});
+  draft.write("dataset.json", json_text(table));
+  draft.commit();
+}
+
+bool is_annotated(const Dataset& samples) {
+  return samples.annotations().masks || !samples.annotations().attributes.empty();
+}
+
+/// Says that the file `path` has no room for what belongs to the samples.
+void note_omitted_arrays(const std::string& path, const Dataset& samples, const Frontend& frontend) {
+  if (is_annotated(samples))
+    frontend.print("agon: {} has no room for {}; an .npz file does\n", path.ends_with(".npy") ? "an .npy file" : path,
+                   samples.annotations().masks ? "masks" : "attributes");
+}
+
+/// Converts `count` samples [C, H, W] to [H, W, C].
+template <class T>
+std::vector<T> channels_last(const T* planes, const Dataset& like) {
+  const int64_t size = like.values_per_item(), area = size / like.channels();
+  std::vector<T> values;
+  values.reserve(like.count() * size);
+  for (int64_t first = 0; first < like.count() * size; first += size)
+    for (int64_t p = 0; p < area; ++p)
+      for (int64_t at = first + p; at < first + size; at += area) values.push_back(planes[at]);
+  return values;
+}
+
+/// Writes samples as an .npy file, or as `arr_0` of an .npz file that also has their labels as `arr_1`. Beside masks or
+/// attributes, these arrays are called images and labels.
+void write_numpy(const SampleOutput& output, const Dataset& samples, const GeneratorSpec& spec,
+                 const Frontend& frontend) {
+  const Annotations& annotations = samples.annotations();
+  const int64_t count = samples.count();
+  NumpyArray values{is_annotated(samples) ? "images" : "arr_0",
+                    samples.is_float() ? "<f4" : "|u1",
+                    {samples.channels(), samples.height(), samples.width()}};
+  std::vector<float> floats = samples.is_float() ? denormalize(samples) : std::vector<float>();
+  std::span<const uint8_t> pixels(samples.images(), samples.is_float() ? 0 : count * samples.values_per_item());
+  std::vector<uint8_t> interleaved;
+  if (generates_floats(spec)) {
+    values.shape = spec.units.empty() ? std::vector{samples.channels()} : spec.units.shape;
+  } else if (!is_annotated(samples) && !is_volume(spec)) {
+    values.shape = {samples.height(), samples.width(), samples.channels()};
+    if (samples.is_float())
+      floats = channels_last(floats.data(), samples);
+    else
+      pixels = interleaved = channels_last(samples.images(), samples);
+  }
+  values.shape.insert(values.shape.begin(), count);
+  values.elements = samples.is_float() ? std::as_bytes(std::span(floats)) : std::as_bytes(pixels);
+  if (output.path.ends_with(".npy")) {
+    if (privacy_text(spec).starts_with('{'))
+      frontend.print("agon: an .npy file cannot record the samples' epsilon; an .npz file does\n");
+    note_omitted_arrays(output.path, samples, frontend);
+    return write_npy(output.path, values);
+  }
+  std::vector<NumpyArray> arrays{values};
+  std::deque<std::u32string> texts;
+  const auto add_texts = [&](const char* name, const std::vector<std::string>& strings) {
+    const std::u32string& text = texts.emplace_back(numpy_strings(strings));
+    arrays.push_back({name,
+                      fmt::format("<U{}", text.size() / strings.size()),
+                      {std::ssize(strings)},
+                      std::as_bytes(std::span(text))});
+  };
+  if (spec.classes > 0) {
+    arrays.push_back(
+        {is_annotated(samples) ? "labels" : "arr_1", "<i4", {count}, std::as_bytes(std::span(samples.labels()))});
+    add_texts("class_names", names_of_classes(spec));
+  }
+  if (annotations.masks)
+    arrays.push_back(
+        {"masks", "|u1", {count, spec.sample.height, spec.sample.width}, std::as_bytes(std::span(*annotations.masks))});
+  if (const std::vector<std::string>& names = annotations.attribute_names; !names.empty()) {
+    arrays.push_back(
+        {"attributes", "<f4", {count, std::ssize(names)}, std::as_bytes(std::span(annotations.attributes))});
+    add_texts("attribute_names", names);
+  }
+  if (!output.latents.empty())
+    arrays.push_back({"latents", "<f4", {count, spec.latent}, std::as_bytes(output.latents)});
+  if (!spec.provenance.empty()) add_texts("provenance", {spec.provenance});
+  write_npz(output.path, arrays);
+}
+
+/// Throws Error(kUsage) if `output` is a folder that cannot hold samples of `spec`.
+void check_folder(const SampleOutput& output, const GeneratorSpec& spec, const Frontend& frontend) {
+  const bool has_masks = !spec.annotations.mask_values.empty();
+  if (generates_floats(spec) && spec.sample.height == 1)
+    fail(ErrorCode::kUsage,
+         "{} is a folder, but samples of {} do not fit into PNG files; expected .npy, .npz or .safetensors",
+         output.path, spec.sample.text());
+  if (output.layout == "nnunet" && !has_masks)
+    fail(ErrorCode::kUsage, "--layout nnunet needs masks, but this generator has none; remove it");
+  if (output.layout == "classes" && (spec.classes == 0 || has_masks))
+    fail(ErrorCode::kUsage, "--layout classes needs classes and no masks, but this generator has {}; remove it",
+         has_masks ? "masks" : "no classes");
+  folder_format(output, spec);
+  if (std::filesystem::is_directory(output.path) && has_images(output.path))
+    fail(ErrorCode::kUsage, "{} already contains images, which would be mixed with the new ones; choose another folder",
+         output.path);
+  if (is_generated(output.path)) return;
+  for (const char* table : {"dataset.json", "attributes.csv"}) check_may_replace(output.path + table, frontend);
+}
+
+}  // namespace
+
+std::optional<Window> source_window(const GeneratorSpec& spec) {
+  const bool has_alpha =
+      spec.sample.channels == 4 && is_color_or_gray(4, spec.pixels) && spec.annotations.mask_values.empty();
+  return generates_floats(spec) || has_alpha ? std::nullopt : range_of(spec.pixels, "window");
+}
+
+bool keeps_source_values(const std::string& path) {
+  return !path.ends_with(".png") && !path.ends_with(".webp") && !path.ends_with(".safetensors");
+}
+
+void check_output_path(const std::string& path) {
+  check_writable(path);
+  const auto is_suffix = [&](const char* suffix) { return path.ends_with(suffix); };
+  if (std::ranges::none_of(std::array{".png", ".webp", ".safetensors", ".npz", ".npy", "/"}, is_suffix) &&
+      !stack_format(path))
+    fail(ErrorCode::kUsage,
+         "--out is {}, expected a name that ends in .png, .safetensors, .npz, .npy, .tif, .nii.gz, .webp or, for a "
+         "folder of images, /",
+         path);
+}
+
+void check_output(const SampleOutput& output, const GeneratorSpec& spec, int64_t count, const Frontend& frontend) {
+  const std::string& path = output.path;
+  const auto is = [&](auto... suffixes) { return (path.ends_with(suffixes) || ...); };
+  if (!output.layout.empty() && output.layout != "nnunet" && output.layout != "classes")
+    fail(ErrorCode::kUsage, "--layout is {}, expected classes or nnunet", output.layout);
+  if (is("/")) return check_folder(output, spec, frontend);
+  if (!output.layout.empty() || !output.format.empty())
+    fail(ErrorCode::kUsage, "{} writes a folder; end --out in /",
+         output.layout.empty() ? "--format " + output.format : "--layout " + output.layout);
+  if (is(".safetensors")) check_no_test_split(path, "a set of samples");
+  if (is(".webp") && output.frames == 0)
+    fail(ErrorCode::kUsage, "--out is {}, which is an animation; add --interpolate N, or write a .png file", path);
+  const bool is_points = generates_floats(spec) && spec.sample.flat();
+  if (is_points && (is(".webp") || stack_format(path)))
+    fail(ErrorCode::kUsage, "--out is {}, but the samples are not images; expected .npy, .npz or .safetensors", path);
+  if (is(".png", ".webp") && !is_points && count > kMaxGridImages)
+    fail(ErrorCode::kUsage, "--count is {}, but a PNG grid holds at most {} images; write a .safetensors file instead",
+         count, format_count(kMaxGridImages));
+}
+
+void write_samples(const SampleOutput& output, const Dataset& samples, const GeneratorSpec& spec,
+                   const Frontend& frontend) {
+  const std::string& path = output.path;
+  const Dataset& kept = keeps_source_values(path) || generates_floats(spec) ? samples : quantize(samples);
+  if (path.ends_with('/')) return write_folder(output, kept, spec, frontend);
+  if (path.ends_with(".png") || path.ends_with(".webp")) return write_grid(output, kept, spec);
+  if (path.ends_with(".safetensors")) return write_packed(path, kept, "generated", nullptr, spec.provenance);
+  const FileFormat* format = stack_format(path);
+  if (!format) return write_numpy(output, kept, spec, frontend);
+  note_omitted_arrays(path, samples, frontend);
+  Raster raster = raster_of(kept, spec, 0, kept.count(), 0, shown_channels(spec));
+  raster.privacy = privacy_text(spec);
+  raster.compressed = path.ends_with(".gz");
+  write_atomically(path, encode_image(format->codec, raster));
+}
+
+}  // namespace agon::app

@@ -1,0 +1,163 @@
+#include "tools/app/sample/samples.h"
+
+#include <algorithm>
+#include <filesystem>
+#include <set>
+
+#include "datasets/float_samples.h"
+#include "datasets/folders/file_tree.h"
+#include "datasets/formats/packed.h"
+#include "datasets/formats/pixel_info.h"
+#include "datasets/formats/window.h"
+#include "datasets/held_out.h"
+#include "datasets/image/image.h"
+#include "engine/io/safetensors.h"
+#include "kernels/runtime/log.h"
+#include "tools/app/sources.h"
+
+namespace agon::app {
+namespace {
+
+/// Converts between grayscale and RGB, because some programs save only one of them.
+Dataset with_channels(const Dataset& images, int64_t channels) {
+  const int64_t from = images.channels(), pixels = images.height() * images.width();
+  if (images.is_float() || from == channels || std::min(from, channels) != 1 || std::max(from, channels) != 3)
+    return images;
+  const auto values = std::make_shared<std::vector<uint8_t>>(images.count() * channels * pixels);
+  for (int64_t i = 0; i < images.count(); ++i)
+    convert_planes(images.images() + i * from * pixels, from, values->data() + i * channels * pixels, channels, pixels);
+  DatasetContents contents = images.contents();
+  contents.channels = channels;
+  contents.images = values->data();
+  contents.storage = values;
+  return Dataset(std::move(contents));
+}
+
+/// Converts float images from other programs to pixels. Most samples decide the range, so that no outlier does. Values
+/// beyond the usual ranges get the window of the real images. Adds to `doubts` if the samples disagree.
+Dataset as_pixels(const Dataset& samples, const std::optional<Window>& real_window, std::vector<std::string>* doubts) {
+  if (samples.windows().empty()) return samples;
+  const std::vector<float> values = denormalize(samples);
+  const int64_t count = samples.count(), size = samples.values_per_item();
+  int64_t negative = 0, large = 0, small = 0, beyond = 0;  // numbers of samples
+  for (int64_t i = 0; i < count; ++i) {
+    const auto [low, high] = std::ranges::minmax(std::span(values).subspan(i * size, size));
+    const bool is_large = low < -30 || high > 2;
+    negative += low < -0.25;
+    large += is_large;
+    small += !is_large && low < high;  // a blank image fits any range
+    beyond += low < -30 || high > 285;
+  }
+  const bool is_wide = large > small, is_real = is_wide && real_window && 2 * beyond > large;
+  // Bright images in [-1, 1] have no negative values, so a minority suffices.
+  const Window window = is_real ? *real_window : is_wide ? Window{0, 255} : Window{10 * negative > count ? -1. : 0., 1};
+  const std::string choice = fmt::format("{:g} is taken as black and {:g} as white", window.low, window.high);
+  log_warning("{} holds floats from {:g} to {:g}; {}", samples.name(), std::ranges::min(values),
+              std::ranges::max(values), choice);
+  if (doubts &&
+      ((large > 0 && small > 0) || (is_wide ? beyond > 0 && !is_real : negative > 0 && 2 * negative <= count)))
+    doubts->push_back(fmt::format(
+        "The range of the float samples is ambiguous: {}, which may hide copies. Audit them as 8-bit images.", choice));
+  return quantize(rescale(samples, units_of(std::vector(samples.channels(), window), {})));
+}
+
+/// Returns true if the samples at `path` are images of more than 8 bits.
+bool needs_window(const std::string& path, ReadOptions options) {
+  if (is_packed_file(path, options)) return false;
+  options.on_read = [](const RawSource&) {};
+  return pixel_info(read_raw(detect_format(path), path, options).train.notes).contains("window");
+}
+
+/// Returns false only for files that are known to hold no images.
+bool may_hold_images(const std::filesystem::path& file) {
+  static const std::set<std::string> kHarmless = {".csv",           ".tsv",        ".json",     ".jsonl",
+                                                  ".txt",           ".md",         ".DS_Store", ".gitignore",
+                                                  ".gitattributes", "desktop.ini", "LICENSE",   "README"};
+  return !kHarmless.contains(file.extension()) && !kHarmless.contains(file.filename());
+}
+
+/// Logs what the reader of the samples at `path` reports, and adds to `doubts` what it has not read.
+void note_unread_samples(const std::string& path, const RawSource& raw, std::vector<std::string>& doubts) {
+  std::vector<SkippedFile> unread = raw.skipped;
+  // The other readers pick files by name, and do not report the rest.
+  if (std::filesystem::is_directory(path))
+    if (const std::string& kind = detect_format(path).kind; kind != "folder" && kind != "npy-folder") {
+      const FileTree tree = open_file_tree(path);
+      unread = tree.skipped;
+      std::set<std::filesystem::path> stems;
+      for (const FileTree::File& one : tree.files) {
+        const std::filesystem::path file(one.path);
+        const bool is_array = std::set<std::string>{".npy", ".npz", ".h5", ".hdf5"}.contains(file.extension());
+        if (kind != "arrays" || !is_array || file.has_parent_path() || !stems.insert(file.stem()).second)
+          unread.push_back({tree.prefix + one.path, "not known to be read"});
+      }
+    }
+  std::erase_if(unread, [](const SkippedFile& file) { return !may_hold_images(file.name); });
+  if (!unread.empty()) {
+    log_warning("{} was not audited ({}){}", unread.front().name, unread.front().reason,
+                unread.size() > 1 ? fmt::format(", nor were {} more files", unread.size() - 1) : "");
+    doubts.push_back(
+        fmt::format("Files among the samples that may hold images were not audited: {}. Remove them, or "
+                    "audit them on their own.",
+                    unread.size()));
+  }
+  if (raw.test)
+    doubts.push_back(
+        fmt::format("{} more samples form a test split, which was not audited. Audit it on its own.", raw.test->count));
+  for (const std::string& note : raw.train.notes) {
+    const auto has = [&](const char* text) { return note.find(text) != note.npos; };
+    if (!is_pixel_note(note)) log_warning("{}: {}", path, note);
+    if (note.starts_with("Not used: ") && (!note.starts_with("Not used: \"provenance\" (strings") || has(" and ")))
+      doubts.push_back(
+          "The samples come with other arrays, which were not audited. Remove them, or audit them on their own.");
+    if (note.starts_with("In ") && (has(", only the ") || has(" not read")))
+      doubts.push_back(note + " The rest was not audited.");
+    if (!raw.train.is_float() && note.find(kFromData) != note.npos)
+      doubts.push_back(
+          "The window of the samples was computed from them, which may hide copies. Audit them as 8-bit images.");
+  }
+}
+
+/// Returns true if the packed file at `path` has tensors that read_packed() ignores.
+bool has_other_tensors(const std::string& path) {
+  const SafetensorsFile file = SafetensorsFile::open(path);
+  static const std::set<std::string> kKnown = {"images", "labels", "masks", "attributes"};
+  return std::ranges::any_of(file.tensors(), [](const SafeTensor& one) { return !kKnown.contains(one.name); });
+}
+
+}  // namespace
+
+bool holds_generator(const std::string& source) {
+  const std::filesystem::path path(source);
+  if (is_directory(path))
+    return exists(path / "config.toml") || exists(path / "generator.safetensors") || exists(path / "model.safetensors");
+  return path.extension() == ".safetensors" && SafetensorsFile::open(source).metadata("kind").starts_with("agon ");
+}
+
+std::optional<Dataset> load_samples(const std::string& source, const Dataset& real, const ReadOptions& like,
+                                    std::vector<std::string>* doubts) {
+  if (holds_generator(source)) return std::nullopt;
+  ReadOptions options{
+      .resize = like.resize, .skip_bad = like.skip_bad, .slice_axis = like.slice_axis, .keeps_generated = true};
+  if (!real.is_points() && detect_format(source).kind != "arrays") {
+    options.size = real.height();
+    options.width = real.width();
+    options.channels = real.channels() == 4 ? 4 : 0;
+  }
+  const PixelInfo real_pixels = pixel_info(real.notes());
+  if (real_pixels.contains("--depth") && detect_format(source).kind == "folder") options.depth = real.channels();
+  options.slice_axis = slice_axis_of(real_pixels).value_or(options.slice_axis);
+  const std::optional<Window> window = range_of(real_pixels, "window");
+  if (window && needs_window(source, options)) options.window = window;
+  const bool is_packed = is_packed_file(source, options);
+  if (doubts && is_packed && has_other_tensors(source))
+    doubts->push_back("The samples come with other tensors, which were not audited. Remove them.");
+  if (doubts && !is_packed) options.on_read = [&](const RawSource& raw) { note_unread_samples(source, raw, *doubts); };
+  const DataSource splits = load_data(is_synthetic(source) ? "./" + source : source, /*seed=*/1, options);
+  const Dataset& samples = splits.train;
+  if (!real.is_float()) return with_channels(as_pixels(samples, window, doubts), real.channels());
+  if (samples.is_float()) warn_about_pixels(real_pixels, real.name(), pixel_info(samples.notes()), source);
+  return samples.is_float() ? rescale(samples, units_of(real)) : samples;
+}
+
+}  // namespace agon::app

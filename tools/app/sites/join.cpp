@@ -1,0 +1,391 @@
+#include "tools/app/sites/join.h"
+
+#include <sys/stat.h>
+#include <unistd.h>
+
+#include <algorithm>
+#include <chrono>
+#include <csignal>
+#include <filesystem>
+#include <memory>
+#include <nlohmann/json.hpp>
+#include <optional>
+#include <thread>
+
+#include "algorithms/auto/auto_config.h"
+#include "algorithms/core/options.h"
+#include "engine/comm/rendezvous.h"
+#include "engine/config/toml.h"
+#include "engine/io/files.h"
+#include "engine/text.h"
+#include "kernels/available_cores.h"
+#include "kernels/runtime/cache_folder.h"
+#include "tools/app/format.h"
+#include "tools/app/sample_files.h"
+#include "tools/app/sites/continuation.h"
+#include "tools/app/sites/registration.h"
+#include "tools/app/sites/shared_settings.h"
+#include "tools/app/sites/site_policy.h"
+#include "tools/app/sources.h"
+#include "tools/app/status/sites.h"
+#include "tools/app/status/status_monitor.h"
+#include "tools/app/train/progress.h"
+
+namespace agon::app {
+namespace {
+
+using nlohmann::json;
+
+constexpr const char* kTrustWarning =
+    "the server and the other sites can learn about this site's images, or reconstruct them, and any of them can spoil "
+    "the model";
+
+/// Returns the stem of the certificate's file name, which agon certificates also uses as the common name. Without TLS,
+/// returns the host name, followed by the dataset's name if the server is on this machine.
+std::string default_site_name(const Address& address, const std::string& data) {
+  if (const std::string& certificate = address.credentials.certificate; !certificate.empty())
+    return utf8_text(std::filesystem::path(certificate).stem().string());
+  char host[65] = "";
+  gethostname(host, sizeof(host) - 1);
+  return utf8_text(is_localhost(address.host) ? fmt::format("{}-{}", host, data) : host);
+}
+
+/// Replaces the arguments that are weaker than the administrator's policy, and says so. Throws Error(kUsage) for a
+/// run or a connection that it forbids.
+void apply_admin_policy(const AdminPolicy& policy, JoinArguments& arguments, const Frontend& frontend) {
+  const char* const path = AdminPolicy::kPath;
+  if (policy.max_epsilon)
+    fail(ErrorCode::kUsage,
+         "{} requires differential privacy (max_epsilon), which agon join does not have; take part with agon summarize",
+         path);
+  if (!policy.servers.empty() && std::ranges::count(policy.servers, arguments.server) == 0)
+    fail(ErrorCode::kUsage, "expected a server that {} lists ({}), got {}; ask this machine's administrator", path,
+         format_list(policy.servers), arguments.server);
+  if (policy.require_tls && arguments.credentials.certificate.empty())
+    fail(ErrorCode::kUsage, "{} requires TLS; pass --cert, --key and --ca", path);
+  std::vector<std::string> changes;
+  const auto cap = [&](const char* flag, auto& value, const auto& limit) {
+    if (!limit || (std::optional(value).has_value() && value <= *limit)) return;
+    value = *limit;
+    changes.push_back(fmt::format("{} {}", flag, *limit));
+  };
+  cap("--max-memory", arguments.limits.memory, policy.max_memory);
+  cap("--max-disk", arguments.limits.disk, policy.max_disk);
+  cap("--threads", arguments.limits.threads, policy.threads);
+  if (!changes.empty()) frontend.print("agon: {} sets {}\n", path, format_list(changes));
+}
+
+void check_join_arguments(const JoinArguments& arguments, const Address& address) {
+  if (!arguments.trust_server)
+    fail(ErrorCode::kUsage,
+         "expected --trust-server, because {}; to take part without trusting anybody, use agon summarize",
+         kTrustWarning);
+  if (arguments.credentials.certificate.empty() && !arguments.credentials.insecure && !is_localhost(address.host))
+    fail(ErrorCode::kUsage,
+         "{} is another machine, which requires TLS; pass --cert, --key and --ca, or --insecure to send everything "
+         "unencrypted",
+         address.host);
+  if (arguments.name.find('/') != std::string::npos || arguments.name.size() > 100)
+    fail(ErrorCode::kUsage, "--name is {}, expected at most 100 characters and no \"/\"", arguments.name);
+}
+
+/// Returns the size of the audit log in a site's `folder`, in bytes.
+int64_t audit_log_bytes(const std::string& folder) {
+  std::error_code missing;
+  const uintmax_t bytes = std::filesystem::file_size(folder + "/" + kAuditLogFile, missing);
+  return missing ? 0 : static_cast<int64_t>(bytes);
+}
+
+/// Saves the final generator in the site's folder.
+struct GeneratorSaver final : Observer {
+  explicit GeneratorSaver(std::string file) : path(std::move(file)) {}
+  void on_train_end(const Summary&, const Generator& generator) override { generator.save(path); }
+  const std::string path;
+};
+
+/// Takes part in one run, over any number of connections.
+class SiteSession {
+ public:
+  SiteSession(JoinArguments arguments, Address address, Site own, const Frontend& frontend, bool only_checks,
+              std::shared_ptr<StatusMonitor> monitor)
+      : frontend_(frontend),
+        monitor_(std::move(monitor)),
+        arguments_(std::move(arguments)),
+        address_(std::move(address)),
+        own_(std::move(own)),
+        consent_(arguments_.consent) {
+    frontend_.print("agon: warning: {}\n", kTrustWarning);
+    const SiteLimits& limits = arguments_.limits;
+    log().write(only_checks ? "check" : "join",
+                {{"server", arguments_.server},
+                 {"data", arguments_.data},
+                 {"metadata", parse_json(own_.metadata.to_json())},
+                 {"limits", {{"memory", limits.memory}, {"disk", limits.disk}, {"threads", limits.threads}}}});
+    log().check();
+    set_model_source([this](const std::string& hash, int64_t part) { return request_part({hash, part}); });
+  }
+  ~SiteSession() { set_model_source({}); }
+
+  /// Implements check_site().
+  CheckResult check(const std::function<void(const SiteTerms&)>& on_terms) {
+    const RunOffer offer = RunOffer::from_json(
+        join_server(address_, {own_.metadata.site, own_.metadata.to_json(), /*participates=*/false}).payload);
+    const RunManifest manifest = offer.manifest ? *offer.manifest : provisional_manifest(offer, own_.metadata);
+    const RunSetup run = make_run_setup(manifest, own_, rank_in(manifest, own_.metadata.site), arguments_.device);
+    const SiteCost cost = estimate_site_cost(run, own_.metadata, /*whole_run=*/true);
+    CheckResult result{.terms = {own_.metadata, offer, run.settings, cost, arguments_.limits}};
+    if (on_terms) on_terms(result.terms);
+    check_run_origin(run_folder(offer), arguments_.server);
+    consent_.load(run_folder(offer));
+    consent_.accept_offer(offer.run_id, offer.settings);
+    if (offer.manifest) consent_.accept_manifest(manifest, run.settings);
+    arguments_.limits.check(cost);
+    return result;
+  }
+
+  /// Joins the run. Waits for a server that is not up yet, and reconnects after every network failure or restart.
+  JoinResult join() {
+    using Clock = std::chrono::steady_clock;
+    constexpr std::chrono::hours kReconnectTime(24);
+    open_status();
+    Clock::time_point waiting_since = Clock::now();
+    std::string last_error, last_printed;
+    for (Clock::time_point next_attempt;; std::this_thread::sleep_until(next_attempt)) {
+      next_attempt = Clock::now() + std::chrono::seconds(1);
+      std::optional<JoinResponse> response;
+      try {
+        json metadata = parse_json(own_.metadata.to_json());
+        if (offer_) metadata["run"] = offer_->run_id;  // lets the server refuse before this site takes a slot
+        response = join_server(address_, {own_.metadata.site, json_text(metadata)},
+                               [this](const std::string& payload) { on_accepted(payload); });
+      } catch (const RootFailure&) {  // disconnected while waiting for the other sites
+      } catch (const Error& error) {
+        monitor_->set_connected(false);
+        const bool may_pass =
+            dynamic_cast<const ServerUnreachable*>(&error) || (offer_ && error.code() == ErrorCode::kRun);
+        if (!may_pass || Clock::now() - waiting_since > kReconnectTime) throw;
+        const bool persists = std::exchange(last_error, error.what()) == error.what() || !offer_;
+        if (persists && last_printed != last_error)
+          frontend_.print(
+              "agon: {}; trying again for 24 hours (press Ctrl-C to give up); if the run has ended, ask its operator "
+              "for the generator\n",
+              printable(last_printed = last_error));
+        continue;
+      }
+      if (const auto result = response ? train(*response) : std::nullopt) return *result;
+      set_communicator(local_communicator());  // the server must see that the old connection is closed
+      monitor_->set_connected(false);
+      waiting_since = Clock::now();
+      last_error = last_printed = "";
+      frontend_.print("agon: lost the connection to the server; reconnecting (press Ctrl-C to give up)\n");
+    }
+  }
+
+  /// Records why the site leaves without finishing.
+  void record_error(const Error& error) {
+    log().write(error.code() == ErrorCode::kRun ? "failed" : "refused",
+                {{"reason", error.what()}, {"exit_code", error.exit_code()}});
+  }
+
+ private:
+  const AuditLog& log() const { return address_.log; }
+
+  std::string request_part(const ModelRequest& request) const {
+    return join_server(address_, {own_.metadata.site, request.to_json(), /*participates=*/false}).payload;
+  }
+
+  template <class... Values>
+  void say(fmt::format_string<Values...> message, Values&&... values) const {
+    if (!arguments_.quiet) frontend_.print("agon: {}\n", fmt::format(message, std::forward<Values>(values)...));
+  }
+
+  void open_status() {
+    monitor_->set_own_site(own_.metadata);
+    monitor_->set_connected(false);
+    monitor_->open(arguments_.out);
+    say("to watch this site, run agon status {}", shell_quote(arguments_.out));
+  }
+
+  void on_accepted(const std::string& payload) {
+    RunOffer offer = RunOffer::from_json(payload);
+    check_run_origin(run_folder(offer), arguments_.server);
+    consent_.load(run_folder(offer));
+    consent_.accept_offer(offer.run_id, offer.settings);
+    const bool is_open = needs_auto_config(offer.settings) && !offer.settings.is_set("algorithm.name");
+    say("taking part in {} with the settings {}{}", is_open ? "a run" : config_of(offer.settings).algorithm.name,
+        settings_hash(offer.settings), offer.manifest ? "" : "; waiting for the other sites");
+    monitor_->set_connected(true);
+    monitor_->update(
+        [&](RunStatus& status) { status.run_folder = std::filesystem::path(run_folder(offer)).filename(); });
+    offer_ = std::move(offer);
+  }
+
+  /// Returns the site's folder for a run.
+  std::string run_folder(const RunOffer& offer) const { return arguments_.out + "/" + offer.run_id; }
+
+  /// Returns the setup of the run, once the site's policy has accepted it.
+  RunSetup accept_run(const JoinResponse& response) {
+    if (response.iteration >= 0 && !offer_->manifest)
+      fail(ErrorCode::kData, "expected a run manifest for a run in progress, got none; contact the server's operator");
+    const RunManifest manifest = response.iteration >= 0 ? *offer_->manifest : receive_manifest(*response.processes);
+    RunSetup run = make_run_setup(manifest, own_, response.processes->rank(), arguments_.device);
+    if (const int ranks = response.processes->size(); ranks != 1 + std::ssize(manifest.sites))
+      fail(ErrorCode::kData,
+           "expected a server and {} sites, as in the run manifest, got {} ranks; contact the server's operator",
+           manifest.sites.size(), ranks);
+    consent_.accept_manifest(manifest, run.settings);
+    if (!cost_) {
+      log().write("consent", {{"run", offer_->run_id},
+                              {"settings_hash", settings_hash(offer_->settings)},
+                              {"settings", parse_toml(run.settings.to_toml(), "the run's settings")}});
+      cost_ = estimate_site_cost(run, own_.metadata, /*whole_run=*/false);
+    }
+    arguments_.limits.check(*cost_);
+    log().check();
+    run.settings.set_integer("run.threads", arguments_.limits.threads);
+    return run;
+  }
+
+  /// Trains until the run ends. Returns nullopt if the connection breaks first.
+  std::optional<JoinResult> train(const JoinResponse& response) try {
+    const RunSetup run = accept_run(response);
+    const std::string folder = run_folder(*offer_);
+    make_folder(folder);
+    std::filesystem::permissions(folder, std::filesystem::perms::owner_all);  // models leak training data
+    const Watchdog disk_watchdog(
+        "disk", arguments_.limits.disk,
+        [folder, logs = arguments_.out] { return folder_bytes(folder) + audit_log_bytes(logs); }, log(), frontend_);
+    consent_.save(folder);
+    write_site_note(folder, own_);
+    Trainer trainer(run.settings, run.data, response.processes);
+    trainer.set_checkpoint_folder(folder);
+    write_run_origin(folder, arguments_.server, trainer);
+    if (response.iteration >= 0) {
+      trainer.rejoin_at(response.iteration);
+    } else if (!run.resumes || !trainer.resume()) {
+      const std::string outcome = load_earlier_discriminators(trainer, arguments_.out, arguments_.server);
+      if (!outcome.empty()) say("{}", outcome);
+    }
+    say("saving this site's checkpoints in {}; keep them until the run has finished", folder);
+    const auto saver = std::make_shared<GeneratorSaver>(folder + "/generator.safetensors");
+    trainer.add_observer(saver);
+    trainer.add_observer(monitor_);
+    trainer.set_progress_counter(monitor_->progress_counter());
+    if (!arguments_.quiet) trainer.add_observer(std::make_shared<Progress>(frontend_));
+    const Summary summary = trainer.fit();
+    response.processes->wait_for_root();  // the server may still fail to write the results, and resume later
+    set_communicator(local_communicator());
+    return report(summary, traffic_by_site(summary.comm_stats, *run.data.sites)[own_.metadata.site], saver->path);
+  } catch (const ProcessFailure&) {  // another site failed before training started
+    return std::nullopt;
+  } catch (const RootFailure&) {
+    return std::nullopt;
+  } catch (const Evicted& error) {
+    if (error.code() != ErrorCode::kRun) throw;
+    return std::nullopt;
+  }
+
+  /// Logs and returns the result.
+  JoinResult report(const Summary& summary, const json& traffic, const std::string& generator) {
+    JoinResult result{own_.metadata.site, summary, traffic, generator};
+    log().write("finished", result.to_json());
+    log().check();
+    say("{} after {} iterations; the generator is {}",
+        summary.interrupted ? "the server interrupted the run" : "the server finished the run",
+        format_count(summary.iterations), generator);
+    return result;
+  }
+
+  const Frontend& frontend_;
+  const std::shared_ptr<StatusMonitor> monitor_;
+  const JoinArguments arguments_;
+  const Address address_;
+  Site own_;
+  Consent consent_;
+  std::optional<RunOffer> offer_;  // the latest one
+  std::optional<SiteCost> cost_;
+};
+
+/// Restricts this process as the policy demands, loads the site, and returns work(session).
+template <class Work>
+auto with_session(JoinArguments arguments, const Frontend& frontend, bool only_checks, const Work& work) {
+  std::signal(SIGPIPE, SIG_IGN);
+  Address address = parse_address(arguments.server, arguments.credentials);
+  if (arguments.limits.threads == 0) arguments.limits.threads = std::max(1, available_cores() / 2);
+  apply_admin_policy(AdminPolicy::load(), arguments, frontend);
+  check_join_arguments(arguments, address);
+  if (const std::string cache = cache_folder(); !cache.empty())
+    try {  // before umask(), because the cache may be shared
+      make_folder(cache);
+    } catch (const Error&) {
+    }
+  umask(077);  // checkpoints are private
+  const auto monitor =
+      std::make_shared<StatusMonitor>(frontend, "site", arguments.server, only_checks ? "" : arguments.metrics);
+  Site own = load_site(arguments.data, arguments.name, data_options(arguments.reading));
+  if (arguments.name.empty()) own.metadata.site = default_site_name(address, own.metadata.site);
+  DatasetMetadata::from_json(own.metadata.to_json());  // validates the names locally
+  if (!arguments.quiet) frontend.print("agon: site {} with {}\n", own.metadata.site, describe_site(own.metadata));
+  if (arguments.out.empty()) arguments.out = default_site_folder(own.metadata.site);
+  address.log = AuditLog(arguments.out + "/" + kAuditLogFile);
+  const std::shared_ptr<Device> device =
+      open_device(arguments.device, arguments.limits.threads);  // loads its libraries
+  SiteSession session(arguments, address, std::move(own), frontend, only_checks, monitor);
+  const Watchdog memory_watchdog(
+      "memory", arguments.limits.memory, [before = resident_bytes()] { return resident_bytes() - before; }, address.log,
+      frontend);
+  const Watchdog log_watchdog(
+      "disk", arguments.limits.disk, [&] { return audit_log_bytes(arguments.out); }, address.log, frontend);
+  return monitor->watch([&] {
+    try {
+      try {
+        return work(session);
+      } catch (const InvalidState& error) {
+        fail(ErrorCode::kData,
+             "{}; the server is faulty or has been modified, contact its operator before joining again", error.what());
+      }
+    } catch (const Error& error) {
+      session.record_error(error);
+      throw Error(error.code(), printable(error.what()));  // it may quote the server
+    }
+  });
+}
+
+}  // namespace
+
+std::string default_site_folder(const std::string& site) { return state_folder("--out") + "/sites/" + site; }
+
+std::string CheckResult::consent() const { return settings_hash(terms.offer.settings); }
+
+json CheckResult::to_json() const {
+  const SiteCost& cost = terms.cost;
+  return {{"site", terms.site.site},
+          {"fits", true},
+          {"algorithm", config_of(terms.settings).algorithm.name},
+          {"settings", parse_toml(terms.settings.to_toml(), "the run's settings")},
+          {"settings_hash", consent()},
+          {"memory", std::llround(cost.memory)},
+          {"disk", std::llround(cost.disk)},
+          {"traffic", {{"sent_bytes", std::llround(cost.sent)}, {"received_bytes", std::llround(cost.received)}}}};
+}
+
+json JoinResult::to_json() const {
+  return {{"site", site},
+          {"iterations", summary.iterations},
+          {"interrupted", summary.interrupted},
+          {"seconds_training", summary.seconds_training},
+          {"traffic", traffic},
+          {"generator", generator}};
+}
+
+CheckResult check_site(const JoinArguments& arguments, const Frontend& frontend,
+                       const std::function<void(const SiteTerms&)>& on_terms) {
+  return with_session(arguments, frontend, /*only_checks=*/true,
+                      [&](SiteSession& site) { return site.check(on_terms); });
+}
+
+JoinResult join(const JoinArguments& arguments, const Frontend& frontend) {
+  return with_session(arguments, frontend, /*only_checks=*/false, [](SiteSession& site) { return site.join(); });
+}
+
+}  // namespace agon::app

@@ -1,0 +1,112 @@
+#include "tools/app/sites/shared_settings.h"
+
+#include <algorithm>
+#include <map>
+#include <nlohmann/json.hpp>
+
+#include "algorithms/checkpoint/fingerprint.h"
+#include "algorithms/core/algorithm.h"
+#include "algorithms/core/plugins.h"
+#include "algorithms/presets/resolve_settings.h"
+#include "engine/config/toml.h"
+#include "engine/io/checksum.h"
+#include "engine/text.h"
+
+namespace agon::app {
+namespace {
+
+/// Returns the names of the shared keys, by section. Before you add one, make sure that no value of it reaches the file
+/// system, the network or a program. `backbone` and `layers` can name models, which check_allowed_at_sites() limits to
+/// the pinned ones.
+const std::map<std::string, std::string>& shared_keys() {
+  static const std::string model =
+      "net layers init optimizer learning_rate beta1 beta2 epsilon momentum weight_clip schedule warmup";
+  static const std::map<std::string, std::string> keys = {
+      {"run",
+       "iterations tflop minutes seed precision evaluate_every log_every sample_every checkpoint_every continues"},
+      {"world", "workers server ranks transport all_reduce timeout stall_timeout screening crash_every crash join"},
+      {"gan", "latent_dim conditional condition_channels masks site_condition loss terms shared_init"},
+      {"generator", model + " ema_decay"},
+      {"discriminator", model + " penalty penalty_weight penalty_every backbone backbone_start feature_cache"},
+      {"eval", "samples size extended"},
+      {"sim",
+       "kind worker_flops server_flops spread straggler_chance straggler_slowdown deadline bandwidth server_bandwidth "
+       "latency cell_radius cell_bandwidth noise_density device_power server_power fading"},
+      {"algorithm",
+       "name batch_size local_steps aggregation asynchronous attack attack_scale byzantine_tolerance byzantine_workers "
+       "client_fraction compress_batches compress_feedback data_parallel discriminators error_feedback features "
+       "fitness_batches frequencies generator_steps kappa mixture_sigma model_bits mustangs optimizer_state overlap "
+       "oversampling rate_mutation rate_probability reference_impl round_epochs round_iterations rows scatter schedule "
+       "server_batch skip_discriminator swap swap_epochs swap_optimizer_state topk_fraction tournament "
+       "workers_per_chunk request expected_records expected_sites"}};
+  return keys;
+}
+
+/// Returns whether some algorithm declares `key`, and none as a list or as free text, which could be a path.
+bool is_plain_algorithm_key(const std::string& key) {
+  bool is_declared = false;
+  for (const auto& [name, kind] : algorithm_kinds())
+    for (const Settings::Option& option : kind.options) {
+      if (option.key != key) continue;
+      const nlohmann::json fallback = parse_toml("value = " + option.value, key).at("value");
+      if (option.choices.empty() && !fallback.is_number() && !fallback.is_boolean()) return false;
+      is_declared = true;
+    }
+  return is_declared;
+}
+
+}  // namespace
+
+KeyScope key_scope(const std::string& key) {
+  const size_t dot = key.find('.');
+  if (dot == key.npos || key.find(' ') != key.npos) return KeyScope::kUnlisted;
+  const std::string section = key.substr(0, dot), word = " " + key.substr(dot + 1) + " ";
+  if (section == "data" || section == "privacy" || is_machine_specific(key)) return KeyScope::kLocal;
+  if (shared_keys().contains(section) && (" " + shared_keys().at(section) + " ").find(word) != key.npos)
+    return KeyScope::kShared;
+  return !loaded_plugins().empty() && is_plain_algorithm_key(key) ? KeyScope::kShared : KeyScope::kUnlisted;
+}
+
+void check_can_share(const Settings& settings) {
+  check_allowed_at_sites(settings);
+  for (const Settings::Option& option : settings.options())
+    if (key_scope(option.key) == KeyScope::kUnlisted &&
+        settings.raw(option.key) != parse_toml("value = " + option.value, option.key).at("value"))
+      fail(ErrorCode::kUsage, "{} is set, but sites accept only settings that cannot name a file; remove it",
+           option.key);
+}
+
+std::string shared_toml(const Settings& settings) {
+  std::map<std::string, std::string> lines;
+  for (const Settings::Option& option : settings.options())
+    if (settings.is_set(option.key) && key_scope(option.key) == KeyScope::kShared)
+      lines[option.key] = to_toml(settings.raw(option.key));
+  std::string text;
+  for (const auto& [key, value] : lines) text += fmt::format("{} = {}\n", key, value);
+  return text;
+}
+
+std::string settings_hash(const Settings& settings) {
+  const std::string text = shared_toml(settings);
+  return sha256_of(std::as_bytes(std::span(text)));
+}
+
+Settings settings_from_server(const std::string& toml, const std::string& origin) {
+  const auto refuse = [&](const std::string& key) {
+    fail(ErrorCode::kUsage,
+         "{} sets {:.100}, which a site does not accept from a server; if it belongs to a plugin that you trust, pass "
+         "--plugin, and otherwise contact the server's operator",
+         origin, printable(key));
+  };
+  const nlohmann::json sections = parse_toml(toml, origin);
+  for (const auto& [section, keys] : sections.items()) {
+    if (!keys.is_object()) refuse(section);
+    for (const auto& [name, value] : keys.items())
+      if (key_scope(section + "." + name) != KeyScope::kShared) refuse(section + "." + name);
+  }
+  Settings settings = resolve_settings(toml, origin, {});
+  check_allowed_at_sites(settings);
+  return settings;
+}
+
+}  // namespace agon::app

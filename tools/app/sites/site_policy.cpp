@@ -1,0 +1,198 @@
+#include "tools/app/sites/site_policy.h"
+
+#include <unistd.h>
+
+#include <algorithm>
+#include <filesystem>
+#include <fstream>
+#include <nlohmann/json.hpp>
+
+#include "algorithms/auto/auto_config.h"
+#include "algorithms/core/options.h"
+#include "algorithms/plan/plan.h"
+#include "algorithms/presets/resolve_settings.h"
+#include "engine/config/toml.h"
+#include "engine/io/files.h"
+#include "engine/text.h"
+#include "kernels/runtime/cache_folder.h"
+#include "tools/app/format.h"
+#include "tools/app/sites/shared_settings.h"
+
+namespace agon::app {
+namespace {
+
+/// Describes each key whose values differ.
+std::vector<std::string> changed_keys(const Settings& agreed, const Settings& now) {
+  std::vector<std::string> changes;
+  for (const Settings::Option& option : agreed.options())
+    if (const std::string& key = option.key;
+        key_scope(key) == KeyScope::kShared && now.has(key) && now.raw(key) != agreed.raw(key))
+      changes.push_back(
+          fmt::format("{} from {:.60} to {:.60}", key, json_text(agreed.raw(key)), json_text(now.raw(key))));
+  return changes;
+}
+
+[[noreturn]] void fail_changed_settings(std::vector<std::string> changes) {
+  if (constexpr size_t kMaxListed = 4; changes.size() > kMaxListed) {
+    changes[kMaxListed - 1] = fmt::format("{} more keys", changes.size() - kMaxListed + 1);
+    changes.resize(kMaxListed);
+  }
+  fail(ErrorCode::kUsage,
+       "the server has changed {} since this site agreed to the settings; review them with --check, and run agon join "
+       "again to accept them",
+       changes.empty() ? "which keys are set" : format_list(changes));
+}
+
+}  // namespace
+
+void Consent::save(const std::string& folder) const {
+  write_atomically(folder + "/config.toml", resolved_.value().to_toml());
+  write_atomically(folder + "/consent", hash_ + " " + settings_hash(*resolved_));
+}
+
+void Consent::load(const std::string& folder) {
+  if (resolved_ || hash_.empty() || !std::filesystem::exists(folder + "/consent")) return;
+  const Settings saved = resolve_settings(read_text(folder + "/config.toml"), folder + "/config.toml", {});
+  if (read_text(folder + "/consent") == hash_ + " " + settings_hash(saved)) resolved_ = saved;
+}
+
+void Consent::accept_offer(const std::string& run_id, const Settings& offer) {
+  if (!run_id_.empty() && run_id != run_id_)
+    fail(ErrorCode::kUsage,
+         "this site agreed to run {}, but the server now offers run {}; run agon join again to take part", run_id_,
+         run_id);
+  const std::string hash = settings_hash(offer);
+  // A restarted server offers the settings that it has resolved.
+  if (!hash_.empty() && hash != hash_ && !(resolved_ && hash == settings_hash(*resolved_))) {
+    if (offer_)
+      fail_changed_settings(std::ranges::min(changed_keys(*offer_, offer),
+                                             changed_keys(resolved_.value_or(*offer_), offer), {},
+                                             [](const auto& changes) { return changes.size(); }));
+    fail(ErrorCode::kUsage, "--consent is {}, but the server's settings have the hash {}; review them with --check",
+         hash_, hash);
+  }
+  if (hash_.empty()) hash_ = hash;
+  run_id_ = run_id;
+  offer_ = offer;
+}
+
+void Consent::accept_manifest(const RunManifest& manifest, const Settings& resolved) {
+  Settings offer = offer_.value();
+  if (config_of(offer).run.minutes > 0 && config_of(offer).run.tflop == 0)  // depends on the server's speed
+    offer.set("run.tflop=" + json_text(resolved.raw("run.tflop")));
+  const Settings expected = resolved_ ? *resolved_ : resolve_for_sites(offer, in_rank_order(manifest.sites));
+  if (settings_hash(expected) != settings_hash(resolved)) fail_changed_settings(changed_keys(expected, resolved));
+  resolved_ = resolved;
+}
+
+SiteCost estimate_site_cost(const RunSetup& run, const DatasetMetadata& own, bool whole_run) {
+  const nlohmann::json estimate = plan(whole_run ? run.settings : first_iterations(run.settings), shape_of(run.data));
+  const auto number = [&](const char* path) { return estimate.value(nlohmann::json::json_pointer(path), 0.0); };
+  const auto workers = static_cast<double>(own.workers.size());
+  const double generator = sizeof(float) * (number("/parameters/generator") + number("/parameters/embedding"));
+  // Frozen parameters are copied a few times while they are loaded, hashed and exported, but never sent.
+  const double frozen = sizeof(float) * number("/frozen/generator"),
+               all_frozen = frozen + sizeof(float) * number("/frozen/discriminator");
+  constexpr int kCheckpoints = 4;  // the server's two and an uncommitted one are kept while another is written
+  SiteCost cost{.memory = workers * number("/memory/per_worker") + 3 * generator + 4 * all_frozen,
+                .disk = workers * kCheckpoints * number("/memory/checkpoint_per_worker") + generator + frozen,
+                .received = generator};
+  for (const int64_t samples : sizes_of(own.workers))
+    cost.memory += static_cast<double>(samples) * number("/memory/features_per_sample");
+  for (int64_t worker = 0; const nlohmann::json& traffic : estimate["traffic"]["by_worker"]) {
+    if (run.data.sites->site_of(worker++) != own.site) continue;
+    for (const nlohmann::json& kind : traffic) {
+      cost.sent += kind["sent_bytes"].get<double>();
+      cost.received += kind["received_bytes"].get<double>();
+    }
+  }
+  return cost;
+}
+
+void SiteLimits::check(const SiteCost& cost) const {
+  for (const auto& [what, needed, limit] : {std::tuple{"memory", cost.memory, memory}, {"disk", cost.disk, disk}})
+    if (needed > static_cast<double>(limit))
+      fail(ErrorCode::kUsage,
+           "the run needs {1} of {0} at this site, but --max-{0} is {2}; raise it, or ask the server's operator for "
+           "smaller networks",
+           what, format_bytes(needed), format_bytes(static_cast<double>(limit)));
+}
+
+int64_t resident_bytes() {
+  int64_t size = 0, resident = 0, files = 0;
+  std::ifstream("/proc/self/statm") >> size >> resident >> files;
+  return (resident - files) * sysconf(_SC_PAGESIZE);
+}
+
+int64_t folder_bytes(const std::string& folder) {
+  int64_t total = 0;
+  std::error_code error;  // files come and go
+  for (std::filesystem::recursive_directory_iterator file(folder, error), end; file != end; file.increment(error))
+    if (const uintmax_t bytes = file->file_size(error); !error) total += static_cast<int64_t>(bytes);
+  return total;
+}
+
+Watchdog::Watchdog(const char* resource, int64_t limit, std::function<int64_t()> used, AuditLog log,
+                   const Frontend& frontend)
+    : thread_([=, &frontend](const std::stop_token& stop) {
+        for (; !stop.stop_requested(); std::this_thread::sleep_for(std::chrono::milliseconds(20))) {
+          if (used() <= limit) continue;
+          const std::string reason = fmt::format(
+              "the run has exceeded --max-{} ({}); raise it{}, or ask the server's operator for smaller networks",
+              resource, format_bytes(static_cast<double>(limit)),
+              resource == std::string_view("disk") ? ", archive the audit log" : "");
+          log.write("refused", {{"reason", reason}});
+          frontend.print("agon: {}\n", reason);
+          std::_Exit(static_cast<int>(ErrorCode::kRun));
+        }
+      }) {}
+
+std::string state_folder(const char* flag) {
+  if (const std::string state = env_var("XDG_STATE_HOME"); !state.empty()) return state + "/agon";
+  if (const std::string home = env_var("HOME"); !home.empty()) return home + "/.local/state/agon";
+  fail(ErrorCode::kUsage, "expected HOME or XDG_STATE_HOME in the environment, found neither; pass {} DIR", flag);
+}
+
+AdminPolicy AdminPolicy::load() try {
+  std::error_code error;
+  if (std::filesystem::symlink_status(kPath, error).type() == std::filesystem::file_type::not_found) return {};
+  AdminPolicy policy;
+  const UntrustedJson file(parse_toml(read_text(kPath), kPath), kPath);
+  constexpr int64_t kMaxMebibytes = int64_t{1} << 40;
+  for (const auto& [key, value] : file.members()) {
+    if (key == "max_epsilon")
+      policy.max_epsilon = value.number(0.01, 1e6);
+    else if (key == "ledger")
+      policy.ledger = value.text(4096);
+    else if (key == "unit")
+      policy.unit = value.text(10);
+    else if (key == "max_honest")
+      policy.max_honest = value.integer(0, 1024);
+    else if (key == "max_memory_mb")
+      policy.max_memory = value.integer(1, kMaxMebibytes) << 20;
+    else if (key == "max_disk_mb")
+      policy.max_disk = value.integer(1, kMaxMebibytes) << 20;
+    else if (key == "threads")
+      policy.threads = static_cast<int>(value.integer(1, 4096));
+    else if (key == "require_tls")
+      policy.require_tls = value.flag();
+    else if (key == "servers")
+      for (const UntrustedJson& server : value.list(1, 1000)) policy.servers.push_back(server.text(300));
+    else
+      fail(ErrorCode::kUsage,
+           "expected max_epsilon, ledger, unit, max_honest, max_memory_mb, max_disk_mb, threads, require_tls or "
+           "servers, got \"{}\" in {}",
+           key, kPath);
+  }
+  if (policy.ledger && !policy.ledger->starts_with('/')) file.at("ledger").reject("an absolute path");
+  if (policy.unit != "auto" && (policy.unit != "group" || !policy.max_epsilon))
+    file.at("unit").reject("\"auto\", or \"group\" with max_epsilon");
+  // With a ledger of their own choice, users could start every run from zero.
+  if (policy.max_epsilon.has_value() != policy.ledger.has_value())
+    fail(ErrorCode::kUsage, "expected both max_epsilon and ledger in {}, or neither", kPath);
+  return policy;
+} catch (const Error& error) {
+  fail(ErrorCode::kUsage, "{}; ask this machine's administrator to fix the policy", error.what());
+}
+
+}  // namespace agon::app

@@ -1,0 +1,98 @@
+// What a site allows a run to do: the settings that it has agreed to, and its resource limits.
+#pragma once
+
+#include <cstdint>
+#include <functional>
+#include <optional>
+#include <string>
+#include <thread>
+
+#include "engine/io/audit_log.h"
+#include "tools/app/frontend.h"
+#include "tools/app/sites/registration.h"
+
+namespace agon::app {
+
+/// Binds a site to one run and its settings, across reconnections.
+class Consent {
+ public:
+  /// Creates the consent to the settings with this settings_hash(), or to the first ones offered if it is empty.
+  explicit Consent(std::string hash) : hash_(std::move(hash)) {}
+
+  /// Writes the consent to the site's `folder` for this run. Call it after accept_manifest().
+  void save(const std::string& folder) const;
+  /// Recalls the resolved settings from `folder` if an earlier process saved the same consent there.
+  void load(const std::string& folder);
+
+  /// Accepts the server's offer. Throws Error(kUsage) if the site has agreed to another run or other settings.
+  void accept_offer(const std::string& run_id, const Settings& offer);
+  /// Accepts the settings that the run is about to use. Throws Error(kUsage) unless they follow from the last offer and
+  /// the manifest's sites, and equal those of the site's earlier connections.
+  void accept_manifest(const RunManifest& manifest, const Settings& resolved);
+
+ private:
+  std::string hash_;
+  std::string run_id_;
+  std::optional<Settings> offer_;
+  std::optional<Settings> resolved_;
+};
+
+/// Holds what a run costs one site.
+struct SiteCost {
+  double memory = 0;    ///< bytes for models, optimizer state and activations
+  double disk = 0;      ///< bytes for checkpoints and the final generator
+  double sent = 0;      ///< bytes over the whole run
+  double received = 0;  ///< bytes over the whole run
+};
+/// Estimates the cost of `run` at the site `own` by a dry run, which takes up to seconds. Unless `whole_run`, it covers
+/// only the first iterations, which suffices for memory and disk. Throws Error(kUsage) for invalid settings.
+SiteCost estimate_site_cost(const RunSetup& run, const DatasetMetadata& own, bool whole_run);
+
+/// Holds the resources that a site grants a run.
+struct SiteLimits {
+  int64_t memory = int64_t{2} << 30;  ///< bytes, in addition to the dataset
+  int64_t disk = int64_t{512} << 20;  ///< bytes, for the run's folder and the audit log
+  int threads = 0;                    ///< 0: half of the available cores
+
+  /// Throws Error(kUsage) if `cost` exceeds a limit.
+  void check(const SiteCost& cost) const;
+};
+
+/// Returns the bytes that this process keeps in memory, without mapped files.
+int64_t resident_bytes();
+/// Returns the total size of the files in `folder`, in bytes.
+int64_t folder_bytes(const std::string& folder);
+
+/// Ends the process if it exceeds one of SiteLimits after all, because estimates can be wrong.
+class Watchdog {
+ public:
+  /// Starts comparing `used` with `limit`, both in bytes, 50 times a second. `resource` is "memory" or "disk".
+  Watchdog(const char* resource, int64_t limit, std::function<int64_t()> used, AuditLog log, const Frontend& frontend);
+
+ private:
+  std::jthread thread_;
+};
+
+/// Returns the folder for what must outlive a cleaned cache. Throws Error(kUsage), which recommends `flag`, without
+/// one.
+std::string state_folder(const char* flag);
+
+/// Holds what a machine's administrator requires of every `agon join` and `agon summarize`. Flags can only be stricter.
+struct AdminPolicy {
+  /// Names the file. No flag or variable changes it.
+  static constexpr const char* kPath = "/etc/agon/policy.toml";
+  /// Reads the file, or returns an empty policy if there is none. Throws Error(kUsage) if it is unreadable or invalid.
+  static AdminPolicy load();
+
+  std::optional<double> max_epsilon;  ///< also rules out --trust-server, and so agon join
+  std::optional<std::string> ledger;  ///< the only folder
+  std::string unit = "auto";          ///< "group" rules out data without groups, and --unit image
+  int64_t max_honest = 0;             ///< with `max_epsilon`, the largest --honest
+  std::optional<int64_t> max_memory;  ///< bytes
+  std::optional<int64_t> max_disk;    ///< bytes
+  std::optional<int> threads;         ///< the most
+  std::vector<std::string> servers;   ///< the only HOST:PORTs; empty: any
+  bool require_tls = false;           ///< also on this machine
+};
+
+}  // namespace agon::app

@@ -1,0 +1,407 @@
+#include "tools/app/summarize/summarize.h"
+
+#include <fmt/ranges.h>
+#include <sys/stat.h>
+#include <unistd.h>
+
+#include <algorithm>
+#include <cmath>
+#include <filesystem>
+#include <map>
+
+#include "algorithms/core/options.h"
+#include "algorithms/privacy/accountant.h"
+#include "algorithms/privacy/ledger.h"
+#include "algorithms/privacy/mechanism.h"
+#include "algorithms/privacy/secure_aggregation.h"
+#include "datasets/read_options.h"
+#include "datasets/sites.h"
+#include "datasets/synthetic/synthetic.h"
+#include "engine/config/toml.h"
+#include "engine/text.h"
+#include "tools/app/format.h"
+#include "tools/app/sites/site_policy.h"
+#include "tools/app/sources.h"
+#include "tools/app/summarize/confinement.h"
+#include "tools/app/summarize/suggested_flags.h"
+
+namespace agon::app {
+namespace {
+
+using nlohmann::json;
+
+// ---- The request ----------------------------------------------------------------------------------------------------
+
+/// Returns the settings of the untrusted request in the file `path`, or the defaults if that is empty.
+Settings read_request(const std::string& path) {
+  constexpr size_t kMaxBytes = 1 << 18;
+  Settings settings = Request::default_settings();
+  if (path.empty()) return settings;
+  at_most(kMaxBytes, "the size of the request in bytes", std::ssize(MappedFile(path).bytes()));
+  const std::string text = read_text(path);
+  const json table = parse_toml(text, path);
+  for (const auto& [section, keys] : table.items())
+    for (const auto& [name, value] : keys.items())
+      if (const std::string key = keys.is_object() ? section + "." + name : section;
+          std::ranges::count(Request::allowed_keys(), key) == 0)
+        fail(ErrorCode::kUsage, "expected only {} in the request {}, found {:.100}; ask its author to remove that key",
+             format_list(Request::allowed_keys()), path, printable(key));
+  settings.read_toml(text, path);
+  return settings;
+}
+
+/// Returns where the site's labels, patients, masks and attributes are. Throws Error(kUsage) for flags that would make
+/// several records of one, or treat a record in the light of others.
+ReadOptions site_options(const Settings& settings) {
+  ReadOptions options = read_options(settings);
+  if (options.group_column == "none") options.group_column.clear();
+  if (options.flip || !options.site_column.empty() || options.hold_out.value_or(false))
+    fail(ErrorCode::kUsage,
+         "--flip, --site-column and --hold-out do not apply to a summary; remove them. To hold images out, move them "
+         "to a folder test/");
+  if (options.masks == "none" && (options.mask_threshold || !options.mask_classes.empty()))
+    fail(ErrorCode::kUsage, "the request asks for masks, but --masks is none; ask for one without data.mask_classes");
+  return options;
+}
+
+/// Returns `settings` with the shape and the classes of a built-in dataset, which are public.
+Settings with_built_in_shape(Settings settings, const std::string& path) {
+  if (!is_synthetic(path)) return settings;
+  const Dataset data = synthesize(path, {.count = 100, .test_count = 1}).train;
+  if (data.is_float()) fail(ErrorCode::kUsage, "summaries are of images, but {} holds points; try strokes", path);
+  std::vector<std::string> classes;
+  for (int64_t label = 0; label < data.classes(); ++label) classes.push_back(data.class_name(label));
+  for (const std::string& assignment :
+       {fmt::format("data.size={}", data.height()), fmt::format("data.channels={}", data.channels()),
+        fmt::format("data.classes={}", fmt::join(classes, ",")), std::string("privacy.unit=image")})
+    if (!settings.is_set(assignment.substr(0, assignment.find('=')))) settings.set(assignment);
+  return settings;
+}
+
+/// Returns `settings` with the unit "group" if the site has named its patients. A request cannot ask for less.
+Settings with_site_unit(Settings settings) {
+  if (!site_options(settings).group_column.empty()) settings.set("privacy.unit=group");
+  return settings;
+}
+
+/// Returns why `records` at all sites are too few for the noise of `summary`, or "" if they are enough.
+std::string too_few_records(const DataSummary& summary, int64_t records, int64_t sites) {
+  constexpr double kMinSignalToNoise = 50;
+  const Request& request = summary.request;
+  const double noise = summary.own_noise_multiplier() * std::sqrt(static_cast<double>(sites));
+  const double needed = kMinSignalToNoise * static_cast<double>(request.classes()) * noise;
+  if (static_cast<double>(records) >= needed) return "";
+  return fmt::format(
+      "{} {} at {} site{} are too few for privacy.epsilon = {:g}, so expect mostly noise; useful samples need about "
+      "{:.0f}, or a larger epsilon",
+      records, request.unit == "group" ? "groups (patients)" : "images", sites, sites == 1 ? "" : "s", request.epsilon,
+      100 * std::ceil(needed / 100));
+}
+
+int64_t expected_sites(const DataSummary& summary) {
+  return std::max<int64_t>({1, summary.request.expected_sites, std::ssize(summary.aggregation.sites)});
+}
+
+// ---- What only the site is told
+// ---------------------------------------------------------------------------------------
+
+/// Adds up `records` for `summary`, and tells the site what it is about to spend epsilon on.
+RecordSums sum_and_report(const DataSummary& summary, const Records& records, bool quiet, const Frontend& frontend) {
+  constexpr size_t kShown = 3;
+  const Request& request = summary.request;
+  RecordSums sums = sum_records(request, records);
+  const auto warn = [&](const std::string& text) {
+    if (!text.empty()) frontend.print("agon: warning: {}: {}\n", summary.site, printable(text));
+  };
+  if (!quiet)
+    frontend.print("agon: {} has {} {} with {} images\n", summary.site, format_count(sums.records),
+                   request.unit == "group" ? "patients (groups)" : "records", format_count(sums.images));
+  for (auto& [reason, names] : sums.left_out) {
+    std::ranges::sort(names);
+    warn(fmt::format("left out {} that {}: {}{}", format_count(std::ssize(names)), reason,
+                     fmt::join(std::span(names).first(std::min(names.size(), kShown)), "; "),
+                     names.size() > kShown ? "; ..." : ""));
+  }
+  if (2 * sums.uniform_images > sums.images) warn("most images are nearly uniform; check that data.window suits them");
+  if (request.epsilon == 0) return sums;
+  warn(records.warning);
+  if (request.delta * static_cast<double>(sums.records) >= 1)
+    warn(fmt::format("privacy.delta is {:g}, but should be less than 1 / {} records", request.delta, sums.records));
+  if (sums.records == 0)
+    warn("no record fits the request, so the summary is pure noise");
+  else if (request.expected_records == 0)
+    warn(too_few_records(summary, expected_sites(summary) * sums.records, expected_sites(summary)));
+  return sums;
+}
+
+std::string dataset_name(const std::string& path) {
+  const std::filesystem::path whole = (std::filesystem::absolute(path) / "").lexically_normal().parent_path();
+  return printable(whole.stem().string().substr(0, 90));
+}
+
+/// Returns DataSummary::source for a site without a name.
+std::string source_of(const std::string& path) {
+  char host[65] = "";
+  gethostname(host, sizeof(host) - 1);
+  return sha256_of_json({host, std::filesystem::weakly_canonical(path)});
+}
+
+// ---- The site's policy ----------------------------------------------------------------------------------------------
+
+/// Replaces the arguments that are weaker than the administrator's policy, and says so.
+void apply_policy(SummarizeArguments& arguments, const Frontend& frontend) {
+  const AdminPolicy policy = AdminPolicy::load();
+  if (!policy.max_epsilon) return;
+  std::vector<std::string> changes;
+  const auto require = [&](bool is_fine, const char* flag, auto& value, const auto& required) {
+    if (is_fine) return;
+    value = required;
+    changes.push_back(fmt::format("{} {}", flag, required));
+  };
+  if (std::exchange(arguments.trust_server, false)) changes.push_back("no --trust-server");
+  require(arguments.max_epsilon.value_or(INFINITY) <= *policy.max_epsilon, "--max-epsilon", arguments.max_epsilon,
+          *policy.max_epsilon);
+  require(arguments.delta <= SummarizeArguments().delta, "--delta", arguments.delta, SummarizeArguments().delta);
+  require(policy.unit != "group" || arguments.unit == "group", "--unit", arguments.unit, policy.unit);
+  require(arguments.ledger == *policy.ledger, "--ledger", arguments.ledger, *policy.ledger);
+  require(arguments.honest <= policy.max_honest, "--honest", arguments.honest, policy.max_honest);
+  if (!changes.empty()) frontend.print("agon: {} sets {}\n", AdminPolicy::kPath, format_list(changes));
+}
+
+void check_summarize_arguments(const SummarizeArguments& arguments, bool force) {
+  if (arguments.max_epsilon.has_value() == arguments.trust_server)
+    fail(ErrorCode::kUsage,
+         "expected either --max-epsilon E, which limits what anybody can learn about a record by differential privacy, "
+         "or --trust-server, which adds no noise; got {}",
+         arguments.trust_server ? "both" : "neither");
+  if (const double epsilon = arguments.max_epsilon.value_or(1);
+      !(epsilon >= 0.01 && epsilon <= 1e6 && arguments.delta >= 1e-30 && arguments.delta <= 1e-3))
+    fail(ErrorCode::kUsage,
+         "expected a --max-epsilon from 0.01 to 1e6 (1 is strict, and 10 is weak) and a --delta from 1e-30 to 1e-3, "
+         "got {} and {}",
+         epsilon, arguments.delta);
+  if (!arguments.out.ends_with(".safetensors"))
+    fail(ErrorCode::kUsage, "--out is {}, expected a name that ends in .safetensors", arguments.out);
+  if (!force && std::filesystem::exists(arguments.out)) try {
+      DataSummary::load(arguments.out);
+    } catch (const Error&) {
+      fail(ErrorCode::kUsage, "{} exists and is not a summary; choose another --out, or pass --force", arguments.out);
+    }
+  if (arguments.certificate.empty() != arguments.key.empty())
+    fail(ErrorCode::kUsage, "expected both --cert and --key, or neither");
+  if (arguments.peers.empty() && arguments.honest != 0)
+    fail(ErrorCode::kUsage,
+         "--honest applies only to secure aggregation; pass the other sites' certificates as --peers");
+  if (!arguments.peers.empty() && (arguments.key.empty() || arguments.trust_server))
+    fail(ErrorCode::kUsage,
+         "secure aggregation needs --cert, --key and --max-epsilon; add what is missing, or remove --peers");
+}
+
+std::string ledger_folder(const std::string& name) {
+  if (name.find('/') != name.npos || name == "." || name == "..") return name;
+  return state_folder("--ledger") + "/ledgers/" + (name.empty() ? "default" : name);
+}
+
+/// Returns the request with the site's keys and flags on top. Its unit is the strictest that anybody asks for.
+Settings site_settings(const Settings& requested, const SummarizeArguments& arguments, const std::string& ledger_unit) {
+  Settings settings = requested;
+  for (const std::string& assignment : arguments.assignments) {
+    const std::string key = trimmed(assignment.substr(0, assignment.find('=')));
+    if (std::ranges::count(Request::allowed_keys(), key) +
+            std::ranges::count(read_keys(), key, &Settings::Option::key) ==
+        0)
+      fail(ErrorCode::kUsage, "expected one of {} for --set, got {}", format_list(Request::allowed_keys(), "or"), key);
+    settings.set(assignment, "command line");
+  }
+  if (arguments.trust_server) settings.set("privacy.epsilon=0");
+  if (!arguments.unit.empty() && config_of(settings).privacy.unit != "group")
+    settings.set_text("privacy.unit", arguments.unit);
+  if (ledger_unit == "group") settings.set("privacy.unit=group");
+  return with_built_in_shape(with_site_unit(settings), arguments.data);
+}
+
+// ---- Secure aggregation ---------------------------------------------------------------------------------------------
+
+/// Returns the certificates of this site and its peers, in the order of their fingerprints; none without peers.
+std::vector<Certificate> participants_of(const SummarizeArguments& arguments, const std::optional<SiteKey>& key) {
+  if (arguments.peers.empty()) return {};
+  std::map<std::string, Certificate> distinct{{key->certificate().fingerprint(), key->certificate()}};
+  for (const std::string& path : arguments.peers) {
+    const Certificate peer(read_text(path), path);
+    distinct.emplace(peer.fingerprint(), peer);
+  }
+  if (const int64_t others = std::ssize(distinct) - 1;
+      others < 1 || others > 1023 || arguments.honest < 0 || arguments.honest > others)
+    fail(ErrorCode::kUsage,
+         "expected 1 to 1023 other sites in --peers, and an --honest from 0 to their number; got {} and {}", others,
+         arguments.honest);
+  std::vector<Certificate> all;
+  for (const auto& [fingerprint, certificate] : distinct) all.push_back(certificate);
+  return all;
+}
+
+/// Warns about keys that this site has changed. The masks cancel only if all sites do the same.
+void warn_about_own_keys(const Settings& requested, const Request& request, const Frontend& frontend) {
+  std::vector<std::string> changed;
+  for (const std::string& key : Request::allowed_keys())
+    if (requested.raw(key) != request.keys.at(key)) changed.push_back(key + " = " + to_toml(request.keys.at(key)));
+  if (!changed.empty())
+    frontend.print("agon: warning: the masks cancel only if all sites use {}, which the request does not say\n",
+                   printable(format_list(changed)));
+}
+
+/// Returns the summary of a site before any record is read.
+DataSummary blank_summary(const Request& request, const SummarizeArguments& arguments,
+                          const std::optional<SiteKey>& key, const std::vector<Certificate>& participants) {
+  const std::string name = key ? key->certificate().name() : arguments.name;
+  if (!arguments.name.empty() && arguments.name != name)
+    fail(ErrorCode::kUsage, "--name is {}, but the certificate is that of {}; remove it", arguments.name, name);
+  DataSummary summary{.request = request,
+                      .site = name.empty() ? dataset_name(arguments.data) : name,
+                      .source = name.empty() ? source_of(arguments.data) : sha256_of_json(name),
+                      .aggregation = {.honest = arguments.honest},
+                      .certificate = key ? key->certificate().pem() : ""};
+  check_site_name(summary.site);
+  for (const Certificate& one : participants) {
+    summary.aggregation.sites.push_back(one.name());
+    summary.aggregation.fingerprints.push_back(one.fingerprint());
+  }
+  return summary;
+}
+
+/// Implements summarize() for complete arguments. `ledger` is null with --trust-server.
+SummarizeResult answer(const Settings& requested, const Settings& settings, const SummarizeArguments& arguments,
+                       PrivacyLedger* ledger, const Frontend& frontend) {
+  std::optional<SiteKey> key;
+  if (!arguments.key.empty()) key.emplace(arguments.certificate, arguments.key);
+  const std::vector<Certificate> participants = participants_of(arguments, key);
+  const Request request = Request::of(settings);
+  if (ledger && request.epsilon == 0) throw MissingFlag("expected the request to state privacy.epsilon");
+  if (!participants.empty() && !arguments.request.empty()) warn_about_own_keys(requested, request, frontend);
+  const ReadOptions site = site_options(settings);
+  SummarizeResult result{blank_summary(request, arguments, key, participants)};
+  DataSummary& summary = result.summary;
+
+  // Nothing here depends on a record, so neither does whether a summary is new, repeated or refused.
+  const std::string id =
+      sha256_of_json({summary.metadata(), site.labels, site.group_column, site.masks, site.attributes});
+  const std::string masks =
+      participants.empty() ? "" : sha256_of_json({summary.session(), key->certificate().fingerprint()});
+  if (std::optional<DataSummary> earlier = ledger ? ledger->find(id) : std::nullopt; earlier && !arguments.check)
+    return {.summary = std::move(*earlier), .is_repeated = true};
+  else if (ledger && !earlier)
+    ledger->check(summary, masks);
+  if (const std::string reason = too_few_records(summary, request.expected_records, expected_sites(summary));
+      request.expected_records > 0 && !reason.empty() && !arguments.allow_hopeless)
+    fail(ErrorCode::kUsage, "by the request's own numbers, {}. Nothing has been spent; to go on, pass --allow-hopeless",
+         reason);
+
+  const RecordSums sums =
+      sum_and_report(summary, open_records(arguments.data, request, site), arguments.quiet, frontend);
+  size_t left_out = 0;
+  for (const auto& [reason, names] : sums.left_out) left_out += names.size();
+  result.counts = {{"records", sums.records}, {"images", sums.images}, {"left_out", left_out}};
+  if (arguments.check) return result;
+  if (!ledger)
+    frontend.print("agon: warning: with --trust-server the summary has no noise, and can reveal single images\n");
+  else if (!arguments.quiet &&
+           !frontend.confirm(fmt::format("Spend epsilon {:g} on each {}?", request.epsilon, request.unit)))
+    fail(ErrorCode::kUsage, "stopped; nothing has been spent");
+
+  summary = add_noise(summary, sums);
+  if (!participants.empty()) key->add_masks(summary.masked, participants, summary.session());
+  if (key) summary.signature = key->sign(summary.digest());
+  if (ledger) ledger->spend(id, summary, masks);
+  return result;
+}
+
+/// Returns the paths of a run's data: data.path, or one for each site.
+std::vector<std::string> run_data_paths(const Settings& settings) {
+  const auto& data = config_of(settings).data;
+  const std::string path = data.sites.empty() ? data.path : data.sites;
+  return path == kInMemory    ? std::vector{path}
+         : data.sites.empty() ? std::vector{require_data_path(path)}
+                              : list_sites(path);
+}
+
+}  // namespace
+
+SummarizeResult summarize(SummarizeArguments arguments, const Frontend& frontend) {
+  if (!forbid_sockets())
+    frontend.print(
+        "agon: warning: this kernel has no seccomp filters, so nothing keeps this process from the network\n");
+  umask(077);
+  const Settings requested = read_request(arguments.request);
+  apply_policy(arguments, frontend);
+  check_summarize_arguments(arguments, frontend.force);
+  arguments.data = require_data_path(arguments.data);
+  std::optional<PrivacyLedger> ledger;
+  if (arguments.max_epsilon) ledger.emplace(ledger_folder(arguments.ledger), *arguments.max_epsilon, arguments.delta);
+  if (ledger && ledger->unit().empty() && !arguments.quiet)
+    frontend.print("agon: nothing has been spent from the ledger {}\n", ledger_folder(arguments.ledger));
+
+  const Settings settings = site_settings(requested, arguments, ledger ? ledger->unit() : "");
+  try {
+    SummarizeResult result = answer(requested, settings, arguments, ledger ? &*ledger : nullptr, frontend);
+    if (!arguments.check) result.summary.save(arguments.out);
+    if (ledger)
+      result.ledger = {{"max_epsilon", *arguments.max_epsilon},
+                       {"delta", arguments.delta},
+                       {"epsilon", ledger->epsilon()},
+                       {"epsilon_if_all_collude", ledger->epsilon(/*alone=*/true)}};
+    return result;
+  } catch (const MissingFlag& error) {
+    fail_with_suggested_flags(error.what(), settings, arguments.data, arguments.max_epsilon.value_or(0), frontend);
+  }
+}
+
+Request request_of_run(const Settings& settings, const Frontend& frontend) try {
+  return Request::of(with_built_in_shape(with_site_unit(settings), config_of(settings).data.path));
+} catch (const MissingFlag& error) {
+  fail_with_suggested_flags(error.what(), settings, run_data_paths(settings).front(),
+                            config_of(settings).privacy.epsilon, frontend);
+}
+
+std::vector<DataSummary> summarize_run_data(const Settings& settings, bool quiet, const Frontend& frontend) {
+  const std::vector<std::string> paths = run_data_paths(settings);
+  std::map<std::string, std::vector<NamedArray>> arrays;
+  if (paths.front() == kInMemory && !frontend.load_arrays) require_data_path(kInMemory);  // Throws.
+  if (paths.front() == kInMemory) arrays = frontend.load_arrays();
+  Settings for_all = settings;
+  for_all.set_integer("algorithm.expected_sites", std::ssize(paths) * std::max<int64_t>(1, std::ssize(arrays)));
+  const Request request = request_of_run(for_all, frontend);
+  const ReadOptions site = site_options(settings);
+
+  std::vector<DataSummary> summaries;
+  const auto add = [&](const std::string& name, const std::string& path, const std::function<Records()>& open) {
+    const DataSummary blank{.request = request, .site = name, .source = source_of(path == kInMemory ? name : path)};
+    check_site_name(name);
+    try {
+      const RecordSums sums = sum_and_report(blank, open(), quiet, frontend);
+      if (sums.records == 0)
+        fail(ErrorCode::kData, "expected records that fit the stated shape and classes in {}, found none", path);
+      summaries.push_back(add_noise(blank, sums));
+    } catch (const MissingFlag& error) {
+      fail_with_suggested_flags(error.what(), with_site_unit(settings), path, request.epsilon, frontend);
+    }
+  };
+  for (const auto& site_arrays : arrays)
+    add(site_arrays.first, kInMemory,
+        [&] { return open_records(site_arrays.second, site_arrays.first, request, site); });
+  for (const std::string& path : arrays.empty() ? paths : std::vector<std::string>())
+    add(dataset_name(path), path, [&] { return open_records(path, request, site); });
+  return summaries;
+}
+
+json guarantee_of(const DataSummary& summary) {
+  const Request& request = summary.request;
+  if (request.epsilon == 0) return nullptr;
+  const double alone = gaussian_epsilon({summary.own_noise_multiplier()}, request.delta);
+  return {{"unit", request.unit},
+          {"delta", request.delta},
+          {"noise_multiplier", request.noise_multiplier},
+          {"epsilon", request.epsilon},
+          {"epsilon_if_all_collude", alone > request.epsilon ? round_up(alone) : request.epsilon}};
+}
+
+}  // namespace agon::app

@@ -1,0 +1,31 @@
+# The parts above the core. Each has an option AGON_<NAME>, registers itself, and is never included by the core, nor by
+# a part that does not need it; tools/dev/check-includes reads this file and checks that. engine/parts.h names them too.
+option(AGON_PARTS "The default of the option of each part above the core" ON)
+set(AGON_OMITTED "")  # the folders of the parts that are off
+
+# agon_part(NAME DESCRIPTION FOLDERS folder... [NEEDS name...])
+function(agon_part name description)
+  cmake_parse_arguments(PARSE_ARGV 2 arg "" "" "FOLDERS;NEEDS")
+  option(AGON_${name} "Build ${description}" ${AGON_PARTS})
+  foreach(other ${arg_NEEDS})
+    if(AGON_${name} AND NOT AGON_${other})
+      message(FATAL_ERROR "AGON_${name} needs AGON_${other}, which is off; pass -DAGON_${other}=ON or -DAGON_${name}=OFF")
+    endif()
+  endforeach()
+  if(NOT AGON_${name})
+    set(AGON_OMITTED ${AGON_OMITTED} ${arg_FOLDERS} PARENT_SCOPE)
+  endif()
+endfunction()
+
+agon_part(AUTO "automatic settings" FOLDERS algorithms/auto)
+agon_part(IMPORT "further data formats, tables and masks" FOLDERS datasets/import)
+agon_part(PRETRAINED "pretrained models" FOLDERS engine/pretrained)
+agon_part(REPORTS "reports and sweeps" FOLDERS tools/report tools/agon/reports)
+agon_part(SITES "runs over sites, and monitoring"
+          FOLDERS engine/comm/grpc engine/comm/tls tools/app/sites tools/app/status tools/agon/sites)
+agon_part(SUMMARIES "differentially private summaries"
+          FOLDERS algorithms/privacy algorithms/summaries tools/app/summarize tools/agon/summarize NEEDS AUTO IMPORT REPORTS)
+agon_part(AUDIT "audit, release and export"
+          FOLDERS algorithms/audit tools/app/release tools/agon/release NEEDS IMPORT PRETRAINED REPORTS)
+agon_part(PYTHON "the Python module, where nanobind is found"
+          FOLDERS tools/python NEEDS AUDIT AUTO IMPORT PRETRAINED REPORTS SITES SUMMARIES)

@@ -1,0 +1,197 @@
+#include "tools/report/chart.h"
+
+#include <fmt/format.h>
+
+#include <algorithm>
+#include <cmath>
+#include <set>
+
+#include "engine/text.h"
+#include "tools/app/format.h"
+
+namespace agon::cli {
+namespace {
+
+constexpr double kWidth = 560, kHeight = 300, kLeft = 70, kRight = 32, kTop = 12, kBottom = 40;
+
+/// Describes an axis with round limits and about `ticks` ticks.
+struct Axis {
+  double low, high, step, unit = 1;
+  std::string unit_name;  // Suffix of the tick labels: " KiB", "e9".
+
+  /// With `bytes`, ticks are round numbers of KiB, MiB, ...
+  Axis(double min, double max, bool bytes, int ticks = 5) {
+    if (!(max - min > 1e-9 * std::max(std::abs(min), std::abs(max)))) {  // The range is empty.
+      const double margin = std::abs(min) * 0.1;
+      min -= margin;
+      max += min == 0 ? 1 : margin;
+    }
+    const double size = std::max(std::abs(min), std::abs(max));
+    if (bytes) {
+      const char* names[] = {" B", " KiB", " MiB", " GiB", " TiB", " PiB"};
+      size_t power = 0;
+      while (size >= 1024 * unit && power + 1 < std::size(names)) {
+        unit *= 1024;
+        ++power;
+      }
+      unit_name = names[power];
+    } else if (size >= 1e6 || size < 1e-5) {
+      const int power = 3 * static_cast<int>(std::floor(std::log10(size) / 3));
+      unit = std::pow(10, power);
+      unit_name = fmt::format("e{}", power);
+    }
+    const double raw = (max - min) / ticks, magnitude = unit * std::pow(10, std::floor(std::log10(raw / unit)));
+    const double lead = raw / magnitude;
+    step = magnitude * (lead <= 1 ? 1 : lead <= 2 ? 2 : lead <= 5 ? 5 : 10);
+    low = std::floor(min / step) * step;
+    high = std::ceil(max / step) * step;
+  }
+  double fraction(double value) const { return (value - low) / (high - low); }
+  std::string text(double value) const {
+    if (std::abs(value) < step * 1e-6) return "0";
+    const int digits = std::max(0, static_cast<int>(-std::floor(std::log10(step / unit) + 1e-9)));
+    return (digits ? fmt::format("{:.{}f}", value / unit, digits) : format_count(std::llround(value / unit))) +
+           unit_name;
+  }
+};
+
+/// Returns the CSS classes of a line and its legend entry.
+std::string css_classes(int color, bool dashed = false) {
+  const int style = dashed ? 1 : color / 8 % 3;
+  return fmt::format("c{}{}", color % 8, style == 0 ? "" : style == 1 ? " dashed" : " dotted");
+}
+
+std::string figure_header(const ChartOptions& options, double width, double height) {
+  return fmt::format("<figure{}><figcaption>{}<span>{}</span></figcaption>\n<svg viewBox=\"0 0 {} {}\" role=\"img\">\n",
+                     width > 1.2 * kWidth ? " class=wide" : "", escape_html(options.title), escape_html(options.note),
+                     width, height);
+}
+
+}  // namespace
+
+std::string escape_html(const std::string& text) {
+  std::string safe;
+  for (const char c : utf8_text(text)) {
+    if (c == '<')
+      safe += "&lt;";
+    else if (c == '>')
+      safe += "&gt;";
+    else if (c == '&')
+      safe += "&amp;";
+    else if (c == '"')
+      safe += "&quot;";
+    else
+      safe += c;
+  }
+  return safe;
+}
+
+std::string line_chart(const std::vector<Series>& series, const ChartOptions& options) {
+  double x_min = 0, x_max = 0, y_min = 0, y_max = -1e300;
+  const auto stddev = [](const Series& line, size_t i) { return line.stddevs.empty() ? 0 : line.stddevs[i]; };
+  for (const Series& line : series) {
+    for (size_t i = 0; i < line.points.size(); ++i) {
+      const auto [x, y] = line.points[i];
+      if (!std::isfinite(x) || !std::isfinite(y)) continue;
+      const double bar = stddev(line, i);
+      x_min = std::min(x_min, x);
+      x_max = std::max(x_max, x);
+      y_min = std::min(y_min, y - bar);
+      y_max = std::max(y_max, y + bar);
+    }
+  }
+  if (y_max == -1e300) return "";
+  const Axis x_axis(x_min, x_max, options.bytes), y_axis(y_min, y_max, options.y_bytes);
+  const double x_length = std::max(x_max - x_min, 1e-300);  // The x axis ends at the last value, not at a tick.
+  const auto px = [&](double x) { return kLeft + (x - x_min) / x_length * (kWidth - kLeft - kRight); };
+  const auto py = [&](double y) { return kHeight - kBottom - y_axis.fraction(y) * (kHeight - kTop - kBottom); };
+
+  std::string svg = figure_header(options, kWidth, kHeight);
+  for (double y = y_axis.low; y <= y_axis.high + y_axis.step / 2; y += y_axis.step)
+    svg += fmt::format(
+        "<path class=\"grid\" d=\"M{:.1f} {:.1f}H{:.1f}\"/><text class=\"y\" x=\"{:.1f}\" y=\"{:.1f}\">{}</text>\n",
+        kLeft, py(y), kWidth - kRight, kLeft - 8, py(y) + 4, y_axis.text(y));
+  for (double x = x_axis.low; x <= x_max + x_length * 1e-4; x += x_axis.step) {
+    if (x < x_min - x_length * 1e-4) continue;
+    svg += fmt::format("<text class=\"x\" x=\"{:.1f}\" y=\"{:.1f}\">{}</text>\n", px(x), kHeight - kBottom + 18,
+                       x_axis.text(x));
+  }
+  svg += fmt::format("<text class=\"x title\" x=\"{:.1f}\" y=\"{:.1f}\">{}</text>\n", (kLeft + kWidth - kRight) / 2,
+                     kHeight - 4.0, escape_html(options.x_title));
+  for (const Series& line : series) {
+    std::string path, bars, dots;
+    for (size_t i = 0; i < line.points.size(); ++i) {
+      const auto [x, y] = line.points[i];
+      if (!std::isfinite(x) || !std::isfinite(y)) continue;
+      if (const double bar = stddev(line, i); bar > 0)
+        bars += fmt::format("M{:.1f} {:.1f}V{:.1f}", px(x), py(y - bar), py(y + bar));
+      path += fmt::format("{}{:.1f} {:.1f}", path.empty() ? "M" : "L", px(x), py(y));
+      if (line.points.size() <= 120)
+        dots += fmt::format("<circle cx=\"{:.1f}\" cy=\"{:.1f}\" r=\"{}\"><title>{}: {} at {}</title></circle>", px(x),
+                            py(y), line.points.size() == 1 ? 4 : 2, escape_html(line.name), format_number(y),
+                            options.bytes        ? format_bytes(x)
+                            : x == std::round(x) ? format_count(std::llround(x))
+                                                 : format_number(x));
+    }
+    if (path.empty()) continue;
+    svg += fmt::format("<g class=\"{}\"><path d=\"{}{}\"/>{}</g>\n", css_classes(line.color, line.dashed), path, bars,
+                       dots);
+  }
+  return svg + "</svg></figure>\n";
+}
+
+std::string legend(const std::vector<std::string>& names) {
+  std::string html;
+  for (int color = 0; const std::string& name : names)
+    html += fmt::format("<span class=\"{}\"><b>{}</b></span>", css_classes(color++), escape_html(name));
+  return "<div class=legend>" + html + "</div>\n";
+}
+
+std::string dot_plot(const std::vector<DotRow>& rows, const ChartOptions& options) {
+  constexpr double kRow = 24, kCharWidth = 6.5, kPlot = 324;
+  std::set<std::string> short_names;
+  for (const DotRow& row : rows) short_names.insert(elide_middle(row.name));
+  const auto name_of = [&](const DotRow& row) {
+    return short_names.size() == rows.size() ? elide_middle(row.name) : row.name;
+  };
+  size_t longest = 0;
+  double min = 1e300, max = -1e300;
+  const auto include = [&](double value) {
+    if (!std::isfinite(value)) return;
+    min = std::min(min, value);
+    max = std::max(max, value);
+  };
+  for (const DotRow& row : rows) {
+    longest = std::max(longest, name_of(row).size());
+    include(row.mean - row.stddev);
+    include(row.mean + row.stddev);
+    for (const double value : row.values) include(value);
+  }
+  if (max < min) return "";
+  const Axis axis(min, max, options.bytes, /*ticks=*/4);
+  const double bottom = kTop + kRow * static_cast<double>(rows.size());
+  const double names = 20 + kCharWidth * static_cast<double>(longest);
+  const auto px = [&](double x) { return names + axis.fraction(x) * kPlot; };
+
+  std::string svg = figure_header(options, names + kPlot + kRight, bottom + 24);
+  for (double x = axis.low; x <= axis.high + axis.step / 2; x += axis.step)
+    svg += fmt::format(
+        "<path class=\"grid\" d=\"M{0:.1f} {1}V{2:.1f}\"/><text class=\"x\" x=\"{0:.1f}\" y=\"{3:.1f}\">{4}</text>\n",
+        px(x), kTop, bottom, bottom + 16, axis.text(x));
+  for (size_t i = 0; i < rows.size(); ++i) {
+    const DotRow& row = rows[i];
+    const double y = kTop + kRow * (static_cast<double>(i) + 0.5);
+    svg += fmt::format("<text class=\"y\" x=\"{}\" y=\"{:.1f}\"><title>{}</title>{}</text>", names - 10, y + 4,
+                       escape_html(row.name), escape_html(name_of(row)));
+    if (!std::isfinite(row.mean)) continue;
+    svg += fmt::format("<g class=\"c{}\"><path d=\"M{:.1f} {:.1f}H{:.1f}M{:.1f} {:.1f}v10\"/>", i % 8,
+                       px(row.mean - row.stddev), y, px(row.mean + row.stddev), px(row.mean), y - 5);
+    for (const double value : row.values)
+      svg += fmt::format("<circle cx=\"{:.1f}\" cy=\"{:.1f}\" r=\"2.5\"><title>{}</title></circle>", px(value), y,
+                         format_number(value));
+    svg += "</g>\n";
+  }
+  return svg + "</svg></figure>\n";
+}
+
+}  // namespace agon::cli

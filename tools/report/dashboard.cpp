@@ -1,0 +1,138 @@
+#include "tools/report/dashboard.h"
+
+#include <filesystem>
+#include <map>
+
+#include "algorithms/coevolution/coevolution.h"
+#include "engine/io/files.h"
+#include "engine/text.h"
+#include "kernels/error.h"
+#include "tools/app/scores.h"
+#include "tools/report/chart.h"
+#include "tools/report/dashboard_script.h"
+
+namespace agon::cli {
+namespace {
+
+using nlohmann::json;
+
+// These limits keep the page small enough to reload every few seconds.
+constexpr int64_t kMaxDashboardCells = 1 << 14;
+constexpr size_t kMaxCellRecords = 20'000;        // per kind of line
+constexpr size_t kMaxCellImageBytes = 8'000'000;  // per run
+
+/// Removes epochs at even distances until about `limit` of the `total` size is left. Keeps the last epoch.
+template <class Value>
+void subsample_epochs(std::map<int64_t, Value>& epochs, size_t total, size_t limit) {
+  const size_t stride = total / limit + 1;
+  size_t later = epochs.size();
+  for (auto epoch = epochs.begin(); epoch != epochs.end();)
+    epoch = --later % stride == 0 ? std::next(epoch) : epochs.erase(epoch);
+}
+
+/// Maps epochs to lists of objects with a "cell".
+using CellLists = std::map<int64_t, const json*>;
+
+/// Returns the list `key` of each metrics line that has one. If an epoch was repeated, its last line wins.
+CellLists cell_lists(const RunRecord& run, const char* key) {
+  CellLists lists;
+  size_t records = 0;
+  for (const json& line : run.metrics) {
+    if (!line.contains(key)) continue;
+    lists[line["iteration"].get<int64_t>()] = &line[key];
+    records += line[key].size();
+  }
+  subsample_epochs(lists, records, kMaxCellRecords);
+  return lists;
+}
+
+/// Returns the frames [[epoch, {cell: value}], ...] of the field `key`.
+json frames_of(const CellLists& lists, const char* key) {
+  json frames = json::array();
+  for (const auto& [epoch, cells] : lists) {
+    json values;
+    for (const json& cell : *cells)
+      if (cell.contains(key)) values[json_text(cell["cell"])] = cell[key];
+    if (!values.is_null()) frames.push_back(json::array({epoch, std::move(values)}));
+  }
+  return frames;
+}
+
+/// Returns the frames of the cells' sample images, in Base64.
+json sample_frames(const RunRecord& run) {
+  std::map<int64_t, std::vector<const CellSample*>> epochs;
+  size_t bytes = 0;
+  for (const CellSample& sample : run.cell_samples) {
+    std::error_code error;
+    const size_t size = std::filesystem::file_size(sample.path, error);
+    if (error) continue;  // Not a file, or removed by a run that resumes.
+    epochs[sample.iteration].push_back(&sample);
+    bytes += size;
+  }
+  subsample_epochs(epochs, bytes, kMaxCellImageBytes);
+  json frames = json::array();
+  for (const auto& [epoch, samples] : epochs) {
+    json images;
+    for (const CellSample* sample : samples) images[std::to_string(sample->cell)] = base64(read_text(sample->path));
+    frames.push_back(json::array({epoch, std::move(images)}));
+  }
+  return frames;
+}
+
+Torus grid_of(const ReportedRun& run) {
+  const json cells = run.settings.value("/world/workers"_json_pointer, json());
+  const json rows = run.settings.value("/algorithm/rows"_json_pointer, json(0));
+  if (!cells.is_number_integer() || !rows.is_number_integer() || cells < 1 || cells > kMaxDashboardCells || rows < 0 ||
+      (rows > 0 && cells.get<int64_t>() % rows.get<int64_t>() != 0))
+    fail(ErrorCode::kData,
+         "{}/config.toml: expected world.workers from 1 to {} and an algorithm.rows that divides it, got {} and {}",
+         run.record.path, kMaxDashboardCells, json_text(cells), json_text(rows));
+  return Torus(cells.get<int64_t>(), rows.get<int64_t>());
+}
+
+// read_record() has checked that the values are numbers. All strings in the data are constants or Base64, so nothing
+// from the run folder can end the script element.
+std::string dashboard_of(const ReportedRun& run) {
+  if (run.settings.value("/algorithm/name"_json_pointer, json()) != "lipizzaner") return "";
+  const CellLists rankings = cell_lists(run.record, "ranking"), logs = cell_lists(run.record, "cells");
+  json metrics = json::array();
+  const auto add = [&](const ScoreKind& kind, const CellLists& lists) {
+    if (json frames = frames_of(lists, kind.key); !frames.empty())
+      metrics.push_back({{"key", kind.key},
+                         {"title", kind.title},
+                         {"note", kind.note},
+                         {"ascending", kind.higher_is_better},
+                         {"frames", std::move(frames)}});
+  };
+  for (const ScoreKind& score : kScores) add(score, rankings);
+  for (const ScoreKind& metric : kCellMetrics) add(metric, logs);
+  if (metrics.empty()) return "";
+  const Torus grid = grid_of(run);
+  const json data = {{"rows", grid.rows()},
+                     {"columns", grid.columns()},
+                     {"metrics", std::move(metrics)},
+                     {"members", frames_of(logs, "mixture_members")},
+                     {"weights", frames_of(logs, "mixture_weights")},
+                     {"samples", sample_frames(run.record)}};
+  return fmt::format(R"html(<div class=dashboard><h3>{}</h3>
+<div class=controls><label>Heat map <select></select></label><label>Epoch <input type=range><output></output></label></div>
+<div class=charts><figure class=heat-map><figcaption></figcaption><div class=cells></div></figure>
+<figure class=cell-samples><figcaption></figcaption><img alt="samples of the selected cell"></figure></div>
+<h3 class=selection></h3><div class="charts history"></div>
+<script type=application/json>{}</script></div>
+)html",
+                     escape_html(run.label), json_text(data));
+}
+
+}  // namespace
+
+std::string lipizzaner_dashboards(const std::vector<ReportedRun>& runs) {
+  std::string html;
+  for (const ReportedRun& run : runs) html += dashboard_of(run);
+  if (html.empty()) return "";
+  return fmt::format(
+      "<style>{}</style><noscript><p>The dashboard needs JavaScript.</p></noscript>\n{}<script>{}</script>\n",
+      kDashboardStyle, html, kDashboardScript);
+}
+
+}  // namespace agon::cli

@@ -1,0 +1,50 @@
+// Builds the HTML page of `agon report`.
+#pragma once
+
+#include <map>
+#include <optional>
+#include <string>
+#include <vector>
+
+#include <nlohmann/json.hpp>
+
+#include "algorithms/plan/plan.h"
+#include "algorithms/train/run_folder.h"
+#include "tools/app/frontend.h"
+#include "tools/app/status/status.h"
+
+namespace agon::cli {
+
+/// Holds everything that a report shows about one run.
+struct ReportedRun {
+  RunRecord record;
+  std::string label;                     ///< Unique among the runs of a report.
+  nlohmann::json settings;               ///< Resolved settings by section: {"run": {"seed": 1, ...}, ...}.
+  nlohmann::json plan;                   ///< Result of plan() for the completed iterations; null if planning failed.
+  std::string plan_note;                 ///< Error message if planning failed.
+  std::optional<app::RunStatus> status;  ///< Empty without a readable status.json.
+  bool has_metrics = true;  ///< False for a site, and for a server that has not trained yet. They have only a status.
+};
+
+/// Caches dataset shapes by path, because reading them is slow.
+using ShapeCache = std::map<std::string, DataShape>;
+
+/// Reads the run folders at `paths`, and plans their runs. Throws Error(kData) if one is not a run folder.
+std::vector<ReportedRun> read_runs(const std::vector<std::string>& paths, ShapeCache& shapes,
+                                   const app::Frontend& frontend);
+
+/// Returns the keys whose values differ between runs, each with its TOML value in every run ("–" if a run lacks it).
+std::vector<std::pair<std::string, std::vector<std::string>>> differing_settings(
+    const std::vector<nlohmann::json>& settings);
+
+/// Encodes `bytes` in Base64, for embedding an image in a page.
+std::string base64(const std::string& bytes);
+
+/// Wraps `body` in an HTML page with agon's style sheet. Browsers reload it every `reload` seconds, or never if 0.
+std::string html_page(const std::string& title, const std::string& body, int reload = 0);
+
+/// Returns a self-contained HTML report: inline SVG charts, embedded images, light and dark themes. Only Lipizzaner's
+/// dashboard has a script.
+std::string report_page(const std::vector<ReportedRun>& runs, int reload = 0);
+
+}  // namespace agon::cli
