@@ -2,6 +2,7 @@ site_name: agon
 site_description: Distributed GAN training in C++ and CUDA
 site_dir: build/site
 use_directory_urls: false
+hooks: [tools/dev/lib/cpp_reference.py]
 
 theme:
   name: material
@@ -77,6 +78,7 @@ nav:
   - Reference:
       - reference/commands.md
       - reference/python.md
+      - reference/cpp.md
       - reference/keys.md
       - reference/layers.md
       - reference/presets.md
@@ -84,6 +86,7 @@ nav:
       - reference/image-formats.md
       - reference/run-folder.md
       - reference/summary-file.md
+      - reference/audit-result.md
       - reference/audit-log.md
       - reference/protocol.md
   - Development:

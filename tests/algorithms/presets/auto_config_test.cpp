@@ -101,7 +101,7 @@ TEST(AutoConfig, TheBatchGrowsWithTheGpusButNotWithinTheMeasuredBudgets) {
 
 TEST(AutoConfig, EightGpusAreSixTimesAsFastAsOneByTheCostModel) {
   const DataShape photos{.sample = {128, 128, 3}, .count = 20'000};
-  const auto images_per_second = [&](int64_t gpus) {  // with the rates of docs/how-to/multi-gpu.md
+  const auto images_per_second = [&](int64_t gpus) {  // over PCIe 4; see docs/how-to/multi-gpu.md
     const Settings settings =
         for_budget(1000, photos, {},
                    {fmt::format("world.workers={}", gpus), "algorithm.data_parallel=true", "algorithm.batch_size=32",
