@@ -85,30 +85,6 @@ TEST_F(BenchTest, AGpusMemoryIsCountedAndItsGraphsAreLaunched) {
   EXPECT_NEAR(result["memory"]["bytes"], result["memory"]["planned"], 4 << 20);
 }
 
-TEST_F(BenchTest, EstimateCountsGraphNodes) {
-  const auto estimate = [&](const std::string& more) {
-    const Outcome outcome = run(kBench + "iteration md-gan-mnist-mlp --estimate --json " + more);
-    EXPECT_EQ(outcome.code, 0) << outcome.err;
-    return json::parse(outcome.last_line());
-  };
-  const json ten = estimate("--set algorithm.kappa=1"),
-             thousand = estimate("--set algorithm.kappa=1 --set world.workers=1000 --set algorithm.batch_size=2");
-  EXPECT_GT(ten["nodes"], 30);
-  EXPECT_LE(ten["nodes"], 42);
-  EXPECT_GT(ten["microseconds"], 2 * ten["nodes"].get<double>());
-  EXPECT_NEAR(ten["nodes"], thousand["nodes"], 10) << "an operation is one node for any number of replicas";
-  // Steps alone move 24 bytes a parameter.
-  EXPECT_GT(thousand["microseconds"], 1000. * 24 * 670219 / 4.8e6);
-}
-
-TEST_F(BenchTest, EstimateCountsGraphNodesOfConvolutions) {
-  for (const auto& [preset, nodes] : {std::pair{"md-gan-mnist-cnn", 111}, {"md-gan-cifar10-cnn", 124}}) {
-    const Outcome outcome = run(kBench + "iteration " + preset + " --estimate --json");
-    ASSERT_EQ(outcome.code, 0) << outcome.err;
-    EXPECT_EQ(json::parse(outcome.last_line())["nodes"], nodes) << preset;
-  }
-}
-
 // Runs device-check in a mock bundle whose agon-bench hangs.
 TEST_F(BenchTest, DeviceCheckKeepsPartialResultsOnTimeout) {
   const fs::path bundle = folder_ / "bundle", archive = folder_ / "out/device-check.tar.gz";
@@ -141,7 +117,7 @@ TEST_F(BenchTest, DeviceCheckKeepsPartialResultsOnTimeout) {
   }
 }
 
-TEST_F(BenchTest, DeviceCheckTableComparesEstimateAndPyTorch) {
+TEST_F(BenchTest, DeviceCheckTableComparesRooflineAndPyTorch) {
   if (run("python3 -c 'import json'").code != 0) GTEST_SKIP() << "no python3 here";
   json result = iteration("md-gan-ring-mlp --set world.workers=2 --device cpu --threads 1 --iterations 3");
   result["microseconds"] = 300, result["microseconds_queueing"] = 20;
@@ -155,16 +131,14 @@ TEST_F(BenchTest, DeviceCheckTableComparesEstimateAndPyTorch) {
   json other = result;
   result["name"] = "mnist-mlp fp32", other["name"] = "mnist-mlp N=1000";
   write("iterations.jsonl", {result, other});
-  write("estimate.jsonl", {{{"name", "mnist-mlp fp32"}, {"microseconds", 250}}});
   write("pytorch.jsonl", {{{"name", "mnist-mlp fp32 eager"}, {"iters_per_s", 100}},
                           {{"name", "mnist-mlp fp32 graph"}, {"iters_per_s", 1000}}});
   const Outcome outcome = run("python3 " + source_folder() + "/tools/dev/lib/device-table.py check");
   ASSERT_EQ(outcome.code, 0) << outcome.err;
   const std::string batch = std::to_string(result["batch"].get<int>());
   for (const std::string& part :
-       {"| mnist-mlp fp32 | 2 | " + batch +
-            " | 300.0 | 250 | 1.20 | 200.0 | 1.50 | 20.0 | 7 | 6 | 33.3 x | 3.3 x (graph) |",
-        "| mnist-mlp N=1000 | 2 | " + batch + " | 300.0 | - | - | 200.0 | 1.50 | 20.0 | 7 | 6 | - | - |"})
+       {"| mnist-mlp fp32 | 2 | " + batch + " | 300.0 | 200.0 | 1.50 | 20.0 | 7 | 6 | 33.3 x | 3.3 x (graph) |",
+        "| mnist-mlp N=1000 | 2 | " + batch + " | 300.0 | 200.0 | 1.50 | 20.0 | 7 | 6 | - | - |"})
     EXPECT_NE(outcome.out.find(part), std::string::npos) << part << "\n" << outcome.out;
 }
 

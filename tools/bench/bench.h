@@ -132,20 +132,9 @@ struct OpTiming {
   double seconds = 0;  ///< Total over all calls.
 };
 
-/// Holds the estimated cost of one iteration on an NVIDIA H200.
-struct Estimate {
-  double seconds = 0;
-  double bytes = 0;             ///< Memory traffic.
-  int64_t nodes = 0;            ///< Number of nodes in the CUDA graph.
-  std::vector<OpTiming> parts;  ///< Sorted by decreasing time.
-};
-
 /// Runs a few iterations on `device`, and calls `after_each` after each one.
 using IterationRunner =
     std::function<void(const std::shared_ptr<Device>& device, const std::function<void()>& after_each)>;
-
-/// Estimates an iteration on an H200 with an analytical model; needs no GPU. Throws Error(kUsage) without the emulator.
-Estimate estimate(const IterationRunner& iterate);
 
 /// Times each operation of an iteration in isolation. Returns them sorted by decreasing time.
 std::vector<OpTiming> time_operations(const std::shared_ptr<Device>& device, const IterationRunner& iterate);
@@ -159,7 +148,6 @@ struct IterationOptions {
   int iterations = 0;                    ///< Timed iterations; 0 runs for about three seconds.
   bool json = false;                     ///< Also print a JSON object.
   bool parts = false;                    ///< Also time each operation.
-  bool estimate = false;                 ///< Print the H200 estimate instead of measuring.
 };
 
 /// Times training iterations on random data. Prints the time beside the roofline, and the memory beside the plan.

@@ -8,10 +8,10 @@
 #include <nlohmann/json.hpp>
 #include <random>
 
-#include "algorithms/auto/auto_config.h"
 #include "algorithms/core/algorithm.h"
 #include "algorithms/core/context.h"
 #include "algorithms/plan/plan.h"
+#include "algorithms/presets/complete_settings.h"
 #include "algorithms/train/trainer.h"
 #include "engine/text.h"
 #include "tools/app/sources.h"
@@ -84,18 +84,17 @@ DataShape capped_data_shape(const Settings& settings) {
   return shape;
 }
 
-/// Returns a runner of two iterations, for per-operation analysis. It passes the run's GanConfig to `on_config`.
-IterationRunner few_iterations(Settings settings, const std::function<void(const GanConfig& gan)>& on_config = {}) {
+/// Returns a runner of two iterations, for per-operation analysis.
+IterationRunner few_iterations(Settings settings) {
   settings.set_text("world.transport", "host");  // NCCL needs a CUDA stream, which Recorder lacks.
   return [=](const std::shared_ptr<Device>& device, const std::function<void()>& after_each) {
-    TrainContext context(settings, random_dataset(capped_data_shape(settings)), communicator(), device);
+    TrainContext context(settings, random_dataset(capped_data_shape(settings)), local_communicator(), device);
     const std::unique_ptr<Algorithm> algorithm = make_algorithm(context);
     for (int i = 0; i < 2; ++i) {
       context.world().next_iteration();
       algorithm->iterate();
       after_each();
     }
-    if (on_config) on_config(context.gan());
   };
 }
 
@@ -108,25 +107,6 @@ nlohmann::json print_op_timings(const std::vector<OpTiming>& parts) {
     list.push_back({{"what", part.what}, {"times", part.times}, {"microseconds", std::round(part.seconds * 1e7) / 10}});
   }
   return list;
-}
-
-void print_estimate(const std::string& name, const Settings& settings, bool json) {
-  int64_t workers = 0, batch = 0;
-  const Estimate expected = estimate(few_iterations(settings, [&](const GanConfig& gan) {
-    workers = gan.workers;
-    batch = gan.batch;
-  }));
-  fmt::print("{}: estimated {:.0f} us/iteration on an H200 ({} workers, batch size {}): {} graph nodes, {:.1f} MB\n",
-             name, expected.seconds * 1e6, workers, batch, expected.nodes, expected.bytes * 1e-6);
-  const nlohmann::json parts = print_op_timings(expected.parts);
-  if (json)
-    fmt::print("{}\n", json_text(nlohmann::json({{"preset", name},
-                                                 {"microseconds", expected.seconds * 1e6},
-                                                 {"nodes", expected.nodes},
-                                                 {"bytes", expected.bytes},
-                                                 {"workers", workers},
-                                                 {"batch", batch},
-                                                 {"parts", parts}})));
 }
 
 IterationTiming iterate(Settings settings, int iterations) {
@@ -179,7 +159,6 @@ void run_iterations(const IterationOptions& run) {
   overrides.push_back("run.threads=" + std::to_string(run.threads));
   Settings settings = resolve_settings(source.text, source.origin, overrides);
   if (needs_auto_config(settings)) settings = auto_config(settings, app::data_shape(settings));
-  if (run.estimate) return print_estimate(source.name, settings, run.json);
   const IterationTiming measured = iterate(settings, run.iterations);
   // Measure the roofline afterward on a new device, so that its buffers do not count toward the run's memory.
   const Roofline roofline = measure_roofline(*open_device(run.device, run.threads));

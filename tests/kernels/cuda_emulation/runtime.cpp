@@ -338,7 +338,6 @@ Allocation find_allocation(const void* address) {
 extern "C" {
 
 Control* cuda_emulation_control() { return &control(); }
-int64_t cuda_emulation_nodes() { return control().nodes; }  // for agon-bench, which has no test headers
 
 cudaError_t cudaGetDeviceCount(int* count) {
   if (control().driver / 1000 < 13) return cudaErrorInsufficientDriver;  // count is left as it is
