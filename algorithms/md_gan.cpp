@@ -8,7 +8,6 @@
 #include "algorithms/core/options.h"
 #include "algorithms/multi_discriminator/class_aware.h"
 #include "algorithms/multi_discriminator/feedback.h"
-#include "algorithms/multi_discriminator/pipelined_scatter.h"
 #include "algorithms/multi_discriminator/server_generator.h"
 #include "algorithms/multi_discriminator/swaps.h"
 #include "engine/text.h"
@@ -22,7 +21,6 @@ struct MdGanOptions {
   Compression::Kind compression = keys.choice("algorithm.compress_batches", "none", kBatchCompressionChoices,
                                               "Compression of the generated batches that the server sends: none "
                                               "(float32), bfloat16, or int8 with one scale per sample.");
-  OverlapOptions overlap{keys};
   int64_t discriminators = keys.integer("algorithm.discriminators", 0, {0},
                                         "Number of discriminators, which move to random workers at each swap if there "
                                         "are fewer than workers; 0 means one per worker.");
@@ -56,14 +54,10 @@ class MdGan final : public Algorithm {
         kappa_(class_aware_ || gan().generator.condition()
                    ? swaps_.discriminators()
                    : resolve_kappa(options_.scatter.kappa, swaps_.discriminators())),
-        G_(context, kappa_,
+        G_(context, kappa_, Compression{options_.compression},
            class_aware_ ? [this](const Labels& y) { class_aware_->sample_labels(y); } : LabelSampler()),
-        D_(context, Place::kWorkers,
-           {.replicas = swaps_.max_local(),
-            .idle = byzantine_.free_riders(),
-            .has_one_batch = class_aware_ != nullptr}),
-        scatter_(world(), G_, Compression{options_.compression}, class_aware_.get()),
-        feedback_(context, byzantine_, D_, scatter_, kappa_, /*workers_per_batch=*/swaps_.discriminators() / kappa_) {
+        D_(context, byzantine_, {.replicas = swaps_.max_local(), .has_one_batch = class_aware_ != nullptr}),
+        feedback_(context, byzantine_, kappa_, /*workers_per_batch=*/swaps_.discriminators() / kappa_) {
     if (gan().generator.condition() && options_.scatter.kappa.value != 1)
       fail(ErrorCode::kUsage,
            "algorithm.kappa is set, but with gan.condition_channels each worker gets its own batch; remove it");
@@ -73,23 +67,26 @@ class MdGan final : public Algorithm {
   /// 0. The paper reuses one X^(r) for all L steps.
   void iterate() override {
     const Batch X = G_.generate();  // server: k batches
-    scatter_.send(X, {{.shift = 1, .to = D_.fake_batch()}, {.shift = 0, .to = D_.feedback_batch()}});
+    G_.scatter(X, {{.shift = 1, .to = D_.fake_batch()}, {.shift = 0, .to = D_.feedback_batch()}});
     D_.train_step();                        // workers: L steps on X^(d) and a fresh X^(r) each
     const Tensor F = D_.feedback();         // workers: F_n, the gradients with respect to X^(g)
-    G_.train_step(feedback_.gather(F));     // server: Delta w from the mean of the F_n, one optimizer step
+    G_.train_step(gather(F));               // server: Delta w from the mean of the F_n, one optimizer step
     if (swaps_.due()) swaps_.exchange(D_);  // SWAP(), every E epochs
   }
   const BatchedModel& eval_generators() const override { return G_.model(); }
 
  private:
+  Tensor gather(const Tensor& F) {
+    return feedback_.gather(F, G_.batches(), class_aware_ ? class_aware_->feedback_weights() : std::vector<double>{});
+  }
+
   const MdGanOptions& options_;
   Swaps swaps_;
   const ByzantineWorkers byzantine_;
   const std::unique_ptr<ClassAwareScatter> class_aware_;  // null: the paper's round-robin scatter
   const int64_t kappa_;
   ServerGenerator G_;
-  Discriminators D_;
-  PipelinedScatter scatter_;
+  DiscriminatorsWithFreeRiders D_;
   Feedback feedback_;
 };
 
@@ -108,7 +105,6 @@ class DataParallelMdGan final : public Algorithm {
     for (const auto& [key, conflicts] :
          {std::pair{"gan.shared_init", !context.config().gan.shared_init},
           {"algorithm.kappa", options_.scatter.kappa.value != 1 || !options_.scatter.kappa.word.empty()},
-          {"algorithm.overlap", options_.overlap.enabled},
           {"algorithm.discriminators", options_.discriminators > 0},
           {"algorithm.compress_batches", options_.compression != Compression::Kind::kNone},
           {"algorithm.compress_feedback", feedback.compression.kind != Compression::Kind::kNone},

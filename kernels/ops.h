@@ -830,29 +830,26 @@ struct RobustMix {
 };
 
 /// Applies lossy compression in place, row by row: x <- decode(encode(x)).
-/// With error feedback (Seide et al. 2014), x + error is compressed instead and `error` becomes the residual.
 struct Compress {
   /// Selects the compression scheme.
   enum class Codec {
     /// Rounds to the nearest bfloat16.
     kBf16,
     /// Uses stochastic rounding to bfloat16, which is unbiased, so small updates survive on average. Representable
-    /// values are unchanged. All replicas use the same random numbers, and `error` is ignored.
+    /// values are unchanged. All replicas use the same random numbers.
     kBf16Stochastic,
     /// Quantizes symmetrically to multiples of max |row| / 127.
     kInt8,
     /// Keeps the `keep` values of largest magnitude, the first ones on ties, and zeroes the rest.
     kTopK,
   };
-  Codec codec;              ///< compression scheme
-  int64_t replicas;         ///< R
-  int64_t rows;             ///< vectors that are compressed separately
-  int64_t cols;             ///< elements per vector
-  StridedPtr<float> x;      ///< [R, rows, cols], updated in place
-  StridedPtr<float> error;  ///< [R, rows, cols], optional, updated in place
-  int64_t keep = 0;         ///< k of kTopK
-  RandomKey key = {};       ///< determines the rounding of kBf16Stochastic
-  int64_t first = 0;        ///< element i of a replica uses random number first + i
+  Codec codec;          ///< compression scheme
+  int64_t replicas;     ///< R
+  int64_t rows;         ///< vectors that are compressed separately
+  int64_t cols;         ///< elements per vector
+  StridedPtr<float> x;  ///< [R, rows, cols], updated in place
+  int64_t keep = 0;     ///< k of kTopK
+  RandomKey key = {};   ///< determines the rounding of kBf16Stochastic
   /// [R, rows, row bytes], optional, of any alignment: receives encode(x), and x is left unchanged. A row is `cols`
   /// bfloat16 values (kBf16), a float scale and `cols` int8 values (kInt8), or `keep` pairs of an int32 index and a
   /// float (kTopK). Not for kBf16Stochastic.

@@ -8,7 +8,7 @@ set(fast
     layers_test ledger_test link_simulator_test lipizzaner_test loss_test mean_embedding_test mechanism_test metrics_test network_test
     normalization_test optimizers_test packed_test partition_test placement_test presets_test random_test rivals_test
     robust_test safetensors_test secure_random_test segmenter_test settings_test stream_test synthetic_test
-    tensor_kernels_test world_test)
+    tensor_kernels_test training_loop_test world_test)
 
 # Tests of damaged files and of hostile peers, which CI repeats under the sanitizers.
 set(hostile
@@ -18,8 +18,8 @@ set(hostile
 # Tests whose processes depend on each other. They mostly wait, so each takes one of ctest's slots, and other tests
 # take two; tools/test has two slots a core, and one more.
 set(processes
-    communicator_test federation_test join_test mpi_test nccl_test overlap_test peer_fuzz_test processes_test protocol_test
-    site_policy_test status_test tls_test launchers_test)
+    communicator_test federation_test join_test mpi_test nccl_test peer_fuzz_test processes_test protocol_test
+    site_policy_test status_test tls_test launchers_test own_loop_test)
 
 # Tests that are left to tools/release-check, for what they install.
 set(release launchers_test.slurm python_integrations_test)
@@ -43,6 +43,7 @@ set(needs_launchers_test.torchrun ${script} apt:torch)
 set(needs_masks_test ${script} pip:onnx pip:onnxruntime)
 set(needs_masks_test.reading ${needs_masks_test})
 set(needs_networks_test ${script} build:layer_and_term)
+set(needs_own_loop_test build:own_loop build:agon_nccl_emulated)
 set(needs_status_test ${script} apt:prometheus)
 set(needs_reproduce_test ${script} apt:plots apt:torch)
 set(needs_python_api_test ${script} pip:nanobind)

@@ -8,15 +8,16 @@
 #include <nlohmann/json.hpp>
 
 #include "algorithms/auto/auto_rules.h"
-#include "algorithms/core/aggregation.h"
 #include "algorithms/core/algorithm.h"
 #include "algorithms/core/options.h"
+#include "algorithms/gan/aggregation.h"
+#include "algorithms/metrics/extractor.h"
 #include "algorithms/multi_discriminator/class_aware.h"
 #include "algorithms/plan/plan.h"
 #include "algorithms/presets/preset_files.h"
 #include "algorithms/presets/resolve_settings.h"
-#include "algorithms/summaries/mean_embedding.h"
 #include "engine/config/toml.h"
+#include "engine/nn/graph/model_hub.h"
 #include "kernels/runtime/log.h"
 
 namespace agon {
@@ -41,11 +42,6 @@ constexpr int64_t kMaxDiscriminators = 2048, kSharedDiscriminators = 50;
 
 // ---- The algorithm ------------------------------------------------------------------------------------------------
 
-bool is_open(const Settings& settings, const std::string& network) {
-  const RunConfig::Model& model = config_of(settings).model(network);
-  return model.net == "auto" && model.layers.empty();
-}
-
 /// Returns `settings` with the keys of the algorithm `name`.
 Settings with_algorithm(const Settings& settings, const std::string& name) {
   std::string toml;
@@ -59,7 +55,7 @@ bool is_large_image(const DataShape& data) {
   return data.value_bytes == 1 && std::min(data.sample.height, data.sample.width) >= 32;
 }
 
-/// Returns true if the rules for color images suit `data`; see Problem::is_color.
+/// Returns true if the rules for color images suit `data`; see Problem::uses_color_rules.
 bool is_color_or_masked(const DataShape& data) {
   return is_large_image(data) && (data.sample.channels == 3 || data.annotations.mask_channels() > 0);
 }
@@ -102,7 +98,7 @@ double default_gan_tflop(const DataShape& data) {
 bool is_gaussian(const Settings& settings, const DataShape& data) {
   if (algorithm_of(settings).has_discriminators || data.value_bytes > 1 || !is_open(settings, "generator"))
     return false;
-  const std::string& features = settings.get<SummaryOptions>().features;
+  const std::string features = settings.has("algorithm.features") ? settings.text("algorithm.features") : "auto";
   return features == "quadratic" || (features == "auto" && !data.sample.flat());
 }
 
@@ -119,7 +115,7 @@ double default_tflop(const Settings& settings, const DataShape& data) {
 int64_t default_workers(const Settings& settings, const Problem& problem) {
   if (algorithm_of(settings).single_worker || algorithm_of(settings).takes_turns) return 1;
   if (problem.has_summaries) return 1;
-  const int64_t workers = std::clamp<int64_t>(problem.count / 500, 1, problem.is_color ? 4 : 10);
+  const int64_t workers = std::clamp<int64_t>(problem.count / 500, 1, problem.uses_color_rules ? 4 : 10);
   return problem.gpus > 1 ? std::max<int64_t>(1, workers / problem.gpus) * problem.gpus : workers;
 }
 
@@ -140,8 +136,9 @@ int64_t steps_per_turn(const Settings& settings) {
 /// (blood cells at 5 TFLOP: Frechet distance 2,148 with 44 images, 1,187 with 16 and 1,030 with 8), but at sites each
 /// iteration is a round trip.
 int64_t batch_size(const Problem& problem, int64_t workers, int64_t discriminators, bool at_sites) {
-  const double total =
-      problem.is_color && !at_sites ? 8 : std::clamp(100 * std::sqrt(kMnistPixels / problem.pixels()), 16.0, 100.0);
+  const double total = problem.uses_color_rules && !at_sites
+                           ? 8
+                           : std::clamp(100 * std::sqrt(kMnistPixels / problem.pixels()), 16.0, 100.0);
   const int64_t each = std::clamp<int64_t>(std::lround(total / static_cast<double>(discriminators)), 2, 32);
   return std::clamp<int64_t>(problem.count / workers, 1, each);
 }
@@ -180,8 +177,9 @@ void choose_hyperparameters(Settings& settings, const Problem& problem, const Da
   // Wide generators of color images get them as a precaution against collapse.
   const double slowdown =
       std::max(1.0, static_cast<double>(problem.levels()) / 2) *
-      (problem.is_color ? std::sqrt(std::max(1.0, static_cast<double>(channels_at(problem, problem.levels())) / 64))
-                        : 1);
+      (problem.uses_color_rules
+           ? std::sqrt(std::max(1.0, static_cast<double>(channels_at(problem, problem.levels())) / 64))
+           : 1);
   for (const auto& [network, learning_rate] :
        {std::pair{"generator.", 2e-3 / slowdown}, {"discriminator.", 5e-3 / slowdown}}) {
     choose(network + std::string("learning_rate"), learning_rate);
@@ -225,9 +223,8 @@ bool prefers_data_parallel(const Settings& settings, const Problem& problem) {
          config_of(settings).algorithm.batch_size >= 8 &&
          active_discriminators(settings) == config_of(settings).world.workers &&
          std::ranges::none_of(
-             std::array{"gan.shared_init", "algorithm.kappa", "algorithm.overlap", "algorithm.discriminators",
-                        "algorithm.compress_batches", "algorithm.compress_feedback", "algorithm.byzantine_workers",
-                        "algorithm.aggregation"},
+             std::array{"gan.shared_init", "algorithm.kappa", "algorithm.discriminators", "algorithm.compress_batches",
+                        "algorithm.compress_feedback", "algorithm.byzantine_workers", "algorithm.aggregation"},
              is_set);
 }
 
@@ -243,7 +240,7 @@ std::string choose_backbone(const Settings& settings, const Problem& problem) {
                             ? config.run.iterations.value < (algorithm_of(settings).takes_turns ? 50 : 1000)
                             : problem.relative_tflop() < 0.5;
   static bool is_missing = false;  // Each try may wait for the network.
-  if (!problem.is_color || problem.image.channels != 3 || is_short || is_missing) return "";
+  if (!problem.uses_color_rules || problem.image.channels != 3 || is_short || is_missing) return "";
   const std::string reason = model_problem(kDefaultBackbone);
   if (reason.empty()) return kDefaultBackbone;
   is_missing = true;
@@ -348,7 +345,7 @@ double scale_up(const Settings& open, Problem& problem, const DataShape& data, c
 
   bool is_widest = true;
   for (Problem wider = problem; problem.inherited.empty() && is_widest && problem.width < kMaxWidth;) {
-    wider.width = std::max(problem.width, measured_width(problem.is_color)) + 8;
+    wider.width = std::max(problem.width, measured_width(problem.uses_color_rules)) + 8;
     const double more = step_flops(with_networks(open, wider, data));
     if ((is_widest = more * wanted <= affordable)) problem.width = wider.width, flops = more;
   }
@@ -389,11 +386,6 @@ void choose_turn_length(Settings& settings, const Problem& problem, const DataSh
 
 }  // namespace
 
-bool needs_auto_config(const Settings& settings) {
-  return config_of(settings).run.iterations.word == "auto" || is_open(settings, "generator") ||
-         is_open(settings, "discriminator");
-}
-
 bool has_measured_width(const Settings& settings, const DataShape& data) {
   return width_of(settings) <= measured_width(is_color_or_masked(data));
 }
@@ -428,7 +420,7 @@ Settings auto_config(Settings settings, const DataShape& data, const Hardware& h
       .is_gan = algorithm_of(settings).has_discriminators,
       .is_iid = data.workers.empty() && config_of(settings).data.partition.kind == "iid",
       .is_float = data.value_bytes > 1,
-      .is_color = (config_of(settings).algorithm.name == "md-gan" || takes_turns) && is_color_or_masked(data),
+      .uses_color_rules = (config_of(settings).algorithm.name == "md-gan" || takes_turns) && is_color_or_masked(data),
       .has_masks = !given_masks && data.annotations.mask_channels() > 0,
       .mask_channels = config_of(settings).gan.masks == MaskSource::kGenerate ? data.annotations.mask_channels() : 0,
       .given_masks = given_masks,
@@ -453,7 +445,6 @@ Settings auto_config(Settings settings, const DataShape& data, const Hardware& h
            "the images are {0}, but automatic settings support at most {1} x {1} pixels; shrink them with --size, such "
            "as --size 64",
            data.sample.text(), kMaxAutoSide);
-    if (!data.workers.empty()) settings.set_integer("world.workers", std::ssize(data.workers));
     problem.inherited = inherited_levels(settings, problem);
     if (hardware.gpu.compute_capability >= 80) set_default(settings, "run.precision", "tf32");
     open = settings;
@@ -496,7 +487,7 @@ Settings auto_config(Settings settings, const DataShape& data, const Hardware& h
   return settings;
 }
 
-std::vector<std::string> auto_config_warnings(const Settings& settings, const DataShape& data) {
+std::vector<std::string> budget_warnings(const Settings& settings, const DataShape& data) {
   constexpr int64_t kMinIterations = 500, kMinImages = 200, kMinPerClass = 10;
   std::vector<std::string> warnings;
   if (const AlgorithmKind& algorithm = algorithm_of(settings); algorithm.fits_summaries && data.summaries == 0)
@@ -505,14 +496,6 @@ std::vector<std::string> auto_config_warnings(const Settings& settings, const Da
   if (!algorithm_of(settings).has_discriminators && !data.annotations.mask_values.empty())
     warnings.push_back(algorithm_of(settings).name +
                        " draws only smooth images, and masks that are blobs of about the right area; look at them");
-  const std::vector<int64_t> sizes = sizes_of(data.workers);  // empty without sites
-  const int64_t min_size = std::max(kMinPerClass, config_of(settings).algorithm.batch_size);
-  if (const auto tiny = std::ranges::count_if(sizes, [&](int64_t size) { return size < min_size; });
-      tiny > 0 && algorithm_of(settings).has_discriminators)
-    warnings.push_back(fmt::format(
-        "{} of the sites' {} workers {} fewer than {} images (the smallest has {}); they take part with repeated "
-        "images, which the generator is likely to copy; run `agon audit` there before releasing samples",
-        tiny, sizes.size(), tiny == 1 ? "has" : "have", min_size, std::ranges::min(sizes)));
   if (config_of(settings).generator.net != "auto") return warnings;
   const int64_t steps = steps_per_turn(settings), workers = config_of(settings).world.workers;
   if (workers > kMaxDiscriminators && active_discriminators(settings) == kSharedDiscriminators)

@@ -5,7 +5,6 @@
 #include <cmath>
 #include <numeric>
 
-#include "algorithms/multi_discriminator/pipelined_scatter.h"
 #include "kernels/common/mixing.h"
 
 namespace agon {
@@ -56,10 +55,41 @@ void ByzantineWorkers::apply_attack(const World& world, const Tensor& feedback) 
   }
 }
 
-Feedback::Feedback(TrainContext& context, const ByzantineWorkers& byzantine, const Discriminators& D,
-                   PipelinedScatter& scatter, int64_t batches, int64_t workers_per_batch)
+DiscriminatorsWithFreeRiders::DiscriminatorsWithFreeRiders(TrainContext& context, const ByzantineWorkers& byzantine,
+                                                           Options options)
+    : Discriminators(context, Place::kWorkers,
+                     [&] {
+                       options.has_one_batch &= byzantine.free_riders().empty();
+                       return options;
+                     }()),
+      context_(context),
+      free_riders_(byzantine.free_riders()) {
+  if (!free_riders_.empty())
+    feedback_ = TensorBuffer(context.device(), model().capacity(), context.gan().batch, context.gan().sample());
+}
+
+std::vector<int64_t> DiscriminatorsWithFreeRiders::active_workers() const {
+  std::vector<int64_t> list = context_.membership().owners();
+  std::erase_if(list, [&](int64_t worker) { return std::ranges::binary_search(free_riders_, worker); });
+  return list;
+}
+
+void DiscriminatorsWithFreeRiders::train_step() {
+  if (free_riders_.empty()) return Discriminators::train_step();
+  context_.state().for_workers(active_workers(), [&] { Discriminators::train_step(); });
+}
+
+Tensor DiscriminatorsWithFreeRiders::feedback() {
+  if (free_riders_.empty()) return Discriminators::feedback();
+  const Batch all{feedback_.view(), {}};
+  context_.state().for_workers(active_workers(), [&] {
+    copy(*context_.device(), {Discriminators::feedback(), {}}, all.replicas(model().first(), model().replicas()));
+  });
+  return all.replicas(0, model().replicas()).x;
+}
+
+Feedback::Feedback(TrainContext& context, const ByzantineWorkers& byzantine, int64_t batches, int64_t workers_per_batch)
     : world_(context.world()),
-      scatter_(scatter),
       byzantine_(byzantine),
       compression_(context.settings().get<FeedbackOptions>().compression),
       aggregation_(context, workers_per_batch, "batch", context.settings().get<FeedbackOptions>().byzantine_workers),
@@ -72,20 +102,15 @@ Feedback::Feedback(TrainContext& context, const ByzantineWorkers& byzantine, con
          "algorithm.compress_feedback \"top-k\" zeroes most values, so algorithm.aggregation \"{}\" would return "
          "mostly zeros; change one of them, or raise algorithm.topk_fraction above 0.5",
          options.aggregation.rule.name);
-  if (!options.error_feedback || compression_.kind == Compression::Kind::kNone) return;
-  residual_ = TensorBuffer(context.device(), D.model().capacity(), context.gan().batch, context.gan().sample());
-  context.state().add("lost feedback", residual_.view());
 }
 
-Tensor Feedback::gather(const Tensor& F) {
-  const int64_t batches = scatter_.batches();
+Tensor Feedback::gather(const Tensor& F, int64_t batches, std::vector<double> weights) {
   const Aggregation aggregation =
       aggregation_.over(std::ssize(world_.membership().owners()) / std::max<int64_t>(1, batches));
   byzantine_.apply_attack(world_, F);
   const auto total_samples = static_cast<float>(std::ssize(world_.membership().owners()) * F.batch);
   world_.reduce(F, /*shift=*/0, 1.f / total_samples, aggregate_.view(), batches,
-                {compression_, residual_.view().block(), aggregation, scatter_.feedback_weights()});
-  scatter_.receive_ahead();
+                {compression_, aggregation, std::move(weights)});
   return aggregate_.view();
 }
 

@@ -3,12 +3,10 @@
 #include <functional>
 #include <vector>
 
-#include "algorithms/core/aggregation.h"
-#include "algorithms/core/gan.h"
+#include "algorithms/gan/aggregation.h"
+#include "algorithms/gan/gan.h"
 
 namespace agon {
-
-class PipelinedScatter;
 
 /// Simulates Byzantine workers, which send corrupted feedback. They are drawn once from the seed, and train their
 /// discriminators normally (except for free riders).
@@ -39,6 +37,34 @@ class ByzantineWorkers {
   float scale_;
 };
 
+/// Holds the workers' discriminators, and skips those of ByzantineWorkers::free_riders(), whose feedback is 0.
+class DiscriminatorsWithFreeRiders final : public Discriminators {
+ public:
+  /// Creates the discriminators on the workers. Ignores Options::has_one_batch if there are free riders.
+  DiscriminatorsWithFreeRiders(TrainContext& context, const ByzantineWorkers& byzantine, Options options);
+
+  void train_step() override;
+  Tensor feedback() override;
+
+ private:
+  /// Returns the model owners that are not free riders.
+  std::vector<int64_t> active_workers() const;
+
+  TrainContext& context_;
+  const std::vector<int64_t> free_riders_;  // ascending
+  TensorBuffer feedback_;                   // [N, b]: F_n; only with free riders
+};
+
+/// Lists the values of algorithm.compress_batches.
+inline constexpr Choice<Compression::Kind> kBatchCompressionChoices[] = {
+    {"none", Compression::Kind::kNone}, {"bf16", Compression::Kind::kBf16}, {"int8", Compression::Kind::kInt8}};
+
+/// Lists the values of algorithm.compress_feedback.
+inline constexpr Choice<Compression::Kind> kCompressionChoices[] = {{"none", Compression::Kind::kNone},
+                                                                    {"bf16", Compression::Kind::kBf16},
+                                                                    {"int8", Compression::Kind::kInt8},
+                                                                    {"top-k", Compression::Kind::kTopK}};
+
 /// Lists the values of algorithm.attack.
 inline constexpr Choice<ByzantineWorkers::Attack> kAttackChoices[] = {
     {"sign-flip", ByzantineWorkers::Attack::kSignFlip},
@@ -55,9 +81,6 @@ struct FeedbackOptions {
                                       "with one scale per sample, or top-k sparsification."),
                           keys.number("algorithm.topk_fraction", 0.1, {1e-6, 1},
                                       "Fraction of each sample's feedback values that top-k compression keeps.")};
-  bool error_feedback =
-      keys.flag("algorithm.error_feedback", false,
-                "Whether each worker adds the compression error of its feedback to its next message (error feedback).");
   int64_t byzantine_workers =
       keys.integer("algorithm.byzantine_workers", 0, {0},
                    "Number of simulated Byzantine workers, which are drawn from the seed and send corrupted feedback.");
@@ -71,27 +94,25 @@ struct FeedbackOptions {
   AggregationOptions aggregation{keys};
 };
 
-/// Sends the workers' feedback F_n to the server and aggregates it, with optional compression (and error feedback),
-/// Byzantine attacks, and Byzantine-robust aggregation rules.
+/// Sends the workers' feedback F_n to the server and aggregates it, with optional compression, Byzantine attacks, and
+/// Byzantine-robust aggregation rules.
 class Feedback {
  public:
-  /// Allocates for at most `batches` generated batches, each of which `scatter` sends to at least `workers_per_batch`
+  /// Allocates for at most `batches` generated batches, each of which is sent to at least `workers_per_batch`
   /// workers. Throws Error(kUsage) if these are too few for the aggregation rule.
-  Feedback(TrainContext& context, const ByzantineWorkers& byzantine, const Discriminators& D, PipelinedScatter& scatter,
-           int64_t batches, int64_t workers_per_batch);
+  Feedback(TrainContext& context, const ByzantineWorkers& byzantine, int64_t batches, int64_t workers_per_batch);
 
   /// Returns [batches, b, ...] on the server: for each batch, 1/(N b) times the sum (or robust aggregate) of F_n over
-  /// the workers that received it, with the scatter's weights. May overwrite `F` [local workers, b, ...]. Collective.
-  Tensor gather(const Tensor& F);
+  /// the workers that received it, with the relative `weights` [owners], or equal ones if that is empty. May overwrite
+  /// `F` [local workers, b, ...]. Collective.
+  Tensor gather(const Tensor& F, int64_t batches, std::vector<double> weights);
 
  private:
   World& world_;
-  PipelinedScatter& scatter_;
   const ByzantineWorkers byzantine_;
   const Compression compression_;
   RobustAggregation aggregation_;
   TensorBuffer aggregate_;  // [k, b]
-  TensorBuffer residual_;   // [N, b]: compression error; empty without algorithm.error_feedback
 };
 
 /// Aggregates feedback with a weight per worker and sample (UA-GAN, F2U). All workers receive the same batch, and send

@@ -21,26 +21,23 @@ int64_t Compression::bytes(int64_t samples, int64_t values) const {
   return samples * packing::row_bytes(codec(), values, kept(values));
 }
 
-void Compression::round_trip(Device& device, const Tensor& x, const StridedPtr<float>& error) const {
+void Compression::round_trip(Device& device, const Tensor& x) const {
   if (kind == Kind::kNone) return;
   device.run(ops::Compress{.codec = codec(),
                            .replicas = x.replicas,
                            .rows = x.batch,
                            .cols = x.row_size(),
                            .x = x.block(),
-                           .error = error,
                            .keep = kept(x.row_size())});
 }
 
-void Compression::pack(Device& device, const float* x, int64_t rows, int64_t cols, std::byte* message,
-                       float* error) const {
+void Compression::pack(Device& device, const float* x, int64_t rows, int64_t cols, std::byte* message) const {
   if (kind == Kind::kNone) return device.copy(message, x, static_cast<size_t>(bytes(rows, cols)));
   device.run(ops::Compress{.codec = codec(),
                            .replicas = 1,
                            .rows = rows,
                            .cols = cols,
                            .x = {const_cast<float*>(x), 0},
-                           .error = {error, 0},
                            .keep = kept(cols),
                            .packed = message});
 }

@@ -23,13 +23,10 @@ struct Compression {
 
   /// Returns the size in bytes of a message with `samples` samples of `values` floats each.
   int64_t bytes(int64_t samples, int64_t values) const;
-  /// Compresses and decompresses x [R, B, ...] in place. If `error` [R, B, ...] is given, applies error feedback: adds
-  /// it to x first, then stores the new residual in it.
-  void round_trip(Device& device, const Tensor& x, const StridedPtr<float>& error = {}) const;
-  /// Queues the compression of x [rows, cols] into `message`, bytes(rows, cols) bytes of device memory. `error`
-  /// [rows, cols] is optional, as in round_trip().
-  void pack(Device& device, const float* x, int64_t rows, int64_t cols, std::byte* message,
-            float* error = nullptr) const;
+  /// Compresses and decompresses x [R, B, ...] in place.
+  void round_trip(Device& device, const Tensor& x) const;
+  /// Queues the compression of x [rows, cols] into `message`, bytes(rows, cols) bytes of device memory.
+  void pack(Device& device, const float* x, int64_t rows, int64_t cols, std::byte* message) const;
   /// Queues the decompression of `message` into x [rows, cols]. The result is bitwise identical to that of
   /// round_trip(), except that with kInt8 a row that contains a NaN becomes all NaN.
   void unpack(Device& device, const std::byte* message, int64_t rows, int64_t cols, float* x) const;

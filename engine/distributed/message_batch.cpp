@@ -68,7 +68,7 @@ std::vector<MessageBatch::Message> MessageBatch::coalesced(bool outgoing) const 
     };
     const size_t unpacked = static_cast<size_t>(a.rows * a.cols) * sizeof(float);
     return a.cols == b.cols && a.compression.kind == b.compression.kind && follows(a.packed, b.packed, a.bytes()) &&
-           (!outgoing || (follows(a.source, b.source, unpacked) && follows(a.error, b.error, unpacked))) &&
+           (!outgoing || follows(a.source, b.source, unpacked)) &&
            (a.to != rank_ || follows(a.target, b.target, unpacked));
   };
   std::vector<Message> list;
@@ -86,8 +86,7 @@ std::vector<MessageBatch::Message> MessageBatch::coalesced(bool outgoing) const 
 void MessageBatch::pack() {
   for (const Message& message : coalesced(/*outgoing=*/true))
     message.compression.pack(*transport_.device(), static_cast<const float*>(message.source), message.rows,
-                             message.cols, message.packed ? message.packed : static_cast<std::byte*>(message.target),
-                             message.error);
+                             message.cols, message.packed ? message.packed : static_cast<std::byte*>(message.target));
 }
 
 void MessageBatch::unpack() {

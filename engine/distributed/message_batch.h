@@ -23,9 +23,8 @@ class MessageBatch {
       : transport_(transport), rank_(transport.processes().rank()), storage_(storage), compression_(compression) {}
 
   /// Adds a compressed copy of `source` [rows, cols] on rank `from` to `target` on rank `to`. Each row is one sample.
-  /// `error` [rows, cols] is the sender's residual for error feedback, or null.
-  void add(int from, const float* source, int to, float* target, int64_t rows, int64_t cols, float* error = nullptr) {
-    messages_.push_back({from, source, to, target, rows, cols, from == to ? Compression{} : compression_, error});
+  void add(int from, const float* source, int to, float* target, int64_t rows, int64_t cols) {
+    messages_.push_back({from, source, to, target, rows, cols, from == to ? Compression{} : compression_});
   }
   /// Adds a copy of integers [rows, cols], which are never compressed.
   void add(int from, const int32_t* source, int to, int32_t* target, int64_t rows, int64_t cols) {
@@ -50,7 +49,6 @@ class MessageBatch {
     int64_t rows;
     int64_t cols;  ///< 4-byte values per row
     Compression compression = {};
-    float* error = nullptr;
     std::byte* packed = nullptr;  ///< its place in storage_; null if it travels without packing
 
     size_t bytes() const { return static_cast<size_t>(compression.bytes(rows, cols)); }

@@ -6,8 +6,10 @@
 #include <numeric>
 #include <set>
 
+#include "engine/comm/p2p_batch.h"
 #include "engine/comm/relay.h"
 #include "engine/distributed/router.h"
+#include "engine/distributed/screening.h"
 #include "kernels/common/mixing.h"
 
 namespace agon {
@@ -20,9 +22,11 @@ int64_t batch_of(int64_t owner, int64_t shift, int64_t batches) { return (owner 
 
 }  // namespace
 
-World::World(std::shared_ptr<Device> device, int64_t workers, uint64_t seed)
-    : World(std::move(device), seed, local_communicator(), place_evenly(workers, 1, ServerPlacement::kAuto),
-            std::make_shared<LinkSimulator>(LinkSimulator::Options{}, workers, seed)) {}
+World::World(std::shared_ptr<Device> device, int64_t workers, uint64_t seed, std::shared_ptr<Communicator> processes)
+    : World(std::move(device), seed, processes, place_evenly(workers, processes->size(), ServerPlacement::kAuto),
+            std::make_shared<LinkSimulator>(LinkSimulator::Options{}, workers, seed)) {
+  set_transport(open_transport("auto", device_, processes_));
+}
 
 World::World(std::shared_ptr<Device> device, uint64_t seed, std::shared_ptr<Communicator> processes,
              Placement placement, std::shared_ptr<const LinkSimulator> network)
@@ -52,6 +56,20 @@ void World::set_owners(std::vector<int64_t> owners) {
 void World::next_iteration() {
   rng_.advance();
   accounting_.begin_iteration(iteration());
+}
+
+void World::enable_screening(std::vector<std::string> sites) {
+  screening_ = std::make_unique<Screening>(std::move(sites));
+}
+
+void World::record_drop(int64_t worker, const std::string& subject) const { screening_->record_drop(worker, subject); }
+
+void World::scatter(const Tensor& samples, const Tensor& to) {
+  const int64_t N = std::ssize(membership_.owners());
+  if (is_server() && (samples.replicas != 1 || samples.batch != N * to.batch))
+    fail(ErrorCode::kUsage, "scatter() expected [1, {}, ...], {} samples for each of {} workers, got [{}, {}, ...]",
+         N * to.batch, to.batch, N, samples.replicas, samples.batch);
+  scatter(Batch{samples, {}}.as_replicas(N), {{.shift = N - 1, .to = {to, {}}}});
 }
 
 void World::scatter(const Batch& batches, const std::vector<ScatterTarget>& targets, const Compression& compression) {
@@ -124,21 +142,20 @@ Tensor World::upload_feedback(const Tensor& feedback, const Tensor& out, const R
     fail(ErrorCode::kUsage, "expected {} feedback values per worker, the size of the server's buffer, got {}",
          out.size_per_replica(), floats);
   // Remote workers compress while packing the message.
-  if (feedback.replicas > 0 && is_server()) options.compression.round_trip(*device_, feedback, options.error);
+  if (feedback.replicas > 0 && is_server()) options.compression.round_trip(*device_, feedback);
   accounting_.record_gather(membership_.owners(), feedback, options.compression);
 
   Tensor all = feedback;
   if (is_distributed()) {
     if (is_server()) all = {router_->staging<float>(N * floats), N, feedback.batch, feedback.shape, floats};
-    const auto local_row = [&](int64_t owner, const ReplicaRows<float>& rows) {
+    const auto local_row = [&](int64_t owner) {
       const Replica replica = membership_.replica_of(membership_.owners().at(owner));
-      return replica ? rows.at(replica.index()) : nullptr;
+      return replica ? replica_rows(feedback).at(replica.index()) : nullptr;
     };
     MessageBatch messages = router_->messages(options.compression);
     for (int64_t r = 0; r < N; ++r)
-      messages.add(membership_.owner_rank(r), local_row(r, replica_rows(feedback)), kRoot,
-                   is_server() ? all.data + r * floats : nullptr, feedback.batch, feedback.row_size(),
-                   options.error ? local_row(r, {options.error, feedback.replicas}) : nullptr);
+      messages.add(membership_.owner_rank(r), local_row(r), kRoot, is_server() ? all.data + r * floats : nullptr,
+                   feedback.batch, feedback.row_size());
     messages.gather();
   }
   if (is_server()) device_->set_exclusive(true);  // the workers are idle until the next scatter()

@@ -10,15 +10,13 @@
 #include <string>
 #include <vector>
 
-#include "engine/comm/p2p_batch.h"
+#include "engine/comm/communicator.h"
 #include "engine/distributed/accounting.h"
 #include "engine/distributed/batch.h"
 #include "engine/distributed/compression.h"
 #include "engine/distributed/iteration_rng.h"
 #include "engine/distributed/membership.h"
 #include "engine/distributed/mixing.h"
-#include "engine/distributed/replicas.h"
-#include "engine/distributed/screening.h"
 #include "engine/nn/graph/batched_model.h"
 
 namespace agon {
@@ -53,7 +51,6 @@ struct ScatterTarget {
 /// Holds the optional arguments of World::reduce().
 struct ReduceOptions {
   Compression compression = {};      ///< applied to the feedback before it is sent
-  StridedPtr<float> error = {};      ///< [local workers, b, ...], residual for error feedback; null to disable
   Aggregation aggregation = {};      ///< the mean by default
   std::vector<double> weights = {};  ///< [owners], relative weights in the mean; empty for equal weights
 };
@@ -74,6 +71,8 @@ struct ValidRange {
 };
 
 class Router;
+class Screening;
+class Transport;
 class World;
 
 /// Returns whether `flag` is true on any rank. With screening, only the server and the rank of `worker` count.
@@ -92,8 +91,10 @@ bool any_about(const World& world, int64_t worker, bool flag);
 /// workers' messages, such as a NaN. The messages that trace() records stay the same.
 class World {
  public:
-  /// Creates a single-process world with the default simulated network.
-  World(std::shared_ptr<Device> device, int64_t workers, uint64_t seed);
+  /// Creates this rank's part of a world whose workers are spread evenly over `processes`. Tensors travel by NCCL if
+  /// every rank has its own GPU. Collective. Throws Error(kUsage) if there are more than `workers` + 1 ranks.
+  World(std::shared_ptr<Device> device, int64_t workers, uint64_t seed,
+        std::shared_ptr<Communicator> processes = local_communicator());
   /// Creates this rank's part of a world whose workers are spread over `processes` according to `placement`.
   World(std::shared_ptr<Device> device, uint64_t seed, std::shared_ptr<Communicator> processes, Placement placement,
         std::shared_ptr<const LinkSimulator> network);
@@ -101,8 +102,19 @@ class World {
   World(const World&) = delete;
   World& operator=(const World&) = delete;
 
+  // Models. These functions set the options' replicas, seeds and trace. Every rank must call them in the same order.
+
+  /// Returns a new model with one replica on the server's rank, and none on the others.
+  BatchedModel server_model(std::shared_ptr<const Network> network, ModelOptions options = {});
+  /// Returns a new model with one replica for each of Membership::local_workers().
+  BatchedModel worker_model(std::shared_ptr<const Network> network, ModelOptions options = {});
+
   // Collectives on batches and feedback.
 
+  /// Splits the server's samples into equal parts, and sends one to each worker, in the order of gather().
+  ///   samples [1, workers * b, ...] on the server;  to [local workers, b, ...], overwritten
+  /// Throws Error(kUsage) if the shapes do not fit.
+  void scatter(const Tensor& samples, const Tensor& to);
   /// Sends batch (n + shift) mod k to worker n, counted from 1, for each target (Hardy et al. 2019, section IV.B.1).
   ///   batches [k, b, ...] on the server
   /// Throws Error(kUsage) if a target has another batch shape.
@@ -146,7 +158,7 @@ class World {
       const std::span<T> own(all.data() + r * count, count);
       if (std::ranges::all_of(own, is_valid)) continue;
       std::ranges::fill(own, valid.fallback);
-      screening_->record_drop(membership_.owners()[r], valid.subject);
+      record_drop(membership_.owners()[r], valid.subject);
     }
     processes_->broadcast(all.data(), all.size() * sizeof(T));
     for (const T value : all)
@@ -156,7 +168,7 @@ class World {
     return all;
   }
 
-  // Collectives on models. See replicas.h for evaluation, halos, and workers that join or move.
+  // Collectives on models.
 
   /// Copies the weights and running statistics of the server's model to every worker. `precision` is as in mix().
   void broadcast(const BatchedModel& server, BatchedModel& models, MessageKind kind,
@@ -175,6 +187,10 @@ class World {
   /// Throws Error(kUsage) if `models` is the server's or `matrix` has the wrong size.
   void mix(BatchedModel& models, const Mixing& matrix, MessageKind kind, Route route, OptimizerState optimizer_state,
            Precision precision = Precision::kFp32);
+  /// Sends every worker's model to another worker, as MD-GAN's SWAP() does. The receivers depend only on the seed and
+  /// the iteration. Recorded as traffic of discriminators.
+  void exchange(BatchedModel& models, SwapKind kind = SwapKind::kDerangement,
+                OptimizerState optimizer_state = OptimizerState::kKeep);
   /// Performs a round of FedAvg with a `matrix` from Mixing::average(), and stores the result in the model `server`,
   /// too. If screening drops all models, the result is `server`, which must hold the previous average.
   /// Throws Error(kUsage) like mix().
@@ -185,7 +201,7 @@ class World {
 
   /// Screens what workers send from now on. Call it on every rank, before the algorithm is constructed.
   ///   sites [N], the name of each worker's site
-  void enable_screening(std::vector<std::string> sites) { screening_ = std::make_unique<Screening>(std::move(sites)); }
+  void enable_screening(std::vector<std::string> sites);
   /// Returns the screening, or null if messages are not checked.
   Screening* screening() const { return screening_.get(); }
 
@@ -236,6 +252,11 @@ class World {
  private:
   /// Compresses, records and sends the feedback of all workers. Returns it as [workers, b, ...] on the server.
   Tensor upload_feedback(const Tensor& feedback, const Tensor& out, const ReduceOptions& options);
+  /// Calls Screening::record_drop().
+  void record_drop(int64_t worker, const std::string& subject) const;
+  /// Completes `options`, and returns a model with a replica for each of `ids`.
+  BatchedModel make_model(std::shared_ptr<const Network> network, ModelOptions options,
+                          const std::vector<int64_t>& ids);
   /// Performs all_gather() across ranks, with `bytes` per worker.
   void all_gather_bytes(const void* values, void* all, size_t bytes, bool to_server_only) const;
 
@@ -248,6 +269,7 @@ class World {
   AllReduceOrder all_reduce_order_ = AllReduceOrder::kAuto;
   std::unique_ptr<Screening> screening_;
   std::unique_ptr<Router> router_;
+  uint32_t models_ = 0;  // made so far; each gets its own initial weights
 };
 
 }  // namespace agon

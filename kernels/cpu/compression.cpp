@@ -90,26 +90,15 @@ void enqueue(Stream& stream, const ops::Compress& op) {
   if (op.codec == Codec::kBf16Stochastic)
     return each_element(stream, op.replicas, op.rows * op.cols, /*intra_op=*/true,
                         [op](int64_t r, int64_t begin, int64_t end) {
-                          round_stochastic(RandomWords(op.key, 0), op.first + begin, op.x.at(r) + begin, end - begin);
+                          round_stochastic(RandomWords(op.key, 0), begin, op.x.at(r) + begin, end - begin);
                         });
   stream.add({op.replicas, 1, false, [op](int64_t r, int64_t) {
-                std::vector<float> decoded(op.packed && op.error ? op.cols : 0);
                 for (int64_t row = 0; row < op.rows; ++row) {
                   float* const x = op.x.at(r) + row * op.cols;
-                  float* const sent = op.error ? op.error.at(r) + row * op.cols : x;
-                  float* const result = op.packed ? decoded.data() : x;
-                  if (op.error)
-                    for (int64_t i = 0; i < op.cols; ++i) sent[i] += x[i];  // error feedback
-                  if (op.packed) {
-                    std::byte* const packed =
-                        op.packed + (r * op.rows + row) * packing::row_bytes(op.codec, op.cols, op.keep);
-                    pack_row(op, sent, packed);
-                    if (op.error) unpack_row(op.codec, packed, op.cols, op.keep, result);
-                  } else {
-                    round_trip(op, sent, result);
-                  }
-                  if (op.error)
-                    for (int64_t i = 0; i < op.cols; ++i) sent[i] -= result[i];
+                  if (op.packed)
+                    pack_row(op, x, op.packed + (r * op.rows + row) * packing::row_bytes(op.codec, op.cols, op.keep));
+                  else
+                    round_trip(op, x, x);
                 }
               }});
 }

@@ -10,22 +10,19 @@
 namespace agon::cuda {
 namespace {
 
-/// Accesses one row, with optional error feedback: sent() is the value to compress, and write() stores the result.
+/// Accesses one row; write() stores the decoded value of an element.
 struct Row {
-  float *x, *error;
+  float* x;
   int64_t cols;
   std::byte* packed;  // if set, the caller stores the encoded row here, and x is left unchanged
 
   __device__ Row(const ops::Compress& op, int64_t r, int64_t row)
       : x(op.x.at(r) + row * op.cols),
-        error(op.error ? op.error.at(r) + row * op.cols : nullptr),
         cols(op.cols),
         packed(op.packed ? op.packed + (r * op.rows + row) * packing::row_bytes(op.codec, op.cols, op.keep) : nullptr) {
   }
-  __device__ float sent(int64_t i) const { return error ? error[i] + x[i] : x[i]; }
-  __device__ void write(int64_t i, float sent, float value) const {
+  __device__ void write(int64_t i, float value) const {
     if (!packed) x[i] = value;
-    if (error) error[i] = sent - value;
   }
 };
 
@@ -53,14 +50,13 @@ __device__ float rounded_to_bf16(float value) {  // to nearest, ties to even
 __device__ void compress_int8(const Row& row) {
   const auto larger = [](float a, float b) { return formulas::larger(a, b); };
   float largest = 0.f;
-  for (int64_t i = threadIdx.x; i < row.cols; i += blockDim.x)
-    largest = larger(largest, formulas::absolute(row.sent(i)));
+  for (int64_t i = threadIdx.x; i < row.cols; i += blockDim.x) largest = larger(largest, formulas::absolute(row.x[i]));
   const float step = block_reduce(largest, larger) / 127.f;
   if (row.packed && threadIdx.x == 0) packing::store(row.packed, step);
   for (int64_t i = threadIdx.x; i < row.cols; i += blockDim.x) {
-    const float sent = row.sent(i);
+    const float sent = row.x[i];
     if (row.packed) packing::store(row.packed + 4 + i, packing::int8_level(sent, step));
-    row.write(i, sent, step > 0.f ? (rintf(sent / step) + 0.f) * step : 0.f * sent + 0.f);
+    row.write(i, step > 0.f ? (rintf(sent / step) + 0.f) * step : 0.f * sent + 0.f);
   }
 }
 
@@ -73,7 +69,7 @@ __device__ uint32_t magnitude(float value) {
 /// Counts the values of the row whose magnitude is at least `min_magnitude`.
 __device__ int64_t count_from(const Row& row, uint32_t min_magnitude) {
   int64_t count = 0;
-  for (int64_t i = threadIdx.x; i < row.cols; i += blockDim.x) count += magnitude(row.sent(i)) >= min_magnitude ? 1 : 0;
+  for (int64_t i = threadIdx.x; i < row.cols; i += blockDim.x) count += magnitude(row.x[i]) >= min_magnitude ? 1 : 0;
   return block_reduce(count, [](int64_t a, int64_t b) { return a + b; });
 }
 
@@ -102,11 +98,11 @@ __device__ void compress_top_k(const Row& row, int64_t keep) {
   int64_t stored = 0;  // entries in row.packed
   for (int64_t begin = 0; begin < row.cols; begin += blockDim.x) {
     const int64_t i = begin + threadIdx.x;
-    const float sent = i < row.cols ? row.sent(i) : 0.f;
+    const float sent = i < row.cols ? row.x[i] : 0.f;
     const bool equal = i < row.cols && magnitude(sent) == threshold;
     const int number = block_inclusive_scan(equal ? 1 : 0);
     const bool kept = magnitude(sent) > threshold || (equal && number <= equals);
-    if (i < row.cols) row.write(i, sent, kept ? sent : 0.f);
+    if (i < row.cols) row.write(i, kept ? sent : 0.f);
     equals -= block_reduce(equal ? 1 : 0, [](int a, int b) { return a + b; });
     if (!row.packed) continue;
     const int64_t entry = stored + block_inclusive_scan(kept ? 1 : 0) - 1;
@@ -135,21 +131,20 @@ struct CompressBf16 {
   ops::Compress op;
   __device__ void operator()(int64_t r, uint32_t i) const {
     const Row row(op, r, 0);
-    const float sent = row.sent(i);
+    const float sent = row.x[i];
     const float rounded = rounded_to_bf16(sent);
     if (row.packed)
       packing::store(row.packed + 2 * int64_t{i}, static_cast<uint16_t>(std::bit_cast<uint32_t>(rounded) >> 16));
-    row.write(i, sent, rounded);
+    row.write(i, rounded);
   }
 };
 
 struct CompressStochastic {
   ops::Compress op;
   __device__ void operator()(int64_t r, uint32_t i) const {
-    const int64_t number = op.first + i;
-    const PhiloxBlock block = RandomWords(op.key, 0).block(static_cast<uint32_t>(number / 8));
+    const PhiloxBlock block = RandomWords(op.key, 0).block(i / 8);
     float& x = op.x.at(r)[i];
-    x = formulas::bfloat16_stochastic(x, block.word, number);
+    x = formulas::bfloat16_stochastic(x, block.word, i);
   }
 };
 

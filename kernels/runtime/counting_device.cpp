@@ -136,7 +136,7 @@ Cost cost(const ops::LoadBatch& o) {
 Cost cost(const ops::Mix& o) { return mixing_cost(o.matrix, o.count); }
 Cost cost(const ops::Select& o) { return mixing_cost(o.matrix, o.count); }
 Cost cost(const ops::RobustMix& o) { return mixing_cost(o.matrix, o.count); }
-Cost cost(const ops::Compress& o) { return memory_cost((o.error ? 4 : 2) * o.replicas * o.rows * o.cols); }
+Cost cost(const ops::Compress& o) { return memory_cost(2 * o.replicas * o.rows * o.cols); }
 Cost cost(const ops::Decompress& o) { return memory_cost(2 * o.rows * o.cols); }
 Cost cost(const ops::Axpby& o) { return memory_cost((o.a == 0.f ? 2 : 3) * o.replicas * o.rows * o.count); }
 Cost cost(const ops::Advance&) { return memory_cost(2); }

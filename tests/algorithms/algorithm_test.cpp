@@ -15,7 +15,6 @@ struct Row {
   /// 0 means bitwise identical. With k > 1, the server's GEMM sums all batches at once and the reference batch by
   /// batch.
   double tolerance = 0;
-  bool overlap = false;
 };
 
 TEST(MdGan, EqualsAlgorithmOneStepByStep) {
@@ -33,8 +32,6 @@ TEST(MdGan, EqualsAlgorithmOneStepByStep) {
        3,
        2,
        1e-5},
-      {"ring, overlap", kRing, {"algorithm.overlap=true", "algorithm.swap_epochs=0.25"}, 1, 2, 0, true},
-      {"strokes, overlap", kStrokes, {"algorithm.overlap=true", "algorithm.swap_epochs=0"}, 1, 0, 0, true},
       {"ring, k = N", kRing, {"algorithm.kappa=5", "generator.optimizer=sgd", "algorithm.swap_epochs=0.5"}, 5, 4, 1e-5},
   };
   for (const Row& row : rows) {
@@ -45,7 +42,7 @@ TEST(MdGan, EqualsAlgorithmOneStepByStep) {
     Trainer trainer(s, data_of(s));
     trainer.fit();
     SequentialReference reference(s, data_of(s));
-    for (int i = 0; i < 6; ++i) reference.md_gan_iteration(row.k, row.every, row.overlap);
+    for (int i = 0; i < 6; ++i) reference.md_gan_iteration(row.k, row.every);
     const auto models = trainer.context().state().models();
     expect_close(models.at("generator")->replica_weights(0), reference.G(0).replica_weights(0), row.tolerance, "G");
     for (int64_t n = 0; n < s.integer("world.workers"); ++n)

@@ -161,8 +161,8 @@ const Row kRows[] = {
     {"md_gan", {"algorithm.swap_epochs=0"}},
     {"md_gan_swaps", {"algorithm.swap_epochs=0.25", "algorithm.swap_optimizer_state=transfer", "algorithm.kappa=2"}},
     {"md_gan_swaps_reset", {"algorithm.swap=uniform", "algorithm.swap_optimizer_state=reset"}},
-    {"md_gan_class_aware", {"algorithm.scatter=class-aware", "gan.conditional=yes", "algorithm.overlap=true"}},
-    {"md_gan_top_k", {"algorithm.compress_feedback=top-k", "algorithm.error_feedback=true"}},
+    {"md_gan_class_aware", {"algorithm.scatter=class-aware", "gan.conditional=yes"}},
+    {"md_gan_top_k", {"algorithm.compress_feedback=top-k"}},
     {"md_gan_median", {"algorithm.aggregation=median", "algorithm.byzantine_tolerance=1"}},
     {"md_gan_join", {"world.join=[\"2:2\", \"4:2\", \"6:2\"]", "world.crash=[\"3:2\", \"5:2\"]"}},
     {"md_gan_roaming", {"algorithm.discriminators=2", "algorithm.swap_optimizer_state=transfer"}},
@@ -334,15 +334,6 @@ TEST_F(Screened, IsOffInSimulationsUnlessRequested) {
   expect_refused({{"unscreened", [&] { train(run_settings(overrides)); }, "training diverged", ErrorCode::kRun}});
   overrides.push_back("world.screening=on");
   EXPECT_EQ(Outcome{train(run_settings(overrides))}.sites({"dropped"}).size(), 1u);
-}
-
-TEST_F(Screened, RealSitesRefuseToSimulateAttacks) {
-  const Site own = make_site("a", {synthesize("ring", {.count = 20, .test_count = 10, .seed = 1}).train});
-  Site remote{own.metadata, {}};
-  remote.metadata.site = "b";
-  const DataSource data = sites_data_source({own, remote}, nullptr);
-  expect_refused({{"byzantine_workers", [&] { Trainer(run_settings({"algorithm.byzantine_workers=1"}), data); },
-                   "would make real sites attack", ErrorCode::kUsage}});
 }
 
 TEST_F(Screened, FedAvgAggregatesRobustly) {

@@ -26,16 +26,13 @@ class SequentialReference {
     for (int64_t n = 0; n < N_; ++n) D_.push_back(make_model(gan_.discriminator, gan_.discriminator_options, n));
   }
 
-  /// Runs one MD-GAN iteration. With `overlap`, batches and gradients come from the generator before its last step.
-  void md_gan_iteration(int64_t k, int64_t swap_every, bool overlap = false) {
+  /// Runs one MD-GAN iteration.
+  void md_gan_iteration(int64_t k, int64_t swap_every) {
     context_.world().next_iteration();
     const int64_t i = context_.world().iteration();
-    if (overlap && !stale_G_) stale_G_ = make_model(gan_.generator.network, gan_.generator_options, 0, true);
-    BatchedModel& G = overlap ? *stale_G_ : *G_[0];
+    BatchedModel& G = *G_[0];
     // Server: K = {X^(1) .. X^(k)}.
-    if (overlap) context_.rng().set_iteration(i - 1);
     const Batch z = noise(kServerRandomId, k * b_, 0);
-    context_.rng().set_iteration(i);
     std::vector<Samples> X;
     for (int64_t j = 0; j < k; ++j) X.push_back(generate(G, z.rows(j * b_, b_)));
 
@@ -57,7 +54,6 @@ class SequentialReference {
       const std::vector<float> part = gradient(G, z.rows(j * b_, b_), sums[j]);
       for (size_t i = 0; i < total.size(); ++i) total[i] += part[i];
     }
-    if (overlap) stale_G_->set_replica(0, G_[0]->replica_weights(0), G_[0]->replica_state(0));
     step(*G_[0], total, 1.0);
 
     if (swap_every == 0 || i % swap_every != 0) return;
@@ -457,7 +453,7 @@ class SequentialReference {
   std::shared_ptr<Device> device_;
   const int64_t N_, b_;
   std::vector<ModelPtr> G_, D_;
-  ModelPtr server_G_, server_D_, stale_G_;
+  ModelPtr server_G_, server_D_;
   std::vector<std::vector<float>> in_flight_;  // feedback of asynchronous workers
   std::optional<ops::GanLossKind> generator_loss_;
   std::vector<float> latest_logits_;  // of input_gradient(), including class heads

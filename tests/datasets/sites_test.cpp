@@ -7,6 +7,7 @@
 #include "engine/text.h"
 #include "tests/support/training.h"
 #include "tools/app/sites/registration.h"
+#include "tools/app/sites/shared_settings.h"
 
 namespace agon::training {
 namespace sites_test {
@@ -187,12 +188,23 @@ TEST(Sites, CountWithAtMostTenTimesTheMedian) {
   };
   const DataShape data =
       shape_of(sites_data_source({site("a", 200), site("b", 400), site("c", 2'000'000'000)}, nullptr));
-  const Settings fl_gan =
-      settings_of(kRing, {"algorithm.name=fl-gan", "algorithm.batch_size=10", "algorithm.round_epochs=1"});
+  const Settings fl_gan = settings_of(
+      kRing, {"algorithm.name=fl-gan", "algorithm.batch_size=10", "algorithm.round_epochs=1", "world.workers=3"});
   EXPECT_EQ(dry_run(fl_gan, data), (200 + 400 + 4000) / 3 / 10);
   EXPECT_NEAR(TrainContext(fl_gan, data).gan().sample_counts({2}).front(), 4000, 1e-6);
-  EXPECT_NO_THROW(dry_run(settings_of(kRing, {"algorithm.scatter=class-aware"}), data));
+  EXPECT_NO_THROW(dry_run(settings_of(kRing, {"algorithm.scatter=class-aware", "world.workers=3"}), data));
+  expect_refused({{"incomplete settings", [&] { dry_run(settings_of(kRing, {"world.workers=4"}), data); },
+                   "expected the 3 workers of the sites", ErrorCode::kUsage}});
   EXPECT_EQ(Sites({site("a", 2), site("b", 1000)}).count_scales(), (std::vector<double>{1, 1}));
+}
+
+TEST(Sites, RefuseToSimulateAttacks) {
+  const Site own = make_site("a", {synthesize("ring", {.count = 20, .test_count = 10, .seed = 1}).train});
+  const Settings settings = settings_of(kRing, {"algorithm.byzantine_workers=1"});
+  expect_refused({{"server", [&] { make_manifest({own.metadata}, settings, false); }, "would make real sites attack",
+                   ErrorCode::kUsage},
+                  {"site", [&] { settings_from_server("algorithm.byzantine_workers = 1", "the server"); },
+                   "would make real sites attack", ErrorCode::kUsage}});
 }
 
 /// A malicious server must not be able to change how a site indexes its own data.
@@ -311,9 +323,6 @@ TEST(Sites, RejectForgedState) {
       {"run ID", [] { RunOffer::from_json(R"({"run": "../x", "settings": "", "others": [], "missing_sites": 0})"); },
        "not a hexadecimal"},
   });
-  Trainer overlapping(settings_of(kRing, {"algorithm.overlap=true", "run.iterations=2"}), data_of(settings, 600));
-  EXPECT_THROW(overlapping.context().state().restore(nlohmann::json{{"next generator ahead", 123456789}}),
-               InvalidState);
   EXPECT_EQ(printable("a\x1b[2J\u009b\n\u00e9"), "a?[2J??\u00e9");
 }
 

@@ -46,24 +46,22 @@ TEST(Compress, StochasticRoundingIsUnbiased) {
   const auto device = test_device(2);
   Buffer<float> x(device, 2 * kCount);
   x.set(std::vector<float>(2 * kCount, kValue));
-  const auto send = [&](uint32_t draw, int64_t replicas, int64_t count, int64_t first) {
+  const auto send = [&](uint32_t draw) {
     device->run(ops::Compress{.codec = Codec::kBf16Stochastic,
-                              .replicas = replicas,
+                              .replicas = 2,
                               .rows = 1,
-                              .cols = count,
-                              .x = {x.data() + first, kCount},
-                              .key = {.seed = 3, .draw = draw},
-                              .first = first});
+                              .cols = kCount,
+                              .x = {x.data(), kCount},
+                              .key = {.seed = 3, .draw = draw}});
   };
-  send(1, 2, 13, 0);  // in two parts
-  send(1, 2, kCount - 13, 13);
+  send(1);
   const std::vector<float> sent = x.host();
   EXPECT_TRUE(std::equal(sent.begin(), sent.begin() + kCount, sent.begin() + kCount)) << "the same for all";
   const auto above = std::count(sent.begin(), sent.begin() + kCount, kAbove);
   EXPECT_EQ(above + std::count(sent.begin(), sent.begin() + kCount, 1.f), kCount);
   const double probability = (kValue - 1.) / (kAbove - 1.);
   EXPECT_NEAR(static_cast<double>(above) / kCount, probability, 5 * std::sqrt(probability / kCount));
-  send(2, 2, kCount, 0);
+  send(2);
   EXPECT_EQ(x.host(), sent) << "rounding is idempotent";
 }
 
@@ -72,23 +70,15 @@ TEST(Compress, EqualsDoublePrecision) {
     const char* name;
     Codec codec;
     int64_t R, rows, cols, keep;
-    bool feedback;
   };
-  for (const Row& row :
-       {Row{"bf16", Codec::kBf16, 3, 5, 7, 0, false}, Row{"int8", Codec::kInt8, 3, 5, 33, 0, false},
-        Row{"top 3", Codec::kTopK, 3, 4, 17, 3, false}, Row{"top all", Codec::kTopK, 2, 2, 5, 5, false},
-        Row{"bf16, error", Codec::kBf16, 2, 3, 19, 0, true}, Row{"int8, error", Codec::kInt8, 2, 3, 19, 0, true},
-        Row{"top 1, error", Codec::kTopK, 3, 2, 784, 1, true}}) {
+  for (const Row& row : {Row{"bf16", Codec::kBf16, 3, 5, 7, 0}, Row{"int8", Codec::kInt8, 3, 5, 33, 0},
+                         Row{"top 3", Codec::kTopK, 3, 4, 17, 3}, Row{"top all", Codec::kTopK, 2, 2, 5, 5},
+                         Row{"top 1", Codec::kTopK, 3, 2, 784, 1}}) {
     SCOPED_TRACE(row.name);
     Operands make(row.R, 5);
-    std::vector<guarded::Operand> operands{make.uniform(row.rows * row.cols)};
-    if (row.feedback) {
-      operands.push_back(make.uniform(row.rows * row.cols));
-      operands.back().scale = 1;  // the residual is a small difference of larger numbers
-    }
     run_check({.name = row.name,
                .replicas = row.R,
-               .operands = operands,
+               .operands = {make.uniform(row.rows * row.cols)},
                .run =
                    [&](Device& device, const Blocks& b, bool) {
                      device.run(ops::Compress{.codec = row.codec,
@@ -96,7 +86,6 @@ TEST(Compress, EqualsDoublePrecision) {
                                               .rows = row.rows,
                                               .cols = row.cols,
                                               .x = b[0],
-                                              .error = row.feedback ? b[1] : StridedPtr<float>{},
                                               .keep = row.keep});
                    },
                .reference =
@@ -104,15 +93,8 @@ TEST(Compress, EqualsDoublePrecision) {
                      for (int64_t i = 0; i < row.rows; ++i) {
                        const auto at = v[0].begin() + i * row.cols;
                        std::vector<double> wanted(at, at + row.cols);
-                       // The sum is formed in single precision.
-                       if (row.feedback)
-                         for (int64_t c = 0; c < row.cols; ++c)
-                           wanted[c] = static_cast<double>(static_cast<float>(v[1][i * row.cols + c]) +
-                                                           static_cast<float>(wanted[c]));
                        const std::vector<double> got = decoded(row.codec, wanted, row.keep);
                        std::copy(got.begin(), got.end(), at);
-                       for (int64_t c = 0; row.feedback && c < row.cols; ++c)
-                         v[1][i * row.cols + c] = wanted[c] - got[c];
                      }
                    },
                .tolerance = row.codec == Codec::kInt8 ? 4e-6 : 2e-6});
@@ -136,31 +118,25 @@ TEST(Compress, PackedMessageEqualsRoundTrip) {
   for (const Kind kind : {Kind::kNone, Kind::kBf16, Kind::kInt8, Kind::kTopK}) {
     SCOPED_TRACE(static_cast<int>(kind));
     const Compression compression{kind, 0.2};
-    for (const bool error_feedback : {false, true}) {
-      const auto bits = [](const std::vector<float>& values) {
-        std::vector<uint32_t> words;
-        for (const float value : values) words.push_back(std::bit_cast<uint32_t>(value));
-        return words;
-      };
-      const auto buffer_of = [&](const std::vector<float>& values) {
-        TensorBuffer buffer(device, 2, kRows / 2, {1, 1, kCols});
-        buffer.set(values);
-        return buffer;
-      };
-      const std::vector<float> ones(x.size(), 1.f);
-      const TensorBuffer sent = buffer_of(x), source = buffer_of(x), arrived = buffer_of(ones);
-      const TensorBuffer expected_error = buffer_of(ones), error = buffer_of(ones);
-      const Buffer<std::byte> storage(device, 1 + compression.bytes(kRows, kCols));
-      std::byte* const message = storage.data() + 1;  // unaligned
-      compression.round_trip(*device, sent.view(),
-                             error_feedback ? expected_error.view().block() : StridedPtr<float>{});
-      compression.pack(*device, source.view().data, kRows, kCols, message,
-                       error_feedback ? error.view().data : nullptr);
-      compression.unpack(*device, message, kRows, kCols, arrived.view().data);
-      EXPECT_EQ(bits(arrived.host()), bits(sent.host()));
-      EXPECT_EQ(bits(error.host()), bits(expected_error.host()));
-      EXPECT_EQ(bits(source.host()), bits(x));
-    }
+    const auto bits = [](const std::vector<float>& values) {
+      std::vector<uint32_t> words;
+      for (const float value : values) words.push_back(std::bit_cast<uint32_t>(value));
+      return words;
+    };
+    const auto buffer_of = [&](const std::vector<float>& values) {
+      TensorBuffer buffer(device, 2, kRows / 2, {1, 1, kCols});
+      buffer.set(values);
+      return buffer;
+    };
+    const std::vector<float> ones(x.size(), 1.f);
+    const TensorBuffer sent = buffer_of(x), source = buffer_of(x), arrived = buffer_of(ones);
+    const Buffer<std::byte> storage(device, 1 + compression.bytes(kRows, kCols));
+    std::byte* const message = storage.data() + 1;  // unaligned
+    compression.round_trip(*device, sent.view());
+    compression.pack(*device, source.view().data, kRows, kCols, message);
+    compression.unpack(*device, message, kRows, kCols, arrived.view().data);
+    EXPECT_EQ(bits(arrived.host()), bits(sent.host()));
+    EXPECT_EQ(bits(source.host()), bits(x));
   }
 }
 
@@ -173,28 +149,6 @@ TEST(Decompress, StaysWithinTheRowForAnyIndex) {
     device->run(ops::Decompress{Codec::kTopK, 1, 3, reinterpret_cast<std::byte*>(message.data()), x.data() + 1, 1});
     EXPECT_EQ(x.host(), (std::vector{0.f, 0.f, 0.f, 5.f, 0.f})) << index;
   }
-}
-
-TEST(Compress, ErrorFeedbackLosesNothingInTheLongRun) {
-  const auto device = test_device();
-  Buffer<float> x(device, 4), error(device, 4);
-  const std::vector<float> message{1.f, 0.5f, -0.25f, 0.125f};
-  std::vector<float> arrived(4, 0.f);
-  for (int turn = 0; turn < 64; ++turn) {
-    x.set(message);
-    device->run(ops::Compress{.codec = Codec::kTopK,
-                              .replicas = 1,
-                              .rows = 1,
-                              .cols = 4,
-                              .x = {x.data(), 4},
-                              .error = {error.data(), 4},
-                              .keep = 1});
-    const std::vector<float> got = x.host();
-    EXPECT_EQ(std::count(got.begin(), got.end(), 0.f), 3);
-    for (size_t i = 0; i < 4; ++i) arrived[i] += got[i];
-  }
-  const std::vector<float> kept = error.host();
-  for (size_t i = 0; i < 4; ++i) EXPECT_EQ(arrived[i] + kept[i], 64 * message[i]);
 }
 
 std::shared_ptr<const ops::Mix::Rows> rows_of(std::vector<std::vector<int64_t>> lists, float weight) {

@@ -114,7 +114,7 @@ class Conditions(Case):
 
     def test_refusals(self):
         for settings, message in [("algorithm.name=f2u", "on the server, which has no conditions"),
-                                  ("algorithm.overlap=true", "without algorithm.overlap"),
+                                  ("algorithm.discriminators=1 algorithm.swap_optimizer_state=reset", "a discriminator for each worker"),
                                   ("gan.conditional=yes", "a class or a tensor"),
                                   ("algorithm.kappa=2", "each worker gets its own batch"),
                                   ("gan.condition_channels=4", "expected at most 3"),

@@ -218,7 +218,7 @@ class HostileSite(Test):
                     frame.data.chunks[index] = b"\xff" * 4 + chunk[4:]
             return [frame]
 
-        for settings in [], ["algorithm.overlap=true"], ["algorithm.name=all-reduce"]:
+        for settings in [], ["algorithm.name=all-reduce"]:
             run = Run(self, 2, "run.iterations=60", "run.log_every=20", *settings).join("a").join("b", up=each(poison))
             self.assertEqual([run.exit_code(name) for name in ("server", "a", "b")], [0, 0, 0], run.log("server"))
             self.assertRegex(run.log("server"), "b sent non-finite .* 10 times; dropped")

@@ -75,7 +75,7 @@ void add_feedback(const Bench& bench, int64_t R) {
        {std::pair{"bf16", Codec::kBf16}, std::pair{"int8", Codec::kInt8}, std::pair{"top_k", Codec::kTopK}})
     add_operation(bench, with_replicas(std::string("compress/") + name, R), 2 * R * kRows * kPixels,
                   [R, codec = codec](Arena& a) {
-                    return ops::Compress{codec, R, kRows, kPixels, a.floats(R, kRows * kPixels), {}, kPixels / 10};
+                    return ops::Compress{codec, R, kRows, kPixels, a.floats(R, kRows * kPixels), kPixels / 10};
                   });
 }
 

@@ -4,8 +4,8 @@ The sites share the data evenly, train with the default configuration (`auto`), 
 that delays every byte by half the round-trip time. The relay limits no bandwidth, loses no packets and does not show
 TCP's slow start. Each row of the Markdown table on stdout gives the seconds of training and the utility of `agon audit`.
 
-    tools/reproduce latency data/mnist        0 and 50 ms, with and without algorithm.overlap
-    tools/reproduce latency data/mnist --rtt 0 20 --overlap false --set run.tflop=2 algorithm.batch_size=128
+    tools/reproduce latency data/mnist        0 and 50 ms
+    tools/reproduce latency data/mnist --rtt 0 20 --set run.tflop=2 algorithm.batch_size=128
 """
 import contextlib
 import json
@@ -93,19 +93,18 @@ def train(agon, settings, rtt):
 
 
 def measure_round_trips(options):
-    print(*table(["Overlap", "Round trip, ms", "Iterations", "Seconds", "Slowdown", "Utility, %", "Weights hash"]), sep="\n")
+    print(*table(["Round trip, ms", "Iterations", "Seconds", "Slowdown", "Utility, %", "Weights hash"]), sep="\n")
     utilities = {}  # by weights hash, which does not depend on the round-trip time
-    for overlap in options.overlap:
-        first = None
-        for rtt in options.rtt:
-            summary, folder = train(options.agon, [f"algorithm.overlap={overlap}", *options.set], rtt)
-            weights, seconds = summary["weights_hash"], summary["seconds_training"]
-            first = first or seconds
-            if weights not in utilities and not options.no_audit:
-                audit = json_of(options.agon, "audit", folder, "--data", options.data, "--max-workers", "0", "--json")
-                utilities[weights] = f"{100 * audit['utility']['synthetic']:.1f}"
-            print(row([overlap, f"{rtt:g}", summary["iterations"], f"{seconds:.1f}", f"{seconds / first:.2f}",
-                       utilities.get(weights, "not measured"), weights]), flush=True)
+    first = None
+    for rtt in options.rtt:
+        summary, folder = train(options.agon, options.set, rtt)
+        weights, seconds = summary["weights_hash"], summary["seconds_training"]
+        first = first or seconds
+        if weights not in utilities and not options.no_audit:
+            audit = json_of(options.agon, "audit", folder, "--data", options.data, "--max-workers", "0", "--json")
+            utilities[weights] = f"{100 * audit['utility']['synthetic']:.1f}"
+        print(row([f"{rtt:g}", summary["iterations"], f"{seconds:.1f}", f"{seconds / first:.2f}",
+                   utilities.get(weights, "not measured"), weights]), flush=True)
 
 
 def add_arguments(parser):
@@ -113,7 +112,6 @@ def add_arguments(parser):
     parser.add_argument("--agon", type=os.path.abspath, default=AGON, help="the program")
     parser.add_argument("--rtt", type=float, nargs="+", default=[0, 50], metavar="MS",
                         help="round-trip times; slowdowns are relative to the first")
-    parser.add_argument("--overlap", nargs="+", choices=["false", "true"], default=["false", "true"])
     parser.add_argument("--set", nargs="+", default=[], metavar="KEY=VALUE", help="settings of the run")
     parser.add_argument("--no-audit", action="store_true", help="measure only the time")
 

@@ -2,7 +2,9 @@
 // discriminators.
 #include <set>
 
+#include "algorithms/metrics/metrics.h"
 #include "algorithms/multi_discriminator/feedback.h"
+#include "algorithms/multi_discriminator/swaps.h"
 #include "tests/algorithms/sequential_reference.h"
 
 namespace agon {
@@ -35,20 +37,19 @@ TEST(MdGanAsync, FastWorkersSendMoreFeedback) {
   const LinkSimulator& network = *trainer.context().gan().links;
   int64_t received = 0;
   double speeds = 0;
-  for (int64_t n = 0; n < 5; ++n) speeds += 1 / network.compute_seconds(n, 1, 1);
+  for (int64_t n = 0; n < 5; ++n) speeds += 1 / network.compute_seconds(n, 1);
   for (int64_t n = 0; n < 5; ++n) {
     const Traffic sent = summary.comm_stats.sent(MessageKind::kFeedback, n);
     received += sent.messages;
-    EXPECT_NEAR(static_cast<double>(sent.messages), 400 / network.compute_seconds(n, 1, 1) / speeds, 3) << n;
+    EXPECT_NEAR(static_cast<double>(sent.messages), 400 / network.compute_seconds(n, 1) / speeds, 3) << n;
     EXPECT_EQ(summary.comm_stats.received(MessageKind::kBatches, n).messages, 2 * (1 + sent.messages));
   }
   EXPECT_EQ(received, 400);
 }
 
-TEST(MdGanAsync, DoesNotWaitForStragglers) {
-  const std::vector<std::string> slow{"sim.straggler_chance=0.1", "sim.straggler_slowdown=50",
-                                      "sim.worker_flops=1e6",     "sim.latency=0",
-                                      "algorithm.swap_epochs=0",  "run.iterations=200"};
+TEST(MdGanAsync, DoesNotWaitForSlowWorkers) {
+  const std::vector<std::string> slow{"sim.spread=0.9", "sim.worker_flops=1e6", "sim.latency=0",
+                                      "algorithm.swap_epochs=0", "run.iterations=200"};
   const auto seconds = [&](const char* name) {
     std::vector<std::string> overrides = slow;
     overrides.push_back(fmt::format("algorithm.name={}", name));
@@ -58,25 +59,14 @@ TEST(MdGanAsync, DoesNotWaitForStragglers) {
   EXPECT_LT(seconds("md-gan-async"), seconds("md-gan") / 5) << "synchronous MD-GAN waits for the slowest";
 }
 
-TEST(PrecisionRecall, HidesGenerationTime) {
-  const auto planned = [](const char* overlap, const char* worker_flops) {
-    const Settings s = settings_of(
-        kRing, {"run.iterations=100", "sim.kind=links", "sim.latency=0", "sim.bandwidth=1e15",
-                "sim.server_bandwidth=1e15", "algorithm.swap_epochs=0", "sim.server_flops=1e6", overlap, worker_flops});
-    return plan(s, shape_of(data_of(s)));
-  };
-  for (const char* worker_flops : {"sim.worker_flops=1e5", "sim.worker_flops=1e9"}) {
-    const nlohmann::json sequential = planned("algorithm.overlap=false", worker_flops);
-    const nlohmann::json overlapped = planned("algorithm.overlap=true", worker_flops);
-    const double rate = std::strtod(std::strchr(worker_flops, '=') + 1, nullptr);
-    const double server = sequential["flops"]["server_per_iteration"].get<double>() / 1e6;
-    const double worker = sequential["flops"]["worker_per_iteration"].get<double>() / rate;
-    const double generating = sequential["flops"]["generator"].get<double>() * 5 / 1e6;
-    EXPECT_NEAR(sequential["seconds_simulated"].get<double>(), 100 * (server + worker), 1e-3 * 100 * (server + worker));
-    const double hidden = generating + 100 * (std::max(generating, worker) + server - generating);
-    EXPECT_NEAR(overlapped["seconds_simulated"].get<double>(), hidden, 1e-3 * hidden);
-    EXPECT_EQ(overlapped["traffic"], sequential["traffic"]);
-  }
+TEST(MdGan, SimulatedTimeIsThatOfServerAndWorkerInTurn) {
+  const Settings s = settings_of(
+      kRing, {"run.iterations=100", "sim.kind=links", "sim.latency=0", "sim.bandwidth=1e15",
+              "sim.server_bandwidth=1e15", "algorithm.swap_epochs=0", "sim.server_flops=1e6", "sim.worker_flops=1e5"});
+  const nlohmann::json planned = plan(s, shape_of(data_of(s)));
+  const double expected = 100 * (planned["flops"]["server_per_iteration"].get<double>() / 1e6 +
+                                 planned["flops"]["worker_per_iteration"].get<double>() / 1e5);
+  EXPECT_NEAR(planned["seconds_simulated"].get<double>(), expected, 1e-3 * expected);
 }
 
 TEST(Compression, BytesByHand) {
@@ -95,30 +85,6 @@ TEST(Compression, BytesByHand) {
   EXPECT_EQ(bytes({"algorithm.compress_feedback=bf16"})["feedback"], 4 * 784 * 2);
 }
 
-TEST(Compression, ResidualsSurviveAWorkerFailure) {
-  const std::vector<std::string> settings{"algorithm.compress_feedback=top-k", "algorithm.error_feedback=true",
-                                          "run.iterations=3", "algorithm.swap_epochs=0"};
-  const auto residuals = [&](const char* crash) {
-    std::vector<std::string> all = settings;
-    all.push_back(crash);
-    const Settings s = settings_of(kStrokes, all);
-    Trainer trainer(s, data_of(s));
-    trainer.fit();
-    const StateRegistry::Rows& rows = trainer.context().state().rows().front();
-    std::vector<std::vector<float>> workers;
-    for (int64_t r = 0; r < std::ssize(trainer.context().membership().local_workers()); ++r) {
-      std::vector<float>& values = workers.emplace_back(static_cast<size_t>(rows.count()));
-      trainer.context().device()->download(values.data(), rows.values.data + r * rows.count(),
-                                           values.size() * sizeof(float));
-    }
-    return workers;
-  };
-  const auto all = residuals("world.crash=[]"), left = residuals("world.crash=[\"3:0\"]");
-  ASSERT_EQ(all.size(), 3u);
-  EXPECT_NE(all[1], all[2]);
-  EXPECT_EQ(left, (std::vector<std::vector<float>>{all[1], all[2]})) << "each residual stays with its worker";
-}
-
 TEST(Compression, ChangesTheResult) {
   const std::string plain = train(settings_of(kStrokes, {})).weights_hash;
   std::set<std::string> hashes{plain};
@@ -126,9 +92,6 @@ TEST(Compression, ChangesTheResult) {
                           "algorithm.compress_feedback=bf16", "algorithm.compress_feedback=top-k"})
     hashes.insert(train(settings_of(kStrokes, {key})).weights_hash);
   EXPECT_EQ(hashes.size(), 5u);
-  EXPECT_NE(
-      train(settings_of(kStrokes, {"algorithm.compress_feedback=top-k", "algorithm.error_feedback=true"})).weights_hash,
-      train(settings_of(kStrokes, {"algorithm.compress_feedback=top-k"})).weights_hash);
 }
 
 TEST(ByzantineWorkers, ApplyTheConfiguredAttack) {
@@ -201,13 +164,6 @@ TEST(ByzantineWorkers, RobustAggregationIgnoresThem) {
       {{"too few for krum",
         start(kRing, {"algorithm.aggregation=krum", "algorithm.kappa=2", "algorithm.byzantine_workers=1"}),
         "needs 5 workers", ErrorCode::kUsage},
-       {"overlap with dropout",
-        start(kRing, {"algorithm.overlap=true", "generator.layers=[\"dropout 0.5\", \"linear 2\"]"}),
-        "does not support generator.layers[0] \"dropout\"", ErrorCode::kUsage},
-       {"overlap with spectral norm",
-        start(kRing, {"algorithm.overlap=true",
-                      "generator.layers=[{layer = \"linear\", out_features = 2, spectral_norm = 1}]"}),
-        "does not support spectral_norm", ErrorCode::kUsage},
        {"too few to trim", start(kRing, {"algorithm.aggregation=trimmed-mean", "algorithm.byzantine_workers=3"}),
         "needs 7 workers", ErrorCode::kUsage},
        {"more attackers than workers", start(kRing, {"algorithm.byzantine_workers=6"}), "algorithm.byzantine_workers",

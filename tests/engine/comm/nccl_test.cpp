@@ -6,6 +6,7 @@
 #include <cstdlib>
 
 #include "engine/comm/threads.h"
+#include "engine/comm/transport.h"
 #include "tests/kernels/cuda_emulation/control.h"
 #include "tests/kernels/cuda_emulation/cuda_runtime.h"
 #include "tests/support/refused.h"
@@ -170,12 +171,8 @@ TEST_F(Nccl, CollectivesMatchOneGpuBitwise) {
            {kRing, {}, "send", 22501},
            {kRing, {"world.ranks=[0,1,2,1,2,2]", "algorithm.kappa=6"}, "send"},  // unequal counts
            {kRing, {"algorithm.swap_epochs=0.1"}, "scatter gather send"},
-           {kStrokes,
-            {"algorithm.compress_batches=int8", "algorithm.compress_feedback=top-k", "algorithm.error_feedback=true"},
-            "scatter gather"},
-           {kRing,
-            {"algorithm.compress_batches=bf16", "algorithm.compress_feedback=int8", "algorithm.error_feedback=true"},
-            "scatter gather"},
+           {kStrokes, {"algorithm.compress_batches=int8", "algorithm.compress_feedback=top-k"}, "scatter gather"},
+           {kRing, {"algorithm.compress_batches=bf16", "algorithm.compress_feedback=int8"}, "scatter gather"},
            {kRing, {ren}, "broadcast send"},
            {kRing, {ren, "algorithm.model_bits=16", "world.crash=[\"2:2\", \"2:3\"]"}, "broadcast send"},
            {kRing, {"algorithm.name=all-reduce", "world.all_reduce=ordered"}, "send"}}) {
