@@ -22,7 +22,7 @@ enum class RandomStream : uint32_t {
   kFaults = 10,            ///< simulated worker failures
   kAlgorithm = 11,         ///< an algorithm's own decisions on the host
   kSynthetic = 12,         ///< items of the built-in datasets
-  kNetwork = 13,           ///< link simulator: positions, fading, stragglers
+  kNetwork = 13,           ///< link simulator: positions, fading, speeds
   kPenalty = 14,           ///< dropout masks in the gradient penalty's pass
   kRounding = 16,          ///< stochastic rounding of models sent as bfloat16
   kGeneratorDropout = 17,  ///< dropout masks in generators

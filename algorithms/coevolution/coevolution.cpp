@@ -4,17 +4,11 @@
 #include <algorithm>
 #include <numeric>
 
-#include "kernels/error.h"
-
 namespace agon {
 
-Torus::Torus(int64_t cells, int64_t rows) : rows_(rows) {
-  if (rows_ == 0)
-    for (int64_t r = 1; r * r <= cells; ++r)
-      if (cells % r == 0) rows_ = r;
-  if (rows_ < 1 || cells % rows_ != 0)
-    fail(ErrorCode::kUsage, "algorithm.rows is {}, expected a divisor of the number of cells, world.workers = {}", rows,
-         cells);
+Torus::Torus(int64_t cells) {
+  for (int64_t r = 1; r * r <= cells; ++r)
+    if (cells % r == 0) rows_ = r;
   columns_ = cells / rows_;
 }
 

@@ -3,7 +3,7 @@
 #include <cstdint>
 #include <vector>
 
-#include "engine/nn/generator.h"
+#include "algorithms/generator/generator.h"
 #include "engine/random.h"
 
 namespace agon {
@@ -13,9 +13,8 @@ namespace agon {
 /// Describes a rows x columns grid with wraparound edges; cells are numbered row by row.
 class Torus {
  public:
-  /// Arranges `cells` in `rows` rows (0: as square as possible). Throws Error(kUsage) if `rows` does not divide
-  /// `cells`.
-  Torus(int64_t cells, int64_t rows);
+  /// Arranges `cells`, at least 1, as squarely as possible, in no more rows than columns.
+  explicit Torus(int64_t cells);
 
   /// Returns the number of rows.
   int64_t rows() const { return rows_; }
@@ -27,7 +26,7 @@ class Torus {
   std::vector<int64_t> neighborhood(int64_t cell, const std::vector<int64_t>& alive, bool transposed = false) const;
 
  private:
-  int64_t rows_;
+  int64_t rows_ = 1;
   int64_t columns_;
 };
 

@@ -21,8 +21,7 @@ void EpochSchedule::begin() {
   double first_end = INFINITY;
   for (const int64_t cell : training_) {
     starts_[cell] = trace.clock().ready(cell);
-    first_end = std::min(
-        first_end, starts_[cell] + trace.clock().network().compute_seconds(cell, trace.iteration(), epoch_flops_));
+    first_end = std::min(first_end, starts_[cell] + trace.clock().network().compute_seconds(cell, epoch_flops_));
   }
   std::erase_if(training_, [&](int64_t cell) { return starts_[cell] > first_end; });
   trace.set_active_workers(training_);

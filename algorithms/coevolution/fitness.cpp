@@ -3,6 +3,8 @@
 
 #include <algorithm>
 
+#include "engine/distributed/replicas.h"
+
 namespace agon {
 
 /// Points to the device's loss sums of `candidates` against `opponents` in every cell.
@@ -35,9 +37,8 @@ FitnessEvaluator::FitnessEvaluator(TrainContext& context, const LipizzanerOption
       gan_.discriminator_options.optimizer.schedule.varies())
     fail(ErrorCode::kUsage,
          "lipizzaner evolves its own losses and learning rates, and does not support discriminator.penalty, the "
-         "relativistic loss, discriminator.backbone, gan.terms, gan.condition_channels, gan.masks, learning rate "
-         "schedules or "
-         "warmup; remove them");
+         "relativistic loss, discriminator.backbone, gan.terms, gan.condition_channels, gan.masks or learning "
+         "rate schedules; remove them");
   loss_ = gan_.objective.pointwise_loss("lipizzaner");
 }
 

@@ -11,9 +11,6 @@ namespace agon {
 /// Holds Lipizzaner's keys.
 struct LipizzanerKeys {
   Keys keys;
-  int64_t rows = keys.integer(
-      "algorithm.rows", 0, {0},
-      "Number of rows of the grid, which must divide world.workers; 0 makes the grid as square as possible.");
   bool asynchronous = keys.flag("algorithm.asynchronous", false,
                                 "Whether each cell starts its next epoch without waiting for its neighbors, in "
                                 "simulated time; slow cells then skip some iterations.");
@@ -55,12 +52,13 @@ struct LipizzanerOptions : LipizzanerKeys {
          {"run.checkpoint_every", "10",
           "Epochs between checkpoints; one is also written about every minute (less often for large models) and at the "
           "end."},
-         {"world.workers", "9", "Number of cells N in the grid, each of which is one worker."}});
+         {"world.workers", "9",
+          "Number of cells N in the grid, each of which is one worker; the grid is as square as possible."}});
   }
 
   /// Reads the keys for a grid of `cells` cells. Throws Error(kUsage) for unsupported combinations.
   explicit LipizzanerOptions(const Settings& settings, int64_t cells)
-      : LipizzanerKeys(settings.get<LipizzanerKeys>()), torus(cells, rows) {
+      : LipizzanerKeys(settings.get<LipizzanerKeys>()), torus(cells) {
     const RunConfig& config = config_of(settings);
     if (const int64_t steps = config.algorithm.local_steps; steps > 1)
       fail(ErrorCode::kUsage,
@@ -74,8 +72,7 @@ struct LipizzanerOptions : LipizzanerKeys {
            "remove it or data.sites");
     if (torus.rows() != torus.columns())
       fail(ErrorCode::kUsage,
-           "algorithm.reference_impl needs a square grid, but it has {} rows and {} columns; change world.workers or "
-           "algorithm.rows",
+           "algorithm.reference_impl needs a square grid, but it has {} rows and {} columns; change world.workers",
            torus.rows(), torus.columns());
     if (config.data.partition.kind != "diet" || config.data.partition.fraction != 1)
       fail(ErrorCode::kUsage,

@@ -1,5 +1,6 @@
 #include "algorithms/core/options.h"
 
+#include "algorithms/core/architectures.h"
 #include "datasets/read_options.h"
 #include "engine/nn/graph/network.h"
 #include "engine/text.h"
@@ -15,9 +16,6 @@ PartitionOptions partition_options(const Keys& keys, uint64_t seed) {
           .alpha = keys.number("data.alpha", 0.5, {1e-6, 1e6},
                                "Dirichlet concentration of the \"dirichlet\" and \"quantity\" partitions; smaller "
                                "values make the shards more non-IID."),
-          .smallest_shard =
-              keys.integer("data.smallest_shard", 10, {1},
-                           "Minimum number of samples per worker in the \"dirichlet\" and \"quantity\" partitions."),
           .shards_per_worker = keys.integer(
               "data.shards_per_worker", 2, {1},
               "Number of label-sorted pieces of the data that each worker gets in the \"shards\" partition."),
@@ -32,24 +30,21 @@ OptimizerOptions optimizer_options(const Keys& keys) {
   return {
       .kind = keys.choice("optimizer", "adam", kOptimizerChoices, "Optimizer that updates this network's weights."),
       .learning_rate = keys.number("learning_rate", 2e-4, {0, 1e3},
-                                   "Learning rate of the optimizer, before warmup and schedule are applied."),
+                                   "Learning rate of the optimizer, before the schedule is applied."),
       .beta1 = keys.number("beta1", 0.5, kDecay, "Decay rate of Adam's first moment estimate."),
       .beta2 = keys.number("beta2", 0.999, kDecay, "Decay rate of the second moment estimate in Adam and RMSprop."),
       .epsilon = keys.number("epsilon", 1e-8, {1e-30, 1},
                              "Constant added to the denominator in Adam and RMSprop, for numerical stability."),
-      .momentum = keys.number("momentum", 0, kDecay, "Momentum factor of SGD."),
       .weight_clip = keys.number(
           "weight_clip", 0, {0, 1e6},
           "Bound to which the magnitude of every weight is clipped after each step, as in WGAN; 0 disables clipping."),
       .schedule = {
           .kind = keys.choice("schedule", "constant", kLrScheduleChoices,
-                              "Learning rate schedule: constant, or linear or cosine decay to 0 at run.iterations."),
-          .warmup = keys.integer("warmup", 0, {0},
-                                 "Number of iterations over which the learning rate rises linearly from 0.")}};
+                              "Learning rate schedule: constant, or linear or cosine decay to 0 at run.iterations.")}};
 }
 
 LinkSimulator::Options sim_options(const Keys& keys) {
-  constexpr Range kRate{1, 1e18}, kDecibels{-500, 500};
+  constexpr Range kRate{1, 1e18};
   return {
       .kind = keys.choice(
           "sim.kind", "links", kSimChoices,
@@ -59,11 +54,6 @@ LinkSimulator::Options sim_options(const Keys& keys) {
       .spread = keys.number(
           "sim.spread", 0, {0, 0.99},
           "Largest fraction by which a worker's simulated speed differs from sim.worker_flops; drawn once per worker."),
-      .straggler_chance =
-          keys.number("sim.straggler_chance", 0, {0, 1},
-                      "Probability that a worker is a straggler in a given iteration, in simulated time."),
-      .straggler_slowdown =
-          keys.number("sim.straggler_slowdown", 10, {1, 1e6}, "Factor by which a straggler computes more slowly."),
       .deadline = read_deadline(keys.read_only()),
       .bandwidth = keys.number("sim.bandwidth", 1e8, kRate,
                                "Simulated bandwidth of a worker's wired link, in bit/s per direction."),
@@ -71,17 +61,8 @@ LinkSimulator::Options sim_options(const Keys& keys) {
                                       "Simulated bandwidth of the server's wired link, in bit/s per direction."),
       .latency =
           keys.number("sim.latency", 5e-3, {0, 1e6}, "Simulated latency of a message on wired links, in seconds."),
-      .cell_radius = keys.number(
-          "sim.cell_radius", 300, {1, 1e6},
-          "Radius of the wireless cell, in meters; workers are spread uniformly over the disk around the server."),
       .cell_bandwidth = keys.number("sim.cell_bandwidth", 1e7, kRate,
                                     "Bandwidth of the wireless cell, in Hz, shared among concurrent senders."),
-      .noise_density = keys.number("sim.noise_density", -174, kDecibels,
-                                   "Noise power spectral density in the wireless cell, in dBm/Hz."),
-      .device_power =
-          keys.number("sim.device_power", 24, kDecibels, "Transmit power of a worker in the wireless cell, in dBm."),
-      .server_power =
-          keys.number("sim.server_power", 46, kDecibels, "Transmit power of the server in the wireless cell, in dBm."),
       .fading = keys.flag("sim.fading", false,
                           "Whether channels in the wireless cell vary between iterations by Rayleigh fading.")};
 }

@@ -2,11 +2,15 @@
 
 #include <optional>
 
-#include "algorithms/core/aggregation.h"
-#include "algorithms/core/gan.h"
 #include "algorithms/core/options.h"
+#include "algorithms/gan/aggregation.h"
+#include "algorithms/gan/gan.h"
 
 namespace agon {
+
+/// Lists the values of algorithm.optimizer_state. State that is transferred in a round is averaged with the weights.
+inline constexpr Choice<OptimizerState> kRoundOptimizerStateChoices[] = {
+    {"keep", OptimizerState::kKeep}, {"average", OptimizerState::kTransfer}, {"reset", OptimizerState::kReset}};
 
 /// Holds the keys of RoundGans with Route::kPeers.
 struct RoundOptions {
@@ -22,12 +26,11 @@ struct RoundOptions {
   OptimizerState optimizer_state = keys.choice("algorithm.optimizer_state", "keep", kRoundOptimizerStateChoices,
                                                "What happens to the optimizer state when models are averaged: each "
                                                "worker keeps its own, it is averaged too, or it is reset.");
-  int64_t workers_per_chunk =
-      keys.integer("algorithm.workers_per_chunk", 0, {0},
-                   "Number of workers that a process trains at a time, to save memory; 0 trains all at once. Requires "
-                   "algorithm.optimizer_state = \"reset\". Weights are bitwise identical unless a worker fails "
-                   "mid-round or a run that ended mid-round is extended; scores and samples are those of the last "
-                   "round, and stragglers are slow for whole rounds.");
+  int64_t workers_per_chunk = keys.integer(
+      "algorithm.workers_per_chunk", 0, {0},
+      "Number of workers that a process trains at a time, to save memory; 0 trains all at once. Requires "
+      "algorithm.optimizer_state = \"reset\". Weights are bitwise identical unless a worker fails "
+      "mid-round or a run that ended mid-round is extended; scores and samples are those of the last round.");
 };
 
 /// Holds the keys of RoundGans with Route::kServer.

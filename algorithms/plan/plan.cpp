@@ -312,9 +312,7 @@ void check_settings(const Settings& settings, const DataSource& data) {
 Settings first_iterations(Settings settings) {
   constexpr int64_t kIterations = 48;  // a multiple of the usual periods of lazy regularization
   settings.set_integer("run.iterations", kIterations);
-  for (const char* assignment :
-       {"world.crash=[]", "world.join=[]", "world.crash_every=0", "generator.warmup=0", "discriminator.warmup=0"})
-    settings.set(assignment);
+  for (const char* assignment : {"world.crash=[]", "world.join=[]", "world.crash_every=0"}) settings.set(assignment);
   return settings;
 }
 

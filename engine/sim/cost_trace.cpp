@@ -29,9 +29,9 @@ int64_t CostTrace::repeat(int64_t times, const std::vector<int64_t>& workers) {
   CommStats one;
   for (const Entry& entry : entries_) std::visit([&](const auto& event) { one.record(event); }, entry);
   comm_stats_.add(one, times);
-  // The clocks reach a steady state after a few iterations. Random stragglers and fading need a longer average.
+  // The clocks reach a steady state after a few iterations. Random fading needs a longer average.
   const LinkSimulator::Options& network = clock_.network().options();
-  const int64_t warmup = network.straggler_chance > 0 || network.fading ? 400 : 40;
+  const int64_t warmup = network.fading ? 400 : 40;
   const int64_t simulated = std::min(times, 2 * warmup);
   std::optional<SimulatedClock> warm;
   for (int64_t i = 1; i <= simulated; ++i) {

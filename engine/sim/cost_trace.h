@@ -42,7 +42,7 @@ class CostTrace {
   void set_active_workers(std::vector<int64_t> workers);
   /// Returns the workers that record_compute() charges; empty while paused.
   std::vector<int64_t> active_workers() const { return paused_ ? std::vector<int64_t>{} : *active_workers_; }
-  /// Pauses or resumes recording, for a rank that splits one logical step into several or performs it early.
+  /// Pauses or resumes recording, for a rank that splits one logical step into several.
   void pause(bool paused) { paused_ = paused; }
 
   /// Records concurrent messages as up to two exchanges: those to the server, then all others. `broadcast` is as in

@@ -10,7 +10,7 @@ namespace agon {
 namespace {
 
 /// Identifies the draws within RandomStream::kNetwork.
-enum Draw : uint32_t { kPosition, kFading, kSpeed, kStraggler };
+enum Draw : uint32_t { kPosition, kFading, kSpeed };
 
 double from_decibels(double decibels) { return std::pow(10.0, decibels / 10); }
 
@@ -19,16 +19,12 @@ double from_decibels(double decibels) { return std::pow(10.0, decibels / 10); }
 LinkSimulator::LinkSimulator(const Options& options, int64_t workers, uint64_t seed)
     : options_(options), workers_(workers), seed_(seed) {}
 
-double LinkSimulator::compute_seconds(int64_t participant, int64_t iteration, double flops) const {
+double LinkSimulator::compute_seconds(int64_t participant, double flops) const {
   if (participant == kServer) return flops / options_.server_flops;
   const auto worker = static_cast<uint32_t>(participant);
   double speed = options_.worker_flops;
   if (options_.spread > 0)
     speed *= 1 + options_.spread * (2 * HostRandom(seed_, RandomStream::kNetwork, worker, 0, kSpeed).uniform() - 1);
-  if (options_.straggler_chance > 0 &&
-      HostRandom(seed_, RandomStream::kNetwork, worker, static_cast<uint64_t>(iteration), kStraggler).uniform() <
-          options_.straggler_chance)
-    speed /= options_.straggler_slowdown;
   return flops / speed;
 }
 

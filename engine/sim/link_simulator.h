@@ -6,7 +6,7 @@
 
 namespace agon {
 
-/// Models how long a computation or a message takes in a simulated deployment (the `sim.*` keys). Every result is a
+/// Models how long a computation or a message takes in a simulated deployment (the sim.* keys). Every result is a
 /// pure function of the options, seed, worker and iteration, so `agon plan`, a resumed run and all ranks agree.
 class LinkSimulator {
  public:
@@ -21,12 +21,10 @@ class LinkSimulator {
   /// Describes the machines and the network. The defaults for the cell are those of Ren et al.
   struct Options {
     Kind kind = Kind::kLinks;
-    double worker_flops = 1e11;      ///< FLOP/s
-    double server_flops = 1e12;      ///< FLOP/s
-    double spread = 0;               ///< each worker's speed is scaled by a fixed factor in [1 - spread, 1 + spread]
-    double straggler_chance = 0;     ///< probability that a worker is a straggler in an iteration
-    double straggler_slowdown = 10;  ///< factor by which a straggler is slower
-    double deadline = 0;             ///< seconds from the start of a round to the end of an upload; 0 for none
+    double worker_flops = 1e11;  ///< FLOP/s
+    double server_flops = 1e12;  ///< FLOP/s
+    double spread = 0;           ///< each worker's speed is scaled by a fixed factor in [1 - spread, 1 + spread]
+    double deadline = 0;         ///< seconds from the start of a round to the end of an upload; 0 for none
 
     double bandwidth = 100e6;       ///< bit/s of a worker's link, in each direction
     double server_bandwidth = 1e9;  ///< bit/s of the server's link, in each direction
@@ -50,8 +48,8 @@ class LinkSimulator {
   /// Returns true if the network is a radio cell.
   bool cell() const { return options_.kind == Kind::kCell; }
 
-  /// Returns the seconds that `participant` (a worker ID or kServer) needs for `flops` FLOPs in `iteration`.
-  double compute_seconds(int64_t participant, int64_t iteration, double flops) const;
+  /// Returns the seconds that `participant` (a worker ID or kServer) needs for `flops` FLOPs.
+  double compute_seconds(int64_t participant, double flops) const;
   /// Returns the distance in meters between `worker` and the base station.
   double distance(int64_t worker) const;
   /// Returns the linear power gain of the channel: a path loss of 128.1 + 37.6 log10(d / km) dB, times the fading.

@@ -31,10 +31,10 @@ struct Concurrency {
 SimulatedClock::SimulatedClock(std::shared_ptr<const LinkSimulator> network)
     : network_(std::move(network)), times_(static_cast<size_t>(network_->workers() + 1)) {}
 
-void SimulatedClock::advance(const ComputeEvent& event, int64_t iteration) {
+void SimulatedClock::advance(const ComputeEvent& event, int64_t /*iteration*/) {
   if (event.flops == 0) return;
   for (const int64_t participant : *event.participants) {
-    const double seconds = network_->compute_seconds(participant, iteration, event.flops);
+    const double seconds = network_->compute_seconds(participant, event.flops);
     times_of(participant).ready += seconds;
     times_of(participant).computed += seconds;
   }

@@ -3,6 +3,7 @@
 #include <set>
 
 #include "algorithms/federated/scheduling.h"
+#include "algorithms/multi_discriminator/feedback.h"
 #include "kernels/runtime/counting_device.h"
 #include "tests/algorithms/sequential_reference.h"
 
@@ -120,7 +121,7 @@ TEST(Rounds, ChunkingIsBitwiseIdentical) {
                                                "world.crash=[\"4:1\"]",
                                                "run.iterations=14",
                                                "generator.schedule=linear",
-                                               "discriminator.warmup=5"};
+                                               "discriminator.schedule=cosine"};
       const auto run = [&](int chunk_size) {
         std::vector<std::string> list = overrides;
         list.push_back(fmt::format("algorithm.workers_per_chunk={}", chunk_size));

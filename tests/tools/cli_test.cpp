@@ -90,7 +90,7 @@ TEST_F(Cli, ErrorsAreOneMessageWithTheExitCodeOfTheirKind) {
       {"agon data synth ring nowhere/b.safetensors --count 9", 2, {"the folder", "/nowhere does not exist; create it"}},
       {"agon sample file --count 60000 --out nowhere/x.npz", 2, {"cannot write nowhere/x.npz"}},
       {"agon report foreign --out nowhere/x.html", 2, {"cannot write nowhere/x.html"}},
-      {"agon launch --ranks 5000 --over grpc --print -- train quickstart", 2, {"--ranks is 5000", "1 to 4096"}},
+      {"agon launch --ranks 5000 --over grpc -- train quickstart", 2, {"--ranks is 5000", "1 to 4096"}},
       {"agon data info corrupt.safetensors", 3, {"corrupt.safetensors"}},
       {"agon data split strokes", 2, {"a folder", "--preview"}},
       {"agon data split ring --preview --partition dirichet", 2, {"dirichet", "\"dirichlet\""}},
@@ -267,7 +267,6 @@ TEST_F(Cli, SomeSettingsCannotChangeOnResume) {
       {on + "algorithm.discriminators=2 --set algorithm.swap_optimizer_state=reset",
        3,
        {"does not fit these settings: it has 3 discriminators, not 2"}},
-      {on + "algorithm.error_feedback=true --set algorithm.compress_feedback=int8", 3, {"has no lost feedback"}},
       {on + "generator.init_from=run/generator.safetensors", 2, {"generator.init_from applies only to new runs"}},
   });
   EXPECT_EQ(run(on + "discriminator.learning_rate=0.1").code, 0);

@@ -33,7 +33,7 @@ from selenium.webdriver.support.ui import WebDriverWait  # noqa: E402
 
 AGON = os.path.abspath(os.path.join(sys.argv.pop(1), "bin", "agon"))
 TIMEOUT = 200
-GRID = ["lipizzaner-ring-mlp", "--quiet", "--set", "run.threads=1", "world.workers=6", "algorithm.rows=2", "data.fraction=0.02",
+GRID = ["lipizzaner-ring-mlp", "--quiet", "--set", "run.threads=1", "world.workers=6", "data.fraction=0.02",
         "algorithm.fitness_batches=1", "algorithm.rate_mutation=0.05", "algorithm.mixture_sigma=0.2", "eval.samples=200",
         "run.evaluate_every=2", "run.sample_every=2"]
 CELL_METRICS = ("loss_generator", "loss_discriminator", "learning_rate_generator", "learning_rate_discriminator")
@@ -235,8 +235,8 @@ class Dashboard(unittest.TestCase):
             self.assertIn(message, result.stderr)
 
         config = (run / "config.toml").read_text()
-        (run / "config.toml").write_text(re.sub(r"(?m)^rows = 2", "rows = 4", config))
-        assert_refused("got 6 and 4")
+        (run / "config.toml").write_text(re.sub(r"(?m)^workers = 6", "workers = 0", config))
+        assert_refused("expected world.workers from 1")
         (run / "config.toml").write_text(config)
         for cells, message in (("</script>", "expected a list"), ([{}], "expected objects with a cell"), ([{"cell": "0"}], "expected an integer"),
                                ([{"cell": 0, "loss_generator": "</script>"}], "cell 0: loss_generator is"),

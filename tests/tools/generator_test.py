@@ -84,9 +84,9 @@ class Latents(Case):
         first = self.sample("--count 3 --labels 4 --seed 7")
         self.assertEqual(first["arr_0"].shape, (3, 28, 28, 1))  # Gray stays gray.
         os.rename("x.npz", "first.npz")
-        self.agon("sample run --count 3 --labels 4 --seed 7 --out plain.npy --save-latents z.npz")
+        self.agon("sample run --count 3 --labels 4 --seed 7 --out plain.npy")
         np.save("z.npy", np.asfortranarray(first["latents"].astype(float)))
-        for words in ("--latents first.npz", "--latents z.npz", "--latents z.npy --labels 4"):
+        for words in ("--latents first.npz", "--latents z.npy --labels 4"):
             np.testing.assert_array_equal(self.sample(words)["arr_0"], np.load("plain.npy"))
         np.testing.assert_array_equal(self.sample("--count 3 --seed 7 --truncation 0.5")["latents"], first["latents"] / 2)
         self.assertNotIn("Not used", self.agon("data info first.npz").replace('Not used: "provenance"', ""))
@@ -277,9 +277,9 @@ class OutputsTest(Case):
         self.train("data.npz")
         rows = [(f"sample run --count 2 --out a.{suffix}", f"a.{suffix}") for suffix in "png npy npz safetensors tif nii nii.gz".split()]
         rows += [(words, words.split()[-1]) for words in (
-            "sample run --count 1 --interpolate 3 --out a.webp", "sample run --count 1 --out b.png --save-latents b.npz",
+            "sample run --count 1 --interpolate 3 --out a.webp", "sample run --count 1 --out b.png",
             "project run b.png --steps 1 --out c.npz", "eval run --data data.npz --extractor random --samples 20 --save-stats d.npz",
-            "export run --out a.onnx", "export run --discriminator --out b.onnx", "report run --out a.html",
+            "export run --out a.onnx", "report run --out a.html",
             f"audit run {AUDIT} --out b.html", f"audit run {AUDIT} --without-copies e.npz", "data preview data.npz c.png",
             "data convert data.npz b.safetensors", "extractor --data data.npz --epochs 1 --out c.safetensors")]
         rows += [("data synth ring d.safetensors --count 9", "d-test.safetensors"), ("compare run --out t", "t.csv"),

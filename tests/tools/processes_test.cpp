@@ -90,17 +90,15 @@ TEST_F(Processes, MatchSingleProcessBitwise) {
         Row{"md-gan-ring-mlp", "--set world.workers=10 --set algorithm.swap_epochs=0.04", {11}},
         Row{"md-gan-strokes-mlp", images + "--set algorithm.kappa=3 --set world.ranks=[2,1,0,1,2] --set "
                                            "world.crash='[\"3:1\", \"7:0\"]' --set world.join='[\"9:1\"]'"},
-        Row{"md-gan-strokes-mlp",
-            images + "--set algorithm.compress_batches=int8 --set algorithm.compress_feedback=top-k "
-                     "--set algorithm.topk_fraction=0.05 --set algorithm.error_feedback=true --set world.server=alone"},
+        Row{"md-gan-strokes-mlp", images +
+                                      "--set algorithm.compress_batches=int8 --set algorithm.compress_feedback=top-k "
+                                      "--set algorithm.topk_fraction=0.05 --set world.server=alone"},
         Row{"md-gan-strokes-mlp", images +
                                       "--set algorithm.compress_batches=bf16 --set algorithm.compress_feedback=int8 "
-                                      "--set algorithm.error_feedback=true --set world.crash='[\"4:3\"]'"},
-        Row{"md-gan-strokes-mlp",
-            images + "--set algorithm.overlap=true --set algorithm.kappa=2 --set world.server=alone"},
-        Row{"md-gan-strokes-mlp",
-            images + "--set algorithm.overlap=true --set algorithm.scatter=class-aware --set world.server=alone --set "
-                     "world.crash='[\"3:1\", \"7:0\"]' --set world.join='[\"9:1\"]'"},
+                                      "--set world.crash='[\"4:3\"]'"},
+        Row{"md-gan-strokes-mlp", images + "--set algorithm.kappa=2 --set world.server=alone"},
+        Row{"md-gan-strokes-mlp", images + "--set algorithm.scatter=class-aware --set world.server=alone --set "
+                                           "world.crash='[\"3:1\", \"7:0\"]' --set world.join='[\"9:1\"]'"},
         Row{"md-gan-ring-mlp",
             "--set algorithm.discriminators=3 --set algorithm.swap_optimizer_state=transfer --set "
             "algorithm.swap_epochs=0.02 --set gan.shared_init=false"},
@@ -135,7 +133,7 @@ TEST_F(Processes, MatchSingleProcessBitwise) {
                                        "--set world.workers=6 --set algorithm.asynchronous=true --set sim.spread=0.8 "
                                        "--set sim.worker_flops=1e7 --set world.ranks=[0,2,1,1,0,2] "
                                        "--set world.crash='[\"3:1\"]' --set world.join='[\"6:1\"]'"},
-        Row{"lipizzaner-ring-mlp", grid + "--set world.workers=6 --set algorithm.rows=2 --set algorithm.mustangs=true "
+        Row{"lipizzaner-ring-mlp", grid + "--set world.workers=6 --set algorithm.mustangs=true "
                                           "--set world.ranks=[0,2,1,1,0,2] --set world.crash='[\"3:1\", \"8:5\"]' "
                                           "--set world.join='[\"5:1\"]'"}}) {
     SCOPED_TRACE(row.preset);
@@ -161,12 +159,11 @@ TEST_F(Processes, MatchSingleProcessBitwise) {
 }
 
 TEST_F(Processes, ResumeWithDifferentWorldSize) {
-  for (const char* preset :
-       {"md-gan-ring-mlp --set algorithm.swap_epochs=0.04", "md-gan-async-ring-mlp",
-        "md-gan-ring-mlp --set algorithm.compress_feedback=int8 --set algorithm.error_feedback=true",
-        "md-gan-ring-mlp --set algorithm.overlap=true --set algorithm.discriminators=2 --set "
-        "algorithm.swap_optimizer_state=transfer --set algorithm.swap_epochs=0.02",
-        "lipizzaner-ring-mlp --set algorithm.fitness_batches=2 --set data.fraction=0.02"}) {
+  for (const char* preset : {"md-gan-ring-mlp --set algorithm.swap_epochs=0.04", "md-gan-async-ring-mlp",
+                             "md-gan-ring-mlp --set algorithm.compress_feedback=int8",
+                             "md-gan-ring-mlp --set algorithm.discriminators=2 --set "
+                             "algorithm.swap_optimizer_state=transfer --set algorithm.swap_epochs=0.02",
+                             "lipizzaner-ring-mlp --set algorithm.fitness_batches=2 --set data.fraction=0.02"}) {
     SCOPED_TRACE(preset);
     const std::string start = preset + std::string(" --set world.workers=5 ") + kSmall;
     const json whole = trained(1, start + "--iterations 12 --out whole");
@@ -724,10 +721,6 @@ TEST_F(Processes, LaunchRejectsBadArguments) {
   EXPECT_EQ(crowded.code, 2) << crowded.err;
   EXPECT_EQ(crowded.err.find("agon: the run has 4 processes"), 0u) << "no PMIx noise: " << crowded.err;
   EXPECT_EQ(std::count(crowded.err.begin(), crowded.err.end(), '\n'), 1) << crowded.err;
-  const Outcome shown = run("agon launch --ranks 3 --print -- train md-gan-ring-mlp");
-  EXPECT_EQ(shown.code, 0) << shown.err;
-  EXPECT_NE(shown.out.find("--enable-recovery"), std::string::npos) << shown.out;
-  EXPECT_NE(shown.out.find("-n 3 "), std::string::npos) << shown.out;
 }
 
 TEST_F(Processes, LogBadInputOnce) {

@@ -217,8 +217,7 @@ TEST_F(SweepCli, BadInputIsOneMessage) {
        {"agon sweep huge.toml", 2, {"more than 10000 runs"}},
        {"agon sweep sweep.toml --set algorithm.batch_size=99999 --quiet --out x", 2, {"algorithm.batch_size is 99999"}},
        {"agon sweep sweep.toml --set algorithm.kappa=1", 2, {"algorithm.kappa is in the grid of sweep.toml"}},
-       {"agon sweep sweep.toml --set run.seed=3", 2, {"--seeds"}},
-       {"agon sweep sweep.toml --seeds 4,4", 2, {"seeds has 4 twice in --seeds"}},
+       {"agon sweep sweep.toml --set run.seed=3", 2, {"change its `seeds`"}},
        {"agon compare nowhere", 3, {"nowhere", "run folder"}},
        {"agon compare", 2, {"RUN"}}});
 }

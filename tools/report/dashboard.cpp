@@ -81,13 +81,10 @@ json sample_frames(const RunRecord& run) {
 
 Torus grid_of(const ReportedRun& run) {
   const json cells = run.settings.value("/world/workers"_json_pointer, json());
-  const json rows = run.settings.value("/algorithm/rows"_json_pointer, json(0));
-  if (!cells.is_number_integer() || !rows.is_number_integer() || cells < 1 || cells > kMaxDashboardCells || rows < 0 ||
-      (rows > 0 && cells.get<int64_t>() % rows.get<int64_t>() != 0))
-    fail(ErrorCode::kData,
-         "{}/config.toml: expected world.workers from 1 to {} and an algorithm.rows that divides it, got {} and {}",
-         run.record.path, kMaxDashboardCells, json_text(cells), json_text(rows));
-  return Torus(cells.get<int64_t>(), rows.get<int64_t>());
+  if (!cells.is_number_integer() || cells < 1 || cells > kMaxDashboardCells)
+    fail(ErrorCode::kData, "{}/config.toml: expected world.workers from 1 to {}, got {}", run.record.path,
+         kMaxDashboardCells, json_text(cells));
+  return Torus(cells.get<int64_t>());
 }
 
 // read_record() has checked that the values are numbers. All strings in the data are constants or Base64, so nothing

@@ -1,25 +1,26 @@
 #include "engine/nn/optim/optimizer.h"
 
+#include <algorithm>
+#include <cmath>
+
 #include "engine/nn/graph/batched_model.h"
+#include "engine/nn/graph/executor.h"
 
 namespace agon {
 
+double LrSchedule::rate(double base_rate, int64_t iteration) const {
+  if (kind == Kind::kConstant) return base_rate;
+  const double length = std::max(1.0, static_cast<double>(iterations));
+  // The + 1 keeps the rate of the last iteration above zero.
+  const double remaining = std::max(0.0, static_cast<double>(iterations - iteration + 1) / length);
+  return base_rate * (kind == Kind::kLinear ? remaining : (1 - std::cos(std::acos(-1.0) * remaining)) / 2);
+}
+
 const char* optimizer_name(OptimizerKind kind) {
-  switch (kind) {
-    case OptimizerKind::kAdam:
-      return "adam";
-    case OptimizerKind::kSgd:
-      return "sgd";
-    case OptimizerKind::kRmsProp:
-      return "rmsprop";
-    case OptimizerKind::kNone:
-      break;
-  }
-  return "none";
+  return kind == OptimizerKind::kAdam ? "adam" : kind == OptimizerKind::kSgd ? "sgd" : "rmsprop";
 }
 
 int OptimizerOptions::moments() const {
-  if (kind == OptimizerKind::kNone) return 0;
   if (kind == OptimizerKind::kAdam) return 2;
   return kind == OptimizerKind::kRmsProp || momentum != 0 ? 1 : 0;
 }
@@ -45,9 +46,6 @@ ReplicaRows<float> Optimizer::learning_rates_ptr() const {
 ops::Optimizer Optimizer::begin_step(double grad_scale) {
   constexpr double kRmsPropAlpha = 0.99;  // PyTorch's default
   using Kind = ops::Optimizer::Kind;
-  if (options_.kind == OptimizerKind::kNone)
-    fail(ErrorCode::kUsage, "this copy of the {} has no optimizer; pass its gradients to another model's step_with()",
-         model_->network().name());
   const bool adam = options_.kind == OptimizerKind::kAdam, rms_prop = options_.kind == OptimizerKind::kRmsProp;
   if (model_->replicas() > 0) model_->device().run(ops::Count{model_->replicas(), step_counts_ptr()});
   return {.kind = adam       ? Kind::kAdam
@@ -65,9 +63,8 @@ ops::Optimizer Optimizer::begin_step(double grad_scale) {
           .clip = static_cast<float>(options_.weight_clip)};
 }
 
-void Optimizer::step(double grad_scale) { step_with(model_->gradients(), grad_scale); }
-
-void Optimizer::step_with(const StridedPtr<float>& gradients, double grad_scale) {
+void Optimizer::step(double grad_scale) {
+  const StridedPtr<float> gradients = model_->gradients();
   model_->record_compute(0, 3 + 2 * options_.moments());  // reads gradients; reads and writes weights and moments
   const ops::Optimizer update = begin_step(grad_scale);
   if (model_->replicas() == 0) return;

@@ -3,17 +3,30 @@
 #include <cstdint>
 #include <vector>
 
-#include "engine/nn/graph/replica_rows.h"
-#include "engine/nn/optim/lr_schedule.h"
+#include "engine/nn/graph/tensor.h"
 
 namespace agon {
 
 class BatchedModel;
 
-/// Selects the update rule, as in torch.optim. kNone is for a model whose gradients are applied to another model.
-enum class OptimizerKind { kAdam, kSgd, kRmsProp, kNone };
+/// Describes a learning-rate schedule: a constant rate or a decay to zero.
+struct LrSchedule {
+  /// Selects the shape.
+  enum class Kind { kConstant, kLinear, kCosine };
 
-/// Returns "adam", "sgd", "rmsprop" or "none", the names used in configurations and checkpoints.
+  Kind kind = Kind::kConstant;
+  int64_t iterations = 0;  ///< length of the run; a decay reaches zero just after the last iteration
+
+  /// Returns true if the rate depends on the iteration.
+  bool varies() const { return kind != Kind::kConstant; }
+  /// Returns the learning rate at `iteration`, counted from 1, for a peak rate of `base_rate`.
+  double rate(double base_rate, int64_t iteration) const;
+};
+
+/// Selects the update rule, as in torch.optim.
+enum class OptimizerKind { kAdam, kSgd, kRmsProp };
+
+/// Returns "adam", "sgd" or "rmsprop", the names used in configurations and checkpoints.
 const char* optimizer_name(OptimizerKind kind);
 
 /// Holds the hyperparameters of an Optimizer.
@@ -47,10 +60,8 @@ class Optimizer {
   /// Returns the hyperparameters.
   const OptimizerOptions& options() const { return options_; }
 
-  /// Takes one step with the model's gradients() times `grad_scale`. Throws Error(kUsage) for OptimizerKind::kNone.
+  /// Takes one step with the model's gradients() times `grad_scale`.
   void step(double grad_scale = 1.0);
-  /// Takes one step with `gradients` [R, P] of another model of the same network.
-  void step_with(const StridedPtr<float>& gradients, double grad_scale = 1.0);
   /// Fuses model.backward(dy, Grads::kParams) with step(), with bitwise identical results. Each layer is updated as
   /// soon as its gradient is known, so dense weight gradients are never stored and the others share one layer's memory.
   ///   dy [R, B, output], overwritten

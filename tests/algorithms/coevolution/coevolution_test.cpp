@@ -21,51 +21,46 @@ Cells all_of(int64_t cells) {
 
 TEST(Torus, NeighborhoodsByHand) {
   struct Row {
-    int64_t cells, rows, cell;
+    int64_t cells, cell;
     Cells expected;  ///< itself, above, below, left, right
   };
   for (const Row& row : std::vector<Row>{// 0 1 2
                                          // 3 4 5
                                          // 6 7 8
-                                         {9, 3, 4, {4, 1, 7, 3, 5}},
-                                         {9, 3, 0, {0, 6, 3, 2, 1}},
-                                         {9, 3, 8, {8, 5, 2, 7, 6}},
-                                         {1, 1, 0, {0}},
-                                         {4, 2, 0, {0, 2, 1}},  // above is below, left is right
-                                         {4, 2, 3, {3, 1, 2}},
-                                         {3, 1, 0, {0, 2, 1}},
-                                         {3, 3, 1, {1, 0, 2}},
-                                         {2, 1, 1, {1, 0}},
-                                         {6, 2, 4, {4, 1, 3, 5}},  // 2 x 3
-                                         {12, 3, 5, {5, 1, 9, 4, 6}},
-                                         {144, 12, 0, {0, 132, 12, 11, 1}}}) {
-    const Torus torus(row.cells, row.rows);
+                                         {9, 4, {4, 1, 7, 3, 5}},
+                                         {9, 0, {0, 6, 3, 2, 1}},
+                                         {9, 8, {8, 5, 2, 7, 6}},
+                                         {1, 0, {0}},
+                                         {4, 0, {0, 2, 1}},  // above is below, left is right
+                                         {4, 3, {3, 1, 2}},
+                                         {3, 0, {0, 2, 1}},
+                                         {2, 1, {1, 0}},
+                                         {6, 4, {4, 1, 3, 5}},  // 2 x 3
+                                         {12, 5, {5, 1, 9, 4, 6}},
+                                         {144, 0, {0, 132, 12, 11, 1}}}) {
+    const Torus torus(row.cells);
     EXPECT_EQ(torus.neighborhood(row.cell, all_of(row.cells)), row.expected)
-        << row.rows << " x " << torus.columns() << ", cell " << row.cell;
+        << torus.rows() << " x " << torus.columns() << ", cell " << row.cell;
   }
 }
 
 TEST(Torus, UnreachableNeighborsAreSkipped) {
-  EXPECT_EQ(Torus(9, 3).neighborhood(4, {0, 3, 4, 7}), (Cells{4, 7, 3}));
-  EXPECT_EQ(Torus(9, 3).neighborhood(4, {4}), Cells{4});
+  EXPECT_EQ(Torus(9).neighborhood(4, {0, 3, 4, 7}), (Cells{4, 7, 3}));
+  EXPECT_EQ(Torus(9).neighborhood(4, {4}), Cells{4});
 }
 
 TEST(Torus, TransposedAsInTheAuthorsCode) {
-  EXPECT_EQ(Torus(9, 3).neighborhood(1, all_of(9), true), (Cells{1, 0, 6, 5, 4}))
-      << "cell 1 gets the neighbors of cell 3";
-  EXPECT_EQ(Torus(9, 3).neighborhood(4, all_of(9), true), (Cells{4, 1, 7, 3, 5}))
+  EXPECT_EQ(Torus(9).neighborhood(1, all_of(9), true), (Cells{1, 0, 6, 5, 4})) << "cell 1 gets the neighbors of cell 3";
+  EXPECT_EQ(Torus(9).neighborhood(4, all_of(9), true), (Cells{4, 1, 7, 3, 5}))
       << "cells on the diagonal are unaffected";
   for (int64_t cell = 0; cell < 4; ++cell)
-    EXPECT_EQ(Torus(4, 2).neighborhood(cell, all_of(4), true).size(), 3u)
+    EXPECT_EQ(Torus(4).neighborhood(cell, all_of(4), true).size(), 3u)
         << "a 2 x 2 grid has three members per neighborhood";
 }
 
-TEST(Torus, TheMostSquareGridOrTheRowsAskedFor) {
+TEST(Torus, IsAsSquareAsPossible) {
   for (const auto& [cells, rows] : {std::pair<int64_t, int64_t>{1, 1}, {4, 2}, {6, 2}, {7, 1}, {12, 3}, {144, 12}})
-    EXPECT_EQ(Torus(cells, 0).rows(), rows) << cells;
-  EXPECT_EQ(Torus(6, 6).columns(), 1);
-  expect_refused(
-      {{"rows that do not fit", [] { Torus(6, 4); }, "a divisor of the number of cells", ErrorCode::kUsage}});
+    EXPECT_EQ(Torus(cells).rows(), rows) << cells;
 }
 
 TEST(Tournament, PicksTheBestOfTwoDistinctMembers) {

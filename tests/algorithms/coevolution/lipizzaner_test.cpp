@@ -27,7 +27,7 @@ class SequentialLipizzaner {
         context_(settings, data),
         gan_(context_.gan()),
         device_(context_.device()),
-        torus_(gan_.workers, settings.integer("algorithm.rows")),
+        torus_(gan_.workers),
         b_(gan_.batch),
         F_(settings.integer("algorithm.fitness_batches")),
         tick_(device_, 1),
@@ -317,14 +317,14 @@ TEST(Lipizzaner, EqualsCellsThatActOneByOne) {
     std::vector<std::string> overrides;
   };
   int64_t replaced = 0, kept = 0;
-  for (const Row& row : std::vector<Row>{
-           {"3 x 3", kRing, {"world.workers=9", "algorithm.rate_mutation=0.3"}},
-           {"1 x 1", kRing, {"world.workers=1"}},
-           {"2 x 2, Mustangs", kRing, {"world.workers=4", "algorithm.mustangs=true"}},
-           {"1 x 3, all in a tournament", kRing, {"world.workers=3", "algorithm.rows=1", "algorithm.tournament=3"}},
-           {"2 x 3, D each batch", kRing, {"world.workers=6", "algorithm.skip_discriminator=0"}},
-           {"diverging learning rate", kRing, {"world.workers=4", "generator.learning_rate=0.5"}},
-           {"labels, batch norm and dropout", kStrokes, {"world.workers=4", "gan.loss=least-squares"}}}) {
+  for (const Row& row :
+       std::vector<Row>{{"3 x 3", kRing, {"world.workers=9", "algorithm.rate_mutation=0.3"}},
+                        {"1 x 1", kRing, {"world.workers=1"}},
+                        {"2 x 2, Mustangs", kRing, {"world.workers=4", "algorithm.mustangs=true"}},
+                        {"1 x 3, all in a tournament", kRing, {"world.workers=3", "algorithm.tournament=3"}},
+                        {"2 x 3, D each batch", kRing, {"world.workers=6", "algorithm.skip_discriminator=0"}},
+                        {"diverging learning rate", kRing, {"world.workers=4", "generator.learning_rate=0.5"}},
+                        {"labels, batch norm and dropout", kStrokes, {"world.workers=4", "gan.loss=least-squares"}}}) {
     SCOPED_TRACE(row.name);
     const Settings s = grid(row.base, row.overrides);
     Trainer trainer(s, data_of(s));
@@ -372,22 +372,19 @@ std::vector<Epoch> run_epochs(Algorithm& algorithm, TrainContext& context) {
 }
 
 TEST(Lipizzaner, AsynchronousCellsEqualAnEventSimulation) {
-  for (const std::string speeds : {"sim.spread=0.8", "sim.straggler_chance=0.2"}) {
-    SCOPED_TRACE(speeds);
-    const Settings s = grid(
-        kRing, {"world.workers=9", "algorithm.asynchronous=true", "run.iterations=8", "sim.worker_flops=1e7", speeds});
-    const DataSource data = data_of(s);
-    TrainContext context(s, data);
-    const auto algorithm = make_algorithm(context);
-    const std::vector<Epoch> epochs = run_epochs(*algorithm, context);
-    EXPECT_LT(epochs.size(), 9u * 8) << "slow cells must skip iterations";
-    SequentialLipizzaner reference(s, data);
-    EXPECT_GT(reference.replay(epochs), 0) << "the case must cover reading an older version";
-    const auto models = context.state().models();
-    for (int64_t c = 0; c < 9; ++c) {
-      EXPECT_EQ(models.at("generators")->replica_weights(c), reference.G(c).replica_weights(0)) << "u of " << c;
-      EXPECT_EQ(models.at("discriminators")->replica_weights(c), reference.D(c).replica_weights(0)) << "v of " << c;
-    }
+  const Settings s = grid(kRing, {"world.workers=9", "algorithm.asynchronous=true", "run.iterations=8",
+                                  "sim.worker_flops=1e7", "sim.spread=0.8"});
+  const DataSource data = data_of(s);
+  TrainContext context(s, data);
+  const auto algorithm = make_algorithm(context);
+  const std::vector<Epoch> epochs = run_epochs(*algorithm, context);
+  EXPECT_LT(epochs.size(), 9u * 8) << "slow cells must skip iterations";
+  SequentialLipizzaner reference(s, data);
+  EXPECT_GT(reference.replay(epochs), 0) << "the case must cover reading an older version";
+  const auto models = context.state().models();
+  for (int64_t c = 0; c < 9; ++c) {
+    EXPECT_EQ(models.at("generators")->replica_weights(c), reference.G(c).replica_weights(0)) << "u of " << c;
+    EXPECT_EQ(models.at("discriminators")->replica_weights(c), reference.D(c).replica_weights(0)) << "v of " << c;
   }
 }
 
@@ -400,7 +397,7 @@ TEST(Lipizzaner, OnlySynchronousCellsWaitForSlowNeighbors) {
     const auto algorithm = make_algorithm(context);
     std::vector<double> flops;  // that a cell could compute in the time of each epoch
     for (const Epoch& epoch : run_epochs(*algorithm, context))
-      flops.push_back((epoch.end - epoch.start) / context.trace().clock().network().compute_seconds(epoch.cell, 1, 1));
+      flops.push_back((epoch.end - epoch.start) / context.trace().clock().network().compute_seconds(epoch.cell, 1));
     EXPECT_EQ(std::ranges::max(flops) < 1.01 * std::ranges::min(flops), asynchronous) << testing::PrintToString(flops);
   }
 }
@@ -514,13 +511,11 @@ TEST(Lipizzaner, RejectsInvalidSettings) {
     overrides.insert(overrides.begin(), kGrid.begin(), kGrid.end());
     return start(kRing, overrides);
   };
-  expect_refused(
-      {{"rows", start_grid({"world.workers=6", "algorithm.rows=4"}), "algorithm.rows is 4", ErrorCode::kUsage},
-       {"reference_impl, not square", start_grid({"world.workers=6", "algorithm.reference_impl=true"}),
-        "2 rows and 3 columns", ErrorCode::kUsage},
-       {"reference_impl, with a partition", start_grid({"world.workers=4", "algorithm.reference_impl=true"}),
-        "no data partition", ErrorCode::kUsage},
-       {"tournament", start_grid({"algorithm.tournament=0"}), "algorithm.tournament", ErrorCode::kUsage}});
+  expect_refused({{"reference_impl, not square", start_grid({"world.workers=6", "algorithm.reference_impl=true"}),
+                   "2 rows and 3 columns", ErrorCode::kUsage},
+                  {"reference_impl, with a partition", start_grid({"world.workers=4", "algorithm.reference_impl=true"}),
+                   "no data partition", ErrorCode::kUsage},
+                  {"tournament", start_grid({"algorithm.tournament=0"}), "algorithm.tournament", ErrorCode::kUsage}});
 }
 
 }  // namespace lipizzaner_test

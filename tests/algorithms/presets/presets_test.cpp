@@ -5,11 +5,14 @@
 
 #include <filesystem>
 #include <fstream>
+#include <map>
 #include <nlohmann/json.hpp>
 
-#include "algorithms/core/choices.h"
+#include "algorithms/core/options.h"
+#include "algorithms/federated/rounds.h"
 #include "algorithms/federated/scheduling.h"
 #include "algorithms/multi_discriminator/feedback.h"
+#include "algorithms/multi_discriminator/swaps.h"
 #include "algorithms/plan/plan.h"
 #include "algorithms/presets/preset_files.h"
 #include "algorithms/train/trainer.h"
@@ -48,6 +51,32 @@ TEST(Presets, EveryListedNameIsFoundOnce) {
   }
 }
 
+/// Holds the value that a key had in all presets before it was removed.
+struct RemovedKey {
+  std::string value;
+  std::string sibling = "run.seed";  ///< a key that exactly the same presets have
+};
+const std::map<std::string, RemovedKey> kRemovedKeys = {
+    {"algorithm.error_feedback", {"false", "algorithm.attack"}},
+    {"algorithm.overlap", {"false", "algorithm.attack"}},
+    {"algorithm.rows", {"0", "algorithm.tournament"}},
+    {"data.shards_per_worker", {"2"}},
+    {"data.smallest_shard", {"10"}},
+    {"discriminator.momentum", {"0.0"}},
+    {"discriminator.warmup", {"0"}},
+    {"generator.momentum", {"0.0"}},
+    {"generator.warmup", {"0"}},
+    {"privacy.delta", {"0.0"}},  // still exists, with another default
+    {"privacy.max_grad_norm", {"0.0"}},
+    {"privacy.noise_multiplier", {"0.0"}},
+    {"sim.cell_radius", {"300.0"}},
+    {"sim.device_power", {"24.0"}},
+    {"sim.noise_density", {"-174.0"}},
+    {"sim.server_power", {"46.0"}},
+    {"sim.straggler_chance", {"0.0"}},
+    {"sim.straggler_slowdown", {"10.0"}},
+};
+
 // The hashes come from the version in which each of these presets was a file of its own.
 TEST(Presets, PublishedNamesKeepTheirSettings) {
   std::ifstream file(source_folder() + "/tests/algorithms/presets/preset_hashes.txt");
@@ -69,9 +98,10 @@ TEST(Presets, PublishedNamesKeepTheirSettings) {
       return key == "algorithm.aggregation" && !settings.has("algorithm.attack") && settings.text(key) == "mean";
     };
     for (const std::string& key : keys) {
-      const bool was_zero = key.starts_with("privacy.");  // These keys are gone, or have another default.
-      if (was_zero || (settings.has(key) && !is_new(key)))
-        for (const char c : key + "=" + (was_zero ? "0.0" : settings.raw(key).dump()) + "\n")
+      const auto removed = kRemovedKeys.find(key);
+      const bool is_removed = removed != kRemovedKeys.end();
+      if (is_removed ? settings.has(removed->second.sibling) : settings.has(key) && !is_new(key))
+        for (const char c : key + "=" + (is_removed ? removed->second.value : settings.raw(key).dump()) + "\n")
           hash = (hash ^ static_cast<uint8_t>(c)) * 16777619u;
     }
     EXPECT_EQ(fmt::format("{}={:08x}", name, hash), word);
@@ -149,7 +179,7 @@ TEST(Presets, MatchTheOtherPapers) {
     EXPECT_EQ(ren.integer("algorithm.generator_steps"), 5);
     EXPECT_EQ(ren.integer("algorithm.model_bits"), 16);
     EXPECT_EQ(ren.text("sim.kind"), "cell");
-    EXPECT_EQ(ren.number("sim.cell_radius"), 300);
+    EXPECT_EQ(config_of(ren).sim.cell_radius, 300);
   }
   for (const int64_t K : {1, 5, 20}) {
     const Settings ren = of(fmt::format("ren-serial-celeba-dcgan-k{}", K));
@@ -158,8 +188,7 @@ TEST(Presets, MatchTheOtherPapers) {
   }
   const Settings fedgan = of("fedgan-celeba-dcgan"), serial = of("ren-serial-celeba-dcgan");
   EXPECT_EQ(fedgan.text("sim.kind"), "cell");
-  for (const char* key : {"algorithm.model_bits", "sim.cell_radius", "sim.cell_bandwidth", "sim.noise_density",
-                          "sim.device_power", "sim.server_power"})
+  for (const char* key : {"algorithm.model_bits", "sim.cell_bandwidth"})
     EXPECT_EQ(fedgan.number(key), serial.number(key)) << key;
   EXPECT_EQ(of("ren-serial-celeba-dcgan-ratio20").number("algorithm.client_fraction"), 0.2);
   EXPECT_EQ(of("ren-serial-celeba-dcgan-ratio20").text("algorithm.schedule"), "best-channels");

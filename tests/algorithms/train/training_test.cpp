@@ -4,6 +4,7 @@
 #include <fstream>
 
 #include "algorithms/checkpoint/checkpoint_files.h"
+#include "algorithms/core/faults.h"
 #include "algorithms/train/run_folder.h"
 #include "engine/comm/threads.h"
 #include "engine/io/files.h"
@@ -73,10 +74,9 @@ const std::vector<Run>& runs() {
         "algorithm.optimizer_state=reset"}},
       {"md_gan_bf16_messages", kRing, {"algorithm.compress_batches=bf16", "algorithm.compress_feedback=bf16"}},
       {"md_gan_int8_strokes", kStrokes, {"algorithm.compress_batches=int8", "algorithm.compress_feedback=int8"}},
-      {"md_gan_top_k_error_feedback",
+      {"md_gan_top_k",
        kStrokes,
-       {"algorithm.compress_feedback=top-k", "algorithm.topk_fraction=0.05", "algorithm.error_feedback=true",
-        "world.crash=[\"3:1\"]"}},
+       {"algorithm.compress_feedback=top-k", "algorithm.topk_fraction=0.05", "world.crash=[\"3:1\"]"}},
       {"md_gan_byzantine_median",
        kRing,
        {"algorithm.byzantine_workers=2", "algorithm.aggregation=median", "algorithm.attack=random"}},
@@ -94,14 +94,10 @@ const std::vector<Run>& runs() {
       {"md_gan_roaming_reset",
        kStrokes,
        {"algorithm.discriminators=1", "algorithm.swap_optimizer_state=reset", "algorithm.swap_epochs=0.06"}},
-      {"md_gan_overlap",
-       kRing,
-       {"algorithm.overlap=true", "algorithm.kappa=2", "world.crash=[\"4:1\"]", "algorithm.swap_epochs=0.25"}},
-      {"md_gan_overlap_strokes", kStrokes, {"algorithm.overlap=true"}},
       {"md_gan_async", kRing, {"algorithm.name=md-gan-async", "sim.spread=0.5", "algorithm.swap_epochs=0.25"}},
-      {"md_gan_async_stragglers",
+      {"md_gan_async_strokes",
        kStrokes,
-       {"algorithm.name=md-gan-async", "sim.straggler_chance=0.3", "sim.worker_flops=1e6", "algorithm.local_steps=2"}},
+       {"algorithm.name=md-gan-async", "sim.spread=0.8", "sim.worker_flops=1e6", "algorithm.local_steps=2"}},
       {"md_gan_async_crash_and_join",
        kRing,
        {"algorithm.name=md-gan-async", "sim.spread=0.5", "algorithm.swap_epochs=0.25",
@@ -256,6 +252,43 @@ TEST_P(TrainingRun, MatchesItsPlanAndResumesBitwiseIdentically) {
   }
 }
 
+TEST(Trainer, StepsEqualFit) {
+  struct Recorder : Observer {
+    void on_train_begin(const Trainer&) override { calls.push_back("begin"); }
+    void on_log(const LogRecord& record) override { calls.push_back(fmt::format("log {}", record.iteration)); }
+    void on_evaluate(int64_t now, double, const Scores&) override { calls.push_back(fmt::format("evaluate {}", now)); }
+    void on_checkpoint(const Summary& summary, const Generator&) override {
+      calls.push_back(fmt::format("checkpoint {}", summary.iterations));
+    }
+    void on_event(const Event& event) override { calls.push_back(event.kind); }
+    void on_train_end(const Summary&, const Generator&) override { calls.push_back("end"); }
+
+    std::vector<std::string> calls;
+  };
+  constexpr int64_t kIterations = 12;
+  const Settings s = settings_of(kRing, {fmt::format("run.iterations={}", kIterations), "run.log_every=3", "run.evaluate_every=5",
+                                         "run.checkpoint_every=4", "world.crash=[\"6:1\"]"});
+  const auto run = [&](int64_t steps) {
+    const ScratchFolder folder;
+    const auto recorder = std::make_shared<Recorder>();
+    Trainer trainer(s, data_of(s));
+    trainer.set_checkpoint_folder(folder.path());
+    trainer.add_observer(recorder);
+    for (int64_t i = 1; i <= steps; ++i) {
+      EXPECT_EQ(trainer.step(), i <= kIterations);
+      EXPECT_EQ(trainer.iteration(), std::min(i, kIterations));
+      trainer.generator();  // Looking does not disturb the run.
+    }
+    const Summary summary = trainer.fit();
+    EXPECT_FALSE(summary.interrupted);
+    return std::tuple(summary.weights_hash, everything(trainer.context()), recorder->calls);
+  };
+  const auto expected = run(0);
+  for (const char* call : {"begin", "log 3", "evaluate 5", "checkpoint 4", "lost", "end"})
+    EXPECT_EQ(std::ranges::count(std::get<2>(expected), call), 1) << call;
+  for (const int64_t steps : {int64_t{5}, kIterations, kIterations + 2}) EXPECT_EQ(run(steps), expected) << steps;
+}
+
 TEST(BestGenerator, IsKeptAndSurvivesAResume) {
   struct BestTracker : Observer {
     explicit BestTracker(std::string path) : file(std::move(path)) {}
@@ -406,7 +439,7 @@ TEST(Plan, ExtrapolatesLongRuns) {
             5 * 50000 + 4 * 130000 + 5 * 20000 + 4 * 1},
         // A worker fails every 40,000 iterations.
         Row{{"algorithm.name=md-gan-async", "sim.spread=0.5", "world.crash_every=auto"}, "feedback", 200000},
-        Row{{"algorithm.name=ren-serial", "sim.straggler_chance=0.1", "world.crash_every=auto"},
+        Row{{"algorithm.name=ren-serial", "sim.spread=0.5", "world.crash_every=auto"},
             "discriminators",
             40000. * 2 * (5 + 4 + 3 + 2 + 1)}}) {
     SCOPED_TRACE(row.overrides.front());
@@ -640,19 +673,24 @@ TEST(Checkpoint, RejectsAnotherRun) {
       trainer.resume();
     };
   };
-  expect_refused(
-      {{"algorithm", resume({"algorithm.name=fl-gan"}), "made for md-gan, but this run has fl-gan"},
-       {"network", resume({"generator.layers=[\"linear 13\", \"relu\", \"linear 2\"]"}),
-        "generator.layers[0] \"linear 13"},
-       {"activation", resume({"generator.layers=[\"linear 12\", \"elu\", \"linear 2\"]"}), "\"elu 12"},
-       {"fewer layers", resume({"generator.layers=[\"linear 12\", \"relu\", \"linear 2\", \"tanh\"]"}),
-        "made for a generator of 3 layers, but this run has generator.layers[3] \"tanh"},
-       {"workers and seed", resume({"world.workers=4", "run.seed=4"}),
-        "it was made for 5 workers and seed 3, but this run has 4 workers and seed 4"},
-       {"batch, with feedback that waits",
-        resume({"algorithm.batch_size=6", "algorithm.compress_feedback=int8", "algorithm.error_feedback=true"}),
-        "it was made for batch 5, but this run has batch 6"}});
+  expect_refused({{"algorithm", resume({"algorithm.name=fl-gan"}), "made for md-gan, but this run has fl-gan"},
+                  {"network", resume({"generator.layers=[\"linear 13\", \"relu\", \"linear 2\"]"}),
+                   "generator.layers[0] \"linear 13"},
+                  {"activation", resume({"generator.layers=[\"linear 12\", \"elu\", \"linear 2\"]"}), "\"elu 12"},
+                  {"fewer layers", resume({"generator.layers=[\"linear 12\", \"relu\", \"linear 2\", \"tanh\"]"}),
+                   "made for a generator of 3 layers, but this run has generator.layers[3] \"tanh"},
+                  {"workers and seed", resume({"world.workers=4", "run.seed=4"}),
+                   "it was made for 5 workers and seed 3, but this run has 4 workers and seed 4"}});
   EXPECT_NO_THROW(resume({"algorithm.batch_size=6"})());
+  ScratchFolder waiting;  // The feedback that waits in md-gan-async has the size of a batch.
+  leave_checkpoints(waiting.path(), settings_of(kRing, {"algorithm.name=md-gan-async", "run.iterations=4"}));
+  const auto resume_async = [&] {
+    const Settings other = settings_of(kRing, {"algorithm.name=md-gan-async", "algorithm.batch_size=6"});
+    Trainer trainer(other, data_of(other));
+    trainer.set_checkpoint_folder(waiting.path());
+    trainer.resume();
+  };
+  expect_refused({{"batch", resume_async, "it was made for batch 5, but this run has batch 6"}});
   ScratchFolder empty;
   Trainer trainer(s, data_of(s));
   trainer.set_checkpoint_folder(empty / "not there");

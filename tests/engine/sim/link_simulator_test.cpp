@@ -1,4 +1,4 @@
-// Tests simulated time against values computed by hand: links, the radio cell of Ren et al. (2021) and stragglers.
+// Tests simulated time against values computed by hand: links, the radio cell of Ren et al. (2021) and slow workers.
 #include "engine/sim/link_simulator.h"
 
 #include <gtest/gtest.h>
@@ -58,20 +58,14 @@ TEST(LinkSimulator, FadingHasMeanOne) {
   EXPECT_NEAR(rates / kRounds / fading.mean_rate(0, Direction::kUp, 1), 1, 0.01);
 }
 
-TEST(LinkSimulator, StragglersAndSpread) {
-  const LinkSimulator model({.worker_flops = 1e9, .spread = 0.5, .straggler_chance = 0.25, .straggler_slowdown = 8}, 20,
-                            7);
-  int slow = 0;
-  for (int64_t i = 1; i <= 4000; ++i) {
-    const double seconds = model.compute_seconds(3, i, 1e9);
-    const double normal = std::min(seconds, seconds > 2.1 ? seconds / 8 : seconds);
-    EXPECT_GE(normal, 1 / 1.5);
-    EXPECT_LE(normal, 1 / 0.5);
-    slow += seconds > 2.1 ? 1 : 0;
+TEST(LinkSimulator, SpeedsSpread) {
+  const LinkSimulator model({.worker_flops = 1e9, .spread = 0.5}, 20, 7);
+  for (int64_t worker = 0; worker < 20; ++worker) {
+    EXPECT_GE(model.compute_seconds(worker, 1e9), 1 / 1.5);
+    EXPECT_LE(model.compute_seconds(worker, 1e9), 1 / 0.5);
   }
-  EXPECT_NEAR(slow / 4000.0, 0.25, 0.03);
-  EXPECT_NE(model.compute_seconds(3, 1, 1e9), model.compute_seconds(4, 1, 1e9));
-  EXPECT_EQ(model.compute_seconds(kServer, 1, 1e12), 1.0);
+  EXPECT_NE(model.compute_seconds(3, 1e9), model.compute_seconds(4, 1e9));
+  EXPECT_EQ(model.compute_seconds(kServer, 1e12), 1.0);
 }
 
 TEST(LinkSimulator, Deadline) {
@@ -177,11 +171,11 @@ TEST(CostTrace, RecordsComputeAndMessagesPerParticipant) {
 TEST(LinkSimulator, FromSettings) {
   const LinkSimulator::Options o =
       sim_options(settings_of(kRing, {"algorithm.name=ren-serial", "sim.kind=cell", "sim.deadline=3", "sim.fading=true",
-                                      "sim.device_power=10"}));
+                                      "sim.cell_bandwidth=10"}));
   EXPECT_EQ(o.kind, LinkSimulator::Kind::kCell);
   EXPECT_EQ(o.deadline, 3);
   EXPECT_TRUE(o.fading);
-  EXPECT_EQ(o.device_power, 10);
+  EXPECT_EQ(o.cell_bandwidth, 10);
   EXPECT_THROW(sim_options(settings_of(kRing, {"sim.bandwidth=0"})), Error);
   EXPECT_THROW(settings_of(kRing, {"sim.kind=tube"}), Error);
 }

@@ -40,7 +40,6 @@ struct LaunchArguments {
   int ranks = 0;
   std::vector<std::string> words;
   std::string over = "mpi";
-  bool print = false;
 };
 
 using Environment = std::vector<std::pair<std::string, std::string>>;
@@ -66,14 +65,6 @@ Environment rank_environment(int rank, int ranks) {
           {"LOCAL_WORLD_SIZE", std::to_string(ranks)},
           {"RANK", std::to_string(rank)},
           {"LOCAL_RANK", std::to_string(rank)}};
-}
-
-std::string shell_line(const Environment& variables, const std::vector<std::string>& words) {
-  std::string line;
-  for (const auto& [name, value] : variables) line += name + "=" + shell_quote(value) + " ";
-  for (const std::string& word : words) line += shell_quote(word) + " ";
-  line.pop_back();
-  return line;
 }
 
 std::vector<pid_t> children;  // 0 once a child has exited, because its PID may be reused
@@ -271,10 +262,6 @@ void launch(const LaunchArguments& arguments) {
       variables.back().insert(variables.back().end(), rendezvous.begin(), rendezvous.end());
     }
   }
-  if (arguments.print) {
-    for (const Environment& some : variables) fmt::print("{}\n", shell_line(some, line));
-    return;
-  }
   // mpirun --enable-recovery always exits with 0, so the run reports its exit code through an in-memory file.
   const int status = memfd_create("agon-launch", MFD_CLOEXEC);
   if (status < 0) fail(ErrorCode::kRun, "cannot create the in-memory status file: {}", std::strerror(errno));
@@ -300,8 +287,6 @@ void launch(const LaunchArguments& arguments) {
                            : "they were killed");
 }
 
-}  // namespace
-
 void add_launch(CLI::App& program) {
   const auto arguments = std::make_shared<LaunchArguments>();
   CLI::App* command =
@@ -313,8 +298,6 @@ void add_launch(CLI::App& program) {
   command->add_option("COMMAND", arguments->words, "The train command and its arguments, after --")->required();
   command->add_option("--over", arguments->over, "Communication backend: mpi (started through mpirun) or grpc")
       ->capture_default_str();
-  command->add_flag("--print", arguments->print,
-                    "Print the commands instead of running them, for example to adapt them to several machines");
   command->footer(
       "On CPUs, the result is bitwise identical to a single-process run.\n\n"
       "Examples:\n"
@@ -323,4 +306,7 @@ void add_launch(CLI::App& program) {
   command->callback([arguments] { launch(*arguments); });
 }
 
+const CommandRegistration kLaunchCommand("launch", add_launch);
+
+}  // namespace
 }  // namespace agon::cli

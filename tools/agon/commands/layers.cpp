@@ -28,16 +28,16 @@ const std::vector<KeyEquivalents>& torch_equivalents() {
        {{"adam",
          {"generator.learning_rate", "generator.beta1", "generator.beta2", "generator.epsilon"},
          "torch.optim.Adam(G.parameters(), lr=2e-4, betas=(0.5, 0.999), eps=1e-8)"},
-        {"sgd", {"generator.learning_rate", "generator.momentum"}, "torch.optim.SGD(G.parameters(), lr=2e-4)"},
+        {"sgd", {"generator.learning_rate"}, "torch.optim.SGD(G.parameters(), lr=2e-4)"},
         {"rmsprop",
          {"generator.learning_rate", "generator.epsilon"},
          "torch.optim.RMSprop(G.parameters(), lr=2e-4, alpha=0.99, eps=1e-8)"}}},
       {"generator.schedule",
-       {{"constant", {"generator.warmup"}, "no scheduler"},
+       {{"constant", {}, "no scheduler"},
         {"linear",
-         {"generator.warmup"},
+         {},
          "torch.optim.lr_scheduler.LinearLR(optimizer, start_factor=1, end_factor=0, total_iters=iterations)"},
-        {"cosine", {"generator.warmup"}, "torch.optim.lr_scheduler.CosineAnnealingLR(optimizer, T_max=iterations)"}}}};
+        {"cosine", {}, "torch.optim.lr_scheduler.CosineAnnealingLR(optimizer, T_max=iterations)"}}}};
   return list;
 }
 
@@ -84,8 +84,6 @@ void describe_layer(const std::string& name) {
          nearest(name, names));
 }
 
-}  // namespace
-
 void add_layers(CLI::App& program) {
   const auto name = std::make_shared<std::string>();
   CLI::App* command =
@@ -95,4 +93,7 @@ void add_layers(CLI::App& program) {
   command->callback([name] { name->empty() ? list_layers() : describe_layer(*name); });
 }
 
+const CommandRegistration kLayersCommand("layers", add_layers);
+
+}  // namespace
 }  // namespace agon::cli

@@ -1,10 +1,9 @@
-// agon export: writes a trained generator as an ONNX model or a model folder, or a discriminator as an ONNX model.
+// agon export: writes a trained generator as an ONNX model or a model folder.
 #include <CLI/CLI.hpp>
 #include <memory>
 
 #include "tools/agon/commands/commands.h"
 #include "tools/agon/commands/options.h"
-#include "tools/app/release/audit_run.h"
 #include "tools/app/release/release.h"
 #include "tools/app/sample/sample.h"
 
@@ -20,8 +19,6 @@ void export_generator(const std::string& source, const std::string& out) {
         units.to_json());
 }
 
-}  // namespace
-
 void add_export(CLI::App& program) {
   const auto source = std::make_shared<std::string>(), out = std::make_shared<std::string>();
   CLI::App* command = program.add_subcommand(
@@ -36,9 +33,6 @@ void add_export(CLI::App& program) {
   const auto description = std::make_shared<std::string>();
   command->add_option("--description", *description, "What the training data are, for the model card")
       ->type_name("TEXT");
-  const auto discriminator = std::make_shared<bool>();
-  command->add_flag("--discriminator", *discriminator,
-                    "Export the first discriminator of the run instead, which maps `image` (and `label`) to `logits`");
   add_plugin_option(*command);
   add_force_flag(*command);
   command->footer(
@@ -51,12 +45,11 @@ void add_export(CLI::App& program) {
   command->callback([=] {
     if (!description->empty() && !out->ends_with('/'))
       fail(ErrorCode::kUsage, "--description is for the card of a model folder; end --out in /");
-    if (*discriminator)
-      return fmt::print(
-          "wrote the discriminator of {}. It reveals more about the training images than a generator does.\n",
-          export_discriminator(*source, *out, terminal()));
     out->ends_with('/') ? save_model(*source, *out, *description, terminal()) : export_generator(*source, *out);
   });
 }
 
+const CommandRegistration kExportCommand("export", add_export);
+
+}  // namespace
 }  // namespace agon::cli

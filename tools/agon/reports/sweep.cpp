@@ -1,6 +1,8 @@
 // agon sweep: trains a grid of settings and seeds sequentially, and aggregates the results.
 #include "tools/agon/reports/sweep.h"
+#include "algorithms/checkpoint/checkpoint_files.h"
 #include "algorithms/core/options.h"
+#include "algorithms/presets/complete_settings.h"
 #include "datasets/read_options.h"
 
 #include <CLI/CLI.hpp>
@@ -12,7 +14,6 @@
 #include <memory>
 #include <optional>
 
-#include "algorithms/auto/auto_config.h"
 #include "algorithms/plan/plan.h"
 #include "algorithms/presets/presets.h"
 #include "engine/comm/communicator.h"
@@ -39,17 +40,16 @@ constexpr const char* kResumeHint = "run the same command again to resume";
 struct SweepArguments {
   std::string source, data, out;
   std::vector<std::string> assignments, only;
-  std::vector<int64_t> seeds;
   bool json = false, quiet = false, plan = false, retry = false;
 };
 
 /// Reads a built-in sweep or a sweep file.
-Sweep open_sweep(const std::string& name, const std::vector<std::string>& sets, const std::vector<int64_t>& seeds) {
+Sweep open_sweep(const std::string& name, const std::vector<std::string>& sets) {
   const bool is_built_in = std::ranges::find(sweep_presets(), name, &Preset::name) != sweep_presets().end();
   const bool is_file = !is_built_in && (fs::path(name).extension() == ".toml" || fs::exists(name));
   if (is_file && !fs::is_regular_file(name)) fail(ErrorCode::kUsage, "the sweep file {} does not exist", name);
-  Sweep sweep = is_file ? read_sweep(read_text(name), name, sets, seeds)
-                        : read_sweep(sweep_preset(name).toml, "sweep " + name, sets, seeds);
+  Sweep sweep =
+      is_file ? read_sweep(read_text(name), name, sets) : read_sweep(sweep_preset(name).toml, "sweep " + name, sets);
   sweep.name = fs::path(name).stem().string();
   return sweep;
 }
@@ -102,7 +102,8 @@ void with_run_context(const Sweep& sweep, const SweepRun& run, Work&& work) {
 /// one.
 void check_run(const Settings& settings, SharedData& data, bool plan) {
   try {
-    check_settings(settings, data.with_any_seed(settings));
+    const DataSource& source = data.with_any_seed(settings);
+    check_settings(auto_config(settings, shape_of(source)), source);  // Sites determine world.workers.
   } catch (const Error& error) {
     if (!plan || error.code() != ErrorCode::kData) throw;
     if (const auto shape = known_shape(config_of(settings).data.path)) check_settings(settings, *shape);
@@ -168,7 +169,7 @@ bool train_all(const Sweep& sweep, std::vector<SweptRun>& runs, SharedData& data
         fs::remove(failure_file(swept.folder));
         const bool resumes = folder_state(swept.folder) == FolderState::kUnfinished;
         const Summary result =
-            train_into(swept.folder, swept.settings, data.of(swept.settings), resumes, quiet, terminal());
+            train_into({swept.folder, swept.settings, resumes, quiet}, data.of(swept.settings), terminal());
         interrupted = result.interrupted;
         swept.summary = read_summary(swept.folder);
         if (!interrupted) fs::remove_all(checkpoint_folder(swept.folder));  // Save disk space.
@@ -224,8 +225,10 @@ void print_plan(const std::vector<SweptRun>& runs, bool as_json) {
   for (size_t i = 0; i < runs.size(); ++i) {
     const SweepRun& run = runs[i].run;
     if (!runs[i].selected) continue;
-    if (list.empty() || run.at != runs[i - 1].run.at || !runs[i - 1].selected)
-      point_seconds = training_seconds(plan(runs[i].settings, data_shape(runs[i].settings)), runs[i].settings);
+    if (list.empty() || run.at != runs[i - 1].run.at || !runs[i - 1].selected) {
+      const DataShape shape = data_shape(runs[i].settings);
+    point_seconds = training_seconds(plan(auto_config(runs[i].settings, shape), shape), runs[i].settings);
+    }
     seconds += point_seconds;
     list.push_back({{"name", run.name},
                     {"seed", run.seed},
@@ -242,12 +245,13 @@ void print_plan(const std::vector<SweptRun>& runs, bool as_json) {
 
 void sweep(SweepArguments arguments) {
   const auto number = [](const char* name) { return std::atoi(env_var(name).c_str()); };
-  if (communicator()->size() > 1 || (arguments.only.empty() && (number("RANK") > 0 || number("SLURM_PROCID") > 0)))
+  if (terminal().processes->size() > 1 ||
+      (arguments.only.empty() && (number("RANK") > 0 || number("SLURM_PROCID") > 0)))
     fail(ErrorCode::kUsage,
          "a sweep runs in one process; to use several machines, start one sweep on each with --only RUN");
   std::vector<std::string> sets = arguments.assignments;
   if (!arguments.data.empty()) sets.push_back("data.path=" + arguments.data);
-  const Sweep sweep = open_sweep(arguments.source, sets, arguments.seeds);
+  const Sweep sweep = open_sweep(arguments.source, sets);
   check_runs(sweep, arguments.only);
   if (arguments.out.empty()) arguments.out = "runs/" + sweep.name;
   check_results_path(arguments.out + "/sweep", terminal());
@@ -279,8 +283,6 @@ void sweep(SweepArguments arguments) {
   print_stderr("interrupted, checkpoint saved; {}\n", kResumeHint);
 }
 
-}  // namespace
-
 void add_sweep(CLI::App& program) {
   const auto arguments = std::make_shared<SweepArguments>();
   CLI::App* command = program.add_subcommand("sweep", "Train a grid of settings and seeds, and aggregate the results");
@@ -293,9 +295,6 @@ void add_sweep(CLI::App& program) {
   add_plugin_option(*command);
   command->add_option("--data", arguments->data, "Dataset for all runs")->type_name("PATH|NAME");
   command->add_option("--out", arguments->out, "Parent folder of the runs (default: runs/SWEEP)")->type_name("DIR");
-  command->add_option("--seeds", arguments->seeds, "Seeds to use instead of the file's, e.g. 4,5")
-      ->delimiter(',')
-      ->type_name("S,...");
   command->add_option("--only", arguments->only, "Train only these runs; --plan lists their names")
       ->delimiter(',')
       ->type_name("RUN,...");
@@ -318,8 +317,11 @@ void add_sweep(CLI::App& program) {
       "A run's scores are averaged over the evaluations in the last 20% of its iterations.\n"
       "Examples:\n"
       "  agon sweep my-sweep.toml --plan\n"
-      "  agon sweep my-sweep.toml --data mnist/ --seeds 1,2,3");
+      "  agon sweep my-sweep.toml --data mnist/");
   command->callback([arguments] { sweep(*arguments); });
 }
 
+const CommandRegistration kSweepCommand("sweep", add_sweep);
+
+}  // namespace
 }  // namespace agon::cli

@@ -33,10 +33,9 @@ struct Sweep {
   double fails_below = 0;      ///< plot.fails_below: a line fails below this fraction of its first point's score.
 };
 
-/// Parses and expands a sweep file. `sets` are key=value overrides for all runs, applied last. `seeds`, if not empty,
-/// replace the file's. Throws Error(kUsage) for an invalid file.
-Sweep read_sweep(const std::string& toml, const std::string& origin, const std::vector<std::string>& sets,
-                 const std::vector<int64_t>& seeds);
+/// Parses and expands a sweep file. `sets` are key=value overrides for all runs, applied last.
+/// Throws Error(kUsage) for an invalid file.
+Sweep read_sweep(const std::string& toml, const std::string& origin, const std::vector<std::string>& sets);
 
 /// Holds the results at one grid point, aggregated over seeds.
 struct SweepPoint {

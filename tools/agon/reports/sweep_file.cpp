@@ -141,8 +141,7 @@ void read_plot(const json& file, const std::string& origin, Sweep& sweep) {
 
 }  // namespace
 
-Sweep read_sweep(const std::string& toml, const std::string& origin, const std::vector<std::string>& sets,
-                 const std::vector<int64_t>& other_seeds) {
+Sweep read_sweep(const std::string& toml, const std::string& origin, const std::vector<std::string>& sets) {
   const json file = parse_toml(toml, origin);
   const std::vector<std::string> known = {"about", "base", "seeds", "set", "set_for", "grid", "plot", "figure"};
   for (const auto& [key, value] : file.items())
@@ -154,8 +153,7 @@ Sweep read_sweep(const std::string& toml, const std::string& origin, const std::
       .name = {}, .origin = origin, .about = string_field(file, "about", origin), .runs = {}, .x = {}, .score = {}};
   read_plot(file, origin, sweep);
   const std::vector<std::string> bases = read_bases(file, origin);
-  const std::vector<int64_t> seeds =
-      other_seeds.empty() ? read_seeds(file.value("seeds", json(1)), origin) : read_seeds(other_seeds, "--seeds");
+  const std::vector<int64_t> seeds = read_seeds(file.value("seeds", json(1)), origin);
   Pairs grid = flattened_section(file, "grid", origin);
   constexpr size_t kMaxRuns = 10000;
   size_t count = bases.size() * seeds.size();
@@ -170,8 +168,7 @@ Sweep read_sweep(const std::string& toml, const std::string& origin, const std::
   }
   for (const std::string& assignment : sets) {
     const std::string key = assignment.substr(0, assignment.find('='));
-    if (key == "run.seed")
-      fail(ErrorCode::kUsage, "{} sets run.seed for each run; use --seeds to change the seeds", origin);
+    if (key == "run.seed") fail(ErrorCode::kUsage, "{} sets run.seed for each run; change its `seeds` instead", origin);
     if (std::ranges::any_of(grid, [&](const auto& axis) { return axis.first == key; }))
       fail(ErrorCode::kUsage, "{} is in the grid of {}, so it cannot be set for all runs", key, origin);
   }

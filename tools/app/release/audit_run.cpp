@@ -9,13 +9,10 @@
 #include "algorithms/checkpoint/checkpoint_format.h"
 #include "algorithms/core/context.h"
 #include "algorithms/train/run_folder.h"
-#include "engine/io/onnx.h"
 #include "engine/io/safetensors.h"
-#include "engine/nn/graph/torch_layout.h"
 #include "engine/text.h"
 #include "kernels/error.h"
-#include "tools/app/outputs.h"
-#include "tools/app/release/audit_data.h"
+#include "tools/app/sample_files.h"
 #include "tools/app/sources.h"
 
 namespace agon::app {
@@ -155,33 +152,6 @@ AuditRun open_audit_run(const std::string& source, const AuditData& data, int64_
     give_up(error);
   }
   return run;
-}
-
-std::string export_discriminator(const std::string& source, const std::string& out, const Frontend& frontend) {
-  check_writable(out);
-  if (!out.ends_with(".onnx")) fail(ErrorCode::kUsage, "--out is {}, expected a name that ends in .onnx", out);
-  check_may_replace(out, frontend);
-  const std::string folder = run_folder_of(source);
-  if (folder.empty())
-    fail(ErrorCode::kData, "expected a run folder, whose checkpoints hold the discriminators, got {}", source);
-  const Shape shape = open_generator(open_device("cpu"), folder, frontend).spec().sample;
-  const AuditRun run =
-      open_audit_run(source, {Dataset::placeholder(source, shape.channels, shape.height, shape.width, false)}, 1);
-  if (run.discriminators.empty())
-    fail(ErrorCode::kData, "cannot export a discriminator of {}: {}", source, run.note.substr(run.note.find(": ") + 1));
-  const Network& network = *run.network;
-  const AuditRun::Discriminator& first = run.discriminators.front();
-  OnnxGraph graph;
-  const Shape& in = network.input();
-  graph.input("image", in.flat() ? std::vector{in.channels} : std::vector{in.channels, in.height, in.width});
-  if (network.takes_labels()) graph.input("label", {}, /*integers=*/true);
-  for (const auto& arrays : {to_torch(network, first.weights, first.state), frozen_to_torch(network)})
-    for (const TorchArray& array : arrays) graph.constant(array.name, array.shape, array.values);
-  const Shape& logits = network.output();
-  graph.write(out, network.to_onnx(graph, {"image"}, ""),
-              logits.flat() ? std::vector{logits.channels} : std::vector{logits.channels, logits.height, logits.width},
-              "logits");
-  return first.name;
 }
 
 }  // namespace agon::app

@@ -15,9 +15,4 @@ namespace agon::app {
 /// AuditRun::note says why.
 AuditRun open_audit_run(const std::string& source, const AuditData& data, int64_t max_discriminators);
 
-/// Writes the first discriminator of a run's newest checkpoint, or of the checkpoint `source`, to the .onnx file `out`,
-/// and returns whose it is. It maps `image` [n, C, H, W] in [-1, 1] and, if it takes one, `label` [n] to `logits` [n,
-/// heads], of which the first is high for real images. Throws Error(kData) if there is none that can be loaded.
-std::string export_discriminator(const std::string& source, const std::string& out, const Frontend& frontend);
-
 }  // namespace agon::app

@@ -7,13 +7,11 @@
 #include <nlohmann/json.hpp>
 #include <numeric>
 
-#include "algorithms/auto/auto_config.h"
-#include "datasets/arrays/npz.h"
+#include "algorithms/generator/projector.h"
+#include "datasets/formats/npz.h"
 #include "datasets/float_samples.h"
-#include "datasets/formats/pixel_info.h"
 #include "engine/io/files.h"
-#include "engine/nn/projector.h"
-#include "engine/pretrained/model_hub.h"
+#include "engine/nn/graph/model_hub.h"
 #include "engine/text.h"
 #include "tools/app/errors.h"
 #include "tools/app/outputs.h"
@@ -64,7 +62,7 @@ std::vector<std::vector<float>> load_targets(const std::string& path, const Gene
                        .channels = channels,
                        .height = height,
                        .width = width,
-                       .notes = {pixel_note(spec.pixels)}};
+                       .pixel_info = spec.pixels};
   if (generates_floats(spec))
     like.floats = zeros.data();
   else
@@ -86,7 +84,7 @@ std::vector<std::vector<float>> load_targets(const std::string& path, const Gene
 std::string projection_extractor(const std::string& wanted, const GeneratorSpec& spec, const Frontend& frontend) {
   if (!wanted.empty()) return wanted == "none" ? "" : wanted;
   const auto [height, width, channels] = spec.sample;
-  if (generates_floats(spec) || channels == 4 || !is_color_or_gray(channels, spec.pixels) ||
+  if (generates_floats(spec) || channels == 4 || !spec.pixels.is_color_or_gray(channels) ||
       std::min(height, width) < 32)
     return "";
   const std::string reason = model_problem(kDefaultBackbone);
@@ -139,11 +137,6 @@ LabeledLatents read_latents(const std::string& path, const GeneratorSpec& spec, 
   return result;
 }
 
-void check_latents_path(const std::string& path, const std::string& flag) {
-  if (!path.ends_with(".npz")) fail(ErrorCode::kUsage, "{} is {}, expected a name that ends in .npz", flag, path);
-  check_writable(path);
-}
-
 void write_latents(const std::string& path, const LabeledLatents& inputs, const GeneratorSpec& spec) {
   const int64_t count = std::ssize(inputs.labels);
   const auto& [vectors, attributes] = inputs.latents;
@@ -182,7 +175,9 @@ LabeledLatents interpolate(const LabeledLatents& from, const LabeledLatents& to,
 
 nlohmann::json project(const ProjectArguments& arguments, const Frontend& frontend) {
   check_range("--steps", arguments.steps, 1, 1'000'000);
-  check_latents_path(arguments.out, "--out");
+  if (!arguments.out.ends_with(".npz"))
+    fail(ErrorCode::kUsage, "--out is {}, expected a name that ends in .npz", arguments.out);
+  check_writable(arguments.out);
   for (const std::string& path : arguments.images) check_not_overwriting(arguments.out, path);
   check_may_replace(arguments.out, frontend, datasets_of(arguments.source));
   const std::shared_ptr<Device> device = open_device(arguments.device);

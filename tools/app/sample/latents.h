@@ -6,7 +6,7 @@
 #include <string>
 #include <vector>
 
-#include "engine/nn/generator.h"
+#include "algorithms/generator/generator.h"
 #include "tools/app/frontend.h"
 
 namespace agon::app {
@@ -21,8 +21,6 @@ struct LabeledLatents {
 /// its `labels` (or `arr_1`) and `attributes`. Throws Error(kData) if they do not suit `spec`.
 LabeledLatents read_latents(const std::string& path, const GeneratorSpec& spec, std::optional<int64_t> count);
 
-/// Throws Error(kUsage), naming `flag`, unless write_latents() can write `path`.
-void check_latents_path(const std::string& path, const std::string& flag);
 /// Writes an .npz file for read_latents() atomically. Throws Error(kRun) on failure.
 void write_latents(const std::string& path, const LabeledLatents& inputs, const GeneratorSpec& spec);
 

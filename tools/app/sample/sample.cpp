@@ -8,6 +8,7 @@
 #include <filesystem>
 #include <memory>
 
+#include "algorithms/checkpoint/checkpoint_files.h"
 #include "algorithms/train/run_folder.h"
 #include "algorithms/train/sample_writer.h"
 #include "datasets/class_names.h"
@@ -168,7 +169,7 @@ std::vector<int32_t> prepare_inputs(Generator& generator, const SampleArguments&
   check_range("--interpolate", arguments.interpolate, 2, 10'000);
   if (!(arguments.truncation >= 0 && arguments.truncation <= 4))
     fail(ErrorCode::kUsage, "--truncation is {}, expected 0 to 4, such as 0.7", arguments.truncation);
-  const bool needs_latents = is_given || arguments.interpolate || !arguments.save_latents.empty();
+  const bool needs_latents = is_given || arguments.interpolate;
   const bool has_latents = generator.members() == 1 && spec.latent > 0;
   if ((needs_latents && !has_latents) || (arguments.truncation != 1 && spec.latent == 0))
     fail(ErrorCode::kUsage, "expected a generator whose samples follow from a latent vector, but {} {}",
@@ -318,15 +319,13 @@ GeneratorSpec export_onnx(const std::string& source, const std::string& out, con
 
 void sample_into(const std::string& out, const SampleArguments& arguments, const Frontend& frontend) {
   check_output_path(out);
-  if (!arguments.save_latents.empty()) check_latents_path(arguments.save_latents, "--save-latents");
-  if (arguments.save_latents == out) fail(ErrorCode::kUsage, "--save-latents and --out are both {}; change one", out);
   check_not_overwriting(out, generator_file(arguments.source));
   check_not_overwriting(out, arguments.latents);
   const auto datasets = datasets_of(arguments.source, {arguments.conditions, arguments.labels.front()});
-  for (const std::string& path : {out, arguments.save_latents}) check_may_replace(path, frontend, datasets);
+  check_may_replace(out, frontend, datasets);
   Generator generator = open_for_sampling(open_device(arguments.device), arguments, frontend);
   GeneratorSpec spec = generator.spec();
-  if (arguments.eight_bit) spec.pixels.erase("window");
+  if (arguments.eight_bit) spec.pixels.window.reset();
   const std::vector<int32_t> labels = prepare_inputs(generator, arguments, out.ends_with(".npz"), frontend);
   const int64_t count = std::ssize(labels);
   const std::string& choice = arguments.labels.front();
@@ -362,9 +361,6 @@ void sample_into(const std::string& out, const SampleArguments& arguments, const
       generate_samples(generator, labels, arguments.seed, arguments.eight_bit || !keeps_source_values(out),
                        "samples of " + arguments.source);
   write_samples(output, samples, spec, frontend);
-  if (!arguments.save_latents.empty())
-    write_latents(arguments.save_latents, {{generator.latents().vectors, samples.annotations().attributes}, labels},
-                  spec);
 }
 
 std::vector<std::string> names_of_classes(const GeneratorSpec& spec) {

@@ -6,8 +6,8 @@
 #include <string>
 #include <vector>
 
+#include "algorithms/generator/generator.h"
 #include "datasets/dataset.h"
-#include "engine/nn/generator.h"
 #include "tools/app/frontend.h"
 
 namespace agon::app {
@@ -31,10 +31,9 @@ struct SampleArguments {
   /// Number of samples on each path: from each of `latents` to the next, or else from each of `count` samples to
   /// another one of its class.
   std::optional<int64_t> interpolate = {};
-  bool eight_bit = false;         ///< Return pixels, also if the source had more than 8 bits.
-  std::string layout = "";        ///< See SampleOutput.
-  std::string format = "";        ///< See SampleOutput.
-  std::string save_latents = "";  ///< A file for write_latents().
+  bool eight_bit = false;   ///< Return pixels, also if the source had more than 8 bits.
+  std::string layout = "";  ///< See SampleOutput.
+  std::string format = "";  ///< See SampleOutput.
 };
 
 /// Holds the result of sample().

@@ -6,10 +6,14 @@
 
 #include "algorithms/checkpoint/fingerprint.h"
 #include "algorithms/core/algorithm.h"
+#include "algorithms/core/gan_config.h"
+#include "algorithms/core/options.h"
 #include "algorithms/core/plugins.h"
 #include "algorithms/presets/resolve_settings.h"
 #include "engine/config/toml.h"
 #include "engine/io/checksum.h"
+#include "engine/io/sha256.h"
+#include "engine/nn/graph/model_hub.h"
 #include "engine/text.h"
 
 namespace agon::app {
@@ -19,24 +23,21 @@ namespace {
 /// system, the network or a program. `backbone` and `layers` can name models, which check_allowed_at_sites() limits to
 /// the pinned ones.
 const std::map<std::string, std::string>& shared_keys() {
-  static const std::string model =
-      "net layers init optimizer learning_rate beta1 beta2 epsilon momentum weight_clip schedule warmup";
+  static const std::string model = "net layers init optimizer learning_rate beta1 beta2 epsilon weight_clip schedule";
   static const std::map<std::string, std::string> keys = {
-      {"run",
-       "iterations tflop minutes seed precision evaluate_every log_every sample_every checkpoint_every continues"},
+      {"run", "iterations tflop minutes seed precision evaluate_every log_every sample_every checkpoint_every"},
       {"world", "workers server ranks transport all_reduce timeout stall_timeout screening crash_every crash join"},
       {"gan", "latent_dim conditional condition_channels masks site_condition loss terms shared_init"},
       {"generator", model + " ema_decay"},
       {"discriminator", model + " penalty penalty_weight penalty_every backbone backbone_start feature_cache"},
       {"eval", "samples size extended"},
       {"sim",
-       "kind worker_flops server_flops spread straggler_chance straggler_slowdown deadline bandwidth server_bandwidth "
-       "latency cell_radius cell_bandwidth noise_density device_power server_power fading"},
+       "kind worker_flops server_flops spread deadline bandwidth server_bandwidth latency cell_bandwidth fading"},
       {"algorithm",
        "name batch_size local_steps aggregation asynchronous attack attack_scale byzantine_tolerance byzantine_workers "
-       "client_fraction compress_batches compress_feedback data_parallel discriminators error_feedback features "
-       "fitness_batches frequencies generator_steps kappa mixture_sigma model_bits mustangs optimizer_state overlap "
-       "oversampling rate_mutation rate_probability reference_impl round_epochs round_iterations rows scatter schedule "
+       "client_fraction compress_batches compress_feedback data_parallel discriminators features "
+       "fitness_batches frequencies generator_steps kappa mixture_sigma model_bits mustangs optimizer_state "
+       "oversampling rate_mutation rate_probability reference_impl round_epochs round_iterations scatter schedule "
        "server_batch skip_discriminator swap swap_epochs swap_optimizer_state topk_fraction tournament "
        "workers_per_chunk request expected_records expected_sites"}};
   return keys;
@@ -53,6 +54,43 @@ bool is_plain_algorithm_key(const std::string& key) {
       is_declared = true;
     }
   return is_declared;
+}
+
+/// Throws Error(kUsage) if the `model` that is named at `where` is not pinned.
+void check_model_is_pinned(const std::string& model, const std::string& where) {
+  if (std::ranges::count(pinned_models(), model) == 0)
+    fail(ErrorCode::kUsage, "{} names the model \"{}\", but a site loads only those whose hashes it knows: {}", where,
+         printable(model), format_list(pinned_models()));
+}
+
+/// Throws Error(kUsage) for settings that real sites must not follow: simulated Byzantine workers, conditions that
+/// would leave a site, and files that the server names.
+void check_allowed_at_sites(const Settings& settings) {
+  const RunConfig& config = config_of(settings);
+  if (config.gan.masks == MaskSource::kCondition)
+    fail(ErrorCode::kUsage, "gan.masks is \"condition\", but the server must not see the sites' masks; remove it");
+  if (config.gan.condition_channels > 0)
+    fail(ErrorCode::kUsage,
+         "gan.condition_channels is {}, but the conditions are a part of the sites' data, which the server must not "
+         "see; set it to 0 to generate all channels",
+         config.gan.condition_channels);
+  for (const char* network : {"generator", "discriminator"}) {
+    if (!config.model(network).frozen_weights.empty())
+      fail(ErrorCode::kUsage, "{}.frozen_weights is set, but a site reads no file that the server names; remove it",
+           network);
+    if (const nlohmann::json& layers = config.model(network).layers; !layers.empty())
+      for (const LayerSpec& spec : layers_with_models(parse_layers(layers, network, 1)))
+        check_model_is_pinned(spec.texts.at("model"), spec.where);
+  }
+  if (const std::string& backbone = config.discriminator.backbone; backbone != "auto" && backbone != "none")
+    check_model_is_pinned(backbone, "discriminator.backbone");
+  if (const char* key = "algorithm.data_parallel"; settings.has(key) && settings.raw(key) == true)
+    fail(ErrorCode::kUsage, "{} is for the GPUs of a cluster; remove it, or use the algorithm all-reduce", key);
+  if (const char* key = "algorithm.byzantine_workers"; settings.has(key) && settings.integer(key) > 0)
+    fail(ErrorCode::kUsage,
+         "{} is {}, which would make real sites attack the run; set it to 0, and use algorithm.byzantine_tolerance to "
+         "configure robust aggregation",
+         key, settings.integer(key));
 }
 
 }  // namespace

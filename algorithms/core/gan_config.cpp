@@ -1,0 +1,284 @@
+#include "algorithms/core/gan_config.h"
+
+#include <algorithm>
+#include <cmath>
+#include <nlohmann/json.hpp>
+#include <numeric>
+
+#include "algorithms/core/algorithm.h"
+#include "algorithms/core/annotated_data.h"
+#include "algorithms/core/data_shape.h"
+#include "algorithms/core/options.h"
+#include "engine/comm/transport.h"
+#include "engine/nn/graph/frozen_backbone.h"
+#include "engine/nn/graph/init.h"
+#include "engine/nn/graph/model_hub.h"
+#include "engine/nn/graph/torch_layout.h"
+#include "engine/text.h"
+
+namespace agon {
+namespace {
+
+/// Returns the terms of the objective: gan.loss, discriminator.penalty and gan.terms.
+std::vector<TermSpec> terms_of(const RunConfig& config) {
+  std::vector<TermSpec> terms{{{fmt::format("gan.loss \"{}\"", config.gan.loss)}, config.gan.loss}};
+  if (const RunConfig::Discriminator& D = config.discriminator; D.penalty != "none")
+    terms.push_back({{fmt::format("discriminator.penalty \"{}\"", D.penalty),
+                      {{"weight", D.penalty_weight}, {"every", D.penalty_every}}},
+                     D.penalty});
+  std::ranges::copy(parse_terms(config.gan.terms, "gan.terms"), std::back_inserter(terms));
+  return terms;
+}
+
+/// Throws Error(kUsage) if discriminator.backbone contradicts the layers, on which it has no effect once they are set.
+void check_backbone(const Settings& settings, int64_t classes) {
+  const std::string& backbone = config_of(settings).discriminator.backbone;
+  if (backbone == "auto") return;
+  std::vector<LayerSpec> found;
+  if (algorithm_of(settings).has_discriminators)
+    found = layers_with_models(parse_layers(layer_list(settings, "discriminator"), "discriminator", 1 + classes,
+                                            settings.places("discriminator.layers")));
+  const auto is_backbone = [&](const LayerSpec& spec) { return spec.texts.at("model") == backbone; };
+  if (backbone == "none" ? !found.empty() : std::ranges::none_of(found, is_backbone))
+    fail(ErrorCode::kUsage,
+         "discriminator.backbone is {}, but it applies only to the automatic discriminator of a new run; remove it, or "
+         "start a run without a preset, in which generator.init_from may name an earlier one",
+         printable(backbone));
+}
+
+/// Tells the layers that treat a network's input as colors that its last `channels` channels are masks.
+std::vector<LayerSpec> with_mask_option(std::vector<LayerSpec> layers, int64_t channels) {
+  for (LayerSpec& spec : layers)
+    if (channels > 0 && (spec.type == "augment" || spec.type == "pretrained") &&
+        (spec.inputs.empty() ? &spec == &layers.front() || (&spec)[-1].numbers.contains("mask_channels")
+                             : spec.inputs.front() == "input") &&
+        spec.number("first_stage", 0) == 0)
+      spec.numbers.emplace("mask_channels", channels);
+  return layers;
+}
+
+/// Works like find_model() for a model that trains a generator. Throws Error(kUsage) for one that scores generators.
+ModelFiles find_training_model(const std::string& name) {
+  ModelFiles files = find_model(name);
+  if (read_text(files.config).find("\"dinov2\"") != std::string::npos)
+    fail(ErrorCode::kUsage,
+         "the run trains with {}, but DINOv2 is reserved for scores, which training on it would inflate; use "
+         "another model, such as timm/mobilenetv3_small_100.lamb_in1k",
+         name);
+  return files;
+}
+
+/// Builds the "generator" or the "discriminator". `options` must describe its initialization.
+std::shared_ptr<const Network> build_network(const Settings& settings, const std::string& name,
+                                             const nlohmann::json& layers, const std::vector<Network::Input>& inputs,
+                                             int64_t classes, const ModelOptions& options, bool is_penalized = false,
+                                             int64_t mask_channels = 0) {
+  const std::string path = config_of(settings).model(name).frozen_weights;
+  const auto frozen_values = [path, options](const Network& network) {
+    return path.empty() ? init_frozen(network, options.init, options.seed, options.init_stream)
+                        : frozen_from_torch(network, SafetensorsFile::open(path));
+  };
+  const auto network = std::make_shared<Network>(
+      name, inputs,
+      with_mask_option(parse_layers(layers, name, 1 + classes, settings.places(name + ".layers")), mask_channels),
+      NetworkOptions{is_penalized, frozen_values, name == "discriminator" ? find_training_model : nullptr});
+  const bool needs_frozen_weights = network->find(
+      [](const Network::Node& node) { return node.spec.frozen && !node.parameters.empty() && !node.spec.values; });
+  if (!path.empty() && !needs_frozen_weights)
+    fail(ErrorCode::kUsage,
+         "{0}.frozen_weights is set, but no layer with weights has `frozen = true`; for initial weights, use "
+         "{0}.init_from",
+         name);
+  if (path.empty() && needs_frozen_weights && !config_of(settings).model(name).init_from.empty())
+    fail(ErrorCode::kUsage,
+         "{0}.init_from does not load frozen layers, which would stay random; set {0}.frozen_weights too, such as to "
+         "the same state_dict",
+         name);
+  if (network->parameters() == 0 && network->frozen() > 0)
+    fail(ErrorCode::kUsage, "all weights of the {} are frozen; add a layer that is trained", name);
+  return network;
+}
+
+/// Returns GanConfig::split.
+std::shared_ptr<const BackboneSplit> split_discriminator(const GanConfig& gan) {
+  const auto penalizes_frozen_layers = [&](const Objective::Entry& entry) {
+    return entry.part && entry.part->find([](const Network::Node& node) { return node.spec.frozen; });
+  };
+  if (gan.objective.find(penalizes_frozen_layers)) return nullptr;
+  const std::optional<BackboneSplit> split = BackboneSplit::of(gan.discriminator);
+  return split ? std::make_shared<BackboneSplit>(*split) : nullptr;
+}
+
+bool is_conditional(const Settings& settings, int64_t classes) {
+  const std::string choice = config_of(settings).gan.conditional;
+  if (const RunConfig::Gan& gan = config_of(settings).gan;
+      gan.condition_channels > 0 || gan.masks == MaskSource::kCondition) {
+    if (choice == "yes")
+      fail(ErrorCode::kUsage,
+           "gan.conditional is \"yes\" and {} is set, expected a class or a tensor as the condition; remove one",
+           gan.masks == MaskSource::kCondition ? "gan.masks" : "gan.condition_channels");
+    return false;
+  }
+  if (choice == "yes" && classes == 0)
+    fail(ErrorCode::kUsage,
+         "gan.conditional is \"yes\", but the data have no labels; use labeled data, or set it to \"no\"");
+  return choice == "yes" || (choice == "auto" && classes > 0);
+}
+
+/// Throws Error(kUsage) unless the generator has one output, and the discriminators would get samples of `shape`.
+void check_generator_output(const GeneratorSpec& spec, const Shape& shape, bool has_mask_channels) {
+  if (spec.network->outputs().size() > 1)
+    fail(ErrorCode::kUsage, "{}: expected one output of the generator, its last layer; remove `output = true`",
+         spec.network->producer(spec.network->outputs()[1])->spec.where);
+  if (const Shape& output = spec.adversarial_part()->output(); output != shape)
+    fail(ErrorCode::kUsage, "the generator outputs {}, but the data are {}{}; {}", output.text(), shape.text(),
+         has_mask_channels             ? " with the channels of their masks"
+         : spec.condition_channels > 0 ? " without their condition"
+                                       : "",
+         output.size() == shape.size()
+             ? fmt::format("end its layers with {{layer = \"reshape\", height = {}, width = {}, channels = {}}}",
+                           shape.height, shape.width, shape.channels)
+             : "leave out the preset to get networks that fit the data, choose a generator.net (or generator.layers) "
+               "for this shape, or resize the images with --size and --channels");
+}
+
+/// Builds the generator. Adds a class embedding and a segmenter if the run needs them and the layers have none.
+GeneratorSpec make_generator_spec(const Settings& settings, const DataShape& data, int64_t classes,
+                                  const ModelOptions& options) {
+  const RunConfig::Gan& gan = config_of(settings).gan;
+  GeneratorSpec spec{.latent = gan.latent_dim, .classes = classes, .sample = data.sample};
+  spec.condition_channels = at_most(data.sample.channels - 1, "gan.condition_channels", gan.condition_channels);
+  if (classes > 0) spec.class_names = data.class_names;
+  describe_annotations(spec, settings, data);
+  const int64_t masks = spec.generated_mask_channels(), drawn_masks = gan.masks == MaskSource::kGenerate ? masks : 0;
+  nlohmann::json layers = layer_list(settings, "generator");
+  const auto build = [&] {
+    spec.network = build_network(settings, "generator", layers, spec.inputs(), classes, options);
+    if (masks > 0) spec.segmenter = SegmenterSplit::of(spec.network, masks);
+  };
+  check_reads_condition(layers, "generator", spec);
+  build();
+  if (spec.segmenter && gan.masks != MaskSource::kSegment)
+    fail(ErrorCode::kUsage, "the generator's last layer is a segmenter, but gan.masks is not \"segment\"; set it");
+  if (classes > 0 && !spec.network->takes_labels()) {  // condition it through the latent vector
+    if (layers.front().contains("input") || layers.front().contains("inputs"))
+      fail(ErrorCode::kUsage,
+           "the data have classes, but no layer of the generator takes them; add one, such as conditional_batch_norm, "
+           "or set gan.conditional to \"no\"");
+    layers.insert(layers.begin(), nlohmann::json{{"layer", "class_embedding"}, {"classes", classes}});
+    build();
+  }
+  Shape generated = data.sample;
+  generated.channels += drawn_masks - spec.condition_channels;
+  check_generator_output(spec, generated, drawn_masks > 0);
+  if (gan.masks == MaskSource::kSegment && !spec.segmenter) {
+    layers.push_back(SegmenterSplit::layer(generated, masks));
+    build();
+  }
+  spec.layers = json_text(layers);
+  return spec;
+}
+
+}  // namespace
+
+std::vector<LayerSpec> layers_with_models(const std::vector<LayerSpec>& layers) {
+  std::vector<LayerSpec> found;
+  for (const LayerSpec& spec : layers) {
+    if (spec.texts.contains("model")) found.push_back(spec);
+    for (const auto& [key, list] : spec.lists) std::ranges::copy(layers_with_models(list), std::back_inserter(found));
+  }
+  return found;
+}
+
+GanConfig make_gan_config(const Settings& settings, const DataShape& data) {
+  const int64_t classes = is_conditional(settings, data.classes) ? data.classes : 0;
+  const RunConfig& config = config_of(settings);
+  GanConfig gan{.precision = config.run.precision,
+                .batch = config.algorithm.batch_size,
+                .local_steps = config.algorithm.local_steps,
+                .workers = config.world.workers,
+                .seed = config.run.seed};
+  const auto model_options = [&](const char* network, uint32_t stream) {
+    OptimizerOptions optimizer = config.model(network).optimizer;
+    optimizer.schedule.iterations = iterations_of(settings);
+    return ModelOptions{.precision = gan.precision,
+                        .optimizer = optimizer,
+                        .init = config.model(network).init,
+                        .seed = gan.seed,
+                        .init_stream = stream,
+                        .shared_init = config.gan.shared_init};
+  };
+  gan.generator_options = model_options("generator", 1);
+  gan.discriminator_options = model_options("discriminator", 2);
+
+  const GeneratorSpec& spec = gan.generator = make_generator_spec(settings, data, classes, gan.generator_options);
+  check_backbone(settings, classes);
+  const std::vector<TermSpec> terms = terms_of(config);
+  if (algorithm_of(settings).has_discriminators) {
+    std::vector<Network::Input> inputs{{"input", gan.sample()}};
+    if (spec.condition()) inputs.push_back({"condition", *spec.condition()});
+    check_reads_condition(layer_list(settings, "discriminator"), "discriminator", spec);
+    gan.discriminator = build_network(settings, "discriminator", layer_list(settings, "discriminator"), inputs, classes,
+                                      gan.discriminator_options, has_penalty(terms),
+                                      spec.segmenter ? 0 : spec.generated_mask_channels());
+  } else if (!config.gan.terms.empty()) {
+    fail(ErrorCode::kUsage, "gan.terms is set, but {} has an objective of its own; remove it", config.algorithm.name);
+  }
+  for (const Network* network : {spec.network.get(), gan.discriminator.get()}) {
+    if (!network) continue;
+    const Network::Node* const flat_batch_norm =
+        network->find([](const Network::Node& node) { return node.in.flat() && node.traits.batch_statistics; });
+    if (flat_batch_norm && gan.batch == 1)
+      fail(ErrorCode::kUsage,
+           "{} normalizes over the batch, but algorithm.batch_size is 1; use a larger batch, or layer_norm",
+           flat_batch_norm->spec.where);
+    const Network::Node* const mismatched = network->find(
+        [&](const Network::Node& node) { return node.traits.classes > 0 && node.traits.classes != classes; });
+    if (mismatched && classes > 0)
+      fail(ErrorCode::kUsage, "{} is for {} classes, but the data have {}", mismatched->spec.where,
+           mismatched->traits.classes, classes);
+    if (mismatched)
+      fail(ErrorCode::kUsage, "{} takes class labels, but {}", mismatched->spec.where,
+           spec.given_channels() > 0 ? "the condition is a tensor"
+           : data.classes > 0        ? "gan.conditional is \"no\""
+                                     : "the data have none");
+  }
+  if (gan.discriminator) gan.objective = Objective(terms, gan.discriminator, classes);
+  if (gan.discriminator) gan.split = split_discriminator(gan);
+  if (const double start = config.discriminator.backbone_start; start > 0 && gan.discriminator) {
+    if (!gan.split || !gan.split->beside)
+      fail(ErrorCode::kUsage,
+           "discriminator.backbone_start is {:g}, which needs frozen layers on the input, and a last layer and "
+           "penalties that do not depend on them; set it to 0",
+           start);
+    gan.backbone_start += std::llround(start * static_cast<double>(iterations_of(settings)));
+  }
+  gan.feature_cache = config.discriminator.feature_cache * 1'000'000;
+  gan.links = std::make_shared<LinkSimulator>(config.sim, gan.workers, gan.seed);
+  return gan;
+}
+
+std::vector<double> GanConfig::sample_counts(const std::vector<int64_t>& list) const {
+  std::vector<double> counts;
+  for (int64_t worker : list) counts.push_back(static_cast<double>(shard_sizes[worker]) * count_scale(worker));
+  return counts;
+}
+
+double GanConfig::mean_shard_size() const {
+  double total = 0;
+  for (int64_t worker = 0; worker < workers; ++worker) total += std::round(sample_counts({worker}).front());
+  return std::floor(total / static_cast<double>(workers));
+}
+
+int64_t GanConfig::cached_bytes_per_sample() const {
+  const int64_t bytes = split ? split->feature_floats() * int64_t{sizeof(float)} : 0;
+  const double samples = std::accumulate(shard_sizes.begin(), shard_sizes.end(), 0.0);
+  return samples * static_cast<double>(bytes) <= static_cast<double>(feature_cache) ? bytes : 0;
+}
+
+int64_t epoch_iterations(double mean_shard, double epochs, int64_t batch) {
+  if (epochs == 0) return 0;
+  return std::max<int64_t>(1, static_cast<int64_t>(mean_shard * epochs / static_cast<double>(batch)));
+}
+
+}  // namespace agon
