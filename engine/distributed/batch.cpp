@@ -1,7 +1,5 @@
 #include "engine/distributed/batch.h"
 
-#include "engine/nn/graph/replica_rows.h"
-
 namespace agon {
 
 Batch Batch::rows(int64_t begin, int64_t count) const {

@@ -21,6 +21,8 @@ class IterationRng {
   /// Starts at iteration 0, for a server and `workers` workers.
   IterationRng(std::shared_ptr<Device> device, uint64_t seed, int64_t workers);
 
+  /// Returns the seed of the run.
+  uint64_t seed() const { return seed_; }
   /// Returns the current iteration, counted from 1; 0 before the first.
   int64_t iteration() const { return iteration_; }
   /// Increments the counter on the host and on the device. Called by World::next_iteration().

@@ -3,6 +3,7 @@
 #include <algorithm>
 
 #include "engine/distributed/router.h"
+#include "engine/distributed/screening.h"
 
 namespace agon {
 namespace {

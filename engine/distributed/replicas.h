@@ -8,7 +8,6 @@
 
 #include "engine/distributed/membership.h"
 #include "engine/nn/graph/batched_model.h"
-#include "engine/nn/graph/weights.h"
 
 namespace agon {
 

@@ -1,8 +1,7 @@
-// Checksums, computed by libxxhash and libsodium.
+// Checksums, computed by libxxhash.
 #include "engine/io/checksum.h"
 
 #include <fmt/format.h>
-#include <sodium.h>
 #include <xxhash.h>
 
 #include <bit>
@@ -24,12 +23,5 @@ uint64_t Checksum::value() const { return XXH64_digest(state_.get()); }
 uint64_t checksum64(const void* data, size_t bytes) { return XXH64(data, bytes, /*seed=*/0); }
 
 std::string checksum_text(uint64_t value) { return fmt::format("{:016x}", value); }
-
-std::string sha256_of(std::span<const std::byte> bytes) {
-  unsigned char hash[crypto_hash_sha256_BYTES];
-  crypto_hash_sha256(hash, reinterpret_cast<const unsigned char*>(bytes.data()), bytes.size());
-  char text[2 * sizeof(hash) + 1];
-  return sodium_bin2hex(text, sizeof(text), hash, sizeof(hash));
-}
 
 }  // namespace agon

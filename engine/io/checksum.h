@@ -29,7 +29,4 @@ uint64_t checksum64(const void* data, size_t bytes);
 /// Formats a checksum as 16 hexadecimal digits, the form used in files and summaries.
 std::string checksum_text(uint64_t value);
 
-/// Returns the SHA-256 hash of `bytes`, as 64 hexadecimal digits.
-std::string sha256_of(std::span<const std::byte> bytes);
-
 }  // namespace agon

@@ -1,7 +1,11 @@
 #include "engine/nn/graph/batched_model.h"
 
+#include <algorithm>
 #include <utility>
 
+#include "engine/nn/graph/executor.h"
+#include "engine/nn/graph/init.h"
+#include "engine/nn/graph/torch_layout.h"
 #include "engine/sim/cost_trace.h"
 #include "kernels/runtime/counting_device.h"
 
@@ -214,6 +218,11 @@ Tensor BatchedModel::backward(const Tensor& dy, Grads wanted) {
   return input_gradients_.front();
 }
 
+Tensor BatchedModel::backward(Grads wanted) {
+  // Without replicas the result still has the batch size, by which collectives size their messages.
+  return backward(replicas_ == 0 && latest_ ? output() : output_gradient(), wanted);
+}
+
 std::vector<BatchedModel::Arena> BatchedModel::arenas() const {
   const int64_t P = network_->parameters();
   const int moments = options_.trains ? optimizer_->options().moments() : 0;
@@ -245,6 +254,14 @@ void BatchedModel::set_replica(int64_t replica, std::span<const float> weights, 
          network_->parameters(), network_->state(), network_->name(), weights.size(), state.size());
   device_->upload(all_rows(weights_).at(replica), weights.data(), weights.size_bytes());
   if (!state.empty()) device_->upload(all_rows(state_).at(replica), state.data(), state.size_bytes());
+}
+
+void BatchedModel::save(const std::string& path, int64_t replica) const {
+  std::vector<TorchArray> arrays = to_torch(*network_, replica_weights(replica), replica_state(replica));
+  std::ranges::move(frozen_to_torch(*network_), std::back_inserter(arrays));
+  SafetensorsWriter writer;
+  for (const TorchArray& array : arrays) writer.add(array.name, "F32", array.shape, array.values.data());
+  writer.write(path);
 }
 
 void BatchedModel::copy_from(const BatchedModel& other, int64_t first, int64_t count, int64_t to) {
@@ -283,6 +300,31 @@ void BatchedModel::copy_replica(int64_t from, int64_t to) {
   for (const Arena& arena : arenas())
     copy_arena_rows(*device_, arena.rows.slice(to, 1), arena.rows.slice(from, 1), arena.count);
   if (options_.trains) optimizer_->copy_counters(from, to);
+}
+
+void gan_loss(BatchedModel& discriminator, const std::vector<ops::GanRole>& roles, ops::GanLossKind kind,
+              const Tensor& loss) {
+  const Tensor gradient = discriminator.output_gradient();
+  if (!gradient) return;
+  const Tensor logits = discriminator.output();
+  if (logits.row_size() != 1 || roles.empty() || logits.batch % std::ssize(roles) != 0)
+    fail(ErrorCode::kUsage,
+         "gan_loss() expected one logit per sample and a batch of {} equal parts, got [{}, {}, {}] from the {}",
+         roles.size(), logits.replicas, logits.batch, logits.shape.text(), discriminator.network().name());
+  if (loss && loss.replicas != logits.replicas)
+    fail(ErrorCode::kUsage, "gan_loss() expected a loss for each of {} replicas, got {}", logits.replicas,
+         loss.replicas);
+  const int64_t b = logits.batch / std::ssize(roles);
+  for (int64_t part = 0; part < std::ssize(roles); ++part)
+    discriminator.device().run(ops::GanLoss{.kind = kind,
+                                            .role = roles[part],
+                                            .replicas = logits.replicas,
+                                            .batch = b,
+                                            .classes = 0,
+                                            .logits = logits.rows(part * b, b).block(),
+                                            .dlogits = gradient.rows(part * b, b).block(),
+                                            .loss = loss.block(),
+                                            .scale = 1.f / static_cast<float>(b)});
 }
 
 ReplicaSlice::ReplicaSlice(BatchedModel& model, int64_t first, int64_t count)

@@ -5,14 +5,21 @@
 #include <string>
 #include <vector>
 
-#include "engine/nn/graph/executor.h"
-#include "engine/nn/graph/init.h"
+#include "engine/nn/graph/network.h"
 #include "engine/nn/optim/optimizer.h"
 #include "engine/random.h"
 
 namespace agon {
 
 class CostTrace;
+struct Executor;
+
+/// Selects the weight initialization.
+enum class Init {
+  kGlorot,  ///< uniform in +-sqrt(6 / (fan_in + fan_out)), zero biases (Keras's default, used by MD-GAN's authors)
+  kTorch,   ///< weights and biases uniform in +-1 / sqrt(fan_in) (PyTorch's default)
+  kNormal,  ///< normal with standard deviation 0.02, zero biases (DCGAN)
+};
 
 /// Configures a BatchedModel.
 struct ModelOptions {
@@ -28,6 +35,12 @@ struct ModelOptions {
   bool differentiable = false;  ///< allows input gradients although `trains` is false, and in evaluation mode
   bool on_server = false;       ///< the server's model: only the server's process has a replica
   CostTrace* trace = nullptr;   ///< if set, records every pass and step, even in a process without replicas
+};
+
+/// Holds a host copy of one replica of a model, usually a generator.
+struct GeneratorWeights {
+  std::vector<float> weights;  ///< [Network::parameters()]
+  std::vector<float> state;    ///< [Network::state()], buffers such as BatchNorm running statistics
 };
 
 /// Holds the FLOPs of one replica's passes.
@@ -108,7 +121,7 @@ class BatchedModel {
   /// Throws Error(kUsage) unless that pass was in training mode; see also ModelOptions::differentiable.
   Tensor backward(const Tensor& dy, Grads wanted);
   /// Backpropagates output_gradient().
-  Tensor backward(Grads wanted) { return backward(output_gradient(), wanted); }
+  Tensor backward(Grads wanted);
   /// Returns the gradient [R, B, ...] of an input after backward(), or null if it got none. Requires a replica.
   Tensor input_gradient(size_t index) const { return input_gradients_.at(index); }
 
@@ -142,6 +155,8 @@ class BatchedModel {
   std::vector<float> replica_state(int64_t replica) const;
   /// Uploads one replica's weights [P] and state [S]. Throws Error(kData) if the sizes are wrong.
   void set_replica(int64_t replica, std::span<const float> weights, std::span<const float> state);
+  /// Writes one replica as a safetensors file with the names and layouts of PyTorch's state_dict. Throws Error(kRun).
+  void save(const std::string& path, int64_t replica = 0) const;
   /// Copies the weights and state of replicas [first, first + count) of `other`, which has the same network, to
   /// replicas [to, to + count).
   void copy_from(const BatchedModel& other, int64_t first, int64_t count, int64_t to = 0);
@@ -233,6 +248,12 @@ class BatchedModel {
   Pass latest_pass_;  // with all inputs
   std::vector<Tensor> input_gradients_;
 };
+
+/// Computes a GAN loss on the logits [R, B, 1] of the latest forward pass of `discriminator`, and writes its gradient
+/// to output_gradient(). The batch consists of one equal part for each of `roles`, and the loss is the sum of their
+/// means. It is added to `loss` [R, 1, 1], if given. Throws Error(kUsage) if the shapes do not fit.
+void gan_loss(BatchedModel& discriminator, const std::vector<ops::GanRole>& roles,
+              ops::GanLossKind kind = ops::GanLossKind::kNonSaturating, const Tensor& loss = {});
 
 /// Restricts a model's passes and optimizer steps to replicas [first, first + count) for the lifetime of this object.
 /// model.replicas() is then `count`; replica indices keep their meaning. Copies nothing, and each replica's results are

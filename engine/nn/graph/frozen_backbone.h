@@ -6,6 +6,7 @@
 #include <vector>
 
 #include "engine/nn/graph/batched_model.h"
+#include "engine/nn/graph/executor.h"
 
 namespace agon {
 

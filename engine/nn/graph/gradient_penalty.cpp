@@ -3,6 +3,8 @@
 #include <algorithm>
 #include <vector>
 
+#include "engine/nn/graph/executor.h"
+
 namespace agon {
 
 Tensor GradientPenalty::select_outputs(const std::vector<size_t>& outputs) {

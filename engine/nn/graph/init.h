@@ -4,16 +4,9 @@
 #include <span>
 #include <vector>
 
-#include "engine/nn/graph/network.h"
+#include "engine/nn/graph/batched_model.h"
 
 namespace agon {
-
-/// Selects the weight initialization.
-enum class Init {
-  kGlorot,  ///< uniform in +-sqrt(6 / (fan_in + fan_out)), zero biases (Keras's default, used by MD-GAN's authors)
-  kTorch,   ///< weights and biases uniform in +-1 / sqrt(fan_in) (PyTorch's default)
-  kNormal,  ///< normal with standard deviation 0.02, zero biases (DCGAN)
-};
 
 /// Fills one replica's `weights` [P] and `state` [S], on the host. The values depend only on the arguments; `stream`
 /// distinguishes the networks of a run.

@@ -7,12 +7,12 @@
 #include <utility>
 #include <vector>
 
-#include "engine/io/onnx.h"
 #include "engine/nn/graph/layer_spec.h"
 #include "engine/nn/graph/math.h"
-#include "engine/pretrained/model_hub.h"
 
 namespace agon {
+
+struct OnnxContext;
 
 /// Selects the gradients of a backward pass. A discriminator's feedback needs only kInput, its own update only kParams.
 enum class Grads { kInput, kParams, kBoth };
@@ -103,34 +103,6 @@ struct LayerContext {
   LayerContext at_primal() const;
 };
 
-/// Holds the arguments of Layer::to_onnx(). Values are NCHW, except that 1x1 images are [N, C].
-struct OnnxContext {
-  OnnxGraph& graph;
-  std::vector<std::string> inputs;  ///< names of values
-  std::string x;                    ///< inputs[0]
-  std::string prefix;               ///< the graph already holds each parameter as `prefix` + its name
-  Shape in;                         ///< shape of x
-  Shape out;                        ///< shape of the result
-
-  /// Adds a node and returns the name of its output.
-  std::string node(const std::string& operation, const std::vector<std::string>& arguments,
-                   const OnnxGraph::Attributes& attributes = {}) const {
-    return graph.node(operation, arguments, attributes);
-  }
-  /// Adds a list of integers and returns its name.
-  std::string integers(const std::vector<int64_t>& values) const;
-  /// Adds an array of floats and returns its name.
-  std::string floats(const std::vector<float>& values, const std::vector<int64_t>& shape = {}) const;
-  /// Returns a value of the given shape as [N, C, H, W], also if it is flat.
-  std::string image(const std::string& value, const Shape& shape) const;
-  /// Returns a value of the given shape as [N, H, W, C].
-  std::string channels_last(const std::string& value, const Shape& shape) const;
-  /// Returns the result for a value [N, C, H, W].
-  std::string from_image(const std::string& value) const { return out.flat() ? node("Flatten", {value}) : value; }
-  /// Returns the result for a value with the elements of [N, H, W, C].
-  std::string from_channels_last(const std::string& value) const;
-};
-
 /// Describes the GEMM or convolution that a layer computes, for tools such as benchmarks.
 struct LayerGeometry {
   /// Selects the operation.
@@ -203,7 +175,7 @@ class Layer {
   virtual void double_backward(const LayerContext& c) const { backward(c); }
 
   /// Appends the layer's evaluation-mode computation to an ONNX graph. Returns the name of the result, or "" if the
-  /// layer cannot be exported.
+  /// layer cannot be exported. OnnxContext is in onnx.h.
   virtual std::string to_onnx(const OnnxContext& /*o*/) const { return ""; }
 
   /// Tries to fuse the following activation into this layer. Returns true if the layer now computes it.

@@ -6,6 +6,7 @@
 #include <sstream>
 
 #include "engine/nn/graph/layer.h"
+#include "engine/parts.h"
 #include "engine/text.h"
 
 namespace agon {
@@ -217,6 +218,7 @@ const std::map<std::string, LayerKind>& layer_kinds() { return layer_registry();
 const LayerKind& layer_kind(const std::string& type, const std::string& where) {
   const auto found = layer_kinds().find(type);
   if (found == layer_kinds().end()) {
+    if (type == "pretrained") fail_without_part(Part::kPretrained, where);
     std::vector<std::string> names;
     for (const auto& [name, kind] : layer_kinds()) names.push_back(name);
     fail(ErrorCode::kUsage, "{}: unknown layer \"{}\"; did you mean \"{}\"?", where, type, suggest_name(type, names));

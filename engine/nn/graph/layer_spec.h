@@ -39,6 +39,13 @@ struct Arguments {
   size_t choice(const std::string& key, const std::vector<std::string>& choices) const;
 };
 
+/// Holds the paths of a pretrained model's files.
+struct ModelFiles {
+  std::string name;     ///< as it was asked for
+  std::string config;   ///< config.json
+  std::string weights;  ///< model.safetensors
+};
+
 /// Holds one parsed entry of a layer list, such as {layer = "conv2d", out_channels = 16, kernel_size = 3}.
 struct LayerSpec : Arguments {
   /// Creates a spec that takes the output of the previous layer.

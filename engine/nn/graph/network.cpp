@@ -4,11 +4,14 @@
 #include <algorithm>
 #include <filesystem>
 #include <mutex>
+#include <nlohmann/json.hpp>
 #include <set>
 
+#include "engine/config/toml.h"
 #include "engine/io/checksum.h"
 #include "engine/nn/graph/init.h"
 #include "engine/nn/graph/model_limits.h"
+#include "engine/nn/graph/onnx.h"
 #include "engine/nn/graph/torch_layout.h"
 #include "engine/text.h"
 
@@ -365,6 +368,16 @@ std::string Network::fingerprint() const {
   if (const std::vector<float> values = frozen_values(); !values.empty())
     text += "; frozen " + checksum_text(checksum64(values.data(), values.size() * sizeof(float)));
   return text;
+}
+
+std::shared_ptr<const Network> sequential(const std::string& name, const Shape& input,
+                                          const std::vector<std::string>& layers, NetworkOptions options) {
+  nlohmann::json list = nlohmann::json::array();
+  for (const std::string& layer : layers)
+    list.push_back(layer.starts_with('{')
+                       ? parse_toml("layer = " + layer, fmt::format("{}.layers[{}]", name, list.size())).at("layer")
+                       : nlohmann::json(layer));
+  return std::make_shared<Network>(name, input, parse_layers(list, name, /*heads=*/1), std::move(options));
 }
 
 }  // namespace agon

@@ -19,6 +19,7 @@ struct WeightRange {
 };
 
 class Network;
+class OnnxGraph;
 
 /// Configures a Network.
 struct NetworkOptions {
@@ -157,18 +158,11 @@ class Network {
   mutable std::map<const Device*, std::weak_ptr<const Buffer<float>>> frozen_copies_;
 };
 
-/// Describes a built-in pair of generator and discriminator (engine/nn/graph/architectures.cpp).
-struct Architecture {
-  std::string name;           ///< such as "mnist-mlp"
-  std::string description;    ///< one line, with the source
-  std::string generator;      ///< layer list as JSON
-  std::string discriminator;  ///< layer list as JSON
-};
-
-/// Returns all built-in architectures.
-const std::vector<Architecture>& architectures();
-
-/// Returns a built-in architecture. Throws Error(kUsage), suggesting the closest name, if there is none.
-const Architecture& architecture(const std::string& name);
+/// Builds a network from layers as the reference lists them, like torch.nn.Sequential. A layer with more than one
+/// option is a TOML table:
+///   sequential("critic", {28, 28, 1}, {R"({layer = "conv2d", out_channels = 8, kernel_size = 3})", "linear 1"})
+/// Throws Error(kUsage) like Network's constructor.
+std::shared_ptr<const Network> sequential(const std::string& name, const Shape& input,
+                                          const std::vector<std::string>& layers, NetworkOptions options = {});
 
 }  // namespace agon

@@ -43,7 +43,7 @@ struct Tensor {
   StridedPtr<float> block() const { return {data, stride}; }
   /// Returns a view of samples [begin, begin + count) of each replica.
   Tensor rows(int64_t begin, int64_t count) const {
-    return {data + begin * shape.size(), replicas, count, shape, stride};
+    return {data ? data + begin * shape.size() : nullptr, replicas, count, shape, stride};
   }
 };
 
@@ -104,5 +104,35 @@ class LabelBuffer {
   Buffer<int32_t> buffer_;
   Labels view_;
 };
+
+/// Points to one block of device memory per replica, like StridedPtr, and knows how many there are. The accessors check
+/// their arguments in every build, because a peer can influence which replica is asked for.
+template <class T>
+struct ReplicaRows : StridedPtr<T> {
+  ReplicaRows() = default;
+  ReplicaRows(StridedPtr<T> rows, int64_t replicas) : StridedPtr<T>(rows), replicas(replicas) {}
+
+  /// Returns the block of a replica. Throws Error(kUsage) if there is none.
+  T* at(int64_t replica) const { return slice(replica, 1).data; }
+  /// Returns the blocks of replicas [first, first + count). Throws Error(kUsage) unless they all exist.
+  ReplicaRows slice(int64_t first, int64_t count) const {
+    if (first < 0 || count < 0 || first > replicas - count)
+      fail(ErrorCode::kUsage, "replica index out of range: expected at most {} replicas from 0, got {} from {}",
+           replicas, count, first);
+    return {{this->data ? StridedPtr<T>::at(first) : nullptr, this->stride}, count};
+  }
+
+  int64_t replicas = 0;  ///< number of blocks
+};
+
+/// Returns the replicas of `tensor`.
+inline ReplicaRows<float> replica_rows(const Tensor& tensor) { return {tensor.block(), tensor.replicas}; }
+
+/// Returns a host copy of `x` [R, b, ...], like x.cpu().flatten(). Returns zeros in a dry run.
+std::vector<float> to_host(Device& device, const Tensor& x);
+/// Uploads `values` [R, b, ...] into `x`. Throws Error(kUsage) if their number differs.
+void from_host(Device& device, const Tensor& x, std::span<const float> values);
+/// Fills `x` with standard normal numbers, like torch.randn(out=x), and returns it. Equal keys give equal numbers.
+Tensor randn(Device& device, const Tensor& x, const RandomKey& key);
 
 }  // namespace agon

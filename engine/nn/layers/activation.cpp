@@ -1,6 +1,7 @@
 // Element-wise activations, y = f(x), and the softmax.
 #include <numbers>
 
+#include "engine/nn/graph/onnx.h"
 #include "engine/nn/layers/biased_layer.h"
 
 namespace agon {

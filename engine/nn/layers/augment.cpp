@@ -2,6 +2,7 @@
 // and generated samples, and the generator's gradient flows through it.
 //   x, y [R, B, H, W, C]
 #include "engine/nn/graph/layer.h"
+#include "engine/nn/graph/onnx.h"
 
 namespace agon {
 namespace {

@@ -4,6 +4,7 @@
 //                     H' = (H + 2 pad - Kh) / stride + 1
 //   conv_transpose2d  x [R, B, H, W, Cin]  w [R, Kh, Kw, Cout / groups, Cin]  y [R, B, H', W', Cout]
 //                     H' = (H - 1) stride - 2 pad + Kh + output_pad
+#include "engine/nn/graph/onnx.h"
 #include "engine/nn/layers/biased_layer.h"
 #include "kernels/common/input_checks.h"
 

@@ -1,5 +1,6 @@
 // Dropout. The mask is a function of the random key, so nothing is stored for the backward pass.
 #include "engine/nn/graph/layer.h"
+#include "engine/nn/graph/onnx.h"
 
 namespace agon {
 namespace {

@@ -4,6 +4,7 @@
 //   concatenate_class  y = concat(x, table[label]) (Mirza & Osindero 2014)
 //                      x [R, B, F]   labels [R, B]   table [R, classes, E]   y [R, B, F + E]
 #include "engine/nn/graph/layer.h"
+#include "engine/nn/graph/onnx.h"
 
 namespace agon {
 namespace {

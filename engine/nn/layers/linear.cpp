@@ -1,5 +1,6 @@
 // Linear layer: y = f(x W + bias). With channels_last, each pixel is a row of x.
 //   x [R, B, in]   W [R, in, out]   y [R, B, out]
+#include "engine/nn/graph/onnx.h"
 #include "engine/nn/layers/biased_layer.h"
 
 namespace agon {

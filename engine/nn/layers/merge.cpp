@@ -1,4 +1,5 @@
 // Layers with several inputs: the sum, the product, the concatenation along the channels, and residual blocks.
+#include "engine/nn/graph/onnx.h"
 #include "engine/nn/layers/bilinear_layer.h"
 
 namespace agon {

@@ -2,6 +2,7 @@
 // the rest of its batch, to counter mode collapse. Real and generated samples are compared within separate groups.
 //   x [R, B, F]   T [R, F, kernels * dims]   y [R, B, F + kernels] = [x, o(x)]
 #include "engine/nn/graph/layer.h"
+#include "engine/nn/graph/onnx.h"
 
 namespace agon {
 namespace {

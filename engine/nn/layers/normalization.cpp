@@ -1,6 +1,7 @@
 // Batch, conditional batch, layer and group normalization. Batch statistics are computed per replica and per group of
 // the batch.
 #include "engine/nn/graph/layer.h"
+#include "engine/nn/graph/onnx.h"
 
 namespace agon {
 namespace {

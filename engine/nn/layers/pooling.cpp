@@ -1,5 +1,6 @@
 // Max and average pooling. x [R, B, H, W, C] -> y [R, B, H', W', C], H' = (H + 2 pad - K) / stride + 1.
 #include "engine/nn/graph/layer.h"
+#include "engine/nn/graph/onnx.h"
 
 namespace agon {
 namespace {

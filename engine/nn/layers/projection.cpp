@@ -2,6 +2,7 @@
 // heads", which has one unconditional unit and one unit per class.
 //   x [R, B, 1 + classes]   labels [R, B]   y [R, B, 1]
 #include "engine/nn/graph/layer.h"
+#include "engine/nn/graph/onnx.h"
 
 namespace agon {
 namespace {

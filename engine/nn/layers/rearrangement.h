@@ -1,6 +1,7 @@
 #pragma once
 
 #include "engine/nn/graph/layer.h"
+#include "engine/nn/graph/onnx.h"
 
 namespace agon {
 

@@ -1,5 +1,6 @@
 // Upsampling, interpolation and adaptive average pooling. x [R, B, H, W, C] -> y [R, B, H', W', C]
 #include "engine/nn/graph/layer.h"
+#include "engine/nn/graph/onnx.h"
 
 namespace agon {
 namespace {

@@ -1,6 +1,7 @@
 // Spectral normalization (Miyato et al. 2018), like torch.nn.utils.parametrizations.spectral_norm. The wrapped layer
 // uses W / sigma, where sigma = v^T W u estimates the largest singular value of W [inputs, outputs]. Each training pass
 // updates the buffers u and v by one power iteration.
+#include "engine/nn/graph/onnx.h"
 #include "engine/nn/layers/biased_layer.h"
 
 namespace agon {

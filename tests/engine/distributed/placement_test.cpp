@@ -1,8 +1,8 @@
 // Tests the assignment of workers to ranks.
-#include "engine/distributed/placement.h"
 
 #include <gtest/gtest.h>
 
+#include "engine/distributed/membership.h"
 #include "tests/support/refused.h"
 
 namespace agon {

@@ -6,6 +6,7 @@
 #include <nlohmann/json.hpp>
 
 #include "algorithms/conformance/conformance.h"
+#include "algorithms/core/architectures.h"
 #include "algorithms/core/context.h"
 #include "algorithms/core/options.h"
 #include "algorithms/presets/resolve_settings.h"

@@ -4,11 +4,7 @@ set(AGON_PUBLIC_HEADERS
     kernels/device.h
     kernels/error.h
     kernels/ops.h
-    kernels/runtime/gpu_assignment.h
-    engine/random.h
     engine/comm/communicator.h
-    engine/comm/p2p_batch.h
-    engine/comm/transport.h
     engine/config/settings.h
     engine/distributed/accounting.h
     engine/distributed/batch.h
@@ -16,83 +12,42 @@ set(AGON_PUBLIC_HEADERS
     engine/distributed/iteration_rng.h
     engine/distributed/membership.h
     engine/distributed/mixing.h
-    engine/distributed/placement.h
-    engine/distributed/replicas.h
-    engine/distributed/screening.h
     engine/distributed/world.h
-    engine/io/annotations.h
-    engine/io/checksum.h
-    engine/io/files.h
-    engine/pretrained/model_hub.h
-    engine/io/onnx.h
-    engine/io/safetensors.h
-    engine/io/sample_units.h
     engine/io/untrusted_json.h
     engine/nn/graph/batched_model.h
-    engine/nn/optim/ema.h
-    engine/nn/graph/executor.h
-    engine/nn/graph/frozen_backbone.h
-    engine/nn/generator.h
     engine/nn/graph/gradient_penalty.h
+    engine/nn/graph/layer.h
     engine/nn/graph/layer_spec.h
     engine/nn/graph/math.h
-    algorithms/objectives/objective.h
-    algorithms/objectives/term.h
-    engine/nn/graph/init.h
-    engine/nn/graph/layer.h
-    engine/nn/optim/lr_schedule.h
     engine/nn/graph/network.h
-    engine/nn/optim/optimizer.h
-    engine/nn/graph/replica_rows.h
-    engine/nn/segmenter.h
+    engine/nn/graph/onnx.h
     engine/nn/graph/tensor.h
-    engine/nn/graph/torch_layout.h
-    engine/nn/graph/weights.h
-    engine/nn/layers/biased_layer.h
-    engine/nn/layers/bilinear_layer.h
-    engine/nn/layers/rearrangement.h
+    engine/nn/optim/optimizer.h
+    engine/random.h
     engine/sim/comm_stats.h
     engine/sim/cost_trace.h
     engine/sim/link_simulator.h
     engine/sim/simulated_clock.h
+    datasets/annotations.h
     datasets/dataset.h
-    datasets/held_out.h
-    datasets/sites.h
-    datasets/formats/packed.h
-    datasets/formats/pixel_info.h
-    datasets/formats/reader.h
-    datasets/image/image.h
     datasets/partition/partition.h
     datasets/partition/shards.h
-    datasets/synthetic/synthetic.h
-    algorithms/checkpoint/checkpoint_files.h
-    algorithms/core/aggregation.h
+    datasets/pixel_info.h
+    datasets/sample_units.h
     algorithms/core/algorithm.h
-    algorithms/core/cell_metrics.h
-    algorithms/core/choices.h
     algorithms/core/context.h
-    algorithms/core/discriminators.h
-    algorithms/core/gan.h
-    algorithms/core/generators.h
-    algorithms/core/model_utils.h
+    algorithms/core/gan_config.h
     algorithms/core/options.h
-    algorithms/core/plugins.h
     algorithms/core/state_registry.h
-    algorithms/federated/rounds.h
-    algorithms/federated/scheduling.h
-    algorithms/metrics/evaluation.h
-    algorithms/metrics/extractor.h
-    algorithms/metrics/metrics.h
-    algorithms/multi_discriminator/feedback.h
-    algorithms/multi_discriminator/server_generator.h
+    algorithms/gan/gan.h
+    algorithms/generator/generator.h
+    algorithms/generator/generator_spec.h
+    algorithms/metrics/scores.h
     algorithms/multi_discriminator/swaps.h
-    algorithms/presets/presets.h
-    algorithms/conformance/conformance.h
-    algorithms/core/faults.h
-    algorithms/train/observer.h
-    algorithms/plan/plan.h
+    algorithms/objectives/objective.h
+    algorithms/objectives/term.h
     algorithms/presets/resolve_settings.h
+    algorithms/train/observer.h
     algorithms/train/run_folder.h
-    algorithms/train/summary.h
     algorithms/train/trainer.h
 )

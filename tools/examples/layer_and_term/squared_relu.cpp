@@ -1,5 +1,6 @@
 // A complete layer: the squared ReLU, y = max(x, 0)^2 (So et al. 2021).
 #include "engine/nn/graph/layer.h"
+#include "engine/nn/graph/onnx.h"
 
 namespace agon {
 namespace {

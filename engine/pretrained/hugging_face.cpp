@@ -1,7 +1,5 @@
 // The cache has the layout of huggingface_hub: models--OWNER--MODEL/snapshots/REVISION/FILE, and refs/main with the
 // revision. Downloads run the system's curl, which knows its certificates and proxies; agon links no HTTP client.
-#include "engine/pretrained/model_hub.h"
-
 #include <fcntl.h>
 #include <spawn.h>
 #include <sys/stat.h>
@@ -15,8 +13,9 @@
 #include <mutex>
 #include <sstream>
 
-#include "engine/io/checksum.h"
 #include "engine/io/files.h"
+#include "engine/io/sha256.h"
+#include "engine/nn/graph/model_hub.h"
 #include "engine/text.h"
 #include "kernels/error.h"
 #include "kernels/runtime/cache_folder.h"
@@ -64,15 +63,6 @@ ModelSource& model_source() {
 
 bool is_hex(const std::string& text, size_t digits) {
   return text.size() == digits && text.find_first_not_of("0123456789abcdef") == std::string::npos;
-}
-
-bool is_hub_name(const std::string& name) {
-  const auto is_allowed = [](unsigned char c) {
-    return std::isalnum(c) || c == '-' || c == '_' || c == '.' || c == '/';
-  };
-  const size_t slash = name.find('/');
-  return std::count(name.begin(), name.end(), '/') == 1 && std::all_of(name.begin(), name.end(), is_allowed) &&
-         std::isalnum(static_cast<unsigned char>(name[0])) && std::isalnum(static_cast<unsigned char>(name[slash + 1]));
 }
 
 std::string env_or(const char* name, const std::string& otherwise) {
@@ -239,15 +229,7 @@ class CachedModel {
   bool is_local_;
 };
 
-}  // namespace
-
-bool is_model_name(const std::string& name) {
-  std::error_code ignored;
-  return std::filesystem::is_directory(name, ignored) ||
-         (is_hub_name(name) && !name.ends_with(".safetensors") && !std::filesystem::exists(name, ignored));
-}
-
-ModelFiles find_model(const std::string& name) {
+ModelFiles find_in_hub(const std::string& name) {
   if (model_pins().contains(name)) return CachedModel(name).files();
   if (model_source())
     fail(ErrorCode::kUsage, "expected one of the pinned models {}, got \"{}\"; a site loads no other",
@@ -262,21 +244,13 @@ ModelFiles find_model(const std::string& name) {
   return CachedModel(name).files();
 }
 
-std::string model_problem(const std::string& name) try {
-  find_model(name);
-  return "";
-} catch (const Error& error) {
-  if (error.code() != ErrorCode::kData) throw;
-  return error.what();
-}
-
-std::vector<std::string> pinned_models() {
+std::vector<std::string> pinned_names() {
   std::vector<std::string> names;
   for (const auto& [name, pin] : model_pins()) names.push_back(name);
   return names;
 }
 
-std::string read_model_part(const std::string& hash, int64_t part) {
+std::string read_pinned_part(const std::string& hash, int64_t part) {
   for (const auto& [name, pin] : model_pins()) {
     const std::string path = CachedModel(name).path(hash == pin.config ? kConfig : kWeights);
     if (std::error_code ignored; (hash != pin.config && hash != pin.weights) || !std::filesystem::exists(path, ignored))
@@ -290,6 +264,11 @@ std::string read_model_part(const std::string& hash, int64_t part) {
   fail(ErrorCode::kData, "the server has no pinned model with the hash {}", printable(hash));
 }
 
-void set_model_source(ModelSource source) { model_source() = std::move(source); }
+const ModelHubRegistration hub_registration{
+    {.find_model = find_in_hub,
+     .pinned_models = pinned_names,
+     .read_model_part = read_pinned_part,
+     .set_model_source = [](ModelSource source) { model_source() = std::move(source); }}};
 
+}  // namespace
 }  // namespace agon

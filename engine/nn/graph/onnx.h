@@ -8,6 +8,8 @@
 #include <variant>
 #include <vector>
 
+#include "engine/nn/graph/tensor.h"
+
 namespace agon {
 
 /// Builds an ONNX model (opset 17) node by node. Values are identified by their names.
@@ -56,6 +58,34 @@ class OnnxGraph {
   std::string outputs_;
   std::string metadata_;
   int64_t values_ = 0;
+};
+
+/// Holds the arguments of Layer::to_onnx(). Values are NCHW, except that 1x1 images are [N, C].
+struct OnnxContext {
+  OnnxGraph& graph;
+  std::vector<std::string> inputs;  ///< names of values
+  std::string x;                    ///< inputs[0]
+  std::string prefix;               ///< the graph already holds each parameter as `prefix` + its name
+  Shape in;                         ///< shape of x
+  Shape out;                        ///< shape of the result
+
+  /// Adds a node and returns the name of its output.
+  std::string node(const std::string& operation, const std::vector<std::string>& arguments,
+                   const OnnxGraph::Attributes& attributes = {}) const {
+    return graph.node(operation, arguments, attributes);
+  }
+  /// Adds a list of integers and returns its name.
+  std::string integers(const std::vector<int64_t>& values) const;
+  /// Adds an array of floats and returns its name.
+  std::string floats(const std::vector<float>& values, const std::vector<int64_t>& shape = {}) const;
+  /// Returns a value of the given shape as [N, C, H, W], also if it is flat.
+  std::string image(const std::string& value, const Shape& shape) const;
+  /// Returns a value of the given shape as [N, H, W, C].
+  std::string channels_last(const std::string& value, const Shape& shape) const;
+  /// Returns the result for a value [N, C, H, W].
+  std::string from_image(const std::string& value) const { return out.flat() ? node("Flatten", {value}) : value; }
+  /// Returns the result for a value with the elements of [N, H, W, C].
+  std::string from_channels_last(const std::string& value) const;
 };
 
 }  // namespace agon

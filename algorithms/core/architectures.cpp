@@ -1,9 +1,11 @@
 // Built-in architectures from the papers, as the same layer lists that a TOML file can give.
 // "heads" is the discriminator's number of outputs: 1 real/fake, and one per class for an ACGAN.
+#include "algorithms/core/architectures.h"
+
 #include <nlohmann/json.hpp>
 
-#include "engine/nn/graph/network.h"
 #include "engine/text.h"
+#include "kernels/error.h"
 
 namespace agon {
 namespace {
