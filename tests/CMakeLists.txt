@@ -156,6 +156,12 @@ if(options MATCHES "-mamx-bf16" AND processor MATCHES "avx512_bf16")
   set_tests_properties(matrix_kernels_test.amx-emulated PROPERTIES TIMEOUT 900 ENVIRONMENT LD_LIBRARY_PATH=${emulated})
 endif()
 
+# The example of a training loop on the engine alone.
+add_executable(own_loop ${PROJECT_SOURCE_DIR}/tools/examples/own_loop.cpp)
+target_link_libraries(own_loop PRIVATE agon::engine)
+if(TARGET agon_mpi)
+  add_dependencies(own_loop agon_mpi)
+endif()
 # The example of an algorithm plugin.
 add_library(md_gan_weighted MODULE ${PROJECT_SOURCE_DIR}/tools/examples/algorithm/md_gan_weighted.cpp)
 target_link_libraries(md_gan_weighted PRIVATE agon)

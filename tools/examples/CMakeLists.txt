@@ -1,4 +1,4 @@
-# A program of one's own, and an algorithm, a layer and a term of one's own, on top of an installed agon:
+# Programs of one's own, and an algorithm, a layer and a term of one's own, on top of an installed agon:
 #   cmake --install build --prefix ~/agon
 #   cmake -S tools/examples -B my-build -DCMAKE_PREFIX_PATH=~/agon && cmake --build my-build
 cmake_minimum_required(VERSION 3.22)
@@ -8,6 +8,8 @@ if(NOT CMAKE_BUILD_TYPE)
 endif()
 
 find_package(agon REQUIRED)
+add_executable(own_loop own_loop.cpp)
+target_link_libraries(own_loop PRIVATE agon::engine)
 add_executable(ring_trainer ring_trainer.cpp)
 target_link_libraries(ring_trainer PRIVATE agon::agon)
 add_subdirectory(algorithm)

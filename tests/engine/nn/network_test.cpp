@@ -8,6 +8,7 @@
 #include "algorithms/conformance/conformance.h"
 #include "algorithms/core/architectures.h"
 #include "algorithms/core/context.h"
+#include "algorithms/core/data_shape.h"
 #include "algorithms/core/options.h"
 #include "algorithms/presets/resolve_settings.h"
 #include "engine/config/toml.h"

@@ -1,4 +1,4 @@
-# cmake --install: the library with its headers, the tools, and a package for find_package(agon).
+# cmake --install: the libraries with their headers, the tools, and a package for find_package(agon).
 include(CMakePackageConfigHelpers)
 
 install(TARGETS agon_engine agon EXPORT agonTargets)
