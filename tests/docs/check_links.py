@@ -33,6 +33,8 @@ def site_errors(site):
     if not pages:
         yield f"{site}: no pages; run `mkdocs build` first"
     for path, page in pages.items():
+        if path.parent.name == "cpp":  # Doxygen checks its own references
+            continue
         for link in page.links:
             url = urllib.parse.urlparse(link)
             target = (path.parent / urllib.parse.unquote(url.path)).resolve() if url.path else path

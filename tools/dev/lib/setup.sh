@@ -26,7 +26,7 @@ packages_of() {
       libbenchmark-dev libopenmpi-dev openmpi-bin libgrpc++-dev libprotobuf-dev protobuf-compiler libssl-dev openssl \
       prometheus-cpp-dev curl ca-certificates ;;
     test) echo libgtest-dev python3 ;;
-    docs) echo mkdocs mkdocs-material ;;
+    docs) echo mkdocs mkdocs-material doxygen ;;
     bundle) echo patchelf pigz python3 ;;
     lint) echo git clang-format shellcheck ;;
     references) echo python3-pil python3-gdcm python3-h5py python3-nibabel python3-pydicom python3-skimage python3-tifffile \
