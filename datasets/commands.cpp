@@ -12,7 +12,6 @@
 #include "datasets/float_samples.h"
 #include "datasets/formats/masks.h"
 #include "datasets/formats/packed.h"
-#include "datasets/formats/pixel_info.h"
 #include "datasets/held_out.h"
 #include "datasets/image/image.h"
 #include "datasets/image/scatter_plot.h"
@@ -195,9 +194,8 @@ std::vector<std::string> convert(const std::string& kind, const std::string& sou
   const std::string expected = kind.empty() ? "a dataset" : reader(kind).expects;
   if (!fs::exists(source)) fail(ErrorCode::kData, "there is no file or folder {}; expected {}", source, expected);
   const Reader& format = kind.empty() ? detect_format(source) : reader(kind);
-  if (format.kind != "celeba" && !(options.attribute + options.attribute_file).empty())
-    fail(ErrorCode::kUsage, "--attribute and --attribute-file are for celeba, but the format is {}; leave them out",
-         format.kind);
+  if (format.kind != "celeba" && !options.attribute.empty())
+    fail(ErrorCode::kUsage, "--attribute is for celeba, but the format is {}; leave it out", format.kind);
   if (!options.site_column.empty())
     fail(ErrorCode::kUsage,
          "a packed file holds one site; use agon data split with --site-column to write one per site");
@@ -230,6 +228,8 @@ std::string describe(const DataSource& source) {
   if (source.test) text += summary("test", *source.test);
   text += class_summary(source) + annotation_summary(source.train);
   for (const std::string& note : source.train.notes()) text += fmt::format("note: {}\n", note);
+  if (const std::string pixels = source.train.pixel_info().text(); !pixels.empty())
+    text += fmt::format("note: {}\n", pixels);
   return text + flaw_warnings(source);
 }
 
@@ -240,7 +240,7 @@ void preview(const Dataset& data, const std::string& path, int64_t per_class) {
   if (data.annotations().masks) return preview(overlay_masks(quantize(data)), path, per_class);
   if (data.is_points()) {
     write_png(path, scatter_plot(plane_coordinates(data, kPoints), data));
-  } else if (data.is_float() || !is_color_or_gray(data.channels(), pixel_info(data.notes()))) {
+  } else if (data.is_float() || !data.pixel_info().is_color_or_gray(data.channels())) {
     std::vector<int32_t> shown;
     std::vector<int64_t> taken(data.classes());
     for (int32_t i = 0; i < data.count(); ++i)

@@ -6,18 +6,10 @@
 #include <string>
 #include <vector>
 
-#include "engine/io/annotations.h"
+#include "datasets/annotations.h"
+#include "datasets/pixel_info.h"
 
 namespace agon {
-
-/// Describes the range of source values, in their own units, that is mapped linearly to pixels from 0 to 255, or to
-/// floats in [-1, 1]. Values outside it are clipped.
-struct Window {
-  double low = 0;
-  double high = 0;
-
-  bool operator==(const Window&) const = default;
-};
 
 /// Holds the arguments from which a Dataset is constructed. Set either `images` or `floats`.
 struct DatasetContents {
@@ -36,7 +28,9 @@ struct DatasetContents {
   std::optional<uint64_t> checksum;      ///< if known; avoids reading a large memory-mapped file
   std::vector<Window> windows;           ///< [channels], the source's units of `floats`; empty: they were not scaled
   std::vector<int64_t> sample_shape;     ///< one sample's shape in the source array, if not [channels, height, width]
-  std::vector<std::string> notes;        ///< how the source was changed or filtered, one sentence each
+  std::vector<std::string> notes;        ///< how the source was changed or filtered, in sentences for people
+  PixelInfo pixel_info;                  ///< what the values mean
+  bool omits_other_data = false;         ///< the source is a folder that also holds data in another format
   Annotations annotations;               ///< masks, attributes and groups
 };
 
@@ -79,8 +73,12 @@ class Dataset {
   const std::vector<Window>& windows() const { return contents_.windows; }
   /// Returns one sample's shape in the source array; empty if it is [channels, height, width].
   const std::vector<int64_t>& sample_shape() const { return contents_.sample_shape; }
-  /// Returns how the source was changed or filtered while it was read, such as its window or skipped files.
+  /// Returns how the source was changed or filtered while it was read, such as its skipped files. For display only.
   const std::vector<std::string>& notes() const { return contents_.notes; }
+  /// Returns what the values of the samples mean.
+  const PixelInfo& pixel_info() const { return contents_.pixel_info; }
+  /// Returns true if the samples are from a folder that also holds data in another format, which were not read.
+  bool omits_other_data() const { return contents_.omits_other_data; }
 
   /// Returns the masks, attributes and groups.
   const Annotations& annotations() const { return contents_.annotations; }

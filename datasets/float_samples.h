@@ -5,7 +5,7 @@
 #include <vector>
 
 #include "datasets/dataset.h"
-#include "engine/io/sample_units.h"
+#include "datasets/sample_units.h"
 
 // Converts float samples between their source's units, [-1, 1] and 8-bit pixels.
 

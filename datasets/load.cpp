@@ -8,7 +8,6 @@
 #include "datasets/class_names.h"
 #include "datasets/float_samples.h"
 #include "datasets/formats/packed.h"
-#include "datasets/formats/pixel_info.h"
 #include "datasets/formats/signature.h"
 #include "datasets/formats/window.h"
 #include "datasets/held_out.h"
@@ -109,7 +108,7 @@ DataSource with_options(DataSource source, const std::string& path, const ReadOp
         "on it",
         path);
   if (!changes_samples(train, options)) {
-    check_notes_allowed(train.notes(), options, path);
+    check_window_allowed(train.pixel_info(), options, path);
     for (const std::string& warning : class_warnings(train.class_names())) log_warning("{}: {}", path, warning);
     return source;
   }
@@ -136,7 +135,7 @@ DataSource load_packed(const std::string& path, bool with_test) {
   check_not_generated(sibling, path);
   source.test = rescale(read_packed(sibling), units_of(source.train));
   check_alike(source.train, path, *source.test, sibling);
-  warn_about_pixels(pixel_info(source.train.notes()), path, pixel_info(source.test->notes()), sibling);
+  warn_about_pixels(source.train.pixel_info(), path, source.test->pixel_info(), sibling);
   return source;
 }
 
@@ -172,7 +171,7 @@ std::optional<RawSplit> training_split(const std::string& path, const ReadOption
   if (!is_packed_file(path, options)) return hold_out(read_raw(detect_format(path), path, options), options).train;
   const Dataset packed = read_packed(path);
   if (packed.is_float() || changes_samples(packed, options) || !options.classes.empty()) return std::nullopt;
-  check_notes_allowed(packed.notes(), options, path);
+  check_window_allowed(packed.pixel_info(), options, path);
   const bool whole = fs::exists(test_sibling(path)) || packed.count() * packed.values_per_item() > kMaxCopied;
   return whole ? unpacked(packed) : hold_out({.train = unpacked(packed)}, options).train;
 }

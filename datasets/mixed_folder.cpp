@@ -3,8 +3,8 @@
 #include <algorithm>
 #include <set>
 
-#include "datasets/arrays/arrays.h"
-#include "datasets/folders/listing.h"
+#include "datasets/standard/array_source.h"
+#include "datasets/standard/listing.h"
 #include "engine/text.h"
 #include "kernels/error.h"
 

@@ -18,9 +18,6 @@ struct OtherData {
 /// which `agon data convert` may write beside their source, and the images in run folders.
 OtherData find_other_data(const std::filesystem::path& path, const std::string& kind);
 
-/// Marks, among its notes, a dataset from a folder with other data.
-constexpr const char* kMixedFolderNote = "The folder holds data in two formats.";
-
 /// Throws Error(kData) for the `other` data in `path`.
 [[noreturn]] void fail_mixed_folder(const std::filesystem::path& path, const OtherData& other);
 

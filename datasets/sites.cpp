@@ -170,7 +170,7 @@ DatasetMetadata metadata_of(const Dataset& data) {
                       .checksum = data.checksum(),
                       .checksums = {data.checksum()},
                       .units = units_of(data),
-                      .pixels = pixel_info(data.notes()),
+                      .pixels = data.pixel_info(),
                       .annotations = AnnotationInfo::of(data.annotations(), data.labels())};
   one.classes = class_names_of(data);
   return one;
@@ -348,8 +348,7 @@ class DifferenceFinder {
     if (!classes.empty()) log_warning("warning: {}", classes);
     // Parts that agree with an earlier one, and have no other properties, tell nothing new.
     const auto covers = [&](const Part& seen) {
-      return seen.classes.size() >= part.classes.size() &&
-             std::ranges::all_of(part.pixels, [&](const auto& one) { return seen.pixels.contains(one.first); });
+      return seen.classes.size() >= part.classes.size() && seen.pixels.covers(part.pixels);
     };
     if (!pixels.empty() || !classes.empty() || std::ranges::none_of(kinds_, covers))
       kinds_.push_back({place, part.classes, part.pixels});
@@ -391,7 +390,7 @@ std::string DatasetMetadata::to_json() const {
                        {"workers", workers}});
   if (checksum != 0) json.update({{"checksum", checksum}, {"checksums", checksums}});
   if (!units.empty()) json["units"] = units.to_json();
-  if (!pixels.empty()) json["pixels"] = pixels;
+  if (!pixels.empty()) json["pixels"] = pixels.to_json();
   if (const std::string text = annotations.to_json(); !text.empty()) json["annotations"] = text;
   return json_text(json);
 }
@@ -426,8 +425,7 @@ DatasetMetadata DatasetMetadata::from_json(const std::string& text) {
     valid = parsed.checksums.size() == parsed.workers.size();
     for (const AnnotationInfo::Component& component : parsed.annotations.components)
       valid = valid && component.label < std::max<int64_t>(1, std::ssize(parsed.classes));
-    parsed.pixels = json.value("pixels", PixelInfo());
-    valid = valid && is_valid(parsed.pixels);
+    parsed.pixels = PixelInfo::from_json(json.value("pixels", ""), "the metadata of a site");
     for (const int64_t side : shape) valid = valid && in_range(side, 1);
   } catch (const nlohmann::json::exception&) {
     valid = false;
@@ -574,17 +572,16 @@ DataSource sites_data_source(std::vector<Site> sites, const DataSource* eval_dat
 }
 
 PixelInfo released_pixel_info(const DataSource& source) {
-  const auto released = [](PixelInfo info) {
-    static const std::set<std::string> kReleased = {"window", "units", "bands", "--depth", "--slice-axis"};
-    std::erase_if(info, [](const auto& one) { return !kReleased.contains(one.first); });
-    return info;
-  };
-  if (!source.sites) return released(pixel_info(source.train.notes()));
-  PixelInfo common = released(source.sites->all().pixels);
-  for (const DatasetMetadata& site : source.sites->metadata())
-    std::erase_if(common, [own = released(site.pixels)](const auto& one) {
-      return !own.contains(one.first) || own.at(one.first) != one.second;
-    });
+  if (!source.sites) return source.train.pixel_info().released();
+  PixelInfo common = source.sites->all().pixels.released();
+  for (const DatasetMetadata& site : source.sites->metadata()) {
+    common.has_several_windows |= site.pixels.has_several_windows || site.pixels.window != common.window;
+    if (common.has_several_windows) common.window.reset();
+    if (site.pixels.slice_axis != common.slice_axis) common.slice_axis = PixelInfo().slice_axis;
+    if (site.pixels.depth != common.depth) common.depth = 0;
+    if (site.pixels.bands != common.bands) common.bands = 0;
+    if (site.pixels.units != common.units) common.units.clear();
+  }
   return common;
 }
 

@@ -6,10 +6,9 @@
 #include <vector>
 
 #include "datasets/dataset.h"
-#include "datasets/formats/pixel_info.h"
 #include "datasets/formats/reader.h"
 #include "datasets/partition/partition.h"
-#include "engine/io/sample_units.h"
+#include "datasets/sample_units.h"
 
 namespace agon {
 
@@ -87,8 +86,7 @@ class Sites {
 /// Error(kData) if they are incompatible.
 DataSource sites_data_source(std::vector<Site> sites, const DataSource* eval_data);
 
-/// Returns the properties that turn samples back into values of the training data's source: "window", "units", "bands",
-/// "--depth" and "--slice-axis", as far as all sites agree on them.
+/// Returns PixelInfo::released() of the training data, as far as all sites agree on it.
 PixelInfo released_pixel_info(const DataSource& source);
 
 /// Logs a warning for each way in which the sites of `source`, or its evaluation data, may differ without their owners

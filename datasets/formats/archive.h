@@ -3,6 +3,7 @@
 #include <cstddef>
 #include <cstdint>
 #include <functional>
+#include <memory>
 #include <span>
 #include <string>
 #include <vector>
@@ -38,6 +39,12 @@ class FileContents {
   MappedFile mapping_;
   std::vector<std::byte> unpacked_;
   std::span<const std::byte> bytes_;
+};
+
+/// Holds the bytes of a file, and what keeps them alive.
+struct FileBytes {
+  std::span<const std::byte> bytes;
+  std::shared_ptr<const void> storage;
 };
 
 /// Gives random access to bytes that need not be in memory.

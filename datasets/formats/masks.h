@@ -1,8 +1,5 @@
-// Segmentation masks: reading their classes, resizing them, and turning them into channels and overlays.
+// Segmentation masks: resizing them, and turning them into channels and overlays.
 #pragma once
-
-#include <mutex>
-#include <set>
 
 #include "datasets/formats/reader.h"
 
@@ -22,25 +19,6 @@ inline uint8_t respell_mask_value(uint8_t value, const std::vector<uint8_t>& mas
   return mask_values.size() == 2 && (value == 1 || value == 255) ? mask_values[1] : value;
 }
 
-/// Turns the values of a source's masks into classes, as `options` say. Refuses values that could mean several things.
-class MaskDecoder {
- public:
-  /// Keeps a reference to `options`, which must outlive it.
-  explicit MaskDecoder(const ReadOptions& options) : options_(options) {}
-
-  /// Returns the classes of one mask, whose `values` [height, width] are numbers or mask_color()s. `is_lossy` says that
-  /// they may have the noise of JPEG. Thread-safe. Throws Error(kData), naming `where`.
-  std::vector<uint8_t> decode(std::span<const double> values, int64_t width, bool is_lossy, const std::string& where);
-  /// Sets the mask_values of the splits that have masks, and adds notes. Throws Error(kData) if they are ambiguous.
-  void finish(RawSource& source) const;
-
- private:
-  const ReadOptions& options_;
-  std::mutex mutex_;
-  std::set<int32_t> values_;  // of all masks so far
-  int64_t lossy_ = 0;         // number of masks
-};
-
 /// Resizes a mask [height, width] as resize() does its image. A pixel gets the class that covers most of it,
 /// but a class that would vanish keeps the pixel that it covers most.
 std::vector<uint8_t> resize_mask(std::span<const uint8_t> mask, int64_t width, int64_t to_height, int64_t to_width,
@@ -48,9 +26,6 @@ std::vector<uint8_t> resize_mask(std::span<const uint8_t> mask, int64_t width, i
 /// Applies resize_mask() to all masks of `annotations`, if there are any.
 Annotations resize_masks(Annotations annotations, int64_t height, int64_t width, int64_t to_height, int64_t to_width,
                          std::optional<Resize> mode);
-
-/// Makes the last channel of each image its mask. Throws Error(kData) if that is no mask.
-void split_off_masks(RawSource& source, const ReadOptions& options);
 
 /// Gives unlabeled images with masks a class: "background", or else the smallest structure in the mask. A generator
 /// that takes this class cannot drop rare foreground, and can be asked for it.

@@ -11,6 +11,7 @@
 #include "engine/io/untrusted_json.h"
 #include "engine/text.h"
 #include "kernels/error.h"
+#include "kernels/runtime/log.h"
 
 namespace agon {
 namespace {
@@ -58,6 +59,16 @@ Annotations read_annotations(const SafetensorsFile& file, const DatasetContents&
   return annotations;
 }
 
+PixelInfo read_pixel_info(const SafetensorsFile& file) {
+  if (!file.metadata("pixels").empty() || file.metadata("notes").empty())
+    return PixelInfo::from_json(file.metadata("pixels"), file.path());
+  log_warning(
+      "warning: {} is from an earlier version of agon, so its window and depth are unknown, and sites cannot use it; "
+      "convert its source again",
+      file.path());
+  return {.window_is_from_data = true};
+}
+
 /// Adds the samples [count, channels, height, width] that `produce` writes, and their annotations.
 void add_samples(SafetensorsWriter& writer, bool is_float, const std::vector<int64_t>& shape,
                  const Annotations& annotations, std::function<void(const SafetensorsWriter::Sink&)> produce) {
@@ -77,7 +88,7 @@ void add_samples(SafetensorsWriter& writer, bool is_float, const std::vector<int
 
 /// Adds the labels and the metadata.
 void add_description(SafetensorsWriter& writer, const std::string& source, const std::vector<std::string>& class_names,
-                     const std::vector<std::string>& notes, const std::string& split,
+                     const std::vector<std::string>& notes, const PixelInfo& pixels, const std::string& split,
                      const std::vector<int32_t>& labels) {
   if (!labels.empty()) writer.add("labels", "I32", {static_cast<int64_t>(labels.size())}, labels.data());
   writer.metadata("format", kFormat);
@@ -85,6 +96,7 @@ void add_description(SafetensorsWriter& writer, const std::string& source, const
   writer.metadata("split", split);
   if (!class_names.empty()) writer.metadata("class_names", json_text(class_names));
   if (!notes.empty()) writer.metadata("notes", json_text(notes));
+  writer.metadata("pixels", pixels.to_json());
 }
 
 }  // namespace
@@ -114,6 +126,8 @@ RawSplit unpacked(const Dataset& data) {
                  .labels = data.labels(),
                  .class_names = data.class_names(),
                  .notes = data.notes(),
+                 .pixel_info = data.pixel_info(),
+                 .omits_other_data = data.omits_other_data(),
                  .windows = data.windows(),
                  .sample_shape = data.sample_shape(),
                  .annotations = data.annotations()};
@@ -139,7 +153,8 @@ Dataset read_packed(const SafetensorsFile& file, std::shared_ptr<const void> sto
                            .width = images.shape[3],
                            .class_names = file.names("class_names"),
                            .storage = std::move(storage),
-                           .notes = file.names("notes")};
+                           .notes = file.names("notes"),
+                           .pixel_info = read_pixel_info(file)};
   contents.annotations = read_annotations(file, contents);
   if (file.contains("labels")) contents.labels = read_labels(file);
   if (images.dtype == "F32") {
@@ -192,7 +207,7 @@ void write_packed(AtomicFile& file, const Dataset& data, const std::string& spli
     for (int32_t index : *subset) labels.push_back(data.labels()[index]);
   }
   SafetensorsWriter writer;
-  add_description(writer, data.name(), data.class_names(), data.notes(), split, labels);
+  add_description(writer, data.name(), data.class_names(), data.notes(), data.pixel_info(), split, labels);
   if (!provenance.empty()) writer.metadata("provenance", provenance);
 
   const int64_t count = subset != nullptr ? static_cast<int64_t>(subset->size()) : data.count();
@@ -216,7 +231,7 @@ void write_packed(AtomicFile& file, const Dataset& data, const std::string& spli
 
 void write_packed(AtomicFile& file, const RawSplit& data, const std::string& split) {
   SafetensorsWriter writer;
-  add_description(writer, data.name, data.class_names, data.notes, split, data.labels);
+  add_description(writer, data.name, data.class_names, data.notes, data.pixel_info, split, data.labels);
   if (data.is_float()) writer.metadata("units", units_of(data.windows, data.sample_shape).to_json());
   add_samples(writer, data.is_float(), {data.count, data.channels, data.height, data.width}, data.annotations,
               [&](const SafetensorsWriter::Sink& sink) {

@@ -12,10 +12,10 @@
 #include "datasets/class_names.h"
 #include "datasets/formats/masks.h"
 #include "datasets/formats/parallel.h"
-#include "datasets/formats/pixel_info.h"
 #include "datasets/formats/window.h"
 #include "datasets/held_out.h"
 #include "datasets/image/image.h"
+#include "datasets/import_steps.h"
 #include "datasets/mixed_folder.h"
 #include "engine/io/checksum.h"
 #include "engine/text.h"
@@ -30,6 +30,11 @@ constexpr int64_t kBlockBytesPerThread = 4 << 20, kMaxBlockBytes = 64 << 20;
 std::vector<Reader>& reader_registry() {
   static std::vector<Reader> readers;
   return readers;
+}
+
+/// Returns the end of a message that lists the formats of this build.
+const char* missing_formats() {
+  return import_steps() ? "" : ". Arrays, and images other than PNG and JPEG, need a build with -DAGON_IMPORT=ON";
 }
 
 /// Calls `use` and converts file system errors, such as a missing permission, to Error(kData).
@@ -98,7 +103,8 @@ RawSplit scaled(RawSplit split, const ReadOptions& options) {
   const int64_t to_height = options.size, to_width = options.width > 0 ? options.width : options.size;
   if (options.size == 0 || (height == to_height && width == to_width)) return split;
   note_cropping(height, width, options, split.notes);
-  note_resize_mode(height, width, options, split.notes);
+  if (cropped_fraction(height, width, {.size = options.size, .width = options.width}) > 0)
+    split.pixel_info.resize = options.resize.value_or(Resize::kCrop);
   if (options.resize == Resize::kRandomCrop) {
     const int64_t crops = options.crops_of(height, width), area = height * width;
     const auto masks = std::exchange(split.annotations.masks, nullptr);
@@ -137,7 +143,7 @@ RawSplit in_channels(RawSplit split, int64_t channels) {
     convert_planes(image.data(), from, planes, channels, pixels);
   };
   split.channels = channels;
-  if (from == 1) set_pixel_info(split.notes, "color", "gray");
+  split.pixel_info.was_gray |= from == 1;
   return split;
 }
 
@@ -168,8 +174,7 @@ void warn_about_classes(const RawSource& source) {
 /// Logs the notes of a source, and its skipped files with a few names for each reason.
 void log_report(const RawSource& source) {
   constexpr size_t kMaxNames = 5;
-  for (const std::string& note : source.train.notes)
-    if (!is_pixel_note(note)) log_warning("{}: {}", source.train.name, note);
+  for (const std::string& note : source.train.notes) log_warning("{}: {}", source.train.name, note);
   for (auto& [reason, names] : by_reason(source.skipped)) {
     const size_t count = names.size();
     names.resize(std::min(count, kMaxNames));
@@ -180,7 +185,7 @@ void log_report(const RawSource& source) {
 
 /// Applies options.masks and options.attributes as far as the reader has not.
 void select_annotations(RawSource& source, const ReadOptions& options) {
-  if (options.masks == "last-channel") split_off_masks(source, options);
+  if (options.masks == "last-channel") require_import("--masks last-channel").split_off_masks(source, options);
   for (RawSplit* split : source.splits()) {
     Annotations& annotations = split->annotations;
     if (options.masks == "none") annotations.masks = nullptr, annotations.mask_values.clear();
@@ -282,8 +287,8 @@ const Reader& reader(const std::string& kind) {
     if (candidate.kind == kind) return candidate;
     kinds.push_back(candidate.kind);
   }
-  fail(ErrorCode::kUsage, "unknown data format \"{}\"; did you mean \"{}\"? Available: {}", kind, nearest(kind, kinds),
-       format_list(kinds));
+  fail(ErrorCode::kUsage, "unknown data format \"{}\"; did you mean \"{}\"? Available: {}{}", kind,
+       nearest(kind, kinds), format_list(kinds), missing_formats());
 }
 
 const Reader& detect_format(const std::filesystem::path& path) {
@@ -297,8 +302,8 @@ const Reader& detect_format(const std::filesystem::path& path) {
     }
     kinds.push_back(candidate.expects);
   }
-  fail(ErrorCode::kData, "cannot detect the data format of {}; expected a packed .safetensors file; {}", path.string(),
-       fmt::join(kinds, "; "));
+  fail(ErrorCode::kData, "cannot detect the data format of {}; expected a packed .safetensors file; {}{}",
+       path.string(), fmt::join(kinds, "; "), missing_formats());
 }
 
 RawSource read_raw(const Reader& reader, const std::filesystem::path& path, const ReadOptions& options) {
@@ -319,7 +324,7 @@ RawSource read_raw(const Reader& reader, const std::filesystem::path& path, cons
       fail(ErrorCode::kData, "cannot convert the {} channels of {} to {}; remove --channels", split->channels,
            split->name, options.channels);
   }
-  if (options.depth > 0 && !pixel_info(source.train.notes).contains("--depth"))
+  if (options.depth > 0 && source.train.pixel_info.depth == 0)
     fail(ErrorCode::kUsage, "--depth applies to image files without masks, not to {}; remove it", source.train.name);
   for (RawSplit* split : source.splits())
     if (options.flip) *split = with_flips(*split);
@@ -332,14 +337,18 @@ RawSource read_raw(const Reader& reader, const std::filesystem::path& path, cons
   if (source.test) check_alike(source.train, source.train.name, *source.test, source.test->name);
   if (!options.classes.empty() && source.train.labels.empty())
     fail(ErrorCode::kData, "--classes lists classes, but {} has no labels; remove it", source.train.name);
-  check_notes_allowed(source.train.notes, options, path);
+  check_window_allowed(source.train.pixel_info, options, path);
 
   warn_about_classes(source);
   options.on_read ? options.on_read(source) : log_report(source);
   for (const auto& [reason, names] : by_reason(source.skipped))  // no names, which may identify patients
     source.train.notes.push_back(skipped_count(names.size(), reason) + ".");
-  if (!other.message.empty()) source.train.notes.push_back(kMixedFolderNote);
-  if (source.test) source.test->notes = source.train.notes;
+  source.train.omits_other_data = !other.message.empty();
+  if (source.train.omits_other_data) source.train.notes.push_back("The folder holds data in two formats.");
+  if (source.test) {
+    source.test->notes = source.train.notes;
+    source.test->pixel_info = source.train.pixel_info;
+  }
   return source;
 }
 
@@ -384,6 +393,8 @@ Dataset in_memory(const RawSplit& split) {
                   .windows = split.windows,
                   .sample_shape = split.sample_shape,
                   .notes = split.notes,
+                  .pixel_info = split.pixel_info,
+                  .omits_other_data = split.omits_other_data,
                   .annotations = split.annotations});
 }
 

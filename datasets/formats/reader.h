@@ -23,8 +23,7 @@ struct ReadOptions {
   int64_t width = 0;             ///< pixels; 0: the same as `size`
   std::optional<Resize> resize;  ///< see resize()
   int64_t channels = 0;          ///< 1: gray, 3: RGB, 4: RGB and alpha; 0: all bands, or RGB if any image is in color
-  std::string attribute_file;    ///< celeba: the file list_attr_celeba.txt
-  std::string attribute;         ///< celeba: the column that becomes the label, e.g. Smiling
+  std::string attribute;         ///< celeba: the column of list_attr_celeba.txt that becomes the label, e.g. Smiling
   std::optional<Window> window;  ///< for values of more than 8 bits; default: the file's own, or from the data
   bool data_dependent = true;    ///< false for sites and private runs: the window must not be computed from the data
   bool surveys = true;           ///< warn if the window does not suit the values of many image files
@@ -78,6 +77,8 @@ struct RawSplit {
   std::vector<int32_t> sites;  ///< [count] or empty; indices into `site_names`
   std::vector<std::string> site_names;
   std::vector<std::string> notes;  ///< see Dataset::notes()
+  PixelInfo pixel_info;
+  bool omits_other_data = false;  ///< see Dataset::omits_other_data()
 
   /// Holds the source's units [channels] of float samples. If it is not empty, `image` writes float32 in [-1, 1].
   std::vector<Window> windows;
@@ -109,6 +110,8 @@ struct RawSource {
   RawSplit train;
   std::optional<RawSplit> test;
   std::vector<SkippedFile> skipped;
+  std::vector<std::string> partly_read;  ///< the notes about files of which a part is not decoded
+  bool has_unused_arrays = false;        ///< other than the provenance of samples
 
   /// Returns the training split and, if there is one, the test split.
   std::vector<RawSplit*> splits() { return test ? std::vector{&train, &*test} : std::vector{&train}; }

@@ -4,7 +4,6 @@
 #include <algorithm>
 #include <cmath>
 
-#include "datasets/formats/pixel_info.h"
 #include "kernels/error.h"
 
 namespace agon {
@@ -14,8 +13,6 @@ constexpr const char* kWhyNotFromData =
     "sites and private runs cannot use a window from the data, which differs between sites and leaks information";
 
 }  // namespace
-
-std::string window_text(const Window& window) { return fmt::format("{}:{}", window.low, window.high); }
 
 bool uses_little_of(const Window& range, const Window& window) {
   const double covered = std::min(range.high, window.high) - std::max(range.low, window.low);
@@ -30,16 +27,17 @@ void check_may_use_data(const ReadOptions& options, const std::string& source) {
          source, kWhyNotFromData);
 }
 
-void check_notes_allowed(const std::vector<std::string>& notes, const ReadOptions& options, const std::string& path) {
-  const auto from_data = [](const std::string& note) { return note.find(kFromData) != std::string::npos; };
-  if (!options.data_dependent && std::ranges::any_of(notes, from_data))
-    fail(ErrorCode::kData, "{} was converted with a window {}, but {}; convert it again with --window LOW:HIGH", path,
-         kFromData, kWhyNotFromData);
+void check_window_allowed(const PixelInfo& info, const ReadOptions& options, const std::string& path) {
+  if (!options.data_dependent && info.window_is_from_data)
+    fail(ErrorCode::kData,
+         "{} was converted with a window computed from the data, but {}; convert it again with --window LOW:HIGH", path,
+         kWhyNotFromData);
 }
 
 Window percentile_window(std::vector<float> sample, const Window& type_range, const ReadOptions& options,
-                         const std::string& source, std::vector<std::string>& notes) {
+                         const std::string& source, std::vector<std::string>& notes, PixelInfo& info) {
   check_may_use_data(options, source);
+  info.window_is_from_data = true;
   std::erase_if(sample, [](float value) { return !std::isfinite(value); });
   if (sample.empty()) fail(ErrorCode::kData, "expected finite values in {}, found only NaN or infinity", source);
   const auto without = [&](std::ptrdiff_t outliers) {
@@ -63,9 +61,9 @@ Window percentile_window(std::vector<float> sample, const Window& type_range, co
     window.high += std::max(1.0, std::abs(window.low));
   }
   notes.push_back(
-      fmt::format("Values of more than 8 bits were mapped to 0..255 by the window {} ({}), {}; --window "
-                  "LOW:HIGH sets another.",
-                  window_text(window), choice, kFromData));
+      fmt::format("Values of more than 8 bits were mapped to 0..255 by the window {} ({}), computed from the data; "
+                  "--window LOW:HIGH sets another.",
+                  window_text(window), choice));
   return window;
 }
 
@@ -74,15 +72,6 @@ double cropped_fraction(int64_t height, int64_t width, const ReadOptions& option
   const double ratio = static_cast<double>(height * (options.width > 0 ? options.width : options.size)) /
                        static_cast<double>(width * options.size);
   return 1 - std::min(ratio, 1 / ratio);
-}
-
-const char* resize_name(Resize mode) {
-  return std::array{"crop", "pad", "stretch", "random-crop"}[static_cast<int>(mode)];
-}
-
-void note_resize_mode(int64_t height, int64_t width, const ReadOptions& options, std::vector<std::string>& notes) {
-  if (cropped_fraction(height, width, {.size = options.size, .width = options.width}) > 0)
-    set_pixel_info(notes, "resize", resize_name(options.resize.value_or(Resize::kCrop)));
 }
 
 void note_cropping(int64_t height, int64_t width, const ReadOptions& options, std::vector<std::string>& notes) {

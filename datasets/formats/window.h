@@ -2,7 +2,6 @@
 
 #include <cstdint>
 #include <string>
-#include <string_view>
 #include <vector>
 
 #include "datasets/formats/reader.h"
@@ -10,10 +9,6 @@
 // Maps values of more than 8 bits to pixels.
 
 namespace agon {
-
-/// Marks a note (see Dataset::notes()) about a window that depends on the data, so that check_notes_allowed() finds it
-/// in a packed file.
-constexpr std::string_view kFromData = "computed from the data";
 
 /// Limits the number of values that are sampled for percentile_window().
 constexpr int64_t kWindowSamples = 1 << 22;
@@ -24,34 +19,24 @@ inline uint8_t window_pixel(double value, const Window& window) {
   return pixel >= 255 ? 255 : pixel > 0 ? static_cast<uint8_t>(pixel + 0.5) : 0;
 }
 
-/// Formats a window as --window takes it.
-std::string window_text(const Window& window);
-
 /// Returns true if values in `range` are not constant, but cover less than a twelfth of `window`, as 12 bits do of 16.
 bool uses_little_of(const Window& range, const Window& window);
 
 /// Throws Error(kData), asking for --window, unless the window of `source` may be computed from its values.
 void check_may_use_data(const ReadOptions& options, const std::string& source);
 
-/// Throws Error(kData) if the `notes` of the dataset `path` show a window from the data, and `options` allow none.
-void check_notes_allowed(const std::vector<std::string>& notes, const ReadOptions& options, const std::string& path);
+/// Throws Error(kData) if the dataset `path` has a window from the data, and `options` allow none.
+void check_window_allowed(const PixelInfo& info, const ReadOptions& options, const std::string& path);
 
-/// Returns the window from the 0.5th to the 99.5th percentile of the finite values in `sample`, and describes it in
-/// `notes`. If it covers nine tenths of `type_range`, the values that their type can hold ({0, 0} for floats), returns
-/// that range instead. Throws like check_may_use_data().
+/// Returns the window from the 0.5th to the 99.5th percentile of the finite values in `sample`, and records it in
+/// `notes` and `info`. If it covers nine tenths of `type_range`, the values that their type can hold ({0, 0} for
+/// floats), returns that range instead. Throws like check_may_use_data().
 Window percentile_window(std::vector<float> sample, const Window& type_range, const ReadOptions& options,
-                         const std::string& source, std::vector<std::string>& notes);
+                         const std::string& source, std::vector<std::string>& notes, PixelInfo& info);
 
 /// Returns the fraction of an image of `height` x `width` pixels that the size of `options` cuts off without having
 /// been asked to by --resize.
 double cropped_fraction(int64_t height, int64_t width, const ReadOptions& options);
-
-/// Returns a mode as --resize takes it.
-const char* resize_name(Resize mode);
-
-/// Records the resize mode (see pixel_info.h) if the size of `options` has another aspect ratio than `height` x
-/// `width`.
-void note_resize_mode(int64_t height, int64_t width, const ReadOptions& options, std::vector<std::string>& notes);
 
 /// Adds a note if cropped_fraction() is not zero.
 void note_cropping(int64_t height, int64_t width, const ReadOptions& options, std::vector<std::string>& notes);

@@ -33,8 +33,8 @@ struct ImageHeader {
   uint64_t patient =
       0;  ///< DICOM: a hash of the PatientID, or 0 if it is empty; for grouping files, never to be written
   std::vector<std::string> remarks;  ///< what else the user must know; the same phrases for all such files
-  /// Holds what the file declares of the properties "modality", "units", "intent" and "orientation" (see pixel_info.h).
-  std::map<std::string, std::string> properties;
+  PixelInfo declared;                ///< the modality, units, intent and orientation that the file declares
+  int64_t volumes = 1;      ///< NIfTI: the time points or contrasts, of which each has an equal part of the frames
   double pixel_aspect = 1;  ///< a pixel's height divided by its width
   double pixel_width = 0;   ///< mm; 0: unknown
   /// Maps the voxel (i, j, k, 1) of a NIfTI volume to its place in the patient, if the file says where that is.

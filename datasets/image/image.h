@@ -5,6 +5,8 @@
 #include <string>
 #include <vector>
 
+#include "datasets/pixel_info.h"
+
 namespace agon {
 
 /// Holds the pixels of one image.
@@ -52,14 +54,6 @@ constexpr uint8_t gray_of(int red, int green, int blue) {
 
 /// Center-crops an image to a square and resizes it to side x side, with the Mitchell filter if it shrinks.
 Image center_crop_resize(const Image& image, int64_t side);
-
-/// Selects how an image is fitted to another aspect ratio.
-enum class Resize {
-  kCrop,        ///< keep the center, like PIL.ImageOps.fit()
-  kPad,         ///< keep everything and add black borders, like PIL.ImageOps.pad()
-  kStretch,     ///< change the aspect ratio, like PIL.Image.resize()
-  kRandomCrop,  ///< keep the scale, and cut out patches with random_crop(); resize() treats it as kCrop
-};
 
 /// Resizes an image to `height` x `width` pixels. The result equals that of Pillow's bicubic filter for each channel.
 /// Without a `mode` it crops, and for a square it calls center_crop_resize(), on which datasets' checksums depend.

@@ -150,8 +150,7 @@ Partition retry_until_large_enough(const PartitionTask& task, const std::functio
     fail(ErrorCode::kUsage, "expected an alpha above 0 and at most 1,000,000, got {}", options.alpha);
   if (options.smallest_shard < 1 || options.smallest_shard > task.count / task.workers)
     fail(ErrorCode::kUsage,
-         "expected a smallest shard of 1 to {} samples ({} for {} workers), got {}; use fewer workers or change "
-         "data.smallest_shard",
+         "expected a smallest shard of 1 to {} samples ({} for {} workers), got {}; use fewer workers",
          task.count / task.workers, task.count, task.workers, options.smallest_shard);
   for (uint64_t i = 0; i < kTries; ++i) {
     HostRandom random(options.seed, RandomStream::kPartition, /*worker=*/1, /*iteration=*/i);
@@ -159,8 +158,7 @@ Partition retry_until_large_enough(const PartitionTask& task, const std::functio
     if (result.smallest() >= options.smallest_shard) return result;
   }
   fail(ErrorCode::kUsage,
-       "partition \"{}\" with alpha {} left a worker below {} samples in {} tries; use a larger alpha, fewer workers "
-       "or a lower data.smallest_shard",
+       "partition \"{}\" with alpha {} left a worker below {} samples in {} tries; use a larger alpha or fewer workers",
        options.kind, options.alpha, options.smallest_shard, kTries);
 }
 

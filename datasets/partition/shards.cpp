@@ -4,7 +4,6 @@
 #include <cmath>
 #include <numeric>
 
-#include "datasets/formats/masks.h"
 #include "kernels/runtime/log.h"
 
 namespace agon {
@@ -39,19 +38,6 @@ std::vector<int64_t> sizes_of(const std::vector<std::vector<int64_t>>& class_cou
   for (const std::vector<int64_t>& counts : class_counts)
     sizes.push_back(std::accumulate(counts.begin(), counts.end(), int64_t{0}));
   return sizes;
-}
-
-ConditionSource conditions_of(const Dataset& source, const GeneratorSpec& spec) {
-  const int64_t channels = spec.given_channels();
-  if (channels == 0 || source.count() == 0 || (spec.given_masks && !source.annotations().masks)) return {};
-  const Dataset data = spec.given_masks ? with_mask_channels(source, spec.annotations.mask_values) : source;
-  return [data, channels](int64_t index, float* condition) {
-    const int64_t pixels = data.height() * data.width();
-    const int64_t begin = (index % data.count() + 1) * data.values_per_item() - channels * pixels;
-    for (int64_t i = 0; i < channels * pixels; ++i)
-      condition[i % pixels * channels + i / pixels] =
-          data.is_float() ? data.floats()[begin + i] : static_cast<float>(data.images()[begin + i]) / 127.5f - 1;
-  };
 }
 
 Shards::Shards(std::shared_ptr<Device> device, const Dataset& data, const Partition& partition,

@@ -6,18 +6,12 @@
 
 #include "datasets/dataset.h"
 #include "datasets/partition/partition.h"
-#include "datasets/sites.h"
 #include "engine/distributed/world.h"
-#include "engine/nn/generator.h"
 
 namespace agon {
 
 /// Returns each worker's number of samples, given `class_counts` [workers][classes].
 std::vector<int64_t> sizes_of(const std::vector<std::vector<int64_t>>& class_counts);
-
-/// Returns the given masks, or the last channels, of the samples of `data` in turn, as `spec` needs them. Returns
-/// nothing if it needs none, or if `data` have none.
-ConditionSource conditions_of(const Dataset& data, const GeneratorSpec& spec);
 
 /// Holds a partitioned dataset on a device and samples batches from it. Images are stored as uint8 and converted to
 /// floats in [-1, 1] when sampled.
@@ -27,9 +21,6 @@ class Shards {
   /// all. Throws Error(kData) if the three are inconsistent.
   Shards(std::shared_ptr<Device> device, const Dataset& data, const Partition& partition,
          std::vector<std::vector<int64_t>> class_counts);
-  /// Uploads the local sites' data. For workers at remote sites only the class counts are known.
-  Shards(std::shared_ptr<Device> device, const Sites& sites)
-      : Shards(std::move(device), sites.local_dataset(), sites.partition(), sites.all().workers) {}
   /// Creates shards without data, for dry runs.
   Shards(std::shared_ptr<Device> device, Shape sample, std::vector<std::vector<int64_t>> class_counts)
       : device_(std::move(device)),

@@ -2,8 +2,6 @@
 #include <cstring>
 #include <numeric>
 
-#include "datasets/arrays/cifar.h"
-#include "datasets/arrays/idx.h"
 #include "datasets/commands.h"
 #include "datasets/dataset.h"
 #include "datasets/formats/archive.h"
@@ -12,6 +10,9 @@
 #include "datasets/held_out.h"
 #include "datasets/image/decode.h"
 #include "datasets/image/image.h"
+#include "datasets/import_steps.h"
+#include "datasets/standard/cifar.h"
+#include "datasets/standard/idx.h"
 #include "datasets/synthetic/synthetic.h"
 #include "tests/support/data_files.h"
 
@@ -440,9 +441,6 @@ TEST(Celeba, AttributesBecomeLabels) {
   put_image(folder / "img_align_celeba/000001.png", 20, 16, {9, 9, 9});
   put_image(folder / "img_align_celeba/000002.png", 20, 16, {8, 8, 8});
   folder.put("list_attr_celeba.txt", "2\nMale Smiling Young\n000001.jpg -1  1 -1\n000002.jpg  1 -1 -1\n");
-  const std::string commas = folder.put("x.csv", "image_id,Male,Smiling\n000001.png,1,-1\n000002.png,-1,1\n");
-  const std::string short_list = folder.put("short.txt", "1\nMale\n000001.png 1\n");
-  const std::string broken = folder.put("broken.txt", "2\nMale Smiling\n000001.png 1\n");
   const auto read = [&](const ReadOptions& options) {
     return in_memory(reader("celeba").read(folder.path(), options).train);
   };
@@ -453,21 +451,59 @@ TEST(Celeba, AttributesBecomeLabels) {
   EXPECT_EQ(smiling.labels(), (std::vector<int32_t>{1, 0}));
   EXPECT_EQ(smiling.class_names(), (std::vector<std::string>{"not Smiling", "Smiling"}));
   EXPECT_EQ(smiling.width(), 8);
-  EXPECT_EQ(read({.size = 8, .attribute_file = commas, .attribute = "Smiling"}).labels(), (std::vector<int32_t>{0, 1}));
-  const std::string other = folder.put("y.csv", "file,Male,Smiling\n000001.png,1,0\n000002.png,0,1\n");
-  EXPECT_EQ(read({.size = 8, .attribute_file = other, .attribute = "Smiling"}).labels(), (std::vector<int32_t>{0, 1}));
-  const std::string bare = folder.put("bare.csv", "Male,Smiling\n000001.png,1,-1\n000002.png,-1,1\n");
-  EXPECT_EQ(read({.size = 8, .attribute_file = bare, .attribute = "Smiling"}).labels(), (std::vector<int32_t>{0, 1}));
-  const std::string gap = folder.put("z.csv", "file,Male,Smiling\n000001.png,,0\n000002.png,0,1\n");
+  fs::remove(folder / "list_attr_celeba.txt");
+  const auto labels = [&](const std::string& list, const std::string& attribute) {
+    folder.put("list_attr_celeba.csv", list);
+    return read({.size = 8, .attribute = attribute}).labels();
+  };
+  for (const char* list :
+       {"image_id,Male,Smiling\n000001.png,1,-1\n000002.png,-1,1\n",
+        "file,Male,Smiling\n000001.png,1,0\n000002.png,0,1\n", "Male,Smiling\n000001.png,1,-1\n000002.png,-1,1\n"})
+    EXPECT_EQ(labels(list, "Smiling"), (std::vector<int32_t>{0, 1})) << list;
   expect_refused({
-      {"an empty field", [&] { read({.attribute_file = gap, .attribute = "Male"}); }, "expected 1 or -1"},
-      {"unknown attribute", [&] { read({.attribute = "Smilling"}); }, "did you mean \"Smiling\""},
-      {"an image without a line", [&] { read({.attribute_file = short_list, .attribute = "Male"}); },
-       "no line for 000002.png"},
-      {"a line without the value", [&] { read({.attribute_file = broken, .attribute = "Smiling"}); },
+      {"an empty field", [&] { labels("file,Male,Smiling\n000001.png,,0\n000002.png,0,1\n", "Male"); },
        "expected 1 or -1"},
-      {"a file but no attribute", [&] { read({.attribute_file = commas}); }, "without the attribute",
-       ErrorCode::kUsage},
+      {"unknown attribute", [&] { read({.attribute = "Smilling"}); }, "did you mean \"Smiling\""},
+      {"an image without a line", [&] { labels("1\nMale\n000001.png 1\n", "Male"); }, "no line for 000002.png"},
+      {"a line without the value", [&] { labels("2\nMale Smiling\n000001.png 1\n", "Smiling"); }, "expected 1 or -1"},
+  });
+}
+
+TEST(WithoutImport, DataAreReadAlikeOrTheOptionIsNamed) {
+  const ScratchFolder folder;
+  const auto put_images = [&](const std::string& name) {
+    fs::create_directories(folder / name);
+    for (uint8_t i = 0; i < 3; ++i) put_image(folder / fmt::format("{}/{}.png", name, i), 4, 4, {i, 0, 0});
+  };
+  for (const char* name : {"faces/mask", "faces/bare", "table", "pairs/images", "pairs/masks", "pnm"}) put_images(name);
+  folder.put("table/labels.csv", "file,label\n0.png,a\n1.png,b\n2.png,a\n");
+  folder.put("pnm/3.pgm", "P2 1 1 255 7");
+  folder.put("x.npz", "");
+  const auto read = [&](const std::string& name, ReadOptions options = {}) {
+    return [=, &folder] { return load_data(folder / name, 1, options).train; };
+  };
+  const Dataset faces = read("faces")();
+
+  const ImportSteps* const steps = std::exchange(import_steps(), nullptr);
+  const std::shared_ptr<void> restore(nullptr, [&](void*) { import_steps() = steps; });
+  EXPECT_EQ(read("faces")().checksum(), faces.checksum());
+  EXPECT_EQ(read("faces")().class_names(), (std::vector<std::string>{"bare", "mask"}));
+  EXPECT_EQ(read("table", {.labels = "none"})().count(), 3);
+  convert("", folder / "faces", folder / "a.safetensors");
+  convert("", folder / "a.safetensors", folder / "b.safetensors", {.size = 2});
+  EXPECT_EQ(read("b.safetensors")().height(), 2);
+  constexpr const char* kOption = "AGON_IMPORT";
+  expect_refused({
+      {"an obvious table", read("table"), kOption, ErrorCode::kUsage},
+      {"a column of groups", read("faces", {.group_column = "patient"}), kOption, ErrorCode::kUsage},
+      {"attributes", read("faces", {.attributes = "age"}), kOption, ErrorCode::kUsage},
+      {"masks", read("pairs"), kOption, ErrorCode::kUsage},
+      {"masks that are to be left out", read("pairs", {.masks = "none"}), kOption, ErrorCode::kUsage},
+      {"patterns of masks", read("faces", {.masks = "bare/*=mask/*"}), kOption, ErrorCode::kUsage},
+      {"a channel of masks", read("faces", {.masks = "last-channel"}), kOption, ErrorCode::kUsage},
+      {"another codec, which is no bad file", read("pnm", {.skip_bad = true}), kOption, ErrorCode::kUsage},
+      {"arrays", read("x.npz"), kOption, ErrorCode::kUsage},
+      {"an unknown format", read("table/labels.csv"), kOption},
   });
 }
 

@@ -2,6 +2,7 @@
 #include "datasets/formats/packed.h"
 #include "datasets/commands.h"
 #include "datasets/dataset.h"
+#include "datasets/held_out.h"
 #include "engine/io/checksum.h"
 #include "engine/io/safetensors.h"
 #include "tests/support/data_files.h"
@@ -37,6 +38,38 @@ TEST(Packed, ReadsCenters) {
   const Dataset data = load_data(folder / "x.safetensors", 1).train;
   EXPECT_EQ(data.centers(), point);
   EXPECT_EQ(data.spread(), 0.125);
+}
+
+TEST(Packed, PixelInfoIsKeptAndNotesMeanNothing) {
+  const ScratchFolder folder;
+  const std::string path = folder / "x.safetensors";
+  const std::vector<uint8_t> pixels(4);
+  const auto write = [&](const PixelInfo& info, const std::string& note) {
+    write_packed(path,
+                 Dataset({.count = 1,
+                          .channels = 1,
+                          .height = 2,
+                          .width = 2,
+                          .images = pixels.data(),
+                          .notes = {note},
+                          .pixel_info = info}),
+                 "train");
+  };
+  const auto at_site = [&] { return load_data(path, 1, {.data_dependent = false}).train; };
+  const PixelInfo all{
+      Window{-0.1, 400}, true, true, Window{3, 3}, Resize::kPad, 0, 5, 6, true, 7.5, "a", "b", "c", "d", "e", "f", "g"};
+  write(all, "Nothing.");
+  EXPECT_EQ(read_packed(path).pixel_info(), all);
+  expect_refused({{"a window from the data", at_site, "computed from the data"}});
+  write({}, "Pixels: window = 0:1, computed from the data");
+  EXPECT_TRUE(at_site().pixel_info().empty());
+
+  SafetensorsWriter earlier;  // Only its notes could tell where its window is from.
+  earlier.add("images", "U8", {1, 1, 2, 2}, pixels.data());
+  earlier.metadata("notes", R"(["Anything."])");
+  earlier.write(path);
+  EXPECT_EQ(load_data(path, 1).train.count(), 1);
+  expect_refused({{"a file without the types", at_site, "convert it again"}});
 }
 
 TEST(Packed, BadFilesAreRefused) {

@@ -143,11 +143,12 @@ TEST(Sites, RejectIncompatibleData) {
        "expected labeled points of 2 x 1 x 1 as in the evaluation data"},
       {"missing folder", [&] { load_sites(folder / "none"); }, "cannot read the folder"},
       {"unknown pixel property",
-       parse(R"({"site":"a","shape":[1,4,4],"points":false,"classes":[],"workers":[[5]],"pixels":{"x":"1"}})"),
-       "invalid dataset metadata"},
-      {"unprintable pixel property",
-       parse(R"({"site":"a","shape":[1,4,4],"points":false,"classes":[],"workers":[[5]],"pixels":{"window":"\n"}})"),
-       "invalid dataset metadata"},
+       parse(R"({"site":"a","shape":[1,4,4],"points":false,"classes":[],"workers":[[5]],"pixels":"{\"x\":1}"})"),
+       "only the properties"},
+      {"a window without width",
+       parse(
+           R"({"site":"a","shape":[1,4,4],"points":false,"classes":[],"workers":[[5]],"pixels":"{\"window\":[1,1]}"})"),
+       "a finite width"},
       {"no JSON", parse("{"), "invalid dataset metadata"},
       {"no samples", parse(R"({"site":"a","shape":[1,4,4],"points":false,"classes":[],"workers":[],"checksum":1})"),
        "invalid dataset metadata"},
@@ -228,9 +229,9 @@ TEST(Sites, RejectForgedManifests) {
     return join(manifest.dump());
   };
   const auto with_setting = [&](const char* assignment) {
-    Settings forged = make_run_setup(RunManifest::from_json(honest.dump()), std::nullopt).settings;
+    Settings forged = settings_from_server(honest["settings"], "the manifest");
     forged.set(assignment);
-    return with_field("settings", forged.to_toml());
+    return with_field("settings", shared_toml(forged));
   };
   const auto with_entries = [&](std::vector<size_t> entries, const std::function<void(DatasetMetadata&)>& forge) {
     std::vector<DatasetMetadata> sites = {other, own.metadata};

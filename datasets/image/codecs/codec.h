@@ -1,7 +1,7 @@
 #pragma once
 
-// The interface between decode.h and the codecs, of which each reads one format. Those that need a large library are
-// plugins, in datasets/image/plugins.
+// The interface between decode.h and the codecs, of which each reads one format. All but PNG and JPEG are in
+// datasets/import, where those that need a large library are plugins.
 
 #include <zlib.h>
 
@@ -71,17 +71,9 @@ inline constexpr const char* kImageCodecEntry = "agon_image_codec";
 
 extern const ImageCodec kPngCodec;
 extern const ImageCodec kJpegCodec;
-extern const ImageCodec kBmpCodec;
-extern const ImageCodec kPnmCodec;
 
 /// Returns the orientation in EXIF data, or else in an XMP packet, as Pillow does; 1 if neither has one.
 int image_orientation(std::string_view exif, std::string_view xmp);
-
-/// Returns the name and version of stb_image, or nothing if this build lacks it.
-std::optional<std::string> stb_library();
-/// Decodes a BMP or PNM `file` with stb_image into job.header()'s shape. The caller must have checked the file's
-/// length, which stb_image does not.
-std::vector<uint8_t> decode_with_stb(std::string_view file, const DecodeJob& job);
 
 /// Converts pixels [n, 4] from CMYK to [n, 3] RGB in place, with Pillow's formula. `inverted`: 255 means no ink.
 void cmyk_to_rgb(std::vector<uint8_t>& pixels, bool inverted);

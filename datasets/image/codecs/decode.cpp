@@ -1,13 +1,10 @@
 // Recognizes image formats by content, and finds their codecs.
 #include "datasets/image/decode.h"
 
-#include <map>
-#include <mutex>
-
 #include "datasets/image/codecs/codec.h"
 #include "datasets/image/codecs/samples.h"
+#include "datasets/import_steps.h"
 #include "kernels/error.h"
-#include "kernels/runtime/plugin.h"
 
 namespace agon {
 namespace {
@@ -54,12 +51,12 @@ bool is_netpbm(std::string_view prefix, std::string_view kinds) {
          "#0123456789"sv.find(prefix[next]) != prefix.npos;
 }
 
-/// Describes an image format. One that has neither `codec` nor `plugin` is only named in messages.
+/// Describes an image format. One that has no `codec` and is not imported is only named in messages.
 struct ImageFormat {
   const char* name;
   bool (*matches)(std::string_view prefix);
   const ImageCodec* codec = nullptr;
-  const char* plugin = nullptr;
+  bool is_imported = false;  ///< datasets/import has its codec
   const char* advice = "convert it to PNG, for example with ImageMagick: mogrify -format png FILE";
 };
 
@@ -69,13 +66,13 @@ using Prefix = std::string_view;
 constexpr ImageFormat kImageFormats[] = {
     {"PNG", [](Prefix p) { return p.starts_with("\x89PNG\r\n\x1a\n"); }, &kPngCodec},
     {"JPEG", [](Prefix p) { return p.starts_with("\xff\xd8\xff"); }, &kJpegCodec},
-    {.name = "DICOM", .matches = is_dicom, .plugin = "dicom"},
+    {.name = "DICOM", .matches = is_dicom, .is_imported = true},
     {"Canon raw", [](Prefix p) { return (p.starts_with("II*") && has_at(p, 8, "CR\2")) || has_at(p, 4, "ftypcrx "); }},
-    {"TIFF", [](Prefix p) { return has_any_at(p, 0, "II*\0"sv, "MM\0*"sv, "II+\0"sv, "MM\0+"sv); }, nullptr, "tiff"},
-    {"WebP", [](Prefix p) { return p.starts_with("RIFF") && has_at(p, 8, "WEBP"); }, nullptr, "webp"},
-    {"BMP", is_bmp, &kBmpCodec},
-    {"PNM", [](Prefix p) { return is_netpbm(p, "123456"); }, &kPnmCodec},
-    {"NIfTI", [](Prefix p) { return is_nifti(p, '+'); }, nullptr, "nifti"},
+    {"TIFF", [](Prefix p) { return has_any_at(p, 0, "II*\0"sv, "MM\0*"sv, "II+\0"sv, "MM\0+"sv); }, nullptr, true},
+    {"WebP", [](Prefix p) { return p.starts_with("RIFF") && has_at(p, 8, "WEBP"); }, nullptr, true},
+    {"BMP", is_bmp, nullptr, true},
+    {"PNM", [](Prefix p) { return is_netpbm(p, "123456"); }, nullptr, true},
+    {"NIfTI", [](Prefix p) { return is_nifti(p, '+'); }, nullptr, true},
     {.name = "NIfTI pair (.hdr and .img)",
      .matches = [](Prefix p) { return is_nifti(p, 'i'); },
      .advice = "convert it to one file: nibabel.save(nibabel.load('x.hdr'), 'x.nii.gz')"},
@@ -107,17 +104,9 @@ const ImageFormat* find_image_format(std::span<const std::byte> file) {
   return nullptr;
 }
 
-/// Returns a format's codec, opening its plugin on first use. Returns null and sets `reason` if that fails.
-const ImageCodec* open_codec(const ImageFormat& format, std::string& reason) {
-  if (format.codec) return format.codec;
-  static std::mutex mutex;
-  static std::map<const ImageFormat*, std::pair<const void*, std::string>> opened;
-  const std::lock_guard lock(mutex);
-  const auto [entry, is_new] = opened.try_emplace(&format);
-  auto& [plugin, why] = entry->second;
-  if (is_new) plugin = open_plugin(format.plugin, kImageCodecEntry, why);
-  reason = why;
-  return static_cast<const ImageCodec*>(plugin);
+/// Returns a format's codec, which `task` needs. Returns null and sets `reason` if its plugin cannot be opened.
+const ImageCodec* open_codec(const ImageFormat& format, const std::string& task, std::string& reason) {
+  return format.codec ? format.codec : require_import(task).open_imported_codec(format.name, reason);
 }
 
 ImageHeader run_codec(std::span<const std::byte> file, const std::string& path, const DecodeOptions& options,
@@ -126,10 +115,10 @@ ImageHeader run_codec(std::span<const std::byte> file, const std::string& path, 
   if (!format)
     fail(ErrorCode::kData, "expected a PNG, JPEG, TIFF, WebP, BMP, PNM, DICOM or NIfTI image, found {} in {}",
          file.empty() ? "no bytes" : "something else", path);
-  if (!format->codec && !format->plugin)
+  if (!format->codec && !format->is_imported)
     fail(ErrorCode::kData, "{} has the format {}, which agon cannot read; {}", path, format->name, format->advice);
   std::string reason;
-  const ImageCodec* codec = open_codec(*format, reason);
+  const ImageCodec* codec = open_codec(*format, fmt::format("reading the {} file {}", format->name, path), reason);
   if (!codec) fail(ErrorCode::kData, "cannot read the {} file {}: {}", format->name, path, reason);
   DecodeJob job(format->name, as_characters(file), path, options, take);
   codec->decode(job);
@@ -155,8 +144,8 @@ void decode_frames(std::span<const std::byte> file, const std::string& path, con
 std::string encode_image(const std::string& format, const Raster& raster) {
   const ImageFormat* found = std::ranges::find(kImageFormats, format, &ImageFormat::name);
   std::string reason;
-  const bool is_known = found != std::end(kImageFormats) && (found->codec || found->plugin);
-  const ImageCodec* codec = is_known ? open_codec(*found, reason) : nullptr;
+  const bool is_known = found != std::end(kImageFormats) && (found->codec || found->is_imported);
+  const ImageCodec* codec = is_known ? open_codec(*found, "writing " + format + " files", reason) : nullptr;
   if (!codec || !codec->encode)
     fail(ErrorCode::kUsage, "cannot write {} files: {}", format, reason.empty() ? "choose another format" : reason);
   return codec->encode(raster);
@@ -165,9 +154,9 @@ std::string encode_image(const std::string& format, const Raster& raster) {
 std::vector<std::pair<std::string, std::string>> image_codecs() {
   std::vector<std::pair<std::string, std::string>> codecs;
   for (const ImageFormat& format : kImageFormats) {
-    if (!format.codec && !format.plugin) continue;
-    std::string reason;
-    const ImageCodec* codec = open_codec(format, reason);
+    if (!format.codec && !format.is_imported) continue;
+    std::string reason = "it needs a build with -DAGON_IMPORT=ON";
+    const ImageCodec* codec = format.codec || import_steps() ? open_codec(format, "", reason) : nullptr;
     codecs.emplace_back(format.name, codec ? codec->library() : "none: " + reason);
   }
   return codecs;

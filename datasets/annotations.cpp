@@ -1,0 +1,239 @@
+#include "datasets/annotations.h"
+
+#include <algorithm>
+#include <cfloat>
+#include <cmath>
+#include <nlohmann/json.hpp>
+#include <numeric>
+#include <set>
+
+#include "engine/io/untrusted_json.h"
+#include "engine/text.h"
+
+namespace agon {
+namespace {
+
+// A combination of attributes that few samples have may identify them, and so gets no component of its own.
+constexpr int64_t kMinComponentSamples = 5, kMaxCombinations = 256, kMaxComponents = 1 << 16;
+
+template <class T>
+std::vector<T> rows_at(const std::vector<T>& all, std::span<const int32_t> indices, int64_t count) {
+  const int64_t size = std::ssize(all) / count;
+  std::vector<T> rows;
+  rows.reserve(indices.size() * size);
+  for (const int64_t i : indices) rows.insert(rows.end(), all.begin() + i * size, all.begin() + (i + 1) * size);
+  return rows;
+}
+
+AnnotationInfo::Attribute describe_attribute(const Annotations& annotations, size_t index) {
+  const size_t step = annotations.attribute_names.size();
+  const auto count = static_cast<double>(annotations.attributes.size() / step);
+  AnnotationInfo::Attribute attribute{.name = annotations.attribute_names[index], .low = INFINITY, .high = -INFINITY};
+  for (size_t i = index; i < annotations.attributes.size(); i += step) {
+    const double value = annotations.attributes[i];
+    attribute.is_number |= value != 0 && value != 1;
+    attribute.mean += value / count;
+    attribute.low = std::min(attribute.low, value);
+    attribute.high = std::max(attribute.high, value);
+  }
+  for (size_t i = index; i < annotations.attributes.size(); i += step)
+    attribute.deviation += std::pow(annotations.attributes[i] - attribute.mean, 2) / count;
+  attribute.deviation = std::sqrt(attribute.deviation);
+  return attribute;
+}
+
+}  // namespace
+
+std::vector<int32_t> number_groups(const std::vector<uint64_t>& keys) {
+  std::map<uint64_t, int32_t> numbers;
+  std::vector<int32_t> groups;
+  int32_t next = 0;
+  for (const uint64_t key : keys) {
+    groups.push_back(key == 0 ? next : numbers.try_emplace(key, next).first->second);
+    next += groups.back() == next;
+  }
+  return groups;
+}
+
+Annotations Annotations::subset(std::span<const int32_t> indices, int64_t count) const {
+  Annotations part{.mask_values = mask_values,
+                   .attributes = rows_at(attributes, indices, count),
+                   .attribute_names = attribute_names,
+                   .groups_are_guessed = groups_are_guessed};
+  if (masks) part.masks = std::make_shared<std::vector<uint8_t>>(rows_at(*masks, indices, count));
+  std::vector<uint64_t> keys;
+  for (const int32_t group : rows_at(groups, indices, count)) keys.push_back(uint64_t{1} + group);
+  part.groups = number_groups(keys);
+  return part;
+}
+
+std::vector<std::vector<int32_t>> Annotations::positions_by_group(std::span<const int32_t> indices) const {
+  std::map<int32_t, size_t> numbers;
+  std::vector<std::vector<int32_t>> positions;
+  for (int32_t position = 0; position < std::ssize(indices); ++position) {
+    const auto [number, is_new] = numbers.try_emplace(groups.at(indices[position]), positions.size());
+    if (is_new) positions.emplace_back();
+    positions[number->second].push_back(position);
+  }
+  return positions;
+}
+
+float AnnotationInfo::Attribute::normalize(double value) const {
+  return static_cast<float>(is_number ? (value - mean) / (deviation > 0 ? deviation : 1) : 2 * value - 1);
+}
+
+AnnotationInfo AnnotationInfo::of(const Annotations& annotations, const std::vector<int32_t>& labels) {
+  AnnotationInfo info{.mask_values = annotations.mask_values};
+  const size_t A = annotations.attribute_names.size();
+  if (A == 0) return info;
+  for (size_t a = 0; a < A; ++a) info.attributes.push_back(describe_attribute(annotations, a));
+
+  std::map<std::pair<int32_t, std::vector<bool>>, std::vector<size_t>> by_combination;
+  for (size_t i = 0; i * A < annotations.attributes.size(); ++i) {
+    std::vector<bool> present;
+    for (size_t a = 0; a < A; ++a)
+      present.push_back(!info.attributes[a].is_number && annotations.attributes[i * A + a]);
+    by_combination[{labels.empty() ? 0 : labels[i], present}].push_back(i);
+  }
+  std::vector<std::vector<size_t>> parts;
+  for (auto& [combination, samples] : by_combination) parts.push_back(std::move(samples));
+  std::ranges::stable_sort(parts, std::greater<>(), [](const auto& samples) { return samples.size(); });
+  std::map<int32_t, std::vector<size_t>> rare;  // by label
+  while (!parts.empty() && (std::ssize(parts) > kMaxCombinations || std::ssize(parts.back()) < kMinComponentSamples)) {
+    for (const size_t i : parts.back()) rare[labels.empty() ? 0 : labels[i]].push_back(i);
+    parts.pop_back();
+  }
+  for (auto& [label, samples] : rare) parts.push_back(std::move(samples));
+
+  for (const std::vector<size_t>& samples : parts) {
+    Component& component = info.components.emplace_back(
+        Component{labels.empty() ? 0 : labels[samples.front()], static_cast<double>(samples.size())});
+    for (size_t a = 0; a < A; ++a) {
+      double sum = 0;
+      for (const size_t i : samples) sum += annotations.attributes[i * A + a];
+      component.means.push_back(std::ssize(samples) < kMinComponentSamples ? info.attributes[a].mean
+                                                                           : sum / component.count);
+    }
+  }
+  return info;
+}
+
+std::string AnnotationInfo::to_json() const {
+  if (mask_values.empty() && attributes.empty()) return "";
+  nlohmann::json described = nlohmann::json::array(), mixture = described;
+  for (const Attribute& one : attributes)
+    described.push_back({{"name", one.name},
+                         {"is_number", one.is_number},
+                         {"mean", one.mean},
+                         {"deviation", one.deviation},
+                         {"low", one.low},
+                         {"high", one.high}});
+  for (const Component& one : components) {
+    mixture.push_back({{"label", one.label}, {"count", one.count}, {"means", one.means}});
+    if (!one.deviations.empty()) mixture.back()["deviations"] = one.deviations;
+  }
+  return json_text({{"mask_values", mask_values}, {"attributes", described}, {"components", mixture}});
+}
+
+AnnotationInfo AnnotationInfo::from_json(const std::string& text, const std::string& source) {
+  AnnotationInfo info;
+  if (text.empty()) return info;
+  const UntrustedJson json = UntrustedJson::parse(text, "the annotations in " + source);
+  for (const UntrustedJson& value : json.at("mask_values").list(0, kMaxMaskClasses)) {
+    const int64_t lowest = info.mask_values.empty() ? 0 : info.mask_values.back() + 1;
+    info.mask_values.push_back(static_cast<uint8_t>(value.integer(lowest, lowest == 0 ? 0 : 255)));
+  }
+  std::set<std::string> names;
+  for (const UntrustedJson& one : json.at("attributes").list(0, kMaxAttributes)) {
+    Attribute attribute{.name = printable(one.at("name").text(255)), .is_number = one.at("is_number").flag()};
+    if (!names.insert(attribute.name).second) one.at("name").reject("a name that no other attribute has");
+    const double limit = attribute.is_number ? FLT_MAX : 1;
+    attribute.low = one.at("low").number(-limit, limit);
+    attribute.high = one.at("high").number(attribute.low, limit);
+    attribute.mean = one.at("mean").number(-2 * limit, 2 * limit);
+    attribute.deviation = one.at("deviation").number(0, 2 * limit);
+    info.attributes.push_back(std::move(attribute));
+  }
+  const int64_t A = std::ssize(info.attributes);
+  for (const UntrustedJson& one : json.at("components").list(A > 0, A > 0 ? kMaxComponents : 0)) {
+    Component& component = info.components.emplace_back(
+        Component{static_cast<int32_t>(one.at("label").integer(0, INT32_MAX)), one.at("count").number(1e-12, 1e12)});
+    for (const UntrustedJson& mean : one.at("means").list(A))
+      component.means.push_back(mean.number(-2.0 * FLT_MAX, 2.0 * FLT_MAX));
+    if (!one.contains("deviations")) continue;
+    for (const UntrustedJson& deviation : one.at("deviations").list(A))
+      component.deviations.push_back(deviation.number(0, 2.0 * FLT_MAX));
+  }
+  return info;
+}
+
+AnnotationInfo AnnotationInfo::without_statistics(const std::string& ranges) const {
+  AnnotationInfo info{.mask_values = mask_values};
+  for (const Attribute& attribute : attributes)
+    info.attributes.push_back({.name = attribute.name, .mean = 0.5, .deviation = 0.5, .high = 1});
+  for (const std::string& item : split_list(ranges)) {
+    const size_t equals = item.rfind('='), colon = item.rfind(':');
+    const auto found = std::ranges::find(info.attributes, item.substr(0, equals), &Attribute::name);
+    const bool is_complete = found != info.attributes.end() && equals < colon && colon != item.npos;
+    const double low = is_complete ? parse_double(item.substr(equals + 1, colon - equals - 1)) : NAN,
+                 high = is_complete ? parse_double(item.substr(colon + 1)) : NAN;
+    if (!(-1e30 < low && low < high && high < 1e30))
+      fail(ErrorCode::kUsage, "privacy.attribute_ranges has \"{:.100}\", expected NAME=LOW:HIGH for {:.300}",
+           printable(item),
+           attributes.empty() ? "an attribute, but there is none" : format_list(attribute_names(), "or"));
+    *found = {found->name, /*is_number=*/true, (low + high) / 2, (high - low) / 2, low, high};
+  }
+  if (!attributes.empty()) info.components.push_back({.count = 1});
+  for (const Attribute& attribute : info.attributes) info.components.front().means.push_back(attribute.mean);
+  return info;
+}
+
+int64_t AnnotationInfo::mask_channels() const {
+  return mask_values.empty() ? 0 : std::max<int64_t>(1, std::ssize(mask_values) - 1);
+}
+
+std::vector<std::string> AnnotationInfo::attribute_names() const {
+  std::vector<std::string> names;
+  for (const Attribute& attribute : attributes) names.push_back(attribute.name);
+  return names;
+}
+
+std::vector<float> AnnotationInfo::draw(int32_t label, const std::map<int64_t, double>& fixed,
+                                        HostRandom random) const {
+  // If no component fits, one of another class is closer than one that contradicts an attribute.
+  constexpr double kOtherClass = -20, kContradiction = -50;
+  std::vector<double> weights;  // logarithms, and then cumulative
+  double total = 0;
+  for (const Component& component : components) {
+    total += component.count;
+    double& weight = weights.emplace_back(std::log(component.count));
+    if (label >= 0 && label != component.label) weight += kOtherClass;
+    for (const auto& [a, value] : fixed)
+      if (const double chance = 1 - std::abs(value - component.means[a]); !attributes[a].is_number)
+        weight += chance > 0 ? std::log(chance) : kContradiction;
+  }
+  const double largest = std::ranges::max(weights);
+  for (double sum = 0; double& weight : weights) weight = sum += std::exp(weight - largest);
+  const Component& chosen =
+      components[std::ranges::lower_bound(weights, random.uniform() * weights.back()) - weights.begin()];
+
+  std::vector<float> values;
+  for (int64_t a = 0; a < std::ssize(attributes); ++a) {
+    const Attribute& attribute = attributes[a];
+    double value = 0;
+    if (attribute.is_number) {
+      double variance = std::pow(attribute.deviation, 2);  // within a component
+      for (const Component& one : components)
+        variance -= one.count / total * std::pow(one.means[a] - attribute.mean, 2);
+      if (a < std::ssize(chosen.deviations)) variance = std::pow(chosen.deviations[a], 2);
+      value = std::clamp(chosen.means[a] + std::sqrt(std::max(0.0, variance)) * random.normal(), attribute.low,
+                         attribute.high);
+    } else {
+      value = random.uniform() < chosen.means[a];
+    }
+    values.push_back(static_cast<float>(fixed.contains(a) ? fixed.at(a) : value));
+  }
+  return values;
+}
+
+}  // namespace agon

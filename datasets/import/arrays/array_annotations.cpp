@@ -1,0 +1,126 @@
+#include "datasets/import/arrays/array_annotations.h"
+
+#include <fmt/ranges.h>
+
+#include <cfloat>
+#include <cmath>
+#include <set>
+
+#include "datasets/class_names.h"
+#include "datasets/formats/parallel.h"
+#include "datasets/import/arrays/arrays.h"
+#include "engine/io/checksum.h"
+#include "kernels/error.h"
+#include "kernels/runtime/log.h"
+
+namespace agon {
+
+std::vector<std::string> read_class_names(const NamedArray& array, const std::string& path) {
+  const ArrayElements elements(array, path);
+  std::vector<std::string> names;
+  for (int64_t i = 0; i < array.size(); ++i) names.push_back(normalized_name(elements.string(i)));
+  return names;
+}
+
+void check_mask_shape(const NamedArray& array, int64_t count, int64_t height, int64_t width, const std::string& path) {
+  std::vector<int64_t> shape = array.shape, expected{count, height, width};
+  if (std::erase(shape, 1), std::erase(expected, 1);
+      shape != expected || !array.type.is_number() || array.shape.size() < 2 || array.shape[0] != count)
+    fail(
+        ErrorCode::kData,
+        "expected masks of numbers [{}, {}, {}], one for each image, found {} in {}; take the argmax of one-hot masks, "
+        "or pass --masks none",
+        count, height, width, array.text(), path);
+}
+
+void read_masks(const NamedArray& array, MaskDecoder& decoder, RawSplit& split, const std::string& path) {
+  check_mask_shape(array, split.count, split.height, split.width, path);
+  const SampleReader reader(array, {}, path);
+  const auto masks = split.annotations.masks = std::make_shared<std::vector<uint8_t>>(split.count * reader.size());
+  ParallelPass("reading the masks of " + path, split.count).run(split.count, [&](int64_t n) {
+    std::vector<double> values(reader.size());
+    for (int64_t i = 0; i < reader.size(); ++i) values[i] = reader.value(n, i);
+    std::ranges::copy(decoder.decode(values, split.width, false, fmt::format("{}[{}] of {}", array.name, n, path)),
+                      masks->begin() + n * reader.size());
+  });
+}
+
+void warn_about_mask_channel(const SampleReader& reader, const SampleAxes& axes, const std::string& path) {
+  constexpr size_t kFewValues = 8;
+  const int64_t area = axes.height * axes.width;
+  std::set<double> first, last;
+  for (int64_t n = 0; n < reader.count() && last.size() <= kFewValues; n += reader.count() / 64 | 1)
+    for (int64_t i = 0; i < area; ++i)
+      first.insert(reader.value(n, i)), last.insert(reader.value(n, reader.size() - 1 - i));
+  if (first.size() > kFewValues && last.size() > 1 && last.size() <= kFewValues && last.contains(0))
+    log_warning(
+        "{}: the last channel has only the values {}; if it is a mask, pass --masks last-channel, which keeps "
+        "generated masks discrete",
+        path, fmt::join(last, ", "));
+}
+
+bool holds_attributes(const NamedArray& labels, const std::string& path) {
+  if (!labels.type.is_number() || labels.shape.empty() || labels.shape.size() > 2 || labels.size() < 1) return false;
+  const ArrayElements elements(labels, path);
+  const int64_t columns = labels.size() / labels.shape[0];
+  const std::vector<int64_t> strides = labels.strides();
+  for (int64_t n = 0; n < labels.shape[0] && labels.shape[0] > 1; ++n) {
+    double sum = 0;
+    for (int64_t k = 0; k < columns; ++k) {
+      const double value = elements.number(n * strides[0] + k * strides.back());
+      if (std::isfinite(value) && value != std::floor(value)) return true;
+      sum += std::abs(value);
+    }
+    if (columns > 1 && sum != 1) return true;
+  }
+  return false;
+}
+
+void read_attributes(const std::vector<const NamedArray*>& arrays, const NamedArray* names, RawSplit& split,
+                     const std::string& path) {
+  Annotations& annotations = split.annotations;
+  std::vector<std::vector<float>> columns;
+  for (const NamedArray* array : arrays) {
+    if (!array->type.is_number() || array->shape.empty() || array->shape.size() > 2 || array->shape[0] != split.count ||
+        array->size() < 1 || array->size() / split.count > kMaxAttributes)
+      fail(
+          ErrorCode::kData,
+          "expected attributes as numbers [{0}] or [{0}, up to {1}], found {2} in {3}; choose others with --attributes "
+          "NAME, or --attributes none",
+          split.count, kMaxAttributes, array->text(), path);
+    const ArrayElements elements(*array, path);
+    const std::vector<int64_t> strides = array->strides();
+    const ArrayName parts(array->name);
+    const std::string name = parts.split == ArrayName::kNone ? array->name : parts.rest + parts.word;
+    for (int64_t k = 0, count = array->size() / split.count; k < count; ++k) {
+      annotations.attribute_names.push_back(count == 1 ? name : fmt::format("{}_{}", name, k));
+      std::vector<float>& column = columns.emplace_back();
+      for (int64_t n = 0; n < split.count; ++n)
+        if (const double value = elements.number(n * strides[0] + k * strides.back()); std::abs(value) <= FLT_MAX)
+          column.push_back(static_cast<float>(value));
+        else
+          fail(ErrorCode::kData, "expected finite attributes, found {} for sample {} in {} of {}; remove that sample",
+               value, n, array->text(), path);
+    }
+  }
+  if (names && names->size() == std::ssize(columns)) annotations.attribute_names = read_class_names(*names, path);
+  for (int64_t n = 0; n < split.count; ++n)
+    for (const std::vector<float>& column : columns) annotations.attributes.push_back(column[n]);
+}
+
+void read_groups(const NamedArray& array, RawSplit& split, const std::string& path) {
+  if (array.size() != split.count)
+    fail(ErrorCode::kData, "expected {} groups, one for each sample, found {} in {}; or pass --group-column none",
+         split.count, array.text(), path);
+  const ArrayElements elements(array, path);
+  std::vector<uint64_t> keys;
+  for (int64_t n = 0; n < split.count; ++n) {
+    const std::string name =
+        array.type.is_string() ? name_key(elements.string(n)) : fmt::format("{}", elements.number(n));
+    keys.push_back(checksum64(name.data(), name.size()));
+  }
+  split.annotations.groups = number_groups(keys);
+  split.keys = [keys] { return keys; };
+}
+
+}  // namespace agon

@@ -1,0 +1,25 @@
+// Reads masks, attributes and groups from arrays. Errors are of the kind kData, and name `path`.
+#pragma once
+
+#include "datasets/import/arrays/sample_reader.h"
+#include "datasets/import/masks/mask_decoder.h"
+
+namespace agon {
+
+/// Reads an array of strings as names.
+std::vector<std::string> read_class_names(const NamedArray& array, const std::string& path);
+/// Checks that `array` holds masks [count, height, width], which may have a further axis of size 1.
+void check_mask_shape(const NamedArray& array, int64_t count, int64_t height, int64_t width, const std::string& path);
+/// Reads a mask for each sample of `split`.
+void read_masks(const NamedArray& array, MaskDecoder& decoder, RawSplit& split, const std::string& path);
+/// Warns if the last channel of 8-bit images has as few values as a mask, while the first has many.
+void warn_about_mask_channel(const SampleReader& reader, const SampleAxes& axes, const std::string& path);
+/// Returns true if `labels` are no classes: decimals, or several labels for a sample.
+bool holds_attributes(const NamedArray& labels, const std::string& path);
+/// Reads attributes from arrays [count] or [count, columns]. `names` lists the columns of a single array, or is null.
+void read_attributes(const std::vector<const NamedArray*>& arrays, const NamedArray* names, RawSplit& split,
+                     const std::string& path);
+/// Reads the group of each sample, which then decides its side of the held-out split.
+void read_groups(const NamedArray& array, RawSplit& split, const std::string& path);
+
+}  // namespace agon

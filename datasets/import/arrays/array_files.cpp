@@ -1,0 +1,236 @@
+// Datasets in array files: NumPy, HDF5 and safetensors, alone or with one array in each of several files.
+#include <fmt/ranges.h>
+
+#include <algorithm>
+#include <filesystem>
+#include <nlohmann/json.hpp>
+
+#include "datasets/formats/npz.h"
+#include "datasets/formats/packed.h"
+#include "datasets/formats/signature.h"
+#include "datasets/import/arrays/arrays.h"
+#include "datasets/import/arrays/hdf5.h"
+#include "datasets/standard/listing.h"
+#include "engine/text.h"
+#include "kernels/error.h"
+
+namespace agon {
+namespace {
+
+namespace fs = std::filesystem;
+
+std::vector<NamedArray> safetensors_arrays(const std::string& path) {
+  const auto file = std::make_shared<const SafetensorsFile>(SafetensorsFile::open(path));
+  file->verify();
+  if (const std::string kind = file->metadata("kind"); kind.starts_with("agon "))
+    fail(ErrorCode::kData, "expected a dataset, but {} is an {}; `agon sample` writes samples", path, json_text(kind));
+  std::vector<NamedArray> arrays;
+  for (const SafeTensor& tensor : file->tensors()) {
+    const auto bytes = static_cast<int64_t>(dtype_bytes(tensor.dtype));
+    const char letter = tensor.dtype == "BOOL" ? 'b' : static_cast<char>(std::tolower(tensor.dtype[0]));
+    arrays.push_back({.name = tensor.name,
+                      .type = tensor.dtype == "BF16" ? ElementType{ElementType::kBFloat, bytes}
+                                                     : ElementType::from_numpy(letter + std::to_string(bytes)),
+                      .shape = tensor.shape,
+                      .load = [elements = FileBytes{{tensor.data, tensor.bytes}, file}] { return elements; }});
+  }
+  if (const std::vector<std::string> names = file->names("class_names"); !names.empty())
+    arrays.push_back(string_array("class_names", {names.begin(), names.end()}, path));
+  return arrays;
+}
+
+std::vector<NamedArray> arrays_in_file(const fs::path& path) {
+  const auto file = std::make_shared<const MappedFile>(path);
+  if (starts_with_magic(*file, "\x93NUMPY")) return {parse_npy({file->bytes(), file}, path.stem(), path)};
+  if (path.extension() == ".safetensors") return safetensors_arrays(path);
+  if (starts_with_magic(*file, "PK") || path.extension() == ".npz") return parse_npz({file->bytes(), file}, path);
+  if (path.extension() != ".npy") return list_hdf5(path);
+  fail(ErrorCode::kData, "{} is truncated or not a file of numpy.save: expected its magic string", path.string());
+}
+
+/// Adds the arrays of a file, named after the file: "x_train", or "train/x" if it has several.
+void add_array_file(std::vector<NamedArray>& arrays, const fs::path& path) {
+  std::vector<NamedArray> more = arrays_in_file(path);
+  for (NamedArray& array : more) {
+    array.name = path.stem().string() + (more.size() > 1 ? "/" + array.name : "");
+    if (std::ranges::count(arrays, array.name, &NamedArray::name) == 0) arrays.push_back(std::move(array));
+  }
+}
+
+/// Adds the files that belong to `path`: labels.npy and masks.npy to images.npy, and y_train, x_test and y_test to
+/// x_train.
+void add_sibling_files(std::vector<NamedArray>& arrays, const fs::path& path) {
+  const ArrayName own(path.stem());
+  const std::string labels = !names_images(own) ? own.word : own.word == "x" ? "y" : "labels";
+  const auto belongs = [&](const ArrayName& name) {
+    if (name.rest != own.rest) return false;
+    const bool is_target = name.word == labels || (name.role == ArrayName::kMasks && names_images(own));
+    if (name.split == own.split) return is_target && name.word != own.word;
+    return own.split == ArrayName::kTrain && name.split != ArrayName::kNone && (name.word == own.word || is_target);
+  };
+  for (const fs::path& file : array_files(path.parent_path(), belongs))
+    if (file.extension() == path.extension()) {
+      check_not_generated(file, path);
+      add_array_file(arrays, file);
+    }
+}
+
+/// Adds the arrays of the file that `labels` names, if any, and returns `labels` with an array's name in its place.
+std::string add_labels_file(std::vector<NamedArray>& arrays, const fs::path& source, const std::string& labels) {
+  const size_t colon = std::min(labels.find(':'), labels.size());
+  fs::path file = labels.substr(0, colon);
+  if (!has_array_suffix(file)) return labels;
+  if (const fs::path beside = (fs::is_directory(source) ? source : source.parent_path()) / file;
+      !fs::exists(file) && fs::exists(beside))
+    file = beside;
+  const std::string stem = file.stem();
+  std::erase_if(arrays, [&](const NamedArray& array) { return array.name == stem; });
+  add_array_file(arrays, file);
+  add_sibling_files(arrays, file);
+  if (std::ranges::count(arrays, stem, &NamedArray::name) > 0) return stem + labels.substr(colon);
+  return colon < labels.size() ? stem + "/" + labels.substr(colon + 1) : labels;
+}
+
+/// Returns true for a folder with several .npy files at any depth.
+bool holds_sample_files(const fs::path& path) {
+  const auto is_npy = [](const FileTree::File& file) { return file.path.ends_with(".npy"); };
+  return fs::is_directory(path) && std::ranges::count_if(open_file_tree(path).files, is_npy) > 1;
+}
+
+/// Stacks the arrays of one split's files into x_SPLIT, and their labels into y_SPLIT.
+void add_stacked_files(std::vector<NamedArray>& arrays, const ImageFiles& files,
+                       const std::vector<ImageFiles::Entry>& entries, const std::string& split) {
+  if (entries.empty()) return;
+  const auto elements = std::make_shared<std::vector<std::byte>>();
+  const auto labels = std::make_shared<std::vector<int32_t>>();
+  const auto read = [&](const ImageFiles::Entry& entry) { return parse_npy(files.read(entry.name), "x", entry.name); };
+  const NamedArray first = read(entries.front());
+  std::vector<std::string> misfits;
+  for (const ImageFiles::Entry& entry : entries) try {
+      const NamedArray one = read(entry);
+      if (one.text() != first.text() || one.type.big_endian != first.type.big_endian)
+        fail(ErrorCode::kData, "{} holds {}", entry.name, one.text());
+      const ArrayElements values(one, entry.name);
+      const std::vector<int64_t> strides = one.strides();
+      for (int64_t i = 0; i < one.size(); ++i) {  // in C order
+        int64_t index = 0;
+        for (int64_t rest = i, axis = std::ssize(strides) - 1; axis >= 0; rest /= one.shape[axis--])
+          index += rest % one.shape[axis] * strides[axis];
+        elements->insert(elements->end(), values.at(index), values.at(index + 1));
+      }
+      if (entry.label >= 0) labels->push_back(entry.label);
+    } catch (const Error& error) {
+      misfits.push_back(error.what());
+    }
+  if (!misfits.empty())
+    fail(ErrorCode::kData, "expected one sample like {} of {} in every .npy file; fix or remove these:\n  {}",
+         first.text(), entries.front().name, fmt::join(misfits, "\n  "));
+  const auto add = [&](const std::string& name, const ElementType& type, std::vector<int64_t> shape, const auto& data) {
+    shape.insert(shape.begin(), std::ssize(entries));
+    arrays.push_back({name + split, type, shape, false, [data] {
+                        return FileBytes{std::as_bytes(std::span(*data)), data};
+                      }});
+  };
+  add("x_", first.type, first.shape, elements);
+  if (!labels->empty()) add("y_", ElementType::from_numpy("<i4"), {}, labels);
+}
+
+/// Reads a folder with one sample in each .npy file, whose splits and labels are found like those of images.
+RawSource read_sample_files(const fs::path& path, const ReadOptions& options) {
+  ImageFiles files = list_image_files(open_file_tree(path), options, ".npy");
+  std::vector<NamedArray> arrays;
+  add_stacked_files(arrays, files, files.train, "train");
+  add_stacked_files(arrays, files, files.test, "test");
+  if (!files.class_names.empty())
+    arrays.push_back(string_array("class_names", {files.class_names.begin(), files.class_names.end()}, path));
+  ReadOptions stacked = options;
+  stacked.labels = stacked.group_column = stacked.site_column = stacked.attributes = "";
+  RawSource source = read_arrays(arrays, path, stacked);
+  for (const ImageFiles::Entry& entry : files.train)
+    if (entry.site >= 0) source.train.sites.push_back(entry.site);
+  source.train.keys = [ungrouped = source.train, entries = files.train] {
+    std::vector<uint64_t> keys = split_keys(ungrouped);
+    for (size_t i = 0; i < keys.size(); ++i)
+      if (entries[i].group != 0) keys[i] = entries[i].group;
+    return keys;
+  };
+  source.train.site_names = files.site_names;
+  for (RawSplit* split : source.splits()) {
+    const std::vector<ImageFiles::Entry>& entries = split == &source.train ? files.train : files.test;
+    split->annotations = annotations_of(files, entries, std::vector<int64_t>(entries.size(), 1));
+  }
+  source.train.notes.insert(source.train.notes.begin(), "Each .npy file is one sample.");
+  source.train.notes.insert(source.train.notes.end(), files.notes.begin(), files.notes.end());
+  source.skipped = std::move(files.skipped);
+  return source;
+}
+
+/// Returns a Parquet file, preferably of the training split, at `path` or up to two levels below it; empty if none.
+fs::path find_parquet(const fs::path& path) {
+  if (!fs::is_directory(path)) return path.extension() == ".parquet" ? path : fs::path();
+  fs::path found;
+  std::error_code ignored;
+  for (fs::recursive_directory_iterator at(path, ignored), end; at != end; at.increment(ignored)) {
+    if (at.depth() == 1) at.disable_recursion_pending();
+    if (at->path().extension() == ".parquet" &&
+        (found.empty() || ArrayName(at->path().stem()).split == ArrayName::kTrain))
+      found = at->path();
+  }
+  return found;
+}
+
+RawSource refuse_parquet(const fs::path& path, const ReadOptions&) {
+  fail(ErrorCode::kData,
+       "{} is in the Parquet format, which agon does not read. Convert it with these lines of Python, using its own "
+       "column names and a list of all its files, and pass data.npz instead:\n"
+       "  import io, numpy, PIL.Image, pyarrow.parquet\n"
+       "  table = pyarrow.parquet.read_table([{}]).to_pydict()\n"
+       "  numpy.savez(\"data.npz\", images=[numpy.asarray(PIL.Image.open(io.BytesIO(x[\"bytes\"]))) for x in "
+       "table[\"image\"]], labels=table[\"label\"])",
+       path.string(), json_text(find_parquet(path).string()));
+}
+
+const RegisterReader kSampleFiles({.kind = "npy-folder",
+                                   .expects = "a folder with one sample in each .npy file",
+                                   .recognizes = holds_sample_files,
+                                   .read = read_sample_files,
+                                   .rank = 55});
+const RegisterReader kParquet({.kind = "parquet",
+                               .expects = "a Parquet file, for which only the conversion in Python is shown",
+                               .recognizes = [](const fs::path& path) { return !find_parquet(path).empty(); },
+                               .read = refuse_parquet,
+                               .rank = 60});
+
+}  // namespace
+
+std::vector<NamedArray> list_array_files(const fs::path& path, ReadOptions& options) {
+  std::vector<NamedArray> arrays;
+  if (fs::is_directory(path)) {
+    const std::vector<fs::path> all = array_files(path, [](const ArrayName&) { return true; });
+    std::vector<std::string> files(all.begin(), all.end());
+    if (!options.keeps_generated && !std::ranges::all_of(array_files(path, names_images), is_generated))
+      erase_generated(files);
+    for (const std::string& file : files) add_array_file(arrays, file);
+  } else {
+    arrays = arrays_in_file(path);
+    if (path.extension() == ".safetensors" && fs::exists(test_sibling(path))) {
+      for (NamedArray& array : arrays_in_file(test_sibling(path))) {
+        array.name = "test/" + array.name;
+        arrays.push_back(std::move(array));
+      }
+    } else if (arrays.size() == 1) {
+      add_sibling_files(arrays, path);
+      if (arrays.size() > 1) arrays[0].name = path.stem();
+    }
+  }
+  options.labels = add_labels_file(arrays, path, options.labels);
+  return arrays;
+}
+
+RawSource read_array_files(const fs::path& path, const ReadOptions& given) {
+  ReadOptions options = given;
+  const std::vector<NamedArray> arrays = list_array_files(path, options);
+  return read_arrays(arrays, path, options);
+}
+
+}  // namespace agon

@@ -1,0 +1,577 @@
+// Turns named arrays into a dataset: chooses the arrays, interprets their axes, and converts values and labels.
+#include "datasets/import/arrays/arrays.h"
+
+#include <fmt/ranges.h>
+
+#include <algorithm>
+#include <cfloat>
+#include <charconv>
+#include <cmath>
+#include <cstring>
+#include <map>
+#include <numeric>
+#include <set>
+#include <utility>
+
+#include "datasets/class_names.h"
+#include "datasets/float_samples.h"
+#include "datasets/formats/parallel.h"
+#include "datasets/formats/window.h"
+#include "datasets/import/arrays/array_annotations.h"
+#include "datasets/import/masks/mask_decoder.h"
+#include "engine/io/checksum.h"
+#include "engine/text.h"
+#include "kernels/error.h"
+#include "kernels/runtime/log.h"
+
+namespace agon {
+namespace {
+
+constexpr int64_t kMaxSampleValues = 1 << 26, kMinSignalLength = 64, kMaxListedArrays = 12;
+
+// ---- Choosing the arrays --------------------------------------------------------------------------------------------
+
+using ArrayList = std::vector<const NamedArray*>;
+
+template <class Keep>
+ArrayList arrays_where(const ArrayList& arrays, const Keep& keep) {
+  ArrayList kept;
+  for (const NamedArray* array : arrays)
+    if (keep(*array, ArrayName(array->name))) kept.push_back(array);
+  return kept;
+}
+
+/// Narrows `arrays` like arrays_where(), unless none would remain.
+template <class Keep>
+void prefer_arrays(ArrayList& arrays, const Keep& keep) {
+  if (ArrayList kept = arrays_where(arrays, keep); !kept.empty()) arrays = std::move(kept);
+}
+
+std::string list_arrays(const ArrayList& arrays) {
+  std::vector<std::string> texts;
+  for (int64_t i = 0; i < std::min(std::ssize(arrays), kMaxListedArrays); ++i) texts.push_back(arrays[i]->text());
+  if (arrays.size() > texts.size()) texts.push_back(fmt::format("{} more", arrays.size() - texts.size()));
+  return texts.empty() ? "no array" : format_list(texts);
+}
+
+const NamedArray& choose_samples(const ArrayList& all, const std::string& labels, const std::string& path) {
+  ArrayList found = arrays_where(all, [&](const NamedArray& array, const ArrayName& name) {
+    return array.name != labels && (all.size() == 1 || name.role == ArrayName::kSamples ||
+                                    (name.role == ArrayName::kUnknown && array.shape.size() > 1));
+  });
+  prefer_arrays(found, [](const auto&, const ArrayName& name) { return name.split <= ArrayName::kTrain; });
+  prefer_arrays(found, [](const NamedArray& array, const auto&) { return array.shape.size() > 1; });
+  prefer_arrays(found, [](const auto&, const ArrayName& name) { return name.role == ArrayName::kSamples; });
+  prefer_arrays(found, [](const auto&, const ArrayName& name) { return name.rest.empty(); });
+  if (found.size() != 1)
+    fail(ErrorCode::kData,
+         "expected one array of samples in {}, found {}; call it \"images\" or \"x\", as in numpy.savez(file, x=...)",
+         path, list_arrays(found.empty() ? all : found));
+  return *found[0];
+}
+
+/// Returns the labels of `samples`, or null. `wanted` is an array's name, or empty.
+const NamedArray* choose_labels(const ArrayList& all, const NamedArray& samples, const std::string& wanted,
+                                const std::string& path) {
+  if (wanted == "none") return nullptr;
+  const ArrayName own(samples.name);
+  ArrayList found = arrays_where(all, [&](const NamedArray& array, const ArrayName& name) {
+    if (!wanted.empty()) return array.name == wanted;
+    return &array != &samples && name.role == ArrayName::kLabels &&
+           std::max(name.split, ArrayName::kTrain) == std::max(own.split, ArrayName::kTrain);
+  });
+  prefer_arrays(found, [&](const auto&, const ArrayName& name) { return name.rest == own.rest; });
+  if (found.empty() && !wanted.empty())
+    fail(ErrorCode::kData, "expected --labels {} to be an .npy file or an array of {}, which holds {}", wanted, path,
+         list_arrays(all));
+  if (found.size() > 1)
+    fail(ErrorCode::kData, "expected one array of labels in {}, found {}; choose one with --labels NAME", path,
+         list_arrays(found));
+  return found.empty() ? nullptr : found[0];
+}
+
+/// Returns the array of `split` whose name otherwise equals that of `train`, or null.
+const NamedArray* counterpart(const ArrayList& all, const NamedArray& train, ArrayName::Split split) {
+  const ArrayName own(train.name);
+  const ArrayList found = arrays_where(all, [&](auto&, const ArrayName& name) {
+    return own.split <= ArrayName::kTrain && name.split == split && name.word == own.word && name.rest == own.rest;
+  });
+  return found.empty() ? nullptr : found[0];
+}
+
+// ---- Axes -----------------------------------------------------------------------------------------------------------
+
+SampleAxes interpret_axes(const NamedArray& array, const std::string& path) {
+  if (array.shape.size() < 2 || array.size() < 1 || array.size() / array.shape[0] > kMaxSampleValues)
+    fail(ErrorCode::kData, "expected an array [samples, ...] with 1 to {} values in a sample, found {} in {}",
+         kMaxSampleValues, array.text(), path);
+  const std::vector<int64_t> shape(array.shape.begin() + 1, array.shape.end());
+  const int64_t first = shape.front(), last = shape.back(), size = array.size() / array.shape[0];
+  const bool bytes = array.type.bytes == 1;
+  if (shape.size() == 1) {
+    const std::string hint =
+        "reshape it to [N, L, 1, 1] for a table, to [N, 1, L] for signals, or to [N, H, W] for images";
+    if (first < kMinSignalLength) return {.channels = first, .names = "[N, columns]", .hint = hint};
+    return {.width = first, .names = "[N, length]", .hint = hint};
+  }
+  if (shape.size() == 2) {
+    const auto is_signal = [&](int64_t channels, int64_t length) {
+      return !bytes && (length >= 8 * channels || (channels < 8 && length > 2 * channels));
+    };
+    const std::string hint = "reshape it to [N, 1, H, W] for images";
+    if (is_signal(first, last)) return {first, 1, last, false, "[N, channels, length]", hint};
+    if (is_signal(last, first)) return {last, 1, first, true, "[N, length, channels]", hint};
+    return {1, first, last, false, "[N, height, width]", bytes ? "" : "reshape it to [N, C, 1, L] for signals"};
+  }
+  if (shape.size() == 3) {
+    // Floats must follow SampleUnits::channels_last(). Pixels of an ambiguous shape are NHWC, as is usual in NumPy.
+    const bool channels_last = (last < first && (last < shape[1] || (last <= 4 && shape[1] > 1))) ||
+                               (bytes && last == 3 && first > 1 && first <= 3);
+    const bool ambiguous = (first <= 4) == (last <= 4) && size > first;
+    if (channels_last)
+      return {
+          last, first, shape[1], true, "[N, height, width, channels]", ambiguous ? "the channels may come first" : ""};
+    return {
+        first, shape[1], last, false, "[N, channels, height, width]", ambiguous ? "the channels may come last" : ""};
+  }
+  const size_t rank = shape.size() - (last == 1);  // volumes may end in a channel axis
+  return {size / shape[rank - 2] / shape[rank - 1], shape[rank - 2], shape[rank - 1], false,
+          "[N, channels..., height, width]"};
+}
+
+/// Returns the image_key() of each sample.
+std::vector<uint64_t> sample_keys(const SampleReader& reader, int64_t channels, const std::string& path) {
+  std::vector<uint64_t> keys(reader.count());
+  ParallelPass("choosing the held-out samples of " + path, reader.count()).run(reader.count(), [&](int64_t n) {
+    std::vector<float> values(reader.size());
+    for (int64_t i = 0; i < reader.size(); ++i) values[i] = static_cast<float>(reader.value(n, i));
+    keys[n] = image_key(values, channels);
+  });
+  return keys;
+}
+
+/// Holds one split while it is being read.
+struct ArraySplit {
+  const NamedArray* samples = nullptr;
+  const NamedArray* labels = nullptr;
+  std::shared_ptr<const SampleReader> reader;
+  RawSplit raw;
+};
+
+// ---- Values ---------------------------------------------------------------------------------------------------------
+
+/// Returns the lowest and highest value of each channel. Throws Error(kData) if a value is not finite.
+std::vector<Window> channel_ranges(const std::vector<ArraySplit>& splits, const std::string& path) {
+  std::vector<Window> ranges(splits[0].raw.channels, {INFINITY, -INFINITY});
+  for (const ArraySplit& split : splits) {
+    const SampleReader& reader = *split.reader;
+    const int64_t pixels = split.raw.height * split.raw.width;
+    int64_t nans = 0, infinities = 0, first = -1;
+    for (int64_t n = 0; n < reader.count(); ++n)
+      for (int64_t c = 0; c < split.raw.channels; ++c)
+        for (int64_t i = c * pixels; i < (c + 1) * pixels; ++i) {
+          const double value = reader.value(n, i);
+          ranges[c] = {std::min(ranges[c].low, value), std::max(ranges[c].high, value)};
+          if (std::abs(value) <= FLT_MAX) continue;
+          ++(std::isnan(value) ? nans : infinities);
+          if (first < 0) first = n;
+        }
+    if (first >= 0)
+      fail(ErrorCode::kData,
+           "expected finite float32 values, found {} NaN and {} infinite ones in {} of {}, the first in sample {}; "
+           "remove those samples, or replace the values with numpy.nan_to_num()",
+           nans, infinities, split.samples->text(), path, first);
+  }
+  return ranges;
+}
+
+Window overall_range(const std::vector<Window>& ranges) {
+  return {std::ranges::min(ranges, {}, &Window::low).low, std::ranges::max(ranges, {}, &Window::high).high};
+}
+
+bool lies_within(const Window& inner, const Window& outer) {
+  return inner.low >= outer.low && inner.high <= outer.high;
+}
+
+/// Returns the window of each channel of float samples.
+std::vector<Window> float_windows(const std::vector<Window>& ranges, const ElementType& type, const SampleAxes& axes,
+                                  const std::string& path, const ReadOptions& options, std::vector<std::string>& notes,
+                                  PixelInfo& info) {
+  const Window all = overall_range(ranges);
+  const auto common = [&](const Window& window, const char* why) {
+    notes.push_back(fmt::format("Values from {:g} to {:g} ({}) are scaled to [-1, 1]{}.", window.low, window.high, why,
+                                lies_within(all, window) ? "" : "; values outside are clipped"));
+    return std::vector(ranges.size(), window);
+  };
+  if (options.window) return common(*options.window, "--window");
+  if (type.bytes == 1) return common(byte_range(type), "the range of their type");
+  if (!options.data_dependent && lies_within(all, {-1, 1})) return common({-1, 1}, "the default window");
+  check_may_use_data(options, path);
+  // One window for all channels preserves the colors of images.
+  for (const Window usual : {Window{0, 1}, Window{-1, 1}, Window{0, 255}})
+    if (axes.is_image() && lies_within(all, usual) && 2 * (all.high - all.low) > usual.high - usual.low &&
+        std::ranges::all_of(ranges, [&](Window one) { return 4 * (one.high - one.low) > usual.high - usual.low; }))
+      return common(usual, "the usual range of float images");
+  std::vector<std::string> texts;
+  for (size_t c = 0; c < std::min<size_t>(ranges.size(), 8); ++c)
+    texts.push_back(fmt::format("{:g} to {:g}", ranges[c].low, ranges[c].high));
+  info.window_is_from_data = true;
+  notes.push_back(fmt::format("Each channel's range, computed from the data, is scaled to [-1, 1]: {}{}.",
+                              fmt::join(texts, ", "), ranges.size() > texts.size() ? ", ..." : ""));
+  return ranges;
+}
+
+void read_as_floats(std::vector<ArraySplit>& splits, const SampleAxes& axes, const std::string& path,
+                    const ReadOptions& options, std::vector<std::string>& notes) {
+  if ((options.size > 0 &&
+       (options.size != axes.height || (options.width > 0 ? options.width : options.size) != axes.width)) ||
+      (options.channels > 0 && options.channels != axes.channels))
+    fail(ErrorCode::kUsage, "--size and --channels apply to images, but {} in {} is read as float samples; remove them",
+         splits[0].samples->text(), path);
+  const std::vector<Window> windows = float_windows(channel_ranges(splits, path), splits[0].samples->type, axes, path,
+                                                    options, notes, splits[0].raw.pixel_info);
+  for (ArraySplit& split : splits) {
+    split.raw.windows = windows;
+    split.raw.sample_shape.assign(split.samples->shape.begin() + 1, split.samples->shape.end());
+    split.raw.image = [reader = split.reader, windows, pixels = axes.height * axes.width](int64_t index, uint8_t* to) {
+      for (int64_t i = 0; i < reader->size(); ++i) {
+        const auto value =
+            static_cast<float>(std::clamp(normalize(reader->value(index, i), windows[i / pixels]), -1., 1.));
+        std::memcpy(to + i * sizeof value, &value, sizeof value);
+      }
+    };
+  }
+}
+
+/// Returns the window of integer pixels.
+Window pixel_window(std::vector<ArraySplit>& splits, const std::string& path, const ReadOptions& options,
+                    std::vector<std::string>& notes) {
+  const ElementType& type = splits[0].samples->type;
+  const auto fixed = [&](const Window& window, const char* why) {
+    notes.push_back(fmt::format("The {} values from {:g} to {:g} ({}) were mapped to 0..255.", type.name(), window.low,
+                                window.high, why));
+    return window;
+  };
+  if (type.bytes == 1)
+    return type.kind == ElementType::kUnsigned ? byte_range(type) : fixed(byte_range(type), "the range of their type");
+  if (options.window) return fixed(*options.window, "--window");
+  if (lies_within(overall_range(channel_ranges(splits, path)), {0, 255})) return fixed({0, 255}, "there are no others");
+  const SampleReader& train = *splits[0].reader;
+  const int64_t values = train.count() * train.size(), step = values / kWindowSamples + 1;
+  std::vector<float> sample;
+  for (int64_t i = 0; i < values; i += step)  // the jitter keeps the step from following the columns
+    if (const int64_t at = i + std::ssize(sample) * 7919 % step; at < values)
+      sample.push_back(static_cast<float>(train.value(at / train.size(), at % train.size())));
+  const double levels = std::ldexp(1, 8 * static_cast<int>(type.bytes));
+  const double lowest = type.kind == ElementType::kSigned ? -levels / 2 : 0;
+  return percentile_window(std::move(sample), {lowest, lowest + levels - 1}, options, path, notes,
+                           splits[0].raw.pixel_info);
+}
+
+void read_as_pixels(std::vector<ArraySplit>& splits, const std::string& path, const ReadOptions& options,
+                    std::vector<std::string>& notes) {
+  const Window window = pixel_window(splits, path, options, notes);
+  const bool deep = splits[0].samples->type.bytes > 1;
+  if (options.window && !deep) notes.push_back("--window has no effect, because the images have 8 bits.");
+  if (deep && window != Window{0, 255}) splits[0].raw.pixel_info.window = window;
+  for (ArraySplit& split : splits) {
+    const bool plain = split.samples->type.kind == ElementType::kUnsigned && split.samples->type.bytes == 1;
+    if (plain) split.raw.keys = nullptr;  // the pixels give the same keys, faster
+    split.raw.image = [reader = split.reader, window, plain](int64_t index, uint8_t* pixels) {
+      if (plain) return reader->copy(index, pixels);
+      for (int64_t i = 0; i < reader->size(); ++i) pixels[i] = window_pixel(reader->value(index, i), window);
+    };
+  }
+}
+
+/// Records the range of values, and warns if it differs between splits or samples, or does not suit the window. Looks
+/// at a part of each split.
+void survey_values(std::vector<ArraySplit>& splits, const SampleAxes& axes, const std::string& path,
+                   const ReadOptions& options) {
+  constexpr int64_t kSamples = 256, kValues = 1 << 14;
+  const ElementType& type = splits[0].samples->type;
+  const auto sample_ranges = [](const SampleReader& reader) {
+    std::vector<Window> ranges;
+    for (int64_t n = 0; n < reader.count(); n += reader.count() / kSamples | 1) {
+      Window& range = ranges.emplace_back(Window{INFINITY, -INFINITY});
+      for (int64_t i = 0; i < reader.size(); i += reader.size() / kValues | 1)
+        range = {std::min(range.low, reader.value(n, i)), std::max(range.high, reader.value(n, i))};
+    }
+    return ranges;
+  };
+  const std::vector<Window> ranges = sample_ranges(*splits[0].reader);
+  const Window all = overall_range(ranges);
+  if (type.bytes > 1) splits[0].raw.pixel_info.values = rounded_range(all);
+  if (splits.size() > 1)
+    warn_about_pixels({.values = rounded_range(all)}, "the training split of " + path,
+                      {.values = rounded_range(overall_range(sample_ranges(*splits[1].reader)))}, "its test split");
+  if (type.kind == ElementType::kBool || !(axes.is_image() || options.window)) return;
+  const Window window = splits[0].raw.is_float() ? overall_range(splits[0].raw.windows)
+                                                 : splits[0].raw.pixel_info.window.value_or(byte_range({}));
+  const auto narrow = std::ranges::count_if(ranges, [&](const Window& range) { return uses_little_of(range, window); });
+  if (axes.is_image() ? 5 * narrow >= std::ssize(ranges) : uses_little_of(all, window))
+    log_warning(
+        "{}: {} of {} samples examined cover less than a twelfth of the window {:g}:{:g}, and are nearly uniform; "
+        "check "
+        "that all have the same units and bit depth, and that the window suits them",
+        path, narrow, ranges.size(), window.low, window.high);
+}
+
+// ---- Labels ---------------------------------------------------------------------------------------------------------
+
+/// Holds a label as it is in the array: a number, or a string with the number 0.
+using ArrayLabel = std::pair<int64_t, std::string>;
+
+/// Reads labels [count], [count, 1], one-hot labels [count, classes], or one `column` of [count, columns].
+std::vector<ArrayLabel> read_array_labels(const NamedArray& array, int64_t count, std::optional<int64_t> column,
+                                          const std::string& path) {
+  const ArrayElements elements(array, path);
+  const bool list = array.size() == count && std::ranges::count(array.shape, count) > 0;
+  if (!list && (array.shape.size() != 2 || array.shape[0] != count || array.shape[1] < 1))
+    fail(ErrorCode::kData,
+         "expected {} labels, one for each sample, found {} in {}; choose others with --labels NAME, or --labels none",
+         count, array.text(), path);
+  const int64_t columns = list ? 1 : array.shape[1];
+  const std::vector<int64_t> strides = list ? std::vector<int64_t>{1, 0} : array.strides();
+  if (column && *column >= columns)
+    fail(ErrorCode::kData, "expected a column below {} of {} in {}, got {}", columns, array.text(), path, *column);
+  std::vector<ArrayLabel> labels;
+  for (int64_t n = 0; n < count; ++n) {
+    const auto at = [&](int64_t k) { return n * strides[0] + k * strides[1]; };
+    if (!list && !column) {
+      int64_t ones = 0, zeros = 0, hot = 0;
+      for (int64_t k = 0; k < columns && array.type.is_number(); ++k) {
+        zeros += elements.number(at(k)) == 0;
+        if (elements.number(at(k)) == 1) ++ones, hot = k;
+      }
+      if (ones != 1 || zeros != columns - 1)
+        fail(ErrorCode::kData,
+             "expected one class for each sample, but row {} of {} in {} is not one-hot; "
+             "choose a column with --labels {}:0 to {}:{}, or pass --labels none",
+             n, array.text(), path, array.name, array.name, columns - 1);
+      labels.emplace_back(hot, "");
+    } else if (array.type.is_string()) {
+      labels.emplace_back(0, normalized_name(elements.string(at(column.value_or(0)))));
+    } else {
+      const double value = elements.number(at(column.value_or(0)));
+      if (value != std::floor(value) || std::abs(value) > 0x1p53)
+        fail(ErrorCode::kData,
+             "expected integers or strings as labels, found {} for sample {} in {} of {}; choose others with --labels "
+             "NAME, or --labels none",
+             value, n, array.text(), path);
+      labels.emplace_back(static_cast<int64_t>(value), "");
+    }
+  }
+  return labels;
+}
+
+/// Turns `labels` from indices into the names `from` to indices into the names `to`.
+void renumber(std::vector<ArrayLabel>& labels, const NamedArray& from, const NamedArray& to, const std::string& path) {
+  const std::vector<std::string> own = read_class_names(from, path), names = read_class_names(to, path);
+  if (own == names) return;
+  std::map<std::string_view, int64_t> indices;
+  for (int64_t i = 0; i < std::ssize(names); ++i) indices.emplace(names[i], i);
+  for (ArrayLabel& label : labels) {
+    if (label.first < 0 || label.first >= std::ssize(own))
+      fail(ErrorCode::kData, "expected labels from 0 to {} for {} in {}, found {}", std::ssize(own) - 1, from.text(),
+           path, label.first);
+    const auto found = indices.find(own[label.first]);
+    if (found == indices.end())
+      fail(ErrorCode::kData, "class \"{}\" of the test split of {} is not among the classes of the training split",
+           own[label.first], path);
+    label.first = found->second;
+  }
+}
+
+/// Sets the labels and class names of the splits. `names` lists the classes, and `test_names` those of a test split
+/// that has its own list; either may be null.
+void assign_labels(std::vector<ArraySplit>& splits, const NamedArray* names, const NamedArray* test_names,
+                   std::optional<int64_t> column, const std::string& path, std::vector<std::string>& notes) {
+  std::vector<std::vector<ArrayLabel>> labels;
+  std::map<ArrayLabel, int32_t> classes;
+  const bool strings = splits[0].labels->type.is_string();
+  for (const ArraySplit& split : splits) {
+    labels.emplace_back();
+    if (!split.labels) continue;
+    if (split.labels->type.is_string() != strings)
+      fail(ErrorCode::kData, "expected labels of one type, found {} in {}",
+           list_arrays({splits[0].labels, split.labels}), path);
+    labels.back() = read_array_labels(*split.labels, split.raw.count, column, path);
+    if (test_names && &split != &splits[0]) renumber(labels.back(), *test_names, *names, path);
+    for (const ArrayLabel& label : labels.back()) classes.emplace(label, 0);
+  }
+  const int64_t lowest = classes.begin()->first.first, highest = classes.rbegin()->first.first;
+  std::vector<std::string> class_names;
+  if (names) {
+    class_names = read_class_names(*names, path);
+    if (lowest < 0 || highest >= names->size())
+      fail(ErrorCode::kData, "expected labels from 0 to {} for {} in {}, found {}", names->size() - 1, names->text(),
+           path, lowest < 0 ? lowest : highest);
+    for (auto& [label, index] : classes) index = static_cast<int32_t>(label.first);
+  } else {
+    for (auto& [label, index] : classes) {
+      index = static_cast<int32_t>(class_names.size());
+      class_names.push_back(strings ? label.second : std::to_string(label.first));
+    }
+    if (!strings && (lowest != 0 || highest != std::ssize(classes) - 1))
+      notes.push_back(fmt::format("The labels from {} to {} are the names of {} classes, which are numbered from 0.",
+                                  lowest, highest, classes.size()));
+  }
+  for (size_t s = 0; s < splits.size(); ++s) {
+    for (const ArrayLabel& label : labels[s]) splits[s].raw.labels.push_back(classes[label]);
+    if (splits[s].labels) splits[s].raw.class_names = class_names;
+  }
+}
+
+// ---- Masks, attributes and groups -----------------------------------------------------------------------------------
+
+/// Returns the array called `wanted` or, if that is empty, the only one with `role` for `samples`; else null. `flag`
+/// is where `wanted` comes from.
+const NamedArray* choose_annotation(const ArrayList& all, const NamedArray& samples, ArrayName::Role role,
+                                    const std::string& wanted, const char* flag, const std::string& path) {
+  if (wanted == "none" || wanted == "last-channel") return nullptr;
+  const ArrayName::Split split = std::max(ArrayName(samples.name).split, ArrayName::kTrain);
+  const ArrayList found = arrays_where(all, [&](const NamedArray& array, const ArrayName& name) {
+    if (!wanted.empty()) return array.name == wanted;
+    return &array != &samples && name.role == role && std::max(name.split, ArrayName::kTrain) == split &&
+           (role != ArrayName::kGroups || name.rest.empty() || name.rest == "id" || name.rest == "ids");
+  });
+  if (found.size() > 1 || (found.empty() && !wanted.empty()))
+    fail(ErrorCode::kData, "expected one array for {} {} in {}, found {}; choose one with {} NAME", flag, wanted, path,
+         list_arrays(found.empty() ? all : found), flag);
+  return found.empty() ? nullptr : found[0];
+}
+
+/// Splits "NAME:COLUMN" into its parts.
+std::pair<std::string, std::optional<int64_t>> split_column(const std::string& labels) {
+  const size_t colon = labels.rfind(':');
+  uint32_t column = 0;
+  if (colon == labels.npos) return {labels, std::nullopt};
+  const auto [end, error] = std::from_chars(labels.data() + colon + 1, labels.data() + labels.size(), column);
+  if (error != std::errc() || *end != '\0') return {labels, std::nullopt};
+  return {labels.substr(0, colon), column};
+}
+
+}  // namespace
+
+Window byte_range(const ElementType& type) {
+  if (type.kind == ElementType::kBool) return {0, 1};
+  return type.kind == ElementType::kSigned ? Window{-128, 127} : Window{0, 255};
+}
+
+ChosenArrays choose_arrays(const std::vector<NamedArray>& arrays, const std::string& path, const ReadOptions& options) {
+  ChosenArrays chosen;
+  auto& [all, samples, labels, column, class_names, masks, groups, attributes, axes] = chosen;
+  for (const NamedArray& array : arrays)  // `agon sample` writes the latent vectors beside its samples.
+    if (array.name != "latents" || array.shape.size() != 2 || arrays.size() == 1) all.push_back(&array);
+  std::string wanted;
+  std::tie(wanted, column) = split_column(options.labels);
+  samples = &choose_samples(all, wanted, path);
+  labels = choose_labels(all, *samples, wanted, path);
+  masks = choose_annotation(all, *samples, ArrayName::kMasks, options.masks, "--masks", path);
+  groups = choose_annotation(all, *samples, ArrayName::kGroups, options.group_column, "--group-column", path);
+  for (const std::string& name : split_list(options.attributes + ","))
+    if (const NamedArray* one = choose_annotation(all, *samples, ArrayName::kAttributes, name, "--attributes", path))
+      attributes.push_back(one);
+  // Segmentation and regression sets call their targets labels, too.
+  if (labels && !masks && labels->shape.size() > 2 && labels->size() > labels->shape[0])
+    masks = std::exchange(labels, nullptr);
+  if (labels && std::ranges::count(attributes, labels) > 0) labels = nullptr;
+  if (options.masks == "none") masks = nullptr;
+  for (const NamedArray* array : all)
+    if (!class_names && labels && labels->type.is_number() && !column && array->type.is_string() &&
+        ArrayName(array->name).role == ArrayName::kClassNames)
+      class_names = array;
+  if (!samples->type.is_number())
+    fail(ErrorCode::kData,
+         "expected samples of real numbers, found {} in {}; save one plain array, with numpy.stack() or astype(). "
+         "Pickled objects are never loaded, because that could run code",
+         samples->text(), path);
+  axes = interpret_axes(*samples, path);
+  return chosen;
+}
+
+RawSource read_arrays(const std::vector<NamedArray>& arrays, const std::string& path, const ReadOptions& options) {
+  if (!options.site_column.empty())
+    fail(ErrorCode::kUsage, "--site-column applies to image files with a table, not to the arrays of {}", path);
+  ChosenArrays chosen = choose_arrays(arrays, path, options);
+  ArrayList &all = chosen.all, &attributes = chosen.attributes;
+  const NamedArray &samples = *chosen.samples, *labels = chosen.labels, *masks = chosen.masks, *groups = chosen.groups;
+  const SampleAxes& axes = chosen.axes;
+  if (labels && !chosen.column && holds_attributes(*labels, path)) attributes.push_back(std::exchange(labels, nullptr));
+  if (options.attributes == "none") attributes.clear();
+  std::vector<ArraySplit> splits{{&samples, labels}};
+  for (const ArrayName::Split split : {ArrayName::kTest, ArrayName::kValidation})
+    if (const NamedArray* test = counterpart(all, samples, split); test && splits.size() == 1)
+      splits.push_back({test, labels ? counterpart(all, *labels, split) : nullptr});
+
+  std::vector<std::string> notes{fmt::format("The array {} is read as {}{}.", samples.text(), axes.names,
+                                             axes.hint.empty() ? "" : " by assumption; " + axes.hint)};
+  if (labels) notes.push_back(fmt::format("The labels are {}.", labels->text()));
+  ArrayList used;
+  for (ArraySplit& split : splits) {
+    const std::vector<int64_t>& shape = split.samples->shape;
+    if (split.samples->size() < 1 || split.samples->type.name() != samples.type.name() || shape.empty() ||
+        !std::equal(shape.begin() + 1, shape.end(), samples.shape.begin() + 1, samples.shape.end()))
+      fail(ErrorCode::kData, "expected test samples like {}, found {} in {}", samples.text(), split.samples->text(),
+           path);
+    if (split.samples != &samples)
+      notes.push_back(fmt::format("The test split is {}{}.", split.samples->text(),
+                                  labels && !split.labels ? ", without labels" : ""));
+    split.reader = std::make_shared<const SampleReader>(*split.samples, axes, path);
+    split.raw = {
+        .name = path, .count = shape[0], .channels = axes.channels, .height = axes.height, .width = axes.width};
+    split.raw.keys = [reader = split.reader, channels = axes.channels, path] {
+      return sample_keys(*reader, channels, path);
+    };
+    used.insert(used.end(), {split.samples, split.labels});
+  }
+  const bool pixels = !samples.type.is_float() && axes.is_image();
+  pixels ? read_as_pixels(splits, path, options, notes) : read_as_floats(splits, axes, path, options, notes);
+  survey_values(splits, axes, path, options);
+  if (labels) {
+    const ArrayList test_names = arrays_where(all, [&](const NamedArray& array, const ArrayName& name) {
+      return name.split == ArrayName::kTest && name.rest == "classnames" && array.type.is_string() &&
+             chosen.class_names;
+    });
+    used.insert(used.end(), {chosen.class_names, test_names.empty() ? nullptr : test_names[0]});
+    assign_labels(splits, chosen.class_names, used.back(), chosen.column, path, notes);
+  }
+
+  const auto attribute_names = std::ranges::find_if(all, [&](const NamedArray* array) {
+    return ArrayName(array->name).role == ArrayName::kAttributeNames && array->type.is_string() && !attributes.empty();
+  });
+  const NamedArray* const names = used.emplace_back(attribute_names == all.end() ? nullptr : *attribute_names);
+  MaskDecoder decoder(options);
+  for (ArraySplit& split : splits) {
+    const auto own = [&](const NamedArray* array) {
+      const bool is_train = split.samples == &samples;
+      return used.emplace_back(!array || is_train ? array
+                                                  : counterpart(all, *array, ArrayName(split.samples->name).split));
+    };
+    if (const NamedArray* array = own(masks)) read_masks(*array, decoder, split.raw, path);
+    if (const NamedArray* array = own(groups)) read_groups(*array, split.raw, path);
+    split.raw.annotations.groups_are_guessed = groups && options.group_column.empty();
+    ArrayList columns;
+    std::ranges::transform(attributes, std::back_inserter(columns), own);
+    if (std::ranges::count(columns, nullptr) == 0) read_attributes(columns, names, split.raw, path);
+  }
+  if (masks) notes.push_back(fmt::format("The masks are {}.", masks->text()));
+  if (!attributes.empty()) notes.push_back(fmt::format("The attributes are {}.", list_arrays(attributes)));
+  if (groups) notes.push_back(fmt::format("The groups {} stay on one side of the held-out split.", groups->text()));
+  if (pixels && !masks && options.masks.empty() && axes.channels > 1)
+    warn_about_mask_channel(*splits[0].reader, axes, path);
+
+  std::erase_if(all, [&](const NamedArray* array) { return std::ranges::count(used, array) > 0; });
+  if (!all.empty())
+    notes.push_back(fmt::format("Not used: {}{}.", list_arrays(all), labels ? "" : "; --labels NAME selects labels"));
+  splits[0].raw.notes = std::move(notes);
+  RawSource source{.train = std::move(splits[0].raw)};
+  source.has_unused_arrays = std::ranges::any_of(
+      all, [](const NamedArray* one) { return one->name != "provenance" || !one->type.is_string(); });
+  if (splits.size() > 1) source.test = std::move(splits[1].raw);
+  if (masks) decoder.finish(source);
+  return source;
+}
+
+}  // namespace agon

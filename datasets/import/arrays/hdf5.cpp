@@ -1,0 +1,84 @@
+// Calls the HDF5 plugin in a child process, because libhdf5 can crash or loop on a corrupt file.
+#include "datasets/import/arrays/hdf5.h"
+
+#include <fcntl.h>
+#include <sys/mman.h>
+#include <sys/resource.h>
+#include <sys/wait.h>
+#include <unistd.h>
+
+#include <csignal>
+#include <cstring>
+#include <filesystem>
+#include <nlohmann/json.hpp>
+
+#include "engine/io/files.h"
+#include "engine/text.h"
+#include "kernels/error.h"
+#include "kernels/runtime/plugin.h"
+
+namespace agon {
+namespace {
+
+/// Runs an entry point of the plugin and returns its output.
+FileBytes call_hdf5(const std::string& path, const std::function<bool(int out)>& call) {
+  const int out = memfd_create("agon-hdf5", MFD_CLOEXEC);
+  const std::shared_ptr<void> closer(nullptr, [out](void*) { close(out); });
+  const rlim_t seconds = 10 + std::filesystem::file_size(path) / 1'000'000;
+  const pid_t child = out < 0 ? -1 : fork();
+  if (child < 0) fail(ErrorCode::kRun, "cannot start a process to read {}: {}", path, std::strerror(errno));
+  if (child == 0) {
+    const rlimit cpu{seconds, seconds}, no_core{0, 0};
+    setrlimit(RLIMIT_CPU, &cpu);
+    setrlimit(RLIMIT_CORE, &no_core);
+    for (const int signal : {SIGINT, SIGTERM, SIGSEGV, SIGBUS, SIGFPE, SIGABRT}) std::signal(signal, SIG_DFL);
+    dup2(open("/dev/null", O_WRONLY), STDERR_FILENO);
+    _exit(call(out) ? 0 : 1);
+  }
+  int status = -1;
+  while (waitpid(child, &status, 0) < 0 && errno == EINTR) continue;
+  const auto output = std::make_shared<const MappedFile>(fmt::format("/proc/self/fd/{}", out));
+  if (status == 0) return {output->bytes(), output};
+  const std::string reason(reinterpret_cast<const char*>(output->bytes().data()),
+                           std::min<size_t>(output->bytes().size(), 300));
+  fail(ErrorCode::kData, "cannot read {} as HDF5: {}", path,
+       WIFEXITED(status) ? utf8_text(reason) : "it is corrupt, and made the HDF5 library crash or hang");
+}
+
+std::string_view hdf5_text(const FileBytes& output) {
+  return {reinterpret_cast<const char*>(output.bytes.data()), output.bytes.size()};
+}
+
+}  // namespace
+
+std::vector<NamedArray> list_hdf5(const std::string& path) {
+  std::string reason;
+  const auto* plugin = static_cast<const Hdf5Plugin*>(open_plugin("hdf5", kHdf5PluginEntry, reason));
+  if (!plugin) fail(ErrorCode::kData, "cannot read {}: {}", path, reason);
+  std::vector<NamedArray> arrays;
+  const FileBytes listing = call_hdf5(path, [&](int out) { return plugin->list(path.c_str(), out); });
+  for (const nlohmann::json& entry : parse_json(hdf5_text(listing))) {
+    NamedArray array{.name = entry.at("name"), .shape = entry.at("shape").get<std::vector<int64_t>>()};
+    array.load = [plugin, path, name = array.name] {
+      return call_hdf5(path, [&](int out) { return plugin->read(path.c_str(), name.c_str(), out); });
+    };
+    if (entry.contains("other")) {
+      array.type.other = entry.at("other");
+    } else if (entry.at("type") != "strings") {
+      array.type = ElementType::from_numpy(entry.at("type").get<std::string>());
+    } else {  // their length is known only after reading them
+      const FileBytes output = array.load();
+      std::vector<std::string_view> strings;
+      for (std::string_view rest = hdf5_text(output); rest.ends_with('\0');
+           rest.remove_prefix(strings.back().size() + 1))
+        strings.push_back(rest.data());
+      const NamedArray padded = string_array(array.name, strings, path);
+      array.type = padded.type;
+      array.load = padded.load;
+    }
+    arrays.push_back(std::move(array));
+  }
+  return arrays;
+}
+
+}  // namespace agon

@@ -1,0 +1,179 @@
+// Decodes BMP. stb_image decodes true color. Palettes are looked up here: stb_image lacks run-length encoding, and
+// returns uninitialized memory for indices beyond the palette.
+#include <array>
+
+#include "datasets/image/codecs/samples.h"
+#include "datasets/import/codecs/codecs.h"
+#include "kernels/error.h"
+
+namespace agon {
+namespace {
+
+constexpr int64_t kMaxRlePixelsPerByte = 8192;
+
+/// Holds the headers of a BMP file.
+struct Bmp {
+  enum Compression { kNone, kRle8, kRle4, kBitFields };
+  int64_t height = 0;
+  int64_t width = 0;
+  bool top_down = false;
+  int bits = 0;
+  uint64_t compression = kNone;
+  std::array<uint32_t, 4> masks{};              ///< red, green, blue, alpha; for 16 and 32 bits
+  std::vector<std::array<uint8_t, 3>> palette;  ///< RGB; for up to 8 bits
+  bool gray = false;                            ///< the palette has no colors
+  std::string_view data;                        ///< the rest of the file, from the first pixel
+
+  bool is_rle() const { return compression == kRle8 || compression == kRle4; }
+  int64_t row_bytes() const { return (width * bits + 31) / 32 * 4; }
+};
+
+Bmp read_bmp_headers(const DecodeJob& job) {
+  const std::string_view file = job.file();
+  const uint64_t info_bytes = integer_at(file, 14, 4), headers_end = 14 + info_bytes;
+  const bool os2 = info_bytes == 12;
+  Bmp bmp;
+  bmp.width = os2 ? static_cast<int32_t>(integer_at(file, 18, 2)) : static_cast<int32_t>(integer_at(file, 18, 4));
+  bmp.height = os2 ? static_cast<int32_t>(integer_at(file, 20, 2)) : static_cast<int32_t>(integer_at(file, 22, 4));
+  bmp.top_down = bmp.height < 0;
+  bmp.height = std::abs(bmp.height);
+  bmp.bits = static_cast<int>(integer_at(file, os2 ? 24 : 28, 2));
+  if (info_bytes >= 40) bmp.compression = integer_at(file, 30, 4);
+  const bool indexed = bmp.bits == 1 || bmp.bits == 2 || bmp.bits == 4 || bmp.bits == 8;
+  const bool masked = bmp.bits == 16 || bmp.bits == 32;
+  if (!(bmp.compression == Bmp::kNone && (indexed || masked || bmp.bits == 24)) &&
+      !(bmp.compression == Bmp::kRle8 && bmp.bits == 8) && !(bmp.compression == Bmp::kRle4 && bmp.bits == 4) &&
+      !(bmp.compression == Bmp::kBitFields && masked))
+    job.unsupported(fmt::format("{} bits per pixel and compression {}", bmp.bits, bmp.compression));
+
+  bmp.masks =
+      bmp.bits == 16 ? std::array<uint32_t, 4>{0x7c00, 0x3e0, 0x1f} : std::array<uint32_t, 4>{0xff0000, 0xff00, 0xff};
+  if (bmp.compression == Bmp::kBitFields)
+    for (int c = 0; c < (info_bytes >= 56 ? 4 : 3); ++c)
+      bmp.masks[c] = static_cast<uint32_t>(integer_at(file, 54 + 4 * c, 4));
+  for (const uint32_t mask : bmp.masks)
+    if (mask != 0 &&
+        (mask >> std::countr_zero(mask) > 255 || !std::has_single_bit((mask >> std::countr_zero(mask)) + 1)))
+      job.unsupported("bit fields that are not contiguous or have more than 8 bits");
+
+  uint64_t offset = integer_at(file, 10, 4);
+  if (indexed) {
+    const uint64_t declared = info_bytes >= 40 ? integer_at(file, 46, 4) : 0, entry_bytes = os2 ? 3 : 4;
+    const uint64_t colors = declared != 0 ? declared : uint64_t{1} << bmp.bits;
+    if (offset == headers_end) offset += colors * entry_bytes;  // some programs do not count the palette
+    bmp.gray = true;
+    for (uint64_t i = 0; i < std::min<uint64_t>(colors, 256) && headers_end + (i + 1) * entry_bytes <= offset; ++i) {
+      auto& color = bmp.palette.emplace_back();
+      for (int c = 0; c < 3; ++c)
+        color[c] = static_cast<uint8_t>(integer_at(file, headers_end + i * entry_bytes + 2 - c, 1));
+      bmp.gray = bmp.gray && color[0] == color[1] && color[1] == color[2];
+    }
+  }
+  if (offset < headers_end || offset >= file.size()) job.corrupt("the pixels start outside the file");
+  bmp.data = file.substr(offset);
+  return bmp;
+}
+
+/// Returns the palette indices [height, width] of run-length encoded data. Pixels that the data skip have index 0.
+std::vector<uint8_t> expand_bmp_runs(const Bmp& bmp, const DecodeJob& job) {
+  std::vector<uint8_t> indices(bmp.height * bmp.width);
+  size_t at = 0;
+  int64_t x = 0, y = 0;
+  const auto next = [&]() -> int {
+    if (at >= bmp.data.size()) job.corrupt("unexpected end of file");
+    return static_cast<uint8_t>(bmp.data[at++]);
+  };
+  const auto put = [&](int byte, int i) {
+    if (x >= bmp.width + 8) job.corrupt("a run exceeds its row");  // some programs also encode the padding
+    if (x < bmp.width)
+      indices[y * bmp.width + x] = static_cast<uint8_t>(bmp.bits == 8 ? byte : i % 2 ? byte & 15 : byte >> 4);
+    ++x;
+  };
+  enum Escape { kEndOfRow, kEndOfImage, kMove };
+  while (y < bmp.height && !(y == bmp.height - 1 && x >= bmp.width)) {
+    const int count = next(), value = next();
+    if (count > 0) {
+      for (int i = 0; i < count; ++i) put(value, i);
+    } else if (value == kEndOfRow) {
+      x = 0;
+      ++y;
+    } else if (value == kEndOfImage) {
+      break;
+    } else if (value == kMove) {
+      x += next();
+      y += next();
+    } else {  // `value` literal pixels, padded to 16 bits
+      for (int i = 0, byte = 0; i < value; ++i) {
+        if (bmp.bits == 8 || i % 2 == 0) byte = next();
+        put(byte, i);
+      }
+      at += at % 2;
+    }
+  }
+  return indices;
+}
+
+std::vector<uint8_t> decode_indexed_bmp(const Bmp& bmp, const DecodeJob& job) {
+  const std::vector<uint8_t> expanded = bmp.is_rle() ? expand_bmp_runs(bmp, job) : std::vector<uint8_t>();
+  const int64_t channels = job.header().channels;
+  std::vector<uint8_t> pixels(bmp.height * bmp.width * channels);
+  for (int64_t y = 0; y < bmp.height; ++y) {
+    uint8_t* row = &pixels[(bmp.top_down ? y : bmp.height - 1 - y) * bmp.width * channels];
+    const auto look_up = [&](int64_t x, double index) {
+      if (static_cast<size_t>(index) >= bmp.palette.size()) job.corrupt("a color is missing from the palette");
+      std::copy_n(bmp.palette[static_cast<size_t>(index)].begin(), channels, row + x * channels);
+    };
+    if (bmp.is_rle())
+      for_each_sample(&expanded[y * bmp.width], {.bits = 8}, bmp.width, look_up);
+    else
+      for_each_sample(&bmp.data[y * bmp.row_bytes()], {.bits = bmp.bits}, bmp.width, look_up);
+  }
+  return pixels;
+}
+
+std::vector<uint8_t> decode_true_color_bmp(const Bmp& bmp, const DecodeJob& job) {
+  // stb_image misreads several variants of the header, so it gets the pixels behind a plain BITMAPV4HEADER.
+  constexpr uint32_t kInfoBytes = 108, kOffset = 14 + kInfoBytes;
+  const auto bits = static_cast<uint32_t>(bmp.bits);
+  const uint32_t fields[] = {0,
+                             0,
+                             kOffset,
+                             kInfoBytes,
+                             static_cast<uint32_t>(bmp.width),
+                             static_cast<uint32_t>(bmp.top_down ? -bmp.height : bmp.height),
+                             1 | bits << 16,
+                             bits == 24 ? Bmp::kNone : Bmp::kBitFields};
+  std::string file = "BM" + std::string(kOffset - 2, '\0');
+  std::memcpy(&file[2], fields, sizeof fields);
+  std::memcpy(&file[54], bmp.masks.data(), sizeof bmp.masks);
+  file += bmp.data.substr(0, bmp.height * bmp.row_bytes());
+  std::vector<uint8_t> pixels = decode_with_stb(file, job);
+
+  // stb_image widens fields of fewer than 8 bits by repeating them; Pillow multiplies.
+  const int64_t channels = job.header().channels;
+  for (int64_t c = 0; c < channels; ++c)
+    if (const int field = std::popcount(bmp.masks[c]); field < 8)
+      for (size_t i = c; i < pixels.size(); i += channels)
+        pixels[i] = static_cast<uint8_t>((pixels[i] >> (8 - field)) * 255 / ((1 << field) - 1));
+  return pixels;
+}
+
+void decode_bmp(DecodeJob& job) {
+  const Bmp bmp = read_bmp_headers(job);
+  const int64_t channels = bmp.gray ? 1 : bmp.masks[3] != 0 ? 4 : 3;
+  if (!job.start({.height = bmp.height, .width = bmp.width, .channels = channels},
+                 bmp.is_rle() ? kMaxRlePixelsPerByte : 8))
+    return;
+  // The last row need not be padded.
+  if (!bmp.is_rle() && std::ssize(bmp.data) < (bmp.height - 1) * bmp.row_bytes() + (bmp.width * bmp.bits + 7) / 8)
+    job.corrupt("unexpected end of file");
+  job.emit({.pixels = bmp.bits <= 8 ? decode_indexed_bmp(bmp, job) : decode_true_color_bmp(bmp, job)});
+}
+
+}  // namespace
+
+const ImageCodec kBmpCodec{.decode = decode_bmp, .library = [] {
+                             return stb_library().value_or("with a palette only: stb_image was not found");
+                           }};
+
+}  // namespace agon

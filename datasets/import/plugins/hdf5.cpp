@@ -1,0 +1,148 @@
+// The HDF5 plugin. Each call runs in a process of its own (see hdf5.cpp), whose exit releases all handles.
+#include <hdf5.h>
+#include <sys/mman.h>
+#include <unistd.h>
+
+#include <algorithm>
+#include <cstdlib>
+#include <cstring>
+#include <nlohmann/json.hpp>
+#include <stdexcept>
+
+#include "datasets/formats/archive.h"
+#include "datasets/import/arrays/hdf5.h"
+#include "engine/text.h"
+
+namespace agon {
+namespace {
+
+constexpr size_t kMaxDatasets = 10'000, kMaxStrings = 1 << 24;
+constexpr double kMaxCompression = 2000;  // more than gzip reaches
+
+/// Returns `status`, or throws the library's innermost error if it is negative.
+template <class T>
+T check(T status) {
+  if (status >= 0) return status;
+  std::string reason = "it is corrupt";
+  const auto keep = [](unsigned, const H5E_error2_t* error, void* to) {
+    if (error->desc) *static_cast<std::string*>(to) = error->desc;
+    return 0;
+  };
+  H5Ewalk2(H5E_DEFAULT, H5E_WALK_DOWNWARD, keep, &reason);
+  throw std::runtime_error(reason);
+}
+
+/// Resizes the file `out` and maps it.
+char* output(int out, size_t bytes) {
+  void* memory = ftruncate(out, static_cast<off_t>(bytes)) == 0
+                     ? mmap(nullptr, std::max<size_t>(bytes, 1), PROT_READ | PROT_WRITE, MAP_SHARED, out, 0)
+                     : MAP_FAILED;
+  if (memory == MAP_FAILED) std::_Exit(1);
+  return static_cast<char*>(memory);
+}
+
+void write_text(int out, const std::string& text) { text.copy(output(out, text.size()), text.size()); }
+
+/// Opens the file and passes it to `use`. Never loads filter plugins, which are code that the file would choose.
+template <class Use>
+bool with_file(const char* path, int out, const Use& use) {
+  try {
+    setenv("HDF5_USE_FILE_LOCKING", "FALSE", 0);  // locks fail on many network file systems
+    H5Eset_auto2(H5E_DEFAULT, nullptr, nullptr);
+    check(H5PLset_loading_state(0));
+    use(check(H5Fopen(path, H5F_ACC_RDONLY, H5P_DEFAULT)));
+    return true;
+  } catch (const std::exception& error) {
+    write_text(out, error.what());
+    return false;
+  }
+}
+
+/// Returns why a dataset is not read, or "".
+std::string obstacle(hid_t dataset) {
+  const hid_t properties = check(H5Dget_create_plist(dataset));
+  if (H5Pget_layout(properties) == H5D_VIRTUAL || H5Pget_external_count(properties) != 0) return "data in other files";
+  for (int i = 0; i < check(H5Pget_nfilters(properties)); ++i)
+    if (const H5Z_filter_t filter = H5Pget_filter2(properties, i, nullptr, nullptr, nullptr, 0, nullptr, nullptr);
+        filter >= H5Z_FILTER_RESERVED || H5Zfilter_avail(filter) <= 0)
+      return "data compressed by filter " + std::to_string(filter) + " instead of gzip";
+  return "";
+}
+
+nlohmann::json describe(hid_t dataset) {
+  if (const std::string reason = obstacle(dataset); !reason.empty())
+    return {{"shape", nlohmann::json::array()}, {"other", reason}};
+  const hid_t space = check(H5Dget_space(dataset));
+  std::vector<hsize_t> shape(check(H5Sget_simple_extent_ndims(space)));
+  check(H5Sget_simple_extent_dims(space, shape.data(), nullptr));
+  hid_t type = check(H5Dget_type(dataset));
+  const bool boolean = H5Tget_class(type) == H5T_ENUM && H5Tget_size(type) == 1 && H5Tget_nmembers(type) == 2;  // h5py
+  if (H5Tget_class(type) == H5T_ENUM) type = check(H5Tget_super(type));
+  const H5T_class_t kind = H5Tget_class(type);
+  if (kind == H5T_STRING && static_cast<size_t>(H5Sget_simple_extent_npoints(space)) <= kMaxStrings)
+    return {{"shape", shape}, {"type", "strings"}};
+  if (kind != H5T_INTEGER && kind != H5T_FLOAT) return {{"shape", shape}, {"other", "records or sequences"}};
+  const char* letter = boolean ? "b" : kind == H5T_FLOAT ? "f" : H5Tget_sign(type) == H5T_SGN_NONE ? "u" : "i";
+  return {{"shape", shape},
+          {"type", (H5Tget_order(type) == H5T_ORDER_BE ? ">" : "<") + (letter + std::to_string(H5Tget_size(type)))}};
+}
+
+bool list_datasets(const char* path, int out) {
+  return with_file(path, out, [&](hid_t file) {
+    std::vector<std::pair<std::string, bool>> links;  // name, is a hard link
+    const auto collect = [](hid_t, const char* name, const H5L_info_t* link, void* to) {
+      auto& found = *static_cast<decltype(links)*>(to);
+      found.emplace_back(name, link->type == H5L_TYPE_HARD);
+      return found.size() > kMaxDatasets ? 1 : 0;
+    };
+    if (check(H5Lvisit(file, H5_INDEX_NAME, H5_ITER_INC, collect, &links)) > 0)
+      throw std::runtime_error("expected a few arrays, found over 10,000; join the samples with numpy.stack()");
+    nlohmann::json all = nlohmann::json::array();
+    for (const auto& [name, hard] : links) {
+      nlohmann::json entry = {{"shape", nlohmann::json::array()}, {"other", "a link, which is not followed"}};
+      if (hard) {
+        const hid_t object = check(H5Oopen(file, name.c_str(), H5P_DEFAULT));
+        if (H5Iget_type(object) != H5I_DATASET) continue;
+        entry = describe(object);
+      }
+      entry["name"] = name;
+      all.push_back(std::move(entry));
+    }
+    write_text(out, json_text(all));
+  });
+}
+
+bool read_dataset(const char* path, const char* name, int out) {
+  return with_file(path, out, [&](hid_t file) {
+    const hid_t dataset = check(H5Dopen2(file, name, H5P_DEFAULT)), type = check(H5Dget_type(dataset));
+    const auto count = static_cast<size_t>(check(H5Sget_simple_extent_npoints(check(H5Dget_space(dataset)))));
+    const size_t size = H5Tget_size(type);
+    hsize_t file_bytes = 0;
+    check(H5Fget_filesize(file, &file_bytes));
+    const double stored = static_cast<double>(std::min(H5Dget_storage_size(dataset), file_bytes));
+    if (const double bytes = static_cast<double>(count) * static_cast<double>(size);
+        bytes > kMaxCompression * stored || bytes > std::max<double>(kMaxUnpacked, 4 * stored))
+      throw std::runtime_error(std::string(name) + " declares far more values than the file stores");
+    const auto read = [&](void* to) { check(H5Dread(dataset, type, H5S_ALL, H5S_ALL, H5P_DEFAULT, to)); };
+    if (H5Tget_class(type) != H5T_STRING) return read(output(out, count * size));
+    std::string text;
+    if (check(H5Tis_variable_str(type))) {
+      std::vector<char*> strings(count);
+      read(strings.data());
+      for (const char* one : strings) (text += one ? one : "") += '\0';
+    } else {
+      std::vector<char> padded(count * size);
+      read(padded.data());
+      for (size_t i = 0; i < padded.size(); i += size) text.append(&padded[i], strnlen(&padded[i], size)) += '\0';
+    }
+    write_text(out, text);
+  });
+}
+
+}  // namespace
+}  // namespace agon
+
+extern "C" const void* agon_hdf5_plugin() {
+  static const agon::Hdf5Plugin plugin{AGON_PLUGIN_ABI, agon::list_datasets, agon::read_dataset};
+  return &plugin;
+}

@@ -1,0 +1,22 @@
+// Registers the steps of reading that the core leaves to this part.
+#include "datasets/import/arrays/arrays.h"
+#include "datasets/import/codecs/codecs.h"
+#include "datasets/import/layouts/label_tables.h"
+#include "datasets/import/masks/mask_decoder.h"
+#include "datasets/import/masks/mask_pairs.h"
+#include "datasets/import_steps.h"
+
+namespace agon {
+namespace {
+
+constexpr ImportSteps kImportSteps{.read_array_files = read_array_files,
+                                   .read_label_tables = read_label_tables,
+                                   .pair_masks = pair_masks,
+                                   .read_mask_pairs = read_mask_pairs,
+                                   .warn_about_unpaired_masks = warn_about_unpaired_masks,
+                                   .split_off_masks = split_off_masks,
+                                   .open_imported_codec = open_imported_codec};
+const ImportSteps* const kRegisteredSteps = import_steps() = &kImportSteps;
+
+}  // namespace
+}  // namespace agon

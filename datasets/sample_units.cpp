@@ -1,0 +1,39 @@
+#include "datasets/sample_units.h"
+
+#include <cfloat>
+#include <nlohmann/json.hpp>
+
+#include "engine/text.h"
+#include "kernels/error.h"
+
+namespace agon {
+
+bool SampleUnits::channels_last() const {
+  const int64_t channels = std::ssize(windows);
+  return channels > 1 && !shape.empty() && shape.size() <= 3 && shape.front() > channels && shape.back() == channels;
+}
+
+std::string SampleUnits::to_json() const { return empty() ? "" : json_text({{"shape", shape}, {"windows", windows}}); }
+
+SampleUnits SampleUnits::from_json(const std::string& text, int64_t channels, int64_t height, int64_t width,
+                                   const std::string& source) {
+  if (text.empty()) return {};
+  try {
+    const nlohmann::json json = parse_json(text);
+    SampleUnits units;
+    json.at("windows").get_to(units.windows);
+    json.at("shape").get_to(units.shape);
+    bool valid = std::ssize(units.windows) == channels && units.shape.size() <= 32;
+    for (const auto& [low, high] : units.windows) valid = valid && -FLT_MAX <= low && low <= high && high <= FLT_MAX;
+    double size = 1;
+    for (const int64_t extent : units.shape) size *= extent > 0 ? static_cast<double>(extent) : 0;
+    if (valid && size == static_cast<double>(channels) * static_cast<double>(height) * static_cast<double>(width))
+      return units;
+  } catch (const nlohmann::json::exception&) {  // reported below
+  }
+  fail(ErrorCode::kData,
+       "{} is corrupt: expected its \"units\" to hold {} windows and the shape of {} x {} x {} values", source,
+       channels, channels, height, width);
+}
+
+}  // namespace agon

@@ -1,0 +1,746 @@
+// Turns a list of image files into a dataset. Headers are read first, and pixels are decoded on demand. Files are
+// decoded ahead only to find all bad ones, to choose the held-out ones or a window, or to look for transparency.
+#include "datasets/standard/image_files.h"
+
+#include <fmt/ranges.h>
+#include <algorithm>
+#include <atomic>
+#include <cmath>
+#include <list>
+#include <map>
+#include <mutex>
+#include <random>
+#include <set>
+
+#include "datasets/formats/parallel.h"
+#include "datasets/formats/window.h"
+#include "datasets/held_out.h"
+#include "datasets/image/decode.h"
+#include "datasets/image/image.h"
+#include "engine/io/checksum.h"
+#include "engine/text.h"
+#include "kernels/error.h"
+#include "kernels/runtime/log.h"
+
+namespace agon {
+namespace {
+
+constexpr int64_t kDefaultSide = 64;  // pixels, for images of mixed sizes
+constexpr int64_t kMaxStackValues = 1 << 28;
+constexpr int64_t kMaxCommonSide = 256;  // pixels; the largest that the preset `auto` trains on
+
+bool has_alpha(int64_t channels) { return channels % 2 == 0; }
+bool has_alpha(const ImageHeader& header) { return !header.has_bands && has_alpha(header.channels); }
+
+bool is_padding(const Frame& frame, float value) {
+  return frame.padding && value >= frame.padding->low && value <= frame.padding->high;
+}
+
+/// Lists the most frequent texts with their counts, such as "CT (12) and MR (3)".
+std::string most_frequent(const std::map<std::string, int64_t>& counts) {
+  constexpr size_t kShown = 4;
+  std::vector<std::pair<std::string, int64_t>> sorted(counts.begin(), counts.end());
+  std::ranges::stable_sort(sorted, {}, [](const auto& one) { return -one.second; });
+  std::vector<std::string> texts;
+  for (size_t i = 0; i < std::min(sorted.size(), kShown); ++i)
+    texts.push_back(fmt::format("{} ({})", sorted[i].first, sorted[i].second));
+  if (sorted.size() > kShown) texts.push_back(fmt::format("{} more", sorted.size() - kShown));
+  return format_list(texts);
+}
+
+/// Composites an image on white and drops its alpha channel. Blends without gamma correction, as browsers do.
+void flatten_alpha(Image& image) {
+  const int64_t colors = --image.channels;
+  const uint8_t* from = image.pixels.data();
+  uint8_t* to = image.pixels.data();
+  for (int64_t p = 0; p < image.height * image.width; ++p, from += colors + 1)
+    for (int64_t c = 0, opacity = from[colors]; c < colors; ++c)
+      *to++ = static_cast<uint8_t>((from[c] * opacity + 255 * (255 - opacity) + 127) / 255);
+  image.pixels.resize(image.height * image.width * colors);
+}
+
+/// Converts an image [height, width, 1 to 4] to `planes` [channels, height, width], with 1, 3 or 4 channels.
+void write_planes(const Image& image, int64_t channels, uint8_t* planes) {
+  const int64_t area = image.height * image.width, step = image.channels;
+  const uint8_t* const pixels = image.pixels.data();
+  for (int64_t c = 0; c < channels; ++c, planes += area) {
+    if (c == 3 && !has_alpha(step)) {
+      std::fill_n(planes, area, 255);
+    } else if (channels == 1 && step >= 3) {
+      for (int64_t p = 0; p < area; ++p)
+        planes[p] = gray_of(pixels[p * step], pixels[p * step + 1], pixels[p * step + 2]);
+    } else {
+      const int64_t source = c == 3 ? step - 1 : step >= 3 ? c : 0;
+      for (int64_t p = 0; p < area; ++p) planes[p] = pixels[p * step + source];
+    }
+  }
+}
+
+/// Returns one band of an image with any number of them.
+Image band_of(const Image& image, int64_t band) {
+  Image gray{image.height, image.width, 1, std::vector<uint8_t>(image.height * image.width)};
+  for (size_t p = 0; p < gray.pixels.size(); ++p) gray.pixels[p] = image.pixels[p * image.channels + band];
+  return gray;
+}
+
+/// Copies a gray frame into one of the `bands` of `stack`.
+template <class T>
+void set_band(const std::vector<T>& gray, int64_t band, int64_t bands, std::vector<T>& stack) {
+  stack.resize(gray.size() * bands);
+  for (size_t p = 0; p < gray.size(); ++p) stack[p * bands + band] = gray[p];
+}
+
+/// Decodes the images of a dataset's files. Its splits share it.
+class ImageSet {
+ public:
+  ImageSet(ImageFiles listing, const ReadOptions& options) : listing_(std::move(listing)), options_(options) {
+    files_.reserve(listing_.train.size() + listing_.test.size());
+    for (const ImageFiles::Entry& entry : listing_.train) files_.push_back({.entry = &entry});
+    for (const ImageFiles::Entry& entry : listing_.test) files_.push_back({.entry = &entry, .is_test = true});
+  }
+
+  /// Inspects the files, and returns splits whose images `self` decodes.
+  RawSource read(const std::shared_ptr<ImageSet>& self) {
+    read_headers();
+    drop_files_without_pixels();
+    if (options_.skip_bad)
+      drop_bad_files();
+    else if (std::ranges::any_of(files_, &File::is_bad))
+      fail_for_bad_files();
+    if (files_.empty() || files_.front().is_test)
+      fail(ErrorCode::kData, "expected training images that can be decoded in {}, found none", listing_.name);
+    note_unread_parts();
+    group_by_patient();
+    choose_channels();
+    choose_size();
+    RawSource source{.train = make_split(self, /*is_test=*/false), .skipped = std::move(listing_.skipped)};
+    if (files_.back().is_test) source.test = make_split(self, /*is_test=*/true);
+    choose_window(source);
+    note_windows();
+    if (options_.surveys) survey_values();
+    note_properties();
+    note_transparency();
+    source.train.notes = notes_;
+    source.train.pixel_info = info_;
+    source.partly_read = partly_read_;
+    return source;
+  }
+
+ private:
+  struct File {
+    const ImageFiles::Entry* entry = nullptr;
+    bool is_test = false;
+    ImageHeader header;  // after stack_frames()
+    uint64_t key = 0;    // see RawSplit::keys; 0 until hash_files() if the file is in no group
+    int64_t first = 0;   // index of its first sample in its split
+    bool group_is_stated = false;
+    std::string error;
+
+    bool is_bad() const { return !error.empty(); }
+  };
+
+  /// Returns the number of samples that a file gives.
+  int64_t samples_of(const File& file) const {
+    return file.header.frames * options_.crops_of(file.header.height, file.header.width);
+  }
+
+  /// Holds the converted samples of a file with several.
+  struct Volume {
+    std::mutex decoding;
+    std::vector<uint8_t> images;  // [samples, channels, height, width]
+    int64_t reads = 0;            // guarded by cache_guard_
+  };
+
+  /// Passes each frame of a file to `take`, with its index.
+  void decode(const File& file, const std::function<void(int64_t, Frame&)>& take) const {
+    const std::string& name = file.entry->name;
+    const ImageHeader& header = file.header;
+    const auto check = [&](bool as_in_header) {
+      if (!as_in_header) fail(ErrorCode::kData, "{} does not match its header, or changed while it was read", name);
+    };
+    const FileBytes contents = listing_.read(name);
+    const int64_t first = listing_.volume * header.frames, all = listing_.volumes * header.frames;
+    int64_t index = 0, slice = 0;
+    Frame stack;
+    decode_frames(contents.bytes, name, {.slice_axis = options_.slice_axis}, [&](Frame& frame) {
+      if (header.stacked > 1) {
+        check(std::ssize(frame.values) + std::ssize(frame.pixels) == header.height * header.width);
+        for (int64_t band = 0; band < header.channels; ++band) {
+          if ((2 * band + 1) * header.stacked / (2 * header.channels) != slice) continue;  // the nearest slice
+          set_band(frame.values, band, header.channels, stack.values);
+          set_band(frame.pixels, band, header.channels, stack.pixels);
+        }
+        if ((slice = (slice + 1) % header.stacked) != 0) return;
+        frame.values = std::exchange(stack.values, {});
+        frame.pixels = std::exchange(stack.pixels, {});
+      }
+      const int64_t size = header.deep ? std::ssize(frame.values) : std::ssize(frame.pixels);
+      check(index < all && size == header.height * header.width * header.channels);
+      if (const int64_t own = index++ - first; own >= 0 && own < header.frames) take(own, frame);
+    });
+    check(index == all);
+  }
+
+  /// Calls `inspect` for each file, in parallel.
+  void for_each_file(const char* action, const std::function<void(File&)>& inspect) {
+    ParallelPass(fmt::format("{} {}", action, listing_.name), std::ssize(files_))
+        .run(std::ssize(files_), [&](int64_t i) { inspect(files_[i]); });
+  }
+
+  /// Works like for_each_file(), but records bad data in File::error and goes on.
+  void try_each_file(const char* action, const std::function<void(File&)>& inspect) {
+    for_each_file(action, [&](File& file) {
+      try {
+        if (!file.is_bad()) inspect(file);
+      } catch (const Error& error) {
+        if (error.code() != ErrorCode::kData) throw;
+        file.error = error.what();
+      }
+    });
+  }
+
+  void read_headers() {
+    try_each_file("reading the headers in", [&](File& file) {
+      const FileBytes contents = listing_.read(file.entry->name);
+      file.header = read_image_header(contents.bytes, file.entry->name, {.slice_axis = options_.slice_axis});
+      file.header.frames /= listing_.volumes;
+      if (listing_.volumes > 1) file.header.volumes = 1;
+      stack_frames(file);
+    });
+  }
+
+  /// Makes the header describe images whose bands are the slices of a volume, or the channels of an ImageJ stack.
+  void stack_frames(File& file) const {
+    ImageHeader& header = file.header;
+    if (header.frames == 0 || (options_.depth == 0 && header.stacked == 1)) return;
+    if (options_.depth > 0) {
+      if (header.frames == 1 || header.channels * header.stacked > 1 || header.volumes > 1)
+        fail(ErrorCode::kData, "expected one gray volume in {} for --depth, found {}; convert it to a 3D NIfTI file",
+             file.entry->name, header.frames == 1 ? "a single image" : "several channels or volumes");
+      if (header.frames != options_.depth)
+        header.remarks.push_back("the number of slices differs from --depth, so slices are left out or repeated");
+      header.stacked = header.frames;
+    }
+    header.frames /= header.stacked;
+    header.channels = options_.depth > 0 ? options_.depth : header.stacked;
+    header.has_bands = true;
+    if (header.height * header.width * header.channels > kMaxStackValues)
+      fail(ErrorCode::kData, "expected at most {} values in an image of {}, found {} x {} x {}; resize it first",
+           kMaxStackValues, file.entry->name, header.channels, header.height, header.width);
+  }
+
+  /// Skips valid files that are not images, such as DICOMDIR.
+  void drop_files_without_pixels() {
+    const auto is_empty = [](const File& file) { return !file.is_bad() && file.header.frames == 0; };
+    for (const File& file : files_)
+      if (is_empty(file)) listing_.skipped.push_back({file.entry->name, file.header.note});
+    std::erase_if(files_, is_empty);
+  }
+
+  /// Counts the files of which the decoder leaves something out, such as an animation, or has something to say.
+  void note_unread_parts() {
+    std::map<std::string, int64_t> unread, counts;
+    for (const File& file : files_) {
+      if (!file.header.note.empty()) ++unread[file.header.note];
+      if (file.header.volumes > 1) ++counts["the time points or contrasts of a 4D volume become separate images"];
+      for (const std::string& remark : file.header.remarks) ++counts[remark];
+      if (std::abs(std::log(file.header.pixel_aspect)) > 0.05)
+        ++counts["the pixels are not square, and are not resampled, so shapes are distorted"];
+    }
+    const auto add = [&](const std::string& text, int64_t count) {
+      return notes_.emplace_back(fmt::format("In {} {}, {}.", count, count == 1 ? "file" : "files", text));
+    };
+    for (const auto& [text, count] : unread) partly_read_.push_back(add(text, count));
+    for (const auto& [text, count] : counts) add(text, count);
+  }
+
+  /// Sets the keys of the files that are in a group: that of --group-column, or else the patient in the header, or else
+  /// the one that the listing guessed. A patient that all headers share is a placeholder.
+  void group_by_patient() {
+    const auto patient_of = [&](const File& file) {
+      return file.entry->group != 0 && !options_.group_column.empty() ? 0 : file.header.patient;
+    };
+    std::set<uint64_t> patients;
+    for (const File& file : files_) patients.insert(patient_of(file));
+    patients.erase(0);
+    size_t known = 0;
+    for (File& file : files_) {
+      const bool by_header = patients.size() > 1 && patient_of(file) != 0;
+      file.key = by_header ? file.header.patient : file.entry->group;
+      file.group_is_stated = options_.group_column.empty() ? by_header : file.entry->group_is_stated;
+      known += by_header;
+    }
+    if (!files_.back().is_test && patients.size() < known)
+      notes_.push_back("The images of a patient stay on one side of the held-out split.");
+  }
+
+  /// Sets the keys of the files that are in no group, from the values of all their frames.
+  void hash_files() {
+    std::call_once(hashed_, [&] {
+      for_each_file("choosing the held-out images of", [&](File& file) {
+        if (file.key != 0) return;
+        const ImageHeader& header = file.header;
+        std::vector<uint64_t> keys;
+        decode_or_fail(file, [&](int64_t, Frame& frame) {
+          const int64_t area = header.height * header.width;
+          if (header.deep) {
+            std::vector<float> planes(frame.values.size());
+            for (int64_t i = 0; i < std::ssize(planes); ++i)
+              planes[i] = frame.values[i % area * header.channels + i / area];
+            return keys.push_back(image_key(planes, header.channels));
+          }
+          Image image{header.height, header.width, header.channels, std::move(frame.pixels)};
+          if (header.has_bands) return keys.push_back(image_key(image.pixels, 1));
+          if (has_alpha(header)) flatten_alpha(image);
+          std::vector<uint8_t> planes(image.pixels.size());
+          write_planes(image, image.channels, planes.data());
+          keys.push_back(image_key(planes, image.channels));
+        });
+        file.key = keys.size() == 1 ? keys.front() : checksum64(keys.data(), keys.size() * sizeof(uint64_t));
+      });
+    });
+  }
+
+  /// Decodes all files, because some damage does not show in a header.
+  void find_bad_files() {
+    std::call_once(checked_, [&] {
+      try_each_file("checking the files in", [&](File& file) { decode(file, [](int64_t, Frame&) {}); });
+    });
+  }
+
+  void drop_bad_files() {
+    find_bad_files();
+    for (const File& file : files_) {
+      if (!file.is_bad()) continue;
+      log_warning("skipped: {}", file.error);
+      listing_.skipped.push_back({file.entry->name, "cannot be decoded"});
+    }
+    std::erase_if(files_, [](const File& file) { return file.is_bad(); });
+  }
+
+  /// Throws Error(kData), naming all bad files, if there are any. Thread-safe.
+  void fail_for_bad_files() {
+    find_bad_files();
+    std::vector<std::string_view> errors;
+    for (const File& file : files_)
+      if (file.is_bad()) errors.push_back(file.error);
+    if (errors.size() == 1) fail(ErrorCode::kData, "{}; --skip-bad leaves this file out", errors.front());
+    if (errors.size() > 1)
+      fail(ErrorCode::kData,
+           "{} of the {} image files in {} cannot be decoded; fix or remove them, or pass --skip-bad:\n  {}",
+           errors.size(), files_.size(), listing_.name, fmt::join(errors, "\n  "));
+  }
+
+  /// Works like decode(), but names all bad files if this one is bad.
+  void decode_or_fail(const File& file, const std::function<void(int64_t, Frame&)>& take) {
+    try {
+      decode(file, take);
+    } catch (const Error& error) {
+      if (error.code() == ErrorCode::kData) fail_for_bad_files();
+      throw;
+    }
+  }
+
+  /// Sets the channels of a dataset in which `first` has bands.
+  void choose_bands(const File& first) {
+    channels_ = options_.channels > 0 ? options_.channels : first.header.channels;
+    for (const File& file : files_)
+      if (const int64_t own = file.header.channels;
+          options_.channels > 0 ? file.header.has_bands && own < channels_ : !file.header.has_bands || own != channels_)
+        fail(ErrorCode::kData,
+             "expected {} bands in {} as in {}, found {} channels; remove one kind, or keep the first 1, 3 or 4 bands "
+             "with --channels",
+             channels_, file.entry->name, options_.channels > 0 ? "--channels" : first.entry->name, own);
+    if (std::ranges::any_of(files_, [&](const File& file) { return file.header.channels > channels_; }))
+      notes_.push_back(fmt::format("Only the first {} bands are read; without --channels, all are.", channels_));
+    else if (options_.depth > 0)
+      info_.depth = options_.depth;
+    else
+      info_.bands = channels_;
+  }
+
+  /// Sets the channels of the dataset's images.
+  void choose_channels() {
+    const auto with_bands = std::ranges::find_if(files_, [](const File& file) { return file.header.has_bands; });
+    if (with_bands != files_.end()) return choose_bands(*with_bands);
+    const auto is_color = [](const File& file) { return file.header.channels >= 3; };
+    const auto color = std::ranges::count_if(files_, is_color);
+    channels_ = options_.channels > 0 ? options_.channels : color > 0 ? 3 : 1;
+    if (options_.channels == 0 && color > 0 && 2 * color < std::ssize(files_))
+      notes_.push_back(
+          fmt::format("All images are read as RGB, for {} in color among {} files; --channels 1 reads them as gray.",
+                      color, files_.size()));
+  }
+
+  /// Sets the size of the dataset's images.
+  void choose_size() {
+    height_ = options_.size;
+    width_ = options_.width > 0 ? options_.width : options_.size;
+    if (options_.size > 0) {
+      const auto loss = [&](const File& file) {
+        return cropped_fraction(file.header.height, file.header.width, options_);
+      };
+      const ImageHeader& worst = std::ranges::max_element(files_, {}, loss)->header;
+      return note_cropping(worst.height, worst.width, options_, notes_);
+    }
+
+    std::map<std::pair<int64_t, int64_t>, size_t> sizes;
+    std::vector<int64_t> sides;
+    for (const File& file : files_) {
+      ++sizes[{file.header.height, file.header.width}];
+      sides.push_back(std::min(file.header.height, file.header.width));
+    }
+    const auto common = std::ranges::max_element(sizes, {}, [](const auto& size) { return size.second; });
+    std::tie(height_, width_) = common->first;
+    if (sizes.size() == 1) return;
+    const size_t count = files_.size(), same = common->second;
+    if (options_.default_height > 0) {
+      height_ = options_.default_height;
+      width_ = options_.default_width;
+    } else if (!options_.data_dependent) {  // the same at all sites
+      height_ = width_ = kDefaultSide;
+    } else if (2 * same <= count || std::max(height_, width_) > kMaxCommonSide) {
+      std::ranges::sort(sides);
+      height_ = width_ = std::min(kDefaultSide, sides[count / 2]);
+    }
+    notes_.push_back(fmt::format(
+        "The images have {} different sizes, and were {} to {} x {} pixels; --size and --resize change this.",
+        sizes.size(),
+        options_.resize == Resize::kPad       ? "resized and padded"
+        : options_.resize == Resize::kStretch ? "stretched"
+                                              : "center-cropped and resized",
+        height_, width_));
+  }
+
+  RawSplit make_split(const std::shared_ptr<ImageSet>& self, bool is_test) {
+    RawSplit split{.name = listing_.name, .channels = channels_, .height = height_, .width = width_};
+    const auto boundary = std::ranges::find_if(files_, &File::is_test);
+    const std::span<File> files = is_test ? std::span(boundary, files_.end()) : std::span(files_.begin(), boundary);
+    std::vector<ImageFiles::Entry> entries;
+    std::vector<int64_t> frames;
+    for (File& file : files) {
+      const ImageFiles::Entry& entry = *file.entry;
+      file.first = split.count;
+      split.count += samples_of(file);
+      if (split.count > INT32_MAX)
+        fail(ErrorCode::kData, "expected at most {} images, found more with those in {}", INT32_MAX, entry.name);
+      const auto append = [&](std::vector<int32_t>& to, int32_t value) {
+        to.insert(to.end(), samples_of(file), value);
+      };
+      if (entry.label >= 0) append(split.labels, entry.label);
+      if (entry.site >= 0) append(split.sites, entry.site);
+      entries.push_back({.group = file.key, .group_is_stated = file.group_is_stated, .attributes = entry.attributes});
+      frames.push_back(samples_of(file));
+    }
+    split.annotations = annotations_of(listing_, entries, frames);
+    if (!split.labels.empty()) split.class_names = listing_.class_names;
+    if (!split.sites.empty()) split.site_names = listing_.site_names;
+    if (std::ranges::any_of(files, [](const File& file) { return file.header.frames > 1; }))
+      notes_.push_back(fmt::format("Each frame or slice is one image: the {} {} {} {} images. --depth reads volumes.",
+                                   files.size(), is_test ? "test" : "image",
+                                   files.size() == 1 ? "file holds" : "files hold", split.count));
+    split.keys = [self, files] {
+      self->hash_files();
+      std::vector<uint64_t> keys;
+      for (const File& file : files) keys.insert(keys.end(), self->samples_of(file), file.key);
+      return keys;
+    };
+    split.image = [self, files](int64_t index, uint8_t* pixels) {
+      const File& file = *std::prev(std::ranges::upper_bound(files, index, {}, &File::first));
+      self->read_image(file, index - file.first, pixels);
+    };
+    return split;
+  }
+
+  /// Sets the window of deep frames that have none. Test images, and those that will be held out, do not influence it.
+  void choose_window(const RawSource& source) {
+    int64_t deep = 0;
+    for (const File& file : files_) deep += file.header.deep ? file.header.frames : 0;
+    if (options_.window) {
+      window_ = *options_.window;
+      notes_.push_back(deep > 0 ? fmt::format("Values of more than 8 bits were mapped to 0..255 by --window {}.",
+                                              window_text(window_))
+                                : "--window has no effect, because no image has more than 8 bits.");
+    }
+    if (options_.window || deep == 0) return;
+
+    const bool excludes = !source.test && options_.data_dependent && options_.holds_out();
+    const std::vector<bool> held_out = excludes ? held_out_mask(source.train) : std::vector<bool>();
+    const int64_t per_frame = std::max<int64_t>(16, kWindowSamples / deep);
+    std::mutex guard;
+    std::vector<float> sample;  // its order depends on the threads, but not its percentiles
+    std::optional<Window> type_range;
+    int64_t with_own = 0;
+    for_each_file("choosing the window of", [&](File& file) {
+      if (!file.header.deep) return;
+      decode_or_fail(file, [&](int64_t index, Frame& frame) {
+        if (!frame.window) check_may_use_data(options_, file.entry->name);
+        const std::lock_guard lock(guard);
+        with_own += frame.window.has_value();
+        if (frame.window) {
+          info_.window = frame.window;  // note_windows() resets it if there are others
+          ++own_windows_[window_text(*frame.window)];
+          return;
+        }
+        type_range = !type_range || *type_range == frame.range ? frame.range : Window();
+        if (file.is_test || (!held_out.empty() && held_out[file.first + index])) return;
+        const int64_t channels = file.header.channels, colors = channels - has_alpha(file.header);
+        const int64_t values = file.header.height * file.header.width * colors;
+        std::mt19937 random(static_cast<uint32_t>(file.first + index));
+        for (int64_t k = 0; k < std::min(values, per_frame); ++k) {
+          const int64_t i = values <= per_frame ? k : static_cast<int64_t>(random()) % values;
+          if (const float value = frame.values[i / colors * channels + i % colors]; !is_padding(frame, value))
+            sample.push_back(value);
+        }
+      });
+    });
+    if (with_own > 0)
+      notes_.push_back(
+          fmt::format("{} of {} images of more than 8 bits were mapped to 0..255 by their file's own "
+                      "window; --window LOW:HIGH sets one for all.",
+                      with_own, deep));
+    if (with_own == deep) return;
+    if (sample.empty())
+      fail(ErrorCode::kData,
+           "only test images of {} have more than 8 bits and no window of their own; pass --window LOW:HIGH",
+           listing_.name);
+    window_ = percentile_window(std::move(sample), *type_range, options_, listing_.name, notes_, info_);
+  }
+
+  /// Records the window, and notes if the images are not all mapped to pixels in the same way.
+  void note_windows() {
+    const auto deep = std::ranges::count_if(files_, [](const File& file) { return file.header.deep; });
+    if (deep == 0) return;
+    if (deep < std::ssize(files_))
+      notes_.push_back(
+          fmt::format("The bit depths differ: {} of the {} files have 8 bits and are not windowed, so their brightness "
+                      "may not match "
+                      "that of the others.",
+                      std::ssize(files_) - deep, files_.size()));
+    if (own_windows_.size() > 1)
+      notes_.push_back(
+          fmt::format("The files' own windows differ, so the same value becomes different pixels: {}. If the images "
+                      "share a unit, as "
+                      "in CT, pass one --window LOW:HIGH.",
+                      most_frequent(own_windows_)));
+    const bool has_common = window_ != Window();
+    if (has_common) info_.window = window_;
+    info_.has_several_windows = own_windows_.size() + has_common > 1;
+    if (info_.has_several_windows) info_.window.reset();
+  }
+
+  /// Records the range of the values that share one window, and warns if it does not suit all of their files. Decodes
+  /// only some files of a large dataset.
+  void survey_values() {
+    constexpr int64_t kMaxPixels = 1 << 25, kMinFiles = 8;
+    if (window_ == Window()) return;
+    int64_t pixels = 0;
+    for (const File& file : files_) pixels += file.header.frames * file.header.height * file.header.width;
+    const int64_t step = std::min(pixels / kMaxPixels, std::ssize(files_) / kMinFiles) | 1;
+    std::mutex guard;
+    Window all{INFINITY, -INFINITY};
+    int64_t examined = 0, misfits = 0, inverted = 0;
+    for_each_file("examining the values in", [&](File& file) {
+      if (!file.header.deep || (&file - files_.data()) % step != 0) return;
+      const int64_t channels = file.header.channels, colors = channels - has_alpha(file.header);
+      Window range{INFINITY, -INFINITY};
+      int64_t count = 0, above = 0;
+      bool is_inverted = false;
+      decode_or_fail(file, [&](int64_t, Frame& frame) {
+        if (frame.window && !options_.window) return;
+        is_inverted = frame.inverted;
+        for (auto pixel = frame.values.begin(); pixel != frame.values.end(); pixel += channels)
+          for (const float value : std::span(pixel, colors)) {
+            if (!std::isfinite(value) || is_padding(frame, value)) continue;
+            range = {std::min<double>(range.low, value), std::max<double>(range.high, value)};
+            ++count;
+            above += value > window_.high;
+          }
+      });
+      if (count == 0) return;
+      const std::lock_guard lock(guard);
+      all = {std::min(all.low, range.low), std::max(all.high, range.high)};
+      ++examined;
+      misfits += uses_little_of(range, window_) || 4 * above > 3 * count;
+      inverted += is_inverted;
+    });
+    if (examined > 0) info_.values = rounded_range(all);
+    if (misfits > 0)
+      log_warning(
+          "{}: {} of {} files examined cover less than a twelfth of the window {}, or lie mostly above it; check that "
+          "all have the same units and bit depth, and that the window suits them",
+          listing_.name, misfits, examined, window_text(window_));
+    if (inverted > 0 && inverted < examined)
+      notes_.push_back(
+          "Files in which low values are white (MONOCHROME1) share a window with files in which they are black; their "
+          "brightness matches only if --window spans all stored values.");
+  }
+
+  /// Records what the headers declare about the images, and notes where the files disagree.
+  void note_properties() {
+    for (const auto& [name, member] : {std::pair{"intent", &PixelInfo::intent},
+                                       {"modality", &PixelInfo::modality},
+                                       {"orientation", &PixelInfo::orientation},
+                                       {"units", &PixelInfo::units}}) {
+      std::map<std::string, int64_t> values;
+      for (const File& file : files_) ++values[file.header.declared.*member];
+      values.erase("");
+      if (!values.empty()) info_.*member = values.size() > 1 ? "mixed" : values.begin()->first;
+      if (values.size() > 1)
+        notes_.push_back(
+            fmt::format("The files differ in {}, but are read as one kind of image: {}.", name, most_frequent(values)));
+    }
+    std::vector<double> fields;
+    for (const File& file : files_)
+      if (const double field = file.header.pixel_width * static_cast<double>(file.header.width);
+          field > 0 && field < 1e30)
+        fields.push_back(field);
+    if (!fields.empty()) {
+      std::ranges::sort(fields);
+      info_.field_of_view = parse_double(fmt::format("{:.3g}", fields[fields.size() / 2]));
+      if (fields.back() > 2 * fields.front())
+        notes_.push_back(fmt::format(
+            "By their pixel spacing, the images are from {:.3g} to {:.3g} mm wide; they are not brought to one scale.",
+            fields.front(), fields.back()));
+    }
+    info_.slice_axis = options_.slice_axis;
+    const auto is_gray = [](const File& file) { return file.header.channels < 3 && !file.header.has_bands; };
+    info_.was_gray = channels_ > 1 && std::ranges::all_of(files_, is_gray);
+    const auto is_reshaped = [&](const File& file) {
+      return file.header.height * width_ != file.header.width * height_;
+    };
+    if (std::ranges::any_of(files_, is_reshaped)) info_.resize = options_.resize.value_or(Resize::kCrop);
+  }
+
+  /// Adds a note if alpha is dropped and any pixel is not opaque.
+  void note_transparency() {
+    std::atomic<bool> found = false;
+    for_each_file("looking for transparency in", [&](File& file) {
+      const auto step = static_cast<size_t>(file.header.channels);
+      if (found || channels_ == 4 || !has_alpha(file.header)) return;
+      const auto search = [&](const auto& values) {
+        for (size_t i = step - 1; i < values.size() && !found; i += step)
+          if (values[i] < 255) found = true;
+      };
+      decode_or_fail(file,
+                     [&](int64_t, Frame& frame) { file.header.deep ? search(frame.values) : search(frame.pixels); });
+    });
+    if (found)
+      notes_.push_back("Transparent pixels were composited on white; --channels 4 keeps the alpha channel instead.");
+  }
+
+  /// Returns the pixels of a deep frame.
+  std::vector<uint8_t> apply_window(const File& file, const Frame& frame) {
+    const Window window = options_.window || !frame.window ? window_ : *frame.window;
+    std::vector<uint8_t> pixels(frame.values.size());
+    const Window mapping = frame.inverted ? Window{window.high, window.low} : window;
+    std::ranges::transform(frame.values, pixels.begin(), [&](float value) {
+      return is_padding(frame, value) ? uint8_t{0} : window_pixel(value, mapping);
+    });
+    if (const auto step = static_cast<size_t>(file.header.channels); has_alpha(file.header))
+      for (size_t i = step - 1; i < pixels.size(); i += step) pixels[i] = window_pixel(frame.values[i], {0, 255});
+    const auto is_nan = [](float value) { return std::isnan(value); };
+    if (std::ranges::any_of(frame.values, is_nan) && !warned_of_nan_.exchange(true))
+      log_warning("{} contains NaN; such values become black, in any file", file.entry->name);
+    return pixels;
+  }
+
+  /// Writes one sample [channels, height, width], which has the `index` in its split.
+  void write_sample(const Image& whole, bool has_bands, int64_t index, uint8_t* planes) const {
+    Image fitted;
+    const Image* image = &whole;
+    if (options_.resize == Resize::kRandomCrop) image = &(fitted = random_crop(whole, height_, width_, index));
+    const bool resizes = image->height != height_ || image->width != width_;
+    if (!has_bands) {
+      if (resizes) image = &(fitted = resize(whole, height_, width_, options_.resize));
+      return write_planes(*image, channels_, planes);
+    }
+    for (int64_t c = 0; c < channels_; ++c) {
+      const Image band = band_of(*image, c);
+      planes =
+          std::ranges::copy(resizes ? resize(band, height_, width_, options_.resize).pixels : band.pixels, planes).out;
+    }
+  }
+
+  /// Decodes a file into `images` [samples, channels, height, width].
+  void convert(const File& file, uint8_t* images) {
+    const ImageHeader& header = file.header;
+    const int64_t crops = options_.crops_of(header.height, header.width);
+    decode_or_fail(file, [&](int64_t index, Frame& frame) {
+      Image image{header.height, header.width, header.channels,
+                  header.deep ? apply_window(file, frame) : std::move(frame.pixels)};
+      if (has_alpha(header) && channels_ != 4) flatten_alpha(image);
+      for (int64_t i = index * crops; i < (index + 1) * crops; ++i)
+        write_sample(image, header.has_bands, file.first + i, images + i * channels_ * height_ * width_);
+    });
+  }
+
+  /// Writes one sample of a file. Keeps the others until all have been read, or until other files displace them.
+  void read_image(const File& file, int64_t frame, uint8_t* pixels) {
+    if (samples_of(file) == 1) return convert(file, pixels);
+    const auto is_this = [&](const auto& cached) { return cached.first == &file; };
+    std::unique_lock cache_lock(cache_guard_);
+    if (const auto cached = std::ranges::find_if(cache_, is_this); cached != cache_.end())
+      cache_.splice(cache_.begin(), cache_, cached);
+    else
+      cache_.emplace_front(&file, std::make_shared<Volume>());
+    const std::shared_ptr<Volume> volume = cache_.front().second;
+    if (++volume->reads == samples_of(file) * (1 + options_.flip)) cache_.pop_front();
+    if (cache_.size() > max_cached_) cache_.pop_back();
+    cache_lock.unlock();
+
+    const int64_t bytes = channels_ * height_ * width_;
+    const std::lock_guard lock(volume->decoding);
+    if (volume->images.empty()) {
+      std::vector<uint8_t> images(samples_of(file) * bytes);
+      convert(file, images.data());
+      volume->images = std::move(images);
+    }
+    std::copy_n(volume->images.data() + frame * bytes, bytes, pixels);
+  }
+
+  ImageFiles listing_;
+  const ReadOptions options_;
+  std::vector<File> files_;  // training files first
+  std::once_flag checked_, hashed_;
+  int64_t channels_ = 0, height_ = 0, width_ = 0;
+  Window window_;  // of the deep frames that have none of their own; {0, 0} if there are none
+  std::map<std::string, int64_t> own_windows_;  // numbers of frames, by window_text()
+  std::vector<std::string> notes_ = listing_.notes, partly_read_;
+  PixelInfo info_ = listing_.pixel_info;
+  std::atomic<bool> warned_of_nan_ = false;
+  const size_t max_cached_ = 4 * static_cast<size_t>(ParallelPass::threads());
+  std::mutex cache_guard_;
+  std::list<std::pair<const File*, std::shared_ptr<Volume>>> cache_;  // most recently used first
+};
+
+}  // namespace
+
+Annotations annotations_of(const ImageFiles& files, std::span<const ImageFiles::Entry> entries,
+                           const std::vector<int64_t>& frames) {
+  Annotations annotations;
+  std::vector<uint64_t> keys;
+  bool has_groups = false, has_attributes = true;
+  for (size_t i = 0; i < entries.size(); ++i) {
+    const ImageFiles::Entry& entry = entries[i];
+    has_groups |= entry.group != 0 || frames[i] > 1;
+    has_attributes &= !entry.attributes.empty();
+    keys.insert(keys.end(), frames[i], entry.group != 0 ? entry.group : 1 + i);
+    for (int64_t frame = 0; frame < frames[i]; ++frame)
+      annotations.attributes.insert(annotations.attributes.end(), entry.attributes.begin(), entry.attributes.end());
+  }
+  if (has_groups) annotations.groups = number_groups(keys);
+  annotations.groups_are_guessed = has_groups && !std::ranges::all_of(entries, &ImageFiles::Entry::group_is_stated);
+  if (has_attributes)
+    annotations.attribute_names = files.attribute_names;
+  else
+    annotations.attributes.clear();
+  return annotations;
+}
+
+RawSource read_image_files(ImageFiles files, const ReadOptions& options) {
+  const auto images = std::make_shared<ImageSet>(std::move(files), options);
+  return images->read(images);
+}
+
+}  // namespace agon

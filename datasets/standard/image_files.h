@@ -1,0 +1,50 @@
+#pragma once
+
+#include <cstdint>
+#include <functional>
+#include <memory>
+#include <span>
+#include <string>
+#include <vector>
+
+#include "datasets/formats/archive.h"
+#include "datasets/formats/reader.h"
+
+namespace agon {
+
+/// Lists the image files of a dataset, in a folder or in an archive.
+struct ImageFiles {
+  struct Entry {
+    std::string name;                         ///< path, for messages and for `read`
+    int32_t label = -1;                       ///< index into `class_names`; -1: unlabeled
+    uint64_t group = 0;                       ///< hash of the name of its group, such as a patient; 0: none
+    bool group_is_stated = false;             ///< see Annotations::groups_are_guessed
+    int32_t site = -1;                        ///< index into `site_names`; -1: none
+    std::vector<float> attributes = {};       ///< one for each of `attribute_names`, or none
+    std::string mask = {};                    ///< path of its mask; empty: none
+    std::vector<std::string> contrasts = {};  ///< paths of the files that hold its further channels
+  };
+  std::string name;  ///< the source, for messages
+  std::vector<Entry> train;
+  std::vector<Entry> test;
+  std::vector<std::string> class_names;
+  std::vector<std::string> site_names;
+  std::function<FileBytes(const std::string& name)> read;  ///< thread-safe; throws Error(kData)
+  std::vector<SkippedFile> skipped;                        ///< files that the listing left out
+  std::vector<std::string> notes;                          ///< see Dataset::notes()
+  std::vector<std::string> attribute_names;
+  PixelInfo pixel_info;  ///< what the layout says about the pixels
+  int64_t volumes = 1;   ///< equal parts into which the frames of each file are divided
+  int64_t volume = 0;    ///< the part that is read
+};
+
+/// Returns the attributes and groups of `entries` of `files`, which have `frames` [entries] images each. The frames of
+/// a file that is in no group are a group.
+Annotations annotations_of(const ImageFiles& files, std::span<const ImageFiles::Entry> entries,
+                           const std::vector<int64_t>& frames);
+
+/// Creates the splits of a dataset from its image files, with one image per frame, and applies the window, size and
+/// channels of `options`. Throws Error(kData), naming every bad file, unless options.skip_bad is set.
+RawSource read_image_files(ImageFiles files, const ReadOptions& options);
+
+}  // namespace agon
