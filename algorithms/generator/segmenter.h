@@ -1,8 +1,7 @@
 // A U-Net that labels images with masks, by itself or as the last part of a generator.
 #pragma once
 
-#include <memory>
-#include <optional>
+#include <nlohmann/json_fwd.hpp>
 
 #include "engine/nn/graph/math.h"
 #include "engine/nn/graph/network.h"
@@ -18,17 +17,5 @@ nlohmann::json unet_layers(const Shape& image, int64_t classes, const nlohmann::
 ///   logits, truth (0 or 1), gradient [R, B, H, W, classes]
 void segmentation_loss_gradient(const Math& math, const Tensor& logits, const Tensor& truth, float scale,
                                 const Tensor& gradient);
-
-/// Holds the two parts of a generator whose last layer, named "segmenter", appends the logits of a mask to its image.
-struct SegmenterSplit {
-  std::shared_ptr<const Network> image;   ///< the generator's inputs -> the image
-  std::shared_ptr<const Network> logits;  ///< the generator's first input, which it ignores, and an image -> the logits
-
-  /// Returns such a last layer, with a U-Net.
-  static nlohmann::json layer(const Shape& image, int64_t classes);
-  /// Returns the parts of `generator`, or nothing if it has no such layer. Throws Error(kUsage) unless the segmenter
-  /// outputs a channel for each of `classes` classes other than the background.
-  static std::optional<SegmenterSplit> of(const std::shared_ptr<const Network>& generator, int64_t classes);
-};
 
 }  // namespace agon

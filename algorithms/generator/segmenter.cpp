@@ -1,7 +1,9 @@
-#include "engine/nn/segmenter.h"
+#include "algorithms/generator/segmenter.h"
 
 #include <algorithm>
 #include <nlohmann/json.hpp>
+
+#include "algorithms/generator/generator_spec.h"
 
 namespace agon {
 

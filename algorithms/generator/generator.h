@@ -7,56 +7,23 @@
 #include <string>
 #include <vector>
 
-#include "engine/io/annotations.h"
-#include "engine/io/sample_units.h"
-#include "engine/nn/graph/batched_model.h"
-#include "engine/nn/graph/weights.h"
-#include "engine/nn/segmenter.h"
+#include "algorithms/generator/generator_spec.h"
+#include "datasets/pixel_info.h"
+#include "datasets/sample_units.h"
 
 namespace agon {
+
+class Dataset;
 
 /// Writes the condition [H, W, channels] of sample number `index`, on the host.
 using ConditionSource = std::function<void(int64_t index, float* condition)>;
 
-/// Describes a generator apart from its weights.
-struct GeneratorSpec {
-  std::shared_ptr<const Network>
-      network;           ///< maps a latent vector, a label and a condition, as far as it has them, to a sample
-  std::string layers;    ///< layer list as JSON, saved so that the network can be rebuilt
-  int64_t latent = 100;  ///< latent dimension; 0: the condition is the only input
-  int64_t classes = 0;   ///< 0: unconditional
-  std::vector<std::string> class_names;  ///< indexed by label
-  Shape sample;                          ///< of one sample, with `condition_channels` but without its mask
-  std::vector<double> label_weights;     ///< [classes], relative frequency of labels in training; empty: uniform
-  SampleUnits units;                     ///< of the float arrays that it was trained on; empty for images
-  std::string provenance = {};           ///< JSON: its privacy guarantee and its training data; empty if unknown
-  int64_t condition_channels = 0;        ///< number of last channels of `sample` that are given, and not generated
-  ConditionSource conditions = {};       ///< for sampling with `condition_channels` or `given_masks`; not saved
-  AnnotationInfo annotations = {};       ///< masks follow the image's channels, and attributes are the condition
-  bool given_masks = false;              ///< the masks are the condition, and not generated
-  std::optional<SegmenterSplit> segmenter = {};  ///< the parts of `network`, if a segmenter labels its images
-  /// Holds what the pixels of the training images meant, such as their "window"; see datasets/formats/pixel_info.h.
-  std::map<std::string, std::string> pixels = {};
-
-  /// Returns the part of `network` whose output the discriminators judge: all of it, unless it ends in a segmenter.
-  const std::shared_ptr<const Network>& adversarial_part() const { return segmenter ? segmenter->image : network; }
-  /// Returns the number of last channels of the network's output that stand for the mask.
-  int64_t generated_mask_channels() const { return given_masks ? 0 : annotations.mask_channels(); }
-  /// Returns the number of channels of a condition that is a part of the training data's images or masks.
-  int64_t given_channels() const { return given_masks ? annotations.mask_channels() : condition_channels; }
-  /// Returns the shape of the tensor that the network is conditioned on, if there is one.
-  std::optional<Shape> condition() const;
-  /// Returns the network's inputs: "input", the latent vector, and "condition", as far as it has them.
-  std::vector<Network::Input> inputs() const;
-  /// Runs a forward pass of a `model` of the network, with those of `latents` and `condition` that it takes.
-  Tensor forward(BatchedModel& model, const Tensor& latents, const Tensor& condition, BatchedModel::Pass pass) const;
-};
-
-/// Describes a mixture of a run's generators: a sample comes from members[i] with probability weights[i].
-struct GeneratorMixture {
-  std::vector<int64_t> members;  ///< generator indices
-  std::vector<double> weights;   ///< one per member
-  int64_t holder = 0;            ///< the worker that the mixture belongs to
+/// Describes a trained generator apart from its weights: its network, and what sampling and saving need beyond that.
+struct SamplingSpec : GeneratorSpec {
+  SampleUnits units = {};           ///< of the float arrays that it was trained on; empty for images
+  PixelInfo pixels = {};            ///< what the pixels of the training images meant, such as their window
+  std::string provenance = {};      ///< JSON: its privacy guarantee and its training data; empty if unknown
+  ConditionSource conditions = {};  ///< for sampling with `condition_channels` or `given_masks`; not saved
 };
 
 /// Holds one generator of a mixture.
@@ -75,7 +42,7 @@ struct Latents {
 class Generator {
  public:
   /// Creates a generator; call set() before using it.
-  Generator(std::shared_ptr<Device> device, GeneratorSpec spec);
+  Generator(std::shared_ptr<Device> device, SamplingSpec spec);
   /// Loads a generator.safetensors. Throws Error(kData) if the file is of another kind, corrupt or inconsistent, or
   /// if it asks for more memory than its size justifies; see check_untrusted().
   static Generator open(std::shared_ptr<Device> device, const std::string& path);
@@ -91,14 +58,14 @@ class Generator {
   void save_onnx(const std::string& path) const;
 
   /// Returns the description.
-  const GeneratorSpec& spec() const { return spec_; }
+  const SamplingSpec& spec() const { return spec_; }
   /// Returns the device.
   Device& device() const { return *device_; }
   /// Returns the number of generators in the mixture, 1 for a single generator.
   int64_t members() const { return std::ssize(mixture_); }
-  /// Replaces GeneratorSpec::provenance, which save() and save_onnx() store as the metadata entry "provenance".
+  /// Replaces SamplingSpec::provenance, which save() and save_onnx() store as the metadata entry "provenance".
   void set_provenance(std::string json) { spec_.provenance = std::move(json); }
-  /// Replaces GeneratorSpec::conditions.
+  /// Replaces SamplingSpec::conditions.
   void set_conditions(ConditionSource conditions) { spec_.conditions = std::move(conditions); }
   /// Fixes attributes, by index, for all further samples. The others are drawn; see AnnotationInfo::draw().
   void fix_attributes(std::map<int64_t, double> values) { fixed_attributes_ = std::move(values); }
@@ -143,6 +110,9 @@ class Generator {
   GeneratorWeights recalibrate(GeneratorWeights weights);
 
  private:
+  /// Limits the values of the samples in one pass, which bounds the memory for large images.
+  static constexpr int64_t kChunkValues = 1 << 22;
+
   void load(const GeneratorWeights& weights);
   /// Prepares the noise, labels and conditions of the next pass.
   void draw(const std::vector<int32_t>& labels, uint64_t seed, RandomStream stream, uint64_t iteration, int64_t first);
@@ -151,7 +121,7 @@ class Generator {
   Tensor forward_mixture(uint64_t seed, RandomStream stream, uint64_t iteration, int64_t first);
 
   std::shared_ptr<Device> device_;
-  GeneratorSpec spec_;
+  SamplingSpec spec_;
   std::unique_ptr<BatchedModel> model_;
   std::vector<MixtureComponent> mixture_;
   TensorBuffer noise_;       // [1, count, latent]
@@ -166,6 +136,10 @@ class Generator {
   Buffer<uint32_t> sample_ids_;    // [count]
   Buffer<uint64_t> iteration_;     // [1]
 };
+
+/// Returns the given masks, or the last channels, of the samples of `data` in turn, as `spec` needs them. Returns
+/// nothing if it needs none, or if `data` have none.
+ConditionSource conditions_of(const Dataset& data, const GeneratorSpec& spec);
 
 /// Returns the XXH64 hash of the weights and state, as 16 hex digits.
 std::string weights_hash(const GeneratorWeights& weights);

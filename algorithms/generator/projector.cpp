@@ -1,4 +1,4 @@
-#include "engine/nn/projector.h"
+#include "algorithms/generator/projector.h"
 
 #include <algorithm>
 #include <cmath>

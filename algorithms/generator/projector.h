@@ -5,7 +5,7 @@
 #include <span>
 #include <vector>
 
-#include "engine/nn/generator.h"
+#include "algorithms/generator/generator.h"
 
 namespace agon {
 
@@ -42,7 +42,7 @@ class Projector {
   std::vector<float> feature_gradient(const std::vector<float>& images, std::vector<double>& losses);
 
   std::shared_ptr<Device> device_;
-  const GeneratorSpec& spec_;
+  const SamplingSpec& spec_;
   BatchedModel model_;
   std::optional<BatchedModel> features_;
   std::vector<std::vector<float>> target_features_;  // one for each output of `features_`

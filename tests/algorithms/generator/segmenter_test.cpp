@@ -1,4 +1,4 @@
-#include "engine/nn/segmenter.h"
+#include "algorithms/generator/segmenter.h"
 
 #include <gtest/gtest.h>
 

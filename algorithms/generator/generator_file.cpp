@@ -1,0 +1,194 @@
+// Reads and writes generator.safetensors, and exports to ONNX.
+#include <algorithm>
+#include <cmath>
+#include <nlohmann/json.hpp>
+#include <numeric>
+
+#include "algorithms/generator/generator.h"
+#include "engine/io/safetensors.h"
+#include "engine/nn/graph/model_limits.h"
+#include "engine/nn/graph/onnx.h"
+#include "engine/nn/graph/torch_layout.h"
+#include "engine/text.h"
+
+namespace agon {
+namespace {
+
+constexpr const char* kFileKind = "agon generator";
+
+int64_t metadata_integer(const SafetensorsFile& file, const std::string& key, int64_t min, int64_t max) {
+  const std::string text = file.metadata(key);
+  char* end = nullptr;
+  const long long value = std::strtoll(text.c_str(), &end, 10);
+  if (text.empty() || *end != '\0' || value < min || value > max)
+    fail(ErrorCode::kData, "{} has the metadata {} = \"{}\", expected an integer from {} to {}", file.path(), key, text,
+         min, max);
+  return value;
+}
+
+/// Returns the file's mixture weights, or {1} if it holds a single generator.
+std::vector<double> read_mixture_weights(const SafetensorsFile& file) {
+  const std::string text = file.metadata("mixture");
+  if (text.empty()) return {1};
+  try {
+    const auto mixture_weights = parse_json(text).get<std::vector<double>>();
+    const auto valid = [](double weight) { return weight >= 0 && std::isfinite(weight); };
+    if (std::all_of(mixture_weights.begin(), mixture_weights.end(), valid) &&
+        std::accumulate(mixture_weights.begin(), mixture_weights.end(), 0.0) > 0)
+      return mixture_weights;
+  } catch (const nlohmann::json::exception&) {  // reported below
+  }
+  fail(ErrorCode::kData, "{} has the metadata mixture = \"{}\", expected a list of non-negative mixture weights",
+       file.path(), text);
+}
+
+/// Returns the prefix of a mixture member's tensor names.
+std::string prefix_of(size_t member, size_t members) { return members == 1 ? "" : fmt::format("members.{}.", member); }
+
+}  // namespace
+
+Generator Generator::open(std::shared_ptr<Device> device, const std::string& path) {
+  const SafetensorsFile file = SafetensorsFile::open(path);
+  if (file.metadata("kind") != kFileKind)
+    fail(ErrorCode::kData, "{} is not an agon generator file; expected the generator.safetensors of a run", path);
+  file.verify();
+  SamplingSpec spec;
+  spec.latent = metadata_integer(file, "latent", 0, 1 << 24);
+  spec.classes = metadata_integer(file, "classes", 0, 1 << 24);
+  spec.layers = file.metadata("layers");
+  spec.class_names = file.names("class_names");
+  spec.provenance = file.metadata("provenance");
+  spec.pixels = PixelInfo::from_json(file.metadata("pixels"), path);
+  spec.annotations = AnnotationInfo::from_json(file.metadata("annotations"), path);
+  spec.given_masks = !file.metadata("given_masks").empty() && !spec.annotations.mask_values.empty();
+  if (!file.metadata("condition_channels").empty())
+    spec.condition_channels = metadata_integer(file, "condition_channels", 1, 1 << 16);
+  if ((spec.condition_channels > 0) + spec.given_masks + !spec.annotations.attributes.empty() > 1)
+    fail(ErrorCode::kData, "{}: expected one kind of condition in its metadata, found several", path);
+  if (spec.given_channels() > 0) {
+    spec.sample = {metadata_integer(file, "height", 1, 1 << 16), metadata_integer(file, "width", 1, 1 << 16)};
+  }
+  try {
+    const auto layers = parse_layers(file.metadata_json("layers"), "generator", 1 + spec.classes);
+    spec.network = std::make_shared<Network>(
+        "generator", spec.inputs(), layers,
+        NetworkOptions{.frozen_values = [file](const Network& network) { return frozen_from_torch(network, file); }});
+    const int64_t floats = check_untrusted(*spec.network, file);
+    // Commands keep many samples, and a name and a count for each class.
+    if (spec.network->output().size() > kChunkValues + 16 * floats || spec.classes > floats)
+      fail(ErrorCode::kData, "its {} weights are too few for samples of {} in {} classes", floats,
+           spec.network->output().text(), spec.classes);
+    if (const Shape& out = spec.network->output();
+        spec.given_channels() > 0 && Size2d(out.height, out.width) != Size2d(spec.sample.height, spec.sample.width))
+      fail(ErrorCode::kData, "the generator outputs {} for a condition of {}", out.text(), spec.condition()->text());
+    if (const int64_t masks = spec.generated_mask_channels(); masks > 0)
+      spec.segmenter = SegmenterSplit::of(spec.network, masks);
+  } catch (const nlohmann::json::exception& error) {
+    fail(ErrorCode::kData, "{}: cannot parse the layer list in its metadata ({})", path, error.what());
+  } catch (const Error& error) {
+    fail(ErrorCode::kData, "{}: {}", path, error.what());
+  }
+  spec.sample = spec.network->output();
+  if (spec.sample.channels <= spec.generated_mask_channels())
+    fail(ErrorCode::kData, "{}: the generator outputs {}, too few channels for its masks", path, spec.sample.text());
+  spec.sample.channels += spec.condition_channels - spec.generated_mask_channels();
+  spec.units =
+      SampleUnits::from_json(file.metadata("units"), spec.sample.channels, spec.sample.height, spec.sample.width, path);
+  std::vector<MixtureComponent> mixture;
+  const std::vector<double> mixture_weights = read_mixture_weights(file);
+  for (size_t i = 0; i < mixture_weights.size(); ++i) {
+    GeneratorWeights& generator = mixture.emplace_back(MixtureComponent{{}, mixture_weights[i]}).generator;
+    from_torch(*spec.network, file, generator.weights, generator.state, prefix_of(i, mixture_weights.size()));
+  }
+  Generator generator(std::move(device), std::move(spec));
+  generator.set(std::move(mixture));
+  return generator;
+}
+
+void Generator::save(const std::string& path) const {
+  SafetensorsWriter writer;
+  writer.metadata("kind", kFileKind);
+  writer.metadata("layers", spec_.layers);
+  writer.metadata("latent", std::to_string(spec_.latent));
+  writer.metadata("classes", std::to_string(spec_.classes));
+  writer.metadata("class_names", json_text(spec_.class_names));
+  if (const std::string text = spec_.annotations.to_json(); !text.empty()) writer.metadata("annotations", text);
+  if (spec_.given_masks) writer.metadata("given_masks", "true");
+  if (spec_.condition_channels > 0) writer.metadata("condition_channels", std::to_string(spec_.condition_channels));
+  if (spec_.given_channels() > 0) {
+    writer.metadata("height", std::to_string(spec_.sample.height));
+    writer.metadata("width", std::to_string(spec_.sample.width));
+  }
+  if (!spec_.units.empty()) writer.metadata("units", spec_.units.to_json());
+  if (!spec_.pixels.empty()) writer.metadata("pixels", spec_.pixels.to_json());
+  if (!spec_.provenance.empty()) writer.metadata("provenance", spec_.provenance);
+  std::vector<double> mixture_weights;
+  std::vector<TorchArray> arrays = frozen_to_torch(*spec_.network);
+  for (size_t i = 0; i < mixture_.size(); ++i) {
+    const auto& [generator, weight] = mixture_[i];
+    mixture_weights.push_back(weight);
+    for (TorchArray& array : to_torch(*spec_.network, generator.weights, generator.state)) {
+      array.name = prefix_of(i, mixture_.size()) + array.name;
+      arrays.push_back(std::move(array));
+    }
+  }
+  if (mixture_weights.size() > 1) writer.metadata("mixture", json_text(nlohmann::json(mixture_weights)));
+  for (const TorchArray& array : arrays) writer.add(array.name, "F32", array.shape, array.values.data());
+  writer.write(path);
+}
+
+void Generator::save_onnx(const std::string& path) const {
+  OnnxGraph graph;
+  const auto dimensions = [](const Shape& s) {
+    return s.flat() ? std::vector{s.channels} : std::vector{s.channels, s.height, s.width};
+  };
+  std::vector<std::string> inputs;
+  for (const auto& [name, shape] : spec_.inputs())
+    graph.input(inputs.emplace_back(name == "input" ? "noise" : name), dimensions(shape));
+  if (spec_.classes > 0) graph.input("label", {}, /*integers=*/true);
+  Shape shape = spec_.network->output();
+  // The graph has no random numbers of its own. A mixture selects its member by frac(4096 * noise[0]), which is nearly
+  // uniform and too fine to have a visible effect on the image.
+  const auto fraction = [&] {
+    const std::string first = graph.node("Gather", {"noise", graph.constant("first", {0})}, {{"axis", int64_t{1}}});
+    const std::string digits = graph.node("Mul", {first, graph.constant("shift", {1}, std::vector<float>{4096})});
+    const std::string u = graph.node("Sub", {digits, graph.node("Floor", {digits})});
+    return shape.flat() ? u : graph.as_image(u);
+  };
+  const std::string u = mixture_.size() > 1 ? fraction() : "";
+  double all = 0, before = 0;
+  for (const MixtureComponent& member : mixture_) all += member.weight;
+  std::string image;
+  for (size_t i = 0; i < mixture_.size(); ++i) {
+    const auto& [generator, weight] = mixture_[i];
+    const std::string prefix = prefix_of(i, mixture_.size());
+    for (const auto& arrays :
+         {to_torch(*spec_.network, generator.weights, generator.state), frozen_to_torch(*spec_.network)})
+      for (const TorchArray& array : arrays) graph.constant(prefix + array.name, array.shape, array.values);
+    const std::string generated = spec_.network->to_onnx(graph, inputs, prefix);
+    const std::vector<float> from{static_cast<float>(before / all)};
+    image = i == 0 ? generated
+                   : graph.node("Where", {graph.node("Less", {u, graph.constant(prefix + "from", {1}, from)}), image,
+                                          generated});
+    before += weight;
+  }
+  if (const int64_t masks = spec_.generated_mask_channels(); masks > 0) {
+    const auto channels = [&](int64_t begin, int64_t end) {
+      const auto list = [&](int64_t value) { return graph.constant(graph.unique_name(), {value}); };
+      return graph.node("Slice", {image, list(begin), list(end), list(1)});
+    };
+    shape.channels -= masks;
+    graph.output("mask", channels(shape.channels, shape.channels + masks), {masks, shape.height, shape.width});
+    image = channels(0, shape.channels);
+  }
+  if (const std::string text = spec_.annotations.to_json(); !text.empty()) graph.metadata("annotations", text);
+  if (const bool has_pixels = spec_.units.empty() && !shape.flat();
+      has_pixels && spec_.network->final_activation() != Activation::kTanh)  // as images() does
+    image = graph.node(
+        "Clip", {image, graph.constant("black", {}, std::vector{-1.f}), graph.constant("white", {}, std::vector{1.f})});
+  if (!spec_.pixels.empty()) graph.metadata("pixels", spec_.pixels.to_json());
+  if (!spec_.provenance.empty()) graph.metadata("provenance", spec_.provenance);
+  graph.write(path, image, dimensions(shape));
+}
+
+}  // namespace agon
