@@ -1,22 +1,17 @@
 // Derives settings from the data and a budget: the preset `auto`.
 #pragma once
 
-#include "algorithms/core/context.h"
+#include "algorithms/presets/complete_settings.h"
 #include "engine/config/settings.h"
+#include "kernels/device.h"
 
 namespace agon {
-
-/// Names the pretrained model that `auto` puts into the discriminators of color images.
-inline constexpr const char* kDefaultBackbone = "timm/mobilenetv3_small_100.lamb_in1k";
 
 /// Describes the GPUs that auto_config() plans for. The default stands for CPUs.
 struct Hardware {
   int64_t gpus = 0;           ///< one for each rank
   DeviceProperties gpu = {};  ///< of rank 0
 };
-
-/// Returns whether auto_config() has anything left to choose in `settings`.
-bool needs_auto_config(const Settings& settings);
 
 /// Returns `settings` with everything that was left open chosen for `data`. A pure function; keys that were set
 /// explicitly keep their values, so applying it to its own result changes nothing.
@@ -25,9 +20,10 @@ bool needs_auto_config(const Settings& settings);
 ///   run.iterations = "auto"                      spends run.tflop, or a default budget if that is 0
 /// On summaries, the default algorithm is dp-merf.
 /// With GPUs, automatic networks get tf32, at least one worker for each GPU and, as the budget allows, a larger batch.
-/// Ignores run.minutes; see complete_settings(). Throws Error(kData) for images larger than 512 x 512 pixels, and
-/// Error(kUsage) if the budget is too small for one iteration.
-Settings auto_config(Settings settings, const DataShape& data, const Hardware& hardware = {});
+/// Expects world.workers to be that of the sites, if any. Ignores run.minutes; see complete_settings().
+/// Throws Error(kData) for images larger than 512 x 512 pixels, and Error(kUsage) if the budget is too small for
+/// one iteration.
+Settings auto_config(Settings settings, const DataShape& data, const Hardware& hardware);
 
 /// Returns whether the networks that auto_config() has chosen are no wider than those that were measured.
 bool has_measured_width(const Settings& settings, const DataShape& data);
@@ -36,8 +32,8 @@ double planned_epochs(const Settings& settings, const DataShape& data);
 /// Limits the epochs of small images without augmentation, and those that a GPU's default budget buys.
 inline constexpr double kManyEpochs = 500;
 
-/// Returns what to do if the data or the budgets are too small for a useful result, one message each. Takes the result
+/// Returns what to do if the data or the budget are too small for a useful result, one message each. Takes the result
 /// of auto_config().
-std::vector<std::string> auto_config_warnings(const Settings& settings, const DataShape& data);
+std::vector<std::string> budget_warnings(const Settings& settings, const DataShape& data);
 
 }  // namespace agon

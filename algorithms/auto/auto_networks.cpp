@@ -13,8 +13,8 @@ using nlohmann::json;
 /// For color images, the discriminator's FLOPs are better spent on iterations.
 int64_t discriminator_channels(const Problem& problem, int64_t level) {
   const int64_t channels = channels_at(problem, level);
-  return problem.is_color && channels_at(problem, problem.levels()) > 32 ? std::max<int64_t>(8, channels / 2)
-                                                                         : channels;
+  return problem.uses_color_rules && channels_at(problem, problem.levels()) > 32 ? std::max<int64_t>(8, channels / 2)
+                                                                                 : channels;
 }
 
 /// Returns a layer that multiplies each channel's intensity by a smooth random gain, which it takes from the latent
@@ -49,7 +49,7 @@ int64_t channels_at(const Problem& problem, int64_t level) {
                         : !problem.is_gan ? 16
                         : budget < 2      ? 8
                         : budget < 12     ? 16
-                                          : measured_width(problem.is_color);
+                                          : measured_width(problem.uses_color_rules);
   return width << std::min<int64_t>(level - 1, 2);
 }
 
@@ -137,7 +137,7 @@ json auto_generator(const Problem& problem) {
       layers.push_back({{"layer", "crop"}, {"height", size.height}, {"width", size.width}});
   }
   // On photos, tanh leaves areas of pure black and white, where it passes no gradient. Sampling clamps the pixels.
-  if (!problem.image.flat()) layers.push_back(problem.is_color ? "scale 0.3" : "tanh");
+  if (!problem.image.flat()) layers.push_back(problem.uses_color_rules ? "scale 0.3" : "tanh");
   if (problem.has_masks && problem.mask_channels == 0 && !problem.image.flat())
     layers.push_back(bias_field(problem.image));
   return layers;
@@ -147,7 +147,7 @@ json auto_generator(const Problem& problem) {
 // very long runs (1,450 epochs: 0.5% against 10%). Larger images need it sooner: without it, X-rays of 64 x 64 have
 // stripes and lack ribs. For color images, the threshold separates the runs of docs/results/color.md as they were made.
 bool augments(const Problem& problem) {
-  const bool is_large = problem.is_color ? !problem.has_masks && !problem.given_masks : problem.levels() > 3;
+  const bool is_large = problem.uses_color_rules ? !problem.has_masks && !problem.given_masks : problem.levels() > 3;
   return !problem.is_float && problem.levels() > 0 && problem.epochs > (is_large ? 100 : kManyEpochs);
 }
 
@@ -157,7 +157,7 @@ json auto_discriminator(const Problem& problem) {
   if (augments(problem))  // With the rules for color, translation made the generator of blood cells collapse.
     layers.push_back({{"layer", "augment"},
                       {"color", 0.5},
-                      {"translation", problem.is_color || problem.given_masks ? 0.0 : 0.06},
+                      {"translation", problem.uses_color_rules || problem.given_masks ? 0.0 : 0.06},
                       {"cutout", 0}});
   if (problem.given_masks) {
     if (!layers.empty()) layers.back()["name"] = "augmented";

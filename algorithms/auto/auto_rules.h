@@ -14,7 +14,7 @@ constexpr double kMnistPixels = 28 * 28;
 constexpr double kMeasuredTflop = 64;
 
 /// Returns the largest width that was measured. The width is the number of channels at the highest resolution.
-constexpr int64_t measured_width(bool is_color) { return is_color ? 32 : 16; }
+constexpr int64_t measured_width(bool uses_color_rules) { return uses_color_rules ? 32 : 16; }
 
 /// Describes one level of an automatic generator.
 struct Level {
@@ -34,7 +34,7 @@ struct Problem {
   bool is_float;       ///< the samples are floats, not pixels
   /// The rules of docs/results/color.md apply: md-gan or cyclic, on images of at least 32 x 32 pixels that are RGB or
   /// have masks.
-  bool is_color;
+  bool uses_color_rules;
   bool has_masks = false;     ///< samples get masks, from the generator or from its segmenter
   int64_t mask_channels = 0;  ///< that the generator draws itself, after those of `image`
   bool given_masks = false;

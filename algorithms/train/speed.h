@@ -3,7 +3,6 @@
 
 #include <functional>
 
-#include "algorithms/auto/auto_config.h"
 #include "kernels/runtime/counting_device.h"
 
 namespace agon {
@@ -26,15 +25,5 @@ Speed measure_speed(Device& device, Precision precision);
 /// Returns the seconds per call of `run` when `queued` calls are made between synchronizations: the best of five
 /// repetitions after one warm-up.
 double best_seconds(Device& device, const std::function<void()>& run, int queued);
-
-/// Returns `settings` with run.tflop set to what this machine computes in run.minutes, or unchanged if run.minutes is 0
-/// or run.tflop is already set. Times a few iterations on blank data with all workers, or one GPU's share of them, in
-/// this process, which takes a few seconds. Throws like auto_config().
-Settings convert_minutes(Settings settings, const DataShape& data, const Hardware& hardware = {});
-
-/// Returns `settings` with nothing left to choose, for run.device on each of `processes`. Without a budget, a GPU gets
-/// the minutes that two cores need for their default, but at most kManyEpochs and the measured width. A deterministic
-/// GPU gets the settings of CPUs. Collective; only rank 0 looks at its device. Throws like auto_config().
-Settings complete_settings(Settings settings, const DataShape& data, Communicator& processes);
 
 }  // namespace agon

@@ -7,7 +7,7 @@
 #include <filesystem>
 #include <fstream>
 
-#include "algorithms/auto/auto_config.h"
+#include "algorithms/presets/complete_settings.h"
 #include "algorithms/presets/presets.h"
 #include "kernels/cuda/mixing_plan.h"
 #include "kernels/error.h"

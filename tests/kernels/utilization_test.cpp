@@ -6,7 +6,7 @@
 
 #include "algorithms/auto/auto_config.h"
 #include "algorithms/presets/presets.h"
-#include "algorithms/train/speed.h"
+#include "engine/nn/graph/model_hub.h"
 #include "kernels/runtime/counting_device.h"
 #include "tests/kernels/cuda_emulation/control.h"
 #include "tests/support/training.h"

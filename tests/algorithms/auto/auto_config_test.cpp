@@ -8,7 +8,6 @@
 #include "algorithms/metrics/diversity.h"
 #include "algorithms/plan/plan.h"
 #include "algorithms/presets/presets.h"
-#include "algorithms/train/speed.h"
 #include "algorithms/train/trainer.h"
 #include "datasets/synthetic/synthetic.h"
 #include "tests/support/folders.h"

@@ -1,0 +1,145 @@
+// Converts a budget in minutes to FLOPs by timing the device, and registers the rules.
+#include <algorithm>
+#include <cmath>
+
+#include "algorithms/auto/auto_config.h"
+#include "algorithms/core/algorithm.h"
+#include "algorithms/core/annotated_data.h"
+#include "algorithms/core/options.h"
+#include "algorithms/train/stopwatch.h"
+#include "engine/text.h"
+
+namespace agon {
+namespace {
+
+/// Returns `count` blank samples with the shape and the classes of `data`, and the annotations that `settings` use.
+Dataset blank_dataset(const DataShape& data, const Settings& settings, int64_t count) {
+  const bool points = data.value_bytes == sizeof(float);
+  const auto zeros = std::make_shared<std::vector<float>>(count * data.sample.size());
+  DatasetContents contents{.name = "blank data",
+                           .count = count,
+                           .channels = data.sample.channels,
+                           .height = data.sample.height,
+                           .width = data.sample.width,
+                           .images = points ? nullptr : reinterpret_cast<const uint8_t*>(zeros->data()),
+                           .floats = points ? zeros->data() : nullptr,
+                           .storage = zeros};
+  for (int64_t y = 0; y < data.classes; ++y) contents.class_names.push_back(std::to_string(y));
+  for (int64_t i = 0; i < count && data.classes > 0; ++i)
+    contents.labels.push_back(static_cast<int32_t>(i % data.classes));
+  Annotations& annotations = contents.annotations;
+  annotations.mask_values = data.annotations.mask_values;
+  if (!annotations.mask_values.empty())
+    annotations.masks = std::make_shared<std::vector<uint8_t>>(count * data.sample.height * data.sample.width);
+  GeneratorSpec spec;
+  describe_annotations(spec, settings, data);
+  annotations.attribute_names = spec.annotations.attribute_names();
+  annotations.attributes.resize(count * annotations.attribute_names.size());
+  return Dataset(std::move(contents));
+}
+
+/// Returns the FLOP/s with which this process trains with the resolved `settings`.
+double training_flops(Settings settings, const DataShape& data, int64_t gpus) {
+  constexpr double kSeconds = 1.5;
+  double speedup = 1;  // of all GPUs over one; see docs/how-to/multi-gpu.md
+  if (const char* key = "algorithm.data_parallel"; gpus > 1 && settings.has(key) && settings.raw(key) == true) {
+    const int64_t workers = config_of(settings).world.workers, share = (workers + gpus - 1) / gpus;
+    settings.set_integer("world.workers", share);
+    speedup = 0.8 * static_cast<double>(workers) / static_cast<double>(share);
+  } else if (gpus > 1 && !algorithm_of(settings).takes_turns) {  // A quarter of the FLOPs may stay on rank 0.
+    speedup = 4 / (1 + 3 / static_cast<double>(std::min(gpus, config_of(settings).world.workers)));
+  }
+  for (const char* assignment :
+       {"privacy.epsilon=0", "data.partition=iid", "world.ranks=[]", "world.server=auto", "world.transport=host"})
+    settings.set(assignment);
+  const int64_t count = config_of(settings).world.workers * config_of(settings).algorithm.batch_size;
+  const DataSource blank{.train = blank_dataset(data, settings, count)};
+  settings.set("gan.site_condition=false");  // The blank data have those attributes.
+  TrainContext context(settings, blank, local_communicator());
+  const std::unique_ptr<Algorithm> algorithm = make_algorithm(context);
+  const auto iterate = [&] {
+    context.world().next_iteration();
+    algorithm->run_iteration();
+    context.device()->synchronize();
+    context.trace().finish(context.membership().alive());
+  };
+  // Builds plans. A GPU also autotunes and captures graphs, those of lazy penalties too.
+  for (int i = 0; i < (gpus > 0 && !algorithm_of(settings).takes_turns ? 8 : gpus > 0 ? 2 : 1); ++i) iterate();
+  context.trace().take_comm_stats();
+  Stopwatch time;
+  while (time.seconds() < kSeconds) {
+    const Stopwatch::Scope timed(time);
+    iterate();
+  }
+  return speedup * context.world().comm_stats().flops() / time.seconds();
+}
+
+/// Works like convert_minutes() for `hardware`. Times all workers, or one GPU's share of them, in this process.
+Settings minutes_to_tflop(Settings settings, const DataShape& data, const Hardware& hardware) {
+  const double seconds = 60 * config_of(settings).run.minutes;
+  if (seconds == 0 || config_of(settings).run.tflop > 0) return settings;
+  // The networks depend on the budget, and the speed on the networks, so measure again if the first guess changes them.
+  Settings trial = settings;
+  trial.set_integer("run.iterations", 1'000'000);
+  std::string measured;
+  for (int round = 0; round < (hardware.gpus > 0 ? 4 : 2); ++round) {
+    const Settings resolved = auto_config(trial, data, hardware);
+    const std::string size =
+        json_text(resolved.raw("generator.layers")) + json_text(resolved.raw("algorithm.batch_size"));
+    if (std::exchange(measured, size) == size) break;
+    const std::string budget =
+        fmt::format("run.tflop={:.3g}", training_flops(resolved, data, hardware.gpus) * seconds / 1e12);
+    trial.set(budget);
+    settings.set(budget);
+  }
+  return settings;
+}
+
+/// Returns `settings` with the default budget of GPUs, if they have no budget and train an automatic GAN on images.
+Settings with_gpu_budget(Settings settings, const DataShape& data, const Hardware& hardware) {
+  constexpr double kMinutesPerTflop = 0.3;  // on two cores
+  const RunConfig& config = config_of(settings);
+  if (config.run.iterations.word.empty() || config.run.tflop > 0 || config.run.minutes > 0 ||
+      config.generator.net != "auto" || data.summaries > 0 || !algorithm_of(settings).has_discriminators ||
+      data.sample.flat())
+    return settings;
+  const double on_cpus = config_of(auto_config(settings, data)).run.tflop;
+  settings.set(fmt::format("run.minutes={}", std::ceil(kMinutesPerTflop * on_cpus)));
+  settings = minutes_to_tflop(std::move(settings), data, hardware);
+  for (double tflop = config_of(settings).run.tflop; tflop > on_cpus;) {
+    const Settings resolved = auto_config(settings, data, hardware);
+    const double excess = planned_epochs(resolved, data) / kManyEpochs;
+    if (excess <= 1 && has_measured_width(resolved, data)) break;
+    tflop = std::max(on_cpus, std::floor(tflop / std::max(excess, 1.2)));
+    settings.set(fmt::format("run.tflop={}", tflop));
+  }
+  return settings;
+}
+
+/// Implements complete_settings(). A deterministic GPU gets the settings of CPUs.
+Settings complete_for_device(Settings settings, const DataShape& data, Communicator& processes) {
+  Hardware hardware;
+  if (processes.rank() == 0) {
+    const DeviceProperties gpu = open_device(config_of(settings).run.device, 1)->properties();
+    if (gpu.is_gpu() && !gpu.deterministic) {
+      hardware = {processes.size(), gpu};
+      settings = with_gpu_budget(std::move(settings), data, hardware);
+    }
+    settings = minutes_to_tflop(std::move(settings), data, hardware);
+  }
+  for (int64_t* value : {&hardware.gpus, &hardware.gpu.multiprocessors, &hardware.gpu.compute_capability})
+    *value = processes.broadcast(*value);
+  for (const std::string key : {"run.minutes", "run.tflop"})
+    settings.set(key + "=" + processes.broadcast(json_text(settings.raw(key))));
+  return auto_config(std::move(settings), data, hardware);
+}
+
+const AutoRegistration auto_registration{
+    {.complete_settings = complete_for_device,
+     .auto_config = [](Settings settings, const DataShape& data) { return auto_config(settings, data, {}); },
+     .convert_minutes = [](Settings settings, const DataShape& data) { return minutes_to_tflop(settings, data, {}); },
+     .warnings = budget_warnings}};
+
+}  // namespace
+
+}  // namespace agon

@@ -1,0 +1,46 @@
+// Chooses what settings leave open. The rules are in algorithms/auto, which a build may lack; these functions then
+// throw Error(kUsage), naming its CMake option, unless nothing is open.
+#pragma once
+
+#include <string>
+#include <vector>
+
+#include "algorithms/core/data_shape.h"
+#include "engine/comm/communicator.h"
+#include "engine/config/settings.h"
+
+namespace agon {
+
+/// Returns whether `settings` leave the choice of `network`, "generator" or "discriminator", to the rules.
+bool is_open(const Settings& settings, const std::string& network);
+/// Returns whether `settings` leave a network or run.iterations to the rules.
+bool needs_auto_config(const Settings& settings);
+
+/// Returns `settings` with nothing left to choose, for `data` and for run.device on each of `processes`. This is the
+/// last step that changes a run's settings. With data at sites, world.workers becomes their number of workers. Without
+/// a budget, a GPU gets the minutes that two cores need for their default, within the limits of the rules. Collective;
+/// only rank 0 looks at its device.
+Settings complete_settings(Settings settings, const DataShape& data, Communicator& processes);
+/// Works like complete_settings() for CPUs, but ignores run.minutes, which makes it a pure function.
+Settings auto_config(Settings settings, const DataShape& data);
+/// Returns `settings` with run.tflop set to what this machine computes in run.minutes, or unchanged if run.minutes is 0
+/// or run.tflop is already set. Times a few iterations on blank data, which takes a few seconds.
+Settings convert_minutes(Settings settings, const DataShape& data);
+
+/// Returns what to do if the data or the budget are too small for a useful result, one message each. Takes complete
+/// settings.
+std::vector<std::string> auto_config_warnings(const Settings& settings, const DataShape& data);
+
+/// Holds the rules behind the functions above.
+struct AutoRules {
+  Settings (*complete_settings)(Settings settings, const DataShape& data, Communicator& processes);
+  Settings (*auto_config)(Settings settings, const DataShape& data);
+  Settings (*convert_minutes)(Settings settings, const DataShape& data);
+  std::vector<std::string> (*warnings)(const Settings& settings, const DataShape& data);
+};
+/// Registers the rules when the library loads.
+struct AutoRegistration {
+  explicit AutoRegistration(const AutoRules& rules);
+};
+
+}  // namespace agon
