@@ -7,11 +7,11 @@
 #include <utility>
 #include <vector>
 
-#include "algorithms/auto/auto_config.h"
 #include "algorithms/checkpoint/fingerprint.h"
 #include "algorithms/checkpoint/pretrained.h"
 #include "algorithms/core/options.h"
 #include "algorithms/plan/plan.h"
+#include "algorithms/presets/complete_settings.h"
 #include "algorithms/train/checkpointer.h"
 #include "algorithms/train/membership_manager.h"
 #include "algorithms/train/output_generator.h"
@@ -19,9 +19,9 @@
 #include "algorithms/train/provenance.h"
 #include "algorithms/train/run_evaluator.h"
 #include "algorithms/train/sample_writer.h"
-#include "algorithms/train/speed.h"
 #include "algorithms/train/stopwatch.h"
 #include "datasets/held_out.h"
+#include "engine/comm/transport.h"
 #include "kernels/runtime/log.h"
 
 namespace agon {
@@ -30,10 +30,9 @@ namespace {
 
 /// Returns complete_settings(). Warns if what it chooses for one process does not fit in memory.
 Settings choose_settings(const Settings& open, const DataSource& data, Communicator& processes) {
-  if (!needs_auto_config(open)) return open;
   const DataShape shape = shape_of(data);
   const Settings settings = complete_settings(open, shape, processes);
-  if (processes.size() > 1) return settings;
+  if (!needs_auto_config(open) || processes.size() > 1) return settings;
   const DeviceProperties device = open_device(config_of(settings).run.device, 1)->properties();
   if (const std::string warning = memory_warning(settings, plan_memory(settings, shape, device), device);
       !warning.empty())
@@ -93,27 +92,27 @@ struct Trainer::Impl {
 
   // ---- The loop -----------------------------------------------------------------------------------------------------
 
-  Summary fit(const std::atomic<bool>& stop) {
-    begin();
-    std::optional<Result> result;
-    while (!result) {
-      try {
-        while (unfinished() && handle_requests(stop)) {
-          run_iteration();
-          run_periodic_actions();
-        }
-        result = finish();
-      } catch (const ProcessFailure&) {
-        if (transport().is_asynchronous()) throw;  // Trainer::fit() rolls back.
-        recover();
-      } catch (const Error&) {
-        transport().check_failures();  // Undelivered buffers cause errors of their own, such as invalid labels.
-        throw;
-      }
+  /// Runs the next iteration and the actions that follow it. Returns false if there is none, or if a rank stops.
+  bool step(bool stop) {
+    if (!unfinished() || !handle_requests(stop)) return false;
+    run_iteration();
+    run_periodic_actions();
+    return true;
+  }
+
+  /// Runs `action`. Returns false if a process has failed meanwhile, and the run continues without it.
+  bool attempt(const std::function<void()>& action) {
+    try {
+      action();
+      return true;
+    } catch (const ProcessFailure&) {
+      if (transport().is_asynchronous()) throw;  // The Trainer rolls back.
+      recover();
+      return false;
+    } catch (const Error&) {
+      transport().check_failures();  // Undelivered buffers cause errors of their own, such as invalid labels.
+      throw;
     }
-    result->summary.interrupted = unfinished();
-    if (context.world().is_server() || data.sites) notify(&Observer::on_train_end, *result);
-    return result->summary;
   }
 
   /// Prepares the first iteration of a new, resumed or rejoined run.
@@ -131,7 +130,7 @@ struct Trainer::Impl {
   }
 
   /// Agrees with the other ranks on what happens before the next iteration, and does it. Returns false to stop.
-  bool handle_requests(const std::atomic<bool>& stop) {
+  bool handle_requests(bool stop) {
     const ControlRequest own = stop ? kStop : checkpointer.is_overdue() ? kSave : kContinue;
     uint8_t request = processes().sync_control(iteration(), own);
     if (const std::vector<int> ranks = processes().rejoined_ranks(); !ranks.empty())
@@ -272,7 +271,9 @@ struct Trainer::Impl {
   bool unfinished() const { return iteration() < iterations && membership.can_continue(); }
   bool due(int64_t interval) const { return interval > 0 && iteration() % interval == 0; }
   /// Returns whether a site that has lost its models can continue with copies of another site's.
-  bool sites_can_rejoin() const { return data.sites && context.world().is_distributed() && context.allows_rejoin(); }
+  bool sites_can_rejoin() const {
+    return data.sites && context.world().is_distributed() && context.state().allows_rejoin();
+  }
 
   /// Waits for the device, and throws if one of its transfers has failed.
   void synchronize() {
@@ -315,6 +316,7 @@ struct Trainer::Impl {
 
   // How this rank entered the run.
   bool resumed = false;
+  bool has_begun = false;
   std::vector<int64_t> workers_without_state;  // See CheckpointTarget.
   int64_t rejoined_at = 0;                     // Iterations that the run had completed without this rank.
 
@@ -352,11 +354,13 @@ void Trainer::open_input_files(bool resumes) {
 }
 
 bool Trainer::resume() {
+  impl_->has_begun = false;
   impl_->resumed = impl_->checkpointer.load_latest(impl_->checkpoint_target());
   return impl_->resumed;
 }
 
 void Trainer::resume_from(const std::string& checkpoint) {
+  impl_->has_begun = false;
   Checkpointer::load(checkpoint, impl_->checkpoint_target());
   impl_->inputs.resumed_from = checkpoint;
   impl_->resumed = true;
@@ -367,11 +371,33 @@ void Trainer::rejoin_at(int64_t iteration) {
   impl_->rejoined_at = iteration;
 }
 
+bool Trainer::step() {
+  bool stepped = false;
+  run_despite_failures([&] { stepped = impl_->step(/*stop=*/false); });
+  return stepped;
+}
+
 Summary Trainer::fit(const std::atomic<bool>& stop) {
+  Impl::Result result;
+  run_despite_failures([&] {
+    while (impl_->step(stop)) continue;
+    result = impl_->finish();
+  });
+  impl_->has_begun = false;
+  result.summary.interrupted = impl_->unfinished();
+  if (context().world().is_server() || data().sites) impl_->notify(&Observer::on_train_end, result);
+  return result.summary;
+}
+
+void Trainer::run_despite_failures(const std::function<void()>& action) {
   while (true) {
-    for (const auto& observer : impl_->observers) observer->on_train_begin(*this);
+    const bool begins = !std::exchange(impl_->has_begun, true);
+    if (begins)
+      for (const auto& observer : impl_->observers) observer->on_train_begin(*this);
     try {
-      return impl_->fit(stop);
+      if (begins) impl_->begin();
+      if (impl_->attempt(action)) return;
+      continue;
     } catch (const ProcessFailure&) {
       if (!impl_->transport().is_asynchronous() || !impl_->checkpointer.enabled()) throw;
     }
@@ -416,7 +442,7 @@ Summary Trainer::fit() {
 }
 
 Generator Trainer::generator() const {
-  Generator generator(impl_->context.device(), impl_->context.gan().generator);
+  Generator generator(impl_->context.device(), impl_->output.spec());
   generator.set(impl_->output.gather());
   generator.set_provenance(impl_->output.provenance());
   return generator;

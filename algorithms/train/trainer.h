@@ -3,20 +3,22 @@
 
 #include <atomic>
 #include <cstdint>
+#include <functional>
 #include <memory>
 #include <string>
 
 #include "algorithms/core/algorithm.h"
 #include "algorithms/core/options.h"
-#include "algorithms/metrics/evaluation.h"
+#include "algorithms/generator/generator.h"
 #include "algorithms/presets/resolve_settings.h"
 #include "algorithms/train/observer.h"
-#include "algorithms/train/summary.h"
 #include "datasets/dataset.h"
 #include "engine/comm/communicator.h"
 #include "engine/config/settings.h"
 
 namespace agon {
+
+struct ExtractorProgress;
 
 /// Trains a GAN with the algorithm that the settings name, and handles logging, evaluation, samples, checkpoints and
 /// worker failures.
@@ -26,12 +28,13 @@ namespace agon {
 ///   const Summary summary = trainer.fit();
 ///   trainer.generator().save("generator.safetensors");
 ///
-/// In a distributed run every rank creates a Trainer. The constructor, resume(), resume_from(), fit() and generator()
-/// are collective.
+/// In a distributed run every rank creates a Trainer, and passes it open_communicator(). The constructor, resume(),
+/// resume_from(), step(), fit() and generator() are collective.
 class Trainer {
  public:
   /// Builds the models and checks that settings, data and ranks agree. Throws Error(kUsage) or Error(kData).
-  Trainer(const Settings& settings, const DataSource& data, std::shared_ptr<Communicator> processes = communicator());
+  Trainer(const Settings& settings, const DataSource& data,
+          std::shared_ptr<Communicator> processes = local_communicator());
   ~Trainer();
 
   /// Adds an observer. Observers are called in the order in which they were added.
@@ -39,7 +42,7 @@ class Trainer {
   /// Sets the folder for checkpoints. None are written without one.
   void set_checkpoint_folder(const std::string& folder);
   /// Sets the function that receives progress if the first evaluation has to train a feature extractor.
-  void set_extractor_callback(ExtractorCallback callback);
+  void set_extractor_callback(std::function<void(const ExtractorProgress&)> callback);
   /// Sets a counter that another thread can poll. It holds the current iteration, or -1 while this rank writes a
   /// checkpoint or waits for one. It must outlive the run.
   void set_progress_counter(std::atomic<int64_t>& counter);
@@ -55,6 +58,14 @@ class Trainer {
   /// Prepares this rank to rejoin a run in progress, whose other ranks have completed `iteration`.
   void rejoin_at(int64_t iteration);
 
+  /// Runs one iteration, and then the logging, evaluation, samples and checkpoint that are due. Returns false, without
+  /// training, if no iteration is left. Call fit() afterwards, which runs the remaining iterations, if any, and ends
+  /// the run; the weights are those of fit() alone. The time between two steps counts as training time. Handles
+  /// failures like fit(), so iteration() may change by more or less than 1.
+  ///
+  ///   while (trainer.step()) fmt::print("{}\n", trainer.iteration());
+  ///   const Summary summary = trainer.fit();
+  bool step();
   /// Trains until run.iterations, or until `stop` is set on any rank. After a stop, it finishes the current iteration,
   /// writes a checkpoint and sets Summary::interrupted. Throws Error(kRun) if a loss or a weight is NaN or infinite.
   /// If a process fails while NCCL is the transport, the others roll back to the last checkpoint, or to the start. This
@@ -82,6 +93,8 @@ class Trainer {
 
  private:
   struct Impl;
+  /// Begins the run if necessary, and repeats `action` until no process fails meanwhile. Collective.
+  void run_despite_failures(const std::function<void()>& action);
   /// Replaces impl_ with one that has the state of the last checkpoint. Collective.
   void roll_back();
 

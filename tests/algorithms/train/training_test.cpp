@@ -266,8 +266,8 @@ TEST(Trainer, StepsEqualFit) {
     std::vector<std::string> calls;
   };
   constexpr int64_t kIterations = 12;
-  const Settings s = settings_of(kRing, {fmt::format("run.iterations={}", kIterations), "run.log_every=3", "run.evaluate_every=5",
-                                         "run.checkpoint_every=4", "world.crash=[\"6:1\"]"});
+  const Settings s = settings_of(kRing, {fmt::format("run.iterations={}", kIterations), "run.log_every=3",
+                                         "run.evaluate_every=5", "run.checkpoint_every=4", "world.crash=[\"6:1\"]"});
   const auto run = [&](int64_t steps) {
     const ScratchFolder folder;
     const auto recorder = std::make_shared<Recorder>();
