@@ -1,8 +1,8 @@
 // Synchronous data parallelism, as in PyTorch DDP or Horovod: every worker holds the same G and D, and an all-reduce
 // averages the gradients before each step. Equivalent to one GAN with batch size N b, except that batch norm sees b
 // samples.
-#include "algorithms/core/gan.h"
 #include "algorithms/core/options.h"
+#include "algorithms/gan/gan.h"
 
 namespace agon {
 namespace {

@@ -1,6 +1,6 @@
 // Baselines without communication: `standalone` trains one GAN on all data (as in Hardy et al. 2019), and `local`
 // trains one GAN per worker on its shard (called stand-alone in Hardy et al. 2018).
-#include "algorithms/core/gan.h"
+#include "algorithms/gan/gan.h"
 
 namespace agon {
 namespace {

@@ -5,10 +5,10 @@
 // device.
 #include <algorithm>
 
-#include "algorithms/core/aggregation.h"
-#include "algorithms/core/gan.h"
 #include "algorithms/core/options.h"
 #include "algorithms/federated/scheduling.h"
+#include "algorithms/gan/aggregation.h"
+#include "algorithms/gan/gan.h"
 
 namespace agon {
 namespace {

@@ -132,7 +132,7 @@ class CheckpointReader {
       own = {{"damaged", error.what()}};
     }
     const UntrustedJson header = UntrustedJson::parse(world.processes().broadcast(json_text(own)),
-                                                      target.context.is_site() ? "the server's checkpoint" : path_);
+                                                      is_site(target.context) ? "the server's checkpoint" : path_);
     constexpr size_t kMaxMessage = 1 << 16;
     if (header.contains("foreign"))
       throw IncompatibleCheckpoint(ErrorCode::kData, header.at("foreign").text(kMaxMessage));
@@ -326,7 +326,7 @@ bool read_checkpoint(const std::string& path, const CheckpointTarget& target, st
   } catch (const nlohmann::json::exception& error) {
     damaged.push_back(damaged_metadata_message(path, error));
   } catch (const InvalidState& error) {
-    if (target.context.is_site()) throw;  // It must not answer a server that lies.
+    if (is_site(target.context)) throw;  // It must not answer a server that lies.
     damaged.push_back(fmt::format("damaged metadata: {}", error.what()));
   } catch (const IncompatibleCheckpoint&) {
     throw;

@@ -12,6 +12,7 @@
 #include "algorithms/checkpoint/checkpoint_format.h"
 #include "algorithms/checkpoint/run_state.h"
 #include "engine/comm/communicator.h"
+#include "engine/distributed/screening.h"
 #include "engine/io/checksum.h"
 #include "engine/io/files.h"
 #include "engine/io/safetensors.h"

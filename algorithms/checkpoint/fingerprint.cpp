@@ -7,6 +7,7 @@
 #include <vector>
 
 #include "algorithms/core/options.h"
+#include "datasets/sites.h"
 #include "engine/text.h"
 #include "kernels/error.h"
 

@@ -9,10 +9,12 @@
 
 #include "algorithms/checkpoint/checkpoint_files.h"
 #include "algorithms/checkpoint/checkpoint_format.h"
+#include "algorithms/core/architectures.h"
 #include "algorithms/core/options.h"
 #include "engine/comm/communicator.h"
 #include "engine/config/toml.h"
 #include "engine/io/files.h"
+#include "engine/nn/graph/model_hub.h"
 #include "engine/text.h"
 #include "kernels/runtime/log.h"
 

@@ -23,7 +23,7 @@ RunState::RunState(const UntrustedJson& saved, TrainContext& context)
       owners_(saved.at(checkpoint_format::kOwners).worker_ids(context.gan().workers)) {
   if (!std::ranges::is_sorted(alive_)) reject_workers("workers in ascending order");
   const UntrustedJson owners = saved.at(checkpoint_format::kOwners);
-  const int64_t models = context.allows_rejoin() ? context.gan().workers : context.fixed_models();
+  const int64_t models = context.state().allows_rejoin() ? context.gan().workers : context.state().fixed_models();
   if (owners_.empty() || std::ssize(owners_) > models)
     owners.reject(fmt::format("1 to {} workers that hold a model", models));
   if (alive_.empty()) return;  // The owners are those of the last models.
@@ -42,7 +42,7 @@ void RunState::restore() const try {
   context_.trace().restore(saved_.at(checkpoint_format::kTrace));
   context_.state().restore(saved_.at("algorithm"));
 } catch (const Error& error) {
-  if (error.code() != ErrorCode::kUsage || !context_.is_site()) throw;
+  if (error.code() != ErrorCode::kUsage || !is_site(context_)) throw;
   throw InvalidState(error.what());  // The site has agreed to the server's settings.
 }
 

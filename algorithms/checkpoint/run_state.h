@@ -8,6 +8,11 @@
 
 namespace agon {
 
+/// Returns whether this process holds sites' data and not the server.
+inline bool is_site(const TrainContext& context) {
+  return !context.gan().count_scales.empty() && !context.world().is_server();
+}
+
 /// Holds the state that all ranks share between two iterations, apart from the models. It is what a rank takes over
 /// from rank 0 on a resume, a rejoin or a failure, and the only way for a server to change a site's membership.
 ///

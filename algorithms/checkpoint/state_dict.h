@@ -4,7 +4,7 @@
 #include <string>
 #include <vector>
 
-#include "engine/nn/generator.h"
+#include "algorithms/generator/generator.h"
 #include "engine/nn/graph/torch_layout.h"
 
 namespace agon {

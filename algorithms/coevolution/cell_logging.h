@@ -3,7 +3,7 @@
 #include <vector>
 
 #include "algorithms/coevolution/population.h"
-#include "algorithms/core/cell_metrics.h"
+#include "algorithms/core/algorithm.h"
 
 namespace agon {
 

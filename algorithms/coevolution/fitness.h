@@ -4,7 +4,7 @@
 #include <vector>
 
 #include "algorithms/coevolution/epoch_schedule.h"
-#include "algorithms/core/gan.h"
+#include "algorithms/gan/gan.h"
 
 namespace agon {
 

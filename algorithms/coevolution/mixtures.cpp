@@ -11,7 +11,7 @@ namespace agon {
 
 Mixtures::Mixtures(TrainContext& context, const LipizzanerOptions& options, const BatchedModel& generators)
     : world_(context.world()), gan_(context.gan()), options_(options), generators_(generators) {
-  if (!world_.membership().local_workers().empty()) sampler_.emplace(context.device(), gan_.generator);
+  if (!world_.membership().local_workers().empty()) sampler_.emplace(context.device(), SamplingSpec{gan_.generator});
   context.state().add(
       "mixtures", [this] { return save(); }, [this](const UntrustedJson& saved) { restore(saved); });
 }

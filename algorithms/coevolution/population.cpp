@@ -3,6 +3,8 @@
 
 #include <cmath>
 
+#include "engine/distributed/replicas.h"
+
 namespace agon {
 
 Population::Population(TrainContext& context, const LipizzanerOptions& options,

@@ -12,6 +12,7 @@
 #include "algorithms/train/trainer.h"
 #include "datasets/synthetic/synthetic.h"
 #include "engine/comm/threads.h"
+#include "engine/distributed/replicas.h"
 #include "engine/io/checksum.h"
 #include "engine/text.h"
 
@@ -196,7 +197,7 @@ std::string check_processes(const Settings& base) {
     if (trainer.context().world().is_server()) hashes = models->hashes;
     return summary;
   };
-  const Summary one = run(communicator(), models_of_one);
+  const Summary one = run(local_communicator(), models_of_one);
   const int64_t workers = config_of(settings).world.workers;
   for (const int64_t processes : {workers / 2 + 1, workers + 1}) {
     Summary several;

@@ -3,6 +3,8 @@
 
 #include "algorithms/core/options.h"
 #include "engine/comm/communicator.h"
+#include "engine/distributed/replicas.h"
+#include "engine/nn/optim/ema.h"
 #include "engine/text.h"
 
 namespace agon {
@@ -33,6 +35,9 @@ std::unique_ptr<Algorithm> make_algorithm(TrainContext& context) {
   return algorithm;
 }
 
+Algorithm::Algorithm(TrainContext& context) : context_(context) {}
+Algorithm::~Algorithm() = default;
+
 void Algorithm::init_ema() {
   const double decay = context_.config().generator.ema_decay;
   if (decay == 0) return;
@@ -44,7 +49,7 @@ void Algorithm::init_ema() {
   BatchedModel& average =
       context_.add_model("average of generators", original.shared_network(), {.trains = false},
                          original.on_server() ? Place::kServer : Place::kWorkers, workers().local_workers());
-  ema_.emplace(average, original, decay);
+  ema_ = std::make_unique<Ema>(average, original, decay);
 }
 
 GeneratorWeights Algorithm::generator(int64_t index) const {

@@ -6,16 +6,37 @@
 #include <string>
 #include <vector>
 
-#include "algorithms/core/cell_metrics.h"
 #include "algorithms/core/context.h"
 #include "engine/config/settings.h"
-#include "engine/nn/generator.h"
-#include "engine/nn/optim/ema.h"
 
 namespace agon {
 
-class Evaluator;
 class Algorithm;
+class Ema;
+class Evaluator;
+
+/// Describes a change of membership, simulated or real, or a message that the screening has dropped.
+struct Event {
+  int64_t iteration;  ///< The change takes effect after this iteration.
+  int64_t worker;     ///< From 0.
+  /// Is "lost" if the worker failed and its shard is gone, "joined" if it joined or rejoined, or "dropped".
+  std::string kind;
+  int64_t source = -1;      ///< For a join, the alive worker whose models were copied.
+  std::string site = {};    ///< For screening, on rank 0: the name of the worker's site.
+  std::string detail = {};  ///< For screening, on rank 0: continues the sentence "this site ...".
+};
+
+/// Holds the state of one cell of a coevolutionary grid (Lipizzaner) after an epoch. A value is absent if it is not
+/// finite or the screening has dropped it; the losses are also absent if the cell has just joined.
+struct CellMetrics {
+  int64_t cell = 0;                                   ///< the worker
+  std::optional<double> loss_generator;               ///< fitness: mean loss against the neighborhood's discriminators
+  std::optional<double> loss_discriminator;           ///< fitness: mean loss against the neighborhood's generators
+  std::optional<double> learning_rate_generator;      ///< after mutation
+  std::optional<double> learning_rate_discriminator;  ///< after mutation
+  std::vector<int64_t> mixture_members;               ///< cells whose generators are in this cell's mixture
+  std::vector<double> mixture_weights;                ///< one per member
+};
 
 /// Creates the algorithm named by algorithm.name. Throws Error(kUsage) for an unknown name or unsupported settings.
 std::unique_ptr<Algorithm> make_algorithm(TrainContext& context);
@@ -28,8 +49,8 @@ std::unique_ptr<Algorithm> make_algorithm(TrainContext& context);
 class Algorithm {
  public:
   /// Keeps a reference to `context`, which must outlive the algorithm.
-  explicit Algorithm(TrainContext& context) : context_(context) {}
-  virtual ~Algorithm() = default;
+  explicit Algorithm(TrainContext& context);
+  virtual ~Algorithm();
 
   /// Runs one global training iteration. Called in every process.
   virtual void iterate() = 0;
@@ -85,7 +106,7 @@ class Algorithm {
   void init_ema();
 
   TrainContext& context_;
-  std::optional<Ema> ema_;  // tracks eval_generators() if generator.ema_decay > 0
+  std::unique_ptr<Ema> ema_;  // tracks eval_generators() if generator.ema_decay > 0
 };
 
 /// Describes an algorithm to the registry.

@@ -1,7 +1,8 @@
 // Checks that a run's settings suit the masks and attributes of its data.
 #pragma once
 
-#include "algorithms/core/context.h"
+#include "algorithms/core/data_shape.h"
+#include "algorithms/generator/generator_spec.h"
 
 namespace agon {
 

@@ -7,21 +7,11 @@
 
 #include <nlohmann/json_fwd.hpp>
 
+#include "algorithms/core/algorithm.h"
 #include "engine/config/settings.h"
 #include "engine/io/untrusted_json.h"
 
 namespace agon {
-
-/// Describes a change of membership, simulated or real, or a message that the screening has dropped.
-struct Event {
-  int64_t iteration;  ///< The change takes effect after this iteration.
-  int64_t worker;     ///< From 0.
-  /// Is "lost" if the worker failed and its shard is gone, "joined" if it joined or rejoined, or "dropped".
-  std::string kind;
-  int64_t source = -1;      ///< For a join, the alive worker whose models were copied.
-  std::string site = {};    ///< For screening, on rank 0: the name of the worker's site.
-  std::string detail = {};  ///< For screening, on rank 0: continues the sentence "this site ...".
-};
 
 /// Returns events as [{"iteration", "worker", "kind"}, ...], with "site" and "detail" where they are set.
 nlohmann::json to_json(const std::vector<Event>& events);

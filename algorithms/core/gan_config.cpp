@@ -9,7 +9,6 @@
 #include "algorithms/core/annotated_data.h"
 #include "algorithms/core/data_shape.h"
 #include "algorithms/core/options.h"
-#include "engine/comm/transport.h"
 #include "engine/nn/graph/frozen_backbone.h"
 #include "engine/nn/graph/init.h"
 #include "engine/nn/graph/model_hub.h"

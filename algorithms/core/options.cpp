@@ -16,9 +16,6 @@ PartitionOptions partition_options(const Keys& keys, uint64_t seed) {
           .alpha = keys.number("data.alpha", 0.5, {1e-6, 1e6},
                                "Dirichlet concentration of the \"dirichlet\" and \"quantity\" partitions; smaller "
                                "values make the shards more non-IID."),
-          .shards_per_worker = keys.integer(
-              "data.shards_per_worker", 2, {1},
-              "Number of label-sorted pieces of the data that each worker gets in the \"shards\" partition."),
           .fraction = keys.number("data.fraction", 1, {1e-9, 1},
                                   "Fraction of the whole dataset that each worker samples independently in the "
                                   "\"diet\" partition (data dieting)."),

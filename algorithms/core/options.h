@@ -3,10 +3,50 @@
 
 #include <nlohmann/json.hpp>
 
-#include "algorithms/core/choices.h"
+#include "algorithms/objectives/term.h"
 #include "datasets/partition/partition.h"
+#include "engine/config/settings.h"
+#include "engine/distributed/world.h"
+#include "engine/nn/graph/batched_model.h"
+#include "engine/sim/link_simulator.h"
 
 namespace agon {
+
+/// Limits the optimizer steps per network and iteration, because each needs its own random keys. A key has room for
+/// 2^16 / Network::kMaxRandomLayers steps.
+inline constexpr int64_t kMaxSteps = 250;
+
+/// Lists the values of run.precision.
+inline constexpr Choice<Precision> kPrecisionChoices[] = {
+    {"fp32", Precision::kFp32}, {"tf32", Precision::kTf32}, {"bf16", Precision::kBf16}};
+
+/// Lists the values of world.server.
+inline constexpr Choice<ServerPlacement> kServerChoices[] = {
+    {"auto", ServerPlacement::kAuto}, {"shared", ServerPlacement::kShared}, {"alone", ServerPlacement::kAlone}};
+
+/// Says where the masks of samples come from.
+enum class MaskSource { kGenerate, kSegment, kCondition };
+
+/// Lists the values of gan.masks.
+inline constexpr Choice<MaskSource> kMaskChoices[] = {
+    {"generate", MaskSource::kGenerate}, {"segment", MaskSource::kSegment}, {"condition", MaskSource::kCondition}};
+
+/// Lists the values of generator.init and discriminator.init.
+inline constexpr Choice<Init> kInitChoices[] = {
+    {"glorot", Init::kGlorot}, {"torch", Init::kTorch}, {"normal", Init::kNormal}};
+
+/// Lists the values of generator.optimizer and discriminator.optimizer.
+inline constexpr Choice<OptimizerKind> kOptimizerChoices[] = {
+    {"adam", OptimizerKind::kAdam}, {"sgd", OptimizerKind::kSgd}, {"rmsprop", OptimizerKind::kRmsProp}};
+
+/// Lists the values of generator.schedule and discriminator.schedule.
+inline constexpr Choice<LrSchedule::Kind> kLrScheduleChoices[] = {{"constant", LrSchedule::Kind::kConstant},
+                                                                  {"linear", LrSchedule::Kind::kLinear},
+                                                                  {"cosine", LrSchedule::Kind::kCosine}};
+
+/// Lists the values of sim.kind.
+inline constexpr Choice<LinkSimulator::Kind> kSimChoices[] = {{"links", LinkSimulator::Kind::kLinks},
+                                                              {"cell", LinkSimulator::Kind::kCell}};
 
 /// Declares the data.* keys that say how the data are partitioned among workers.
 PartitionOptions partition_options(const Keys& keys, uint64_t seed);

@@ -6,6 +6,8 @@
 #include <numeric>
 #include <utility>
 
+#include "engine/distributed/replicas.h"
+
 namespace agon {
 namespace {
 

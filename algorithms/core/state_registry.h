@@ -108,6 +108,13 @@ class StateRegistry {
   void add_worker(int64_t worker, int64_t source);
   /// Moves the replicas of `model` to new `owners` (see migrate_models()). Collective.
   void migrate(BatchedModel& model, std::vector<int64_t> owners, bool with_optimizer_state);
+  /// Declares that at most `count` workers hold a model, so that no worker can rejoin with a copy. Call it while the
+  /// algorithm is constructed.
+  void fix_models(int64_t count) { fixed_models_ = count; }
+  /// Returns the argument of fix_models(), or 0 if every alive worker holds a model.
+  int64_t fixed_models() const { return fixed_models_; }
+  /// Returns whether a worker that has lost its models can rejoin with copies of another worker's.
+  bool allows_rejoin() const { return fixed_models_ == 0; }
 
   /// Holds mean losses; each is empty if no pass was counted.
   struct Losses {
@@ -172,6 +179,7 @@ class StateRegistry {
   std::vector<Rows> rows_;
   std::map<std::string, Value> values_;
   std::deque<MeanLoss> losses_;
+  int64_t fixed_models_ = 0;
 };
 
 }  // namespace agon

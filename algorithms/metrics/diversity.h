@@ -4,8 +4,8 @@
 
 #include <optional>
 
+#include "algorithms/generator/generator.h"
 #include "datasets/dataset.h"
-#include "engine/nn/generator.h"
 
 namespace agon {
 

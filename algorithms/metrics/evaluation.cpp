@@ -9,6 +9,7 @@
 #include "algorithms/metrics/metrics.h"
 #include "algorithms/metrics/mixture_sampling.h"
 #include "datasets/float_samples.h"
+#include "engine/nn/graph/model_hub.h"
 #include "engine/nn/graph/model_limits.h"
 #include "engine/random.h"
 #include "kernels/error.h"

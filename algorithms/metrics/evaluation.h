@@ -12,90 +12,13 @@
 
 #include <nlohmann/json_fwd.hpp>
 
+#include "algorithms/generator/generator.h"
 #include "algorithms/metrics/extractor.h"
 #include "algorithms/metrics/metrics.h"
+#include "algorithms/metrics/scores.h"
 #include "engine/config/settings.h"
-#include "engine/nn/generator.h"
 
 namespace agon {
-
-/// Holds the scores of one evaluation (see docs/concepts/metrics.md). A score is absent if the data do not support it
-/// or if it is unreliable. Lower is better for fd, fd_train, fd_logits, tvd and kid; higher for the others.
-struct Scores {
-  /// Holds the main scores of one mixture of generators. Fields mean the same as in Scores.
-  struct Ranked {
-    int64_t holder = 0;  ///< the worker that owns the mixture
-    std::optional<double> fd;
-    std::optional<double> fd_train;
-    std::optional<double> score;
-    std::optional<double> fd_logits;
-    std::optional<double> tvd;
-    std::optional<double> high_quality;
-    std::optional<int64_t> modes;
-    std::optional<std::pair<double, double>> selection_metric;
-    std::map<std::string, double> standard_error;
-  };
-
-  std::optional<double> fd;            ///< Frechet distance of the extractor's features; the primary score
-  std::optional<double> fd_train;      ///< fd against training data, for model selection
-  std::string score_name = "ms";       ///< key of `score`: "ms" (MNIST score) for 28x28x1 in 10 classes, else "is"
-  std::optional<double> score;         ///< Inception score, computed with the extractor's classes
-  std::optional<double> fd_logits;     ///< Frechet distance of the raw logits, as in the MD-GAN paper
-  std::optional<double> tvd;           ///< total variation distance between predicted and real class frequencies
-  std::optional<double> kid;           ///< kernel distance (KID) of the features
-  std::optional<double> precision;     ///< see PrecisionRecall; k = 5, or 3 with Inception-v3
-  std::optional<double> recall;        ///< see PrecisionRecall
-  std::optional<double> density;       ///< see PrecisionRecall
-  std::optional<double> coverage;      ///< see PrecisionRecall
-  std::optional<double> intra_fd;      ///< mean of fd_by_class (Miyato & Koyama 2018)
-  std::optional<int64_t> modes;        ///< point data: number of modes covered
-  std::optional<int64_t> modes_total;  ///< point data: number of modes
-  std::optional<double> high_quality;  ///< point data: fraction within 3 standard deviations of a mode
-
-  std::map<std::string, double> fd_by_class;        ///< by name, for classes with 10 real and 10 generated images
-  std::map<std::string, double> standard_error;     ///< sampling error by JSON key; "stderr" in JSON
-  std::vector<std::string> unreliable;              ///< keys of scores that failed or skipped the sanity check
-  std::map<std::string, double> unreliable_values;  ///< values of those scores
-
-  int64_t samples = 0;                       ///< number of generated samples
-  int64_t real_samples = 0;                  ///< number of real images
-  std::string split;                         ///< source of the real samples: "test", "train" or "all"
-  std::string extractor;                     ///< name of the data that the feature extractor was trained on
-  std::string extractor_hash;                ///< hash of its weights
-  std::optional<double> extractor_accuracy;  ///< in [0, 1]
-  bool inception = false;                    ///< the extractor is Inception-v3, so `fd` is the FID
-  bool pretrained = false;                   ///< `extractor` is the name of a pretrained model
-  std::string note;                          ///< why there are no scores; empty if there are
-
-  int64_t generators = 1;                 ///< if more than 1 (local, gossip), the scores above are means
-  std::optional<double> fd_deviation;     ///< standard deviation of fd over the generators
-  std::optional<double> fd_best;          ///< lowest fd of any generator
-  std::optional<double> score_deviation;  ///< standard deviation of `score` over the generators
-  std::optional<double> score_best;       ///< highest `score` of any generator
-  std::vector<Ranked> ranking;            ///< mixtures, best first
-
-  /// Returns {"fd": 40.1, "ms": 8.9, "fd_logits": 4.2, "tvd": 0.1, "samples": 500, ...}, omitting absent scores.
-  nlohmann::json to_json() const;
-  /// Returns to_json() plus the values of unreliable scores.
-  nlohmann::json complete_json() const;
-  /// Formats the main scores for a progress line: "FD 40.1 ± 1.2  MS 8.91 ± 0.04" or "modes 7/8  quality 93%".
-  std::string text() const;
-  /// Returns true if there are too few real images for the sanity check.
-  bool too_few_real_samples() const { return real_samples > 0 && real_samples < 40; }
-  /// Returns a message that explains missing, approximate or unreliable scores, or an empty string.
-  std::string caveat() const;
-  /// Returns the key for model selection, higher being better: (-fd_train, 0) for images, (modes, high_quality) for
-  /// points, or nullopt without scores.
-  std::optional<std::pair<double, double>> selection_metric() const;
-
-  /// Sets the fields that name the feature extractor.
-  void describe(const FeatureExtractor& source);
-  /// Sets the jackknife standard error of each score present in all of `leave_one_out`, the scores obtained by omitting
-  /// each of several equal folds in turn. `fraction` is the fraction of the samples that the folds cover.
-  void estimate_standard_errors(const std::vector<Scores>& leave_one_out, double fraction = 1);
-  /// Moves the scores named by `keys` to unreliable_values.
-  void mark_unreliable(const std::vector<std::string>& keys);
-};
 
 /// Returns the keys of the scores that fail the sanity check: they do not rank `real` above every one of `bad`, or they
 /// rank the slightly `damaged` images above `real` by more than two standard errors.

@@ -18,6 +18,8 @@ namespace agon {
 
 /// Names the pretrained model that scores images by default. Nothing is trained on it.
 inline constexpr const char* kDinov2 = "facebook/dinov2-small";
+/// Names the pretrained model that `auto` puts into the discriminators of color images.
+inline constexpr const char* kDefaultBackbone = "timm/mobilenetv3_small_100.lamb_in1k";
 
 /// Configures the training of a feature extractor: Adam with cosine decay to 0, reshuffling every epoch.
 struct ExtractorOptions {

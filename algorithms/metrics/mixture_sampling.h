@@ -3,7 +3,7 @@
 #include <cstdint>
 #include <vector>
 
-#include "engine/nn/generator.h"
+#include "algorithms/generator/generator.h"
 #include "engine/random.h"
 
 namespace agon {

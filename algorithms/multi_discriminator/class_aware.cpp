@@ -4,7 +4,7 @@
 #include <cmath>
 #include <numeric>
 
-#include "algorithms/core/aggregation.h"
+#include "algorithms/gan/aggregation.h"
 #include "kernels/runtime/counting_device.h"
 
 namespace agon {

@@ -3,7 +3,7 @@
 #include <optional>
 #include <vector>
 
-#include "algorithms/core/gan.h"
+#include "algorithms/gan/gan.h"
 
 namespace agon {
 

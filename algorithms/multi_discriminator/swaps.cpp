@@ -33,7 +33,7 @@ Swaps::Swaps(TrainContext& context, int64_t discriminators)
                   ? 1
                   : epoch_iterations(context.gan().mean_shard_size(), options_.epochs.value, context.gan().batch)),
       discriminators_(checked_count(context.settings(), discriminators, context.gan().workers)) {
-  if (discriminators > 0) context.fix_models(discriminators_);
+  if (discriminators > 0) context.state().fix_models(discriminators_);
   if (discriminators_ == context.gan().workers) return;
   max_local_ = std::min(discriminators_, std::ssize(context.membership().local_workers()));
   context.world().set_owners(sample_owners(discriminators_));
@@ -58,9 +58,7 @@ void Swaps::exchange(Discriminators& D) {
     if (options_.optimizer_state == OptimizerState::kReset) D.model().optimizer().reset();
     return;
   }
-  HostRandom random = world.rng().shared_random(RandomStream::kMixing);
-  world.mix(D.model(), Mixing::swap(swap_targets(options_.kind, count, random)), MessageKind::kDiscriminators,
-            Route::kPeers, options_.optimizer_state);
+  world.exchange(D.model(), options_.kind, options_.optimizer_state);
 }
 
 }  // namespace agon

@@ -2,10 +2,19 @@
 
 #include <vector>
 
-#include "algorithms/core/choices.h"
-#include "algorithms/core/gan.h"
+#include "algorithms/gan/gan.h"
 
 namespace agon {
+
+/// Lists the values of algorithm.swap.
+inline constexpr Choice<SwapKind> kSwapChoices[] = {{"derangement", SwapKind::kDerangement},
+                                                    {"pairwise", SwapKind::kPairwise},
+                                                    {"ring", SwapKind::kRing},
+                                                    {"uniform", SwapKind::kUniform}};
+
+/// Lists the values of algorithm.swap_optimizer_state.
+inline constexpr Choice<OptimizerState> kSwapOptimizerStateChoices[] = {
+    {"keep", OptimizerState::kKeep}, {"transfer", OptimizerState::kTransfer}, {"reset", OptimizerState::kReset}};
 
 /// Holds the keys of Swaps.
 struct SwapOptions {

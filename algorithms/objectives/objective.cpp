@@ -5,6 +5,7 @@
 #include <nlohmann/json.hpp>
 #include <sstream>
 
+#include "engine/nn/graph/executor.h"
 #include "engine/text.h"
 
 namespace agon {

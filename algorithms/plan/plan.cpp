@@ -231,7 +231,7 @@ json plan_memory(const Settings& settings, const DataShape& data, const DevicePr
   const int64_t training = counting.allocated_bytes();
   memory["buffers"] = std::max<int64_t>(0, training - run.context.state().memory().total());
 
-  GeneratorSpec spec = run.context.gan().generator;
+  SamplingSpec spec{run.context.gan().generator};
   spec.conditions = [](int64_t, float*) {};
   Generator generator(run.context.device(), spec);
   generator.set(generator.recalibrate(

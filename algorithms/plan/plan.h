@@ -6,6 +6,7 @@
 #include <nlohmann/json_fwd.hpp>
 
 #include "algorithms/core/context.h"
+#include "algorithms/core/data_shape.h"
 
 namespace agon {
 

@@ -4,7 +4,7 @@
 #include <span>
 #include <vector>
 
-#include "algorithms/core/gan.h"
+#include "algorithms/gan/gan.h"
 #include "algorithms/privacy/data_summary.h"
 #include "algorithms/summaries/summary_loss.h"
 

@@ -9,7 +9,7 @@
 #include <vector>
 
 #include "algorithms/privacy/request.h"
-#include "engine/io/annotations.h"
+#include "datasets/annotations.h"
 
 namespace agon {
 

@@ -6,6 +6,7 @@
 #include "algorithms/checkpoint/run_state.h"
 #include "algorithms/core/options.h"
 #include "engine/comm/communicator.h"
+#include "engine/distributed/screening.h"
 #include "engine/io/checksum.h"
 #include "engine/text.h"
 #include "kernels/runtime/log.h"
@@ -134,7 +135,7 @@ void MembershipManager::check_consistency() const {
 }
 
 void MembershipManager::readmit(const std::vector<int>& ranks) {
-  if (!context_.allows_rejoin())
+  if (!context_.state().allows_rejoin())
     throw InvalidState(
         "expected no site to rejoin a run that sets algorithm.discriminators, but the server says one has");
   World& world = context_.world();

@@ -4,21 +4,32 @@
 #include <utility>
 
 #include "algorithms/train/provenance.h"
+#include "datasets/float_samples.h"
+#include "datasets/sites.h"
 #include "engine/text.h"
 
 namespace agon {
 
 OutputGenerator::OutputGenerator(TrainContext& context, const Algorithm& algorithm, const DataSource& data)
     : context_(context), algorithm_(algorithm), data_(data) {
-  if (context.world().is_server()) model_.emplace(context.device(), context.gan().generator);
+  if (context.world().is_server()) model_.emplace(context.device(), spec());
+}
+
+SamplingSpec OutputGenerator::spec() const {
+  SamplingSpec spec{context_.gan().generator};
+  spec.units = data_.sites ? data_.sites->all().units : units_of(data_.train);
+  spec.pixels = released_pixel_info(data_);
+  const Dataset& local = data_.sites ? data_.sites->local_dataset() : data_.train;
+  spec.conditions = conditions_of(data_.test ? *data_.test : local, spec);
+  return spec;
 }
 
 GeneratorWeights OutputGenerator::fetch(int64_t index) {
   GeneratorWeights weights = algorithm_.generator(index);
   if (!context_.world().is_server()) return weights;
-  if (const GeneratorSpec& spec = context_.gan().generator;
-      spec.label_weights != model_->spec().label_weights || spec.annotations != model_->spec().annotations)
-    model_.emplace(context_.device(), spec);
+  if (const GeneratorSpec& now = context_.gan().generator;
+      now.label_weights != model_->spec().label_weights || now.annotations != model_->spec().annotations)
+    model_.emplace(context_.device(), spec());
   return model_->recalibrate(std::move(weights));
 }
 
@@ -61,7 +72,7 @@ void OutputGenerator::broadcast(std::vector<MixtureComponent>& components) {
 }
 
 Generator& OutputGenerator::load(std::vector<MixtureComponent> components) {
-  if (!context_.world().is_server()) model_.emplace(context_.device(), context_.gan().generator);
+  if (!context_.world().is_server()) model_.emplace(context_.device(), spec());
   model_->set(std::move(components));
   model_->set_provenance(provenance());
   return *model_;

@@ -6,7 +6,7 @@
 #include <vector>
 
 #include "algorithms/core/algorithm.h"
-#include "engine/nn/generator.h"
+#include "algorithms/generator/generator.h"
 
 namespace agon {
 
@@ -16,6 +16,9 @@ class OutputGenerator {
  public:
   /// Allocates the inference model on rank 0. `algorithm` and `data` must outlive this object.
   OutputGenerator(TrainContext& context, const Algorithm& algorithm, const DataSource& data);
+
+  /// Describes the run's generator, without a provenance. Its conditions are those of the held-out data, if any.
+  SamplingSpec spec() const;
 
   /// Returns the algorithm's generator `index` with recalibrated BatchNorm statistics, on rank 0.
   /// Collective: every rank must call it.
@@ -30,7 +33,7 @@ class OutputGenerator {
 
   /// Loads `components` into the inference model and returns it. Rank 0 only, or after broadcast().
   Generator& load(std::vector<MixtureComponent> components);
-  /// Returns GeneratorSpec::provenance for the current iteration. load() gives it to the model.
+  /// Returns SamplingSpec::provenance for the current iteration. load() gives it to the model.
   std::string provenance() const;
   /// Returns the inference model with the weights that were last loaded. Rank 0 only.
   Generator& model() { return *model_; }

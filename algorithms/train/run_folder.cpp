@@ -12,11 +12,11 @@
 #include <sstream>
 #include <system_error>
 
+#include "algorithms/checkpoint/checkpoint_files.h"
 #include "algorithms/core/context.h"
 #include "datasets/image/scatter_plot.h"
 #include "datasets/sites.h"
 #include "engine/config/toml.h"
-#include "engine/io/audit_log.h"
 #include "engine/io/files.h"
 #include "engine/text.h"
 #include "kernels/error.h"
@@ -28,7 +28,7 @@ namespace {
 namespace fs = std::filesystem;
 using nlohmann::json;
 
-/// Returns the valid lines of a metrics file, with current field names. Warns about damaged lines, except for an
+/// Returns the valid lines of a metrics file. Warns about damaged lines, except for an
 /// unterminated last one: it is still being written, or was cut off by a crash.
 std::vector<json> read_metrics(const std::string& path) {
   std::vector<json> lines;
@@ -75,9 +75,8 @@ std::vector<std::string> changed_settings(const std::string& before, const std::
 /// Returns the notes of the training data, such as their window, as TOML comments.
 std::string data_comments(const DataSource& data) {
   std::vector<std::string> notes = data.train.notes();
-  const PixelInfo pixels = data.sites ? data.sites->all().pixels : pixel_info(notes);
-  std::erase_if(notes, is_pixel_note);
-  if (!pixels.empty()) notes.push_back(pixel_note(pixels));
+  const PixelInfo& pixels = data.sites ? data.sites->all().pixels : data.train.pixel_info();
+  if (const std::string line = pixels.text(); !line.empty()) notes.push_back(line);
   std::string text;
   for (std::string& note : notes) {
     std::ranges::replace_if(
@@ -150,7 +149,7 @@ void prune_best_snapshots(const std::string& checkpoints) {
 /// Returns whether `entry` may have been left by a run that failed before it wrote config.toml.
 bool is_leftover(const fs::directory_entry& entry) {
   const std::string name = entry.path().filename().string();
-  if (name == ".lock" || name == kRunIdFile || name == kSitesFile || name == kAuditLogFile || name == "status.json" ||
+  if (name == ".lock" || name == kRunIdFile || name == kSitesFile || name == "audit.jsonl" || name == "status.json" ||
       name == "status.lock" || (name.starts_with(".") && name.ends_with(".partial")))
     return true;
   std::error_code ignored;
@@ -207,7 +206,7 @@ RunFolder::RunFolder(const std::string& path, bool resume) : path_(path) {
   } catch (const Error& error) {
     fail(ErrorCode::kUsage, "{} (--out)", error.what());
   }
-  lock_.emplace(path + "/.lock", FileLock::IfTaken::kFail);
+  lock_ = std::make_unique<FileLock>(path + "/.lock", FileLock::IfTaken::kFail);
   if (lock_->error() == EWOULDBLOCK)
     fail(ErrorCode::kUsage, "another agon process is training in {}; choose another folder with --out", path);
   if (lock_->error() != 0)
@@ -232,6 +231,8 @@ std::string RunFolder::sites_of(const std::string& path) {
 void RunFolder::save_sites(const std::string& text) const {
   write_atomically(fmt::format("{}/{}", path_, kSitesFile), text);
 }
+
+RunFolder::~RunFolder() = default;
 
 void RunFolder::on_train_begin(const Trainer& trainer) {
   trainer_ = &trainer;
@@ -268,7 +269,7 @@ void RunFolder::on_train_begin(const Trainer& trainer) {
   }
   config.commit();
   metrics.commit();
-  metrics_.emplace(file);
+  metrics_ = std::make_unique<LineFile>(file);
   std::error_code ignored;
   if (const std::string best = checked_path(best_snapshot(trainer.iteration())); fs::exists(best))
     write_atomically(checked_path(kBestGeneratorFile), read_text(best));

@@ -3,17 +3,17 @@
 
 #include <cstdint>
 #include <memory>
-#include <optional>
 #include <string>
 #include <vector>
 
 #include <nlohmann/json_fwd.hpp>
 
-#include "algorithms/checkpoint/checkpoint_files.h"
 #include "algorithms/train/trainer.h"
-#include "engine/io/files.h"
 
 namespace agon {
+
+class FileLock;
+class LineFile;
 
 /// Classifies the contents of an output folder.
 enum class FolderState {
@@ -49,6 +49,7 @@ class RunFolder : public Observer {
   /// Creates the folder and locks it against other runs. Throws Error(kUsage) if it is locked, is not writable, or is
   /// not empty. With `resume`, it may hold a run.
   RunFolder(const std::string& path, bool resume);
+  ~RunFolder() override;
 
   /// Returns the path of the folder.
   const std::string& path() const { return path_; }
@@ -95,8 +96,8 @@ class RunFolder : public Observer {
 
   std::string path_;
   const Trainer* trainer_ = nullptr;
-  std::optional<FileLock> lock_;
-  std::optional<LineFile> metrics_;
+  std::unique_ptr<FileLock> lock_;
+  std::unique_ptr<LineFile> metrics_;
   int64_t last_evaluation_ = -1;  ///< Iteration of the last evaluation in metrics.jsonl.
 };
 
@@ -119,7 +120,7 @@ struct RunRecord {
   std::string failure;                      ///< Text of failure.txt; empty unless the run has failed.
 };
 
-/// Reads a run folder, which may be in use. JSON fields have their current names, whichever release wrote them.
+/// Reads a run folder, which may be in use.
 /// Throws Error(kData) if `path` is not a run folder.
 RunRecord read_run(const std::string& path);
 

@@ -9,7 +9,6 @@
 #include "algorithms/metrics/extractor.h"
 #include "datasets/float_samples.h"
 #include "datasets/formats/masks.h"
-#include "datasets/formats/pixel_info.h"
 #include "datasets/image/image.h"
 #include "datasets/image/scatter_plot.h"
 #include "engine/nn/graph/model_limits.h"
@@ -18,7 +17,7 @@ namespace agon {
 
 Dataset generate_floats(Generator& generator, const std::vector<int32_t>& labels, uint64_t seed,
                         const std::string& name) {
-  const GeneratorSpec& spec = generator.spec();
+  const SamplingSpec& spec = generator.spec();
   const int64_t count = std::ssize(labels), size = spec.sample.size(), channels = spec.sample.channels;
   const int64_t chunk = spec.sample.flat() ? affordable_batch(*spec.network, 4096) : generator.chunk_size();
   const auto values = std::make_shared<std::vector<float>>();  // [count, C, H, W]
@@ -90,12 +89,12 @@ std::vector<float> SampleWriter::sample_points(Generator& generator, int64_t cou
 }
 
 SampleWriter::Grid SampleWriter::sample_grid(Generator& generator, int64_t side) const {
-  const GeneratorSpec& spec = context_.gan().generator;
+  const SamplingSpec& spec = generator.spec();
   const bool has_masks = !spec.annotations.mask_values.empty();
   Shape shape = spec.sample;
   if (has_masks) shape.channels = 3;
   const int64_t generated = shape.channels - spec.condition_channels;  // Images are shown without their conditions.
-  const bool plots = data_.train.is_float() || (!has_masks && !is_color_or_gray(generated, spec.pixels));
+  const bool plots = data_.train.is_float() || (!has_masks && !spec.pixels.is_color_or_gray(generated));
   if (!plots) shape.channels = generated;
   if (plots && !has_masks) {
     const auto [channels, height, width] = plot_shape(shape.channels, shape.height, shape.width);

@@ -1,10 +1,13 @@
-#include "algorithms/train/summary.h"
+#include "algorithms/core/faults.h"
+#include "algorithms/generator/generator.h"
+#include "algorithms/train/observer.h"
 
 #include <fmt/format.h>
 #include <nlohmann/json.hpp>
 
 #include "algorithms/core/options.h"
 #include "algorithms/plan/plan.h"
+#include "engine/comm/transport.h"
 
 namespace agon {
 

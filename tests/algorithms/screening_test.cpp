@@ -6,6 +6,7 @@
 #include <set>
 
 #include "algorithms/checkpoint/checkpoint_files.h"
+#include "algorithms/core/faults.h"
 #include "datasets/sites.h"
 #include "engine/comm/threads.h"
 #include "engine/io/safetensors.h"

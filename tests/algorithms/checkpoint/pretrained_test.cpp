@@ -7,6 +7,7 @@
 
 #include "algorithms/checkpoint/checkpoint_files.h"
 #include "algorithms/conformance/conformance.h"
+#include "algorithms/core/data_shape.h"
 #include "algorithms/train/run_folder.h"
 #include "algorithms/train/trainer.h"
 #include "engine/comm/threads.h"

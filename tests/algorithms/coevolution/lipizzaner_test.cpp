@@ -430,7 +430,7 @@ TEST(Learning, MixturesComeCloserToTheData) {
         epoch, [&](int64_t r) { return HostRandom(3, RandomStream::kAlgorithm, static_cast<uint32_t>(r), epoch); });
   std::vector<Evaluator::Features> samples;
   for (int64_t i = 0; i < generators.replicas(); ++i) {
-    Generator generator(context.device(), spec);
+    Generator generator(context.device(), {spec});
     generator.set({generators.replica_weights(i), generators.replica_state(i)});
     samples.push_back(evaluator.features(generator, /*seed=*/99, 0));
   }
@@ -473,7 +473,7 @@ TEST(Lipizzaner, OutputsTheTopRankedMixture) {
   const std::vector<float> mixed = points_of(trainer.generator(), kCount);
   std::vector<int64_t> given(best.members.size());
   for (size_t m = 0; m < given.size(); ++m) {
-    Generator member(trainer.context().device(), trainer.context().gan().generator);
+    Generator member(trainer.context().device(), {trainer.context().gan().generator});
     member.set(trainer.algorithm().generator(best.members[m]));
     const std::vector<float> own = points_of(std::move(member), kCount);
     for (size_t i = 0; i < own.size(); i += 2) given[m] += own[i] == mixed[i] && own[i + 1] == mixed[i + 1];

@@ -1,6 +1,6 @@
 // Runs the conformance checks on every built-in algorithm, and tests the errors that faulty algorithms get.
 #include "algorithms/conformance/conformance.h"
-#include "algorithms/core/gan.h"
+#include "algorithms/gan/gan.h"
 #include "tests/support/refused.h"
 #include "tests/support/training.h"
 

@@ -173,7 +173,7 @@ TEST(Evaluation, DetectsCollapseToOneClass) {
 }
 
 Generator small_generator(uint64_t seed) {
-  GeneratorSpec spec;
+  SamplingSpec spec;
   spec.layers =
       R"(["class_embedding 10", "linear 784", "tanh", {"layer": "reshape", "height": 28, "width": 28, "channels": 1}])";
   spec.latent = 8;

@@ -58,7 +58,7 @@ struct Scattered {
 
 TEST(ClassAwareScatter, GeneratedLabelsEqualThoseOfTheRealBatch) {
   for (const char* partition : {"data.partition=iid", "data.partition=dirichlet", "data.partition=quantity"}) {
-    Scattered run({120, 40, 7, 33}, {partition, "algorithm.local_steps=2", "data.smallest_shard=2"});
+    Scattered run({120, 40, 7, 33}, {partition, "algorithm.local_steps=2"});
     for (int i = 0; i < 30; ++i) {
       const auto [generated, real] = run.next();
       ASSERT_EQ(generated, real) << partition << ", iteration " << i;

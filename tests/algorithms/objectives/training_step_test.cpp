@@ -4,8 +4,8 @@
 
 #include <regex>
 
-#include "algorithms/core/gan.h"
 #include "algorithms/core/plugins.h"
+#include "algorithms/gan/gan.h"
 #include "algorithms/presets/resolve_settings.h"
 #include "engine/io/files.h"
 #include "engine/nn/graph/torch_layout.h"

@@ -1,4 +1,4 @@
-#include "algorithms/core/gan.h"
+#include "algorithms/gan/gan.h"
 
 namespace agon {
 

@@ -1,4 +1,4 @@
-#include "algorithms/core/aggregation.h"
+#include "algorithms/gan/aggregation.h"
 #include "kernels/runtime/log.h"
 
 namespace agon {

@@ -3,9 +3,15 @@
 #include <string>
 #include <vector>
 
-#include "algorithms/core/choices.h"
+#include "algorithms/core/context.h"
 
 namespace agon {
+
+/// Lists the values of algorithm.aggregation.
+inline constexpr Choice<Aggregation::Rule> kAggregationChoices[] = {{"mean", Aggregation::Rule::kMean},
+                                                                    {"median", Aggregation::Rule::kMedian},
+                                                                    {"trimmed-mean", Aggregation::Rule::kTrimmedMean},
+                                                                    {"krum", Aggregation::Rule::kKrum}};
 
 /// Holds the keys of RobustAggregation.
 struct AggregationOptions {

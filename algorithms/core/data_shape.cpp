@@ -1,0 +1,52 @@
+#include "algorithms/core/data_shape.h"
+
+#include <numeric>
+
+#include "algorithms/core/options.h"
+#include "datasets/partition/shards.h"
+#include "datasets/sites.h"
+
+namespace agon {
+
+DataShape shape_of(const DataSource& data) {
+  const Dataset& train = data.train;
+  DataShape shape{.sample = {train.height(), train.width(), train.channels()},
+                  .classes = train.classes(),
+                  .count = train.count(),
+                  .value_bytes = train.is_float() ? 4 : 1,
+                  .class_names = train.class_names(),
+                  .labels = train.labels(),
+                  .annotations = data.sites ? data.sites->all().annotations
+                                            : AnnotationInfo::of(train.annotations(), train.labels())};
+  if (!data.sites) return shape;
+  const DatasetMetadata& all = data.sites->all();
+  shape.summaries = std::ssize(data.summaries);
+  const std::vector<int64_t> sizes = sizes_of(all.workers);
+  shape.classes = std::ssize(all.classes);
+  shape.class_names = all.classes;
+  shape.count = std::accumulate(sizes.begin(), sizes.end(), int64_t{0});
+  shape.workers = all.workers;
+  shape.count_scales = data.sites->count_scales();
+  for (const DatasetMetadata& site : data.sites->metadata())
+    shape.worker_sites.insert(shape.worker_sites.end(), site.workers.size(), site.site);
+  return shape;
+}
+
+std::vector<std::vector<int64_t>> worker_class_counts(const Settings& settings, const DataShape& data) {
+  if (!data.workers.empty()) return data.workers;
+  const RunConfig& config = config_of(settings);
+  std::vector<int32_t> labels = data.labels;
+  if (labels.empty() && data.classes > 0)
+    for (int64_t i = 0; i < data.count; ++i) labels.push_back(static_cast<int32_t>(i % data.classes));
+  return partition(labels, data.count, data.classes, config.world.workers, config.data.partition)
+      .class_counts(labels, data.classes);
+}
+
+void check_site_shards(const Sites& sites) {
+  const std::vector<int64_t> sizes = sizes_of(sites.all().workers);
+  for (int64_t worker = 0; worker < std::ssize(sizes); ++worker)
+    if (sizes[worker] == 0)
+      fail(ErrorCode::kUsage, "a worker at site {} has 0 samples, expected at least 1", sites.site_of(worker));
+}
+
+}  // namespace agon

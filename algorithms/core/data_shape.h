@@ -1,0 +1,38 @@
+#pragma once
+
+#include <string>
+#include <vector>
+
+#include "datasets/dataset.h"
+#include "engine/config/settings.h"
+#include "engine/nn/graph/tensor.h"
+
+namespace agon {
+
+/// Describes a dataset without its samples, which is enough for a dry run.
+struct DataShape {
+  Shape sample;             ///< of one sample
+  int64_t classes = 0;      ///< 0: unlabeled
+  int64_t count = 0;        ///< |B|, the number of training samples
+  int64_t value_bytes = 1;  ///< bytes per value: 1 for pixels, 4 for point coordinates
+  std::vector<std::string> class_names = {};
+  std::vector<int32_t> labels = {};  ///< [count]; empty: assume balanced classes
+  /// Holds the sample counts [worker][class] of data at sites. Empty: data.partition decides.
+  std::vector<std::vector<int64_t>> workers = {};
+  std::vector<double> count_scales = {};  ///< [worker], see Sites::count_scales(); empty without sites
+  AnnotationInfo annotations = {};
+  std::vector<std::string> worker_sites = {};  ///< [worker], the name of its site; empty without sites
+  int64_t summaries = 0;                       ///< the number of DataSource::summaries
+};
+
+/// Returns the shape of the training data, over all sites if there are any.
+DataShape shape_of(const DataSource& data);
+
+/// Returns the sample counts [worker][class] of the sites, or else of the split that data.partition describes.
+/// Unlabeled data have one column. Throws Error(kUsage) if the data cannot be split in that way.
+std::vector<std::vector<int64_t>> worker_class_counts(const Settings& settings, const DataShape& data);
+
+/// Throws Error(kUsage) if a worker at a site has no samples.
+void check_site_shards(const Sites& sites);
+
+}  // namespace agon

@@ -1,0 +1,70 @@
+// The networks and hyperparameters that the settings describe.
+#pragma once
+
+#include <memory>
+#include <string>
+#include <vector>
+
+#include "algorithms/generator/generator_spec.h"
+#include "algorithms/objectives/objective.h"
+#include "engine/config/settings.h"
+#include "engine/sim/link_simulator.h"
+
+namespace agon {
+
+struct BackboneSplit;
+struct DataShape;
+
+/// Holds the networks, the loss and the hyperparameters that all algorithms share.
+struct GanConfig {
+  GeneratorSpec generator;
+  std::shared_ptr<const Network> discriminator;  ///< null unless AlgorithmKind::has_discriminators
+  Objective objective;                           ///< without terms if there is no discriminator
+  /// Holds the discriminator's parts if its passes can share frozen features, because no penalty depends on them.
+  std::shared_ptr<const BackboneSplit> split;
+  int64_t backbone_start = 1;  ///< first iteration that computes more than BackboneSplit::beside
+  int64_t feature_cache = 0;   ///< discriminator.feature_cache, in bytes
+  Precision precision;
+  int64_t batch;        ///< b, samples per batch
+  int64_t local_steps;  ///< L, discriminator steps per iteration
+  int64_t workers;      ///< N
+  uint64_t seed;
+  ModelOptions generator_options;              ///< for a single replica
+  ModelOptions discriminator_options;          ///< for a single replica
+  std::shared_ptr<const LinkSimulator> links;  ///< simulated machines and links
+  std::vector<int64_t> shard_sizes;            ///< [N] samples per worker
+  std::vector<double> count_scales;            ///< see DataShape::count_scales
+
+  /// Returns whether the generator takes class labels.
+  bool conditional() const { return generator.classes > 0; }
+  /// Returns the shape of one sample that the discriminators judge: without its condition, and with the channels of its
+  /// mask unless a segmenter adds these.
+  const Shape& sample() const { return generator.adversarial_part()->output(); }
+  /// Allocates samples [replicas, size, ...] with their labels and conditions.
+  BatchBuffer make_batch(std::shared_ptr<Device> device, int64_t replicas, int64_t size) const {
+    return {std::move(device), replicas, size, sample(), conditional(), generator.condition()};
+  }
+  /// Returns the fraction of a worker's samples that counts; see Sites::count_scales().
+  double count_scale(int64_t worker) const { return count_scales.empty() ? 1 : count_scales[worker]; }
+  /// Returns the mean shard size m = floor(|B| / N), of the samples that count.
+  double mean_shard_size() const;
+  /// Returns the samples that count of each of `workers`, for use as unnormalized FedAvg weights.
+  std::vector<double> sample_counts(const std::vector<int64_t>& workers) const;
+  /// Returns the number of parameters of one discriminator, or 0 if there is none.
+  int64_t discriminator_parameters() const { return discriminator ? discriminator->parameters() : 0; }
+  /// Returns the bytes of frozen features that are kept for each real sample, or 0 if they do not fit.
+  int64_t cached_bytes_per_sample() const;
+};
+
+/// Builds the networks for `data`. Leaves shard_sizes empty. Throws Error(kUsage) if generator, discriminator and data
+/// do not fit together.
+GanConfig make_gan_config(const Settings& settings, const DataShape& data);
+
+/// Converts E `epochs` over shards of m = `mean_shard` samples to iterations: max(1, floor(m E / b)), or 0 (never) for
+/// E = 0.
+int64_t epoch_iterations(double mean_shard, double epochs, int64_t batch);
+
+/// Returns the layers that name a pretrained model, in a list and in those nested in it.
+std::vector<LayerSpec> layers_with_models(const std::vector<LayerSpec>& layers);
+
+}  // namespace agon

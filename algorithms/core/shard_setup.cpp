@@ -1,0 +1,97 @@
+#include "algorithms/core/shard_setup.h"
+
+#include <algorithm>
+
+#include "algorithms/core/algorithm.h"
+#include "algorithms/core/annotated_data.h"
+#include "algorithms/core/options.h"
+#include "datasets/formats/masks.h"
+#include "datasets/sites.h"
+#include "kernels/runtime/log.h"
+
+namespace agon {
+namespace {
+
+void warn_about_capped_counts(const Sites& sites) {
+  const std::vector<double> scales = sites.count_scales();
+  for (size_t worker = 0; const DatasetMetadata& site : sites.metadata()) {
+    if (scales[worker] < 1)
+      log_warning(
+          "warning: site {} reports over ten times as many samples as the median site; {:.3g}% of them count in "
+          "weighted averages and epoch lengths",
+          site.site, 100 * scales[worker]);
+    worker += site.workers.size();
+  }
+}
+
+/// Separates the channels of `shards` that the discriminators do not judge.
+void split_off_channels(Shards& shards, const GeneratorSpec& spec) {
+  shards.split_off_conditions(spec.given_channels());
+  if (spec.segmenter) shards.split_off_masks(spec.annotations.mask_channels());
+}
+
+std::unique_ptr<Shards> upload_shards(const TrainContext& context, const Dataset& data, const Partition& partition,
+                                      std::vector<std::vector<int64_t>> class_counts,
+                                      const std::vector<std::string>& worker_sites) {
+  const AnnotationInfo& info = context.gan().generator.annotations;
+  auto shards = std::make_unique<Shards>(context.device(), with_mask_channels(data, info.mask_values), partition,
+                                         std::move(class_counts));
+  split_off_channels(*shards, context.gan().generator);
+  if (info.attributes.empty()) return shards;
+  const size_t all = info.attributes.size(), own = data.annotations().attribute_names.size();  // The sites come last.
+  std::vector<float> values(data.count() * all);
+  for (size_t n = 0; n < partition.shards.size(); ++n)
+    for (size_t a = 0; a < all; ++a) {
+      const bool is_own_site = a >= own && info.attributes[a].name == site_attribute(worker_sites.at(n));
+      const AnnotationInfo::Attribute& attribute = info.attributes[a];
+      for (const int32_t i : partition.shards[n]) {
+        const double value = a < own ? data.annotations().attributes[i * own + a] : is_own_site;
+        values[i * all + a] = attribute.normalize(std::clamp(value, attribute.low, attribute.high));
+      }
+    }
+  shards->set_conditions(std::ssize(info.attributes), values);
+  return shards;
+}
+
+}  // namespace
+
+void check_training_data(const Settings& settings, const DataSource& data, int rank) {
+  const RunConfig& config = config_of(settings);
+  if (is_private(settings) && data.summaries.empty())
+    fail(ErrorCode::kUsage,
+         "privacy.epsilon is {:g}, but the data are not summaries, and training adds no noise; use agon train or agon "
+         "summarize, which summarize them, or remove the key",
+         config.privacy.epsilon);
+  if (!data.summaries.empty() && !algorithm_of(settings).fits_summaries)
+    fail(ErrorCode::kUsage, "algorithm.name is {}, but only dp-merf trains on summaries; remove the key",
+         config.algorithm.name);
+  if (config.gan.site_condition && !data.sites)
+    fail(ErrorCode::kUsage,
+         "gan.site_condition is set, but the data are not at sites; use data.sites or --site-column");
+  if (!data.sites) return;
+  check_site_shards(*data.sites);
+  if (rank == 0) warn_about_capped_counts(*data.sites);
+}
+
+std::unique_ptr<Shards> make_shards(const TrainContext& context, const DataSource& data) {
+  if (const auto& sites = data.sites)
+    return upload_shards(context, sites->local_dataset(), sites->partition(), sites->all().workers,
+                         shape_of(data).worker_sites);
+  Partition split = partition_of_run(context.settings(), data.train);
+  std::vector<std::vector<int64_t>> class_counts = split.class_counts(data.train.labels(), data.train.classes());
+  for (int64_t worker = 0; worker < context.gan().workers; ++worker)  // as at sites, a process has only its own shards
+    if (context.membership().rank_of(worker) != context.world().processes().rank()) split.shards[worker].clear();
+  return upload_shards(context, data.train, split, std::move(class_counts), {});
+}
+
+std::unique_ptr<Shards> make_shards(const TrainContext& context, const DataShape& data) {
+  const GeneratorSpec& spec = context.gan().generator;
+  Shape sample = data.sample;
+  sample.channels += spec.annotations.mask_channels();
+  auto shards = std::make_unique<Shards>(context.device(), sample, worker_class_counts(context.settings(), data));
+  split_off_channels(*shards, spec);
+  if (!spec.annotations.attributes.empty()) shards->set_conditions(std::ssize(spec.annotations.attributes), {});
+  return shards;
+}
+
+}  // namespace agon
