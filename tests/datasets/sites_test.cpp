@@ -200,10 +200,8 @@ TEST(Sites, CountWithAtMostTenTimesTheMedian) {
 }
 
 TEST(Sites, RefuseToSimulateAttacks) {
-  const Site own = make_site("a", {synthesize("ring", {.count = 20, .test_count = 10, .seed = 1}).train});
   const Settings settings = settings_of(kRing, {"algorithm.byzantine_workers=1"});
-  expect_refused({{"server", [&] { make_manifest({own.metadata}, settings, false); }, "would make real sites attack",
-                   ErrorCode::kUsage},
+  expect_refused({{"server", [&] { check_can_share(settings); }, "would make real sites attack", ErrorCode::kUsage},
                   {"site", [&] { settings_from_server("algorithm.byzantine_workers = 1", "the server"); },
                    "would make real sites attack", ErrorCode::kUsage}});
 }
