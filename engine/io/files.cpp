@@ -18,6 +18,14 @@ namespace {
 
 std::string reason(int error) { return std::generic_category().message(error); }
 
+/// Works like fail(ErrorCode::kRun, ...) for a write that ended with the errno `error`.
+template <class... Args>
+[[noreturn]] void fail_to_write(int error, fmt::format_string<Args...> message, Args&&... args) {
+  const std::string text = fmt::format(message, std::forward<Args>(args)...);
+  if (error == ENOSPC || error == EDQUOT) throw DiskFull(ErrorCode::kRun, text);
+  throw Error(ErrorCode::kRun, text);
+}
+
 std::filesystem::path folder_of(const std::filesystem::path& path) {
   return path.has_parent_path() ? path.parent_path() : std::filesystem::path(".");
 }
@@ -106,7 +114,7 @@ AtomicFile::AtomicFile(const std::string& path) : path_(path) {
   do {
     if (file_ >= 0) close(file_);
     file_ = open(temporary_.c_str(), O_RDWR | O_CREAT | O_CLOEXEC, 0666);
-    if (file_ < 0) fail(ErrorCode::kRun, "cannot write {}: {}", path, remedy(target, errno));
+    if (const int error = errno; file_ < 0) fail_to_write(error, "cannot write {}: {}", path, remedy(target, error));
     if (const int error = lock(file_)) abort(error);
   } while (!still_names(temporary_, file_));
   struct stat before {};  // preserve the permissions of the file being replaced
@@ -125,7 +133,7 @@ void AtomicFile::discard() noexcept {
 
 void AtomicFile::abort(int error) {
   discard();
-  fail(ErrorCode::kRun, "cannot write {}: {}; nothing was changed", path_, reason(error));
+  fail_to_write(error, "cannot write {}: {}; nothing was changed", path_, reason(error));
 }
 
 void AtomicFile::write(const void* data, size_t bytes) {
@@ -180,7 +188,7 @@ bool is_locked(const std::string& path) {
 bool FileLock::is_at(const std::string& path) const { return still_names(path, file_); }
 
 LineFile::LineFile(const std::string& path) : path_(path), file_(open(path.c_str(), O_WRONLY | O_APPEND | O_CLOEXEC)) {
-  if (file_ < 0) fail(ErrorCode::kRun, "cannot write {}: {}", path, reason(errno));
+  if (file_ < 0) fail_to_write(errno, "cannot write {}: {}", path, reason(errno));
 }
 
 LineFile::~LineFile() { close(file_); }
@@ -191,11 +199,11 @@ void LineFile::append(std::string line) {
   const int error = write_all(file_, line.data(), line.size());
   if (error == 0) return;
   const bool removed = ftruncate(file_, before) == 0;
-  fail(ErrorCode::kRun, "cannot write {}{}: {}", path_, removed ? "" : ", its last line is broken", reason(error));
+  fail_to_write(error, "cannot write {}{}: {}", path_, removed ? "" : ", its last line is broken", reason(error));
 }
 
 void LineFile::sync() {
-  if (fsync(file_) != 0) fail(ErrorCode::kRun, "cannot write {}: {}", path_, reason(errno));
+  if (fsync(file_) != 0) fail_to_write(errno, "cannot write {}: {}", path_, reason(errno));
 }
 
 AtomicFileGroup::AtomicFileGroup(const std::string& folder) : folder_(folder), hidden_(folder + "/.partial") {
@@ -207,7 +215,7 @@ AtomicFileGroup::AtomicFileGroup(const std::string& folder) : folder_(folder), h
   if (!failure) std::filesystem::create_directory(hidden_, failure);
   if (!failure) return;
   if (lock_ >= 0) close(lock_);
-  fail(ErrorCode::kRun, "cannot write into {}: {}", folder, remedy(hidden_, failure.value()));
+  fail_to_write(failure.value(), "cannot write into {}: {}", folder, remedy(hidden_, failure.value()));
 }
 
 AtomicFileGroup::~AtomicFileGroup() {
@@ -228,18 +236,17 @@ void AtomicFileGroup::write(const std::string& name, std::string_view contents) 
   const int file = open(path(name).c_str(), O_WRONLY | O_CREAT | O_TRUNC | O_CLOEXEC, 0666);
   int error = file < 0 ? errno : write_all(file, contents.data(), contents.size());
   if (file >= 0 && close(file) != 0 && error == 0) error = errno;
-  if (error != 0) fail(ErrorCode::kRun, "cannot write {}/{}: {}; nothing was changed", folder_, name, reason(error));
+  if (error != 0) fail_to_write(error, "cannot write {}/{}: {}; nothing was changed", folder_, name, reason(error));
 }
 
 void AtomicFileGroup::commit() {
-  if (syncfs(lock_) != 0)
-    fail(ErrorCode::kRun, "cannot write into {}: {}; nothing was changed", folder_, reason(errno));
+  if (syncfs(lock_) != 0) fail_to_write(errno, "cannot write into {}: {}; nothing was changed", folder_, reason(errno));
   std::error_code ignored;
   for (const std::string& name : names_) std::filesystem::remove(folder_ + "/" + name, ignored);
   for (auto name = names_.rbegin(); name != names_.rend(); ++name) {
     const std::string target = folder_ + "/" + *name;
     if (rename((hidden_ + "/" + *name).c_str(), target.c_str()) != 0)
-      fail(ErrorCode::kRun, "cannot write {}: {}", target, reason(errno));
+      fail_to_write(errno, "cannot write {}: {}", target, reason(errno));
   }
   fsync(lock_);
 }
@@ -266,7 +273,7 @@ std::string read_text(const std::string& path) {
 void make_folder(const std::string& path) {
   std::error_code error;
   std::filesystem::create_directories(path, error);
-  if (error) fail(ErrorCode::kRun, "cannot create the folder {}: {}", path, remedy(path, error.value()));
+  if (error) fail_to_write(error.value(), "cannot create the folder {}: {}", path, remedy(path, error.value()));
 }
 
 }  // namespace agon

@@ -10,8 +10,14 @@
 #include <vector>
 
 #include "engine/io/checksum.h"
+#include "kernels/error.h"
 
 namespace agon {
+
+/// Is the Error(kRun) of a write that failed because the disk or the user's quota is full.
+struct DiskFull : Error {
+  using Error::Error;
+};
 
 /// Maps a whole file into memory, read-only.
 class MappedFile {
