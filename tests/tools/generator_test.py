@@ -102,7 +102,7 @@ class Latents(Case):
         np.save("nan.npy", first["latents"] * np.nan)
         np.savez("label.npz", latents=first["latents"], labels=[0, 1, 99])
         for words, code, message in (("--latents short.npy", 3, "shape"), ("--latents nan.npy", 3, "finite"), ("--latents label.npz", 3, "99"),
-                                     ("--latents z.npz --count 4", 2, "has 3"), ("--latents z.npz --count 1 --interpolate 3", 2, "two"),
+                                     ("--latents first.npz --count 4", 2, "has 3"), ("--latents first.npz --count 1 --interpolate 3", 2, "two"),
                                      ("--count 1 --truncation nan", 2, "truncation"), ("", 2, "--count is required")):
             self.assertIn(message, self.agon(f"sample run {words} --out y.png", code))
 

@@ -100,7 +100,8 @@ class ImageDatasetTest(unittest.TestCase):
         self.assertIn('size = "8x12"', config)
         self.assertRegex(config, "# Data: .*--window -10:4095")
         self.assertIn("resuming from iteration 1", self.agon("train --resume --out run --iterations 2"))
-        self.agon("extractor --data in --size 8x12 --skip-bad --epochs 1 --out extractor.safetensors")
+        self.agon("data convert in small.safetensors --size 8x12 --skip-bad")
+        self.agon("extractor --data small.safetensors --epochs 1 --out extractor.safetensors")
         self.assertIn("--window -10:4095", self.agon("eval run --data in --extractor extractor.safetensors --samples 8"))
         self.assertNotIn("differs", self.agon("audit run --samples 20 --steps 10 --max-workers 0"))
         for i in range(6):
@@ -160,7 +161,8 @@ class ImageDatasetTest(unittest.TestCase):
         for path in "grid.png", "preview.png", next(pathlib.Path("fake").glob("*.png")):
             with Image.open(path) as image:
                 self.assertEqual(image.mode, "RGBA")
-        self.agon("extractor --data in --channels 4 --epochs 1 --out extractor.safetensors")
+        self.agon("data convert in rgba.safetensors --channels 4")
+        self.agon("extractor --data rgba.safetensors --epochs 1 --out extractor.safetensors")
         self.agon("eval fake --data in --channels 4 --extractor extractor.safetensors")
         self.agon("audit run --samples 20 --steps 10 --max-workers 0")
 

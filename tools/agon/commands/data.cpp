@@ -38,7 +38,7 @@ void check_destination(const std::string& destination, const std::string& source
 
 void add_convert(CLI::App& data) {
   struct Arguments {
-    std::string kind, source, destination, attribute_file, attribute;
+    std::string kind, source, destination, attribute;
     std::vector<std::string> assignments;
   };
   const auto arguments = std::make_shared<Arguments>();
@@ -50,8 +50,6 @@ void add_convert(CLI::App& data) {
   command->add_option("DST", arguments->destination,
                       "Output file NAME.safetensors; a test split goes to NAME-test.safetensors");
   add_read_options(*command, arguments->assignments);
-  command->add_option("--attribute-file", arguments->attribute_file, "For celeba: path of list_attr_celeba.txt")
-      ->type_name("FILE");
   command->add_option("--attribute", arguments->attribute, "For celeba: attribute to use as the label")
       ->type_name("NAME");
   kinds += fmt::format("  {:<12}{}\n", "inception",
@@ -70,13 +68,12 @@ void add_convert(CLI::App& data) {
            destination.empty() ? "no DST" : destination);
     check_writable(destination);
     ReadOptions options = data_options(arguments->assignments);
-    options.attribute_file = arguments->attribute_file;
     options.attribute = arguments->attribute;
     if (kind != "inception") {
       check_destination(destination, source);
       return print_files(convert(kind, source, destination, options));
     }
-    if (!arguments->assignments.empty() || !(options.attribute + options.attribute_file).empty())
+    if (!arguments->assignments.empty() || !options.attribute.empty())
       fail(ErrorCode::kUsage, "flags such as --size apply to datasets, not to inception; remove them");
     check_may_replace(destination, terminal(), {source}, Packed::kExtractor);
     convert_inception(source, destination);
@@ -106,7 +103,6 @@ void add_data_info(CLI::App& data) {
 void add_preview(CLI::App& data) {
   struct Arguments {
     std::string source, out, split = "train";
-    int64_t per_class = 16;
     std::vector<std::string> assignments;
   };
   const auto arguments = std::make_shared<Arguments>();
@@ -115,14 +111,12 @@ void add_preview(CLI::App& data) {
       ->required();
   command->add_option("OUT,--out", arguments->out, "Output PNG file")->type_name("FILE")->check(writable)->required();
   command->add_option("--split", arguments->split, "Split to show: train (default) or test")->type_name("SPLIT");
-  add_integer_option(*command, "--per-class", arguments->per_class, 1, "Number of images per class (default: 16)")
-      ->type_name("N");
   add_read_options(*command, arguments->assignments);
   add_force_flag(*command);
   command->callback([arguments] {
     check_may_replace(arguments->out, terminal(), {arguments->source});
     const DataSource source = open_dataset(arguments->source, data_options(arguments->assignments));
-    preview(chosen_split(source, arguments->split), arguments->out, arguments->per_class);
+    preview(chosen_split(source, arguments->split), arguments->out);
   });
 }
 
@@ -180,14 +174,6 @@ void add_split(CLI::App& data) {
                    "For dirichlet and quantity: Dirichlet concentration; smaller is more uneven")
       ->type_name("ALPHA");
   command
-      ->add_option("--smallest-shard", arguments->options.smallest_shard,
-                   "For dirichlet and quantity: minimum number of samples per worker")
-      ->type_name("N");
-  command
-      ->add_option("--shards-per-worker", arguments->options.shards_per_worker,
-                   "For shards: number of label-sorted shards per worker")
-      ->type_name("N");
-  command
       ->add_option("--fraction", arguments->options.fraction,
                    "For diet: fraction of the dataset that each worker draws")
       ->type_name("F");
@@ -218,8 +204,6 @@ void add_split(CLI::App& data) {
   });
 }
 
-}  // namespace
-
 void add_data(CLI::App& program) {
   CLI::App* data = program.add_subcommand("data", "Convert, inspect, generate and partition datasets");
   data->require_subcommand(1);
@@ -230,4 +214,7 @@ void add_data(CLI::App& program) {
   add_split(*data);
 }
 
+const CommandRegistration kDataCommand("data", add_data);
+
+}  // namespace
 }  // namespace agon::cli

@@ -15,11 +15,11 @@
 #include "tools/app/train/progress.h"
 
 namespace agon::cli {
+namespace {
 
 void add_extractor(CLI::App& program) {
   struct Arguments {
     std::string data, out, device = "auto";
-    std::vector<std::string> reading;
     int64_t epochs = 0;
     uint64_t seed = 1;
     bool json = false, quiet = false;
@@ -27,7 +27,7 @@ void add_extractor(CLI::App& program) {
   const auto arguments = std::make_shared<Arguments>();
   CLI::App* command =
       program.add_subcommand("extractor", "Train a feature extractor for evaluation, and print its accuracy");
-  command->add_option("--data", arguments->data, "Image dataset, preferably labeled")
+  command->add_option("--data", arguments->data, "Image dataset, preferably labeled; agon data convert resizes one")
       ->type_name("PATH|NAME")
       ->required();
   command->add_option("--out", arguments->out, "Output file (.safetensors)")
@@ -41,7 +41,6 @@ void add_extractor(CLI::App& program) {
   add_device_option(*command, arguments->device);
   command->add_flag("--json", arguments->json, "Print accuracy and hash as JSON on one line");
   command->add_flag("--quiet", arguments->quiet, "Do not print progress");
-  add_read_options(*command, arguments->reading);
   add_force_flag(*command);
   command->footer(
       "Examples:\n"
@@ -53,7 +52,7 @@ void add_extractor(CLI::App& program) {
     check_not_overwriting(arguments->out, arguments->data);
     check_may_replace(arguments->out, terminal(), {}, Packed::kExtractor);
     if (arguments->quiet) hide_read_progress();
-    const DataSource data = open_dataset(arguments->data, data_options(arguments->reading));
+    const DataSource data = open_dataset(arguments->data, {});
     AtomicFile file(arguments->out);  // Fail before training if the file cannot be created.
     Progress progress(terminal());
     const FeatureExtractor extractor =
@@ -74,4 +73,7 @@ void add_extractor(CLI::App& program) {
   });
 }
 
+const CommandRegistration kExtractorCommand("extractor", add_extractor);
+
+}  // namespace
 }  // namespace agon::cli
