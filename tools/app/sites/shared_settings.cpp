@@ -115,6 +115,7 @@ void check_can_share(const Settings& settings) {
 }
 
 std::string shared_toml(const Settings& settings) {
+  check_allowed_at_sites(settings);  // also what `auto` has chosen
   std::map<std::string, std::string> lines;
   for (const Settings::Option& option : settings.options())
     if (settings.is_set(option.key) && key_scope(option.key) == KeyScope::kShared)
