@@ -14,7 +14,7 @@ constinit std::optional<AutoRules> registered_rules;
 
 const AutoRules& auto_rules_or_fail() {
   if (!registered_rules)
-    fail_without_part(Part::kAuto, "training without a preset, or with a budget in place of --iterations");
+    fail_without_part(Part::kAuto, "choosing settings (without one of `agon presets`, or for a budget)");
   return *registered_rules;
 }
 
