@@ -11,12 +11,13 @@
 #include <sstream>
 
 #include "algorithms/core/context.h"
+#include "algorithms/core/data_shape.h"
 #include "algorithms/core/options.h"
+#include "algorithms/generator/generator.h"
 #include "algorithms/presets/presets.h"
 #include "algorithms/presets/resolve_settings.h"
 #include "engine/config/toml.h"
 #include "engine/io/safetensors.h"
-#include "engine/nn/generator.h"
 #include "engine/nn/graph/gradient_penalty.h"
 #include "engine/nn/graph/torch_layout.h"
 #include "tests/support/data_files.h"
@@ -80,7 +81,7 @@ const ExportCase kCases[] = {
 /// Exports a generator with random weights, and writes its outputs for fixed noise and labels.
 void write_case(const ExportCase& c, const std::string& folder) {
   constexpr int64_t kBatch = 20;
-  GeneratorSpec spec;
+  SamplingSpec spec;
   spec.layers = c.layers;
   spec.latent = c.latent;
   spec.classes = c.classes;

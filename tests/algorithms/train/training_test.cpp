@@ -683,7 +683,7 @@ TEST(Checkpoint, RejectsAnotherRun) {
                    "it was made for 5 workers and seed 3, but this run has 4 workers and seed 4"}});
   EXPECT_NO_THROW(resume({"algorithm.batch_size=6"})());
   ScratchFolder waiting;  // The feedback that waits in md-gan-async has the size of a batch.
-  leave_checkpoints(waiting.path(), settings_of(kRing, {"algorithm.name=md-gan-async", "run.iterations=4"}));
+  leave_checkpoints(waiting.path(), settings_of(kRing, {"algorithm.name=md-gan-async"}));
   const auto resume_async = [&] {
     const Settings other = settings_of(kRing, {"algorithm.name=md-gan-async", "algorithm.batch_size=6"});
     Trainer trainer(other, data_of(other));
