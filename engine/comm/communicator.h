@@ -113,12 +113,11 @@ class Communicator {
 /// Returns a communicator for a single-process run.
 std::shared_ptr<Communicator> local_communicator();
 
-/// Returns this process's default communicator, which the first call opens: MPI under mpirun, gRPC if the environment
-/// describes a rendezvous (environment.h), otherwise local_communicator(). Throws Error(kUsage) if the backend's plugin
-/// is missing, and Error(kRun) if the rendezvous times out.
-std::shared_ptr<Communicator> communicator();
-/// Replaces the default communicator with `processes` and returns it.
-std::shared_ptr<Communicator> set_communicator(std::shared_ptr<Communicator> processes);
+/// Connects this process to the others of its run: by MPI under mpirun, by gRPC if the environment describes a
+/// rendezvous (MASTER_ADDR, RANK, ...), and otherwise returns local_communicator(). Call it once, and pass the result
+/// on. Collective. Throws Error(kUsage) if the backend's plugin is missing, and Error(kRun) if the rendezvous times
+/// out.
+std::shared_ptr<Communicator> open_communicator();
 
 /// Holds the entry points of a communicator plugin (libagon_mpi.so), which is loaded only for multi-process runs.
 struct CommunicatorPlugin {

@@ -99,7 +99,7 @@ std::optional<Rendezvous> rendezvous_from_env() {
   if (rendezvous.size == 1) return std::nullopt;
   // torchrun's own store listens at MASTER_PORT, so use the next port.
   const int port = env_int("MASTER_PORT", nullptr, 1, 65534) + (std::getenv("TORCHELASTIC_RUN_ID") ? 1 : 0);
-  rendezvous.address = {host, static_cast<uint16_t>(port), {.insecure = true}, /*launched=*/true};
+  rendezvous.address = {host, static_cast<uint16_t>(port), {}, /*launched=*/true};
   for (const char* name : {"AGON_RUN", "TORCHELASTIC_RUN_ID", "SLURM_JOB_ID"})
     if (const char* job = std::getenv(name)) rendezvous.job += std::string(" ") + job;
   return rendezvous;

@@ -1,6 +1,5 @@
-// Selects and opens the default communicator.
+// Selects and opens the communicator of a process.
 #include <cstdlib>
-#include <exception>
 
 #include "engine/comm/environment.h"
 #include "kernels/error.h"
@@ -35,43 +34,15 @@ std::shared_ptr<Communicator> open_mpi(std::shared_ptr<Communicator> control) {
   return static_cast<const CommunicatorPlugin*>(plugin)->open(std::move(control));
 }
 
-/// Caches the default communicator, or the error from opening it.
-struct DefaultCommunicator {
-  std::shared_ptr<Communicator> processes;
-  std::exception_ptr error;
+}  // namespace
 
-  static DefaultCommunicator& instance() {
-    static DefaultCommunicator state;
-    return state;
-  }
-};
+std::shared_ptr<Communicator> local_communicator() { return std::make_shared<LocalCommunicator>(); }
 
 std::shared_ptr<Communicator> open_communicator() {
   const std::optional<Rendezvous> rendezvous = rendezvous_from_env();
   std::shared_ptr<Communicator> grpc = rendezvous ? connect_ranks(*rendezvous) : nullptr;
   if (mpi_world_size() > 1) return open_mpi(std::move(grpc));
   return grpc ? grpc : local_communicator();
-}
-
-}  // namespace
-
-std::shared_ptr<Communicator> local_communicator() { return std::make_shared<LocalCommunicator>(); }
-
-std::shared_ptr<Communicator> communicator() {
-  if (DefaultCommunicator& state = DefaultCommunicator::instance(); state.processes || state.error) {
-    if (state.error) std::rethrow_exception(state.error);
-    return state.processes;
-  }
-  try {
-    return set_communicator(open_communicator());
-  } catch (const Error&) {
-    DefaultCommunicator::instance().error = std::current_exception();
-    throw;
-  }
-}
-
-std::shared_ptr<Communicator> set_communicator(std::shared_ptr<Communicator> processes) {
-  return DefaultCommunicator::instance().processes = std::move(processes);
 }
 
 }  // namespace agon

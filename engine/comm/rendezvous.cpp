@@ -18,14 +18,11 @@ const RendezvousPlugin& rendezvous_plugin() {
 
 std::shared_ptr<Communicator> open_server(const Address& address, int sites, OnJoin on_join, OnLeave on_leave, int late,
                                           const std::vector<std::string>& known) {
-  return set_communicator(
-      rendezvous_plugin().open(address, sites, std::move(on_join), std::move(on_leave), late, known));
+  return rendezvous_plugin().open(address, sites, std::move(on_join), std::move(on_leave), late, known);
 }
 
 JoinResponse join_server(const Address& address, const JoinRequest& request, const OnAccepted& on_accepted) {
-  JoinResponse response = rendezvous_plugin().join(address, request, on_accepted);
-  if (response.processes) set_communicator(response.processes);
-  return response;
+  return rendezvous_plugin().join(address, request, on_accepted);
 }
 
 }  // namespace agon

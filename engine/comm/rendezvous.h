@@ -5,11 +5,11 @@
 #include <functional>
 #include <map>
 #include <memory>
+#include <nlohmann/json_fwd.hpp>
 #include <string>
 #include <vector>
 
 #include "engine/comm/communicator.h"
-#include "engine/io/audit_log.h"
 
 namespace agon {
 
@@ -19,7 +19,6 @@ struct Credentials {
   std::string key;          ///< its private key
   std::string authority;    ///< the CA certificate that signed both sides' certificates
   std::string revocations;  ///< optional list of the certificates that the CA has revoked (CRL)
-  bool insecure = false;    ///< allow unencrypted, unauthenticated connections from other machines
 };
 
 /// Returns whether `host` is a loopback name or address. IPv6 addresses must be in brackets.
@@ -35,20 +34,23 @@ struct SiteConduct {
   std::chrono::steady_clock::time_point backoff_end;  ///< when it may rejoin
 };
 
+/// Receives a security-relevant event and a JSON object with its details, on any thread. It must not throw.
+using AuditCallback = std::function<void(const std::string& event, const nlohmann::json& fields)>;
+
 /// Describes where rank 0 listens and how to connect to it.
 struct Address {
   std::string host;         ///< host name or IP address
   uint16_t port = 0;        ///< TCP port
   Credentials credentials;  ///< of this process
-  /// Marks ranks that one launcher started (environment.h), as opposed to independent sites. Their rendezvous times
-  /// out, any of them may stop the run, and only one logs.
+  /// Marks ranks that one launcher started (environment.h), as opposed to independent sites. They need no
+  /// certificates, their rendezvous times out, any of them may stop the run, and only one logs.
   bool launched = false;
   /// Gives the seconds that the server waits for a site that is connected but holds up the run, and that a site waits
   /// for the answer to its join request.
   double stall_timeout = 300;
   double start_timeout = 0;  ///< seconds for which open_server() waits for the sites; 0: without a limit
-  AuditLog log = {};         ///< receives connections, refusals and traffic
-  double rejoin_delay = 1;   ///< seconds that a site waits after its second interruption; doubles with each further one
+  AuditCallback audit = [](const std::string&, const nlohmann::json&) {};  ///< of connections, refusals and traffic
+  double rejoin_delay = 1;  ///< seconds that a site waits after its second interruption; doubles with each further one
   /// Holds the server's record of each site. Copies share it, so that a ban still holds when open_server() is called
   /// again.
   std::shared_ptr<std::map<std::string, SiteConduct>> conduct = std::make_shared<std::map<std::string, SiteConduct>>();
@@ -76,7 +78,7 @@ class SitesAbsent : public Error {
   SitesAbsent() : Error(ErrorCode::kRun, "the sites have not connected in time") {}
 };
 
-/// Listens at `address`, blocks until `sites` sites have joined, and sets the default communicator(). The server is
+/// Listens at `address` until the result is destroyed, and blocks until `sites` sites have joined. The server is
 /// rank 0; the sites get ranks 1 .. sites in name order. A disconnected site may rejoin under its name.
 ///   late: how many sites may be absent at the start; they count as failed until they join. Each must have sent a check
 ///         request or be in `known`
@@ -104,9 +106,9 @@ class ServerUnreachable : public Error {
   using Error::Error;
 };
 
-/// Joins the server at `address`, blocks until the run starts, and sets the default communicator(). A check request
-/// returns as soon as the server responds. Call it again to reconnect. Throws Error if the server is unreachable or
-/// rejects the site, and RootFailure if the connection breaks after the site was accepted.
+/// Joins the server at `address`, and blocks until the run starts. A check request returns as soon as the server
+/// responds. To reconnect, destroy the result and call it again. Throws Error if the server is unreachable or rejects
+/// the site, and RootFailure if the connection breaks after the site was accepted.
 JoinResponse join_server(const Address& address, const JoinRequest& request, const OnAccepted& on_accepted = nullptr);
 
 /// Holds the entry points of the gRPC plugin (libagon_grpc.so).

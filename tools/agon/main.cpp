@@ -68,15 +68,9 @@ void wait_for_root_error(std::chrono::seconds max) {
 }
 
 /// Prints the error and aborts the other ranks. An error that all ranks hit is printed only once.
-int exit_with_error(int exit_code, const std::string& message, bool all_ranks_failed = false) {
-  std::shared_ptr<Communicator> processes;
-  bool connected = true;
-  try {
-    processes = communicator();
-  } catch (const Error&) {
-    processes = local_communicator();
-    connected = false;
-  }
+/// `connected` is false if this process could not even reach the others.
+int exit_with_error(int exit_code, const std::string& message, bool connected, bool all_ranks_failed = false) {
+  const std::shared_ptr<Communicator> processes = terminal().processes;
   std::signal(SIGTERM, SIG_DFL);  // Rank 0 may already be terminating this process.
   if (!processes->is_logging_rank()) wait_for_root_error(std::chrono::seconds(all_ranks_failed ? 3 : 10));
   const bool first_to_report = report_exit_code(exit_code);
@@ -111,21 +105,24 @@ int main(int count, char** values) {
   std::signal(SIGCHLD, SIG_DFL);  // An inherited SIG_IGN would make waitpid() lose exit statuses.
   // Progress and warnings go to stderr: stdout is for results.
   agon::log_to_stderr("agon");
+  std::shared_ptr<agon::Communicator>& processes = agon::cli::terminal().processes;  // agon serve replaces it.
+  bool connected = false;
   try {
-    if (!agon::cli::is_distributed_command(count, values)) agon::set_communicator(agon::local_communicator());
-    if (agon::communicator()->rank() != 0) agon::raise_log_level(agon::LogLevel::kOff);  // Only rank 0 logs.
+    if (agon::cli::is_distributed_command(count, values)) processes = agon::open_communicator();
+    connected = true;
+    if (processes->rank() != 0) agon::raise_log_level(agon::LogLevel::kOff);  // Only rank 0 logs.
     const int code = agon::cli::run_and_print(count, values);
     std::signal(SIGTERM, SIG_IGN);  // A launcher may send it during a slow shutdown.
-    if (agon::communicator()->rank() == 0) agon::report_exit_code(code);
-    if (code == 0) agon::communicator()->wait_for_root();
+    if (processes->rank() == 0) agon::report_exit_code(code);
+    if (code == 0) processes->wait_for_root();
     return code;
   } catch (const agon::Evicted& error) {
     agon::cli::print_stderr("agon: {}\n", error.what());
-    agon::communicator()->abort(error.exit_code());
+    processes->abort(error.exit_code());
   } catch (const agon::RootFailure& error) {
-    return agon::cli::exit_with_error(error.exit_code(), error.what(), /*all_ranks_failed=*/true);
+    return agon::cli::exit_with_error(error.exit_code(), error.what(), connected, /*all_ranks_failed=*/true);
   } catch (const std::exception&) {
     const agon::Error error = agon::app::current_error();
-    return agon::cli::exit_with_error(error.exit_code(), error.what());
+    return agon::cli::exit_with_error(error.exit_code(), error.what(), connected);
   }
 }

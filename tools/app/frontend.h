@@ -10,6 +10,8 @@
 #include <string>
 #include <vector>
 
+#include "engine/comm/communicator.h"
+
 namespace agon {
 class Observer;
 struct DataSource;
@@ -41,6 +43,9 @@ struct Frontend {
   std::function<bool(const std::string& question)> confirm = [](const std::string&) { return true; };
   std::string command;                 ///< The command line, for errors that suggest another; may be empty.
   std::shared_ptr<Observer> observer;  ///< Observes train() and serve(), after the run folder; may be null.
+
+  /// Connects the processes that train together. serve() replaces it with the connection to its sites.
+  std::shared_ptr<Communicator> processes = local_communicator();
 
   std::function<DataSource(const ReadOptions&)> load_data;          ///< Opens data.path = kInMemory; may be empty.
   std::function<std::vector<Site>(const ReadOptions&)> load_sites;  ///< Opens data.sites = kInMemory; may be empty.

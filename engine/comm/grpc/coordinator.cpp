@@ -19,7 +19,7 @@ constexpr int kMaxOffenses = 3;        // the last one bans a site
 constexpr int kMaxInterruptions = 12;  // so does the last of these
 constexpr int kMaxStrangers = 64;      // streams beyond one for each site
 constexpr int64_t kMaxLead = Communicator::kMaxLead;
-constexpr const char* kNewSiteAdvice = "a new site can join a run that continues this one (agon serve --continue-from)";
+constexpr const char* kNewSiteAdvice = "a new site can join a new run that starts from this one (generator.init_from)";
 
 bool has_request(const Coordinator::PeerPtr& peer) { return peer->request_to_review.has_value(); }
 bool is_stranger(const Coordinator::PeerPtr& peer) { return peer->rank < 0 && !peer->is_waiting; }
@@ -667,7 +667,7 @@ bool Coordinator::audit(const std::string& event, const Peer& peer, nlohmann::js
   fields.update({{"peer", peer.common_name.empty() ? peer.name : peer.common_name},
                  {"address", peer.address},
                  {"fingerprint", peer.fingerprint}});
-  options_.address.log.write(event, fields);
+  options_.address.audit(event, fields);
   return true;
 }
 
@@ -675,8 +675,8 @@ void Coordinator::flush_audit() {
   last_flush_ = now_;
   for (auto& [key, quota] : audited_)
     if (const int64_t omitted = std::exchange(quota.omitted, 0); omitted > 0)
-      options_.address.log.write(key.first,
-                                 {{"fingerprint", key.second}, {"count", omitted}, {"reason", "too many to list"}});
+      options_.address.audit(key.first,
+                             {{"fingerprint", key.second}, {"count", omitted}, {"reason", "too many to list"}});
   std::erase_if(audited_, [&](const auto& entry) { return entry.second.limit.is_full(now_); });
 }
 

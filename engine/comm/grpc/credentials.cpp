@@ -82,7 +82,7 @@ struct HandshakeFailures {
   }
   void report(const PeerIdentity& peer) {
     const std::lock_guard lock(mutex);
-    if (!log) return;
+    if (!audit) return;
     Quota& quota = quotas[peer.fingerprint];
     if (!quota.limit.try_take(Time::now())) {
       ++quota.omitted;
@@ -93,7 +93,7 @@ struct HandshakeFailures {
     if (peer.is_revoked) fields.update({{"peer", peer.common_name}, {"fingerprint", peer.fingerprint}});
     log_warning("rejected {}, whose TLS handshake failed: {}",
                 peer.is_revoked ? '"' + peer_text(peer.common_name) + '"' : "an unauthenticated peer", peer.refusal);
-    log->write("refused", fields);
+    audit("refused", fields);
   }
 
   struct Quota {
@@ -101,7 +101,7 @@ struct HandshakeFailures {
     int64_t omitted = 0;
   };
   std::mutex mutex;
-  std::optional<AuditLog> log;          // empty on a site
+  AuditCallback audit;                  // empty on a site
   std::map<std::string, Quota> quotas;  // by fingerprint
 };
 
@@ -144,10 +144,10 @@ Connection open_channel(const Address& address, grpc::ChannelArguments arguments
       if (std::chrono::steady_clock::now() - start > timeout)
         throw ServerUnreachable(error.code(), prefix + error.what());
     } catch (const Error& error) {
-      address.log.write("refused", {{"peer", route.server.common_name},
-                                    {"address", endpoint},
-                                    {"fingerprint", route.server.fingerprint},
-                                    {"reason", error.what()}});
+      address.audit("refused", {{"peer", route.server.common_name},
+                                {"address", endpoint},
+                                {"fingerprint", route.server.fingerprint},
+                                {"reason", error.what()}});
       throw Error(error.code(), prefix + error.what());
     }
     std::this_thread::sleep_for(pause);
@@ -160,7 +160,7 @@ std::shared_ptr<grpc::ServerCredentials> server_credentials(const Address& addre
   check_server_files(files);
   {
     const std::lock_guard lock(HandshakeFailures::instance().mutex);
-    HandshakeFailures::instance().log = address.log;
+    HandshakeFailures::instance().audit = address.audit;
   }
   namespace tls = grpc::experimental;
   tls::TlsServerCredentialsOptions options(std::make_shared<tls::StaticDataCertificateProvider>(

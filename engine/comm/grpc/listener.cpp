@@ -59,7 +59,7 @@ Listener::File::~File() {
 }
 
 Listener::Listener(const Address& address, int sites, OnAccept on_accept, InUse in_use)
-    : log_(address.log), on_accept_(std::move(on_accept)), in_use_(std::move(in_use)) {
+    : audit_(address.audit), on_accept_(std::move(on_accept)), in_use_(std::move(in_use)) {
   rlimit limit{};
   getrlimit(RLIMIT_NOFILE, &limit);
   max_file_ = static_cast<int>(std::min<rlim_t>(limit.rlim_cur, INT32_MAX)) - kReservedFiles;
@@ -124,7 +124,7 @@ void Listener::poll_once() {
 
   if (dropped_ == 0 || !log_limit_.try_take(now)) return;
   log_warning("closed {} idle connection{}, the last from {}", dropped_, dropped_ == 1 ? "" : "s", last_dropped_);
-  log_.write("idle", {{"count", std::exchange(dropped_, 0)}, {"address", last_dropped_}});
+  audit_("idle", {{"count", std::exchange(dropped_, 0)}, {"address", last_dropped_}});
 }
 
 void Listener::accept_from(int listener) {

@@ -52,7 +52,7 @@ class Listener {
   /// Closes a connection, and counts it for the log.
   void drop(std::list<Connection>::iterator connection);
 
-  const AuditLog log_;
+  const AuditCallback audit_;
   const OnAccept on_accept_;
   const InUse in_use_;
   int max_file_ = 0;     ///< the file descriptors from this one on are left to the run

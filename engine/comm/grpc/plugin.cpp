@@ -103,6 +103,7 @@ class RootClient final : public Client, public Relay, private grpc::CallbackGene
  public:
   explicit RootClient(const Coordinator::Options& options)
       : Client(/*is_root=*/true, !options.address.launched),
+        launched_(options.address.launched),
         credentials_(options.address.credentials),
         revocations_(credentials_),
         peer_(new Coordinator::Peer{.sink = std::make_shared<LocalSink>(*this)}),
@@ -198,7 +199,7 @@ class RootClient final : public Client, public Relay, private grpc::CallbackGene
           "expected protocol version {}, got an earlier one; install the same agon release on the "
           "server and the site",
           kProtocolVersion);
-    if (credentials_.certificate.empty() && !credentials_.insecure && !address.starts_with("ipv4:127.") &&
+    if (credentials_.certificate.empty() && !launched_ && !address.starts_with("ipv4:127.") &&
         !address.starts_with("ipv6:[::1]") && !address.starts_with("ipv6:%5B::1%5D"))
       refusal = "a site on another machine than the server needs a certificate";
     const auto peer =
@@ -219,6 +220,7 @@ class RootClient final : public Client, public Relay, private grpc::CallbackGene
     if (server_) std::exchange(server_, nullptr)->Shutdown(std::chrono::system_clock::now());
   }
 
+  const bool launched_;
   const Credentials credentials_;
   RevocationWatch revocations_;
   const Coordinator::PeerPtr peer_;
@@ -265,13 +267,6 @@ class RemoteClient final
     wait_until(kInitialTimeout, [&] { return ended_.load(); });
     leave();
   }
-  void abort(int exit_code) override {
-    if (is_site()) {  // the run continues without this site
-      close({ErrorCode::kRun, "this site has failed"});
-      wait_until(Seconds(1), [&] { return ended_.load(); });  // for the audit log
-    }
-    Client::abort(exit_code);
-  }
 
   /// Returns the server's answer to the join request. Throws ServerUnreachable if the connection was interrupted first.
   std::string wait_for_answer() {
@@ -307,9 +302,7 @@ class RemoteClient final
   void OnDone(const grpc::Status& status) override {
     const auto known = std::ranges::find(kStatuses, status.error_code(), [](const auto& pair) { return pair.first; });
     const bool dismissed = known != std::end(kStatuses);
-    std::string text = peer_text(status.error_message());
-    if (text.ends_with("it sent a frame before it had joined the run") || text.ends_with("it sent a malformed frame"))
-      text = "the server uses an earlier protocol version; install the same agon release on both machines";
+    const std::string text = peer_text(status.error_message());
     if (dismissed) audit(accepted_ ? "removed" : "refused", {{"reason", text}});
     const Error error = dismissed     ? Error(known->second, text)
                         : status.ok() ? Error(ErrorCode::kRun, "the server has closed the connection")
@@ -354,7 +347,7 @@ class RemoteClient final
     fields.update({{"peer", server_.common_name},
                    {"address", fmt::format("{}:{}", address_.host, address_.port)},
                    {"fingerprint", server_.fingerprint}});
-    address_.log.write(event, fields);
+    address_.audit(event, fields);
   }
 
   const Address address_;

@@ -37,7 +37,7 @@ bool ask_at_terminal(const std::string& question) {
   return std::tolower(std::getchar()) == 'y';
 }
 
-/// Returns a flag that is true on rank 0. Cached, because a signal handler cannot call communicator().
+/// Returns a flag that is true on rank 0. Cached, because a signal handler must not use the communicator.
 bool& is_logging_rank() {
   static bool flag = true;
   return flag;
@@ -82,7 +82,7 @@ void enforce_stop_timeout(const std::string& resume_hint, const std::function<bo
   report_exit_code(exit_code);
   print_stderr("agon: aborted, because the current iteration, evaluation or startup did not finish in time; {}; {}\n",
                state, resume_hint);
-  communicator()->abort(exit_code);
+  terminal().processes->abort(exit_code);
 }
 
 }  // namespace
@@ -101,7 +101,7 @@ void install_stop_handlers(const std::string& resume_hint, const std::function<b
   // Initialize the function-local statics before a signal handler can use them.
   terminal();
   requests();
-  is_logging_rank() = communicator()->rank() == 0;
+  is_logging_rank() = terminal().processes->rank() == 0;
   static std::once_flag watchdog_started;  // A server that restarts its run calls this function again.
   std::call_once(watchdog_started, [&] { std::thread(enforce_stop_timeout, resume_hint, print_result).detach(); });
   std::signal(SIGPIPE, SIG_IGN);  // Keep training if the reader of stderr exits.

@@ -4,7 +4,9 @@
 #include <nlohmann/json_fwd.hpp>
 #include <string>
 
-namespace agon {
+#include "engine/comm/rendezvous.h"
+
+namespace agon::app {
 
 /// Names the audit log in the server's run folder and in a site's folder.
 inline constexpr const char* kAuditLogFile = "audit.jsonl";
@@ -22,10 +24,12 @@ class AuditLog {
   void write(const std::string& event, const nlohmann::json& fields) const noexcept;
   /// Throws Error(kRun) if an event could not be written, for example because the disk is full.
   void check() const;
+  /// Returns a callback for Address::audit that writes to this log.
+  AuditCallback callback() const;
 
  private:
   struct File;
   std::shared_ptr<File> file_;
 };
 
-}  // namespace agon
+}  // namespace agon::app

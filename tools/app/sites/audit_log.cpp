@@ -1,4 +1,4 @@
-#include "engine/io/audit_log.h"
+#include "tools/app/sites/audit_log.h"
 
 #include <fmt/chrono.h>
 
@@ -11,7 +11,7 @@
 #include "engine/io/files.h"
 #include "kernels/error.h"
 
-namespace agon {
+namespace agon::app {
 
 struct AuditLog::File {
   explicit File(const std::string& path) : lines(path) {}
@@ -47,4 +47,8 @@ void AuditLog::check() const {
   if (!file_->error.empty()) fail(ErrorCode::kRun, "the audit log is incomplete: {}", file_->error);
 }
 
-}  // namespace agon
+AuditCallback AuditLog::callback() const {
+  return [log = *this](const std::string& event, const nlohmann::json& fields) { log.write(event, fields); };
+}
+
+}  // namespace agon::app
