@@ -10,8 +10,9 @@
 #include "algorithms/core/options.h"
 #include "engine/text.h"
 #include "kernels/runtime/plugin.h"
-#include "tools/app/status/metrics_plugin.h"
+#include "tools/app/metrics_plugin.h"
 #include "tools/app/status/sites.h"
+#include "tools/app/train/train.h"
 
 namespace agon::app {
 namespace {
@@ -26,6 +27,15 @@ Address metrics_address(const std::string& text) try {
 } catch (const Error&) {
   fail(ErrorCode::kUsage, "--metrics is {}, expected PORT or HOST:PORT, such as 9464", text);
 }
+
+Summary fit_with_status(Trainer& trainer, const std::string& folder, Frontend& frontend) {
+  const auto monitor = std::make_shared<StatusMonitor>(frontend, "train");
+  trainer.add_observer(monitor);
+  monitor->open(folder);
+  return monitor->watch([&] { return trainer.fit(frontend.stop); });
+}
+
+[[maybe_unused]] const bool keeps_status = register_monitored_fit(fit_with_status);
 
 }  // namespace
 

@@ -7,17 +7,9 @@
 #include "algorithms/privacy/data_summary.h"
 #include "engine/config/settings.h"
 #include "tools/app/frontend.h"
+#include "tools/app/summary_training.h"
 
 namespace agon::app {
-
-/// Returns the folder in which the run in `folder` keeps summaries.
-inline std::string summary_folder(const std::string& folder) { return folder + "/summaries"; }
-
-/// Names the files of the CA whose sites must have signed the summaries. Each may be empty.
-struct SummaryAuthority {
-  std::string certificate;
-  std::string revocations;
-};
 
 /// Reads the untrusted files at `paths`, which may be folders. Refuses, with a warning that names it, each that is
 /// damaged, implausible, a duplicate or not signed by a site of `authority`, or that does not fit `settings` or the

@@ -4,10 +4,11 @@
 
 #include <algorithm>
 
-#include "algorithms/auto/auto_config.h"
 #include "algorithms/core/context.h"
 #include "algorithms/core/options.h"
 #include "algorithms/plan/plan.h"
+#include "algorithms/presets/complete_settings.h"
+#include "engine/comm/transport.h"
 #include "tools/app/format.h"
 
 namespace agon::app {

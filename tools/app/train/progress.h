@@ -3,7 +3,9 @@
 #include <chrono>
 #include <string>
 
+#include "algorithms/metrics/extractor.h"
 #include "algorithms/train/trainer.h"
+#include "datasets/sites.h"
 #include "tools/app/frontend.h"
 
 namespace agon::app {

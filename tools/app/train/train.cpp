@@ -7,13 +7,12 @@
 #include <nlohmann/json.hpp>
 #include <set>
 
-#include "algorithms/auto/auto_config.h"
+#include "algorithms/checkpoint/checkpoint_files.h"
 #include "algorithms/core/options.h"
 #include "algorithms/plan/plan.h"
-#include "algorithms/presets/continuation.h"
+#include "algorithms/presets/complete_settings.h"
 #include "algorithms/presets/presets.h"
 #include "algorithms/train/membership_manager.h"
-#include "algorithms/train/speed.h"
 #include "datasets/formats/reader.h"
 #include "datasets/read_options.h"
 #include "engine/comm/communicator.h"
@@ -22,8 +21,6 @@
 #include "engine/text.h"
 #include "kernels/error.h"
 #include "tools/app/sources.h"
-#include "tools/app/status/status_monitor.h"
-#include "tools/app/summarize/summarize.h"
 #include "tools/app/train/progress.h"
 
 namespace agon::app {
@@ -103,9 +100,6 @@ Settings settings_to_resume(const TrainArguments& arguments, const std::string& 
     if (name_of(settings.text(key)) != name_of(before.text(key)))
       fail(ErrorCode::kUsage, "{} applies only to new runs, but {} has already started; choose another --out", key,
            folder);
-  for (const Settings::Option& option : keys_of<ContinuationOptions>())
-    if (settings.raw(option.key) != before.raw(option.key))
-      fail(ErrorCode::kUsage, "{} is set only by agon serve --continue-from; remove it", option.key);
   if (arguments.source.empty()) return settings;
   const SettingsSource source = settings_source(arguments.source);
   Settings named = resolve_settings(source.text, source.origin, overrides_of(arguments));
@@ -115,7 +109,7 @@ Settings settings_to_resume(const TrainArguments& arguments, const std::string& 
     if (settings.raw(key) != named.raw(key) && !(needs_auto_config(named) && !named.is_set(key)))
       fail(ErrorCode::kUsage, "{} was started with {} = {}, but {} sets {}; choose another --out, or resume without {}",
            folder, key, json_text(settings.raw(key)), source.origin, json_text(named.raw(key)), arguments.source);
-  if (arguments.quiet || communicator()->rank() != 0 || needs_auto_config(named)) return settings;
+  if (arguments.quiet || frontend.processes->rank() != 0 || needs_auto_config(named)) return settings;
   // These routinely differ from the preset, because --data or the sites determine them.
   const std::set<std::string> determined_elsewhere = {"data.path", "world.workers", "world.ranks", "world.transport"};
   for (const Settings::Option& option : settings.options()) {
@@ -157,74 +151,83 @@ void check_outside_dataset(const std::string& folder, const std::string& data) {
          data);
 }
 
-/// Returns the settings of a new run. One that trains on summaries, which a private run does, defaults to dp-merf.
-Settings new_run_settings(SettingsSource source, std::vector<std::string> overrides, bool has_summaries) {
-  bool names_algorithm = false;
+/// Returns the settings of a new run, which trains on summaries if it `has_summaries` or any source sets an epsilon.
+Settings new_run_settings(const SettingsSource& source, const std::vector<std::string>& overrides, bool has_summaries) {
   for (const TomlText& text : with_bases(source.text, source.origin)) {
-    const nlohmann::json table = parse_toml(text.text, text.origin),
-                         epsilon = table.value("/privacy/epsilon"_json_pointer, nlohmann::json(0));
-    names_algorithm |= table.contains("/algorithm/name"_json_pointer);
+    const nlohmann::json epsilon =
+        parse_toml(text.text, text.origin).value("/privacy/epsilon"_json_pointer, nlohmann::json(0));
     has_summaries |= epsilon.is_number() && epsilon > 0;
   }
   for (const std::string& assignment : overrides)
     has_summaries |= assignment.starts_with("privacy.epsilon") &&
                      parse_double(trimmed(assignment.substr(assignment.find('=') + 1))) > 0;
-  if (has_summaries && !names_algorithm) overrides.insert(overrides.begin(), "algorithm.name=dp-merf");
-  // A request names no networks.
-  if (has_summaries && !has_preset(source.name) && !parse_toml(source.text, source.origin).contains("extends"))
-    source.text.insert(0, "extends = \"auto\"\n");
-  Settings settings = resolve_settings(source.text, source.origin, overrides);
-  if (const AlgorithmKind& algorithm = algorithm_of(settings);
-      (has_summaries || is_private(settings)) && !algorithm.fits_summaries)
-    fail(ErrorCode::kUsage,
-         "a private run trains dp-merf on a summary of the data, but algorithm.name is {}; leave out the preset or "
-         "that key",
-         algorithm.name);
+  if (!has_summaries)
+    if (Settings settings = resolve_settings(source.text, source.origin, overrides); !is_private(settings))
+      return settings;
+  return summary_training().new_settings(source, overrides);
+}
+
+/// Returns whether the arguments set data.path or data.sites.
+bool names_training_data(const TrainArguments& arguments) {
+  return std::ranges::any_of(overrides_of(arguments), [](const std::string& assignment) {
+    return assignment.starts_with("data.path") || assignment.starts_with("data.sites");
+  });
+}
+
+void check_summary_arguments(const TrainArguments& arguments) {
+  if (const auto& [ca, crl] = arguments.authority;
+      (arguments.summaries.empty() && !ca.empty()) || (ca.empty() && !crl.empty()))
+    fail(ErrorCode::kUsage, "--ca applies only to --summaries, and --crl only with --ca; remove it");
+  if (!arguments.summaries.empty() && names_training_data(arguments))
+    fail(ErrorCode::kUsage, "a run on --summaries reads no data; remove --data, and score it later with agon eval");
+}
+
+/// Returns the settings with which `arguments` start a run, and sets `arguments.out` if it is empty.
+Settings settings_to_start(TrainArguments& arguments, bool is_served) {
+  const SettingsSource source = settings_source(arguments.source.empty() ? "auto" : arguments.source);
+  Settings settings = is_served ? resolve_settings(source.text, source.origin, overrides_of(arguments))
+                                : new_run_settings(source, overrides_of(arguments), !arguments.summaries.empty());
+  locate_data(settings);
+  if (!arguments.out.empty()) return settings;
+  const bool is_run = source.origin == (std::filesystem::path(arguments.source) / "config.toml").string();
+  arguments.out = arguments.resume && is_run  // Resume in place.
+                      ? arguments.source
+                      : fmt::format("runs/{}-{}", source.name, config_of(settings).run.seed);
   return settings;
 }
 
-/// Finds the summaries of a run: those that it has kept, or else new ones, which it keeps when it begins.
-class SummarySource final : public Observer {
- public:
-  SummarySource(const TrainArguments& arguments, const Frontend& frontend)
-      : arguments_(arguments), frontend_(frontend) {}
+/// Prints the assignments with which `settings` differ from those of the run that is resumed.
+void print_changed_settings(const TrainArguments& arguments, const Settings& settings, const Frontend& frontend) {
+  const Settings before = settings_of_run(arguments.out);
+  std::vector<std::string> changes = arguments.assignments;
+  std::erase_if(changes, [&](const std::string& assignment) {
+    const std::string key = trimmed(assignment.substr(0, assignment.find('=')));
+    return before.has(key) && settings.has(key) && before.raw(key) == settings.raw(key);
+  });
+  if (!changes.empty()) frontend.print("agon: resuming with changed settings: {}\n", format_list(changes));
+}
 
-  /// Returns the data of the run. After this, the real data are closed, and nothing opens them again.
-  DataSource open(Settings& settings, bool resumes) {
-    if (communicator()->size() > 1)
-      fail(ErrorCode::kUsage, "training on summaries takes one process; run agon train alone");
-    if (arguments_.workers && arguments_.workers != 1)
-      frontend_.print("agon: --workers has no effect, because a private run has one summary for each site\n");
-    const std::vector<DataSummary> kept = kept_summaries(arguments_.out, settings, frontend_);
-    if (!arguments_.summaries.empty())
-      new_ = screen_summaries(arguments_.summaries, arguments_.authority,
-                              kept.empty() ? settings : Request::default_settings(), frontend_);
-    if (!kept.empty()) {
-      if (!new_.empty() &&
-          !std::ranges::is_permutation(std::exchange(new_, {}), kept, {}, &DataSummary::digest, &DataSummary::digest))
-        fail(ErrorCode::kUsage,
-             "{} was started with other summaries; train on these with another --out and without --resume, which costs "
-             "no epsilon",
-             arguments_.out);
-      return summaries_data_source(kept, settings, frontend_);
-    }
-    if (resumes && std::filesystem::exists(checkpoint_folder(arguments_.out)))
-      fail(ErrorCode::kData,
-           "{} is missing; restore it, because the weights come from those summaries, and a new one would spend "
-           "epsilon again",
-           summary_folder(arguments_.out));
-    if (new_.empty()) new_ = summarize_run_data(settings, arguments_.quiet, frontend_);
-    return summaries_data_source(new_, settings, frontend_);
+void print_outcome(const PreparedRun& run, const Summary& summary, const Frontend& frontend) {
+  if (!run.quiet) {
+    if (summary.interrupted)
+      frontend.print("interrupted, checkpoint saved; {}\n", frontend.resume_hint(run.folder));
+    else
+      frontend.print("written to {}\n", run.folder);
+    if (!summary.interrupted && summary.iterations < summary.planned_iterations)
+      frontend.print("stopped after iteration {} of {}, because no worker was left\n", summary.iterations,
+                     summary.planned_iterations);
+    if (summary.first_exchange > summary.iterations)
+      frontend.print("warning: the workers never exchanged models; the first exchange is at iteration {}\n",
+                     summary.first_exchange);
   }
-  void on_train_begin(const Trainer&) override {
-    if (!new_.empty()) keep_summaries(std::exchange(new_, {}), arguments_.out);
+  if (!summary.collapse.empty()) {
+    const std::string best = fallback_generator(run.folder);
+    frontend.print("warning: {}; {}try another --seed or lower learning rates\n", summary.collapse,
+                   best.empty() ? "" : fmt::format("agon sample, audit and export use the best generator, {}; ", best));
   }
+}
 
- private:
-  const TrainArguments& arguments_;
-  const Frontend& frontend_;
-  std::vector<DataSummary> new_;
-};
+constinit MonitoredFit monitored_fit = nullptr;
 
 }  // namespace
 
@@ -234,9 +237,7 @@ PlanResult plan_run(const SettingsArguments& arguments, const Frontend& frontend
   const SettingsSource source = settings_source(arguments.source.empty() ? "auto" : arguments.source);
   Settings settings = new_run_settings(source, overrides_of(arguments), /*has_summaries=*/false);
   std::optional<DataSource> summarized;
-  if (is_private(settings))  // Its cost does not depend on the data.
-    summarized =
-        summaries_data_source({{.request = request_of_run(settings, frontend), .site = "data"}}, settings, frontend);
+  if (is_private(settings)) summarized = summary_training().placeholder(settings, frontend);
   const DataShape shape = summarized ? shape_of(*summarized) : data_shape(settings, frontend);
   settings = complete_settings(settings, shape, *local_communicator());
   nlohmann::json result = plan(settings, shape);
@@ -250,116 +251,75 @@ PlanResult plan_run(const SettingsArguments& arguments, const Frontend& frontend
   return {settings, result};
 }
 
-TrainResult train(TrainArguments arguments, Frontend& frontend, const DataProvider& provide_data,
-                  std::shared_ptr<Observer> observer, std::shared_ptr<StatusMonitor> monitor) {
-  const auto is_data = [](const std::string& key) {
-    return key.starts_with("data.path") || key.starts_with("data.sites");
-  };
-  if (const auto& [ca, crl] = arguments.authority;
-      (arguments.summaries.empty() && !ca.empty()) || (ca.empty() && !crl.empty()))
-    fail(ErrorCode::kUsage, "--ca applies only to --summaries, and --crl only with --ca; remove it");
-  if (!arguments.summaries.empty() && std::ranges::any_of(overrides_of(arguments), is_data))
-    fail(ErrorCode::kUsage, "a run on --summaries reads no data; remove --data, and score it later with agon eval");
-  const bool can_start = !arguments.source.empty() || !arguments.summaries.empty() || provide_data ||
-                         std::ranges::any_of(overrides_of(arguments), is_data);
-  if (!can_start && !(arguments.resume && !arguments.out.empty()))
+TrainResult train(const TrainArguments& arguments, Frontend& frontend) {
+  PreparedRun run = prepare_run(arguments, frontend);
+  std::optional<DataSource> summaries;
+  if (!arguments.summaries.empty() || is_private(run.settings) ||
+      (run.resumes && std::filesystem::exists(summary_folder(run.folder))))
+    summaries = summary_training().open(arguments, run, frontend);
+  frontend.on_stoppable(run.folder);
+  return train_and_report(run, summaries ? *summaries : open_data(run.settings, frontend), frontend);
+}
+
+void PreparedRun::open_folder() {
+  if (!resumes) check_outside_dataset(folder, config_of(settings).data.path);
+  record = std::make_shared<RunFolder>(folder, resumes);
+}
+
+PreparedRun prepare_run(TrainArguments arguments, const Frontend& frontend, bool is_served) {
+  check_summary_arguments(arguments);
+  const bool can_start =
+      is_served || !arguments.source.empty() || !arguments.summaries.empty() || names_training_data(arguments);
+  const bool names_run = arguments.resume && !arguments.out.empty();
+  if (!can_start && !names_run)
     fail(ErrorCode::kUsage,
          "agon train expects --data PATH, a preset or a TOML file (agon presets lists them), --summaries, or --resume "
          "with --out RUN");
-
-  const auto fresh = [&] {
-    const SettingsSource source = settings_source(arguments.source.empty() ? "auto" : arguments.source);
-    Settings settings = provide_data ? resolve_settings(source.text, source.origin, overrides_of(arguments))
-                                     : new_run_settings(source, overrides_of(arguments), !arguments.summaries.empty());
-    locate_data(settings);
-    // Copied settings may go with other initial weights, so only --continue-from may vouch for those.
-    if (!settings.get<ContinuationOptions>().run.empty()) settings.set_text("run.continues", "");
-    if (!arguments.out.empty()) return settings;
-    const bool is_run = source.origin == (std::filesystem::path(arguments.source) / "config.toml").string();
-    arguments.out = arguments.resume && is_run  // Resume in place.
-                        ? arguments.source
-                        : fmt::format("runs/{}-{}", source.name, config_of(settings).run.seed);
-    return settings;
-  };
-  Settings settings = arguments.source.empty() && arguments.resume && !arguments.out.empty() ? Settings() : fresh();
+  std::optional<Settings> settings;
+  if (!names_run || !arguments.source.empty()) settings = settings_to_start(arguments, is_served);
   // Rank 0 checks for an existing run and broadcasts the answer, before any rank starts a new one.
-  const std::shared_ptr<Communicator> processes = communicator();
-  const bool is_root = processes->rank() == 0;
+  Communicator& processes = *frontend.processes;
+  const bool is_root = processes.rank() == 0;
   const FolderState state = is_root ? folder_state(arguments.out) : FolderState::kEmpty;
   const bool exists = state == FolderState::kUnfinished || state == FolderState::kFinished;
-  const bool resumes = processes->broadcast(arguments.resume && exists) != 0;
+  const bool resumes = processes.broadcast(arguments.resume && exists) != 0;
   if (resumes) {
     // Other ranks may not share rank 0's file system.
     const std::string text = is_root ? read_text(arguments.out + "/config.toml") : "";
-    settings = settings_to_resume(arguments, arguments.out, processes->broadcast(text), frontend);
+    settings = settings_to_resume(arguments, arguments.out, processes.broadcast(text), frontend);
+    if (is_root && !arguments.quiet) print_changed_settings(arguments, *settings, frontend);
   } else if (!can_start) {
     fail(ErrorCode::kUsage, "there is no run in {} to resume; pass --data, a preset or a TOML file to start one",
          arguments.out);
-  } else if (settings.options().empty()) {
-    settings = fresh();
+  } else if (!settings) {
+    settings = settings_to_start(arguments, is_served);
   }
+  return {arguments.out, std::move(*settings), resumes, arguments.quiet};
+}
 
-  if (resumes && is_root && !arguments.quiet) {
-    const Settings before = settings_of_run(arguments.out);
-    std::vector<std::string> changes = arguments.assignments;
-    std::erase_if(changes, [&](const std::string& assignment) {
-      const std::string key = trimmed(assignment.substr(0, assignment.find('=')));
-      return before.has(key) && settings.has(key) && before.raw(key) == settings.raw(key);
-    });
-    if (!changes.empty()) frontend.print("agon: resuming with changed settings: {}\n", format_list(changes));
+TrainResult train_and_report(const PreparedRun& run, const DataSource& data, Frontend& frontend) {
+  const bool is_root = frontend.processes->rank() == 0;
+  TrainResult result{run.folder};
+  try {
+    result.summary = train_into(run, data, frontend);
+  } catch (const ProcessFailure&) {  // Not recorded as a failure, because the run can be resumed.
+    throw;
+  } catch (const AllWorkersFailed&) {
+    throw;
+  } catch (const Error& error) {
+    if (!is_root || error.code() != ErrorCode::kRun) throw;
+    record_failure(run.folder, error.what());
+    if (const std::string best = fallback_generator(run.folder); !best.empty())
+      fail(ErrorCode::kRun, "{}; the best generator so far is {}", error.what(), best);
+    throw;
   }
-  std::optional<DataSource> data;
-  std::shared_ptr<RunFolder> record;
-  if (provide_data) {  // Open the run folder first, so that a bad --out fails before sites connect.
-    if (!resumes) check_outside_dataset(arguments.out, config_of(settings).data.path);
-    record = std::make_shared<RunFolder>(arguments.out, resumes);
-    data = provide_data(settings, resumes, *record);
-  } else if (!arguments.summaries.empty() || is_private(settings) ||
-             (resumes && std::filesystem::exists(summary_folder(arguments.out)))) {
-    if (state != FolderState::kEmpty) record = std::make_shared<RunFolder>(arguments.out, resumes);  // may refuse it
-    const auto source = std::make_shared<SummarySource>(arguments, frontend);
-    data = source->open(settings, resumes);
-    if (const auto& privacy = config_of(settings).privacy; !data->guarantee.empty() && !arguments.quiet)
-      frontend.print("privacy: epsilon {:g} per {}, delta {:g}\n", privacy.epsilon,
-                     privacy.unit.empty() ? "image or group" : privacy.unit, privacy.delta);
-    observer = source;
-  }
-  frontend.on_stoppable(arguments.out);
-  const Summary summary = [&] {
-    try {
-      return train_into(arguments.out, settings, data ? *data : open_data(settings, frontend), resumes, arguments.quiet,
-                        frontend, std::move(record), std::move(observer), monitor);
-    } catch (const ProcessFailure&) {  // Not recorded as a failure, because the run can be resumed.
-      throw;
-    } catch (const AllWorkersFailed&) {
-      throw;
-    } catch (const Error& error) {
-      if (!is_root || error.code() != ErrorCode::kRun) throw;
-      record_failure(arguments.out, error.what());
-      if (const std::string best = fallback_generator(arguments.out); !best.empty())
-        fail(ErrorCode::kRun, "{}; the best generator so far is {}", error.what(), best);
-      throw;
-    }
-  }();
-  if (!is_root) return {arguments.out, summary};
-  if (!arguments.quiet) {
-    if (summary.interrupted)
-      frontend.print("interrupted, checkpoint saved; {}\n", frontend.resume_hint(arguments.out));
-    else
-      frontend.print("written to {}\n", arguments.out);
-    if (!summary.interrupted && summary.iterations < summary.planned_iterations)
-      frontend.print("stopped after iteration {} of {}, because no worker was left\n", summary.iterations,
-                     summary.planned_iterations);
-    if (summary.first_exchange > summary.iterations)
-      frontend.print("warning: the workers never exchanged models; the first exchange is at iteration {}\n",
-                     summary.first_exchange);
-  }
-  if (!summary.collapse.empty()) {
-    const std::string best = fallback_generator(arguments.out);
-    frontend.print("warning: {}; {}try another --seed or lower learning rates\n", summary.collapse,
-                   best.empty() ? "" : fmt::format("agon sample, audit and export use the best generator, {}; ", best));
-  }
-  return {arguments.out, summary};
+  if (is_root) print_outcome(run, result.summary, frontend);
+  return result;
+}
+
+bool register_monitored_fit(MonitoredFit fit) {
+  monitored_fit = fit;
+  return true;
 }
 
 std::string failure_file(const std::string& folder) { return folder + "/failure.txt"; }
@@ -369,9 +329,7 @@ void record_failure(const std::string& folder, const std::string& reason) try {
 } catch (const Error&) {  // The run may have failed because the disk is full.
 }
 
-Summary train_into(const std::string& folder, const Settings& settings, const DataSource& data, bool resumes,
-                   bool quiet, Frontend& frontend, std::shared_ptr<RunFolder> record,
-                   std::shared_ptr<Observer> observer, std::shared_ptr<StatusMonitor> monitor) {
+Summary train_into(const PreparedRun& run, const DataSource& data, Frontend& frontend) {
   frontend.progress = 0;  // A sweep trains several runs in one process.
   const struct AtEnd {
     Frontend& frontend;
@@ -379,34 +337,29 @@ Summary train_into(const std::string& folder, const Settings& settings, const Da
       if (frontend.stop) frontend.progress = -1;
     }
   } at_end{frontend};
-  if (!resumes) check_outside_dataset(folder, config_of(settings).data.path);
-  Trainer trainer(settings, data);
-  trainer.open_input_files(resumes);                 // Fail before the run folder is created.
-  const bool is_root = communicator()->rank() == 0;  // Only rank 0 writes the run folder.
-  if (is_root && !record) record = std::make_shared<RunFolder>(folder, resumes);
-  trainer.set_checkpoint_folder(checkpoint_folder(folder));
+  if (!run.resumes) check_outside_dataset(run.folder, config_of(run.settings).data.path);
+  Trainer trainer(run.settings, data, frontend.processes);
+  trainer.open_input_files(run.resumes);                 // Fail before the run folder is created.
+  const bool is_root = frontend.processes->rank() == 0;  // Only rank 0 writes the run folder.
+  const bool prints = is_root && !run.quiet;
+  if (is_root) trainer.add_observer(run.record ? run.record : std::make_shared<RunFolder>(run.folder, run.resumes));
+  trainer.set_checkpoint_folder(checkpoint_folder(run.folder));
   trainer.set_progress_counter(frontend.progress);
-  if (resumes) resume(trainer, folder, is_root && !quiet, frontend);
-  if (is_root && !quiet && communicator()->name() == "mpi" && std::getenv("OMPI_COMM_WORLD_SIZE") &&
+  if (run.resumes) resume(trainer, run.folder, prints, frontend);
+  if (prints && frontend.processes->name() == "mpi" && std::getenv("OMPI_COMM_WORLD_SIZE") &&
       !std::getenv("OMPI_MCA_orte_enable_recovery"))
     frontend.print(
         "agon: mpirun will abort the run if a process dies; for fault tolerance, use mpirun --enable-recovery or "
         "agon launch\n");
-  if (is_root) trainer.add_observer(record);
-  if (observer) trainer.add_observer(std::move(observer));
+  for (const std::shared_ptr<Observer>& observer : run.observers) trainer.add_observer(observer);
   if (frontend.observer) trainer.add_observer(frontend.observer);
-  if (is_root && !quiet) {
+  if (prints) {
     const auto progress = std::make_shared<Progress>(frontend);
     trainer.add_observer(progress);
     trainer.set_extractor_callback(progress->extractor_watch());
   }
-  const auto fit = [&] { return trainer.fit(frontend.stop); };
-  if (monitor) trainer.add_observer(monitor);
-  if (monitor || !is_root) return fit();
-  monitor = std::make_shared<StatusMonitor>(frontend, "train");
-  trainer.add_observer(monitor);
-  monitor->open(folder);
-  return monitor->watch(fit);
+  if (is_root && monitored_fit && !run.is_monitored) return monitored_fit(trainer, run.folder, frontend);
+  return trainer.fit(frontend.stop);
 }
 
 }  // namespace agon::app

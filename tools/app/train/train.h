@@ -1,7 +1,6 @@
 // Trains into a run folder, resumes a run, or estimates its cost.
 #pragma once
 
-#include <functional>
 #include <memory>
 #include <nlohmann/json.hpp>
 #include <optional>
@@ -11,11 +10,9 @@
 #include "algorithms/train/run_folder.h"
 #include "algorithms/train/trainer.h"
 #include "tools/app/frontend.h"
-#include "tools/app/summarize/summaries.h"
+#include "tools/app/summary_training.h"
 
 namespace agon::app {
-
-class StatusMonitor;
 
 /// Determines the settings of a run. Fields that are not empty override `assignments`, which override `source`.
 struct SettingsArguments {
@@ -54,20 +51,40 @@ struct TrainResult {
   Summary summary;  ///< Complete on rank 0 only.
 };
 
-/// Opens the data of a run, and may change settings that depend on it.
-using DataProvider = std::function<DataSource(Settings& settings, bool resumes, const RunFolder& folder)>;
+/// Starts or resumes a run. Collective: every rank of `frontend.processes` must call it. Throws Error(kUsage) or
+/// Error(kData) for bad input, and Error(kRun) if training fails.
+TrainResult train(const TrainArguments& arguments, Frontend& frontend);
 
-/// Starts or resumes a run. If `provide_data` is given, it replaces open_data(). `observer` may be null. Collective:
-/// every rank must call it. Throws Error(kUsage) or Error(kData) for bad input, and Error(kRun) if training fails.
-/// Pass `monitor` if the run's status is kept beyond this call.
-TrainResult train(TrainArguments arguments, Frontend& frontend, const DataProvider& provide_data = {},
-                  std::shared_ptr<Observer> observer = nullptr, std::shared_ptr<StatusMonitor> monitor = nullptr);
+// The steps of train(), for callers that bring the settings or the data. They throw like it.
 
-/// Trains with resolved settings into the run folder `folder`, from its latest checkpoint if `resumes`. Pass `record`
-/// if the folder is already open; `observer` and `monitor` are as for train(). Collective.
-Summary train_into(const std::string& folder, const Settings& settings, const DataSource& data, bool resumes,
-                   bool quiet, Frontend& frontend, std::shared_ptr<RunFolder> record = nullptr,
-                   std::shared_ptr<Observer> observer = nullptr, std::shared_ptr<StatusMonitor> monitor = nullptr);
+/// Describes a run that is about to start or resume.
+struct PreparedRun {
+  std::string folder;
+  Settings settings;
+  bool resumes = false;                                   ///< Continue from the latest checkpoint in `folder`.
+  bool quiet = false;                                     ///< Report only warnings.
+  std::vector<std::shared_ptr<Observer>> observers = {};  ///< Called after the run folder.
+  bool is_monitored = false;                              ///< One of `observers` keeps the status for `agon status`.
+  std::shared_ptr<RunFolder> record = {};                 ///< Null until open_folder().
+
+  /// Creates and locks the run folder, which train_into() otherwise does once the models are built. Rank 0 only.
+  void open_folder();
+};
+
+/// Determines the folder and the settings of a run, and whether it resumes. A run that `is_served` gets its data from
+/// sites, and never trains on summaries. Collective.
+PreparedRun prepare_run(TrainArguments arguments, const Frontend& frontend, bool is_served = false);
+
+/// Trains `run` on `data`, into its folder. Collective.
+Summary train_into(const PreparedRun& run, const DataSource& data, Frontend& frontend);
+
+/// Works like train_into(), but also records a failure in the run folder, and prints the outcome.
+TrainResult train_and_report(const PreparedRun& run, const DataSource& data, Frontend& frontend);
+
+/// Runs trainer.fit(frontend.stop) on rank 0, and keeps the run's status in `folder` meanwhile.
+using MonitoredFit = Summary (*)(Trainer& trainer, const std::string& folder, Frontend& frontend);
+/// Makes train_into() use `fit`, and returns true. Call it in a static initializer. Without one, no status is kept.
+bool register_monitored_fit(MonitoredFit fit);
 
 /// Writes `reason` to an unfinished run's failure file, so that reports show it and sweeps skip the run. Ignores
 /// errors.
