@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""A federation that changes: more certificates, runs that continue with other sites and data, and late sites.
+"""A federation that changes: more certificates, runs that start from an earlier one, and late sites.
 
     federation_test.py BUILD [TEST...]     a folder with bin/agon; exit code 77: the build has no gRPC plugin
 """
@@ -78,25 +78,19 @@ class FederationTest(sites.SitesTest):
         self.join(check.format("keys/site-3", "site-3"), "site-3", "a.safetensors").wait()
         self.join(check.format("site-1", "site-1"), "site-1", "a.safetensors").wait(2)
 
-    def test_md_gan_continues_with_the_discriminators_of_its_sites(self):
+    def test_md_gan_starts_from_the_generator_of_an_earlier_run(self):
         self.train("", "ab")
-        before = contents("run")
+        before = contents("run"), contents(folder_of("a", "run"))
         self.synthesize("b", 500, 2)
         self.synthesize("c", 300, 3)
-        for flags in "--resume --out run", "--set discriminator.init_from=run --out next":
-            self.assertIn("--continue-from", self.agon(f"serve --sites 3 --listen {self.address} {flags}").wait(2))
-        after = self.train(f"--continue-from run --iterations 2 {FROZEN}", "abc", "next", "")
+        self.assertIn("generator.init_from=run", self.serve("--resume", sites=3, settings="").wait(2))
+        self.assertIn("have stayed at its sites", self.serve("--set discriminator.init_from=run", 3, "next", "run").wait(2))
+        self.train(f"--set generator.init_from=run --iterations 2 {FROZEN}", "abc", "next", "run")
         self.assertEqual(read("next/generator.safetensors")[1], read("run/generator.safetensors")[1])
-        for site in "ab":
-            self.assertEqual(discriminator(site, "next"), discriminator(site, "run"))
-        self.assertIn("discriminators start anew", after["c"].text())
         self.assertEqual([part["images"] for part in provenance("next")["data"]], [400, 500, 300])
-        self.assertEqual(contents("run"), before)
-
-        # Another server that names the run does not get them.
-        self.address = self.address.replace("127.0.0.1", "localhost")
-        self.train(f"--continue-from next {FROZEN}", "a", "other", "")
-        self.assertNotEqual(discriminator("a", "other"), discriminator("a", "next"))
+        self.assertEqual((contents("run"), contents(folder_of("a", "run"))), before)
+        # A server cannot get at what a site has kept of another run.
+        self.assertNotEqual(discriminator("a", "next"), discriminator("a", "run"))
 
     def test_a_run_belongs_to_its_server(self):
         self.train("", "a")
@@ -109,25 +103,26 @@ class FederationTest(sites.SitesTest):
         (folder_of("a", "run") / "origin.json").unlink()
         self.assertIn("resuming from", self.train("--resume --iterations 50", "a", settings="")["server"].text())
 
-    def test_cyclic_continues_with_a_new_class_and_resumes(self):
+    def test_cyclic_starts_from_an_earlier_run_with_a_new_class_and_resumes(self):
         for name, classes in ("x", 2), ("y", 2), ("z", 3):
             pack(name, 30 + ord(name), classes)
         self.train(f"--iterations 2 {FAST} algorithm.local_steps=1 --set algorithm.batch_size=4", "xy", settings="")
         self.assertIn('name = "cyclic"', Path("run/config.toml").read_text())
-        log = self.train("--continue-from run", "xyz", "next", "")["server"].text()
+        start = "--set generator.init_from=run discriminator.init_from=run"
+        log = self.train(start, "xyz", "next", "run")["server"].text()
         for network in "generator", "discriminator":
             self.assertRegex(log, network + r": loaded \d+ of \d+ parameters")
             self.assertIn(network + ": classes not in the file, initialized anew: 2", log)
         self.assertNotIn("not loaded", log)
-        resumed = self.train("--continue-from run --resume --iterations 3", "xyz", "next", "")
+        resumed = self.train(start + " --resume --iterations 3", "xyz", "next", "run")
         self.assertIn("resuming from", resumed["server"].text())
 
-    def test_a_continued_run_keeps_its_link_and_its_weights(self):
-        self.train("", "a")
-        self.train("--continue-from run", "a", "next", "")
-        self.assertIn("set only by", self.serve("--resume --set run.continues=ab", out="next", settings="").wait(2))
-        self.assertIn("remove generator.frozen_weights", self.serve(
-            "--continue-from run --set generator.frozen_weights=run/generator.safetensors", out="third", settings="").wait(2))
+    def test_sites_agree_to_automatic_networks_although_they_lack_the_initial_generator(self):
+        pack("x", 150, 2)
+        small = f"--iterations 2 {FAST} algorithm.local_steps=1 algorithm.batch_size=4"
+        self.agon(f"train --data x.safetensors {small} run.tflop=1 --out narrow").wait()
+        self.train(f"{small} run.tflop=100 generator.init_from=narrow", "x", settings="")
+        self.assertGreater(Path("run/generator.safetensors").stat().st_size, 1.2 * Path("narrow/generator.safetensors").stat().st_size)
 
     def test_sites_learn_why_the_server_cannot_start(self):
         header = json.dumps({"weight": {"dtype": "F32", "shape": [1, 1], "data_offsets": [0, 4]}}).encode()

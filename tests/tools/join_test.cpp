@@ -568,8 +568,8 @@ TEST(SharedSettings, EveryKeyIsSharedOrLocal) {
   // Any other free text or list could hold a path, and needs a look before it is shared.
   const std::set<std::string> open_ended = {"algorithm.name",       "algorithm.request", "discriminator.backbone",
                                             "discriminator.layers", "discriminator.net", "gan.terms",
-                                            "generator.layers",     "generator.net",     "run.continues",
-                                            "world.crash",          "world.join",        "world.ranks"};
+                                            "generator.layers",     "generator.net",     "world.crash",
+                                            "world.join",           "world.ranks"};
   for (const auto& [name, kind] : algorithm_kinds()) {
     const Settings settings = resolve_settings("", "the test", {"algorithm.name=" + name});
     for (const Settings::Option& option : settings.options()) {

@@ -109,8 +109,8 @@ class SitesTest(unittest.TestCase):
 class SitePolicyTest(SitesTest):
     def test_a_site_must_say_that_it_trusts_its_partners(self):
         self.assertRegex(self.join("").wait(2), "expected --trust-server, because the server and the other sites can learn.*summarize")
-        for flags in "--max-epsilon 1", "--max-epsilon 1 --trust-server":
-            self.assertIn("run agon summarize --max-epsilon", self.join(flags).wait(2))
+        self.assertIn("--max-epsilon", self.join("--max-epsilon 1 --trust-server").wait(2))
+        self.assertIn("requires TLS", self.agon("join example.org:7000 --data a.safetensors --trust-server").wait(2))
         self.assertIn("the server and the other sites can learn", " ".join(self.agon("join --help").wait().split()))
 
     def test_the_server_has_no_privacy_to_offer(self):

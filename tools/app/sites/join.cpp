@@ -12,17 +12,19 @@
 #include <optional>
 #include <thread>
 
-#include "algorithms/auto/auto_config.h"
 #include "algorithms/core/options.h"
+#include "algorithms/presets/complete_settings.h"
 #include "engine/comm/rendezvous.h"
 #include "engine/config/toml.h"
 #include "engine/io/files.h"
+#include "engine/nn/graph/model_hub.h"
 #include "engine/text.h"
 #include "kernels/available_cores.h"
 #include "kernels/runtime/cache_folder.h"
+#include "tools/app/admin_policy.h"
 #include "tools/app/format.h"
 #include "tools/app/sample_files.h"
-#include "tools/app/sites/continuation.h"
+#include "tools/app/sites/audit_log.h"
 #include "tools/app/sites/registration.h"
 #include "tools/app/sites/shared_settings.h"
 #include "tools/app/sites/site_policy.h"
@@ -80,10 +82,9 @@ void check_join_arguments(const JoinArguments& arguments, const Address& address
     fail(ErrorCode::kUsage,
          "expected --trust-server, because {}; to take part without trusting anybody, use agon summarize",
          kTrustWarning);
-  if (arguments.credentials.certificate.empty() && !arguments.credentials.insecure && !is_localhost(address.host))
+  if (arguments.credentials.certificate.empty() && !is_localhost(address.host))
     fail(ErrorCode::kUsage,
-         "{} is another machine, which requires TLS; pass --cert, --key and --ca, or --insecure to send everything "
-         "unencrypted",
+         "{} is another machine, which requires TLS; pass --cert, --key and --ca (see agon certificates)",
          address.host);
   if (arguments.name.find('/') != std::string::npos || arguments.name.size() > 100)
     fail(ErrorCode::kUsage, "--name is {}, expected at most 100 characters and no \"/\"", arguments.name);
@@ -106,22 +107,23 @@ struct GeneratorSaver final : Observer {
 /// Takes part in one run, over any number of connections.
 class SiteSession {
  public:
-  SiteSession(JoinArguments arguments, Address address, Site own, const Frontend& frontend, bool only_checks,
-              std::shared_ptr<StatusMonitor> monitor)
+  SiteSession(JoinArguments arguments, Address address, AuditLog log, Site own, const Frontend& frontend,
+              bool only_checks, std::shared_ptr<StatusMonitor> monitor)
       : frontend_(frontend),
         monitor_(std::move(monitor)),
         arguments_(std::move(arguments)),
         address_(std::move(address)),
+        log_(std::move(log)),
         own_(std::move(own)),
-        consent_(arguments_.consent) {
+        consent_(arguments_.server, arguments_.consent) {
     frontend_.print("agon: warning: {}\n", kTrustWarning);
     const SiteLimits& limits = arguments_.limits;
-    log().write(only_checks ? "check" : "join",
-                {{"server", arguments_.server},
-                 {"data", arguments_.data},
-                 {"metadata", parse_json(own_.metadata.to_json())},
-                 {"limits", {{"memory", limits.memory}, {"disk", limits.disk}, {"threads", limits.threads}}}});
-    log().check();
+    log_.write(only_checks ? "check" : "join",
+               {{"server", arguments_.server},
+                {"data", arguments_.data},
+                {"metadata", parse_json(own_.metadata.to_json())},
+                {"limits", {{"memory", limits.memory}, {"disk", limits.disk}, {"threads", limits.threads}}}});
+    log_.check();
     set_model_source([this](const std::string& hash, int64_t part) { return request_part({hash, part}); });
   }
   ~SiteSession() { set_model_source({}); }
@@ -135,7 +137,6 @@ class SiteSession {
     const SiteCost cost = estimate_site_cost(run, own_.metadata, /*whole_run=*/true);
     CheckResult result{.terms = {own_.metadata, offer, run.settings, cost, arguments_.limits}};
     if (on_terms) on_terms(result.terms);
-    check_run_origin(run_folder(offer), arguments_.server);
     consent_.load(run_folder(offer));
     consent_.accept_offer(offer.run_id, offer.settings);
     if (offer.manifest) consent_.accept_manifest(manifest, run.settings);
@@ -173,7 +174,7 @@ class SiteSession {
         continue;
       }
       if (const auto result = response ? train(*response) : std::nullopt) return *result;
-      set_communicator(local_communicator());  // the server must see that the old connection is closed
+      response.reset();  // the server must see that the old connection is closed
       monitor_->set_connected(false);
       waiting_since = Clock::now();
       last_error = last_printed = "";
@@ -183,13 +184,11 @@ class SiteSession {
 
   /// Records why the site leaves without finishing.
   void record_error(const Error& error) {
-    log().write(error.code() == ErrorCode::kRun ? "failed" : "refused",
-                {{"reason", error.what()}, {"exit_code", error.exit_code()}});
+    log_.write(error.code() == ErrorCode::kRun ? "failed" : "refused",
+               {{"reason", error.what()}, {"exit_code", error.exit_code()}});
   }
 
  private:
-  const AuditLog& log() const { return address_.log; }
-
   std::string request_part(const ModelRequest& request) const {
     return join_server(address_, {own_.metadata.site, request.to_json(), /*participates=*/false}).payload;
   }
@@ -208,7 +207,6 @@ class SiteSession {
 
   void on_accepted(const std::string& payload) {
     RunOffer offer = RunOffer::from_json(payload);
-    check_run_origin(run_folder(offer), arguments_.server);
     consent_.load(run_folder(offer));
     consent_.accept_offer(offer.run_id, offer.settings);
     const bool is_open = needs_auto_config(offer.settings) && !offer.settings.is_set("algorithm.name");
@@ -235,13 +233,13 @@ class SiteSession {
            manifest.sites.size(), ranks);
     consent_.accept_manifest(manifest, run.settings);
     if (!cost_) {
-      log().write("consent", {{"run", offer_->run_id},
-                              {"settings_hash", settings_hash(offer_->settings)},
-                              {"settings", parse_toml(run.settings.to_toml(), "the run's settings")}});
+      log_.write("consent", {{"run", offer_->run_id},
+                             {"settings_hash", settings_hash(offer_->settings)},
+                             {"settings", parse_toml(run.settings.to_toml(), "the run's settings")}});
       cost_ = estimate_site_cost(run, own_.metadata, /*whole_run=*/false);
     }
     arguments_.limits.check(*cost_);
-    log().check();
+    log_.check();
     run.settings.set_integer("run.threads", arguments_.limits.threads);
     return run;
   }
@@ -254,18 +252,15 @@ class SiteSession {
     std::filesystem::permissions(folder, std::filesystem::perms::owner_all);  // models leak training data
     const Watchdog disk_watchdog(
         "disk", arguments_.limits.disk,
-        [folder, logs = arguments_.out] { return folder_bytes(folder) + audit_log_bytes(logs); }, log(), frontend_);
+        [folder, logs = arguments_.out] { return folder_bytes(folder) + audit_log_bytes(logs); }, log_, frontend_);
     consent_.save(folder);
     write_site_note(folder, own_);
     Trainer trainer(run.settings, run.data, response.processes);
     trainer.set_checkpoint_folder(folder);
-    write_run_origin(folder, arguments_.server, trainer);
-    if (response.iteration >= 0) {
+    if (response.iteration >= 0)
       trainer.rejoin_at(response.iteration);
-    } else if (!run.resumes || !trainer.resume()) {
-      const std::string outcome = load_earlier_discriminators(trainer, arguments_.out, arguments_.server);
-      if (!outcome.empty()) say("{}", outcome);
-    }
+    else if (run.resumes)
+      trainer.resume();
     say("saving this site's checkpoints in {}; keep them until the run has finished", folder);
     const auto saver = std::make_shared<GeneratorSaver>(folder + "/generator.safetensors");
     trainer.add_observer(saver);
@@ -274,7 +269,6 @@ class SiteSession {
     if (!arguments_.quiet) trainer.add_observer(std::make_shared<Progress>(frontend_));
     const Summary summary = trainer.fit();
     response.processes->wait_for_root();  // the server may still fail to write the results, and resume later
-    set_communicator(local_communicator());
     return report(summary, traffic_by_site(summary.comm_stats, *run.data.sites)[own_.metadata.site], saver->path);
   } catch (const ProcessFailure&) {  // another site failed before training started
     return std::nullopt;
@@ -288,8 +282,8 @@ class SiteSession {
   /// Logs and returns the result.
   JoinResult report(const Summary& summary, const json& traffic, const std::string& generator) {
     JoinResult result{own_.metadata.site, summary, traffic, generator};
-    log().write("finished", result.to_json());
-    log().check();
+    log_.write("finished", result.to_json());
+    log_.check();
     say("{} after {} iterations; the generator is {}",
         summary.interrupted ? "the server interrupted the run" : "the server finished the run",
         format_count(summary.iterations), generator);
@@ -300,6 +294,7 @@ class SiteSession {
   const std::shared_ptr<StatusMonitor> monitor_;
   const JoinArguments arguments_;
   const Address address_;
+  const AuditLog log_;
   Site own_;
   Consent consent_;
   std::optional<RunOffer> offer_;  // the latest one
@@ -327,15 +322,16 @@ auto with_session(JoinArguments arguments, const Frontend& frontend, bool only_c
   DatasetMetadata::from_json(own.metadata.to_json());  // validates the names locally
   if (!arguments.quiet) frontend.print("agon: site {} with {}\n", own.metadata.site, describe_site(own.metadata));
   if (arguments.out.empty()) arguments.out = default_site_folder(own.metadata.site);
-  address.log = AuditLog(arguments.out + "/" + kAuditLogFile);
+  const AuditLog log(arguments.out + "/" + kAuditLogFile);
+  address.audit = log.callback();
   const std::shared_ptr<Device> device =
       open_device(arguments.device, arguments.limits.threads);  // loads its libraries
-  SiteSession session(arguments, address, std::move(own), frontend, only_checks, monitor);
+  SiteSession session(arguments, address, log, std::move(own), frontend, only_checks, monitor);
   const Watchdog memory_watchdog(
-      "memory", arguments.limits.memory, [before = resident_bytes()] { return resident_bytes() - before; }, address.log,
+      "memory", arguments.limits.memory, [before = resident_bytes()] { return resident_bytes() - before; }, log,
       frontend);
   const Watchdog log_watchdog(
-      "disk", arguments.limits.disk, [&] { return audit_log_bytes(arguments.out); }, address.log, frontend);
+      "disk", arguments.limits.disk, [&] { return audit_log_bytes(arguments.out); }, log, frontend);
   return monitor->watch([&] {
     try {
       try {

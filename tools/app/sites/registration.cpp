@@ -6,32 +6,16 @@
 #include <algorithm>
 #include <nlohmann/json.hpp>
 
-#include "algorithms/auto/auto_config.h"
 #include "algorithms/core/algorithm.h"
 #include "algorithms/core/options.h"
+#include "algorithms/presets/complete_settings.h"
 #include "algorithms/presets/resolve_settings.h"
-#include "algorithms/train/run_folder.h"
-#include "algorithms/train/speed.h"
+#include "engine/config/toml.h"
 #include "engine/text.h"
-#include "tools/app/sites/continuation.h"
 #include "tools/app/sites/shared_settings.h"
+#include "tools/app/sources.h"
 
 namespace agon::app {
-
-std::vector<Site> remote_sites(const std::vector<DatasetMetadata>& all) {
-  std::vector<Site> sites;
-  for (const DatasetMetadata& metadata : all) sites.push_back({metadata, {}});
-  return sites;
-}
-
-std::vector<DatasetMetadata> served_sites(const std::string& folder) {
-  std::vector<DatasetMetadata> sites;
-  if (const std::string text = RunFolder::sites_of(folder); !text.empty())
-    for (const nlohmann::json& site : parse_json(text))
-      sites.push_back(DatasetMetadata::from_json(site.get<std::string>()));
-  return sites;
-}
-
 namespace {
 
 /// Constructs the algorithm without data, to raise configuration errors before the run starts.
@@ -117,7 +101,24 @@ void check_own_placement(const RunSetup& run, const DatasetMetadata& own, int ra
   }
 }
 
+void raise_class_count(nlohmann::json& layers, int64_t classes) {
+  if (!layers.is_structured()) return;
+  if (layers.contains("layer") && layers.contains("classes") && layers["classes"].is_number() &&
+      layers["classes"] < classes)
+    layers["classes"] = classes;
+  for (nlohmann::json& nested : layers) raise_class_count(nested, classes);
+}
+
 }  // namespace
+
+Settings with_class_count(Settings settings, int64_t classes) {
+  for (const std::string key : {"generator.layers", "discriminator.layers"}) {
+    nlohmann::json layers = settings.raw(key);
+    raise_class_count(layers, classes);
+    if (layers != settings.raw(key)) settings.set(key + "=" + to_toml(layers));
+  }
+  return settings;
+}
 
 void check_usable(const Settings& settings, const std::vector<DatasetMetadata>& sites,
                   const std::optional<DataSource>& eval_data) {
@@ -155,7 +156,10 @@ Settings resolve_for_sites(const Settings& settings, const std::vector<DatasetMe
   for (const DatasetMetadata& site : data.sites->metadata())
     worker_ranks.insert(worker_ranks.end(), site.workers.size(), ranks[site.site]);
   const DataShape shape = shape_of(data);
-  Settings resolved = auto_config(convert_minutes(with_class_count(settings, shape.classes), shape), shape);
+  Settings resolved = with_class_count(settings, shape.classes);
+  resolved.set_text("generator.init_from", "");  // Sites must arrive at the same networks without this file.
+  resolved = auto_config(convert_minutes(resolved, shape), shape);
+  resolved.set_text("generator.init_from", settings.text("generator.init_from"));
   resolved.set_integer("world.workers", std::ssize(worker_ranks));
   resolved.set_text("world.transport", "host");  // NCCL would open its own, unencrypted connections
   resolved.set("world.ranks=" + json_text(nlohmann::json(worker_ranks)));

@@ -11,11 +11,9 @@
 
 namespace agon::app {
 
-/// Returns sites that have the given metadata and no local data.
-std::vector<Site> remote_sites(const std::vector<DatasetMetadata>& all);
-
-/// Returns the sites that serve() has recorded in a run folder; none for other runs.
-std::vector<DatasetMetadata> served_sites(const std::string& folder);
+/// Returns `settings` with room for `classes` classes in the layers that take labels. Settings that come from an
+/// earlier run lack it if a site has brought a new class.
+Settings with_class_count(Settings settings, int64_t classes);
 
 /// Checks that a run with `settings` can train on `sites`. Throws Error(kData) if their datasets are incompatible with
 /// each other, with `eval_data` or with the networks.

@@ -12,19 +12,20 @@
 #include <set>
 #include <tuple>
 
-#include "algorithms/auto/auto_config.h"
 #include "algorithms/checkpoint/checkpoint.h"
 #include "algorithms/checkpoint/checkpoint_files.h"
 #include "algorithms/checkpoint/pretrained.h"
 #include "algorithms/core/options.h"
+#include "algorithms/presets/complete_settings.h"
 #include "algorithms/train/membership_manager.h"
 #include "datasets/class_names.h"
 #include "engine/comm/rendezvous.h"
 #include "engine/config/toml.h"
 #include "engine/io/files.h"
-#include "engine/pretrained/model_hub.h"
+#include "engine/io/safetensors.h"
+#include "engine/nn/graph/model_hub.h"
 #include "engine/text.h"
-#include "tools/app/sites/continuation.h"
+#include "tools/app/sites/audit_log.h"
 #include "tools/app/sites/registration.h"
 #include "tools/app/sites/shared_settings.h"
 #include "tools/app/sources.h"
@@ -36,29 +37,36 @@ namespace {
 
 using nlohmann::json;
 
+constexpr int64_t kMaxWorkersPerSite = 32;
+constexpr const char* kNewRunAdvice =
+    "to train on with other sites or data, the server's operator starts a new run from this one (generator.init_from)";
+
+/// Describes the sites that a server waits for.
+struct ExpectedSites {
+  std::vector<DatasetMetadata> previous;  ///< The sites of the run being resumed.
+  std::vector<std::string> names;         ///< Their names.
+  std::set<std::string> part_holders;     ///< The run cannot resume without one of these, which have checkpoint parts.
+  int late = 0;                           ///< Number of sites that may be absent at the start.
+};
+
 /// Tracks the sites of a run and decides on their join requests. Thread-safe.
 class SiteRegistry {
  public:
-  /// Creates the registry. On resume, `previous` lists the run's sites, and `part_holders` those with checkpoint parts.
-  SiteRegistry(ServeArguments arguments, Settings settings, Settings offered, std::string run_id,
-               std::optional<DataSource> eval_data, bool resumes, const std::vector<DatasetMetadata>& previous,
-               std::set<std::string> part_holders, int late, AuditLog audit, const Frontend& frontend,
+  SiteRegistry(ServeArguments arguments, const PreparedRun& run, RunOffer offer, std::optional<DataSource> eval_data,
+               const ExpectedSites& expected, AuditLog audit, const Frontend& frontend,
                std::shared_ptr<StatusMonitor> monitor)
       : arguments_(std::move(arguments)),
-        settings_(std::move(settings)),
-        offered_(std::move(offered)),
-        run_id_(std::move(run_id)),
+        settings_(run.settings),
+        offer_(std::move(offer)),
         eval_data_(std::move(eval_data)),
-        resumes_(resumes),
-        part_holders_(std::move(part_holders)),
-        late_(late),
+        resumes_(run.resumes),
+        part_holders_(expected.part_holders),
+        late_(expected.late),
         audit_(std::move(audit)),
         frontend_(frontend),
-        monitor_(std::move(monitor)) {
-    for (const DatasetMetadata& site : previous) {
-      previous_[site.site] = site;
-      may_join_late_.insert(site.site);
-    }
+        monitor_(std::move(monitor)),
+        may_join_late_(expected.names.begin(), expected.names.end()) {
+    for (const DatasetMetadata& site : expected.previous) previous_[site.site] = site;
     known_ = previous_;
   }
 
@@ -73,41 +81,10 @@ class SiteRegistry {
       return read_model_part(wanted->hash, wanted->part);
     }
     const DatasetMetadata site = DatasetMetadata::from_json(request.metadata);
-    if (std::ssize(site.workers) > arguments_.max_workers)
-      fail(ErrorCode::kUsage, "site {} has {} workers, but the server allows {} (--max-workers); merge their files",
-           request.name, site.workers.size(), arguments_.max_workers);
-    if (site.site != request.name)
-      fail(ErrorCode::kData, "expected the site name {} in the dataset metadata, got {}", request.name, site.site);
-    if (const json metadata = parse_json(request.metadata); metadata.contains("run") && metadata["run"] != run_id_)
-      fail(ErrorCode::kUsage,
-           "site {} tried to rejoin its earlier run, but the server has started a different one; run agon join again "
-           "to take part in it",
-           request.name);
-    check_classes(site);
-    if (!request.run_started) check_fits(site, request.participates);
-    if ((request.run_started || !previous_.empty()) && !known_.contains(request.name))
-      fail(ErrorCode::kUsage, "the run has started without site {}, and new sites cannot be added to it; {}",
-           request.name, kContinueAdvice);
-    const auto& pinned = request.run_started ? known_ : previous_;
-    if (const auto own = pinned.find(request.name); own != pinned.end() && own->second.to_json() != site.to_json())
-      fail(ErrorCode::kData,
-           "the dataset of site {} has changed since the run started; join with the original --data; {}", request.name,
-           kContinueAdvice);
-    const auto is_available = [&](const std::string& name) {
-      return name == request.name || connected_.contains(name);
-    };
-    if (request.participates && !request.run_started && !part_holders_.empty() &&
-        std::none_of(part_holders_.begin(), part_holders_.end(), is_available))
-      fail(ErrorCode::kRun,
-           "the run resumes from a checkpoint with parts at {}, and site {} has none; join after one of those sites "
-           "has connected",
-           format_list({part_holders_.begin(), part_holders_.end()}), request.name);
+    check_request(request, site);
     if (request.participates) connected_.insert(request.name);
     const bool joins_late =
         !request.participates && !request.run_started && late_ > 0 && !connected_.contains(request.name);
-    if (const char* key = "algorithm.discriminators";
-        request.run_started && request.participates && settings_.has(key) && settings_.integer(key) > 0)
-      fail(ErrorCode::kUsage, "site {} cannot join after the start, because the run sets {}", request.name, key);
     if (request.participates || joins_late) known_[request.name] = site;
     if (joins_late) may_join_late_.insert(request.name);
     log(fmt::format("site {} {}: {}", request.name,
@@ -124,7 +101,7 @@ class SiteRegistry {
     audit_.write(request.participates ? "accepted" : "checked",
                  {{"peer", request.name},
                   {"metadata", text.size() <= kMaxLoggedBytes ? parse_json(text) : json(describe_site(site))}});
-    RunOffer offer{run_id_, offered_};
+    RunOffer offer = offer_;
     if (request.run_started) {
       offer.manifest = cached_manifest();
     } else if (!request.participates) {
@@ -158,6 +135,42 @@ class SiteRegistry {
   }
 
  private:
+  /// Throws Error if the server rejects the `request` of `site`.
+  void check_request(const JoinRequest& request, const DatasetMetadata& site) {
+    if (std::ssize(site.workers) > kMaxWorkersPerSite)
+      fail(ErrorCode::kUsage, "site {} has {} workers, but the server allows {}; merge their files", request.name,
+           site.workers.size(), kMaxWorkersPerSite);
+    if (site.site != request.name)
+      fail(ErrorCode::kData, "expected the site name {} in the dataset metadata, got {}", request.name, site.site);
+    if (const json metadata = parse_json(request.metadata);
+        metadata.contains("run") && metadata["run"] != offer_.run_id)
+      fail(ErrorCode::kUsage,
+           "site {} tried to rejoin its earlier run, but the server has started a different one; run agon join again "
+           "to take part in it",
+           request.name);
+    check_classes(site);
+    if (!request.run_started) check_fits(site, request.participates);
+    if ((request.run_started || !previous_.empty()) && !known_.contains(request.name))
+      fail(ErrorCode::kUsage, "the run has started without site {}, and new sites cannot be added to it; {}",
+           request.name, kNewRunAdvice);
+    const auto& pinned = request.run_started ? known_ : previous_;
+    if (const auto own = pinned.find(request.name); own != pinned.end() && own->second.to_json() != site.to_json())
+      fail(ErrorCode::kData,
+           "the dataset of site {} has changed since the run started; join with the original --data; {}", request.name,
+           kNewRunAdvice);
+    const auto is_available = [&](const std::string& name) {
+      return name == request.name || connected_.contains(name);
+    };
+    if (request.participates && !request.run_started && !part_holders_.empty() &&
+        std::none_of(part_holders_.begin(), part_holders_.end(), is_available))
+      fail(ErrorCode::kRun,
+           "the run resumes from a checkpoint with parts at {}, and site {} has none; join after one of those sites "
+           "has connected",
+           format_list({part_holders_.begin(), part_holders_.end()}), request.name);
+    if (const char* key = "algorithm.discriminators";
+        request.run_started && request.participates && settings_.has(key) && settings_.integer(key) > 0)
+      fail(ErrorCode::kUsage, "site {} cannot join after the start, because the run sets {}", request.name, key);
+  }
   /// Throws Error(kData) for classes that the operator does not expect. They would enlarge every site's networks.
   void check_classes(const DatasetMetadata& site) const {
     constexpr size_t kMaxUnlisted = 1000;
@@ -209,8 +222,7 @@ class SiteRegistry {
 
   const ServeArguments arguments_;
   const Settings settings_;
-  const Settings offered_;  // what settings_ were resolved from, or they themselves
-  const std::string run_id_;
+  const RunOffer offer_;  // with what settings_ were resolved from, or they themselves
   const std::optional<DataSource> eval_data_;
   const bool resumes_;
   const std::set<std::string> part_holders_;
@@ -239,7 +251,6 @@ Settings first_offer(const std::string& folder, const Settings& resolved) {
 /// Refuses `sites` with the `error` that has kept the run from starting, because they would otherwise reconnect for a
 /// day. Returns when all have been told, or after some seconds.
 void dismiss_sites(Address address, const std::set<std::string>& sites, const Error& error) try {
-  set_communicator(local_communicator());  // closes the port
   std::set<std::string> untold = sites;
   const auto refuse = [&](const JoinRequest& request) -> std::string {
     untold.erase(request.name);
@@ -300,8 +311,7 @@ void raise_file_limit() {
   setrlimit(RLIMIT_NOFILE, &limit);
 }
 
-/// Implements serve().
-TrainResult run_server(ServeArguments arguments, Frontend& frontend, const std::shared_ptr<StatusMonitor>& monitor) {
+void check_serve_arguments(const ServeArguments& arguments) {
   if (arguments.sites < 1) fail(ErrorCode::kUsage, "--sites is {}, expected at least 1", arguments.sites);
   if (arguments.late < 0 || arguments.late >= arguments.sites)
     fail(ErrorCode::kUsage,
@@ -314,148 +324,213 @@ TrainResult run_server(ServeArguments arguments, Frontend& frontend, const std::
   if (const std::set<std::string> allowed(arguments.allow.begin(), arguments.allow.end());
       !allowed.empty() && std::ssize(allowed) < arguments.sites)
     fail(ErrorCode::kUsage, "--sites is {}, but --allow names only {}", arguments.sites, format_list(arguments.allow));
-  if (!arguments.continue_from.empty()) {
-    if (!arguments.source.empty())
-      fail(ErrorCode::kUsage, "--continue-from takes the settings of {}; remove {}, and change them with --set",
-           arguments.continue_from, arguments.source);
-    if (std::error_code missing;
-        arguments.out.empty() || std::filesystem::equivalent(arguments.out, arguments.continue_from, missing))
-      fail(ErrorCode::kUsage, "--continue-from leaves {} as it is; name a new folder with --out",
-           arguments.continue_from);
-  }
-  Address address = parse_address(arguments.listen, arguments.credentials);
-  const auto audit = std::make_shared<AuditObserver>();
-  address.rejoin_delay = arguments.rejoin_delay;
-  raise_file_limit();
-  bool all_disconnected = false;
-  std::set<std::string> joined;  // the sites that have received the manifest
-  const auto wait_for_sites = [&](Settings& settings, bool resumes, const RunFolder& folder) {
-    if (config_of(settings).privacy.epsilon > 0)
-      fail(ErrorCode::kUsage,
-           "privacy.epsilon is set, but agon serve has no differential privacy; let each site run agon summarize, and "
-           "train with agon train --summaries");
-    if (!config_of(settings).data.sites.empty())
-      fail(ErrorCode::kUsage,
-           "data.sites cannot be used with agon serve, where each site loads its own data; remove it, or use agon "
-           "train");
-    if (config_of(settings).world.transport == "nccl")
-      fail(ErrorCode::kUsage,
-           "world.transport is \"nccl\", but sites connect only to the server; set it to \"auto\" or \"host\"");
-    if (!resumes && !arguments.continue_from.empty())
-      continue_run(settings, arguments.continue_from, arguments.quiet, frontend);
-    address.stall_timeout = config_of(settings).world.stall_timeout;
-    // Fail early on everything that can be checked without the sites.
-    check_can_share(settings);
-    open_device(config_of(settings).run.device);
-    if (!resumes) check_weight_files(settings);
-    if (!resumes) check_discriminator_is_here(settings);
-    if (!resumes && !config_of(settings).discriminator.init_from.empty())
-      frontend.print(
-          "agon: warning: every site will receive the weights of discriminator.init_from, which can reveal the data "
-          "that they were trained on\n");
-    const std::optional<DataSource> eval_data =
-        arguments.data.empty() ? evaluation_data(settings, frontend) : open_data(settings, frontend);
-    if (!eval_data && !arguments.reading.empty())
-      fail(ErrorCode::kUsage,
-           "flags such as --size and --window apply to --data, which this server lacks; pass them to agon join");
-    if (eval_data) {
-      const DataShape shape = shape_of(*eval_data);
-      make_gan_config(auto_config(with_class_count(settings, shape.classes), shape), shape);
-    }
-    std::vector<DatasetMetadata> previous;  // the sites of the run being resumed
-    std::vector<std::string> names;
-    if (resumes) previous = served_sites(folder.path());
-    for (const DatasetMetadata& site : previous) names.push_back(site.site);
-    std::set<std::string> part_holders;  // sites with a part of any checkpoint
-    std::set<std::string> latest;        // sites with a part of the latest checkpoint
-    if (!previous.empty()) {
-      if (std::ssize(previous) != arguments.sites)
-        fail(ErrorCode::kUsage,
-             "--sites is {}, but this run started with {} ({}); keep that number, and use --late to resume without "
-             "some of them; to train on with other sites, pass --continue-from {} and another --out",
-             arguments.sites, previous.size(), format_list(names), arguments.out);
-      const Sites all(remote_sites(previous));
-      const std::vector<std::string> checkpoints = list_checkpoints(checkpoint_folder(arguments.out));
-      for (const int64_t worker : workers_in_parts(checkpoints)) part_holders.insert(all.site_of(worker));
-      if (!checkpoints.empty())
-        for (const int64_t worker : workers_in_parts({checkpoints.back()})) latest.insert(all.site_of(worker));
-    }
-    int late = arguments.late;
-    if (all_disconnected && !latest.empty()) {  // do not wait for sites that had already left before the outage
-      late = std::max(late, arguments.sites - static_cast<int>(latest.size()));
-      part_holders = std::move(latest);
-    }
-    const Settings offered = resumes ? first_offer(folder.path(), settings) : settings;
-    audit->offer = {folder.run_id(), offered};
-    audit->folder = folder.path();
-    address.log = audit->log = AuditLog(folder.path() + "/" + kAuditLogFile);
-    address.log.write("serve", {{"listen", arguments.listen},
-                                {"run", folder.run_id()},
-                                {"settings_hash", settings_hash(offered)},
-                                {"sites", arguments.sites},
-                                {"allow", arguments.allow}});
-    const std::vector<std::string> expected =
-        expected_site_names(arguments.sites, names, arguments.allow, arguments.credentials);
-    monitor->await_sites(folder.path(), arguments.sites, expected);
-    if (!arguments.quiet)
-      frontend.print("agon: waiting for {} at {}{}\n",
-                     arguments.sites == 1 ? "1 site" : fmt::format("{} sites", arguments.sites), arguments.listen,
-                     expected.empty() ? "" : ": " + printable(monitor->status().awaited_sites()));
-    if (arguments.credentials.certificate.empty() && !arguments.credentials.insecure)
-      frontend.print("agon: no certificates given, so only sites on this machine can join\n");
-    if (!arguments.credentials.certificate.empty() && arguments.allow.empty())
-      frontend.print("agon: any certificate of the CA can join; name the sites with --allow\n");
-    const auto registry =
-        std::make_shared<SiteRegistry>(arguments, settings, offered, folder.run_id(), eval_data, resumes, previous,
-                                       part_holders, late, address.log, frontend, monitor);
-    const std::shared_ptr<Communicator> processes = open_server(
-        address, arguments.sites, [registry](const JoinRequest& request) { return registry->on_join(request); },
-        [registry](const std::string& name) { return registry->on_leave(name); }, late, names);
-    const RunManifest manifest = broadcast_manifest(*processes, [&] { return registry->manifest(); });
-    joined = registry->connected();
-    if (previous.empty()) folder.save_sites(json_text(parse_json(manifest.to_json()).at("sites")));
-    RunSetup run = make_run_setup(manifest, eval_data);
-    settings = std::move(run.settings);
-    return run.data;
-  };
-  while (true) {
-    joined.clear();
-    audit->sites = nullptr;
-    const bool is_new = !arguments.resume || folder_state(arguments.out) == FolderState::kEmpty;
-    if (!arguments.continue_from.empty()) {
-      if (is_new) check_served_run(arguments.continue_from);
-      arguments.source = is_new ? (std::filesystem::path(".") / arguments.continue_from).string() : "";  // no preset
-    }
-    try {
-      const TrainResult result = train(arguments, frontend, wait_for_sites, audit, monitor);
-      if (!arguments.quiet && !result.summary.interrupted && !audit->absent.empty())
-        frontend.print("agon: {} missed the generator; send {}/generator.safetensors by other means\n",
-                       format_list({audit->absent.begin(), audit->absent.end()}), result.folder);
-      return result;
-    } catch (const AllWorkersFailed&) {  // the server's own network may be down
-      if (frontend.stop) throw;
-      all_disconnected = true;
-      frontend.print("agon: lost all sites; the run will resume from its last checkpoint when they reconnect\n");
-    } catch (const ProcessFailure&) {
-      if (frontend.stop) throw;
-      frontend.print("agon: lost a site before training started; waiting for all sites to join again\n");
-    } catch (const Error& error) {
-      audit->log.write("failed", {{"reason", error.what()}, {"exit_code", error.exit_code()}});
-      // Sites wait for a restart only if training has failed, as with a full disk.
-      if (!joined.empty() && (!audit->sites || error.code() != ErrorCode::kRun)) dismiss_sites(address, joined, error);
-      throw;
-    }
-    frontend.on_waiting();
-    set_communicator(local_communicator());  // closes the port
-    arguments.resume = true;
-  }
 }
+
+/// Throws Error(kUsage) if discriminator.init_from names a run whose discriminators have stayed at its sites.
+void check_discriminator_is_here(const std::string& run) {
+  if (std::error_code ignored; !std::filesystem::is_directory(run, ignored) || served_sites(run).empty()) return;
+  const SafetensorsFile file = SafetensorsFile::open(list_checkpoints(checkpoint_folder(run)).back());
+  if (file.contains("discriminator.weights") || file.contains("average discriminator.weights")) return;
+  fail(ErrorCode::kUsage,
+       "discriminator.init_from is {}, whose discriminators have stayed at its sites; remove it, so that the sites "
+       "start with new ones",
+       run);
+}
+
+/// Checks everything about the settings that can be checked before the sites connect.
+void check_served_settings(const Settings& settings, bool resumes, const Frontend& frontend) {
+  if (config_of(settings).privacy.epsilon > 0)
+    fail(ErrorCode::kUsage,
+         "privacy.epsilon is set, but agon serve has no differential privacy; let each site run agon summarize, and "
+         "train with agon train --summaries");
+  if (!config_of(settings).data.sites.empty())
+    fail(ErrorCode::kUsage,
+         "data.sites cannot be used with agon serve, where each site loads its own data; remove it, or use agon "
+         "train");
+  if (config_of(settings).world.transport == "nccl")
+    fail(ErrorCode::kUsage,
+         "world.transport is \"nccl\", but sites connect only to the server; set it to \"auto\" or \"host\"");
+  check_can_share(settings);
+  open_device(config_of(settings).run.device);
+  if (resumes) return;
+  check_weight_files(settings);
+  if (config_of(settings).discriminator.init_from.empty()) return;
+  check_discriminator_is_here(config_of(settings).discriminator.init_from);
+  frontend.print(
+      "agon: warning: every site will receive the weights of discriminator.init_from, which can reveal the data that "
+      "they were trained on\n");
+}
+
+/// Opens the server's data for evaluation, if it has any, and checks that the networks fit them.
+std::optional<DataSource> open_server_data(const ServeArguments& arguments, const Settings& settings,
+                                           const Frontend& frontend) {
+  std::optional<DataSource> eval_data =
+      arguments.data.empty() ? evaluation_data(settings, frontend) : open_data(settings, frontend);
+  if (!eval_data && !arguments.reading.empty())
+    fail(ErrorCode::kUsage,
+         "flags such as --size and --window apply to --data, which this server lacks; pass them to agon join");
+  if (eval_data) {
+    const DataShape shape = shape_of(*eval_data);
+    make_gan_config(auto_config(with_class_count(settings, shape.classes), shape), shape);
+  }
+  return eval_data;
+}
+
+/// Returns the sites that `run` waits for. After an `outage`, it does not wait for those that had left before.
+ExpectedSites expected_sites_of(const PreparedRun& run, const ServeArguments& arguments, bool outage) {
+  ExpectedSites sites{.late = arguments.late};
+  if (run.resumes) sites.previous = served_sites(run.folder);
+  if (sites.previous.empty()) return sites;
+  for (const DatasetMetadata& site : sites.previous) sites.names.push_back(site.site);
+  if (std::ssize(sites.previous) != arguments.sites)
+    fail(ErrorCode::kUsage,
+         "--sites is {}, but this run started with {} ({}); keep that number, and use --late to resume without some of "
+         "them; to train on with other sites, start a new run with --set generator.init_from={}",
+         arguments.sites, sites.previous.size(), format_list(sites.names), run.folder);
+  const Sites all(remote_sites(sites.previous));
+  const auto holders_of = [&](const std::vector<std::string>& checkpoints) {
+    std::set<std::string> names;
+    for (const int64_t worker : workers_in_parts(checkpoints)) names.insert(all.site_of(worker));
+    return names;
+  };
+  const std::vector<std::string> checkpoints = list_checkpoints(checkpoint_folder(run.folder));
+  sites.part_holders = holders_of(checkpoints);
+  if (!outage || checkpoints.empty()) return sites;
+  if (const std::set<std::string> latest = holders_of({checkpoints.back()}); !latest.empty()) {
+    sites.late = std::max(sites.late, arguments.sites - static_cast<int>(latest.size()));
+    sites.part_holders = latest;
+  }
+  return sites;
+}
+
+/// Implements serve().
+class Server {
+ public:
+  Server(ServeArguments arguments, Frontend& frontend, std::shared_ptr<StatusMonitor> monitor)
+      : arguments_(std::move(arguments)), frontend_(frontend), monitor_(std::move(monitor)) {
+    check_serve_arguments(arguments_);
+    address_ = parse_address(arguments_.listen, arguments_.credentials);
+    address_.rejoin_delay = arguments_.rejoin_delay;
+    raise_file_limit();
+  }
+
+  /// Trains until the run ends, and resumes it whenever it loses the sites that it needs.
+  TrainResult run() {
+    while (true) {
+      try {
+        return train_with_sites();
+      } catch (const AllWorkersFailed&) {  // the server's own network may be down
+        if (frontend_.stop) throw;
+        had_outage_ = true;
+        frontend_.print("agon: lost all sites; the run will resume from its last checkpoint when they reconnect\n");
+      } catch (const ProcessFailure&) {
+        if (frontend_.stop) throw;
+        frontend_.print("agon: lost a site before training started; waiting for all sites to join again\n");
+      } catch (const Error& error) {
+        on_error(error);
+        throw;
+      }
+      frontend_.on_waiting();
+      close_port();
+      arguments_.resume = true;
+    }
+  }
+
+ private:
+  /// Starts or resumes the run, waits for the sites, and trains.
+  TrainResult train_with_sites() {
+    joined_.clear();
+    audit_->sites = nullptr;
+    // The layers of an earlier run that has provided the settings may have fewer classes than those of this one.
+    if (std::error_code ignored; arguments_.resume && std::filesystem::is_directory(arguments_.source, ignored) &&
+                                 !arguments_.out.empty() && folder_state(arguments_.out) != FolderState::kEmpty)
+      arguments_.source.clear();
+    PreparedRun run = prepare_run(arguments_, frontend_, /*is_served=*/true);
+    arguments_.out = run.folder;  // for the next attempt
+    run.open_folder();            // A bad --out fails before sites connect.
+    check_served_settings(run.settings, run.resumes, frontend_);
+    const std::optional<DataSource> eval_data = open_server_data(arguments_, run.settings, frontend_);
+    const RunSetup setup = make_run_setup(admit_sites(run, eval_data), eval_data);
+    run.settings = setup.settings;
+    run.observers = {audit_, monitor_};
+    run.is_monitored = true;
+    frontend_.on_stoppable(run.folder);
+    const TrainResult result = train_and_report(run, setup.data, frontend_);
+    if (!arguments_.quiet && !result.summary.interrupted && !audit_->absent.empty())
+      frontend_.print("agon: {} missed the generator; send {}/generator.safetensors by other means\n",
+                      format_list({audit_->absent.begin(), audit_->absent.end()}), result.folder);
+    return result;
+  }
+
+  /// Opens the port, blocks until the sites have joined, and sends them the manifest that it returns.
+  RunManifest admit_sites(const PreparedRun& run, const std::optional<DataSource>& eval_data) {
+    const ExpectedSites expected = expected_sites_of(run, arguments_, had_outage_);
+    open_audit_log(run);
+    announce(run.folder, expected.names);
+    const auto registry = std::make_shared<SiteRegistry>(arguments_, run, audit_->offer, eval_data, expected,
+                                                         audit_->log, frontend_, monitor_);
+    address_.stall_timeout = config_of(run.settings).world.stall_timeout;
+    frontend_.processes = open_server(
+        address_, arguments_.sites, [registry](const JoinRequest& request) { return registry->on_join(request); },
+        [registry](const std::string& name) { return registry->on_leave(name); }, expected.late, expected.names);
+    RunManifest manifest = broadcast_manifest(*frontend_.processes, [&] { return registry->manifest(); });
+    joined_ = registry->connected();
+    if (expected.previous.empty()) run.record->save_sites(json_text(parse_json(manifest.to_json()).at("sites")));
+    return manifest;
+  }
+
+  /// Opens the run's audit log, and records what the server offers.
+  void open_audit_log(const PreparedRun& run) {
+    audit_->folder = run.folder;
+    audit_->offer = {run.record->run_id(), run.resumes ? first_offer(run.folder, run.settings) : run.settings};
+    audit_->log = AuditLog(run.folder + "/" + kAuditLogFile);
+    address_.audit = audit_->log.callback();
+    audit_->log.write("serve", {{"listen", arguments_.listen},
+                                {"run", audit_->offer.run_id},
+                                {"settings_hash", settings_hash(audit_->offer.settings)},
+                                {"sites", arguments_.sites},
+                                {"allow", arguments_.allow}});
+  }
+
+  /// Tells the operator and the status for whom the server waits. `previous` names the sites of a resumed run.
+  void announce(const std::string& folder, const std::vector<std::string>& previous) const {
+    const int count = arguments_.sites;
+    const std::vector<std::string> names =
+        expected_site_names(count, previous, arguments_.allow, arguments_.credentials);
+    monitor_->await_sites(folder, count, names);
+    if (!arguments_.quiet)
+      frontend_.print("agon: waiting for {} at {}{}\n", count == 1 ? "1 site" : fmt::format("{} sites", count),
+                      arguments_.listen, names.empty() ? "" : ": " + printable(monitor_->status().awaited_sites()));
+    if (arguments_.credentials.certificate.empty())
+      frontend_.print("agon: no certificates given, so only sites on this machine can join\n");
+    else if (arguments_.allow.empty())
+      frontend_.print("agon: any certificate of the CA can join; name the sites with --allow\n");
+  }
+
+  /// Logs the `error` that ends the server. Sites wait for a restart only if training has failed, as with a full disk.
+  void on_error(const Error& error) {
+    audit_->log.write("failed", {{"reason", error.what()}, {"exit_code", error.exit_code()}});
+    if (joined_.empty() || (audit_->sites && error.code() == ErrorCode::kRun)) return;
+    close_port();
+    dismiss_sites(address_, joined_, error);
+  }
+
+  void close_port() { frontend_.processes = local_communicator(); }
+
+  ServeArguments arguments_;
+  Frontend& frontend_;
+  const std::shared_ptr<StatusMonitor> monitor_;
+  const std::shared_ptr<AuditObserver> audit_ = std::make_shared<AuditObserver>();
+  Address address_;
+  bool had_outage_ = false;       // all sites were lost at once
+  std::set<std::string> joined_;  // the sites that have received the manifest
+};
 
 }  // namespace
 
 TrainResult serve(ServeArguments arguments, Frontend& frontend) {
   const auto monitor = std::make_shared<StatusMonitor>(frontend, "server", arguments.listen, arguments.metrics);
-  return monitor->watch([&] { return run_server(std::move(arguments), frontend, monitor); });
+  return monitor->watch([&] { return Server(std::move(arguments), frontend, monitor).run(); });
 }
 
 }  // namespace agon::app

@@ -10,18 +10,17 @@ namespace agon::app {
 struct ServeArguments : TrainArguments {
   int sites = 0;                                 ///< Number of sites in the run.
   int late = 0;                                  ///< Number of sites that may join after the start.
-  int max_workers = 32;                          ///< Number of workers that one site may bring.
   double rejoin_delay = Address().rejoin_delay;  ///< Seconds.
   std::string listen;                            ///< HOST:PORT
   std::vector<std::string> allow;                ///< Names of the sites that may join; empty: any.
   std::vector<std::string> classes;              ///< Names of the classes that sites may have; empty: any.
-  std::string continue_from;  ///< Folder of an earlier run, whose settings and networks a new one starts from.
   Credentials credentials;
   std::string metrics;  ///< [HOST:]PORT for /healthz and /metrics; empty: none.
 };
 
 /// Waits for the sites and trains with them. Resumes the run if all are lost and reconnect. Throws like train().
-/// It needs a process of its own, whose communicator() it replaces. The communicator's threads write to `frontend`.
+/// It needs a process of its own. It leaves the connection to the sites in `frontend.processes`: call wait_for_root()
+/// or abort() on it before exiting. Until then, its threads write to `frontend`.
 TrainResult serve(ServeArguments arguments, Frontend& frontend);
 
 }  // namespace agon::app

@@ -7,19 +7,19 @@
 #include <fstream>
 #include <nlohmann/json.hpp>
 
-#include "algorithms/auto/auto_config.h"
 #include "algorithms/core/options.h"
 #include "algorithms/plan/plan.h"
 #include "algorithms/presets/resolve_settings.h"
 #include "engine/config/toml.h"
 #include "engine/io/files.h"
 #include "engine/text.h"
-#include "kernels/runtime/cache_folder.h"
 #include "tools/app/format.h"
 #include "tools/app/sites/shared_settings.h"
 
 namespace agon::app {
 namespace {
+
+constexpr const char* kOriginFile = "/origin.json";
 
 /// Describes each key whose values differ.
 std::vector<std::string> changed_keys(const Settings& agreed, const Settings& now) {
@@ -46,11 +46,19 @@ std::vector<std::string> changed_keys(const Settings& agreed, const Settings& no
 }  // namespace
 
 void Consent::save(const std::string& folder) const {
+  write_atomically(folder + kOriginFile, json_text({{"server", server_}}));
   write_atomically(folder + "/config.toml", resolved_.value().to_toml());
   write_atomically(folder + "/consent", hash_ + " " + settings_hash(*resolved_));
 }
 
 void Consent::load(const std::string& folder) {
+  if (const std::string file = folder + kOriginFile; std::filesystem::exists(file))
+    if (const std::string first = UntrustedJson::parse(read_text(file), file).at("server").text(1000); first != server_)
+      fail(
+          ErrorCode::kUsage,
+          "this site took part in that run at {}, and not at {}; only if you know that its server has moved, remove {} "
+          "and join again",
+          first, server_, file);
   if (resolved_ || hash_.empty() || !std::filesystem::exists(folder + "/consent")) return;
   const Settings saved = resolve_settings(read_text(folder + "/config.toml"), folder + "/config.toml", {});
   if (read_text(folder + "/consent") == hash_ + " " + settings_hash(saved)) resolved_ = saved;
@@ -146,53 +154,5 @@ Watchdog::Watchdog(const char* resource, int64_t limit, std::function<int64_t()>
           std::_Exit(static_cast<int>(ErrorCode::kRun));
         }
       }) {}
-
-std::string state_folder(const char* flag) {
-  if (const std::string state = env_var("XDG_STATE_HOME"); !state.empty()) return state + "/agon";
-  if (const std::string home = env_var("HOME"); !home.empty()) return home + "/.local/state/agon";
-  fail(ErrorCode::kUsage, "expected HOME or XDG_STATE_HOME in the environment, found neither; pass {} DIR", flag);
-}
-
-AdminPolicy AdminPolicy::load() try {
-  std::error_code error;
-  if (std::filesystem::symlink_status(kPath, error).type() == std::filesystem::file_type::not_found) return {};
-  AdminPolicy policy;
-  const UntrustedJson file(parse_toml(read_text(kPath), kPath), kPath);
-  constexpr int64_t kMaxMebibytes = int64_t{1} << 40;
-  for (const auto& [key, value] : file.members()) {
-    if (key == "max_epsilon")
-      policy.max_epsilon = value.number(0.01, 1e6);
-    else if (key == "ledger")
-      policy.ledger = value.text(4096);
-    else if (key == "unit")
-      policy.unit = value.text(10);
-    else if (key == "max_honest")
-      policy.max_honest = value.integer(0, 1024);
-    else if (key == "max_memory_mb")
-      policy.max_memory = value.integer(1, kMaxMebibytes) << 20;
-    else if (key == "max_disk_mb")
-      policy.max_disk = value.integer(1, kMaxMebibytes) << 20;
-    else if (key == "threads")
-      policy.threads = static_cast<int>(value.integer(1, 4096));
-    else if (key == "require_tls")
-      policy.require_tls = value.flag();
-    else if (key == "servers")
-      for (const UntrustedJson& server : value.list(1, 1000)) policy.servers.push_back(server.text(300));
-    else
-      fail(ErrorCode::kUsage,
-           "expected max_epsilon, ledger, unit, max_honest, max_memory_mb, max_disk_mb, threads, require_tls or "
-           "servers, got \"{}\" in {}",
-           key, kPath);
-  }
-  if (policy.ledger && !policy.ledger->starts_with('/')) file.at("ledger").reject("an absolute path");
-  if (policy.unit != "auto" && (policy.unit != "group" || !policy.max_epsilon))
-    file.at("unit").reject("\"auto\", or \"group\" with max_epsilon");
-  // With a ledger of their own choice, users could start every run from zero.
-  if (policy.max_epsilon.has_value() != policy.ledger.has_value())
-    fail(ErrorCode::kUsage, "expected both max_epsilon and ledger in {}, or neither", kPath);
-  return policy;
-} catch (const Error& error) {
-  fail(ErrorCode::kUsage, "{}; ask this machine's administrator to fix the policy", error.what());
-}
 
 }  // namespace agon::app

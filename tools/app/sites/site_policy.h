@@ -7,21 +7,22 @@
 #include <string>
 #include <thread>
 
-#include "engine/io/audit_log.h"
 #include "tools/app/frontend.h"
+#include "tools/app/sites/audit_log.h"
 #include "tools/app/sites/registration.h"
 
 namespace agon::app {
 
-/// Binds a site to one run and its settings, across reconnections.
+/// Binds a site to one server, one run and its settings, across reconnections.
 class Consent {
  public:
   /// Creates the consent to the settings with this settings_hash(), or to the first ones offered if it is empty.
-  explicit Consent(std::string hash) : hash_(std::move(hash)) {}
+  Consent(std::string server, std::string hash) : server_(std::move(server)), hash_(std::move(hash)) {}
 
   /// Writes the consent to the site's `folder` for this run. Call it after accept_manifest().
   void save(const std::string& folder) const;
-  /// Recalls the resolved settings from `folder` if an earlier process saved the same consent there.
+  /// Recalls the resolved settings from `folder` if an earlier process saved the same consent there. Throws
+  /// Error(kUsage) if the folder belongs to another server, which any of the run's sites could have told its ID.
   void load(const std::string& folder);
 
   /// Accepts the server's offer. Throws Error(kUsage) if the site has agreed to another run or other settings.
@@ -31,6 +32,7 @@ class Consent {
   void accept_manifest(const RunManifest& manifest, const Settings& resolved);
 
  private:
+  std::string server_;  // HOST:PORT
   std::string hash_;
   std::string run_id_;
   std::optional<Settings> offer_;
@@ -71,28 +73,6 @@ class Watchdog {
 
  private:
   std::jthread thread_;
-};
-
-/// Returns the folder for what must outlive a cleaned cache. Throws Error(kUsage), which recommends `flag`, without
-/// one.
-std::string state_folder(const char* flag);
-
-/// Holds what a machine's administrator requires of every `agon join` and `agon summarize`. Flags can only be stricter.
-struct AdminPolicy {
-  /// Names the file. No flag or variable changes it.
-  static constexpr const char* kPath = "/etc/agon/policy.toml";
-  /// Reads the file, or returns an empty policy if there is none. Throws Error(kUsage) if it is unreadable or invalid.
-  static AdminPolicy load();
-
-  std::optional<double> max_epsilon;  ///< also rules out --trust-server, and so agon join
-  std::optional<std::string> ledger;  ///< the only folder
-  std::string unit = "auto";          ///< "group" rules out data without groups, and --unit image
-  int64_t max_honest = 0;             ///< with `max_epsilon`, the largest --honest
-  std::optional<int64_t> max_memory;  ///< bytes
-  std::optional<int64_t> max_disk;    ///< bytes
-  std::optional<int> threads;         ///< the most
-  std::vector<std::string> servers;   ///< the only HOST:PORTs; empty: any
-  bool require_tls = false;           ///< also on this machine
 };
 
 }  // namespace agon::app

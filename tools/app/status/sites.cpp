@@ -22,8 +22,6 @@ Address parse_address(const std::string& text, const Credentials& files) {
          given);
   if (given == 0 && !files.revocations.empty())
     fail(ErrorCode::kUsage, "--crl needs TLS; pass --cert, --key and --ca, too");
-  if (given != 0 && files.insecure)
-    fail(ErrorCode::kUsage, "--insecure cannot be combined with --cert, --key and --ca; remove --insecure");
   Address address{.host = text.substr(0, colon), .port = static_cast<uint16_t>(port)};
   address.credentials = files;
   return address;
