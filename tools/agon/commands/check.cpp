@@ -45,8 +45,6 @@ void check_algorithm(const std::string& name, std::vector<std::string> assignmen
          conformance_checks().size());
 }
 
-}  // namespace
-
 void add_check(CLI::App& program) {
   struct Arguments {
     std::string name;
@@ -67,4 +65,7 @@ void add_check(CLI::App& program) {
   command->callback([arguments] { check_algorithm(arguments->name, arguments->assignments); });
 }
 
+const CommandRegistration kCheckCommand("check", add_check);
+
+}  // namespace
 }  // namespace agon::cli

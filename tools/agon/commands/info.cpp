@@ -2,6 +2,7 @@
 #include <CLI/CLI.hpp>
 
 #include "algorithms/core/algorithm.h"
+#include "algorithms/core/architectures.h"
 #include "datasets/formats/reader.h"
 #include "datasets/image/decode.h"
 #include "datasets/partition/partition.h"
@@ -12,7 +13,7 @@
 #include "engine/text.h"
 #include "kernels/runtime/plugin.h"
 #include "tools/agon/commands/commands.h"
-#include "tools/app/status/metrics_plugin.h"
+#include "tools/app/metrics_plugin.h"
 
 namespace agon::cli {
 namespace {
@@ -54,12 +55,13 @@ void print_info() {
   fmt::print("\n`agon presets` lists the presets, and `agon layers` the layers.\n");
 }
 
-}  // namespace
-
 void add_info(CLI::App& program) {
   CLI::App* command =
       program.add_subcommand("info", "Show the build, devices, backends, algorithms, networks and data formats");
   command->callback(print_info);
 }
 
+const CommandRegistration kInfoCommand("info", add_info);
+
+}  // namespace
 }  // namespace agon::cli

@@ -57,7 +57,7 @@ void add_read_options(CLI::App& command, std::vector<std::string>& assignments) 
                                    flag, [assign] { assign("true"); }, help)
                              : command.add_option_function<std::string>(flag, assign, help)
                                    ->type_name(value_names.contains(flag) ? value_names.at(flag) : "COLUMN");
-    added->group("Reading the data");
+    added->group(kReadingGroup);
   }
 }
 

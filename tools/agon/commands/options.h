@@ -68,6 +68,9 @@ inline void add_device_option(CLI::App& command, std::string& device) {
 /// Adds --plugin, which loads a shared library of algorithms.
 void add_plugin_option(CLI::App& command);
 
+/// Heads the flags of add_read_options() in the help.
+constexpr const char* kReadingGroup = "Reading the data";
+
 /// Adds one flag for each of read_keys(), such as --size. Parsing appends key=value to `assignments`.
 void add_read_options(CLI::App& command, std::vector<std::string>& assignments);
 

@@ -92,8 +92,6 @@ void print_plan(const json& plan, const Settings& settings) {
     fmt::print("\nTotals are extrapolated, because the run is too long to trace in full.\n");
 }
 
-}  // namespace
-
 void add_plan(CLI::App& program) {
   const auto arguments = std::make_shared<SettingsArguments>();
   CLI::App* command =
@@ -113,4 +111,7 @@ void add_plan(CLI::App& program) {
   });
 }
 
+const CommandRegistration kPlanCommand("plan", add_plan);
+
+}  // namespace
 }  // namespace agon::cli

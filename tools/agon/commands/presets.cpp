@@ -39,8 +39,6 @@ void print_all_presets() {
   fmt::print("\nN is the number of workers and b the batch size.\n");
 }
 
-}  // namespace
-
 void add_presets(CLI::App& program) {
   struct Arguments {
     std::string name;
@@ -65,4 +63,7 @@ void add_presets(CLI::App& program) {
   });
 }
 
+const CommandRegistration kPresetsCommand("presets", add_presets);
+
+}  // namespace
 }  // namespace agon::cli

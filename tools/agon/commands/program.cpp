@@ -2,13 +2,53 @@
 
 #include <CLI/CLI.hpp>
 #include <algorithm>
+#include <map>
+#include <optional>
 
+#include "engine/parts.h"
 #include "engine/text.h"
 #include "kernels/error.h"
 #include "tools/agon/commands/commands.h"
 
 namespace agon::cli {
 namespace {
+
+struct Command {
+  std::string name;
+  std::optional<Part> part = {};  // empty in the core
+};
+
+/// Describes a section of `agon --help`. One without a title is hidden.
+struct CommandGroup {
+  std::string title;
+  std::vector<Command> commands;
+};
+
+const CommandGroup kGroups[] = {
+    {"Train", {{"train"}, {"launch"}, {"plan"}, {"check"}}},
+    {"Convert datasets", {{"data"}}},
+    {"Use a generator",
+     {{"sample"},
+      {"project"},
+      {"eval"},
+      {"extractor"},
+      {"export", Part::kAudit},
+      {"audit", Part::kAudit},
+      {"release", Part::kAudit}}},
+    {"Train across sites",
+     {{"summarize", Part::kSummaries},
+      {"serve", Part::kSites},
+      {"join", Part::kSites},
+      {"certificates", Part::kSites}}},
+    {"Inspect and compare runs",
+     {{"status", Part::kReports}, {"report", Part::kReports}, {"compare", Part::kReports}, {"sweep", Part::kReports}}},
+    {"Look things up", {{"presets"}, {"layers"}, {"info"}}},
+    {"", {{"reference", Part::kReports}}}};
+
+auto& registered_commands() {
+  static std::map<std::string, void (*)(CLI::App&)> commands;
+  return commands;
+}
 
 /// Returns the names of the subcommands that are not hidden.
 std::vector<std::string> command_names(const CLI::App& app) {
@@ -112,7 +152,11 @@ std::vector<std::string> with_options_repeated(const std::vector<std::string>& w
 
 void add_commands(CLI::App& program) {
   program.name("agon");
-  program.description("Train GANs on distributed data, with MD-GAN, FedAvg, gossip and other algorithms.");
+  program.description(
+      "Train GANs on distributed data, with MD-GAN, FedAvg, gossip and other algorithms.\n\n"
+      "  Train, here or in your own binary   agon train; link to agon::engine or agon::agon\n"
+      "  Run kernel microbenchmarks          agon-bench\n"
+      "  Convert datasets                    agon data convert\n");
   // Newer versions of CLI11 would rewrap the examples in footers. Subcommands inherit this setting.
   const auto keep_lines = [](auto& format) {
     if constexpr (requires { format.enable_footer_formatting(false); }) format.enable_footer_formatting(false);
@@ -120,11 +164,17 @@ void add_commands(CLI::App& program) {
   keep_lines(*program.get_formatter());
   program.require_subcommand(1);
   program.set_version_flag("--version", std::string("agon ") + AGON_VERSION)->description("Print the version and exit");
-  for (const auto add :
-       {add_train,   add_plan,      add_check, add_sample,    add_project,      add_export, add_eval,  add_audit,
-        add_release, add_extractor, add_data,  add_presets,   add_status,       add_report, add_sweep, add_compare,
-        add_launch,  add_serve,     add_join,  add_summarize, add_certificates, add_layers, add_info,  add_reference})
-    add(program);
+  for (const CommandGroup& group : kGroups)
+    for (const Command& command : group.commands) {
+      if (const auto found = registered_commands().find(command.name); found != registered_commands().end()) {
+        found->second(program);
+        program.get_subcommand(command.name)->group(group.title);
+        continue;
+      }
+      CLI::App* absent = program.add_subcommand(command.name)->group("")->prefix_command();
+      absent->set_help_flag();
+      absent->callback([command] { fail_without_part(command.part.value(), "agon " + command.name); });
+    }
   configure_options(program);
   // Set last, because subcommands inherit the footer when they are added.
   program.footer(
@@ -139,6 +189,10 @@ void add_commands(CLI::App& program) {
 }
 
 }  // namespace
+
+CommandRegistration::CommandRegistration(const std::string& name, void (*add)(CLI::App&)) {
+  registered_commands().emplace(name, add);
+}
 
 int run_command(const std::vector<std::string>& words) {
   CLI::App program;

@@ -252,8 +252,6 @@ void compare(const std::vector<std::string>& paths, bool as_json, std::string ou
   fmt::print("{}", format_table(rows));
 }
 
-}  // namespace
-
 void add_compare(CLI::App& program) {
   struct Arguments {
     std::vector<std::string> runs;
@@ -280,4 +278,7 @@ void add_compare(CLI::App& program) {
   command->callback([arguments] { compare(arguments->runs, arguments->json, arguments->out); });
 }
 
+const CommandRegistration kCompareCommand("compare", add_compare);
+
+}  // namespace
 }  // namespace agon::cli

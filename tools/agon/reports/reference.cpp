@@ -14,9 +14,9 @@
 #include <vector>
 
 #include "algorithms/core/algorithm.h"
+#include "algorithms/core/architectures.h"
 #include "algorithms/core/options.h"
 #include "algorithms/metrics/evaluation.h"
-#include "algorithms/presets/continuation.h"
 #include "algorithms/presets/presets.h"
 #include "engine/config/toml.h"
 #include "engine/io/files.h"
@@ -111,7 +111,6 @@ std::string keys_page() {
       "below; `agon presets NAME --all` prints the resolved values.\n\n";
   std::vector<Settings::Option> shared = run_options();
   for (const Settings::Option& option : evaluation_options()) shared.push_back(option);
-  for (const Settings::Option& option : keys_of<ContinuationOptions>()) shared.push_back(option);
   Cells sections;
   for (const Settings::Option& option : shared)
     if (const std::string section = option.key.substr(0, option.key.find('.')); !std::ranges::count(sections, section))
@@ -168,7 +167,7 @@ std::string command_section(const CLI::App& command, const std::string& path) {
   const auto subcommands = command.get_subcommands([](const CLI::App* app) { return !app->get_group().empty(); });
   std::string usage = path;
   std::vector<Cells> arguments;
-  bool has_optional_flags = false;
+  bool has_optional_flags = false, reads_data = false;
   for (const CLI::Option* option : command.get_options()) {
     if (option == command.get_help_ptr() || option->get_group().empty()) continue;
     const std::string name = option->get_name(/*positional=*/option->get_positional());
@@ -178,9 +177,16 @@ std::string command_section(const CLI::App& command, const std::string& path) {
       usage += " " + name + " " + option->get_type_name();
     else
       has_optional_flags = true;
+    if (option->get_group() == kReadingGroup && path != "agon data convert") {
+      reads_data = true;
+      continue;
+    }
     arguments.push_back(
         {argument_name(*option), sentence(option->get_description()) + (option->get_required() ? " Required." : "")});
   }
+  if (reads_data)
+    arguments.push_back(
+        {"reading flags", "Those of [`agon data convert`](#agon-data-convert) that are `data.*` keys."});
   if (has_optional_flags) usage += " [OPTIONS]";
   if (!subcommands.empty()) usage += " COMMAND";
 
@@ -282,6 +288,8 @@ std::string presets_page() {
 }  // namespace
 }  // namespace markdown
 
+namespace {
+
 void add_reference(CLI::App& program) {
   const auto folder = std::make_shared<std::string>();
   CLI::App* command = program.add_subcommand("reference", "Write the reference pages of the documentation as Markdown");
@@ -299,4 +307,7 @@ void add_reference(CLI::App& program) {
   });
 }
 
+const CommandRegistration kReferenceCommand("reference", add_reference);
+
+}  // namespace
 }  // namespace agon::cli

@@ -10,11 +10,11 @@
 #include <thread>
 
 #include "engine/io/files.h"
+#include "engine/parts.h"
 #include "kernels/error.h"
 #include "tools/agon/commands/commands.h"
 #include "tools/agon/commands/options.h"
 #include "tools/app/outputs.h"
-#include "tools/app/summarize/summary_page.h"
 #include "tools/report/record.h"
 #include "tools/report/report_page.h"
 
@@ -47,8 +47,6 @@ void report(const std::vector<std::string>& paths, const std::string& out, bool 
   }
 }
 
-}  // namespace
-
 void add_report(CLI::App& program) {
   struct Arguments {
     std::vector<std::string> runs;
@@ -77,11 +75,15 @@ void add_report(CLI::App& program) {
     check_may_replace(arguments->out, terminal());
     if (const std::string& first = arguments->runs.front();
         arguments->runs.size() == 1 && first.ends_with(".safetensors")) {
-      write_atomically(arguments->out, summary_page(DataSummary::load(first)));
+      if (!page_of_summary_file) fail_without_part(Part::kSummaries, "a report of a summary");
+      write_atomically(arguments->out, page_of_summary_file(first));
       return fmt::print("wrote {}\n", arguments->out);
     }
     report(arguments->runs, arguments->out, arguments->follow);
   });
 }
 
+const CommandRegistration kReportCommand("report", add_report);
+
+}  // namespace
 }  // namespace agon::cli

@@ -93,6 +93,8 @@ template <class Work>
 void with_run_context(const Sweep& sweep, const SweepRun& run, Work&& work) {
   try {
     work();
+  } catch (const DiskFull&) {
+    throw;
   } catch (const Error& error) {
     throw Error(error.code(), fmt::format("run {} of {}: {}", run.name, sweep.origin, error.what()));
   }
@@ -174,11 +176,10 @@ bool train_all(const Sweep& sweep, std::vector<SweptRun>& runs, SharedData& data
         swept.summary = read_summary(swept.folder);
         if (!interrupted) fs::remove_all(checkpoint_folder(swept.folder));  // Save disk space.
       });
+    } catch (const DiskFull&) {  // The run is not to blame.
+      throw;
     } catch (const Error& error) {
-      const bool disk_is_full = std::ranges::any_of(std::array{ENOSPC, EDQUOT}, [&](int full) {
-        return std::string(error.what()).find(std::strerror(full)) != std::string::npos;
-      });
-      if (error.code() != ErrorCode::kRun || disk_is_full) throw;
+      if (error.code() != ErrorCode::kRun) throw;
       swept.failure = error.what();
       record_failure(swept.folder, *swept.failure);
       if (!quiet) print_stderr("{}\n", *swept.failure);
@@ -227,7 +228,7 @@ void print_plan(const std::vector<SweptRun>& runs, bool as_json) {
     if (!runs[i].selected) continue;
     if (list.empty() || run.at != runs[i - 1].run.at || !runs[i - 1].selected) {
       const DataShape shape = data_shape(runs[i].settings);
-    point_seconds = training_seconds(plan(auto_config(runs[i].settings, shape), shape), runs[i].settings);
+      point_seconds = training_seconds(plan(auto_config(runs[i].settings, shape), shape), runs[i].settings);
     }
     seconds += point_seconds;
     list.push_back({{"name", run.name},

@@ -169,8 +169,6 @@ std::vector<std::string> make_certificates(const std::string& folder, int sites,
   return has_ca ? names : std::vector<std::string>();
 }
 
-}  // namespace
-
 void add_certificates(CLI::App& program) {
   struct Arguments {
     std::string folder;
@@ -223,4 +221,7 @@ void add_certificates(CLI::App& program) {
   });
 }
 
+const CommandRegistration kCertificatesCommand("certificates", add_certificates);
+
+}  // namespace
 }  // namespace agon::cli

@@ -10,6 +10,7 @@
 #include "tools/app/format.h"
 
 namespace agon::cli {
+namespace {
 
 void add_status(CLI::App& program) {
   const auto folder = std::make_shared<std::string>();
@@ -27,4 +28,7 @@ void add_status(CLI::App& program) {
   });
 }
 
+const CommandRegistration kStatusCommand("status", add_status);
+
+}  // namespace
 }  // namespace agon::cli

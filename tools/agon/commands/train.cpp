@@ -1,0 +1,80 @@
+// agon train.
+#include <cerrno>
+#include <cstring>
+#include <filesystem>
+
+#include "engine/io/files.h"
+#include "engine/text.h"
+#include "tools/agon/commands/commands.h"
+#include "tools/agon/commands/options.h"
+#include "tools/agon/commands/train.h"
+#include "tools/app/format.h"
+
+namespace agon::cli {
+
+std::shared_ptr<bool> add_training_options(CLI::App& command, TrainArguments& arguments) {
+  add_settings_options(command, arguments);
+  command.add_option("--out", arguments.out, "Run folder (default: runs/PRESET-SEED)")->type_name("DIR");
+  command.add_flag("--resume", arguments.resume, "Resume from the latest checkpoint in the run folder");
+  const auto as_json = add_json_flag(command, "Print the summary as JSON on the last line of stdout");
+  command.add_flag("--quiet", arguments.quiet, "Do not print progress");
+  return as_json;
+}
+
+void run_training(const TrainArguments& arguments, bool as_json, const std::function<TrainResult()>& run) {
+  if (arguments.quiet) hide_read_progress();
+  const bool prints = as_json && terminal().processes->rank() == 0;
+  terminal().on_waiting = reset_stop_handlers;
+  terminal().on_stoppable = [prints](const std::string& folder) {
+    install_stop_handlers(terminal().resume_hint(folder), [prints, summary = folder + "/summary.json"] {
+      if (!std::filesystem::exists(summary)) return false;
+      if (prints) fmt::print("{}\n", json_text(parse_json(read_text(summary))));
+      if (std::fflush(stdout) != 0) fail(ErrorCode::kRun, "cannot write to stdout: {}", std::strerror(errno));
+      return true;
+    });
+  };
+  const TrainResult result = run();
+  if (prints) fmt::print("{}\n", json_text(result.summary.to_json()));
+}
+
+namespace {
+
+void add_train(CLI::App& program) {
+  const auto arguments = std::make_shared<TrainArguments>();
+  CLI::App* command =
+      program.add_subcommand("train", "Train a GAN on a dataset, with automatic settings, a preset or a file");
+  const auto as_json = add_training_options(*command, *arguments);
+  command
+      ->add_option("--summaries", arguments->summaries,
+                   "Train on these files of agon summarize, or on folders of them, in place of --data")
+      ->type_name("FILE");
+  command
+      ->add_option("--ca", arguments->authority.certificate,
+                   "Accept only summaries that are signed with a certificate of this CA")
+      ->type_name("FILE");
+  command
+      ->add_option("--crl", arguments->authority.revocations,
+                   "List of the certificates that this CA has revoked (PEM or DER)")
+      ->type_name("FILE");
+  command->footer(
+      "Ctrl-C stops the run within seconds; --resume continues from its latest checkpoint.\n"
+      "Examples:\n"
+      "  agon train --data my-images/\n"
+      "  agon train --data my-images/ --minutes 10 --workers 3\n"
+      "  agon train md-gan-mnist-mlp --data mnist/ --seed 1\n"
+      "  agon train md-gan-mnist-mlp --data mnist/ --set algorithm.kappa=1 --set world.workers=25 --out runs/k1\n"
+      "  agon train --summaries site-1.safetensors site-2.safetensors --out runs/study\n"
+      "  agon train mine.toml --data strokes --iterations 2000\n"
+      "  agon train --resume --out runs/md-gan-mnist-mlp-1 --iterations 100000");
+  command->callback([=] {
+    terminal().resume_hint = [](const std::string& folder) {
+      return "resume with: agon train --resume --out " + shell_quote(folder);
+    };
+    run_training(*arguments, *as_json, [&] { return train(*arguments, terminal()); });
+  });
+}
+
+const CommandRegistration kTrainCommand("train", add_train);
+
+}  // namespace
+}  // namespace agon::cli

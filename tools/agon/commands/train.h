@@ -1,0 +1,16 @@
+// What agon train shares with agon serve.
+#pragma once
+
+#include <functional>
+
+#include "tools/agon/commands/options.h"
+
+namespace agon::cli {
+
+/// Adds the flags that `agon train` and `agon serve` share, and returns where parsing stores --json.
+std::shared_ptr<bool> add_training_options(CLI::App& command, TrainArguments& arguments);
+
+/// Calls `run`, which is train() or serve(), with signals as requests to stop. With `as_json`, prints the summary.
+void run_training(const TrainArguments& arguments, bool as_json, const std::function<TrainResult()>& run);
+
+}  // namespace agon::cli
