@@ -73,7 +73,7 @@ std::vector<int32_t> match_classes(const std::vector<std::string>& names, int64_
 Dataset generate_downscaled(Generator& generator, const std::vector<int32_t>& labels, const Downscaler& downscaler,
                             const AuditOptions& options) {
   constexpr int64_t kBatch = 256;
-  const GeneratorSpec& spec = generator.spec();
+  const SamplingSpec& spec = generator.spec();
   const int64_t count = std::ssize(labels), size = spec.sample.size(), channels = spec.sample.channels;
   const auto report = stage_progress(options, "generating samples");
   const auto pixels = std::make_shared<std::vector<uint8_t>>(count * downscaler.size());
@@ -508,7 +508,7 @@ Audit audit_samples(std::shared_ptr<Device> device, const Dataset& samples, cons
 
 Audit audit_generator(std::shared_ptr<Device> device, Generator& generator, const AuditData& data,
                       const AuditOptions& options) {
-  const GeneratorSpec& spec = generator.spec();
+  const SamplingSpec& spec = generator.spec();
   check_auditable(data.train, spec.sample, spec.sample == Shape{1, 1, 2});
   if (data.train.is_float())
     return audit_quantized(data, spec.units,

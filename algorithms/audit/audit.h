@@ -16,8 +16,8 @@
 #include "algorithms/audit/membership_inference.h"
 #include "algorithms/audit/memorization.h"
 #include "algorithms/audit/utility.h"
+#include "algorithms/generator/generator.h"
 #include "algorithms/metrics/evaluation.h"
-#include "engine/nn/generator.h"
 
 namespace agon {
 

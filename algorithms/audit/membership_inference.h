@@ -10,8 +10,8 @@
 #include <vector>
 
 #include "algorithms/audit/roc.h"
+#include "algorithms/generator/generator.h"
 #include "datasets/dataset.h"
-#include "engine/nn/generator.h"
 
 namespace agon {
 

@@ -5,9 +5,9 @@
 #include <nlohmann/json.hpp>
 #include <set>
 
+#include "algorithms/generator/segmenter.h"
 #include "algorithms/metrics/classifier.h"
 #include "datasets/formats/masks.h"
-#include "engine/nn/segmenter.h"
 #include "engine/random.h"
 
 namespace agon {

@@ -6,7 +6,6 @@
 #include "algorithms/core/options.h"
 #include "algorithms/core/plugins.h"
 #include "algorithms/metrics/evaluation.h"
-#include "algorithms/presets/continuation.h"
 #include "algorithms/presets/presets.h"
 #include "engine/config/toml.h"
 #include "engine/text.h"
@@ -32,7 +31,6 @@ Settings resolve_settings(const std::string& toml, const std::string& origin, co
   Settings settings;
   settings.declare(run_options());
   settings.declare(evaluation_options());
-  settings.declare(keys_of<ContinuationOptions>());
   // The set of keys depends on the algorithm, which may come from a plugin, so read these two keys first.
   Settings naming = settings;
   for (const TomlText& text : texts) {

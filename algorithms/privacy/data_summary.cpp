@@ -6,6 +6,7 @@
 #include "algorithms/privacy/secure_random.h"
 #include "engine/io/checksum.h"
 #include "engine/io/safetensors.h"
+#include "engine/io/sha256.h"
 #include "engine/io/untrusted_json.h"
 #include "engine/text.h"
 

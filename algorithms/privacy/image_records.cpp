@@ -4,12 +4,12 @@
 #include <set>
 
 #include "algorithms/privacy/records.h"
-#include "datasets/arrays/arrays.h"
 #include "datasets/class_names.h"
-#include "datasets/folders/mask_pairs.h"
-#include "datasets/folders/table.h"
 #include "datasets/formats/parallel.h"
 #include "datasets/image/decode.h"
+#include "datasets/import/arrays/arrays.h"
+#include "datasets/import/layouts/table.h"
+#include "datasets/import/masks/mask_pairs.h"
 #include "engine/io/files.h"
 
 namespace agon {

@@ -5,12 +5,12 @@
 #include <cmath>
 #include <filesystem>
 
-#include "datasets/arrays/array_annotations.h"
-#include "datasets/arrays/arrays.h"
 #include "datasets/class_names.h"
 #include "datasets/formats/packed.h"
 #include "datasets/formats/window.h"
 #include "datasets/held_out.h"
+#include "datasets/import/arrays/array_annotations.h"
+#include "datasets/import/arrays/arrays.h"
 
 namespace agon {
 namespace {

@@ -11,7 +11,7 @@
 #include <vector>
 
 #include "algorithms/privacy/request.h"
-#include "datasets/arrays/named_array.h"
+#include "datasets/formats/named_array.h"
 
 namespace agon {
 

@@ -9,6 +9,7 @@
 #include "algorithms/privacy/secure_random.h"
 #include "engine/io/checksum.h"
 #include "engine/io/files.h"
+#include "engine/io/sha256.h"
 #include "engine/text.h"
 #include "kernels/error.h"
 

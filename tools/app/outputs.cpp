@@ -14,7 +14,7 @@
 #include "engine/io/files.h"
 #include "engine/io/safetensors.h"
 #include "kernels/error.h"
-#include "tools/app/release/audit_data.h"
+#include "tools/app/sample_files.h"
 
 namespace agon::app {
 namespace {

@@ -3,9 +3,9 @@
 #include <filesystem>
 #include <fstream>
 
-#include "algorithms/audit/membership_inference.h"
+#include "algorithms/checkpoint/checkpoint_files.h"
 #include "algorithms/train/run_folder.h"
-#include "datasets/arrays/npz.h"
+#include "datasets/formats/npz.h"
 #include "engine/io/files.h"
 #include "engine/io/safetensors.h"
 #include "engine/text.h"
@@ -46,23 +46,6 @@ bool claims_privacy(const std::string& provenance) {
   return parsed && !parsed->privacy.is_null();
 }
 
-std::string guarantee_text(const std::optional<Provenance>& provenance) {
-  if (!provenance) return "Unknown: the samples do not record how they were made. Assume that there is none.";
-  const nlohmann::json& claim = provenance->privacy;
-  if (claim.is_null())
-    return "None. The model was trained without differential privacy, so nothing limits what the samples can reveal "
-           "about a person.";
-  const PrivacyBound bound{claim.at("epsilon").get<double>(), claim.at("delta").get<double>()};
-  const bool per_group = claim.at("unit") == "group";
-  return fmt::format(
-      "Whoever trained this model claims differential privacy, with epsilon {:.3g} and delta {:g} for each {}; agon "
-      "cannot verify that. If it is true, a test for whether {} was used that wrongly says yes for 1% of the unused "
-      "ones finds at most {:.1f}% of the used ones.{}",
-      bound.epsilon, bound.delta, per_group ? "group (all images of a patient)" : "image",
-      per_group ? "a group" : "an image", 100 * bound.tpr(),
-      per_group ? "" : " A person with several images is protected less.");
-}
-
 void write_site_note(const std::string& folder, const Site& site) {
   std::string text;
   for (const Dataset& data : site.data)
@@ -75,6 +58,17 @@ std::vector<Provenance::Part> read_site_note(const std::string& folder) {
   std::ifstream file(folder + kSiteNote);
   for (Provenance::Part part; file >> part.images >> part.checksum;) parts.push_back(part);
   return parts;
+}
+
+std::string run_folder_of(const std::string& source) {
+  std::filesystem::path folder = source;
+  if (!std::filesystem::is_directory(source)) {
+    if (!std::filesystem::is_regular_file(source) || !holds_generator(source)) return "";
+    folder = std::filesystem::absolute(source).parent_path();
+    if (folder.filename() == "checkpoints") folder = folder.parent_path();
+  }
+  // A site's folder has the run's settings too, but they describe the server's data.
+  return std::filesystem::exists(folder / "config.toml") && read_site_note(folder).empty() ? folder.string() : "";
 }
 
 }  // namespace agon::app

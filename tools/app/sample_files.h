@@ -20,14 +20,14 @@ constexpr const char* kClaimNote = "The epsilon is a claim of whoever trained th
 /// may carry such a claim. Throws like Provenance::parse().
 bool claims_privacy(const std::string& provenance);
 
-/// Returns what a generator or its samples claim about privacy, as a few sentences.
-std::string guarantee_text(const std::optional<Provenance>& provenance);
-
 /// Records the checksums of a site's data in its `folder` for a run. They stay at the site, where they tell the audit
 /// whether the data have changed.
 void write_site_note(const std::string& folder, const Site& site);
 
 /// Returns what write_site_note() has recorded in `folder`; empty if there is no intact note.
 std::vector<Provenance::Part> read_site_note(const std::string& folder);
+
+/// Returns the run folder that is `source` or holds that generator or checkpoint, or "" if there is none.
+std::string run_folder_of(const std::string& source);
 
 }  // namespace agon::app

@@ -6,6 +6,7 @@
 #include <nlohmann/json.hpp>
 #include <set>
 
+#include "algorithms/checkpoint/checkpoint_files.h"
 #include "algorithms/core/options.h"
 #include "algorithms/presets/presets.h"
 #include "algorithms/train/run_folder.h"
@@ -16,11 +17,11 @@
 #include "engine/config/toml.h"
 #include "engine/io/files.h"
 #include "engine/io/safetensors.h"
-#include "engine/pretrained/model_hub.h"
+#include "engine/nn/graph/model_hub.h"
 #include "engine/text.h"
 #include "kernels/error.h"
 #include "tools/app/sample_files.h"
-#include "tools/app/summarize/summaries.h"
+#include "tools/app/summary_training.h"
 
 namespace agon::app {
 
@@ -235,6 +236,20 @@ std::vector<Site> open_sites(const std::string& folder, const ReadOptions& optio
   return frontend.load_sites(options);
 }
 
+std::vector<Site> remote_sites(const std::vector<DatasetMetadata>& all) {
+  std::vector<Site> sites;
+  for (const DatasetMetadata& metadata : all) sites.push_back({metadata, {}});
+  return sites;
+}
+
+std::vector<DatasetMetadata> served_sites(const std::string& folder) {
+  std::vector<DatasetMetadata> sites;
+  if (const std::string text = RunFolder::sites_of(folder); !text.empty())
+    for (const nlohmann::json& site : parse_json(text))
+      sites.push_back(DatasetMetadata::from_json(site.get<std::string>()));
+  return sites;
+}
+
 DataSource open_data(const Settings& settings, const Frontend& frontend) {
   if (config_of(settings).data.sites.empty())
     return open_dataset(config_of(settings).data.path, data_options(settings), config_of(settings).run.seed, frontend);
@@ -355,9 +370,8 @@ Generator open_generator(std::shared_ptr<Device> device, const std::string& path
     fail(ErrorCode::kData, "{} is a checkpoint outside a run folder; expected config.toml in {}", path, run.string());
   Settings settings = settings_of_run(run.string(), {"run.device=" + device->name()});
   try {
-    const std::vector<DataSummary> summaries = kept_summaries(run, settings, frontend);
-    const DataSource data =
-        summaries.empty() ? open_data(settings, frontend) : summaries_data_source(summaries, settings, frontend);
+    const std::optional<DataSource> summaries = kept_summaries_data(run, settings, frontend);
+    const DataSource data = summaries ? *summaries : open_data(settings, frontend);
     Trainer trainer(settings, data);
     trainer.resume_from(file);
     return mean ? mean_generator(trainer) : trainer.generator();

@@ -6,11 +6,12 @@
 #include <string>
 #include <vector>
 
+#include "algorithms/generator/generator.h"
 #include "algorithms/plan/plan.h"
 #include "algorithms/train/trainer.h"
 #include "datasets/dataset.h"
 #include "datasets/formats/reader.h"
-#include "engine/nn/generator.h"
+#include "datasets/sites.h"
 #include "tools/app/frontend.h"
 
 namespace agon::app {
@@ -69,6 +70,12 @@ std::optional<DataSource> find_dataset(const std::string& name, const ReadOption
 
 /// Loads the sites that data.sites names. Throws Error(kData) if they are missing or invalid.
 std::vector<Site> open_sites(const std::string& folder, const ReadOptions& options, const Frontend& frontend);
+
+/// Returns sites that have the given metadata and no local data.
+std::vector<Site> remote_sites(const std::vector<DatasetMetadata>& all);
+
+/// Returns the sites that serve() has recorded in a run folder; none for other runs.
+std::vector<DatasetMetadata> served_sites(const std::string& folder);
 
 /// Opens the training data of a run: data.sites if it is set, otherwise data.path.
 DataSource open_data(const Settings& settings, const Frontend& frontend = {});

@@ -7,7 +7,7 @@
 #include <cstdlib>
 #include <random>
 
-#include "datasets/folders/image_files.h"
+#include "datasets/standard/image_files.h"
 #include "tools/bench/bench.h"
 
 namespace agon::bench {

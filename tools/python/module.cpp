@@ -17,14 +17,13 @@
 #include "algorithms/core/plugins.h"
 #include "algorithms/presets/presets.h"
 #include "algorithms/train/run_folder.h"
-#include "datasets/arrays/arrays.h"
 #include "datasets/held_out.h"
+#include "datasets/import/arrays/arrays.h"
 #include "datasets/read_options.h"
 #include "datasets/sites.h"
-#include "engine/pretrained/model_hub.h"
+#include "engine/nn/graph/model_hub.h"
 #include "engine/text.h"
 #include "tools/app/errors.h"
-#include "tools/app/release/audit_page.h"
 #include "tools/app/release/release.h"
 #include "tools/app/sample/evaluate.h"
 #include "tools/app/sample/latents.h"
@@ -33,6 +32,7 @@
 #include "tools/app/sources.h"
 #include "tools/app/status/status.h"
 #include "tools/app/train/train.h"
+#include "tools/report/audit/audit_page.h"
 #include "tools/report/report_page.h"
 
 namespace nb = nanobind;
@@ -99,6 +99,7 @@ Dataset to_dataset(const RawSplit& split, const Arrays::mapped_type* array, cons
                   .class_names = split.class_names,
                   .storage = std::make_shared<Bytes>(bytes),
                   .notes = split.notes,
+                  .pixel_info = split.pixel_info,
                   .annotations = split.annotations});
 }
 
@@ -245,7 +246,6 @@ void raise_error(const std::exception_ptr& exception, void*) {
 NB_MODULE(_core, module) {
   using namespace agon;
   using namespace agon::app;
-  agon::set_communicator(agon::local_communicator());  // RANK and SLURM's variables describe Python's processes.
   spdlog::set_default_logger(std::make_shared<spdlog::logger>("agon", std::make_shared<CallerSink>()));
   nb::register_exception_translator(raise_error);
   nb::set_leak_warnings(false);  // A traceback may hold a front end until the interpreter exits.

@@ -11,9 +11,8 @@
 #include "tools/app/costs.h"
 #include "tools/app/format.h"
 #include "tools/app/scores.h"
-#include "tools/app/sites/registration.h"
 #include "tools/app/sources.h"
-#include "tools/app/summarize/summaries.h"
+#include "tools/app/summary_training.h"
 #include "tools/report/chart.h"
 #include "tools/report/dashboard.h"
 #include "tools/report/record.h"
@@ -360,16 +359,13 @@ DataShape training_shape(const std::string& path, const Settings& settings, Shap
                          const app::Frontend& frontend) {
   if (const std::vector<Site> sites = app::remote_sites(app::served_sites(path)); !sites.empty())
     return shape_of(sites_data_source(sites, nullptr));
-  if (const std::vector<DataSummary> summaries = app::kept_summaries(path, settings, frontend); !summaries.empty()) {
-    Settings unused = settings;
-    return shape_of(app::summaries_data_source(summaries, unused, frontend));
-  }
+  if (Settings unused = settings; const auto summaries = app::kept_summaries_data(path, unused, frontend))
+    return shape_of(*summaries);
   const std::string data = app::data_cache_key(settings);
   try {
     if (!shapes.contains(data)) shapes[data] = app::data_shape(settings, frontend);
   } catch (const Error& error) {  // Its advice names flags of agon train.
-    const std::string message = error.what();
-    fail(error.code(), "{}; a plan needs the data that config.toml names", message.substr(0, message.find("; ")));
+    fail(error.code(), "a plan needs the data that config.toml names, which are missing or cannot be read");
   }
   return shapes[data];
 }

@@ -4,11 +4,12 @@
 #include <memory>
 #include <nlohmann/json.hpp>
 
+#include "algorithms/checkpoint/checkpoint_files.h"
 #include "algorithms/train/run_folder.h"
 #include "datasets/float_samples.h"
-#include "datasets/folders/folder.h"
 #include "datasets/formats/packed.h"
-#include "datasets/formats/pixel_info.h"
+#include "datasets/standard/folder.h"
+#include "engine/nn/graph/model_hub.h"
 #include "engine/text.h"
 #include "tools/app/errors.h"
 #include "tools/app/outputs.h"
@@ -55,27 +56,26 @@ void check_without_copies(const AuditArguments& arguments) {
 
 /// Writes the samples that do not count as copies, and returns their number. Writes nothing if there are none.
 int64_t write_without_copies(const SampleOutput& output, const Dataset& samples, const Memorization& found,
-                             const GeneratorSpec& spec, const Frontend& frontend) {
+                             const SamplingSpec& spec, const Frontend& frontend) {
   std::vector<int32_t> indices;
   for (int32_t i = 0; i < samples.count(); ++i)
     if (!found.is_copy(i)) indices.push_back(i);
   RawSplit kept = subset(unpacked(samples), std::move(indices));
   kept.notes.clear();
+  kept.pixel_info = {};
   if (kept.count > 0) write_samples(output, in_memory(kept), spec, frontend);
   return kept.count;
 }
 
 /// Describes samples from a file as if a generator had made them. Their values have 8 bits, unless they are floats.
-GeneratorSpec spec_of(const Dataset& samples, const std::string& provenance) {
-  PixelInfo pixels = pixel_info(samples.notes());
-  pixels.erase("window");
-  return {.classes = samples.classes(),
-          .class_names = samples.class_names(),
-          .sample = {samples.height(), samples.width(), samples.channels()},
-          .units = units_of(samples),
-          .provenance = provenance,
-          .annotations = {.mask_values = samples.annotations().mask_values},
-          .pixels = pixels};
+SamplingSpec spec_of(const Dataset& samples, const std::string& provenance) {
+  PixelInfo pixels = samples.pixel_info();
+  pixels.window.reset();
+  const GeneratorSpec spec{.classes = samples.classes(),
+                           .class_names = samples.class_names(),
+                           .sample = {samples.height(), samples.width(), samples.channels()},
+                           .annotations = {.mask_values = samples.annotations().mask_values}};
+  return {spec, units_of(samples), pixels, provenance};
 }
 
 }  // namespace
@@ -130,7 +130,7 @@ AuditResult audit(const AuditArguments& arguments, const Frontend& frontend) {
   std::optional<Generator> generator;
   if (!samples) generator.emplace(open_generator(device, arguments.source, frontend));
   if (generator && generator->spec().given_masks) generator->set_conditions(conditions_of(train, generator->spec()));
-  GeneratorSpec spec = generator ? generator->spec() : spec_of(*samples, recorded);
+  SamplingSpec spec = generator ? generator->spec() : spec_of(*samples, recorded);
   const SampleOutput output{arguments.without_copies, arguments.layout};
   if (!output.path.empty() && options.run.privacy) {
     spec.provenance.clear();
@@ -191,6 +191,23 @@ void check_verdict(const AuditArguments& arguments, const AuditResult& result) {
   if (!arguments.fail_on.empty() && found.verdict >= (arguments.fail_on == "fail" ? Verdict::kFail : Verdict::kReview))
     fail(ErrorCode::kVerdict, "the verdict is {} (--fail-on {}): {} See {}", name(found.verdict), arguments.fail_on,
          found.reasons.front().text, result.page);
+}
+
+std::string guarantee_text(const std::optional<Provenance>& provenance) {
+  if (!provenance) return "Unknown: the samples do not record how they were made. Assume that there is none.";
+  const nlohmann::json& claim = provenance->privacy;
+  if (claim.is_null())
+    return "None. The model was trained without differential privacy, so nothing limits what the samples can reveal "
+           "about a person.";
+  const PrivacyBound bound{claim.at("epsilon").get<double>(), claim.at("delta").get<double>()};
+  const bool per_group = claim.at("unit") == "group";
+  return fmt::format(
+      "Whoever trained this model claims differential privacy, with epsilon {:.3g} and delta {:g} for each {}; agon "
+      "cannot verify that. If it is true, a test for whether {} was used that wrongly says yes for 1% of the unused "
+      "ones finds at most {:.1f}% of the used ones.{}",
+      bound.epsilon, bound.delta, per_group ? "group (all images of a patient)" : "image",
+      per_group ? "a group" : "an image", 100 * bound.tpr(),
+      per_group ? "" : " A person with several images is protected less.");
 }
 
 }  // namespace agon::app

@@ -54,4 +54,7 @@ AuditResult audit(const AuditArguments& arguments, const Frontend& frontend);
 /// Throws Error(kVerdict) if the verdict is AuditArguments::fail_on or worse.
 void check_verdict(const AuditArguments& arguments, const AuditResult& result);
 
+/// Returns what a generator or its samples claim about privacy, as a few sentences.
+std::string guarantee_text(const std::optional<Provenance>& provenance);
+
 }  // namespace agon::app

@@ -23,8 +23,6 @@ namespace {
 
 namespace fs = std::filesystem;
 
-bool is_generator_file(const std::string& path) { return fs::is_regular_file(path) && holds_generator(path); }
-
 /// Returns true if most images of `test` also occur in `train`, which shows that it was not held out.
 bool mostly_contained(const Dataset& test, const Dataset& train) {
   if (test.is_points() || train.is_points()) return false;
@@ -182,17 +180,6 @@ void check_provenance(AuditSource& real, const Provenance& provenance, const std
 
 }  // namespace
 
-std::string run_folder_of(const std::string& source) {
-  fs::path folder = source;
-  if (!fs::is_directory(source)) {
-    if (!is_generator_file(source)) return "";
-    folder = fs::absolute(source).parent_path();
-    if (folder.filename() == "checkpoints") folder = folder.parent_path();
-  }
-  // A site's folder has the run's settings too, but they describe the server's data.
-  return fs::exists(folder / "config.toml") && read_site_note(folder).empty() ? folder.string() : "";
-}
-
 AuditSource open_audit_data(const std::string& source, const std::optional<Provenance>& provenance,
                             const std::string& path, const std::string& unseen, const std::vector<std::string>& reading,
                             const Frontend& frontend) {
@@ -213,7 +200,7 @@ AuditSource open_audit_data(const std::string& source, const std::optional<Prove
     if (sites.empty()) return partitioned_data(settings, provenance.value_or(Provenance()), path, options, frontend);
     return path.empty() || fs::exists(sites) ? all_sites_data(settings, path, frontend) : site_data(path, options);
   }();
-  if (fs::is_directory(real.name) && std::ranges::count(real.data.train.notes(), kMixedFolderNote) > 0)
+  if (fs::is_directory(real.name) && real.data.train.omits_other_data())
     fail_mixed_folder(real.name, {"it holds two, and copies of what is left out would not be found"});
   if (!unseen.empty()) {
     ReadOptions like = options;

@@ -19,9 +19,6 @@ struct AuditSource {
   std::vector<Provenance::Part> parts;  ///< Describes `data.train`, for each worker if it belongs to sites.
 };
 
-/// Returns the run folder that is `source` or holds that generator or checkpoint, or "" if there is none.
-std::string run_folder_of(const std::string& source);
-
 /// Opens the real data for auditing `source`: `path`, or the run's own data if it is empty. They are split as the
 /// `provenance` of `source` says, and compared with it; AuditData::unknown and AuditData::incomplete say what does not
 /// fit. Without a provenance, all images outside of a test split count as training images. `unseen` is a dataset that

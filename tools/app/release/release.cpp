@@ -4,8 +4,10 @@
 #include <nlohmann/json.hpp>
 #include <set>
 
+#include "algorithms/checkpoint/checkpoint_files.h"
 #include "algorithms/train/run_folder.h"
 #include "engine/io/files.h"
+#include "engine/io/sha256.h"
 #include "engine/text.h"
 #include "kernels/error.h"
 #include "tools/app/format.h"
@@ -81,7 +83,7 @@ std::string markdown_text(const json& text) {
 }
 
 /// Returns the rows of the card's table.
-std::string data_rows(const GeneratorSpec& spec, const std::optional<Provenance>& provenance) {
+std::string data_rows(const SamplingSpec& spec, const std::optional<Provenance>& provenance) {
   std::string rows = "| | |\n| --- | --- |\n";
   const auto add = [&](const char* title, const std::string& text) {
     if (!text.empty()) rows += fmt::format("| {} | {} |\n", title, markdown_text(text));
@@ -94,10 +96,9 @@ std::string data_rows(const GeneratorSpec& spec, const std::optional<Provenance>
                       (provenance->sites > 0 ? fmt::format(", at {} sites", provenance->sites) : ""));
     if (provenance->pretrained) add("Initial weights", "from another model, with its own training data");
   }
-  add(spec.pixels.contains("--depth") ? "Height x width x depth" : "Height x width x channels",
+  add(spec.pixels.depth > 0 ? "Height x width x depth" : "Height x width x channels",
       fmt::format("{} x {} x {}", spec.sample.height, spec.sample.width, spec.sample.channels));
-  if (source_window(spec))
-    add("Values", spec.pixels.at("window") + (spec.pixels.contains("units") ? " " + spec.pixels.at("units") : ""));
+  if (source_window(spec)) add("Values", trimmed(window_text(*spec.pixels.window) + " " + spec.pixels.units));
   add("Classes", format_list(names_of_classes(spec)));
   add("Attributes", format_list(spec.annotations.attribute_names()));
   if (const size_t classes = spec.annotations.mask_values.size(); classes > 0)
@@ -105,7 +106,7 @@ std::string data_rows(const GeneratorSpec& spec, const std::optional<Provenance>
   return rows;
 }
 
-std::string audit_section(const GeneratorSpec& spec, const json& record) {
+std::string audit_section(const SamplingSpec& spec, const json& record) {
   if (claims_privacy(spec.provenance))
     return "This folder holds no audit, and has not been searched for copies of training images. Either would read the "
            "real data, which epsilon does not cover.\n";
@@ -126,7 +127,7 @@ std::string audit_section(const GeneratorSpec& spec, const json& record) {
 /// Writes the files of save_model(). `contents` is a further section of the card.
 void write_model(const Generator& generator, const std::string& folder, const std::string& description,
                  const json& verdict, const std::string& contents, const Frontend& frontend) {
-  const GeneratorSpec& spec = generator.spec();
+  const SamplingSpec& spec = generator.spec();
   if (!spec.annotations.attributes.empty())
     frontend.print(
         "agon: warning: the model holds the names of its attributes ({:.300}), and their ranges and distribution, "
@@ -222,7 +223,7 @@ class DraftFolder {
 };
 
 /// Returns where and how the samples of a release are written into `folder`.
-SampleOutput released_samples(const fs::path& folder, const GeneratorSpec& spec) {
+SampleOutput released_samples(const fs::path& folder, const SamplingSpec& spec) {
   if (generates_floats(spec)) return {folder / "samples.npz"};
   return {folder / "samples/", spec.classes > 0 && spec.annotations.mask_values.empty() ? "classes" : ""};
 }
@@ -232,7 +233,7 @@ SampleOutput released_samples(const fs::path& folder, const GeneratorSpec& spec)
 int64_t write_private_release(Generator& generator, std::optional<int64_t> samples, uint64_t seed,
                               const std::string& description, const fs::path& target, const Frontend& frontend) {
   constexpr int64_t kDefaultCount = 5000, kDefaultValues = 1 << 28;
-  const GeneratorSpec& spec = generator.spec();
+  const SamplingSpec& spec = generator.spec();
   const int64_t count = samples.value_or(std::clamp<int64_t>(kDefaultValues / spec.sample.size(), 1, kDefaultCount));
   DraftFolder draft(target);
   const SampleOutput output = released_samples(draft.path(), spec);
@@ -288,7 +289,7 @@ verifies all files.
 
 }  // namespace
 
-json model_config(const GeneratorSpec& spec) {
+json model_config(const SamplingSpec& spec) {
   const std::optional<Provenance> provenance = Provenance::parse(spec.provenance, "the generator");
   json config = {{"model_type", "agon"},
                  {"latent_dim", spec.latent},
@@ -296,7 +297,7 @@ json model_config(const GeneratorSpec& spec) {
                  {"class_names", names_of_classes(spec)},
                  {"attribute_names", spec.annotations.attribute_names()},
                  {"mask_values", spec.annotations.mask_values},
-                 {"pixels", spec.pixels},
+                 {"pixels", parse_json(spec.pixels.to_json())},
                  {"provenance", provenance ? provenance->to_json() : json()}};
   if (claims_privacy(spec.provenance)) config["privacy_note"] = kClaimNote;
   return config;
@@ -354,7 +355,7 @@ ReleaseResult release(AuditArguments arguments, const std::string& folder, const
   arguments.no_images = true;
   Generator generator =
       open_generator(open_device(arguments.device, static_cast<int>(arguments.threads)), arguments.source, frontend);
-  const GeneratorSpec& spec = generator.spec();
+  const SamplingSpec& spec = generator.spec();
   if (spec.given_channels() > 0)
     fail(ErrorCode::kUsage,
          "the samples of {} contain real masks or channels as their conditions, and cannot be released; agon export "

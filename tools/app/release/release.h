@@ -9,7 +9,7 @@
 namespace agon::app {
 
 /// Returns what config.json says about a generator: its inputs, outputs and provenance.
-nlohmann::json model_config(const GeneratorSpec& spec);
+nlohmann::json model_config(const SamplingSpec& spec);
 
 /// Records the verdict of an audit of `generator` in the run's or site's folder that holds `source`, for save_model().
 /// Keeps an earlier "fail" of the same weights. Does nothing if there is no such folder, and only warns if it cannot be

@@ -7,21 +7,22 @@
 #include <nlohmann/json.hpp>
 #include <sstream>
 
+#include "algorithms/checkpoint/checkpoint_files.h"
 #include "algorithms/metrics/evaluation.h"
 #include "algorithms/metrics/metrics.h"
 #include "algorithms/train/run_folder.h"
-#include "datasets/arrays/npz.h"
 #include "datasets/class_names.h"
 #include "datasets/float_samples.h"
-#include "datasets/formats/pixel_info.h"
+#include "datasets/formats/npz.h"
 #include "datasets/read_options.h"
 #include "engine/io/files.h"
+#include "engine/nn/graph/model_hub.h"
 #include "engine/text.h"
 #include "kernels/runtime/log.h"
 #include "tools/app/errors.h"
 #include "tools/app/outputs.h"
-#include "tools/app/release/audit_data.h"
 #include "tools/app/sample/samples.h"
+#include "tools/app/sample_files.h"
 #include "tools/app/sources.h"
 #include "tools/app/train/progress.h"
 
@@ -44,20 +45,10 @@ Settings eval_settings(const EvalArguments& arguments) {
   return settings;
 }
 
-/// Returns the properties of a run's training data, from the comments at the top of its config.toml.
-PixelInfo recorded_pixel_info(const std::string& run) {
-  constexpr std::string_view kStart = "# Data: ";
-  std::istringstream config(read_text(run + "/config.toml"));
-  std::vector<std::string> notes;
-  for (std::string line; std::getline(config, line) && line.starts_with(kStart);)
-    notes.push_back(line.substr(kStart.size()));
-  return pixel_info(notes);
-}
-
 /// Warns if the real data have other classes than the generator, or other pixels than the data of its run.
-void warn_about_other_data(const std::string& run, const GeneratorSpec& spec, const Dataset& real) {
+void warn_about_other_data(const std::string& run, const SamplingSpec& spec, const Dataset& real) {
   if (!run.empty())
-    warn_about_pixels(recorded_pixel_info(run), "the run's training data", pixel_info(real.notes()), real.name());
+    warn_about_pixels(spec.pixels, "the run's training data", real.pixel_info().released(), real.name());
   if (const std::string message = class_difference(spec.class_names, "the generator", real.class_names(), real.name(),
                                                    /*subset_is_fine=*/false);
       !message.empty())

@@ -8,8 +8,8 @@
 #include <numeric>
 
 #include "algorithms/generator/projector.h"
-#include "datasets/formats/npz.h"
 #include "datasets/float_samples.h"
+#include "datasets/formats/npz.h"
 #include "engine/io/files.h"
 #include "engine/nn/graph/model_hub.h"
 #include "engine/text.h"
@@ -53,7 +53,7 @@ void append_rows(const LabeledLatents& from, int64_t first, int64_t count, Label
 }
 
 /// Returns the images at `path` as floats in [-1, 1], in the shape of a generator's samples.
-std::vector<std::vector<float>> load_targets(const std::string& path, const GeneratorSpec& spec) {
+std::vector<std::vector<float>> load_targets(const std::string& path, const SamplingSpec& spec) {
   if (!std::filesystem::exists(path)) fail(ErrorCode::kData, "there is no image file or folder {}", path);
   const auto [height, width, channels] = spec.sample;
   const std::vector<float> zeros(spec.sample.size());
@@ -81,7 +81,7 @@ std::vector<std::vector<float>> load_targets(const std::string& path, const Gene
 }
 
 /// Returns the model whose features project() compares, or "".
-std::string projection_extractor(const std::string& wanted, const GeneratorSpec& spec, const Frontend& frontend) {
+std::string projection_extractor(const std::string& wanted, const SamplingSpec& spec, const Frontend& frontend) {
   if (!wanted.empty()) return wanted == "none" ? "" : wanted;
   const auto [height, width, channels] = spec.sample;
   if (generates_floats(spec) || channels == 4 || !spec.pixels.is_color_or_gray(channels) ||
@@ -108,7 +108,7 @@ std::shared_ptr<const Network> projection_features(const std::string& model, con
 
 }  // namespace
 
-LabeledLatents read_latents(const std::string& path, const GeneratorSpec& spec, std::optional<int64_t> count) {
+LabeledLatents read_latents(const std::string& path, const SamplingSpec& spec, std::optional<int64_t> count) {
   const auto file = std::make_shared<const MappedFile>(path);
   const FileBytes bytes{file->bytes(), file};
   const std::vector<NamedArray> arrays =
@@ -137,7 +137,7 @@ LabeledLatents read_latents(const std::string& path, const GeneratorSpec& spec, 
   return result;
 }
 
-void write_latents(const std::string& path, const LabeledLatents& inputs, const GeneratorSpec& spec) {
+void write_latents(const std::string& path, const LabeledLatents& inputs, const SamplingSpec& spec) {
   const int64_t count = std::ssize(inputs.labels);
   const auto& [vectors, attributes] = inputs.latents;
   std::vector<NumpyArray> arrays{{"latents", "<f4", {count, spec.latent}, std::as_bytes(std::span(vectors))}};
@@ -183,7 +183,7 @@ nlohmann::json project(const ProjectArguments& arguments, const Frontend& fronte
   const std::shared_ptr<Device> device = open_device(arguments.device);
   Generator generator =
       open_for_sampling(device, {.source = arguments.source, .attributes = arguments.attributes}, frontend);
-  const GeneratorSpec& spec = generator.spec();
+  const SamplingSpec& spec = generator.spec();
   std::vector<std::vector<float>> targets;
   nlohmann::json result;
   for (const std::string& path : arguments.images) {

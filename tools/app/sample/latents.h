@@ -19,10 +19,10 @@ struct LabeledLatents {
 
 /// Reads the first `count` rows, or all, of an .npy file [n, latent], or of the array `latents` of an .npz file with
 /// its `labels` (or `arr_1`) and `attributes`. Throws Error(kData) if they do not suit `spec`.
-LabeledLatents read_latents(const std::string& path, const GeneratorSpec& spec, std::optional<int64_t> count);
+LabeledLatents read_latents(const std::string& path, const SamplingSpec& spec, std::optional<int64_t> count);
 
 /// Writes an .npz file for read_latents() atomically. Throws Error(kRun) on failure.
-void write_latents(const std::string& path, const LabeledLatents& inputs, const GeneratorSpec& spec);
+void write_latents(const std::string& path, const LabeledLatents& inputs, const SamplingSpec& spec);
 
 /// Returns the rows [first, first + count) of `inputs`, which must have labels.
 LabeledLatents rows_of(const LabeledLatents& inputs, int64_t first, int64_t count);

@@ -48,7 +48,7 @@ void check_sample_count(int64_t count) {
 
 /// Returns the labels [count] for one choice; see SampleArguments::labels. Returns zeros for an unconditional
 /// generator.
-std::vector<int32_t> labels_of(const std::string& choice, int64_t count, uint64_t seed, const GeneratorSpec& spec) {
+std::vector<int32_t> labels_of(const std::string& choice, int64_t count, uint64_t seed, const SamplingSpec& spec) {
   std::vector<int32_t> labels(count, 0);
   if (spec.classes == 0) {
     if (!choice.empty() && choice != "cycle" && !find_dataset(choice))
@@ -118,7 +118,7 @@ std::map<int64_t, double> parse_attributes(const std::string& text, const Annota
 }
 
 /// Returns the dataset `name` with masks that suit `spec`. If it has none, its images are the masks.
-Dataset open_given_masks(const std::string& name, const GeneratorSpec& spec) {
+Dataset open_given_masks(const std::string& name, const SamplingSpec& spec) {
   const Shape& shape = spec.sample;
   const std::vector<uint8_t>& values = spec.annotations.mask_values;
   DatasetContents data = load_data(require_data_path(name), /*seed=*/1, {}).train.contents();
@@ -162,7 +162,7 @@ std::vector<uint8_t> channels_first(const std::vector<uint8_t>& images, const Sh
 /// that stay as they are drawn are kept only if `keeps_latents`.
 std::vector<int32_t> prepare_inputs(Generator& generator, const SampleArguments& arguments, bool keeps_latents,
                                     const Frontend& frontend) {
-  const GeneratorSpec& spec = generator.spec();
+  const SamplingSpec& spec = generator.spec();
   const bool is_given = !arguments.latents.empty();
   if (!arguments.count && !is_given) fail(ErrorCode::kUsage, "--count is required, unless --latents gives the samples");
   if (arguments.count) check_sample_count(*arguments.count);
@@ -215,7 +215,7 @@ std::span<const float> kept_latents(const Generator& generator) {
 }  // namespace
 
 std::vector<int32_t> choose_labels(const std::vector<std::string>& choices, int64_t count, uint64_t seed,
-                                   const GeneratorSpec& spec) {
+                                   const SamplingSpec& spec) {
   if (choices.size() != 1 && std::ssize(choices) != count)
     fail(ErrorCode::kUsage, "expected one label, or one for each of the {} samples, got {}", count, choices.size());
   std::vector<int32_t> labels;
@@ -227,7 +227,7 @@ std::vector<int32_t> choose_labels(const std::vector<std::string>& choices, int6
 Generator open_for_sampling(std::shared_ptr<Device> device, const SampleArguments& arguments,
                             const Frontend& frontend) {
   Generator generator = open_generator(std::move(device), arguments.source, frontend);
-  const GeneratorSpec& spec = generator.spec();
+  const SamplingSpec& spec = generator.spec();
   generator.fix_attributes(parse_attributes(arguments.attributes, spec.annotations, frontend));
   if (arguments.conditions.empty()) return generator;
   if (spec.given_channels() == 0)
@@ -250,7 +250,7 @@ Generator open_for_sampling(std::shared_ptr<Device> device, const SampleArgument
 
 Dataset generate_samples(Generator& generator, const std::vector<int32_t>& labels, uint64_t seed, bool eight_bit,
                          const std::string& name) {
-  const GeneratorSpec& spec = generator.spec();
+  const SamplingSpec& spec = generator.spec();
   const bool as_floats = generates_floats(spec) || (source_window(spec) && !eight_bit);
   if (const double bytes = static_cast<double>(labels.size() * spec.sample.size()) * (as_floats ? 4 : 1);
       bytes > static_cast<double>(sysconf(_SC_PHYS_PAGES) * sysconf(_SC_PAGESIZE)))
@@ -284,7 +284,7 @@ Dataset generate_samples(Generator& generator, const std::vector<int32_t>& label
 
 Samples sample(const SampleArguments& arguments, const Frontend& frontend) {
   Generator generator = open_for_sampling(open_device(arguments.device), arguments, frontend);
-  const GeneratorSpec& spec = generator.spec();
+  const SamplingSpec& spec = generator.spec();
   Samples result{.shape = {spec.sample.channels, spec.sample.height, spec.sample.width},
                  .labels = prepare_inputs(generator, arguments, /*keeps_latents=*/true, frontend),
                  .class_names = names_of_classes(spec)};
@@ -306,7 +306,7 @@ Samples sample(const SampleArguments& arguments, const Frontend& frontend) {
   return result;
 }
 
-GeneratorSpec export_onnx(const std::string& source, const std::string& out, const Frontend& frontend) {
+SamplingSpec export_onnx(const std::string& source, const std::string& out, const Frontend& frontend) {
   check_writable(out);
   if (std::filesystem::path(out).extension() != ".onnx")
     fail(ErrorCode::kUsage, "--out is {}, expected a name that ends in .onnx", out);
@@ -324,7 +324,7 @@ void sample_into(const std::string& out, const SampleArguments& arguments, const
   const auto datasets = datasets_of(arguments.source, {arguments.conditions, arguments.labels.front()});
   check_may_replace(out, frontend, datasets);
   Generator generator = open_for_sampling(open_device(arguments.device), arguments, frontend);
-  GeneratorSpec spec = generator.spec();
+  SamplingSpec spec = generator.spec();
   if (arguments.eight_bit) spec.pixels.window.reset();
   const std::vector<int32_t> labels = prepare_inputs(generator, arguments, out.ends_with(".npz"), frontend);
   const int64_t count = std::ssize(labels);
@@ -363,13 +363,13 @@ void sample_into(const std::string& out, const SampleArguments& arguments, const
   write_samples(output, samples, spec, frontend);
 }
 
-std::vector<std::string> names_of_classes(const GeneratorSpec& spec) {
+std::vector<std::string> names_of_classes(const SamplingSpec& spec) {
   std::vector<std::string> names = spec.class_names;
   while (std::ssize(names) < spec.classes) names.push_back(std::to_string(names.size()));
   names.resize(spec.classes);
   return names;
 }
 
-bool generates_floats(const GeneratorSpec& spec) { return !spec.units.empty() || spec.sample == Shape{1, 1, 2}; }
+bool generates_floats(const SamplingSpec& spec) { return !spec.units.empty() || spec.sample == Shape{1, 1, 2}; }
 
 }  // namespace agon::app

@@ -63,15 +63,15 @@ Generator open_for_sampling(std::shared_ptr<Device> device, const SampleArgument
 
 /// Returns the labels [count] for `choices`; see SampleArguments::labels. Throws Error(kUsage) for an unknown class.
 std::vector<int32_t> choose_labels(const std::vector<std::string>& choices, int64_t count, uint64_t seed,
-                                   const GeneratorSpec& spec);
+                                   const SamplingSpec& spec);
 
 /// Writes the generator of `source` to the .onnx file `out`, and returns its description. Throws like sample().
-GeneratorSpec export_onnx(const std::string& source, const std::string& out, const Frontend& frontend);
+SamplingSpec export_onnx(const std::string& source, const std::string& out, const Frontend& frontend);
 
 /// Returns a name for each class of a generator, which is its number if it has none.
-std::vector<std::string> names_of_classes(const GeneratorSpec& spec);
+std::vector<std::string> names_of_classes(const SamplingSpec& spec);
 
 /// Returns true if a generator was trained on float samples or points, not on 8-bit images.
-bool generates_floats(const GeneratorSpec& spec);
+bool generates_floats(const SamplingSpec& spec);
 
 }  // namespace agon::app

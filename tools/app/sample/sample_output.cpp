@@ -11,16 +11,15 @@
 #include <set>
 
 #include "algorithms/train/provenance.h"
-#include "datasets/arrays/npz.h"
 #include "datasets/class_names.h"
 #include "datasets/float_samples.h"
-#include "datasets/folders/folder.h"
 #include "datasets/formats/masks.h"
+#include "datasets/formats/npz.h"
 #include "datasets/formats/packed.h"
-#include "datasets/formats/pixel_info.h"
 #include "datasets/formats/signature.h"
 #include "datasets/image/encode.h"
 #include "datasets/image/scatter_plot.h"
+#include "datasets/standard/folder.h"
 #include "engine/io/files.h"
 #include "engine/text.h"
 #include "kernels/error.h"
@@ -50,13 +49,13 @@ const FileFormat* stack_format(const std::string& path) {
   return nullptr;
 }
 
-bool is_volume(const GeneratorSpec& spec) { return spec.pixels.contains("--depth"); }
+bool is_volume(const SamplingSpec& spec) { return spec.pixels.depth > 0; }
 
 /// Returns the number of channels that image files show: all but the condition.
-int64_t shown_channels(const GeneratorSpec& spec) { return spec.sample.channels - spec.condition_channels; }
+int64_t shown_channels(const SamplingSpec& spec) { return spec.sample.channels - spec.condition_channels; }
 
 /// Returns the smallest type that holds the values of a generator's source, in at least 256 levels.
-SampleType source_type(const GeneratorSpec& spec) {
+SampleType source_type(const SamplingSpec& spec) {
   const std::optional<Window> window = source_window(spec);
   if (!window) return generates_floats(spec) ? SampleType{SampleType::kFloat, 32} : SampleType{};
   for (const SampleType type : {SampleType{SampleType::kUnsigned, 16}, SampleType{SampleType::kSigned, 16}})
@@ -66,23 +65,24 @@ SampleType source_type(const GeneratorSpec& spec) {
 }
 
 /// Returns the format of a folder's files. Throws Error(kUsage) if the one that is asked for does not fit.
-const FileFormat& folder_format(const SampleOutput& output, const GeneratorSpec& spec) {
+const FileFormat& folder_format(const SampleOutput& output, const SamplingSpec& spec) {
   const bool has_masks = !spec.annotations.mask_values.empty();  // Each channel may then have its own file.
-  const bool fits_channels = !is_volume(spec) && (has_masks || is_color_or_gray(shown_channels(spec), spec.pixels));
+  const bool fits_channels = !is_volume(spec) && (has_masks || spec.pixels.is_color_or_gray(shown_channels(spec)));
   const bool fits_values = !source_window(spec) || source_type(spec).kind == SampleType::kUnsigned;
   if (output.format.empty())
     return is_volume(spec) ? kNiftiFiles : fits_channels && fits_values ? kPngFiles : kTiffFiles;
   if (output.format == "png" && !(fits_channels && fits_values))
-    fail(ErrorCode::kUsage, "PNG files cannot hold {}; pass --format tiff or nifti{}",
-         fits_channels ? "values in the window " + spec.pixels.at("window") : "samples of " + spec.sample.text(),
-         fits_channels ? ", or --8-bit" : "");
+    fail(
+        ErrorCode::kUsage, "PNG files cannot hold {}; pass --format tiff or nifti{}",
+        fits_channels ? "values in the window " + window_text(*spec.pixels.window) : "samples of " + spec.sample.text(),
+        fits_channels ? ", or --8-bit" : "");
   for (const FileFormat* format : {&kPngFiles, &kTiffFiles, &kNiftiFiles})
     if (output.format == format->option) return *format;
   fail(ErrorCode::kUsage, "--format is {}, expected png, tiff or nifti", output.format);
 }
 
 /// Returns the text of the entry "privacy" of an image file: the generator's guarantee as JSON, "none" or "unknown".
-std::string privacy_text(const GeneratorSpec& spec) {
+std::string privacy_text(const SamplingSpec& spec) {
   const std::optional<Provenance> provenance = Provenance::parse(spec.provenance, "the generator");
   if (!provenance) return "unknown";
   const nlohmann::json privacy = provenance->to_json().at("privacy");
@@ -97,17 +97,17 @@ void append_value(double value, SampleType type, std::string& to) {
 }
 
 /// Returns `channels` channels, from `channel` on, of the samples [first, first + count) as the frames of a file.
-Raster raster_of(const Dataset& samples, const GeneratorSpec& spec, int64_t first, int64_t count, int64_t channel,
+Raster raster_of(const Dataset& samples, const SamplingSpec& spec, int64_t first, int64_t count, int64_t channel,
                  int64_t channels) {
   const int64_t slices = is_volume(spec) ? channels : 1, area = samples.height() * samples.width();
   Raster raster{.frames = count * slices,
                 .height = samples.height(),
                 .width = samples.width(),
                 .channels = channels / slices,
-                .is_color = channels > 1 && is_color_or_gray(channels, spec.pixels),
+                .is_color = channels > 1 && spec.pixels.is_color_or_gray(channels),
                 .type = samples.is_float() ? source_type(spec) : SampleType{},
                 .volumes = is_volume(spec) ? count : 1};
-  raster.slice_axis = slice_axis_of(spec.pixels).value_or(raster.slice_axis);
+  raster.slice_axis = spec.pixels.slice_axis;
   for (int64_t frame = 0; frame < raster.frames; ++frame)
     for (int64_t p = 0; p < area; ++p)
       for (int64_t k = 0; k < raster.channels; ++k) {
@@ -123,7 +123,7 @@ Raster raster_of(const Dataset& samples, const GeneratorSpec& spec, int64_t firs
 }
 
 /// Returns `images`, which are frames of one size, as a lossless file.
-std::string encode_frames(const char* codec, const std::vector<Image>& images, const GeneratorSpec& spec) {
+std::string encode_frames(const char* codec, const std::vector<Image>& images, const SamplingSpec& spec) {
   Raster raster{std::ssize(images), images[0].height, images[0].width, images[0].channels};
   raster.privacy = privacy_text(spec);
   for (const Image& image : images) raster.samples.append(image.pixels.begin(), image.pixels.end());
@@ -131,7 +131,7 @@ std::string encode_frames(const char* codec, const std::vector<Image>& images, c
 }
 
 /// Writes a grid, a scatter plot, or an animated grid that plays forward and back.
-void write_grid(const SampleOutput& output, const Dataset& samples, const GeneratorSpec& spec) {
+void write_grid(const SampleOutput& output, const Dataset& samples, const SamplingSpec& spec) {
   if (samples.is_points())
     return write_atomically(
         output.path,
@@ -139,7 +139,7 @@ void write_grid(const SampleOutput& output, const Dataset& samples, const Genera
   std::vector<int32_t> all(samples.count());
   std::iota(all.begin(), all.end(), 0);
   const bool is_plain =
-      !samples.annotations().masks && !samples.is_float() && is_color_or_gray(shown_channels(spec), spec.pixels);
+      !samples.annotations().masks && !samples.is_float() && spec.pixels.is_color_or_gray(shown_channels(spec));
   const Dataset shown = is_plain                      ? samples
                         : samples.annotations().masks ? overlay_masks(quantize(samples))
                                                       : plot_samples(samples, all);
@@ -182,7 +182,7 @@ nlohmann::json nnunet_description(int64_t channels, int64_t count, const std::ve
 }
 
 /// Returns a distinct name of a folder for each class. A generator's file may come from anybody.
-std::vector<std::string> class_folders(const GeneratorSpec& spec) {
+std::vector<std::string> class_folders(const SamplingSpec& spec) {
   std::vector<std::string> folders;
   std::set<std::string> taken = {"dataset.json", "attributes.csv"};
   for (const std::string& name : names_of_classes(spec)) {
@@ -199,7 +199,7 @@ std::vector<std::string> class_folders(const GeneratorSpec& spec) {
 /// Writes one file per image, for clean-fid, pytorch-fid and torch-fidelity, and their labels as StyleGAN's
 /// dataset.json. With masks, there are the folders images/ and masks/, or those of nnU-Net, which like PNG images of
 /// other than 1 or 3 channels has a file for each channel. The files appear only when all are written.
-void write_folder(const SampleOutput& output, Dataset samples, const GeneratorSpec& spec, const Frontend& frontend) {
+void write_folder(const SampleOutput& output, Dataset samples, const SamplingSpec& spec, const Frontend& frontend) {
   const FileFormat& format = folder_format(output, spec);
   if (&format == &kPngFiles && !source_window(spec)) samples = quantize(samples);
   const Annotations& annotations = samples.annotations();
@@ -278,7 +278,7 @@ std::vector<T> channels_last(const T* planes, const Dataset& like) {
 
 /// Writes samples as an .npy file, or as `arr_0` of an .npz file that also has their labels as `arr_1`. Beside masks or
 /// attributes, these arrays are called images and labels.
-void write_numpy(const SampleOutput& output, const Dataset& samples, const GeneratorSpec& spec,
+void write_numpy(const SampleOutput& output, const Dataset& samples, const SamplingSpec& spec,
                  const Frontend& frontend) {
   const Annotations& annotations = samples.annotations();
   const int64_t count = samples.count();
@@ -334,7 +334,7 @@ void write_numpy(const SampleOutput& output, const Dataset& samples, const Gener
 }
 
 /// Throws Error(kUsage) if `output` is a folder that cannot hold samples of `spec`.
-void check_folder(const SampleOutput& output, const GeneratorSpec& spec, const Frontend& frontend) {
+void check_folder(const SampleOutput& output, const SamplingSpec& spec, const Frontend& frontend) {
   const bool has_masks = !spec.annotations.mask_values.empty();
   if (generates_floats(spec) && spec.sample.height == 1)
     fail(ErrorCode::kUsage,
@@ -355,10 +355,10 @@ void check_folder(const SampleOutput& output, const GeneratorSpec& spec, const F
 
 }  // namespace
 
-std::optional<Window> source_window(const GeneratorSpec& spec) {
+std::optional<Window> source_window(const SamplingSpec& spec) {
   const bool has_alpha =
-      spec.sample.channels == 4 && is_color_or_gray(4, spec.pixels) && spec.annotations.mask_values.empty();
-  return generates_floats(spec) || has_alpha ? std::nullopt : range_of(spec.pixels, "window");
+      spec.sample.channels == 4 && spec.pixels.is_color_or_gray(4) && spec.annotations.mask_values.empty();
+  return generates_floats(spec) || has_alpha ? std::nullopt : spec.pixels.window;
 }
 
 bool keeps_source_values(const std::string& path) {
@@ -376,7 +376,7 @@ void check_output_path(const std::string& path) {
          path);
 }
 
-void check_output(const SampleOutput& output, const GeneratorSpec& spec, int64_t count, const Frontend& frontend) {
+void check_output(const SampleOutput& output, const SamplingSpec& spec, int64_t count, const Frontend& frontend) {
   const std::string& path = output.path;
   const auto is = [&](auto... suffixes) { return (path.ends_with(suffixes) || ...); };
   if (!output.layout.empty() && output.layout != "nnunet" && output.layout != "classes")
@@ -396,7 +396,7 @@ void check_output(const SampleOutput& output, const GeneratorSpec& spec, int64_t
          count, format_count(kMaxGridImages));
 }
 
-void write_samples(const SampleOutput& output, const Dataset& samples, const GeneratorSpec& spec,
+void write_samples(const SampleOutput& output, const Dataset& samples, const SamplingSpec& spec,
                    const Frontend& frontend) {
   const std::string& path = output.path;
   const Dataset& kept = keeps_source_values(path) || generates_floats(spec) ? samples : quantize(samples);

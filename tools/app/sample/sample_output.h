@@ -4,9 +4,9 @@
 #include <optional>
 #include <string>
 
+#include "algorithms/generator/generator.h"
 #include "datasets/dataset.h"
 #include "datasets/image/image.h"
-#include "engine/nn/generator.h"
 #include "tools/app/frontend.h"
 
 namespace agon::app {
@@ -23,7 +23,7 @@ struct SampleOutput {
 };
 
 /// Returns the window in which a generator's images of more than 8 bits had their values, if they had one.
-std::optional<Window> source_window(const GeneratorSpec& spec);
+std::optional<Window> source_window(const SamplingSpec& spec);
 
 /// Returns true if `path` selects a format that keeps the values of source_window(), and false if it takes 8 bits.
 bool keeps_source_values(const std::string& path);
@@ -32,11 +32,11 @@ bool keeps_source_values(const std::string& path);
 void check_output_path(const std::string& path);
 
 /// Throws Error(kUsage) if `output` cannot hold `count` samples of `spec`, or would mix them with other images.
-void check_output(const SampleOutput& output, const GeneratorSpec& spec, int64_t count, const Frontend& frontend);
+void check_output(const SampleOutput& output, const SamplingSpec& spec, int64_t count, const Frontend& frontend);
 
 /// Writes `samples` of `spec` atomically, after check_output(). Floats are written in the units of their windows.
 /// Throws Error(kRun) on failure.
-void write_samples(const SampleOutput& output, const Dataset& samples, const GeneratorSpec& spec,
+void write_samples(const SampleOutput& output, const Dataset& samples, const SamplingSpec& spec,
                    const Frontend& frontend);
 
 }  // namespace agon::app

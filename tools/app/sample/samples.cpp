@@ -5,12 +5,11 @@
 #include <set>
 
 #include "datasets/float_samples.h"
-#include "datasets/folders/file_tree.h"
 #include "datasets/formats/packed.h"
-#include "datasets/formats/pixel_info.h"
 #include "datasets/formats/window.h"
 #include "datasets/held_out.h"
 #include "datasets/image/image.h"
+#include "datasets/standard/file_tree.h"
 #include "engine/io/safetensors.h"
 #include "kernels/runtime/log.h"
 #include "tools/app/sources.h"
@@ -65,7 +64,8 @@ Dataset as_pixels(const Dataset& samples, const std::optional<Window>& real_wind
 bool needs_window(const std::string& path, ReadOptions options) {
   if (is_packed_file(path, options)) return false;
   options.on_read = [](const RawSource&) {};
-  return pixel_info(read_raw(detect_format(path), path, options).train.notes).contains("window");
+  const PixelInfo info = read_raw(detect_format(path), path, options).train.pixel_info;
+  return info.window || info.has_several_windows;
 }
 
 /// Returns false only for files that are known to hold no images.
@@ -104,18 +104,14 @@ void note_unread_samples(const std::string& path, const RawSource& raw, std::vec
   if (raw.test)
     doubts.push_back(
         fmt::format("{} more samples form a test split, which was not audited. Audit it on its own.", raw.test->count));
-  for (const std::string& note : raw.train.notes) {
-    const auto has = [&](const char* text) { return note.find(text) != note.npos; };
-    if (!is_pixel_note(note)) log_warning("{}: {}", path, note);
-    if (note.starts_with("Not used: ") && (!note.starts_with("Not used: \"provenance\" (strings") || has(" and ")))
-      doubts.push_back(
-          "The samples come with other arrays, which were not audited. Remove them, or audit them on their own.");
-    if (note.starts_with("In ") && (has(", only the ") || has(" not read")))
-      doubts.push_back(note + " The rest was not audited.");
-    if (!raw.train.is_float() && note.find(kFromData) != note.npos)
-      doubts.push_back(
-          "The window of the samples was computed from them, which may hide copies. Audit them as 8-bit images.");
-  }
+  for (const std::string& note : raw.train.notes) log_warning("{}: {}", path, note);
+  if (raw.has_unused_arrays)
+    doubts.push_back(
+        "The samples come with other arrays, which were not audited. Remove them, or audit them on their own.");
+  for (const std::string& note : raw.partly_read) doubts.push_back(note + " The rest was not audited.");
+  if (!raw.train.is_float() && raw.train.pixel_info.window_is_from_data)
+    doubts.push_back(
+        "The window of the samples was computed from them, which may hide copies. Audit them as 8-bit images.");
 }
 
 /// Returns true if the packed file at `path` has tensors that read_packed() ignores.
@@ -144,10 +140,10 @@ std::optional<Dataset> load_samples(const std::string& source, const Dataset& re
     options.width = real.width();
     options.channels = real.channels() == 4 ? 4 : 0;
   }
-  const PixelInfo real_pixels = pixel_info(real.notes());
-  if (real_pixels.contains("--depth") && detect_format(source).kind == "folder") options.depth = real.channels();
-  options.slice_axis = slice_axis_of(real_pixels).value_or(options.slice_axis);
-  const std::optional<Window> window = range_of(real_pixels, "window");
+  const PixelInfo& real_pixels = real.pixel_info();
+  if (real_pixels.depth > 0 && detect_format(source).kind == "folder") options.depth = real.channels();
+  if (real_pixels.slice_axis != PixelInfo().slice_axis) options.slice_axis = real_pixels.slice_axis;
+  const std::optional<Window> window = real_pixels.window;
   if (window && needs_window(source, options)) options.window = window;
   const bool is_packed = is_packed_file(source, options);
   if (doubts && is_packed && has_other_tensors(source))
@@ -156,7 +152,7 @@ std::optional<Dataset> load_samples(const std::string& source, const Dataset& re
   const DataSource splits = load_data(is_synthetic(source) ? "./" + source : source, /*seed=*/1, options);
   const Dataset& samples = splits.train;
   if (!real.is_float()) return with_channels(as_pixels(samples, window, doubts), real.channels());
-  if (samples.is_float()) warn_about_pixels(real_pixels, real.name(), pixel_info(samples.notes()), source);
+  if (samples.is_float()) warn_about_pixels(real_pixels, real.name(), samples.pixel_info(), source);
   return samples.is_float() ? rescale(samples, units_of(real)) : samples;
 }
 

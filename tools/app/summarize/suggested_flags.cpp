@@ -5,13 +5,13 @@
 #include <algorithm>
 
 #include "algorithms/core/options.h"
-#include "datasets/arrays/arrays.h"
-#include "datasets/folders/listing.h"
-#include "datasets/folders/table.h"
 #include "datasets/formats/packed.h"
 #include "datasets/formats/window.h"
 #include "datasets/held_out.h"
+#include "datasets/import/arrays/arrays.h"
+#include "datasets/import/layouts/table.h"
 #include "datasets/read_options.h"
+#include "datasets/standard/listing.h"
 #include "engine/text.h"
 #include "tools/app/format.h"
 
@@ -64,8 +64,7 @@ bool suggest_from_data(const std::string& path, ReadOptions options, SuggestedFl
   while (std::ssize(classes) < classes_of(path, data.count, data.labels, data.class_names))
     classes.push_back(std::to_string(classes.size()));
   flags["--classes"] = fmt::to_string(fmt::join(classes, ","));
-  if (const std::optional<Window> window =
-          data.is_float() ? data.windows.front() : range_of(pixel_info(data.notes), "window");
+  if (const std::optional<Window> window = data.is_float() ? data.windows.front() : data.pixel_info.window;
       window && !is_packed)
     flags["--window"] = window_text(*window);
   if (data.annotations.masks) flags["--mask-classes"] = fmt::to_string(fmt::join(data.annotations.mask_values, ","));

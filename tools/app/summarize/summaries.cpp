@@ -16,6 +16,7 @@
 #include "engine/config/toml.h"
 #include "engine/io/checksum.h"
 #include "engine/io/files.h"
+#include "engine/io/sha256.h"
 #include "engine/text.h"
 
 namespace agon::app {
@@ -58,10 +59,8 @@ std::vector<Site> sites_of(const Parts& summaries) {
   for (const DataSummary* summary : summaries) {
     const Request& request = summary->request;
     const Shape& sample = request.features.sample;
-    PixelInfo pixels;
-    if (request.reading.window) pixels["window"] = window_text(*request.reading.window);
-    if (request.reading.depth > 0) pixels["--depth"] = std::to_string(request.reading.depth);
-    if (request.reading.slice_axis != 2) pixels["--slice-axis"] = std::to_string(request.reading.slice_axis);
+    const ReadOptions& reading = request.reading;
+    const PixelInfo pixels{.window = reading.window, .slice_axis = reading.slice_axis, .depth = reading.depth};
     std::vector<int64_t> counts(request.classes(), summary->records / request.classes());
     counts.front() += summary->records % request.classes();
     sites.push_back({{.site = fmt::format("{} {}", sites.size() + 1, summary->site),  // Sites keeps this order.

@@ -23,7 +23,7 @@ from ._results import Metrics, PathLike, Run
 
 Config = Union[PathLike, Mapping[str, Any], None]
 Callback = Callable[[Metrics], object]
-_SERVER_FLAGS = "listen sites late allow max_workers rejoin_delay cert key ca crl insecure metrics continue_from".split()
+_SERVER_FLAGS = "listen sites late allow cert key ca crl metrics".split()
 _SUMMARY_FLAGS = "max_epsilon delta trust_server ledger unit name check allow_hopeless cert key peers honest quiet force".split()
 
 

@@ -5,7 +5,8 @@
 #include <algorithm>
 
 #include "kernels/error.h"
-#include "tools/app/status/metrics_plugin.h"
+#include "tools/app/metrics_plugin.h"
+#include "tools/app/status/status.h"
 
 namespace agon::app {
 namespace {

@@ -1,4 +1,4 @@
-#include "tools/app/release/audit_page.h"
+#include "tools/report/audit/audit_page.h"
 
 #include <algorithm>
 #include <numeric>

@@ -5,9 +5,9 @@
 #include <memory>
 #include <string>
 
-#include "tools/app/status/status.h"
-
 namespace agon::app {
+
+struct RunStatus;
 
 /// Holds the entry points of the plugin. `abi` must stay the first member: open_plugin() checks it.
 struct MetricsPlugin {

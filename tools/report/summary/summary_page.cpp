@@ -1,4 +1,4 @@
-#include "tools/app/summarize/summary_page.h"
+#include "tools/report/summary/summary_page.h"
 
 #include <algorithm>
 #include <cmath>
