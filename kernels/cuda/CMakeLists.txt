@@ -14,7 +14,7 @@ list(APPEND code --generate-code=arch=compute_${newest},code=compute_${newest})
 # Fused multiply-adds are explicit in the formulas, so that all devices round identically. Tests read the PTX as text.
 target_compile_options(agon_cuda PRIVATE
   "$<$<COMPILE_LANGUAGE:CUDA>:${code};--fmad=false;--no-compress;--expt-relaxed-constexpr;--diag-suppress=554;-Xcompiler=-Wall,-Wextra,-Wno-missing-field-initializers,-Wno-subobject-linkage>")
-target_link_libraries(agon_cuda PRIVATE agon CUDA::cublas ${cudnn_library} CUDA::cudart_static)
+target_link_libraries(agon_cuda PRIVATE agon_engine CUDA::cublas ${cudnn_library} CUDA::cudart_static)
 list(JOIN cuda_architectures , numbers)
 set_source_files_properties(runtime/device.cpp PROPERTIES
                             COMPILE_DEFINITIONS "AGON_PLUGIN_ABI=\"${AGON_PLUGIN_ABI}\";AGON_CUDA_ARCHITECTURES=${numbers}")

@@ -10,7 +10,8 @@ failures=0
 expect() {
   local outcome=pass said
   rm -rf "${tree:?}"/*
-  mkdir -p "$tree/$(dirname "$2")"
+  mkdir -p "$tree/$(dirname "$2")" "$tree/tools/dev/cmake"
+  cp "$(dirname "$check")/cmake/parts.cmake" "$tree/tools/dev/cmake"
   printf '#pragma once\n%s\n' "$3" >"$tree/$2"
   said=$("$check" "$tree" 2>&1) || outcome=fail
   if [ "$outcome" != "$1" ] || { [ "$1" = fail ] && [[ $said != *"$2:2:"*"$4"* ]]; }; then
@@ -27,7 +28,9 @@ expect pass engine/comm/mpi/types.cpp '#include <mpi.h>'
 expect pass engine/comm/grpc/coordinator.cpp '#include "engine/comm/grpc/coordinator.h"'
 expect pass tools/bench/gemm.cpp '#include "kernels/cpu/baseline.h"'
 expect pass algorithms/summaries/dp_merf.cpp '#include "algorithms/privacy/request.h"'
-expect fail algorithms/train/trainer.cpp '#include "algorithms/privacy/request.h"' 'private to algorithms/privacy'
+expect fail algorithms/train/trainer.cpp '#include "algorithms/privacy/request.h"' 'the core must not include AGON_SUMMARIES'
+expect pass tools/app/sites/serve.cpp '#include "tools/app/status/status.h"'
+expect fail tools/report/record.cpp '#include "tools/app/sites/serve.h"' 'AGON_REPORTS must not include AGON_SITES'
 expect fail kernels/ops.h '#include "engine/nn/graph/batched_model.h"' 'kernels must not include engine'
 expect fail engine/nn/graph/batched_model.cpp '  #  include "datasets/dataset.h"' 'engine must not include datasets'
 expect fail datasets/split.h '#include <algorithms/core/algorithm.h>' 'datasets must not include algorithms'
@@ -39,8 +42,7 @@ expect fail engine/distributed/world.cpp '#include <grpcpp/server.h>' 'private t
 expect fail engine/comm/open.cpp '#include "engine/comm/grpc/coordinator.h"' 'private to engine/comm/grpc'
 expect fail engine/distributed/world.cpp '#include "kernels/cpu/stream.h"' 'private to kernels'
 expect fail tools/agon/commands/info.cpp '#include "kernels/cpu/stream.h"' 'private to kernels'
-expect fail tools/app/train/train.cpp '#include <CLI/CLI.hpp>' 'private to tools/agon/commands'
-expect fail tools/app/release/audit.cpp '#include "tools/app/release/audit_page.h"' 'private to tools/agon'
+expect fail tools/app/train/train.cpp '#include <CLI/CLI.hpp>' 'private to tools/agon'
 expect fail tools/python/module.cpp '#include "tools/agon/commands/program.h"' 'private to tools/agon'
 expect fail engine/distributed/world.cpp '#include "../kernels/device.h"' 'relative to the root'
 

@@ -9,14 +9,14 @@ target_include_directories(agon_cuda_emulated PRIVATE ${CMAKE_CURRENT_SOURCE_DIR
 target_compile_definitions(agon_cuda_emulated PRIVATE AGON_CUDA_KIND="cuda-emulated")
 target_compile_options(agon_cuda_emulated PRIVATE -O2 -ffp-contract=off -fno-math-errno -Wno-unknown-pragmas
                        $<$<STREQUAL:${CMAKE_SYSTEM_PROCESSOR},x86_64>:-march=x86-64-v3>)  # fused multiply-adds
-target_link_libraries(agon_cuda_emulated PRIVATE agon)
+target_link_libraries(agon_cuda_emulated PRIVATE agon_engine)
 set_source_files_properties(${PROJECT_SOURCE_DIR}/kernels/cuda/runtime/device.cpp PROPERTIES COMPILE_DEFINITIONS AGON_PLUGIN_ABI="${AGON_PLUGIN_ABI}")
 
 # The NCCL plugin for the device "cuda-emulated", which passes messages through files.
 add_library(agon_nccl_emulated MODULE ${PROJECT_SOURCE_DIR}/engine/comm/nccl/nccl_transport.cpp)
 target_include_directories(agon_nccl_emulated PRIVATE ${CMAKE_CURRENT_SOURCE_DIR} ${PROJECT_SOURCE_DIR})
 target_compile_definitions(agon_nccl_emulated PRIVATE AGON_PLUGIN_ABI="${AGON_PLUGIN_ABI}")
-target_link_libraries(agon_nccl_emulated PRIVATE agon agon_cuda_emulated)
+target_link_libraries(agon_nccl_emulated PRIVATE agon_engine agon_cuda_emulated)
 
 # A plugin with an outdated ABI.
 add_library(agon_cuda_stale MODULE stale_plugin.cpp)

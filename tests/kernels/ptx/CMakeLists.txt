@@ -10,7 +10,7 @@ set_source_files_properties(${device} PROPERTIES COMPILE_DEFINITIONS "${definiti
 set_source_files_properties(instructions.cpp interpreter.cpp memory.cpp PROPERTIES COMPILE_OPTIONS "-O3;-fwrapv;-fno-strict-aliasing")
 target_include_directories(agon_cuda_ptx PRIVATE $<TARGET_PROPERTY:agon_cuda_emulated,INCLUDE_DIRECTORIES>)
 target_compile_options(agon_cuda_ptx PRIVATE $<TARGET_PROPERTY:agon_cuda_emulated,COMPILE_OPTIONS> -fno-semantic-interposition)
-target_link_libraries(agon_cuda_ptx PRIVATE agon)
+target_link_libraries(agon_cuda_ptx PRIVATE agon_engine)
 set_target_properties(agon_cuda_ptx PROPERTIES CUDA_RUNTIME_LIBRARY None)
 
 add_library(ptx_test_kernels OBJECT test_kernels.cu)

@@ -23,5 +23,3 @@ agon_abi(algorithm_abi ${AGON_PUBLIC_HEADERS})
 set(version_script ${PROJECT_BINARY_DIR}/generated/agon.version)
 file(CONFIGURE OUTPUT ${version_script}
      CONTENT "AGON_ALGORITHMS_${PROJECT_VERSION}_${algorithm_abi} { global: _ZN4agon21AlgorithmRegistrationC*; _ZN4agon17LayerRegistrationC*; _ZN4agon16TermRegistrationC*; };\n")
-set_property(TARGET agon agon_engine APPEND PROPERTY LINK_OPTIONS -Wl,--version-script=${version_script})
-set_property(TARGET agon agon_engine APPEND PROPERTY LINK_DEPENDS ${version_script})
