@@ -2,8 +2,8 @@
 #include <cstddef>
 #include <cstdint>
 
-#include "datasets/arrays/cifar.h"
 #include "datasets/formats/archive.h"
+#include "datasets/standard/cifar.h"
 #include "engine/io/checksum.h"
 #include "kernels/error.h"
 

@@ -3,7 +3,7 @@
 #include <cstddef>
 #include <cstdint>
 
-#include "datasets/folders/listing.h"
+#include "datasets/standard/listing.h"
 #include "kernels/error.h"
 #include "kernels/runtime/log.h"
 

@@ -2,8 +2,8 @@
 #include <cstddef>
 #include <cstdint>
 
-#include "datasets/arrays/arrays.h"
-#include "datasets/arrays/npz.h"
+#include "datasets/formats/npz.h"
+#include "datasets/import/arrays/arrays.h"
 #include "kernels/error.h"
 
 extern "C" int LLVMFuzzerTestOneInput(const uint8_t* data, size_t size) {

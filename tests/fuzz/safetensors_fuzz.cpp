@@ -3,8 +3,8 @@
 #include <cstddef>
 #include <cstdint>
 
+#include "datasets/annotations.h"
 #include "datasets/formats/packed.h"
-#include "engine/io/annotations.h"
 #include "engine/io/safetensors.h"
 #include "kernels/error.h"
 

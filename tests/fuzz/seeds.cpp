@@ -6,10 +6,10 @@
 #include <string>
 #include <vector>
 
-#include "datasets/arrays/npz.h"
+#include "datasets/annotations.h"
 #include "datasets/commands.h"
+#include "datasets/formats/npz.h"
 #include "datasets/image/image.h"
-#include "engine/io/annotations.h"
 #include "engine/io/files.h"
 #include "engine/io/safetensors.h"
 #include "kernels/error.h"

@@ -48,7 +48,7 @@ TEST_F(Cli, ErrorsAreOneMessageWithTheExitCodeOfTheirKind) {
       {"agon train md-gan-ring-mlp --iterations 1 --data ''", 2, {"--data is empty, expected a value"}},
       {"agon train about.toml", 2, {"about is 3, expected a quoted string", "about.toml line 1"}},
       {"agon plan md-gan-ring-mlp --set data.alpha=-1", 2, {"data.alpha is -1"}},
-      {"agon plan md-gan-ring-mlp --set data.shards_per_worker=0", 2, {"data.shards_per_worker is 0"}},
+      {"agon plan md-gan-ring-mlp --set data.crops=0", 2, {"data.crops is 0"}},
       {"agon plan ren-serial-ring-mlp --set algorithm.client_fraction=0.1",
        2,
        {"algorithm.client_fraction is 0.1", "round-robin"}},

@@ -392,7 +392,7 @@ TEST_F(SweepCli, TestsSignificanceOverSeeds) {
   fs::remove(folder_ / "runs/failed/summary.json");
   put("runs/failed/failure.txt", "the loss is not a number");
   put("runs/md-gan-1/config.toml",
-      std::regex_replace(contents(folder_ / "runs/md-gan-1/config.toml"), std::regex("\nsmallest_shard = [^\n]*"), ""));
+      std::regex_replace(contents(folder_ / "runs/md-gan-1/config.toml"), std::regex("\nalpha = [^\n]*"), ""));
   const Outcome two = run("agon compare --out two runs/md-gan-0 runs/md-gan-1 runs/failed runs/local-0 runs/local-1");
   EXPECT_EQ(two.code, 0) << two.err;
   EXPECT_NE(two.err.find("runs/failed failed: the loss is not a number"), std::string::npos) << two.err;

@@ -1,4 +1,4 @@
-#include "engine/io/annotations.h"
+#include "datasets/annotations.h"
 
 #include <gtest/gtest.h>
 
