@@ -7,6 +7,7 @@
 #include "engine/text.h"
 #include "tests/support/training.h"
 #include "tools/app/registration.h"
+#include "tools/app/shared_settings.h"
 
 namespace agon::training {
 namespace sites_test {
@@ -216,9 +217,9 @@ TEST(Sites, RejectForgedManifests) {
     return join(manifest.dump());
   };
   const auto with_setting = [&](const char* assignment) {
-    Settings forged = make_run_setup(RunManifest::from_json(honest.dump()), std::nullopt).settings;
+    Settings forged = settings_from_server(honest["settings"], "the manifest");
     forged.set(assignment);
-    return with_field("settings", forged.to_toml());
+    return with_field("settings", shared_toml(forged));
   };
   const auto with_entries = [&](std::vector<size_t> entries, const std::function<void(DatasetMetadata&)>& forge) {
     std::vector<DatasetMetadata> sites = {other, own.metadata};

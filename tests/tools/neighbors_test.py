@@ -57,7 +57,8 @@ def dicom(values, patient, name="Doe"):
     numbers = b"".join(tag(0x28, element, b"US", struct.pack("<H", n))
                        for element, n in ((0x10, 8), (0x11, 8), (0x100, 8), (0x101, 8), (0x102, 7), (0x103, 0)))
     return (bytes(128) + b"DICM" + tag(2, 0, b"UL", struct.pack("<I", len(meta))) + meta + tag(8, 0x16, b"UI", sop)
-            + tag(0x10, 0x10, b"PN", name.encode()) + tag(0x10, 0x20, b"LO", patient.encode()) + tag(0x28, 2, b"US", b"\1\0") + tag(0x28, 4, b"CS", b"MONOCHROME2 ")
+            + tag(0x10, 0x10, b"PN", name.encode()) + tag(0x10, 0x20, b"LO", patient.encode())
+            + tag(0x28, 2, b"US", b"\1\0") + tag(0x28, 4, b"CS", b"MONOCHROME2 ")
             + numbers + tag(0x7fe0, 0x10, b"OB", values.tobytes()))
 
 
@@ -212,7 +213,7 @@ class NeighborsTest(unittest.TestCase):
             return [(f"images/{i}.png", png(pixels(i)), f"P{i}"), (f"masks/{i}.png", png(pixels(i) // 128), None)]
         self.check(write, [file for i in range(COUNT) for file in pair(i)],
                    [pair(99), [(f"scans/{i}_seg.png", NEW[1], "Q") for i in range(COUNT)]],
-                   SHAPE + " --labels none --group-column patient --mask-classes 0,1")
+                   SHAPE + " --classes background,foreground --group-column patient --mask-classes 0,1")
 
     def test_a_folder_is_never_read_as_arrays(self):
         """One added image would replace all of their rows."""

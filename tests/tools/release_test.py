@@ -152,7 +152,7 @@ class Claims(Case):
         self.assertEqual([verdict(one, "copied.npz") for one in (None, private)], ["fail"] * 2)
 
         np.savez("copies.npz", images=np.concatenate([images, np.load("samples.npy")[..., 0]]), labels=np.arange(300) % 2)
-        self.assertEqual(self.agon(f"audit run --data copies.npz {AUDIT} --json")["verdict"], "fail")
+        self.assertEqual(self.agon(f"audit run --data copies.npz {AUDIT} --without-copies clean.npz --json")["verdict"], "fail")
         write_tensors("run/generator.safetensors", tensors, {**metadata, "provenance": json.dumps(claimed)})
         for command in "release run --out release", "export run --out model/":
             self.agon(command, 5)
