@@ -14,16 +14,13 @@ import pathlib
 import shutil
 import statistics
 
-from common import AGON, PAGES, ROOT, charts, json_of, log, output_of, require, table, write_generated
+from common import AGON, PAGES, ROOT, charts, log, output_of, require, table, write_generated
 
 RECORD, FIGURE = PAGES / "privacy.jsonl", PAGES / "figures/privacy.png"
 DATASETS, SITES = ["Blood cells", "Part of CIFAR-10", "MNIST", "Fashion-MNIST"], 3
 CASES = [("Blood cells", 1), ("Blood cells", 8), ("Part of CIFAR-10", 10), ("MNIST", 1), ("Fashion-MNIST", 1)]
 PLAIN, SECURE = "summaries", "secure aggregation"
-DP_GAN = {"dp-gan": [], "dp-gan, weight 0.005": ["algorithm.embedding_weight=0.005"]}
-# The comparison with dp-gan, which also has a Fréchet distance.
-RIVALS = list(itertools.product(["MNIST", "Fashion-MNIST"], [10], [PLAIN, *DP_GAN], [1]))
-RUNS = [*RIVALS, *((*case, variant, seed) for seed in (1, 2, 3) for case in CASES for variant in (PLAIN, SECURE))]
+RUNS = [(*case, variant, seed) for seed in (1, 2, 3) for case in CASES for variant in (PLAIN, SECURE)]
 
 
 def folder_of(options, *names):
@@ -56,15 +53,16 @@ def prepare(options):
 def summarize(options, data, folder, epsilon, is_secure):
     """Returns the paths of the sites' summaries. Each run has new ledgers, as if it were the only one."""
     keys, request = options.out / "keys", folder / "request.toml"
-    _, labels, classes = read_packed(data / "data-test.safetensors")
-    request.write_text(f"privacy.epsilon = {epsilon}\nprivacy.delta = 1e-5\nalgorithm.expected_sites = {SITES}\n"
+    images, labels, classes = read_packed(data / "data-test.safetensors")
+    request.write_text(f"privacy.epsilon = {epsilon}\nprivacy.unit = 'image'\nalgorithm.expected_sites = {SITES}\n"
+                       f"data.size = '{images.shape[2]}'\ndata.channels = {images.shape[1]}\n"
                        f"data.classes = '{','.join(classes or map(str, range(labels.max() + 1)))}'\n")
     files = [folder / f"site-{n + 1}.safetensors" for n in range(SITES)]
     for n, file in enumerate(files):
         secure = ["--cert", keys / f"{file.stem}.crt", "--key", keys / f"{file.stem}.key", "--honest", SITES - 1,
                   "--peers", *keys.glob("site-*.crt")]
         output_of(options.agon, "summarize", request, "--data", data / f"sites/worker-{n}.safetensors", "--max-epsilon", epsilon,
-                  "--delta", 1e-5, "--ledger", folder / "ledger", "--out", file, *(secure if is_secure else []))
+                  "--ledger", folder / f"ledger-{n + 1}", "--out", file, *(secure if is_secure else []))
     return files
 
 
@@ -74,22 +72,11 @@ def measure(run, options):
     data, folder = folder_of(options, dataset), folder_of(options, *run)
     shutil.rmtree(folder, ignore_errors=True)
     folder.mkdir()
-    train = [options.agon, "train", "--seed", seed, "--out", folder / "run", "--set", "run.threads=1"]
-    if variant in DP_GAN:
-        output_of(*train, "algorithm.name=dp-gan", "run.tflop=2", f"privacy.epsilon={epsilon}", "privacy.delta=1e-5",
-                  *DP_GAN[variant], "--data", data / "data.safetensors", "--workers", SITES)
-        sent = sum(kind["bytes"] for kind in json.loads((folder / "run/summary.json").read_text())["traffic"].values())
-    else:
-        files = summarize(options, data, folder, epsilon, variant == SECURE)
-        output_of(*train, "--summaries", *files)
-        sent = sum(file.stat().st_size for file in files)
+    files = summarize(options, data, folder, epsilon, variant == SECURE)
+    output_of(options.agon, "train", "--seed", seed, "--out", folder / "run", "--set", "run.threads=1", "--summaries", *files)
     output_of(options.agon, "sample", folder / "run", "--count", 10_000, "--out", folder / "samples.safetensors")
     samples, test = read_packed(folder / "samples.safetensors"), read_packed(data / "data-test.safetensors")
-    result = {"run": run, "accuracy": round(accuracy(samples[:2], test[:2]), 2), "bytes": sent}
-    if run in RIVALS:
-        result["fd"] = round(json_of(options.agon, "eval", folder / "run", "--data", data / "data.safetensors", "--samples", 1000,
-                                     "--extractor", "auto", "--json")["fd"], 1)
-    return result
+    return {"run": run, "accuracy": round(accuracy(samples[:2], test[:2]), 2), "bytes": sum(file.stat().st_size for file in files)}
 
 
 def read_record():
@@ -108,10 +95,7 @@ def tables(results):
     accuracies = [[*case, *(spread(seeds_of(results, *case, variant)) for variant in (PLAIN, SECURE)),
                    " / ".join(f"{max(seeds_of(results, *case, variant, key='bytes')) / SITES / 1e6:.1f}" for variant in (PLAIN, SECURE))]
                   for case in CASES]
-    rivals = [[run[0], run[2], f"{results[run]['accuracy']:.1f}", f"{results[run]['fd']:.0f}", f"{results[run]['bytes'] / 1e6:,.0f}"]
-              for run in RIVALS]
-    return "\n".join([*table(["Dataset", "Epsilon", "Accuracy, %", "With secure aggregation", "MB per site"], accuracies), "",
-                      *table(["Epsilon 10, one run", "Method", "Accuracy, %", "Fréchet distance", "MB sent"], rivals), ""])
+    return "\n".join([*table(["Dataset", "Epsilon", "Accuracy, %", "With secure aggregation", "MB per site"], accuracies), ""])
 
 
 def draw(results, options):
