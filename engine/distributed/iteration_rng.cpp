@@ -11,8 +11,8 @@ IterationRng::IterationRng(std::shared_ptr<Device> device, uint64_t seed, int64_
       device_iteration_(device_, 1),
       local_ids_(device_, workers),
       all_ids_(device_, workers),
-      server_id_(device_, 1) {
-  server_id_.set(std::span<const uint32_t>(&kServerRandomId, 1));
+      server_id_(device_, workers) {
+  server_id_.set(std::vector(static_cast<size_t>(workers), kServerRandomId));
   std::vector<uint32_t> ids(static_cast<size_t>(workers));
   std::iota(ids.begin(), ids.end(), 0u);
   all_ids_.set(ids);

@@ -63,7 +63,7 @@ class IterationRng {
   Buffer<uint64_t> device_iteration_;  // [1]
   Buffer<uint32_t> local_ids_;         // [N], begins with the IDs of the local workers
   Buffer<uint32_t> all_ids_;           // [N], 0 .. N - 1
-  Buffer<uint32_t> server_id_;         // [1]
+  Buffer<uint32_t> server_id_;         // [N], all equal
 };
 
 }  // namespace agon

@@ -11,14 +11,31 @@
 namespace agon {
 namespace {
 
+/// Throws Error(kUsage) unless the workers hold `models`.
+void check_workers_model(const char* call, const BatchedModel& models) {
+  if (models.on_server())
+    fail(ErrorCode::kUsage, "{}() expected a model of the workers, got the server's {}", call, models.network().name());
+}
+
+/// Throws Error(kUsage) unless `call` can copy between the server's model `server` and the workers' `models`.
+void check_pair(const char* call, const BatchedModel& server, const BatchedModel& models) {
+  check_workers_model(call, models);
+  const Network &one = server.network(), &other = models.network();
+  if (!server.on_server())
+    fail(ErrorCode::kUsage, "{}() expected a model of the server, got the workers' {}", call, one.name());
+  if (one.parameters() != other.parameters() || one.state() != other.state())
+    fail(ErrorCode::kUsage,
+         "{}() expected the same network on both sides, got the {} and the {}, with {} and {} values", call, one.name(),
+         other.name(), one.parameters() + one.state(), other.parameters() + other.state());
+}
+
 /// Throws Error(kUsage) unless `matrix` can be applied to `models`.
 void check_mixing(const BatchedModel& models, const Mixing& matrix, const Membership& membership) {
-  if (models.on_server())
-    fail(ErrorCode::kUsage, "mix() expected a model of the workers, got the server's {}", models.network().name());
+  check_workers_model("mix", models);
   if (matrix.workers() != std::ssize(membership.owners()))
     fail(ErrorCode::kUsage,
          "mix() expected a matrix for the {} workers that hold a model now, got one for {}; size it with "
-         "workers().owners()",
+         "membership().owners()",
          membership.owners().size(), matrix.workers());
 }
 
@@ -86,6 +103,7 @@ void World::mix(BatchedModel& models, const Mixing& matrix, MessageKind kind, Ro
 
 void World::average(BatchedModel& models, const Mixing& matrix, BatchedModel& server, MessageKind kind,
                     const AverageOptions& options) {
+  check_pair("average", server, models);
   check_mixing(models, matrix, membership_);
   const ops::Mix::Rows& rows = matrix.rows();
   std::vector<Router::Target> receivers;
@@ -127,6 +145,7 @@ void World::average(BatchedModel& models, const Mixing& matrix, BatchedModel& se
 }
 
 void World::send(int64_t worker, BatchedModel& server, BatchedModel& models, MessageKind kind, Precision precision) {
+  check_pair("send", server, models);
   const ModelArrays from = ModelArrays::of(server, /*with_optimizer_state=*/false);
   router_->round_to(precision, Router::Leg::kDownload, from, server.replicas());
   router_->deliver({.arrays = from, .at = {{Membership::server_rank(), 0}}, .precision = precision, .is_copy = true},
@@ -135,6 +154,7 @@ void World::send(int64_t worker, BatchedModel& server, BatchedModel& models, Mes
 }
 
 void World::recv(int64_t worker, BatchedModel& models, BatchedModel& server, MessageKind kind, Precision precision) {
+  check_pair("recv", server, models);
   const int64_t sender = membership_.owner_index(worker);
   Router::Models sent = router_->of_owners(ModelArrays::of(models, /*with_optimizer_state=*/false), precision);
   const bool accepted = router_->screen(sent, {sender}, models).front();
@@ -145,6 +165,7 @@ void World::recv(int64_t worker, BatchedModel& models, BatchedModel& server, Mes
 }
 
 void World::all_reduce(BatchedModel& models) {
+  check_workers_model("all_reduce", models);
   const int64_t P = models.network().parameters();
   const int64_t N = std::ssize(membership_.owners());
   const ReplicaRows<float> gradients(models.gradients(), models.replicas());
@@ -169,6 +190,7 @@ void World::all_reduce(BatchedModel& models) {
 }
 
 void World::broadcast(const BatchedModel& server, BatchedModel& models, MessageKind kind, Precision precision) {
+  check_pair("broadcast", server, models);
   const auto copies = selection(std::vector<int64_t>(models.replicas(), 0));
   const ModelArrays from = ModelArrays::of(server, false), to = ModelArrays::of(models, false);
   std::set<int> receivers;

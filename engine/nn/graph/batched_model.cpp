@@ -161,6 +161,10 @@ Tensor BatchedModel::forward(const Tensor& x, const Pass& pass) {
   }
   if (network->takes_labels() && !pass.labels && replicas_ > 0)
     fail(ErrorCode::kUsage, "the {} needs class labels, but was given none; set Pass::labels", network->name());
+  if (pass.training && pass.key == RandomKey() && device_->holds_data() &&
+      network->find([](const Network::Node& node) { return node.traits.random && !node.spec.frozen; }))
+    fail(ErrorCode::kUsage, "the {} has a random layer, but was given no key; set Pass::key", network->name());
+  if (x.batch < 1 && replicas_ > 0) fail(ErrorCode::kUsage, "expected samples for the {}, got none", network->name());
   if (pass.groups < 1 || x.batch % pass.groups != 0)
     fail(ErrorCode::kUsage, "cannot split a batch of {} samples into {} equal groups in the {}", x.batch, pass.groups,
          network->name());
@@ -178,6 +182,7 @@ Tensor BatchedModel::forward(const Tensor& x, const Pass& pass) {
 }
 
 Tensor BatchedModel::output(size_t index) const {
+  if (!latest_) fail(ErrorCode::kUsage, "the {} has no output before a forward pass", network_->name());
   return replicas_ > 0 ? executor().output(index)
                        : Tensor{nullptr, 0, latest_->batch, latest_->network->output(index), 0};
 }
@@ -199,6 +204,9 @@ void BatchedModel::check_output_gradient(const Tensor& dy) const {
   if (dy.replicas * dy.batch < replicas_ * latest_->batch)
     fail(ErrorCode::kUsage, "the {} was given gradients for {} of its {} samples; expected one for each sample",
          network_->name(), dy.replicas * dy.batch, replicas_ * latest_->batch);
+  if (const Shape& output = latest_->network->output(); dy.row_size() != output.size())
+    fail(ErrorCode::kUsage, "expected gradients of {} for the {}, got {}", output.text(), network_->name(),
+         dy.shape.text());
 }
 
 bool BatchedModel::begin_backward(Grads wanted) {
@@ -265,6 +273,9 @@ void BatchedModel::save(const std::string& path, int64_t replica) const {
 }
 
 void BatchedModel::copy_from(const BatchedModel& other, int64_t first, int64_t count, int64_t to) {
+  if (other.network().parameters() != network_->parameters() || other.network().state() != network_->state())
+    fail(ErrorCode::kUsage, "cannot copy the {} into the {}: expected the same network", other.network().name(),
+         network_->name());
   copy_arena_rows(*device_, all_rows(weights_).slice(to, count), other.all_rows(other.weights_).slice(first, count),
                   network_->parameters());
   copy_arena_rows(*device_, all_rows(state_).slice(to, count), other.all_rows(other.state_).slice(first, count),

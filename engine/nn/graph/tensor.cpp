@@ -2,6 +2,12 @@
 
 namespace agon {
 
+void check_rows(int64_t begin, int64_t count, int64_t batch) {
+  if (begin < 0 || count < 0 || count > batch - begin)
+    fail(ErrorCode::kUsage, "rows(begin, count) expected at most the {} samples of the batch, got {} from {}", batch,
+         count, begin);
+}
+
 std::vector<float> to_host(Device& device, const Tensor& x) {
   const int64_t per_replica = x.size_per_replica();
   std::vector<float> values(x.replicas * per_replica);

@@ -25,6 +25,9 @@ struct Shape {
   }
 };
 
+/// Throws Error(kUsage) unless a batch of `batch` samples has the rows [begin, begin + count).
+void check_rows(int64_t begin, int64_t count, int64_t batch);
+
 /// Refers to fp32 samples [R, B, H, W, C] on a device, without owning them. Each replica's samples are contiguous.
 struct Tensor {
   float* data = nullptr;
@@ -41,8 +44,9 @@ struct Tensor {
   explicit operator bool() const { return data != nullptr; }
   /// Returns the pointer and stride, as operations take them.
   StridedPtr<float> block() const { return {data, stride}; }
-  /// Returns a view of samples [begin, begin + count) of each replica.
+  /// Returns a view of samples [begin, begin + count) of each replica, like x.narrow(1, begin, count).
   Tensor rows(int64_t begin, int64_t count) const {
+    if (data) check_rows(begin, count, batch);
     return {data ? data + begin * shape.size() : nullptr, replicas, count, shape, stride};
   }
 };
@@ -59,7 +63,10 @@ struct Labels {
   /// Returns the pointer and stride, as operations take them.
   StridedPtr<int32_t> block() const { return {data, stride}; }
   /// Returns a view of labels [begin, begin + count) of each replica.
-  Labels rows(int64_t begin, int64_t count) const { return {data + begin, replicas, count, stride}; }
+  Labels rows(int64_t begin, int64_t count) const {
+    if (data) check_rows(begin, count, batch);
+    return {data + begin, replicas, count, stride};
+  }
 };
 
 /// Owns the device memory of a contiguous Tensor.

@@ -27,6 +27,8 @@ int OptimizerOptions::moments() const {
 
 Optimizer::Optimizer(BatchedModel& model, const OptimizerOptions& options) : model_(&model), options_(options) {
   if (!model.trains()) return;
+  if (!(options.learning_rate >= 0))
+    fail(ErrorCode::kUsage, "expected a learning rate of at least 0, got {}", options.learning_rate);
   const int64_t R = model.capacity(), P = model.network().parameters();
   if (options.moments() > 0) model.reserve(moment1_, P, &BatchedModel::Memory::moments);
   if (options.moments() > 1) model.reserve(moment2_, P, &BatchedModel::Memory::moments);

@@ -94,5 +94,31 @@ TEST(TrainingLoop, ModelsDifferAndAreExchangedAndSaved) {
   EXPECT_EQ(weights, first);
 }
 
+TEST(TrainingLoop, MistakesAreErrors) {
+  World world(test_device(), /*workers=*/2, /*seed=*/1);
+  const auto small = sequential("small", kPair, {"linear 1"}),
+             large = sequential("large", kPair, {"linear 9", "dropout 0.5"});
+  BatchedModel server = world.server_model(large), A = world.worker_model(small), B = world.worker_model(large);
+  const TensorBuffer x(world.shared_device(), 2, 4, kPair);
+  constexpr MessageKind kKind = MessageKind::kGenerators;
+  expect_usage_error([&] { world.broadcast(server, A, kKind); }, "the same network");
+  expect_usage_error([&] { world.average(A, Mixing::average(2), server, kKind); }, "the same network");
+  expect_usage_error([&] { world.broadcast(B, server, kKind); }, "a model of the workers");
+  expect_usage_error([&] { world.broadcast(B, B, kKind); }, "a model of the server");
+  expect_usage_error([&] { world.all_reduce(server); }, "a model of the workers");
+  expect_usage_error([&] { B.copy_from(A, 0, 2); }, "the same network");
+  expect_usage_error([&] { x.view().rows(2, 4); }, "got 4 from 2");
+  expect_usage_error([&] { A.output(); }, "before a forward pass");
+  expect_usage_error([&] { A.forward(x.view().rows(0, 0)); }, "got none");
+  expect_usage_error([&] { B.forward(x); }, "set Pass::key");
+  expect_usage_error([&] { world.worker_model(small, {.optimizer = {.learning_rate = -1}}); }, "learning rate");
+  A.forward(x);
+  expect_usage_error([&] { A.backward(x, Grads::kParams); }, "got 2 features");
+
+  const std::vector<float> z =
+      to_host(world.device(), randn(world.device(), x, world.rng().server_key(RandomStream::kNoise)));
+  EXPECT_TRUE(std::equal(z.begin(), z.begin() + 8, z.begin() + 8)) << "the server's key is the same for all replicas";
+}
+
 }  // namespace training_loop_test
 }  // namespace agon
