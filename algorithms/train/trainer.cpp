@@ -443,7 +443,8 @@ Summary Trainer::fit() {
 
 Generator Trainer::generator() const {
   Generator generator(impl_->context.device(), impl_->output.spec());
-  generator.set(impl_->output.gather());
+  std::vector<MixtureComponent> mixture = impl_->output.gather();
+  if (impl_->context.world().is_server()) generator.set(std::move(mixture));
   generator.set_provenance(impl_->output.provenance());
   return generator;
 }

@@ -74,7 +74,8 @@ class Trainer {
   /// Trains until run.iterations.
   Summary fit();
 
-  /// Returns a copy of the current generator on rank 0: the first one, or the top-ranked mixture.
+  /// Returns a copy of the current generator on rank 0: the first one, or the top-ranked mixture. All ranks must
+  /// call it; the others get an untrained one.
   Generator generator() const;
   /// Returns the number of iterations completed.
   int64_t iteration() const;

@@ -732,6 +732,21 @@ TEST(Penalty, CanBeLazy) {
   EXPECT_NE(after(4, "r1"), after(4, "none"));
 }
 
+TEST(Training, EveryRankMayAskForTheGenerator_processes) {
+  const Settings settings = settings_of(kRing, {"run.iterations=2", "run.device=cpu"});
+  const DataSource data = data_of(settings);
+  Trainer alone(settings, data);
+  alone.fit();
+  run_as_processes(2, [&](std::shared_ptr<Communicator> processes) {
+    Trainer trainer(settings, data, processes);
+    trainer.fit();
+    const Generator generator = trainer.generator();
+    if (processes->rank() == 0) {
+      EXPECT_EQ(generator.weights().weights, alone.generator().weights().weights);
+    }
+  });
+}
+
 TEST(Training, SendsTheBytesThatCommStatsCounts_processes) {
   for (const auto& [batches, feedback] : {std::pair{"none", "none"}, {"bf16", "bf16"}, {"int8", "top-k"}}) {
     SCOPED_TRACE(feedback);
