@@ -164,6 +164,7 @@ void add_commands(CLI::App& program) {
   keep_lines(*program.get_formatter());
   program.require_subcommand(1);
   program.set_version_flag("--version", std::string("agon ") + AGON_VERSION)->description("Print the version and exit");
+  bool has_all_parts = true;
   for (const CommandGroup& group : kGroups)
     for (const Command& command : group.commands) {
       if (const auto found = registered_commands().find(command.name); found != registered_commands().end()) {
@@ -171,21 +172,25 @@ void add_commands(CLI::App& program) {
         program.get_subcommand(command.name)->group(group.title);
         continue;
       }
+      has_all_parts = false;
       CLI::App* absent = program.add_subcommand(command.name)->group("")->prefix_command();
       absent->set_help_flag();
       absent->callback([command] { fail_without_part(command.part.value(), "agon " + command.name); });
     }
   configure_options(program);
   // Set last, because subcommands inherit the footer when they are added.
-  program.footer(
-      "First steps:\n"
-      "  agon train --data PATH                            train on your images, with automatic settings\n"
+  program.footer(fmt::format(
+      "First steps:\n{}"
       "  agon presets                                      list the built-in configurations\n"
       "  agon train md-gan-ring-mlp                        train on built-in 2D data\n"
-      "  agon train md-gan-mnist-mlp --data mnist/         train MD-GAN on MNIST with ten workers\n"
-      "  agon report runs/md-gan-mnist-mlp-1 --out r.html  plot its curves, samples and traffic\n"
+      "  agon train md-gan-mnist-mlp --data mnist/         train MD-GAN on MNIST with ten workers\n{}"
       "Exit codes: 0 success, 2 invalid usage or configuration, 3 invalid or missing data, 4 the run failed, 5 an "
-      "audit reached --fail-on.");
+      "audit reached --fail-on.",
+      has_all_parts
+          ? "  agon train --data PATH                            train on your images, with automatic settings\n"
+          : "",
+      has_all_parts ? "  agon report runs/md-gan-mnist-mlp-1 --out r.html  plot its curves, samples and traffic\n"
+                    : ""));
 }
 
 }  // namespace
