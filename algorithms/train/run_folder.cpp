@@ -150,7 +150,7 @@ void prune_best_snapshots(const std::string& checkpoints) {
 bool is_leftover(const fs::directory_entry& entry) {
   const std::string name = entry.path().filename().string();
   if (name == ".lock" || name == kRunIdFile || name == kSitesFile || name == "audit.jsonl" || name == "status.json" ||
-      name == "status.lock" || (name.starts_with(".") && name.ends_with(".partial")))
+      name == "status.lock" || name == ".offer" || (name.starts_with(".") && name.ends_with(".partial")))
     return true;
   std::error_code ignored;
   if ((name != "samples" && name != "checkpoints") || !entry.is_directory(ignored)) return false;

@@ -103,6 +103,21 @@ class FederationTest(sites.SitesTest):
         (folder_of("a", "run") / "origin.json").unlink()
         self.assertIn("resuming from", self.train("--resume --iterations 50", "a", settings="")["server"].text())
 
+    def test_the_consent_holds_if_the_server_fails_as_the_run_starts(self):
+        server = self.serve()
+        server.wait_for("waiting for")
+        consent = f"{TRUST} --consent {sites.events('run/audit.jsonl', 'serve')[0]['settings_hash']}"
+        Path("run/.offer").mkdir()  # The server cannot write that file.
+        site = self.join(consent)
+        self.assertNotEqual(server.child.wait(sites.LIMIT), 0)
+        site.kill()
+        Path("run/.offer").rmdir()
+        for file in Path("a").glob("*/consent"):  # as if the manifest had never arrived
+            file.unlink()
+        server = self.serve("--resume")
+        self.join(consent).wait()
+        server.wait()
+
     def test_cyclic_starts_from_an_earlier_run_with_a_new_class_and_resumes(self):
         for name, classes in ("x", 2), ("y", 2), ("z", 3):
             pack(name, 30 + ord(name), classes)

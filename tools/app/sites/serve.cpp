@@ -273,7 +273,10 @@ struct AuditObserver final : Observer {
     log.write("training", {{"iteration", trainer.iteration()},
                            {"settings", parse_toml(trainer.settings().to_toml(), "the run's settings")}});
     log.check();
-    write_atomically(folder + kOfferFile, settings_hash(trainer.settings()) + offer.to_json());
+    save_offer(trainer.settings());
+  }
+  void save_offer(const Settings& resolved) const {
+    write_atomically(folder + kOfferFile, settings_hash(resolved) + offer.to_json());
   }
   void on_event(const Event& event) override {
     json fields = to_json(std::vector{event}).front();
@@ -452,6 +455,7 @@ class Server {
     const std::optional<DataSource> eval_data = open_server_data(arguments_, run.settings, frontend_);
     const RunSetup setup = make_run_setup(admit_sites(run, eval_data), eval_data);
     run.settings = setup.settings;
+    if (!run.resumes) audit_->save_offer(run.settings);  // before config.toml, which makes the run resumable
     run.observers = {audit_, monitor_};
     run.is_monitored = true;
     frontend_.on_stoppable(run.folder);
