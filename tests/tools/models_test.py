@@ -301,6 +301,13 @@ class Automatic(Case):
         self.agon("train --resume --out run --iterations 20")
         self.assertIn("backbone_start = 0.25\n", Path("run/config.toml").read_text())  # after 5 iterations, as before
 
+    def test_keeps_the_heads_when_a_run_is_extended_by_minutes(self):
+        self.agon(f"train --data real.npz --iterations 2 {self.FAST} discriminator.backbone=lab/tiny discriminator.backbone_start=0.5 --out run")
+        self.assertIn("with --iterations", self.agon("serve --resume --out run --minutes 0.1 --sites 1 --listen 127.0.0.1:1", 2))
+        iterations = self.agon("train --resume --out run --minutes 0.1 --json")["iterations"]
+        start = re.search(r"^backbone_start = (\S+)", Path("run/config.toml").read_text(), re.MULTILINE)[1]
+        self.assertAlmostEqual(float(start) * iterations, 1)
+
     def test_continues_at_twice_the_size(self):
         for side, channels in (28, 1), (64, 3):
             data = self.images(f"{side}.npz", side, channels)

@@ -69,21 +69,34 @@ std::vector<std::string> overrides_of(const SettingsArguments& arguments) {
 }
 
 /// Keeps the iteration at which the heads join if a run is extended, which would otherwise switch them off again.
-void keep_backbone_start(Settings& settings, const Settings& before) {
+/// Returns false if that has to wait until a budget has been converted to iterations.
+bool keep_backbone_start(Settings& settings, const Settings& before) {
   const RunConfig &now = config_of(settings), &then = config_of(before);
   const double start = then.discriminator.backbone_start;
-  if (start == 0 || start == 1 || now.discriminator.backbone_start != start) return;
-  const double growth = now.run.iterations.word.empty()
+  if (start == 0 || start == 1 || now.discriminator.backbone_start != start) return true;
+  const bool has_iterations = now.run.iterations.word.empty();
+  if (!has_iterations && (now.run.tflop == 0 || then.run.tflop == 0)) return false;
+  const double growth = has_iterations
                             ? static_cast<double>(now.run.iterations.value) / static_cast<double>(iterations_of(before))
-                        : then.run.tflop > 0 ? now.run.tflop / then.run.tflop
-                                             : 1;
+                            : now.run.tflop / then.run.tflop;
   if (growth > 1) settings.set(fmt::format("discriminator.backbone_start={}", start / growth));
+  return true;
+}
+
+/// Converts the new budget of a resumed `run` to iterations, if keep_backbone_start() needs them. Collective.
+void convert_new_budget(PreparedRun& run, const DataSource& data, Communicator& processes) {
+  if (!run.resumes || config_of(run.settings).run.iterations.word.empty()) return;
+  const std::string config = run.folder + "/config.toml", text = processes.rank() == 0 ? read_text(config) : "";
+  const Settings before = settings_of_config(processes.broadcast(text), config, {});
+  if (keep_backbone_start(run.settings, before)) return;
+  run.settings = complete_settings(run.settings, shape_of(data), processes);
+  keep_backbone_start(run.settings, before);
 }
 
 /// Returns the settings for resuming: the run's config.toml (`text`) with the overrides. A preset among the
 /// arguments is not applied, but must name the same algorithm and networks.
 Settings settings_to_resume(const TrainArguments& arguments, const std::string& folder, const std::string& text,
-                            const Frontend& frontend) {
+                            bool is_served, const Frontend& frontend) {
   const std::string config = folder + "/config.toml";
   Settings settings = settings_of_config(text, config, overrides_of(arguments));
   const Settings before = settings_of_config(text, config, {});
@@ -93,7 +106,9 @@ Settings settings_to_resume(const TrainArguments& arguments, const std::string& 
     fail(ErrorCode::kUsage, "{} was started with algorithm.name = {}; choose another --out to train {}", folder,
          json_text(recorded), json_text(algorithm));
   check_config_complete(settings, text, config, overrides_of(arguments));
-  keep_backbone_start(settings, before);
+  if (!keep_backbone_start(settings, before) && is_served)  // Sites agree to the settings before the timing.
+    fail(ErrorCode::kUsage, "this budget could switch off the discriminator's heads; extend {} with --iterations",
+         folder);
   // Compare file names only, because the file may have moved.
   const auto name_of = [](const std::filesystem::path& path) { return (path / "").parent_path().filename(); };
   for (const char* key : {"generator.init_from", "discriminator.init_from"})
@@ -258,7 +273,9 @@ TrainResult train(const TrainArguments& arguments, Frontend& frontend) {
       (run.resumes && std::filesystem::exists(summary_folder(run.folder))))
     summaries = summary_training().open(arguments, run, frontend);
   frontend.on_stoppable(run.folder);
-  return train_and_report(run, summaries ? *summaries : open_data(run.settings, frontend), frontend);
+  const DataSource data = summaries ? *summaries : open_data(run.settings, frontend);
+  convert_new_budget(run, data, *frontend.processes);
+  return train_and_report(run, data, frontend);
 }
 
 void PreparedRun::open_folder() {
@@ -286,7 +303,7 @@ PreparedRun prepare_run(TrainArguments arguments, const Frontend& frontend, bool
   if (resumes) {
     // Other ranks may not share rank 0's file system.
     const std::string text = is_root ? read_text(arguments.out + "/config.toml") : "";
-    settings = settings_to_resume(arguments, arguments.out, processes.broadcast(text), frontend);
+    settings = settings_to_resume(arguments, arguments.out, processes.broadcast(text), is_served, frontend);
     if (is_root && !arguments.quiet) print_changed_settings(arguments, *settings, frontend);
   } else if (!can_start) {
     fail(ErrorCode::kUsage, "there is no run in {} to resume; pass --data, a preset or a TOML file to start one",
