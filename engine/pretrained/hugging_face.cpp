@@ -101,8 +101,10 @@ class CachedModel {
     return is_local_ ? folder_ + "/" + file : fmt::format("{}/snapshots/{}/{}", folder_, revision_, file);
   }
 
+  bool needs_download() { return !is_local_ && !is_complete(); }
+
   ModelFiles files() {
-    if (!is_local_ && !is_complete()) {
+    if (needs_download()) {
       if (!model_source() && env_flag("HF_HUB_OFFLINE"))
         fail_download("it is not in " + folder_ + ", and HF_HUB_OFFLINE is set");
       if (std::error_code error; !std::filesystem::create_directories(folder_, error) && error)
@@ -244,6 +246,10 @@ ModelFiles find_in_hub(const std::string& name) {
   return CachedModel(name).files();
 }
 
+bool is_unpinned_and_absent(const std::string& name) {
+  return is_hub_name(name) && !model_pins().contains(name) && CachedModel(name).needs_download();
+}
+
 std::vector<std::string> pinned_names() {
   std::vector<std::string> names;
   for (const auto& [name, pin] : model_pins()) names.push_back(name);
@@ -266,6 +272,7 @@ std::string read_pinned_part(const std::string& hash, int64_t part) {
 
 const ModelHubRegistration hub_registration{
     {.find_model = find_in_hub,
+     .needs_unpinned_download = is_unpinned_and_absent,
      .pinned_models = pinned_names,
      .read_model_part = read_pinned_part,
      .set_model_source = [](ModelSource source) { model_source() = std::move(source); }}};

@@ -274,6 +274,10 @@ class Automatic(Case):
         self.agon(f"{train} discriminator.backbone=lab/tiny --out heads")
         log = self.agon(f"{train} discriminator.backbone=none discriminator.init_from=heads --out plain")
         self.assertRegex(log, r"loaded (\d+) of \1 parameters")
+        self.hub.requests.clear()
+        log = self.agon(f"{train} discriminator.backbone=none discriminator.init_from=heads --out elsewhere", 3, HF_HUB_CACHE="empty")
+        self.assertIn("names the model lab/tiny", log)
+        self.assertEqual(self.hub.requests, [])
 
     def test_never_ignores_the_backbone(self):
         train = f"train {self.images('color.npz', 32)} --iterations 1 {self.FAST}"

@@ -36,6 +36,8 @@ bool is_model_name(const std::string& name) {
 
 ModelFiles find_model(const std::string& name) { return model_hub().find_model(name); }
 
+bool needs_unpinned_download(const std::string& name) { return model_hub().needs_unpinned_download(name); }
+
 std::string model_problem(const std::string& name) try {
   find_model(name);
   return "";

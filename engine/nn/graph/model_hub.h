@@ -24,6 +24,9 @@ bool is_model_name(const std::string& name);
 /// Throws Error(kData) if the model cannot be had, or has the wrong hash, and Error(kUsage) in a build without a hub.
 ModelFiles find_model(const std::string& name);
 
+/// Returns true if find_model() would download `name` without a pinned hash to check it against.
+bool needs_unpinned_download(const std::string& name);
+
 /// Returns why find_model() fails for `name`, or "" if it succeeds.
 std::string model_problem(const std::string& name);
 
@@ -47,6 +50,7 @@ void set_model_source(ModelSource source);
 /// Holds the implementations of the functions above.
 struct ModelHub {
   ModelFiles (*find_model)(const std::string& name);
+  bool (*needs_unpinned_download)(const std::string& name);
   std::vector<std::string> (*pinned_models)();
   std::string (*read_model_part)(const std::string& hash, int64_t part);
   void (*set_model_source)(ModelSource source);
