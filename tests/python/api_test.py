@@ -435,6 +435,12 @@ class Sites(Case):
             np.testing.assert_array_equal(generator.sample(3, seed=1)[0], expected)
         self.assertEqual((joined[0].status.role, joined[0].status.live), ("site", False))
 
+    def test_a_quiet_site_knows_its_folder(self):
+        site = self.start(agon.join(reserve_address(), IMAGES, name="a", trust_server=True, device="cpu", quiet=True))
+        self.assertEqual(str(site.path), os.environ["XDG_STATE_HOME"] + "/agon/sites/a")
+        while site.status.state != "connecting":
+            self.assertRaises(TimeoutError, site.wait, 0.1)
+
     def test_a_callback_stops_the_server(self):
         np.savez("data.npz", IMAGES, LABELS)
         for out, stop, error in (("true", lambda: True, None), ("raise", lambda: 1 / 0, ZeroDivisionError)):

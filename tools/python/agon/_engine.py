@@ -123,7 +123,6 @@ class Child:
 
     def __init__(self, words: list[str], resources: contextlib.ExitStack, monitor: Monitor | None = None) -> None:
         """Start the process. It stops if `monitor` returns True or raises, and `resources` are closed when it has ended."""
-        self.lines: list[str] = []  # The first lines of stderr.
         self._command = [encode(word) for word in (PROGRAM, *words)]
         self._started: queue.SimpleQueue[subprocess.Popen[str] | OSError] = queue.SimpleQueue()
         self._output = ""
@@ -187,7 +186,6 @@ class Child:
                         self._output += line
                         continue
                     console.write(line)
-                    self.lines += [line] if len(self.lines) < 1000 else []
                     message = line.removeprefix("agon: ") if line.startswith("agon: ") else message + line
 
         readers = [threading.Thread(target=read, args=[stream], daemon=True) for stream in (process.stdout, process.stderr)]

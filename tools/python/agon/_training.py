@@ -6,8 +6,7 @@ import itertools
 import json
 import os
 import pathlib
-import re
-import shlex
+import socket
 import tempfile
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any, Union
@@ -145,24 +144,22 @@ class Handle:
     As a context manager, it stops the process when the block is left.
     """
 
-    def __init__(self, child: _engine.Child, folder: PathLike | None) -> None:
+    def __init__(self, child: _engine.Child, folder: PathLike) -> None:
         self._child, self._folder = child, folder
 
     @property
-    def path(self) -> pathlib.Path | None:
-        """Return the output folder. For a site without `out`, it is None until the site has printed it, or with `quiet`."""
-        printed = re.search(r"run agon status (.*)", "".join(self._child.lines))
-        folder = self._folder or printed and shlex.split(printed[1])[0]
-        return pathlib.Path(os.fsdecode(folder)) if folder else None
+    def path(self) -> pathlib.Path:
+        """Return the output folder."""
+        return pathlib.Path(os.fsdecode(self._folder))
 
     @property
     def status(self) -> Status:
-        """Return what `agon status` shows now. Until there is a `path` with a run, it has only `state` and `live`."""
+        """Return what `agon status` shows now. Until `path` holds a run, it has only `state` and `live`."""
         is_running = self._child.is_running()
         with contextlib.suppress(DataError):
-            if self.path and (status := Status(json.loads(_core.read_status(encode(self.path))))).live:
+            if (status := Status(json.loads(_core.read_status(encode(self.path))))).live:
                 return status
-            if self.path and not is_running and (status.state != "finished" or not self._child.has_failed()):
+            if not is_running and (status.state != "finished" or not self._child.has_failed()):
                 return status  # Otherwise it may be that of an earlier process.
         return Status(state="starting" if is_running else "failed" if self._child.has_failed() else "finished", live=is_running)
 
@@ -193,7 +190,7 @@ class Server(Handle):
             TimeoutError: If it is still running.
         """
         self._child.wait(timeout)
-        return Run(self._folder or "")
+        return Run(self._folder)
 
 
 class Site(Handle):
@@ -258,10 +255,18 @@ def join(server: str, images: Any, labels: Any = None, *, trust_server: bool = F
         check: Only ask for the run's settings and costs.
         **options: Further flags of `agon join`.
     """
-    options.update(trust_server=trust_server, name=name, cert=cert, key=key, ca=ca, out=out, metrics=metrics, check=check)
+    options.update(trust_server=trust_server, name=name, cert=cert, key=key, ca=ca, metrics=metrics, check=check)
     with contextlib.ExitStack() as resources:
         data = resources.enter_context(_as_file(to_data(images, labels)))
-        return Site(_engine.Child(["join", server, *data, *to_flags(options), "--json"], resources), out and os.path.abspath(out))
+        folder = os.path.abspath(os.fsdecode(out)) if out else _default_site_folder(name, cert, data[1] if data else "")
+        return Site(_engine.Child(["join", server, *data, *to_flags(options), "--out", folder, "--json"], resources), folder)
+
+
+def _default_site_folder(name: str | None, cert: PathLike | None, data: str) -> str:
+    """Return a folder for a site without `out`, named as `agon join` names it."""
+    dataset = os.path.basename(os.path.abspath(data)).removesuffix(".safetensors")
+    name = name or (pathlib.Path(os.fsdecode(cert)).stem if cert else f"{socket.gethostname()}-{dataset}")
+    return os.path.abspath(f"{os.environ.get('XDG_STATE_HOME') or os.path.expanduser('~/.local/state')}/agon/sites/{name}")
 
 
 def _source_and_keys(config: Config, *presets: Any) -> tuple[list[str], Mapping[str, Any]]:
