@@ -337,11 +337,14 @@ class DifferenceFinder {
     constexpr size_t kMaxKinds = 16;
     const auto is_same = [&](const Part& seen) { return seen.pixels == part.pixels && seen.classes == part.classes; };
     if (kinds_.size() == kMaxKinds || std::ranges::any_of(kinds_, is_same)) return;
+    // Classes that masks give differ only in which structures a part happens to show.
+    const bool is_labeled_by_masks =
+        !part.annotations.mask_values.empty() && std::ranges::all_of(part.classes, is_foreground_class);
     std::vector<std::string> pixels;
     std::string classes;
     for (const Part& seen : kinds_) {
       if (pixels.empty()) pixels = pixel_differences(seen.pixels, seen.place, part.pixels, place);
-      if (classes.empty() && !std::ranges::all_of(part.classes, is_foreground_class))
+      if (classes.empty() && !is_labeled_by_masks)
         classes = class_difference(seen.classes, seen.place, part.classes, place, /*subset_is_fine=*/true);
     }
     for (const std::string& message : pixels) log_warning("warning: {}", message);

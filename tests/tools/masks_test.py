@@ -364,6 +364,13 @@ class SitesTest(Case):
         self.put_sites(a=1, b=2)
         self.agon("plan --set data.sites=sites", 3, "--mask-classes")
 
+    def test_classes_are_compared_unless_masks_gave_them(self):
+        images, _ = disks(20)
+        for site, label in ("a", "background"), ("b", "foreground"):
+            for i, image in enumerate(images):
+                put(f"plain/{site}/{label}/{i}.png", image)
+        self.agon(f"train --iterations 1 {FAST} --set data.sites=plain --labels folders --out run", says="classes are matched by name")
+
     def test_different_meanings_are_noticed(self):
         images, masks = disks(20)
         for site, color, contrasts, value in ("a", [255, 0, 0], ("flair", "t1"), 1), ("b", [0, 255, 0], ("t1", "t2"), 2):
