@@ -7,12 +7,7 @@ namespace agon {
 const RendezvousPlugin& rendezvous_plugin() {
   std::string reason;
   const void* plugin = open_plugin("grpc", kRendezvousPluginEntry, reason);
-  if (!plugin)
-    fail(ErrorCode::kUsage,
-         "multi-process runs without MPI need gRPC, but {}; install libgrpc++-dev, libprotobuf-dev and "
-         "protobuf-compiler, and rebuild agon: cmake --preset "
-         "default && cmake --build --preset default",
-         reason);
+  if (!plugin) fail(ErrorCode::kUsage, "{}", reason);
   return *static_cast<const RendezvousPlugin*>(plugin);
 }
 

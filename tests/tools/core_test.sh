@@ -19,7 +19,9 @@ for program in core full; do
     grep -o '"weights_hash":"[^"]*"' >$program.hash
 done
 cmp core.hash full.hash
-timeout 120 "$core" launch --ranks 3 -- train md-gan-ring-mlp --iterations 20 --out ranks --quiet
+timeout 120 "$core" launch --ranks 3 -- train md-gan-ring-mlp --iterations 20 --out ranks --quiet 2>launch.log || { cat launch.log; exit 1; }
+grep AGON_SITES launch.log
+if grep libgrpc launch.log; then exit 1; fi
 "$core" sample core --count 10 --out grid.png
 "$core" eval ranks --data ring
 

@@ -23,5 +23,6 @@ if(GRPC_INCLUDE_DIR AND GRPCPP_LIBRARY AND GRPC_LIBRARY AND GPR_LIBRARY AND TARG
     target_link_libraries(agon_grpc PRIVATE absl::log_globals absl::log_initialize absl::log_sink_registry)
   endif()
 else()
-  agon_skip_plugin(grpc "gRPC or protobuf was not found")
+  agon_skip_plugin(grpc "gRPC or protobuf was not found; install libgrpc++-dev, libprotobuf-dev and protobuf-compiler, "
+                        "and run tools/quickstart")
 endif()
