@@ -205,7 +205,7 @@ class Recording:
         self.items.insert(last + 1 if follows_size else len(self.items), message)
 
     def replay(self, items, until=None):
-        """Plays the server with `items`. Returns the site's exit code and output, and the messages that it has sent.
+        """Plays the server with `items`. Returns the site's exit code and output, and the generation of each message sent.
 
         The replay ends when the site hangs up, or until(messages) is true. Without `until`, a changed transcript may leave
         the site waiting for ever, so the replay goes on whenever the site seems idle; any outcome of that is valid.
@@ -215,7 +215,7 @@ class Recording:
         def read(requests):
             with contextlib.suppress(grpc.RpcError):
                 for frame in requests:
-                    sent.extend(frame.data.chunks)
+                    sent.extend(frame.data.generation for _ in frame.data.chunks)
                     if frame.HasField("progress"):
                         progress.append(frame.progress)
 
@@ -448,9 +448,11 @@ class HostileServer(unittest.TestCase):
             self.assertTrue(json_indices(recording.items))
         return recordings
 
-    def expect_no_more_than(self, sent, recording, items):
-        """Checks that a site has `sent` no more than it does after `items`."""
-        self.assertLessEqual(len(sent), len(self.replay(recording, items, until=lambda more: len(more) >= len(sent))[2]))
+    def expect_no_more_than(self, sent, recording, items, failures=0):
+        """Checks that a site has `sent` no more than it does after `items`. What it sends just before `failures` is a race."""
+        def count(generations):
+            return sum(generation >= failures for generation in generations)
+        self.assertLessEqual(count(sent), count(self.replay(recording, items, until=lambda more: count(more) >= count(sent))[2]))
 
     def test_fuzz(self):
         codes = collections.Counter()
@@ -489,7 +491,7 @@ class HostileServer(unittest.TestCase):
                 code, log, sent = self.replay(recording, items, until=lambda _: False)
                 self.assertEqual(code, 3, log)
                 self.assertIn("expected no site to rejoin", log)
-                self.expect_no_more_than(sent, recording, items[:json_indices(items)[-1] - 1])
+                self.expect_no_more_than(sent, recording, items[:json_indices(items)[-1] - 1], failures=1)
 
             resume = recordings["resume"]
             index = json_indices(resume.items)[-1]
