@@ -252,7 +252,8 @@ void write_case(const TrainingCase& c, const std::string& folder) {
   Buffer<float> penalty(device, 1);
   GradientPenalty gradient_penalty(model);
   for (int64_t step = 0; step < kSteps; ++step) {
-    const Tensor logits = model.forward(both, {.groups = 2, .labels = labels}), dlogits = model.output_gradient();
+    const Tensor logits = model.forward(both, {.groups = 2, .labels = labels, .key = {.seed = 1}}),
+                 dlogits = model.output_gradient();
     for (const auto& [role, begin] : {std::pair{ops::GanRole::kReal, int64_t{0}}, {ops::GanRole::kFake, kBatch}})
       device->run(ops::GanLoss{
           .kind = ops::GanLossKind::kNonSaturating,

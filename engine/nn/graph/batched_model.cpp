@@ -161,7 +161,7 @@ Tensor BatchedModel::forward(const Tensor& x, const Pass& pass) {
   }
   if (network->takes_labels() && !pass.labels && replicas_ > 0)
     fail(ErrorCode::kUsage, "the {} needs class labels, but was given none; set Pass::labels", network->name());
-  if (pass.training && pass.key == RandomKey() && device_->holds_data() &&
+  if (pass.training && pass.calibration_momentum == 0 && pass.key == RandomKey() && device_->holds_data() &&
       network->find([](const Network::Node& node) { return node.traits.random && !node.spec.frozen; }))
     fail(ErrorCode::kUsage, "the {} has a random layer, but was given no key; set Pass::key", network->name());
   if (x.batch < 1 && replicas_ > 0) fail(ErrorCode::kUsage, "expected samples for the {}, got none", network->name());

@@ -185,7 +185,7 @@ TEST(Parts, RejectInvalidCalls) {
         },
         "expected sources from 0 to 2", ErrorCode::kUsage},
        {"other workers", [&] { mix(Mixing::average(world.membership().size() - 1)); },
-        "size it with workers().owners()", ErrorCode::kUsage},
+        "size it with membership().owners()", ErrorCode::kUsage},
        {"too few weights",
         [&] {
           Mixing::average(world.membership().size(), {1, 2});

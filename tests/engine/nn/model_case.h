@@ -119,7 +119,9 @@ inline Outcome pass(BatchedModel& model, std::shared_ptr<Device> device, const C
   dy.set(c.dy);
   labels.set(c.labels);
   Outcome outcome;
-  outcome.y = host(*device, model.forward(x, {.groups = c.row.groups, .training = c.row.training, .labels = labels}));
+  outcome.y = host(
+      *device,
+      model.forward(x, {.groups = c.row.groups, .training = c.row.training, .labels = labels, .key = {.seed = 1}}));
   if (c.row.training) outcome.dx = host(*device, model.backward(dy, grads));
   for (int64_t r = 0; r < c.replicas; ++r) {
     outcome.state.push_back(model.replica_state(r));
