@@ -268,8 +268,8 @@ void write_case(const TrainingCase& c, const std::string& folder) {
           .paired_logits = c.relativistic ? logits.rows(kBatch - begin, kBatch).block() : StridedPtr<float>{}});
     model.backward(Grads::kParams);
     if (c.penalty_weight > 0)
-      gradient_penalty.accumulate(both.view().rows(0, kBatch), {.labels = labels}, c.penalty_weight, c.penalty_target,
-                                  {penalty.data(), 0});
+      gradient_penalty.accumulate(both.view().rows(0, kBatch), {.labels = labels, .key = {.seed = 1}}, c.penalty_weight,
+                                  c.penalty_target, {penalty.data(), 0});
     model.optimizer().step();
   }
   write("after.safetensors");
