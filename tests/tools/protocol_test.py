@@ -285,9 +285,7 @@ class HostileSite(Test):
         run = Run(self, 1)
         for name, part, message in ("../../etc/passwd", 0, "no pinned model"), ("0" * 64, -1, "/part"), (7, 0, "/model_file"):
             metadata = json.dumps({"model_file": name, "part": part}, separators=(",", ":")).encode()
-            with self.assertRaises(grpc.RpcError) as refusal:
-                next(call(run.port, heartbeats(wire.Join(version=wire.VERSION_CURRENT, name=b"a", metadata=metadata))))
-            self.assertIn(message, refusal.exception.details())
+            self.assertIn(message, visit(run.port, wire.Join(version=wire.VERSION_CURRENT, name=b"a", metadata=metadata), "accept"))
 
     def test_forges_frames(self):
         rounds = [[(wire.ClientFrame(abort=0), "an abort"),
