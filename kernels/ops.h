@@ -647,6 +647,25 @@ struct Augment {
   bool operator==(const Augment&) const = default;
 };
 
+/// Applies a random affine map to each image, like torchvision's RandomAffine with the nearest pixel and a replicated
+/// border, and a random tone curve to each of its channels. Equal keys give an image and its mask the same map.
+struct RandomAffine {
+  int64_t replicas;           ///< R
+  int64_t batch;              ///< B
+  int64_t height;             ///< H
+  int64_t width;              ///< W
+  int64_t channels;           ///< C
+  bool flip;                  ///< mirrors half of the images from left to right
+  float rotation;             ///< maximum angle in radians, at most 0.5
+  float zoom;                 ///< maximum relative change of the scale
+  float translation;          ///< maximum shift, as a fraction of the image side
+  float curve;                ///< maximum |g| in x + g max(0, 1 - x^2), which resembles a gamma correction of [-1, 1]
+  StridedPtr<const float> x;  ///< [R, B, H, W, C]
+  StridedPtr<float> y;        ///< [R, B, H, W, C] output; must not alias x
+  RandomKey key;              ///< determines the maps and the curves
+  bool operator==(const RandomAffine&) const = default;
+};
+
 /// Describes an optimizer's update rule and state, for Step and DenseStep. With g = scale * gradient:
 ///   kAdam     m <- beta1 m + (1 - beta1) g;  v <- beta2 v + (1 - beta2) g^2;
 ///             w <- w - lr m / (1 - beta1^t) / (sqrt(v / (1 - beta2^t)) + epsilon)    (Kingma & Ba 2014)
@@ -900,7 +919,7 @@ struct Advance {
   X(MinibatchDiscriminationGrad) X(GanLoss) X(GradientPenalty) X(Blend) X(SoftmaxLoss) \
   X(SingularVector) X(Divide) X(SpectralGrad) X(Augment) X(Step) X(DenseStep) X(Count) X(Fill) \
   X(RandomFill) X(RandomLabels) X(LoadBatch) X(Mix) X(Select) X(RobustMix) X(Compress) X(Decompress) \
-  X(Axpby) X(Advance) X(BatchedGemm) X(MapReduce) X(Softmax) X(SoftmaxGrad) X(Resize)
+  X(Axpby) X(Advance) X(BatchedGemm) X(MapReduce) X(Softmax) X(SoftmaxGrad) X(Resize) X(RandomAffine)
 // clang-format on
 
 }  // namespace agon

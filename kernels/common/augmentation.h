@@ -1,6 +1,6 @@
 #pragma once
 
-// Differentiable augmentation (ops::Augment) of one sample, shared by all devices.
+// Augmentation (ops::Augment and ops::RandomAffine) of one sample, shared by all devices.
 
 #include "kernels/common/philox.h"
 
@@ -96,6 +96,53 @@ struct AugmentedPixel {
     const float added = op.direction == ops::Augment::Direction::kForward ? params.brightness : 0.f;
     for (int64_t c = 0; c < op.channels; ++c) y[c] = params.jitter(from ? from[c] : 0.f, gray, mean) + added;
   }
+};
+
+/// Holds the map of one sample of ops::RandomAffine in fixed point, so that every device picks the same pixels.
+class AffineMap {
+ public:
+  /// Draws the map of sample number `sample`.
+  AGON_DEVICE_INLINE AffineMap(const ops::RandomAffine& op, const RandomWords& words, int64_t sample)
+      : height_(op.height), width_(op.width) {
+    const PhiloxBlock p = words.block(static_cast<uint32_t>(sample));
+    const int64_t angle = within(p.word[0], op.rotation), scale = kOne + within(p.word[1], op.zoom);
+    const int64_t square = angle * angle >> kBits;
+    cos_ = scale * (kOne - (square >> 1)) >> kBits;
+    sin_ = scale * (angle * (kOne - (square * (kOne / 6) >> kBits)) >> kBits) >> kBits;
+    mirror_ = op.flip && (p.word[0] & 1) ? -1 : 1;
+    top_ = (kOne + 2 * within(p.word[2], op.translation)) * height_;
+    left_ = (kOne + 2 * within(p.word[3], op.translation)) * width_;
+  }
+
+  /// Returns the index of the input pixel that an output pixel shows.
+  AGON_DEVICE_INLINE int64_t source(int64_t row, int64_t col) const {
+    const int64_t v = 2 * row + 1 - height_, u = mirror_ * (2 * col + 1 - width_);  // half pixels from the center
+    return pixel(top_ + sin_ * u + cos_ * v, height_) * width_ + pixel(left_ + cos_ * u - sin_ * v, width_);
+  }
+
+  /// Draws g of a sample's channel.
+  static AGON_DEVICE_INLINE float curvature(const ops::RandomAffine& op, const RandomWords& words, int64_t sample,
+                                            int64_t channel) {
+    const PhiloxBlock p = words.block(static_cast<uint32_t>(op.batch + sample * op.channels + channel));
+    return static_cast<float>(within(p.word[0], op.curve)) * (1.f / kOne);
+  }
+  /// Applies the tone curve.
+  static AGON_DEVICE_INLINE float tone(float x, float g) { return x * x < 1.f ? x + g * (1.f - x * x) : x; }
+
+ private:
+  static constexpr int kBits = 16;
+  static constexpr int64_t kOne = 1 << kBits;
+
+  /// Returns a uniform number in [-max, max].
+  static AGON_DEVICE_INLINE int64_t within(uint32_t word, float max) {
+    return (static_cast<int64_t>(word >> (31 - kBits)) - kOne) * static_cast<int64_t>(max * kOne) >> kBits;
+  }
+  static AGON_DEVICE_INLINE int64_t pixel(int64_t half_pixels, int64_t side) {
+    const int64_t index = half_pixels >> (kBits + 1);
+    return index < 0 ? 0 : index < side ? index : side - 1;
+  }
+
+  int64_t height_, width_, cos_, sin_, mirror_, top_, left_;
 };
 
 }  // namespace agon

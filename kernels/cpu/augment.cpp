@@ -1,4 +1,4 @@
-// Differentiable augmentation (DiffAugment), one task item per sample.
+// Differentiable augmentation (DiffAugment) and random affine maps, one task item per sample.
 #include "kernels/common/augmentation.h"
 #include "kernels/common/input_checks.h"
 #include "kernels/cpu/operations.h"
@@ -71,6 +71,23 @@ void enqueue(Stream& stream, const ops::Augment& op) {
                 each_kept_run(op, params, [&](int64_t original, int64_t augmented, int64_t pixels) {
                   jitter(params, mean, added, x + original, y + augmented, pixels, op.channels);
                 });
+              }});
+}
+
+void enqueue(Stream& stream, const ops::RandomAffine& op) {
+  check_key(op.key);
+  stream.add({op.replicas, op.batch, false, [op](int64_t r, int64_t b) {
+                const int64_t C = op.channels, size = op.height * op.width * C;
+                const RandomWords words(op.key, r);
+                const AffineMap map(op, words, b);
+                std::vector<float> g(C);
+                for (int64_t c = 0; c < C; ++c) g[c] = AffineMap::curvature(op, words, b, c);
+                float* y = op.y.at(r) + b * size;
+                for (int64_t row = 0; row < op.height; ++row)
+                  for (int64_t col = 0; col < op.width; ++col) {
+                    const float* const x = op.x.at(r) + b * size + map.source(row, col) * C;
+                    for (int64_t c = 0; c < C; ++c) *y++ = AffineMap::tone(x[c], g[c]);
+                  }
               }});
 }
 

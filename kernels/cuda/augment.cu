@@ -1,4 +1,5 @@
-// Differentiable augmentation (DiffAugment): the mean of each sample, then one thread per pixel.
+// Differentiable augmentation (DiffAugment): the mean of each sample, then one thread per pixel. Random affine
+// maps: one thread per pixel.
 #include "kernels/common/augmentation.h"
 #include "kernels/cuda/rows.cuh"
 
@@ -44,7 +45,26 @@ struct Augment {
   }
 };
 
+struct RandomAffine {
+  ops::RandomAffine op;
+  Divisor height, width;
+
+  __device__ void operator()(int64_t r, uint32_t index) const {
+    uint32_t b = index;
+    const int64_t col = width.divmod(b), row = height.divmod(b);
+    const RandomWords words(op.key, r);
+    const float* x = op.x.at(r) + (b * op.height * op.width + AffineMap(op, words, b).source(row, col)) * op.channels;
+    for (int64_t c = 0; c < op.channels; ++c)
+      op.y.at(r)[index * op.channels + c] = AffineMap::tone(x[c], AffineMap::curvature(op, words, b, c));
+  }
+};
+
 }  // namespace
+
+void launch(Context& context, const ops::RandomAffine& op) {
+  launch_each_index(context, op.replicas, op.batch * op.height * op.width,
+                    RandomAffine{op, Divisor(op.height), Divisor(op.width)});
+}
 
 void launch(Context& context, const ops::Augment& op) {
   const RowShape shape{op.replicas * op.batch, 1, op.height * op.width, 1};

@@ -116,6 +116,9 @@ Cost cost(const ops::SoftmaxLoss& o) { return memory_cost(o.replicas * o.batch *
 Cost cost(const ops::SingularVector& o) { return memory_cost(2 * o.replicas * o.count); }
 Cost cost(const ops::Divide& o) { return memory_cost(2 * o.replicas * o.count); }
 Cost cost(const ops::SpectralGrad& o) { return memory_cost(4 * o.replicas * o.rows * o.cols); }
+Cost cost(const ops::RandomAffine& o) {
+  return memory_cost(2 * o.replicas * o.batch * o.height * o.width * o.channels);
+}
 Cost cost(const ops::Augment& o) { return memory_cost(3 * o.replicas * o.batch * o.height * o.width * o.channels); }
 Cost cost(const ops::Step& o) { return memory_cost((1 + state_accesses(o.optimizer)) * o.replicas * o.count); }
 Cost cost(const ops::DenseStep& o) {

@@ -389,6 +389,56 @@ TEST(Augment, EqualsItsStepsAndTheirTransposes) {
   expect_augmentation(1, 1, 1);
 }
 
+/// Returns the row and column, in pixels, that RandomAffine shows at (`row`, `col`) for a sample's random `words`.
+std::pair<double, double> affine_position(const ops::RandomAffine& op, const PhiloxBlock& words, int64_t row,
+                                          int64_t col) {
+  const auto uniform = [&](int i, double max) { return max * (std::ldexp(words.word[i], -31) - 1); };
+  const double angle = uniform(0, op.rotation), scale = 1 + uniform(1, op.zoom), H = op.height, W = op.width;
+  const double v = row + 0.5 - H / 2, u = (op.flip && words.word[0] % 2 ? -1 : 1) * (col + 0.5 - W / 2);
+  const double i = (0.5 + uniform(2, op.translation)) * H + scale * (std::sin(angle) * u + std::cos(angle) * v);
+  const double j = (0.5 + uniform(3, op.translation)) * W + scale * (std::cos(angle) * u - std::sin(angle) * v);
+  return {std::clamp(i - 0.5, 0., H - 1), std::clamp(j - 0.5, 0., W - 1)};
+}
+
+TEST(RandomAffine, ShowsTheNearestPixelThroughAToneCurve) {
+  const int64_t R = 2, B = 5;
+  const RandomKey key{.seed = 4, .stream = 5, .draw = 6};
+  for (const ops::RandomAffine& row : {ops::RandomAffine{R, B, 13, 18, 3, true, 0.25f, 0.1f, 0.05f, 0.14f},
+                                       {R, B, 33, 7, 1, false, 0.25f, 0.3f, 0.4f, 0.f},
+                                       {R, B, 4, 5, 2, false, 0.f, 0.f, 0.f, 0.f},
+                                       {R, B, 1, 1, 1, true, 0.5f, 0.1f, 0.1f, 0.5f}}) {
+    const int64_t W = row.width, C = row.channels, pixels = row.height * W;
+    const auto run = [&](Device& device, const Blocks& b, bool) {
+      ops::RandomAffine op = row;
+      op.x = b[0], op.y = b[1], op.key = key;
+      device.run(op);
+    };
+    const auto reference = [&](Values& v, int64_t r) {
+      const RandomWords words(key, r);
+      for (int64_t b = 0; b < B; ++b)
+        for (int64_t p = 0; p < pixels; ++p) {
+          // Halfway between two pixels, the fixed-point map may pick either.
+          const int64_t source = AffineMap(row, words, b).source(p / W, p % W);
+          const auto [i, j] = affine_position(row, words.block(b), p / W, p % W);
+          ASSERT_NEAR(source / W, i, 0.51);
+          ASSERT_NEAR(source % W, j, 0.51);
+          for (int64_t c = 0; c < C; ++c) {
+            const double g = row.curve * (std::ldexp(words.block(B + b * C + c).word[0], -31) - 1);
+            const double x = v[0][(b * pixels + source) * C + c];
+            v[1][(b * pixels + p) * C + c] = x + g * std::max(0., 1 - x * x);
+          }
+        }
+    };
+    Operands make(R, 13);
+    run_check({.name = fmt::format("{}x{}x{}", row.height, W, C),
+               .replicas = R,
+               .operands = {make.uniform(B * pixels * C, -1.2f, 1.2f), make.output(B * pixels * C, 1)},
+               .run = run,
+               .reference = reference,
+               .tolerance = row.curve > 0 ? 5e-5 : 0});  // g has 16 bits
+  }
+}
+
 TEST(Advance, CountsAfterEverythingBeforeIt) {
   const auto device = test_device(2);
   Buffer<uint64_t> counter(device, 1);
