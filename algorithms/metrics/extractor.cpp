@@ -94,9 +94,16 @@ int64_t rotated_index(int64_t row, int64_t column, int64_t height, int64_t width
   return to[quarters][0] * width + to[quarters][1];
 }
 
-/// Resizes an image for a published network, replicating a gray channel three times.
-void resize(const uint8_t* image, const Shape& from, float* to, const Shape& size) {
-  resize_cubic(image, from.height, from.width, from.channels, to, size.height, size.width);
+/// Resizes an image for a published network, replicating a gray channel three times. Inception-v3 gets floats, as in
+/// clean-fid; the others get bytes, as Pillow gives them to Stein et al. (2023).
+void resize(const uint8_t* image, const Shape& from, float* to, const ExtractorCard& card) {
+  const Shape& size = card.input;
+  if (card.inception) {
+    resize_cubic(image, from.height, from.width, from.channels, to, size.height, size.width);
+  } else {
+    const Image original{from.height, from.width, from.channels, {image, image + from.size()}};
+    std::ranges::copy(agon::resize(original, size.height, size.width, Resize::kStretch).pixels, to);
+  }
   for (int64_t i = size.height * size.width; i-- > 0 && from.channels == 1;) {
     const float gray = to[i];
     std::fill_n(to + i * size.channels, size.channels, gray);
@@ -270,7 +277,7 @@ void FeatureExtractor::set_image_shape(const Shape& images) {
 std::string FeatureExtractor::hash() const {
   const std::vector<float> weights = card_.pretrained ? model_->network().frozen_values() : model_->replica_weights(0);
   if (card_.pretrained)  // The size of the images changes the features, too.
-    return checksum_text(checksum64(weights.data(), weights.size() * sizeof(float)) + card_.input.height);
+    return checksum_text(checksum64(weights.data(), weights.size() * sizeof(float)) + card_.input.size());
   return checksum_text(checksum64(weights.data(), weights.size() * sizeof(float)));
 }
 
@@ -314,7 +321,7 @@ FeatureExtractor::Output FeatureExtractor::run(int64_t count, const std::functio
     chunk.resize(n * input);
     for (int64_t i = 0; i < n; ++i)
       if (card_.is_published())
-        resize(image(first + i), image_shape_, chunk.data() + i * input, card_.input);
+        resize(image(first + i), image_shape_, chunk.data() + i * input, card_);
       else
         std::copy_n(image(first + i), input, chunk.begin() + i * input);
     for (float& value : chunk) value = value * scale + shift;
@@ -432,13 +439,13 @@ FeatureExtractor train_extractor(std::shared_ptr<Device> device, const DataSourc
   const auto report = [&](int64_t step, double loss) {
     if (on_progress) on_progress({step, steps, loss});
   };
-  train_classifiers(model, {train}, {.shards = {index_range(0, train.count())}},
-                    {.name = "the feature extractor on " + train.name(),
-                     .steps = steps,
-                     .batch = batch,
-                     .seed = options.seed,
-                     .learning_rate = cosine_decay,
-                     .report = report});
+  train_classifier(model, train,
+                   {.name = "the feature extractor on " + train.name(),
+                    .steps = steps,
+                    .batch = batch,
+                    .seed = options.seed,
+                    .learning_rate = cosine_decay,
+                    .report = report});
 
   const bool tested = data.test && (unlabeled || data.test->classes() > 0);
   const Dataset test_set = !tested ? train : unlabeled ? make_pretext_dataset(*data.test) : *data.test;

@@ -162,6 +162,16 @@ class Scores(Case):
         self.assertEqual(sorted(right["fd_by_class"]), ["0", "1", "2"])
         self.assertGreater(wrong["intra_fd"], 20 * right["intra_fd"])
 
+    def test_images_are_resized_to_bytes_as_by_pillow(self):
+        from PIL import Image
+        for shape in (16, 16), (50, 40, 3):
+            images = np.random.default_rng(0).integers(256, size=(40, *shape), dtype=np.uint8)
+            np.savez("own.npz", x=images)
+            np.savez("pillow.npz", x=[np.asarray(Image.fromarray(image).resize((32, 32), Image.BICUBIC)) for image in images])
+            for name in "own", "pillow":
+                self.score(f"--save-stats {name}-stats.npz --force", samples=f"{name}.npz", data=f"{name}.npz")
+            np.testing.assert_array_equal(np.load("own-stats.npz")["mu"], np.load("pillow-stats.npz")["mu"])
+
     def test_statistics_in_and_out(self):
         np.savez("brighter.npz", x=self.fake + 9)
         scores = self.score("--save-stats real-stats.npz", samples="brighter.npz")
