@@ -207,7 +207,9 @@ void Settings::declare(const std::vector<Option>& options) {
   for (const Option& option : options) {
     const json fallback = parse_toml("value = " + option.value, "the default of " + option.key)["value"];
     merge_options(impl_->options, {option});
-    const auto [entry, is_new] = impl_->values.try_emplace(option.key, Impl::Value{fallback, fallback});
+    const bool is_word = fallback.is_string() && std::isfinite(option.range.min);  // see Keys::integer_or()
+    const auto [entry, is_new] =
+        impl_->values.try_emplace(option.key, Impl::Value{is_word ? json(0) : fallback, fallback});
     if (Impl::Value& value = entry->second; !is_new)
       value.current = impl_->checked(option.key, value.set ? value.current : fallback, "");
   }
@@ -374,10 +376,11 @@ double Keys::number(const char* key, double fallback, Range range, const char* d
   return value({key, "", description, {}, range, trial_value}, fallback);
 }
 
-OrWord<int64_t> Keys::integer_or(std::initializer_list<const char*> words, const char* key, int64_t fallback,
-                                 Range range, const char* description) const {
+OrWord<int64_t> Keys::integer_or(std::initializer_list<const char*> words, const char* key,
+                                 std::optional<int64_t> fallback, Range range, const char* description) const {
   return number_or_word<int64_t>(
-      value({key, "", description, std::vector<std::string>(words.begin(), words.end()), range}, fallback));
+      value({key, "", description, std::vector<std::string>(words.begin(), words.end()), range},
+            fallback ? json(*fallback) : json(*words.begin())));
 }
 
 OrWord<double> Keys::number_or(std::initializer_list<const char*> words, const char* key, double fallback, Range range,

@@ -5,6 +5,7 @@
 #include <cstdint>
 #include <initializer_list>
 #include <memory>
+#include <optional>
 #include <string>
 #include <string_view>
 #include <vector>
@@ -145,9 +146,9 @@ class Keys {
   /// Declares a finite floating-point number.
   double number(const char* key, double fallback, Range range, const char* description,
                 const char* trial_value = "") const;
-  /// Declares an integer that may also be one of `words`.
-  OrWord<int64_t> integer_or(std::initializer_list<const char*> words, const char* key, int64_t fallback, Range range,
-                             const char* description) const;
+  /// Declares an integer that may also be one of `words`. Without a `fallback`, the default is the first word.
+  OrWord<int64_t> integer_or(std::initializer_list<const char*> words, const char* key, std::optional<int64_t> fallback,
+                             Range range, const char* description) const;
   /// Declares a floating-point number that may also be one of `words`.
   OrWord<double> number_or(std::initializer_list<const char*> words, const char* key, double fallback, Range range,
                            const char* description, const char* trial_value = "") const;
