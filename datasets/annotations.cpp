@@ -59,7 +59,8 @@ Annotations Annotations::subset(std::span<const int32_t> indices, int64_t count)
   Annotations part{.mask_values = mask_values,
                    .attributes = rows_at(attributes, indices, count),
                    .attribute_names = attribute_names,
-                   .groups_are_guessed = groups_are_guessed};
+                   .groups_are_guessed = groups_are_guessed,
+                   .soft_labels = rows_at(soft_labels, indices, count)};
   if (masks) part.masks = std::make_shared<std::vector<uint8_t>>(rows_at(*masks, indices, count));
   std::vector<uint64_t> keys;
   for (const int32_t group : rows_at(groups, indices, count)) keys.push_back(uint64_t{1} + group);

@@ -29,6 +29,7 @@ struct Annotations {
   /// Is true if `groups` follow from paths, volumes, flips, crops or an array's name, and not for all samples from a
   /// column or array that the user named, or from DICOM's PatientID. Such groups are good enough only for splits.
   bool groups_are_guessed = false;
+  std::vector<float> soft_labels = {};  ///< [count, K]: a teacher's probabilities of the classes
 
   /// Returns the annotations of the samples at `indices`, out of `count`. Renumbers the groups.
   Annotations subset(std::span<const int32_t> indices, int64_t count) const;

@@ -24,6 +24,7 @@ uint64_t fingerprint(const DatasetContents& contents) {
   const Annotations& annotations = contents.annotations;  // in the order of a packed file
   sum.add(annotations.groups.data(), annotations.groups.size() * sizeof(int32_t));
   sum.add(annotations.attributes.data(), annotations.attributes.size() * sizeof(float));
+  sum.add(annotations.soft_labels.data(), annotations.soft_labels.size() * sizeof(float));
   if (contents.floats != nullptr) {
     sum.add(contents.floats, values * sizeof(float));
     sum.add(contents.centers.data(), contents.centers.size() * sizeof(float));
@@ -35,7 +36,7 @@ uint64_t fingerprint(const DatasetContents& contents) {
 }
 
 void check_annotations(const DatasetContents& contents) {
-  const auto& [masks, mask_values, attributes, names, groups, groups_are_guessed] = contents.annotations;
+  const auto& [masks, mask_values, attributes, names, groups, groups_are_guessed, soft_labels] = contents.annotations;
   const auto check = [&](bool is_valid, const std::string& expected) {
     if (!is_valid) fail(ErrorCode::kData, "expected {} in {}", expected, contents.name);
   };
@@ -47,6 +48,9 @@ void check_annotations(const DatasetContents& contents) {
   check((groups.empty() || std::ssize(groups) == contents.count) &&
             std::ranges::all_of(groups, [&](int32_t group) { return group >= 0 && group < contents.count; }),
         "a group for each sample, numbered from 0,");
+  check(std::ssize(soft_labels) % contents.count == 0 &&
+            std::ranges::all_of(soft_labels, [](float value) { return value >= 0 && value <= 1; }),
+        "soft labels from 0 to 1 for each sample");
   check(masks ? std::ssize(*masks) == contents.count * contents.height * contents.width : mask_values.empty(),
         "a mask of the images' size for each sample");
   if (!masks) return;

@@ -57,21 +57,23 @@ Annotations resize_masks(Annotations annotations, int64_t height, int64_t width,
   return annotations;
 }
 
+std::string foreground_class(std::span<const uint8_t> mask, const std::vector<uint8_t>& mask_values) {
+  const auto areas = mask_areas(mask);
+  uint8_t smallest = 0;
+  for (const uint8_t value : mask_values)
+    if (value > 0 && areas[value] > 0 && (smallest == 0 || areas[value] < areas[smallest])) smallest = value;
+  return smallest == 0 ? "background" : mask_values.size() == 2 ? "foreground" : fmt::format("foreground {}", smallest);
+}
+
 void label_by_foreground(RawSource& source) {
   const std::vector<uint8_t>& values = source.train.annotations.mask_values;
   if (values.empty() || !source.train.labels.empty()) return;
   std::map<RawSplit*, std::vector<std::string>> names;
   std::set<std::string> classes;
   for (RawSplit* split : source.splits())
-    for (int64_t i = 0, area = split->height * split->width; split->annotations.masks && i < split->count; ++i) {
-      const auto areas = mask_areas(std::span(*split->annotations.masks).subspan(i * area, area));
-      uint8_t smallest = 0;
-      for (const uint8_t value : values)
-        if (value > 0 && areas[value] > 0 && (smallest == 0 || areas[value] < areas[smallest])) smallest = value;
-      classes.insert(names[split].emplace_back(smallest == 0        ? "background"
-                                               : values.size() == 2 ? "foreground"
-                                                                    : fmt::format("foreground {}", smallest)));
-    }
+    for (int64_t i = 0, area = split->height * split->width; split->annotations.masks && i < split->count; ++i)
+      classes.insert(names[split].emplace_back(
+          foreground_class(std::span(*split->annotations.masks).subspan(i * area, area), values)));
   for (auto& [split, own] : names) {
     split->labels.clear();
     split->class_names.assign(classes.begin(), classes.end());

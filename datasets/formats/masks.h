@@ -27,8 +27,10 @@ std::vector<uint8_t> resize_mask(std::span<const uint8_t> mask, int64_t width, i
 Annotations resize_masks(Annotations annotations, int64_t height, int64_t width, int64_t to_height, int64_t to_width,
                          std::optional<Resize> mode);
 
-/// Gives unlabeled images with masks a class: "background", or else the smallest structure in the mask. A generator
-/// that takes this class cannot drop rare foreground, and can be asked for it.
+/// Returns the name of the class of a `mask`: "background", or else that of its smallest structure.
+std::string foreground_class(std::span<const uint8_t> mask, const std::vector<uint8_t>& mask_values);
+/// Gives unlabeled images with masks their foreground_class(). A generator that takes this class cannot drop rare
+/// foreground, and can be asked for it.
 void label_by_foreground(RawSource& source);
 
 /// Returns true for the names of the classes that label_by_foreground() gives.

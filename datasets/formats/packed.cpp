@@ -50,6 +50,9 @@ Annotations read_annotations(const SafetensorsFile& file, const DatasetContents&
   if (file.contains("attributes"))
     annotations.attributes =
         file.at("attributes", "F32", {data.count, std::ssize(annotations.attribute_names)}).values<float>();
+  if (const SafeTensor* soft = file.find("soft_labels"))
+    annotations.soft_labels =
+        file.at(soft->name, "F32", {data.count, soft->shape.empty() ? 0 : soft->shape.back()}).values<float>();
   if (!file.contains("masks")) return annotations;
   annotations.masks = std::make_shared<std::vector<uint8_t>>(
       file.at("masks", "U8", {data.count, data.height, data.width}).values<uint8_t>());
@@ -80,6 +83,8 @@ void add_samples(SafetensorsWriter& writer, bool is_float, const std::vector<int
     writer.add("attributes", "F32", {shape[0], std::ssize(names)}, annotations.attributes.data());
     writer.metadata("attribute_names", json_text(names));
   }
+  if (const std::vector<float>& soft = annotations.soft_labels; !soft.empty())
+    writer.add("soft_labels", "F32", {shape[0], std::ssize(soft) / shape[0]}, soft.data());
   writer.add_streamed("images", is_float ? "F32" : "U8", shape, std::move(produce));
   if (!annotations.masks) return;
   writer.add("masks", "U8", {shape[0], shape[2], shape[3]}, annotations.masks->data());

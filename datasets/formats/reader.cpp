@@ -190,6 +190,7 @@ void select_annotations(RawSource& source, const ReadOptions& options) {
     Annotations& annotations = split->annotations;
     if (options.masks == "none") annotations.masks = nullptr, annotations.mask_values.clear();
     if (options.attributes == "none") annotations.attributes.clear(), annotations.attribute_names.clear();
+    if (!options.classes.empty()) annotations.soft_labels.clear();  // The classes are renumbered.
   }
   const Annotations& found = source.train.annotations;
   if (!found.masks && options.masks != "none" &&

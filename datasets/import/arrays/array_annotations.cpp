@@ -108,6 +108,18 @@ void read_attributes(const std::vector<const NamedArray*>& arrays, const NamedAr
     for (const std::vector<float>& column : columns) annotations.attributes.push_back(column[n]);
 }
 
+bool read_soft_labels(const NamedArray& array, RawSplit& split, const std::string& path) {
+  if (!array.type.is_number() || array.shape.size() != 2 || array.shape[0] != split.count) return false;
+  const SampleReader reader(array, {}, path);
+  std::vector<float> values;
+  for (int64_t i = 0; i < array.size(); ++i)
+    if (const double value = reader.value(i / reader.size(), i % reader.size()); value >= 0 && value <= 1)
+      values.push_back(static_cast<float>(value));
+  if (std::ssize(values) != array.size()) return false;
+  split.annotations.soft_labels = std::move(values);
+  return true;
+}
+
 void read_groups(const NamedArray& array, RawSplit& split, const std::string& path) {
   if (array.size() != split.count)
     fail(ErrorCode::kData, "expected {} groups, one for each sample, found {} in {}; or pass --group-column none",

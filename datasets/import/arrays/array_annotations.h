@@ -19,6 +19,8 @@ bool holds_attributes(const NamedArray& labels, const std::string& path);
 /// Reads attributes from arrays [count] or [count, columns]. `names` lists the columns of a single array, or is null.
 void read_attributes(const std::vector<const NamedArray*>& arrays, const NamedArray* names, RawSplit& split,
                      const std::string& path);
+/// Reads probabilities [count, classes] as the soft labels of `split`. Returns false if `array` holds anything else.
+bool read_soft_labels(const NamedArray& array, RawSplit& split, const std::string& path);
 /// Reads the group of each sample, which then decides its side of the held-out split.
 void read_groups(const NamedArray& array, RawSplit& split, const std::string& path);
 

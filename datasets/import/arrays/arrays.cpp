@@ -462,8 +462,11 @@ Window byte_range(const ElementType& type) {
 ChosenArrays choose_arrays(const std::vector<NamedArray>& arrays, const std::string& path, const ReadOptions& options) {
   ChosenArrays chosen;
   auto& [all, samples, labels, column, class_names, masks, groups, attributes, axes] = chosen;
-  for (const NamedArray& array : arrays)  // `agon sample` writes the latent vectors beside its samples.
-    if (array.name != "latents" || array.shape.size() != 2 || arrays.size() == 1) all.push_back(&array);
+  for (const NamedArray& array :
+       arrays)  // `agon sample` writes the latent vectors and their labels beside its samples.
+    if (const size_t rank = array.shape.size();
+        arrays.size() == 1 || !((array.name == "latents" && rank == 2) || (array.name == "latent_labels" && rank == 1)))
+      all.push_back(&array);
   std::string wanted;
   std::tie(wanted, column) = split_column(options.labels);
   samples = &choose_samples(all, wanted, path);
@@ -556,6 +559,10 @@ RawSource read_arrays(const std::vector<NamedArray>& arrays, const std::string& 
     std::ranges::transform(attributes, std::back_inserter(columns), own);
     if (std::ranges::count(columns, nullptr) == 0) read_attributes(columns, names, split.raw, path);
   }
+  for (const NamedArray* array : all)
+    if (array->name == "soft_labels" && labels && std::ranges::count(used, array) == 0 &&
+        read_soft_labels(*array, splits[0].raw, path))
+      used.push_back(array);
   if (masks) notes.push_back(fmt::format("The masks are {}.", masks->text()));
   if (!attributes.empty()) notes.push_back(fmt::format("The attributes are {}.", list_arrays(attributes)));
   if (groups) notes.push_back(fmt::format("The groups {} stay on one side of the held-out split.", groups->text()));

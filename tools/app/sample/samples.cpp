@@ -2,6 +2,8 @@
 
 #include <algorithm>
 #include <filesystem>
+#include <map>
+#include <nlohmann/json.hpp>
 #include <set>
 
 #include "datasets/float_samples.h"
@@ -10,7 +12,9 @@
 #include "datasets/held_out.h"
 #include "datasets/image/image.h"
 #include "datasets/standard/file_tree.h"
+#include "engine/io/files.h"
 #include "engine/io/safetensors.h"
+#include "engine/text.h"
 #include "kernels/runtime/log.h"
 #include "tools/app/sources.h"
 
@@ -114,10 +118,32 @@ void note_unread_samples(const std::string& path, const RawSource& raw, std::vec
         "The window of the samples was computed from them, which may hide copies. Audit them as 8-bit images.");
 }
 
+/// Adds the soft labels in the dataset.json of `folder`. Layouts keep the order of the samples within a class.
+Dataset with_listed_soft_labels(const Dataset& samples, const std::string& folder, std::vector<std::string>& doubts) {
+  const std::string file = folder + "/dataset.json";
+  const nlohmann::json table =
+      std::filesystem::is_regular_file(file) ? try_parse_json(read_text(file)) : nlohmann::json();
+  if (!table.contains("soft_labels")) return samples;
+  try {
+    std::multimap<int64_t, std::vector<float>> rows;  // by their likeliest class
+    for (const auto& row : table["soft_labels"].get<std::vector<std::vector<float>>>())
+      rows.emplace(std::ranges::max_element(row) - row.begin(), row);
+    DatasetContents contents = samples.contents();
+    std::vector<float>& soft = contents.annotations.soft_labels;
+    for (const int32_t label : samples.labels())
+      if (const auto row = rows.lower_bound(label); row != rows.end() && row->first == label)
+        std::ranges::copy(rows.extract(row).mapped(), std::back_inserter(soft));
+    if (rows.empty() && std::ssize(soft) == samples.count() * samples.classes()) return Dataset(std::move(contents));
+  } catch (const nlohmann::json::exception&) {  // reported below
+  }
+  doubts.push_back("The soft labels in dataset.json do not match the samples, and were not audited. Remove them.");
+  return samples;
+}
+
 /// Returns true if the packed file at `path` has tensors that read_packed() ignores.
 bool has_other_tensors(const std::string& path) {
   const SafetensorsFile file = SafetensorsFile::open(path);
-  static const std::set<std::string> kKnown = {"images", "labels", "masks", "attributes"};
+  static const std::set<std::string> kKnown = {"images", "labels", "masks", "attributes", "soft_labels"};
   return std::ranges::any_of(file.tensors(), [](const SafeTensor& one) { return !kKnown.contains(one.name); });
 }
 
@@ -150,7 +176,7 @@ std::optional<Dataset> load_samples(const std::string& source, const Dataset& re
     doubts->push_back("The samples come with other tensors, which were not audited. Remove them.");
   if (doubts && !is_packed) options.on_read = [&](const RawSource& raw) { note_unread_samples(source, raw, *doubts); };
   const DataSource splits = load_data(is_synthetic(source) ? "./" + source : source, /*seed=*/1, options);
-  const Dataset& samples = splits.train;
+  const Dataset samples = doubts ? with_listed_soft_labels(splits.train, source, *doubts) : splits.train;
   if (!real.is_float()) return with_channels(as_pixels(samples, window, doubts), real.channels());
   if (samples.is_float()) warn_about_pixels(real_pixels, real.name(), samples.pixel_info(), source);
   return samples.is_float() ? rescale(samples, units_of(real)) : samples;
