@@ -27,7 +27,8 @@ enum class RandomStream : uint32_t {
   kRounding = 16,          ///< stochastic rounding of models sent as bfloat16
   kGeneratorDropout = 17,  ///< dropout masks in generators
   kBlend = 18,             ///< WGAN-GP's interpolation between real and generated samples
-  kSegmenter = 19,         ///< augmentation of the real images that a generator's segmenter trains on
+  kAugmentation = 19,      ///< random affine maps in supervised training
+  kTeacherSamples = 20,    ///< order of the real data that the teacher trains on
 };
 
 /// Identifies the server in random keys, where workers are 0, 1, 2, ...

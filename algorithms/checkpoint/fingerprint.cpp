@@ -60,7 +60,7 @@ std::string run_fingerprint(const Settings& settings, const TrainContext& contex
   const GanConfig& gan = context.gan();
   return fmt::format("{} with {} workers, batch {}, seed {}; generator {}; discriminator {}; data {:016x}",
                      config_of(settings).algorithm.name, gan.workers, gan.batch, gan.seed,
-                     gan.generator.network->fingerprint(),
+                     gan.generator.network->fingerprint() + (gan.teacher ? "; teacher" : ""),
                      gan.discriminator ? gan.discriminator->fingerprint() : "none",
                      data.sites ? data.sites->all().checksum : data.train.checksum());
 }

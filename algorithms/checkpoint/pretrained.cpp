@@ -146,14 +146,14 @@ StateDict read_checkpoint_weights(const SafetensorsFile& checkpoint, const Netwo
   GeneratorSpec spec;
   std::shared_ptr<const Network> saved;
   if (fs::exists(run + "/config.toml") && fs::exists(run + "/generator.safetensors")) {
-    spec = Generator::open(open_device("cpu", 1), run + "/generator.safetensors").spec();
+    spec = Generator::open(open_device("cpu", 1), run + "/generator.safetensors", /*with_teacher=*/false).spec();
     saved = spec.network;
     if (own.name() == "discriminator") {
       const nlohmann::json keys = parse_toml(read_text(run + "/config.toml"), run + "/config.toml").at(own.name());
       const nlohmann::json layers = keys.at("layers").empty()
                                         ? parse_json(architecture(keys.at("net").get<std::string>()).discriminator)
                                         : keys.at("layers");
-      std::vector<Network::Input> inputs{{"input", spec.adversarial_part()->output()}};
+      std::vector<Network::Input> inputs{{"input", spec.network->output()}};
       if (spec.condition()) inputs.push_back({"condition", *spec.condition()});
       saved = std::make_shared<Network>(own.name(), inputs, parse_layers(layers, own.name(), 1 + spec.classes),
                                         NetworkOptions{.find_model = find_earlier_model});
@@ -220,7 +220,7 @@ std::optional<GeneratorSpec> initial_generator(const Settings& settings) {
   if (config_of(settings).generator.init_from.empty()) return std::nullopt;
   const SafetensorsFile file = open_weights(settings, "generator").file;
   if (file.metadata("kind") != "agon generator") return std::nullopt;
-  return Generator::open(open_device("cpu", 1), file.path()).spec();
+  return Generator::open(open_device("cpu", 1), file.path(), /*with_teacher=*/false).spec();
 }
 
 const std::map<std::string, LoadedWeights>& PretrainedWeights::load() {

@@ -33,11 +33,11 @@ FitnessEvaluator::FitnessEvaluator(TrainContext& context, const LipizzanerOption
       batch_number_(context.device(), 1),
       first_cell_(context.device(), cells()) {
   if (gan_.objective.terms().size() > 1 || !gan_.objective.terms().front().term->pointwise_loss() ||
-      gan_.generator.condition() || gan_.generator.segmenter || gan_.generator_options.optimizer.schedule.varies() ||
+      gan_.generator.condition() || gan_.generator_options.optimizer.schedule.varies() ||
       gan_.discriminator_options.optimizer.schedule.varies())
     fail(ErrorCode::kUsage,
          "lipizzaner evolves its own losses and learning rates, and does not support discriminator.penalty, the "
-         "relativistic loss, discriminator.backbone, gan.terms, gan.condition_channels, gan.masks or learning "
+         "relativistic loss, discriminator.backbone, gan.terms, gan.condition_channels or learning "
          "rate schedules; remove them");
   loss_ = gan_.objective.pointwise_loss("lipizzaner");
 }

@@ -2,6 +2,7 @@
 #include "algorithms/core/algorithm.h"
 
 #include "algorithms/core/options.h"
+#include "algorithms/core/teacher_trainer.h"
 #include "engine/comm/communicator.h"
 #include "engine/distributed/replicas.h"
 #include "engine/nn/optim/ema.h"
@@ -32,6 +33,7 @@ std::unique_ptr<Algorithm> make_algorithm(TrainContext& context) {
     fail(ErrorCode::kRun, "algorithm \"{}\": its constructor threw an exception not derived from std::exception", name);
   }
   algorithm->init_ema();
+  if (context.gan().teacher) algorithm->teacher_ = std::make_unique<TeacherTrainer>(context);
   return algorithm;
 }
 
@@ -59,6 +61,8 @@ GeneratorWeights Algorithm::generator(int64_t index) const {
   return {model.replica_weights(0), model.replica_state(0)};
 }
 
+GeneratorWeights Algorithm::teacher() const { return teacher_ ? teacher_->weights() : GeneratorWeights(); }
+
 void Algorithm::run_iteration() {
   const auto fail_in_iterate = [&](ErrorCode code, const std::string& reason) {
     fail(code, "algorithm \"{}\", iterate() at iteration {}: {}", context_.config().algorithm.name, world().iteration(),
@@ -68,6 +72,7 @@ void Algorithm::run_iteration() {
     for (const auto& [name, model] : context_.state().models()) model->optimizer().follow_schedule(world().iteration());
     iterate();
     if (ema_) ema_->update(eval_generators(), world().iteration());
+    if (teacher_) teacher_->iterate();
   } catch (const Evicted&) {
     throw;
   } catch (const Error& error) {

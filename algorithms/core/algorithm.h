@@ -14,6 +14,7 @@ namespace agon {
 class Algorithm;
 class Ema;
 class Evaluator;
+class TeacherTrainer;
 
 /// Describes a change of membership, simulated or real, or a message that the screening has dropped.
 struct Event {
@@ -54,8 +55,8 @@ class Algorithm {
 
   /// Runs one global training iteration. Called in every process.
   virtual void iterate() = 0;
-  /// Updates the learning rates, calls iterate(), and updates the generator's EMA. Adds the algorithm's name and the
-  /// iteration to usage errors (kUsage), and converts foreign exceptions to Error(kRun).
+  /// Updates the learning rates, calls iterate(), updates the generator's EMA, and trains the teacher. Adds the
+  /// algorithm's name and the iteration to usage errors (kUsage), and converts foreign exceptions to Error(kRun).
   void run_iteration();
   /// Returns the generators to evaluate, sample and save: the server's (MD-GAN's, FL-GAN's average) or one per worker.
   virtual const BatchedModel& eval_generators() const = 0;
@@ -64,6 +65,8 @@ class Algorithm {
   /// Returns the weights of generator `index` (its EMA, if generator.ema_decay is set) in the server's process, and
   /// empty weights elsewhere. Collective. Generators are fetched one at a time to bound memory.
   GeneratorWeights generator(int64_t index) const;
+  /// Returns the weights of the teacher in the server's process. They are empty elsewhere, and without a teacher.
+  GeneratorWeights teacher() const;
 
   /// Returns mixtures of eval_generators(). If there are any, they are evaluated and ranked instead of the generators.
   virtual std::vector<GeneratorMixture> mixtures() const { return {}; }
@@ -106,7 +109,8 @@ class Algorithm {
   void init_ema();
 
   TrainContext& context_;
-  std::unique_ptr<Ema> ema_;  // tracks eval_generators() if generator.ema_decay > 0
+  std::unique_ptr<Ema> ema_;                 // tracks eval_generators() if generator.ema_decay > 0
+  std::unique_ptr<TeacherTrainer> teacher_;  // null without GanConfig::teacher
 };
 
 /// Describes an algorithm to the registry.

@@ -53,28 +53,18 @@ AnnotationInfo with_site_attributes(const DataShape& data) {
 void describe_annotations(GeneratorSpec& spec, const Settings& settings, const DataShape& data) {
   const RunConfig::Gan& gan = config_of(settings).gan;
   spec.annotations = gan.site_condition && !data.worker_sites.empty() ? with_site_attributes(data) : data.annotations;
-  spec.given_masks = gan.masks == MaskSource::kCondition;
-  const bool has_masks = !spec.annotations.mask_values.empty(), has_attributes = !spec.annotations.attributes.empty();
-  if (gan.masks != MaskSource::kGenerate && !has_masks)
-    fail(ErrorCode::kUsage, "gan.masks is \"{}\", but the data have no masks; remove it", gan.masks.name);
-  if (gan.masks == MaskSource::kSegment && gan.latent_dim == 0)
-    fail(ErrorCode::kUsage, "gan.masks is \"segment\", which needs a gan.latent_dim of at least 1, got 0");
-  if (has_masks && gan.condition_channels > 0)
+  if (spec.annotations != AnnotationInfo() && gan.condition_channels > 0)
     fail(ErrorCode::kUsage,
-         "gan.condition_channels is set, but the data have masks; use gan.masks=condition, or --masks none");
-  if (has_attributes && (spec.given_masks || gan.condition_channels > 0))
-    fail(ErrorCode::kUsage,
-         "a given mask or channel cannot be combined with attributes; pass --attributes none, and no "
-         "gan.site_condition");
+         "gan.condition_channels cannot be combined with masks or attributes; pass --masks none and --attributes none, "
+         "and no gan.site_condition");
 }
 
 void check_reads_condition(const nlohmann::json& layers, const char* network, const GeneratorSpec& spec) {
-  if (spec.condition() && spec.condition_channels == 0 && json_text(layers).find("\"condition\"") == std::string::npos)
+  if (!spec.annotations.attributes.empty() && json_text(layers).find("\"condition\"") == std::string::npos)
     fail(ErrorCode::kUsage,
-         "no layer of the {} takes the input \"condition\", which holds the {}; leave out the preset to get networks "
-         "that do, or {}",
-         network, spec.given_masks ? "masks" : "attributes",
-         spec.given_masks ? "remove gan.masks" : "pass --attributes none");
+         "no layer of the {} takes the input \"condition\", which holds the attributes; leave out the preset to get "
+         "networks that do, or pass --attributes none",
+         network);
 }
 
 }  // namespace agon

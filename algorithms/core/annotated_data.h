@@ -12,7 +12,7 @@ inline std::string site_attribute(const std::string& site) { return "site=" + si
 /// Sets what `spec` says about masks and attributes. Throws Error(kUsage) if the settings do not suit them.
 void describe_annotations(GeneratorSpec& spec, const Settings& settings, const DataShape& data);
 
-/// Throws Error(kUsage) if custom `layers` do not read the attributes or masks that are their condition.
+/// Throws Error(kUsage) if custom `layers` do not read the attributes that are their condition.
 void check_reads_condition(const nlohmann::json& layers, const char* network, const GeneratorSpec& spec);
 
 }  // namespace agon

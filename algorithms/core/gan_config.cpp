@@ -45,17 +45,6 @@ void check_backbone(const Settings& settings, int64_t classes) {
          printable(backbone));
 }
 
-/// Tells the layers that treat a network's input as colors that its last `channels` channels are masks.
-std::vector<LayerSpec> with_mask_option(std::vector<LayerSpec> layers, int64_t channels) {
-  for (LayerSpec& spec : layers)
-    if (channels > 0 && (spec.type == "augment" || spec.type == "pretrained") &&
-        (spec.inputs.empty() ? &spec == &layers.front() || (&spec)[-1].numbers.contains("mask_channels")
-                             : spec.inputs.front() == "input") &&
-        spec.number("first_stage", 0) == 0)
-      spec.numbers.emplace("mask_channels", channels);
-  return layers;
-}
-
 /// Works like find_model() for a model that trains a generator. Throws Error(kUsage) for one that scores generators.
 ModelFiles find_training_model(const std::string& name) {
   ModelFiles files = find_model(name);
@@ -70,16 +59,14 @@ ModelFiles find_training_model(const std::string& name) {
 /// Builds the "generator" or the "discriminator". `options` must describe its initialization.
 std::shared_ptr<const Network> build_network(const Settings& settings, const std::string& name,
                                              const nlohmann::json& layers, const std::vector<Network::Input>& inputs,
-                                             int64_t classes, const ModelOptions& options, bool is_penalized = false,
-                                             int64_t mask_channels = 0) {
+                                             int64_t classes, const ModelOptions& options, bool is_penalized = false) {
   const std::string path = config_of(settings).model(name).frozen_weights;
   const auto frozen_values = [path, options](const Network& network) {
     return path.empty() ? init_frozen(network, options.init, options.seed, options.init_stream)
                         : frozen_from_torch(network, SafetensorsFile::open(path));
   };
   const auto network = std::make_shared<Network>(
-      name, inputs,
-      with_mask_option(parse_layers(layers, name, 1 + classes, settings.places(name + ".layers")), mask_channels),
+      name, inputs, parse_layers(layers, name, 1 + classes, settings.places(name + ".layers")),
       NetworkOptions{is_penalized, frozen_values, name == "discriminator" ? find_training_model : nullptr});
   const bool needs_frozen_weights = network->find(
       [](const Network::Node& node) { return node.spec.frozen && !node.parameters.empty() && !node.spec.values; });
@@ -110,12 +97,11 @@ std::shared_ptr<const BackboneSplit> split_discriminator(const GanConfig& gan) {
 
 bool is_conditional(const Settings& settings, int64_t classes) {
   const std::string choice = config_of(settings).gan.conditional;
-  if (const RunConfig::Gan& gan = config_of(settings).gan;
-      gan.condition_channels > 0 || gan.masks == MaskSource::kCondition) {
+  if (config_of(settings).gan.condition_channels > 0) {
     if (choice == "yes")
       fail(ErrorCode::kUsage,
-           "gan.conditional is \"yes\" and {} is set, expected a class or a tensor as the condition; remove one",
-           gan.masks == MaskSource::kCondition ? "gan.masks" : "gan.condition_channels");
+           "gan.conditional is \"yes\" and gan.condition_channels is set, expected a class or a tensor as the "
+           "condition; remove one");
     return false;
   }
   if (choice == "yes" && classes == 0)
@@ -129,7 +115,7 @@ void check_generator_output(const GeneratorSpec& spec, const Shape& shape, bool 
   if (spec.network->outputs().size() > 1)
     fail(ErrorCode::kUsage, "{}: expected one output of the generator, its last layer; remove `output = true`",
          spec.network->producer(spec.network->outputs()[1])->spec.where);
-  if (const Shape& output = spec.adversarial_part()->output(); output != shape)
+  if (const Shape& output = spec.network->output(); output != shape)
     fail(ErrorCode::kUsage, "the generator outputs {}, but the data are {}{}; {}", output.text(), shape.text(),
          has_mask_channels             ? " with the channels of their masks"
          : spec.condition_channels > 0 ? " without their condition"
@@ -141,24 +127,72 @@ void check_generator_output(const GeneratorSpec& spec, const Shape& shape, bool 
                "for this shape, or resize the images with --size and --channels");
 }
 
-/// Builds the generator. Adds a class embedding and a segmenter if the run needs them and the layers have none.
+/// Returns the number of workers that hold models at a time.
+int64_t model_owners(const Settings& settings) {
+  const char* const key = "algorithm.discriminators";
+  return settings.has(key) && settings.integer(key) > 0 ? settings.integer(key) : config_of(settings).world.workers;
+}
+
+std::optional<TeacherConfig> teacher_config(const Settings& settings, const DataShape& data) {
+  const RunConfig& config = config_of(settings);
+  const bool is_gan = algorithm_of(settings).has_discriminators;
+  GeneratorSpec labeled{.class_names = data.class_names, .annotations = data.annotations};
+  const bool has_classes = is_conditional(settings, data.classes) && data.classes > 1;
+  const SupervisedTask task{data.sample, has_classes && !labeled.has_foreground_classes() ? data.classes : 0,
+                            data.annotations.mask_channels()};
+  const int64_t steps = config.teacher.steps.word.empty()  ? config.teacher.steps.value
+                        : is_gan && task.mask_channels > 0 ? std::min<int64_t>(iterations_of(settings), 1000)
+                                                           : 0;
+  if (steps == 0) return std::nullopt;
+  if (!is_gan)
+    fail(ErrorCode::kUsage, "teacher.steps is {}, but {} learns from summaries alone and has no teacher; remove it",
+         steps, config.algorithm.name);
+  if (data.sample.flat() || task.classes + task.mask_channels == 0)
+    fail(
+        ErrorCode::kUsage,
+        "teacher.steps is {}, but a teacher needs images with masks, or with several classes that the generator takes; "
+        "remove it",
+        steps);
+  // All workers together take 96 images in a step, and fewer if these are larger than 64 x 64.
+  const double side = std::sqrt(static_cast<double>(data.sample.height * data.sample.width));
+  const int64_t images = std::llround(std::clamp(96 * 64 / side, 24., 96.));
+  return TeacherConfig{task, task.network("teacher"), steps,
+                       std::clamp<int64_t>(images / model_owners(settings), 4, 32)};
+}
+
+/// Returns GeneratorSpec::class_frequencies. They are rounded, because the generator's file holds them.
+std::vector<double> class_frequencies(const DataShape& data) {
+  std::vector<double> counts(data.classes);
+  for (size_t n = 0; n < data.workers.size(); ++n)
+    for (size_t y = 0; y < counts.size(); ++y)
+      counts[y] += static_cast<double>(data.workers[n].at(y)) * (data.count_scales.empty() ? 1 : data.count_scales[n]);
+  if (data.workers.empty())
+    for (const int32_t label : data.labels) ++counts[label];
+  const double total = std::accumulate(counts.begin(), counts.end(), 0.0);
+  if (total == 0) return {};
+  for (double& count : counts) count = parse_double(fmt::format("{:.2g}", count / total));
+  return counts;
+}
+
+/// Builds the generator. Adds a class embedding if the run needs one and the layers have none.
 GeneratorSpec make_generator_spec(const Settings& settings, const DataShape& data, int64_t classes,
                                   const ModelOptions& options) {
   const RunConfig::Gan& gan = config_of(settings).gan;
   GeneratorSpec spec{.latent = gan.latent_dim, .classes = classes, .sample = data.sample};
   spec.condition_channels = at_most(data.sample.channels - 1, "gan.condition_channels", gan.condition_channels);
   if (classes > 0) spec.class_names = data.class_names;
+  if (classes > 0 && data.summaries == 0) spec.class_frequencies = class_frequencies(data);
   describe_annotations(spec, settings, data);
-  const int64_t masks = spec.generated_mask_channels(), drawn_masks = gan.masks == MaskSource::kGenerate ? masks : 0;
+  spec.has_teacher = teacher_config(settings, data).has_value();
+  // A generator that is fitted to summaries draws masks as further channels. A GAN has them only from its teacher.
+  if (!spec.has_teacher && algorithm_of(settings).has_discriminators) spec.annotations.mask_values.clear();
+  const int64_t drawn_masks = spec.generated_mask_channels();
   nlohmann::json layers = layer_list(settings, "generator");
   const auto build = [&] {
     spec.network = build_network(settings, "generator", layers, spec.inputs(), classes, options);
-    if (masks > 0) spec.segmenter = SegmenterSplit::of(spec.network, masks);
   };
   check_reads_condition(layers, "generator", spec);
   build();
-  if (spec.segmenter && gan.masks != MaskSource::kSegment)
-    fail(ErrorCode::kUsage, "the generator's last layer is a segmenter, but gan.masks is not \"segment\"; set it");
   if (classes > 0 && !spec.network->takes_labels()) {  // condition it through the latent vector
     if (layers.front().contains("input") || layers.front().contains("inputs"))
       fail(ErrorCode::kUsage,
@@ -170,10 +204,6 @@ GeneratorSpec make_generator_spec(const Settings& settings, const DataShape& dat
   Shape generated = data.sample;
   generated.channels += drawn_masks - spec.condition_channels;
   check_generator_output(spec, generated, drawn_masks > 0);
-  if (gan.masks == MaskSource::kSegment && !spec.segmenter) {
-    layers.push_back(SegmenterSplit::layer(generated, masks));
-    build();
-  }
   spec.layers = json_text(layers);
   return spec;
 }
@@ -211,6 +241,7 @@ GanConfig make_gan_config(const Settings& settings, const DataShape& data) {
   gan.discriminator_options = model_options("discriminator", 2);
 
   const GeneratorSpec& spec = gan.generator = make_generator_spec(settings, data, classes, gan.generator_options);
+  gan.teacher = teacher_config(settings, data);
   check_backbone(settings, classes);
   const std::vector<TermSpec> terms = terms_of(config);
   if (algorithm_of(settings).has_discriminators) {
@@ -218,8 +249,7 @@ GanConfig make_gan_config(const Settings& settings, const DataShape& data) {
     if (spec.condition()) inputs.push_back({"condition", *spec.condition()});
     check_reads_condition(layer_list(settings, "discriminator"), "discriminator", spec);
     gan.discriminator = build_network(settings, "discriminator", layer_list(settings, "discriminator"), inputs, classes,
-                                      gan.discriminator_options, has_penalty(terms),
-                                      spec.segmenter ? 0 : spec.generated_mask_channels());
+                                      gan.discriminator_options, has_penalty(terms));
   } else if (!config.gan.terms.empty()) {
     fail(ErrorCode::kUsage, "gan.terms is set, but {} has an objective of its own; remove it", config.algorithm.name);
   }
@@ -238,9 +268,9 @@ GanConfig make_gan_config(const Settings& settings, const DataShape& data) {
            mismatched->traits.classes, classes);
     if (mismatched)
       fail(ErrorCode::kUsage, "{} takes class labels, but {}", mismatched->spec.where,
-           spec.given_channels() > 0 ? "the condition is a tensor"
-           : data.classes > 0        ? "gan.conditional is \"no\""
-                                     : "the data have none");
+           spec.condition_channels > 0 ? "the condition is a tensor"
+           : data.classes > 0          ? "gan.conditional is \"no\""
+                                       : "the data have none");
   }
   if (gan.discriminator) gan.objective = Objective(terms, gan.discriminator, classes);
   if (gan.discriminator) gan.split = split_discriminator(gan);
@@ -255,6 +285,14 @@ GanConfig make_gan_config(const Settings& settings, const DataShape& data) {
   gan.feature_cache = config.discriminator.feature_cache * 1'000'000;
   gan.links = std::make_shared<LinkSimulator>(config.sim, gan.workers, gan.seed);
   return gan;
+}
+
+double teacher_flops(const Settings& settings, const DataShape& data) {
+  const std::optional<TeacherConfig> teacher = teacher_config(settings, data);
+  if (!teacher) return 0;
+  const PassFlops pass = count_flops(teacher->network, teacher->batch);
+  return static_cast<double>(teacher->steps * model_owners(settings)) *
+         (pass.forward + pass.backward[static_cast<int>(Grads::kParams)]);
 }
 
 std::vector<double> GanConfig::sample_counts(const std::vector<int64_t>& list) const {

@@ -2,10 +2,12 @@
 #pragma once
 
 #include <memory>
+#include <optional>
 #include <string>
 #include <vector>
 
 #include "algorithms/generator/generator_spec.h"
+#include "algorithms/generator/supervised.h"
 #include "algorithms/objectives/objective.h"
 #include "engine/config/settings.h"
 #include "engine/sim/link_simulator.h"
@@ -14,6 +16,14 @@ namespace agon {
 
 struct BackboneSplit;
 struct DataShape;
+
+/// Describes the teacher of a run; see TeacherTrainer.
+struct TeacherConfig {
+  SupervisedTask task;
+  std::shared_ptr<const Network> network;
+  int64_t steps;  ///< of each worker
+  int64_t batch;  ///< images per step and worker
+};
 
 /// Holds the networks, the loss and the hyperparameters that all algorithms share.
 struct GanConfig {
@@ -24,6 +34,7 @@ struct GanConfig {
   std::shared_ptr<const BackboneSplit> split;
   int64_t backbone_start = 1;  ///< first iteration that computes more than BackboneSplit::beside
   int64_t feature_cache = 0;   ///< discriminator.feature_cache, in bytes
+  std::optional<TeacherConfig> teacher;
   Precision precision;
   int64_t batch;        ///< b, samples per batch
   int64_t local_steps;  ///< L, discriminator steps per iteration
@@ -37,9 +48,8 @@ struct GanConfig {
 
   /// Returns whether the generator takes class labels.
   bool conditional() const { return generator.classes > 0; }
-  /// Returns the shape of one sample that the discriminators judge: without its condition, and with the channels of its
-  /// mask unless a segmenter adds these.
-  const Shape& sample() const { return generator.adversarial_part()->output(); }
+  /// Returns the shape of one generated sample, without its condition.
+  const Shape& sample() const { return generator.network->output(); }
   /// Allocates samples [replicas, size, ...] with their labels and conditions.
   BatchBuffer make_batch(std::shared_ptr<Device> device, int64_t replicas, int64_t size) const {
     return {std::move(device), replicas, size, sample(), conditional(), generator.condition()};
@@ -59,6 +69,9 @@ struct GanConfig {
 /// Builds the networks for `data`. Leaves shard_sizes empty. Throws Error(kUsage) if generator, discriminator and data
 /// do not fit together.
 GanConfig make_gan_config(const Settings& settings, const DataShape& data);
+
+/// Returns the FLOPs with which all workers together train the teacher of a run, or 0 if it has none.
+double teacher_flops(const Settings& settings, const DataShape& data);
 
 /// Converts E `epochs` over shards of m = `mean_shard` samples to iterations: max(1, floor(m E / b)), or 0 (never) for
 /// E = 0.

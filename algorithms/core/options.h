@@ -24,13 +24,6 @@ inline constexpr Choice<Precision> kPrecisionChoices[] = {
 inline constexpr Choice<ServerPlacement> kServerChoices[] = {
     {"auto", ServerPlacement::kAuto}, {"shared", ServerPlacement::kShared}, {"alone", ServerPlacement::kAlone}};
 
-/// Says where the masks of samples come from.
-enum class MaskSource { kGenerate, kSegment, kCondition };
-
-/// Lists the values of gan.masks.
-inline constexpr Choice<MaskSource> kMaskChoices[] = {
-    {"generate", MaskSource::kGenerate}, {"segment", MaskSource::kSegment}, {"condition", MaskSource::kCondition}};
-
 /// Lists the values of generator.init and discriminator.init.
 inline constexpr Choice<Init> kInitChoices[] = {
     {"glorot", Init::kGlorot}, {"torch", Init::kTorch}, {"normal", Init::kNormal}};
@@ -171,11 +164,6 @@ struct RunConfig {
     int64_t condition_channels = keys.integer("gan.condition_channels", 0, {0, 1 << 16},
                                               "Number of last channels of each sample that are not generated, but "
                                               "given to both networks as their input \"condition\", as in pix2pix.");
-    Choice<MaskSource> masks = keys.choice(
-        "gan.masks", "generate", kMaskChoices,
-        "Where masks come from, if the data have them: the generator draws them as further channels (generate); a "
-        "U-Net that the workers train on their real masks labels its images (segment, which automatic settings "
-        "prefer); or they are given, and the generator draws an image for a mask (condition).");
     bool site_condition = keys.flag("gan.site_condition", false,
                                     "Whether each image's site is an attribute, so that samples can be drawn for one.");
     std::string loss = keys.choice("gan.loss", "non-saturating", term_names(TermKind::Role::kAdversarial),
@@ -232,14 +220,23 @@ struct RunConfig {
     std::string backbone = keys.text(
         "backbone", "auto",
         "Pretrained model on whose frozen features the automatic discriminator gets heads: a name on the Hugging Face "
-        "Hub, a folder, none, or auto, which means MobileNetV3 for md-gan and cyclic on color images, if it can be "
-        "had, but none with a segmenter (gan.masks).");
+        "Hub, a folder, none, or auto, which means MobileNetV3 for md-gan and cyclic on images from 32 x 32 pixels "
+        "on, if it can be had.");
     double backbone_start = keys.number("backbone_start", 0, {0, 1},
                                         "Fraction of the iterations for which the outputs that depend on frozen layers "
                                         "are neither computed nor trained.");
     int64_t feature_cache = keys.integer("feature_cache", 1500, {0, 1 << 24},
                                          "Megabytes, over all workers, up to which the frozen layers' features of the "
                                          "real samples are computed once and kept; larger ones are computed anew.");
+  };
+
+  struct Teacher {
+    Keys keys;
+    OrWord<int64_t> steps = keys.integer_or(
+        {"auto"}, "teacher.steps", std::nullopt, {0, 1'000'000},
+        "Steps that each worker trains the teacher, which gives samples their masks, labels and soft labels; 0 means "
+        "no teacher. \"auto\" means a share of the budget, if the data have masks or if automatic networks get labeled "
+        "images from 32 x 32 pixels on; with a paper's preset and masks, one step an iteration, up to 1,000.");
   };
 
   /// Says how the data are to be summarized before training (docs/how-to/differential-privacy.md).
@@ -277,6 +274,7 @@ struct RunConfig {
   Gan gan{keys};
   Generator generator{{keys.section("generator")}};
   Discriminator discriminator{{keys.section("discriminator")}};
+  Teacher teacher{keys};
   LinkSimulator::Options sim = sim_options(keys);
   Privacy privacy{keys};
   Algorithm algorithm{keys};

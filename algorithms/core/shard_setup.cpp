@@ -26,8 +26,8 @@ void warn_about_capped_counts(const Sites& sites) {
 
 /// Separates the channels of `shards` that the discriminators do not judge.
 void split_off_channels(Shards& shards, const GeneratorSpec& spec) {
-  shards.split_off_conditions(spec.given_channels());
-  if (spec.segmenter) shards.split_off_masks(spec.annotations.mask_channels());
+  shards.split_off_conditions(spec.condition_channels);
+  if (spec.has_teacher) shards.split_off_masks(spec.annotations.mask_channels());
 }
 
 std::unique_ptr<Shards> upload_shards(const TrainContext& context, const Dataset& data, const Partition& partition,

@@ -261,9 +261,12 @@ void StateRegistry::add_worker(int64_t worker, int64_t source) {
         if (from && from.index() >= own.index()) from = from.index() + 1;  // it was shifted with the others
       }
       copy_model(world_, *model, source, from, worker, own);
-      copies.push_back(
-          {model->network().name() == "generator" ? MessageKind::kGenerators : MessageKind::kDiscriminators, source,
-           worker, model->model_floats(/*with_optimizer_state=*/true) * static_cast<int64_t>(sizeof(float))});
+      const std::string& network = model->network().name();
+      copies.push_back({network == "generator" ? MessageKind::kGenerators
+                        : network == "teacher" ? MessageKind::kTeachers
+                                               : MessageKind::kDiscriminators,
+                        source, worker,
+                        model->model_floats(/*with_optimizer_state=*/true) * static_cast<int64_t>(sizeof(float))});
     } catch (const ProcessFailure&) {  // roll back
       for (BatchedModel* grown : resized) erase_replica(*grown, own.index());
       throw;

@@ -50,7 +50,7 @@ class Generators {
     bool follows_labels = false;      ///< on workers: takes the labels of the real batch, as it does with attributes
   };
   /// Creates the generators and registers them with the context's state. Throws Error(kUsage) if they are on the server
-  /// and would lack their conditions or real masks.
+  /// and would lack their conditions.
   Generators(TrainContext& context, Place place, const Options& options);
 
   /// Returns G(z) [R, batch, ...] for latents and labels keyed by (iteration, `draw`). The result is valid until the
@@ -63,8 +63,7 @@ class Generators {
   /// Returns the buffer [R, batch, ...] for the conditions; null if the generator has none.
   Tensor conditions() const { return noise_.view(model_.replicas()).condition; }
   /// Backpropagates `feedback` [R, batch, ...], the loss gradient with respect to the last generate(), and takes an
-  /// optimizer step with the summed gradient times `scale`. Overwrites `feedback`. A generator's segmenter takes
-  /// the same step, on a few real images with their masks.
+  /// optimizer step with the summed gradient times `scale`. Overwrites `feedback`.
   void train_step(const Tensor& feedback, double scale = 1.0, const GradHook& grad_hook = {});
 
   /// Returns the underlying model.
@@ -75,8 +74,6 @@ class Generators {
 
  private:
   Batch generate(const std::function<RandomKey(RandomStream)>& key);
-  /// Sets the gradients of the segmenter's weights, summed over the batch as those of the other weights are.
-  void segmenter_backward();
 
   TrainContext& context_;
   Place place_;
@@ -87,8 +84,6 @@ class Generators {
   int64_t first_worker_ = 0;
   BatchBuffer noise_;  // latents, labels and conditions
   BatchBuffer real_;   // the samples that a worker takes its conditions or labels from
-  uint32_t step_ = 0;  // the discriminator step that the last generate() belongs to
-  Scratch scratch_{model_};
 };
 
 /// Holds one discriminator D_n per worker, which trains on that worker's shard, or a single one on the server, which

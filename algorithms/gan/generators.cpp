@@ -1,7 +1,6 @@
 #include "algorithms/gan/gan.h"
 
 #include "algorithms/core/options.h"
-#include "algorithms/generator/segmenter.h"
 
 namespace agon {
 
@@ -41,11 +40,6 @@ Generators::Generators(TrainContext& context, Place place, const Options& option
           place, initial_workers(context.world(), options.replicas), options.lifetime)),
       noise_(context.device(), model_.capacity(), options.batch, {1, 1, context.gan().generator.latent},
              context.gan().conditional(), context.gan().generator.condition()) {
-  if (context.gan().generator.segmenter && place == Place::kServer)
-    fail(ErrorCode::kUsage,
-         "gan.masks is \"segment\", but the generator of {} is on the server, which has no masks; set it to "
-         "\"generate\", or use an algorithm with generators on the workers, such as cyclic or fl-gan",
-         context.config().algorithm.name);
   if (!context.gan().generator.condition() && !follows_labels_) return;
   if (place == Place::kWorkers)
     real_ = context.gan().make_batch(context.device(), model_.capacity(), options.batch);
@@ -53,17 +47,16 @@ Generators::Generators(TrainContext& context, Place place, const Options& option
     fail(ErrorCode::kUsage,
          "{}, but the generator of {} is on the server, which has no conditions; use "
          "md-gan, or an algorithm with generators on the workers, such as cyclic or fl-gan",
-         context.gan().generator.condition_channels > 0 ? "gan.condition_channels is set"
-                                                        : "there are attributes or given masks",
+         context.gan().generator.condition_channels > 0 ? "gan.condition_channels is set" : "there are attributes",
          context.config().algorithm.name);
 }
 
 Batch Generators::generate(uint32_t draw) {
   const auto steps = static_cast<uint32_t>(context_.gan().local_steps);
-  step_ = std::min(draw, steps - 1);
+  const uint32_t step = std::min(draw, steps - 1);
   if (real_.view().condition || follows_labels_) {
     const Batch real = real_.view(model_.replicas());
-    context_.shards().sample(context_.rng().worker_key(RandomStream::kSamples, step_, first_worker_ + model_.first()),
+    context_.shards().sample(context_.rng().worker_key(RandomStream::kSamples, step, first_worker_ + model_.first()),
                              steps,
                              {real.x, follows_labels_ ? noise_.view(model_.replicas()).y : real.y, conditions()});
   }
@@ -83,59 +76,15 @@ Batch Generators::generate(const std::function<RandomKey(RandomStream)>& key) {
   sample_latents(*context_.device(), {noise.x, follows_labels_ ? Labels{} : noise.y}, context_.gan().generator.classes,
                  key);
   if (sample_labels_ && noise.y && noise.x.replicas > 0) sample_labels_(noise.y);
-  BatchedModel::Pass pass{.groups = groups_, .labels = noise.y, .key = key(RandomStream::kGeneratorDropout)};
-  if (const auto& segmenter = context_.gan().generator.segmenter) pass.part = segmenter->image;
+  const BatchedModel::Pass pass{.groups = groups_, .labels = noise.y, .key = key(RandomStream::kGeneratorDropout)};
   return {context_.gan().generator.forward(model_, noise.x, noise.condition, pass), noise.y, noise.condition};
 }
 
 void Generators::train_step(const Tensor& feedback, double scale, const GradHook& grad_hook) {
-  const bool has_segmenter = context_.gan().generator.segmenter.has_value();
-  if (!grad_hook && !has_segmenter) return model_.optimizer().backward_and_step(feedback, scale);
+  if (!grad_hook) return model_.optimizer().backward_and_step(feedback, scale);
   model_.backward(feedback, Grads::kParams);
-  if (has_segmenter) segmenter_backward();
-  if (grad_hook) grad_hook(model_);
+  grad_hook(model_);
   model_.optimizer().step(scale);
-}
-
-void Generators::segmenter_backward() {
-  constexpr float kGainDeviation = 0.1f, kMaxShift = 0.08f;  // Scanners differ in each contrast.
-  const GanConfig& gan = context_.gan();
-  const std::shared_ptr<const Network>& segmenter = gan.generator.segmenter->logits;
-  const int64_t R = model_.replicas(), B = std::min(latents().batch, std::max<int64_t>(2, latents().batch / 4));
-  const auto key = [&](RandomStream stream, uint32_t draw) {
-    return context_.rng().worker_key(stream, draw, first_worker_ + model_.first());
-  };
-  scratch_.release();
-  const Math math = model_.math(scratch_);
-  Tensor images{.batch = B, .shape = gan.sample()}, truth{.batch = B, .shape = segmenter->output()};
-  if (R > 0) {
-    const auto shifted = [&](const Tensor& x) {  // fills with 0
-      const Tensor y = math.temporary_like(x);
-      math.device.run(ops::Augment{ops::Augment::Direction::kForward, R, B, x.shape.height, x.shape.width,
-                                   x.shape.channels, /*color=*/0, kMaxShift, /*cutout=*/0, x.block(), y.block(),
-                                   key(RandomStream::kSegmenter, 2 * step_)});
-      return y;
-    };
-    images = math.temporary_like(images), truth = math.temporary_like(truth);
-    const auto steps = static_cast<uint32_t>(gan.local_steps);
-    context_.shards().sample(key(RandomStream::kSamples, step_), steps, {images, {}});
-    context_.shards().sample_masks(key(RandomStream::kSamples, step_), steps, truth);
-    const View black = math.temporary({1}), gains = math.temporary({B, 1, 1, images.shape.channels});
-    math.device.run(ops::Fill{R, 1, black.data, -1.f});
-    math.device.run(ops::RandomFill{R, B * images.shape.channels, gains.data, kGainDeviation,
-                                    key(RandomStream::kSegmenter, 2 * step_ + 1)});
-    math.add(images, -1 * Factor(black));
-    math.assign(images, apply(Function::kExp, gains) * images);
-    images = shifted(images);
-    math.add(images, black);
-    math.assign(truth, apply(Function::kRelu, truth));
-    truth = shifted(truth);
-  }
-  const Tensor logits =
-      model_.forward(latents().rows(0, B),
-                     {.key = key(RandomStream::kGeneratorDropout, step_), .inputs = {images}, .part = segmenter});
-  segmentation_loss_gradient(math, logits, truth, static_cast<float>(latents().batch), model_.output_gradient());
-  model_.backward(Grads::kParams);
 }
 
 }  // namespace agon

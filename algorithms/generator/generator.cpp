@@ -3,6 +3,7 @@
 #include <algorithm>
 #include <cmath>
 #include <numeric>
+#include <utility>
 
 #include "datasets/dataset.h"
 #include "datasets/formats/masks.h"
@@ -10,6 +11,21 @@
 #include "engine/nn/graph/model_limits.h"
 
 namespace agon {
+namespace {
+
+constexpr uint32_t kDraws = 3;  // of an attempt: the latent vector, the member of a mixture, and the attributes
+
+std::vector<uint32_t> sample_indices(int64_t first, int64_t count) {
+  std::vector<uint32_t> indices(count);
+  std::iota(indices.begin(), indices.end(), static_cast<uint32_t>(first));
+  return indices;
+}
+
+uint8_t to_pixel(float value) {
+  return static_cast<uint8_t>(std::clamp(std::lround((value + 1.f) * 127.5f), 0L, 255L));
+}
+
+}  // namespace
 
 Generator::Generator(std::shared_ptr<Device> device, SamplingSpec spec)
     : device_(std::move(device)), spec_(std::move(spec)) {
@@ -23,6 +39,23 @@ void Generator::set(std::vector<MixtureComponent> mixture) {
   if (mixture.empty()) fail(ErrorCode::kUsage, "expected at least one generator of a mixture, found none");
   mixture_ = std::move(mixture);
   load(mixture_.front().generator);
+}
+
+void Generator::set_teacher(std::shared_ptr<Teacher> teacher) {
+  if (teacher) {
+    const SupervisedTask& task = teacher->task();
+    if (!spec_.has_teacher || task.image != spec_.sample || (task.classes > 0 && task.classes != spec_.classes) ||
+        task.mask_channels != spec_.annotations.mask_channels())
+      fail(
+          ErrorCode::kData,
+          "expected a teacher for {} with {} classes and {} mask channels, found one for {} with {} and {}; use the {} "
+          "of the generator's run",
+          spec_.sample.text(), spec_.classes, spec_.annotations.mask_channels(), task.image.text(), task.classes,
+          task.mask_channels, kTeacherFile);
+  } else if (std::exchange(spec_.has_teacher, false)) {
+    spec_.annotations.mask_values.clear();
+  }
+  teacher_ = std::move(teacher);
 }
 
 void Generator::load(const GeneratorWeights& weights) { model_->set_replica(0, weights.weights, weights.state); }
@@ -46,7 +79,7 @@ GeneratorWeights Generator::recalibrate(GeneratorWeights weights) {
   for (int32_t pass = 0; has_batch_norm && pass < kPasses; ++pass) {
     std::vector<int32_t> labels(batch, 0);
     for (int32_t i = 0; i < batch && spec_.classes > 0; ++i) labels[i] = static_cast<int32_t>(label_of(pass, i));
-    draw(labels, 0, RandomStream::kEvaluation, 0, pass * batch);
+    prepare({labels, sample_indices(pass * batch, batch), 0, RandomStream::kEvaluation, 0});
     forward(/*calibration_momentum=*/1.f / static_cast<float>(pass + 1));  // cumulative mean over the passes
   }
   weights.state = model_->replica_state(0);
@@ -54,67 +87,75 @@ GeneratorWeights Generator::recalibrate(GeneratorWeights weights) {
   return weights;
 }
 
-void Generator::draw(const std::vector<int32_t>& labels, uint64_t seed, RandomStream stream, uint64_t iteration,
-                     int64_t first) {
-  const int64_t count = std::ssize(labels);
+std::vector<Generator::Record> Generator::prepare(const Draw& draw) {
+  const int64_t count = std::ssize(draw.labels), latent = spec_.latent;
   if (noise_.view().batch != count) {
-    noise_ = TensorBuffer(device_, 1, count, {1, 1, spec_.latent});
+    noise_ = TensorBuffer(device_, 1, count, {1, 1, latent});
     labels_ = LabelBuffer(device_, 1, count);
     sample_ids_ = Buffer<uint32_t>(device_, count);
     iteration_ = Buffer<uint64_t>(device_, 1);
     if (spec_.condition()) conditions_ = TensorBuffer(device_, 1, count, *spec_.condition());
     if (spec_.sample != spec_.network->output()) samples_ = TensorBuffer(device_, 1, count, spec_.sample);
   }
+  std::vector<Record> records;
+  for (const int32_t label : draw.labels) records.push_back({label});
   if (const AnnotationInfo& info = spec_.annotations; !info.attributes.empty()) {
-    attributes_.clear();
-    for (int64_t i = 0; i < count; ++i)
-      std::ranges::copy(info.draw(spec_.classes > 0 ? labels[i] : -1, fixed_attributes_,
-                                  HostRandom(seed, stream, static_cast<uint32_t>(first + i), iteration, /*draw=*/2)),
-                        std::back_inserter(attributes_));
-    for (size_t i = 0; !latents_.attributes.empty() && i < attributes_.size(); ++i)
-      if (!fixed_attributes_.contains(i % info.attributes.size()))
-        attributes_[i] = latents_.attributes.at(first * info.attributes.size() + i);
-    std::vector<float> values = attributes_;
-    for (size_t i = 0; i < values.size(); ++i)
-      values[i] = info.attributes[i % info.attributes.size()].normalize(values[i]);
+    std::vector<float> values;
+    for (int64_t i = 0; i < count; ++i) {
+      std::vector<float>& own = records[i].attributes =
+          info.draw(spec_.classes > 0 ? draw.labels[i] : -1, fixed_attributes_,
+                    HostRandom(draw.seed, draw.stream, draw.indices[i], draw.iteration, /*draw=*/2));
+      for (size_t a = 0; a < own.size(); ++a) {
+        if (!latents_.attributes.empty() && !fixed_attributes_.contains(a))
+          own[a] = latents_.attributes.at(draw.indices[i] * own.size() + a);
+        values.push_back(info.attributes[a].normalize(own[a]));
+      }
+    }
     conditions_.set(values);
   } else if (const std::optional<Shape> shape = spec_.condition()) {
     if (!spec_.conditions)
       fail(ErrorCode::kUsage,
            "the generator needs a condition of {} for each sample; use `agon sample --conditions DATA`", shape->text());
     std::vector<float> values(count * shape->size());
-    for (int64_t i = 0; i < count; ++i) spec_.conditions(first + i, &values[i * shape->size()]);
+    for (int64_t i = 0; i < count; ++i) spec_.conditions(draw.indices[i], &values[i * shape->size()]);
     conditions_.set(values);
   }
   // Each sample's index takes the place of the worker in the random key, making it independent of the other samples.
-  std::vector<uint32_t> ids(count);
-  std::iota(ids.begin(), ids.end(), static_cast<uint32_t>(first));
-  sample_ids_.set(ids);
-  iteration_.set(std::span<const uint64_t>(&iteration, 1));
-  labels_.set(labels);
-  if (spec_.latent == 0) return;
+  sample_ids_.set(draw.indices);
+  iteration_.set(std::span(&draw.iteration, 1));
+  labels_.set(draw.labels);
+  if (latent == 0) return records;
   if (const std::vector<float>& given = latents_.vectors; !given.empty()) {
-    if ((first + count) * spec_.latent > std::ssize(given))
-      fail(ErrorCode::kUsage, "expected {} latent vectors, got {}", first + count, std::ssize(given) / spec_.latent);
-    return noise_.set(std::span(given).subspan(first * spec_.latent, count * spec_.latent));
+    const int64_t first = draw.indices.front();
+    if ((first + count) * latent > std::ssize(given))
+      fail(ErrorCode::kUsage, "expected {} latent vectors, got {}", first + count, std::ssize(given) / latent);
+    noise_.set(std::span(given).subspan(first * latent, count * latent));
+  } else {
+    device_->run(ops::RandomFill{
+        count,
+        latent,
+        {noise_.view().data, latent},
+        truncation_,
+        {draw.seed, static_cast<uint32_t>(draw.stream), kDraws * draw.attempt, sample_ids_.data(), iteration_.data()}});
   }
-  device_->run(ops::RandomFill{.replicas = count,
-                               .count = spec_.latent,
-                               .y = {noise_.view().data, spec_.latent},
-                               .key = {.seed = seed,
-                                       .stream = static_cast<uint32_t>(stream),
-                                       .workers = sample_ids_.data(),
-                                       .iteration = iteration_.data()}});
+  const std::vector<float> noise = noise_.host();
+  for (int64_t i = 0; i < count; ++i) records[i].latent.assign(&noise[i * latent], &noise[i * latent] + latent);
+  return records;
 }
 
 Latents Generator::draw_latents(const std::vector<int32_t>& labels, uint64_t seed) {
   Latents drawn;
   const int64_t chunk = chunk_size();
   for (int64_t first = 0, count = std::ssize(labels); first < count; first += chunk) {
-    draw({labels.begin() + first, labels.begin() + std::min(count, first + chunk)}, seed, RandomStream::kSampling, 0,
-         first);
-    std::ranges::copy(noise_.host(), std::back_inserter(drawn.vectors));
-    std::ranges::copy(attributes_, std::back_inserter(drawn.attributes));
+    const std::vector<int32_t> part(labels.begin() + first, labels.begin() + std::min(count, first + chunk));
+    if (teacher_ && attempts_ > 1)
+      sample(part, seed, RandomStream::kSampling, 0, first);
+    else
+      records_ = prepare({part, sample_indices(first, std::ssize(part)), seed, RandomStream::kSampling, 0});
+    for (const Record& record : records_) {
+      std::ranges::copy(record.latent, std::back_inserter(drawn.vectors));
+      std::ranges::copy(record.attributes, std::back_inserter(drawn.attributes));
+    }
   }
   return drawn;
 }
@@ -128,51 +169,98 @@ Tensor Generator::sample(const std::vector<int32_t>& labels, uint64_t seed, Rand
       if (label < 0 || label >= spec_.classes)
         fail(ErrorCode::kUsage, "class {} is out of range; the generator has classes 0 to {}", label,
              spec_.classes - 1);
-  draw(labels, seed, stream, iteration, first);
-  output_ = mixture_.size() == 1 ? forward() : forward_mixture(seed, stream, iteration, first);
-  if (spec_.sample == spec_.network->output()) return output_;
+  const Tensor samples = generate({labels, sample_indices(first, count), seed, stream, iteration}, records_);
+  if (!teacher_ || attempts_ == 1 || !latents_.vectors.empty()) return samples;
+
+  // Rejection sampling. A sample that is never accepted stays as it was first drawn.
+  const size_t bytes = spec_.sample.size() * sizeof(float);
+  accepted_ = TensorBuffer(device_, 1, count, spec_.sample);
+  device_->copy(accepted_.view().data, samples.data, count * bytes);
+  for (uint32_t attempt = 1; attempt < attempts_; ++attempt) {
+    Draw rejected{{}, {}, seed, stream, iteration, attempt};
+    for (int64_t i = 0; i < count; ++i) {
+      if (records_[i].label == labels[i]) continue;
+      rejected.labels.push_back(labels[i]);
+      rejected.indices.push_back(static_cast<uint32_t>(first + i));
+    }
+    if (rejected.labels.empty()) break;
+    device_->synchronize();  // before the buffers of the last attempt are freed
+    std::vector<Record> records;
+    const Tensor again = generate(rejected, records);
+    for (int64_t j = 0; j < again.batch; ++j) {
+      if (records[j].label != rejected.labels[j]) continue;
+      const int64_t i = rejected.indices[j] - first;
+      device_->copy(accepted_.view().rows(i, 1).data, again.rows(j, 1).data, bytes);
+      records_[i] = std::move(records[j]);
+    }
+  }
+  return accepted_;
+}
+
+Tensor Generator::generate(const Draw& draw, std::vector<Record>& records) {
+  records = prepare(draw);
+  const Tensor output = mixture_.size() == 1 ? forward() : forward_mixture(draw);
+  if (teacher_) ask_teacher(output, records);
+  if (spec_.sample == spec_.network->output()) return output;
+  if (spec_.generated_mask_channels() > 0)
+    for (int64_t i = 0; i < output.batch; ++i)
+      records[i].mask =
+          mask_of(to_host(*device_, output.rows(i, 1)), output.shape.channels, spec_.annotations.mask_values);
   Scratch unused(*model_);
   const Math math = model_->math(unused);
   const View samples(samples_.view());
   const int64_t generated = spec_.sample.channels - spec_.condition_channels;
-  math.assign(samples.narrow(3, 0, generated), View(output_).narrow(3, 0, generated));
+  math.assign(samples.narrow(3, 0, generated), View(output).narrow(3, 0, generated));
   if (spec_.condition_channels > 0)
     math.assign(samples.narrow(3, generated, spec_.condition_channels), conditions_.view());
   return samples_;
 }
 
-void Generator::append_annotations(Annotations& annotations) const {
-  const AnnotationInfo& info = spec_.annotations;
-  annotations.attribute_names = info.attribute_names();
-  annotations.attributes.insert(annotations.attributes.end(), attributes_.begin(), attributes_.end());
-  annotations.mask_values = info.mask_values;
-  if (info.mask_values.empty()) return;
-  if (!annotations.masks) annotations.masks = std::make_shared<std::vector<uint8_t>>();
-  const Tensor& source = spec_.given_masks ? conditions_.view() : output_;
-  const std::vector<float> values = to_host<float>(*device_, source.data, source.size_per_replica());
-  for (auto end = values.begin(); end != values.end();) {
-    end += source.shape.channels;
-    const auto begin = end - info.mask_channels(), best = std::max_element(begin, end);
-    annotations.masks->push_back(*best > 0 && info.mask_values.size() > 1 ? info.mask_values[1 + (best - begin)] : 0);
+void Generator::ask_teacher(const Tensor& samples, std::vector<Record>& records) {
+  std::vector<float> images = to_host(*device_, samples);
+  if (spec_.units.empty())  // as images() returns them
+    for (float& value : images) value = static_cast<float>(to_pixel(value)) / 127.5f - 1;
+  const Teacher::Logits logits = teacher_->logits(images);
+  const SupervisedTask& task = teacher_->task();
+  const std::vector<uint8_t>& mask_values = spec_.annotations.mask_values;
+  const size_t mask_size = logits.masks.size() / records.size();
+  for (size_t i = 0; i < records.size(); ++i) {
+    Record& record = records[i];
+    if (task.mask_channels > 0)
+      record.mask = mask_of(std::span(logits.masks).subspan(i * mask_size, mask_size), task.mask_channels, mask_values);
+    if (task.classes > 0) {
+      record.soft_labels = soft_labels_of(std::span(logits.classes).subspan(i * task.classes, task.classes));
+      record.label = static_cast<int32_t>(std::ranges::max_element(record.soft_labels) - record.soft_labels.begin());
+    } else if (spec_.has_foreground_classes()) {  // The data may lack the class of the mask.
+      const auto found = std::ranges::find(spec_.class_names, foreground_class(record.mask, mask_values));
+      record.label =
+          found == spec_.class_names.end() ? ~record.label : static_cast<int32_t>(found - spec_.class_names.begin());
+    }
   }
 }
 
-Tensor Generator::segment(const Tensor& images) {
-  const TensorBuffer unused(device_, 1, images.batch, spec_.network->input());
-  const Tensor logits =
-      model_->forward(unused, {.training = false, .inputs = {images}, .part = spec_.segmenter.value().logits});
-  device_->synchronize();
-  return logits;
+void Generator::append_annotations(SampleAnnotations& annotations) const {
+  const AnnotationInfo& info = spec_.annotations;
+  annotations.attribute_names = info.attribute_names();
+  annotations.mask_values = info.mask_values;
+  if (!annotations.masks && !info.mask_values.empty()) annotations.masks = std::make_shared<std::vector<uint8_t>>();
+  for (const Record& record : records_) {
+    if (spec_.classes > 0) annotations.labels.push_back(record.label < 0 ? ~record.label : record.label);
+    std::ranges::copy(record.attributes, std::back_inserter(annotations.attributes));
+    std::ranges::copy(record.soft_labels, std::back_inserter(annotations.soft_labels));
+    if (annotations.masks) std::ranges::copy(record.mask, std::back_inserter(*annotations.masks));
+  }
 }
 
 // Each member generates the whole batch, and its own samples are kept.
-Tensor Generator::forward_mixture(uint64_t seed, RandomStream stream, uint64_t iteration, int64_t first) {
+Tensor Generator::forward_mixture(const Draw& draw) {
   const int64_t count = labels_.view().batch;
   double total = 0;
   for (const MixtureComponent& member : mixture_) total += member.weight;
   std::vector<size_t> from;
-  for (int64_t i = first; i < first + count; ++i) {
-    double u = HostRandom(seed, stream, static_cast<uint32_t>(i), iteration, /*draw=*/1).uniform() * total;
+  for (const uint32_t index : draw.indices) {
+    double u =
+        HostRandom(draw.seed, draw.stream, index, draw.iteration, /*draw=*/kDraws * draw.attempt + 1).uniform() * total;
     size_t member = 0;
     while (member + 1 < mixture_.size() && u >= mixture_[member].weight) u -= mixture_[member++].weight;
     from.push_back(member);
@@ -201,7 +289,7 @@ int64_t Generator::chunk_size() const {
 }
 
 std::vector<uint8_t> Generator::images(const std::vector<int32_t>& labels, uint64_t seed, RandomStream stream,
-                                       uint64_t iteration, Annotations* annotations) {
+                                       uint64_t iteration, SampleAnnotations* annotations) {
   const size_t max = chunk_size();
   std::vector<uint8_t> images;
   for (size_t begin = 0; begin < labels.size(); begin += max) {
@@ -213,16 +301,15 @@ std::vector<uint8_t> Generator::images(const std::vector<int32_t>& labels, uint6
     for (const float v : to_host<float>(*device_, x.data, x.size_per_replica())) {
       if (!std::isfinite(v))
         fail(ErrorCode::kRun, "the generator outputs NaN or infinite pixels: its training has diverged");
-      images.push_back(static_cast<uint8_t>(std::clamp(std::lround((v + 1.f) * 127.5f), 0L, 255L)));
+      images.push_back(to_pixel(v));
     }
   }
   return images;
 }
 
-ConditionSource conditions_of(const Dataset& source, const GeneratorSpec& spec) {
-  const int64_t channels = spec.given_channels();
-  if (channels == 0 || source.count() == 0 || (spec.given_masks && !source.annotations().masks)) return {};
-  const Dataset data = spec.given_masks ? with_mask_channels(source, spec.annotations.mask_values) : source;
+ConditionSource conditions_of(const Dataset& data, const GeneratorSpec& spec) {
+  const int64_t channels = spec.condition_channels;
+  if (channels == 0 || data.count() == 0) return {};
   return [data, channels](int64_t index, float* condition) {
     const int64_t pixels = data.height() * data.width();
     const int64_t begin = (index % data.count() + 1) * data.values_per_item() - channels * pixels;

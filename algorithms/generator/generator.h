@@ -8,6 +8,7 @@
 #include <vector>
 
 #include "algorithms/generator/generator_spec.h"
+#include "algorithms/generator/teacher.h"
 #include "datasets/pixel_info.h"
 #include "datasets/sample_units.h"
 
@@ -23,7 +24,7 @@ struct SamplingSpec : GeneratorSpec {
   SampleUnits units = {};           ///< of the float arrays that it was trained on; empty for images
   PixelInfo pixels = {};            ///< what the pixels of the training images meant, such as their window
   std::string provenance = {};      ///< JSON: its privacy guarantee and its training data; empty if unknown
-  ConditionSource conditions = {};  ///< for sampling with `condition_channels` or `given_masks`; not saved
+  ConditionSource conditions = {};  ///< for sampling with `condition_channels`; not saved
 };
 
 /// Holds one generator of a mixture.
@@ -38,22 +39,29 @@ struct Latents {
   std::vector<float> attributes;  ///< [count, A], in their own units; may be empty
 };
 
+/// Holds what belongs to generated samples beside their pixels.
+struct SampleAnnotations : Annotations {
+  std::vector<int32_t> labels =
+      {};  ///< [count]: the teacher's, or else those that were asked for; empty without classes
+};
+
 /// Samples from, saves and exports a trained generator or a mixture of generators. Inference only.
 class Generator {
  public:
   /// Creates a generator; call set() before using it.
   Generator(std::shared_ptr<Device> device, SamplingSpec spec);
   /// Loads a generator.safetensors. Throws Error(kData) if the file is of another kind, corrupt or inconsistent, or
-  /// if it asks for more memory than its size justifies; see check_untrusted().
-  static Generator open(std::shared_ptr<Device> device, const std::string& path);
+  /// if it asks for more memory than its size justifies; see check_untrusted(). Loads its teacher from the same folder,
+  /// and warns if that is missing. Without its teacher, a generator has neither masks nor soft labels.
+  static Generator open(std::shared_ptr<Device> device, const std::string& path, bool with_teacher = true);
 
   /// Atomically writes a safetensors file with the state_dict of the equivalent torch.nn.Sequential. The keys of a
   /// mixture start with "members.0.", "members.1.", ..., and its weights are in the metadata entry "mixture".
   void save(const std::string& path) const;
   /// Atomically writes an ONNX model. Throws Error(kUsage) if a layer cannot be exported.
   ///   `noise` [n, latent], `label` [n] (int64) and `condition` [n, C', H, W], as far as it takes them
-  ///   -> `image` [n, C, H, W] in [-1, 1] and, if it generates masks, `mask` [n, classes - 1, H, W]: a pixel belongs to
-  ///   the class with the largest value, or to the background if none is above 0
+  ///   -> `image` [n, C, H, W] in [-1, 1] and, if it draws masks itself, `mask` [n, classes - 1, H, W]: a pixel belongs
+  ///   to the class with the largest value, or to the background if none is above 0
   /// Attributes are a `condition` [n, A]; see AnnotationInfo::Attribute::normalize().
   void save_onnx(const std::string& path) const;
 
@@ -65,11 +73,21 @@ class Generator {
   int64_t members() const { return std::ssize(mixture_); }
   /// Replaces SamplingSpec::provenance, which save() and save_onnx() store as the metadata entry "provenance".
   void set_provenance(std::string json) { spec_.provenance = std::move(json); }
+  /// Returns the teacher, or null.
+  const std::shared_ptr<Teacher>& teacher() const { return teacher_; }
+  /// Lets `teacher` label all further samples. Null removes the teacher, and its masks, from spec().
+  /// Throws Error(kData) if it is for other images, classes or masks.
+  void set_teacher(std::shared_ptr<Teacher> teacher);
+  /// Makes sample() draw a sample up to `attempts` times, until the teacher gives it the class that is asked for. By
+  /// default, and with set_latents(), it is drawn once.
+  void set_attempts(int64_t attempts) { attempts_ = attempts; }
+  /// Scales the latent vectors that are drawn by `psi` (Karras et al. 2019).
+  void set_truncation(float psi) { truncation_ = psi; }
   /// Replaces SamplingSpec::conditions.
   void set_conditions(ConditionSource conditions) { spec_.conditions = std::move(conditions); }
   /// Fixes attributes, by index, for all further samples. The others are drawn; see AnnotationInfo::draw().
   void fix_attributes(std::map<int64_t, double> values) { fixed_attributes_ = std::move(values); }
-  /// Returns the latent vectors and attributes that sample() draws for `labels` [count], `seed` and kSampling.
+  /// Returns the latent vectors and attributes that sample() uses for `labels` [count], `seed` and kSampling.
   Latents draw_latents(const std::vector<int32_t>& labels, uint64_t seed);
   /// Makes sample number i take row i of `latents` in place of drawing it. The rows must cover all further samples.
   /// Attributes that were fixed stay so.
@@ -93,16 +111,12 @@ class Generator {
                 int64_t first = 0);
   /// Returns how many samples images() generates at a time, which bounds the memory for large images.
   int64_t chunk_size() const;
-  /// Appends the masks and the attributes of the last sample(), as far as it has any, to `annotations`.
-  void append_annotations(Annotations& annotations) const;
-  /// Returns the logits of GeneratorSpec::segmenter, which must exist. They are valid until the next call of any
-  /// method.
-  ///   images [1, count, H, W, C] in [-1, 1] -> [1, count, H, W, classes - 1]
-  Tensor segment(const Tensor& images);
+  /// Appends what belongs to the last sample() to `annotations`.
+  void append_annotations(SampleAnnotations& annotations) const;
   /// Returns the same samples as 8-bit images [count, H, W, C] on the host, and appends to `annotations` unless that is
   /// null. Throws Error(kRun) if a pixel is not finite.
   std::vector<uint8_t> images(const std::vector<int32_t>& labels, uint64_t seed, RandomStream stream,
-                              uint64_t iteration, Annotations* annotations = nullptr);
+                              uint64_t iteration, SampleAnnotations* annotations = nullptr);
 
   /// Returns `weights` with batch norm statistics recomputed from fresh samples ("standing statistics", Brock et al.
   /// 2019) and recomputed spectral norm vectors. Running statistics lag behind training, and after FedAvg or EMA they
@@ -113,12 +127,32 @@ class Generator {
   /// Limits the values of the samples in one pass, which bounds the memory for large images.
   static constexpr int64_t kChunkValues = 1 << 22;
 
+  /// Identifies the random numbers of some samples.
+  struct Draw {
+    std::vector<int32_t> labels;
+    std::vector<uint32_t> indices;  // of the samples
+    uint64_t seed;
+    RandomStream stream;
+    uint64_t iteration;
+    uint32_t attempt = 0;
+  };
+  /// Holds what belongs to one sample.
+  struct Record {
+    int32_t label;  // its complement if the teacher rejects it, but knows no other
+    std::vector<float> latent = {}, attributes = {}, soft_labels = {};
+    std::vector<uint8_t> mask = {};
+  };
+
   void load(const GeneratorWeights& weights);
-  /// Prepares the noise, labels and conditions of the next pass.
-  void draw(const std::vector<int32_t>& labels, uint64_t seed, RandomStream stream, uint64_t iteration, int64_t first);
+  /// Prepares the noise, labels and conditions of the next pass, and returns them.
+  std::vector<Record> prepare(const Draw& draw);
+  /// Returns the samples of one attempt, and sets their `records`.
+  Tensor generate(const Draw& draw, std::vector<Record>& records);
+  /// Lets the teacher label `samples`.
+  void ask_teacher(const Tensor& samples, std::vector<Record>& records);
   Tensor forward(float calibration_momentum = 0);
   /// Returns the network's output for the prepared pass, with each sample from a random member of the mixture.
-  Tensor forward_mixture(uint64_t seed, RandomStream stream, uint64_t iteration, int64_t first);
+  Tensor forward_mixture(const Draw& draw);
 
   std::shared_ptr<Device> device_;
   SamplingSpec spec_;
@@ -128,17 +162,20 @@ class Generator {
   TensorBuffer conditions_;  // [1, count, ...]
   std::map<int64_t, double> fixed_attributes_;
   Latents latents_;
-  std::vector<float> attributes_;  // [count, A], in their own units
-  Tensor output_;                  // of the network, in the last sample()
-  TensorBuffer samples_;           // [1, count, H, W, C], if that is not the network's output
-  TensorBuffer mixed_;             // [1, count, ...]: the output of a mixture
-  LabelBuffer labels_;             // [1, count]
-  Buffer<uint32_t> sample_ids_;    // [count]
-  Buffer<uint64_t> iteration_;     // [1]
+  std::shared_ptr<Teacher> teacher_;
+  int64_t attempts_ = 1;
+  float truncation_ = 1;
+  std::vector<Record> records_;  // of the last sample()
+  TensorBuffer accepted_;        // [1, count, H, W, C], if samples were drawn again
+  TensorBuffer samples_;         // [1, count, H, W, C], if that is not the network's output
+  TensorBuffer mixed_;           // [1, count, ...]: the output of a mixture
+  LabelBuffer labels_;           // [1, count]
+  Buffer<uint32_t> sample_ids_;  // [count]
+  Buffer<uint64_t> iteration_;   // [1]
 };
 
-/// Returns the given masks, or the last channels, of the samples of `data` in turn, as `spec` needs them. Returns
-/// nothing if it needs none, or if `data` have none.
+/// Returns the last channels of the samples of `data` in turn. Returns nothing if `spec` needs none, or `data` are
+/// empty.
 ConditionSource conditions_of(const Dataset& data, const GeneratorSpec& spec);
 
 /// Returns the XXH64 hash of the weights and state, as 16 hex digits.

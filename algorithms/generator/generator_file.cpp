@@ -1,6 +1,7 @@
 // Reads and writes generator.safetensors, and exports to ONNX.
 #include <algorithm>
 #include <cmath>
+#include <filesystem>
 #include <nlohmann/json.hpp>
 #include <numeric>
 
@@ -10,6 +11,7 @@
 #include "engine/nn/graph/onnx.h"
 #include "engine/nn/graph/torch_layout.h"
 #include "engine/text.h"
+#include "kernels/runtime/log.h"
 
 namespace agon {
 namespace {
@@ -26,20 +28,18 @@ int64_t metadata_integer(const SafetensorsFile& file, const std::string& key, in
   return value;
 }
 
-/// Returns the file's mixture weights, or {1} if it holds a single generator.
-std::vector<double> read_mixture_weights(const SafetensorsFile& file) {
-  const std::string text = file.metadata("mixture");
-  if (text.empty()) return {1};
+/// Returns the relative weights in the metadata entry `key`, or none if there is no such entry.
+std::vector<double> read_relative_weights(const SafetensorsFile& file, const std::string& key) {
+  const std::string text = file.metadata(key);
+  if (text.empty()) return {};
   try {
-    const auto mixture_weights = parse_json(text).get<std::vector<double>>();
+    const auto weights = parse_json(text).get<std::vector<double>>();
     const auto valid = [](double weight) { return weight >= 0 && std::isfinite(weight); };
-    if (std::all_of(mixture_weights.begin(), mixture_weights.end(), valid) &&
-        std::accumulate(mixture_weights.begin(), mixture_weights.end(), 0.0) > 0)
-      return mixture_weights;
+    if (std::ranges::all_of(weights, valid) && std::accumulate(weights.begin(), weights.end(), 0.0) > 0) return weights;
   } catch (const nlohmann::json::exception&) {  // reported below
   }
-  fail(ErrorCode::kData, "{} has the metadata mixture = \"{}\", expected a list of non-negative mixture weights",
-       file.path(), text);
+  fail(ErrorCode::kData, "{} has the metadata {} = \"{:.200}\", expected a list of non-negative weights", file.path(),
+       key, text);
 }
 
 /// Returns the prefix of a mixture member's tensor names.
@@ -47,7 +47,7 @@ std::string prefix_of(size_t member, size_t members) { return members == 1 ? "" 
 
 }  // namespace
 
-Generator Generator::open(std::shared_ptr<Device> device, const std::string& path) {
+Generator Generator::open(std::shared_ptr<Device> device, const std::string& path, bool with_teacher) {
   const SafetensorsFile file = SafetensorsFile::open(path);
   if (file.metadata("kind") != kFileKind)
     fail(ErrorCode::kData, "{} is not an agon generator file; expected the generator.safetensors of a run", path);
@@ -60,12 +60,16 @@ Generator Generator::open(std::shared_ptr<Device> device, const std::string& pat
   spec.provenance = file.metadata("provenance");
   spec.pixels = PixelInfo::from_json(file.metadata("pixels"), path);
   spec.annotations = AnnotationInfo::from_json(file.metadata("annotations"), path);
-  spec.given_masks = !file.metadata("given_masks").empty() && !spec.annotations.mask_values.empty();
+  spec.has_teacher = !file.metadata("teacher").empty();
+  spec.class_frequencies = read_relative_weights(file, "class_frequencies");
+  if (!spec.class_frequencies.empty() && std::ssize(spec.class_frequencies) != spec.classes)
+    fail(ErrorCode::kData, "{}: expected {} class_frequencies, found {}", path, spec.classes,
+         spec.class_frequencies.size());
   if (!file.metadata("condition_channels").empty())
     spec.condition_channels = metadata_integer(file, "condition_channels", 1, 1 << 16);
-  if ((spec.condition_channels > 0) + spec.given_masks + !spec.annotations.attributes.empty() > 1)
-    fail(ErrorCode::kData, "{}: expected one kind of condition in its metadata, found several", path);
-  if (spec.given_channels() > 0) {
+  if (spec.condition_channels > 0 && (spec.has_teacher || spec.annotations != AnnotationInfo()))
+    fail(ErrorCode::kData, "{}: its metadata have condition_channels beside masks, attributes or a teacher", path);
+  if (spec.condition_channels > 0) {
     spec.sample = {metadata_integer(file, "height", 1, 1 << 16), metadata_integer(file, "width", 1, 1 << 16)};
   }
   try {
@@ -79,10 +83,8 @@ Generator Generator::open(std::shared_ptr<Device> device, const std::string& pat
       fail(ErrorCode::kData, "its {} weights are too few for samples of {} in {} classes", floats,
            spec.network->output().text(), spec.classes);
     if (const Shape& out = spec.network->output();
-        spec.given_channels() > 0 && Size2d(out.height, out.width) != Size2d(spec.sample.height, spec.sample.width))
+        spec.condition_channels > 0 && Size2d(out.height, out.width) != Size2d(spec.sample.height, spec.sample.width))
       fail(ErrorCode::kData, "the generator outputs {} for a condition of {}", out.text(), spec.condition()->text());
-    if (const int64_t masks = spec.generated_mask_channels(); masks > 0)
-      spec.segmenter = SegmenterSplit::of(spec.network, masks);
   } catch (const nlohmann::json::exception& error) {
     fail(ErrorCode::kData, "{}: cannot parse the layer list in its metadata ({})", path, error.what());
   } catch (const Error& error) {
@@ -95,13 +97,24 @@ Generator Generator::open(std::shared_ptr<Device> device, const std::string& pat
   spec.units =
       SampleUnits::from_json(file.metadata("units"), spec.sample.channels, spec.sample.height, spec.sample.width, path);
   std::vector<MixtureComponent> mixture;
-  const std::vector<double> mixture_weights = read_mixture_weights(file);
+  std::vector<double> mixture_weights = read_relative_weights(file, "mixture");
+  if (mixture_weights.empty()) mixture_weights = {1};
   for (size_t i = 0; i < mixture_weights.size(); ++i) {
     GeneratorWeights& generator = mixture.emplace_back(MixtureComponent{{}, mixture_weights[i]}).generator;
     from_torch(*spec.network, file, generator.weights, generator.state, prefix_of(i, mixture_weights.size()));
   }
   Generator generator(std::move(device), std::move(spec));
   generator.set(std::move(mixture));
+  std::shared_ptr<Teacher> teacher;
+  const std::string teacher_file = std::filesystem::path(path).replace_filename(kTeacherFile);
+  if (std::error_code ignored; with_teacher && generator.spec_.has_teacher) {
+    if (std::filesystem::exists(teacher_file, ignored))
+      teacher = std::make_shared<Teacher>(Teacher::open(generator.device_, teacher_file));
+    else
+      log_warning("warning: {} is missing, so samples get no {}; copy it from the generator's run", teacher_file,
+                  generator.spec_.annotations.mask_values.empty() ? "soft labels" : "masks");
+  }
+  generator.set_teacher(std::move(teacher));
   return generator;
 }
 
@@ -113,9 +126,10 @@ void Generator::save(const std::string& path) const {
   writer.metadata("classes", std::to_string(spec_.classes));
   writer.metadata("class_names", json_text(spec_.class_names));
   if (const std::string text = spec_.annotations.to_json(); !text.empty()) writer.metadata("annotations", text);
-  if (spec_.given_masks) writer.metadata("given_masks", "true");
-  if (spec_.condition_channels > 0) writer.metadata("condition_channels", std::to_string(spec_.condition_channels));
-  if (spec_.given_channels() > 0) {
+  if (spec_.has_teacher) writer.metadata("teacher", kTeacherFile);
+  if (!spec_.class_frequencies.empty()) writer.metadata("class_frequencies", json_text(spec_.class_frequencies));
+  if (spec_.condition_channels > 0) {
+    writer.metadata("condition_channels", std::to_string(spec_.condition_channels));
     writer.metadata("height", std::to_string(spec_.sample.height));
     writer.metadata("width", std::to_string(spec_.sample.width));
   }

@@ -1,9 +1,31 @@
 #include "algorithms/generator/generator_spec.h"
 
+#include <algorithm>
+#include <cmath>
+
+#include "datasets/formats/masks.h"
+
 namespace agon {
 
+bool GeneratorSpec::has_foreground_classes() const {
+  return !annotations.mask_values.empty() && !class_names.empty() &&
+         std::ranges::all_of(class_names, is_foreground_class);
+}
+
+std::vector<int32_t> GeneratorSpec::typical_labels(int64_t count) const {
+  if (classes == 0) return std::vector<int32_t>(count);
+  const double max = class_frequencies.empty() ? 1 : std::ranges::max(class_frequencies);
+  std::vector<int32_t> labels;
+  for (double turn = 0; std::ssize(labels) < count; ++turn)
+    for (int32_t y = 0; y < classes && std::ssize(labels) < count; ++y) {
+      const double rate = class_frequencies.empty() ? 1 : class_frequencies[y] / max;
+      if (std::round((turn + 1) * rate) > std::round(turn * rate)) labels.push_back(y);
+    }
+  return labels;
+}
+
 std::optional<Shape> GeneratorSpec::condition() const {
-  if (given_channels() > 0) return Shape{sample.height, sample.width, given_channels()};
+  if (condition_channels > 0) return Shape{sample.height, sample.width, condition_channels};
   if (!annotations.attributes.empty()) return Shape{1, 1, std::ssize(annotations.attributes)};
   return std::nullopt;
 }

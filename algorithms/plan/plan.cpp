@@ -312,12 +312,15 @@ void check_settings(const Settings& settings, const DataSource& data) {
 Settings first_iterations(Settings settings) {
   constexpr int64_t kIterations = 48;  // a multiple of the usual periods of lazy regularization
   settings.set_integer("run.iterations", kIterations);
+  if (const OrWord<int64_t> steps = config_of(settings).teacher.steps; steps.word.empty() && steps.value > 0)
+    settings.set_integer("teacher.steps", 1);
   for (const char* assignment : {"world.crash=[]", "world.join=[]", "world.crash_every=0"}) settings.set(assignment);
   return settings;
 }
 
 FlopEstimate estimate_flops(const Settings& settings, const DataShape& data) {
   Settings trial = first_iterations(settings);
+  trial.set_integer("teacher.steps", 0);
   bool has_first_step = algorithm_of(settings).fits_summaries;  // that makes the first iteration cost more
   const auto flops_of = [&](int64_t iterations) {
     trial.set_integer("run.iterations", iterations);
@@ -329,7 +332,7 @@ FlopEstimate estimate_flops(const Settings& settings, const DataShape& data) {
   const int64_t count = iterations_of(trial);
   const double first = flops_of(count);
   const double later = has_first_step ? flops_of(2 * count) - first : first;
-  return {.once = first - later, .per_iteration = later / static_cast<double>(count)};
+  return {.once = first - later + teacher_flops(settings, data), .per_iteration = later / static_cast<double>(count)};
 }
 
 json plan(const Settings& settings, const DataShape& data, bool every_iteration) {

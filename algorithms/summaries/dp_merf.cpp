@@ -16,7 +16,7 @@ class DpMerf final : public Algorithm {
         G_(context, Place::kServer,
            {.batch = gan().batch,
             .sample_labels = [this](const Labels& y) { embedding_.sample_labels(y); },
-            .gets_conditions = gan().generator.given_channels() == 0}),
+            .gets_conditions = gan().generator.condition_channels == 0}),
         loss_(context.state().add_loss(MeanLoss::Role::kGenerator, G_.model())) {}
 
   void iterate() override {

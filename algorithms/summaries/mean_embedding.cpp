@@ -44,7 +44,7 @@ MeanEmbedding::MeanEmbedding(TrainContext& context)
   const GanConfig& gan = context.gan();
   if (spec_.sample != gan.sample() || spec_.attributes != std::ssize(gan.generator.annotations.attributes))
     fail(ErrorCode::kUsage,
-         "the summaries describe samples of {} with {} attributes, unlike the generator; remove gan.masks, "
+         "the summaries describe samples of {} with {} attributes, unlike the generator; remove "
          "gan.condition_channels and gan.site_condition",
          spec_.sample.text(), spec_.attributes);
   const auto save = [this] {

@@ -47,9 +47,7 @@ std::vector<MixtureComponent> OutputGenerator::gather(const std::function<void(i
       weights = model_->recalibrate(std::move(weights));
     for (size_t j = 0; j < components.size(); ++j)
       if (mixture.members[j] == i) components[j] = {weights, mixture.weights[j]};
-    if (!visit || !is_server) continue;
-    model_->set(std::move(weights));
-    visit(context_.membership().owners()[i], *model_);
+    if (visit && is_server) visit(context_.membership().owners()[i], load({{std::move(weights)}}));
   }
   return components;
 }
@@ -61,21 +59,31 @@ void OutputGenerator::broadcast(std::vector<MixtureComponent>& components) {
     fail(ErrorCode::kData, "expected a mixture of 1 to {} generators from the server, got {}", max, count);
   components.resize(count);
 
-  const Network& network = *context_.gan().generator.network;
+  const auto share = [&](const Network& network, GeneratorWeights& model) {
+    model.weights.resize(network.parameters());
+    model.state.resize(network.state());
+    processes.broadcast(model.weights.data(), model.weights.size() * sizeof(float));
+    processes.broadcast(model.state.data(), model.state.size() * sizeof(float));
+  };
   for (auto& [generator, weight] : components) {
-    generator.weights.resize(network.parameters());
-    generator.state.resize(network.state());
-    processes.broadcast(generator.weights.data(), generator.weights.size() * sizeof(float));
-    processes.broadcast(generator.state.data(), generator.state.size() * sizeof(float));
+    share(*context_.gan().generator.network, generator);
     processes.broadcast(&weight, sizeof(weight));
   }
+  if (const auto& teacher = context_.gan().teacher) share(*teacher->network, received_teacher_ = algorithm_.teacher());
 }
 
 Generator& OutputGenerator::load(std::vector<MixtureComponent> components) {
   if (!context_.world().is_server()) model_.emplace(context_.device(), spec());
   model_->set(std::move(components));
   model_->set_provenance(provenance());
+  model_->set_teacher(teacher());
   return *model_;
+}
+
+std::shared_ptr<Teacher> OutputGenerator::teacher() const {
+  if (!context_.gan().teacher) return nullptr;
+  return std::make_shared<Teacher>(context_.device(), context_.gan().teacher->task,
+                                   context_.world().is_server() ? algorithm_.teacher() : received_teacher_);
 }
 
 std::string OutputGenerator::provenance() const { return json_text(Provenance::of(context_, data_).to_json()); }

@@ -27,12 +27,14 @@ class OutputGenerator {
   /// mixtures, rank 0 also passes the generator of each worker to `visit`.
   std::vector<MixtureComponent> gather(const std::function<void(int64_t worker, Generator&)>& visit = {});
 
-  /// Sends rank 0's `components` to the other ranks, which may then call load(). Collective: every rank must call it.
-  /// Throws Error(kData) if they do not fit the generator.
+  /// Sends rank 0's `components`, and its teacher, to the other ranks, which may then call load(). Collective: every
+  /// rank must call it. Throws Error(kData) if they do not fit the generator.
   void broadcast(std::vector<MixtureComponent>& components);
 
-  /// Loads `components` into the inference model and returns it. Rank 0 only, or after broadcast().
+  /// Loads `components` and teacher() into the inference model and returns it. Rank 0 only, or after broadcast().
   Generator& load(std::vector<MixtureComponent> components);
+  /// Returns the current teacher, or null if the run has none. Rank 0 only, or after broadcast().
+  std::shared_ptr<Teacher> teacher() const;
   /// Returns SamplingSpec::provenance for the current iteration. load() gives it to the model.
   std::string provenance() const;
   /// Returns the inference model with the weights that were last loaded. Rank 0 only.
@@ -48,6 +50,7 @@ class OutputGenerator {
   const Algorithm& algorithm_;
   const DataSource& data_;
   std::optional<Generator> model_;  ///< On rank 0.
+  GeneratorWeights received_teacher_;
   int64_t top_mixture_ = -1;
 };
 

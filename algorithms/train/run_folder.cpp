@@ -312,7 +312,12 @@ std::string RunFolder::checked_path(const std::string& name) const {
   return path_ + "/" + name;
 }
 
-void RunFolder::on_best_generator(const Generator& generator) { generator.save(checked_path(kBestGeneratorFile)); }
+void RunFolder::save_generator(const Generator& generator, const char* name) {
+  if (generator.teacher()) generator.teacher()->save(checked_path(kTeacherFile));
+  generator.save(checked_path(name));
+}
+
+void RunFolder::on_best_generator(const Generator& generator) { save_generator(generator, kBestGeneratorFile); }
 
 void RunFolder::on_event(const Event& event) {
   json line = {{"kind", "event"}, {"iteration", event.iteration}, {"worker", event.worker}, {"event", event.kind}};
@@ -351,7 +356,7 @@ void RunFolder::on_before_checkpoint() {
 }
 
 void RunFolder::save(const Summary& summary, const Generator& generator) {
-  generator.save(checked_path("generator.safetensors"));
+  save_generator(generator, "generator.safetensors");
   write_atomically(checked_path("summary.json"), json_text(summary.to_json(), 2) + "\n");
 }
 void RunFolder::on_checkpoint(const Summary& summary, const Generator& generator) {

@@ -87,6 +87,8 @@ class RunFolder : public Observer {
   void on_train_end(const Summary& summary, const Generator& generator) override;
 
  private:
+  /// Writes `generator` as `name`, and its teacher.
+  void save_generator(const Generator& generator, const char* name);
   void check_no_overwrite(bool resume) const;
   void save(const Summary& summary, const Generator& generator);
   /// Returns the path of a file in the folder. Throws Error(kRun) if the folder was moved or removed, because another

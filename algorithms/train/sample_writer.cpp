@@ -22,7 +22,7 @@ Dataset generate_floats(Generator& generator, const std::vector<int32_t>& labels
   const int64_t chunk = spec.sample.flat() ? affordable_batch(*spec.network, 4096) : generator.chunk_size();
   const auto values = std::make_shared<std::vector<float>>();  // [count, C, H, W]
   values->reserve(count * size);
-  Annotations annotations;
+  SampleAnnotations annotations;
   for (int64_t first = 0; first < count; first += chunk) {
     const Tensor x = generator.sample({labels.begin() + first, labels.begin() + std::min(count, first + chunk)}, seed,
                                       RandomStream::kSampling, 0, first);
@@ -40,7 +40,7 @@ Dataset generate_floats(Generator& generator, const std::vector<int32_t>& labels
                            .height = spec.sample.height,
                            .width = spec.sample.width,
                            .floats = values->data(),
-                           .labels = spec.classes > 0 ? labels : std::vector<int32_t>(),
+                           .labels = annotations.labels,
                            .class_names = spec.class_names,
                            .storage = values,
                            .annotations = std::move(annotations)};
@@ -116,7 +116,7 @@ SampleWriter::Grid SampleWriter::sample_grid(Generator& generator, int64_t side)
   std::iota(all.begin(), all.end(), 0);
   const uint64_t seed = context_.gan().seed;
   if (has_masks) {
-    Annotations annotations;
+    SampleAnnotations annotations;
     const std::vector<uint8_t> images = generator.images(labels, seed, RandomStream::kSampling, 0, &annotations);
     return {overlay_masks(images, shape.height, shape.width, spec.sample.channels, annotations), shape, columns};
   }

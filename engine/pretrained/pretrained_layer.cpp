@@ -211,8 +211,8 @@ class Backbone {
 
   /// Maps gray or RGB images in [-1, 1] to RGB with the model's "mean" and "std", and resizes them.
   void normalize(const nlohmann::json& statistics) {
-    const int64_t channels = graph_.shape(x_).channels, colors = channels - spec_.integer("mask_channels", 0, 0);
-    if (colors != 1 && colors != 3)
+    const int64_t channels = graph_.shape(x_).channels;
+    if (channels != 1 && channels != 3)
       fail(ErrorCode::kUsage,
            "{}: expected images with 1 or 3 channels, got {}; do without the model, or read images with an alpha "
            "channel with --channels 3",
@@ -220,7 +220,7 @@ class Backbone {
     Arrays values{std::vector<float>(3 * channels), std::vector<float>(3)};
     for (int64_t c = 0; c < 3; ++c) {
       const float mean = statistics.at("mean").at(c), deviation = statistics.at("std").at(c);
-      values[0][c * channels + c % colors] = 0.5f / deviation;
+      values[0][c * channels + c % channels] = 0.5f / deviation;
       values[1][c] = (0.5f - mean) / deviation;
     }
     LayerSpec spec = part("conv2d", "normalize", {{"out_channels", 3}, {"kernel_size", 1}});
@@ -339,12 +339,11 @@ Value expand_pretrained(const LayerSpec& spec, const std::vector<Value>& inputs,
 
 const LayerRegistration pretrained_registration{
     {.name = "pretrained",
-     .numbers = {"first_stage", "last_stage", "size", "mask_channels"},
+     .numbers = {"first_stage", "last_stage", "size"},
      .description =
          "Applies stages of a frozen pretrained network, in a discriminator. Stage 0 takes gray or RGB images "
          "in [-1, 1], and each stage halves their size. Options: model (a name on the Hugging Face Hub or a "
-         "folder, required), first_stage = 0, last_stage = 4, size (pixels; resizes the images first), mask_channels = "
-         "0 (last channels to ignore; set by agon for data with masks).",
+         "folder, required), first_stage = 0, last_stage = 4, size (pixels; resizes the images first).",
      .example = R"({layer = "pretrained", model = "timm/resnet18.a1_in1k", last_stage = 2})",
      .torch = "timm.create_model(\"resnet18.a1_in1k\", pretrained=True, features_only=True).eval()(normalize(x))[2]",
      .texts = {"model"},

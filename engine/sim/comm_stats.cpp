@@ -25,6 +25,8 @@ std::string name(MessageKind kind) {
       return "gradients";
     case MessageKind::kStatistics:
       return "statistics";
+    case MessageKind::kTeachers:
+      return "teachers";
   }
   return "unknown";
 }

@@ -23,12 +23,14 @@ enum class MessageKind {
   kGenerators,
   kControl,
   kGradients,
-  kStatistics
+  kStatistics,
+  kTeachers
 };
 /// Lists every MessageKind.
 inline constexpr std::array kMessageKinds = {
-    MessageKind::kBatches,    MessageKind::kLabels,  MessageKind::kFeedback,  MessageKind::kDiscriminators,
-    MessageKind::kGenerators, MessageKind::kControl, MessageKind::kGradients, MessageKind::kStatistics};
+    MessageKind::kBatches,        MessageKind::kLabels,     MessageKind::kFeedback,
+    MessageKind::kDiscriminators, MessageKind::kGenerators, MessageKind::kControl,
+    MessageKind::kGradients,      MessageKind::kStatistics, MessageKind::kTeachers};
 /// Returns the name used in reports: "batches", "labels", "feedback", ...
 std::string name(MessageKind kind);
 

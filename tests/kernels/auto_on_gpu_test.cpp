@@ -64,12 +64,12 @@ TEST(AutoOnGpu, GradientsMatchTheCpu) {
     setenv("AGON_CUDA_ALGO", algo, 1);
     const DataSource data = noise(shape);
     // With these learning rates the weights hardly move, so that rounding errors cannot grow.
-    const Settings settings =
-        auto_config(training::settings_of(preset("auto").toml,
-                                          {"run.iterations=1000000", fmt::format("run.precision={}", precision),
-                                           "world.workers=2", "algorithm.batch_size=4", "discriminator.backbone=none",
-                                           "generator.learning_rate=1e-9", "discriminator.learning_rate=1e-9"}),
-                    shape_of(data));
+    const Settings settings = auto_config(
+        training::settings_of(preset("auto").toml,
+                              {"run.iterations=1000000", fmt::format("run.precision={}", precision), "world.workers=2",
+                               "algorithm.batch_size=4", "discriminator.backbone=none", "generator.learning_rate=1e-9",
+                               "discriminator.learning_rate=1e-9", "teacher.steps=0"}),
+        shape_of(data));
     const auto expected = gradients_on("cpu", settings, data), found = gradients_on(gpu, settings, data);
     ASSERT_GT(expected.size(), 10u);
     double worst = 0;

@@ -44,12 +44,12 @@ const Workload kWorkloads[] = {
      {64, 64, 3},
      2'000,
      {std::string("discriminator.backbone=") + kBackbone, "discriminator.backbone_start=0"}},
-    {"masks", {64, 64, 3}, 2'000, {"algorithm.local_steps=8"}},
+    {"cyclic", {64, 64, 3}, 2'000, {"algorithm.name=cyclic", "algorithm.local_steps=8", kNoHeads}},
     // The loss on the mean embedding is computed on the host.
     {"dp_merf", {28, 28, 1}, 6'000, {"algorithm.name=dp-merf", "world.workers=1", "run.tflop=1"}, 4, 5, 1},
 };
 
-/// Returns black images in ten classes, with masks if the workload's name says so.
+/// Returns black images in ten classes.
 DataSource data_of(const Workload& workload) {
   const auto [height, width, channels] = workload.shape;
   const auto pixels = std::make_shared<std::vector<uint8_t>>(workload.count * workload.shape.size());
@@ -61,10 +61,6 @@ DataSource data_of(const Workload& workload) {
                            .images = pixels->data(),
                            .storage = pixels};
   for (int32_t i = 0; i < workload.count; ++i) contents.labels.push_back(i % 10);
-  if (workload.name == "masks") {
-    contents.annotations.mask_values = {0, 255};
-    contents.annotations.masks = std::make_shared<std::vector<uint8_t>>(workload.count * height * width);
-  }
   return {Dataset(std::move(contents))};
 }
 
@@ -121,8 +117,8 @@ class Utilization : public EmulatedGpu, public testing::WithParamInterface<Workl
 };
 
 TEST_P(Utilization, ASteadyIterationIsAFewGraphs) {
-  setenv("AGON_CUDA_ALGO", "cublas", 1);  // Timing would take longer than the test.
-  TrainContext context(settings_for(kT4), data_);
+  setenv("AGON_CUDA_ALGO", "cublas", 1);                                // Timing would take longer than the test.
+  TrainContext context(settings_for(kT4, {"teacher.steps=0"}), data_);  // Its rounds are not steady iterations.
   const std::unique_ptr<Algorithm> algorithm = make_algorithm(context);
   iterate(context, *algorithm, 130);  // The EMA's decay is constant from iteration 128 to 255.
   // A worker's rare kind of turn is launched eagerly at first.

@@ -264,14 +264,20 @@ class ReadingTest(Case):
 
 
 class TrainingTest(Case):
+    def teacher(self, images, *outputs):
+        """Returns what the run's teacher says of 8-bit images, in onnxruntime."""
+        self.agon("export run/teacher.safetensors --out teacher.onnx")
+        return onnxruntime.InferenceSession("teacher.onnx").run(outputs, {"image": np.float32(images / 127.5 - 1)})
+
     def test_masks_are_discrete_and_fit_their_images(self):
         images, masks = disks(600, share=0.1)
         np.savez("d.npz", images=images, masks=7 * masks)
-        self.agon(f"train {FAST} --data d.npz --workers 1 --set run.tflop=0.1 --out run")
+        self.agon(f"train {FAST} --data d.npz --workers 2 --set run.tflop=0.15 teacher.steps=150 --out run")
         samples = self.sample("--count 200 --labels foreground")
         self.assertEqual(set(np.unique(samples["masks"])), {0, 7})
         self.assertGreater(samples["masks"].any((1, 2)).mean(), 0.9)
         self.assertGreater(dice(samples["masks"] > 0, samples["images"][:, 0] > 120), 0.85)
+        self.assertAlmostEqual(self.sample("--count 200")["masks"].any((1, 2)).mean(), masks.any((1, 2)).mean(), delta=0.03)
 
         for out in "folder/", "nnunet/ --layout nnunet", "packed.safetensors", "grid.png":
             self.agon(f"sample run --device cpu --count 200 --labels foreground --out {out}")
@@ -283,47 +289,66 @@ class TrainingTest(Case):
         for grid in "grid.png", *pathlib.Path("run/samples").glob("*.png"):
             self.assertTrue((np.asarray(Image.open(grid)) == (255, 0, 0)).all(2).any())
 
-        self.agon("export run --out model.onnx")
-        noise = np.random.default_rng(0).standard_normal((50, 64), np.float32)
-        image, mask = onnxruntime.InferenceSession("model.onnx").run(["image", "mask"], {"noise": noise, "label": np.ones(50, np.int64)})
-        self.assertGreater(dice(mask > 0, image > 120 / 127.5 - 1), 0.85)
+        self.agon("export run --out model.onnx", says="masks come from the teacher")
+        mask, = self.teacher(samples["images"], "mask")
+        self.assertGreater(dice(mask[:, 0] > 0, samples["masks"] > 0), 0.999)
 
-    def test_every_source_of_masks(self):
-        images, masks = disks(300)
-        masks[:, :2] = 2 * masks[:, :2].max()  # A second class, which is a dark stripe.
-        images[:, :2] = 0
-        np.savez("d.npz", images=images, masks=masks)
-        for settings, has_segmenter in [("run.tflop=0.06", True), ("run.tflop=0.06 gan.masks=generate", False),
-                                        ("run.tflop=0.06 gan.masks=segment algorithm.name=all-reduce", True)]:
-            with self.subTest(settings):
-                shutil.rmtree("run", ignore_errors=True)
-                self.agon(f"train {FAST} --data d.npz --workers 2 --set {settings} --out run")
-                self.assertEqual("segmenter" in packed("run/generator.safetensors")["layers"], has_segmenter)
-                samples = self.sample("--count 100")
-                self.assertGreater(dice(samples["masks"] == 1, samples["images"][:, 0] > 120), 0.8)
-                self.assertGreater(dice(samples["masks"] == 2, samples["images"][:, 0] < 25), 0.8)
-        for settings, says in [("algorithm.name=md-gan", "which has no masks"), ("algorithm.name=lipizzaner", "gan.masks")]:
-            self.agon(f"train {FAST} --data d.npz --workers 4 --set gan.masks=segment {settings} --out refused", 2, says)
+    def test_masks_and_classes_beside_another_algorithm(self):
+        images, masks = disks(300, side=15)
+        labels = np.arange(300) % 2
+        masks[labels == 1, :2], images[labels == 1, :2] = 2, 0  # A dark stripe is the second class of both.
+        np.savez("d.npz", images=images, masks=masks, labels=labels)
+        self.agon(f"train {FAST} --data d.npz --workers 2 --set run.tflop=0.06 teacher.steps=100 algorithm.name=cyclic --out run")
+        samples = self.sample("--count 100")
+        self.assertGreater(dice(samples["masks"] == 1, samples["images"][:, 0] > 120), 0.8)
+        self.assertGreater(dice(samples["masks"] == 2, samples["images"][:, 0] < 25), 0.8)
+        mask, soft_labels = self.teacher(samples["images"], "mask", "soft_labels")
+        np.testing.assert_allclose(soft_labels, samples["soft_labels"], atol=1e-4)
+        self.assertGreater((np.where(mask.max(1) > 0, 1 + mask.argmax(1), 0) == samples["masks"]).mean(), 0.999)
+        self.assertGreater((self.teacher(images[:, None], "soft_labels")[0].argmax(1) == labels).mean(), 0.95)
 
-    def test_a_segmenter_resumes_and_initializes(self):
+    def test_a_run_with_a_teacher_resumes_and_initializes(self):
         np.savez("d.npz", **dict(zip(("images", "masks"), disks(100, share=0.5))))
-        train = f"train {FAST} --data d.npz --workers 2 --iterations 6 --json --set algorithm.local_steps=3"
-        whole = json.loads(self.agon(f"{train} run.checkpoint_every=2 run.keep_checkpoints=9 --out run"))
+        train = f"train {FAST} --data d.npz --workers 2 --iterations 6 --set teacher.steps=25"
+        self.agon(f"{train} run.checkpoint_every=4 --out run")
+        whole = pathlib.Path("run/teacher.safetensors").read_bytes()
         self.agon(f"{train} generator.init_from=run discriminator.init_from=run --out next")
-        for late in sorted(pathlib.Path("run/checkpoints").iterdir())[1:]:
-            late.unlink()
-        self.assertEqual(json.loads(self.agon("train --resume run --quiet --json"))["weights_hash"], whole["weights_hash"])
+        max(pathlib.Path("run/checkpoints").iterdir()).unlink()
+        os.remove("run/teacher.safetensors")
+        self.assertNotIn("masks", self.sample("--count 2"))
+        self.assertIn("teacher.safetensors is missing, so samples get no masks", self.stderr)
+        self.agon("train --resume run --quiet")
+        self.assertEqual(pathlib.Path("run/teacher.safetensors").read_bytes(), whole)
 
-    def test_an_image_for_a_given_mask(self):
-        images, masks = disks(400)
-        np.savez("d.npz", images=images, masks=masks)
-        self.agon(f"train {FAST} --data d.npz --workers 2 --set gan.masks=condition --set run.tflop=0.05 --out run")
-        wanted = disks(20, seed=1)[1]
-        for i, mask in enumerate(wanted):
-            put(f"wanted/{i:02}.png", 255 * mask)
-        samples = self.sample("--count 20 --conditions wanted")
-        np.testing.assert_array_equal(samples["masks"], wanted)
-        self.assertGreater(dice(wanted > 0, samples["images"][:, 0] > 120), 0.8)
+    def test_a_teacher_that_guesses(self):
+        """It takes one step, and one class has two images."""
+        np.savez("d.npz", images=disks(62, side=8)[0], labels=[0, 1] * 30 + [2, 2])
+        self.agon(f"train {FAST} --data d.npz --hold-out no --iterations 2 --set teacher.steps=1 --out run")
+        self.assertEqual(np.bincount(self.sample("--count 62 --no-teacher")["arr_1"]).tolist(), [30, 30, 2])
+        samples = self.sample("--count 62")
+        self.assertIn("or pass --no-teacher", self.stderr)
+        np.testing.assert_array_equal(samples["labels"], samples["soft_labels"].argmax(1))
+        np.testing.assert_allclose(samples["soft_labels"].sum(1), 1, atol=1e-6)
+        os.rename("samples.npz", "first.npz")
+        np.testing.assert_array_equal(self.sample("--latents first.npz")["images"], samples["images"])
+        self.assertNotIn("latent_labels", self.agon("data info first.npz"))
+        for out in "folder/", "packed.safetensors":
+            self.agon(f"sample run --device cpu --count 62 --out {out}")
+        np.testing.assert_array_equal(packed("packed.safetensors")["soft_labels"], samples["soft_labels"])
+        np.testing.assert_array_equal(np.float32(json.loads(pathlib.Path("folder/dataset.json").read_text())["soft_labels"]), samples["soft_labels"])
+        never = samples["soft_labels"].mean(0).argmin()
+        self.assertNotIn(never, self.sample(f"--count 5 --labels {never}")["labels"])
+        self.assertIn("did not accept 5 of 5 samples", self.stderr)
+
+    def test_masks_that_are_nearly_all_the_same(self):
+        images, _ = disks(60, side=8)
+        for full in 0, 58, 60:
+            with self.subTest(full):
+                shutil.rmtree("run", ignore_errors=True)
+                np.savez("d.npz", images=images, masks=np.broadcast_to(np.uint8(np.arange(60) < full)[:, None, None], images.shape))
+                self.agon(f"train {FAST} --data d.npz --hold-out no --mask-classes 0,1 --iterations 100 --set teacher.steps=40 --out run")
+                self.assertAlmostEqual(self.sample("--count 60")["masks"].mean(), full / 60, delta=0.15)
+        self.agon("plan --data d.npz", 3, "the background is not obvious")
 
     def test_attributes_and_sites_can_be_set(self):
         random = np.random.default_rng(0)
@@ -360,7 +385,7 @@ class SitesTest(Case):
         self.agon(f"train {FAST} --set data.sites=sites --iterations 2 --out run", says="all masks of site c are empty")
         self.put_sites(a=1, b="two")
         self.agon("plan --set data.sites=sites", 3, "--mask-classes")
-        self.agon("plan --set data.sites=sites --mask-classes 0,1,2", says="cyclic")
+        self.agon("plan --set data.sites=sites --mask-classes 0,1,2", says="teachers")
         self.put_sites(a=1, b=2)
         self.agon("plan --set data.sites=sites", 3, "--mask-classes")
 
@@ -393,10 +418,10 @@ class SitesTest(Case):
 
     def test_serve_and_join_equal_one_process(self):
         self.put_sites(a=1, b=255)
-        flags = "--iterations 12 --set algorithm.local_steps=3 --set gan.site_condition=true --json"
+        flags = "--iterations 12 --set algorithm.local_steps=3 gan.site_condition=true teacher.steps=25 --json"
         together = json.loads(self.agon(f"train {FAST} --set data.sites=sites {flags} --out run"))
         address = f"127.0.0.1:{reserve_port()}"
-        sites = [subprocess.Popen([AGON, *f"join {address} --data sites/{name} --name {name} --trust-server --device cpu --quiet".split()],
+        sites = [subprocess.Popen([AGON, *f"join {address} --data sites/{name} --name {name} --out {name} --trust-server --device cpu --quiet".split()],
                                   env=self.environment, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) for name in "ab"]
         for site in sites:
             self.addCleanup(site.wait)
@@ -405,6 +430,9 @@ class SitesTest(Case):
         self.assertEqual(apart["weights_hash"], together["weights_hash"])
         self.assertEqual(apart["events"], [])
         self.assertEqual([site.wait(60) for site in sites], [0, 0])
+        self.assertEqual(apart["traffic"]["teachers"], together["traffic"]["teachers"])
+        teachers = [path.read_bytes() for path in pathlib.Path().rglob("teacher.safetensors")]
+        self.assertEqual((len(teachers), len(set(teachers))), (4, 1))  # in one process, on the server, and at both sites
 
 
 class AuditTest(Case):
@@ -432,16 +460,19 @@ class AuditTest(Case):
         images, masks = disks(100, seed=5)
         self.assertNotEqual(self.joining(images, masks[::-1])["sites"][0]["pays"], "yes")
 
-    def test_a_segmenter_that_memorizes_is_found(self):
-        """The masks have nothing to do with the images, so the segmenter can only learn them by heart."""
+    def test_a_teacher_that_memorizes_is_found(self):
+        """The masks have nothing to do with the images, so the teacher can only learn them by heart."""
         for name, seed in ("own", 0), ("test", 2):
-            np.savez(f"{name}.npz", images=disks(40, seed=seed)[0], masks=disks(40, seed=seed + 1)[1])
-        self.agon(f"train {FAST} --data own.npz --hold-out no --set run.tflop=0.06 --out run")
+            coarse = np.random.default_rng(seed).integers(0, 256, (30, 4, 4), np.uint8)
+            np.savez(f"{name}.npz", images=coarse.repeat(4, 1).repeat(4, 2), masks=disks(30, seed=seed + 1, share=0.8)[1])
+        self.agon(f"train {FAST} --data own.npz --hold-out no --workers 1 --iterations 2 --set teacher.steps=400 --out run")
         audit = "--unseen test.npz --extractor none --steps 10 --samples 100 --device cpu --threads 1 --json"
         result = json.loads(self.agon(f"audit run {audit}"))
-        self.assertGreater(result["membership"]["segmenter"]["auc"], 0.8)
-        self.assertIn("The segmenter in the generator's file reveals", str(result["reasons"]))
-        self.assertIn("discriminator", result["membership"])
+        self.assertGreater(result["membership"]["teacher"]["auc"], 0.8)
+        self.assertIn("An attack on the teacher reveals", str([one["text"][:32] for one in result["reasons"] if one["verdict"] == "review"]))
+        self.assertLessEqual({"discriminator", "soft_labels"}, set(result["membership"]))
+        self.assertLess(result["joining"]["segmentation"]["teacher"], 0.5)
+        self.assertIsNone(result["joining"]["classification"], "the classes come from the masks")
 
 
 if __name__ == "__main__":

@@ -348,7 +348,14 @@ Generator mean_generator(Trainer& trainer) {
 
 }  // namespace
 
-Generator open_generator(std::shared_ptr<Device> device, const std::string& path, const Frontend& frontend, bool mean) {
+Generator open_generator(std::shared_ptr<Device> device, const std::string& path, const Frontend& frontend, bool mean,
+                         bool with_teacher) {
+  constexpr int64_t kAttempts = 8;
+  const auto for_sampling = [&](Generator generator) {
+    if (!with_teacher) generator.set_teacher(nullptr);
+    generator.set_attempts(kAttempts);
+    return generator;
+  };
   const std::string file = generator_file(path);
   if (SafetensorsFile::open(file).metadata("kind").rfind("agon checkpoint", 0) != 0) {
     if (mean)
@@ -360,7 +367,7 @@ Generator open_generator(std::shared_ptr<Device> device, const std::string& path
       frontend.print("agon: the run collapsed or diverged; using its best generator, {}\n", file);
     else
       warn_of_other_generators(path, frontend);
-    return Generator::open(std::move(device), file);
+    return for_sampling(Generator::open(std::move(device), file, with_teacher));
   }
 
   // The layout of a checkpoint depends on the algorithm, so rebuild the run's trainer to extract the generator.
@@ -374,7 +381,7 @@ Generator open_generator(std::shared_ptr<Device> device, const std::string& path
     const DataSource data = summaries ? *summaries : open_data(settings, frontend);
     Trainer trainer(settings, data);
     trainer.resume_from(file);
-    return mean ? mean_generator(trainer) : trainer.generator();
+    return for_sampling(mean ? mean_generator(trainer) : trainer.generator());
   } catch (const Error& error) {
     const std::string latest = (run / "generator.safetensors").string();
     if (mean || error.code() != ErrorCode::kData || !fs::exists(latest)) throw;

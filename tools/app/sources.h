@@ -96,6 +96,6 @@ DataShape data_shape(const Settings& settings, const Frontend& frontend = {});
 /// Loads a generator from a run folder, a checkpoint inside one, or a generator file. With `mean`, averages all
 /// generators of a checkpoint (FedAvg). Loading a checkpoint needs the run's data.
 Generator open_generator(std::shared_ptr<Device> device, const std::string& path, const Frontend& frontend,
-                         bool mean = false);
+                         bool mean = false, bool with_teacher = true);
 
 }  // namespace agon::app

@@ -13,15 +13,11 @@ class Augment final : public Layer {
       : color_(static_cast<float>(spec.number("color", 1, 0, 1))),
         translation_(static_cast<float>(spec.number("translation", 0.125, 0, 1))),
         cutout_(static_cast<float>(spec.number("cutout", 0.5, 0, 1))),
-        mask_channels_(spec.integer("mask_channels", 0, 0)),
         where_(spec.where) {}
 
   Shape output(const Shape& in) const override {
     if (in.flat())
       fail(ErrorCode::kUsage, "{}: expected an image, got {}; put it before \"flatten\"", where_, in.text());
-    if (in.channels <= mask_channels_)
-      fail(ErrorCode::kUsage, "{}: expected more channels than mask_channels, {}, got {}", where_, mask_channels_,
-           in.text());
     return in;
   }
   LayerTraits traits(const Shape&) const override { return {.curvature = Curvature::kNone, .random = true}; }
@@ -32,21 +28,6 @@ class Augment final : public Layer {
 
  private:
   void run(const LayerContext& c, ops::Augment::Direction direction, const Tensor& from, const Tensor& to) const {
-    if (mask_channels_ == 0) return augment(c, direction, color_, from, to);
-    // The key gives both parts the same translation and cutout.
-    const auto part = [&](int64_t first, int64_t channels, float color) {
-      Tensor like = from;
-      like.shape.channels = channels;
-      const Tensor x = c.math().temporary_like(like), y = c.math().temporary_like(like);
-      c.math().assign(x, View(from).narrow(3, first, channels));
-      augment(c, direction, color, x, y);
-      c.math().assign(View(to).narrow(3, first, channels), y);
-    };
-    part(0, from.shape.channels - mask_channels_, color_);
-    part(from.shape.channels - mask_channels_, mask_channels_, 0);
-  }
-  void augment(const LayerContext& c, ops::Augment::Direction direction, float color, const Tensor& from,
-               const Tensor& to) const {
     const bool on = c.training && c.calibration_momentum == 0;  // identity in evaluation and calibration
     c.device.run(ops::Augment{.direction = direction,
                               .replicas = c.replicas,
@@ -54,7 +35,7 @@ class Augment final : public Layer {
                               .height = c.x.shape.height,
                               .width = c.x.shape.width,
                               .channels = from.shape.channels,
-                              .color = on ? color : 0.f,
+                              .color = on ? color_ : 0.f,
                               .translation = on ? translation_ : 0.f,
                               .cutout = on ? cutout_ : 0.f,
                               .x = from.block(),
@@ -63,17 +44,14 @@ class Augment final : public Layer {
   }
 
   float color_, translation_, cutout_;
-  int64_t mask_channels_;
   std::string where_;
 };
 
 const LayerRegistration augment_registration{
     {"augment",
-     {"color", "translation", "cutout", "mask_channels"},
-     "Applies differentiable augmentation (DiffAugment) to real and generated images during training. Options: color = "
-     "1 "
-     "(strength, 0 to 1), translation = 0.125 and cutout = 0.5 (fractions of the image side), mask_channels = 0 (last "
-     "channels whose values stay as they are; set by agon for data with masks).",
+     {"color", "translation", "cutout"},
+     "Applies differentiable augmentation (DiffAugment) to real and generated images during training. Options: "
+     "color = 1 (strength, 0 to 1), translation = 0.125 and cutout = 0.5 (fractions of the image side).",
      make_layer<Augment>,
      {},
      R"({layer = "augment", cutout = 0.3})",

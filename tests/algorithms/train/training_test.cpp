@@ -60,6 +60,7 @@ const std::vector<Run>& runs() {
        kStrokes,
        {"algorithm.data_parallel=true", "algorithm.scatter=class-aware", "data.partition=dirichlet",
         "world.crash=[\"3:1\"]"}},
+      {"md_gan_teacher", kStrokes, {"teacher.steps=1"}},
       {"md_gan_bf16", kStrokes, {"run.precision=bf16"}},
       {"md_gan_rmsprop_wgan",
        kRing,

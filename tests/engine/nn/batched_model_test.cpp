@@ -145,26 +145,6 @@ TEST(BatchedModel, OutputGradientMatchesExternalBuffer) {
   for (size_t r = 0; r < 2; ++r) expect_same_bits(dx[r], expected.dx[r], "dx");
 }
 
-TEST(BatchedModel, AugmentationMovesMasksWithTheirImagesAndKeepsTheirValues) {
-  const auto device = test_device(1);
-  const auto augmented = [&](const std::string& options, const std::vector<float>& values) {
-    const Shape shape{8, 8, std::ssize(values) / (4 * 64)};
-    const auto layers = parse_layers(nlohmann::json::parse(R"([{"layer": "augment", )" + options + "}]"), "network", 1);
-    BatchedModel model(device, std::make_shared<Network>("network", shape, layers), {});
-    TensorBuffer x(device, 1, 4, shape);
-    x.set(values);
-    return host(*device, model.forward(x, {.key = {.seed = 5, .stream = 5}}))[0];
-  };
-  std::vector<float> images, masks, pairs;
-  for (int i = 0; i < 4 * 64; ++i)
-    pairs.insert(pairs.end(), {images.emplace_back(std::sin(1.f * i)), masks.emplace_back(i % 3 ? 1 : -1)});
-  pairs = augmented(R"("mask_channels": 1)", pairs);
-  images = augmented(R"("color": 1)", images);
-  masks = augmented(R"("color": 0)", masks);
-  for (size_t i = 0; i < images.size(); ++i)
-    ASSERT_EQ(std::pair(pairs[2 * i], pairs[2 * i + 1]), std::pair(images[i], masks[i]));
-}
-
 TEST(BatchedModel, DropoutReusesItsMaskInBackward) {
   const auto network =
       std::make_shared<Network>("network", Shape{1, 1, 1000},

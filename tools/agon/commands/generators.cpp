@@ -50,14 +50,13 @@ void add_sample(CLI::App& program) {
       ->type_name("N");
   command
       ->add_option("--labels", arguments->labels.front(),
-                   "Class labels: cycle through all classes (default), use one class by name (or by index, if no class "
-                   "is named by a number), or follow the "
-                   "class distribution of a dataset")
+                   "Class labels: cycle through all classes, use one class by name (or by index, if no class is named "
+                   "by a number), or follow the class distribution of a dataset (default: that of the training data; "
+                   "cycle in a grid)")
       ->type_name("cycle|K|DATA");
   command
       ->add_option("--conditions", arguments->conditions,
-                   "Dataset that gives the conditions in turn, for a generator with gan.condition_channels, or the "
-                   "masks, for one with gan.masks=condition")
+                   "Dataset that gives the conditions in turn, for a generator with gan.condition_channels")
       ->type_name("DATA");
   command
       ->add_option("--attributes", arguments->attributes,
@@ -95,6 +94,9 @@ void add_sample(CLI::App& program) {
       ->type_name("png|tiff|nifti");
   command->add_flag("--8-bit", arguments->eight_bit,
                     "Write pixels from 0 to 255, also if the training images had more than 8 bits");
+  command->add_flag("--no-teacher", arguments->no_teacher,
+                    "Do without the run's teacher: samples keep the class that is asked for, and get neither masks nor "
+                    "soft labels");
   add_seed_option(*command, arguments->seed, "Seed of the latent vectors (default: 1)");
   add_plugin_option(*command);
   add_device_option(*command, arguments->device);
@@ -106,8 +108,9 @@ void add_sample(CLI::App& program) {
       "torch-fidelity.\n"
       "If the generator was trained on a float array, .npy and .npz files hold float32 in its units and shape.\n"
       "If its images had more than 8 bits and one window, arrays, stacks and folders hold values in their units.\n"
-      "Masks and attributes are arrays beside `images`, or the folder masks/ and attributes.csv; a grid outlines "
-      "masks.\n"
+      "Masks, attributes and soft labels are arrays beside `images`, or masks/, attributes.csv and dataset.json in a "
+      "folder; a grid outlines masks.\n"
+      "With a teacher, a sample is drawn again until the teacher accepts it as its class.\n"
       "Examples:\n"
       "  agon sample runs/md-gan-mnist-mlp-1 --count 100 --out digits.png\n"
       "  agon sample runs/md-gan-mnist-mlp-1 --count 60000 --out fake.safetensors\n"

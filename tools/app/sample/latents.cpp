@@ -127,7 +127,9 @@ LabeledLatents read_latents(const std::string& path, const SamplingSpec& spec, s
   LabeledLatents result{{read_rows(*vectors, {all, spec.latent}, rows, path)}};
   if (const int64_t columns = std::ssize(spec.annotations.attributes); columns > 0 && find("attributes"))
     result.latents.attributes = read_rows(*find("attributes"), {all, columns}, rows, path);
-  const NamedArray* labels = find("labels") ? find("labels") : find("arr_1");
+  const NamedArray* labels = find("latent_labels") ? find("latent_labels")
+                             : find("labels")      ? find("labels")
+                                                   : find("arr_1");
   if (!labels || spec.classes == 0) return result;
   for (const float label : read_rows(*labels, {all}, rows, path)) {
     if (label < 0 || label >= static_cast<float>(spec.classes) || label != std::floor(label))

@@ -30,6 +30,31 @@ namespace agon::app {
 namespace {
 
 constexpr int64_t kMaxSamples = 10'000'000;
+constexpr int64_t kAttemptsOnRequest = 64;  // see Generator::set_attempts()
+
+bool asks_for_classes(const SampleArguments& arguments) { return arguments.labels != std::vector<std::string>{""}; }
+
+/// Warns if the teacher has given `samples` other classes than the `wanted` ones: in any case if these were asked for,
+/// and else if that changes the class frequencies by more than a twentieth.
+void warn_of_rejections(const std::vector<int32_t>& wanted, const Dataset& samples, const SamplingSpec& spec,
+                        const SampleArguments& arguments, const Frontend& frontend) {
+  const bool by_masks = spec.has_teacher && spec.has_foreground_classes();  // The data may lack the class of a mask.
+  const Annotations& found = samples.annotations();
+  std::map<int32_t, int64_t> rejected;
+  int64_t total = 0;
+  for (size_t i = 0, area = samples.height() * samples.width(); i < samples.labels().size(); ++i)
+    if (by_masks ? foreground_class(std::span(*found.masks).subspan(i * area, area), found.mask_values) !=
+                       samples.class_name(wanted[i])
+                 : samples.labels()[i] != wanted[i])
+      ++rejected[wanted[i]], ++total;
+  if (total <= (asks_for_classes(arguments) ? 0 : samples.count() / 20) || arguments.interpolate) return;
+  const auto [worst, count] = *std::ranges::max_element(rejected, {}, [](const auto& entry) { return entry.second; });
+  frontend.print(
+      "agon: warning: the teacher did not accept {} of {} samples as their class, such as {} of \"{}\", so they have "
+      "the {} that it sees; train longer or with more images of that class{}\n",
+      format_count(total), format_count(samples.count()), format_count(count), printable(samples.class_name(worst)),
+      by_masks ? "mask" : "class", by_masks ? "" : ", or pass --no-teacher");
+}
 
 /// Returns the index of the class called `name`, or else of the only class with its name_key(), or else -1.
 int32_t class_called(const std::string& name, const std::vector<std::string>& names) {
@@ -58,7 +83,8 @@ std::vector<int32_t> labels_of(const std::string& choice, int64_t count, uint64_
   }
   const std::vector<std::string> names = names_of_classes(spec);
   int32_t wanted = class_called(choice, names);
-  if (wanted < 0 && (choice.empty() || choice == "cycle")) {
+  if (choice.empty()) return spec.typical_labels(count);
+  if (wanted < 0 && choice == "cycle") {
     for (size_t i = 0; i < labels.size(); ++i) labels[i] = static_cast<int32_t>(i % static_cast<size_t>(spec.classes));
     return labels;
   }
@@ -117,35 +143,6 @@ std::map<int64_t, double> parse_attributes(const std::string& text, const Annota
   return values;
 }
 
-/// Returns the dataset `name` with masks that suit `spec`. If it has none, its images are the masks.
-Dataset open_given_masks(const std::string& name, const SamplingSpec& spec) {
-  const Shape& shape = spec.sample;
-  const std::vector<uint8_t>& values = spec.annotations.mask_values;
-  DatasetContents data = load_data(require_data_path(name), /*seed=*/1, {}).train.contents();
-  Annotations& annotations = data.annotations;
-  if (!annotations.masks && (data.channels != 1 || !data.images))
-    fail(ErrorCode::kData, "expected images with masks, or masks alone as gray images, in {}", name);
-  if (!annotations.masks)
-    annotations.masks =
-        std::make_shared<std::vector<uint8_t>>(data.images, data.images + data.count * data.height * data.width);
-  for (uint8_t& value : *annotations.masks) {
-    value = respell_mask_value(value, values);
-    if (std::ranges::count(values, value) == 0)
-      fail(ErrorCode::kData, "expected masks with the values {}, found {} in {}; convert them with --mask-classes",
-           fmt::join(values, ", "), value, name);
-  }
-  const auto blank = std::make_shared<std::vector<uint8_t>>(data.count * shape.height * shape.width);
-  return Dataset({.name = name,
-                  .count = data.count,
-                  .channels = 1,
-                  .height = shape.height,
-                  .width = shape.width,
-                  .images = blank->data(),
-                  .storage = blank,
-                  .annotations = resize_masks({annotations.masks, values}, data.height, data.width, shape.height,
-                                              shape.width, {})});
-}
-
 /// Converts images [count, H, W, C] to [count, C, H, W], the layout of packed datasets.
 std::vector<uint8_t> channels_first(const std::vector<uint8_t>& images, const Shape& shape) {
   if (shape.channels == 1) return images;
@@ -160,9 +157,8 @@ std::vector<uint8_t> channels_first(const std::vector<uint8_t>& images, const Sh
 
 /// Gives `generator` the latent vectors that `arguments` select, and returns the label of each sample. Random vectors
 /// that stay as they are drawn are kept only if `keeps_latents`.
-std::vector<int32_t> prepare_inputs(Generator& generator, const SampleArguments& arguments, bool keeps_latents,
-                                    const Frontend& frontend) {
-  const SamplingSpec& spec = generator.spec();
+std::vector<int32_t> prepare_inputs(Generator& generator, const SamplingSpec& spec, const SampleArguments& arguments,
+                                    bool keeps_latents, const Frontend& frontend) {
   const bool is_given = !arguments.latents.empty();
   if (!arguments.count && !is_given) fail(ErrorCode::kUsage, "--count is required, unless --latents gives the samples");
   if (arguments.count) check_sample_count(*arguments.count);
@@ -177,9 +173,10 @@ std::vector<int32_t> prepare_inputs(Generator& generator, const SampleArguments&
 
   LabeledLatents inputs = is_given ? read_latents(arguments.latents, spec, arguments.count) : LabeledLatents();
   const int64_t count = is_given ? std::ssize(inputs.latents.vectors) / spec.latent : *arguments.count;
-  if (inputs.labels.empty() || arguments.labels != std::vector<std::string>{""})
+  if (inputs.labels.empty() || asks_for_classes(arguments))
     inputs.labels = choose_labels(arguments.labels, count, arguments.seed, spec);
-  if (!needs_latents && arguments.truncation == 1 && !(keeps_latents && has_latents)) return inputs.labels;
+  if (!needs_latents) generator.set_truncation(static_cast<float>(arguments.truncation));
+  if (!needs_latents && !(keeps_latents && has_latents)) return inputs.labels;
 
   const Latents drawn = generator.draw_latents(inputs.labels, arguments.seed);
   if (!is_given) inputs.latents.vectors = drawn.vectors;
@@ -202,7 +199,8 @@ std::vector<int32_t> prepare_inputs(Generator& generator, const SampleArguments&
     if (const ConditionSource source = spec.conditions)
       generator.set_conditions([source, steps](int64_t index, float* condition) { source(index / steps, condition); });
   }
-  for (float& value : inputs.latents.vectors) value *= static_cast<float>(arguments.truncation);
+  if (needs_latents)
+    for (float& value : inputs.latents.vectors) value *= static_cast<float>(arguments.truncation);
   generator.set_latents(std::move(inputs.latents));
   return inputs.labels;
 }
@@ -226,18 +224,15 @@ std::vector<int32_t> choose_labels(const std::vector<std::string>& choices, int6
 
 Generator open_for_sampling(std::shared_ptr<Device> device, const SampleArguments& arguments,
                             const Frontend& frontend) {
-  Generator generator = open_generator(std::move(device), arguments.source, frontend);
+  Generator generator =
+      open_generator(std::move(device), arguments.source, frontend, /*mean=*/false, !arguments.no_teacher);
+  if (asks_for_classes(arguments)) generator.set_attempts(kAttemptsOnRequest);
   const SamplingSpec& spec = generator.spec();
   generator.fix_attributes(parse_attributes(arguments.attributes, spec.annotations, frontend));
   if (arguments.conditions.empty()) return generator;
-  if (spec.given_channels() == 0)
-    fail(ErrorCode::kUsage,
-         "--conditions is set, but {} was trained without gan.condition_channels or gan.masks=condition; remove it",
+  if (spec.condition_channels == 0)
+    fail(ErrorCode::kUsage, "--conditions is set, but {} was trained without gan.condition_channels; remove it",
          arguments.source);
-  if (spec.given_masks) {
-    generator.set_conditions(conditions_of(open_given_masks(arguments.conditions, spec), spec));
-    return generator;
-  }
   DataSource data = open_dataset(arguments.conditions, {.hold_out = false}, arguments.seed, frontend);
   const Shape shape = shape_of(data).sample;
   const bool has_units = !spec.units.empty();  // They belong to all channels.
@@ -267,7 +262,7 @@ Dataset generate_samples(Generator& generator, const std::vector<int32_t>& label
     contents.windows.assign(contents.channels, *window);
     return Dataset(std::move(contents));
   }
-  Annotations annotations;
+  SampleAnnotations annotations;
   const auto pixels = std::make_shared<const std::vector<uint8_t>>(
       channels_first(generator.images(labels, seed, RandomStream::kSampling, 0, &annotations), spec.sample));
   return Dataset({.name = name,
@@ -276,7 +271,7 @@ Dataset generate_samples(Generator& generator, const std::vector<int32_t>& label
                   .height = spec.sample.height,
                   .width = spec.sample.width,
                   .images = pixels->data(),
-                  .labels = spec.classes > 0 ? labels : std::vector<int32_t>(),
+                  .labels = annotations.labels,
                   .class_names = spec.class_names,
                   .storage = pixels,
                   .annotations = std::move(annotations)});
@@ -286,9 +281,12 @@ Samples sample(const SampleArguments& arguments, const Frontend& frontend) {
   Generator generator = open_for_sampling(open_device(arguments.device), arguments, frontend);
   const SamplingSpec& spec = generator.spec();
   Samples result{.shape = {spec.sample.channels, spec.sample.height, spec.sample.width},
-                 .labels = prepare_inputs(generator, arguments, /*keeps_latents=*/true, frontend),
+                 .labels = prepare_inputs(generator, spec, arguments, /*keeps_latents=*/true, frontend),
                  .class_names = names_of_classes(spec)};
   Dataset samples = generate_samples(generator, result.labels, arguments.seed, arguments.eight_bit);
+  warn_of_rejections(result.labels, samples, spec, arguments, frontend);
+  if (spec.classes > 0 && samples.labels() != result.labels)
+    result.latent_labels = std::exchange(result.labels, samples.labels());
   if (arguments.eight_bit && samples.height() > 1) samples = quantize(samples);
   const int64_t size = samples.count() * samples.values_per_item();
   if (!samples.is_float()) {
@@ -312,8 +310,15 @@ SamplingSpec export_onnx(const std::string& source, const std::string& out, cons
     fail(ErrorCode::kUsage, "--out is {}, expected a name that ends in .onnx", out);
   check_not_overwriting(out, source);
   check_may_replace(out, frontend);
+  if (std::filesystem::is_regular_file(source) && Teacher::is_file(source)) {
+    Teacher::open(open_device("cpu"), source).save_onnx(out);
+    return {};
+  }
   const Generator generator = open_generator(open_device("cpu"), source, frontend);
   generator.save_onnx(out);
+  if (generator.teacher())
+    frontend.print("agon: {} come from the teacher; export the run's {} too\n",
+                   generator.spec().annotations.mask_values.empty() ? "soft labels" : "masks", kTeacherFile);
   return generator.spec();
 }
 
@@ -326,17 +331,19 @@ void sample_into(const std::string& out, const SampleArguments& arguments, const
   Generator generator = open_for_sampling(open_device(arguments.device), arguments, frontend);
   SamplingSpec spec = generator.spec();
   if (arguments.eight_bit) spec.pixels.window.reset();
-  const std::vector<int32_t> labels = prepare_inputs(generator, arguments, out.ends_with(".npz"), frontend);
+  if ((out.ends_with(".png") || out.ends_with(".webp")) && !spec.has_foreground_classes())
+    spec.class_frequencies.clear();  // A grid shows every class.
+  const std::vector<int32_t> labels = prepare_inputs(generator, spec, arguments, out.ends_with(".npz"), frontend);
   const int64_t count = std::ssize(labels);
   const std::string& choice = arguments.labels.front();
   const std::vector<std::string> names = names_of_classes(spec);
   const bool is_name = class_called(choice, names) >= 0;
-  const bool cycles = !is_name && (choice.empty() || choice == "cycle");
+  const bool cycles = choice.empty() ? spec.class_frequencies.empty() : !is_name && choice == "cycle";
   const bool is_index = !is_name && !names.empty() && choice == std::to_string(labels.front());
   if (is_index)
     frontend.print("agon: --labels {} is the index, from 0, of the class \"{}\"\n", choice,
                    printable(names[labels.front()]));
-  const bool follows_dataset = spec.classes > 0 && !is_name && !cycles && !is_index;
+  const bool follows_dataset = spec.classes > 0 && !choice.empty() && !is_name && !cycles && !is_index;
   if ((follows_dataset || !(arguments.conditions + arguments.latents).empty()) && claims_privacy(spec.provenance)) {
     spec.provenance.clear();
     frontend.print("agon: warning: these samples record no epsilon, because real data may have given their {}\n",
@@ -360,6 +367,8 @@ void sample_into(const std::string& out, const SampleArguments& arguments, const
   const Dataset samples =
       generate_samples(generator, labels, arguments.seed, arguments.eight_bit || !keeps_source_values(out),
                        "samples of " + arguments.source);
+  warn_of_rejections(labels, samples, spec, arguments, frontend);
+  if (spec.classes > 0 && samples.labels() != labels) output.latent_labels = labels;
   write_samples(output, samples, spec, frontend);
 }
 

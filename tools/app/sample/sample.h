@@ -18,12 +18,11 @@ struct SampleArguments {
   std::optional<int64_t> count;  ///< Required without `latents`.
   /// One choice for all samples, or one for each. A choice is a class by name, or by index if no class is named by a
   /// number; "cycle" for all classes in turn; a dataset whose class distribution is followed; or "" for the labels of
-  /// `latents`, and else "cycle".
+  /// `latents`, and else the class frequencies of the training data.
   std::vector<std::string> labels = {""};
   uint64_t seed = 1;
   std::string device = "auto";
-  /// A dataset whose samples give the conditions in turn, by their masks or last channels, or that consists of masks;
-  /// see gan.masks and gan.condition_channels.
+  /// A dataset whose samples give the conditions in turn, by their last channels; see gan.condition_channels.
   std::string conditions = "";
   std::string attributes = "";  ///< NAME=VALUE,...; the others are drawn as in the training data.
   std::string latents = "";     ///< A file for read_latents(); by default they are drawn.
@@ -34,6 +33,7 @@ struct SampleArguments {
   bool eight_bit = false;   ///< Return pixels, also if the source had more than 8 bits.
   std::string layout = "";  ///< See SampleOutput.
   std::string format = "";  ///< See SampleOutput.
+  bool no_teacher = false;  ///< Keep the classes that are asked for, without masks and soft labels.
 };
 
 /// Holds the result of sample().
@@ -43,8 +43,9 @@ struct Samples {
   std::vector<float> floats;             ///< In the units of the training data; empty for 8-bit images.
   std::vector<int32_t> labels;           ///< [count]; zeros for an unconditional generator.
   std::vector<std::string> class_names;  ///< See names_of_classes().
-  Annotations annotations;               ///< Masks and attributes.
+  Annotations annotations;               ///< Masks, attributes and soft labels.
   std::vector<float> latents;            ///< [count, latent]; empty for a mixture.
+  std::vector<int32_t> latent_labels;    ///< [count], the classes that go with `latents`, if a teacher changed any.
 };
 
 /// Generates samples in memory. Throws Error(kUsage) for a bad count or label, and Error(kData) for a bad source.
@@ -65,7 +66,8 @@ Generator open_for_sampling(std::shared_ptr<Device> device, const SampleArgument
 std::vector<int32_t> choose_labels(const std::vector<std::string>& choices, int64_t count, uint64_t seed,
                                    const SamplingSpec& spec);
 
-/// Writes the generator of `source` to the .onnx file `out`, and returns its description. Throws like sample().
+/// Writes the generator of `source`, or the teacher that it names, to the .onnx file `out`, and returns the generator's
+/// description. Throws like sample().
 SamplingSpec export_onnx(const std::string& source, const std::string& out, const Frontend& frontend);
 
 /// Returns a name for each class of a generator, which is its number if it has none.

@@ -249,19 +249,25 @@ void write_folder(const SampleOutput& output, Dataset samples, const SamplingSpe
     table.update(nnunet_description(channels, count, annotations.mask_values, suffix));
   else if (spec.classes > 0)
     table.update({{"labels", rows}, {"class_names", names_of_classes(spec)}});
+  const std::vector<float>& soft = annotations.soft_labels;
+  for (size_t first = 0, K = soft.size() / count; first < soft.size(); first += K)
+    table["soft_labels"].push_back(std::vector(&soft[first], &soft[first] + K));
   draft.write("dataset.json", json_text(table));
   draft.commit();
 }
 
 bool is_annotated(const Dataset& samples) {
-  return samples.annotations().masks || !samples.annotations().attributes.empty();
+  const Annotations& annotations = samples.annotations();
+  return annotations.masks || !annotations.attributes.empty() || !annotations.soft_labels.empty();
 }
 
 /// Says that the file `path` has no room for what belongs to the samples.
 void note_omitted_arrays(const std::string& path, const Dataset& samples, const Frontend& frontend) {
   if (is_annotated(samples))
     frontend.print("agon: {} has no room for {}; an .npz file does\n", path.ends_with(".npy") ? "an .npy file" : path,
-                   samples.annotations().masks ? "masks" : "attributes");
+                   samples.annotations().masks                ? "masks"
+                   : samples.annotations().attributes.empty() ? "soft labels"
+                                                              : "attributes");
 }
 
 /// Converts `count` samples [C, H, W] to [H, W, C].
@@ -276,8 +282,8 @@ std::vector<T> channels_last(const T* planes, const Dataset& like) {
   return values;
 }
 
-/// Writes samples as an .npy file, or as `arr_0` of an .npz file that also has their labels as `arr_1`. Beside masks or
-/// attributes, these arrays are called images and labels.
+/// Writes samples as an .npy file, or as `arr_0` of an .npz file that also has their labels as `arr_1`. Beside masks,
+/// attributes or soft labels, these arrays are called images and labels.
 void write_numpy(const SampleOutput& output, const Dataset& samples, const SamplingSpec& spec,
                  const Frontend& frontend) {
   const Annotations& annotations = samples.annotations();
@@ -319,6 +325,8 @@ void write_numpy(const SampleOutput& output, const Dataset& samples, const Sampl
         {is_annotated(samples) ? "labels" : "arr_1", "<i4", {count}, std::as_bytes(std::span(samples.labels()))});
     add_texts("class_names", names_of_classes(spec));
   }
+  if (const std::span<const float> soft = annotations.soft_labels; !soft.empty())
+    arrays.push_back({"soft_labels", "<f4", {count, std::ssize(soft) / count}, std::as_bytes(soft)});
   if (annotations.masks)
     arrays.push_back(
         {"masks", "|u1", {count, spec.sample.height, spec.sample.width}, std::as_bytes(std::span(*annotations.masks))});
@@ -329,6 +337,8 @@ void write_numpy(const SampleOutput& output, const Dataset& samples, const Sampl
   }
   if (!output.latents.empty())
     arrays.push_back({"latents", "<f4", {count, spec.latent}, std::as_bytes(output.latents)});
+  if (!output.latents.empty() && !output.latent_labels.empty())
+    arrays.push_back({"latent_labels", "<i4", {count}, std::as_bytes(output.latent_labels)});
   if (!spec.provenance.empty()) add_texts("provenance", {spec.provenance});
   write_npz(output.path, arrays);
 }

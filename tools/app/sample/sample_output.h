@@ -20,6 +20,8 @@ struct SampleOutput {
   GridOptions grid = {};
   int64_t frames = 0;                   ///< Of an animation. Each tile of its grid shows this many consecutive samples.
   std::span<const float> latents = {};  ///< [count, latent] for an .npz file; may be empty.
+  std::span<const int32_t> latent_labels =
+      {};  ///< [count], the classes that go with `latents`, if a teacher changed any.
 };
 
 /// Returns the window in which a generator's images of more than 8 bits had their values, if they had one.

@@ -27,9 +27,10 @@ const std::map<std::string, std::string>& shared_keys() {
   static const std::map<std::string, std::string> keys = {
       {"run", "iterations tflop minutes seed precision evaluate_every log_every sample_every checkpoint_every"},
       {"world", "workers server ranks transport all_reduce timeout stall_timeout screening crash_every crash join"},
-      {"gan", "latent_dim conditional condition_channels masks site_condition loss terms shared_init"},
+      {"gan", "latent_dim conditional condition_channels site_condition loss terms shared_init"},
       {"generator", model + " ema_decay"},
       {"discriminator", model + " penalty penalty_weight penalty_every backbone backbone_start feature_cache"},
+      {"teacher", "steps"},
       {"eval", "samples size extended"},
       {"sim",
        "kind worker_flops server_flops spread deadline bandwidth server_bandwidth latency cell_bandwidth fading"},
@@ -67,8 +68,6 @@ void check_model_is_pinned(const std::string& model, const std::string& where) {
 /// would leave a site, and files that the server names.
 void check_allowed_at_sites(const Settings& settings) {
   const RunConfig& config = config_of(settings);
-  if (config.gan.masks == MaskSource::kCondition)
-    fail(ErrorCode::kUsage, "gan.masks is \"condition\", but the server must not see the sites' masks; remove it");
   if (config.gan.condition_channels > 0)
     fail(ErrorCode::kUsage,
          "gan.condition_channels is {}, but the conditions are a part of the sites' data, which the server must not "

@@ -42,6 +42,8 @@ set(AGON_PUBLIC_HEADERS
     algorithms/gan/gan.h
     algorithms/generator/generator.h
     algorithms/generator/generator_spec.h
+    algorithms/generator/supervised.h
+    algorithms/generator/teacher.h
     algorithms/metrics/scores.h
     algorithms/multi_discriminator/swaps.h
     algorithms/objectives/objective.h

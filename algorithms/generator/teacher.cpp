@@ -1,0 +1,124 @@
+#include "algorithms/generator/teacher.h"
+
+#include <algorithm>
+#include <cmath>
+#include <nlohmann/json.hpp>
+
+#include "datasets/annotations.h"
+#include "engine/io/untrusted_json.h"
+#include "engine/nn/graph/model_limits.h"
+#include "engine/nn/graph/onnx.h"
+#include "engine/nn/graph/torch_layout.h"
+#include "engine/text.h"
+
+namespace agon {
+namespace {
+
+constexpr const char* kTeacherKind = "agon teacher";
+
+bool are_finite(const GeneratorWeights& model) {
+  const auto is_finite = [](float value) { return std::isfinite(value); };
+  return std::ranges::all_of(model.weights, is_finite) && std::ranges::all_of(model.state, is_finite);
+}
+
+}  // namespace
+
+Teacher::Teacher(std::shared_ptr<Device> device, const SupervisedTask& task, GeneratorWeights weights)
+    : task_(task),
+      weights_(std::move(weights)),
+      model_(std::move(device), task.network("teacher"), {.intra_op = true, .trains = false}) {
+  if (!are_finite(weights_))
+    fail(ErrorCode::kRun,
+         "training diverged: a weight of the teacher is NaN or infinite; start again with teacher.steps=0");
+  model_.set_replica(0, weights_.weights, weights_.state);
+}
+
+bool Teacher::is_file(const std::string& path) { return SafetensorsFile::open(path).metadata("kind") == kTeacherKind; }
+
+Teacher Teacher::open(std::shared_ptr<Device> device, const std::string& path) try {
+  const SafetensorsFile file = SafetensorsFile::open(path);
+  if (file.metadata("kind") != kTeacherKind) fail(ErrorCode::kData, "expected the {} of a run", kTeacherFile);
+  file.verify();
+  const UntrustedJson json = UntrustedJson::parse(file.metadata("task"), "its task");
+  const auto size = [&](const char* key) { return json.at(key).integer(1, 1 << 16); };
+  const SupervisedTask task{{size("height"), size("width"), size("channels")},
+                            json.at("classes").integer(0, 1 << 24),
+                            json.at("mask_channels").integer(0, kMaxMaskClasses)};
+  const std::shared_ptr<const Network> network = task.network("teacher");
+  check_untrusted(*network, file);
+  GeneratorWeights weights;
+  from_torch(*network, file, weights.weights, weights.state);
+  return {std::move(device), task, std::move(weights)};
+} catch (const Error& error) {
+  fail(ErrorCode::kData, "cannot load the teacher {}: {}", path, error.what());
+}
+
+void Teacher::save(const std::string& path) const {
+  SafetensorsWriter writer;
+  writer.metadata("kind", kTeacherKind);
+  writer.metadata("task", json_text({{"height", task_.image.height},
+                                     {"width", task_.image.width},
+                                     {"channels", task_.image.channels},
+                                     {"classes", task_.classes},
+                                     {"mask_channels", task_.mask_channels}}));
+  std::vector<TorchArray> arrays = to_torch(model_.network(), weights_.weights, weights_.state);
+  std::ranges::copy(frozen_to_torch(model_.network()), std::back_inserter(arrays));
+  for (const TorchArray& array : arrays) writer.add(array.name, "F32", array.shape, array.values.data());
+  writer.write(path);
+}
+
+void Teacher::save_onnx(const std::string& path) const {
+  const auto [H, W, C] = task_.image;
+  const std::shared_ptr<const Network> network = model_.shared_network();
+  OnnxGraph graph;
+  graph.input("image", {C, H, W});
+  for (const auto& arrays : {to_torch(*network, weights_.weights, weights_.state), frozen_to_torch(*network)})
+    for (const TorchArray& array : arrays) graph.constant(array.name, array.shape, array.values);
+  const auto output = [&](size_t index) {
+    return Network(network, {network->outputs()[index]}).to_onnx(graph, {"image"});
+  };
+  if (task_.classes == 0) return graph.write(path, output(0), {task_.mask_channels, H, W}, "mask");
+  if (task_.mask_channels > 0) graph.output("mask", output(0), {task_.mask_channels, H, W});
+  const std::string softened =
+      graph.node("Div", {output(task_.class_output()), graph.constant("temperature", {}, std::vector{kTemperature})});
+  graph.write(path, graph.node("Softmax", {softened}), {task_.classes}, "soft_labels");
+}
+
+Teacher::Logits Teacher::logits(std::span<const float> images) {
+  const int64_t size = task_.image.size(), count = std::ssize(images) / size;
+  const int64_t batch = affordable_batch(model_.network(), 16);  // always the same, which needs only one plan
+  TensorBuffer input(model_.shared_device(), 1, batch, task_.image);
+  Logits all;
+  for (int64_t first = 0; first < count; first += batch) {
+    const int64_t rows = std::min(batch, count - first);
+    input.set(images.subspan(first * size, rows * size));
+    model_.forward(input, {.training = false});
+    const auto append = [&](size_t output, std::vector<float>& to) {
+      for (const float logit : to_host(model_.device(), model_.output(output).rows(0, rows)))
+        to.push_back(std::isfinite(logit) ? logit : 0);  // A site may have spoiled the weights.
+    };
+    if (task_.classes > 0) append(task_.class_output(), all.classes);
+    if (task_.mask_channels > 0) append(0, all.masks);
+  }
+  return all;
+}
+
+std::vector<float> soft_labels_of(std::span<const float> logits) {
+  const float max = std::ranges::max(logits);
+  std::vector<float> probabilities;
+  double sum = 0;
+  for (const float logit : logits) sum += probabilities.emplace_back(std::exp((logit - max) / Teacher::kTemperature));
+  for (float& probability : probabilities) probability = static_cast<float>(probability / sum);
+  return probabilities;
+}
+
+std::vector<uint8_t> mask_of(std::span<const float> logits, int64_t channels, const std::vector<uint8_t>& mask_values) {
+  std::vector<uint8_t> mask(logits.size() / channels);
+  for (size_t p = 0; p < mask.size() && mask_values.size() > 1; ++p) {
+    const auto own = logits.subspan(p * channels, channels).last(mask_values.size() - 1);
+    if (const auto best = std::ranges::max_element(own); *best > 0) mask[p] = mask_values[1 + (best - own.begin())];
+  }
+  return mask;
+}
+
+}  // namespace agon

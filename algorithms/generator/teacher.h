@@ -1,0 +1,60 @@
+#pragma once
+
+#include <span>
+#include <string>
+#include <vector>
+
+#include "algorithms/generator/supervised.h"
+
+namespace agon {
+
+/// Names the teacher's file, which lies beside that of its generator.
+constexpr const char* kTeacherFile = "teacher.safetensors";
+
+/// Labels images with a network that the workers have trained on their real data. Inference only.
+class Teacher {
+ public:
+  /// Softens the probabilities of the classes (Hinton et al. 2015).
+  static constexpr float kTemperature = 4;
+
+  /// Creates a teacher with the `weights` of task.network(). Throws Error(kRun) if one is not finite.
+  Teacher(std::shared_ptr<Device> device, const SupervisedTask& task, GeneratorWeights weights);
+  /// Loads a file of save(). Throws Error(kData) if it is of another kind, corrupt or implausibly large.
+  static Teacher open(std::shared_ptr<Device> device, const std::string& path);
+  /// Returns true if `path` is a file of save(). Throws Error(kData) if it is no safetensors file.
+  static bool is_file(const std::string& path);
+
+  /// Atomically writes a safetensors file with the names and layouts of PyTorch's state_dict.
+  void save(const std::string& path) const;
+  /// Atomically writes an ONNX model.
+  ///   `image` [n, C, H, W] in [-1, 1] -> `soft_labels` [n, K] and the logits `mask` [n, M, H, W], as far as it has
+  ///   them
+  void save_onnx(const std::string& path) const;
+
+  /// Returns what it predicts.
+  const SupervisedTask& task() const { return task_; }
+  /// Returns the weights.
+  const GeneratorWeights& weights() const { return weights_; }
+
+  /// Holds the outputs for n images.
+  struct Logits {
+    std::vector<float> classes;  ///< [n, K]
+    std::vector<float> masks;    ///< [n, H, W, M]
+  };
+  /// Returns the outputs for `images` [n, H, W, C] in [-1, 1]. Those of an image do not depend on the others.
+  Logits logits(std::span<const float> images);
+
+ private:
+  SupervisedTask task_;
+  GeneratorWeights weights_;
+  BatchedModel model_;
+};
+
+/// Returns the probabilities [K] for the `logits` [K] of a teacher, at Teacher::kTemperature.
+std::vector<float> soft_labels_of(std::span<const float> logits);
+
+/// Returns the mask [pixels] for `logits` [pixels, channels], whose last channels stand for `mask_values` after the
+/// first. A pixel has the class with the largest logit, or the background if none is above 0.
+std::vector<uint8_t> mask_of(std::span<const float> logits, int64_t channels, const std::vector<uint8_t>& mask_values);
+
+}  // namespace agon
