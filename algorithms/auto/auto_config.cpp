@@ -40,6 +40,9 @@ constexpr int64_t kMaxAutoSide = 512, kMaxAutoValues = 256 * 256;
 // Workers that each get a discriminator, which takes 2.7 MB for images of 28 x 28, and the number that more share.
 constexpr int64_t kMaxDiscriminators = 2048, kSharedDiscriminators = 50;
 
+// Fractions of the budget, with which the teacher takes about 1,000 steps on images of 64 x 64.
+constexpr double kClassTeacherShare = 1. / 8, kMaskTeacherShare = 1. / 4;
+
 // ---- The algorithm ------------------------------------------------------------------------------------------------
 
 /// Returns `settings` with the keys of the algorithm `name`.
@@ -55,29 +58,22 @@ bool is_large_image(const DataShape& data) {
   return data.value_bytes == 1 && std::min(data.sample.height, data.sample.width) >= 32;
 }
 
-/// Returns true if the rules for color images suit `data`; see Problem::uses_color_rules.
-bool is_color_or_masked(const DataShape& data) {
-  return is_large_image(data) && (data.sample.channels == 3 || data.annotations.mask_channels() > 0);
-}
-
-/// Returns true if a segmenter should label the generator's images, if the algorithm allows it. Masks that the
-/// generator draws itself teach a U-Net next to nothing (docs/results/sites.md).
-bool prefers_segmenter(const Settings& settings, const DataShape& data) {
-  if (settings.is_set("gan.masks")) return config_of(settings).gan.masks == MaskSource::kSegment;
-  return data.annotations.mask_channels() > 0 && is_open(settings, "generator") && is_open(settings, "discriminator");
+/// Returns the recipe for `data`. The other algorithms' tuned settings are relative to the small one.
+const Recipe& recipe_for(const Settings& settings, const DataShape& data) {
+  const AlgorithmKind& algorithm = algorithm_of(settings);
+  return is_large_image(data) && (algorithm.name == "md-gan" || algorithm.takes_turns) ? kImagesRecipe : kSmallRecipe;
 }
 
 /// Returns true if cyclic should replace md-gan, which over sites sends 35 times the bytes for images of 64 x 64
-/// (docs/results/sites.md), cannot keep attributes there, and cannot train a segmenter. A key that only md-gan has,
+/// (docs/results/sites.md), and cannot keep attributes there. A key that only md-gan has,
 /// such as algorithm.aggregation, asks for md-gan.
 bool prefers_cyclic(const Settings& settings, const DataShape& data) {
   const std::vector<Settings::Option>& shared = algorithm_kind("cyclic").options;
   const auto asks_for_md_gan = [&](const Settings::Option& option) {
     return settings.is_set(option.key) && std::ranges::count(shared, option.key, &Settings::Option::key) == 0;
   };
-  const bool is_annotated = data.annotations != AnnotationInfo() || config_of(settings).gan.site_condition;
-  const bool saves_traffic = !data.workers.empty() && (is_large_image(data) || is_annotated);
-  return (saves_traffic || prefers_segmenter(settings, data)) &&
+  const bool has_attributes = !data.annotations.attributes.empty() || config_of(settings).gan.site_condition;
+  return !data.workers.empty() && (is_large_image(data) || has_attributes) &&
          std::ranges::none_of(algorithm_of(settings).options, asks_for_md_gan);
 }
 
@@ -90,7 +86,8 @@ double default_gan_tflop(const DataShape& data) {
   if (data.value_bytes > 1 && data.sample.height == 1)  // signals: as many iterations as for images
     return std::clamp(std::round(static_cast<double>(data.sample.width) / 100), 1.0, 100.0);
   const double pixels = std::max(kMnistPixels, static_cast<double>(data.sample.height * data.sample.width));
-  return std::round(10 * std::sqrt(pixels / kMnistPixels) *
+  const double share = data.annotations.mask_channels() > 0 ? 1 - kMaskTeacherShare : 1;  // Masks cost the GAN nothing.
+  return std::round(10 * std::sqrt(pixels / kMnistPixels) / share *
                     std::clamp(static_cast<double>(data.count) / 500, 0.2, 1.0));
 }
 
@@ -115,7 +112,7 @@ double default_tflop(const Settings& settings, const DataShape& data) {
 int64_t default_workers(const Settings& settings, const Problem& problem) {
   if (algorithm_of(settings).single_worker || algorithm_of(settings).takes_turns) return 1;
   if (problem.has_summaries) return 1;
-  const int64_t workers = std::clamp<int64_t>(problem.count / 500, 1, problem.uses_color_rules ? 4 : 10);
+  const int64_t workers = std::clamp<int64_t>(problem.count / 500, 1, problem.recipe->max_workers);
   return problem.gpus > 1 ? std::max<int64_t>(1, workers / problem.gpus) * problem.gpus : workers;
 }
 
@@ -131,14 +128,13 @@ int64_t steps_per_turn(const Settings& settings) {
   return algorithm_of(settings).takes_turns ? config_of(settings).algorithm.local_steps : 1;
 }
 
-/// Aims at 100 images per iteration over all workers (MNIST: 93.2, against 92.5 with 50). Larger images get fewer, so
-/// that the default budget still buys thousands of iterations. Color images need iterations more than anything
-/// (blood cells at 5 TFLOP: Frechet distance 2,148 with 44 images, 1,187 with 16 and 1,030 with 8), but at sites each
-/// iteration is a round trip.
+/// Larger images get smaller batches, so that the default budget still buys thousands of iterations. At sites, each
+/// iteration of md-gan is a round trip, which calls for the larger batches of small images.
 int64_t batch_size(const Problem& problem, int64_t workers, int64_t discriminators, bool at_sites) {
-  const double total = problem.uses_color_rules && !at_sites
-                           ? 8
-                           : std::clamp(100 * std::sqrt(kMnistPixels / problem.pixels()), 16.0, 100.0);
+  const Recipe& recipe = at_sites ? kSmallRecipe : *problem.recipe;
+  const auto max = static_cast<double>(recipe.batch);
+  const double total =
+      std::clamp(max * std::sqrt(kMnistPixels / problem.pixels()), static_cast<double>(recipe.min_batch), max);
   const int64_t each = std::clamp<int64_t>(std::lround(total / static_cast<double>(discriminators)), 2, 32);
   return std::clamp<int64_t>(problem.count / workers, 1, each);
 }
@@ -171,17 +167,14 @@ void choose_hyperparameters(Settings& settings, const Problem& problem, const Da
   choose("algorithm.batch_size", batch);
   if (algorithm.evolves_learning_rates) return;
   choose("gan.latent_dim", 64);  // MNIST: 92.5 with 16, 93.5 with 64, 93.3 with 160
-  // MNIST loses about a point if either rate is halved, if both are raised two- to threefold, or with beta1 = 0.5.
   // Deeper networks need lower rates: on X-rays (four levels) the discriminators' loss explodes at 5e-3, and not at
-  // 2.5e-3. Lowering their rate alone, below the generator's, costs variety (Frechet distance 5.9 against 3.1).
-  // Wide generators of color images get them as a precaution against collapse.
+  // 2.5e-3. Wide generators of larger images get them as a precaution against collapse.
+  const Recipe& recipe = *problem.recipe;
   const double slowdown =
-      std::max(1.0, static_cast<double>(problem.levels()) / 2) *
-      (problem.uses_color_rules
-           ? std::sqrt(std::max(1.0, static_cast<double>(channels_at(problem, problem.levels())) / 64))
-           : 1);
+      std::max(1.0, static_cast<double>(problem.levels()) / static_cast<double>(recipe.levels)) *
+      (problem.is_small() ? 1 : std::max(1.0, static_cast<double>(channels_at(problem, problem.levels())) / 64));
   for (const auto& [network, learning_rate] :
-       {std::pair{"generator.", 2e-3 / slowdown}, {"discriminator.", 5e-3 / slowdown}}) {
+       {std::pair{"generator.", 2e-3 / slowdown}, {"discriminator.", recipe.discriminator_rate / slowdown}}) {
     choose(network + std::string("learning_rate"), learning_rate);
     choose(network + std::string("beta1"), 0.0);
     choose(network + std::string("beta2"), 0.99);
@@ -189,7 +182,6 @@ void choose_hyperparameters(Settings& settings, const Problem& problem, const Da
   }
   choose("generator.ema_decay", algorithm.takes_turns ? 0.9 : 0.995);
   if (algorithm.takes_turns) choose("algorithm.model_bits", 16);
-  if (problem.has_masks && settings.has("algorithm.oversampling")) choose("algorithm.oversampling", 1.0);
   // With labels, swaps only make discriminators relearn their classes (one digit per worker: 93.6 against 95.0).
   // Without, a swap in every iteration keeps the generator from blending the shards (Frechet distance 96 against 427).
   if (algorithm.swaps_discriminators)
@@ -201,7 +193,7 @@ void choose_hyperparameters(Settings& settings, const Problem& problem, const Da
   // R1 + R2 (Huang et al. 2024) is the largest single gain: Fashion-MNIST reaches 77.3, against 69.4 with spectral
   // normalization and 64.6 with neither. The weight is uncritical between 0.2 and 1 on MNIST.
   choose("discriminator.penalty", "r1r2");
-  choose("discriminator.penalty_weight", problem.image.flat() ? 0.01 : 1.0);
+  choose("discriminator.penalty_weight", problem.image.flat() ? 0.01 : recipe.penalty_weight);
   choose("discriminator.penalty_every", 4);
   // The memory savers. Discriminators that stayed in place would leave out the other workers' data.
   if (algorithm.swaps_discriminators && active_discriminators(settings) < workers) {
@@ -233,19 +225,19 @@ std::string choose_backbone(const Settings& settings, const Problem& problem) {
   const RunConfig& config = config_of(settings);
   if (config.discriminator.backbone != "auto")
     return config.discriminator.backbone == "none" ? "" : config.discriminator.backbone;
-  // Heads make brain scans sharper, but the generator then drops three quarters of the tumors.
-  if (config.gan.masks == MaskSource::kSegment) return "";
   // In a short run, computing the features of the real images would take most of the time.
   const bool is_short = config.run.iterations.word.empty()
                             ? config.run.iterations.value < (algorithm_of(settings).takes_turns ? 50 : 1000)
                             : problem.relative_tflop() < 0.5;
   static bool is_missing = false;  // Each try may wait for the network.
-  if (!problem.uses_color_rules || problem.image.channels != 3 || is_short || is_missing) return "";
+  if (!problem.recipe->has_heads || (problem.image.channels != 1 && problem.image.channels != 3) || is_short ||
+      is_missing)
+    return "";
   const std::string reason = model_problem(kDefaultBackbone);
   if (reason.empty()) return kDefaultBackbone;
   is_missing = true;
   log_warning(
-      "warning: training without a pretrained backbone, with which color samples are much sharper (a Frechet distance "
+      "warning: training without a pretrained backbone, with which samples are much sharper (a Frechet distance "
       "that is lower by a third to three quarters): {}. Name the folder as discriminator.backbone, or set that to "
       "none",
       reason);
@@ -345,7 +337,7 @@ double scale_up(const Settings& open, Problem& problem, const DataShape& data, c
 
   bool is_widest = true;
   for (Problem wider = problem; problem.inherited.empty() && is_widest && problem.width < kMaxWidth;) {
-    wider.width = std::max(problem.width, measured_width(problem.uses_color_rules)) + 8;
+    wider.width = std::max(problem.width, problem.recipe->measured_width) + 8;
     const double more = step_flops(with_networks(open, wider, data));
     if ((is_widest = more * wanted <= affordable)) problem.width = wider.width, flops = more;
   }
@@ -365,19 +357,47 @@ int64_t width_of(const Settings& settings) {
   return widths.size() > 1 ? widths.end()[-2] : 0;
 }
 
+/// Returns the fraction of the budget that a teacher gets, or 0 if the run needs none. FedAvg cannot teach classes that
+/// no worker sees side by side.
+double teacher_share(const Settings& settings, const DataShape& data) {
+  if (!algorithm_of(settings).has_discriminators || data.sample.flat()) return 0;
+  if (data.annotations.mask_channels() > 0) return kMaskTeacherShare;
+  const RunConfig::Gan& gan = config_of(settings).gan;
+  const auto has_two_classes = [](const std::vector<int64_t>& counts) {
+    return std::ranges::count_if(counts, [](int64_t count) { return count > 0; }) > 1;
+  };
+  return is_open(settings, "generator") && is_large_image(data) && data.classes > 1 && gan.conditional != "no" &&
+                 gan.condition_channels == 0 &&
+                 (data.workers.empty() ? config_of(settings).data.partition.kind != "one-class"
+                                       : std::ranges::any_of(data.workers, has_two_classes))
+             ? kClassTeacherShare
+             : 0;
+}
+
+/// Gives the teacher its `share` of the run's FLOPs. Classes do without one that would be too weak to improve them.
+void choose_teacher_steps(Settings& settings, const Problem& problem, const DataShape& data, double share) {
+  constexpr double kMinClassSteps = 200, kMaxTeacherSteps = 4000;
+  const double flops = config_of(settings).run.iterations.word == "auto"
+                           ? problem.tflop * 1e12
+                           : run_flops(settings, data).total(iterations_of(settings)) / (1 - share);
+  settings.set_integer("teacher.steps", 1);
+  const double steps = std::floor(share * flops / teacher_flops(settings, data));
+  const bool is_needless = steps < kMinClassSteps && data.annotations.mask_channels() == 0;
+  settings.set_integer("teacher.steps", is_needless ? 0 : std::llround(std::clamp(steps, 1., kMaxTeacherSteps)));
+}
+
 /// Makes turns as short as the traffic allows, because the networks forget the other sites during a long one.
 void choose_turn_length(Settings& settings, const Problem& problem, const DataShape& data) {
   constexpr double kMinTurns = 100;
-  // 24 MB for a TFLOP take 4 seconds at 50 Mbit/s, and the TFLOP itself 20 to 40 on a CPU core. Sites that differ in
-  // their classes need that; those with masks have all classes.
-  const double bytes_per_flop = problem.has_masks ? 6e-6 : 24e-6;
+  // 18 MB for a TFLOP take 3 seconds at 50 Mbit/s, and the TFLOP itself 20 to 40 on a CPU core.
+  constexpr double kBytesPerFlop = 18e-6;
   set_default(settings, "algorithm.local_steps", 1);
   if (settings.is_set("algorithm.local_steps")) return;
   const GanConfig gan = make_gan_config(first_iterations(settings), data);
   const double step = run_flops(settings, data).per_iteration;
   const auto bytes = static_cast<double>(2 * (gan.generator.network->parameters() + gan.discriminator_parameters()) *
                                          settings.integer("algorithm.model_bits") / 8);
-  const double steps = std::min(bytes / (bytes_per_flop * step), problem.tflop * 1e12 / step / kMinTurns);
+  const double steps = std::min(bytes / (kBytesPerFlop * step), problem.tflop * 1e12 / step / kMinTurns);
   set_default(settings, "algorithm.local_steps", std::clamp<int64_t>(std::llround(steps), 1, kMaxSteps));
   if (steps <= kMaxSteps) return;
   const int64_t larger = std::llround(static_cast<double>(gan.batch) * steps / kMaxSteps);  // instead of more steps
@@ -387,7 +407,7 @@ void choose_turn_length(Settings& settings, const Problem& problem, const DataSh
 }  // namespace
 
 bool has_measured_width(const Settings& settings, const DataShape& data) {
-  return width_of(settings) <= measured_width(is_color_or_masked(data));
+  return width_of(settings) <= recipe_for(settings, data).measured_width;
 }
 
 double planned_epochs(const Settings& settings, const DataShape& data) {
@@ -407,27 +427,25 @@ Settings auto_config(Settings settings, const DataShape& data, const Hardware& h
     else if (is_open(settings, "discriminator") && prefers_cyclic(settings, data))
       settings = with_algorithm(settings, "cyclic");
   }
-  const bool given_masks = config_of(settings).gan.masks == MaskSource::kCondition,
-             takes_turns = algorithm_of(settings).takes_turns;
-  if (takes_turns && prefers_segmenter(settings, data)) set_default(settings, "gan.masks", "segment");
+  const bool takes_turns = algorithm_of(settings).takes_turns;
+  const double share = teacher_share(settings, data);
+  const bool chooses_teacher = config_of(settings).teacher.steps.word == "auto";
+  if (chooses_teacher) settings.set_integer("teacher.steps", 0);
   const double given = config_of(settings).run.tflop;
-  Problem problem{
-      .image = data.sample,
-      .classes = config_of(settings).gan.conditional == "no" || given_masks ? 0 : data.classes,
-      .count = data.count,
-      .tflop = given > 0 ? given : default_tflop(settings, data),
-      .has_summaries = data.summaries > 0,
-      .is_gan = algorithm_of(settings).has_discriminators,
-      .is_iid = data.workers.empty() && config_of(settings).data.partition.kind == "iid",
-      .is_float = data.value_bytes > 1,
-      .uses_color_rules = (config_of(settings).algorithm.name == "md-gan" || takes_turns) && is_color_or_masked(data),
-      .has_masks = !given_masks && data.annotations.mask_channels() > 0,
-      .mask_channels = config_of(settings).gan.masks == MaskSource::kGenerate ? data.annotations.mask_channels() : 0,
-      .given_masks = given_masks,
-      .has_attributes = !data.annotations.attributes.empty() ||
-                        (config_of(settings).gan.site_condition && !data.worker_sites.empty()),
-      .is_gaussian = is_gaussian(settings, data),
-      .gpus = hardware.gpus};
+  Problem problem{.image = data.sample,
+                  .classes = config_of(settings).gan.conditional == "no" ? 0 : data.classes,
+                  .count = data.count,
+                  .tflop = given > 0 ? given : default_tflop(settings, data),
+                  .has_summaries = data.summaries > 0,
+                  .is_gan = algorithm_of(settings).has_discriminators,
+                  .is_iid = data.workers.empty() && config_of(settings).data.partition.kind == "iid",
+                  .is_float = data.value_bytes > 1,
+                  .recipe = &recipe_for(settings, data),
+                  .mask_channels = algorithm_of(settings).has_discriminators ? 0 : data.annotations.mask_channels(),
+                  .has_attributes = !data.annotations.attributes.empty() ||
+                                    (config_of(settings).gan.site_condition && !data.worker_sites.empty()),
+                  .is_gaussian = is_gaussian(settings, data),
+                  .gpus = hardware.gpus};
   double max_steps = INFINITY;
   Settings open;
   const bool chooses_networks = is_open(settings, "generator") || is_open(settings, "discriminator");
@@ -446,12 +464,14 @@ Settings auto_config(Settings settings, const DataShape& data, const Hardware& h
            "as --size 64",
            data.sample.text(), kMaxAutoSide);
     problem.inherited = inherited_levels(settings, problem);
+    problem.embedding = embedding_size(settings, problem);
     if (hardware.gpu.compute_capability >= 80) set_default(settings, "run.precision", "tf32");
     open = settings;
     max_steps = scale_up(open, problem, data, hardware);
     settings = with_networks(open, problem, data);
     if (takes_turns) choose_turn_length(settings, problem, data);
   }
+  if (chooses_teacher && share > 0) choose_teacher_steps(settings, problem, data, share);
   if (config_of(settings).run.iterations.word == "auto") {
     const FlopEstimate flops = run_flops(settings, data);
     const double once = flops.once / 1e12, each = flops.per_iteration / 1e12;
@@ -488,7 +508,7 @@ Settings auto_config(Settings settings, const DataShape& data, const Hardware& h
 }
 
 std::vector<std::string> budget_warnings(const Settings& settings, const DataShape& data) {
-  constexpr int64_t kMinIterations = 500, kMinImages = 200, kMinPerClass = 10;
+  constexpr int64_t kMinIterations = 500, kMinImages = 200, kMinPerClass = 10, kMinTeacherSteps = 100;
   std::vector<std::string> warnings;
   if (const AlgorithmKind& algorithm = algorithm_of(settings); algorithm.fits_summaries && data.summaries == 0)
     warnings.push_back(algorithm.name +
@@ -496,6 +516,14 @@ std::vector<std::string> budget_warnings(const Settings& settings, const DataSha
   if (!algorithm_of(settings).has_discriminators && !data.annotations.mask_values.empty())
     warnings.push_back(algorithm_of(settings).name +
                        " draws only smooth images, and masks that are blobs of about the right area; look at them");
+  if (algorithm_of(settings).has_discriminators && !data.annotations.mask_values.empty() &&
+      settings.raw("teacher.steps") == 0)
+    warnings.push_back("teacher.steps is 0, so the data's masks are not used, and samples get none");
+  if (const int64_t steps = config_of(settings).teacher.steps.value; steps > 0 && steps < kMinTeacherSteps)
+    warnings.push_back(
+        fmt::format("{} steps are too few for the teacher, whose masks and labels need at least {}; raise run.tflop or "
+                    "teacher.steps",
+                    steps, kMinTeacherSteps));
   if (config_of(settings).generator.net != "auto") return warnings;
   const int64_t steps = steps_per_turn(settings), workers = config_of(settings).world.workers;
   if (workers > kMaxDiscriminators && active_discriminators(settings) == kSharedDiscriminators)
@@ -507,7 +535,7 @@ std::vector<std::string> budget_warnings(const Settings& settings, const DataSha
     warnings.push_back(
         fmt::format("the networks are {} channels wide, but the automatic settings were measured only up to {} for "
                     "such images; look at the samples during the run, and lower the learning rates if they collapse",
-                    width_of(settings), measured_width(is_color_or_masked(data))));
+                    width_of(settings), recipe_for(settings, data).measured_width));
   if (const int64_t iterations = iterations_of(settings);
       iterations * steps < kMinIterations && !algorithm_of(settings).iterates_over_epochs)
     warnings.push_back(fmt::format(

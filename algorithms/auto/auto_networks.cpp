@@ -1,37 +1,20 @@
 // The networks of the preset `auto`. auto_config.cpp says how the accuracies beside the rules were measured.
+#include <bit>
 #include <nlohmann/json.hpp>
 
 #include "algorithms/auto/auto_rules.h"
 #include "algorithms/checkpoint/pretrained.h"
-#include "engine/text.h"
 
 namespace agon::auto_rules {
 namespace {
 
 using nlohmann::json;
 
-/// For color images, the discriminator's FLOPs are better spent on iterations.
 int64_t discriminator_channels(const Problem& problem, int64_t level) {
   const int64_t channels = channels_at(problem, level);
-  return problem.uses_color_rules && channels_at(problem, problem.levels()) > 32 ? std::max<int64_t>(8, channels / 2)
-                                                                                 : channels;
-}
-
-/// Returns a layer that multiplies each channel's intensity by a smooth random gain, which it takes from the latent
-/// vector, like the bias field of an MRI scanner. A GAN varies its lesions too little to teach a U-Net where they end;
-/// the segmenter's masks of the perturbed images do (docs/results/sites.md).
-json bias_field(const Shape& image) {
-  constexpr int64_t kKnots = 7;
-  const int64_t height = std::min(kKnots, image.height), width = std::min(kKnots, image.width);
-  const json gain = json::array(
-      {{{"layer", "linear"}, {"out_features", height * width * image.channels}, {"input", "input"}},
-       {{"layer", "reshape"}, {"height", height}, {"width", width}, {"channels", image.channels}},
-       {{"layer", "group_norm"}, {"num_groups", 1}},
-       "scale 0.12",
-       {{"layer", "interpolate"}, {"size", {image.height, image.width}}, {"mode", "bilinear"}, {"name", "gain"}}});
-  const json copy = parse_json(R"([{"layer": "scale", "factor": 1, "input": "gain"}])"), same = json::array();
-  const json product = json::array({{{"layer", "mul"}, {"branches", json::array({same, copy})}}});
-  return {{"layer", "add"}, {"name", "bias_field"}, {"branches", json::array({same, gain, product})}};  // black is -1
+  return channels_at(problem, problem.levels()) > 32
+             ? std::max<int64_t>(8, channels / problem.recipe->discriminator_divisor)
+             : channels;
 }
 
 }  // namespace
@@ -49,7 +32,7 @@ int64_t channels_at(const Problem& problem, int64_t level) {
                         : !problem.is_gan ? 16
                         : budget < 2      ? 8
                         : budget < 12     ? 16
-                                          : measured_width(problem.uses_color_rules);
+                                          : problem.recipe->measured_width;
   return width << std::min<int64_t>(level - 1, 2);
 }
 
@@ -68,6 +51,15 @@ std::vector<Level> inherited_levels(const Settings& settings, const Problem& pro
   return levels;
 }
 
+int64_t embedding_size(const Settings& settings, const Problem& problem) {
+  if (const std::optional<GeneratorSpec> source = initial_generator(settings))
+    if (const Network::Node* const node =
+            source->network->find([](const Network::Node& one) { return one.spec.type == "concatenate_class"; }))
+      return node->out.channels - node->in.channels;
+  const uint64_t largest_label = std::max<int64_t>(0, problem.classes - 1);
+  return std::max<int64_t>(problem.recipe->embedding, 1 + std::bit_width(largest_label));
+}
+
 json auto_generator(const Problem& problem) {
   json layers = json::array();
   const auto add = [&](std::initializer_list<json> more) { std::ranges::copy(more, std::back_inserter(layers)); };
@@ -76,12 +68,13 @@ json auto_generator(const Problem& problem) {
          {{"layer", "reshape"}, {"height", size.height}, {"width", size.width}, {"channels", channels}}});
   };
   const int64_t channels = problem.image.channels + problem.mask_channels;
-  if (problem.has_attributes || (problem.given_masks && problem.levels() == 0)) {
+  if (problem.has_attributes) {
     layers.push_back({{"layer", "flatten"}, {"input", "condition"}, {"name", "given"}});
     layers.push_back({{"layer", "cat"}, {"inputs", {"input", "given"}}});
   }
   // Conditional batch norm in addition gains nothing (MNIST: 92.8 against 93.2); no batch norm at all loses 2.5 points.
-  if (problem.classes > 0) layers.push_back({{"layer", "concatenate_class"}, {"classes", problem.classes}});
+  if (problem.classes > 0)
+    layers.push_back({{"layer", "concatenate_class"}, {"classes", problem.classes}, {"features", problem.embedding}});
   if (problem.is_gaussian) {
     // One linear map for each class, at the resolution that the summary has. It fits the Gaussians more closely
     // than convolutions, with fewer FLOPs. Sampling clamps the pixels.
@@ -100,18 +93,6 @@ json auto_generator(const Problem& problem) {
   start_image(problem.at(levels), levels > 0 ? channels_at(problem, levels) : channels);
   for (int64_t level = levels - 1; level >= 0; --level) {
     const int64_t filters = level > 0 ? channels_at(problem, level) : channels;
-    if (problem.given_masks) {  // Every level sees the mask, as in SPADE (Park et al. 2019).
-      const Size2d size = problem.at(level + 1);
-      const std::string features = fmt::format("features{}", level), mask = fmt::format("mask{}", level);
-      layers.back()["name"] = features;
-      add({{{"layer", "adaptive_avg_pool2d"}, {"output_size", {size.height, size.width}}, {"input", "condition"}},
-           {{"layer", "conv2d"},
-            {"out_channels", channels_at(problem, level + 1)},
-            {"kernel_size", 3},
-            {"padding", 1},
-            {"name", mask}},
-           {{"layer", "add"}, {"inputs", {features, mask}}}});
-    }
     if (problem.is_signal()) {
       add({"batch_norm",
            "relu",
@@ -136,33 +117,24 @@ json auto_generator(const Problem& problem) {
     if (const Size2d size = problem.at(level); size.height % 2 || size.width % 2)
       layers.push_back({{"layer", "crop"}, {"height", size.height}, {"width", size.width}});
   }
-  // On photos, tanh leaves areas of pure black and white, where it passes no gradient. Sampling clamps the pixels.
-  if (!problem.image.flat()) layers.push_back(problem.uses_color_rules ? "scale 0.3" : "tanh");
-  if (problem.has_masks && problem.mask_channels == 0 && !problem.image.flat())
-    layers.push_back(bias_field(problem.image));
+  if (!problem.image.flat()) layers.push_back(problem.recipe->output);
   return layers;
 }
 
 // On small images, augmentation costs accuracy (Fashion-MNIST, 290 epochs: 73.7 against 80.0), but prevents copies in
 // very long runs (1,450 epochs: 0.5% against 10%). Larger images need it sooner: without it, X-rays of 64 x 64 have
-// stripes and lack ribs. For color images, the threshold separates the runs of docs/results/color.md as they were made.
+// stripes and lack ribs.
 bool augments(const Problem& problem) {
-  const bool is_large = problem.uses_color_rules ? !problem.has_masks && !problem.given_masks : problem.levels() > 3;
+  const bool is_large = !problem.is_small() || problem.levels() > 3;
   return !problem.is_float && problem.levels() > 0 && problem.epochs > (is_large ? 100 : kManyEpochs);
 }
 
 json auto_discriminator(const Problem& problem) {
   json layers = json::array();
   const auto add = [&](std::initializer_list<json> more) { std::ranges::copy(more, std::back_inserter(layers)); };
-  if (augments(problem))  // With the rules for color, translation made the generator of blood cells collapse.
-    layers.push_back({{"layer", "augment"},
-                      {"color", 0.5},
-                      {"translation", problem.uses_color_rules || problem.given_masks ? 0.0 : 0.06},
-                      {"cutout", 0}});
-  if (problem.given_masks) {
-    if (!layers.empty()) layers.back()["name"] = "augmented";
-    layers.push_back({{"layer", "cat"}, {"inputs", {layers.empty() ? "input" : "augmented", "condition"}}});
-  }
+  if (augments(problem))
+    layers.push_back(
+        {{"layer", "augment"}, {"color", 0.5}, {"translation", problem.recipe->translation}, {"cutout", 0}});
   for (int64_t level = 1; level <= problem.levels(); ++level) {
     const Size2d in = problem.at(level - 1);  // a kernel of 3 rounds an odd side up
     json conv = {{"layer", "conv2d"},
@@ -201,7 +173,6 @@ json backbone_with_heads(const Problem& problem, const std::string& model) {
                       {"last_stage", stage},
                       {"name", fmt::format("stage{}", stage)}});
   layers.front()["size"] = {scaled(problem.image.height), scaled(problem.image.width)};
-  if (problem.mask_channels > 0) layers.front()["mask_channels"] = problem.mask_channels;
   const auto conv = [](int channels, int kernel, int stride) {
     return json{{"layer", "conv2d"}, {"out_channels", channels},    {"kernel_size", kernel},
                 {"stride", stride},  {"padding", (kernel - 1) / 2}, {"spectral_norm", true}};

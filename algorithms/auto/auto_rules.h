@@ -13,8 +13,52 @@ constexpr double kMnistPixels = 28 * 28;
 /// Bounds the Problem::relative_tflop() for which the rules were measured.
 constexpr double kMeasuredTflop = 64;
 
-/// Returns the largest width that was measured. The width is the number of channels at the highest resolution.
-constexpr int64_t measured_width(bool uses_color_rules) { return uses_color_rules ? 32 : 16; }
+/// Names the choices that depend on the kind of data. recipe_for() selects one of those below.
+struct Recipe {
+  int64_t batch;           ///< images of 28 x 28 pixels in an iteration, over all workers; larger ones get fewer
+  int64_t min_batch;       ///< lower bound of that number
+  int64_t max_workers;     ///< by default
+  int64_t measured_width;  ///< largest that was measured; the width is the number of channels at the highest resolution
+  int64_t discriminator_divisor;  ///< of the generator's channels
+  int64_t embedding;              ///< size of the class embedding; see embedding_size()
+  const char* output;             ///< the generator's last layer
+  int64_t levels;                 ///< of the networks, beyond which the learning rates fall
+  double discriminator_rate;      ///< learning rate
+  double penalty_weight;          ///< of R1 and R2
+  double translation;             ///< of the discriminators' augmentation
+  bool has_heads;                 ///< on a pretrained backbone
+};
+
+/// Has 93.2% on MNIST, and loses about a point with 50 images an iteration, if either rate is halved, or if both are
+/// raised two- to threefold (docs/results/auto.md).
+inline constexpr Recipe kSmallRecipe{.batch = 100,
+                                     .min_batch = 16,
+                                     .max_workers = 10,
+                                     .measured_width = 16,
+                                     .discriminator_divisor = 1,
+                                     .embedding = 32,
+                                     .output = "tanh",
+                                     .levels = 2,
+                                     .discriminator_rate = 5e-3,
+                                     .penalty_weight = 1,
+                                     .translation = 0.06,
+                                     .has_heads = false};
+
+/// Was chosen across the datasets of docs/results/suite.md. Iterations count for more than anything. A large class
+/// embedding is a constant input that drowns out the latent vector, until each class is one image. tanh leaves areas of
+/// pure black and white, where it passes no gradient, and translation makes the generator of blood cells collapse.
+inline constexpr Recipe kImagesRecipe{.batch = 8,
+                                      .min_batch = 8,
+                                      .max_workers = 4,
+                                      .measured_width = 32,
+                                      .discriminator_divisor = 2,
+                                      .embedding = 4,
+                                      .output = "scale 0.3",
+                                      .levels = 4,
+                                      .discriminator_rate = 4e-3,
+                                      .penalty_weight = 2,
+                                      .translation = 0,
+                                      .has_heads = true};
 
 /// Describes one level of an automatic generator.
 struct Level {
@@ -32,20 +76,18 @@ struct Problem {
   bool is_gan;         ///< false: dp-merf
   bool is_iid;         ///< the workers' shards are known to be alike
   bool is_float;       ///< the samples are floats, not pixels
-  /// The rules of docs/results/color.md apply: md-gan or cyclic, on images of at least 32 x 32 pixels that are RGB or
-  /// have masks.
-  bool uses_color_rules;
-  bool has_masks = false;     ///< samples get masks, from the generator or from its segmenter
+  const Recipe* recipe;
   int64_t mask_channels = 0;  ///< that the generator draws itself, after those of `image`
-  bool given_masks = false;
   bool has_attributes = false;
   bool is_gaussian = false;  ///< the generator is fitted to one Gaussian for each class: dp-merf on 8-bit images
   std::vector<Level> inherited = {};  ///< the levels of the generator that the run starts from, coarsest first
+  int64_t embedding = 0;              ///< see embedding_size()
   int64_t gpus = 0;
-  int64_t width = 0;        ///< beyond measured_width(); 0: it follows from the budget
+  int64_t width = 0;        ///< beyond Recipe::measured_width; 0: it follows from the budget
   double batch_factor = 1;  ///< multiplies the measured batch size
   double epochs = 0;        ///< see planned_epochs(); 0 until the iterations are known
 
+  bool is_small() const { return recipe == &kSmallRecipe; }
   bool is_signal() const { return is_float && image.height == 1; }
   double pixels() const { return static_cast<double>(image.height * image.width); }
   /// Returns the budget that would buy as much for images of 28 x 28 pixels.
@@ -69,6 +111,9 @@ void set_default(Settings& settings, const std::string& key, const nlohmann::jso
 int64_t channels_at(const Problem& problem, int64_t level);
 /// Returns the levels of the generator in generator.init_from, if `auto` made it for these or for smaller images.
 std::vector<Level> inherited_levels(const Settings& settings, const Problem& problem);
+/// Returns the size of the class embedding: that of generator.init_from, or else the recipe's, or a dimension more than
+/// the bits of a label if that is larger.
+int64_t embedding_size(const Settings& settings, const Problem& problem);
 /// Returns the generator's layers.
 nlohmann::json auto_generator(const Problem& problem);
 /// Returns whether the discriminator augments its input.

@@ -5,7 +5,6 @@
 
 #include <fstream>
 
-#include "algorithms/metrics/diversity.h"
 #include "algorithms/plan/plan.h"
 #include "algorithms/presets/presets.h"
 #include "algorithms/train/trainer.h"
@@ -256,6 +255,47 @@ TEST(AutoConfig, NeverTranslatesColorImages) {
   EXPECT_EQ(first_layer(500)["translation"], 0);
 }
 
+const DataShape kCells{.sample = {64, 64, 3}, .classes = 8, .count = 8000};
+const DataShape kScans{.sample = {64, 64, 3}, .count = 8000, .annotations = {.mask_values = {0, 1}}};
+
+TEST(AutoConfig, TheTeacherIsPartOfTheBudget) {
+  for (const DataShape& data : {kCells, kScans}) {
+    const Settings settings = for_budget(20, data, {});
+    EXPECT_GE(settings.integer("teacher.steps"), 200);
+    EXPECT_LT(teacher_flops(settings, data), 10e12);
+    EXPECT_NEAR(planned_tflop(settings, data), 19.9, 0.12);
+  }
+}
+
+TEST(AutoConfig, DoesWithoutATeacherThatCannotHelp) {
+  const auto steps = [](double tflop, const DataShape& data, std::vector<std::string> more = {}) {
+    return for_budget(tflop, data, {}, more).integer("teacher.steps");
+  };
+  EXPECT_EQ(steps(20, kMnist), 0);
+  EXPECT_EQ(steps(1, kCells), 0);
+  EXPECT_EQ(steps(20, kCells, {"gan.conditional=no"}), 0);
+  EXPECT_EQ(steps(20, kCells, {"data.partition=one-class"}), 0);
+  EXPECT_EQ(steps(1, kScans, {"algorithm.name=dp-merf"}), 0);
+  EXPECT_EQ(steps(20, kMnist, {"teacher.steps=30"}), 30);
+}
+
+TEST(AutoConfig, WarnsOfMasksWithoutAUsableTeacher) {
+  const auto warnings = [](double tflop, std::vector<std::string> more = {}) {
+    return fmt::format("{}", auto_config_warnings(for_budget(tflop, kScans, {}, more), kScans));
+  };
+  EXPECT_EQ(warnings(20), "[]");
+  EXPECT_NE(warnings(1).find("too few for the teacher"), std::string::npos);
+  EXPECT_NE(warnings(20, {"teacher.steps=0"}).find("samples get none"), std::string::npos);
+}
+
+TEST(AutoConfig, MasksChangeNoSettingOfTheGan) {
+  DataShape plain = kScans;
+  plain.annotations = {};
+  Settings with_masks = for_budget(20, kScans, {}, {"run.iterations=3000"});
+  with_masks.set_integer("teacher.steps", 0);
+  EXPECT_EQ(with_masks.to_toml(), for_budget(20, plain, {}, {"run.iterations=3000"}).to_toml());
+}
+
 TEST(AutoConfig, KappaSelectsRoundRobinScatter) {
   EXPECT_EQ(auto_config(unresolved(), kMnist).text("algorithm.scatter"), "class-aware");
   EXPECT_EQ(auto_config(unresolved({"algorithm.kappa=2"}), kMnist).text("algorithm.scatter"), "round-robin");
@@ -307,17 +347,6 @@ TEST(Learning, MinutesAreConvertedOnce) {
   const Settings converted = convert_minutes(unresolved({"run.minutes=0.5", "run.device=cpu"}), kMnist);
   EXPECT_GT(converted.number("run.tflop"), 0);
   EXPECT_EQ(convert_minutes(converted, kMnist).to_toml(), converted.to_toml());
-}
-
-TEST(Diversity, IsTheDifferenceWithinClasses) {
-  const std::vector<uint8_t> pixels{0, 0, 200, 200, 10, 10, 210, 210};  // four images of 1 x 2
-  const auto diversity = [&](std::vector<int32_t> labels) {
-    return pixel_diversity(
-        Dataset({.count = 4, .channels = 1, .height = 1, .width = 2, .images = pixels.data(), .labels = labels}));
-  };
-  EXPECT_EQ(diversity({0, 1, 0, 1}), 10);
-  EXPECT_EQ(diversity({0, 0, 1, 1}), 200);
-  EXPECT_EQ(diversity({0, 1, 2, 3}), std::nullopt);
 }
 
 }  // namespace auto_config_test
