@@ -7,7 +7,7 @@ set(fast
     coevolution_test counting_device_test datasets_test elementwise_test image_test layer_kernels_test
     layers_test ledger_test link_simulator_test lipizzaner_test loss_test mean_embedding_test mechanism_test metrics_test network_test
     normalization_test optimizers_test packed_test partition_test placement_test presets_test random_test rivals_test
-    robust_test safetensors_test secure_random_test segmenter_test settings_test stream_test synthetic_test
+    robust_test safetensors_test secure_random_test settings_test stream_test supervised_test synthetic_test
     tensor_kernels_test training_loop_test world_test)
 
 # Tests of damaged files and of hostile peers, which CI repeats under the sanitizers.

@@ -119,6 +119,9 @@ std::string fallback_generator(const std::string& path) {
   if (!fs::is_regular_file(path + "/summary.json")) return "";
   const auto summary = try_parse_json(read_text(path + "/summary.json"));
   if (!summary.contains("collapse") || !summary.contains("/best/iteration"_json_pointer)) return "";
+  // Other failures do not suggest that an earlier generator is better.
+  const std::string cause = json_text(summary["collapse"]);
+  if (!cause.starts_with("\"the generator has collapsed") && !cause.starts_with("\"training has diverged")) return "";
   return summary["best"]["iteration"] < summary.value("iterations", nlohmann::json()) ? best : "";
 }
 

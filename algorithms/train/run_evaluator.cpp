@@ -1,10 +1,11 @@
 #include "algorithms/train/run_evaluator.h"
 
+#include <bit>
 #include <nlohmann/json.hpp>
 
-#include "algorithms/metrics/diversity.h"
+#include "algorithms/metrics/diagnosis.h"
 #include "algorithms/metrics/evaluation.h"
-#include "datasets/float_samples.h"
+#include "datasets/sites.h"
 #include "engine/text.h"
 
 namespace agon {
@@ -15,6 +16,40 @@ bool are_comparable(const nlohmann::json& a, const nlohmann::json& b) {
   for (const char* key : {"extractor_hash", "samples"})
     if (a.value(key, nlohmann::json()) != b.value(key, nlohmann::json())) return false;
   return true;
+}
+
+/// Returns all sites with their reports. Each process calls `inspect` for those of its own workers. Collective.
+std::vector<DiagnosedSite> inspect_sites(const TrainContext& context, const Sites& data, const auto& inspect) {
+  const GanConfig& gan = context.gan();
+  const double total = gan.mean_shard_size() * static_cast<double>(gan.workers);
+  std::vector<DiagnosedSite> sites;
+  std::vector<size_t> site_of;  // [workers]
+  using Values = std::array<int32_t, sizeof(SiteReport) / sizeof(int32_t)>;
+  std::vector<int32_t> values;  // [local workers, Values]
+  for (const DatasetMetadata& metadata : data.metadata()) {
+    DiagnosedSite site{metadata.site, 0, std::vector<int64_t>(data.all().workers.front().size())};
+    std::vector<int32_t> indices;
+    int64_t local = 0;
+    for (int64_t n = std::ssize(site_of), end = n + std::ssize(metadata.workers); n < end; ++n) {
+      site_of.push_back(sites.size());
+      site.share += gan.sample_counts({n}).front() / total;
+      std::ranges::transform(site.class_counts, data.all().workers[n], site.class_counts.begin(), std::plus());
+      std::ranges::copy(data.partition().shards[n], std::back_inserter(indices));
+      local += static_cast<bool>(context.membership().replica_of(n));
+    }
+    const auto own =
+        std::bit_cast<Values>(local > 0 ? inspect(data.local_dataset(), indices, site.share) : SiteReport());
+    while (local-- > 0) values.insert(values.end(), own.begin(), own.end());
+    sites.push_back(std::move(site));
+  }
+  const auto max = static_cast<int32_t>(std::max<int64_t>(100, gan.generator.classes));
+  values = context.world().all_gather<int32_t>(values, Values().size(), {"results of the final check", -1, max, -1});
+  for (auto row = values.begin(); const int64_t worker : context.membership().owners()) {
+    Values report;
+    for (int32_t& value : report) value = *row++;
+    sites[site_of[worker]].report = std::bit_cast<SiteReport>(report);
+  }
+  return sites;
 }
 
 }  // namespace
@@ -112,24 +147,40 @@ void RunEvaluator::update_best(Evaluation& evaluation) {
   for (const auto& observer : observers_) observer->on_best_generator(generator);
 }
 
-std::string RunEvaluator::diagnose_collapse(Generator& generator) const {
-  constexpr int64_t kMinIterations = 200;
-  // These thresholds are estimates, meant to flag only gross failures.
-  constexpr double kMinRelativeDiversity = 0.25, kMaxRegression = 3;
-  constexpr double kTypicalDiversity = 20;  // a low value, for a server without data
-  if (context_.world().iteration() < kMinIterations || data_.train.is_points()) return "";
-  const double generated = pixel_diversity(generator);
-  const std::optional<double> real = pixel_diversity(quantize(data_.train));
-  if (!real && data_.train.is_float()) return "";  // there is no typical value for them
-  if (generated < kMinRelativeDiversity * real.value_or(kTypicalDiversity))
-    return fmt::format("the generator has collapsed: samples{} differ by {:.1f} of 255 gray levels{}",
-                       generator.spec().classes > 0 ? " of one class" : "", generated,
-                       real ? fmt::format(", real images by {:.1f}", *real) : "");
+std::string RunEvaluator::diagnose_collapse(const std::vector<MixtureComponent>& components) const {
+  constexpr int64_t kMinSteps = 200, kMinStepsForLooks = 1000, kMinTeacherSteps = 100;
+  constexpr double kMaxRegression = 3;
+  const World& world = context_.world();
+  const GanConfig& gan = context_.gan();
+  const AlgorithmKind& kind = algorithm_of(settings_);
+  const int64_t steps =
+      world.iteration() * (kind.takes_turns            ? gan.local_steps
+                           : kind.iterates_over_epochs ? epoch_iterations(gan.mean_shard_size(), 1, gan.batch)
+                                                       : 1);
+  if (steps < kMinSteps || gan.generator.sample.flat() || !data_.summaries.empty()) return "";
+  if (!data_.sites && !world.is_server()) return "";
+  Generator generator(context_.device(), output_.spec());
+  generator.set(components);
+  const DiagnosticSamples samples = diagnostic_samples(generator);
+  const auto teacher = gan.teacher && gan.teacher->steps >= kMinTeacherSteps ? output_.teacher() : nullptr;
+  // Samples that contain real conditions are only as varied as those.
+  const bool compares_looks = steps >= kMinStepsForLooks && gan.generator.condition_channels == 0;
+  const auto inspect = [&](const Dataset& real, const std::vector<int32_t>& indices, double share) {
+    return inspect_site(samples, teacher.get(), real, indices, share, compares_looks);
+  };
+  const auto sites = data_.sites
+                         ? inspect_sites(context_, *data_.sites, inspect)
+                         : std::vector<DiagnosedSite>{{"", 1, data_.train.class_counts(), inspect(data_.train, {}, 1)}};
+  std::string found = diagnose_generator(sites, gan.generator);
   const nlohmann::json last = scores_json_->value("fd_train", scores_json_->value("fd", nlohmann::json()));
-  if (best_ && last.is_number() && last.get<double>() > kMaxRegression * -best_->metric.first)
-    return fmt::format("training has diverged: the Frechet distance rose from {:.3g} at iteration {} to {:.3g}",
-                       -best_->metric.first, json_text(best_->record->at("iteration")), last.get<double>());
-  return "";
+  if (!found.starts_with("the generator has collapsed") && best_ && last.is_number() &&
+      last.get<double>() > kMaxRegression * -best_->metric.first)
+    found = fmt::format(
+        "training has diverged: the Frechet distance rose from {:.3g} at iteration {} to {:.3g}; try another --seed or "
+        "lower learning rates",
+        -best_->metric.first, json_text(best_->record->at("iteration")), last.get<double>());
+  const std::string of_teacher = diagnose_teacher(sites);
+  return found + (found.empty() || of_teacher.empty() ? "" : ". Also, ") + of_teacher;
 }
 
 void RunEvaluator::add_to(Summary& summary) const {

@@ -38,9 +38,10 @@ class RunEvaluator {
   /// rank 0. Collective: every rank must call it.
   void evaluate(double seconds_training);
 
-  /// Returns why the final `generator` is unusable: mode collapse, or scores far worse than the best of the run. The
-  /// result is empty if there is no sign of either, or if the run was too short to tell. Call it on rank 0.
-  std::string diagnose_collapse(Generator& generator) const;
+  /// Returns why the final generator, given as its `components`, or its teacher is unusable, with advice. The result
+  /// is empty if there is no sign of that, or if the run is private or was too short to tell. Collective: every rank
+  /// must call it, at sites after OutputGenerator::broadcast(). Only rank 0 knows whether the scores have diverged.
+  std::string diagnose_collapse(const std::vector<MixtureComponent>& components) const;
 
   /// Copies the latest scores, the best generator's record and the evaluation time into `summary`.
   void add_to(Summary& summary) const;

@@ -180,9 +180,10 @@ struct Trainer::Impl {
     if (!sampled) write_samples();
     progress.publish_saving();  // Observers will write the generator, which may be large.
     Result result = gather_result();
-    if (context.world().is_server() && !unfinished())
-      result.summary.collapse = evaluator.diagnose_collapse(output.load(result.generator));
+    if (data.sites && context.world().is_server() && !unfinished()) unchecked = result;
     if (data.sites && context.world().is_distributed()) output.broadcast(result.generator);
+    if (!unfinished()) result.summary.collapse = evaluator.diagnose_collapse(result.generator);
+    membership.report_incidents();
     membership.check_consistency();
     processes().final_barrier();
     return result;
@@ -313,6 +314,7 @@ struct Trainer::Impl {
   ProgressLogger progress;
   PretrainedWeights pretrained;
   Stopwatch training_time;
+  std::optional<Result> unchecked;  // The result of a finished run, in case no site survives the final check.
 
   // How this rank entered the run.
   bool resumed = false;
@@ -379,10 +381,16 @@ bool Trainer::step() {
 
 Summary Trainer::fit(const std::atomic<bool>& stop) {
   Impl::Result result;
-  run_despite_failures([&] {
-    while (impl_->step(stop)) continue;
-    result = impl_->finish();
-  });
+  try {
+    run_despite_failures([&] {
+      while (impl_->step(stop)) continue;
+      result = impl_->finish();
+    });
+  } catch (const AllWorkersFailed&) {
+    if (!impl_ || !impl_->unchecked) throw;
+    log_warning("warning: all sites left before they had checked the final generator; look at its samples");
+    result = std::move(*impl_->unchecked);
+  }
   impl_->has_begun = false;
   result.summary.interrupted = impl_->unfinished();
   if (context().world().is_server() || data().sites) impl_->notify(&Observer::on_train_end, result);
@@ -444,7 +452,10 @@ Summary Trainer::fit() {
 Generator Trainer::generator() const {
   Generator generator(impl_->context.device(), impl_->output.spec());
   std::vector<MixtureComponent> mixture = impl_->output.gather();
-  if (impl_->context.world().is_server()) generator.set(std::move(mixture));
+  if (impl_->context.world().is_server()) {
+    generator.set(std::move(mixture));
+    generator.set_teacher(impl_->output.teacher());
+  }
   generator.set_provenance(impl_->output.provenance());
   return generator;
 }

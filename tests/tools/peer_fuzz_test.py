@@ -48,10 +48,14 @@ SCENARIOS = {
     "async": SWAPS + ["algorithm.name=md-gan-async"],
     "fedavg": ["algorithm.name=fl-gan", "algorithm.round_iterations=4"],
     "all-reduce": ["algorithm.name=all-reduce"],
-    "cyclic": ["algorithm.name=cyclic", "algorithm.local_steps=2", "algorithm.model_bits=16"],
+    # On images, and long enough for the final check.
+    "cyclic": ["algorithm.name=cyclic", "algorithm.local_steps=4", "algorithm.model_bits=16", "teacher.steps=40",
+               'discriminator.layers=["flatten", "linear 40", "leaky_relu 0.2", "linear heads"]',
+               'generator.layers=["linear 8", "relu", "linear 16", {layer="reshape", height=4, width=4, channels=1}]'],
     "fegan": ["algorithm.name=fegan", "algorithm.round_iterations=4"],
 }
 WORKERS = {"a": [0, 1], "b": [2]}
+REPORT = struct.Struct("<6i")  # of one worker, in the final check
 CHECKPOINT_STATUS_BYTES = 512  # one more message, the end of a barrier, completes the checkpoint
 # A sanitizer has fired, or something got past the boundary and was stopped only by a later barrier.
 FAULT = re.compile("Sanitizer|runtime error:|replica index out of range|internal error|threw \"|"
@@ -133,6 +137,7 @@ class Federation:
 
     def __init__(self, stack, scenario):
         self.stack, self.settings = stack, SCENARIOS[scenario]
+        self.data = DATA / "images" if "teacher.steps=40" in self.settings else DATA
         self.folder = Path(stack.enter_context(tempfile.TemporaryDirectory()))
         (self.folder / "small.toml").write_text(SMALL)
         self.port = reserve_port()
@@ -146,7 +151,7 @@ class Federation:
         for origin in (folder or self.folder).glob(f"{name}/*/origin.json"):  # Each relay has a port of its own.
             origin.unlink()
         return Agon(stack or self.stack, folder or self.folder, name, "join", f"127.0.0.1:{port or self.port}", "--data",
-                    DATA / name, "--name", name, "--out", name, "--device", "cpu", "--threads", 1, "--trust-server")
+                    self.data / name, "--name", name, "--out", name, "--device", "cpu", "--threads", 1, "--trust-server")
 
     def checkpoint_state(self, iteration):
         file = (self.folder / f"run/checkpoints/iteration-{iteration:09}.safetensors").read_bytes()
@@ -428,6 +433,11 @@ def setUpModule():
             subprocess.run([BUILD / "bin/agon", "data", "synth", "ring", DATA / f"{site}/worker-{worker}.safetensors", "--count",
                             "200", "--seed", str(worker + 1)], check=True, capture_output=True, timeout=LIMIT)
             (DATA / f"{site}/worker-{worker}-test.safetensors").unlink(missing_ok=True)
+            images = DATA / f"images/{site}/worker-{worker}.safetensors"
+            images.parent.mkdir(parents=True, exist_ok=True)
+            header = json.dumps({"images": {"dtype": "U8", "shape": [40, 1, 4, 4], "data_offsets": [160, 800]},
+                                 "labels": {"dtype": "I32", "shape": [40], "data_offsets": [0, 160]}}).encode().ljust(248)
+            images.write_bytes(struct.pack("<Q", 248) + header + struct.pack("<40i", *[0, 1] * 20) + random.Random(worker).randbytes(640))
 
 
 class HostileServer(unittest.TestCase):
@@ -464,6 +474,19 @@ class HostileServer(unittest.TestCase):
                         with self.subTest(seed):
                             codes[self.replay(recording, mutated_transcript(recording, random.Random(seed)))[0]] += 1
         print("cases by exit code:", dict(codes))
+
+    def test_sends_a_teacher_or_reports_that_are_invalid(self):
+        with contextlib.ExitStack() as stack:
+            recording = self.record(stack, "cyclic")["resume"]
+            messages = {i: item.data for i, item in enumerate(recording.items) if isinstance(item, Message)}
+            reports = max(i for i, data in messages.items() if len(data) == 3 * REPORT.size)
+            teacher = max(i for i, data in messages.items() if i < reports and len(data) > 10_000)
+            for index, word, code, text in (reports, 101, 3, "results of the final check"), (reports, 99, 0, ""), (teacher, -1, 4, "teacher"):
+                items = list(recording.items)
+                items[index] = items[index]._replace(data=struct.pack("<i", word) * (len(messages[index]) // 4))
+                found, log, _ = self.replay(recording, items, until=lambda _: False)
+                self.assertEqual(found, code, log)
+                self.assertIn(text, log)
 
     def test_sends_another_model_than_the_pinned_one(self):
         def play(requests, context):
@@ -520,6 +543,41 @@ class HostileSite(unittest.TestCase):
                 with self.subTest(seed), contextlib.ExitStack() as stack:
                     self.fuzz(Federation(stack, scenario), random.Random(seed))
 
+    def run_until_report(self, others, on_report):
+        """Runs site b beside `others`, and replaces its report with on_report(its process). Returns the server's log and result."""
+        def up(frames):
+            for frame in frames:
+                for i, chunk in enumerate(frame.data.chunks):
+                    if len(chunk) == REPORT.size:
+                        frame.data.chunks[i] = on_report(site)
+                yield frame
+
+        with contextlib.ExitStack() as stack:
+            federation = Federation(stack, "cyclic")
+            server = federation.serve(sites=1 + len(others))
+            honest = [federation.join(name) for name in others]
+            site = federation.join("b", relay(stack, federation.port, up))
+            for process in server, *honest:
+                self.assertEqual(process.exit_code(), 0, process.log())
+            self.assertTrue((federation.folder / "run/generator.safetensors").exists())
+            summary = json.loads((federation.folder / "run/summary.json").read_text())
+            self.assertEqual((summary["iterations"], summary["interrupted"]), (60, False))
+            return server.log(), summary
+
+    def test_lies_in_the_final_check(self):
+        log, summary = self.run_until_report("c", lambda _: REPORT.pack(-1, -1, -1, -1, 2**31 - 1, -1))
+        self.assertIn("results of the final check", log)
+        self.assertNotIn("masks", summary.get("collapse", ""))
+        self.assertIn("all masks are full", self.run_until_report("c", lambda _: REPORT.pack(100, -1, -1, -1, 100, -1))[1]["collapse"])
+
+    def test_dies_in_the_final_check(self):
+        def die(site):
+            site.kill()
+            raise RuntimeError("the report never arrives")
+
+        self.assertIn("lost", [event["kind"] for event in self.run_until_report("c", die)[1]["events"]])
+        self.assertIn("all sites left before", self.run_until_report("", die)[0])
+
     def fuzz(self, federation, rng):
         rate = rng.choice([0.02, 0.1, 0.5])
 
@@ -550,7 +608,7 @@ class HostileSite(unittest.TestCase):
         for checkpoint in federation.folder.rglob("iteration-*.safetensors"):
             self.assertTrue(is_finite(checkpoint), checkpoint)
         if code == 4:  # Finite values can make training diverge, and a site can refuse to write its part.
-            self.assertRegex(server.log(), "training diverged|b cannot write its part")
+            self.assertRegex(server.log(), "training (has )?diverged|b cannot write its part")
             return
         self.assertEqual([process.exit_code() for process in (server, *honest)], [0, 0, 0], server.log())
         result = json.loads(re.findall(r"^\{.*", server.log(), re.MULTILINE)[-1])  # A warning about the site may follow.

@@ -97,10 +97,18 @@ int64_t audit_log_bytes(const std::string& folder) {
   return missing ? 0 : static_cast<int64_t>(bytes);
 }
 
-/// Saves the final generator in the site's folder.
+/// Saves the final generator and its teacher in the site's folder.
 struct GeneratorSaver final : Observer {
   explicit GeneratorSaver(std::string file) : path(std::move(file)) {}
-  void on_train_end(const Summary&, const Generator& generator) override { generator.save(path); }
+  void on_train_end(const Summary& summary, const Generator& generator) override {
+    const std::filesystem::path outcome = std::filesystem::path(path).replace_filename("summary.json");
+    if (summary.collapse.empty())
+      std::filesystem::remove(outcome);
+    else  // for agon release
+      write_atomically(outcome, json_text({{"collapse", summary.collapse}}) + "\n");
+    if (generator.teacher()) generator.teacher()->save(std::filesystem::path(path).replace_filename(kTeacherFile));
+    generator.save(path);
+  }
   const std::string path;
 };
 
@@ -287,6 +295,7 @@ class SiteSession {
     say("{} after {} iterations; the generator is {}",
         summary.interrupted ? "the server interrupted the run" : "the server finished the run",
         format_count(summary.iterations), generator);
+    if (!summary.collapse.empty()) frontend_.print("agon: warning: {}\n", summary.collapse);
     return result;
   }
 

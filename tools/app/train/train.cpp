@@ -237,8 +237,8 @@ void print_outcome(const PreparedRun& run, const Summary& summary, const Fronten
   }
   if (!summary.collapse.empty()) {
     const std::string best = fallback_generator(run.folder);
-    frontend.print("warning: {}; {}try another --seed or lower learning rates\n", summary.collapse,
-                   best.empty() ? "" : fmt::format("agon sample, audit and export use the best generator, {}; ", best));
+    frontend.print("warning: {}{}\n", summary.collapse,
+                   best.empty() ? "" : fmt::format("; agon sample, audit and export use the best generator, {}", best));
   }
 }
 

@@ -1,0 +1,124 @@
+// The check at the end of a run, on planted failures.
+#include "algorithms/metrics/diagnosis.h"
+
+#include <gtest/gtest.h>
+
+#include <algorithm>
+#include <functional>
+#include <numeric>
+
+namespace agon {
+namespace diagnosis_test {
+
+constexpr int64_t kCount = 256, kSize = 8, kPixels = kSize * kSize;
+
+/// Describes one image: random gray blocks.
+struct Look {
+  bool is_fixed = false;  ///< always the same blocks
+  bool is_framed = false;
+  double contrast = 30;
+  double color_noise = 0;
+};
+
+/// Returns RGB images in two alternating classes.
+Dataset images(uint64_t seed, const std::function<Look(int64_t index)>& look_of) {
+  const auto pixels = std::make_shared<std::vector<uint8_t>>(kCount * 3 * kPixels);
+  std::vector<int32_t> labels;
+  for (int64_t i = 0; i < kCount; ++i) {
+    const Look look = look_of(i);
+    HostRandom random(seed, RandomStream::kSampling, look.is_fixed ? 0 : i);
+    for (int64_t p = 0; p < kPixels; ++p) {
+      const double gray = 128 + (look.is_framed && p % kSize % 6 < 2 ? 0 : look.contrast * random.normal());
+      for (int64_t c = 0; c < 3; ++c)
+        (*pixels)[(i * 3 + c) * kPixels + p] = std::clamp(gray + look.color_noise * random.normal(), 0., 255.);
+    }
+    labels.push_back(i % 2);
+  }
+  return Dataset({.count = kCount,
+                  .channels = 3,
+                  .height = kSize,
+                  .width = kSize,
+                  .images = pixels->data(),
+                  .labels = labels,
+                  .storage = pixels});
+}
+
+std::vector<int32_t> first_indices(int64_t count) {
+  std::vector<int32_t> indices(count);
+  std::iota(indices.begin(), indices.end(), 0);
+  return indices;
+}
+
+TEST(Diagnosis, NamesThePlantedFailure) {
+  const Look plain, framed{.is_framed = true};
+  const struct {
+    std::vector<Look> sites;
+    std::function<Look(int64_t)> samples;
+    std::string expected;
+  } cases[] = {
+      {{plain}, [&](int64_t) { return plain; }, ""},
+      {{plain}, [](int64_t) { return Look{.contrast = 18}; }, ""},
+      {{plain, framed}, [](int64_t i) { return Look{.is_framed = i % 5 == 0}; }, ""},
+      {{plain}, [](int64_t i) { return Look{.is_fixed = i % 2 == 1}; }, "collapsed: its samples of the class \"dog\""},
+      {{plain}, [](int64_t) { return Look{.color_noise = 10}; }, "far from the data"},
+      {{plain}, [&](int64_t) { return framed; }, "lack most of the data's variety"},
+      {{plain, framed}, [&](int64_t) { return plain; }, "look of the images of site 1;"},
+      {{plain, framed}, [&](int64_t) { return framed; }, "look of the images of site 0;"},
+  };
+  for (const auto& [looks, look_of, expected] : cases) {
+    const Dataset samples = images(1, look_of);
+    const double share = 1. / looks.size();
+    std::vector<DiagnosedSite> sites;
+    for (const Look& look : looks) {
+      const Dataset real = images(2 + sites.size(), [&](int64_t) { return look; });
+      sites.push_back({std::to_string(sites.size()), share, real.class_counts(),
+                       inspect_site({samples, samples}, nullptr, real, {}, share)});
+    }
+    const std::string found = diagnose_generator(sites, {.classes = 2, .class_names = {"cat", "dog"}});
+    EXPECT_TRUE(expected.empty() ? found.empty() : found.find(expected) != std::string::npos)
+        << expected << " / " << found;
+  }
+}
+
+TEST(Diagnosis, TinySitesDecideNothing) {
+  const Dataset samples = images(1, [](int64_t) { return Look{.color_noise = 10}; });
+  const Dataset real = images(2, [](int64_t) { return Look(); });
+  for (const int64_t count : {1, 3, 31})
+    EXPECT_EQ(inspect_site({samples, samples}, nullptr, real, first_indices(count), 1).near_samples, -1);
+  const DiagnosedSite large{"large", 0.97, {970, 0}, {.near_samples = 90, .distance = 10}};
+  EXPECT_EQ(
+      diagnose_generator({large, {"small", 0.03, {20, 10}, {.collapsed_class = 0, .near_samples = 0}}}, {.classes = 2}),
+      "");
+  EXPECT_NE(diagnose_generator({large, {"small", 0.03, {20, 10}, {.collapsed_class = 1}}}, {.classes = 2}), "");
+}
+
+TEST(Diagnosis, GuessingDependsOnTheClassesOfTheSites) {
+  const auto diagnose = [](int32_t recall) {  // Always naming class 0 gets 50% at both sites.
+    return diagnose_teacher(
+        {{"a", 0.5, {9, 1, 0}, {.class_recall = recall}}, {"b", 0.5, {9, 0, 1}, {.class_recall = recall}}});
+  };
+  EXPECT_NE(diagnose(50).find("50% on its own training images, and guessing 50%"), std::string::npos) << diagnose(50);
+  EXPECT_EQ(diagnose(60), "");
+}
+
+TEST(Diagnosis, MeasuresATeacherThatPredictsNothing) {
+  const Dataset samples = images(1, [](int64_t) { return Look(); });
+  const auto diagnose = [&](SupervisedTask task, int64_t foreground_pixels) {
+    const auto network = task.network("teacher");
+    Teacher teacher(open_device("cpu", 1), task,
+                    {std::vector<float>(network->parameters()), std::vector<float>(network->state())});
+    DatasetContents contents = samples.contents();
+    contents.annotations = {std::make_shared<std::vector<uint8_t>>(kCount * kPixels), {0, 1}};
+    std::fill_n(contents.annotations.masks->begin(), foreground_pixels, 1);
+    const Dataset real(contents);
+    return diagnose_teacher({{"", 1, real.class_counts(), inspect_site({samples, samples}, &teacher, real, {}, 1)}});
+  };
+  const Shape shape{kSize, kSize, 3};
+  EXPECT_TRUE(diagnose({shape, 2, 0}, 0).starts_with("the teacher is hardly better than guessing"));
+  EXPECT_TRUE(diagnose({shape, 0, 1}, 5).starts_with("the teacher marks almost nothing"));  // in one image of all
+  EXPECT_TRUE(diagnose({shape, 0, 1}, 0).starts_with("all masks are empty"));
+  EXPECT_TRUE(diagnose({shape, 0, 1}, kCount * kPixels).starts_with("all masks are full"));
+}
+
+}  // namespace diagnosis_test
+}  // namespace agon

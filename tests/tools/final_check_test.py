@@ -1,0 +1,75 @@
+#!/usr/bin/python3
+"""The check at the end of a run: when it speaks, and what other commands make of it.
+
+    final_check_test.py BUILD [TEST...]     a folder with bin/agon
+"""
+import json
+import subprocess
+import sys
+import tempfile
+import unittest
+from pathlib import Path
+
+import numpy as np
+
+BUILD = Path(sys.argv.pop(1)).absolute()
+SMALL = """
+run = {threads = 1, evaluate_every = 0, sample_every = 0, device = "cpu"}
+algorithm = {name = "cyclic", batch_size = 4, local_steps = 100}
+gan.latent_dim = 4
+generator.layers = ["linear 8", "relu", "linear 64", {layer = "reshape", height = 8, width = 8, channels = 1}, "tanh"]
+discriminator.layers = ["flatten", "linear 8", "leaky_relu 0.2", "linear heads"]
+"""
+COLLAPSE = "--set generator.weight_clip=1e-9"
+RELEASE = "--steps 10 --samples 100 --max-workers 0 --extractor none --threads 1 --json"
+
+
+class FinalCheck(unittest.TestCase):
+    def setUp(self):
+        self.folder = Path(self.enterContext(tempfile.TemporaryDirectory()))
+        (self.folder / "small.toml").write_text(SMALL)
+        (self.folder / "sites").mkdir()
+        random = np.random.default_rng(0)
+        for site in "ab":
+            np.savez(self.folder / f"sites/{site}.npz", images=random.integers(0, 256, (300, 1, 8, 8), np.uint8), labels=np.arange(300) % 2)
+
+    def agon(self, words, code=0):
+        done = subprocess.run([BUILD / "bin/agon", *words.split()], cwd=self.folder, capture_output=True, text=True, timeout=120)
+        self.assertEqual(done.returncode, code, done.stderr)
+        return done
+
+    def finding(self, words, before=""):
+        done = self.agon(f"{before} train small.toml --json {words}")
+        found = json.loads(done.stdout.splitlines()[-1]).get("collapse", "")
+        self.assertIn(found, done.stderr)
+        return found
+
+    def test_counts_steps_on_any_placement(self):
+        sites = f"--set data.sites=sites {COLLAPSE}"
+        self.assertEqual(self.finding(f"{sites} --iterations 1 --out short"), "")
+        found = self.finding(f"{sites} --iterations 2")
+        self.assertIn("the generator has collapsed", found)
+        self.assertEqual(self.finding(f"{sites} --iterations 2 --out launched", before="launch --ranks 3 --"), found)
+
+    def test_a_failed_run_is_released_only_by_force(self):
+        self.finding(f"--data sites/a.npz --workers 2 --iterations 2 --out run {COLLAPSE}")
+        for source in "run", "run/generator.safetensors":
+            self.assertIn("has collapsed", self.agon(f"release {source} --out release {RELEASE}", code=5).stderr)
+        self.assertFalse((self.folder / "release").exists())
+        self.assertEqual(json.loads(self.agon(f"release run --out release --force {RELEASE}").stdout.splitlines()[-1])["verdict"], "review")
+        self.assertIn("at the end of training", (self.folder / "release/README.md").read_text())
+
+    def test_a_useless_teacher_keeps_the_last_generator(self):
+        np.savez(self.folder / "same.npz", images=np.full((100, 1, 8, 8), 99, np.uint8), labels=np.arange(100) % 2)
+        found = self.finding("--data same.npz --workers 1 --iterations 2 --set teacher.steps=100 --out run")
+        self.assertTrue(found.startswith("the teacher is hardly better than guessing"), found)
+        run = self.folder / "run"
+        (run / "generator-best.safetensors").write_bytes((run / "generator.safetensors").read_bytes())
+        summary = dict(json.loads((run / "summary.json").read_text()), best={"iteration": 1})
+        for collapse in found, "the generator has collapsed":
+            (run / "summary.json").write_text(json.dumps(dict(summary, collapse=collapse)))
+            self.assertEqual("best generator" in self.agon("sample run --count 4 --out grid.png").stderr, collapse != found)
+
+
+if __name__ == "__main__":
+    unittest.main()
