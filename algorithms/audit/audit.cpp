@@ -2,11 +2,11 @@
 
 #include <algorithm>
 #include <map>
+#include <numeric>
 #include <string_view>
 #include <unordered_set>
 
 #include "algorithms/audit/downscale.h"
-#include "algorithms/audit/segmentation.h"
 #include "algorithms/metrics/classifier.h"
 #include "algorithms/metrics/metrics.h"
 #include "datasets/float_samples.h"
@@ -78,15 +78,17 @@ Dataset generate_downscaled(Generator& generator, const std::vector<int32_t>& la
   const auto report = stage_progress(options, "generating samples");
   const auto pixels = std::make_shared<std::vector<uint8_t>>(count * downscaler.size());
   std::vector<uint8_t> planes(size);
-  Annotations masks{.mask_values = spec.annotations.mask_values};
-  if (!masks.mask_values.empty()) masks.masks = std::make_shared<std::vector<uint8_t>>();
+  SampleAnnotations all{{.mask_values = spec.annotations.mask_values}};
+  if (!all.mask_values.empty()) all.masks = std::make_shared<std::vector<uint8_t>>();
   for (int64_t first = 0; first < count; first += kBatch) {
     const int64_t end = std::min(count, first + kBatch);
-    Annotations annotations;
+    SampleAnnotations annotations;
     const std::vector<uint8_t> images =  // [end - first, H, W, C]
         generator.images({labels.begin() + first, labels.begin() + end}, options.seed, RandomStream::kEvaluation, first,
                          &annotations);
-    if (masks.masks) std::ranges::copy(*downscaler.apply(annotations).masks, std::back_inserter(*masks.masks));
+    if (all.masks) std::ranges::copy(*downscaler.apply(annotations).masks, std::back_inserter(*all.masks));
+    std::ranges::copy(annotations.labels, std::back_inserter(all.labels));
+    std::ranges::copy(annotations.soft_labels, std::back_inserter(all.soft_labels));
     const uint8_t* from = images.data();
     for (int64_t i = first; i < end; ++i) {
       for (int64_t p = 0, area = size / channels; p < area; ++p)
@@ -101,10 +103,27 @@ Dataset generate_downscaled(Generator& generator, const std::vector<int32_t>& la
                   .height = downscaler.height(),
                   .width = downscaler.width(),
                   .images = pixels->data(),
-                  .labels = spec.classes > 0 ? labels : std::vector<int32_t>(),
+                  .labels = all.labels,
                   .class_names = spec.class_names,
                   .storage = pixels,
-                  .annotations = std::move(masks)});
+                  .annotations = std::move(all)});
+}
+
+/// Returns the soft labels [count, real classes] of `samples`, whose real classes are `labels`, or none.
+std::vector<float> real_soft_labels(const Dataset& samples, const std::vector<int32_t>& labels, const Dataset& real) {
+  const std::vector<float>& soft = samples.annotations().soft_labels;
+  const int64_t K = std::ssize(soft) / samples.count(), classes = real.classes();
+  const auto matches =
+      match_classes(K == samples.classes() ? samples.class_names() : std::vector<std::string>(), K, real);
+  std::vector<float> all(K > 0 ? samples.count() * classes : 0);
+  for (int64_t i = 0; K > 0 && i < samples.count(); ++i) {
+    const std::span row = std::span(all).subspan(i * classes, classes);
+    row[std::max(0, labels[i])] = 1e-12f;  // in case no real class has any probability
+    for (int64_t k = 0; k < K; ++k)
+      if (matches[k] >= 0) row[matches[k]] += soft[i * K + k];
+    for (const float sum = std::accumulate(row.begin(), row.end(), 0.f); float& value : row) value /= sum;
+  }
+  return all;
 }
 
 /// Returns the samples that belong to a real class, with that class as their label. If there are none, returns all
@@ -129,8 +148,18 @@ Dataset with_real_labels(Audit& audit) {
   else if (std::ssize(indices) < samples.count())
     audit.notes.push_back(fmt::format("{} samples of classes that the real data lack are left out of the utility.",
                                       samples.count() - std::ssize(indices)));
-  return indices.empty() ? copy_images(samples, index_range(0, samples.count()), {})
-                         : copy_images(samples, indices, labels);
+  if (indices.empty()) return copy_images(samples, index_range(0, samples.count()), {});
+  DatasetContents contents = samples.contents();
+  contents.annotations.soft_labels = real_soft_labels(samples, labels, train);
+  return copy_images(Dataset(std::move(contents)), indices, labels);
+}
+
+/// Returns the teacher of the run's generator, for the classes of `real`, if there is one.
+std::optional<Predictor> teacher_of(const AuditRun& run, const Dataset& real) {
+  if (!run.generator || !run.generator->teacher()) return std::nullopt;
+  const SamplingSpec& spec = run.generator->spec();
+  return Predictor{match_classes(spec.class_names, spec.classes, real), spec.annotations.mask_values,
+                   run.generator->teacher()};
 }
 
 /// Moves a tenth of the training images to a test split, as hold_out() does. Returns no test split if they are too few.
@@ -153,6 +182,11 @@ AuditData split_training_images(const AuditData& data) {
 
 void audit_utility(const std::shared_ptr<Device>& device, Audit& audit, const AuditOptions& options) {
   const Dataset& train = audit.data.train;
+  if (GeneratorSpec{.class_names = train.class_names(), .annotations = {train.annotations().mask_values}}
+          .has_foreground_classes()) {
+    audit.utility_note = "The classes only say what the masks hold, so no classifier was trained.";
+    return;
+  }
   const std::vector<int64_t> counts = train.class_counts();
   if (train.classes() - std::ranges::count(counts, 0) < 2) {
     audit.utility_note = fmt::format(
@@ -221,6 +255,31 @@ void audit_segmentation(const std::shared_ptr<Device>& device, Audit& audit, con
         "patients that were not trained on, with --unseen.");
 }
 
+/// Tests the teacher itself, on the held-out images of `data` in their full size.
+void audit_teacher(Audit& audit, const AuditData& data, const AuditRun& run) {
+  const std::optional<Predictor> teacher = teacher_of(run, data.train);
+  if (!teacher || !data.test) return;
+  const Predictions found = teacher->predict(*data.test);
+  if (audit.utility && audit.utility->benefit && !found.class_fit.empty())
+    audit.utility->benefit->teacher = found.accuracy;
+  if (audit.segmentation && !found.mask_fit.empty()) audit.segmentation->teacher = found.dice;
+}
+
+bool has_soft_labels_or_masks(const Dataset& samples) {
+  return samples.annotations().masks || !samples.annotations().soft_labels.empty();
+}
+
+/// Attacks the networks that were trained on the samples' soft labels and masks alone, if all of these exist.
+std::optional<MembershipAttack> attack_students(const Audit& audit, const MembershipCandidates& candidates) {
+  const Annotations& given = audit.samples.annotations();
+  std::vector<Predictor> students;
+  if (given.masks && audit.segmentation) students.push_back(audit.segmentation->student);
+  if (!given.soft_labels.empty() && audit.utility && audit.utility->benefit)
+    students.push_back(audit.utility->benefit->student);
+  if (std::ssize(students) < (given.masks != nullptr) + !given.soft_labels.empty()) return std::nullopt;
+  return candidates.attack_networks(students);
+}
+
 /// Returns the members and the non-members of `data`. Training images that no worker had (data.fraction) are the better
 /// non-members, because they have no distribution shift. An image that equals a member is no non-member.
 std::pair<MembershipCandidates::Subset, MembershipCandidates::Subset> split_by_membership(const AuditData& data) {
@@ -265,8 +324,8 @@ void audit_membership(const std::shared_ptr<Device>& device, Audit& audit, const
   // An incomplete audit cannot pass, so an attack can then refute a claim, but gain nothing for it.
   const bool tests_claim = run.privacy && !data.incomplete.empty();
   if (!data.unknown.empty() && !tests_claim) return;
-  auto [members, non_members] = split_by_membership(data);
-  auto all = MembershipCandidates::draw(device, members, non_members, kAuditSide, options.seed);
+  const auto [members, non_members] = split_by_membership(data);
+  const auto all = MembershipCandidates::draw(device, members, non_members, kAuditSide, options.seed);
   if (!all) {
     audit.membership_note = fmt::format(
         "The attacks need at least {0} training images and {0} other images of the same classes. Add images that were "
@@ -280,28 +339,15 @@ void audit_membership(const std::shared_ptr<Device>& device, Audit& audit, const
   const auto add_note = [&](const std::string& note) {
     audit.membership_note += (audit.membership_note.empty() ? "" : " ") + note;
   };
-  const bool has_masks = members.data.annotations().masks && non_members.data.annotations().masks;
-  const auto with_masks = [](const MembershipCandidates::Subset& subset, const std::vector<uint8_t>& values) {
-    return MembershipCandidates::Subset{with_mask_channels(subset.data, values), subset.indices};
-  };
-  if (const GeneratorSpec* spec = run.generator ? &run.generator->spec() : nullptr; spec && spec->segmenter) {
-    const std::vector<uint8_t>& values = spec->annotations.mask_values;
-    if (has_masks)
-      audit.segmenter_attack = MembershipCandidates::draw(device, with_masks(members, values),
-                                                          with_masks(non_members, values), kAuditSide, options.seed)
-                                   ->attack_segmenter(*run.generator);
-    else
-      add_note("The generator's segmenter was not attacked: these images lack masks.");
-  }
+  if (has_soft_labels_or_masks(audit.samples) && !(audit.soft_label_attack = attack_students(audit, *all)))
+    add_note("The samples' soft labels or masks were not attacked: these images lack such labels or masks.");
+  if (const auto teacher = teacher_of(run, data.train);
+      teacher && !(audit.teacher_attack = all->attack_networks({*teacher})))
+    add_note("The teacher was not attacked: these images lack the labels or masks that it predicts.");
   if (run.discriminators.empty()) return;
   const auto labels = discriminator_labels(run, data.train);
   if (!labels)
     return add_note("No discriminator was attacked: they take labels of other classes than these images have.");
-  if (!run.mask_values.empty()) {
-    if (!has_masks) return add_note("No discriminator was attacked: they take masks, which these images lack.");
-    for (auto* subset : {&members, &non_members}) *subset = with_masks(*subset, run.mask_values);
-    all = MembershipCandidates::draw(device, members, non_members, kAuditSide, options.seed);
-  }
   BatchedModel model(device, run.network, {.intra_op = true, .trains = false});
   const int64_t count = std::ssize(run.discriminators);
   for (int64_t i = 0; i < count; ++i) {
@@ -396,7 +442,9 @@ void judge_membership(Audit& audit, const AuditRun& run) {
     return audit.add_reason(unmeasured, fmt::format("It was not measured {}. {}", question, audit.membership_note));
   const auto exceeds = [&](const MembershipAttack& attack) { return run.privacy && !run.privacy->allows(attack.roc); };
   const MembershipAttack& attack = *audit.sample_attack;
-  if (exceeds(attack) || std::ranges::any_of(audit.discriminator_attacks, exceeds, &Audit::DiscriminatorAttack::attack))
+  if (exceeds(attack) || exceeds(audit.soft_label_attack.value_or(attack)) ||
+      exceeds(audit.teacher_attack.value_or(attack)) ||
+      std::ranges::any_of(audit.discriminator_attacks, exceeds, &Audit::DiscriminatorAttack::attack))
     audit.add_reason(Verdict::kFail, "An attack succeeds more often than the claimed privacy guarantee allows.");
   if (const bool strong = attack.roc.auc.value >= kStrongAttackAuc; attack.flagged())
     audit.add_reason(strong ? Verdict::kFail : Verdict::kReview,
@@ -407,15 +455,22 @@ void judge_membership(Audit& audit, const AuditRun& run) {
     audit.add_reason(unmeasured, fmt::format("There are too few unseen real images, or they differ too much from the "
                                              "training images, to tell {}. Pass more from the same source as --unseen.",
                                              question));
-  if (const auto& segmenter = audit.segmenter_attack; segmenter && segmenter->flagged())
-    audit.add_reason(Verdict::kReview,
-                     fmt::format("The segmenter in the generator's file reveals who was in the training data (AUC "
-                                 "{:.2f}). Release samples, and not the generator.",
-                                 segmenter->roc.auc.value));
-  else if (run.generator && run.generator->spec().segmenter && (!segmenter || segmenter->inconclusive()))
-    audit.add_reason(Verdict::kReview,
-                     "It could not be told whether the segmenter in the generator's file reveals who was in the "
-                     "training data. Add unseen images with masks, or release samples, and not the generator.");
+  const auto judge = [&](const std::optional<MembershipAttack>& found, const char* what, const char* advice) {
+    if (found && found->flagged())
+      audit.add_reason(Verdict::kReview,
+                       fmt::format("An attack on {} reveals who was in the training data (AUC {:.2f}). Release {}.",
+                                   what, found->roc.auc.value, advice));
+    else if (!found || found->inconclusive())
+      audit.add_reason(unmeasured,
+                       fmt::format("It could not be told whether an attack on {} reveals who was in the training data. "
+                                   "Add unseen images with labels or masks, or release {}.",
+                                   what, advice));
+  };
+  if (has_soft_labels_or_masks(audit.samples))
+    judge(audit.soft_label_attack, "the samples' soft labels or masks",
+          "samples without them (agon sample --no-teacher)");
+  if (run.generator && run.generator->teacher())
+    judge(audit.teacher_attack, "the teacher", "samples, and not the teacher");
   if (std::ranges::any_of(audit.discriminator_attacks, &MembershipAttack::flagged, &Audit::DiscriminatorAttack::attack))
     audit.add_reason(Verdict::kPass, "The run's checkpoints reveal who was in the training data. Do not share them.");
 }
@@ -443,9 +498,10 @@ Audit run_audit(const std::shared_ptr<Device>& device, Dataset samples, int64_t 
         "{} of {} held-out images are nearly identical to training images. That inflates the accuracies; remove "
         "the duplicates from the held-out images.",
         found.held_out_duplicates, found.held_out));
-  audit_membership(device, audit, data, options);
   audit_utility(device, audit, options);
   audit_segmentation(device, audit, options);
+  audit_teacher(audit, data, options.run);
+  audit_membership(device, audit, data, options);
   if (!options.extractor.empty() && audit.samples.count() > 1) audit.scores = audit_scores(device, audit, options);
   judge_memorization(audit);
   judge_membership(audit, options.run);

@@ -48,7 +48,7 @@ struct AuditRun {
   };
 
   bool known = false;                         ///< the samples are known to come from a generator
-  Generator* generator = nullptr;             ///< set by audit_generator()
+  Generator* generator = nullptr;             ///< for its teacher; set by audit_generator()
   std::optional<PrivacyBound> privacy;        ///< what the generator claims; it can only make the verdict worse
   std::vector<Discriminator> discriminators;  ///< those to attack
   std::string note;                           ///< why there are none, or not all
@@ -57,14 +57,13 @@ struct AuditRun {
   int64_t batch = 1;                       ///< batch size in training
   int64_t classes = 0;                     ///< of the generator; 0: unconditional
   std::vector<std::string> class_names;    ///< [classes], or empty
-  std::vector<uint8_t> mask_values;        ///< of the masks that the discriminators take, if they do
 };
 
 /// Configures audit_samples() and audit_generator().
 struct AuditOptions {
   int64_t samples = 0;     ///< samples to generate; 0: 20,000, or down to 2,000 if that takes more than 2 TFLOP
   uint64_t seed = 1;       ///< for the samples, and the images that are attacked
-  UtilityOptions utility;  ///< the classifiers
+  UtilityOptions utility;  ///< the classifiers and U-Nets
   std::string extractor;   ///< a model of find_model() that scores the samples and finds copies; empty: none
   AuditRun run;            ///< empty if the run is unknown
   std::function<void(const std::string& stage, double fraction)> on_progress;  ///< optional
@@ -111,7 +110,8 @@ struct Audit {
   Memorization memorization;            ///< its matches refer to `samples` and `searched`
 
   std::optional<MembershipAttack> sample_attack;           ///< empty without enough non-members
-  std::optional<MembershipAttack> segmenter_attack;        ///< on the generator's segmenter, if it has one
+  std::optional<MembershipAttack> teacher_attack;          ///< on the generator's teacher, if it has one
+  std::optional<MembershipAttack> soft_label_attack;       ///< on the samples' soft labels and masks, if they have any
   std::vector<DiscriminatorAttack> discriminator_attacks;  ///< strongest first
   std::optional<PrivacyBound> privacy;                     ///< AuditRun::privacy
   std::string membership_note;                             ///< why attacks are missing; empty if none is

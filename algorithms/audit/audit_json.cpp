@@ -49,8 +49,15 @@ nlohmann::json utility_json(const Audit& audit) {
 
 nlohmann::json benefit_json(const Audit& audit, const std::optional<Benefit>& benefit) {
   if (!benefit) return nullptr;
-  nlohmann::json json = {{"test_patients", benefit->test_patients}};
-  put_proportion(json, "samples", benefit->samples);
+  nlohmann::json json = {{"test_patients", benefit->samples.sums.size()},
+                         {"teacher_is_better", benefit->teacher_is_better()},
+                         {"worth", {{"relation", benefit->worth().relation}, {"images", benefit->worth().images}}}};
+  put_proportion(json, "samples", benefit->samples.mean());
+  const std::optional<PatientScores>& teacher = benefit->teacher;
+  put_proportion(json, "teacher", teacher ? std::optional(teacher->mean()) : std::nullopt);
+  put_proportion(json, "teacher_gain", teacher ? std::optional(teacher->gain_over(benefit->samples)) : std::nullopt);
+  for (const auto& [images, score] : benefit->learning_curve)
+    put_proportion(json["learning_curve"].emplace_back(nlohmann::json{{"images", images}}), "score", score);
   for (const Benefit::Site& site : benefit->sites) {
     nlohmann::json row = {{"name", site.worker < 0 ? "all" : audit.data.worker_name(site.worker)},
                           {"train_images", site.images},
@@ -103,7 +110,8 @@ nlohmann::json attack_json(const MembershipAttack& attack, const std::optional<P
 nlohmann::json membership_json(const Audit& audit) {
   nlohmann::json json = nlohmann::json::object(), each;
   if (audit.sample_attack) json["nearest_neighbor"] = attack_json(*audit.sample_attack, audit.privacy);
-  if (audit.segmenter_attack) json["segmenter"] = attack_json(*audit.segmenter_attack, audit.privacy);
+  if (audit.soft_label_attack) json["soft_labels"] = attack_json(*audit.soft_label_attack, audit.privacy);
+  if (audit.teacher_attack) json["teacher"] = attack_json(*audit.teacher_attack, audit.privacy);
   for (const Audit::DiscriminatorAttack& one : audit.discriminator_attacks) {
     each.push_back(attack_json(one.attack, audit.privacy));
     each.back().update({{"name", one.name}, {"own_shard", one.own_shard}});

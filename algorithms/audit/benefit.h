@@ -1,24 +1,11 @@
 // What a site gains from the samples: a model that is trained on its own images, on samples, and on both.
 #pragma once
 
-#include <cstdint>
-#include <vector>
+#include <optional>
 
-#include "algorithms/audit/proportion.h"
+#include "algorithms/audit/predictor.h"
 
 namespace agon {
-
-/// Holds a model's scores on held-out patients. Images without a group count as a patient each.
-struct PatientScores {
-  std::vector<double> sums;     ///< [patients] of the scores, each in [0, 1]
-  std::vector<double> weights;  ///< [patients], the numbers of scores
-
-  /// Returns the mean score, with the 95% interval for the choice of patients: Student's t on the cluster-robust
-  /// standard error (Liang & Zeger 1986).
-  Proportion mean() const;
-  /// Returns by how much mean() exceeds that of `other` on the same patients, in [-1, 1], with its paired interval.
-  Proportion gain_over(const PatientScores& other) const;
-};
 
 /// Compares one task's scores with and without the samples. The intervals do not cover the randomness of training.
 struct Benefit {
@@ -38,12 +25,27 @@ struct Benefit {
     const char* pays() const { return gain.low > 0 ? "yes" : gain.high < 0 ? "no" : "unclear"; }
   };
 
-  int64_t test_patients = 0;
-  Proportion samples;       ///< trained on the samples alone
-  std::vector<Site> sites;  ///< all real images first
-};
+  /// Holds the score after training on some of the real images.
+  struct CurvePoint {
+    int64_t images = 0;
+    Proportion score;
+  };
+  /// Says how many real images teach as much as the samples.
+  struct Worth {
+    const char* relation;  ///< "about", or beyond the ends of the learning curve "more than" or "fewer than"
+    int64_t images;
+  };
 
-/// Returns indices of which about half are `own` and half `samples`, with each of both at least once.
-std::vector<int32_t> half_and_half(const std::vector<int32_t>& own, const std::vector<int32_t>& samples);
+  Predictor student;                       ///< trained on the samples alone
+  PatientScores samples;                   ///< of `student`
+  std::vector<Site> sites;                 ///< all real images first
+  std::vector<CurvePoint> learning_curve;  ///< all real images first, and then ever fewer
+  std::optional<PatientScores> teacher;    ///< of the generator's teacher itself, if it has not seen the test images
+
+  /// Returns true if the teacher is significantly better than a network that is trained on the samples.
+  bool teacher_is_better() const { return teacher && teacher->gain_over(samples).low > 0; }
+  /// Interpolates the learning curve, linearly in the logarithm of the number of images.
+  Worth worth() const;
+};
 
 }  // namespace agon

@@ -4,11 +4,11 @@
 #include <cmath>
 #include <limits>
 #include <map>
+#include <tuple>
 
 #include "algorithms/audit/nearest_neighbors.h"
 #include "algorithms/metrics/classifier.h"
 #include "datasets/formats/reader.h"
-#include "engine/nn/graph/model_limits.h"
 #include "engine/random.h"
 
 namespace agon {
@@ -79,6 +79,7 @@ std::optional<MembershipCandidates> MembershipCandidates::draw(std::shared_ptr<D
   result.device_ = std::move(device);
   result.images_ = in_memory(both);
   result.downscaled_ = Downscaler(like, max_side).apply(result.images_);
+  result.groups_ = {members, non_members};
   result.members_ = m;
   const auto wanted = class_counts(members), found = class_counts(non_members);
   for (int64_t i = m; i < m + n; ++i) result.weights_.push_back(wanted.at(both.labels[i]) / found.at(both.labels[i]));
@@ -118,62 +119,54 @@ MembershipAttack MembershipCandidates::attack_samples(const Dataset& samples) co
   return evaluate(scores, 1);
 }
 
-std::vector<float> MembershipCandidates::score_batches(int64_t batch, int64_t channels, const Model& model,
-                                                       const Score& score) const {
-  const int64_t count = images_.count(), area = images_.height() * images_.width();
-  // Some layers couple the images of a batch, so the batches must not depend on membership.
-  std::vector<int32_t> order = index_range(0, count), indices(batch);
-  HostRandom(0, RandomStream::kSamples).shuffle(order);
-  TensorBuffer input(device_, 1, batch, {images_.height(), images_.width(), channels});
-  std::vector<float> x(batch * area * channels), scores(count);
-  for (int64_t first = 0; first < count; first += batch) {
-    for (int64_t i = 0; i < batch; ++i) {
-      const uint8_t* from = image_at(images_, indices[i] = order[(first + i) % count]);
-      for (int64_t c = 0; c < channels; ++c)
-        for (int64_t p = 0; p < area; ++p) x[(i * area + p) * channels + c] = *from++ / 127.5f - 1;
-    }
-    input.set(x);
-    const Tensor output = model(input, indices);
-    const std::vector<float> rows = to_host<float>(*device_, output.data, output.size_per_replica());
-    for (int64_t i = 0; i < std::min(batch, count - first); ++i) {
-      const float value = score(&rows[i * output.shape.size()], indices[i]);
-      scores[indices[i]] = std::isnan(value) ? std::numeric_limits<float>::lowest() : value;
-    }
-  }
-  return scores;
-}
-
 MembershipAttack MembershipCandidates::attack_discriminator(BatchedModel& discriminator,
                                                             const std::vector<int32_t>& labels, int64_t batch,
                                                             int64_t comparisons) const {
+  const int64_t count = images_.count(), size = images_.values_per_item();
+  // Some layers couple the images of a batch, so the batches must not depend on membership.
+  std::vector<int32_t> order = index_range(0, count), y(batch);
+  HostRandom(0, RandomStream::kSamples).shuffle(order);
+  TensorBuffer input(device_, 1, batch, {images_.height(), images_.width(), images_.channels()});
   LabelBuffer input_labels(device_, 1, batch);
-  const auto discriminate = [&](const Tensor& images, std::vector<int32_t> y) {
-    if (labels.empty()) return discriminator.forward(images, {.training = false});
-    for (int32_t& index : y) index = labels[images_.labels()[index]];
+  std::vector<float> x(batch * size), scores(count);
+  for (int64_t first = 0; first < count; first += batch) {
+    for (int64_t i = 0; i < batch; ++i) {
+      write_network_input(images_, order[(first + i) % count], &x[i * size]);
+      if (!labels.empty()) y[i] = labels[images_.labels()[order[(first + i) % count]]];
+    }
+    input.set(x);
     input_labels.set(y);
-    return discriminator.forward(images, {.training = false, .labels = input_labels.view()});
-  };
-  const auto real_logit = [](const float* logits, int32_t) { return logits[0]; };
-  return evaluate(score_batches(batch, images_.channels(), discriminate, real_logit), comparisons);
+    const Tensor output =
+        discriminator.forward(input, {.training = false, .labels = labels.empty() ? Labels() : input_labels.view()});
+    const std::vector<float> rows = to_host<float>(*device_, output.data, output.size_per_replica());
+    for (int64_t i = 0; i < std::min(batch, count - first); ++i) {
+      const float logit = rows[i * output.shape.size()];
+      scores[order[first + i]] = std::isnan(logit) ? std::numeric_limits<float>::lowest() : logit;
+    }
+  }
+  return evaluate(scores, comparisons);
 }
 
-MembershipAttack MembershipCandidates::attack_segmenter(Generator& generator) const {
-  constexpr int64_t kBatchPixels = 1 << 17;
-  const Shape& image = generator.spec().sample;
-  const int64_t area = image.height * image.width, classes = images_.channels() - image.channels;
-  const auto segment = [&](const Tensor& images, const std::vector<int32_t>&) { return generator.segment(images); };
-  const auto log_likelihood = [&](const float* logits, int32_t index) {
-    const uint8_t* mask = image_at(images_, index) + image.size();
-    double loss = 0;
-    for (int64_t k = 0; k < classes; ++k)
-      for (int64_t p = 0; p < area; ++p) {
-        const double margin = *mask++ ? logits[p * classes + k] : -logits[p * classes + k];
-        loss += std::max(0., -margin) + std::log1p(std::exp(-std::abs(margin)));
-      }
-    return static_cast<float>(-loss);
-  };
-  const int64_t batch = affordable_batch(*generator.spec().network, std::min<int64_t>(kBatchPixels / area, 32));
-  return evaluate(score_batches(batch, image.channels, segment, log_likelihood), 1);
+std::optional<MembershipAttack> MembershipCandidates::attack_networks(const std::vector<Predictor>& networks) const {
+  std::vector<std::vector<float>> all;
+  for (const Predictor& one : networks) {
+    std::vector<float> by_class, by_mask;
+    for (const auto& [data, indices] : groups_) {
+      const Predictions found = one.predict(copy_images(data, indices, data.labels()));
+      std::ranges::copy(found.class_fit, std::back_inserter(by_class));
+      std::ranges::copy(found.mask_fit, std::back_inserter(by_mask));
+    }
+    if (one.network->task().classes > 0) all.push_back(by_class);
+    if (one.network->task().mask_channels > 0) all.push_back(by_mask);
+  }
+  std::vector<MembershipAttack> attacks;
+  for (const std::vector<float>& scores : all) {
+    if (std::ssize(scores) != images_.count()) return std::nullopt;
+    attacks.push_back(evaluate(scores, std::ssize(all)));
+  }
+  return std::ranges::max(attacks, {}, [](const MembershipAttack& one) {
+    return std::tuple(one.flagged(), one.inconclusive(), one.roc.auc.value);
+  });
 }
 
 }  // namespace agon

@@ -3,14 +3,13 @@
 // Membership inference: tells images that a model was trained on (members) from other real images (non-members).
 
 #include <cstdint>
-#include <functional>
 #include <memory>
 #include <optional>
 #include <span>
 #include <vector>
 
+#include "algorithms/audit/predictor.h"
 #include "algorithms/audit/roc.h"
-#include "algorithms/generator/generator.h"
 #include "datasets/dataset.h"
 
 namespace agon {
@@ -65,19 +64,12 @@ class MembershipCandidates {
   MembershipAttack attack_discriminator(BatchedModel& discriminator, const std::vector<int32_t>& labels, int64_t batch,
                                         int64_t comparisons) const;
 
-  /// Scores each image by the cross-entropy of the segmenter of `generator` on its mask (Yeom et al. 2018). The images
-  /// must end in the channels of their masks; see with_mask_channels().
-  MembershipAttack attack_segmenter(Generator& generator) const;
+  /// Scores each image by the cross-entropy of a network on its label, or on its mask (Yeom et al. 2018), and returns
+  /// the strongest of these attacks on `networks`. Returns nothing if the images lack what one of them predicts.
+  std::optional<MembershipAttack> attack_networks(const std::vector<Predictor>& networks) const;
 
  private:
-  /// Maps images [1, batch, H, W, C] in [-1, 1], and their indices, to an output for each.
-  using Model = std::function<Tensor(const Tensor& images, const std::vector<int32_t>& indices)>;
-  /// Maps the output for the image at `index` to its score, which is higher for members.
-  using Score = std::function<float(const float* output, int32_t index)>;
-
   MembershipCandidates() = default;
-  /// Returns the scores [members + non-members] of `model`, which takes the first `channels` channels.
-  std::vector<float> score_batches(int64_t batch, int64_t channels, const Model& model, const Score& score) const;
   /// Sets reference_ and blind_.
   void calibrate();
   /// Returns the ROC of `scores` [members + non-members].
@@ -85,7 +77,8 @@ class MembershipCandidates {
   MembershipAttack evaluate(std::span<const float> scores, int64_t comparisons) const;
 
   std::shared_ptr<Device> device_;
-  Dataset images_;  // the members, then the non-members
+  std::vector<Subset> groups_;  // the members and the non-members
+  Dataset images_;              // the members, then the non-members
   Dataset downscaled_;
   int64_t members_ = 0;
   std::vector<double> weights_;   // [non-members]

@@ -2,52 +2,15 @@
 
 #include <algorithm>
 #include <cmath>
-#include <nlohmann/json.hpp>
-#include <numbers>
+#include <set>
 
 #include "algorithms/metrics/classifier.h"
-#include "engine/text.h"
+#include "datasets/formats/masks.h"
 
 namespace agon {
 namespace {
 
-constexpr int64_t kUtilityBatch = 100;
-constexpr double kPeakLearningRate = 4e-3;
-
-std::shared_ptr<const Network> utility_network(const Dataset& data, int64_t classes) {
-  const std::string layers = fmt::format(R"([
-      {{"layer": "conv2d", "out_channels": 16, "kernel_size": 4, "stride": 2, "padding": 1}}, "relu",
-      {{"layer": "conv2d", "out_channels": 32, "kernel_size": 4, "stride": 2, "padding": 1}}, "relu",
-      "flatten", "dropout 0.3", "linear 128", "relu", "dropout 0.3", "linear {}"])",
-                                         classes);
-  return std::make_shared<Network>("classifier", Shape{data.height(), data.width(), data.channels()},
-                                   parse_layers(parse_json(layers), "classifier", classes));
-}
-
-/// Returns the correct `predictions` of each patient of `test`.
-PatientScores accuracy_by_patient(const std::vector<int32_t>& predictions, const Dataset& test) {
-  const std::vector<int32_t> groups =
-      test.annotations().groups.empty() ? index_range(0, test.count()) : test.annotations().groups;
-  const std::vector<double> zeros(std::ranges::max(groups) + 1);
-  PatientScores scores{zeros, zeros};
-  for (size_t i = 0; i < groups.size(); ++i) {
-    scores.sums[groups[i]] += predictions[i] == test.labels()[i];
-    ++scores.weights[groups[i]];
-  }
-  return scores;
-}
-
-}  // namespace
-
-double one_cycle(double peak_rate, int64_t step, int64_t steps) {
-  const auto anneal = [](double from, double to, double fraction) {
-    return to + (from - to) * (1 + std::cos(std::numbers::pi * fraction)) / 2;
-  };
-  const double initial = peak_rate / 25, now = static_cast<double>(step), peak = 0.3 * static_cast<double>(steps) - 1;
-  return now < peak ? anneal(initial, peak_rate, now / peak)
-                    : anneal(peak_rate, initial / 1e4, (now - peak) / (static_cast<double>(steps - 1) - peak));
-}
-
+/// Returns at most `max` of `workers`, evenly spaced from the largest shard of `partition` to the smallest, ascending.
 std::vector<int32_t> spread_by_size(const Partition& partition, std::vector<int32_t> workers, int64_t max) {
   if (std::ssize(workers) <= max) return workers;
   std::ranges::stable_sort(workers, std::greater<>(), [&](int32_t n) { return partition.shards[n].size(); });
@@ -55,6 +18,127 @@ std::vector<int32_t> spread_by_size(const Partition& partition, std::vector<int3
   for (int64_t i = 0; i < max; ++i) chosen.push_back(workers[i * (workers.size() - 1) / std::max<int64_t>(1, max - 1)]);
   std::ranges::sort(chosen);
   return chosen;
+}
+
+/// Holds the results of compare_training_sets().
+struct SetComparison {
+  Predictor real;                  ///< trained on all real images
+  std::vector<Predictions> alone;  ///< on the test images, after training on all real images and on each site's
+  Predictions synthetic;           ///< the same for the samples
+  std::optional<Benefit> benefit;  ///< empty, like `synthetic`, if classifiers find no labels in the samples
+};
+
+SetComparison compare_training_sets(const std::shared_ptr<Device>& device, const Predictor& targets,
+                                    const Dataset& samples, const Dataset& train, const Dataset& test,
+                                    const Partition& workers, const std::vector<int32_t>& sites,
+                                    const UtilityOptions& options, const std::function<void(double)>& on_progress) {
+  std::vector<int32_t> subset = index_range(0, train.count());
+  std::vector<TrainingSet> sets{{subset}};
+  for (const int32_t n : sites) sets.push_back({workers.shards[n]});
+  const size_t alone = sets.size();
+  if (targets.labels.empty() || samples.classes() > 0) {
+    for (size_t r = 0; r < alone; ++r) sets.push_back({sets[r].own, true});
+    sets.push_back({{}, true});
+    HostRandom(options.seed, RandomStream::kPartition).shuffle(subset);
+    const double all = static_cast<double>(train.count()), fewest = std::clamp(all / 8, 1., 100.);
+    for (const double k : {1., 2., 3.}) {
+      subset.resize(std::llround(all * std::pow(fewest / all, k / 3)));
+      sets.push_back({subset});
+    }
+  }
+  const std::vector<Predictor> networks = train_networks(device, targets, samples, train, sets, options, on_progress);
+  SetComparison result{networks.front()};
+  for (size_t r = 0; r < alone; ++r) result.alone.push_back(networks[r].predict(test));
+  if (sets.size() == alone) return result;
+
+  const auto score = targets.labels.empty() ? &Predictions::dice : &Predictions::accuracy;
+  result.synthetic = networks[2 * alone].predict(test);
+  Benefit& benefit = result.benefit.emplace(Benefit{networks[2 * alone], result.synthetic.*score});
+  for (size_t r = 0; r < alone; ++r)
+    benefit.sites.push_back(Benefit::Site::of(r == 0 ? -1 : sites[r - 1], std::ssize(sets[r].own),
+                                              result.alone[r].*score, networks[alone + r].predict(test).*score));
+  benefit.learning_curve = {{train.count(), benefit.sites.front().own}};
+  for (size_t r = 2 * alone + 1; r < sets.size(); ++r)
+    benefit.learning_curve.push_back({std::ssize(sets[r].own), (networks[r].predict(test).*score).mean()});
+  return result;
+}
+
+/// Writes the target of an image into the zeros at `y`: [K] for a classifier, and [H, W, M] for a U-Net.
+void write_target(const Predictor& targets, const Dataset& data, int64_t index, bool is_sample, float* y) {
+  const int64_t area = data.height() * data.width(), M = std::ssize(targets.mask_values) - 1;
+  const std::vector<float>& soft = data.annotations().soft_labels;
+  if (targets.labels.empty()) {
+    for (int64_t p = 0; p < area; ++p)
+      if (const int64_t m = targets.mask_channel((*data.annotations().masks)[index * area + p]); m >= 0)
+        y[p * M + m] = 1;
+  } else if (const int64_t columns = std::ssize(soft) / data.count(); is_sample && columns > 0) {
+    std::copy_n(&soft[index * columns], std::min(columns, std::ssize(targets.labels)), y);
+  } else {
+    y[data.labels()[index]] = 1;
+  }
+}
+
+}  // namespace
+
+Benefit::Worth Benefit::worth() const {
+  const double score = samples.mean().value;
+  const auto below = std::ranges::find_if(learning_curve, [&](const CurvePoint& p) { return p.score.value < score; });
+  if (below == learning_curve.begin()) return {"more than", below->images};
+  const CurvePoint& above = *(below - 1);
+  if (below == learning_curve.end()) return {"fewer than", above.images};
+  const double part = (score - below->score.value) / (above.score.value - below->score.value);
+  const double images = std::pow(above.images, part) * std::pow(below->images, 1 - part);
+  const double unit = std::pow(10, std::floor(std::log10(images)) - 1);  // two significant digits
+  return {"about", std::llround(std::round(images / unit) * unit)};
+}
+
+std::vector<Predictor> train_networks(const std::shared_ptr<Device>& device, const Predictor& targets,
+                                      const Dataset& samples, const Dataset& train, std::span<const TrainingSet> sets,
+                                      const UtilityOptions& options, const std::function<void(double)>& on_progress) {
+  constexpr int64_t kBatch = 24, kMaxReplicas = 16;
+  const SupervisedTask task{{train.height(), train.width(), train.channels()},
+                            std::ssize(targets.labels),
+                            AnnotationInfo{.mask_values = targets.mask_values}.mask_channels()};
+  // Several classes of a mask may stand for left and right, and smaller images are often characters.
+  const bool flips = task.classes > 0 ? std::min(train.height(), train.width()) >= 32 : task.mask_channels == 1;
+  const std::shared_ptr<const Network> network = task.network("audit's network");
+  std::vector<Predictor> trained;
+  for (int64_t first = 0; first < std::ssize(sets); first += kMaxReplicas) {
+    const int64_t R = std::min(kMaxReplicas, std::ssize(sets) - first);
+    BatchedModel model(device, network, supervised_options(R, options.seed));
+    Scratch scratch(model);
+    TensorBuffer images(device, R, kBatch, task.image), truth(device, R, kBatch, network->output());
+    std::vector<float> x(R * kBatch * task.image.size()), y;
+    // All replicas get the same random numbers, so that none depends on its place among the others.
+    std::vector<HostRandom> randoms(R, HostRandom(options.seed, RandomStream::kSamples));
+    Buffer<uint32_t> same_worker(device, R);
+    Buffer<uint64_t> iteration(device, 1);
+    const RandomKey key{options.seed, static_cast<uint32_t>(RandomStream::kAugmentation), 0, same_worker.data(),
+                        iteration.data()};
+    for (int64_t step = 0; step < options.steps; ++step) {
+      y.assign(R * kBatch * network->output().size(), 0);
+      for (int64_t i = 0; i < R * kBatch; ++i) {
+        const auto& [own, with_samples] = sets[first + i / kBatch];
+        const bool is_sample = own.empty() || (with_samples && i % 2);
+        const int64_t drawn = randoms[i / kBatch].randint(is_sample ? samples.count() : std::ssize(own));
+        const int64_t index = is_sample ? drawn : own[drawn];
+        write_network_input(is_sample ? samples : train, index, &x[i * task.image.size()]);
+        write_target(targets, is_sample ? samples : train, index, is_sample, &y[i * network->output().size()]);
+      }
+      images.set(x);
+      truth.set(y);
+      scratch.release();
+      supervised_step(model, scratch, task, {.images = images, .soft_labels = truth, .masks = truth, .flips = flips},
+                      key, step, options.steps);
+      device->run(ops::Advance{iteration.data()});
+      if (on_progress && step % 20 == 19)
+        on_progress(static_cast<double>(first * options.steps + R * (step + 1)) / (options.steps * sets.size()));
+    }
+    for (int64_t r = 0; r < R; ++r)
+      trained.emplace_back(targets).network =
+          std::make_shared<Teacher>(device, task, GeneratorWeights{model.replica_weights(r), model.replica_state(r)});
+  }
+  return trained;
 }
 
 Accuracy accuracy_of(const std::vector<int32_t>& predictions, const std::vector<int32_t>& labels, int64_t classes) {
@@ -86,7 +170,7 @@ Utility measure_utility(std::shared_ptr<Device> device, const Dataset& samples, 
   const auto score = [&](const std::vector<int32_t>& predictions) {
     Accuracy accuracy = accuracy_of(predictions, test.labels(), classes);
     if (test.annotations().groups.empty()) return accuracy;
-    const Proportion clustered = accuracy_by_patient(predictions, test).mean();
+    const Proportion clustered = PatientScores::accuracy(predictions, test).mean();
     accuracy.overall.low = std::min(accuracy.overall.low, clustered.low);
     accuracy.overall.high = std::max(accuracy.overall.high, clustered.high);
     return accuracy;
@@ -108,57 +192,41 @@ Utility measure_utility(std::shared_ptr<Device> device, const Dataset& samples, 
   }
   trained = spread_by_size(workers, std::move(trained), options.max_workers);
 
-  // Replicas: the real training set, the samples if they have labels, the workers, and then, if the samples have
-  // labels, the real training set and each worker together with them.
-  const bool labeled = samples.classes() > 0;
-  std::vector<Dataset> data{train};
-  Partition shards{.shards = {index_range(0, train.count())}};
-  if (labeled) {
-    data.push_back(samples);
-    shards.shards.push_back(index_range(train.count(), samples.count()));
-  }
-  for (const int32_t n : trained) shards.shards.push_back(workers.shards[n]);
-  const int64_t first_mixed = shards.workers();
-  for (int64_t r = 0; labeled && r < first_mixed; ++r)
-    if (r != 1) shards.shards.push_back(half_and_half(shards.shards[r], shards.shards[1]));
-
-  BatchedModel model(
-      std::move(device), utility_network(train, classes),
-      {.replicas = shards.workers(), .optimizer = {.beta1 = 0.9}, .init = Init::kTorch, .seed = options.seed});
-  const auto report = [&](int64_t step, double) {
-    if (on_progress) on_progress(static_cast<double>(step) / static_cast<double>(options.steps));
-  };
-  train_classifiers(model, data, shards,
-                    {.name = "the classifiers of the audit",
-                     .steps = options.steps,
-                     .batch = kUtilityBatch,
-                     .seed = options.seed,
-                     .learning_rate = [&](int64_t step) { return one_cycle(kPeakLearningRate, step, options.steps); },
-                     .report = report});
-
-  const std::vector<std::vector<int32_t>> predictions = predict_classes(model, test);
-  auto next = predictions.begin();
-  utility.real = score(*next++);
-  if (labeled) utility.synthetic = score(*next++);
+  const SetComparison found = compare_training_sets(device, {.labels = index_range(0, classes)}, samples, train, test,
+                                                    workers, trained, options, on_progress);
+  auto next = found.alone.begin();
+  utility.real = score(next++->labels);
   for (const int32_t n : trained)
-    utility.alone.push_back({n, std::ssize(workers.shards[n]), classes_at(n), score(*next++)});
-  if (labeled) {
-    const PatientScores synthetic = accuracy_by_patient(predictions[1], test);
-    utility.benefit = {.test_patients = std::ssize(synthetic.sums), .samples = synthetic.mean()};
-    for (int64_t r = 0; r < first_mixed; ++r)
-      if (r != 1)
-        utility.benefit->sites.push_back(Benefit::Site::of(r == 0 ? -1 : trained[r - 2], std::ssize(shards.shards[r]),
-                                                           accuracy_by_patient(predictions[r], test),
-                                                           accuracy_by_patient(*next++, test)));
-  }
+    utility.alone.push_back({n, std::ssize(workers.shards[n]), classes_at(n), score(next++->labels)});
   std::ranges::sort(utility.alone, {}, &Utility::Worker::worker);
-  if (!labeled) {
-    const ReplicaSlice real_classifier(model, 0, 1);
-    const std::vector<int32_t> assigned = predict_classes(model, samples).front();
+  if ((utility.benefit = found.benefit)) {
+    utility.synthetic = score(found.synthetic.labels);
+  } else {
     utility.predicted.resize(classes);
-    for (const int32_t label : assigned) ++utility.predicted[label];
+    for (const Predictions assigned = found.real.predict(samples); const int32_t label : assigned.labels)
+      ++utility.predicted[label];
   }
   return utility;
+}
+
+std::optional<Benefit> measure_segmentation(std::shared_ptr<Device> device, const Dataset& samples,
+                                            const Dataset& train, const Dataset& test, const Partition& workers,
+                                            const UtilityOptions& options,
+                                            const std::function<void(double)>& on_progress) {
+  if (std::ranges::max(*test.annotations().masks) == 0) return std::nullopt;
+  std::set<uint8_t> all;
+  bool is_binary = true;
+  for (const Dataset* data : {&samples, &train, &test}) {
+    const std::vector<uint8_t>& values = data->annotations().mask_values;
+    all.insert(values.begin(), values.end());
+    is_binary &= values.size() == 1 || is_binary_mask(values);
+  }
+  if (is_binary) all = {0, 1};
+  std::vector<int32_t> sites = spread_by_size(workers, index_range(0, workers.workers()), options.max_workers);
+  std::erase_if(sites, [&](int32_t n) { return workers.shards[n].empty(); });
+  return compare_training_sets(device, {.mask_values = {all.begin(), all.end()}}, samples, train, test, workers, sites,
+                               options, on_progress)
+      .benefit;
 }
 
 }  // namespace agon

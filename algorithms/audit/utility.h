@@ -24,11 +24,11 @@ struct Accuracy {
 /// Computes the accuracy of `predictions` [count] for at least one of `labels` [count] in [0, classes).
 Accuracy accuracy_of(const std::vector<int32_t>& predictions, const std::vector<int32_t>& labels, int64_t classes);
 
-/// Configures measure_utility().
+/// Configures the training of the audit's networks.
 struct UtilityOptions {
-  int64_t steps = 600;      ///< Adam steps of 100 images
-  int64_t max_workers = 4;  ///< workers to train a classifier for, evenly spaced from the largest shard to the smallest
-  uint64_t seed = 1;        ///< for the initial weights, data order and dropout
+  int64_t steps = 1000;     ///< Adam steps of 24 images
+  int64_t max_workers = 4;  ///< workers to train a network for, evenly spaced from the largest shard to the smallest
+  uint64_t seed = 1;        ///< for the initial weights, the batches and their augmentation
 };
 
 /// Holds the accuracies of one classifier architecture after training on different data.
@@ -49,20 +49,34 @@ struct Utility {
   std::optional<Benefit> benefit;     ///< in accuracy, if the samples have labels
 };
 
-/// Returns at most `max` of `workers`, evenly spaced from the largest shard of `partition` to the smallest, ascending.
-std::vector<int32_t> spread_by_size(const Partition& partition, std::vector<int32_t> workers, int64_t max);
+/// Says what a network is trained on. With both parts, each fills half of every batch.
+struct TrainingSet {
+  std::vector<int32_t> own;  ///< indices of real images
+  bool with_samples = false;
+};
 
-/// Returns the learning rate of torch.optim.lr_scheduler.OneCycleLR with its defaults (Smith and Topin 2019).
-double one_cycle(double peak_rate, int64_t step, int64_t steps);
+/// Trains a SupervisedTask::network() on each of `sets` by supervised_step(), for the `labels` or the `mask_values` of
+/// `targets`. Soft labels of `samples` replace their labels. Binary masks are mirrored, and classes from 32 pixels on.
+/// `on_progress` receives the fraction done.
+std::vector<Predictor> train_networks(const std::shared_ptr<Device>& device, const Predictor& targets,
+                                      const Dataset& samples, const Dataset& train, std::span<const TrainingSet> sets,
+                                      const UtilityOptions& options,
+                                      const std::function<void(double fraction)>& on_progress = {});
 
 /// Trains a small CNN on `samples` and tests it on `test` (train on synthetic, test on real, TSTR; Esteban et al.
-/// 2017), and does the same for `train` and for shards of it, alone and with the samples. The classifiers are replicas
-/// of one model. Workers with a single class need none, and do not count toward options.max_workers.
+/// 2017), and does the same for `train` and for shards of it, alone and with the samples, and for three random subsets.
+/// Workers with a single class need no classifier, and do not count toward options.max_workers.
 ///   train, test: labeled images of at least 4 x 4 pixels;  samples: the same shape, with labels of `train` or none
 ///   workers: indices into `train`; may have no shards
-/// `on_progress` receives the fraction done. Throws Error(kRun) if training diverges.
 Utility measure_utility(std::shared_ptr<Device> device, const Dataset& samples, const Dataset& train,
                         const Dataset& test, const Partition& workers, const UtilityOptions& options = {},
                         const std::function<void(double fraction)>& on_progress = {});
+
+/// Works like measure_utility(), with a U-Net and Predictions::dice, for images that all have masks. Returns nothing if
+/// the masks of `test` are empty.
+std::optional<Benefit> measure_segmentation(std::shared_ptr<Device> device, const Dataset& samples,
+                                            const Dataset& train, const Dataset& test, const Partition& workers,
+                                            const UtilityOptions& options,
+                                            const std::function<void(double fraction)>& on_progress = {});
 
 }  // namespace agon

@@ -1,6 +1,6 @@
 #pragma once
 
-// Supervised training of image classifiers, shared by the feature extractor and the audit.
+// Supervised training of image classifiers for the feature extractor, and subsets of images.
 
 #include <cstdint>
 #include <functional>
@@ -16,25 +16,20 @@ namespace agon {
 /// Maps a pixel to a classifier's input as pixel * kPixelScale + kPixelShift, which is (pixel - 128) / 128.
 constexpr float kPixelScale = 1.f / 128, kPixelShift = -1.f;
 
-/// Configures train_classifiers().
+/// Configures train_classifier().
 struct ClassifierTraining {
   std::string name;                                   ///< what is trained, for error messages
   int64_t steps = 0;                                  ///< optimizer steps
-  int64_t batch = 0;                                  ///< images per step and replica
+  int64_t batch = 0;                                  ///< images per step
   uint64_t seed = 1;                                  ///< for the data order and dropout
   std::function<double(int64_t step)> learning_rate;  ///< the schedule; steps count from 0
   std::function<void(int64_t step, double loss)>
       report;  ///< optional; gets the mean loss every 50 steps and at the end
 };
 
-/// Trains each replica of `model` with cross-entropy on its own shard, reshuffling every epoch.
-///   data: labeled images of the model's input shape;  shards [R]: indices into the concatenation of `data`
+/// Trains `model`, which has one replica, with cross-entropy on the labeled images `data`, reshuffling every epoch.
 /// Throws Error(kRun) if the loss diverges.
-void train_classifiers(BatchedModel& model, const std::vector<Dataset>& data, const Partition& shards,
-                       const ClassifierTraining& training);
-
-/// Returns the class that each replica of `model` predicts for each image, [R][data.count()].
-std::vector<std::vector<int32_t>> predict_classes(BatchedModel& model, const Dataset& data);
+void train_classifier(BatchedModel& model, const Dataset& data, const ClassifierTraining& training);
 
 /// Copies the images of `data` at `indices`, with their annotations. `labels` [data.count()] replaces their labels, and
 /// may be empty.

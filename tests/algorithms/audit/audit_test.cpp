@@ -238,8 +238,8 @@ TEST(Utility, ShuffledLabelsGiveChanceAndWorkersKnowOnlyTheirClasses) {
   HostRandom(1, RandomStream::kLabels).shuffle(labels);
   Partition workers{.shards = {{}, {}, {}}};  // classes 0; 1 and 2; 3 to 9
   for (int32_t i = 0; i < train().count(); ++i) workers.shards[std::min(2, (train().labels()[i] + 1) / 2)].push_back(i);
-  const Utility utility =
-      measure_utility(cpu(), relabeled(fresh(), labels), train(), held_out(), workers, {.steps = 80, .max_workers = 1});
+  const Utility utility = measure_utility(cpu(), relabeled(fresh(), labels), train(), held_out(), workers,
+                                          {.steps = 120, .max_workers = 1});
   EXPECT_GT(utility.real.overall.value, 0.7);
   EXPECT_LT(utility.synthetic->overall.value, 0.2);
   ASSERT_EQ(utility.alone.size(), 2u) << "the worker with one class, and the largest";
@@ -249,6 +249,34 @@ TEST(Utility, ShuffledLabelsGiveChanceAndWorkersKnowOnlyTheirClasses) {
   EXPECT_EQ(utility.alone[1].accuracy.by_class[1]->value, 0);
 }
 
+TEST(Benefit, InterpolatesTheLearningCurveAndNamesItsEnds) {
+  const auto worth = [](double score) {
+    const Benefit benefit{.samples = {{score}, {1}}, .learning_curve = {{6400, {0.9}}, {1600, {0.8}}, {100, {0.4}}}};
+    return fmt::format("{} {}", benefit.worth().relation, benefit.worth().images);
+  };
+  EXPECT_EQ(worth(0.95), "more than 6400");
+  EXPECT_EQ(worth(0.85), "about 3200");
+  EXPECT_EQ(worth(0.5), "about 200");
+  EXPECT_EQ(worth(0.45), "about 140");
+  EXPECT_EQ(worth(0.3), "fewer than 100");
+}
+
+TEST(Audit, PrefersSoftLabelsAndMatchesThemByName) {
+  DatasetContents samples = fresh().contents();
+  samples.class_names = {"other"};
+  for (int64_t c = 9; c >= 0; --c) samples.class_names.push_back(train().class_name(c));
+  samples.labels.assign(samples.count, 1);
+  for (const int32_t label : fresh().labels())
+    for (int32_t k = 0; k <= 10; ++k) samples.annotations.soft_labels.push_back(k == 0 || k == 10 - label ? 0.5f : 0);
+  const Audit audit = audit_samples(cpu(), Dataset(samples), {train(), held_out()}, {.utility = {.steps = 120}});
+  EXPECT_GT(audit.utility->synthetic->overall.value, 0.7);
+  EXPECT_FALSE(audit.soft_label_attack.value().flagged()) << "the samples are other images";
+  const std::vector<Benefit::CurvePoint>& curve = audit.utility->benefit->learning_curve;
+  ASSERT_EQ(curve.size(), 4u);
+  EXPECT_EQ(curve.back().images, 100);
+  EXPECT_LT(curve.back().score.value, curve.front().score.value);
+}
+
 TEST(Audit, MatchesClassesByName) {
   std::vector<int32_t> labels;
   std::vector<std::string> names{"other"};
@@ -256,7 +284,7 @@ TEST(Audit, MatchesClassesByName) {
   for (int64_t c = 9; c >= 0; --c) names.push_back(train().class_name(c));
   labels[0] = 0;
   const Audit audit =
-      audit_samples(cpu(), relabeled(fresh(), labels, names), {train(), held_out()}, {.utility = {.steps = 80}});
+      audit_samples(cpu(), relabeled(fresh(), labels, names), {train(), held_out()}, {.utility = {.steps = 120}});
   EXPECT_GT(audit.utility->synthetic->overall.value, 0.7);
   ASSERT_EQ(audit.notes.size(), 1u);
   EXPECT_EQ(audit.notes[0].rfind("1 samples of classes that the real data lack", 0), 0u);

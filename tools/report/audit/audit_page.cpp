@@ -141,11 +141,12 @@ AuditFinding memorization_finding(const Audit& audit) {
   return finding;
 }
 
-/// Returns the attacks with their names: those on the samples and on the segmenter, then those on at most `max`
-/// discriminators.
+/// Returns the attacks with their names: those on the samples, their labels and the teacher, then those on at most
+/// `max` discriminators.
 std::vector<std::pair<std::string, MembershipAttack>> named_attacks(const Audit& audit, size_t max) {
   std::vector<std::pair<std::string, MembershipAttack>> attacks{{"the samples", *audit.sample_attack}};
-  if (audit.segmenter_attack) attacks.emplace_back("the generator's segmenter", *audit.segmenter_attack);
+  if (audit.soft_label_attack) attacks.emplace_back("their soft labels or masks", *audit.soft_label_attack);
+  if (audit.teacher_attack) attacks.emplace_back("the teacher", *audit.teacher_attack);
   max += attacks.size();
   for (const Audit::DiscriminatorAttack& one : audit.discriminator_attacks)
     if (attacks.size() < max) attacks.emplace_back("the discriminator of " + one.name, one.attack);
@@ -220,13 +221,16 @@ AuditFinding benefit_finding(const Audit& audit, const std::string& task, const 
   };
   const int64_t gains = count("yes"), losses = count("no");
   AuditFinding finding{
-      fmt::format("Joining, for {}: {}", task,
+      fmt::format("Joining, for {}: {}{}", task,
                   sites.size() > 1 ? fmt::format("{} of {} gain measurably, and {} lose", gains, sites.size(), losses)
                   : gains > 0      ? "the samples add to these images"
                   : losses > 0     ? "the samples make the model worse"
-                                   : "no measurable gain"),
-      fmt::format("Samples alone give {} on {} held-out patients, or images where patients are not known.",
-                  percent(benefit.samples.value), format_count(benefit.test_patients)),
+                                   : "no measurable gain",
+                  benefit.teacher_is_better() ? "; FedAvg is the better tool" : ""),
+      fmt::format("Samples alone give {} on {} held-out patients, or images where patients are not known. They are "
+                  "worth {} {} real images.",
+                  percent(benefit.samples.mean().value), format_count(std::ssize(benefit.samples.sums)),
+                  benefit.worth().relation, format_count(benefit.worth().images)),
       losses > 0                   ? "bad"
       : gains == std::ssize(sites) ? "good"
                                    : ""};
@@ -234,6 +238,12 @@ AuditFinding benefit_finding(const Audit& audit, const std::string& task, const 
     finding.text +=
         fmt::format("\n{}: {} alone, {} with samples ({:+.1f} to {:+.1f} points).", site_title(audit, site),
                     percent(site.own.value), percent(site.both.value), 100 * site.gain.low, 100 * site.gain.high);
+  if (benefit.teacher)
+    finding.text += fmt::format("\nThe teacher itself, trained by FedAvg on the real images, gives {}. {}",
+                                percent(benefit.teacher->mean().value),
+                                benefit.teacher_is_better() ? "That is better than the samples: if you need only this "
+                                                              "model, use the teacher, or FedAvg without a generator."
+                                                            : "That is not measurably better than the samples.");
   return finding;
 }
 
@@ -241,6 +251,7 @@ std::vector<AuditFinding> audit_findings(const Audit& audit) {
   std::vector findings{utility_finding(audit), memorization_finding(audit), membership_finding(audit)};
   for (const auto& [task, benefit] : measured_benefits(audit))
     findings.insert(findings.end() - 2, benefit_finding(audit, task, benefit));
+  if (audit.segmentation && !audit.utility) findings.erase(findings.begin());  // There is nothing to classify.
   if (audit.scores) findings.insert(findings.begin(), quality_finding(*audit.scores));
   return findings;
 }
@@ -371,20 +382,28 @@ std::string utility_section(const Audit& audit) {
 std::string benefit_section(const Audit& audit) {
   std::string html;
   for (const auto& [task, benefit] : measured_benefits(audit)) {
-    std::vector<std::string> rows;
+    std::vector<std::string> rows, curve;
+    for (const auto& [images, score] : benefit.learning_curve)
+      curve.push_back(
+          fmt::format("<td>{}<td>{}<td>{}", format_count(images), percent_cell(score), proportion_bar(score, 1)));
     for (const Benefit::Site& site : benefit.sites)
-      rows.push_back(fmt::format("<td>{}<td>{}<td>{}<td>{}<td>{}<td>{:+.1f} <small>{:+.1f} to {:+.1f}</small><td>{}",
-                                 escape_html(site_title(audit, site)), format_count(site.images),
-                                 percent_cell(site.own), percent_cell(benefit.samples), percent_cell(site.both),
-                                 100 * site.gain.value, 100 * site.gain.low, 100 * site.gain.high, site.pays()));
+      rows.push_back(fmt::format(
+          "<td>{}<td>{}<td>{}<td>{}<td>{}<td>{:+.1f} <small>{:+.1f} to {:+.1f}</small><td>{}<td>{}",
+          escape_html(site_title(audit, site)), format_count(site.images), percent_cell(site.own),
+          percent_cell(benefit.samples.mean()), percent_cell(site.both), 100 * site.gain.value, 100 * site.gain.low,
+          100 * site.gain.high, site.pays(), benefit.teacher ? percent_cell(benefit.teacher->mean()) : "–"));
     html += fmt::format("<h3>For {}</h3>\n", task) +
-            folded_table("<th>site<th>images<th>own images<th>samples alone<th>both<th>gain, points<th>pays", rows);
+            folded_table(
+                "<th>site<th>images<th>own images<th>samples alone<th>both<th>gain, points<th>pays<th>teacher (FedAvg)",
+                rows) +
+            folded_table("<th>real images<th>score<th>", curve);
   }
   if (html.empty()) return html;
   return "<h2>Should we join?</h2>\n<p>A small model is trained on a site's own images, on the samples, and on batches "
          "that are half of each. The small numbers are 95% confidence intervals for the choice of held-out patients; "
          "they do not cover the randomness of training. Joining <i>pays</i> if the gain's interval lies above "
-         "0.</p>\n" +
+         "0. The second table is the learning curve on random subsets of the real images, from which the samples' "
+         "worth is interpolated.</p>\n" +
          html;
 }
 
@@ -485,7 +504,8 @@ std::string membership_section(const Audit& audit) {
   return fmt::format(
              "<h2>Can an attacker tell which images were trained on?</h2>\n<p>The attacker has a real image and "
              "guesses "
-             "whether it is a <i>member</i> of the training data: from its distance to the nearest sample, or from a "
+             "whether it is a <i>member</i> of the training data: from its distance to the nearest sample, from the "
+             "loss of the teacher or of a model that learned from the samples, or from a "
              "discriminator's output.{} The <i>AUC</i> is the probability that a member scores higher than a "
              "non-member. The true-positive rate (<i>TPR</i>) is the fraction of the members that are found at 1% "
              "false "

@@ -1,0 +1,113 @@
+#include "algorithms/audit/predictor.h"
+
+#include <numeric>
+
+#include "algorithms/audit/downscale.h"
+#include "algorithms/metrics/classifier.h"
+#include "algorithms/metrics/student.h"
+
+namespace agon {
+namespace {
+
+/// Returns the ratio of the totals of `sums` and `weights`, with its interval within [lowest, 1].
+Proportion clustered_mean(const std::vector<double>& sums, const std::vector<double>& weights, double lowest) {
+  const auto clusters = static_cast<double>(sums.size());
+  const double total = std::accumulate(weights.begin(), weights.end(), 0.0);
+  const double mean = std::accumulate(sums.begin(), sums.end(), 0.0) / total;
+  if (clusters < 2) return {mean, lowest, 1};
+  double variance = 0;
+  for (size_t i = 0; i < sums.size(); ++i) variance += std::pow((sums[i] - mean * weights[i]) / total, 2);
+  const double radius = student_radius(std::ssize(sums) - 1) * std::sqrt(variance * clusters / (clusters - 1));
+  return {mean, std::max(lowest, mean - radius), std::min(1.0, mean + radius)};
+}
+
+std::vector<int32_t> patients_of(const Dataset& data) {
+  return data.annotations().groups.empty() ? index_range(0, data.count()) : data.annotations().groups;
+}
+
+/// Returns the log odds that the softmax of `logits` gives to the class `label`, which may be out of range.
+float log_odds(std::span<const float> logits, size_t label) {
+  const double max = std::ranges::max(logits);
+  double own = 1e-300, others = 1e-300;
+  for (size_t k = 0; k < logits.size(); ++k) (k == label ? own : others) += std::exp(logits[k] - max);
+  return static_cast<float>(std::log(own / others));
+}
+
+}  // namespace
+
+PatientScores PatientScores::accuracy(const std::vector<int32_t>& predictions, const Dataset& data) {
+  const std::vector<int32_t> groups = patients_of(data);
+  const std::vector<double> zeros(std::ranges::max(groups) + 1);
+  PatientScores scores{zeros, zeros};
+  for (size_t i = 0; i < groups.size(); ++i) {
+    scores.sums[groups[i]] += predictions[i] == data.labels()[i];
+    ++scores.weights[groups[i]];
+  }
+  return scores;
+}
+
+Proportion PatientScores::mean() const { return clustered_mean(sums, weights, 0); }
+
+Proportion PatientScores::gain_over(const PatientScores& other) const {
+  std::vector<double> differences = sums;
+  for (size_t i = 0; i < sums.size(); ++i) differences[i] -= other.sums[i];
+  return clustered_mean(differences, weights, -1);
+}
+
+int64_t Predictor::mask_channel(uint8_t value) const {
+  return mask_values.size() <= 2 ? (value > 0) - 1 : std::ranges::find(mask_values, value) - mask_values.begin() - 1;
+}
+
+Predictions Predictor::predict(const Dataset& images) const {
+  constexpr int64_t kChunk = 16;
+  const auto& [image, K, M] = network->task();
+  const Dataset data = Downscaler(images, std::max(image.height, image.width)).apply(images);
+  const Annotations& truth = data.annotations();
+  const std::vector<int32_t> groups = patients_of(data);
+  struct Areas {
+    double overlap = 0, predicted = 0, actual = 0;
+  };
+  std::vector<std::vector<Areas>> patients(std::ranges::max(groups) + 1, std::vector<Areas>(M + 1));
+  Predictions result;
+  Teacher::Logits logits;
+  for (int64_t i = 0, area = image.height * image.width; i < data.count(); ++i) {
+    if (i % kChunk == 0) {
+      std::vector<float> x(std::min(kChunk, data.count() - i) * image.size());
+      for (int64_t j = 0; j * image.size() < std::ssize(x); ++j) write_network_input(data, i + j, &x[j * image.size()]);
+      logits = network->logits(x);
+    }
+    const auto own = std::span(logits.classes).subspan(i % kChunk * K, K);
+    if (K > 0) result.labels.push_back(labels[std::ranges::max_element(own) - own.begin()]);
+    if (K > 0 && data.classes() > 0)
+      result.class_fit.push_back(log_odds(own, std::ranges::find(labels, data.labels()[i]) - labels.begin()));
+    if (M == 0 || !truth.masks) continue;
+    std::vector<Areas>& areas = patients[groups[i]];
+    double loss = 0;
+    for (int64_t p = 0; p < area; ++p) {
+      const float *const row = &logits.masks[(i % kChunk * area + p) * M], *const best = std::max_element(row, row + M);
+      const int64_t channel = mask_channel((*truth.masks)[i * area + p]);
+      if (*best > 0) ++areas[best - row].predicted;
+      if (channel >= 0) ++areas[channel].actual;
+      if (*best > 0 && channel == best - row) ++areas[channel].overlap;
+      for (int64_t m = 0; m < M; ++m)
+        loss += std::max(0.f, m == channel ? -row[m] : row[m]) + std::log1p(std::exp(-std::abs(row[m])));
+    }
+    result.mask_fit.push_back(static_cast<float>(-loss));
+  }
+  if (!result.class_fit.empty()) result.accuracy = PatientScores::accuracy(result.labels, data);
+  for (const std::vector<Areas>& patient : patients) {
+    double sum = 0, present = 0;
+    for (const auto& [overlap, predicted, actual] : patient)
+      if (actual > 0) sum += 2 * overlap / (predicted + actual), ++present;
+    if (present > 0) result.dice.sums.push_back(sum / present), result.dice.weights.push_back(1);
+  }
+  return result;
+}
+
+void write_network_input(const Dataset& data, int64_t index, float* x) {
+  const uint8_t* from = data.images() + index * data.values_per_item();
+  for (int64_t c = 0, C = data.channels(), area = data.height() * data.width(); c < C; ++c)
+    for (int64_t p = 0; p < area; ++p) x[p * C + c] = *from++ / 127.5f - 1;
+}
+
+}  // namespace agon
