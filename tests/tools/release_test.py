@@ -160,6 +160,77 @@ class Claims(Case):
         self.agon(f"release run --data copies.npz {AUDIT} --out release", 5)  # The audit finds the copies again.
 
 
+class Teachers(Case):
+    def train(self, name, contrast, count, steps):
+        """Trains on images whose class adds `contrast` to their brightness. Without that, a teacher can only memorize."""
+        random = np.random.default_rng(count)
+        for file in name, "unseen":
+            labels = np.arange(count) % 2
+            images = random.integers(0, 256 - contrast, (count, 4, 4)) + contrast * labels[:, None, None]
+            np.savez(f"{file}.npz", images=images.astype(np.uint8).repeat(3, 1).repeat(3, 2), labels=labels)
+        self.agon(f"{TRAIN} run.evaluate_every=0 teacher.steps={steps} --data {name}.npz --hold-out no --workers 1 --out {name}")
+
+    def test_a_teacher_that_memorizes_is_not_released(self):
+        self.train("run", contrast=0, count=60, steps=400)
+        result = self.agon(f"release run --unseen unseen.npz --out release {AUDIT} --json")
+        self.assertGreater(result["membership"]["teacher"]["auc"], 0.7)
+        self.assertIn(("review", "An attack on the teacher reveals"), [(one["verdict"], one["text"][:32]) for one in result["reasons"]])
+        self.assertNotIn("teacher.safetensors", os.listdir("release"))
+        self.assertIn("was left out, because it may leak", Path("release/README.md").read_text())
+        self.assertNotIn("missing", self.agon("sample release --count 2 --out x.npz"))
+
+        # The training images with soft labels leak them too.
+        real = np.load("run.npz")
+        np.savez("soft.npz", **real, soft_labels=np.eye(2)[real["labels"]])
+        result = self.agon("audit soft.npz --data run.npz --unseen unseen.npz --steps 300 --threads 1 --json")
+        self.assertTrue(result["membership"]["soft_labels"]["flagged"])
+        self.assertIn("soft labels or masks reveals", str(result["reasons"]))
+
+    def test_only_the_audited_teacher_is_shared(self):
+        self.train("run", contrast=60, count=200, steps=60)
+        self.assertIn("FedAvg is the better tool", self.agon(f"release run --unseen unseen.npz --out release {AUDIT}"))
+        self.assertRegex(Path("release/README.md").read_text(), "(?s)teacher has seen real images.*verdict is")
+        self.assertIn("teacher.safetensors", Path("release/SHA256SUMS").read_text())
+        self.agon("export run --out model/")
+        self.assertIn("verdict is", Path("model/README.md").read_text())
+        for source in "run", "model":
+            self.agon(f"sample {source} --count 20 --out {source}-samples.npz")
+        np.testing.assert_array_equal(*(np.load(f"{source}-samples.npz")["soft_labels"] for source in ("run", "model")))
+
+        tensors, metadata = read_tensors("run/teacher.safetensors")
+        write_tensors("run/teacher.safetensors", {**tensors, "0.weight": 2 * tensors["0.weight"]}, metadata)
+        self.assertIn("not been audited", self.agon("export run --out model/"))
+        task = json.loads(metadata["task"])
+        for changed, changes, says in (({**tensors, "0.weight": np.nan * tensors["0.weight"]}, {}, "cannot load the teacher"),
+                                       (tensors, {"classes": 1 << 24}, "the file holds only"), (tensors, {"height": 13}, "expected a teacher for"),
+                                       (tensors, {"height": 1 << 16, "width": 1 << 16}, "cannot load the teacher")):
+            write_tensors("run/teacher.safetensors", changed, {**metadata, "task": json.dumps({**task, **changes})})
+            for words in "export run --out other/", f"release run --out other {AUDIT}", f"audit run {AUDIT}":
+                self.assertIn(says, self.agon(words, 3))
+        os.remove("run/teacher.safetensors")
+        self.agon("export run --out model/")
+        self.assertNotIn("teacher.safetensors", os.listdir("model"))
+
+        tensors, metadata = read_tensors("release/model.safetensors")
+        claimed = json.dumps({**json.loads(metadata["provenance"]), "privacy": CLAIM})
+        write_tensors("release/model.safetensors", tensors, {**metadata, "provenance": claimed})
+        self.assertIn("which no epsilon covers", self.agon("release release --samples 4 --out other", 3))
+
+    def test_soft_labels_are_audited_in_every_format(self):
+        self.train("run", contrast=60, count=100, steps=60)
+        results = []
+        for out in "x.safetensors", "x.npz", "x/", "classes/ --layout classes":
+            self.agon(f"sample run --count 40 --out {out}")
+            results.append(self.agon(f"audit {out.split()[0]} --data run.npz --unseen unseen.npz --steps 10 --threads 1 --json"))
+            self.assertIn("soft_labels", results[-1]["membership"], out)
+            self.assertNotIn("not audited", str(results[-1]["reasons"]))
+        for result in results[1:3]:
+            self.assertEqual(result["membership"], results[0]["membership"])
+        self.assertEqual(*(self.agon(f"eval x.{kind} --data run.npz --extractor random --json")["fd"] for kind in ("npz", "safetensors")))
+        os.remove("x/0000000.png")
+        self.assertIn("do not match the samples", self.agon("audit x --data run.npz --steps 10 --threads 1"))
+
+
 class Limits(Case):
     def peak_mib(self, words, code):
         """Returns the peak resident memory of agon, and what it printed to stderr."""

@@ -44,12 +44,11 @@ void add_audit_options(CLI::App* command, AuditArguments* arguments) {
                    "Pretrained model, by name or folder, that scores the samples and searches for copies too; none is "
                    "faster (default: facebook/dinov2-small for color images and for gray ones of at least 32 x 32)")
       ->type_name("MODEL|none");
-  add_integer_option(
-      *command, "--steps", arguments->steps,
-      "Training steps of each classifier, with 100 images each, and of each U-Net, with 24 (default: 600)")
+  add_integer_option(*command, "--steps", arguments->steps,
+                     "Training steps of each classifier and U-Net, with 24 images each (default: 1000)")
       ->type_name("N");
   add_integer_option(*command, "--max-workers", arguments->max_workers,
-                     "Most workers to train a classifier for on their own data alone, and most discriminators to "
+                     "Most workers to train a network for on their own data alone, and most discriminators to "
                      "attack (default: 4)")
       ->type_name("N");
   add_seed_option(*command, arguments->seed, "Seed of the samples, the classifiers and the attacks (default: 1)");
@@ -123,10 +122,13 @@ void add_release(CLI::App& program) {
                    "only exit with code 5")
       ->type_name("review|fail");
   add_audit_options(command, arguments.get());
+  command->add_flag("--force", terminal().force,
+                    "Release a run that ended with a warning of collapse; the verdict is then review at best");
   const auto as_json = add_json_flag(*command, "Print the audit's result as JSON on one line");
   command->footer(
       "The folder holds the samples that are not copies, the generator with its model card, the audit's page without "
-      "images, and SHA256SUMS. If the release is refused, nothing is written, and the exit code is 5.\n"
+      "images, SHA256SUMS, and the teacher if the attack on it finds no leak. If the release is refused, nothing is "
+      "written, and the exit code is 5.\n"
       "If the generator claims differential privacy, the folder holds no audit and does not depend on the data. With "
       "--data, --unseen or --fail-on, the audit follows, in DIR-audit.html, and stays at home.\n"
       "Example:\n"

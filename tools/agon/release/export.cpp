@@ -23,11 +23,14 @@ void add_export(CLI::App& program) {
   const auto source = std::make_shared<std::string>(), out = std::make_shared<std::string>();
   CLI::App* command = program.add_subcommand(
       "export", "Export a trained generator as an ONNX model, or as a folder for the Hugging Face Hub");
-  command->add_option("RUN|CHECKPOINT", *source, "A run folder, a checkpoint in one, or a generator file")->required();
+  command
+      ->add_option("RUN|CHECKPOINT", *source,
+                   "A run folder, a checkpoint in one, a generator file, or a teacher's file")
+      ->required();
   command
       ->add_option("--out", *out,
-                   "Output: an ONNX model, or a folder (a path that ends in /) with config.json, model.safetensors and "
-                   "a model card")
+                   "Output: an ONNX model, or a folder (a path that ends in /) with config.json, model.safetensors, "
+                   "the teacher if there is one, and a model card")
       ->type_name("FILE.onnx|DIR/")
       ->required();
   const auto description = std::make_shared<std::string>();
@@ -39,6 +42,7 @@ void add_export(CLI::App& program) {
       "Inputs: `noise` [n, latent_dim], standard normal, and `label` [n] if the generator is conditional.\n"
       "Output: `image` [n, channels, height, width] in [-1, 1], or [n, values] for points.\n"
       "In a mixture of generators, the low-order digits of `noise[:, 0]` select one, so do not round the noise.\n"
+      "A teacher maps `image` to `soft_labels` [n, classes], to the logits `mask`, or to both.\n"
       "Examples:\n"
       "  agon export runs/md-gan-mnist-mlp-1 --out digits.onnx\n"
       "  agon export runs/md-gan-mnist-mlp-1 --out digits/ --description 'Handwritten digits of MNIST'");

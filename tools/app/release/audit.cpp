@@ -129,7 +129,6 @@ AuditResult audit(const AuditArguments& arguments, const Frontend& frontend) {
          arguments.source);
   std::optional<Generator> generator;
   if (!samples) generator.emplace(open_generator(device, arguments.source, frontend));
-  if (generator && generator->spec().given_masks) generator->set_conditions(conditions_of(train, generator->spec()));
   SamplingSpec spec = generator ? generator->spec() : spec_of(*samples, recorded);
   const SampleOutput output{arguments.without_copies, arguments.layout};
   if (!output.path.empty() && options.run.privacy) {
@@ -147,7 +146,7 @@ AuditResult audit(const AuditArguments& arguments, const Frontend& frontend) {
       samples = generate_samples(*generator,
                                  audit_labels(spec, train, arguments.samples.value_or(kDefaultCount), options.seed),
                                  options.seed, /*eight_bit=*/false);
-      if (!train.is_float()) options.run.generator = &*generator;  // for the attack on its segmenter
+      options.run.generator = &*generator;
     }
     result = audit_samples(device, source_window(spec) ? quantize(*samples) : *samples, real.data, options);
   }

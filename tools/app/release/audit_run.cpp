@@ -119,7 +119,6 @@ void load_discriminators(AuditRun& run, const std::string& checkpoint, const std
                                          .classes = run.classes,
                                          .annotations = annotations});
   if (gan.generator.condition()) fail(ErrorCode::kUsage, "they take attributes or other conditions");
-  if (!gan.generator.segmenter) run.mask_values = annotations.mask_values;
   run.network = gan.discriminator;
   run.batch = gan.batch;
   for (const StoredDiscriminator& one : stored) {

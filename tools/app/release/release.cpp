@@ -26,6 +26,9 @@ using nlohmann::json;
 
 constexpr const char* kVerdictFile = "verdict.json";
 constexpr std::string_view kCardStart = "---\nlibrary_name: agon\n";
+constexpr const char* kTeacherCard =
+    "\n\n**The teacher has seen real images.** `teacher.safetensors` gives the samples their labels or masks. It was "
+    "trained directly on the real data, and may reveal who was in them. The generator also works without it.";
 
 /// Returns the folder that is `source`, or that holds that generator or checkpoint.
 fs::path folder_holding(const std::string& source) {
@@ -33,9 +36,15 @@ fs::path folder_holding(const std::string& source) {
   return folder.filename() == "checkpoints" ? folder.parent_path() : folder;
 }
 
+/// Returns the hash of the weights of the generator's teacher, or null.
+json teacher_hash(const Generator& generator) {
+  return generator.teacher() ? json(weights_hash(generator.teacher()->weights())) : json();
+}
+
 /// Returns what a card says about an audit. It has no names and no paths.
 json verdict_record(const Generator& generator, const Audit& audit) {
   json record = {{"weights_hash", weights_hash(generator.weights())},
+                 {"teacher_hash", teacher_hash(generator)},
                  {"verdict", name(audit.verdict)},
                  {"samples", audit.memorization.matches.size()},
                  {"reasons", json::array()}};
@@ -49,12 +58,20 @@ json stored_object(const fs::path& file) {
   return stored.is_object() ? stored : json::object();
 }
 
-/// Returns the verdict_record() of `generator` that a run, a site or a model in `folder` has, or null.
+/// Returns why the run of `source` has failed its final check, or null.
+json run_failure(const std::string& source) {
+  return stored_object(folder_holding(source) / "summary.json").value("collapse", json());
+}
+
+/// Returns the verdict_record() of `generator` that a run, a site or a model in `folder` has, or null. Only "fail" also
+/// holds with a teacher that was not audited.
 json stored_verdict(const fs::path& folder, const Generator& generator) {
   for (const json& record :
        {stored_object(folder / kVerdictFile), stored_object(folder / "config.json").value("audit", json())})
     if (record.is_object() && record.value("weights_hash", json()) == weights_hash(generator.weights()) &&
-        record.value("verdict", json()).is_string() && record.value("reasons", json()).is_array())
+        record.value("verdict", json()).is_string() && record.value("reasons", json()).is_array() &&
+        (record.at("verdict") == name(Verdict::kFail) || !generator.teacher() ||
+         record.value("teacher_hash", json()) == teacher_hash(generator)))
       return record;
   return nullptr;
 }
@@ -128,6 +145,10 @@ std::string audit_section(const SamplingSpec& spec, const json& record) {
 void write_model(const Generator& generator, const std::string& folder, const std::string& description,
                  const json& verdict, const std::string& contents, const Frontend& frontend) {
   const SamplingSpec& spec = generator.spec();
+  if (generator.teacher() && claims_privacy(spec.provenance))
+    fail(ErrorCode::kData,
+         "the generator claims differential privacy, but has a teacher, which no epsilon covers; remove its {}",
+         kTeacherFile);
   if (!spec.annotations.attributes.empty())
     frontend.print(
         "agon: warning: the model holds the names of its attributes ({:.300}), and their ranges and distribution, "
@@ -152,7 +173,7 @@ void write_model(const Generator& generator, const std::string& folder, const st
 {}
 ## Privacy guarantee
 
-{}
+{}{}
 
 ## Audit
 
@@ -172,13 +193,15 @@ On the command line, `agon sample` takes this folder in place of a run.
       generates_floats(spec) || spec.classes > 0 || spec.condition() ? ""
                                                                      : "pipeline_tag: unconditional-image-generation\n",
       description.empty() ? "The author has not described the data." : utf8_text(description),
-      data_rows(spec, provenance), markdown_text(guarantee_text(provenance)), audit_section(spec, verdict), contents,
-      spec.given_channels() > 0 ? ", conditions=\"path/to/conditions\"" : "");
+      data_rows(spec, provenance), markdown_text(guarantee_text(provenance)), generator.teacher() ? kTeacherCard : "",
+      audit_section(spec, verdict), contents, spec.condition_channels > 0 ? ", conditions=\"path/to/conditions\"" : "");
   AtomicFileGroup draft(folder);
   generator.save(draft.path("model.safetensors"));
+  if (generator.teacher()) generator.teacher()->save(draft.path(kTeacherFile));
   draft.write("config.json", json_text(config, 2) + "\n");
   draft.write("README.md", card);
   draft.commit();
+  if (std::error_code ignored; !generator.teacher()) fs::remove(fs::path(folder) / kTeacherFile, ignored);
 }
 
 /// Returns the input of `sha256sum --check` for all files in `folder`.
@@ -251,7 +274,7 @@ int64_t write_private_release(Generator& generator, std::optional<int64_t> sampl
 }
 
 /// Audits a generator, and writes its release unless the verdict forbids that.
-AuditResult write_audited_release(const Generator& generator, AuditArguments arguments, const std::string& description,
+AuditResult write_audited_release(Generator& generator, AuditArguments arguments, const std::string& description,
                                   const fs::path& target, const AuditPageWriter& write_page, const Frontend& frontend) {
   DraftFolder draft(target);
   const SampleOutput output = released_samples(draft.path(), generator.spec());
@@ -259,20 +282,33 @@ AuditResult write_audited_release(const Generator& generator, AuditArguments arg
   arguments.layout = output.layout;
   arguments.out = draft.path() / "audit.html";
   AuditResult result = audit(arguments, frontend);
+  if (!run_failure(arguments.source).is_null())
+    result.audit.add_reason(Verdict::kReview,
+                            "The check at the end of training found the generator or its teacher unusable.");
   const Audit& found = result.audit;
   if (found.verdict >= (arguments.fail_on == "review" ? Verdict::kReview : Verdict::kFail) ||
       result.filtered->kept == 0)
     fail(ErrorCode::kVerdict, "nothing was released, because the audit's verdict is {}: {} agon audit shows the images",
          name(found.verdict), found.reasons.empty() ? "All samples are copies." : found.reasons.front().text);
-  if (weights_hash(open_generator(open_device("cpu"), arguments.source, {}).weights()) !=
-      weights_hash(generator.weights()))
-    fail(ErrorCode::kData, "the generator of {} changed during the audit; release it when its run has ended",
+  if (const Generator now = open_generator(open_device("cpu"), arguments.source, {});
+      weights_hash(now.weights()) != weights_hash(generator.weights()) || teacher_hash(now) != teacher_hash(generator))
+    fail(ErrorCode::kData,
+         "the generator or the teacher of {} changed during the audit; release it when its run has ended",
          arguments.source);
 
+  const std::optional<MembershipAttack>& attack = found.teacher_attack;
+  const bool drops_teacher = generator.teacher() && (!attack || attack->flagged() || attack->inconclusive());
+  const json record = verdict_record(generator, found);
+  if (drops_teacher) {
+    frontend.print("agon: warning: the release has no {}, because the audit could not rule out that it leaks\n",
+                   kTeacherFile);
+    generator.set_teacher(nullptr);
+  }
   write_page(arguments, result);
-  write_model(generator, draft.path(), description, verdict_record(generator, found),
-              fmt::format(R"(
-[audit.html](audit.html) has the findings.
+  write_model(
+      generator, draft.path(), description, record,
+      fmt::format(R"(
+[audit.html](audit.html) has the findings.{}
 
 ## Samples
 
@@ -280,9 +316,10 @@ AuditResult write_audited_release(const Generator& generator, AuditArguments arg
 happen by chance. New samples of the generator have not been searched for copies. `sha256sum --check SHA256SUMS`
 verifies all files.
 )",
-                          released_samples("", generator.spec()).path, format_count(result.filtered->kept),
-                          format_count(result.filtered->total - result.filtered->kept)),
-              frontend);
+                  drops_teacher ? " The teacher that labeled the samples was left out, because it may leak." : "",
+                  released_samples("", generator.spec()).path, format_count(result.filtered->kept),
+                  format_count(result.filtered->total - result.filtered->kept)),
+      frontend);
   draft.commit();
   return result;
 }
@@ -297,6 +334,7 @@ json model_config(const SamplingSpec& spec) {
                  {"class_names", names_of_classes(spec)},
                  {"attribute_names", spec.annotations.attribute_names()},
                  {"mask_values", spec.annotations.mask_values},
+                 {"teacher", spec.has_teacher},
                  {"pixels", parse_json(spec.pixels.to_json())},
                  {"provenance", provenance ? provenance->to_json() : json()}};
   if (claims_privacy(spec.provenance)) config["privacy_note"] = kClaimNote;
@@ -322,7 +360,7 @@ void save_model(const std::string& source, const std::string& folder, const std:
   for (const char* file : {"config.toml", "generator.safetensors", "SHA256SUMS"})
     if (fs::exists(fs::path(folder) / file))
       fail(ErrorCode::kUsage, "{} holds a run or a release; choose another folder for the model", folder);
-  for (const char* file : {"README.md", "config.json", "model.safetensors"})
+  for (const char* file : {"README.md", "config.json", "model.safetensors", kTeacherFile})
     if (!frontend.force && fs::exists(fs::path(folder) / file) &&
         !(fs::exists(card) && read_text(card).starts_with(kCardStart)))
       fail(ErrorCode::kUsage, "{} has a {} that agon did not write; choose another folder, or pass --force", folder,
@@ -356,7 +394,7 @@ ReleaseResult release(AuditArguments arguments, const std::string& folder, const
   Generator generator =
       open_generator(open_device(arguments.device, static_cast<int>(arguments.threads)), arguments.source, frontend);
   const SamplingSpec& spec = generator.spec();
-  if (spec.given_channels() > 0)
+  if (spec.condition_channels > 0)
     fail(ErrorCode::kUsage,
          "the samples of {} contain real masks or channels as their conditions, and cannot be released; agon export "
          "writes the model alone",
@@ -364,6 +402,9 @@ ReleaseResult release(AuditArguments arguments, const std::string& folder, const
   // A private run records no verdict, so this happens to one only if its epsilon was added afterwards.
   if (const fs::path origin = folder_holding(arguments.source); has_failed(origin, generator))
     fail(ErrorCode::kVerdict, "nothing was released, because {}", earlier_failure_text(origin));
+  if (const json failure = run_failure(arguments.source); failure.is_string() && !frontend.force)
+    fail(ErrorCode::kVerdict, "nothing was released, because {}. If its samples will do, pass --force",
+         printable(failure.get<std::string>()));
   if (!claims_privacy(spec.provenance)) {
     AuditResult result = write_audited_release(generator, arguments, description, target, write_page, frontend);
     result.page = fs::path(folder) / "audit.html";

@@ -17,10 +17,10 @@ nlohmann::json model_config(const SamplingSpec& spec);
 void record_verdict(const std::string& source, const Generator& generator, const Audit& audit,
                     const Frontend& frontend);
 
-/// Writes the generator of `source` into `folder` as config.json, model.safetensors and the model card README.md. The
-/// card holds `description`, the data's size and classes, and either the claimed epsilon or the latest verdict on
-/// these very weights. Throws Error(kUsage) if `folder` is a run or holds another README.md, and Error(kData) for a bad
-/// source.
+/// Writes the generator of `source` into `folder` as config.json, model.safetensors, its teacher and the model card
+/// README.md. The card holds `description`, the data's size and classes, and either the claimed epsilon or the latest
+/// verdict on these very weights. Throws Error(kUsage) if `folder` is a run or holds another README.md, and
+/// Error(kData) for a bad source.
 void save_model(const std::string& source, const std::string& folder, const std::string& description,
                 const Frontend& frontend);
 
@@ -46,8 +46,8 @@ struct ReleaseResult {
 /// FOLDER-audit.html. Pass that result to check_verdict().
 ///
 /// Any other generator is audited first. The folder holds the audited samples that are not copies, and audit.html
-/// without images. Throws Error(kVerdict) if this or an earlier verdict is "fail", or if it reaches
-/// `arguments.fail_on`.
+/// without images. It holds the teacher only if the attack on that is conclusive and finds no leak. Throws
+/// Error(kVerdict) if this or an earlier verdict is "fail", or if it reaches `arguments.fail_on`.
 ReleaseResult release(AuditArguments arguments, const std::string& folder, const std::string& description,
                       const AuditPageWriter& write_page, const Frontend& frontend);
 
