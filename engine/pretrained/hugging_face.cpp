@@ -142,6 +142,11 @@ class CachedModel {
     if (model_source()) return receive(kConfig, pin_.config), receive(kWeights, pin_.weights);
     if (!is_hex(revision_, 40)) revision_ = "main";
     download(kConfig, pin_.config);
+    try {  // A generator's teacher comes before the weights, which complete the model.
+      if (read_text(path(kConfig)).find("\"teacher\": true") != std::string::npos) download("teacher.safetensors", "");
+    } catch (const Error& error) {  // Its owner may have withheld it.
+      if (std::string_view(error.what()).find("error: 404") == std::string_view::npos) throw;
+    }
     download(kWeights, pin_.weights);
     if (!pin_.revision.empty()) return;
     make_folder(folder_ + "/refs");

@@ -366,8 +366,31 @@ class Generators(Case):
         with self.assertRaisesRegex(agon.DataError, "shape"):
             run.sample(latents=np.zeros((2, 3)))
 
+    def test_default_labels_follow_the_data(self):
+        run = train(IMAGES, LABELS // 2, hold_out="no")
+        self.assertEqual([np.bincount(run.sample(30, labels)[1]).tolist() for labels in (None, "cycle")], [[20, 10], [15, 15]])
+        self.assertIsNone(run.sample_arrays(2).soft_labels)
+        with self.assertRaisesRegex(agon.UsageError, "with a teacher"):
+            run.export_teacher("teacher.onnx")
+
+    def test_a_teacher_labels_the_samples(self):
+        run = train((IMAGES // 4 + 90 * LABELS[:, None, None, None]).astype(np.uint8), 10 * LABELS, teacher_steps=40)
+        samples, plain = (run.sample_arrays(6, seed=1, teacher=teacher) for teacher in (True, False))
+        command("sample", run.path, "--count", 6, "--out", "fake.npz")
+        np.testing.assert_array_equal(samples.soft_labels, np.load("fake.npz")["soft_labels"])
+        np.testing.assert_array_equal(samples.labels, 10 * samples.soft_labels.argmax(1))
+        self.assertEqual((plain.labels.tolist(), plain.soft_labels), ([0, 10, 20] * 2, None))
+        np.testing.assert_array_equal(samples.latent_labels, plain.labels)  # An untrained generator misses some classes.
+        np.testing.assert_array_equal(run.sample(latents=samples)[0], samples.images)
+        command("export", run.path / "teacher.safetensors", "--out", "expected.onnx")
+        agon.load(run.path / "generator.safetensors").export_teacher("teacher.onnx")
+        self.assertEqual(pathlib.Path("teacher.onnx").read_bytes(), pathlib.Path("expected.onnx").read_bytes())
+
+        run = train(IMAGES, masks=(IMAGES[:, 0] > 127).astype(np.uint8), teacher_steps=20)
+        self.assertEqual((run.sample_arrays(2).masks.shape, run.sample_arrays(2, teacher=False).masks), ((2, 8, 8), None))
+
     def test_save_pretrained_and_from_pretrained(self):
-        run = train(IMAGES, LABELS)
+        run = train(IMAGES, LABELS, teacher_steps=20)
         run.save_pretrained("model", description="Noise of three kinds.")
         self.assertIn("have not been audited", pathlib.Path("model/README.md").read_text())
         verdict = run.audit(steps=10, samples=20, threads=1).verdict
@@ -389,7 +412,11 @@ class Generators(Case):
         variables = {"HF_ENDPOINT": f"http://127.0.0.1:{hub.server_port}", "HF_HUB_CACHE": "hub", "HF_HUB_OFFLINE": "0", "no_proxy": "*"}
         with unittest.mock.patch.dict(os.environ, variables):
             for name in ["copy"] + ["owner/noise"] * bool(shutil.which("curl")):
-                np.testing.assert_array_equal(agon.Generator.from_pretrained(name).sample(3, seed=1)[0], run.sample(3, seed=1)[0])
+                np.testing.assert_equal(agon.Generator.from_pretrained(name).sample_arrays(3, seed=1), run.sample_arrays(3, seed=1))
+            os.remove("copy/teacher.safetensors")
+            shutil.rmtree("hub", ignore_errors=True)
+            for name in ["copy"] + ["owner/noise"] * bool(shutil.which("curl")):
+                self.assertIsNone(agon.Generator.from_pretrained(name).sample_arrays(3).soft_labels)
             with self.assertRaisesRegex(agon.DataError, "cannot get the model owner/other"):
                 agon.Generator.from_pretrained("owner/other")
 

@@ -224,6 +224,9 @@ nb::tuple sample_arrays(const Frontend& frontend, const SampleArguments& argumen
     more["attributes"] = to_numpy(std::move(annotations.attributes), {shape[0], count});
     more["attribute_names"] = annotations.attribute_names;
   }
+  if (const size_t classes = annotations.soft_labels.size() / shape[0])
+    more["soft_labels"] = to_numpy(std::move(annotations.soft_labels), {shape[0], classes});
+  if (!samples.latent_labels.empty()) more["latent_labels"] = to_numpy(std::move(samples.latent_labels), {shape[0]});
   if (const size_t size = samples.latents.size() / shape[0])
     more["latents"] = to_numpy(std::move(samples.latents), {shape[0], size});
   return nb::make_tuple(
@@ -313,6 +316,7 @@ NB_MODULE(_core, module) {
       .def_rw("truncation", &SampleArguments::truncation)
       .def_rw("interpolate", &SampleArguments::interpolate)
       .def_rw("eight_bit", &SampleArguments::eight_bit)
+      .def_rw("no_teacher", &SampleArguments::no_teacher)
       .def_rw("seed", &SampleArguments::seed)
       .def_rw("device", &SampleArguments::device);
   nb::class_<ProjectArguments>(module, "ProjectArguments")

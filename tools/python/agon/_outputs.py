@@ -25,7 +25,9 @@ class Samples(Output):
     Attributes:
         images: See `Generator.sample()`.
         labels: int64 [n].
+        soft_labels: The teacher's probabilities, float32 [n, K], in the order of `Generator.class_names`.
         latents: float32 [n, latent_dim].
+        latent_labels: int64 [n], the classes that were generated from `latents`; None unless the teacher changed a label.
         masks: uint8 [n, H, W].
         attributes: float32 [n, A].
         attribute_names: A names.
@@ -33,7 +35,9 @@ class Samples(Output):
 
     images: Any
     labels: np.ndarray
+    soft_labels: np.ndarray | None
     latents: np.ndarray | None
+    latent_labels: np.ndarray | None
     masks: np.ndarray | None
     attributes: np.ndarray | None
     attribute_names: list[str] | None
@@ -77,7 +81,7 @@ class AuditResult(Output):
     Attributes:
         verdict: "pass", "review" or "fail".
         reasons: Each with its `verdict` and `text`, worst first.
-        utility: Test accuracies after training on `synthetic` and on `real` images.
+        utility: Test accuracies after training on `synthetic` and on `real` images; None if the classes come from masks.
         memorization: The fraction of `copies`, and more.
         membership: The `auc` and `tpr_at_1pct_fpr` of each attack.
         privacy: The `epsilon`, `delta` and `unit` that whoever trained the generator claims, or None.

@@ -70,7 +70,8 @@ class Generator:
 
         The card holds `description`, the size and the classes of the training data, and the verdict of the latest
         `audit()` of these weights. For a private generator, it holds the claimed epsilon in place of size and verdict.
-        `huggingface_hub.upload_folder()` publishes the folder.
+        A teacher, which has seen real images, is written as `teacher.safetensors`; `release()` includes it only if its
+        audit finds no leak. `huggingface_hub.upload_folder()` publishes the folder.
 
         Raises:
             UsageError: If `folder` holds a run or, without `force`, files of these names that agon did not write.
@@ -101,23 +102,24 @@ class Generator:
 
     def sample(self, n: int | None = None, labels: Any = None, *, latents: Any = None, truncation: float = 1.0,
                interpolate: int | None = None, conditions: PathLike = "", attributes: Mapping[str, float] | None = None,
-               output_type: Literal["np", "pil"] = "np", seed: int | None = None, device: str = "auto") -> tuple[Any, np.ndarray]:
+               output_type: Literal["np", "pil"] = "np", teacher: bool = True, seed: int | None = None, device: str = "auto") -> tuple[Any, np.ndarray]:
         """Generate samples, like `agon sample`.
 
         Args:
             n: Number of samples; by default that of `latents`.
-            labels: None cycles through the classes. Otherwise one class for all samples, an array [n] with the class of
-                each, or the path of a dataset whose class distribution is followed. A class is a name, or an
-                index if no class is named by a number.
+            labels: None follows the class frequencies of the training data, and "cycle" takes the classes in turn. Otherwise
+                one class for all samples, an array [n] with the class of each, or the path of a dataset whose class
+                distribution is followed. A class is a name, or an index if no class is named by a number.
             latents: Latent vectors in place of random ones: an array [n, latent_dim], or a result of `sample_arrays()` or
                 `project()` or a file of `agon sample` or `agon project`, which also give their labels and attributes.
             truncation: Scales the latent vectors. Below 1, samples are more typical and less varied.
             interpolate: Generates paths of this many samples: from each of `latents` to the next, or else `n` paths
                 between random samples of one class.
-            conditions: Path of a dataset that gives the conditions in turn, for a generator with `gan.condition_channels`
-                or `gan.masks="condition"`.
+            conditions: Path of a dataset that gives the conditions in turn, for a generator with `gan.condition_channels`.
             attributes: Values of attributes, such as `{"age": 60, "site=A": 1}`; the others are drawn as in the training data.
             output_type: "np" for an array, or "pil" for a list of 8-bit `PIL.Image.Image`.
+            teacher: Whether the generator's teacher, if it has one, gives labels, soft labels and masks. A sample that it does
+                not accept as the class that was asked for is drawn again, and in the end gets the teacher's label.
             seed: The same seed gives the same samples; by default every call gives new ones.
             device: "auto", "cpu", "cuda" or "cuda:K".
 
@@ -131,13 +133,13 @@ class Generator:
             DataError: If `latents` do not suit the generator.
         """
         samples = self.sample_arrays(n, labels, latents=latents, truncation=truncation, interpolate=interpolate, conditions=conditions,
-                                     attributes=attributes, output_type=output_type, seed=seed, device=device)
+                                     attributes=attributes, output_type=output_type, teacher=teacher, seed=seed, device=device)
         return samples.images, samples.labels
 
     def sample_arrays(self, n: int | None = None, labels: Any = None, *, latents: Any = None, truncation: float = 1.0,
                       interpolate: int | None = None, conditions: PathLike = "", attributes: Mapping[str, float] | None = None,
-                      output_type: Literal["np", "pil"] = "np", seed: int | None = None, device: str = "auto") -> Samples:
-        """Generate samples with their latent vectors, masks and attributes. The arguments are those of `sample()`."""
+                      output_type: Literal["np", "pil"] = "np", teacher: bool = True, seed: int | None = None, device: str = "auto") -> Samples:
+        """Generate samples with their soft labels, masks, attributes and latent vectors. The arguments are those of `sample()`."""
         if output_type not in ("np", "pil"):
             raise UsageError(f"output_type is {output_type!r}, expected 'np' or 'pil'")
         seed = secrets.randbits(63) if seed is None else operator.index(seed)
@@ -146,13 +148,13 @@ class Generator:
             raise UsageError(f"expected n and seed from 0 to 2**63 - 1, got {n} and {seed}")
         arguments = _core.SampleArguments()
         arguments.source, arguments.device, arguments.seed = encode(self.path), str(device), seed
-        arguments.truncation, arguments.eight_bit = float(truncation), output_type == "pil"
+        arguments.truncation, arguments.eight_bit, arguments.no_teacher = float(truncation), output_type == "pil", not teacher
         arguments.conditions, arguments.attributes = encode(conditions), _attribute_text(attributes)
         for name, value in (("count", n), ("interpolate", interpolate)):
             if value is not None:
                 setattr(arguments, name, value)
         if labels is None and isinstance(latents, Mapping) and "labels" in latents and self.class_names:
-            labels = latents["labels"][:n]
+            labels = latents.get("latent_labels", latents["labels"])[:n]
         arguments.labels = _label_choices(labels)
         if not is_path(labels) and np.ndim(labels) == 1 and n not in (None, len(labels)):
             raise UsageError(f"expected one label or an array [{n}], got an array [{len(labels)}]")
@@ -164,6 +166,8 @@ class Generator:
                 np.savez(latents, **arrays)
             arguments.latents = encode(latents or "")
             images, indices, names, more = _engine.execute(_core.sample, arguments, data=self._data)
+        if "latent_labels" in more:
+            more["latent_labels"] = _to_labels(more["latent_labels"], names)
         return Samples(images=_to_pil(images) if output_type == "pil" else images, labels=_to_labels(indices, names), **more)
 
     def project(self, images: Any, *, label: int | str | None = None, attributes: Mapping[str, float] | None = None,
@@ -279,8 +283,18 @@ class Generator:
         """
         _engine.execute(_core.export_onnx, encode(self.path), encode(out), data=self._data, force=force)
 
+    def export_teacher(self, out: PathLike, *, force: bool = False) -> None:
+        """Write the generator's teacher as an ONNX model, like `agon export RUN/teacher.safetensors`.
+
+        The model maps `image` [n, C, H, W] in [-1, 1] to `soft_labels` [n, K] and to the logits `mask` [n, M, H, W], as far
+        as it has them. Raises UsageError if the generator's folder has no teacher.
+        """
+        if not (file := (self.path if self.path.is_dir() else self.path.parent) / "teacher.safetensors").exists():
+            raise UsageError(f"expected a generator with a teacher, but there is no {file}; train with teacher_steps above 0")
+        _engine.execute(_core.export_onnx, encode(file), encode(out), data=self._data, force=force)
+
     def to_torch(self) -> torch.nn.Module:
-        """Return a PyTorch module with the inputs and outputs of `export()`, in evaluation mode.
+        """Return a PyTorch module with the inputs and outputs of `export()`, in evaluation mode. It lacks the teacher.
 
         Raises:
             ImportError: If PyTorch is not installed.

@@ -180,12 +180,12 @@ class TorchGenerator(torch.nn.Module):
         Args:
             noise: Standard normal values, `[n, latent_dim]`.
             label: Class indices, `[n]`, if and only if the generator is conditional.
-            condition: Values `[n, C, H, W]` in [-1, 1], if and only if it was trained with `gan.condition_channels` or
-                given masks; or normalized attributes `[n, A]`, as the input "condition" of the ONNX model.
+            condition: Values `[n, C, H, W]` in [-1, 1], if and only if it was trained with `gan.condition_channels`;
+                or normalized attributes `[n, A]`, as the input "condition" of the ONNX model.
 
         Returns:
-            Images `[n, C, H, W]` in [-1, 1], or points `[n, features]`. A generator of masks returns a pair of images
-            and scores `[n, classes - 1, H, W]`, as the output "mask" of the ONNX model.
+            Images `[n, C, H, W]` in [-1, 1], or points `[n, features]`. A generator that draws masks itself, without a
+            teacher, returns a pair of images and scores `[n, classes - 1, H, W]`, as the output "mask" of the ONNX model.
 
         Raises:
             ValueError: If a shape is wrong, or the labels are missing or superfluous.
