@@ -1,8 +1,11 @@
 #!/usr/bin/env python3
-"""Tests tools/reproduce: verdicts on fixed numbers, and two small figures that are interrupted, resumed, drawn and share runs.
+"""Tests tools/reproduce: verdicts on fixed numbers, and two small figures that are interrupted, resumed, drawn and share runs;
+and the suite on tiny datasets.
 
     reproduce_test.py BUILD     BUILD contains bin/agon. Exits with 77 (skipped) if matplotlib or scipy is missing.
 """
+import argparse
+import concurrent.futures
 import filecmp
 import json
 import os
@@ -13,6 +16,8 @@ import subprocess
 import sys
 import tempfile
 import time
+import zipfile
+from unittest import mock
 
 ROOT = os.path.abspath(os.path.join(os.path.dirname(__file__), "../.."))
 sys.dont_write_bytecode = True
@@ -200,6 +205,60 @@ def test_runs(folder):
     assert code == 1 and "a claim is about learning-rate-1, which is not a point of this sweep" in output, output
 
 
+def write_suite_data(folder):
+    """Writes 16 x 16 images: groceries whose brightness is their class, and a dark and a bright site with squares as masks."""
+    import numpy as np
+    from PIL import Image
+    random = np.random.default_rng(0)
+    with zipfile.ZipFile(folder / "groceries-64.zip", "w") as archive:
+        for path, level in {"train/Apple": 0, "train/Brown-Cap-Mushroom": 190, "test/Apple": 0, "test/Mushroom": 190}.items():
+            for n in range(60):
+                with archive.open(f"{path}/{n}.png", "w") as file:
+                    Image.fromarray(random.integers(level, level + 60, (16, 16, 3), np.uint8)).save(file, "png")
+    (folder / "polyps-64/sites").mkdir(parents=True)
+    for name, count, level in ("sites/a", 30, 0), ("sites/b", 90, 100), ("test", 20, 50):
+        masks = np.stack([np.roll(np.pad(np.ones((8, 8), np.uint8), 4), random.integers(-4, 5, 2), (0, 1)) for _ in range(count)])
+        images = random.integers(level, level + 20, (count, 3, 16, 16), np.uint8) + 100 * masks[:, None]
+        np.savez(folder / f"polyps-64/{name}.npz", images=images, masks=masks, patient=np.arange(count) // 5)
+
+
+def test_suite(folder):
+    """Runs the suite with few steps, and with mean colors in place of DINOv2's features."""
+    import numpy as np
+    import suite
+    import suite_scores as scores
+    import torch
+    folder = pathlib.Path(folder)
+    write_suite_data(folder)
+    suite.PAGES, suite.SAMPLES, suite.require, scores.STEPS = folder / "results", 50, lambda *modules: None, 40
+    scores.features = lambda images, cache: torch.tensor(images).double().mean((2, 3))
+    dark, bright = (dict(np.load(folder / f"polyps-64/sites/{name}.npz")) for name in "ab")
+    assert scores.site_shares(np.concatenate([dark["images"][:4], bright["images"][:1]]) + 1, [dark, bright]) == [80, 20]
+    assert scores.distance(dark["images"] + 10, dark["images"], None) == 3 * 10**2
+
+    def run(*arguments):
+        suite.add_arguments(parser := argparse.ArgumentParser())
+        with mock.patch("concurrent.futures.ProcessPoolExecutor", concurrent.futures.ThreadPoolExecutor):  # which sees the changes above
+            suite.run(parser.parse_args(["--data", str(folder), "--runs", str(folder / "suite"), "--agon", str(folder / "agon"),
+                                         "--seeds", "1", "--jobs", "1", *arguments]))
+        return suite.read_record()
+
+    first = run("--label", "tiny", "--set", "run.iterations=2", "teacher.steps=20")
+    assert sorted(first) == [(label, name, 1) for label in ("real", "tiny") for name in ("groceries", "polyps")], first
+    assert first["real", "groceries", 1]["utility"] == 100 and first["real", "polyps", 1]["utility"] > 0.8, first
+    assert first["real", "polyps", 1]["shares"] == [25, 75] and "hard" in first["tiny", "groceries", 1], first
+    assert first["tiny", "groceries", 1]["distance"] > 10 * first["real", "groceries", 1]["distance"], first
+    assert run("--label", "tiny", "--agon", "nowhere") == first  # Nothing is missing.
+
+    (folder / "suite/before-polyps-1").symlink_to("tiny-polyps-1")
+    before = run("--label", "before", "--datasets", "polyps", "--sites")["before", "polyps", 1]
+    assert len(before["sites"]) == 2 and all(before[key] == first["tiny", "polyps", 1][key] for key in ("weights_hash", "distance", "utility")), before
+    page = (folder / "results/suite.md").read_text()
+    assert page.index("| polyps | real |") < page.index("| polyps | before |") < page.index("| polyps | tiny `run.iterations=2`"), page
+    assert "| 25, 75 |" in page and page.count("](figures/suite/") == page.count("![") == 3, page
+    assert "](polyps-real.jpg)" in (folder / "suite/suite.md").read_text() and not list((folder / "results").rglob("*-real.jpg"))
+
+
 def main():
     if sys.argv[1] == "--reproduce":
         folder = sys.argv[2]
@@ -225,6 +284,11 @@ def main():
         test_handwritten_text_is_kept(folder)
         test_baseline(folder)
         test_runs(folder)
+        if interpreter.with_modules("torch", "PIL") == os.path.abspath(sys.executable):
+            os.symlink(os.path.abspath(os.path.join(sys.argv[1], "bin", "agon")), os.path.join(folder, "agon"))
+            test_suite(folder)
+        else:
+            print("SKIPPED: the suite needs PyTorch and Pillow: bash tools/dev/lib/setup.sh torch")
     print("verdicts and figures are right")
     return None
 

@@ -53,6 +53,8 @@ def require(*modules):
     missing = [name for name in modules if not importlib.util.find_spec(name)]
     if not missing:
         return
+    if "transformers" in modules and not interpreter.with_modules(*modules):  # Debian lacks it, and its PyTorch is too old for it.
+        install_pytorch("transformers", "pillow")
     steps = "set_up_dependencies venv plots" + " torch" * ("torch" in modules)
     steps += "; install_references nanobind optuna; build_preset python" if "agon" in modules else ""
     python = interpreter.with_modules(*modules)
@@ -63,13 +65,22 @@ def require(*modules):
     os.execve(python, [python, *sys.argv], {**os.environ, "AGON_RESTARTED": "1"})
 
 
-def install_pytorch():
-    """Installs or upgrades PyTorch in the environment of interpreter.PYTORCH. Works offline if it is installed."""
+def install_pytorch(*packages):
+    """Installs or upgrades PyTorch and `packages` in the environment of interpreter.PYTORCH. Works offline if it is installed."""
     if not os.path.exists(interpreter.PYTORCH):
         set_up("install_packages venv")
         output_of(sys.executable, "-m", "venv", "--clear", pathlib.Path(interpreter.PYTORCH).parents[1])
     log("looking for the newest PyTorch")
-    subprocess.run([interpreter.PYTORCH, "-m", "pip", "install", "--quiet", "--upgrade", "torch", "numpy"], stdout=sys.stderr)
+    subprocess.run([interpreter.PYTORCH, "-m", "pip", "install", "--quiet", "--upgrade", "torch", "numpy", *packages], stdout=sys.stderr)
+
+
+def read_arrays(path):
+    """Returns the arrays in a dataset that agon has written, and its `class_names`."""
+    import numpy as np
+    start = 8 + int.from_bytes((data := path.read_bytes())[:8], "little")
+    header = json.loads(data[8:start])
+    names, types = json.loads(header.pop("__metadata__").get("class_names", "[]")), {"U8": "u1", "I32": "<i4", "F32": "<f4"}
+    return {name: np.ndarray(one["shape"], types[one["dtype"]], data, start + one["data_offsets"][0]) for name, one in header.items()} | {"class_names": names}
 
 
 def number(value, digits=3, sign=""):

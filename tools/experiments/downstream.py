@@ -1,4 +1,4 @@
-"""Measures downstream accuracy with the audit's classifier, implemented in PyTorch."""
+"""Measures downstream accuracy for the benchmark and the privacy results: a small CNN in PyTorch, without augmentation."""
 import gzip
 
 import numpy as np

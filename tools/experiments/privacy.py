@@ -14,7 +14,7 @@ import pathlib
 import shutil
 import statistics
 
-from common import AGON, PAGES, ROOT, charts, log, output_of, require, table, write_generated
+from common import AGON, PAGES, ROOT, charts, log, output_of, read_arrays, require, table, write_generated
 
 RECORD, FIGURE = PAGES / "privacy.jsonl", PAGES / "figures/privacy.png"
 DATASETS, SITES = ["Blood cells", "Part of CIFAR-10", "MNIST", "Fashion-MNIST"], 3
@@ -25,17 +25,6 @@ RUNS = [(*case, variant, seed) for seed in (1, 2, 3) for case in CASES for varia
 
 def folder_of(options, *names):
     return options.out / "_".join(map(str, names)).replace(",", "").replace(" ", "-").lower()
-
-
-def read_packed(path):
-    """Returns the images [N, C, H, W], the labels [N] and the class names in a dataset that agon has written."""
-    import numpy as np
-    data = path.read_bytes()
-    start = 8 + int.from_bytes(data[:8], "little")
-    header = json.loads(data[8:start])
-    images, labels = (np.frombuffer(data[start:][slice(*header[name]["data_offsets"])], dtype).reshape(header[name]["shape"])
-                      for name, dtype in [("images", np.uint8), ("labels", np.int32)])
-    return images, labels, json.loads(header["__metadata__"].get("class_names", "[]"))
 
 
 def prepare(options):
@@ -53,7 +42,7 @@ def prepare(options):
 def summarize(options, data, folder, epsilon, is_secure):
     """Returns the paths of the sites' summaries. Each run has new ledgers, as if it were the only one."""
     keys, request = options.out / "keys", folder / "request.toml"
-    images, labels, classes = read_packed(data / "data-test.safetensors")
+    images, labels, classes = map(read_arrays(data / "data-test.safetensors").get, ["images", "labels", "class_names"])
     request.write_text(f"privacy.epsilon = {epsilon}\nprivacy.unit = 'image'\nalgorithm.expected_sites = {SITES}\n"
                        f"data.size = '{images.shape[2]}'\ndata.channels = {images.shape[1]}\n"
                        f"data.classes = '{','.join(classes or map(str, range(labels.max() + 1)))}'\n")
@@ -75,8 +64,8 @@ def measure(run, options):
     files = summarize(options, data, folder, epsilon, variant == SECURE)
     output_of(options.agon, "train", "--seed", seed, "--out", folder / "run", "--set", "run.threads=1", "--summaries", *files)
     output_of(options.agon, "sample", folder / "run", "--count", 10_000, "--out", folder / "samples.safetensors")
-    samples, test = read_packed(folder / "samples.safetensors"), read_packed(data / "data-test.safetensors")
-    return {"run": run, "accuracy": round(accuracy(samples[:2], test[:2]), 2), "bytes": sum(file.stat().st_size for file in files)}
+    samples, test = ([arrays["images"], arrays["labels"]] for arrays in map(read_arrays, [folder / "samples.safetensors", data / "data-test.safetensors"]))
+    return {"run": run, "accuracy": round(accuracy(samples, test), 2), "bytes": sum(file.stat().st_size for file in files)}
 
 
 def read_record():
@@ -106,7 +95,7 @@ def draw(results, options):
                 bar = bars.barh(-y, statistics.mean(seeds_of(results, dataset, epsilon, variant)), label=variant)
                 bars.bar_label(bar, fmt="%.0f%%", label_type="center", color="white")
             bars.set(title=f"{dataset}, ε = {epsilon}", xlim=(0, 100), xticks=[], yticks=[])
-            samples = read_packed(folder_of(options, dataset, epsilon, SECURE, 1) / "samples.safetensors")[0][:8]
+            samples = read_arrays(folder_of(options, dataset, epsilon, SECURE, 1) / "samples.safetensors")["images"][:8]
             images.imshow(np.hstack(samples.transpose(0, 2, 3, 1)).squeeze(), cmap="gray", vmin=0, vmax=255)
             images.axis("off")
         axes[-1, 0].set_xlabel("accuracy on real images")
