@@ -29,6 +29,7 @@ nav:
       - how-to/labels.md
       - how-to/arrays.md
       - how-to/masks.md
+      - how-to/teacher.md
       - how-to/attributes.md
       - how-to/choose-algorithm.md
       - how-to/own-networks.md
@@ -64,6 +65,7 @@ nav:
       - concepts/cuda-backend.md
   - Results:
       - results/index.md
+      - results/suite.md
       - results/benchmark.md
       - results/auto.md
       - results/color.md
