@@ -432,20 +432,22 @@ Settings auto_config(Settings settings, const DataShape& data, const Hardware& h
   const bool chooses_teacher = config_of(settings).teacher.steps.word == "auto";
   if (chooses_teacher) settings.set_integer("teacher.steps", 0);
   const double given = config_of(settings).run.tflop;
-  Problem problem{.image = data.sample,
-                  .classes = config_of(settings).gan.conditional == "no" ? 0 : data.classes,
-                  .count = data.count,
-                  .tflop = given > 0 ? given : default_tflop(settings, data),
-                  .has_summaries = data.summaries > 0,
-                  .is_gan = algorithm_of(settings).has_discriminators,
-                  .is_iid = data.workers.empty() && config_of(settings).data.partition.kind == "iid",
-                  .is_float = data.value_bytes > 1,
-                  .recipe = &recipe_for(settings, data),
-                  .mask_channels = algorithm_of(settings).has_discriminators ? 0 : data.annotations.mask_channels(),
-                  .has_attributes = !data.annotations.attributes.empty() ||
-                                    (config_of(settings).gan.site_condition && !data.worker_sites.empty()),
-                  .is_gaussian = is_gaussian(settings, data),
-                  .gpus = hardware.gpus};
+  Problem problem{
+      .image = data.sample,
+      .classes = config_of(settings).gan.conditional == "no" ? 0 : data.classes,
+      .count = data.count,
+      .tflop = given > 0 ? given : default_tflop(settings, data),
+      .has_summaries = data.summaries > 0,
+      .is_gan = algorithm_of(settings).has_discriminators,
+      .is_iid = data.workers.empty() && config_of(settings).data.partition.kind == "iid",
+      .is_float = data.value_bytes > 1,
+      .recipe = &recipe_for(settings, data),
+      .mask_channels = algorithm_of(settings).has_discriminators ? 0 : data.annotations.mask_channels(),
+      .has_attributes = !data.annotations.attributes.empty() ||
+                        (config_of(settings).gan.site_condition && !data.worker_sites.empty()),
+      .has_one_site_in_a_batch = takes_turns && config_of(settings).gan.site_condition && !data.worker_sites.empty(),
+      .is_gaussian = is_gaussian(settings, data),
+      .gpus = hardware.gpus};
   double max_steps = INFINITY;
   Settings open;
   const bool chooses_networks = is_open(settings, "generator") || is_open(settings, "discriminator");

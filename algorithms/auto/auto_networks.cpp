@@ -110,7 +110,8 @@ json auto_generator(const Problem& problem) {
     const int64_t blurs = depth + 1 < problem.inherited.size() ? problem.inherited[depth].kernel - 2
                           : level > 0 && levels > 2            ? 2
                                                                : 1;
-    add({"batch_norm",
+    // The statistics of one site in training would not be those of all sites in sampling.
+    add({problem.has_one_site_in_a_batch && !problem.is_small() ? "group_norm 4" : "batch_norm",
          "relu",
          {{"layer", "conv_transpose2d"}, {"out_channels", filters}, {"kernel_size", 2 + blurs}, {"stride", 2}}});
     for (int64_t i = 0; i < blurs; ++i) layers.push_back({{"layer", "avg_pool2d"}, {"kernel_size", 2}, {"stride", 1}});

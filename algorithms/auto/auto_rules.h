@@ -79,6 +79,7 @@ struct Problem {
   const Recipe* recipe;
   int64_t mask_channels = 0;  ///< that the generator draws itself, after those of `image`
   bool has_attributes = false;
+  bool has_one_site_in_a_batch = false;  ///< and the generator takes the site as its condition
   bool is_gaussian = false;  ///< the generator is fitted to one Gaussian for each class: dp-merf on 8-bit images
   std::vector<Level> inherited = {};  ///< the levels of the generator that the run starts from, coarsest first
   int64_t embedding = 0;              ///< see embedding_size()

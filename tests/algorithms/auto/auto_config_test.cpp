@@ -215,6 +215,20 @@ TEST(AutoConfig, SummariesSelectDpMerfWithoutScores) {
   EXPECT_EQ(auto_config_warnings(settings, data), std::vector<std::string>());
 }
 
+TEST(AutoConfig, AGeneratorThatTakesTheSiteHasNoBatchStatistics) {
+  const DataShape data{.sample = {64, 64, 3},
+                       .count = 900,
+                       .workers = {{400}, {500}},
+                       .count_scales = {1, 1},
+                       .worker_sites = {"a", "b"}};
+  for (const bool takes_site : {false, true}) {
+    const Settings settings = auto_config(
+        unresolved({"run.tflop=1", "discriminator.backbone=none", fmt::format("gan.site_condition={}", takes_site)}),
+        data);
+    EXPECT_EQ(settings.raw("generator.layers").dump().find("batch_norm") == std::string::npos, takes_site);
+  }
+}
+
 TEST(AutoConfig, WarnsIfAPrivateAlgorithmRunsWithoutNoise) {
   const std::vector<std::string> warnings =
       auto_config_warnings(auto_config(unresolved({"algorithm.name=dp-merf"}), kMnist), kMnist);
