@@ -55,6 +55,9 @@ class FinalCheck(unittest.TestCase):
         self.finding(f"--data sites/a.npz --workers 2 --iterations 2 --out run {COLLAPSE}")
         for source in "run", "run/generator.safetensors":
             self.assertIn("has collapsed", self.agon(f"release {source} --out release {RELEASE}", code=5).stderr)
+        self.agon("export run --out model/")
+        self.assertIn("at the end of training", (self.folder / "model/README.md").read_text())
+        self.assertIn("unusable", self.agon(f"release model --out release {RELEASE}", code=5).stderr)
         self.assertFalse((self.folder / "release").exists())
         self.assertEqual(json.loads(self.agon(f"release run --out release --force {RELEASE}").stdout.splitlines()[-1])["verdict"], "review")
         self.assertIn("at the end of training", (self.folder / "release/README.md").read_text())

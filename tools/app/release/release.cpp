@@ -58,8 +58,10 @@ json stored_object(const fs::path& file) {
   return stored.is_object() ? stored : json::object();
 }
 
-/// Returns why the run of `source` has failed its final check, or null.
+/// Returns why the run of `source` has failed its final check, or null. A model folder only records that it has.
 json run_failure(const std::string& source) {
+  if (stored_object(folder_holding(source) / "config.json").value("failed_final_check", json()) == true)
+    return "the check at the end of its training found the generator or its teacher unusable";
   return stored_object(folder_holding(source) / "summary.json").value("collapse", json());
 }
 
@@ -143,7 +145,7 @@ std::string audit_section(const SamplingSpec& spec, const json& record) {
 
 /// Writes the files of save_model(). `contents` is a further section of the card.
 void write_model(const Generator& generator, const std::string& folder, const std::string& description,
-                 const json& verdict, const std::string& contents, const Frontend& frontend) {
+                 const json& verdict, bool failed_final_check, std::string contents, const Frontend& frontend) {
   const SamplingSpec& spec = generator.spec();
   if (generator.teacher() && claims_privacy(spec.provenance))
     fail(ErrorCode::kData,
@@ -157,7 +159,10 @@ void write_model(const Generator& generator, const std::string& folder, const st
         printable(format_list(spec.annotations.attribute_names())));
   const std::optional<Provenance> provenance = Provenance::parse(spec.provenance, "the generator");
   json config = model_config(spec);
-  config.update({{"description", utf8_text(description)}, {"audit", verdict}});
+  config.update(
+      {{"description", utf8_text(description)}, {"audit", verdict}, {"failed_final_check", failed_final_check}});
+  if (failed_final_check)
+    contents += "\n## Quality\n\n**The check at the end of training found the generator or its teacher unusable.**\n";
   const std::string card = fmt::format(
       R"({}{}tags:
 - gan
@@ -264,7 +269,7 @@ int64_t write_private_release(Generator& generator, std::optional<int64_t> sampl
   write_samples(output, generate_samples(generator, choose_labels({""}, count, seed, spec), seed, /*eight_bit=*/false),
                 spec, frontend);
   write_model(
-      generator, draft.path(), description, nullptr,
+      generator, draft.path(), description, nullptr, /*failed_final_check=*/false,
       fmt::format("\n## Samples\n\n`{}` holds {} samples{}. `sha256sum --check SHA256SUMS` verifies all files.\n",
                   released_samples("", spec).path, format_count(count),
                   spec.classes > 0 ? ", of all classes in turn" : ""),
@@ -306,7 +311,7 @@ AuditResult write_audited_release(Generator& generator, AuditArguments arguments
   }
   write_page(arguments, result);
   write_model(
-      generator, draft.path(), description, record,
+      generator, draft.path(), description, record, !run_failure(arguments.source).is_null(),
       fmt::format(R"(
 [audit.html](audit.html) has the findings.{}
 
@@ -375,7 +380,7 @@ void save_model(const std::string& source, const std::string& folder, const std:
                            ? stored_object(origin / "config.json").value("description", json())
                            : json();
   write_model(generator, folder, description.empty() && earlier.is_string() ? earlier.get<std::string>() : description,
-              verdict, "", frontend);
+              verdict, !run_failure(source).is_null(), "", frontend);
   if (!is_private && (verdict.is_null() || verdict.at("verdict") != "pass"))
     frontend.print("agon: warning: {}, and the model card says so\n",
                    verdict.is_null() ? "these weights have not been audited (agon audit)"
