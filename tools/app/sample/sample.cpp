@@ -47,7 +47,7 @@ void warn_of_rejections(const std::vector<int32_t>& wanted, const Dataset& sampl
                        samples.class_name(wanted[i])
                  : samples.labels()[i] != wanted[i])
       ++rejected[wanted[i]], ++total;
-  if (total <= (asks_for_classes(arguments) ? 0 : samples.count() / 20) || arguments.interpolate) return;
+  if (asks_for_classes(arguments) ? total == 0 : total <= samples.count() / 20 || arguments.interpolate) return;
   const auto [worst, count] = *std::ranges::max_element(rejected, {}, [](const auto& entry) { return entry.second; });
   frontend.print(
       "agon: warning: the teacher did not accept {} of {} samples as their class, such as {} of \"{}\", so they have "
