@@ -145,14 +145,13 @@ std::optional<TeacherConfig> teacher_config(const Settings& settings, const Data
                                                            : 0;
   if (steps == 0) return std::nullopt;
   if (!is_gan)
-    fail(ErrorCode::kUsage, "teacher.steps is {}, but {} learns from summaries alone and has no teacher; remove it",
-         steps, config.algorithm.name);
+    fail(ErrorCode::kUsage, "teacher.steps is set, but {} learns from summaries alone and has no teacher; remove it",
+         config.algorithm.name);
   if (data.sample.flat() || task.classes + task.mask_channels == 0)
-    fail(
-        ErrorCode::kUsage,
-        "teacher.steps is {}, but a teacher needs images with masks, or with several classes that the generator takes; "
-        "remove it",
-        steps);
+    fail(ErrorCode::kUsage,
+         "teacher.steps is set, but a teacher needs images with masks, or with several classes that the generator "
+         "takes; "
+         "remove it");
   // All workers together take 96 images in a step, and fewer if these are larger than 64 x 64.
   const double side = std::sqrt(static_cast<double>(data.sample.height * data.sample.width));
   const int64_t images = std::llround(std::clamp(96 * 64 / side, 24., 96.));
