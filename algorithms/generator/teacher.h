@@ -14,8 +14,9 @@ constexpr const char* kTeacherFile = "teacher.safetensors";
 /// Labels images with a network that the workers have trained on their real data. Inference only.
 class Teacher {
  public:
-  /// Softens the probabilities of the classes (Hinton et al. 2015).
-  static constexpr float kTemperature = 4;
+  /// Softens the probabilities of the classes (Hinton et al. 2015). With 4, samples alone teach a little more, but
+  /// much less beside real images with hard labels (docs/results/suite.md).
+  static constexpr float kTemperature = 2;
 
   /// Creates a teacher with the `weights` of task.network(). Throws Error(kRun) if one is not finite.
   Teacher(std::shared_ptr<Device> device, const SupervisedTask& task, GeneratorWeights weights);
