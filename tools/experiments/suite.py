@@ -73,7 +73,7 @@ def generate(result, settings, options, temporary):
         "bytes": sum(kind["bytes"] for kind in summary["traffic"].values()), "weights_hash": summary["weights_hash"], "set": dict(options.set)}
 
 
-def picture(name, label, options):
+def figure_path(name, label, options):
     """Returns the path of a row of images. Real ones stay out of the repository, because of their licenses."""
     return (options.runs if label == REAL else PAGES / "figures/suite") / f"{name}-{label}.jpg"
 
@@ -110,7 +110,7 @@ def measure(result, options):
         samples, facts = ({"images": train}, {}) if label == REAL else generate(result, settings, options, pathlib.Path(temporary))
     if "distance" in missing:
         if seed == 1:
-            draw(picture(name, label, options), test if label == REAL else samples, spread=label == REAL)
+            draw(figure_path(name, label, options), test if label == REAL else samples, spread=label == REAL)
         if "masks" in test:
             facts["shares"] = site_shares(None if label == REAL else samples["images"][:SCORED], sites)
         record(distance=distance(samples["images"][:SCORED], test["images"][:SCORED], options.runs / "features"), **facts)
@@ -131,8 +131,8 @@ def read_record():
 
 
 def page(results, options, folder):
-    """Returns the tables and pictures of a page in `folder`."""
-    scores, sites, pictures = [], [], []
+    """Returns the tables and figures of a page in `folder`."""
+    scores, sites, figures = [], [], []
     for name, label in itertools.product(DATASETS, dict.fromkeys([REAL, "before", CURRENT, *(run[0] for run in results)])):
         if not (runs := [results[run] for run in sorted(results) if run[:2] == (label, name)]):
             continue
@@ -144,17 +144,17 @@ def page(results, options, folder):
         means = [", ".join(text(statistics.mean(values)) for values in zip(*(run[key] for run in runs if key in run)))
                  for key, text in [("shares", "{:.0f}".format), ("sites", utility)]]
         sites += [row + means] * any(means)
-        if (path := picture(name, label, options)).exists() and (label != REAL or folder != PAGES):
-            pictures.append([f"{name}, {label}", f"![{name}, {label}]({os.path.relpath(path, folder)})"])
+        if (path := figure_path(name, label, options)).exists() and (label != REAL or folder != PAGES):
+            figures.append([f"{name}, {label}", f"![{name}, {label}]({os.path.relpath(path, folder)})"])
     return "\n".join(["## Scores", "", *table(["Dataset", "Run", "Distance", "Utility", "With hard labels", "CPU seconds", "MB", "Warned"], scores), "",
                       "## Sites", "", *table(["Dataset", "Run", "Share of each site, %", "Utility at each site"], sites), "",
-                      "## Samples", "", *table(["Run", "Unselected images"], pictures), ""])
+                      "## Samples", "", *table(["Run", "Unselected images"], figures), ""])
 
 
 def add_arguments(parser):
     parser.add_argument("--data", type=pathlib.Path, default=os.environ.get("AGON_DATA", ROOT / "data"), help="(default: $AGON_DATA, or data/)")
     parser.add_argument("--datasets", nargs="+", choices=DATASETS, default=list(DATASETS))
-    parser.add_argument("--seeds", nargs="+", type=int, default=[1, 2], help="the pictures show seed 1")
+    parser.add_argument("--seeds", nargs="+", type=int, default=[1, 2], help="the figures show seed 1")
     parser.add_argument("--label", default=CURRENT, help=f"name of these runs in the tables; `{REAL}` scores only the real data")
     parser.add_argument("--set", nargs="+", type=lambda text: text.partition("=")[::2], default=[], metavar="KEY=VALUE", help="needs a --label")
     parser.add_argument("--sites", action="store_true", help="also train each site alone, and with samples")
