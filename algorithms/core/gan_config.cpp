@@ -150,8 +150,7 @@ std::optional<TeacherConfig> teacher_config(const Settings& settings, const Data
   if (data.sample.flat() || task.classes + task.mask_channels == 0)
     fail(ErrorCode::kUsage,
          "teacher.steps is set, but a teacher needs images with masks, or with several classes that the generator "
-         "takes; "
-         "remove it");
+         "takes; remove it");
   // All workers together take 96 images in a step, and fewer if these are larger than 64 x 64.
   const double side = std::sqrt(static_cast<double>(data.sample.height * data.sample.width));
   const int64_t images = std::llround(std::clamp(96 * 64 / side, 24., 96.));
@@ -174,7 +173,7 @@ std::vector<double> class_frequencies(const DataShape& data) {
 }
 
 /// Builds the generator. Adds a class embedding if the run needs one and the layers have none.
-GeneratorSpec make_generator_spec(const Settings& settings, const DataShape& data, int64_t classes,
+GeneratorSpec make_generator_spec(const Settings& settings, const DataShape& data, int64_t classes, bool has_teacher,
                                   const ModelOptions& options) {
   const RunConfig::Gan& gan = config_of(settings).gan;
   GeneratorSpec spec{.latent = gan.latent_dim, .classes = classes, .sample = data.sample};
@@ -182,7 +181,7 @@ GeneratorSpec make_generator_spec(const Settings& settings, const DataShape& dat
   if (classes > 0) spec.class_names = data.class_names;
   if (classes > 0 && data.summaries == 0) spec.class_frequencies = class_frequencies(data);
   describe_annotations(spec, settings, data);
-  spec.has_teacher = teacher_config(settings, data).has_value();
+  spec.has_teacher = has_teacher;
   // A generator that is fitted to summaries draws masks as further channels. A GAN has them only from its teacher.
   if (!spec.has_teacher && algorithm_of(settings).has_discriminators) spec.annotations.mask_values.clear();
   const int64_t drawn_masks = spec.generated_mask_channels();
@@ -239,8 +238,9 @@ GanConfig make_gan_config(const Settings& settings, const DataShape& data) {
   gan.generator_options = model_options("generator", 1);
   gan.discriminator_options = model_options("discriminator", 2);
 
-  const GeneratorSpec& spec = gan.generator = make_generator_spec(settings, data, classes, gan.generator_options);
   gan.teacher = teacher_config(settings, data);
+  const GeneratorSpec& spec = gan.generator =
+      make_generator_spec(settings, data, classes, gan.teacher.has_value(), gan.generator_options);
   check_backbone(settings, classes);
   const std::vector<TermSpec> terms = terms_of(config);
   if (algorithm_of(settings).has_discriminators) {
