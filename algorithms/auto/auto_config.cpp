@@ -467,6 +467,7 @@ Settings auto_config(Settings settings, const DataShape& data, const Hardware& h
            data.sample.text(), kMaxAutoSide);
     problem.inherited = inherited_levels(settings, problem);
     problem.embedding = embedding_size(settings, problem);
+    if (takes_turns) problem.site_biases = site_biases(settings, problem, std::ssize(data.workers));
     if (hardware.gpu.compute_capability >= 80) set_default(settings, "run.precision", "tf32");
     open = settings;
     max_steps = scale_up(open, problem, data, hardware);

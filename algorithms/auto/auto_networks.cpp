@@ -17,6 +17,29 @@ int64_t discriminator_channels(const Problem& problem, int64_t level) {
              : channels;
 }
 
+/// Adds a bias for each site to the last of `layers`, which has the feature maps of `level`. The first such bias is a
+/// coarse image, which can place a frame, and the others have one value for each channel. Without them, each turn of
+/// cyclic pulls all samples toward one site, and the largest site's look displaces the others.
+void add_site_bias(json& layers, const Problem& problem, int64_t level, bool is_first) {
+  const std::string shared = fmt::format("shared{}", level), bias = fmt::format("bias{}", level);
+  const int64_t channels = channels_at(problem, level);
+  const Size2d size = is_first ? problem.at(problem.levels() - 1) : Size2d(1), full = problem.at(level);
+  layers.back()["name"] = shared;
+  if (is_first)
+    layers.push_back({{"layer", "worker_one_hot"},
+                      {"workers", problem.site_biases},
+                      {"classes", problem.classes},
+                      {"input", "input"},
+                      {"name", "site"}});
+  layers.push_back({{"layer", "linear"}, {"out_features", size.area() * channels}, {"bias", false}, {"input", "site"}});
+  if (is_first)
+    layers.push_back({{"layer", "reshape"}, {"height", size.height}, {"width", size.width}, {"channels", channels}});
+  if (is_first && size != full)
+    layers.push_back({{"layer", "interpolate"}, {"size", {full.height, full.width}}, {"mode", "bilinear"}});
+  layers.back()["name"] = bias;
+  layers.push_back({{"layer", "add"}, {"inputs", json::array({shared, bias})}});
+}
+
 }  // namespace
 
 // Returns the channels of the feature maps after `level` >= 1 halvings, in both networks. Iterations count for more
@@ -60,6 +83,15 @@ int64_t embedding_size(const Settings& settings, const Problem& problem) {
   return std::max<int64_t>(problem.recipe->embedding, 1 + std::bit_width(largest_label));
 }
 
+int64_t site_biases(const Settings& settings, const Problem& problem, int64_t workers) {
+  constexpr int64_t kMaxWorkers = 16;  // More would each get too few turns to learn their biases.
+  if (problem.is_small() || problem.has_one_site_in_a_batch || workers < 2 || workers > kMaxWorkers) return 0;
+  const std::optional<GeneratorSpec> source = initial_generator(settings);  // Its weights may rely on batch norm.
+  return !source || source->network->find([](const Network::Node& one) { return one.spec.type == "worker_one_hot"; })
+             ? workers
+             : 0;
+}
+
 json auto_generator(const Problem& problem) {
   json layers = json::array();
   const auto add = [&](std::initializer_list<json> more) { std::ranges::copy(more, std::back_inserter(layers)); };
@@ -91,6 +123,7 @@ json auto_generator(const Problem& problem) {
   // A hidden layer lets each class have its own linear map from z, which is what quadratic features describe.
   if (levels > 0 && !problem.is_gan) add({"linear 128", "batch_norm", "relu"});
   start_image(problem.at(levels), levels > 0 ? channels_at(problem, levels) : channels);
+  const int64_t first_biased = std::min<int64_t>(2, levels - 2);
   for (int64_t level = levels - 1; level >= 0; --level) {
     const int64_t filters = level > 0 ? channels_at(problem, level) : channels;
     if (problem.is_signal()) {
@@ -110,9 +143,14 @@ json auto_generator(const Problem& problem) {
     const int64_t blurs = depth + 1 < problem.inherited.size() ? problem.inherited[depth].kernel - 2
                           : level > 0 && levels > 2            ? 2
                                                                : 1;
-    // The statistics of one site in training would not be those of all sites in sampling.
-    add({problem.has_one_site_in_a_batch && !problem.is_small() ? "group_norm 4" : "batch_norm",
-         "relu",
+    // Batch norm must not follow a site's bias or attribute: a batch is from one site in training, but not in sampling.
+    if (problem.site_biases == 0 || level >= first_biased)
+      layers.push_back(problem.has_one_site_in_a_batch && !problem.is_small()
+                           ? json{{"layer", "group_norm"}, {"num_groups", 4}}
+                           : json{{"layer", "batch_norm"}});
+    if (problem.site_biases > 0 && level <= first_biased)
+      add_site_bias(layers, problem, level + 1, level == first_biased);
+    add({"relu",
          {{"layer", "conv_transpose2d"}, {"out_channels", filters}, {"kernel_size", 2 + blurs}, {"stride", 2}}});
     for (int64_t i = 0; i < blurs; ++i) layers.push_back({{"layer", "avg_pool2d"}, {"kernel_size", 2}, {"stride", 1}});
     if (const Size2d size = problem.at(level); size.height % 2 || size.width % 2)

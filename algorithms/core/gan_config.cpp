@@ -199,6 +199,10 @@ GeneratorSpec make_generator_spec(const Settings& settings, const DataShape& dat
     layers.insert(layers.begin(), nlohmann::json{{"layer", "class_embedding"}, {"classes", classes}});
     build();
   }
+  if (const auto* node = spec.network->find([](const Network::Node& one) { return one.spec.type == "worker_one_hot"; });
+      node && node->out.channels != config_of(settings).world.workers)
+    fail(ErrorCode::kUsage, "{} is for {} workers, but the run has {}; change it, or let auto choose the layers",
+         node->spec.where, node->out.channels, config_of(settings).world.workers);
   Shape generated = data.sample;
   generated.channels += drawn_masks - spec.condition_channels;
   check_generator_output(spec, generated, drawn_masks > 0);

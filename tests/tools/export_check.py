@@ -68,6 +68,17 @@ class ConcatenateClass(nn.Embedding):
         return torch.cat([x, super().forward(Label.now)], dim=1)
 
 
+class WorkerOneHot(nn.Module):
+    def __init__(self, workers, classes=0):
+        super().__init__()
+        self.register_buffer("running_counts", torch.zeros(max(1, classes), workers))
+
+    def forward(self, x):
+        counts = self.running_counts[Label.now] if len(self.running_counts) > 1 else self.running_counts.expand(len(x), -1)
+        drawn = torch.searchsorted(counts.cumsum(1) / counts.sum(1, keepdim=True), torch.sigmoid(1.702 * x[:, :1]))
+        return F.one_hot(drawn[:, 0], counts.shape[1]).float()
+
+
 class Projection(nn.Module):
     def forward(self, x):
         return x[:, :1] + x.gather(1, 1 + Label.now[:, None])
@@ -250,6 +261,7 @@ def layer(spec, shape):
         "layer_norm": lambda: LayerNorm(shape[0], **options),
         "class_embedding": lambda: ClassEmbedding(get("classes"), shape[0]),
         "concatenate_class": lambda: ConcatenateClass(get("classes"), get("features", 32)),
+        "worker_one_hot": lambda: WorkerOneHot(**options),
         "crop": lambda: Function(lambda x: x[:, :, :get("height"), :get("width")]),
         "projection": Projection,
         "minibatch_discrimination": lambda: MinibatchDiscrimination(shape[0], get("kernels", 50), get("dims", 5)),

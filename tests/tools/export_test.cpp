@@ -58,6 +58,8 @@ const ExportCase kCases[] = {
      R"([{"layer": "concatenate_class", "classes": 4, "features": 3}, "linear 60",
          {"layer": "reshape", "height": 4, "width": 5, "channels": 3}, {"layer": "crop", "height": 3, "width": 4}])",
      4},
+    {"worker-one-hot", R"([{"layer": "worker_one_hot", "workers": 5}, "linear 4"])"},
+    {"worker-one-hot-by-class", R"([{"layer": "worker_one_hot", "workers": 3, "classes": 4}, "linear 4"])", 4},
     {"group-norm",
      R"(["linear 36", "group_norm 2", {"layer": "reshape", "height": 2, "width": 3, "channels": 6}, "group_norm 3"])"},
     {"minibatch", R"(["linear 7", {"layer": "minibatch_discrimination", "kernels": 4, "dims": 3}, "linear 5"])"},

@@ -51,6 +51,25 @@ class FinalCheck(unittest.TestCase):
         self.assertIn("the generator has collapsed", found)
         self.assertEqual(self.finding(f"{sites} --iterations 2 --out launched", before="launch --ranks 3 --"), found)
 
+    def test_each_site_keeps_its_look_and_its_classes(self):
+        random = np.random.default_rng(0)
+        for site, count in ("a", 100), ("b", 150):  # The smaller site has a frame, and lacks class 2.
+            images = random.integers(150, 220, (count, 1, 4, 4), np.uint8).repeat(8, 2).repeat(8, 3)
+            images[:, :, :, :4] *= site == "b"
+            np.savez(self.folder / f"sites/{site}.npz", images=images, labels=np.arange(count) % (2 if site == "a" else 3))
+        train = "train --json --set data.sites=sites run.threads=1 run.evaluate_every=0 run.sample_every=0 run.device=cpu"
+        self.agon(f"{train} run.tflop=0.2 --out run")
+        for label, share in (0, 0.5), (1, 0.5), (2, 0):
+            self.agon(f"sample run --count 400 --labels {label} --out {label}.npz")
+            framed = np.load(self.folder / f"{label}.npz")["arr_0"].reshape(400, 32, 32)[:, :, :4].mean((1, 2)) < 90
+            self.assertAlmostEqual(framed.mean(), share, delta=0.12)
+
+        np.savez(self.folder / "sites/c.npz", images=images, labels=np.arange(count) % 2)
+        self.assertIn("is for 2 workers", self.agon("train run/config.toml --set world.workers=3 --out other", code=2).stderr)
+        grown = f"{train} generator.init_from=run algorithm.local_steps=2 --iterations 4 --out"
+        here, apart = (json.loads(self.agon(words).stdout.splitlines()[-1]) for words in (f"{grown} here", f"launch --ranks 3 -- {grown} apart"))
+        self.assertEqual(here["weights_hash"], apart["weights_hash"])
+
     def test_a_failed_run_is_released_only_by_force(self):
         self.finding(f"--data sites/a.npz --workers 2 --iterations 2 --out run {COLLAPSE}")
         for source in "run", "run/generator.safetensors":

@@ -1,0 +1,121 @@
+// Makes a generator a mixture with one component for each worker, which share all layers but those that read this one
+// (as in MGAN; Hoang et al. 2018).
+//   training    y = one_hot(the worker that runs the pass), and counts[label, worker] grows by one for each sample
+//   evaluation  y = one_hot(a worker that is drawn in proportion to counts[label], by the first value of x)
+//   x [R, B, F], standard normal   counts [R, max(1, classes), workers]   y [R, B, workers]
+#include "engine/nn/graph/layer.h"
+#include "engine/nn/graph/onnx.h"
+
+namespace agon {
+namespace {
+
+class WorkerOneHot final : public Layer {
+ public:
+  explicit WorkerOneHot(const LayerSpec& spec)
+      : workers_(spec.integer("workers")), classes_(spec.integer("classes", 0, /*min=*/0)) {
+    if (workers_ > kMaxWorkers || !spec.in.flat() || spec.frozen)
+      fail(ErrorCode::kUsage, "{}: expected at most {} workers, a flat input and no \"frozen\", got {} and {}",
+           spec.where, kMaxWorkers, workers_, spec.in.text());
+  }
+
+  Shape output(const Shape&) const override { return {1, 1, workers_}; }
+  std::vector<Parameter> parameters(const Shape&) const override {
+    return {{"running_counts", Parameter::Role::kRunningMean, {rows(), workers_}}};
+  }
+  LayerTraits traits(const Shape&) const override {
+    return {.curvature = Curvature::kNone, .classes = classes_, .random = true};
+  }
+
+  void forward(const LayerContext& c) const override { c.training&& c.calibration_momentum == 0 ? count(c) : draw(c); }
+  void backward(const LayerContext& c) const override {
+    if (c.dx) c.device.run(ops::Fill{c.replicas, c.dx.size_per_replica(), c.dx.block()});
+  }
+  void jvp(const LayerContext& c) const override {
+    c.device.run(ops::Fill{c.replicas, c.y.size_per_replica(), c.y.block()});
+  }
+
+  std::string to_onnx(const OnnxContext& o) const override {
+    std::vector<float> sums(workers_ * workers_), differences(sums);
+    for (int64_t from = 0; from < workers_; ++from)
+      for (int64_t to = from; to < workers_; ++to) {
+        sums[from * workers_ + to] = 1;
+        differences[from * workers_ + to] = static_cast<float>((to == from) - (to == from + 1));
+      }
+    const auto column = [&](const std::string& x, int64_t index) {
+      return o.node("Gather", {x, o.integers({index})}, {{"axis", int64_t{1}}});
+    };
+    std::string ends = o.node("MatMul", {o.prefix + "running_counts", o.floats(sums, {workers_, workers_})});
+    if (classes_ > 0) ends = o.node("Gather", {ends, "label"});
+    const std::string u = o.node("Sigmoid", {o.node("Mul", {column(o.x, 0), o.floats({kProbitScale})})});
+    const std::string is_below = o.node("Less", {o.node("Mul", {u, column(ends, workers_ - 1)}), ends});
+    return o.node("MatMul", {o.node("Where", {is_below, o.floats({1}), o.floats({0})}),
+                             o.floats(differences, {workers_, workers_})});
+  }
+
+ private:
+  static constexpr int64_t kMaxWorkers = 256;
+  static constexpr float kProbitScale = 1.702f;  // sigmoid(1.702 x) is within 0.01 of the normal distribution function
+
+  int64_t rows() const { return std::max<int64_t>(1, classes_); }
+  static View filled(const LayerContext& c, int64_t rows, int64_t cols, float value) {
+    const View values = c.math().temporary({rows, cols});
+    c.device.run(ops::Fill{c.replicas, rows * cols, values.data, value});
+    return values;
+  }
+  /// Returns how often each value below `bins` occurs in `values` [R, count], as [bins, 1].
+  static View histogram(const LayerContext& c, const StridedPtr<const int32_t>& values, int64_t count, int64_t bins) {
+    const View ones = filled(c, count, 1, 1), result = c.math().temporary({bins, 1});
+    c.device.run(
+        ops::EmbeddingGrad{c.replicas, count, 1, bins, values, result.data, ones.data, ones.data, result.data});
+    return result;
+  }
+
+  void count(const LayerContext& c) const {
+    const void* const ids = c.key.workers;  // Without them, as in a dry run, every replica is worker 0.
+    const StridedPtr<float> zeros = filled(c, 1, 1, 0).data;
+    const View own =
+        histogram(c, {static_cast<const int32_t*>(ids ? ids : zeros.data), ids ? 1 : zeros.stride}, 1, workers_)
+            .permute({1, 0});
+    const View samples =
+        classes_ > 0 ? histogram(c, c.labels, c.batch, classes_) : filled(c, 1, 1, static_cast<float>(c.batch));
+    c.math().add({c.parameters[0], {rows(), workers_}}, samples * own);
+    c.math().assign({c.y.block(), {c.batch, workers_}}, own);
+  }
+
+  void draw(const LayerContext& c) const {
+    const Math math = c.math();
+    const View ends = filled(c, c.batch, workers_, 1), y(c.y.block(), ends.sizes);
+    if (classes_ > 0)
+      c.device.run(
+          ops::Embedding{c.replicas, c.batch, workers_, classes_, c.labels, c.parameters[0], ends.data, y.data});
+    else
+      math.assign(y, View(c.parameters[0], {workers_}));
+    for (int64_t n = 0; n < workers_; ++n) math.assign(ends.narrow(1, n, 1), y.narrow(1, 0, n + 1));
+    const View u = math.evaluate({c.batch, 1},
+                                 kProbitScale * Factor(View(c.x.block(), {c.batch, c.x.row_size()}).narrow(1, 0, 1)));
+    c.device.run(ops::BiasActivation{c.replicas, c.batch, 1, u.data, {.activation = Activation::kSigmoid}});
+    math.assign(u, -1 * Factor(u) * ends.narrow(1, workers_ - 1, 1));
+    math.add(ends, u);
+    // The first worker whose end lies above the draw is chosen. A class without counts gets none.
+    math.assign(y, apply(Function::kRelu, ends, /*derivative=*/1));
+    if (workers_ > 1)
+      math.add(y.narrow(1, 1, workers_ - 1), -1 * apply(Function::kRelu, ends.narrow(1, 0, workers_ - 1), 1));
+  }
+
+  int64_t workers_;
+  int64_t classes_;
+};
+
+const LayerRegistration worker_one_hot{
+    {"worker_one_hot",
+     {"workers", "classes"},
+     "Returns a one-hot vector for a worker, for generators that train on the workers. In training, that is the worker "
+     "that runs the pass. In evaluation, the first latent variable draws one, as often as it has trained on the "
+     "sample's class. Options: workers (required), classes = 0 (unconditional).",
+     make_layer<WorkerOneHot>,
+     {},
+     R"({layer = "worker_one_hot", workers = 4})",
+     "none; F.one_hot(worker, 4) in training"}};
+
+}  // namespace
+}  // namespace agon
