@@ -115,6 +115,9 @@ Generator Generator::open(std::shared_ptr<Device> device, const std::string& pat
                   generator.spec_.annotations.mask_values.empty() ? "soft labels" : "masks");
   }
   generator.set_teacher(std::move(teacher));
+  if (generator.teacher_ && SafetensorsFile::open(teacher_file).metadata("provenance") != generator.spec_.provenance)
+    fail(ErrorCode::kData, "{} was trained on other data than {}; use the {} of the generator's run", teacher_file,
+         path, kTeacherFile);
   return generator;
 }
 

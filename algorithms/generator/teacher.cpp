@@ -53,8 +53,9 @@ Teacher Teacher::open(std::shared_ptr<Device> device, const std::string& path) t
   fail(ErrorCode::kData, "cannot load the teacher {}: {}", path, error.what());
 }
 
-void Teacher::save(const std::string& path) const {
+void Teacher::save(const std::string& path, const std::string& provenance) const {
   SafetensorsWriter writer;
+  if (!provenance.empty()) writer.metadata("provenance", provenance);
   writer.metadata("kind", kTeacherKind);
   writer.metadata("task", json_text({{"height", task_.image.height},
                                      {"width", task_.image.width},

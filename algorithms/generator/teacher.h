@@ -25,8 +25,9 @@ class Teacher {
   /// Returns true if `path` is a file of save(). Throws Error(kData) if it is no safetensors file.
   static bool is_file(const std::string& path);
 
-  /// Atomically writes a safetensors file with the names and layouts of PyTorch's state_dict.
-  void save(const std::string& path) const;
+  /// Atomically writes a safetensors file with the names and layouts of PyTorch's state_dict. It
+  /// will load only beside a generator of the same `provenance`; see SamplingSpec.
+  void save(const std::string& path, const std::string& provenance) const;
   /// Atomically writes an ONNX model.
   ///   `image` [n, C, H, W] in [-1, 1] -> `soft_labels` [n, K] and the logits `mask` [n, M, H, W], as far as it has
   ///   them

@@ -313,7 +313,7 @@ std::string RunFolder::checked_path(const std::string& name) const {
 }
 
 void RunFolder::save_generator(const Generator& generator, const char* name) {
-  if (generator.teacher()) generator.teacher()->save(checked_path(kTeacherFile));
+  if (generator.teacher()) generator.teacher()->save(checked_path(kTeacherFile), generator.spec().provenance);
   generator.save(checked_path(name));
 }
 

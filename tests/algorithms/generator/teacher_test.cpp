@@ -177,7 +177,7 @@ TEST(Teacher, ItsFileMustFitTheGenerator) {
   EXPECT_EQ(alone.labels, (std::vector{0, 1, 2}));
   EXPECT_TRUE(alone.soft_labels.empty() && !alone.masks);
 
-  teacher->save(file);
+  teacher->save(file, trained.spec().provenance);
   const SampleAnnotations expected = annotate(std::move(trained)), loaded = annotate(open());
   EXPECT_EQ(loaded.soft_labels, expected.soft_labels);
   EXPECT_EQ(*loaded.masks, *expected.masks);
@@ -187,7 +187,8 @@ TEST(Teacher, ItsFileMustFitTheGenerator) {
   expect_refused(
       {{"a changed byte", after([&] { std::fstream(file).seekp(-1000, std::ios::end).write("agon", 4); }),
         "cannot load the teacher", data},
-       {"another task", after([&] { with_teacher(false).teacher()->save(file); }), "of the generator's run", data},
+       {"another task", after([&] { with_teacher(false).teacher()->save(file, ""); }), "expected a teacher for", data},
+       {"other data", after([&] { teacher->save(file, "{}"); }), "was trained on other data", data},
        {"another kind", after([&] { with_teacher(false).save(file); }), "expected the teacher.safetensors", data}});
 }
 

@@ -202,7 +202,7 @@ On the command line, `agon sample` takes this folder in place of a run.
       audit_section(spec, verdict), contents, spec.condition_channels > 0 ? ", conditions=\"path/to/conditions\"" : "");
   AtomicFileGroup draft(folder);
   generator.save(draft.path("model.safetensors"));
-  if (generator.teacher()) generator.teacher()->save(draft.path(kTeacherFile));
+  if (generator.teacher()) generator.teacher()->save(draft.path(kTeacherFile), spec.provenance);
   draft.write("config.json", json_text(config, 2) + "\n");
   draft.write("README.md", card);
   draft.commit();

@@ -106,7 +106,9 @@ struct GeneratorSaver final : Observer {
       std::filesystem::remove(outcome);
     else  // for agon release
       write_atomically(outcome, json_text({{"collapse", summary.collapse}}) + "\n");
-    if (generator.teacher()) generator.teacher()->save(std::filesystem::path(path).replace_filename(kTeacherFile));
+    if (generator.teacher())
+      generator.teacher()->save(std::filesystem::path(path).replace_filename(kTeacherFile),
+                                generator.spec().provenance);
     generator.save(path);
   }
   const std::string path;
