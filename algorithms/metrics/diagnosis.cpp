@@ -268,7 +268,7 @@ std::string diagnose_teacher(const std::vector<DiagnosedSite>& sites) {
   constexpr const char* kAdvice = "raise teacher.steps, or pass --no-teacher to agon sample";
   if (constant < tested && recall < constant + 0.1 * (tested - constant))
     return fmt::format(
-        "the teacher is hardly better than guessing: it has a balanced accuracy of {:.0f}% on its own training images, "
+        "the teacher is hardly better than guessing: it has a balanced accuracy of {:.0f}%, "
         "and guessing {:.0f}%; check the labels, {}",
         100 * recall / tested, 100 * constant / tested, kAdvice);
   if ((foreground < 0) != (background < 0))

@@ -148,7 +148,7 @@ void RunEvaluator::update_best(Evaluation& evaluation) {
 }
 
 std::string RunEvaluator::diagnose_collapse(const std::vector<MixtureComponent>& components) const {
-  constexpr int64_t kMinSteps = 200, kMinStepsForLooks = 1000, kMinTeacherSteps = 100;
+  constexpr int64_t kMinSteps = 200, kMinStepsForLooks = 1000, kMinHeldOut = 50, kMinTeacherSteps = 100;
   constexpr double kMaxRegression = 3;
   const World& world = context_.world();
   const GanConfig& gan = context_.gan();
@@ -168,9 +168,9 @@ std::string RunEvaluator::diagnose_collapse(const std::vector<MixtureComponent>&
   const auto inspect = [&](const Dataset& real, const std::vector<int32_t>& indices, double share) {
     return inspect_site(samples, teacher.get(), real, indices, share, compares_looks);
   };
-  const auto sites = data_.sites
-                         ? inspect_sites(context_, *data_.sites, inspect)
-                         : std::vector<DiagnosedSite>{{"", 1, data_.train.class_counts(), inspect(data_.train, {}, 1)}};
+  auto sites = data_.sites
+                   ? inspect_sites(context_, *data_.sites, inspect)
+                   : std::vector<DiagnosedSite>{{"", 1, data_.train.class_counts(), inspect(data_.train, {}, 1)}};
   std::string found = diagnose_generator(sites, gan.generator);
   const nlohmann::json last = scores_json_->value("fd_train", scores_json_->value("fd", nlohmann::json()));
   if (!found.starts_with("the generator has collapsed") && best_ && last.is_number() &&
@@ -179,6 +179,11 @@ std::string RunEvaluator::diagnose_collapse(const std::vector<MixtureComponent>&
         "training has diverged: the Frechet distance rose from {:.3g} at iteration {} to {:.3g}; try another --seed or "
         "lower learning rates",
         -best_->metric.first, json_text(best_->record->at("iteration")), last.get<double>());
+  if (teacher && !data_.sites && data_.test && data_.test->classes() > 0 && data_.test->count() >= kMinHeldOut) {
+    sites[0].class_counts = data_.test->class_counts();  // A teacher can memorize labels that mean nothing.
+    sites[0].report.class_recall =
+        inspect_site(samples, teacher.get(), *data_.test, {}, 1, /*compares_looks=*/false).class_recall;
+  }
   const std::string of_teacher = diagnose_teacher(sites);
   return found + (found.empty() || of_teacher.empty() ? "" : ". Also, ") + of_teacher;
 }

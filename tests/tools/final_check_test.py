@@ -81,6 +81,14 @@ class FinalCheck(unittest.TestCase):
         self.assertEqual(json.loads(self.agon(f"release run --out release --force {RELEASE}").stdout.splitlines()[-1])["verdict"], "review")
         self.assertIn("at the end of training", (self.folder / "release/README.md").read_text())
 
+    def test_memorized_labels_make_a_useless_teacher(self):
+        images = np.random.default_rng(0).integers(0, 256, (10, 1, 2, 2), np.uint8).repeat(4, 2).repeat(4, 3).repeat(10, 0)
+        for flipped in 0, 1:  # Held-out images with the opposite labels cannot be guessed.
+            labels = np.arange(100) // 10 % 2
+            np.savez(self.folder / "data.npz", train_images=images, train_labels=labels, test_images=images, test_labels=labels ^ flipped)
+            found = self.finding(f"--data data.npz --workers 1 --iterations 2 --set teacher.steps=100 --out run{flipped}")
+            self.assertEqual("hardly better than guessing" in found, flipped, found)
+
     def test_a_useless_teacher_keeps_the_last_generator(self):
         np.savez(self.folder / "same.npz", images=np.full((100, 1, 8, 8), 99, np.uint8), labels=np.arange(100) % 2)
         found = self.finding("--data same.npz --workers 1 --iterations 2 --set teacher.steps=100 --out run")

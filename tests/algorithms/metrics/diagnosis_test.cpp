@@ -97,7 +97,7 @@ TEST(Diagnosis, GuessingDependsOnTheClassesOfTheSites) {
     return diagnose_teacher(
         {{"a", 0.5, {9, 1, 0}, {.class_recall = recall}}, {"b", 0.5, {9, 0, 1}, {.class_recall = recall}}});
   };
-  EXPECT_NE(diagnose(50).find("50% on its own training images, and guessing 50%"), std::string::npos) << diagnose(50);
+  EXPECT_NE(diagnose(50).find("50%, and guessing 50%"), std::string::npos) << diagnose(50);
   EXPECT_EQ(diagnose(60), "");
 }
 
