@@ -118,9 +118,7 @@ int64_t default_workers(const Settings& settings, const Problem& problem) {
 
 /// Returns the number of discriminators that train in a step.
 int64_t active_discriminators(const Settings& settings) {
-  const char* const key = "algorithm.discriminators";
-  if (algorithm_of(settings).takes_turns) return 1;
-  return settings.has(key) && settings.integer(key) > 0 ? settings.integer(key) : config_of(settings).world.workers;
+  return algorithm_of(settings).takes_turns ? 1 : model_owners(settings);
 }
 
 /// Returns the generator's steps in an iteration.
@@ -511,7 +509,7 @@ Settings auto_config(Settings settings, const DataShape& data, const Hardware& h
 }
 
 std::vector<std::string> budget_warnings(const Settings& settings, const DataShape& data) {
-  constexpr int64_t kMinIterations = 500, kMinImages = 200, kMinPerClass = 10, kMinTeacherSteps = 100;
+  constexpr int64_t kMinIterations = 500, kMinImages = 200, kMinPerClass = 10;
   std::vector<std::string> warnings;
   if (const AlgorithmKind& algorithm = algorithm_of(settings); algorithm.fits_summaries && data.summaries == 0)
     warnings.push_back(algorithm.name +
@@ -522,11 +520,11 @@ std::vector<std::string> budget_warnings(const Settings& settings, const DataSha
   if (algorithm_of(settings).has_discriminators && !data.annotations.mask_values.empty() &&
       settings.raw("teacher.steps") == 0)
     warnings.push_back("teacher.steps is 0, so the data's masks are not used, and samples get none");
-  if (const int64_t steps = config_of(settings).teacher.steps.value; steps > 0 && steps < kMinTeacherSteps)
+  if (const int64_t steps = config_of(settings).teacher.steps.value; steps > 0 && steps < TeacherConfig::kMinSteps)
     warnings.push_back(
         fmt::format("{} steps are too few for the teacher, whose masks and labels need at least {}; raise run.tflop or "
                     "teacher.steps",
-                    steps, kMinTeacherSteps));
+                    steps, TeacherConfig::kMinSteps));
   if (config_of(settings).generator.net != "auto") return warnings;
   const int64_t steps = steps_per_turn(settings), workers = config_of(settings).world.workers;
   if (workers > kMaxDiscriminators && active_discriminators(settings) == kSharedDiscriminators)

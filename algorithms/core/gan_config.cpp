@@ -127,12 +127,6 @@ void check_generator_output(const GeneratorSpec& spec, const Shape& shape, bool 
                "for this shape, or resize the images with --size and --channels");
 }
 
-/// Returns the number of workers that hold models at a time.
-int64_t model_owners(const Settings& settings) {
-  const char* const key = "algorithm.discriminators";
-  return settings.has(key) && settings.integer(key) > 0 ? settings.integer(key) : config_of(settings).world.workers;
-}
-
 std::optional<TeacherConfig> teacher_config(const Settings& settings, const DataShape& data) {
   const RunConfig& config = config_of(settings);
   const bool is_gan = algorithm_of(settings).has_discriminators;
@@ -288,6 +282,11 @@ GanConfig make_gan_config(const Settings& settings, const DataShape& data) {
   gan.feature_cache = config.discriminator.feature_cache * 1'000'000;
   gan.links = std::make_shared<LinkSimulator>(config.sim, gan.workers, gan.seed);
   return gan;
+}
+
+int64_t model_owners(const Settings& settings) {
+  const char* const key = "algorithm.discriminators";
+  return settings.has(key) && settings.integer(key) > 0 ? settings.integer(key) : config_of(settings).world.workers;
 }
 
 double teacher_flops(const Settings& settings, const DataShape& data) {

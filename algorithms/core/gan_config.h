@@ -19,6 +19,8 @@ struct DataShape;
 
 /// Describes the teacher of a run; see TeacherTrainer.
 struct TeacherConfig {
+  static constexpr int64_t kMinSteps = 100;  ///< for masks and labels that are of any use
+
   SupervisedTask task;
   std::shared_ptr<const Network> network;
   int64_t steps;  ///< of each worker
@@ -70,6 +72,8 @@ struct GanConfig {
 /// do not fit together.
 GanConfig make_gan_config(const Settings& settings, const DataShape& data);
 
+/// Returns the number of workers that hold models at a time.
+int64_t model_owners(const Settings& settings);
 /// Returns the FLOPs with which all workers together train the teacher of a run, or 0 if it has none.
 double teacher_flops(const Settings& settings, const DataShape& data);
 

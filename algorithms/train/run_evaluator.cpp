@@ -148,7 +148,7 @@ void RunEvaluator::update_best(Evaluation& evaluation) {
 }
 
 std::string RunEvaluator::diagnose_collapse(const std::vector<MixtureComponent>& components) const {
-  constexpr int64_t kMinSteps = 200, kMinStepsForLooks = 1000, kMinHeldOut = 50, kMinTeacherSteps = 100;
+  constexpr int64_t kMinSteps = 200, kMinStepsForLooks = 1000, kMinHeldOut = 50;
   constexpr double kMaxRegression = 3;
   const World& world = context_.world();
   const GanConfig& gan = context_.gan();
@@ -162,7 +162,7 @@ std::string RunEvaluator::diagnose_collapse(const std::vector<MixtureComponent>&
   Generator generator(context_.device(), output_.spec());
   generator.set(components);
   const DiagnosticSamples samples = diagnostic_samples(generator);
-  const auto teacher = gan.teacher && gan.teacher->steps >= kMinTeacherSteps ? output_.teacher() : nullptr;
+  const auto teacher = gan.teacher && gan.teacher->steps >= TeacherConfig::kMinSteps ? output_.teacher() : nullptr;
   // Samples that contain real conditions are only as varied as those.
   const bool compares_looks = steps >= kMinStepsForLooks && gan.generator.condition_channels == 0;
   const auto inspect = [&](const Dataset& real, const std::vector<int32_t>& indices, double share) {
