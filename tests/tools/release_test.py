@@ -213,8 +213,10 @@ class Teachers(Case):
 
         tensors, metadata = read_tensors("release/model.safetensors")
         claimed = json.dumps({**json.loads(metadata["provenance"]), "privacy": CLAIM})
-        write_tensors("release/model.safetensors", tensors, {**metadata, "provenance": claimed})
-        self.assertIn("which no epsilon covers", self.agon("release release --samples 4 --out other", 3))
+        for file, says in ("model", "was trained on other data"), ("teacher", "which no epsilon covers"):
+            tensors, metadata = read_tensors(f"release/{file}.safetensors")
+            write_tensors(f"release/{file}.safetensors", tensors, {**metadata, "provenance": claimed})
+            self.assertIn(says, self.agon("release release --samples 4 --out other", 3))
 
     def test_soft_labels_are_audited_in_every_format(self):
         self.train("run", contrast=60, count=100, steps=60)
