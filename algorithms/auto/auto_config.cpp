@@ -40,6 +40,9 @@ constexpr int64_t kMaxAutoSide = 512, kMaxAutoValues = 256 * 256;
 // Workers that each get a discriminator, which takes 2.7 MB for images of 28 x 28, and the number that more share.
 constexpr int64_t kMaxDiscriminators = 2048, kSharedDiscriminators = 50;
 
+// More sites would each get too few turns to learn a look of their own.
+constexpr int64_t kMaxSiteLooks = 16;
+
 // Fractions of the budget, with which the teacher takes about 1,000 steps on images of 64 x 64.
 constexpr double kClassTeacherShare = 1. / 8, kMaskTeacherShare = 1. / 4;
 
@@ -465,7 +468,10 @@ Settings auto_config(Settings settings, const DataShape& data, const Hardware& h
            data.sample.text(), kMaxAutoSide);
     problem.inherited = inherited_levels(settings, problem);
     problem.embedding = embedding_size(settings, problem);
-    if (takes_turns) problem.site_biases = site_biases(settings, problem, std::ssize(data.workers));
+    if (const int64_t workers = std::ssize(data.workers); takes_turns && !problem.is_small() &&
+                                                          !problem.has_one_site_in_a_batch && workers > 1 &&
+                                                          workers <= kMaxSiteLooks)
+      problem.site_looks = workers;
     if (hardware.gpu.compute_capability >= 80) set_default(settings, "run.precision", "tf32");
     open = settings;
     max_steps = scale_up(open, problem, data, hardware);

@@ -17,27 +17,21 @@ int64_t discriminator_channels(const Problem& problem, int64_t level) {
              : channels;
 }
 
-/// Adds a bias for each site to the last of `layers`, which has the feature maps of `level`. The first such bias is a
-/// coarse image, which can place a frame, and the others have one value for each channel. Without them, each turn of
-/// cyclic pulls all samples toward one site, and the largest site's look displaces the others.
-void add_site_bias(json& layers, const Problem& problem, int64_t level, bool is_first) {
-  const std::string shared = fmt::format("shared{}", level), bias = fmt::format("bias{}", level);
-  const int64_t channels = channels_at(problem, level);
-  const Size2d size = is_first ? problem.at(problem.levels() - 1) : Size2d(1), full = problem.at(level);
-  layers.back()["name"] = shared;
-  if (is_first)
-    layers.push_back({{"layer", "worker_one_hot"},
-                      {"workers", problem.site_biases},
-                      {"classes", problem.classes},
-                      {"input", "input"},
-                      {"name", "site"}});
-  layers.push_back({{"layer", "linear"}, {"out_features", size.area() * channels}, {"bias", false}, {"input", "site"}});
-  if (is_first)
-    layers.push_back({{"layer", "reshape"}, {"height", size.height}, {"width", size.width}, {"channels", channels}});
-  if (is_first && size != full)
-    layers.push_back({{"layer", "interpolate"}, {"size", {full.height, full.width}}, {"mode", "bilinear"}});
-  layers.back()["name"] = bias;
-  layers.push_back({{"layer", "add"}, {"inputs", json::array({shared, bias})}});
+/// Appends the normalization of the generator's feature maps at `level`. If a batch is from one site in training, its
+/// statistics are not those of all sites in sampling.
+void add_normalization(json& layers, const Problem& problem, int64_t level) {
+  if (problem.site_looks == 0)
+    return layers.push_back(problem.has_one_site_in_a_batch && !problem.is_small() ? "group_norm 4" : "batch_norm");
+  const auto name = [&](const char* kind) { return fmt::format("{}{}", kind, level); };
+  layers.back()["name"] = name("level");
+  layers.push_back(
+      {{"layer", "domain_batch_norm"}, {"inputs", json::array({name("level"), "site"})}, {"name", name("norm")}});
+  layers.push_back({{"layer", "linear"},
+                    {"out_features", channels_at(problem, level)},
+                    {"bias", false},
+                    {"input", "site"},
+                    {"name", name("bias")}});
+  layers.push_back({{"layer", "add"}, {"inputs", json::array({name("norm"), name("bias")})}});
 }
 
 }  // namespace
@@ -83,15 +77,6 @@ int64_t embedding_size(const Settings& settings, const Problem& problem) {
   return std::max<int64_t>(problem.recipe->embedding, 1 + std::bit_width(largest_label));
 }
 
-int64_t site_biases(const Settings& settings, const Problem& problem, int64_t workers) {
-  constexpr int64_t kMaxWorkers = 16;  // More would each get too few turns to learn their biases.
-  if (problem.is_small() || problem.has_one_site_in_a_batch || workers < 2 || workers > kMaxWorkers) return 0;
-  const std::optional<GeneratorSpec> source = initial_generator(settings);  // Its weights may rely on batch norm.
-  return !source || source->network->find([](const Network::Node& one) { return one.spec.type == "worker_one_hot"; })
-             ? workers
-             : 0;
-}
-
 json auto_generator(const Problem& problem) {
   json layers = json::array();
   const auto add = [&](std::initializer_list<json> more) { std::ranges::copy(more, std::back_inserter(layers)); };
@@ -100,10 +85,21 @@ json auto_generator(const Problem& problem) {
          {{"layer", "reshape"}, {"height", size.height}, {"width", size.width}, {"channels", channels}}});
   };
   const int64_t channels = problem.image.channels + problem.mask_channels;
+  json inputs = json::array({"input"});
   if (problem.has_attributes) {
     layers.push_back({{"layer", "flatten"}, {"input", "condition"}, {"name", "given"}});
-    layers.push_back({{"layer", "cat"}, {"inputs", {"input", "given"}}});
+    inputs.push_back("given");
   }
+  // Without this input, each turn of cyclic pulls all samples toward one site, and the largest displaces the others.
+  if (problem.site_looks > 0) {
+    layers.push_back({{"layer", "worker_one_hot"},
+                      {"workers", problem.site_looks},
+                      {"classes", problem.classes},
+                      {"input", "input"},
+                      {"name", "site"}});
+    inputs.push_back("site");
+  }
+  if (inputs.size() > 1) layers.push_back({{"layer", "cat"}, {"inputs", inputs}});
   // Conditional batch norm in addition gains nothing (MNIST: 92.8 against 93.2); no batch norm at all loses 2.5 points.
   if (problem.classes > 0)
     layers.push_back({{"layer", "concatenate_class"}, {"classes", problem.classes}, {"features", problem.embedding}});
@@ -123,7 +119,6 @@ json auto_generator(const Problem& problem) {
   // A hidden layer lets each class have its own linear map from z, which is what quadratic features describe.
   if (levels > 0 && !problem.is_gan) add({"linear 128", "batch_norm", "relu"});
   start_image(problem.at(levels), levels > 0 ? channels_at(problem, levels) : channels);
-  const int64_t first_biased = std::min<int64_t>(2, levels - 2);
   for (int64_t level = levels - 1; level >= 0; --level) {
     const int64_t filters = level > 0 ? channels_at(problem, level) : channels;
     if (problem.is_signal()) {
@@ -143,13 +138,7 @@ json auto_generator(const Problem& problem) {
     const int64_t blurs = depth + 1 < problem.inherited.size() ? problem.inherited[depth].kernel - 2
                           : level > 0 && levels > 2            ? 2
                                                                : 1;
-    // Batch norm must not follow a site's bias or attribute: a batch is from one site in training, but not in sampling.
-    if (problem.site_biases == 0 || level >= first_biased)
-      layers.push_back(problem.has_one_site_in_a_batch && !problem.is_small()
-                           ? json{{"layer", "group_norm"}, {"num_groups", 4}}
-                           : json{{"layer", "batch_norm"}});
-    if (problem.site_biases > 0 && level <= first_biased)
-      add_site_bias(layers, problem, level + 1, level == first_biased);
+    add_normalization(layers, problem, level + 1);
     add({"relu",
          {{"layer", "conv_transpose2d"}, {"out_channels", filters}, {"kernel_size", 2 + blurs}, {"stride", 2}}});
     for (int64_t i = 0; i < blurs; ++i) layers.push_back({{"layer", "avg_pool2d"}, {"kernel_size", 2}, {"stride", 1}});

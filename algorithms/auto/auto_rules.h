@@ -80,7 +80,7 @@ struct Problem {
   int64_t mask_channels = 0;  ///< that the generator draws itself, after those of `image`
   bool has_attributes = false;
   bool has_one_site_in_a_batch = false;  ///< and the generator takes the site as its condition
-  int64_t site_biases = 0;               ///< number of workers with a look of their own in the generator
+  int64_t site_looks = 0;                ///< number of workers with a look of their own in the generator
   bool is_gaussian = false;  ///< the generator is fitted to one Gaussian for each class: dp-merf on 8-bit images
   std::vector<Level> inherited = {};  ///< the levels of the generator that the run starts from, coarsest first
   int64_t embedding = 0;              ///< see embedding_size()
@@ -116,8 +116,6 @@ std::vector<Level> inherited_levels(const Settings& settings, const Problem& pro
 /// Returns the size of the class embedding: that of generator.init_from, or else the recipe's, or a dimension more than
 /// the bits of a label if that is larger.
 int64_t embedding_size(const Settings& settings, const Problem& problem);
-/// Returns Problem::site_biases for so many `workers` at sites, which take turns.
-int64_t site_biases(const Settings& settings, const Problem& problem, int64_t workers);
 /// Returns the generator's layers.
 nlohmann::json auto_generator(const Problem& problem);
 /// Returns whether the discriminator augments its input.

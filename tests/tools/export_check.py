@@ -75,7 +75,7 @@ class WorkerOneHot(nn.Module):
 
     def forward(self, x):
         counts = self.running_counts[Label.now] if len(self.running_counts) > 1 else self.running_counts.expand(len(x), -1)
-        drawn = torch.searchsorted(counts.cumsum(1) / counts.sum(1, keepdim=True), torch.sigmoid(1.702 * x[:, :1]))
+        drawn = torch.searchsorted(counts.cumsum(1) / counts.sum(1, keepdim=True), 0.99999 * torch.sigmoid(1.702 * x[:, :1]))
         return F.one_hot(drawn[:, 0], counts.shape[1]).float()
 
 
@@ -116,6 +116,18 @@ class ConditionalBatchNorm(nn.Module):
     def forward(self, x):
         gain, shift = (table(Label.now).view(*x.shape[:2], *[1] * (x.dim() - 2)) for table in (self.gain, self.shift))
         return self.norm(x) * gain + shift
+
+
+class DomainBatchNorm(nn.Module):
+    def __init__(self, channels, domains=3):
+        super().__init__()
+        self.weight, self.bias = nn.Parameter(torch.ones(channels)), nn.Parameter(torch.zeros(channels))
+        for name, shape in ("mean", (domains, channels)), ("var", (domains, channels)), ("count", (domains,)):
+            self.register_buffer(f"running_{name}", torch.ones(shape))
+
+    def forward(self, x, one_hot):
+        return torch.cat([F.batch_norm(one[None], self.running_mean[d], self.running_var[d], self.weight, self.bias)
+                          for one, d in zip(x, one_hot.argmax(1))])
 
 
 class LayerNorm(nn.LayerNorm):
@@ -257,6 +269,7 @@ def layer(spec, shape):
         "conv_transpose2d": lambda: nn.ConvTranspose2d(shape[0], **options),
         "batch_norm": lambda: BatchNorm(shape[0], **options),
         "conditional_batch_norm": lambda: ConditionalBatchNorm(channels=shape[0], **options),
+        "domain_batch_norm": lambda: DomainBatchNorm(shape[0]),
         "group_norm": lambda: nn.GroupNorm(num_channels=shape[0], **options),
         "layer_norm": lambda: LayerNorm(shape[0], **options),
         "class_embedding": lambda: ClassEmbedding(get("classes"), shape[0]),

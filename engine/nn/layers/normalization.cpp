@@ -1,5 +1,7 @@
-// Batch, conditional batch, layer and group normalization. Batch statistics are computed per replica and per group of
-// the batch.
+// Batch, conditional batch, domain-specific batch, layer and group normalization. Batch statistics are computed per
+// replica and per group of the batch.
+#include <cmath>
+
 #include "engine/nn/graph/layer.h"
 #include "engine/nn/graph/onnx.h"
 
@@ -284,6 +286,113 @@ class ConditionalBatchNorm final : public BatchNorm {
   int64_t classes_;
 };
 
+/// Applies batch normalization with running statistics for each of D domains (Chang et al. 2019). A training batch must
+/// be from one domain. Only calibration passes, which may mix domains, update the statistics.
+///   x, y [R, B, H, W, C]   second input [R, B, D], one-hot   running_mean, running_var [R, D, C]   running_count [R,
+///   D]
+class DomainBatchNorm final : public BatchNorm {
+ public:
+  explicit DomainBatchNorm(const LayerSpec& spec) : BatchNorm(spec), domains_(spec.shapes[1].channels) {
+    if (spec.frozen || !spec.shapes[1].flat())
+      fail(ErrorCode::kUsage, "{}: expected a flat second input and no \"frozen\"", spec.where);
+  }
+
+  std::vector<Parameter> parameters(const Shape& in) const override {
+    std::vector<Parameter> list = BatchNorm::parameters(in);
+    for (size_t i : {2, 3}) list[i] = {list[i].name, list[i].role, {domains_, in.channels}};
+    list.push_back({"running_count", Parameter::Role::kRunningMean, {domains_}});
+    return list;
+  }
+
+  std::string to_onnx(const OnnxContext& o) const override {
+    const auto lookup = [&](const std::string& table) {
+      const std::string rows = o.node("MatMul", {o.inputs[1], table});
+      return o.in.flat() ? rows : o.graph.as_image(rows);
+    };
+    std::vector<float> inverse_std;
+    for (const float variance : o.graph.values(o.prefix + "running_var"))
+      inverse_std.push_back(1 / std::sqrt(variance + epsilon_));
+    const int64_t C = o.in.channels;
+    const std::string centered = o.node("Sub", {o.x, lookup(o.prefix + "running_mean")});
+    return o.node("BatchNormalization",
+                  {o.node("Mul", {centered, lookup(o.floats(inverse_std, {domains_, C}))}), o.prefix + "weight",
+                   o.prefix + "bias", o.floats(std::vector(C, 0.f), {C}), o.floats(std::vector(C, 1 - epsilon_), {C})},
+                  {{"epsilon", epsilon_}});
+  }
+
+  void forward(const LayerContext& c) const override {
+    const Math math = c.math();
+    const int64_t C = c.x.shape.channels;
+    if (c.training && c.calibration_momentum == 0) {
+      LayerContext without_statistics = c;
+      for (size_t i : {2, 3}) without_statistics.parameters[i] = filled(c, {C}, 0).data;
+      return BatchNorm::forward(without_statistics);
+    }
+    if (c.training) calibrate(c);
+    math.assign(c.y, c.x);
+    math.add(c.y, -1 * Factor(lookup(c, 2)));
+    math.assign(c.y, c.y * gain(c));
+    math.add(c.y, View(c.parameters[1], {C}));
+  }
+  void backward(const LayerContext& c) const override {
+    if (c.training)
+      BatchNorm::backward(c);
+    else if (c.dx)
+      c.math().assign(c.dx, c.dy * gain(c));
+    clear(c, c.dinputs[1]);
+  }
+  void double_backward(const LayerContext& c) const override {
+    BatchNorm::double_backward(c);
+    if (c.dinputs[1]) clear(c, c.dinputs[1]), clear(c, c.curvature[1]);
+  }
+
+ private:
+  static void clear(const LayerContext& c, const Tensor& t) {
+    if (t) c.device.run(ops::Fill{c.replicas, t.size_per_replica(), t.block()});
+  }
+  static View filled(const LayerContext& c, const std::vector<int64_t>& sizes, float value) {
+    const View values = c.math().temporary(sizes);
+    c.device.run(ops::Fill{c.replicas, values.sizes[0] * values.strides[0], values.data, value});
+    return values;
+  }
+  View one_hot(const LayerContext& c) const { return {c.inputs[1].block(), {c.batch, domains_, 1}}; }
+  /// Returns each sample's row of a running statistic, [B, 1, 1, C].
+  View lookup(const LayerContext& c, size_t parameter) const {
+    const int64_t C = c.x.shape.channels;
+    const View rows = c.math().evaluate({c.batch, 1, C}, one_hot(c) * View(c.parameters[parameter], {domains_, C}));
+    return {rows.data, {c.batch, 1, 1, C}};
+  }
+  /// Returns weight / sqrt(running_var + eps) for each sample, [B, 1, 1, C].
+  View gain(const LayerContext& c) const {
+    const View values = lookup(c, 3);
+    c.math().add(values, filled(c, {1}, epsilon_));
+    c.math().assign(values, apply(Function::kRsqrt, values) * View(c.parameters[0], {c.x.shape.channels}));
+    return values;
+  }
+
+  void calibrate(const LayerContext& c) const {
+    const Math math = c.math();
+    const int64_t B = c.batch, C = c.x.shape.channels, pixels = rows(c, B);
+    const View mean(c.parameters[2], {domains_, C}), var(c.parameters[3], mean.sizes), x(c.x.block(), {B, pixels, C});
+    const View count(c.parameters[4], {domains_, 1});
+    // Every sample counts a little for every domain, so that one without samples gets the pooled statistics.
+    const View weights = filled(c, {B, domains_, 1}, 1e-5f * c.calibration_momentum);
+    math.add(weights, c.calibration_momentum * Factor(one_hot(c)));
+    math.add(var, mean * mean);  // For now, it holds the mean square.
+    math.assign(count, (1 - c.calibration_momentum) * Factor(count));
+    for (const auto& [moment, factor] : {std::pair(mean, View()), std::pair(var, x)}) {
+      math.assign(moment, moment * count);
+      math.add(moment, weights * math.evaluate({B, 1, C}, 1.f / static_cast<float>(pixels) * Factor(x) * factor));
+    }
+    math.add(count, weights);
+    for (const View& moment : {mean, mean, var, var}) math.assign(moment, apply(Function::kRsqrt, count) * moment);
+    math.add(var, -1 * Factor(mean) * mean);
+    math.assign(var, apply(Function::kRelu, var));
+  }
+
+  int64_t domains_;
+};
+
 class LayerNorm final : public Normalization {
  public:
   explicit LayerNorm(const LayerSpec& spec) : Normalization(spec) {}
@@ -467,6 +576,17 @@ const LayerRegistration conditional_batch_norm{
      R"("conditional_batch_norm 10")",
      "norm(x) * gain(label) + shift(label): nn.BatchNorm2d(channels, affine=False), nn.Embedding(10, channels); "
      "gains start at 1, shifts at 0"}};
+const LayerRegistration domain_batch_norm{
+    {.name = "domain_batch_norm",
+     .numbers = {"eps"},
+     .description = "Applies batch normalization in a generator whose training batches are each from one domain, such "
+                    "as a site. The second input names a sample's domain, as a one-hot vector. Evaluation uses that "
+                    "domain's statistics, which are computed before sampling. Options: eps = 1e-5.",
+     .make = make_layer<DomainBatchNorm>,
+     .list_keys = {"branches"},
+     .example = R"({layer = "domain_batch_norm", branches = [[], ["worker_one_hot 4"]]})",
+     .torch = "none; see domain-specific batch normalization (Chang et al. 2019)",
+     .inputs = 2}};
 const LayerRegistration group_norm{
     {"group_norm",
      {"num_groups", "eps"},

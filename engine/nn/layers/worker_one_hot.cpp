@@ -44,10 +44,12 @@ class WorkerOneHot final : public Layer {
     const auto column = [&](const std::string& x, int64_t index) {
       return o.node("Gather", {x, o.integers({index})}, {{"axis", int64_t{1}}});
     };
-    std::string ends = o.node("MatMul", {o.prefix + "running_counts", o.floats(sums, {workers_, workers_})});
+    const std::string counts = o.node("Add", {o.prefix + "running_counts", o.floats({kPrior})});
+    std::string ends = o.node("MatMul", {counts, o.floats(sums, {workers_, workers_})});
     if (classes_ > 0) ends = o.node("Gather", {ends, "label"});
     const std::string u = o.node("Sigmoid", {o.node("Mul", {column(o.x, 0), o.floats({kProbitScale})})});
-    const std::string is_below = o.node("Less", {o.node("Mul", {u, column(ends, workers_ - 1)}), ends});
+    const std::string total = o.node("Mul", {column(ends, workers_ - 1), o.floats({kBelowOne})});
+    const std::string is_below = o.node("Less", {o.node("Mul", {u, total}), ends});
     return o.node("MatMul", {o.node("Where", {is_below, o.floats({1}), o.floats({0})}),
                              o.floats(differences, {workers_, workers_})});
   }
@@ -55,6 +57,8 @@ class WorkerOneHot final : public Layer {
  private:
   static constexpr int64_t kMaxWorkers = 256;
   static constexpr float kProbitScale = 1.702f;  // sigmoid(1.702 x) is within 0.01 of the normal distribution function
+  static constexpr float kPrior = 1e-6f;        // is added to the counts, so that a class without any gets a worker too
+  static constexpr float kBelowOne = 0.99999f;  // keeps the draw below the total
 
   int64_t rows() const { return std::max<int64_t>(1, classes_); }
   static View filled(const LayerContext& c, int64_t rows, int64_t cols, float value) {
@@ -90,13 +94,14 @@ class WorkerOneHot final : public Layer {
           ops::Embedding{c.replicas, c.batch, workers_, classes_, c.labels, c.parameters[0], ends.data, y.data});
     else
       math.assign(y, View(c.parameters[0], {workers_}));
+    math.add(y, filled(c, 1, 1, kPrior));
     for (int64_t n = 0; n < workers_; ++n) math.assign(ends.narrow(1, n, 1), y.narrow(1, 0, n + 1));
     const View u = math.evaluate({c.batch, 1},
                                  kProbitScale * Factor(View(c.x.block(), {c.batch, c.x.row_size()}).narrow(1, 0, 1)));
     c.device.run(ops::BiasActivation{c.replicas, c.batch, 1, u.data, {.activation = Activation::kSigmoid}});
-    math.assign(u, -1 * Factor(u) * ends.narrow(1, workers_ - 1, 1));
+    math.assign(u, -kBelowOne * Factor(u) * ends.narrow(1, workers_ - 1, 1));
     math.add(ends, u);
-    // The first worker whose end lies above the draw is chosen. A class without counts gets none.
+    // The first worker whose end lies above the draw is chosen.
     math.assign(y, apply(Function::kRelu, ends, /*derivative=*/1));
     if (workers_ > 1)
       math.add(y.narrow(1, 1, workers_ - 1), -1 * apply(Function::kRelu, ends.narrow(1, 0, workers_ - 1), 1));

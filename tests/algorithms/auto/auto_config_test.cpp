@@ -215,7 +215,7 @@ TEST(AutoConfig, SummariesSelectDpMerfWithoutScores) {
   EXPECT_EQ(auto_config_warnings(settings, data), std::vector<std::string>());
 }
 
-TEST(AutoConfig, AGeneratorThatTakesTheSiteHasNoBatchStatistics) {
+TEST(AutoConfig, NoStatisticsArePooledOverSitesThatTheGeneratorTellsApart) {
   const DataShape data{.sample = {64, 64, 3},
                        .count = 900,
                        .workers = {{400}, {500}},
@@ -225,7 +225,9 @@ TEST(AutoConfig, AGeneratorThatTakesTheSiteHasNoBatchStatistics) {
     const Settings settings = auto_config(
         unresolved({"run.tflop=1", "discriminator.backbone=none", fmt::format("gan.site_condition={}", takes_site)}),
         data);
-    EXPECT_EQ(settings.raw("generator.layers").dump().find("batch_norm") == std::string::npos, takes_site);
+    const std::string layers = settings.raw("generator.layers").dump();
+    EXPECT_EQ(layers.find("\"batch_norm"), std::string::npos);
+    EXPECT_NE(layers.find(takes_site ? "group_norm" : "domain_batch_norm"), std::string::npos);
   }
 }
 

@@ -3,6 +3,7 @@
 
 #include <gtest/gtest.h>
 
+#include <cmath>
 #include <nlohmann/json.hpp>
 
 #include "algorithms/conformance/conformance.h"
@@ -278,6 +279,29 @@ TEST(Network, CountsTablesAndOperations) {
   EXPECT_EQ(of_two.backward[static_cast<int>(Grads::kInput)], first + second);
   EXPECT_EQ(of_two.backward[static_cast<int>(Grads::kParams)], first + 2 * second);
   EXPECT_EQ(of_two.backward[static_cast<int>(Grads::kBoth)], 2 * (first + second));
+}
+
+TEST(Layers, CalibrationGivesEachDomainItsOwnStatistics) {
+  const auto network = std::make_shared<Network>(
+      "generator", std::vector<Network::Input>{{"input", {1, 2, 1}}, {"domain", {1, 1, 3}}},
+      parse_layers(nlohmann::json::parse(R"([{"layer": "domain_batch_norm", "inputs": ["input", "domain"]}])"),
+                   "generator", 1));
+  const auto device = open_device("cpu", 1);
+  BatchedModel model(device, network, {.trains = false});
+  TensorBuffer x(device, 1, 2, {1, 2, 1}), domains(device, 1, 2, {1, 1, 3});
+  const auto forward = [&](std::vector<float> pixels, std::vector<float> one_hot, float momentum) {
+    x.set(pixels);
+    domains.set(one_hot);
+    return to_host(*device,
+                   model.forward(x, {.training = momentum > 0, .calibration_momentum = momentum, .inputs = {domains}}));
+  };
+  forward({1, 3, 10, 14}, {1, 0, 0, 0, 1, 0}, 1);
+  forward({5, 7, 2, 6}, {1, 0, 0, 1, 0, 0}, 0.5);
+  // Domain 0 has the mean 4 and the variance 14 / 3, domain 1 has 12 and 4, and all together have 6 and 16.5.
+  const std::vector<float> own = forward({4, 11, 12, 16}, {1, 0, 0, 0, 1, 0}, 0);
+  const std::vector<double> expected{0, 7 / std::sqrt(14. / 3), 0, 2};
+  for (size_t i = 0; i < 4; ++i) EXPECT_NEAR(own[i], expected[i], 1e-2) << i;
+  EXPECT_NEAR(forward({0, 0, 0, 0}, {0, 0, 1, 0, 0, 1}, 0)[0], -6 / std::sqrt(16.5), 1e-2);
 }
 
 TEST(Layers, EveryExampleIsALayer) {
