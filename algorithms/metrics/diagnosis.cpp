@@ -246,8 +246,8 @@ std::string diagnose_generator(const std::vector<DiagnosedSite>& sites, const Ge
     return fmt::format("the samples lack most of the data's variety; train longer, or {}", kRetry);
   if (missing.empty()) return "";
   return fmt::format(
-      "the samples lack the look of the images of site {}; check that all sites prepare their images alike, train "
-      "longer, or set gan.site_condition=true",
+      "the samples lack the look of the images of site {}; check that all sites prepare their images alike, or "
+      "train longer",
       format_list(missing));
 }
 

@@ -157,6 +157,8 @@ void write_model(const Generator& generator, const std::string& folder, const st
         "which "
         "the audit does not cover\n",
         printable(format_list(spec.annotations.attribute_names())));
+  if (spec.network->find([](const Network::Node& node) { return node.spec.type == "worker_one_hot"; }))
+    frontend.print("agon: warning: the model holds each site's look and its class frequencies, though not its name\n");
   const std::optional<Provenance> provenance = Provenance::parse(spec.provenance, "the generator");
   json config = model_config(spec);
   config.update(
