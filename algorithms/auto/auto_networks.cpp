@@ -69,12 +69,14 @@ std::vector<Level> inherited_levels(const Settings& settings, const Problem& pro
 }
 
 int64_t embedding_size(const Settings& settings, const Problem& problem) {
-  if (const std::optional<GeneratorSpec> source = initial_generator(settings))
+  const std::optional<GeneratorSpec> source = initial_generator(settings);
+  if (source)
     if (const Network::Node* const node =
             source->network->find([](const Network::Node& one) { return one.spec.type == "concatenate_class"; }))
       return node->out.channels - node->in.channels;
   const uint64_t largest_label = std::max<int64_t>(0, problem.classes - 1);
-  return std::max<int64_t>(problem.recipe->embedding, 1 + std::bit_width(largest_label));
+  // A generator that has learned without classes gets few new inputs, so that its first layer stays mostly as it is.
+  return std::max<int64_t>((source ? kImagesRecipe : *problem.recipe).embedding, 1 + std::bit_width(largest_label));
 }
 
 json auto_generator(const Problem& problem) {

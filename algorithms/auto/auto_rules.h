@@ -113,7 +113,7 @@ void set_default(Settings& settings, const std::string& key, const nlohmann::jso
 int64_t channels_at(const Problem& problem, int64_t level);
 /// Returns the levels of the generator in generator.init_from, if `auto` made it for these or for smaller images.
 std::vector<Level> inherited_levels(const Settings& settings, const Problem& problem);
-/// Returns the size of the class embedding: that of generator.init_from, or else the recipe's, or a dimension more than
+/// Returns the size of the class embedding: that of generator.init_from, or else a recipe's, or a dimension more than
 /// the bits of a label if that is larger.
 int64_t embedding_size(const Settings& settings, const Problem& problem);
 /// Returns the generator's layers.

@@ -170,6 +170,8 @@ StateDict read_checkpoint_weights(const SafetensorsFile& checkpoint, const Netwo
          own.name(), checkpoint.path());
   StateDict dict = read_replica(checkpoint, network);
   dict.class_names = spec.class_names;
+  dict.network = saved;
+  dict.spec = spec;
   return dict;
 } catch (const nlohmann::json::exception& error) {
   fail(ErrorCode::kData, "{} or its run's config.toml is damaged ({})", checkpoint.path(), error.what());
@@ -182,7 +184,12 @@ StateDict read_weights(const Settings& settings, const Network& network) {
   const nlohmann::json mixture = try_parse_json(file.metadata("mixture"));
   if (prefix.empty() && mixture.is_array() && std::ranges::all_of(mixture, &nlohmann::json::is_number))
     prefix = fmt::format("members.{}", std::max_element(mixture.begin(), mixture.end()) - mixture.begin());
-  return read_state_dict(file, network.name(), prefix);
+  StateDict dict = read_state_dict(file, network.name(), prefix);
+  if (file.metadata("kind") == "agon generator") {
+    dict.spec = Generator::open(open_device("cpu", 1), file.path(), /*with_teacher=*/false).spec();
+    dict.network = dict.spec.network;
+  }
+  return dict;
 }
 
 /// Overwrites `values` with rank 0's, in chunks because the size of a message is limited. Collective.

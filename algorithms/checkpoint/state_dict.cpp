@@ -70,12 +70,21 @@ std::string owner_of(std::string_view key) {
 
 // ---- Matching -------------------------------------------------------------------------------------------------------
 
+/// Describes an input of a linear layer, which is a column of its weight.
+struct InputColumn {
+  std::string
+      name;         ///< empty for an ordinary feature, such as the latent vector's; else what was concatenated to these
+  double mean = 0;  ///< of its values, if known
+};
+
 /// Holds the tensors of one torch.nn.Module without children.
 struct TorchModule {
   std::string path;                                  ///< "main.0"
   std::map<std::string, const TorchArray*> tensors;  ///< by "weight", "bias", "u", "v", "running_mean", ...
   int64_t first_class_row = -1;  ///< the row of class 0: 0 in embeddings, 1 in the discriminator's head; -1: no classes
   bool is_matrix = false;        ///< a dense layer or a convolution
+  bool is_factor = false;        ///< an embedding that multiplies its input
+  std::vector<InputColumn> columns = {};  ///< of a linear layer of a known network
 
   const TorchArray* find(const std::string& name) const { return tensors.contains(name) ? tensors.at(name) : nullptr; }
   /// Returns the tensor whose shape identifies the module, or null.
@@ -83,6 +92,11 @@ struct TorchModule {
 };
 
 int64_t row_size(const TorchArray& array) { return std::ssize(array.values) / array.shape.front(); }
+
+/// Returns the number of a module's inputs that are ordinary features.
+int64_t ordinary_inputs(const TorchModule& module) {
+  return module.columns.empty() ? row_size(*module.main()) : std::ranges::count(module.columns, "", &InputColumn::name);
+}
 
 /// Adds `array` to the module that its name belongs to, and returns that module. Both implementations of PyTorch's
 /// spectral_norm get the same names.
@@ -109,23 +123,70 @@ TorchModule& add_to_module(std::vector<TorchModule>& modules, const TorchArray& 
   return *module;
 }
 
-/// Groups `arrays`, the result of to_torch(), into modules in the order of the layers.
-std::vector<TorchModule> modules_of(const Network& network, const std::vector<TorchArray>& arrays, int64_t classes) {
-  using Role = Parameter::Role;
-  std::vector<TorchModule> modules;
-  auto array = arrays.begin();
-  for (const Network::Node& node : network.nodes())
-    for (const Parameter& parameter : node.parameters) {
-      if (parameter.frozen) continue;
-      TorchModule& module = add_to_module(modules, *array++);
-      if (parameter.role == Role::kWeight)
-        module.is_matrix = true;
-      else if (parameter.dims.size() == 2 && !parameter.flat)  // an embedding, also those of conditional batch norm
-        module.first_class_row = 0;
+/// Returns the module that holds a parameter of `node` as its weight, or null.
+TorchModule* module_of(std::vector<TorchModule>& modules, const Network::Node& node, const Parameter& parameter) {
+  const auto found = std::ranges::find_if(modules, [name = node.name_of(parameter)](const TorchModule& module) {
+    return module.main() && module.main()->name == name;
+  });
+  return found == modules.end() ? nullptr : &*found;
+}
+
+/// Describes the features of a `value` of `network`, whose tensors are in `modules`.
+std::vector<InputColumn> columns_of(const Network& network, size_t value, const GeneratorSpec& spec,
+                                    std::vector<TorchModule>& modules) {
+  const Network::Value& own = network.values()[value];
+  std::vector<InputColumn> columns;
+  if (value < network.inputs()) {
+    if (own.name == "condition")
+      for (const AnnotationInfo::Attribute& one : spec.annotations.attributes)
+        columns.push_back({"the attribute " + one.name, one.normalize(one.mean)});
+  } else if (const Network::Node& node = *network.producer(value);
+             node.in.flat() && std::set<std::string>{"flatten", "cat", "concatenate_class"}.contains(node.spec.type)) {
+    for (size_t i = 0; i < node.inputs.size(); ++i) {
+      const bool has_ordinary = std::ranges::count(columns, "", &InputColumn::name) > 0;
+      for (const InputColumn& column : columns_of(network, node.inputs[i], spec, modules))
+        columns.push_back(has_ordinary && column.name.empty() ? InputColumn{"further features"} : column);
     }
-  if (network.name() == "discriminator" && !modules.empty() && modules.back().is_matrix &&
-      modules.back().main()->shape.front() == 1 + classes)
-    modules.back().first_class_row = 1;
+    const TorchModule* embedding = node.parameters.empty() ? nullptr : module_of(modules, node, node.parameters[0]);
+    const int64_t size = node.parameters.empty() ? 0 : node.out.channels - node.in.channels;
+    columns.insert(columns.end(), size, {fmt::format("a class embedding of size {}", size)});
+    for (int64_t i = 0, count = embedding ? std::ssize(embedding->main()->values) : 0; i < count; ++i)
+      columns[columns.size() - size + i % size].mean += double{embedding->main()->values[i]} * size / count;
+  }
+  columns.resize(own.shape.size());
+  return columns;
+}
+
+/// Sets what the `modules` of `network` are for.
+void describe_modules(std::vector<TorchModule>& modules, const Network& network, const GeneratorSpec& spec) {
+  TorchModule* last = nullptr;
+  const auto mark_head = [&](TorchModule* module) {
+    if (network.name() == "discriminator" && module && module->is_matrix &&
+        module->main()->shape.front() == 1 + spec.classes)
+      module->first_class_row = 1;
+  };
+  for (const Network::Node& node : network.nodes()) {
+    for (const Parameter& parameter : node.parameters) {
+      TorchModule* const module = parameter.frozen ? nullptr : module_of(modules, node, parameter);
+      if (!module) continue;
+      last = module;
+      module->is_matrix = parameter.role == Parameter::Role::kWeight;
+      module->is_factor = node.spec.type == "class_embedding";
+      if (!module->is_matrix && parameter.dims.size() == 2 && !parameter.flat)  // also in conditional batch norm
+        module->first_class_row = 0;
+      if (node.spec.type == "linear" && node.in.flat() && row_size(*module->main()) == node.in.channels)
+        module->columns = columns_of(network, node.inputs[0], spec, modules);
+    }
+    if (std::ranges::count(network.outputs(), node.output) > 0) mark_head(last);
+  }
+  mark_head(last);
+}
+
+/// Groups `arrays`, the result of to_torch(), into modules in the order of the layers.
+std::vector<TorchModule> modules_in_order(const std::vector<TorchArray>& arrays) {
+  std::vector<TorchModule> modules;
+  for (const TorchArray& array : arrays) add_to_module(modules, array);
+  std::erase_if(modules, [](const TorchModule& module) { return !module.main(); });
   return modules;
 }
 
@@ -156,13 +217,17 @@ ModulePairs pair_modules(const std::vector<TorchModule>& targets, const std::vec
                          bool by_order) {
   ModulePairs pairs;
   std::set<const TorchModule*> used;
-  // Equal shapes come first, so that a layer with other classes cannot take the module of another layer.
+  // Equal shapes come first, so that a layer with other classes or attributes cannot take the module of another layer.
   for (const bool other_classes : {false, true}) {
     const auto fits = [&](const TorchModule& target, const TorchModule& other) {
       const TorchArray &a = *target.main(), &b = *other.main();
-      if (target.first_class_row < 0) return !other_classes && a.shape == b.shape;
+      const bool same_inputs = other_classes && !target.columns.empty() && b.shape.size() == 2 &&
+                               ordinary_inputs(target) == ordinary_inputs(other);
+      if (target.first_class_row < 0)
+        return other_classes ? same_inputs && a.shape[0] == b.shape[0] : a.shape == b.shape;
       // Rows are compared flattened: DCGAN's last convolution covers its whole input, and equals a dense layer.
-      return b.shape.size() > 1 && row_size(a) == row_size(b) && (other_classes || a.shape[0] == b.shape[0]);
+      return b.shape.size() > 1 && (same_inputs || row_size(a) == row_size(b)) &&
+             (other_classes || a.shape[0] == b.shape[0]);
     };
     const auto is_last = [&](const TorchModule& source) {
       return std::none_of(&source + 1, sources.data() + sources.size(),
@@ -175,7 +240,7 @@ ModulePairs pair_modules(const std::vector<TorchModule>& targets, const std::vec
         if (!pairs.contains(&other) && fits(target, other) && fits(other, target)) alike.push_back(&other);
       for (const TorchModule& source : sources)
         if (!used.contains(&source) && fits(target, source) &&
-            (!other_classes || target.first_class_row == 0 || is_last(source)))
+            (!other_classes || target.first_class_row <= 0 || source.first_class_row == 1 || is_last(source)))
           candidates.push_back(&source);
       const bool ordered = by_order && !candidates.empty() && candidates.size() == alike.size() &&
                            std::ranges::all_of(candidates, [&](const auto* source) {
@@ -257,6 +322,52 @@ std::string format_some(std::vector<std::string> items) {
   return format_list(items);
 }
 
+/// Holds the weight and the bias of a linear layer, rearranged for the inputs of another.
+struct Rearranged {
+  TorchArray weight, bias;
+  std::vector<bool> is_new;  ///< for each column; empty if the inputs are the same
+};
+
+/// Gives each input of `target` its weights in `source`, or 0, and adds the mean effect of the others to the bias.
+/// Appends a sentence to `warnings` for what is new or gone.
+Rearranged rearrange(const TorchModule& source, const TorchModule& target, std::vector<std::string>& warnings) {
+  const TorchArray& W = *source.main();
+  const int64_t rows = W.shape[0], from = row_size(W), to = std::ssize(target.columns);
+  std::vector<InputColumn> own = source.columns;
+  if (to == 0 || (own.empty() && from == to) ||
+      std::ranges::equal(own, target.columns, {}, &InputColumn::name, &InputColumn::name))
+    return {};
+  own.resize(from);
+  std::multimap<std::string, int64_t> unused;  // Columns of one name stay in their order.
+  for (int64_t j = 0; j < from; ++j) unused.emplace(own[j].name, j);
+  Rearranged result{.weight = {W.name, {rows, to}, std::vector<float>(rows * to)}};
+  std::set<std::string> added, removed;
+  for (int64_t j = 0; j < to; ++j) {
+    const std::string& name = target.columns[j].name;
+    const auto found = unused.lower_bound(name);
+    result.is_new.push_back(found == unused.end() || found->first != name);
+    if (result.is_new.back()) {
+      added.insert(name.empty() ? "further features" : printable(name));
+      continue;
+    }
+    for (int64_t i = 0; i < rows; ++i) result.weight.values[i * to + j] = W.values[i * from + found->second];
+    unused.erase(found);
+  }
+  if (const TorchArray* bias = source.find("bias"); bias && std::ssize(bias->values) == rows) result.bias = *bias;
+  for (const auto& [name, j] : unused) {
+    removed.insert(name.empty() ? "further features" : printable(name));
+    for (int64_t i = 0; i < std::ssize(result.bias.values); ++i)
+      result.bias.values[i] += static_cast<float>(own[j].mean * W.values[i * from + j]);
+  }
+  if (!added.empty())
+    warnings.push_back(fmt::format("new inputs of {}, whose weights start at 0: {}", target.main()->name,
+                                   format_some({added.begin(), added.end()})));
+  if (!removed.empty())
+    warnings.push_back(fmt::format("inputs of {} in the file that are left out: {}", W.name,
+                                   format_some({removed.begin(), removed.end()})));
+  return result;
+}
+
 /// Lists the names and shapes of the `arrays` that are not in `excluded`.
 std::string format_tensors(const std::vector<TorchArray>& arrays, const std::set<const TorchArray*>& excluded = {}) {
   std::vector<std::string> items;
@@ -299,8 +410,9 @@ StateDict read_state_dict(const SafetensorsFile& file, const std::string& networ
 
 LoadedWeights load_state_dict(const StateDict& source, const Network& network, const GeneratorSpec& spec) {
   const std::vector<TorchArray> arrays = index_arrays(network);
-  const std::vector<TorchModule> targets = modules_of(network, arrays, spec.classes);
-  const std::vector<TorchModule> sources = modules_of(source.tensors);
+  std::vector<TorchModule> targets = modules_in_order(arrays), sources = modules_of(source.tensors);
+  describe_modules(targets, network, spec);
+  if (source.network) describe_modules(sources, *source.network, source.spec);
   ModulePairs pairs = pair_modules(targets, sources, /*by_order=*/true);
   if (!keeps_order(pairs)) pairs = pair_modules(targets, sources, /*by_order=*/false);
   if (std::ranges::none_of(pairs, [](const auto& pair) { return pair.first->is_matrix; }))
@@ -313,6 +425,7 @@ LoadedWeights load_state_dict(const StateDict& source, const Network& network, c
   loaded.values.assign(network.parameters() + network.state(), std::numeric_limits<float>::quiet_NaN());
   std::set<const TorchArray*> done;  // on both sides
   std::set<int64_t> new_classes;
+  std::vector<uint32_t> zeros;  // indices of new weights that would change what the network computes
   for (const auto& [target, module] : pairs) {
     // A layer without spectral normalization gets the weight that PyTorch would have computed.
     double sigma = 0;
@@ -320,9 +433,13 @@ LoadedWeights load_state_dict(const StateDict& source, const Network& network, c
       sigma = spectral_norm_of(*module->main(), u->values, v->values);
       if (sigma != 0) done.insert({u, v});
     }
+    const Rearranged other = rearrange(*module, *target, loaded.warnings);
     for (const auto& [name, to] : target->tensors) {
-      const TorchArray* const from = module->find(name);
+      const TorchArray* from = module->find(name);
       if (!from) continue;
+      const bool has_other_inputs = name == "weight" && !other.is_new.empty();
+      if (has_other_inputs) from = &other.weight;
+      if (name == "bias" && !other.bias.values.empty()) from = &other.bias;
       std::vector<int64_t> rows = {0};  // the source's row for each row of `to`, or -1
       int64_t size = std::ssize(to->values);
       if (target->first_class_row >= 0 && name != "v") {
@@ -337,21 +454,29 @@ LoadedWeights load_state_dict(const StateDict& source, const Network& network, c
         continue;
       }
       for (int64_t i = 0; i < std::ssize(to->values); ++i) {
-        if (rows[i / size] < 0) continue;
+        const uint32_t index = std::bit_cast<uint32_t>(to->values[i]);
+        const bool is_new = rows[i / size] < 0 || (has_other_inputs && other.is_new[i % other.is_new.size()]);
+        // A new class is initialized like the others; if there are no others, it starts without an effect.
+        if (is_new && (rows[i / size] >= 0 || from->shape[0] == target->first_class_row)) zeros.push_back(index);
+        if (is_new) continue;
         float value = from->values[rows[i / size] * size + i % size];
         if (name == "weight" && sigma != 0) value = static_cast<float>(value / sigma);
         if (!std::isfinite(value))
           fail(ErrorCode::kData, "{}: {} holds NaN or infinite values; use weights from before the training diverged",
                source.origin, from->name);
-        loaded.values[std::bit_cast<uint32_t>(to->values[i])] = value;
+        loaded.values[index] = value;
       }
-      done.insert({from, to});
+      done.insert({module->find(name), to});
     }
   }
 
   const auto count = std::count_if(loaded.values.begin(), loaded.values.begin() + network.parameters(),
                                    [](float value) { return !std::isnan(value); });
   loaded.summary = fmt::format("loaded {} of {} parameters from {}", count, network.parameters(), source.origin);
+  for (const uint32_t index : zeros) loaded.values[index] = 0;
+  for (const TorchModule& target : targets)
+    if (target.is_factor && !pairs.contains(&target))  // The layers after it have learned without it.
+      for (const float index : target.main()->values) loaded.values[std::bit_cast<uint32_t>(index)] = 1;
   std::vector<std::string> names;
   for (const int64_t index : new_classes) names.push_back(class_name(spec.class_names, index));
   if (!names.empty()) loaded.warnings.push_back("classes not in the file, initialized anew: " + format_some(names));

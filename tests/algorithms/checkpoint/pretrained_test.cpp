@@ -171,6 +171,88 @@ TEST(InitFrom, MatchesClassesByName) {
   }
 }
 
+/// Returns images with these classes, and binary `attributes` that are 1 for a quarter of them.
+DataSource with_attributes(const Names& classes, const Names& attributes) {
+  DatasetContents contents = images(classes, 2).train.contents();
+  contents.annotations.attribute_names = attributes;
+  for (int i = 0; i < 60; ++i)
+    contents.annotations.attributes.insert(contents.annotations.attributes.end(), attributes.size(), i % 4 == 0);
+  return {.train = Dataset(contents)};
+}
+
+/// Returns settings with networks for images of 2 x 2 pixels that take classes and attributes as those of `auto` do.
+Settings conditional_networks(const DataSource& data, Names keys) {
+  const int64_t classes = data.train.classes();
+  const bool has_attributes = !data.train.annotations().attribute_names.empty();
+  const std::string toml = fmt::format(
+      R"(generator.layers = [{}{}"linear 4", {{layer = "reshape", height = 2, width = 2, channels = 1}}]
+         discriminator.layers = ["flatten", {{layer = "linear", out_features = 5, name = "x"}}, {}"linear heads"{}])",
+      has_attributes ? R"({layer = "cat", inputs = ["input", "condition"]}, )" : "",
+      classes > 0 ? fmt::format(R"({{layer = "concatenate_class", classes = {}, features = 2}}, )", classes) : "",
+      has_attributes ? R"({layer = "linear", out_features = 5, input = "condition", name = "e"},
+                          {layer = "mul", inputs = ["x", "e"], name = "p"}, {layer = "cat", inputs = ["x", "p"]}, )"
+                     : "",
+      classes > 0 ? R"(, "projection")" : "");
+  keys.insert(keys.end(), {"gan.latent_dim=3", "world.workers=1", "run.iterations=2", "run.evaluate_every=0"});
+  return settings_of(toml, keys);
+}
+
+TEST(InitFrom, KeepsTheInputsThatRemain) {
+  using Tensors = std::map<std::string, std::vector<float>>;
+  const ScratchFolder folder;
+  const auto networks = [&](const DataSource& data, const std::string& from, const std::string& to) {
+    Trainer trainer(conditional_networks(data, from.empty() ? Names() : init_from(folder / from)), data);
+    if (to.empty()) {
+      PretrainedWeights(trainer.context()).apply();
+    } else {
+      trainer.add_observer(std::make_shared<RunFolder>(folder / to, false));
+      trainer.set_checkpoint_folder(folder / (to + "/checkpoints"));
+      trainer.fit();
+    }
+    std::map<size_t, std::vector<float>> by_size;  // The layers' numbers differ.
+    for (const auto& [name, values] : tensors_of(trainer, "generator")) by_size[values.size()] = values;
+    Tensors discriminator = tensors_of(trainer, "discriminators");
+    std::erase_if(discriminator, [](const auto& one) { return !std::isdigit(one.first[0]); });
+    return std::pair(by_size, discriminator.rbegin()->second);  // with the weight of the head
+  };
+  const auto columns = [](const std::vector<float>& matrix, const std::vector<int>& chosen) {  // -1: zeros
+    std::vector<float> result;
+    for (size_t row = 0; row < 4; ++row)
+      for (const int j : chosen) result.push_back(j < 0 ? 0 : matrix[row * matrix.size() / 4 + j]);
+    return result;
+  };
+  const DataSource plain = with_attributes({}, {}), both = with_attributes({"x", "y", "z"}, {"a", "b"});
+
+  auto [G, head] = networks(plain, "", "plain");
+  const auto [G_added, head_added] = networks(both, "plain", "");
+  EXPECT_EQ(G_added.at(4 * 7), columns(G.at(4 * 3), {0, 1, 2, -1, -1, -1, -1}));
+  EXPECT_EQ(G_added.at(4), G.at(4));
+  head.resize(4 * 10);  // [1 + classes, features and products]
+  EXPECT_EQ(head_added, head);
+
+  std::tie(G, head) = networks(both, "", "both");
+  const std::vector<float>&W = G.at(4 * 7), &embedding = G.at(3 * 2);
+  EXPECT_EQ(networks(with_attributes({"x", "y", "z"}, {"c", "a"}), "both", "").first.at(4 * 7),
+            columns(W, {0, 1, 2, -1, 3, 5, 6}));
+  const auto [G_removed, head_removed] = networks(plain, "both", "");
+  EXPECT_EQ(G_removed.at(4 * 3), columns(W, {0, 1, 2}));
+  EXPECT_EQ(head_removed, std::vector(head.begin(), head.begin() + 5));
+  for (int i = 0; i < 4; ++i) {
+    double bias = G.at(4)[i] - 0.5 * (W[i * 7 + 3] + W[i * 7 + 4]);  // An attribute is -1, -1, -1 or 1.
+    for (int j = 0; j < 6; ++j) bias += W[i * 7 + 5 + j % 2] * embedding[j] / 3;
+    EXPECT_NEAR(G_removed.at(4)[i], bias, 1e-6);
+  }
+}
+
+TEST(InitFrom, ANewEmbeddingLeavesTheLatentVectorAsItIs) {
+  const ScratchFolder folder;
+  train_run(folder / "run", settings_of(kSmallStrokes, {"run.iterations=1"}), images({}));
+  Trainer trainer(settings_of(kSmallStrokes, init_from(folder / "run")), images({"cat", "dog"}));
+  PretrainedWeights(trainer.context()).apply();
+  const std::vector<float> embedding = tensors_of(trainer, "generator").at("embedding.weight");
+  EXPECT_EQ(embedding, std::vector<float>(embedding.size(), 1));
+}
+
 TEST(InitFrom, NamesWhatItCannotLoad) {
   const ScratchFolder folder;
   const auto file = [&](const std::map<std::string, std::vector<int64_t>>& shapes, float value = 1) {
