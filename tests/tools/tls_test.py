@@ -170,6 +170,15 @@ class Tls(unittest.TestCase):
             self.assert_refused(self.check(port, site, host, https_proxy=proxy), "is for DNS:gan.example.org, IP Address:127.0.0.1, not for")
         self.assert_refused(run("agon certificates bad --sites 1 --host a,DNS:b"), "expected a host name or an IP address")
 
+    def test_a_clock_may_be_hours_behind(self):
+        must("agon certificates early --sites 1")
+        must("agon certificates early --sites 2")
+        for name, purpose in ("server", "sslserver"), ("site-1", "sslclient"), ("site-2", "sslclient"):
+            for hours, is_valid in (-25, False), (-23, True), (-1, True), (364 * 24, True), (366 * 24, False):
+                done = run(f"openssl verify -x509_strict -attime {int(time.time()) + 3600 * hours} -purpose {purpose} -trusted early/ca.crt "
+                           f"-crl_check -CRLfile early/ca.crl early/{name}.crt")
+                self.assertEqual(done.returncode == 0, is_valid, f"{name} at {hours}: {done.stderr}")
+
     def test_intermediate_ca(self):
         issue("campus", "basicConstraints=CA:TRUE", "keyUsage=keyCertSign")
         port = self.serve(tls(issue("host", "subjectAltName=IP:127.0.0.1", by="campus")))

@@ -24,6 +24,20 @@ namespace {
 
 constexpr int kMaxCertificates = 1000;
 constexpr const char* kValidDays = "365";
+constexpr std::time_t kClockSkew = 24 * 60 * 60;  // seconds by which a site's clock may be behind
+
+/// Formats a time as `openssl ca` takes it: YYMMDDHHMMSSZ.
+std::string openssl_time(const std::tm& time) {
+  char text[16];
+  std::strftime(text, sizeof(text), "%Y%m%d%H%M%SZ", &time);
+  return text + 2;
+}
+
+/// Returns the time from which a new certificate or CRL is valid.
+std::string start_of_validity() {
+  const std::time_t start = std::time(nullptr) - kClockSkew;
+  return openssl_time(*std::gmtime(&start));
+}
 
 /// Runs openssl with a umask that makes its output files private, and returns what it prints.
 ///   failure: begins the message of the Error that is thrown if openssl fails
@@ -84,21 +98,31 @@ Revocations read_crl(const std::string& path) {
   return revoked;
 }
 
+/// Runs `openssl ca`, which alone can backdate in OpenSSL 3.0, with its files in the folder `scratch`.
+///   rows: its database;  extensions: lines for the certificate that it issues
+void openssl_ca(const std::string& scratch, const std::string& rows, const std::string& extensions,
+                std::vector<std::string> args, const std::string& failure) {
+  setenv("AGON_CA_FOLDER", scratch.c_str(), 1);  // a path may contain any character
+  write_atomically(scratch + "/index", rows);
+  write_atomically(scratch + "/config",
+                   "[agon]\ndatabase = $ENV::AGON_CA_FOLDER/index\nnew_certs_dir = $ENV::AGON_CA_FOLDER\n"
+                   "rand_serial = yes\npolicy = subject\n[subject]\nO = supplied\nCN = supplied\n"
+                   "[extensions]\nsubjectKeyIdentifier = hash\nauthorityKeyIdentifier = keyid\n" +
+                       extensions);
+  args.insert(args.begin(), {"ca", "-batch", "-config", scratch + "/config", "-name", "agon", "-md", "sha256"});
+  openssl(std::move(args), failure);
+}
+
 /// Returns a CRL in PEM format, signed by the CA in `folder`. Puts temporary files into `scratch`.
 std::string sign_crl(const std::string& folder, const Revocations& revoked, AtomicFileGroup& scratch) {
-  std::string rows;  // the database of `openssl ca`, which ignores a row's expiry date and subject here
-  for (const auto& [serial, time] : revoked) {
-    char date[16];
-    std::strftime(date, sizeof(date), "%Y%m%d%H%M%SZ", &time);
-    rows += fmt::format("R\t{0}\t{0}\t{1}\tunknown\t/CN={1}\n", date + 2, serial);
-  }
-  const std::string database = scratch.path("index"), config = scratch.path("config"), crl = scratch.path("crl");
-  write_atomically(database, rows);
-  write_atomically(config, "[agon]\ndatabase = $ENV::AGON_CA_DATABASE\n");  // a path may contain any character
-  setenv("AGON_CA_DATABASE", database.c_str(), 1);
-  openssl({"ca", "-gencrl", "-config", config, "-name", "agon", "-md", "sha256", "-crldays", kValidDays, "-cert",
-           folder + "/ca.crt", "-keyfile", folder + "/ca.key", "-out", crl},
-          fmt::format("cannot sign the CRL with {}/ca.key", folder));
+  std::string rows;  // `openssl ca` ignores a row's expiry date and subject here
+  for (const auto& [serial, time] : revoked)
+    rows += fmt::format("R\t{0}\t{0}\t{1}\tunknown\t/CN={1}\n", openssl_time(time), serial);
+  const std::filesystem::path crl = scratch.path("crl");
+  openssl_ca(crl.parent_path(), rows, "",
+             {"-gencrl", "-crl_lastupdate", start_of_validity(), "-crldays", kValidDays, "-cert", folder + "/ca.crt",
+              "-keyfile", folder + "/ca.key", "-out", crl},
+             fmt::format("cannot sign the CRL with {}/ca.key", folder));
   return read_text(crl);
 }
 
@@ -151,19 +175,21 @@ std::vector<std::string> make_certificates(const std::string& folder, int sites,
   for (const std::string& name : names) {
     const std::string certificate = name == "ca" ? ca_certificate : draft.path(name + ".crt"),
                       key = name == "ca" ? ca_key : draft.path(name + ".key");
-    std::vector<std::string> args = {"req", "-x509", "-nodes", "-days", kValidDays, "-newkey", "ec"};
-    args.insert(args.end(), {"-pkeyopt", "ec_paramgen_curve:prime256v1", "-subj", "/O=agon/CN=" + name});
-    args.insert(args.end(), {"-keyout", key, "-out", certificate});
-    if (name != "ca")
-      args.insert(args.end(),
-                  {"-CA", ca_certificate, "-CAkey", ca_key, "-addext", "basicConstraints=critical,CA:FALSE"});
+    const std::string scratch = std::filesystem::path(key).parent_path(), request = scratch + "/request",
+                      failure = "cannot create the certificate of " + name;
+    openssl({"req", "-new", "-nodes", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1", "-subj",
+             "/O=agon/CN=" + name, "-keyout", key, "-out", request},
+            failure);
+    const std::string usage = name == "ca"       ? "keyUsage = critical,keyCertSign,cRLSign"
+                              : name == "server" ? "extendedKeyUsage = serverAuth\n" + alternative_names
+                                                 : "extendedKeyUsage = clientAuth";
+    std::vector<std::string> args = {"-in", request, "-out", certificate, "-notext", "-extensions", "extensions"};
+    args.insert(args.end(), {"-startdate", start_of_validity(), "-days", kValidDays, "-keyfile", ca_key});
     if (name == "ca")
-      args.insert(args.end(), {"-addext", "keyUsage=critical,keyCertSign,cRLSign"});
-    else if (name == "server")
-      args.insert(args.end(), {"-addext", "extendedKeyUsage=serverAuth", "-addext", alternative_names});
+      args.push_back("-selfsign");
     else
-      args.insert(args.end(), {"-addext", "extendedKeyUsage=clientAuth"});
-    openssl(std::move(args), "cannot create the certificate of " + name);
+      args.insert(args.end(), {"-cert", ca_certificate});
+    openssl_ca(scratch, "", fmt::format("basicConstraints = critical,CA:{}\n{}\n", name == "ca", usage), args, failure);
   }
   draft.commit();
   return has_ca ? names : std::vector<std::string>();
@@ -197,8 +223,9 @@ void add_certificates(CLI::App& program) {
       ->allow_extra_args(false)
       ->excludes(sites);
   command->footer(
-      "The certificates are valid for one year. You can use your own CA instead: the server's certificate\n"
-      "must list its host name or address, and each site's common name (CN) must be its site name.\n\n"
+      "The certificates are valid from a day ago, for clocks that are behind, and for one year.\n"
+      "You can use your own CA instead: the server's certificate must list its host name or address,\n"
+      "and each site's common name (CN) must be its site name.\n\n"
       "Examples:\n"
       "  agon certificates keys --sites 3 --host server.example.org\n"
       "  agon certificates keys --revoke keys/site-2.crt");
