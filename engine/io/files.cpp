@@ -111,12 +111,14 @@ AtomicFile::AtomicFile(const std::string& path) : path_(path) {
   // The temporary name is fixed, so the leftover of a killed process is reused instead of accumulating.
   const std::filesystem::path target(path_);
   temporary_ = folder_of(target) / ("." + target.filename().string() + ".partial");
-  do {
+  if (access("/proc/self/fd", X_OK) == 0)  // lock_path() needs it
+    file_ = open(folder_of(target).c_str(), O_TMPFILE | O_RDWR | O_CLOEXEC, 0666);
+  for (is_named_ = file_ < 0; is_named_ && !still_names(temporary_, file_);) {
     if (file_ >= 0) close(file_);
     file_ = open(temporary_.c_str(), O_RDWR | O_CREAT | O_CLOEXEC, 0666);
     if (const int error = errno; file_ < 0) fail_to_write(error, "cannot write {}: {}", path, remedy(target, error));
     if (const int error = lock(file_)) abort(error);
-  } while (!still_names(temporary_, file_));
+  }
   struct stat before {};  // preserve the permissions of the file being replaced
   if (stat(path_.c_str(), &before) == 0) (void)!fchmod(file_, (before.st_mode & 0777) | S_IWUSR);
   if (ftruncate(file_, 0) != 0) abort(errno);
@@ -126,7 +128,7 @@ AtomicFile::~AtomicFile() { discard(); }
 
 void AtomicFile::discard() noexcept {
   if (file_ < 0) return;
-  unlink(temporary_.c_str());
+  if (is_named_) unlink(temporary_.c_str());
   close(file_);
   file_ = -1;
 }
@@ -156,8 +158,24 @@ void AtomicFile::sync() {
   if (fsync(file_) != 0) abort(errno);
 }
 
+void AtomicFile::lock_path() {
+  if (is_named_) return;
+  if (const int error = lock(file_)) abort(error);
+  const std::string own = fmt::format("/proc/self/fd/{}", file_);
+  while (linkat(AT_FDCWD, own.c_str(), AT_FDCWD, temporary_.c_str(), AT_SYMLINK_FOLLOW) != 0) {  // It cannot replace.
+    if (errno != EEXIST) abort(errno);
+    const int other = open(temporary_.c_str(), O_RDWR | O_NOFOLLOW | O_CLOEXEC);
+    int error = other < 0 ? errno : lock(other);
+    if (error == 0 && still_names(temporary_, other) && unlink(temporary_.c_str()) != 0) error = errno;  // a leftover
+    if (other >= 0) close(other);
+    if (error != 0 && error != ENOENT) abort(error);
+  }
+  is_named_ = true;
+}
+
 void AtomicFile::commit() {
   sync();
+  lock_path();
   if (rename(temporary_.c_str(), path_.c_str()) != 0) abort(errno);
   close(file_);
   file_ = -1;

@@ -39,9 +39,10 @@ class MappedFile {
   size_t size_ = 0;
 };
 
-/// Writes a file atomically. Data go to a hidden temporary file in the same folder, which commit() syncs and renames.
-/// Without commit(), or after an error such as a full disk, the temporary file is removed and an existing file is left
-/// unchanged. Concurrent writers of the same path are serialized. All methods throw Error(kRun) on failure.
+/// Writes a file atomically. Data go to a file without a name in the same folder, which commit() syncs and names.
+/// Without commit(), after an error such as a full disk, and after `kill -9`, an existing file is unchanged and no other
+/// is left. On file systems that lack O_TMPFILE, such as NFS, a killed process leaves the hidden file .NAME.partial,
+/// which the next writer replaces. All methods throw Error(kRun) on failure.
 class AtomicFile {
  public:
   /// Creates the temporary file for `path`.
@@ -56,6 +57,8 @@ class AtomicFile {
   void rewrite(uint64_t offset, const void* data, size_t bytes);
   /// Flushes the temporary file to disk. For files that belong together, sync() all of them before the first commit().
   void sync();
+  /// Waits for other writers of the path that have come this far, and makes them wait until commit().
+  void lock_path();
   /// Flushes the file to disk and gives it its final name.
   void commit();
 
@@ -68,6 +71,7 @@ class AtomicFile {
 
   std::string path_, temporary_;
   int file_ = -1;
+  bool is_named_ = false;  // the file is at `temporary_`, and locked
 };
 
 /// Holds an exclusive lock (flock) on a file until the object is destroyed or the process ends.

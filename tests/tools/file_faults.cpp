@@ -10,8 +10,8 @@
 //                          cut:   like kill, and data written since each file's last fsync is lost (power cut)
 //                          stop:  the process stops until it receives SIGCONT
 //                          slow:  no call fails, but each fsync takes five seconds
-//                          unlocked: file locks are unsupported, as on some network file systems
-//                          small: the folder is a disk of FILE_FAULTS_AT bytes
+//                          unlocked: file locks and O_TMPFILE are unsupported, as on some network file systems
+//                          small: the folder is a disk of FILE_FAULTS_AT bytes, without O_TMPFILE
 #include <dlfcn.h>
 #include <fcntl.h>
 #include <sys/file.h>
@@ -196,11 +196,13 @@ int ftruncate(int file, off_t size) noexcept {
 int open(const char* path, int flags, ...) {
   va_list arguments;
   va_start(arguments, flags);
-  const mode_t mode = flags & O_CREAT ? va_arg(arguments, mode_t) : 0;
+  const bool is_unnamed = (flags & O_TMPFILE) == O_TMPFILE;
+  const mode_t mode = (flags & O_CREAT) || is_unnamed ? va_arg(arguments, mode_t) : 0;
   va_end(arguments);
+  if (is_unnamed && (kind() == "unlocked" || kind() == "small")) return failed(EOPNOTSUPP);
   const auto call = [&] { return NEXT(open)(path, flags, mode); };
   if ((flags & O_ACCMODE) == O_RDONLY) return call();
-  return intercept("open", absolute(path), (flags & O_CREAT) && access(path, F_OK) != 0, call);
+  return intercept("open", absolute(path), is_unnamed || ((flags & O_CREAT) && access(path, F_OK) != 0), call);
 }
 
 int statvfs(const char* path, struct statvfs* disk) noexcept {
@@ -214,6 +216,10 @@ int flock(int file, int how) noexcept { return kind() == "unlocked" ? failed(ENO
 
 int rename(const char* from, const char* to) noexcept {
   return intercept("rename", absolute(to), false, [&] { return NEXT(rename)(from, to); });
+}
+
+int linkat(int from_folder, const char* from, int to_folder, const char* to, int flags) noexcept {
+  return intercept("linkat", absolute(to), true, [&] { return NEXT(linkat)(from_folder, from, to_folder, to, flags); });
 }
 
 int mkdir(const char* path, mode_t mode) noexcept {
