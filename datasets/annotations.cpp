@@ -28,10 +28,12 @@ std::vector<T> rows_at(const std::vector<T>& all, std::span<const int32_t> indic
 AnnotationInfo::Attribute describe_attribute(const Annotations& annotations, size_t index) {
   const size_t step = annotations.attribute_names.size();
   const auto count = static_cast<double>(annotations.attributes.size() / step);
-  AnnotationInfo::Attribute attribute{.name = annotations.attribute_names[index], .low = INFINITY, .high = -INFINITY};
+  AnnotationInfo::Attribute attribute{
+      .name = annotations.attribute_names[index], .low = INFINITY, .high = -INFINITY, .is_integer = true};
   for (size_t i = index; i < annotations.attributes.size(); i += step) {
     const double value = annotations.attributes[i];
     attribute.is_number |= value != 0 && value != 1;
+    attribute.is_integer &= value == std::floor(value);
     attribute.mean += value / count;
     attribute.low = std::min(attribute.low, value);
     attribute.high = std::max(attribute.high, value);
@@ -61,7 +63,11 @@ Annotations Annotations::subset(std::span<const int32_t> indices, int64_t count)
                    .attribute_names = attribute_names,
                    .groups_are_guessed = groups_are_guessed,
                    .soft_labels = rows_at(soft_labels, indices, count)};
-  if (masks) part.masks = std::make_shared<std::vector<uint8_t>>(rows_at(*masks, indices, count));
+  if (masks) {
+    const int64_t area = std::ssize(*masks) / count;
+    part.masks = std::make_shared<SampleBuffer>(indices.size() * area);
+    for (uint8_t* to = part.masks->data(); const int64_t i : indices) to = std::copy_n(&(*masks)[i * area], area, to);
+  }
   std::vector<uint64_t> keys;
   for (const int32_t group : rows_at(groups, indices, count)) keys.push_back(uint64_t{1} + group);
   part.groups = number_groups(keys);
@@ -122,13 +128,15 @@ AnnotationInfo AnnotationInfo::of(const Annotations& annotations, const std::vec
 std::string AnnotationInfo::to_json() const {
   if (mask_values.empty() && attributes.empty()) return "";
   nlohmann::json described = nlohmann::json::array(), mixture = described;
-  for (const Attribute& one : attributes)
+  for (const Attribute& one : attributes) {
     described.push_back({{"name", one.name},
                          {"is_number", one.is_number},
                          {"mean", one.mean},
                          {"deviation", one.deviation},
                          {"low", one.low},
                          {"high", one.high}});
+    if (one.is_integer) described.back()["is_integer"] = true;
+  }
   for (const Component& one : components) {
     mixture.push_back({{"label", one.label}, {"count", one.count}, {"means", one.means}});
     if (!one.deviations.empty()) mixture.back()["deviations"] = one.deviations;
@@ -153,6 +161,7 @@ AnnotationInfo AnnotationInfo::from_json(const std::string& text, const std::str
     attribute.high = one.at("high").number(attribute.low, limit);
     attribute.mean = one.at("mean").number(-2 * limit, 2 * limit);
     attribute.deviation = one.at("deviation").number(0, 2 * limit);
+    attribute.is_integer = one.contains("is_integer") && one.at("is_integer").flag();
     info.attributes.push_back(std::move(attribute));
   }
   const int64_t A = std::ssize(info.attributes);
@@ -229,6 +238,7 @@ std::vector<float> AnnotationInfo::draw(int32_t label, const std::map<int64_t, d
       if (a < std::ssize(chosen.deviations)) variance = std::pow(chosen.deviations[a], 2);
       value = std::clamp(chosen.means[a] + std::sqrt(std::max(0.0, variance)) * random.normal(), attribute.low,
                          attribute.high);
+      if (attribute.is_integer) value = std::round(value) + 0.;  // never -0
     } else {
       value = random.uniform() < chosen.means[a];
     }

@@ -9,28 +9,33 @@
 #include <string>
 #include <vector>
 
+#include "datasets/sample_buffer.h"
 #include "engine/random.h"
 
 namespace agon {
 
 /// Limits the classes of a mask, including the background. Each of the others is a channel of the networks.
 constexpr int64_t kMaxMaskClasses = 32;
+/// Marks a pixel of a mask that is not annotated, unless it is among the mask's values.
+constexpr uint8_t kIgnoredPixel = 255;
 /// Limits the number of attributes of a sample.
 constexpr int64_t kMaxAttributes = 256;
 
 /// Holds what a set of `count` samples has beside its images and labels. Every part is optional. Copies share the
 /// masks.
 struct Annotations {
-  std::shared_ptr<std::vector<uint8_t>> masks;  ///< [count, height, width], each one of `mask_values`
-  std::vector<uint8_t> mask_values;             ///< ascending, beginning with the background, 0
-  std::vector<float> attributes;                ///< [count, A]: numbers in their own units, or 0 and 1
-  std::vector<std::string> attribute_names;     ///< [A]
-  std::vector<int32_t> groups;                  ///< [count], such as patients, numbered as they first occur
+  std::shared_ptr<SampleBuffer> masks;       ///< [count, height, width], each one of `mask_values`, or ignored
+  std::vector<uint8_t> mask_values;          ///< ascending, beginning with the background, 0
+  std::vector<float> attributes;             ///< [count, A]: numbers in their own units, or 0 and 1
+  std::vector<std::string> attribute_names;  ///< [A]
+  std::vector<int32_t> groups;               ///< [count], such as patients, numbered as they first occur
   /// Is true if `groups` follow from paths, volumes, flips, crops or an array's name, and not for all samples from a
   /// column or array that the user named, or from DICOM's PatientID. Such groups are good enough only for splits.
   bool groups_are_guessed = false;
   std::vector<float> soft_labels = {};  ///< [count, K]: a teacher's probabilities of the classes
 
+  /// Returns true if pixels of the masks with this `value` have no class, and count in no loss and no score.
+  bool ignores(uint8_t value) const { return value == kIgnoredPixel && mask_values.back() != kIgnoredPixel; }
   /// Returns the annotations of the samples at `indices`, out of `count`. Renumbers the groups.
   Annotations subset(std::span<const int32_t> indices, int64_t count) const;
   /// Returns, for each group among the samples at `indices`, its positions in that list. The groups must be known.
@@ -47,9 +52,10 @@ struct AnnotationInfo {
     std::string name;
     bool is_number = false;  ///< false: 0 or 1
     double mean = 0;
-    double deviation = 0;  ///< standard deviation
-    double low = 0;        ///< lowest value
-    double high = 0;       ///< highest value
+    double deviation = 0;     ///< standard deviation
+    double low = 0;           ///< lowest value
+    double high = 0;          ///< highest value
+    bool is_integer = false;  ///< a number that has no decimals in any sample
 
     bool operator==(const Attribute&) const = default;
     /// Returns a value as the networks get it: a number is standardized, and 0 and 1 become -1 and 1.

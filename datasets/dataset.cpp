@@ -59,7 +59,8 @@ void check_annotations(const DatasetContents& contents) {
         fmt::format("at most {} ascending values of the masks, beginning with 0,", kMaxMaskClasses));
   std::array<bool, 256> is_listed{};
   for (const uint8_t value : mask_values) is_listed[value] = true;
-  check(std::ranges::all_of(*masks, [&](uint8_t value) { return is_listed[value]; }),
+  is_listed[kIgnoredPixel] = true;
+  check(std::all_of(masks->begin(), masks->end(), [&](uint8_t value) { return is_listed[value]; }),
         fmt::format("masks with only the values {}", fmt::join(mask_values, ", ")));
 }
 

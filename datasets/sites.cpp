@@ -14,6 +14,7 @@
 #include "datasets/float_samples.h"
 #include "datasets/formats/masks.h"
 #include "datasets/formats/packed.h"
+#include "datasets/formats/report.h"
 #include "datasets/formats/signature.h"
 #include "datasets/held_out.h"
 #include "datasets/mixed_folder.h"
@@ -76,15 +77,19 @@ std::vector<int32_t> labels_in(const ClassNames& own, const ClassNames& all) {
   return labels;
 }
 
-/// Concatenates the annotations of `parts`, with the mask values and the attributes of `info`.
-Annotations concatenate_annotations(const std::vector<Dataset>& parts, const AnnotationInfo& info) {
+/// Concatenates the annotations of the `count` samples of `parts`, with the mask values and the attributes of `info`.
+Annotations concatenate_annotations(const std::vector<Dataset>& parts, int64_t count, const AnnotationInfo& info) {
   Annotations all{.mask_values = info.mask_values, .attribute_names = info.attribute_names()};
-  if (!info.mask_values.empty()) all.masks = std::make_shared<std::vector<uint8_t>>();
+  const int64_t area = parts.front().height() * parts.front().width();
+  if (!info.mask_values.empty()) all.masks = std::make_shared<SampleBuffer>(count * area);
   std::vector<uint64_t> keys;
   for (const Dataset& part : parts) {
     const Annotations& own = part.annotations();
-    for (size_t p = 0; all.masks && own.masks && p < own.masks->size(); ++p)
-      all.masks->push_back(respell_mask_value((*own.masks)[p], info.mask_values));
+    if (all.masks && own.masks)
+      std::transform(own.masks->begin(), own.masks->end(), all.masks->begin() + keys.size() * area, [&](uint8_t value) {
+        if (own.ignores(value)) return all.ignores(value) ? value : uint8_t{0};
+        return respell_mask_value(value, info.mask_values);
+      });
     std::vector<size_t> columns;
     for (const std::string& name : all.attribute_names)
       columns.push_back(std::ranges::find(own.attribute_names, name) - own.attribute_names.begin());
@@ -120,19 +125,18 @@ Dataset concatenate(const std::vector<Dataset>& parts, const DatasetMetadata& me
     const std::vector<int32_t> labels = labels_in(class_names_of(part), classes);
     for (const int32_t label : part.labels()) all.labels.push_back(labels[label]);
   }
-  const auto append = [&](auto& all_values, auto values_of) {
+  const auto append = [&]<class T>(const T*& all_values, auto values_of) {
     all_values = values_of(first);
     all.storage = std::make_shared<Dataset>(first);
     if (parts.size() == 1) return;
-    const auto memory = std::make_shared<std::vector<std::decay_t<decltype(*values_of(first))>>>();
-    memory->reserve(all.count * first.values_per_item());
-    for (const Dataset& part : parts)
-      memory->insert(memory->end(), values_of(part), values_of(part) + part.count() * part.values_per_item());
-    all_values = memory->data();
+    const auto memory = std::make_shared<SampleBuffer>(all.count * first.values_per_item() * sizeof(T));
+    for (T* to = memory->as<T>(); const Dataset& part : parts)
+      to = std::copy_n(values_of(part), part.count() * part.values_per_item(), to);
+    all_values = memory->as<T>();
     all.storage = memory;
   };
   set_units(all, units_of(first));
-  all.annotations = concatenate_annotations(parts, merged.annotations);
+  all.annotations = concatenate_annotations(parts, all.count, merged.annotations);
   if (first.is_float())
     append(all.floats, [](const Dataset& part) { return part.floats(); });
   else
@@ -259,9 +263,11 @@ AnnotationInfo merge_annotations(const std::vector<DatasetMetadata>& parts, cons
       total += component.count, ++components;
     for (const Attribute& own : part.annotations.attributes) {
       const size_t a = index_in(all, own.name);
-      if (a == all.attributes.size()) all.attributes.push_back({.name = own.name, .low = own.low, .high = own.high});
+      if (a == all.attributes.size())
+        all.attributes.push_back({.name = own.name, .low = own.low, .high = own.high, .is_integer = true});
       check_claim("attributes", static_cast<double>(all.attributes.size()), kMaxAttributes);
       all.attributes[a].is_number |= own.is_number;
+      all.attributes[a].is_integer &= own.is_integer;
     }
   }
   check_claim("combinations of attributes", components, kMaxClaimedClasses);
@@ -450,6 +456,7 @@ DatasetMetadata DatasetMetadata::from_json(const std::string& text) {
 }
 
 Site load_site(const std::string& path, std::string name, ReadOptions options) {
+  const ReadingReport report(options);
   options.data_dependent = false;
   std::error_code ignored;
   std::vector<std::string> files;
@@ -500,6 +507,7 @@ std::vector<std::string> list_sites(const std::string& folder) {
 }
 
 std::vector<Site> load_sites(const std::string& folder, const ReadOptions& options) {
+  const ReadingReport report(options);
   std::vector<Site> sites;
   for (const std::string& path : list_sites(folder)) sites.push_back(load_site(path, "", options));
   return sites;

@@ -30,7 +30,7 @@ Dataset blank_dataset(const DataShape& data, const Settings& settings, int64_t c
   Annotations& annotations = contents.annotations;
   annotations.mask_values = data.annotations.mask_values;
   if (!annotations.mask_values.empty())
-    annotations.masks = std::make_shared<std::vector<uint8_t>>(count * data.sample.height * data.sample.width);
+    annotations.masks = std::make_shared<SampleBuffer>(count * data.sample.height * data.sample.width);
   GeneratorSpec spec;
   describe_annotations(spec, settings, data);
   annotations.attribute_names = spec.annotations.attribute_names();

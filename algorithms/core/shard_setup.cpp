@@ -34,9 +34,14 @@ std::unique_ptr<Shards> upload_shards(const TrainContext& context, const Dataset
                                       std::vector<std::vector<int64_t>> class_counts,
                                       const std::vector<std::string>& worker_sites) {
   const AnnotationInfo& info = context.gan().generator.annotations;
-  auto shards = std::make_unique<Shards>(context.device(), with_mask_channels(data, info.mask_values), partition,
-                                         std::move(class_counts));
-  split_off_channels(*shards, context.gan().generator);
+  const GeneratorSpec& spec = context.gan().generator;
+  // If only the teacher gets the masks, the images need not be copied.
+  const bool keeps_apart =
+      spec.has_teacher && spec.condition_channels == 0 && data.annotations().masks && info.mask_channels() > 0;
+  const Dataset with_masks = with_mask_channels(data, info.mask_values, keeps_apart);
+  auto shards =
+      std::make_unique<Shards>(context.device(), keeps_apart ? data : with_masks, partition, std::move(class_counts));
+  keeps_apart ? shards->set_masks(with_masks) : split_off_channels(*shards, spec);
   if (info.attributes.empty()) return shards;
   const size_t all = info.attributes.size(), own = data.annotations().attribute_names.size();  // The sites come last.
   std::vector<float> values(data.count() * all);

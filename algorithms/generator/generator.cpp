@@ -243,12 +243,12 @@ void Generator::append_annotations(SampleAnnotations& annotations) const {
   const AnnotationInfo& info = spec_.annotations;
   annotations.attribute_names = info.attribute_names();
   annotations.mask_values = info.mask_values;
-  if (!annotations.masks && !info.mask_values.empty()) annotations.masks = std::make_shared<std::vector<uint8_t>>();
+  if (!annotations.masks && !info.mask_values.empty()) annotations.masks = std::make_shared<SampleBuffer>();
   for (const Record& record : records_) {
     if (spec_.classes > 0) annotations.labels.push_back(record.label < 0 ? ~record.label : record.label);
     std::ranges::copy(record.attributes, std::back_inserter(annotations.attributes));
     std::ranges::copy(record.soft_labels, std::back_inserter(annotations.soft_labels));
-    if (annotations.masks) std::ranges::copy(record.mask, std::back_inserter(*annotations.masks));
+    if (annotations.masks) annotations.masks->append(record.mask);
   }
 }
 

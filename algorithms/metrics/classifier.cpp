@@ -23,7 +23,9 @@ Buffer<T> uploaded_copy(const std::shared_ptr<Device>& device, std::span<const T
 void train_classifier(BatchedModel& model, const Dataset& data, const ClassifierTraining& training) {
   constexpr int64_t kStepsPerReport = 50;
   const std::shared_ptr<Device>& device = model.shared_device();
-  const auto pixels = uploaded_copy(device, std::span(data.images(), data.count() * data.values_per_item()));
+  const bool in_place = device->reads_host_memory();
+  const auto pixels =
+      uploaded_copy(device, std::span(data.images(), in_place ? 0 : data.count() * data.values_per_item()));
   const auto labels = uploaded_copy<int32_t>(device, data.labels());
   const auto indices = uploaded_copy<int32_t>(device, index_range(0, data.count()));
   const auto begin = uploaded_copy<int64_t>(device, std::vector<int64_t>{0, data.count()});
@@ -43,7 +45,7 @@ void train_classifier(BatchedModel& model, const Dataset& data, const Classifier
                                .channels = data.channels(),
                                .height = data.height(),
                                .width = data.width(),
-                               .images = pixels.data(),
+                               .images = in_place ? data.images() : pixels.data(),
                                .labels = labels.data(),
                                .indices = indices.data(),
                                .begin = begin.data(),

@@ -66,7 +66,7 @@ Dataset subsample_labeled(const Dataset& data) {
   const int64_t size = data.values_per_item();
   const int64_t count = std::min({data.count(), kMaxLabeled, std::max<int64_t>(1, kMaxLabeledBytes / size)});
   if (count == data.count()) return data;
-  const auto pixels = std::make_shared<std::vector<uint8_t>>(count * size);
+  const auto pixels = std::make_shared<SampleBuffer>(count * size);
   std::vector<int32_t> labels;
   for (int64_t i = 0; i < count; ++i) {
     const int64_t from = i * data.count() / count;
@@ -377,7 +377,7 @@ Dataset make_pretext_dataset(const Dataset& data, int64_t classes) {
   const int64_t rotations = height == width ? 4 : 2, transforms = 2 * rotations;
   // Apply every transform to every image. If that is too large, cycle through the transforms instead.
   const int64_t count = std::min(data.count() * transforms, std::max<int64_t>(transforms, kMaxTransformedBytes / size));
-  const auto pixels = std::make_shared<std::vector<uint8_t>>(count * size);
+  const auto pixels = std::make_shared<SampleBuffer>(count * size);
   std::vector<int32_t> labels;
   for (int64_t i = 0; i < count; ++i) {
     const int64_t transform = i % transforms, quarters = transform / 2 * 4 / rotations,

@@ -121,7 +121,7 @@ std::vector<Sample> read_row(const Rows& rows, int64_t row, const Request& reque
   } else if (request.features.mask_channels > 0) {
     std::vector<double> values;
     for (int64_t i = 0; i < area; ++i) values.push_back(rows.mask(row, i));
-    item.train.annotations.masks = std::make_shared<std::vector<uint8_t>>(
+    item.train.annotations.masks = std::make_shared<SampleBuffer>(
         MaskDecoder(request.reading).decode(values, rows.axes.width, /*is_lossy=*/false, cells.name));
   }
   item.train = fit_shape(std::move(item.train), request.reading);
@@ -203,7 +203,7 @@ std::vector<Sample> to_samples(RawSource item, const ItemCells& cells, const Req
     for (int64_t p = 0; p < area; ++p) {
       for (int64_t c = 0; c < colors; ++c) sample.x[p * C + c] = static_cast<float>(pixels[c * area + p]) / 127.5f - 1;
       for (int64_t c = colors; c < C; ++c)
-        sample.x[p * C + c] = images.annotations.masks->at(n * area + p) == 1 + c - colors ? 1 : -1;
+        sample.x[p * C + c] = (*images.annotations.masks)[n * area + p] == 1 + c - colors ? 1 : -1;
     }
   }
   return samples;

@@ -14,6 +14,7 @@
 
 #include "datasets/formats/archive.h"
 #include "datasets/formats/signature.h"
+#include "datasets/sample_buffer.h"
 #include "engine/io/files.h"
 #include "engine/text.h"
 #include "kernels/error.h"
@@ -103,7 +104,8 @@ class NpzCursor {
 
   /// Returns the member, which must have at most `limit` bytes, and verifies its CRC. A stored member is not copied.
   FileBytes read_all(uint64_t limit) {
-    const auto copy = std::make_shared<std::vector<std::byte>>();
+    std::shared_ptr<SampleBuffer> copy;
+    size_t size = 0;
     std::span<const std::byte> stored;
     const void* data = nullptr;
     size_t bytes = 0;
@@ -112,24 +114,22 @@ class NpzCursor {
       check(status);
       if (bytes == 0) continue;
       const std::span block(static_cast<const std::byte*>(data), bytes);
-      if (stored.size() + copy->size() + bytes > limit)
+      if ((size += bytes) > limit)
         fail(ErrorCode::kData, "{} is corrupt: {} is longer than its header declares", path_, json_text(name()));
       const bool in_file = std::less_equal()(file_.bytes.data(), block.data()) &&
                            std::less_equal()(block.data() + bytes, file_.bytes.data() + file_.bytes.size());
-      if (in_file && copy->empty() && (stored.empty() || stored.data() + stored.size() == block.data())) {
+      if (in_file && !copy && (stored.empty() || stored.data() + stored.size() == block.data())) {
         stored = {block.data() - stored.size(), stored.size() + bytes};
         continue;
       }
-      if (limit > std::min(kMaxUnpacked, kMaxDeflateRatio * file_.bytes.size()))
+      if (limit > std::min(std::max(kMaxUnpacked, 4 * file_.bytes.size()), kMaxDeflateRatio * file_.bytes.size()))
         fail(ErrorCode::kData,
              "{} in {} declares {} bytes, too many to decompress: it is corrupt, or must be saved without compression",
              json_text(name()), path_, limit);
-      copy->reserve(limit);
-      copy->insert(copy->end(), stored.begin(), stored.end());
-      copy->insert(copy->end(), block.begin(), block.end());
-      stored = {};
+      if (!copy) std::ranges::copy(stored, (copy = std::make_shared<SampleBuffer>(limit))->as<std::byte>());
+      std::memcpy(copy->data() + size - bytes, data, bytes);
     }
-    return copy->empty() ? FileBytes{stored, file_.storage} : FileBytes{*copy, copy};
+    return copy ? FileBytes{{copy->as<std::byte>(), size}, copy} : FileBytes{stored, file_.storage};
   }
 
  private:

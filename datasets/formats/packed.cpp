@@ -54,8 +54,9 @@ Annotations read_annotations(const SafetensorsFile& file, const DatasetContents&
     annotations.soft_labels =
         file.at(soft->name, "F32", {data.count, soft->shape.empty() ? 0 : soft->shape.back()}).values<float>();
   if (!file.contains("masks")) return annotations;
-  annotations.masks = std::make_shared<std::vector<uint8_t>>(
-      file.at("masks", "U8", {data.count, data.height, data.width}).values<uint8_t>());
+  const SafeTensor& masks = file.at("masks", "U8", {data.count, data.height, data.width});
+  annotations.masks = std::make_shared<SampleBuffer>(
+      std::span(reinterpret_cast<const uint8_t*>(masks.data), masks.bytes), data.storage);
   for (const UntrustedJson& value :
        UntrustedJson::parse(file.metadata("mask_values"), "the mask_values of " + file.path()).list(1, kMaxMaskClasses))
     annotations.mask_values.push_back(static_cast<uint8_t>(value.integer(0, 255)));

@@ -48,7 +48,7 @@ Shards::Shards(std::shared_ptr<Device> device, const Dataset& data, const Partit
       sizes_(sizes_of(class_counts)),
       class_counts_(std::move(class_counts)) {
   check_partition(data, partition, class_counts_);
-  samples_ = resident(0, sample_.channels);
+  samples_ = resident(data_, 0, sample_.channels);
   if (!data.labels().empty()) {
     labels_ = Buffer<int32_t>(device_, data.count());
     labels_.set(data.labels());
@@ -56,29 +56,34 @@ Shards::Shards(std::shared_ptr<Device> device, const Dataset& data, const Partit
   upload_indices(partition);
 }
 
-Shards::Resident Shards::resident(int64_t first_channel, int64_t channels) const {
-  const int64_t pixels = data_.height() * data_.width(), size = channels * pixels;
+Shards::Resident Shards::resident(const Dataset& data, int64_t first_channel, int64_t channels) const {
+  const int64_t pixels = data.height() * data.width(), size = channels * pixels;
+  Resident result{.shape = {sample_.height, sample_.width, channels}, .storage = std::make_shared<Dataset>(data)};
   const auto place = [&]<class T>(const T* values, Buffer<T>& buffer) -> const T* {
-    const bool is_whole = channels == data_.channels();
-    if (!values || (is_whole && device_->reads_host_memory())) return values;
-    std::vector<T> part;
-    for (int64_t i = 0; i < data_.count() && !is_whole; ++i)
-      std::copy_n(values + i * data_.values_per_item() + first_channel * pixels, size, std::back_inserter(part));
-    buffer = Buffer<T>(device_, data_.count() * size);
-    buffer.set(std::span(is_whole ? values : part.data(), static_cast<size_t>(buffer.size())));
+    if (!values) return nullptr;
+    if (channels != data.channels()) {
+      const auto part = std::make_shared<SampleBuffer>(data.count() * size * sizeof(T));
+      for (int64_t i = 0; i < data.count(); ++i)
+        std::copy_n(values + i * data.values_per_item() + first_channel * pixels, size, part->as<T>() + i * size);
+      values = part->as<T>();
+      result.storage = part;
+    }
+    if (device_->reads_host_memory()) return values;
+    buffer = Buffer<T>(device_, data.count() * size);
+    buffer.set(std::span(values, static_cast<size_t>(buffer.size())));
+    result.storage.reset();
     return buffer.data();
   };
-  Resident result{{sample_.height, sample_.width, channels}};
-  result.images = place(data_.images(), result.image_buffer);
-  result.points = place(data_.floats(), result.point_buffer);
+  result.images = place(data.images(), result.image_buffer);
+  result.points = place(data.floats(), result.point_buffer);
   return result;
 }
 
 void Shards::split_off(int64_t channels, Resident& to) {
   if (channels == 0) return;
   sample_.channels -= channels;
-  samples_ = resident(0, sample_.channels);
-  to = resident(sample_.channels, channels);
+  samples_ = resident(data_, 0, sample_.channels);
+  to = resident(data_, sample_.channels, channels);
 }
 
 void Shards::set_conditions(int64_t count, const std::vector<float>& values) {

@@ -51,6 +51,8 @@ class Shards {
   void split_off_conditions(int64_t channels) { split_off(channels, conditions_); }
   /// Keeps the last `channels` channels of each sample for sample_masks() alone. Copies the data.
   void split_off_masks(int64_t channels) { split_off(channels, masks_); }
+  /// Keeps the samples of `masks` for sample_masks(); it must have as many as the data.
+  void set_masks(const Dataset& masks) { masks_ = resident(masks, 0, masks.channels()); }
   /// Overwrites `to` [N, b, H, W, channels] with the masks of the batch that sample() draws with these arguments.
   void sample_masks(const RandomKey& key, uint32_t draws, const Tensor& to) const;
   /// Makes `values` [samples, count] each sample's Batch::condition. They are empty if this process has no samples.
@@ -73,12 +75,13 @@ class Shards {
   /// Holds some channels of all samples, where the device can read them.
   struct Resident {
     Shape shape;
-    const uint8_t* images = nullptr;  // image_buffer, or the dataset's own memory
+    const uint8_t* images = nullptr;  // image_buffer, or `storage`
     const float* points = nullptr;
     Buffer<uint8_t> image_buffer;
     Buffer<float> point_buffer;
+    std::shared_ptr<const void> storage;  // for devices that read host memory
   };
-  Resident resident(int64_t first_channel, int64_t channels) const;
+  Resident resident(const Dataset& data, int64_t first_channel, int64_t channels) const;
   void split_off(int64_t channels, Resident& to);
   void upload_indices(const Partition& partition);
   void upload_feature_indices();
@@ -89,7 +92,7 @@ class Shards {
   void read(const StridedPtr<const int32_t>& positions, const RandomKey& key, uint32_t draws, const Batch& to) const;
 
   std::shared_ptr<Device> device_;
-  Dataset data_;  // keeps the memory alive for devices that read host memory
+  Dataset data_;
   Shape sample_;
   std::vector<int64_t> sizes_;
   std::vector<std::vector<int64_t>> class_counts_;  // [workers][classes]

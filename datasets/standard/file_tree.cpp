@@ -8,9 +8,11 @@
 #include <algorithm>
 #include <cstring>
 #include <map>
+#include <optional>
 #include <set>
 
 #include "datasets/formats/archive.h"
+#include "engine/io/temporary_file.h"
 #include "kernels/error.h"
 
 namespace agon {
@@ -59,29 +61,25 @@ ByteSource open_source(const std::string& path) {
 
 /// Returns `source`, or its contents in a temporary file if it is compressed.
 ByteSource uncompressed(const ByteSource& source, const std::string& path) {
-  const char* variable = std::getenv("TMPDIR");
-  std::error_code ignored;
-  const std::string folder = variable && *variable                   ? variable
-                             : fs::is_directory("/var/tmp", ignored) ? "/var/tmp"  // /tmp is often in memory
-                                                                     : "/tmp";
-  const auto fail_to_write = [&] {
-    fail(ErrorCode::kRun, "cannot decompress {} into {}: {}; set TMPDIR to a folder with room, or extract the archive",
-         path, folder, std::strerror(errno));
-  };
-  std::shared_ptr<OpenFile> copy;
+  std::optional<TemporaryFile> copy;
   decompress_file(source, path, [&](std::span<const std::byte> block) {
-    if (!copy) {
-      std::string name = folder + "/agon-XXXXXX";
-      copy = std::make_shared<OpenFile>(mkostemp(name.data(), O_CLOEXEC));
-      if (copy->number < 0 || unlink(name.c_str()) != 0) fail_to_write();
-    }
-    while (!block.empty()) {
-      const ssize_t count = write(copy->number, block.data(), block.size());
-      if (count < 0 && errno != EINTR) fail_to_write();
-      block = block.subspan(std::max<ssize_t>(count, 0));
-    }
+    if (!copy) copy.emplace("the contents of " + path);
+    copy->write(block);
   });
-  return copy ? source_of(copy, path) : source;
+  return copy ? source_of(std::make_shared<OpenFile>(fcntl(copy->descriptor(), F_DUPFD_CLOEXEC, 0)), path) : source;
+}
+
+/// Returns the contents of a file, or at least the first `limit` bytes. Reading few is faster than mapping them.
+FileBytes read_or_map(const std::string& path, size_t limit) {
+  constexpr size_t kMaxCopiedBytes = 128 << 10;
+  const OpenFile file(open(path.c_str(), O_RDONLY | O_CLOEXEC | O_NONBLOCK));
+  if (struct stat status; file.number >= 0 && fstat(file.number, &status) == 0 && S_ISREG(status.st_mode))
+    if (const size_t size = std::min<size_t>(status.st_size, limit); size <= kMaxCopiedBytes)
+      if (const std::shared_ptr<std::byte[]> copy(new std::byte[size]);
+          read(file.number, copy.get(), size) == static_cast<ssize_t>(size))
+        return {{copy.get(), size}, copy};
+  const auto mapped = std::make_shared<const MappedFile>(path);  // which also explains errors
+  return {mapped->bytes(), mapped};
 }
 
 using MembersByPath = std::map<std::string, ArchiveMember>;
@@ -241,22 +239,29 @@ bool is_zip_or_tar(const fs::path& path) {
   return is_zip(source) || is_tar(source);
 }
 
+FileTree unlisted_folder(const fs::path& folder) {
+  const std::string prefix = folder / "";
+  return {.name = folder, .prefix = prefix, .read = [prefix](const std::string& name, size_t limit) {
+            return read_or_map(prefix + name, limit);
+          }};
+}
+
+bool leaves_by_link(const FileTree& tree, const std::string& path) {
+  std::error_code missing;
+  const std::string file = fs::canonical(tree.prefix + path, missing) / "";
+  return !missing && !file.starts_with((fs::canonical(tree.prefix + ".") / "").string());
+}
+
 FileTree open_file_tree(const fs::path& path, bool follows_links) {
-  FileTree tree{.name = path, .prefix = path / ""};
-  if (is_zip_or_tar(path)) {
+  const bool is_archive = is_zip_or_tar(path), is_folder = fs::is_directory(path);
+  FileTree tree = unlisted_folder(is_archive || is_folder ? path : path.parent_path());
+  tree.name = path;
+  if (is_archive)
     list_archive(tree);
-  } else {
-    if (fs::is_directory(path)) {
-      FolderWalk(tree, follows_links).add("");
-    } else {
-      tree.prefix = fs::path(path).remove_filename();
-      tree.files.push_back({path.filename()});
-    }
-    tree.read = [prefix = tree.prefix](const std::string& name, size_t) {
-      const auto file = std::make_shared<const MappedFile>(prefix + name);
-      return FileBytes{file->bytes(), file};
-    };
-  }
+  else if (is_folder)
+    FolderWalk(tree, follows_links).add("");
+  else
+    tree.files.push_back({path.filename()});
   const auto rank = [](unsigned char c) { return c == '/' ? -1 : c; };
   std::ranges::sort(tree.files, [&](const FileTree::File& a, const FileTree::File& b) {
     return std::ranges::lexicographical_compare(a.path, b.path, {}, rank, rank);

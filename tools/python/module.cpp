@@ -219,7 +219,8 @@ nb::tuple sample_arrays(const Frontend& frontend, const SampleArguments& argumen
   Annotations& annotations = samples.annotations;
   nb::dict more;
   if (annotations.masks)
-    more["masks"] = to_numpy(std::move(*annotations.masks), {shape[0], shape[shape.size() - 2], shape.back()});
+    more["masks"] = to_numpy(std::vector(annotations.masks->begin(), annotations.masks->end()),
+                             {shape[0], shape[shape.size() - 2], shape.back()});
   if (const size_t count = annotations.attribute_names.size()) {
     more["attributes"] = to_numpy(std::move(annotations.attributes), {shape[0], count});
     more["attribute_names"] = annotations.attribute_names;

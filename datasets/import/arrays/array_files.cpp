@@ -101,10 +101,12 @@ bool holds_sample_files(const fs::path& path) {
 void add_stacked_files(std::vector<NamedArray>& arrays, const ImageFiles& files,
                        const std::vector<ImageFiles::Entry>& entries, const std::string& split) {
   if (entries.empty()) return;
-  const auto elements = std::make_shared<std::vector<std::byte>>();
   const auto labels = std::make_shared<std::vector<int32_t>>();
   const auto read = [&](const ImageFiles::Entry& entry) { return parse_npy(files.read(entry.name), "x", entry.name); };
   const NamedArray first = read(entries.front());
+  const ArrayElements checked(first, entries.front().name);  // The file is as large as it says.
+  const auto elements = std::make_shared<SampleBuffer>(entries.size() * first.size() * first.type.bytes);
+  std::byte* to = elements->as<std::byte>();
   std::vector<std::string> misfits;
   for (const ImageFiles::Entry& entry : entries) try {
       const NamedArray one = read(entry);
@@ -112,11 +114,12 @@ void add_stacked_files(std::vector<NamedArray>& arrays, const ImageFiles& files,
         fail(ErrorCode::kData, "{} holds {}", entry.name, one.text());
       const ArrayElements values(one, entry.name);
       const std::vector<int64_t> strides = one.strides();
-      for (int64_t i = 0; i < one.size(); ++i) {  // in C order
+      if (!one.fortran_order) to = std::copy(values.at(0), values.at(one.size()), to);
+      for (int64_t i = 0; one.fortran_order && i < one.size(); ++i) {  // in C order
         int64_t index = 0;
         for (int64_t rest = i, axis = std::ssize(strides) - 1; axis >= 0; rest /= one.shape[axis--])
           index += rest % one.shape[axis] * strides[axis];
-        elements->insert(elements->end(), values.at(index), values.at(index + 1));
+        to = std::copy(values.at(index), values.at(index + 1), to);
       }
       if (entry.label >= 0) labels->push_back(entry.label);
     } catch (const Error& error) {
@@ -137,7 +140,7 @@ void add_stacked_files(std::vector<NamedArray>& arrays, const ImageFiles& files,
 
 /// Reads a folder with one sample in each .npy file, whose splits and labels are found like those of images.
 RawSource read_sample_files(const fs::path& path, const ReadOptions& options) {
-  ImageFiles files = list_image_files(open_file_tree(path), options, ".npy");
+  ImageFiles files = list_image_files(path, options, ".npy");
   std::vector<NamedArray> arrays;
   add_stacked_files(arrays, files, files.train, "train");
   add_stacked_files(arrays, files, files.test, "test");

@@ -3,6 +3,7 @@
 
 #include <fcntl.h>
 #include <sys/mman.h>
+#include <sys/prctl.h>
 #include <sys/resource.h>
 #include <sys/wait.h>
 #include <unistd.h>
@@ -11,8 +12,11 @@
 #include <cstring>
 #include <filesystem>
 #include <nlohmann/json.hpp>
+#include <optional>
 
+#include "datasets/sample_buffer.h"
 #include "engine/io/files.h"
+#include "engine/io/temporary_file.h"
 #include "engine/text.h"
 #include "kernels/error.h"
 #include "kernels/runtime/plugin.h"
@@ -20,15 +24,19 @@
 namespace agon {
 namespace {
 
-/// Runs an entry point of the plugin and returns its output.
-FileBytes call_hdf5(const std::string& path, const std::function<bool(int out)>& call) {
-  const int out = memfd_create("agon-hdf5", MFD_CLOEXEC);
+/// Runs an entry point of the plugin and returns its output, which the file declares to have `bytes` bytes.
+FileBytes call_hdf5(const std::string& path, uint64_t bytes, const std::function<bool(int out)>& call) {
+  std::optional<TemporaryFile> disk;
+  if (!SampleBuffer::fits_in_memory(bytes)) disk.emplace("an array of " + path);
+  const int out = disk ? fcntl(disk->descriptor(), F_DUPFD_CLOEXEC, 0) : memfd_create("agon-hdf5", MFD_CLOEXEC);
   const std::shared_ptr<void> closer(nullptr, [out](void*) { close(out); });
-  const rlim_t seconds = 10 + std::filesystem::file_size(path) / 1'000'000;
+  const uint64_t size = std::filesystem::file_size(path);
+  const rlim_t seconds = 10 + size / 1'000'000 + std::min(bytes, kMaxHdf5Compression * size) / 50'000'000;
   const pid_t child = out < 0 ? -1 : fork();
   if (child < 0) fail(ErrorCode::kRun, "cannot start a process to read {}: {}", path, std::strerror(errno));
   if (child == 0) {
     const rlimit cpu{seconds, seconds}, no_core{0, 0};
+    prctl(PR_SET_PDEATHSIG, SIGKILL);
     setrlimit(RLIMIT_CPU, &cpu);
     setrlimit(RLIMIT_CORE, &no_core);
     for (const int signal : {SIGINT, SIGTERM, SIGSEGV, SIGBUS, SIGFPE, SIGABRT}) std::signal(signal, SIG_DFL);
@@ -37,6 +45,10 @@ FileBytes call_hdf5(const std::string& path, const std::function<bool(int out)>&
   }
   int status = -1;
   while (waitpid(child, &status, 0) < 0 && errno == EINTR) continue;
+  if (const int error = WEXITSTATUS(status) - kHdf5WriteError; WIFEXITED(status) && error > 0) {
+    if (disk) disk->fail_to_store(error, bytes);
+    fail(ErrorCode::kRun, "cannot hold an array of {} in memory: {}", path, std::strerror(error));
+  }
   const auto output = std::make_shared<const MappedFile>(fmt::format("/proc/self/fd/{}", out));
   if (status == 0) return {output->bytes(), output};
   const std::string reason(reinterpret_cast<const char*>(output->bytes().data()),
@@ -56,16 +68,20 @@ std::vector<NamedArray> list_hdf5(const std::string& path) {
   const auto* plugin = static_cast<const Hdf5Plugin*>(open_plugin("hdf5", kHdf5PluginEntry, reason));
   if (!plugin) fail(ErrorCode::kData, "cannot read {}: {}", path, reason);
   std::vector<NamedArray> arrays;
-  const FileBytes listing = call_hdf5(path, [&](int out) { return plugin->list(path.c_str(), out); });
+  const FileBytes listing = call_hdf5(path, 0, [&](int out) { return plugin->list(path.c_str(), out); });
   for (const nlohmann::json& entry : parse_json(hdf5_text(listing))) {
     NamedArray array{.name = entry.at("name"), .shape = entry.at("shape").get<std::vector<int64_t>>()};
-    array.load = [plugin, path, name = array.name] {
-      return call_hdf5(path, [&](int out) { return plugin->read(path.c_str(), name.c_str(), out); });
+    const auto reader = [&](uint64_t bytes) {
+      return [plugin, path, bytes, name = array.name] {
+        return call_hdf5(path, bytes, [&](int out) { return plugin->read(path.c_str(), name.c_str(), out); });
+      };
     };
+    array.load = reader(0);
     if (entry.contains("other")) {
       array.type.other = entry.at("other");
     } else if (entry.at("type") != "strings") {
       array.type = ElementType::from_numpy(entry.at("type").get<std::string>());
+      array.load = reader(std::max<int64_t>(0, array.size()) * array.type.bytes);
     } else {  // their length is known only after reading them
       const FileBytes output = array.load();
       std::vector<std::string_view> strings;

@@ -11,6 +11,11 @@ namespace agon {
 /// the type kOther. Throws Error(kData) if the file is malformed or this build has no HDF5 plugin.
 std::vector<NamedArray> list_hdf5(const std::string& path);
 
+/// Limits the size of a dataset, relative to what the file stores. gzip does not reach it.
+constexpr uint64_t kMaxHdf5Compression = 2000;
+/// Is added to errno to give the exit status of a process in which the plugin cannot write its result.
+constexpr int kHdf5WriteError = 64;
+
 /// Lists the entry points of the HDF5 plugin. Each writes its result to `out` and returns true, or writes the reason
 /// and returns false.
 struct Hdf5Plugin {

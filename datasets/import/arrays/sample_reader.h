@@ -1,6 +1,7 @@
 #pragma once
 
 #include <algorithm>
+#include <cstring>
 #include <numeric>
 
 #include "datasets/formats/named_array.h"
@@ -32,6 +33,7 @@ class SampleReader {
         for (int64_t i = 0; i < array.shape[axis]; ++i) finer.push_back(offset + i * strides[axis]);
       offsets_ = std::move(finer);
     }
+    is_contiguous_ = !offsets_.empty() && offsets_.back() == size() - 1 && std::ranges::is_sorted(offsets_);
   }
 
   int64_t count() const { return count_; }
@@ -41,6 +43,7 @@ class SampleReader {
   /// Copies a sample of uint8 values.
   void copy(int64_t sample, uint8_t* to) const {
     const std::byte* from = elements_.at(sample * stride_);
+    if (is_contiguous_) return void(std::memcpy(to, from, offsets_.size()));
     for (const int64_t offset : offsets_) *to++ = std::to_integer<uint8_t>(from[offset]);
   }
 
@@ -48,6 +51,7 @@ class SampleReader {
   ArrayElements elements_;
   int64_t count_, stride_;
   std::vector<int64_t> offsets_;
+  bool is_contiguous_;
 };
 
 }  // namespace agon

@@ -1,4 +1,5 @@
 // The HDF5 plugin. Each call runs in a process of its own (see hdf5.cpp), whose exit releases all handles.
+#include <fcntl.h>
 #include <hdf5.h>
 #include <sys/mman.h>
 #include <unistd.h>
@@ -17,7 +18,7 @@ namespace agon {
 namespace {
 
 constexpr size_t kMaxDatasets = 10'000, kMaxStrings = 1 << 24;
-constexpr double kMaxCompression = 2000;  // more than gzip reaches
+constexpr size_t kSlabBytes = 4 << 20;
 
 /// Returns `status`, or throws the library's innermost error if it is negative.
 template <class T>
@@ -32,12 +33,12 @@ T check(T status) {
   throw std::runtime_error(reason);
 }
 
-/// Resizes the file `out` and maps it.
+/// Resizes the file `out` and maps it. Reserves its blocks, so that a full disk is not mistaken for a crash.
 char* output(int out, size_t bytes) {
-  void* memory = ftruncate(out, static_cast<off_t>(bytes)) == 0
-                     ? mmap(nullptr, std::max<size_t>(bytes, 1), PROT_READ | PROT_WRITE, MAP_SHARED, out, 0)
-                     : MAP_FAILED;
-  if (memory == MAP_FAILED) std::_Exit(1);
+  const auto size = static_cast<off_t>(bytes);
+  const int error = ftruncate(out, size) != 0 ? errno : size > 0 ? posix_fallocate(out, 0, size) : 0;
+  void* const memory = mmap(nullptr, std::max<size_t>(bytes, 1), PROT_READ | PROT_WRITE, MAP_SHARED, out, 0);
+  if (error != 0 || memory == MAP_FAILED) std::_Exit(kHdf5WriteError + (error != 0 ? error : errno));
   return static_cast<char*>(memory);
 }
 
@@ -112,6 +113,27 @@ bool list_datasets(const char* path, int out) {
   });
 }
 
+/// Reads the `bytes` bytes of a dataset in slabs of whole chunks. The library takes kilobytes for each chunk of a read.
+void read_in_slabs(hid_t dataset, hid_t type, char* to, size_t bytes) {
+  const hid_t space = check(H5Dget_space(dataset)), properties = check(H5Dget_create_plist(dataset));
+  const int rank = check(H5Sget_simple_extent_ndims(space));
+  if (bytes == 0 || rank == 0 || H5Pget_layout(properties) != H5D_CHUNKED) {
+    check(H5Dread(dataset, type, H5S_ALL, H5S_ALL, H5P_DEFAULT, to));
+    return;
+  }
+  std::vector<hsize_t> shape(rank), chunk(rank), start(rank);
+  check(H5Sget_simple_extent_dims(space, shape.data(), nullptr));
+  check(H5Pget_chunk(properties, rank, chunk.data()));
+  const hsize_t rows = shape[0], row_bytes = bytes / rows, step = std::clamp<hsize_t>(chunk[0], 1, rows);
+  for (; start[0] < rows; start[0] += shape[0]) {
+    shape[0] = std::min(rows - start[0], step * std::clamp<hsize_t>(kSlabBytes / (step * row_bytes), 1, 256));
+    const hid_t slab = check(H5Screate_simple(rank, shape.data(), nullptr));
+    check(H5Sselect_hyperslab(space, H5S_SELECT_SET, start.data(), nullptr, shape.data(), nullptr));
+    check(H5Dread(dataset, type, slab, space, H5P_DEFAULT, to + start[0] * row_bytes));
+    H5Sclose(slab);
+  }
+}
+
 bool read_dataset(const char* path, const char* name, int out) {
   return with_file(path, out, [&](hid_t file) {
     const hid_t dataset = check(H5Dopen2(file, name, H5P_DEFAULT)), type = check(H5Dget_type(dataset));
@@ -121,10 +143,10 @@ bool read_dataset(const char* path, const char* name, int out) {
     check(H5Fget_filesize(file, &file_bytes));
     const double stored = static_cast<double>(std::min(H5Dget_storage_size(dataset), file_bytes));
     if (const double bytes = static_cast<double>(count) * static_cast<double>(size);
-        bytes > kMaxCompression * stored || bytes > std::max<double>(kMaxUnpacked, 4 * stored))
+        bytes > kMaxHdf5Compression * stored || bytes > std::max<double>(kMaxUnpacked, 4 * stored))
       throw std::runtime_error(std::string(name) + " declares far more values than the file stores");
     const auto read = [&](void* to) { check(H5Dread(dataset, type, H5S_ALL, H5S_ALL, H5P_DEFAULT, to)); };
-    if (H5Tget_class(type) != H5T_STRING) return read(output(out, count * size));
+    if (H5Tget_class(type) != H5T_STRING) return read_in_slabs(dataset, type, output(out, count * size), count * size);
     std::string text;
     if (check(H5Tis_variable_str(type))) {
       std::vector<char*> strings(count);

@@ -28,7 +28,7 @@ DataSource stripes(bool with_masks) {
       images->push_back(150 * masks->emplace_back(p / kSide == i % 3 * 2) + (i * 7 + p * 13) % 50);
   }
   contents.images = images->data();
-  if (with_masks) contents.annotations = {masks, {0, 1}};
+  if (with_masks) contents.annotations = {std::make_shared<SampleBuffer>(*masks), {0, 1}};
   return {.train = Dataset(std::move(contents))};
 }
 
@@ -180,7 +180,7 @@ TEST(Teacher, ItsFileMustFitTheGenerator) {
   teacher->save(file, trained.spec().provenance);
   const SampleAnnotations expected = annotate(std::move(trained)), loaded = annotate(open());
   EXPECT_EQ(loaded.soft_labels, expected.soft_labels);
-  EXPECT_EQ(*loaded.masks, *expected.masks);
+  EXPECT_TRUE(std::ranges::equal(*loaded.masks, *expected.masks));
 
   const auto after = [&](std::function<void()> change) { return [=] { change(), open(); }; };
   const auto data = ErrorCode::kData;

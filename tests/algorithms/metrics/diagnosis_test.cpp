@@ -108,7 +108,7 @@ TEST(Diagnosis, MeasuresATeacherThatPredictsNothing) {
     Teacher teacher(open_device("cpu", 1), task,
                     {std::vector<float>(network->parameters()), std::vector<float>(network->state())});
     DatasetContents contents = samples.contents();
-    contents.annotations = {std::make_shared<std::vector<uint8_t>>(kCount * kPixels), {0, 1}};
+    contents.annotations = {std::make_shared<SampleBuffer>(kCount * kPixels), {0, 1}};
     std::fill_n(contents.annotations.masks->begin(), foreground_pixels, 1);
     const Dataset real(contents);
     return diagnose_teacher({{"", 1, real.class_counts(), inspect_site({samples, samples}, &teacher, real, {}, 1)}});

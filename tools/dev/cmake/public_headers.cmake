@@ -33,6 +33,7 @@ set(AGON_PUBLIC_HEADERS
     datasets/partition/partition.h
     datasets/partition/shards.h
     datasets/pixel_info.h
+    datasets/sample_buffer.h
     datasets/sample_units.h
     algorithms/core/algorithm.h
     algorithms/core/context.h
