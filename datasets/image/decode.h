@@ -19,6 +19,8 @@ namespace agon {
 /// Holds the options of decode_frames().
 struct DecodeOptions {
   int slice_axis = 2;  ///< NIfTI: the axis along which a volume is cut into frames
+  /// Divides the frames' height and width by 1, 2, 4 or 8, rounding up. Needs an ImageHeader::reducible_from.
+  int reduction = 1;
 };
 
 /// Describes an image file. All frames of a file have the same shape.
@@ -41,6 +43,10 @@ struct ImageHeader {
   std::optional<std::array<std::array<double, 4>, 3>> affine;
   bool has_bands = false;  ///< there may be any number of `channels`, and none is alpha, as in multispectral images
   int64_t stacked = 1;     ///< each run of this many gray frames holds the channels of one image, as in ImageJ
+  /// Is the offset of the compressed pixels, in bytes, if the file supports DecodeOptions::reduction (JPEG); else 0.
+  size_t reducible_from = 0;
+  bool flips_rows = false;     ///< the EXIF orientation reverses the order of the frame's rows
+  bool flips_columns = false;  ///< and that of its columns
 };
 
 /// Holds one decoded frame [height, width, channels], in either `pixels` or `values`.
@@ -57,7 +63,7 @@ struct Frame {
 constexpr size_t kFormatPrefix = 4096;
 
 /// Returns the name of the image format that a file starts with, including formats that cannot be decoded, such as
-/// "GIF"; empty if it is not an image.
+/// "HEIC"; empty if it is not an image.
 std::string image_format(std::span<const std::byte> prefix);
 
 /// Reads the header of an image file. Thread-safe. Throws Error(kData), naming `path`, if the format is unknown or

@@ -6,6 +6,8 @@
 #include <cmath>
 #include <cstring>
 #include <numeric>
+#include <span>
+#include <tuple>
 
 #include "datasets/image/encode.h"
 #include "engine/io/files.h"
@@ -180,49 +182,56 @@ std::vector<FixedTaps> bicubic_taps(int64_t from, float begin, float end, int64_
     taps[i].first = cubic_weights(begin + (static_cast<double>(i) + 0.5) * step, step, from, weights);
     taps[i].weights.resize(weights.size());
     std::ranges::transform(weights, taps[i].weights.begin(), [](double weight) {
-      return static_cast<int32_t>(std::lround(weight * (1 << kWeightBits)));
+      return static_cast<int32_t>(weight * (1 << kWeightBits) + std::copysign(0.5, weight));
     });
   }
   return taps;
 }
 
-/// Filters and transposes `count` lines that are `stride` bytes apart: x [count, any, C] -> y [taps, count, C].
-template <int C>
-void filter_transposed(const uint8_t* x, int64_t count, int64_t stride, const std::vector<FixedTaps>& taps,
-                       uint8_t* y) {
-  for (int64_t line = 0; line < count; ++line)
-    for (int64_t i = 0; i < std::ssize(taps); ++i) {
-      std::array<int32_t, C> sums = {};
-      const uint8_t* value = x + line * stride + taps[i].first * C;
-      for (const int32_t weight : taps[i].weights) {
-#pragma GCC unroll 4
-        for (int c = 0; c < C; ++c) sums[c] += weight * *value++;
+constexpr int64_t kLanes = 32;  // values that are filtered at once
+
+/// Filters across rows of `size` bytes, a multiple of kLanes: x [any, size] -> y [taps, size].
+[[gnu::always_inline]] inline void filter_lanes(const uint8_t* x, int64_t size, const std::vector<FixedTaps>& taps,
+                                                uint8_t* __restrict y) {
+  for (const auto& [first, weights] : taps)
+    for (int64_t lane = 0; lane < size; lane += kLanes, y += kLanes) {
+      int32_t sums[kLanes];
+      for (int32_t& sum : sums) sum = 1 << (kWeightBits - 1);
+      const uint8_t* values = x + first * size + lane;
+      for (const int32_t weight : weights) {
+#pragma GCC unroll 1
+        for (int64_t i = 0; i < kLanes; ++i) sums[i] += weight * values[i];
+        values += size;
       }
-#pragma GCC unroll 4
-      for (int c = 0; c < C; ++c)
-        y[(i * count + line) * C + c] =
-            static_cast<uint8_t>(std::clamp((sums[c] + (1 << (kWeightBits - 1))) >> kWeightBits, 0, 255));
+      for (int64_t i = 0; i < kLanes; ++i) {
+        const int32_t level = sums[i] >> kWeightBits;
+        y[i] = static_cast<uint8_t>(level < 0 ? 0 : level > 255 ? 255 : level);
+      }
     }
 }
 
-/// Resizes the centered box of `box_height` x `box_width` pixels, like PIL.Image.resize() with BICUBIC.
-Image resize_box(const Image& image, double box_height, double box_width, int64_t height, int64_t width) {
-  const auto taps = [](int64_t from, double box, int64_t to) {
-    const double margin = (static_cast<double>(from) - box) / 2;
-    return bicubic_taps(from, static_cast<float>(margin), static_cast<float>(margin + box), to);
-  };
-  std::vector<FixedTaps> vertical = taps(image.height, box_height, height);
-  const int64_t top = vertical.front().first, rows = vertical.back().first + std::ssize(vertical.back().weights) - top;
-  for (FixedTaps& row : vertical) row.first -= top;
-  const int64_t channels = image.channels, stride = image.width * channels;
-  const auto filter =
-      std::array{filter_transposed<1>, filter_transposed<2>, filter_transposed<3>, filter_transposed<4>}.at(channels -
-                                                                                                            1);
-  std::vector<uint8_t> columns(width * rows * channels);
-  Image result{height, width, channels, std::vector<uint8_t>(height * width * channels)};
-  filter(image.pixels.data() + top * stride, rows, stride, taps(image.width, box_width, width), columns.data());
-  filter(columns.data(), width, rows * channels, vertical, result.pixels.data());
-  return result;
+/// Calls filter_lanes(), with AVX2 if the processor has it.
+void filter_rows(const uint8_t* x, int64_t size, const std::vector<FixedTaps>& taps, uint8_t* y) {
+#ifdef __x86_64__
+  const auto with_avx2 = [&]() __attribute__((target("avx2"))) { filter_lanes(x, size, taps, y); };
+  if (__builtin_cpu_supports("avx2")) return with_avx2();
+#endif
+  filter_lanes(x, size, taps, y);
+}
+
+/// Transposes pixels: x [rows, columns, C] -> y [columns, rows, C]. The strides of their rows are in bytes.
+template <int C>
+void transpose_pixels(const uint8_t* x, int64_t x_stride, int64_t rows, int64_t columns, uint8_t* y, int64_t y_stride) {
+  for (int64_t row = 0; row < rows; ++row)
+    for (int64_t column = 0; column < columns; ++column)
+      std::memcpy(y + column * y_stride + row * C, x + row * x_stride + column * C, C);
+}
+
+/// Resizes the centered box of `box_height` x `box_width` pixels.
+Image resize_center(const Image& image, double box_height, double box_width, int64_t height, int64_t width) {
+  const double top = (static_cast<double>(image.height) - box_height) / 2,
+               left = (static_cast<double>(image.width) - box_width) / 2;
+  return resize_box(image, {top, left, box_height, box_width}, height, width);
 }
 
 /// Centers an image on a black one of `height` x `width` pixels.
@@ -287,21 +296,63 @@ Image center_crop_resize(const Image& image, int64_t side) {
   return result;
 }
 
+Image resize_box(const Image& image, const ImageBox& box, int64_t height, int64_t width) {
+  // Returns the taps of a pass, counted from the first pixel that they read, with that pixel and the number of them.
+  const auto pass = [](int64_t from, double begin, double size, int64_t to) {
+    std::vector<FixedTaps> taps = bicubic_taps(from, static_cast<float>(begin), static_cast<float>(begin + size), to);
+    const int64_t first = taps.front().first, count = taps.back().first + std::ssize(taps.back().weights) - first;
+    for (FixedTaps& one : taps) one.first -= first;
+    return std::tuple(std::move(taps), first, count);
+  };
+  const auto [vertical, top, rows] = pass(image.height, box.top, box.height, height);
+  const auto [horizontal, left, columns] = pass(image.width, box.left, box.width, width);
+  const int64_t C = image.channels, stride = image.width * C, padded = (width * C + kLanes - 1) / kLanes * kLanes;
+  const auto transpose =
+      std::array{transpose_pixels<1>, transpose_pixels<2>, transpose_pixels<3>, transpose_pixels<4>}.at(C - 1);
+  // The horizontal pass transposes strips of rows, so that it can filter them at once as well.
+  std::vector<uint8_t> strip(columns * kLanes * C), narrow_strip(width * kLanes * C), narrow(rows * padded);
+  for (int64_t row = 0; row < rows; row += kLanes) {
+    const int64_t count = std::min(kLanes, rows - row);
+    transpose(&image.pixels[(top + row) * stride + left * C], stride, count, columns, strip.data(), kLanes * C);
+    filter_rows(strip.data(), kLanes * C, horizontal, narrow_strip.data());
+    transpose(narrow_strip.data(), kLanes * C, width, count, &narrow[row * padded], padded);
+  }
+  Image result{height, width, C, std::vector<uint8_t>(height * padded)};
+  filter_rows(narrow.data(), padded, vertical, result.pixels.data());
+  for (int64_t row = 1; row < height; ++row)
+    std::memmove(&result.pixels[row * width * C], &result.pixels[row * padded], width * C);
+  result.pixels.resize(height * width * C);
+  return result;
+}
+
 Image resize(const Image& image, int64_t height, int64_t width, std::optional<Resize> mode) {
   if (!mode && height == width) return center_crop_resize(image, height);
   const auto real = [](int64_t pixels) { return static_cast<double>(pixels); };
   const double from_height = real(image.height), from_width = real(image.width);
   const double ratio = real(width) / real(height), from_ratio = from_width / from_height;
-  if (mode == Resize::kStretch || ratio == from_ratio) return resize_box(image, from_height, from_width, height, width);
+  if (mode == Resize::kStretch || ratio == from_ratio)
+    return resize_center(image, from_height, from_width, height, width);
   const bool wider = from_ratio > ratio;
   if (mode != Resize::kPad)
-    return resize_box(image, wider ? from_height : from_width / ratio, wider ? ratio * from_height : from_width, height,
-                      width);
+    return resize_center(image, wider ? from_height : from_width / ratio, wider ? ratio * from_height : from_width,
+                         height, width);
   const auto rounded = [](double pixels) { return std::max<int64_t>(1, std::lrint(pixels)); };
   return pad_to(
-      resize_box(image, from_height, from_width, wider ? rounded(from_height / from_width * real(width)) : height,
-                 wider ? width : rounded(from_ratio * real(height))),
+      resize_center(image, from_height, from_width, wider ? rounded(from_height / from_width * real(width)) : height,
+                    wider ? width : rounded(from_ratio * real(height))),
       height, width);
+}
+
+Image resize_with_alpha(Image image, int64_t height, int64_t width, std::optional<Resize> mode) {
+  const auto for_each_color = [](Image& of, auto change) {
+    for (auto pixel = of.pixels.begin(); pixel != of.pixels.end(); pixel += of.channels)
+      for (uint8_t& color : std::span(pixel, of.channels - 1))
+        color = static_cast<uint8_t>(change(color, pixel[of.channels - 1]));
+  };
+  for_each_color(image, [](int color, int alpha) { return (color * alpha + 127) / 255; });
+  image = resize(image, height, width, mode);
+  for_each_color(image, [](int color, int alpha) { return alpha == 0 ? color : std::min(255, 255 * color / alpha); });
+  return image;
 }
 
 Image random_crop(const Image& image, int64_t height, int64_t width, int64_t index) {

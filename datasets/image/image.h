@@ -55,9 +55,21 @@ constexpr uint8_t gray_of(int red, int green, int blue) {
 /// Center-crops an image to a square and resizes it to side x side, with the Mitchell filter if it shrinks.
 Image center_crop_resize(const Image& image, int64_t side);
 
+/// Describes a rectangle within an image, in pixels.
+struct ImageBox {
+  double top, left, height, width;
+};
+
+/// Resizes a `box` of an image to `height` x `width` pixels, like PIL.Image.resize() with BICUBIC.
+Image resize_box(const Image& image, const ImageBox& box, int64_t height, int64_t width);
+
 /// Resizes an image to `height` x `width` pixels. The result equals that of Pillow's bicubic filter for each channel.
 /// Without a `mode` it crops, and for a square it calls center_crop_resize(), on which datasets' checksums depend.
 Image resize(const Image& image, int64_t height, int64_t width, std::optional<Resize> mode);
+
+/// Works like resize(), but weights the colors by the last channel, as Pillow does with alpha, so that those of
+/// transparent pixels do not bleed into the edges.
+Image resize_with_alpha(Image image, int64_t height, int64_t width, std::optional<Resize> mode);
 
 /// Returns a patch of `height` x `width` pixels, like torchvision.transforms.RandomCrop, of an image with any number of
 /// channels. Its place depends only on `index` and the sizes. What lies outside of a smaller image is black.

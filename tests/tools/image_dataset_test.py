@@ -69,6 +69,32 @@ class ImageDatasetTest(unittest.TestCase):
         self.notes = " ".join(json.loads(metadata.get("notes", "[]")))
         return images
 
+    def test_large_jpegs_shrink_while_they_are_decoded(self):
+        os.mkdir("in")
+        for i in range(32):  # every orientation and reduction, with partial blocks at the edges
+            height, width = [(67, 81), (133, 99), (203, 301), (485, 403)][i // 8]
+            image, exif = Image.fromarray(self.noise(12, 12, 3)).resize((width, height), Image.BICUBIC), Image.Exif()
+            exif[0x0112] = 1 + i % 8
+            image.convert("L" if i % 5 == 0 else "RGB").save(f"in/{i:02}.jpg", quality=95, subsampling=i % 3, exif=exif)
+        reduced, exact = (self.convert(f"in --size 48 --hold-out no{flag}") for flag in ("", " --resize crop"))
+        for i in range(32):
+            image = ImageOps.exif_transpose(Image.open(f"in/{i:02}.jpg")).convert("RGB")
+            np.testing.assert_array_equal(exact[i], ImageOps.fit(image, (48, 48), Image.BICUBIC))
+            side = min(image.size)
+            left, top = ((size - side) // 2 for size in image.size)
+            expected = image.resize((48, 48), Image.BICUBIC, (left, top, left + side, top + side))
+            self.assertLess(np.abs(reduced[i].astype(int) - expected).mean(), 6 if i % 3 == 1 else 1.2, i)  # 4:2:2 halves the colors again
+
+    def test_a_large_jpeg_keeps_its_side_of_the_split(self):
+        for i in range(60):
+            pixels = np.full((100, 100), 4 * i, np.uint8)
+            put(f"in/{i}.jpg", pixels)
+            os.makedirs("other", exist_ok=True)
+            Image.fromarray(pixels).save(f"other/{99 - i}.jpg", dpi=(300, 300))
+        kept = [sorted(self.convert(source)[:, 0, 0, 0]) for source in ("in", "in --size 16", "other --size 40")]
+        self.assertTrue(45 < len(kept[0]) < 60)
+        self.assertEqual(kept, 3 * kept[:1])
+
     def test_sizes_equal_pillow(self):
         shapes = [(75, 100, 3), (100, 75, 3), (33, 33, 3), (9, 14), (24, 32, 3), (27, 32), (201, 67, 3), (24, 90)]
         for i, shape in enumerate(shapes):
@@ -141,6 +167,30 @@ class ImageDatasetTest(unittest.TestCase):
             self.assertIn("pass the same --window", self.agon(command, 3))
         self.assertIn("convert it again with --window", self.agon("join localhost:1 --trust-server --check --data out.safetensors", 3))
         self.agon("plan --iterations 10 --set data.sites=sites --window 0:4095")
+
+    def test_near_duplicates_across_the_split(self):
+        scenes = [Image.fromarray(one).resize((48, 48), Image.BICUBIC) for one in self.noise(120, 8, 8, 3)]
+        copies = {"mirrored": lambda one: one.transpose(Image.FLIP_LEFT_RIGHT), "turned": lambda one: one.rotate(90),
+                  "rotated": lambda one: one.rotate(7, Image.BILINEAR), "darker": lambda one: one.point(lambda v: 0.7 * v),
+                  "cropped": lambda one: one.resize(one.size, box=(2, 3, 46, 47))}
+        for name, copy in copies.items():
+            np.savez(f"{name}.npz", x=np.stack(scenes[:100]), x_test=np.stack([*scenes[100:], *map(copy, scenes[:20])]))
+            self.assertRegex(self.agon(f"data convert {name}.npz {name}.safetensors"), r"(1[6-9]|20) of 40 held-out images examined are near duplicates")
+        frames = np.stack([scenes[i // 5].resize((32, 32), box=(i % 5, 0, i % 5 + 40, 40)) for i in range(200)])
+        for i, frame in enumerate(frames):
+            put(f"video/{i:03}.png", frame)
+        self.assertIn("near duplicates", self.agon("data info video"))
+        np.savez("grouped.npz", images=frames, groups=np.arange(200) // 5)
+        self.assertNotIn("near duplicates", self.agon("data info grouped.npz"))
+
+    def test_transparent_colors_do_not_bleed(self):
+        images = self.noise(2, 32, 32, 4)
+        images[:, :, :13, 3] = 0
+        for i, image in enumerate(images):
+            put(f"in/{i}.png", image)
+        expected = [Image.fromarray(image).resize((12, 12), Image.BICUBIC) for image in images]
+        np.testing.assert_array_equal(self.convert("in --channels 4 --size 12 --resize stretch"), np.stack(expected))
+        self.assertIn("weighted the colors by alpha", self.notes)
 
     def test_alpha(self):
         images = self.noise(12, 8, 8, 4)

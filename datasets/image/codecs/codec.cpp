@@ -6,14 +6,14 @@
 namespace agon {
 namespace {
 
-/// Returns the samples of a frame in upright order; `upright` is the shape of the result.
+/// Returns the samples of a frame in upright order; `upright` is the shape of the result, before the `reduction`.
 template <class T>
-std::vector<T> oriented(const std::vector<T>& stored, const ImageHeader& upright, int orientation) {
+std::vector<T> oriented(const std::vector<T>& stored, const ImageHeader& upright, int orientation, int reduction) {
   if (stored.empty()) return {};
   const bool transposed = orientation >= 5;
-  const bool flip_x = orientation == 2 || orientation == 3 || orientation == 6 || orientation == 7;
-  const bool flip_y = orientation == 3 || orientation == 4 || orientation == 7 || orientation == 8;
-  const int64_t height = upright.height, width = upright.width, channels = upright.channels;
+  const bool flip_x = upright.flips_columns, flip_y = upright.flips_rows;
+  const int64_t height = (upright.height + reduction - 1) / reduction,
+                width = (upright.width + reduction - 1) / reduction, channels = upright.channels;
   std::vector<T> result(stored.size());
   T* to = result.data();
   for (int64_t y = 0; y < height; ++y)
@@ -61,6 +61,8 @@ bool DecodeJob::start(ImageHeader stored, int64_t max_pixels_per_byte, int orien
   header_ = std::move(stored);
   header_.format = format_;
   if (orientation_ >= 5) std::swap(header_.height, header_.width);
+  header_.flips_columns = orientation_ == 2 || orientation_ == 3 || orientation_ == 6 || orientation_ == 7;
+  header_.flips_rows = orientation_ == 3 || orientation_ == 4 || orientation_ == 7 || orientation_ == 8;
   return wants_frames();
 }
 
@@ -70,8 +72,8 @@ void DecodeJob::emit(Frame frame) const {
       !(frame.window->low < frame.window->high && std::isfinite(frame.window->high - frame.window->low)))
     frame.window.reset();
   if (orientation_ != 1) {
-    frame.pixels = oriented(frame.pixels, header_, orientation_);
-    frame.values = oriented(frame.values, header_, orientation_);
+    frame.pixels = oriented(frame.pixels, header_, orientation_, options_.reduction);
+    frame.values = oriented(frame.values, header_, orientation_, options_.reduction);
   }
   (*take_)(frame);
 }

@@ -72,6 +72,7 @@ class JpegReader {
     header->height = jpeg_.image_height;
     header->width = jpeg_.image_width;
     header->channels = jpeg_.num_components >= 3 ? 3 : 1;
+    header->reducible_from = file.size() - jpeg_.src->bytes_in_buffer;
     return true;
   }
 
@@ -81,17 +82,21 @@ class JpegReader {
   /// Returns true for CMYK images, which libjpeg does not convert to RGB.
   bool is_cmyk() const { return jpeg_.num_components == 4; }
 
-  /// Reads the rows into `pixels`, which grows as they arrive.
-  bool read_rows(std::vector<uint8_t>* pixels) {
+  /// Reads the rows into `pixels`, which grows as they arrive. A `reduction` above 1 uses a smaller inverse DCT.
+  bool read_rows(int reduction, std::vector<uint8_t>* pixels) {
+    constexpr size_t kRows = 16;
     if (setjmp(errors_.exit) != 0) return false;
     jpeg_.out_color_space = is_cmyk() ? JCS_CMYK : jpeg_.num_components >= 3 ? JCS_RGB : JCS_GRAYSCALE;
+    jpeg_.scale_denom = reduction;
     jpeg_start_decompress(&jpeg_);
     const size_t row_bytes = size_t{jpeg_.output_width} * jpeg_.output_components;
     pixels->reserve(jpeg_.output_height * row_bytes);
     while (jpeg_.output_scanline < jpeg_.output_height) {
-      pixels->resize((jpeg_.output_scanline + 1) * row_bytes);
-      JSAMPROW row = pixels->data() + jpeg_.output_scanline * row_bytes;
-      jpeg_read_scanlines(&jpeg_, &row, 1);
+      const size_t first = jpeg_.output_scanline, count = std::min(kRows, jpeg_.output_height - first);
+      pixels->resize((first + count) * row_bytes);
+      JSAMPROW rows[kRows];
+      for (size_t i = 0; i < count; ++i) rows[i] = pixels->data() + (first + i) * row_bytes;
+      jpeg_read_scanlines(&jpeg_, rows, static_cast<JDIMENSION>(count));
     }
     jpeg_finish_decompress(&jpeg_);
     return true;
@@ -128,7 +133,7 @@ void decode_jpeg(DecodeJob& job) {
   if (reader.is_multi_picture()) header.note = "only the primary image of a multi-picture JPEG (MPO) is read";
   if (!job.start(header, kMaxJpegPixelsPerByte, reader.orientation())) return;
   Frame frame;
-  if (!reader.read_rows(&frame.pixels)) job.corrupt(reader.message());
+  if (!reader.read_rows(job.options().reduction, &frame.pixels)) job.corrupt(reader.message());
   if (reader.is_cmyk()) cmyk_to_rgb(frame.pixels, /*inverted=*/true);  // Adobe's convention, which Pillow assumes too
   job.emit(std::move(frame));
 }
