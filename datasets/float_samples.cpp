@@ -1,6 +1,7 @@
 #include "datasets/float_samples.h"
 
 #include <algorithm>
+#include <cfloat>
 #include <cmath>
 
 namespace agon {
@@ -27,7 +28,9 @@ DatasetContents description_of(const Dataset& data) {
 double source_value(const Dataset& data, int64_t channel, float value) {
   if (data.windows().empty()) return value;
   const auto [low, high] = data.windows()[channel];
-  return low + (value + 1.) / 2 * (high - low);
+  const double found = std::lerp(low, high, (value + 1.) / 2), integer = std::round(found) + 0.;  // never -0
+  // Scaling to float32 must not give decimals to the integers of a table.
+  return data.is_points() && std::abs(found - integer) <= (high - low) * FLT_EPSILON / 4 ? integer : found;
 }
 
 /// Rounds like Generator::images().
@@ -66,6 +69,29 @@ void set_units(DatasetContents& contents, const SampleUnits& units) {
   contents.sample_shape = units.shape;
 }
 
+std::vector<int64_t> integer_columns(const Dataset& data) {
+  std::vector<int64_t> columns;
+  for (int64_t c = 0; data.is_points() && data.count() > 0 && c < std::ssize(data.windows()); ++c) {
+    int64_t row = 0;
+    while (row < data.count() && std::fmod(source_value(data, c, data.floats()[row * data.channels() + c]), 1) == 0)
+      ++row;
+    if (row == data.count()) columns.push_back(c);
+  }
+  return columns;
+}
+
+void fit_to_columns(std::span<float> rows, const SampleUnits& units) {
+  for (float& value : rows) value = std::clamp(value, -1.f, 1.f);
+  for (const int64_t c : units.integers) {
+    const auto [low, high] = units.windows[c];
+    for (size_t i = c; i < rows.size(); i += units.windows.size()) {
+      const double nearest = std::round(std::lerp(low, high, (rows[i] + 1.) / 2));
+      rows[i] =
+          static_cast<float>(normalize(std::min(std::max(nearest, std::ceil(low)), std::floor(high)), {low, high}));
+    }
+  }
+}
+
 std::vector<float> denormalize(const Dataset& data) {
   const int64_t channels = data.channels(), pixels = data.height() * data.width();
   const bool last = units_of(data).channels_last();
@@ -73,9 +99,13 @@ std::vector<float> denormalize(const Dataset& data) {
   const float* from = data.floats();
   for (int64_t i = 0; i < data.count(); ++i)
     for (int64_t c = 0; c < channels; ++c)
-      for (int64_t p = 0; p < pixels; ++p)
-        values[i * channels * pixels + (last ? p * channels + c : c * pixels + p)] =
-            static_cast<float>(source_value(data, c, *from++));
+      for (int64_t p = 0; p < pixels; ++p, ++from) {
+        const double exact = source_value(data, c, *from);
+        float& value = values[i * channels * pixels + (last ? p * channels + c : c * pixels + p)];
+        value = static_cast<float>(exact);
+        if (data.is_points() && std::abs(*from) == 1 && (value - exact) * *from > 0)  // rounded out of the range
+          value = std::nextafter(value, -*from * INFINITY);
+      }
   return values;
 }
 
@@ -85,13 +115,14 @@ Dataset rescale(const Dataset& data, const SampleUnits& units) {
     return data;
   DatasetContents contents = description_of(data);
   set_units(contents, units);
-  const auto values = std::make_shared<std::vector<float>>(data.count() * data.values_per_item());
-  for (int64_t i = 0; i < std::ssize(*values); ++i) {
+  const int64_t size = data.count() * data.values_per_item();
+  const auto values = std::make_shared<SampleBuffer>(size * sizeof(float));
+  for (int64_t i = 0; i < size; ++i) {
     const int64_t c = i / (data.height() * data.width()) % data.channels();
     const double value = source_value(data, c, data.floats()[i]);
-    (*values)[i] = static_cast<float>(units.empty() ? value : normalize(value, contents.windows[c]));
+    values->as<float>()[i] = static_cast<float>(units.empty() ? value : normalize(value, contents.windows[c]));
   }
-  contents.floats = values->data();
+  contents.floats = values->as<float>();
   contents.storage = values;
   return Dataset(std::move(contents));
 }
@@ -105,7 +136,7 @@ DataSource rescale(DataSource data, const SampleUnits& units) {
 Dataset quantize(const Dataset& data) {
   if (!data.is_float() || (data.is_points() && data.windows().empty())) return data;
   if (data.count() == 0) return Dataset::placeholder(data.name(), data.channels(), data.height(), data.width(), false);
-  const auto pixels = std::make_shared<std::vector<uint8_t>>(data.count() * data.values_per_item());
+  const auto pixels = std::make_shared<SampleBuffer>(data.count() * data.values_per_item());
   std::transform(data.floats(), data.floats() + pixels->size(), pixels->begin(), quantize_value);
   DatasetContents contents = description_of(data);
   contents.images = pixels->data();

@@ -282,6 +282,18 @@ class Training(Case):
         self.assertGreater(audit["memorization"]["copies"], 0.5)
         self.assertIn("[33,2]", self.agon("export run --out g.onnx"))
 
+    def test_tables_keep_ranges_and_integers(self):
+        x = np.stack([RANDOM.integers(18, 90, 60), RANDOM.integers(0, 2, 60), RANDOM.integers(-10**6, 10**6, 60),
+                      RANDOM.uniform(0.1, 0.7, 60)], 1)
+        for n, table in enumerate([x, x[:, :2].astype(np.uint8)]):
+            np.savez("x.npz", x=table, x_test=table)
+            self.agon(f"{self.TRAIN} 10 --data x.npz --set generator.learning_rate=0.05 --out run{n}")  # It overshoots.
+            self.agon(f"sample run{n} --count 300 --out s.npy")
+            rows = np.load("s.npy").astype("f8")
+            self.assertTrue(((rows >= table.min(0)) & (rows <= table.max(0))).all())
+            np.testing.assert_array_equal(rows[:, :3], rows[:, :3].round())
+            self.assertTrue((rows[:, 3:] % 1 > 0).all())
+
     def test_other_float_shapes(self):
         for shape in [(5,), (70,), (5, 8, 12), (2, 3, 4, 4)]:
             np.save("x.npy", RANDOM.normal(1000, 1, (30, *shape)))

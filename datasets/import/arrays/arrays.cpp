@@ -204,7 +204,9 @@ std::vector<Window> float_windows(const std::vector<Window>& ranges, const Eleme
     return std::vector(ranges.size(), window);
   };
   if (options.window) return common(*options.window, "--window");
-  if (type.bytes == 1) return common(byte_range(type), "the range of their type");
+  const bool is_table = axes.height * axes.width == 1;
+  if (type.bytes == 1 && !(is_table && options.data_dependent))
+    return common(byte_range(type), "the range of their type");
   if (!options.data_dependent && lies_within(all, {-1, 1})) return common({-1, 1}, "the default window");
   check_may_use_data(options, path);
   // One window for all channels preserves the colors of images.
