@@ -84,6 +84,7 @@ Predictions Predictor::predict(const Dataset& images) const {
     std::vector<Areas>& areas = patients[groups[i]];
     double loss = 0;
     for (int64_t p = 0; p < area; ++p) {
+      if (truth.ignores((*truth.masks)[i * area + p])) continue;
       const float *const row = &logits.masks[(i % kChunk * area + p) * M], *const best = std::max_element(row, row + M);
       const int64_t channel = mask_channel((*truth.masks)[i * area + p]);
       if (*best > 0) ++areas[best - row].predicted;

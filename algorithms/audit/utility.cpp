@@ -68,9 +68,10 @@ void write_target(const Predictor& targets, const Dataset& data, int64_t index, 
   const int64_t area = data.height() * data.width(), M = std::ssize(targets.mask_values) - 1;
   const std::vector<float>& soft = data.annotations().soft_labels;
   if (targets.labels.empty()) {
-    for (int64_t p = 0; p < area; ++p)
-      if (const int64_t m = targets.mask_channel((*data.annotations().masks)[index * area + p]); m >= 0)
-        y[p * M + m] = 1;
+    for (const uint8_t value : std::span(*data.annotations().masks).subspan(index * area, area)) {
+      const int64_t channel = targets.mask_channel(value);
+      for (int64_t m = 0; m < M; ++m) *y++ = data.annotations().ignores(value) ? 0.f : m == channel ? 1.f : -1.f;
+    }
   } else if (const int64_t columns = std::ssize(soft) / data.count(); is_sample && columns > 0) {
     std::copy_n(&soft[index * columns], std::min(columns, std::ssize(targets.labels)), y);
   } else {
@@ -213,7 +214,8 @@ std::optional<Benefit> measure_segmentation(std::shared_ptr<Device> device, cons
                                             const Dataset& train, const Dataset& test, const Partition& workers,
                                             const UtilityOptions& options,
                                             const std::function<void(double)>& on_progress) {
-  if (std::ranges::max(*test.annotations().masks) == 0) return std::nullopt;
+  const auto is_foreground = [&](uint8_t value) { return value > 0 && !test.annotations().ignores(value); };
+  if (std::ranges::none_of(*test.annotations().masks, is_foreground)) return std::nullopt;
   std::set<uint8_t> all;
   bool is_binary = true;
   for (const Dataset* data : {&samples, &train, &test}) {

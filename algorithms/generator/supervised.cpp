@@ -81,11 +81,8 @@ void supervised_step(BatchedModel& model, Scratch& scratch, const SupervisedTask
     return y;
   };
   model.forward(augmented(batch.images, task.mask_channels > 0 ? 0.14f : 0.f));
-  if (R > 0 && task.mask_channels > 0) {
-    const Tensor truth = augmented(batch.masks, 0);
-    math.assign(truth, apply(Function::kRelu, truth));
-    segmentation_loss_gradient(math, model.output(), truth, model.output_gradient());
-  }
+  if (R > 0 && task.mask_channels > 0)
+    segmentation_loss_gradient(math, model.output(), augmented(batch.masks, 0), model.output_gradient());
   if (R > 0 && K > 0) {
     const Tensor logits = model.output(task.class_output()), gradient = model.output_gradient(task.class_output());
     const float scale = 1.f / static_cast<float>(B);
@@ -104,15 +101,19 @@ void supervised_step(BatchedModel& model, Scratch& scratch, const SupervisedTask
 
 void segmentation_loss_gradient(const Math& math, const Tensor& logits, const Tensor& truth, const Tensor& gradient) {
   const int64_t classes = logits.shape.channels, pixels = logits.size_per_replica() / classes;
-  const View t(truth.block(), {pixels, classes}), g(gradient.block(), {pixels, classes});
+  const View signs(truth.block(), {pixels, classes}), g(gradient.block(), {pixels, classes});
+  const Factor t = apply(Function::kRelu, signs);
   const View p = math.evaluate({pixels, classes}, View(logits.block(), {pixels, classes}));
   math.device.run(
       ops::BiasActivation{math.replicas, pixels, classes, p.data, {.activation = Activation::kSigmoid}, math.intra_op});
+  // With p = t = 0, an ignored pixel adds to no sum, and has no gradient.
+  math.assign(g, signs * signs);
+  math.assign(p, p * g);
 
   // Dice = (1 + 2 sum(p t)) / (1 + sum(p) + sum(t))
   const View overlap = math.temporary({classes}), inverse = math.temporary({classes});
   for (const View& sum : {overlap, inverse}) math.device.run(ops::Fill{math.replicas, classes, sum.data, 1.f});
-  math.add(overlap, 2 * Factor(p) * t);
+  math.add(overlap, 2 * t * p);
   math.add(inverse, p);
   math.add(inverse, t);
   math.assign(inverse, apply(Function::kRsqrt, inverse));
@@ -120,13 +121,13 @@ void segmentation_loss_gradient(const Math& math, const Tensor& logits, const Te
 
   const float scale = 1.f / static_cast<float>(classes);
   math.assign(g, math.evaluate({classes}, overlap * inverse));
-  math.add(g, -2 * Factor(t));
+  math.add(g, -2 * t);
   math.assign(g, scale * Factor(g) * inverse);  // the derivative of -Dice by p
   const View slope = math.evaluate({pixels, classes}, p);
   math.add(slope, -1 * Factor(p) * p);
   math.assign(g, g * slope);
   math.add(g, scale / static_cast<float>(pixels) * Factor(p));
-  math.add(g, -scale / static_cast<float>(pixels) * Factor(t));
+  math.add(g, -scale / static_cast<float>(pixels) * t);
 }
 
 }  // namespace agon

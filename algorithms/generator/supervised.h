@@ -23,7 +23,7 @@ struct SupervisedBatch {
   Tensor images;            ///< [R, B, H, W, C] in [-1, 1]
   Labels labels = {};       ///< [R, B]
   Tensor soft_labels = {};  ///< [R, B, K] probabilities, in place of `labels`
-  Tensor masks = {};        ///< [R, B, H, W, M]: 1 inside, and 0 or -1 outside
+  Tensor masks = {};        ///< [R, B, H, W, M]: 1 inside, -1 outside, and 0 if ignored
   bool flips = false;       ///< mirroring an image from left to right keeps its targets valid
 };
 
@@ -42,7 +42,7 @@ void supervised_step(BatchedModel& model, Scratch& scratch, const SupervisedTask
 
 /// Overwrites `gradient` with that of the binary cross-entropy plus the soft Dice loss over the batch (Milletari et al.
 /// 2016), as a mean over the classes.
-///   logits, truth (0 or 1), gradient [R, B, H, W, classes]
+///   logits, truth (as SupervisedBatch::masks), gradient [R, B, H, W, classes]
 void segmentation_loss_gradient(const Math& math, const Tensor& logits, const Tensor& truth, const Tensor& gradient);
 
 }  // namespace agon

@@ -143,8 +143,9 @@ void test_teacher(Teacher& teacher, const Dataset& real, Indices indices, int64_
   double right[2] = {}, total[2] = {};  // pixels of the background and the foreground
   for (auto row = logits.begin(); const int32_t i : indices)
     for (const uint8_t value : mask(i)) {
-      ++total[value > 0];
-      right[value > 0] += (*std::max_element(row, row + M) > 0) == (value > 0);
+      const bool counts = !real.annotations().ignores(value);
+      total[value > 0] += counts;
+      right[value > 0] += counts && (*std::max_element(row, row + M) > 0) == (value > 0);
       row += M;
     }
   report.background_recall = percent(right[0], total[0]);

@@ -69,9 +69,9 @@ FeatureSpec SummaryOptions::spec_for(const Shape& sample, int64_t mask_channels,
 const std::vector<std::string>& Request::allowed_keys() {
   static const std::vector<std::string> kKeys = split_list(
       "algorithm.expected_records, algorithm.expected_sites, algorithm.features, algorithm.frequencies, "
-      "algorithm.request, data.channels, data.classes, data.depth, data.mask_classes, data.mask_threshold, "
-      "data.resize, data.size, data.slice_axis, data.window, privacy.attribute_ranges, privacy.delta, "
-      "privacy.epsilon, privacy.unit, run.seed");
+      "algorithm.request, data.channels, data.classes, data.depth, data.mask_classes, data.mask_ignore, "
+      "data.mask_threshold, data.resize, data.size, data.slice_axis, data.window, privacy.attribute_ranges, "
+      "privacy.delta, privacy.epsilon, privacy.unit, run.seed");
   return kKeys;
 }
 

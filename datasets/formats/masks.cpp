@@ -3,43 +3,57 @@
 #include <algorithm>
 #include <array>
 #include <map>
+#include <numeric>
 #include <set>
 
 #include "datasets/formats/parallel.h"
 #include "kernels/error.h"
 
 namespace agon {
-namespace {
 
-/// Returns the number of pixels of a mask that have each value.
 std::array<int64_t, 256> mask_areas(std::span<const uint8_t> mask) {
   std::array<int64_t, 256> areas{};
   for (const uint8_t value : mask) ++areas[value];
   return areas;
 }
 
-}  // namespace
-
 std::vector<uint8_t> resize_mask(std::span<const uint8_t> mask, int64_t width, int64_t to_height, int64_t to_width,
                                  std::optional<Resize> mode) {
   const int64_t height = std::ssize(mask) / width;
   if (height == to_height && width == to_width) return {mask.begin(), mask.end()};
-  std::vector<uint8_t> resized(to_height * to_width), best(resized.size());
-  std::map<uint8_t, int64_t> peaks;  // by class, the pixel that it covers most
+  struct Class {
+    uint8_t value;
+    std::vector<uint8_t> covered = {};  // [to_height, to_width], from 0 to 255
+  };
+  // The order must not depend on the values, which a MaskDecoder assigns as its threads meet them.
   const std::array<int64_t, 256> areas = mask_areas(mask);
-  for (int value = 0; value < 256; ++value) {
-    if (areas[value] == 0) continue;
-    Image indicator{height, width, 1};
-    for (const uint8_t own : mask) indicator.pixels.push_back(own == value ? 255 : 0);
-    const std::vector<uint8_t> covered = resize(indicator, to_height, to_width, mode).pixels;
+  std::vector<Class> classes;
+  for (int value = 0; value < 256; ++value)
+    if (areas[value] > 0) classes.push_back({static_cast<uint8_t>(value)});
+  std::ranges::sort(classes, [&](const Class& a, const Class& b) {
+    if (areas[a.value] != areas[b.value]) return areas[a.value] > areas[b.value];
+    return std::ranges::find(mask, a.value) < std::ranges::find(mask, b.value);
+  });
+
+  std::vector<uint8_t> resized(to_height * to_width), best(resized.size());
+  Image indicator{height, width, 1, std::vector<uint8_t>(mask.size())};
+  for (auto& [value, covered] : classes) {
+    for (size_t p = 0; p < mask.size(); ++p) indicator.pixels[p] = mask[p] == value ? 255 : 0;
+    covered = resize(indicator, to_height, to_width, mode).pixels;
     for (size_t p = 0; p < covered.size(); ++p)
-      if (covered[p] > best[p]) best[p] = covered[p], resized[p] = static_cast<uint8_t>(value);
-    if (const auto peak = std::ranges::max_element(covered); value > 0 && *peak > 0)
-      peaks[static_cast<uint8_t>(value)] = peak - covered.begin();
+      if (covered[p] > best[p]) best[p] = covered[p], resized[p] = value;
   }
-  const std::array<int64_t, 256> kept = mask_areas(resized);
-  for (const auto& [value, pixel] : peaks)
-    if (kept[value] == 0) resized[pixel] = value;
+  for (const auto& [value, covered] : classes) {
+    const int64_t due = std::max<int64_t>(1, (std::accumulate(covered.begin(), covered.end(), int64_t{0}) + 127) / 255);
+    const int64_t kept = std::ranges::count(resized, value);
+    if (10 * kept >= 9 * due) continue;
+    std::vector<uint32_t> pixels;
+    for (uint32_t p = 0; p < covered.size(); ++p)
+      if (covered[p] > 0 && resized[p] != value) pixels.push_back(p);
+    // Multiplicative hashing spreads ties over the image.
+    std::ranges::sort(pixels, {}, [&](uint32_t p) { return std::pair(-covered[p], p * 2654435769u); });
+    for (const uint32_t p : std::span(pixels).first(std::min<size_t>(pixels.size(), due - kept))) resized[p] = value;
+  }
   return resized;
 }
 
@@ -48,7 +62,7 @@ Annotations resize_masks(Annotations annotations, int64_t height, int64_t width,
   if (!annotations.masks) return annotations;
   const std::span<const uint8_t> all = *annotations.masks;
   const int64_t area = height * width, count = std::ssize(all) / area;
-  const auto resized = std::make_shared<std::vector<uint8_t>>(count * to_height * to_width);
+  const auto resized = std::make_shared<SampleBuffer>(count * to_height * to_width);
   ParallelPass("resizing masks", count).run(count, [&](int64_t i) {
     std::ranges::copy(resize_mask(all.subspan(i * area, area), width, to_height, to_width, mode),
                       resized->begin() + i * to_height * to_width);
@@ -85,29 +99,35 @@ void label_by_foreground(RawSource& source) {
                                     : "An image's class says whether its mask has any foreground.");
 }
 
-Dataset with_mask_channels(const Dataset& data, const std::vector<uint8_t>& mask_values) {
+Dataset with_mask_channels(const Dataset& data, const std::vector<uint8_t>& mask_values, bool only_masks) {
   const Annotations& annotations = data.annotations();
   if (!annotations.masks || mask_values.empty()) return data;
-  const int64_t height = data.height(), width = data.width(), size = data.values_per_item();
+  const int64_t area = data.height() * data.width(), size = only_masks ? 0 : data.values_per_item();
   const int64_t channels = AnnotationInfo{.mask_values = mask_values}.mask_channels();
   DatasetContents contents = data.contents();
-  contents.channels += channels;
+  contents.channels = size / area + channels;
   contents.annotations.masks = nullptr;
   contents.annotations.mask_values.clear();
   contents.checksum = data.checksum();
-  const auto extend = [&]<class T>(const T*& samples, T outside, T inside) {
-    const auto all = std::make_shared<std::vector<T>>();
-    all->reserve(data.count() * contents.channels * height * width);
+  const auto extend = [&]<class T>(const T*& samples, T outside, T ignored, T inside) {
+    const auto all = std::make_shared<SampleBuffer>(data.count() * contents.channels * area * sizeof(T));
+    std::vector<std::array<T, 256>> values(channels);
+    for (int64_t c = 0; c < channels; ++c)
+      for (int value = 0; value < 256; ++value)
+        values[c][value] = annotations.ignores(static_cast<uint8_t>(value))            ? ignored
+                           : (channels == 1 ? value > 0 : value == mask_values[1 + c]) ? inside
+                                                                                       : outside;
+    T* to = all->as<T>();
     for (int64_t i = 0; i < data.count(); ++i) {
-      all->insert(all->end(), samples + i * size, samples + (i + 1) * size);
-      for (int64_t c = 0; c < channels; ++c)
-        for (const uint8_t value : std::span(*annotations.masks).subspan(i * height * width, height * width))
-          all->push_back((channels == 1 ? value > 0 : value == mask_values[1 + c]) ? inside : outside);
+      to = std::copy_n(samples + i * size, size, to);
+      for (const std::array<T, 256>& of_class : values)
+        for (const uint8_t value : std::span(*annotations.masks).subspan(i * area, area)) *to++ = of_class[value];
     }
-    samples = all->data();
+    samples = all->as<T>();
     contents.storage = all;
   };
-  data.is_float() ? extend(contents.floats, -1.f, 1.f) : extend(contents.images, uint8_t{0}, uint8_t{255});
+  data.is_float() ? extend(contents.floats, -1.f, 0.f, 1.f)
+                  : extend(contents.images, uint8_t{0}, uint8_t{127}, uint8_t{255});
   return Dataset(std::move(contents));
 }
 
@@ -115,13 +135,14 @@ std::vector<uint8_t> overlay_masks(std::span<const uint8_t> images, int64_t heig
                                    const Annotations& annotations) {
   constexpr uint8_t kColors[][3] = {{255, 0, 0},   {0, 255, 255}, {255, 255, 0},
                                     {255, 0, 255}, {0, 255, 0},   {64, 128, 255}};
-  const std::vector<uint8_t>& masks = *annotations.masks;
+  const SampleBuffer& masks = *annotations.masks;
   std::vector<uint8_t> pixels;
   for (int64_t i = 0; i < std::ssize(masks); ++i) {
     const int64_t x = i % width, y = i / width % height;
     const auto differs = [&](bool exists, int64_t offset) { return !exists || masks[i + offset] != masks[i]; };
-    const bool is_outline = masks[i] > 0 && (differs(x > 0, -1) || differs(x + 1 < width, 1) ||
-                                             differs(y > 0, -width) || differs(y + 1 < height, width));
+    const bool is_outline =
+        masks[i] > 0 && !annotations.ignores(masks[i]) &&
+        (differs(x > 0, -1) || differs(x + 1 < width, 1) || differs(y > 0, -width) || differs(y + 1 < height, width));
     const size_t index = std::ranges::find(annotations.mask_values, masks[i]) - annotations.mask_values.begin();
     for (int64_t c = 0; c < 3; ++c)
       pixels.push_back(is_outline ? kColors[(index - 1) % std::size(kColors)][c]
@@ -145,7 +166,7 @@ Dataset overlay_masks(const Dataset& data) {
                               for (int64_t i = 0; i < channels * area; ++i)
                                 image[i % area * channels + i / area] = data.images()[index * channels * area + i];
                               image = overlay_masks(image, data.height(), data.width(), channels,
-                                                    {std::make_shared<std::vector<uint8_t>>(mask, mask + area),
+                                                    {std::make_shared<SampleBuffer>(std::span(mask, area)),
                                                      data.annotations().mask_values});
                               for (int64_t i = 0; i < 3 * area; ++i) planes[i] = image[i % area * 3 + i / area];
                             }});

@@ -1,6 +1,8 @@
 // Segmentation masks: resizing them, and turning them into channels and overlays.
 #pragma once
 
+#include <array>
+
 #include "datasets/formats/reader.h"
 
 namespace agon {
@@ -19,8 +21,12 @@ inline uint8_t respell_mask_value(uint8_t value, const std::vector<uint8_t>& mas
   return mask_values.size() == 2 && (value == 1 || value == 255) ? mask_values[1] : value;
 }
 
-/// Resizes a mask [height, width] as resize() does its image. A pixel gets the class that covers most of it,
-/// but a class that would vanish keeps the pixel that it covers most.
+/// Returns the number of pixels of a mask that have each value.
+std::array<int64_t, 256> mask_areas(std::span<const uint8_t> mask);
+
+/// Resizes a mask [height, width] as resize() does its image. A pixel gets the class that covers most of it. A class
+/// that would lose over a tenth of its area that way, as thin structures do, makes it up with the pixels that it covers
+/// most, and keeps at least one.
 std::vector<uint8_t> resize_mask(std::span<const uint8_t> mask, int64_t width, int64_t to_height, int64_t to_width,
                                  std::optional<Resize> mode);
 /// Applies resize_mask() to all masks of `annotations`, if there are any.
@@ -39,8 +45,9 @@ inline bool is_foreground_class(const std::string& name) {
 }
 
 /// Returns `data` with AnnotationInfo::mask_channels() more channels, as the networks get them: each is white where
-/// the mask has one of `mask_values` after the first, and black elsewhere. Returns data without masks unchanged.
-Dataset with_mask_channels(const Dataset& data, const std::vector<uint8_t>& mask_values);
+/// the mask has one of `mask_values` after the first, gray where it is ignored, and black elsewhere. With `only_masks`,
+/// these are the only channels. Returns data without masks unchanged.
+Dataset with_mask_channels(const Dataset& data, const std::vector<uint8_t>& mask_values, bool only_masks = false);
 
 /// Returns RGB images [count, height, width, 3] with the outline of each class of their masks in its own color.
 ///   images [count, height, width, channels]; unless they have 3 channels, the first is shown

@@ -28,7 +28,7 @@ interpreter.require("PIL", "numpy", "nibabel", "onnxruntime")
 import nibabel  # noqa: E402
 import numpy as np  # noqa: E402
 import onnxruntime  # noqa: E402
-from PIL import Image  # noqa: E402
+from PIL import Image, ImageDraw  # noqa: E402
 
 AGON = os.path.abspath(os.path.join(sys.argv.pop(1), "bin", "agon"))
 FAST = "--device cpu --quiet --set run.threads=1 --set run.evaluate_every=0 --set run.sample_every=0"
@@ -113,19 +113,19 @@ class ReadingTest(Case):
         self.assertEqual({"images"}, {"images", "masks", "labels"} & set(data := self.read("d0 --masks none")))
         self.assertEqual(len(data["images"]), 6)
 
-    def test_other_layouts_need_patterns(self):
+    def test_other_layouts_and_patterns(self):
         images, masks = disks(12, share=0.8)
         images += np.arange(16, dtype=np.uint8) * 4
         layouts = [("CXR_png/C_{}_0.png", "masks/C_{}_0_mask.png"), ("Original/{}.png", "Truth/{}.png"), ("{}.png", "{}Mask.png"),
-                   ("images/{}.png", "annotations/trimaps/{}.png"), ("leftImg8bit/a_{}_leftImg8bit.png", "gtFine/a_{}_labelIds.png")]
+                   ("a/x{}.png", "b/y{}.png")]
         for n, (image, mask) in enumerate(layouts):
-            with self.subTest(image):
-                put_pairs(f"d{n}", images, masks, image, mask)
-                self.read(f"d{n}", says="look like segmentation masks")
-                data = self.read(f"d{n} --masks {image.format('*')}={mask.format('*')}")
-                np.testing.assert_array_equal(data["images"][:, 0], images)
-                np.testing.assert_array_equal(data["masks"], masks)
-                self.assertEqual(json.loads(data["class_names"]), ["background", "foreground"])
+            put_pairs(f"d{n}", images, masks, image, mask)
+            for flags in [f"--masks {image.format('*')}={mask.format('*')}", ""][:1 + (n < 3)]:
+                with self.subTest(image, flags=flags):
+                    data = self.read(f"d{n} {flags}")
+                    np.testing.assert_array_equal(data["images"][:, 0], images)
+                    np.testing.assert_array_equal(data["masks"], masks)
+                    self.assertEqual(json.loads(data["class_names"]), ["background", "foreground"])
         for source in "d1 --masks none", "d1/Original", "d1/Truth":
             self.read(source)
             self.assertNotIn("warning", self.stderr)
@@ -153,7 +153,7 @@ class ReadingTest(Case):
             np.testing.assert_array_equal(data["groups"], [0, 0, 0, 1, 1, 1])
             self.assertEqual(json.loads(data["class_names"]), ["foreground"])
         put("tcga/TCGA_CS_4940/TCGA_CS_4940_001_mask_1.tif", disks(1)[1][0])
-        self.agon("data info tcga", 3, "has several masks")
+        self.agon("data info tcga", 3, "1 without a mask")
 
     def test_class_and_patient_folders(self):
         for name in "benign", "malignant":
@@ -182,7 +182,7 @@ class ReadingTest(Case):
             np.testing.assert_array_equal(data["masks"], labels.transpose(0, 3, 1, 2).reshape(10, 8, 9))
             np.testing.assert_array_equal(data["groups"], [0] * 5 + [1] * 5)
         os.remove("brats/case_1/case_1_t1.nii.gz")
-        self.agon("data info brats", 3, "is one of")
+        self.agon("data info brats", 3, "without a mask")
 
     def test_arrays(self):
         images, masks = disks(60)
@@ -210,6 +210,46 @@ class ReadingTest(Case):
             self.assertEqual((data["masks"][:, 0, 15] == 2).tolist(), [True] * 4)
             self.assertGreater(dice(data["masks"] == 1, data["images"][:, 0] > 120), 0.97)
 
+    def test_thin_structures_keep_their_area(self):
+        random, masks = np.random.default_rng(0), []
+        for _ in range(3):
+            mask = Image.new("L", (256, 256))
+            for k in range(12):
+                ImageDraw.Draw(mask).line(random.integers(0, 256, 4).tolist(), 1 + k % 2, 2 + k % 3)
+            masks.append(np.array(mask))
+        masks = np.stack(masks)
+        np.savez("d.npz", images=200 * np.uint8(masks > 0), masks=masks)
+        data = self.read("d.npz --size 32")
+        for value in 1, 2:
+            self.assertAlmostEqual((data["masks"] == value).mean() / (masks == value).mean(), 1, delta=0.15)
+        self.assertGreater(data["images"][:, 0][data["masks"] > 0].min(), 30)
+
+    def test_ignored_pixels(self):
+        images, masks = disks(4, side=32)
+        masks[:, :3, :3] = 2
+        masks[:, :, 24:] = 3  # not annotated
+        expected = np.uint8([0, 1, 2, 255])[masks]
+        sources = []
+        for n, (values, flags) in enumerate([([0, 1, 2, 255], ""), ([0, 1, 2, -1], ""), ([0, 1, 2, -100], ""),
+                                             ([0, 1, 2, 65535], "--mask-ignore 65535"), ([5, 255, 9, -1], "--mask-classes 5,255,9"),
+                                             ([1, 2, 3, 0], "--mask-classes 1,2,3 --mask-ignore 0")]):
+            np.savez(f"{n}.npz", images=images, masks=np.int32(values)[masks])
+            sources.append(f"{n}.npz {flags}")
+        put_pairs("voc", images, np.uint8([[0, 0, 0], [128, 0, 0], [0, 128, 0], [224, 224, 192]])[masks])
+        put_pairs("task", images, masks, image="imagesTr/c{}_0000.png", mask="labelsTr/c{}.png")
+        pathlib.Path("task/dataset.json").write_text(json.dumps({"labels": {"background": 0, "a": 1, "b": 2, "ignore": 3}}))
+        for source in *sources, "voc", "task":
+            with self.subTest(source):
+                data = self.read(source, says="are ignored")
+                np.testing.assert_array_equal(data["masks"], expected)
+                self.assertEqual(json.loads(data["mask_values"]), [0, 1, 2])
+        self.assertRegex(self.agon("data info out.safetensors --size 16"), r"ignored +25% of the pixels")
+        np.savez("trimap.npz", images=images, masks=np.uint8([0, 255, 255, 128])[masks])
+        for flags in "", "--mask-threshold 1":
+            np.testing.assert_array_equal(self.read(f"trimap.npz --mask-ignore 128 {flags}")["masks"], np.uint8([0, 1, 1, 255])[masks])
+        self.assertEqual(json.loads(self.read("trimap.npz")["mask_values"]), [0, 128, 255])
+        self.agon("data info 0.npz --mask-classes 0,1,2", 3, "--mask-ignore '255'")
+
     def test_jpeg_and_color(self):
         images, masks = disks(4, side=32)
         put_pairs("jpeg", images, 255 * masks, mask="masks/{}.jpg", quality=70)
@@ -228,10 +268,10 @@ class ReadingTest(Case):
         images, masks = disks(4)
         ramp = np.arange(256, dtype=np.uint8).reshape(16, 16)
         for n, (change, says) in enumerate([
-                (lambda d: os.remove(f"{d}/masks/001.png"), "001.png has no mask"),
-                (lambda d: os.remove(f"{d}/images/001.png"), "001.png has no image"),
+                (lambda d: os.remove(f"{d}/masks/001.png"), "without a mask"),
+                (lambda d: os.remove(f"{d}/images/001.png"), "without an image"),
                 (lambda d: put(f"{d}/masks/001.png", masks[0, :8]), "but its mask 1 x 8 x 16"),
-                (lambda d: put(f"{d}/masks/001.bmp", masks[0]), "has several masks"),
+                (lambda d: put(f"{d}/masks/001.bmp", masks[0]), "without a mask"),
                 (lambda d: pathlib.Path(f"{d}/masks/001.png").write_bytes(b"\x89PNG"), "001.png"),
                 (lambda d: put(f"{d}/masks/001.png", 255 * masks[0]), "the same as 1"),
                 (lambda d: put(f"{d}/masks/001.png", ramp), "soft edges")]):
@@ -240,6 +280,27 @@ class ReadingTest(Case):
                 change(f"d{n}")
                 self.agon(f"data info d{n}", 3, says)
                 self.assertEqual(len(self.read(f"d{n} " + ("--skip-bad" if n < 5 else "--mask-threshold 1"))["masks"]), 3 + (n >= 5))
+
+    def test_one_hot_columns_and_blank_cells(self):
+        def put_table(path, header, row, count=12):
+            pathlib.Path(path).write_text("\n".join([header, *(f"{i:02}.png,{row(i)}" for i in range(count))]))
+
+        for split in "train", "test":
+            for i, image in enumerate(disks(12)[0]):
+                put(f"d/{split}/{i:02}.png", image)
+        for yes, no in ("1", " 0"), ("1.0", "0.0"), ("TRUE", "FALSE"), ("x", ""):
+            for split in "train", "test":
+                put_table(f"d/{split}/_classes.csv", "filename, green, ripe, rotten", lambda i: ",".join(yes if i % 3 == k else no for k in range(3)))
+            for source in "d", "d --labels _classes.csv:green,ripe,rotten":
+                for data in self.read(source, says="one-hot"), packed("out-test.safetensors"):
+                    self.assertEqual((data["labels"].tolist(), json.loads(data["class_names"])), ([0, 1, 2] * 4, ["green", "ripe", "rotten"]))
+        os.remove("out-test.safetensors")
+        put_table("d/train/ticks.csv", "file_name,edema,mass", lambda i: f"{'x' * (i % 2)},{'1' * (i % 3 == 0)}")
+        data = self.read("d/train/ticks.csv", says="a blank means no")
+        self.assertEqual(data["attributes"].tolist(), [[i % 2, i % 3 == 0] for i in range(12)])
+        put_table("d/train/gaps.csv", "file_name,edema", lambda i: ["0", "1", "", "#N/A"][i % 4])
+        self.agon("data info d/train/gaps.csv", 3, "6 of 12 have a blank cell, such as 02.png")
+        self.assertEqual(self.read("d/train/gaps.csv --skip-bad")["attributes"].tolist(), [[0], [1]] * 3)
 
     def test_attributes(self):
         has = np.random.default_rng(0).random((12, 3)) < 0.5
@@ -292,6 +353,20 @@ class TrainingTest(Case):
         self.agon("export run --out model.onnx", says="masks come from the teacher")
         mask, = self.teacher(samples["images"], "mask")
         self.assertGreater(dice(mask[:, 0] > 0, samples["masks"] > 0), 0.999)
+
+    def test_ignored_pixels_teach_nothing(self):
+        """Three of four disks are not annotated. As background, they would teach that disks are background."""
+        images, masks = disks(200)
+        partial = np.where((np.arange(200) % 4 > 0)[:, None, None] & (masks > 0), -1, np.int8(masks))
+        for name, part in ("a", slice(100)), ("b", slice(100, 200)):
+            os.makedirs("sites", exist_ok=True)
+            np.savez(f"sites/{name}.npz", images=images[part], masks=partial[part], labels=np.zeros(100, int))
+        self.agon(f"train {FAST} --set data.sites=sites --iterations 2 --set teacher.steps=100 --out run")
+        self.assertLessEqual(set(np.unique(self.sample("--count 20")["masks"])), {0, 1})
+        mask, = self.teacher(images[:, None], "mask")
+        self.assertGreater(dice(mask[:, 0] > 0, masks > 0), 0.8)
+        out = self.agon("audit sites/a.npz --data sites/a.npz --unseen sites/b.npz --extractor none --steps 60 --device cpu --threads 1 --json")
+        self.assertGreater(json.loads(out)["joining"]["segmentation"]["samples"], 0.8)
 
     def test_masks_and_classes_beside_another_algorithm(self):
         images, masks = disks(300, side=15)
@@ -354,7 +429,7 @@ class TrainingTest(Case):
         random = np.random.default_rng(0)
         os.mkdir("sites")
         for name, count, offset in ("a", 500, 0), ("b", 150, 80):  # Age brightens the top, and a finding the bottom left.
-            values = np.stack([random.uniform(20, 80, count), random.random(count) < 0.3], 1)
+            values = np.stack([random.uniform(20, 80, count).round(), random.random(count) < 0.3], 1)
             images = random.integers(20, 30, (count, 8, 8)).astype(float)
             images[:, :4] += 2 * values[:, 0, None, None]
             images[:, 4:, :4] += 120 * values[:, 1, None, None]
@@ -366,6 +441,7 @@ class TrainingTest(Case):
             np.testing.assert_allclose([x[:, :4].mean(), x[:, 4:, :4].mean(), x[:, 4:, 4:].mean()], expected, atol=20)
         drawn = self.sample("--count 2000")
         np.testing.assert_allclose(drawn["attributes"].mean(0), [50, 0.3, 500 / 650, 150 / 650], rtol=0.15)
+        self.assertFalse((drawn["attributes"] % 1).any())
         self.agon("sample run --count 1 --out x.npz --attributes site=a.npz,site=b.npz", 2, "only one of them")
         self.agon("sample run --count 1 --out x.npz --attributes edema=2", 2, "0 or 1")
         self.agon("sample run --count 1 --out x.npz --attributes weight=2", 2, "age, edema")

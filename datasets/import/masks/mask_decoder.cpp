@@ -32,6 +32,16 @@ std::string mask_values_text(const Values& values) {
   return fmt::format("{}", fmt::join(texts, ","));
 }
 
+/// Returns the color of a class in the palette of Pascal VOC, which DAVIS and labelme use too.
+constexpr int32_t voc_color(int index) {
+  int rgb[3] = {};
+  for (int bit = 0; bit < 8; ++bit) rgb[bit % 3] |= (index >> bit & 1) << (7 - bit / 3);
+  return mask_color(rgb[0], rgb[1], rgb[2]);
+}
+
+/// Lists the values that usually mean void: Cityscapes', PyTorch's ignore_index, and the borders of Pascal VOC.
+constexpr std::array kVoidValues{-1, -100, voc_color(255)};
+
 /// Returns true if a mask is white on black, apart from noise and soft edges.
 bool is_noisy_binary(std::span<const double> values, int64_t width) {
   const auto is_between = [&](int64_t i) { return mask_level(values[i]) >= 64 && mask_level(values[i]) < 192; };
@@ -50,79 +60,136 @@ bool is_noisy_binary(std::span<const double> values, int64_t width) {
 
 }  // namespace
 
+MaskDecoder::MaskDecoder(const ReadOptions& options, std::vector<int32_t> declared_ignore)
+    : options_(options), ignore_(std::move(declared_ignore)) {
+  std::ranges::copy(options.mask_ignore, std::back_inserter(ignore_));
+  if (!options.mask_classes.empty()) std::ranges::copy(kVoidValues, std::back_inserter(ignore_));
+  std::erase_if(ignore_, [&](int32_t value) { return std::ranges::count(options.mask_classes, value) > 0; });
+}
+
+uint8_t MaskDecoder::code_of(int32_t value, const std::string& where) {
+  const std::vector<int32_t>& listed = options_.mask_classes;
+  const auto place = std::ranges::find(listed, value);
+  const bool is_ignored = std::ranges::count(ignore_, value) > 0;
+  if (!listed.empty() && place == listed.end() && !is_ignored)
+    fail(ErrorCode::kData,
+         "expected only the values {0} (--mask-classes) in the mask {1}, found {2}; list it too, or pass --mask-ignore "
+         "'{2}' if such pixels are not annotated",
+         mask_values_text(listed), where, mask_values_text(std::array{value}));
+  const std::lock_guard lock(mutex_);
+  const auto [entry, is_new] = codes_.try_emplace(value, is_ignored ? kIgnoredPixel : place - listed.begin());
+  // The codes wrap around only if there are so many values that finish() refuses them.
+  if (is_new && !is_ignored && listed.empty() && value != 0) entry->second = next_code_++;
+  return entry->second;
+}
+
 std::vector<uint8_t> MaskDecoder::decode(std::span<const double> values, int64_t width, bool is_lossy,
                                          const std::string& where) {
   const std::optional<double> threshold = options_.mask_threshold;
-  const std::vector<int32_t>& listed = options_.mask_classes;
   is_lossy &= !threshold;
   if (is_lossy && !is_noisy_binary(values, width))
     fail(ErrorCode::kData,
          "{} is a JPEG file and not white on black, so its classes cannot be told from noise; save the masks as PNG, "
          "or {}",
          where, kThresholdAdvice);
-  std::map<int32_t, uint8_t> classes;  // by value
-  std::vector<uint8_t> mask;
-  for (double value : values) {
-    if (threshold && !std::isnan(value)) value = mask_level(value) >= *threshold;
+  std::map<int32_t, uint8_t> own;  // codes by value
+  const auto decode_value = [&](double value) -> uint8_t {
+    if (threshold && !std::isnan(value) && std::ranges::count(ignore_, value) == 0)
+      return mask_level(value) >= *threshold;
     if (is_lossy) value = mask_level(value) >= 128 ? 255 : 0;
     if (value != std::floor(value) || std::abs(value) >= 2 * kFirstColor)
       fail(ErrorCode::kData, "expected integer classes in the mask {}, found {:g}; {}", where, value, kThresholdAdvice);
-    const auto [entry, is_new] = classes.try_emplace(static_cast<int32_t>(value));
-    if (is_new && std::ssize(classes) > kMaxMaskClasses)
-      fail(
-          ErrorCode::kData,
-          "expected at most {} classes in the mask {}, found more values, as soft edges or numbered instances have; {}",
-          kMaxMaskClasses, where, kThresholdAdvice);
-    const auto place = std::ranges::find(listed, entry->first);
-    if (is_new && !listed.empty() && place == listed.end())
-      fail(ErrorCode::kData, "expected only the values {} (--mask-classes) in the mask {}, found {}; list it too",
-           mask_values_text(listed), where, mask_values_text(std::array{entry->first}));
-    if (is_new)  // finish() checks that a value beyond a byte is the only foreground
-      entry->second = static_cast<uint8_t>(!listed.empty() ? place - listed.begin() : value > 255 ? 1 : entry->first);
-    mask.push_back(entry->second);
-  }
+    const auto [entry, is_new] = own.try_emplace(static_cast<int32_t>(value));
+    if (is_new && std::ssize(own) > kMaxMaskClasses + 1)  // One may be void.
+      fail(ErrorCode::kData,
+           "expected at most {} classes in the mask {}, found more values, as soft edges or numbered instances have; "
+           "choose some with --mask-classes and --mask-ignore, or {}",
+           kMaxMaskClasses, where, kThresholdAdvice);
+    if (is_new) entry->second = code_of(entry->first, where);
+    return entry->second;
+  };
+  std::vector<uint8_t> mask(values.size());
+  for (size_t p = 0; p < mask.size(); ++p)
+    mask[p] = p > 0 && values[p] == values[p - 1] ? mask[p - 1] : decode_value(values[p]);
   const std::lock_guard lock(mutex_);
-  for (const auto& [value, index] : classes) values_.insert(value);
   lossy_ += is_lossy;
+  if (own.contains(255)) white_beside_ += own.size() - own.count(0) > 1 ? 1 : -1;
   return mask;
 }
 
-void MaskDecoder::finish(RawSource& source) const {
+std::map<int32_t, uint8_t> MaskDecoder::guess_classes(RawSplit& train, std::set<int32_t>& ignored) const {
   constexpr size_t kMaxLevelsBelowWhite = 8;
-  std::vector<std::string>& notes = source.train.notes;
-  std::vector<int32_t> found(values_.begin(), values_.end());
-  const auto refuse = [&](const char* doubt) {
-    fail(
-        ErrorCode::kData,
-        "the masks of {} have the values {:.200}, {}; list the classes with the background first, as in --mask-classes "
-        "'{:.200}', or {}",
-        source.train.name, mask_values_text(found), doubt, mask_values_text(found), kThresholdAdvice);
+  constexpr int32_t kDarkestLevel =
+      50;  // Lower values are numbers of classes, and not grays that are meant to be seen.
+  std::vector<int32_t> found;
+  for (const auto& [value, code] : codes_)
+    if (!ignored.contains(value)) found.push_back(value);
+  const auto ignore_if = [&](const auto& condition) {
+    std::ranges::copy_if(found, std::inserter(ignored, ignored.end()), condition);
+    std::erase_if(found, condition);
   };
-  std::vector<uint8_t> values;
+  if (found.size() > 2)  // Beside a single value, -1 may be the background.
+    ignore_if([](int32_t value) { return std::ranges::count(kVoidValues, value) > 0; });
+  const bool white_is_odd = found.size() > 2 && found.back() == 255 && found.end()[-2] < kDarkestLevel;
+  if (white_is_odd && white_beside_ > 0) ignore_if([](int32_t value) { return value == 255; });
+
+  const auto refuse = [&](const char* doubt) {
+    fail(ErrorCode::kData,
+         "the masks of {0} have the values {1:.200}, {2}; list the classes with the background first, as in "
+         "--mask-classes '{1:.200}', name those that are not annotated with --mask-ignore, or {3}",
+         train.name, mask_values_text(found), doubt, kThresholdAdvice);
+  };
+  if (found.empty()) fail(ErrorCode::kData, "expected annotated pixels in the masks of {}, found none", train.name);
+  if (found.front() != 0) refuse("so that the background is not obvious");
+  if (std::ssize(found) > kMaxMaskClasses || (found.back() == 255 && found.size() > kMaxLevelsBelowWhite))
+    refuse("which may be soft edges");
+  if (white_is_odd && found.back() == 255) refuse("of which 255 may be a class, a border to ignore, or the same as 1");
+
+  std::map<int32_t, uint8_t> classes;
+  for (int index = 0; index < kMaxMaskClasses && found.back() >= kFirstColor; ++index)
+    if (std::ranges::count(found, voc_color(index)) > 0) classes[voc_color(index)] = static_cast<uint8_t>(index);
+  if (classes.size() < found.size() || (found.size() == 2 && !ignored.contains(voc_color(255)))) {
+    const bool is_too_high = found.back() >= (ignored.empty() ? 256 : kIgnoredPixel);
+    if (is_too_high && found.size() > 2) refuse("whose order is not obvious");
+    for (const int32_t value : found) classes[value] = static_cast<uint8_t>(is_too_high ? value > 0 : value);
+    if (found.back() > 255) train.pixel_info.mask_foreground = mask_values_text(std::array{found.back()});
+  }
+  std::vector<int32_t> numbers;
+  for (const int32_t value : found) numbers.push_back(classes[value]);
+  train.notes.push_back(
+      found.size() == 1 ? "All masks are empty."
+                        : fmt::format("The masks have the values {}{}; 0 is the background.", mask_values_text(found),
+                                      numbers == found ? "" : ", read as " + mask_values_text(numbers)));
+  return classes;
+}
+
+void MaskDecoder::finish(RawSource& source) const {
+  std::vector<std::string>& notes = source.train.notes;
+  std::set<int32_t> ignored;
+  for (const int32_t value : ignore_)
+    if (codes_.contains(value)) ignored.insert(value);
+  std::set<uint8_t> values;
   if (!options_.mask_classes.empty() || options_.mask_threshold) {
     while (values.size() < std::max<size_t>(2, options_.mask_classes.size()))
-      values.push_back(static_cast<uint8_t>(values.size()));
+      values.insert(static_cast<uint8_t>(values.size()));
     notes.push_back(options_.mask_threshold
                         ? fmt::format("Mask values from {:g} on are the foreground.", *options_.mask_threshold)
                         : fmt::format("The mask values {} are the classes 0 to {}.",
-                                      mask_values_text(options_.mask_classes), values.back()));
+                                      mask_values_text(options_.mask_classes), values.size() - 1));
   } else {
-    if (found.front() != 0) refuse("so that the background is not obvious");
-    if (found.back() > 255 && found.size() > 2) refuse("whose order is not obvious");
-    if (std::ssize(found) > kMaxMaskClasses || (found.back() == 255 && found.size() > kMaxLevelsBelowWhite))
-      refuse("which may be soft edges");
-    if (found.back() == 255 && found.size() > 2 && found[1] == 1)
-      refuse("of which 255 may be a class, a border to ignore, or the same as 1");
-    for (const int32_t value : found) values.push_back(static_cast<uint8_t>(value > 255 ? 1 : value));
-    notes.push_back(found.size() == 1
-                        ? "All masks are empty."
-                        : fmt::format("The masks have the values {}{}; 0 is the background.", mask_values_text(found),
-                                      found.back() > 255 ? ", read as 0,1" : ""));
-    if (found.back() > 255) source.train.pixel_info.mask_foreground = mask_values_text(std::array{found.back()});
+    std::array<uint8_t, 256> by_code;
+    by_code.fill(kIgnoredPixel);
+    for (const auto& [value, number] : guess_classes(source.train, ignored))
+      values.insert(by_code[codes_.at(value)] = number);
+    for (RawSplit* split : source.splits())
+      if (split->annotations.masks)
+        for (uint8_t& pixel : *split->annotations.masks) pixel = by_code[pixel];
   }
+  if (!ignored.empty())
+    notes.back() += fmt::format(" Pixels with {} are ignored as not annotated.", mask_values_text(ignored));
   if (lossy_ > 0) notes.push_back(fmt::format("The noise in {} JPEG masks was removed by a threshold of 128.", lossy_));
   for (RawSplit* split : source.splits())
-    if (split->annotations.masks) split->annotations.mask_values = values;
+    if (split->annotations.masks) split->annotations.mask_values.assign(values.begin(), values.end());
 }
 
 void split_off_masks(RawSource& source, const ReadOptions& options) {
@@ -135,7 +202,7 @@ void split_off_masks(RawSource& source, const ReadOptions& options) {
           "as an array \"masks\"",
           split->name);
     const int64_t area = split->height * split->width, bytes = split->image_bytes();
-    const auto masks = split->annotations.masks = std::make_shared<std::vector<uint8_t>>(split->count * area);
+    const auto masks = split->annotations.masks = std::make_shared<SampleBuffer>(split->count * area);
     ParallelPass("reading the masks of " + split->name, split->count).run(split->count, [&](int64_t i) {
       std::vector<uint8_t> image(bytes);
       split->image(i, image.data());

@@ -1,5 +1,6 @@
 #pragma once
 
+#include <map>
 #include <mutex>
 #include <set>
 
@@ -10,20 +11,31 @@ namespace agon {
 /// Turns the values of a source's masks into classes, as `options` say. Refuses values that could mean several things.
 class MaskDecoder {
  public:
-  /// Keeps a reference to `options`, which must outlive it.
-  explicit MaskDecoder(const ReadOptions& options) : options_(options) {}
+  /// Keeps a reference to `options`, which must outlive it. `declared_ignore` are values that the source itself marks
+  /// as not annotated.
+  explicit MaskDecoder(const ReadOptions& options, std::vector<int32_t> declared_ignore = {});
 
-  /// Returns the classes of one mask, whose `values` [height, width] are numbers or mask_color()s. `is_lossy` says that
-  /// they may have the noise of JPEG. Thread-safe. Throws Error(kData), naming `where`.
+  /// Returns a code for each of the `values` [height, width] of one mask, which are numbers or mask_color()s. The code
+  /// of the background is 0. With options.mask_classes or mask_threshold, the codes are the classes or kIgnoredPixel;
+  /// otherwise they are arbitrary until finish(). `is_lossy` says that the values may have the noise of JPEG.
+  /// Thread-safe. Throws Error(kData), naming `where`.
   std::vector<uint8_t> decode(std::span<const double> values, int64_t width, bool is_lossy, const std::string& where);
-  /// Sets the mask_values of the splits that have masks, and adds notes. Throws Error(kData) if they are ambiguous.
+  /// Turns the codes in the masks of `source` into classes, sets their mask_values, and adds notes. Throws Error(kData)
+  /// if the values are ambiguous.
   void finish(RawSource& source) const;
 
  private:
+  uint8_t code_of(int32_t value, const std::string& where);
+  /// Returns the class of each value that has one, and adds the others to `ignored`.
+  std::map<int32_t, uint8_t> guess_classes(RawSplit& train, std::set<int32_t>& ignored) const;
+
   const ReadOptions& options_;
+  std::vector<int32_t> ignore_;
   std::mutex mutex_;
-  std::set<int32_t> values_;  // of all masks so far
+  std::map<int32_t, uint8_t> codes_;  // by value, of all masks so far
+  uint8_t next_code_ = 1;
   int64_t lossy_ = 0;         // number of masks
+  int64_t white_beside_ = 0;  // number of masks with 255 and another foreground, minus that of those with only 255
 };
 
 /// Makes the last channel of each image its mask. Throws Error(kData) if that is no mask.

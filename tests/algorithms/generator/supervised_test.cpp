@@ -16,15 +16,17 @@ std::vector<float> normal_values(int64_t count, uint64_t seed) {
   return values;
 }
 
-/// Returns the mean over the classes of F.binary_cross_entropy_with_logits plus the soft Dice loss.
+/// Returns the mean over the classes of F.binary_cross_entropy_with_logits plus the soft Dice loss. `truth` is 1
+/// inside, -1 outside, and 0 if ignored.
 double loss_of(const std::vector<double>& logits, const std::vector<float>& truth, size_t classes) {
   double loss = 0;
   for (size_t k = 0; k < classes; ++k) {
     double overlap = 1, total = 1, entropy = 0;
     for (size_t i = k; i < logits.size(); i += classes) {
+      if (truth[i] == 0) continue;
       const double p = 1 / (1 + std::exp(-logits[i]));
-      overlap += 2 * p * truth[i];
-      total += p + truth[i];
+      overlap += 2 * p * (truth[i] > 0);
+      total += p + (truth[i] > 0);
       entropy -= std::log(truth[i] > 0 ? p : 1 - p);
     }
     loss += entropy / static_cast<double>(logits.size() / classes) + 1 - overlap / total;
@@ -37,7 +39,8 @@ TEST(Supervised, SegmentationGradientEqualsCentralDifferences) {
   const Shape shape{3, 5, 3};
   const std::vector<float> values = normal_values(2 * shape.size(), 1);
   std::vector<float> classes = normal_values(2 * shape.size(), 2);
-  for (size_t i = 0; i < classes.size(); ++i) classes[i] = i % 3 < 2 && classes[i] > 0.5f;  // The last class is absent.
+  for (size_t i = 0; i < classes.size(); ++i)  // The last class is absent, and every fourth pixel is ignored.
+    classes[i] = i / 3 % 4 == 0 ? 0.f : i % 3 < 2 && classes[i] > 0.5f ? 1.f : -1.f;
   TensorBuffer logits(device, 1, 2, shape), truth(device, 1, 2, shape), gradient(device, 1, 2, shape);
   logits.set(values);
   truth.set(classes);
@@ -66,10 +69,10 @@ TEST(Supervised, AStepDescendsOnTheSumOfBothLosses) {
       "flatten", {"layer": "linear", "out_features": 3, "name": "classes", "output": true},
       {"layer": "conv2d", "out_channels": 1, "kernel_size": 1, "input": "shared"}])");
   const auto network = std::make_shared<Network>("both", task.image, parse_layers(layers, "both", 1));
-  std::vector<float> pixels, inside, signs;
+  std::vector<float> pixels, signs;
   for (int64_t i = 0; i < B * kPixels; ++i) {
     pixels.insert(pixels.end(), {i / kPixels == 0 ? -1.f : 1.f, i / kPixels == 1 ? -1.5f : 1.f});
-    signs.push_back(2 * inside.emplace_back(i / kPixels != 1) - 1);
+    signs.push_back(i / kPixels != 1 ? 1 : -1);
   }
   TensorBuffer images(device, 1, B, task.image), masks(device, 1, B, {2, 2, 1}), soft(device, 1, B, {1, 1, K});
   LabelBuffer labels(device, 1, B);
@@ -94,7 +97,7 @@ TEST(Supervised, AStepDescendsOnTheSumOfBothLosses) {
       model.set_replica(0, weights, {});
       const std::vector<float> mask = to_host(*device, model.forward(images));
       const std::vector<float> logits = to_host(*device, model.output(task.class_output()));
-      double loss = loss_of({mask.begin(), mask.end()}, inside, 1);
+      double loss = loss_of({mask.begin(), mask.end()}, signs, 1);
       for (int64_t i = 0; i < B * K; ++i) {
         double sum = 0;
         for (int64_t k = 0; k < K; ++k) sum += std::exp(logits[i / K * K + k]);

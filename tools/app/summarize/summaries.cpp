@@ -435,8 +435,8 @@ DataSource summaries_data_source(std::vector<DataSummary> summaries, Settings& s
 
   const Request& first = summaries.front().request;
   for (const DataSummary& summary : summaries)
-    for (const char* key :
-         {"data.window", "data.resize", "data.slice_axis", "data.mask_classes", "data.mask_threshold"})
+    for (const char* key : {"data.window", "data.resize", "data.slice_axis", "data.mask_classes", "data.mask_ignore",
+                            "data.mask_threshold"})
       if (summary.request.keys.at(key) != first.keys.at(key))
         frontend.print("agon: warning: {} has another {} than {}\n", summary.site, key, summaries.front().site);
   settings.set_text("algorithm.request", first.name);
