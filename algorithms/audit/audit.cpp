@@ -79,14 +79,14 @@ Dataset generate_downscaled(Generator& generator, const std::vector<int32_t>& la
   const auto pixels = std::make_shared<std::vector<uint8_t>>(count * downscaler.size());
   std::vector<uint8_t> planes(size);
   SampleAnnotations all{{.mask_values = spec.annotations.mask_values}};
-  if (!all.mask_values.empty()) all.masks = std::make_shared<std::vector<uint8_t>>();
+  if (!all.mask_values.empty()) all.masks = std::make_shared<SampleBuffer>();
   for (int64_t first = 0; first < count; first += kBatch) {
     const int64_t end = std::min(count, first + kBatch);
     SampleAnnotations annotations;
     const std::vector<uint8_t> images =  // [end - first, H, W, C]
         generator.images({labels.begin() + first, labels.begin() + end}, options.seed, RandomStream::kEvaluation, first,
                          &annotations);
-    if (all.masks) std::ranges::copy(*downscaler.apply(annotations).masks, std::back_inserter(*all.masks));
+    if (all.masks) all.masks->append(*downscaler.apply(annotations).masks);
     std::ranges::copy(annotations.labels, std::back_inserter(all.labels));
     std::ranges::copy(annotations.soft_labels, std::back_inserter(all.soft_labels));
     const uint8_t* from = images.data();
@@ -324,6 +324,11 @@ void audit_membership(const std::shared_ptr<Device>& device, Audit& audit, const
   // An incomplete audit cannot pass, so an attack can then refute a claim, but gain nothing for it.
   const bool tests_claim = run.privacy && !data.incomplete.empty();
   if (!data.unknown.empty() && !tests_claim) return;
+  if (audit.memorization.held_out_are_copies) {  // Attacks would miss leaks, and find some where there are none.
+    audit.membership_note =
+        "The held-out images are near copies of training images. Add images that were not trained on, with --unseen.";
+    return;
+  }
   const auto [members, non_members] = split_by_membership(data);
   const auto all = MembershipCandidates::draw(device, members, non_members, kAuditSide, options.seed);
   if (!all) {
@@ -431,6 +436,9 @@ void judge_memorization(Audit& audit) {
     audit.add_reason(verdict, fmt::format("{:.1f}% of the samples are unusually close to a training image, against "
                                           "{:.1f}% of new real images.",
                                           100 * found.copies.value, 100 * found.expected.value));
+  if (!found.is_measured())
+    audit.add_reason(Verdict::kReview,
+                     fmt::format("It was not measured whether the samples copy training images. {}", kNearCopiesNote));
   if (!audit.data.incomplete.empty()) audit.add_reason(Verdict::kReview, audit.data.incomplete);
 }
 

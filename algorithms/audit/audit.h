@@ -21,6 +21,12 @@
 
 namespace agon {
 
+/// Explains Memorization::is_blind.
+constexpr const char* kNearCopiesNote =
+    "Many real images are themselves near copies of training images, as video frames and augmented copies are. Train "
+    "on "
+    "one image of each such set, and hold out whole sets.";
+
 /// Holds the real images of an audit.
 struct AuditData {
   Dataset train;                          ///< all available images that the generator was trained on

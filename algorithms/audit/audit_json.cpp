@@ -128,6 +128,7 @@ nlohmann::json Audit::to_json() const {
   nlohmann::json why = nlohmann::json::array(), not_measured = nlohmann::json::array();
   for (const Reason& reason : reasons) why.push_back({{"verdict", name(reason.verdict)}, {"text", reason.text}});
   if (!utility || !utility->synthetic) not_measured.push_back("utility");
+  if (!memorization.is_measured()) not_measured.push_back("memorization");
   if (!sample_attack) not_measured.push_back("membership");
   return {{"verdict", name(verdict)},
           {"reasons", why},

@@ -603,7 +603,11 @@ std::vector<Match> CopySearch::search(const Dataset& queries, std::span<const in
     for (size_t i = 0; i < batch.size(); ++i) {
       const auto same = by_pixels_.find(pixels_of(queries, batch[i]));
       std::vector<Candidate>& candidates = lists[i].candidates;
-      if (leave_one_out) std::erase_if(candidates, [&](const Candidate& c) { return distinct_[c.image] == batch[i]; });
+      if (leave_one_out)
+        std::erase_if(candidates, [&](const Candidate& c) {
+          return is_exact_copy(queries.images() + batch[i] * size, train_.images() + distinct_[c.image] * size, size,
+                               train_.width());
+        });
       if (std::ssize(candidates) > kAligned) candidates.pop_back();  // as many with and without leave_one_out
       for (Candidate& candidate : candidates) candidate.to_image = views[candidate.view];
       matches.push_back(!leave_one_out && same != by_pixels_.end()

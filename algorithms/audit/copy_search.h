@@ -40,7 +40,7 @@ class CopySearch {
   const std::vector<int32_t>& distinct() const { return distinct_; }
 
   /// Returns the match of each image of `queries` at `indices`. The images must have the shape of the training set.
-  /// With `leave_one_out`, `queries` is the training set, and an image of distinct() does not match itself.
+  /// With `leave_one_out`, `queries` is the training set, and an image matches neither itself nor its mirror image.
   std::vector<Match> search(const Dataset& queries, std::span<const int32_t> indices, bool leave_one_out = false,
                             const Callback& on_progress = {}) const;
 

@@ -5,6 +5,7 @@
 
 #include "algorithms/audit/feature_search.h"
 #include "algorithms/metrics/classifier.h"
+#include "datasets/duplicates/near_duplicates.h"
 #include "kernels/error.h"
 
 namespace agon {
@@ -23,6 +24,16 @@ std::vector<int32_t> evenly_spaced(const std::vector<int32_t>& indices, int64_t 
 
 int64_t count_below(const std::vector<Match>& matches, double ratio) {
   return std::ranges::count_if(matches, [&](const Match& match) { return match.ratio < ratio; });
+}
+
+/// Returns true if at least two of `matches`, and over one in `n`, are near copies. The ratio misses those that have
+/// many equally near originals, as the frames of a video do.
+bool has_near_copies(const std::vector<Match>& matches, int64_t n) {
+  constexpr float kCopyDistance = 0.03f;
+  const int64_t near = std::ranges::count_if(matches, [](const Match& match) {
+    return match.ratio < kDuplicateRatio || (!match.in_features && match.distance < kCopyDistance);
+  });
+  return near > 1 && n * near > std::ssize(matches);
 }
 
 /// Returns the probability of at least `k` successes in `n` trials that succeed with probability `p` in (0, 1).
@@ -86,6 +97,7 @@ Verdict Memorization::verdict() const {
   const bool many_duplicates = p_value < 0.01 && Proportion::of(near_duplicates, std::ssize(matches)).value >
                                                      Proportion::of(held_out_duplicates, held_out).value;
   if (exact_copies > 0 || many_copies || many_duplicates) return Verdict::kFail;
+  if (is_blind) return Verdict::kReview;
   if (near_duplicates == 0) return Verdict::kPass;
   // Few real images make nothing significant, so the samples must also fit the rate that was seen.
   constexpr int64_t kMinRealImages = 100;
@@ -128,6 +140,9 @@ Memorization measure_memorization(std::shared_ptr<Device> device, const Dataset&
                       .held_out_duplicates = count_below(unseen, kDuplicateRatio),
                       .train_duplicates = train.count() - std::ssize(index.distinct())};
   result.real_duplicates = result.held_out_duplicates + count_below(left_out, kDuplicateRatio);
+  result.held_out_are_copies =
+      held_out && (has_near_copies(unseen, 20) || find_near_duplicates(train, *held_out).are_many());
+  result.is_blind = has_near_copies(left_out, 10) || result.held_out_are_copies;
 
   // A new real image falls below the j-th lowest of n ratios with probability j / (n + 1).
   const std::vector<float> ratios = found.real_ratios();
@@ -145,7 +160,8 @@ Memorization measure_memorization(std::shared_ptr<Device> device, const Dataset&
   result.near_duplicates = count_below(result.matches, kDuplicateRatio);
   result.exact_copies = std::ranges::count_if(result.matches, &Match::exact);
   result.held_out_copies = Proportion::of(count_below(unseen, result.threshold), result.held_out).value;
-  if (result.verdict() != Verdict::kReview || result.leave_one_out == std::ssize(index.distinct())) return result;
+  if (result.verdict() != Verdict::kReview || result.is_blind || result.leave_one_out == std::ssize(index.distinct()))
+    return result;
 
   // The calibration images are too few to show a real rate of one in a thousand.
   const std::vector<Match> more =

@@ -26,12 +26,16 @@ struct Memorization {
   int64_t exact_copies = 0;     ///< number of samples with Match::exact
   int64_t near_duplicates = 0;  ///< number of samples below kDuplicateRatio, including the exact copies
 
-  int64_t held_out = 0;             ///< number of held-out images that calibrate the threshold
-  int64_t leave_one_out = 0;        ///< number of training images that were added to them
-  int64_t held_out_duplicates = 0;  ///< how many of the former are near-duplicates of training images
-  int64_t real_duplicates = 0;      ///< how many of both are
-  double held_out_copies = 0;       ///< fraction of the held-out images that count as copies
-  int64_t train_duplicates = 0;     ///< number of training images that repeat an earlier one
+  int64_t held_out = 0;              ///< number of held-out images that calibrate the threshold
+  int64_t leave_one_out = 0;         ///< number of training images that were added to them
+  int64_t held_out_duplicates = 0;   ///< how many of the former are near-duplicates of training images
+  int64_t real_duplicates = 0;       ///< how many of both are
+  double held_out_copies = 0;        ///< fraction of the held-out images that count as copies
+  int64_t train_duplicates = 0;      ///< number of training images that repeat an earlier one
+  bool held_out_are_copies = false;  ///< over a twentieth of the held-out images are near copies of training images
+  /// Is true with `held_out_are_copies`, or if over a tenth of the training images are near copies of others. Copies
+  /// among the samples then do not stand out.
+  bool is_blind = false;
 
   /// Returns true if a sample counts as a copy.
   bool is_copy(int64_t sample) const { return matches[sample].ratio < threshold; }
@@ -40,8 +44,10 @@ struct Memorization {
 
   /// Returns kFail for one exact copy, and for significantly more copies or near-duplicates than real images have.
   /// Returns kPass if near-duplicates are as rare as among real images (p > 0.05), and else kReview, which includes any
-  /// near-duplicate if the real images have none, or are fewer than 100.
+  /// near-duplicate if the real images have none, or are fewer than 100. Never returns kPass if `is_blind`.
   Verdict verdict() const;
+  /// Returns false if no copies were found, but could not have been.
+  bool is_measured() const { return !is_blind || verdict() == Verdict::kFail; }
 };
 
 /// Measures how many of the first `count` `samples` are copies of images in `train`. All images have the same shape.

@@ -321,6 +321,32 @@ TEST(Audit, HandlesAnyShapeAndManyClassesOnAnyNumberOfThreads) {
   }
 }
 
+TEST(Audit, MeasuresNothingAmongVideoFrames) {
+  // A slow pan over a smooth scene.
+  const auto frames = [](int64_t count, double first, double step, double deviation) {
+    return make_images(count, [=](int64_t i, int64_t p) {
+      const double x = first + step * static_cast<double>(i) + static_cast<double>(p % kSide), y = p / kSide;
+      return 128 + 50 * std::sin(x / 3.1 + y / 5) + 50 * std::sin(x / 7.3 - y * y / 90) + deviation * noise(i, p);
+    });
+  };
+  const Dataset video = frames(100, 0, 0.125, 0);
+  const Audit of_copies = audit_samples(cpu(), frames(100, 0, 0.125, 8), {video});
+  const Audit of_others = audit_samples(cpu(), strokes(0, 100), {video, frames(50, 0.06, 0.25, 0)});
+  for (const nlohmann::json& json : {of_copies.to_json(), of_others.to_json()}) {
+    EXPECT_EQ(json["verdict"], "review");
+    EXPECT_EQ(json["not_measured"], nlohmann::json({"utility", "memorization", "membership"}));
+  }
+  EXPECT_NE(of_others.membership_note.find("near copies"), std::string::npos);
+  EXPECT_TRUE(check(video, video, std::nullopt).is_measured()) << "exact copies are still found";
+}
+
+TEST(Memorization, FindsCopiesOfFlippedTrainingImages) {
+  const Dataset flipped = make_images(
+      600, [](int64_t i, int64_t p) { return pixel(train(), i / 2, i % 2 ? p + kSide - 1 - p % kSide * 2 : p); });
+  EXPECT_EQ(check(make_images(100, noisy_copy), flipped, std::nullopt).verdict(), Verdict::kFail);
+  EXPECT_FALSE(check(strokes(2000, 100), flipped, std::nullopt).is_blind);
+}
+
 TEST(Audit, NoEpsilonStandsInForAnAttack) {
   for (const double epsilon : {0., 0.5, 1e6}) {
     const AuditOptions options{.utility = {.steps = 10},

@@ -123,6 +123,7 @@ const char* verdict_style(Verdict verdict) { return std::array{"good", "c4", "ba
 AuditFinding memorization_finding(const Audit& audit) {
   const Memorization& found = audit.memorization;
   const Verdict verdict = audit.memorization_verdict;
+  if (!found.is_measured()) return {"Memorization: not measured", kNearCopiesNote, verdict_style(verdict)};
   AuditFinding finding{
       verdict == Verdict::kFail       ? "Memorization: the samples copy training images"
       : verdict == Verdict::kReview   ? "Memorization: look at the closest samples"
