@@ -327,6 +327,14 @@ class ImageFormats(unittest.TestCase):
         self.assert_frames(b"P5 2 1 4095\n\1\2\3\4", [[[[258], [772]]]])  # Pillow would stretch them to 16 bits
         self.assert_survives_corruption(files[:3] + files[8:], 20)
 
+    def test_gif(self):
+        files = [pillow_file(random_image(mode), "GIF", interlace=interlace) for mode in ("L", "P") for interlace in (False, True)]
+        if "stb" in decode([self.put(files[0])])[0].get("error", ""):
+            self.skipTest("this build lacks stb_image")
+        self.assert_equal_to_reference(files)
+        self.assertIn("end of file", decode([self.put(files[0][:-20])])[0]["error"])
+        self.assert_survives_corruption(files, 20)
+
     @needs("nifti")
     def test_nifti(self):
         files = []
@@ -402,7 +410,7 @@ class ImageFormats(unittest.TestCase):
             self.assertIn("error", decode([path])[0], name)
 
     def test_other_formats_are_named(self):
-        files = {"GIF": pillow_file(random_image("P"), "GIF"), "HEIC": b"\0\0\0\x18ftypheic", "AVIF": b"\0\0\0\x1cftypavif",
+        files = {"HEIC": b"\0\0\0\x18ftypheic", "AVIF": b"\0\0\0\x1cftypavif",
                  "JPEG XL": b"\xff\x0a\0\0", "found something else": b"P1 is a patient", "found no bytes": b""}
         for name, result in zip(files, decode([self.put(file) for file in files.values()])):
             self.assertIn(name, result["error"])

@@ -76,7 +76,7 @@ constexpr ImageFormat kImageFormats[] = {
     {.name = "NIfTI pair (.hdr and .img)",
      .matches = [](Prefix p) { return is_nifti(p, 'i'); },
      .advice = "convert it to one file: nibabel.save(nibabel.load('x.hdr'), 'x.nii.gz')"},
-    {"GIF", [](Prefix p) { return has_any_at(p, 0, "GIF87a", "GIF89a"); }},
+    {"GIF", [](Prefix p) { return has_any_at(p, 0, "GIF87a", "GIF89a"); }, nullptr, true},
     {"AVIF", [](Prefix p) { return has_any_at(p, 4, "ftypavif", "ftypavis"); }},
     {"HEIC", [](Prefix p) { return has_any_at(p, 4, "ftyphei", "ftyphev", "ftypmif1", "ftypmsf1"); }},
     {"JPEG XL", [](Prefix p) { return has_any_at(p, 0, "\xff\x0a", "\0\0\0\x0cJXL "sv); }},
@@ -113,7 +113,7 @@ ImageHeader run_codec(std::span<const std::byte> file, const std::string& path, 
                       const std::function<void(Frame&)>* take) {
   const ImageFormat* format = find_image_format(file);
   if (!format)
-    fail(ErrorCode::kData, "expected a PNG, JPEG, TIFF, WebP, BMP, PNM, DICOM or NIfTI image, found {} in {}",
+    fail(ErrorCode::kData, "expected a PNG, JPEG, TIFF, WebP, BMP, GIF, PNM, DICOM or NIfTI image, found {} in {}",
          file.empty() ? "no bytes" : "something else", path);
   if (!format->codec && !format->is_imported)
     fail(ErrorCode::kData, "{} has the format {}, which agon cannot read; {}", path, format->name, format->advice);

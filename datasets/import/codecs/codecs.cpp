@@ -10,8 +10,8 @@ namespace agon {
 
 const ImageCodec* open_imported_codec(const std::string& format, std::string& reason) {
   static std::mutex mutex;
-  static std::map<std::string, std::pair<const void*, std::string>> opened = {{"BMP", {&kBmpCodec, ""}},
-                                                                              {"PNM", {&kPnmCodec, ""}}};
+  static std::map<std::string, std::pair<const void*, std::string>> opened = {
+      {"BMP", {&kBmpCodec, ""}}, {"GIF", {&kGifCodec, ""}}, {"PNM", {&kPnmCodec, ""}}};
   const std::lock_guard lock(mutex);
   const auto [entry, is_new] = opened.try_emplace(format);
   auto& [codec, why] = entry->second;
