@@ -6,15 +6,20 @@
 #include <algorithm>
 #include <atomic>
 #include <filesystem>
+#include <set>
 #include <string_view>
 #include <unordered_map>
 
+#include "datasets/class_names.h"
+#include "datasets/duplicates/near_duplicates.h"
 #include "datasets/float_samples.h"
 #include "datasets/formats/masks.h"
 #include "datasets/formats/packed.h"
+#include "datasets/formats/report.h"
 #include "datasets/held_out.h"
 #include "datasets/image/image.h"
 #include "datasets/image/scatter_plot.h"
+#include "datasets/standard/listing.h"
 #include "engine/io/files.h"
 #include "engine/text.h"
 #include "kernels/error.h"
@@ -50,6 +55,7 @@ std::vector<std::string> pack(const std::string& destination, const std::string&
   AtomicFile test_file(test_path);
   write_packed(test_file, *test, "test");
   train_file.sync(), test_file.sync();
+  train_file.lock_path();
   std::error_code ignored;  // if this fails, commit() fails too and reports it
   fs::remove(train_file.path(), ignored);
   test_file.commit(), train_file.commit();
@@ -84,10 +90,15 @@ std::string class_summary(const DataSource& source) {
 std::string annotation_summary(const Dataset& data) {
   const Annotations& annotations = data.annotations();
   std::string text;
-  if (annotations.masks) text += fmt::format("masks with the values {}\n", fmt::join(annotations.mask_values, ", "));
-  for (const uint8_t value : annotations.mask_values)
-    text += fmt::format("  {:<20} {:>7.3g}% of the pixels\n", value,
-                        100. * std::ranges::count(*annotations.masks, value) / std::ssize(*annotations.masks));
+  if (annotations.masks) {
+    text += fmt::format("masks with the values {}\n", fmt::join(annotations.mask_values, ", "));
+    const std::array<int64_t, 256> areas = mask_areas(*annotations.masks);
+    const auto add = [&](const auto& name, uint8_t value) {
+      text += fmt::format("  {:<20} {:>7.3g}% of the pixels\n", name, 100. * areas[value] / annotations.masks->size());
+    };
+    for (const uint8_t value : annotations.mask_values) add(value, value);
+    if (annotations.ignores(kIgnoredPixel) && areas[kIgnoredPixel] > 0) add("ignored", kIgnoredPixel);
+  }
   if (const size_t count = annotations.attribute_names.size())
     text += fmt::format("{} attribute{}\n", count, count == 1 ? "" : "s");
   for (const AnnotationInfo::Attribute& one : AnnotationInfo::of(annotations, data.labels()).attributes)
@@ -191,6 +202,7 @@ Partition partition_groups(const Dataset& data, int64_t workers, const Partition
 
 std::vector<std::string> convert(const std::string& kind, const std::string& source, const std::string& destination,
                                  const ReadOptions& options) {
+  const ReadingReport report(options);
   const std::string expected = kind.empty() ? "a dataset" : reader(kind).expects;
   if (!fs::exists(source)) fail(ErrorCode::kData, "there is no file or folder {}; expected {}", source, expected);
   const Reader& format = kind.empty() ? detect_format(source) : reader(kind);
@@ -214,7 +226,54 @@ std::vector<std::string> convert(const std::string& kind, const std::string& sou
         "{}: {} of the {} training images are black or white throughout; check --window and --size, and whether "
         "masks are among the images",
         source, dark + white, raw.train.count);
+  if (raw.test) warn_about_near_duplicates(read_packed(written.front()), read_packed(written.back()));
   return written;
+}
+
+std::string write_index(const std::string& source, const std::string& destination, const ReadOptions& options) {
+  if (!fs::is_directory(source) && !is_zip_or_tar(source))
+    fail(ErrorCode::kData, "expected a folder, or a zip or tar archive of images, found none at {}", source);
+  FileTree tree = open_file_tree(source);
+  std::error_code ignored;
+  std::erase_if(tree.files, [&](const auto& file) {
+    return is_table_name(file.path) && fs::equivalent(tree.prefix + file.path, destination, ignored);
+  });
+  const auto is_array = [](const FileTree::File& file) { return file.path.ends_with(".npy"); };
+  const bool has_arrays = 3 * std::ranges::count_if(tree.files, is_array) > 2 * std::ssize(tree.files);
+  Index index = guess_index(std::move(tree), options, has_arrays ? ".npy" : "");
+  for (const std::string& path : index.unreadable) index.skip(path, "cannot be read");
+
+  // Paths begin at the table's folder. Files that are not below it need a root.
+  const fs::path whole = fs::canonical(source),
+                 below = whole.lexically_relative(fs::canonical(fs::absolute(destination).parent_path()));
+  const auto is_linked = [&](const IndexRow& row) {
+    return leaves_by_link(index.tree, row.file) || leaves_by_link(index.tree, row.mask);
+  };
+  const bool is_outside = *below.begin() == "..",
+             has_root = is_outside || !fs::is_directory(source) || std::ranges::any_of(index.rows, is_linked);
+  write_atomically(destination, index_text(index, has_root || below == "." ? "" : below / "",
+                                           !has_root    ? ""
+                                           : is_outside ? whole
+                                                        : below));
+
+  std::map<std::string, std::vector<std::string>> unused;  // by what is said of them
+  std::set<std::string> labels;
+  for (const SkippedFile& file : index.tree.skipped)
+    unused["files have no row (" + file.reason + ")"].push_back(file.name);
+  const std::vector<const char*> omissions = index.omissions();
+  for (size_t i = 0; i < index.rows.size(); ++i)
+    if (omissions[i])
+      unused[fmt::format("rows are left out unless you complete them ({})", omissions[i])].push_back(
+          index.rows[i].file);
+    else if (!index.rows[i].label.empty())
+      labels.insert(index.rows[i].label);
+  std::string text = fmt::format("wrote {} with {} rows\n", destination, index.rows.size());
+  for (const auto& [what, names] : unused) text += fmt::format("{} {}, such as {}\n", names.size(), what, names[0]);
+  for (const std::string& note : index.notes) text += fmt::format("note: {}\n", note);
+  if (!labels.empty() && !index.class_names.empty() && index.class_names != sorted_class_names(labels))
+    text += fmt::format("note: Pass --classes '{}' with the table to keep the list of classes\n",
+                        fmt::join(index.class_names, ","));
+  return index.doubt.empty() ? text : text + fmt::format("warning: check the table: {}\n", index.doubt);
 }
 
 std::vector<std::string> synth(const std::string& name, const std::string& destination,
@@ -283,6 +342,7 @@ std::string split(const Dataset& data, const std::string& folder, int64_t worker
 }
 
 std::string split_sites(const std::string& source, const std::string& folder, ReadOptions options) {
+  const ReadingReport report(options);
   options.data_dependent = false;
   const RawSource raw = hold_out(read_raw(detect_format(source), source, options), options);
   std::map<std::string, RawSplit> sites = split_by_site(raw.train), tests;

@@ -19,6 +19,10 @@ namespace agon {
 std::vector<std::string> convert(const std::string& kind, const std::string& source, const std::string& destination,
                                  const ReadOptions& options = {});
 
+/// Guesses the layout of the folder or archive `source`, and writes it as the CSV file `destination`, even if it is in
+/// doubt. Returns a report that counts the unused files by reason. Throws like guess_index().
+std::string write_index(const std::string& source, const std::string& destination, const ReadOptions& options = {});
+
 /// Writes the built-in dataset `name` as packed files, like convert(). Returns the paths written.
 std::vector<std::string> synth(const std::string& name, const std::string& destination,
                                const SyntheticOptions& options = {});

@@ -4,23 +4,23 @@
 
 #include <filesystem>
 #include <string>
+#include <vector>
 
 namespace agon {
 
-struct FileTree;
 struct ImageCodec;
 struct ImageFiles;
-struct Listing;
+struct Index;
+struct PairKey;
 struct RawSource;
 struct ReadOptions;
 
 /// Lists the steps of reading that the part provides. Each is documented where the part declares it.
 struct ImportSteps {
   RawSource (*read_array_files)(const std::filesystem::path& path, const ReadOptions& options);
-  bool (*read_label_tables)(const FileTree& tree, const ReadOptions& options, Listing& listing);
-  void (*pair_masks)(FileTree& tree, const ReadOptions& options, Listing& listing);
+  bool (*read_label_tables)(Index& index, const ReadOptions& options);
+  bool (*pair_masks)(Index& index, const std::vector<PairKey>& keys, const ReadOptions& options);
   RawSource (*read_mask_pairs)(ImageFiles files, const ReadOptions& options);
-  void (*warn_about_unpaired_masks)(const ImageFiles& files, const ReadOptions& options);
   void (*split_off_masks)(RawSource& source, const ReadOptions& options);
   const ImageCodec* (*open_imported_codec)(const std::string& format, std::string& reason);
 };

@@ -6,8 +6,10 @@
 #include <set>
 
 #include "datasets/class_names.h"
+#include "datasets/duplicates/near_duplicates.h"
 #include "datasets/float_samples.h"
 #include "datasets/formats/packed.h"
+#include "datasets/formats/report.h"
 #include "datasets/formats/signature.h"
 #include "datasets/formats/window.h"
 #include "datasets/held_out.h"
@@ -24,7 +26,6 @@ namespace {
 namespace fs = std::filesystem;
 
 constexpr int64_t kMinImagesToSplit = 20, kMinUsefulHeldOut = 10;
-constexpr int64_t kMaxCopied = int64_t{4} << 30;  // bytes; larger packed files are not copied to be split
 
 /// Returns for each image whether its key puts it into the held-out tenth.
 std::vector<bool> hashed_tenth(const RawSplit& all) {
@@ -83,7 +84,7 @@ bool changes_shape(const Dataset& data, const ReadOptions& options) {
 /// Returns true if `options` ask for another shape, for flips, or for other masks or attributes, than packed `data`
 /// have.
 bool changes_samples(const Dataset& data, const ReadOptions& options) {
-  return changes_shape(data, options) || options.flip || !(options.masks + options.attributes).empty();
+  return changes_shape(data, options) || options.flip || !(options.masks + options.attributes + options.paired).empty();
 }
 
 /// Returns `data` with the class list `classes`. The samples are not copied.
@@ -125,11 +126,8 @@ DataSource load_packed(const std::string& path, bool with_test) {
   const std::string sibling = test_sibling(path);
   if (!fs::exists(sibling)) {
     const bool unscaled = source.train.is_float() && source.train.windows().empty();
-    if (!with_test || unscaled) return source;
-    if (source.train.count() * source.train.values_per_item() <= kMaxCopied)
-      return in_memory(hold_out({.train = unpacked(source.train)}));
-    log_warning("there is no {}, and {} is too large to split automatically: scores are computed on training images",
-                sibling, path);
+    if (with_test && !unscaled) source = in_memory(hold_out({.train = unpacked(source.train)}));
+    if (source.test) warn_about_near_duplicates(source.train, *source.test);
     return source;
   }
   check_not_generated(sibling, path);
@@ -148,6 +146,7 @@ void check_exists(const std::string& path) {
 }
 
 DataSource load(const std::string& path_or_name, uint64_t seed, const ReadOptions& options, bool with_test) {
+  const ReadingReport report(options);
   const std::vector<std::string> names = synthetic_names();
   if (std::find(names.begin(), names.end(), path_or_name) != names.end())
     return with_options(synthesize(path_or_name, {.seed = seed}), path_or_name, options);
@@ -157,6 +156,7 @@ DataSource load(const std::string& path_or_name, uint64_t seed, const ReadOption
   RawSource raw = read_raw(detect_format(path), path, options);
   if (with_test) raw = hold_out(std::move(raw));
   const DataSource source = in_memory(raw);
+  if (with_test && source.test) warn_about_near_duplicates(source.train, *source.test);
   if (raw.train.sites.empty()) return source;
   raw.train.image = unpacked(source.train).image;  // decoded already
   std::vector<Site> sites;
@@ -167,13 +167,13 @@ DataSource load(const std::string& path_or_name, uint64_t seed, const ReadOption
 }  // namespace
 
 std::optional<RawSplit> training_split(const std::string& path, const ReadOptions& options) {
+  const ReadingReport report(options);
   check_exists(path);
   if (!is_packed_file(path, options)) return hold_out(read_raw(detect_format(path), path, options), options).train;
   const Dataset packed = read_packed(path);
   if (packed.is_float() || changes_samples(packed, options) || !options.classes.empty()) return std::nullopt;
   check_window_allowed(packed.pixel_info(), options, path);
-  const bool whole = fs::exists(test_sibling(path)) || packed.count() * packed.values_per_item() > kMaxCopied;
-  return whole ? unpacked(packed) : hold_out({.train = unpacked(packed)}, options).train;
+  return fs::exists(test_sibling(path)) ? unpacked(packed) : hold_out({.train = unpacked(packed)}, options).train;
 }
 
 DataSource load_data(const std::string& path_or_name, uint64_t seed) { return load_data(path_or_name, seed, {}); }

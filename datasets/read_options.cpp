@@ -6,6 +6,7 @@
 #include <cmath>
 
 #include "datasets/formats/masks.h"
+#include "datasets/standard/path_words.h"
 #include "engine/text.h"
 #include "kernels/error.h"
 
@@ -49,7 +50,7 @@ std::vector<std::string> parse_classes(const std::string& text) {
   return names;
 }
 
-std::vector<int32_t> parse_mask_classes(const std::string& text) {
+std::vector<int32_t> parse_mask_values(const char* flag, const std::string& text) {
   std::vector<int32_t> values;
   for (const std::string& item : split_list(text)) {
     const bool is_color = item.starts_with('#') && item.size() == 7;
@@ -60,9 +61,8 @@ std::vector<int32_t> parse_mask_classes(const std::string& text) {
     if (error != std::errc() || *end != '\0' || std::ranges::count(values, value) > 0 ||
         std::ssize(values) == kMaxMaskClasses)
       fail(ErrorCode::kUsage,
-           "--mask-classes is {}, expected up to {} distinct integers or colors with the background first, such as "
-           "0,1,2,4 or '#000000,#ff0000'",
-           text, kMaxMaskClasses);
+           "{} is {}, expected up to {} distinct integers or colors, such as 0,1,2,4 or '#000000,#ff0000'", flag, text,
+           kMaxMaskClasses);
     values.push_back(value);
   }
   return values;
@@ -74,6 +74,11 @@ std::vector<Settings::Option> read_keys() {
   std::vector<Settings::Option> options;
   read_options(Keys(options));
   return options;
+}
+
+bool is_layout_key(std::string_view key) {
+  return is_among(
+      key, {"data.labels", "data.group_column", "data.site_column", "data.masks", "data.attributes", "data.paired"});
 }
 
 ReadOptions read_options(const Keys& keys) {
@@ -118,16 +123,27 @@ ReadOptions read_options(const Keys& keys) {
                 "Source of the segmentation masks: the name of an array, last-channel, none, or the paths of images "
                 "and masks with a * for what a pair has in common, as in `scans/*.png=truth/*_a.png`; by default, "
                 "files and arrays with the usual names, such as masks/ beside images/, or NAME_mask.png.");
-  options.mask_classes = parse_mask_classes(
+  options.mask_classes = parse_mask_values(
+      "--mask-classes",
       keys.text("data.mask_classes", "",
                 "Values or colors (#rrggbb) of all classes in the masks, separated by commas, background first; they "
                 "become 0, 1, and so on. By default, the values that the masks have, with 0 as the background."));
+  options.mask_ignore = parse_mask_values(
+      "--mask-ignore",
+      keys.text("data.mask_ignore", "",
+                "Values or colors of the pixels in the masks that are not annotated, separated by commas; by default, "
+                "-1, -100, 255 beside small classes, the borders of Pascal VOC, and nnU-Net's label ignore."));
   const std::string threshold = keys.text(
       "data.mask_threshold", "", "Value from which on a pixel of a mask is foreground, which makes masks binary.");
   options.attributes = keys.text("data.attributes", "",
                                  "Source of attributes, which are numbers or several labels for each image: "
                                  "[FILE:]COLUMN,... of a table, names of arrays, or none; by default, an array "
                                  "called attributes, and labels that are lists or decimals.");
+  options.paired =
+      keys.choice("data.paired", "no", {"no", "left", "right"},
+                  "Half of each image that is the condition of the other, in files with two images side by "
+                  "side: left, right or no. It becomes the last channels; see gan.condition_channels.");
+  if (options.paired == "no") options.paired.clear();
   const std::string hold_out =
       keys.choice("data.hold_out", "auto", {"auto", "yes", "no"},
                   "Whether about a tenth of data without a test split is held out for scores and audits: yes, no, or "

@@ -10,6 +10,10 @@ namespace agon {
 /// Returns the data.* keys that determine how a dataset is read. Each is also a flag: data.skip_bad is --skip-bad.
 std::vector<Settings::Option> read_keys();
 
+/// Returns true for the read_keys() that say where in a dataset its labels, masks and the like are. They are flags only
+/// of the commands by which data enter.
+bool is_layout_key(std::string_view key);
+
 /// Declares and parses the read_keys(). Throws Error(kUsage) for an invalid value.
 ReadOptions read_options(const Keys& keys);
 

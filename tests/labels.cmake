@@ -12,8 +12,8 @@ set(fast
 
 # Tests of damaged files and of hostile peers, which CI repeats under the sanitizers.
 set(hostile
-    annotations_test arrays_test datasets_test image_dataset_test image_formats_test image_test layout_test masks_test.reading
-    neighbors_test packed_test peer_fuzz_test protocol_test safetensors_test settings_test site_policy_test tls_test)
+    annotations_test arrays_test datasets_test image_dataset_test image_formats_test image_test index_test layout_test
+    masks_test.reading neighbors_test packed_test peer_fuzz_test protocol_test safetensors_test settings_test site_policy_test tls_test)
 
 # Tests whose processes depend on each other. They mostly wait, so each takes one of ctest's slots, and other tests
 # take two; tools/test has two slots a core, and one more.

@@ -8,8 +8,8 @@
 #include "datasets/formats/parallel.h"
 #include "datasets/image/decode.h"
 #include "datasets/import/arrays/arrays.h"
-#include "datasets/import/layouts/table.h"
 #include "datasets/import/masks/mask_pairs.h"
+#include "datasets/standard/listing.h"
 #include "engine/io/files.h"
 
 namespace agon {
@@ -23,16 +23,16 @@ bool holds(const auto& test) try { return test(); } catch (const std::exception&
 }
 
 bool is_held_out_word(const std::string& name) {
-  return !name.empty() && split_word(name) == ascii_lower(name) && !is_train_word(ascii_lower(name));
+  return split_word(name) == ascii_lower(name) && is_held_out(ascii_lower(name));
 }
 
 /// Holds the table that the site's flags name, and finds the row of a file by its path.
 class FileTable {
  public:
-  /// Parses the table at `path`. It must be CSV, because one object of JSON could add a column to all rows.
-  FileTable(std::string_view text, const std::string& path) : table_(parse_table(text, path)), path_(path) {
-    if (path.ends_with(".json") || path.ends_with(".jsonl"))
-      fail(ErrorCode::kData, "expected a CSV or TSV table for a summary, got {}; convert it", path);
+  /// The table must be CSV, because one object of JSON could add a column to all rows.
+  explicit FileTable(Table table) : table_(std::move(table)) {
+    if (table_.name.ends_with(".json") || table_.name.ends_with(".jsonl"))
+      fail(ErrorCode::kData, "expected a CSV or TSV table for a summary, got {}; convert it", table_.name);
     size_t key = 0;
     for (const char* usual : {"id", "image_id", "image", "path", "file", "filename", "file_name"})  // The last wins.
       key = find(usual).value_or(key);
@@ -45,21 +45,15 @@ class FileTable {
     }
   }
 
-  std::optional<size_t> find(const std::string& column) const {
-    const auto found = std::ranges::find(table_.columns, name_key(column), name_key);
-    return found == table_.columns.end() ? std::nullopt : std::optional<size_t>(found - table_.columns.begin());
-  }
-  size_t column(const std::string& wanted) const {
-    if (const std::optional<size_t> found = find(wanted)) return *found;
-    fail(ErrorCode::kData, "expected the column {} in {}, found {:.500}", wanted, path_, format_list(table_.columns));
-  }
+  std::optional<size_t> find(const std::string& column) const { return table_.find({column}); }
+  size_t column(const std::string& wanted) const { return table_.require(wanted); }
   /// Returns the row with the whole path of `file`: from the table's folder, from `root`, or absolute. It is empty
   /// if there is none, or if two disagree.
   std::vector<std::string> row_of(const std::string& file, const std::string& root) const {
     const auto absolute = [](const fs::path& path) { return fs::absolute(path).lexically_normal(); };
     const fs::path whole = absolute(file);
-    for (const fs::path& path :
-         {whole.lexically_relative(absolute(path_).parent_path()), whole.lexically_relative(absolute(root)), whole}) {
+    for (const fs::path& path : {whole.lexically_relative(absolute(table_.name).parent_path()),
+                                 whole.lexically_relative(absolute(root)), whole}) {
       const std::string name = normalized_name(path.string());
       const auto found = rows_.find(has_suffixes_ ? name : std::string(without_image_suffix(name)));
       if (found != rows_.end()) return found->second;
@@ -69,7 +63,6 @@ class FileTable {
 
  private:
   const Table table_;
-  const std::string path_;
   bool has_suffixes_;
   std::map<std::string, std::vector<std::string>> rows_;
 };
@@ -90,16 +83,64 @@ class ImageRecords {
         left_out_[file.error.empty() ? "are not images" : "cannot be read"].push_back(tree_.prefix + file.path);
   }
 
+  /// Takes the files, and all that is known about them, from an index. A bad row is left out, and affects no other.
+  ImageRecords(const Table& table, const Request& request, const ReadOptions& site)
+      : tree_(open_root(table, table.name)), request_(request), site_(site), is_indexed_(true) {
+    if (table.find({"file_name_2"}) || table.name.ends_with(".json") || table.name.ends_with(".jsonl"))
+      fail(ErrorCode::kData,
+           "expected a CSV table with one file for each image in {} for a summary; convert the data first", table.name);
+    const auto column = [&](const std::string& name, bool is_needed) {
+      return is_needed ? std::optional(table.require(name)) : std::nullopt;
+    };
+    const std::string named = site.labels.substr(site.labels.rfind(':') + 1);
+    const bool has_masks = request.features.mask_channels > 0;
+    const auto file = column("file_name", true), mask = column("mask", has_masks), split = table.find({"split"});
+    const auto patient = column(site.group_column, !site.group_column.empty());
+    const auto label =
+        column(named.empty() ? "label" : named,
+               !request.reading.classes.empty() && (!has_masks || !named.empty() || table.find({"label"})));
+    std::vector<size_t> attributes;
+    for (const auto& attribute : request.annotations.attributes) attributes.push_back(table.require(attribute.name));
+    std::set<std::string> members;  // of an archive
+    for (const FileTree::File& one : tree_.files) members.insert(one.path);
+    const auto path_of = [&](const std::string& cell) {
+      const std::string path = path_in_tree(cell, tree_).value_or("");
+      const auto exists = [&] {
+        return fs::is_regular_file(tree_.prefix + path) && (table.find({"root"}) || !leaves_by_link(tree_, path));
+      };
+      return members.contains(path) || holds(exists) ? path : "";
+    };
+    std::map<std::pair<std::string, std::string>, size_t> seen;  // items, by file and patient
+    for (size_t i = 0; i < table.rows.size(); ++i) {
+      const std::vector<std::string>& row = table.rows[i];
+      Item item{.path = path_of(row[*file]), .patient = patient ? name_key(row[*patient]) : ""};
+      item.cells.name = item.path.empty() ? table.place(i) : tree_.prefix + item.path;
+      if (label) item.cells.label = row[*label];
+      for (const size_t attribute : attributes) item.cells.attributes.push_back(row[attribute]);
+      if (mask && !path_of(row[*mask]).empty()) item.mask = tree_.prefix + path_of(row[*mask]);
+      if (split && is_held_out(split_word(row[*split]))) item.left_out = "are in a test or validation split";
+      if (item.path.empty()) {
+        left_out_["name no file in the dataset's folder"].push_back(item.cells.name);
+        continue;
+      }
+      if (const auto [first, is_new] =
+              seen.emplace(std::pair(item.path, request.unit == "group" ? item.patient : ""), items_.size());
+          !is_new)
+        item.left_out = items_[first->second].left_out = "have two rows in the table";
+      items_.push_back(std::move(item));
+    }
+  }
+
   bool empty() const { return items_.empty(); }
 
   /// Returns the records, which `self` reads.
   Records list(const std::shared_ptr<const ImageRecords>& self) {
-    read_table();
+    if (!is_indexed_) read_table();
     if (site_.group_column.empty())
       ParallelPass("reading the patients in " + tree_.name, std::ssize(items_)).run(std::ssize(items_), [&](int64_t i) {
         holds([&] { return !(items_[i].patient = patient_id(items_[i])).empty(); });
       });
-    find_masks();
+    if (!is_indexed_) find_masks();
     check_flags_suit_files();
 
     Records result;
@@ -129,11 +170,12 @@ class ImageRecords {
 
   FileBytes contents(const Item& item) const { return tree_.read(item.path, SIZE_MAX); }
   std::vector<std::string> folders_of(const Item& item) const {
-    const std::string path = top_ + item.path;
+    const std::string path = is_indexed_ ? "" : top_ + item.path;
     return split_list(normalized_name(path.substr(0, path.rfind('/') + 1)), '/');
   }
   bool is_class(const std::string& name) const { return std::ranges::count(request_.reading.classes, name) > 0; }
   bool has_label_column() const {
+    if (is_indexed_) return !request_.reading.classes.empty() && request_.features.mask_channels == 0;
     return site_.labels.find(':') != std::string::npos && !site_.labels.starts_with("folders");
   }
 
@@ -147,7 +189,7 @@ class ImageRecords {
   FileTable open_table() const {
     const std::string& flag = has_label_column() ? site_.labels : site_.attributes;
     const std::string name = flag.find(':') == flag.npos ? "" : flag.substr(0, flag.rfind(':'));
-    if (fs::is_regular_file(name)) return {read_text(name), name};
+    if (fs::is_regular_file(name)) return FileTable(parse_table(read_text(name), name));
     std::vector<std::string> found;
     for (const FileTree::File& file : tree_.files)
       if (const std::string whole = top_ + file.path;
@@ -157,8 +199,7 @@ class ImageRecords {
       throw MissingFlag(
           fmt::format("expected one table {} in {}, found {}; pass its whole path as --labels FILE:COLUMN",
                       name.empty() ? "of patients or attributes" : name, tree_.name, found.size()));
-    const FileBytes file = tree_.read(found[0], SIZE_MAX);
-    return {{reinterpret_cast<const char*>(file.bytes.data()), file.bytes.size()}, tree_.prefix + found[0]};
+    return FileTable(agon::read_table(tree_, found[0]));
   }
 
   void read_table() {
@@ -189,23 +230,25 @@ class ImageRecords {
 
   /// Sets the masks aside. A mask belongs to the image that its path names, unless it is another patient's.
   void find_masks() {
-    const auto role_of = [&](const Item& item) { return mask_role(top_ + item.path, site_); };
+    const auto role_of = [&](const Item& item) { return PairKey(top_ + item.path, site_.masks); };
     const bool has_masks = request_.features.mask_channels > 0;
     std::multimap<std::pair<std::string, std::string>, std::string> masks;  // by key and patient
     std::erase_if(items_, [&](Item& item) {
-      const MaskRole role = role_of(item);
+      const PairKey role = role_of(item);
       if (role.is_ignored) item.left_out = "match neither pattern of --masks";
-      if (role.is_mask && has_masks) masks.emplace(std::pair(role.key, item.patient), tree_.prefix + item.path);
+      if (role.is_mask && has_masks)
+        masks.emplace(std::pair(role.folder + role.stem, item.patient), tree_.prefix + item.path);
       // A class may be called "mask" too, as in a dataset of faces.
       if (role.is_mask && std::ranges::none_of(folders_of(item), [&](const auto& name) {
-            return is_class(name) && without_role(name) != name;
+            return is_class(name) && RoleName(name).rest != name;
           }))
         item.left_out = "are masks, which are not asked for (data.mask_classes)";
       return role.is_mask && has_masks;
     });
     for (Item& item : items_)
       for (const std::string& patient : {std::string(), item.patient})
-        if (const std::pair key(role_of(item).key, patient); masks.count(key) == 1) item.mask = masks.find(key)->second;
+        if (const std::pair key(role_of(item).folder + role_of(item).stem, patient); masks.count(key) == 1)
+          item.mask = masks.find(key)->second;
   }
 
   /// Throws MissingFlag if not a single file has something that the site must point to. Without this, a forgotten flag
@@ -221,7 +264,7 @@ class ImageRecords {
     else if (!request_.reading.classes.empty() && !has_masks && site_.labels.empty())
       require("a folder that may be a class; see --labels", [&](const Item& item) {
         return std::ranges::any_of(folders_of(item), [](const std::string& folder) {
-          return !without_role(folder).empty() && split_word(folder).empty();
+          return !RoleName(folder).rest.empty() && split_word(folder).empty();
         });
       });
     if (request_.unit == "group")
@@ -268,6 +311,7 @@ class ImageRecords {
   const FileTree tree_;
   const Request& request_;
   const ReadOptions site_;
+  const bool is_indexed_ = false;
   std::string top_;
   std::vector<Item> items_;
   LeftOut left_out_;
@@ -277,12 +321,15 @@ class ImageRecords {
 
 std::optional<Records> open_image_records(const std::string& path, const Request& request, const ReadOptions& site) {
   if (!fs::exists(path) || (has_array_suffix(path) && !fs::is_directory(path))) return std::nullopt;
-  const auto files = std::make_shared<ImageRecords>(open_file_tree(path, /*follows_links=*/false), request, site);
+  const auto files = is_index_file(path)
+                         ? std::make_shared<ImageRecords>(parse_table(read_text(path), path), request, site)
+                         : std::make_shared<ImageRecords>(open_file_tree(path, /*follows_links=*/false), request, site);
   if (files->empty())  // Otherwise, one image would decide whether the other files are read.
     fail(ErrorCode::kData,
          "expected image files in {}, found none; name the file of an array, or convert other formats first with agon "
          "data convert",
          path);
+  if (!site.paired.empty()) fail(ErrorCode::kUsage, "a summary cannot have conditions; remove --paired");
   if (site.masks == "last-channel")
     fail(ErrorCode::kUsage, "--masks is last-channel, but a summary of image files needs masks in files of their own");
   return files->list(files);

@@ -2,7 +2,7 @@
 #include "datasets/formats/reader.h"
 
 #include <fmt/ranges.h>
-#include <unistd.h>
+
 #include <algorithm>
 #include <cmath>
 #include <future>
@@ -12,6 +12,7 @@
 #include "datasets/class_names.h"
 #include "datasets/formats/masks.h"
 #include "datasets/formats/parallel.h"
+#include "datasets/formats/report.h"
 #include "datasets/formats/window.h"
 #include "datasets/held_out.h"
 #include "datasets/image/image.h"
@@ -103,17 +104,20 @@ RawSplit scaled(RawSplit split, const ReadOptions& options) {
   const int64_t to_height = options.size, to_width = options.width > 0 ? options.width : options.size;
   if (options.size == 0 || (height == to_height && width == to_width)) return split;
   note_cropping(height, width, options, split.notes);
+  if (channels == 4 && split.pixel_info.is_color_or_gray(channels) && options.resize != Resize::kRandomCrop)
+    split.notes.push_back(
+        "The four channels were resized separately; if the last is alpha, resize image files instead.");
   if (cropped_fraction(height, width, {.size = options.size, .width = options.width}) > 0)
     split.pixel_info.resize = options.resize.value_or(Resize::kCrop);
   if (options.resize == Resize::kRandomCrop) {
     const int64_t crops = options.crops_of(height, width), area = height * width;
     const auto masks = std::exchange(split.annotations.masks, nullptr);
     split = repeated(std::move(split), crops);
-    if (masks) split.annotations.masks = std::make_shared<std::vector<uint8_t>>();
+    if (masks) split.annotations.masks = std::make_shared<SampleBuffer>();
     for (int64_t i = 0; masks && i < split.count; ++i) {
       const auto mask = masks->begin() + i / crops * area;
-      std::ranges::copy(random_crop({height, width, 1, {mask, mask + area}}, to_height, to_width, i).pixels,
-                        std::back_inserter(*split.annotations.masks));
+      split.annotations.masks->append(
+          random_crop({height, width, 1, {mask, mask + area}}, to_height, to_width, i).pixels);
     }
   } else {
     split.annotations = resize_masks(std::move(split.annotations), height, width, to_height, to_width, options.resize);
@@ -147,15 +151,23 @@ RawSplit in_channels(RawSplit split, int64_t channels) {
   return split;
 }
 
-/// Groups the names of skipped files by reason.
-std::map<std::string, std::vector<std::string>> by_reason(const std::vector<SkippedFile>& skipped) {
-  std::map<std::string, std::vector<std::string>> names;
-  for (const SkippedFile& file : skipped) names[file.reason].push_back(file.name);
-  return names;
-}
-
-std::string skipped_count(size_t count, const std::string& reason) {
-  return fmt::format("Left out {} {} ({})", count, count == 1 ? "file" : "files", reason);
+/// Makes one half of each image the last channels of the other half, as pix2pix stores its pairs.
+RawSplit with_halves_stacked(RawSplit split, bool left_is_last) {
+  if (split.annotations.masks || split.width % 2 != 0)
+    fail(ErrorCode::kData, "expected images of an even width without masks in {} for --paired; remove it", split.name);
+  const int64_t half = split.width / 2, rows = split.channels * split.height;
+  split.image = [=, original = std::move(split.image)](int64_t index, uint8_t* planes) {
+    std::vector<uint8_t> image(2 * rows * half);
+    original(index, image.data());
+    for (const bool right : {left_is_last, !left_is_last})
+      for (int64_t row = 0; row < rows; ++row) planes = std::copy_n(&image[(2 * row + right) * half], half, planes);
+  };
+  split.width = half;
+  split.pixel_info.bands = split.channels *= 2;
+  split.notes.push_back(fmt::format(
+      "The {} half of each image became its last channels; gan.condition_channels={} makes it the condition.",
+      left_is_last ? "left" : "right", split.channels / 2));
+  return split;
 }
 
 /// Warns about classes that are probably not what the user means.
@@ -169,18 +181,6 @@ void warn_about_classes(const RawSource& source) {
     log_warning(
         "{}: class \"{}\" is only in the test split; check that both splits name and number their classes alike",
         train.name, *unseen < std::ssize(train.class_names) ? train.class_names[*unseen] : std::to_string(*unseen));
-}
-
-/// Logs the notes of a source, and its skipped files with a few names for each reason.
-void log_report(const RawSource& source) {
-  constexpr size_t kMaxNames = 5;
-  for (const std::string& note : source.train.notes) log_warning("{}: {}", source.train.name, note);
-  for (auto& [reason, names] : by_reason(source.skipped)) {
-    const size_t count = names.size();
-    names.resize(std::min(count, kMaxNames));
-    if (count > kMaxNames) names.push_back(fmt::format("{} more, which agon data info lists", count - kMaxNames));
-    log_warning("{}: {}: {}", source.train.name, skipped_count(count, reason), format_list(names));
-  }
 }
 
 /// Applies options.masks and options.attributes as far as the reader has not.
@@ -197,7 +197,7 @@ void select_annotations(RawSource& source, const ReadOptions& options) {
       (!options.masks.empty() || !options.mask_classes.empty() || options.mask_threshold))
     fail(ErrorCode::kData,
          "expected masks in {}, found none: a folder masks/ beside images/, NAME_mask.png beside NAME.png, or an array "
-         "\"masks\"; add them, name other files as in --masks 'scans/*.png=truth/*_a.png', or remove --masks, "
+         "\"masks\"; add them, name them in the column mask of a table (agon data index), or remove --masks, "
          "--mask-classes and --mask-threshold",
          source.train.name);
   if (found.attributes.empty() && !options.attributes.empty() && options.attributes != "none")
@@ -311,7 +311,15 @@ RawSource read_raw(const Reader& reader, const std::filesystem::path& path, cons
   for (const int64_t side : {options.size, options.width})
     if (side < 0 || side > kMaxImageSide)
       fail(ErrorCode::kUsage, "expected a size from 1 to {} pixels, got {}", kMaxImageSide, side);
-  RawSource source = readable([&] { return reader.read(path, options); });
+  const ReadingReport report(options);
+  ReadOptions whole = options;
+  if (!options.paired.empty()) {  // The halves are resized one by one.
+    whole.default_height = options.size > 0 ? options.size : 64;
+    whole.default_width = 2 * (options.width > 0 ? options.width : whole.default_height);
+    whole.size = whole.width = 0;
+    whole.resize = Resize::kStretch;
+  }
+  RawSource source = readable([&] { return reader.read(path, whole); });
   const OtherData other = readable([&] { return find_other_data(path, reader.kind); });
   if (!other.message.empty()) log_warning("warning: {}: {}", path.string(), other.message);
   for (RawSplit* split : source.splits())
@@ -320,10 +328,12 @@ RawSource read_raw(const Reader& reader, const std::filesystem::path& path, cons
   const int64_t max = std::max(source.train.channels, source.test ? source.test->channels : 0);
   for (RawSplit* split : source.splits()) {
     if (split->is_float()) continue;
-    *split = scaled(in_channels(std::move(*split), options.channels > 0 ? options.channels : max), options);
+    *split = in_channels(std::move(*split), options.channels > 0 ? options.channels : max);
     if (options.channels > 0 && split->channels != options.channels)
       fail(ErrorCode::kData, "cannot convert the {} channels of {} to {}; remove --channels", split->channels,
            split->name, options.channels);
+    if (!options.paired.empty()) *split = with_halves_stacked(std::move(*split), options.paired == "left");
+    *split = scaled(std::move(*split), options);
   }
   if (options.depth > 0 && source.train.pixel_info.depth == 0)
     fail(ErrorCode::kUsage, "--depth applies to image files without masks, not to {}; remove it", source.train.name);
@@ -341,9 +351,11 @@ RawSource read_raw(const Reader& reader, const std::filesystem::path& path, cons
   check_window_allowed(source.train.pixel_info, options, path);
 
   warn_about_classes(source);
-  options.on_read ? options.on_read(source) : log_report(source);
-  for (const auto& [reason, names] : by_reason(source.skipped))  // no names, which may identify patients
-    source.train.notes.push_back(skipped_count(names.size(), reason) + ".");
+  options.on_read ? options.on_read(source) : ReadingReport::add(source);
+  std::map<std::string, int64_t> counts;  // no names, which may identify patients
+  for (const SkippedFile& file : source.skipped) ++counts[file.reason];
+  for (const auto& [reason, count] : counts)
+    source.train.notes.push_back(fmt::format("Left out {} {} ({}).", count, count == 1 ? "file" : "files", reason));
   source.train.omits_other_data = !other.message.empty();
   if (source.train.omits_other_data) source.train.notes.push_back("The folder holds data in two formats.");
   if (source.test) {
@@ -372,13 +384,7 @@ void for_each_block(const RawSplit& split, const std::function<void(const uint8_
 }
 
 Dataset in_memory(const RawSplit& split) {
-  const double bytes = static_cast<double>(split.count) * static_cast<double>(split.image_bytes());
-  if (bytes > static_cast<double>(sysconf(_SC_PHYS_PAGES) * sysconf(_SC_PAGESIZE)))
-    fail(ErrorCode::kData,
-         "the {} images of {} need {:.1f} GB, more than this machine's memory; pass a smaller --size, or pack them "
-         "with agon data convert",
-         split.count, split.name, bytes / 1e9);
-  const auto pixels = std::make_shared<std::vector<uint8_t>>(split.count * split.image_bytes());
+  const auto pixels = std::make_shared<SampleBuffer>(split.count * split.image_bytes());
   ParallelPass pass("decoding " + split.name, split.count);
   decode(split, 0, split.count, pixels->data(), pass);
   return Dataset({.name = split.name,
@@ -387,7 +393,7 @@ Dataset in_memory(const RawSplit& split) {
                   .height = split.height,
                   .width = split.width,
                   .images = split.is_float() ? nullptr : pixels->data(),
-                  .floats = split.is_float() ? reinterpret_cast<const float*>(pixels->data()) : nullptr,
+                  .floats = split.is_float() ? pixels->as<float>() : nullptr,
                   .labels = split.labels,
                   .class_names = split.class_names,
                   .storage = pixels,

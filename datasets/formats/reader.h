@@ -44,8 +44,10 @@ struct ReadOptions {
   std::string attributes;                ///< "none", or [FILE:]COLUMN,... or names of arrays; empty: by the labels
   int64_t depth = 0;   ///< the frames of a file are one volume, whose channels are this many slices; 0: they are images
   int64_t crops = 16;  ///< patches of each image, with Resize::kRandomCrop
-  bool keeps_generated = false;  ///< generated images are read even if there are real ones beside them
-  bool flip = false;             ///< each image also occurs mirrored
+  bool keeps_generated = false;      ///< generated images are read even if there are real ones beside them
+  bool flip = false;                 ///< each image also occurs mirrored
+  std::string paired;                ///< "left" or "right": this half of each image becomes the other's last channels
+  std::vector<int32_t> mask_ignore;  ///< values or mask_color()s of pixels that are not annotated
 
   /// Returns the number of samples that are cut from an image of `height` x `from_width` pixels.
   int64_t crops_of(int64_t height, int64_t from_width) const {
@@ -83,7 +85,7 @@ struct RawSplit {
   /// Holds the source's units [channels] of float samples. If it is not empty, `image` writes float32 in [-1, 1].
   std::vector<Window> windows;
   std::vector<int64_t> sample_shape;  ///< see Dataset::sample_shape()
-  Annotations annotations;            ///< in memory
+  Annotations annotations;            ///< decoded already
 
   /// Returns true if the samples are floats, not uint8 images.
   bool is_float() const { return !windows.empty(); }
@@ -154,7 +156,7 @@ void apply_classes(const std::vector<std::string>& classes, const std::string& s
 /// another thread.
 void for_each_block(const RawSplit& split, const std::function<void(const uint8_t* pixels, int64_t images)>& take);
 
-/// Decodes all images into an in-memory Dataset.
+/// Decodes all images into a SampleBuffer, and returns them as a Dataset.
 Dataset in_memory(const RawSplit& split);
 
 }  // namespace agon

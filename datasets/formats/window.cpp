@@ -82,7 +82,9 @@ void note_cropping(int64_t height, int64_t width, const ReadOptions& options, st
   notes.push_back(fmt::format(
       "Center-cropping cuts off up to {:.0f}% of an image; --resize pad or stretch keeps all of it{}.",
       std::ceil(100 * fraction),
-      swapped ? fmt::format(". The height comes first: --size {}x{} fits better", options.width, options.size) : ""));
+      swapped ? fmt::format(". The height comes first: --size {}x{} fits better", options.width, options.size)
+      : width == 2 * height ? ", and --paired reads two images side by side"
+                            : ""));
 }
 
 }  // namespace agon

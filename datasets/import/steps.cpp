@@ -13,7 +13,6 @@ constexpr ImportSteps kImportSteps{.read_array_files = read_array_files,
                                    .read_label_tables = read_label_tables,
                                    .pair_masks = pair_masks,
                                    .read_mask_pairs = read_mask_pairs,
-                                   .warn_about_unpaired_masks = warn_about_unpaired_masks,
                                    .split_off_masks = split_off_masks,
                                    .open_imported_codec = open_imported_codec};
 const ImportSteps* const kRegisteredSteps = import_steps() = &kImportSteps;

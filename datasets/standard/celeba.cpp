@@ -82,7 +82,7 @@ RawSource read_celeba(const fs::path& path, const ReadOptions& options) {
     fail(ErrorCode::kData, "expected a folder with CelebA's images, found none at {}", path.string());
   if (!options.attribute.empty() && !options.labels.empty())
     fail(ErrorCode::kUsage, "expected either --attribute or --labels, got both");
-  ImageFiles images = list_image_files(open_file_tree(folder), options);
+  ImageFiles images = list_image_files(folder, options);
 
   if (!options.attribute.empty()) {
     const std::string list = attribute_list(path);

@@ -33,5 +33,9 @@ bool is_zip_or_tar(const std::filesystem::path& path);
 /// /var/tmp. Throws Error(kData) if an archive is truncated, corrupt, a decompression bomb, or has a path with "..".
 /// Unless `follows_links`, links to folders are skipped.
 FileTree open_file_tree(const std::filesystem::path& path, bool follows_links = true);
+/// Returns a tree that reads the files below `folder`, but does not list them.
+FileTree unlisted_folder(const std::filesystem::path& folder);
+/// Returns true if links lead from the file at `path` out of the folder of `tree`.
+bool leaves_by_link(const FileTree& tree, const std::string& path);
 
 }  // namespace agon

@@ -13,7 +13,7 @@ namespace {
 namespace fs = std::filesystem;
 
 bool holds_images(const fs::path& path) {
-  if (is_zip_or_tar(path)) return true;
+  if (is_zip_or_tar(path) || is_index_file(path)) return true;
   if (!fs::is_directory(path) && !fs::is_regular_file(path)) return false;
   const FileTree tree = open_file_tree(path);
   const auto may_be_image = [&](const FileTree::File& file) {
@@ -36,19 +36,19 @@ bool holds_images(const fs::path& path) {
 }
 
 RawSource read_folder(const fs::path& path, const ReadOptions& options) {
-  ImageFiles files = list_image_files(open_file_tree(path), options);
-  if (!files.train.front().mask.empty() && options.masks != "none")
-    return require_import("reading masks").read_mask_pairs(std::move(files), options);
-  RawSource source = read_image_files(files, options);
-  if (options.masks.empty() && import_steps()) import_steps()->warn_about_unpaired_masks(files, options);
-  return source;
+  ImageFiles files = list_image_files(path, options);
+  const ImageFiles::Entry& first = files.train.front();
+  if (first.name.ends_with(".npy")) return reader("npy-folder").read(path, options);
+  if (first.mask.empty() && first.contrasts.empty()) return read_image_files(std::move(files), options);
+  return require_import("reading masks").read_mask_pairs(std::move(files), options);
 }
 
-const RegisterReader kFolder({.kind = "folder",
-                              .expects = "image files in a folder, zip or tar archive, or one image file",
-                              .recognizes = holds_images,
-                              .read = read_folder,
-                              .rank = 50});
+const RegisterReader kFolder(
+    {.kind = "folder",
+     .expects = "image files in a folder, zip or tar archive, a CSV table of them, or one image file",
+     .recognizes = holds_images,
+     .read = read_folder,
+     .rank = 50});
 
 }  // namespace
 

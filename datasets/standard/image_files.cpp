@@ -32,6 +32,25 @@ constexpr int64_t kMaxCommonSide = 256;  // pixels; the largest that the preset 
 bool has_alpha(int64_t channels) { return channels % 2 == 0; }
 bool has_alpha(const ImageHeader& header) { return !header.has_bands && has_alpha(header.channels); }
 
+/// Returns true if a file is worth decoding at a reduced size, when it shrinks anyway.
+bool is_reducible(const ImageHeader& header) {
+  return header.reducible_from > 0 && std::min(header.height, header.width) > kDefaultSide;
+}
+
+int64_t reduced(int64_t pixels, int reduction) { return (pixels + reduction - 1) / reduction; }
+
+/// Returns the central square of an image with this `header`, in the pixels of a frame that is smaller by `reduction`.
+ImageBox central_square(const ImageHeader& header, int reduction) {
+  const int64_t side = std::min(header.height, header.width);
+  // The last stored pixel may be a partial one, and comes first after a flip.
+  const auto margin = [&](int64_t size, bool flips) {
+    return static_cast<double>((size - side) / 2 + (flips ? (reduction - size % reduction) % reduction : 0)) /
+           reduction;
+  };
+  const double size = static_cast<double>(side) / reduction;
+  return {margin(header.height, header.flips_rows), margin(header.width, header.flips_columns), size, size};
+}
+
 bool is_padding(const Frame& frame, float value) {
   return frame.padding && value >= frame.padding->low && value <= frame.padding->high;
 }
@@ -151,8 +170,8 @@ class ImageSet {
     int64_t reads = 0;            // guarded by cache_guard_
   };
 
-  /// Passes each frame of a file to `take`, with its index.
-  void decode(const File& file, const std::function<void(int64_t, Frame&)>& take) const {
+  /// Passes each frame of a file to `take`, with its index. For `reduction`, see DecodeOptions.
+  void decode(const File& file, const std::function<void(int64_t, Frame&)>& take, int reduction = 1) const {
     const std::string& name = file.entry->name;
     const ImageHeader& header = file.header;
     const auto check = [&](bool as_in_header) {
@@ -162,7 +181,7 @@ class ImageSet {
     const int64_t first = listing_.volume * header.frames, all = listing_.volumes * header.frames;
     int64_t index = 0, slice = 0;
     Frame stack;
-    decode_frames(contents.bytes, name, {.slice_axis = options_.slice_axis}, [&](Frame& frame) {
+    decode_frames(contents.bytes, name, {.slice_axis = options_.slice_axis, .reduction = reduction}, [&](Frame& frame) {
       if (header.stacked > 1) {
         check(std::ssize(frame.values) + std::ssize(frame.pixels) == header.height * header.width);
         for (int64_t band = 0; band < header.channels; ++band) {
@@ -175,7 +194,8 @@ class ImageSet {
         frame.pixels = std::exchange(stack.pixels, {});
       }
       const int64_t size = header.deep ? std::ssize(frame.values) : std::ssize(frame.pixels);
-      check(index < all && size == header.height * header.width * header.channels);
+      check(index < all &&
+            size == reduced(header.height, reduction) * reduced(header.width, reduction) * header.channels);
       if (const int64_t own = index++ - first; own >= 0 && own < header.frames) take(own, frame);
     });
     check(index == all);
@@ -258,7 +278,9 @@ class ImageSet {
   /// the one that the listing guessed. A patient that all headers share is a placeholder.
   void group_by_patient() {
     const auto patient_of = [&](const File& file) {
-      return file.entry->group != 0 && !options_.group_column.empty() ? 0 : file.header.patient;
+      return file.entry->group != 0 && (listing_.groups_are_given || !options_.group_column.empty())
+                 ? 0
+                 : file.header.patient;
     };
     std::set<uint64_t> patients;
     for (const File& file : files_) patients.insert(patient_of(file));
@@ -274,12 +296,19 @@ class ImageSet {
       notes_.push_back("The images of a patient stay on one side of the held-out split.");
   }
 
-  /// Sets the keys of the files that are in no group, from the values of all their frames.
+  /// Sets the keys of the files that are in no group, from the values of all their frames. Those that may never be
+  /// decoded at their full size get the hash of their compressed pixels, without the metadata.
   void hash_files() {
     std::call_once(hashed_, [&] {
       for_each_file("choosing the held-out images of", [&](File& file) {
         if (file.key != 0) return;
         const ImageHeader& header = file.header;
+        if (is_reducible(header)) {
+          const FileBytes contents = listing_.read(file.entry->name);
+          const auto pixels = contents.bytes.subspan(std::min(header.reducible_from, contents.bytes.size()));
+          file.key = checksum64(pixels.data(), pixels.size());
+          return;
+        }
         std::vector<uint64_t> keys;
         decode_or_fail(file, [&](int64_t, Frame& frame) {
           const int64_t area = header.height * header.width;
@@ -310,11 +339,10 @@ class ImageSet {
 
   void drop_bad_files() {
     find_bad_files();
-    for (const File& file : files_) {
-      if (!file.is_bad()) continue;
-      log_warning("skipped: {}", file.error);
-      listing_.skipped.push_back({file.entry->name, "cannot be decoded"});
-    }
+    if (const auto first = std::ranges::find_if(files_, &File::is_bad); first != files_.end())
+      log_warning("skipped: {}", first->error);
+    for (const File& file : files_)
+      if (file.is_bad()) listing_.skipped.push_back({file.entry->name, "cannot be decoded"});
     std::erase_if(files_, [](const File& file) { return file.is_bad(); });
   }
 
@@ -332,9 +360,9 @@ class ImageSet {
   }
 
   /// Works like decode(), but names all bad files if this one is bad.
-  void decode_or_fail(const File& file, const std::function<void(int64_t, Frame&)>& take) {
+  void decode_or_fail(const File& file, const std::function<void(int64_t, Frame&)>& take, int reduction = 1) {
     try {
-      decode(file, take);
+      decode(file, take, reduction);
     } catch (const Error& error) {
       if (error.code() == ErrorCode::kData) fail_for_bad_files();
       throw;
@@ -612,8 +640,14 @@ class ImageSet {
     if (std::ranges::any_of(files_, is_reshaped)) info_.resize = options_.resize.value_or(Resize::kCrop);
   }
 
-  /// Adds a note if alpha is dropped and any pixel is not opaque.
+  /// Adds a note if alpha weights the colors, or if it is dropped and any pixel is not opaque.
   void note_transparency() {
+    const auto is_weighted = [&](const File& file) {
+      return has_alpha(file.header) && (file.header.height != height_ || file.header.width != width_);
+    };
+    if (channels_ == 4 && options_.resize != Resize::kRandomCrop && options_.masks != "last-channel" &&
+        std::ranges::any_of(files_, is_weighted))
+      notes_.push_back("Resizing weighted the colors by alpha; if the fourth channel is other data, save arrays.");
     std::atomic<bool> found = false;
     for_each_file("looking for transparency in", [&](File& file) {
       const auto step = static_cast<size_t>(file.header.channels);
@@ -652,7 +686,10 @@ class ImageSet {
     if (options_.resize == Resize::kRandomCrop) image = &(fitted = random_crop(whole, height_, width_, index));
     const bool resizes = image->height != height_ || image->width != width_;
     if (!has_bands) {
-      if (resizes) image = &(fitted = resize(whole, height_, width_, options_.resize));
+      if (resizes)
+        image = &(fitted = has_alpha(whole.channels) && options_.masks != "last-channel"
+                               ? resize_with_alpha(whole, height_, width_, options_.resize)
+                               : resize(whole, height_, width_, options_.resize));
       return write_planes(*image, channels_, planes);
     }
     for (int64_t c = 0; c < channels_; ++c) {
@@ -665,6 +702,15 @@ class ImageSet {
   /// Decodes a file into `images` [samples, channels, height, width].
   void convert(const File& file, uint8_t* images) {
     const ImageHeader& header = file.header;
+    int reduction = 1;  // as by Pillow's Image.draft(); with --resize, pixels equal those of a full decoding
+    if (is_reducible(header) && !options_.resize && height_ == width_)
+      while (reduction < 8 && 2 * reduction * height_ <= std::min(header.height, header.width)) reduction *= 2;
+    const auto write_reduced = [&](int64_t, Frame& frame) {
+      const Image image{reduced(header.height, reduction), reduced(header.width, reduction), header.channels,
+                        std::move(frame.pixels)};
+      write_planes(resize_box(image, central_square(header, reduction), height_, width_), channels_, images);
+    };
+    if (reduction > 1) return decode_or_fail(file, write_reduced, reduction);
     const int64_t crops = options_.crops_of(header.height, header.width);
     decode_or_fail(file, [&](int64_t index, Frame& frame) {
       Image image{header.height, header.width, header.channels,

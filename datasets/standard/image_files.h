@@ -33,9 +33,10 @@ struct ImageFiles {
   std::vector<SkippedFile> skipped;                        ///< files that the listing left out
   std::vector<std::string> notes;                          ///< see Dataset::notes()
   std::vector<std::string> attribute_names;
-  PixelInfo pixel_info;  ///< what the layout says about the pixels
-  int64_t volumes = 1;   ///< equal parts into which the frames of each file are divided
-  int64_t volume = 0;    ///< the part that is read
+  bool groups_are_given = false;  ///< see Index
+  PixelInfo pixel_info;           ///< what the layout says about the pixels
+  int64_t volumes = 1;            ///< equal parts into which the frames of each file are divided
+  int64_t volume = 0;             ///< the part that is read
 };
 
 /// Returns the attributes and groups of `entries` of `files`, which have `frames` [entries] images each. The frames of

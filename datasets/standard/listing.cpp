@@ -1,12 +1,11 @@
-// Derives splits, classes and patients from the folders that images are in. Classes follow torchvision's ImageFolder:
-// one folder per class, with its images at any depth below it.
+// Derives masks, splits, classes and patients from the paths of images. Classes follow torchvision's ImageFolder: one
+// folder per class, with its images at any depth below it.
 #include "datasets/standard/listing.h"
 
-#include <algorithm>
 #include <charconv>
-#include <map>
+#include <cmath>
+#include <numbers>
 #include <set>
-#include <span>
 #include <utility>
 
 #include "datasets/class_names.h"
@@ -15,546 +14,430 @@
 #include "datasets/image/decode.h"
 #include "datasets/image/encode.h"
 #include "datasets/import_steps.h"
-#include "datasets/standard/mask_names.h"
-#include "engine/io/checksum.h"
-#include "engine/text.h"
+#include "engine/io/files.h"
 #include "kernels/error.h"
 
 namespace agon {
 namespace {
 
-using Words = std::vector<std::string_view>;
-
-// Of several splits of one kind, the first in these lists is used.
-const Words kTrainWords = {"train", "training", "trainval", "trainset"};
-const Words kHeldOutWords = {"test", "testing", "testset", "val", "valid", "validation"};
-const Words kImageSuffixes = {".png", ".jpg",    ".jpeg", ".jpe",  ".jfif", ".tif", ".tiff", ".webp",
-                              ".bmp", ".pbm",    ".pgm",  ".ppm",  ".pnm",  ".gif", ".dcm",  ".dicom",
-                              ".nii", ".nii.gz", ".avif", ".heic", ".heif", ".jp2", ".jxl",  ".tga"};
+using Paths = std::vector<std::string>;
 constexpr std::string_view kDigits = "0123456789";
 
-bool is_among(std::string_view word, const Words& words) { return std::ranges::find(words, word) != words.end(); }
-bool has_digit(std::string_view text) { return text.find_first_of(kDigits) != std::string_view::npos; }
+bool has_digit(std::string_view text) { return text.find_first_of(kDigits) != text.npos; }
 bool is_digits(std::string_view text) { return !text.empty() && text.find_first_not_of(kDigits) == text.npos; }
-
-/// Splits `text` at each of `separators`.
-Words pieces_of(std::string_view text, std::string_view separators) {
-  Words pieces;
-  for (size_t end; (end = text.find_first_of(separators)) != text.npos; text.remove_prefix(end + 1))
-    pieces.push_back(text.substr(0, end));
-  pieces.push_back(text);
-  return pieces;
+std::string first_word(std::string_view name) {
+  return ascii_lower(name.substr(0, name.find_first_of("0123456789_- ")));
 }
 
 /// Returns true for names such as patient_07, sub-01 and Case12.
 bool is_patient_name(std::string_view name) {
-  const std::string word = ascii_lower(name.substr(0, name.find_first_of("0123456789_- ")));
-  return has_digit(name) && is_among(word, {"patient", "pat", "pid", "subject", "subj", "sub", "participant", "case"});
+  return has_digit(name) &&
+         is_among(first_word(name), {"patient", "pat", "pid", "subject", "subj", "sub", "participant", "case"});
 }
 
-/// Returns "patient_03" for a file such as patient_03_slice12.png, and else an empty name.
-std::string_view patient_in_file_name(std::string_view file) {
-  const size_t number = file.find_first_of(kDigits), end = file.find_first_not_of(kDigits, number);
-  const bool has_slice = end != file.npos && has_digit(without_image_suffix(file.substr(end)));
-  return has_slice && is_patient_name(file) ? file.substr(0, end) : "";
+/// Lists what a file looks like. kPlain is nearly flat or black and white, like a soft mask, but also like a drawing.
+enum class Look { kUnknown, kPhoto, kPlain, kBlank, kMask };
+
+Look look_of(const FileTree& tree, const std::string& path) try {
+  const FileBytes file = tree.read(path, SIZE_MAX);
+  if (file.bytes.size() > 64 << 20 || image_format(file.bytes) == "DICOM") return Look::kPhoto;
+  const ImageHeader header = read_image_header(file.bytes, path);
+  if (header.format == "JPEG" && std::ssize(file.bytes) > 2000 + header.height * header.width / 12) return Look::kPhoto;
+  std::set<double> values;
+  double pixels = 0, changes = 0, white = 0, gray = 0, last = NAN;
+  const auto add = [&](const auto& all) {
+    for (size_t p = 0; p < all.size(); p += header.channels, ++pixels) {
+      double value = 0;
+      for (int64_t c = 0; c < header.channels; ++c) value = 256 * value + all[p + c];
+      white += all[p] >= 224, gray += header.deep || (all[p] >= 32 && all[p] < 224);
+      if (value != std::exchange(last, value) && ++changes && values.size() <= 256 && std::isfinite(value))
+        values.insert(value);
+    }
+  };
+  decode_frames(file.bytes, path, {}, [&](Frame& frame) { header.deep ? add(frame.values) : add(frame.pixels); });
+  if (values.size() <= 8) return values.size() > 1 ? Look::kMask : Look::kBlank;
+  if ((values.size() <= 256 && 10 * changes < pixels && changes > 8 * values.size()) ||
+      (50 * gray < pixels && white > gray))
+    return Look::kMask;
+  return 7 * changes < pixels || 10 * gray < pixels ? Look::kPlain : Look::kPhoto;
+} catch (const Error&) {  // Reading the images reports it.
+  return Look::kUnknown;
 }
 
-/// Returns true for names such as study1 and series_3, and for DICOM UIDs.
-bool is_study_name(std::string_view name) {
-  const std::string word = ascii_lower(name.substr(0, name.find_first_of("0123456789_- ")));
-  const Words numbers = pieces_of(name, ".");
-  return (has_digit(name) && is_among(word, {"study", "series"})) ||
-         (numbers.size() > 3 && std::ranges::all_of(numbers, is_digits));
+/// Returns a sample of up to `count` of `paths`, by what they look like.
+std::map<Look, Paths> sample_looks(const FileTree& tree, const Paths& paths, size_t count) {
+  std::set<size_t> sample;  // The golden ratio avoids the period of alternating images and masks.
+  for (size_t i = 0; i < std::min(count, paths.size()); ++i)
+    sample.insert(paths.size() <= count ? i : static_cast<size_t>(std::fmod(i * std::numbers::phi, 1) * paths.size()));
+  std::map<Look, Paths> looks;
+  for (const size_t i : sample) looks[look_of(tree, paths[i])].push_back(paths[i]);
+  return looks;
 }
 
-/// Returns true for the names of a download's parts, such as images_part_1, chunk03 and images_001.
-bool is_part_name(std::string_view name) {
-  const std::string text = ascii_lower(name.substr(0, name.find_last_not_of("0123456789_- ") + 1));
-  return has_digit(name.substr(text.size())) &&
-         is_among(pieces_of(text, "_- ").back(), {"part", "chunk", "shard", "batch", "fold", "subset", "images"});
+/// Returns true if most of `paths` look like photos or scans, and not like masks. Those that cannot be decoded count as
+/// photos if `unless_seen`.
+bool are_photos(const FileTree& tree, const Paths& paths, bool unless_seen = false) {
+  std::map<Look, Paths> looks = sample_looks(tree, paths, 8);
+  return looks[Look::kPhoto].size() + unless_seen * looks[Look::kUnknown].size() >
+         looks[Look::kPlain].size() + looks[Look::kBlank].size() + looks[Look::kMask].size();
+}
+
+/// Returns the key of each row, or none if no file is a mask. Masks are named like masks, or else they look like masks
+/// and lie beside photos of the same name, as 1.png or 1_a.png does beside 1.jpg.
+std::vector<PairKey> find_masks(const Index& index, const ReadOptions& options) {
+  const std::string &first = index.rows.front().file, &last = index.rows.back().file;
+  const bool has_patterns = options.masks.find('*') != std::string::npos;
+  const size_t common = std::string(first.begin(), std::ranges::mismatch(first, last).in1).rfind('/') + 1;
+  std::vector<PairKey> keys;
+  std::multiset<std::string> stems, short_stems;  // of the files that are not named like masks
+  for (const IndexRow& row : index.rows)
+    if (const PairKey& key = keys.emplace_back(row.file.substr(has_patterns ? 0 : common), options.masks, true);
+        !key.is_mask)
+      stems.insert(key.folder + key.stem), short_stems.insert(key.folder + key.short_stem);
+  if (has_patterns) return keys;
+  Paths files[2];  // images, masks
+  size_t close = 0;
+  for (size_t i = 0; i < keys.size(); ++i) {
+    const std::string name = keys[i].folder + keys[i].stem;
+    files[keys[i].is_mask].push_back(index.rows[i].file);
+    close += keys[i].is_mask && (stems.contains(name) || short_stems.contains(name));
+  }
+  if (2 * close > files[1].size() && !options.labels.starts_with("folders")) return keys;
+  if (!files[1].empty() && !are_photos(index.tree, files[1]) &&
+      (2 * close > files[1].size() || are_photos(index.tree, files[0])))
+    return keys;
+
+  std::map<std::string, Paths> kinds;  // by what tells a file from its twin
+  const auto kind_of = [&](size_t i) {
+    const PairKey& key = keys[i];
+    const std::string &file = index.rows[i].file, tail = key.stem.substr(key.short_stem.size());
+    if (stems.contains(key.folder + key.short_stem) && !key.short_stem.empty() &&
+        !is_digits(tail.substr(!tail.empty())))
+      return tail;
+    const auto twin = stems.lower_bound(key.folder + key.stem);
+    const bool has_twin = !key.is_mask && std::next(twin) != stems.end() && *std::next(twin) == *twin;
+    return has_twin ? ascii_lower(file.substr(without_image_suffix(file).size())) : "";
+  };
+  for (size_t i = 0; i < keys.size(); ++i) kinds[kind_of(i)].push_back(index.rows[i].file);
+  std::erase_if(kinds, [&](const auto& kind) {
+    return kind.first.empty() || 20 * kind.second.size() < keys.size() || are_photos(index.tree, kind.second, true);
+  });
+  files[0].clear();
+  for (size_t i = 0; i < keys.size() && !kinds.empty(); ++i)
+    if (!(keys[i].is_mask = kinds.contains(kind_of(i)))) files[0].push_back(index.rows[i].file);
+  return are_photos(index.tree, files[0]) ? keys : std::vector<PairKey>();
 }
 
 /// Holds an image and the folders above it that have no meaning yet.
 struct PlacedImage {
-  ListedImage* image;
-  Words folders;
-  std::string_view file;
+  IndexRow* row;
+  Paths folders;
+
+  std::string file() const { return row->file.substr(row->file.rfind('/') + 1); }
+  /// Returns the folder at `level`, which counts from the file if it is negative; empty if there is none.
+  std::string at(int64_t level) const {
+    if (level < 0) level += std::ssize(folders);
+    return level >= 0 && level < std::ssize(folders) ? folders[level] : "";
+  }
 };
 using PlacedImages = std::vector<PlacedImage>;
+using Folders = std::map<std::string, std::vector<const PlacedImage*>>;
 
-/// Returns the first image in each folder at `level`, by the folder's name.
-std::map<std::string_view, const PlacedImage*> folders_at(const PlacedImages& images, size_t level) {
-  std::map<std::string_view, const PlacedImage*> folders;
-  for (const PlacedImage& one : images)
-    if (one.folders.size() > level) folders.emplace(one.folders[level], &one);
+/// Returns the images in each folder at `level`, by the folder's name, which is empty for those in none.
+Folders folders_at(const PlacedImages& images, int64_t level) {
+  Folders folders;
+  for (const PlacedImage& one : images) folders[one.at(level)].push_back(&one);
   return folders;
 }
 
-bool all_reach(const PlacedImages& images, size_t level) {
-  return std::ranges::all_of(images, [&](const PlacedImage& one) { return one.folders.size() > level; });
-}
-
-/// Returns the folders at `level` that are splits, with their split_word().
-std::map<std::string_view, std::string> split_folders(const PlacedImages& images, size_t level) {
-  // Folders are the splits of one dataset if they differ only in that word: train and test, or seg_train and seg_test.
-  std::map<std::string, std::map<std::string_view, std::string>> by_rest;
-  for (const auto& [name, first] : folders_at(images, level))
-    if (const std::string word = split_word(name); !word.empty()) {
-      std::string rest = ascii_lower(name);
-      by_rest[rest.erase(rest.find(word), word.size())][name] = word;
-    }
-  const auto count_train = [](const auto& splits) {
-    return std::ranges::count_if(splits, [](const auto& split) { return is_train_word(split.second); });
-  };
-  std::erase_if(by_rest, [&](const auto& family) { return count_train(family.second) == 0; });
-  if (by_rest.empty() || (by_rest.size() > 1 && !by_rest.contains(""))) return {};
-  const auto& [rest, splits] = *by_rest.begin();
-  if (count_train(splits) < std::ssize(splits)) return splits;
+/// Returns the folders that are splits. They differ only in that word, as seg_train and seg_test do, or in a domain as
+/// well, as trainA and testB do.
+std::set<std::string> split_folders(const Folders& folders, size_t level) {
+  std::map<std::string, std::set<std::string>> families;  // by the rest of the name
+  const auto is_test = [](const std::string& name) { return is_held_out(split_word(name)); };
+  for (const auto& [name, images] : folders)
+    if (const auto [rest, word] = without_split(name); !word.empty()) families[ascii_lower(rest)].insert(name);
+  std::erase_if(families, [&](const auto& family) { return std::ranges::all_of(family.second, is_test); });
+  std::set<std::string> splits;
+  for (const auto& [rest, names] : families)
+    if (rest.empty() || (!families.contains("") && (families.size() == 1 || !has_digit(rest))))
+      splits.insert(names.begin(), names.end());
+  const bool has_test = std::ranges::any_of(splits, is_test);
+  if (families.size() > 1 && !families.contains(""))
+    return has_test && splits.size() == folders.size() ? splits : std::set<std::string>();
   // Next to class folders and without a test split, "train" is a class.
-  const auto is_in_class = [&, &splits = splits](const PlacedImage& one) {
-    return one.folders.size() == level + 1 && !splits.contains(one.folders[level]);
+  const auto is_class = [&](const auto& folder) {
+    return !splits.contains(folder.first) && folder.second[0]->folders.size() == level + 1;
   };
-  if (!rest.empty() || std::ranges::any_of(images, is_in_class)) return {};
-  return splits;
+  return has_test || (families.contains("") && std::ranges::none_of(folders, is_class)) ? splits
+                                                                                        : std::set<std::string>();
 }
 
 /// Sets the images' splits, and removes the split folders, and the wrapper folders above them, from their paths.
 void find_splits(PlacedImages& images) {
-  for (size_t level = 0;; ++level) {
-    const auto splits = split_folders(images, level);
-    const bool is_wrapper = folders_at(images, level).size() == 1 && all_reach(images, level);
-    if (!splits.empty()) {
-      for (auto& [image, folders, file] : images) {
-        if (folders.size() <= level || !splits.contains(folders[level])) {
-          image->skipped = "outside the folders of the splits";
-          continue;
-        }
-        image->split = splits.at(folders[level]);
-        const bool is_doubled = folders.size() > level + 1 && folders[level + 1] == folders[level];
-        folders.erase(folders.begin(), folders.begin() + level + 1 + is_doubled);
-      }
-      return;
-    }
-    if (is_wrapper) continue;
-    // Each class may have its own splits: cat/train, cat/test.
-    const auto inner = split_folders(images, ++level);
-    if (inner.size() < 2 || !all_reach(images, level) || inner.size() != folders_at(images, level).size()) return;
-    for (auto& [image, folders, file] : images) {
-      image->split = inner.at(folders[level]);
-      folders.erase(folders.begin() + level);
-    }
-    return;
+  size_t level = 0;
+  Folders folders;
+  std::set<std::string> splits, domains;
+  while ((splits = split_folders(folders = folders_at(images, level), level)).empty() && folders.size() == 1 &&
+         !folders.contains(""))
+    ++level;
+  const bool is_inner = splits.empty();  // Each class may have its own splits: cat/train, cat/test.
+  if (is_inner) ++level, splits = split_folders(folders = folders_at(images, level), level);
+  if (is_inner && (splits.size() < 2 || splits.size() < folders.size())) return;
+  for (const std::string& name : splits) domains.insert(ascii_lower(without_split(name).first));
+  for (PlacedImage& one : images) {
+    const std::string name = one.at(level);
+    const auto [domain, word] = without_split(name);
+    if (!splits.contains(name) || (word == "trainval" && splits.contains("train"))) continue;
+    one.row->split = word;
+    const auto at = one.folders.begin() + level;
+    one.folders.erase(is_inner ? at : one.folders.begin(), at + 1 + (one.at(level + 1) == name));
+    if (domains.size() > 1) one.folders.insert(one.folders.begin(), domain);
   }
-}
-
-/// Keeps one training split and one held-out split, and skips the others.
-void choose_splits(Listing& listing) {
-  std::set<std::string> present, unused;
-  for (const ListedImage& image : listing.images)
-    if (!image.skipped) present.insert(image.split);
-  std::vector<std::string> used;
-  for (const Words* kind : {&kTrainWords, &kHeldOutWords}) {
-    const auto first = std::ranges::find_if(*kind, [&](auto word) { return present.contains(std::string(word)); });
-    if (first != kind->end()) used.emplace_back(*first);
-  }
-  for (ListedImage& image : listing.images)
-    if (!image.skipped && !image.split.empty() && std::ranges::count(used, image.split) == 0) {
-      image.skipped = "in a split that is not used";
-      unused.insert(image.split);
-    }
-  if (!unused.empty())
-    listing.notes.push_back(fmt::format("Only {} {} used, not {}", format_list(used), used.size() > 1 ? "are" : "is",
-                                        format_list({unused.begin(), unused.end()})));
-}
-
-/// Returns "A and B" if two folders at `level` look like splits that were not recognized, such as trainA and testA.
-std::string unrecognized_splits(const PlacedImages& images, size_t level) {
-  const auto like = [folders = folders_at(images, level)](const Words& words) {
-    for (const auto& [name, first] : folders)
-      for (const std::string_view word : words)
-        if (split_word(name) == word || (name.size() > word.size() && ascii_lower(name).starts_with(word) &&
-                                         !std::islower(static_cast<uint8_t>(name[word.size()]))))
-          return name;
-    return std::string_view();
-  };
-  const std::string_view train = like(kTrainWords), test = like(kHeldOutWords);
-  return train.empty() || test.empty() ? "" : fmt::format("{} and {}", train, test);
+  if (!splits.empty()) std::erase_if(images, [](const PlacedImage& one) { return one.row->split.empty(); });
 }
 
 /// Returns the first `limit` bytes of a file, or none if it cannot be read; reading the images reports that.
-std::string file_start(const FileTree& tree, const std::string& path, size_t limit) {
-  try {
-    const FileBytes file = tree.read(path, limit);
-    return {reinterpret_cast<const char*>(file.bytes.data()), std::min(file.bytes.size(), limit)};
-  } catch (const Error&) {
-    return {};
-  }
+std::string file_start(const FileTree& tree, const PlacedImage& one, size_t limit) try {
+  const FileBytes file = tree.read(one.row->file, limit);
+  return {reinterpret_cast<const char*>(file.bytes.data()), std::min(file.bytes.size(), limit)};
+} catch (const Error&) {
+  return {};
 }
 
-/// Returns true if the first, middle or last image is DICOM or NIfTI.
-bool is_medical(const FileTree& tree, const PlacedImages& images) {
-  if (images.empty()) return false;
-  return std::ranges::any_of(std::array{size_t{0}, images.size() / 2, images.size() - 1}, [&](size_t i) {
-    const std::string start = file_start(tree, images[i].image->path, kFormatPrefix);
-    const std::string format = image_format(std::as_bytes(std::span(start)));
-    return format.starts_with("DICOM") || format.starts_with("NIfTI");
-  });
+std::string format_of(const FileTree& tree, const PlacedImage& one) {
+  const std::string start = file_start(tree, one, kFormatPrefix);
+  return image_format(std::as_bytes(std::span(start)));
 }
 
-/// Returns whether most folders at `level` hold the files of one patient, judging by a sample of DICOM headers; nullopt
-/// if those do not tell patients apart.
-std::optional<bool> hold_single_patients(const FileTree& tree, const PlacedImages& images, size_t level) {
+/// Returns true if the `folders` at `level` of DICOM or NIfTI files may be named after patients. Sets `by_headers` if
+/// all of a sample of the files name their patients.
+bool may_be_patients(const FileTree& tree, const Folders& folders, int64_t level, bool& by_headers) {
   constexpr size_t kMaxFolders = 16, kFilesPerFolder = 5;
-  std::map<std::string_view, std::vector<const ListedImage*>> folders;
-  for (const PlacedImage& one : images)
-    if (one.folders.size() > level && (folders.size() < kMaxFolders || folders.contains(one.folders[level])))
-      folders[one.folders[level]].push_back(one.image);
   std::set<uint64_t> all;
-  size_t single = 0;
-  for (const auto& [name, files] : folders) {
+  size_t sampled = 0, single = 0, in_studies = 0, lowercase = 0, full_names = 0, identifiers = 0;
+  for (auto folder = folders.begin(); folder != folders.end() && sampled < kMaxFolders; ++folder, ++sampled) {
+    const auto& [name, images] = *folder;
     std::set<uint64_t> patients;
     for (size_t i = 0; i < kFilesPerFolder; ++i) try {
-        const std::string& path = files[i * (files.size() - 1) / (kFilesPerFolder - 1)]->path;
-        if (image_format(tree.read(path, kFormatPrefix).bytes) != "DICOM") continue;
-        if (const uint64_t patient = read_image_header(tree.read(path, SIZE_MAX).bytes, path).patient)
-          patients.insert(patient);
-      } catch (const Error&) {  // reading the images reports it
+        const PlacedImage& one = *images[i * (images.size() - 1) / (kFilesPerFolder - 1)];
+        const std::string& path = one.row->file;
+        patients.insert(
+            format_of(tree, one) == "DICOM" ? read_image_header(tree.read(path, SIZE_MAX).bytes, path).patient : 0);
+        in_studies += !one.at(level + 1).empty() && !is_patient_name(one.at(level + 1));
+      } catch (const Error&) {  // Reading the images reports it.
       }
-    single += patients.size() == 1;
+    single += patients.size() - patients.count(0) == 1;
     all.merge(patients);
+    // Classes tend to be in lowercase, and people to have several capitalized names.
+    std::string letters = ascii_lower(name), tags = ascii_lower(file_start(tree, *images[0], 4 * kFormatPrefix));
+    lowercase += letters == name;
+    full_names += name.find_first_of(" _") != name.npos && std::ranges::count_if(words_of(name), [](auto word) {
+                                                             return word.size() > 1 && word[0] >= 'A' && word[0] <= 'Z';
+                                                           }) > 1;
+    for (std::string* text : {&letters, &tags}) std::erase_if(*text, [](unsigned char c) { return !std::isalnum(c); });
+    identifiers += (letters.size() > 1 && has_digit(letters)) || name.find_first_of("^,") != name.npos ||
+                   (letters.size() > 3 && tags.find(letters) != tags.npos);
   }
-  return all.size() > 1 ? std::optional(2 * single > folders.size()) : std::nullopt;
+  by_headers = all.size() > 1 && !all.contains(0);
+  if (all.size() - all.count(0) > 1) return 2 * single > sampled;
+  return (in_studies > 0 && lowercase < sampled) || full_names == sampled || 2 * identifiers > sampled;
 }
 
-/// Returns true if the folders at `level` of DICOM or NIfTI files may be named after patients.
-bool may_be_patients(const FileTree& tree, const PlacedImages& images, size_t level) {
-  if (const std::optional<bool> single = hold_single_patients(tree, images, level)) return *single;
-  const auto letters_of = [](std::string_view text) {
-    std::string letters = ascii_lower(text);
-    std::erase_if(letters, [](unsigned char c) { return !std::isalnum(c); });
-    return letters;
-  };
-  const auto is_identifier = [&](const auto& folder) {
-    const std::string name = letters_of(folder.first);
-    return (name.size() > 1 && has_digit(name)) || folder.first.find_first_of("^,") != std::string_view::npos ||
-           (name.size() > 3 &&  // the value of a tag
-            letters_of(file_start(tree, folder.second->image->path, 4 * kFormatPrefix)).find(name) != name.npos);
-  };
-  const auto is_in_study = [&](const PlacedImage& one) {
-    return one.folders.size() > level + 1 && !is_patient_name(one.folders[level + 1]);
-  };
-  // Classes tend to be in lowercase, and people to have several capitalized names.
-  const auto is_lowercase = [](const auto& folder) { return ascii_lower(folder.first) == folder.first; };
-  const auto is_full_name = [](const auto& folder) {
-    const Words words = pieces_of(folder.first, " _");
-    return std::ranges::count_if(words, [](auto word) { return word.size() > 1 && word[0] >= 'A' && word[0] <= 'Z'; }) >
-           1;
-  };
-  const auto folders = folders_at(images, level);
-  return (std::ranges::any_of(images, is_in_study) && !std::ranges::all_of(folders, is_lowercase)) ||
-         std::ranges::all_of(folders, is_full_name) ||
-         2 * std::ranges::count_if(folders, is_identifier) > std::ssize(folders);
-}
-
-/// Returns true if the folders at `level` only divide a download, or are the chunks of StyleGAN or FFHQ.
-bool are_chunks(const PlacedImages& images, size_t level) {
-  return std::ranges::all_of(folders_at(images, level), [](const auto& folder) {
-    const std::string_view name = folder.first, stem = without_image_suffix(folder.second->file);
+/// Returns true if the folders only divide a download, as images_part_1 and chunk03 do, or are StyleGAN's or FFHQ's.
+bool are_chunks(const Folders& folders) {
+  return std::ranges::all_of(folders, [](const auto& folder) {
+    const std::string &name = folder.first, stem(without_image_suffix(folder.second[0]->file()));
+    const Words words = words_of(name);
     const bool is_stylegan = stem.size() == 11 && stem.starts_with("img") && is_digits(stem.substr(3));
     const bool is_ffhq = name.ends_with("000") && stem.size() == 5 && stem.starts_with(name.substr(0, 2));
-    return is_part_name(name) || (name.size() == 5 && is_digits(name) && (is_stylegan || is_ffhq));
+    return (name.size() == 5 && is_digits(name) && (is_stylegan || is_ffhq)) ||
+           (words.size() > 1 && is_digits(words.back()) &&
+            is_among(ascii_lower(words.end()[-2]), {"part", "chunk", "shard", "batch", "fold", "subset", "images"}));
   });
 }
 
-/// Describes what the folders of the training images stand for.
-struct FolderRoles {
-  int level = 0;                     ///< of the class folders; negative levels count from the file
-  bool medical = false;              ///< the images are DICOM or NIfTI files
-  bool patients = false;             ///< the folders at `level` are patients
-  const char* no_classes = nullptr;  ///< what the folders at `level` are, if not classes
-
-  /// Returns the name of an image's class folder; empty if it is in none.
-  std::string_view class_of(const PlacedImage& one) const {
-    const int64_t index = level < 0 ? std::ssize(one.folders) + level : level;
-    return index >= 0 && index < std::ssize(one.folders) ? one.folders[index] : "";
-  }
-  /// Returns the name of the folder of an image's patient; empty if there is none.
-  std::string_view patient_of(const PlacedImage& one) const {
-    if (const auto named = std::ranges::find_if(one.folders, is_patient_name); named != one.folders.end())
-      return *named;
-    if (patients) return class_of(one);
-    if (const std::string_view patient = patient_in_file_name(one.file); !one.image->mask.empty() && !patient.empty())
-      return patient;
-    return medical && level >= 0 && std::ssize(one.folders) > level + 1 ? one.folders[level + 1] : "";
-  }
-};
-
-/// Finds the level of the class folders. `labels` is ReadOptions::labels.
-FolderRoles folder_roles(const FileTree& tree, const PlacedImages& train, const std::string& labels) {
-  FolderRoles roles{.medical = is_medical(tree, train)};
+/// Returns the level of the class folders, or of those that would be. `labels` is ReadOptions::labels.
+int class_level(const PlacedImages& train, const std::string& labels) {
+  int level = 0;
   if (constexpr std::string_view kStart = "folders:"; labels.starts_with(kStart)) {
-    const char* end = labels.data() + labels.size();
-    if (std::from_chars(labels.data() + kStart.size(), end, roles.level).ptr != end || roles.level == 0)
+    if (*std::from_chars(labels.data() + kStart.size(), labels.data() + labels.size(), level).ptr || level == 0)
       fail(ErrorCode::kUsage, "expected --labels folders:LEVEL, with 1 for the top or -1 for the innermost, got {}",
            labels);
-    roles.level -= roles.level > 0;
-    return roles;
+    return level - (level > 0);
   }
-  while (all_reach(train, roles.level + 1) &&
-         (folders_at(train, roles.level).size() == 1 || are_chunks(train, roles.level)))
-    ++roles.level;
-  const auto folders = folders_at(train, roles.level);
-  if (labels == "folders" || folders.empty()) return roles;
-  const auto is_numbered = [](const auto& one) {
-    const auto& [name, first] = one;
-    const bool names_its_slices = !first->image->mask.empty() && first->file.starts_with(name) &&  // TCGA_CS_4941/...
-                                  std::ranges::count_if(name, [](char c) { return c >= '0' && c <= '9'; }) > 2;
-    return is_patient_name(name) || is_study_name(name) || names_its_slices;
-  };
-  if (are_chunks(train, roles.level)) {
-    roles.no_classes = "chunks of one dataset";
-  } else if (2 * std::ranges::count_if(folders, is_numbered) > std::ssize(folders) ||
-             (roles.medical && may_be_patients(tree, train, roles.level))) {
-    roles.patients = true;
-    roles.no_classes = "patients or studies";
-  }
-  return roles;
+  while (!train.empty() && !folders_at(train, level + 1).contains("") &&
+         (folders_at(train, level).size() == 1 || are_chunks(folders_at(train, level))))
+    ++level;
+  return level;
 }
 
-/// Completes the labels that the class folders gave: lists the classes, and checks that every image has one.
-void use_class_folders(const FileTree& tree, const PlacedImages& train, const FolderRoles& roles, bool requested,
-                       Listing& listing) {
-  std::set<std::string> classes, parents;
-  const ListedImage *loose = nullptr, *unknown = nullptr;
-  bool nested = false;
-  for (const PlacedImage& one : train) {
-    const std::string_view folder = roles.class_of(one), path = one.image->path;
-    if (folder.empty()) {
-      loose = one.image;
-      continue;
-    }
-    classes.insert(normalized_name(folder));
-    parents.emplace(path.data(), folder.data());
-    nested |= folder.data() != one.folders.back().data() && !is_patient_name(one.folders.back());
+/// Sets the splits, labels and groups of `index` from its folders. Returns the notes that hold unless a table gives the
+/// labels.
+Paths read_folders(Index& index, bool has_masks, const ReadOptions& options) {
+  PlacedImages all, train;
+  for (IndexRow& row : index.rows) {
+    Paths folders;
+    for (const auto& folder : std::filesystem::path(row.file).parent_path())
+      folders.push_back(normalized_name(has_masks ? RoleName(folder.string(), true).rest : folder.string()));
+    std::erase(folders, "");
+    if (options.group_column == "folder" && !folders.empty()) row.group = name_key(folders.back()), folders.pop_back();
+    all.push_back({&row, std::move(folders)});
   }
-  if (classes.empty() && requested)
-    fail(ErrorCode::kData, "expected class folders in {} at the level that --labels gives, found none", tree.name);
-  if (classes.empty()) return;
-  if (loose && !requested)
-    fail(ErrorCode::kData,
-         "found images both in the folder \"{}\" and beside it, such as {}{}: expected one sub-folder per class, or "
-         "none; pass --labels none to use all images without labels, or --labels folders to leave out the loose ones",
-         *classes.begin(), tree.prefix, loose->path);
-  for (const std::string& folder : tree.empty_folders)  // classes without local images
+  find_splits(all);
+  std::ranges::copy_if(all, std::back_inserter(train), [](const auto& one) { return !is_held_out(one.row->split); });
+  const int level = class_level(train, options.labels);
+  const bool requested = options.labels.starts_with("folders");
+  Folders folders = folders_at(train, level), others = folders_at(all, level);
+  folders.erase("");
+  if (folders.empty() && requested)
+    fail(ErrorCode::kData, "expected class folders in {} at the level that --labels gives, found none",
+         index.tree.name);
+  if (folders.empty()) return {};
+  // ImageFolder needs one folder even for a test split without labels.
+  std::erase_if(others, [&](const auto& folder) {
+    return folders.contains(folder.first) ||
+           is_among(ascii_lower(folder.first), {"", "images", "unknown", "unlabeled", "test"});
+  });
+
+  const bool is_medical = std::ranges::any_of(std::array{size_t{0}, train.size() / 2, train.size() - 1}, [&](size_t i) {
+    return format_of(index.tree, train[i]).starts_with("DICOM") || format_of(index.tree, train[i]).starts_with("NIfTI");
+  });
+  const auto is_numbered = [&](const auto& folder) {
+    const std::string &name = folder.first, word = first_word(name);
+    return is_patient_name(name) || (has_digit(name) && is_among(word, {"study", "series"})) ||
+           (std::ranges::count(name, '.') > 2 && std::ranges::all_of(words_of(name), is_digits)) ||  // a DICOM UID
+           (has_masks && folders.size() > 1 && name.size() > 2 && is_digits(name.substr(name.size() - 2)) &&
+            word != "class");
+  };
+  const auto is_tested = [&](const auto& one) {
+    return is_held_out(one.row->split) && folders.contains(one.at(level));
+  };
+  const IndexRow& first = *train[0].row;
+  bool by_headers = false;
+  const bool are_patients = !requested && !are_chunks(folders) &&
+                            ((is_medical && may_be_patients(index.tree, folders, level, by_headers)) ||
+                             2 * std::ranges::count_if(folders, is_numbered) > std::ssize(folders) ||
+                             (has_masks && !others.empty() && std::ranges::none_of(all, is_tested)));
+  const bool marks_images =
+      has_masks && folders.size() == 1 && !first.mask.starts_with(first.file.substr(0, first.file.rfind('/') + 1));
+  const bool are_classes =
+      requested || (options.labels != "none" && !are_patients && !are_chunks(folders) && !marks_images);
+  bool is_nested = false, has_groups = false;
+  for (const PlacedImage& one : all) {
+    const auto named = std::ranges::find_if(one.folders, is_patient_name);
+    const std::string folder = one.at(level);
+    if (options.group_column.empty() && !by_headers &&
+        (one.row->group.empty() || named != one.folders.end() || are_patients))
+      one.row->group = name_key(named != one.folders.end() ? *named
+                                : are_patients             ? folder
+                                : is_medical && level >= 0 ? one.at(level + 1)
+                                                           : "");
+    if (are_classes && (folders.contains(folder) || others.contains(folder))) one.row->label = folder;
+    is_nested |= !one.at(level + 1).empty() && !is_patient_name(one.folders.back());
+    has_groups |= !one.row->group.empty();
+  }
+  if (has_groups) index.notes.push_back("The images in a patient's folder stay on one side of the held-out split");
+  Paths splits[2], notes;  // the folders that are named like training and held-out splits
+  for (const auto& [name, images] : folders)
+    if (const std::string word = split_word(name); !word.empty()) splits[is_held_out(word)].push_back(name);
+  if (!requested && !splits[0].empty() && !splits[1].empty())
+    index.doubt = fmt::format("found {} and {}, which may be splits; if they are classes, pass --labels folders",
+                              splits[0][0], splits[1][0]);
+  if (!are_classes && options.labels != "none" && !marks_images)
+    notes.push_back(fmt::format(
+        "The images have no labels, because their folders look like {}; pass --labels folders if they are classes",
+        are_patients ? "patients, studies or scenes" : "chunks of one dataset"));
+  if (!are_classes) return notes;
+
+  std::set<std::string> classes, parents;
+  for (const auto& [name, images] : folders)
+    for (const PlacedImage* one : {images.front(), images.back()})
+      classes.insert(name), parents.insert(one->row->file.substr(0, ("/" + one->row->file).rfind("/" + name + "/")));
+  for (const std::string& folder : index.tree.empty_folders)  // classes without local images
     if (const size_t name = folder.rfind('/') + 1; parents.contains(folder.substr(0, name)))
       classes.insert(normalized_name(folder.substr(name)));
-  listing.class_names = {classes.begin(), classes.end()};
-
-  for (ListedImage& image : listing.images) {
-    if (image.skipped || !is_held_out(image) || image.label.empty() || classes.contains(image.label)) continue;
-    if (is_among(ascii_lower(image.label), {"images", "unknown", "unlabeled", "test"}))
-      image.label.clear();  // the single folder that ImageFolder needs for a test split without labels
-    else
-      unknown = &image;
-  }
-  if (unknown)
-    fail(ErrorCode::kData, "class \"{}\" of {}{} is not among the classes of the training split", unknown->label,
-         tree.prefix, unknown->path);
-  if (requested) return;
-  if (roles.medical)
-    listing.notes.push_back(
+  std::erase_if(others, [&](const auto& folder) { return classes.contains(folder.first); });
+  if (others.empty())
+    index.class_names = sorted_class_names(classes);
+  else
+    index.doubt = fmt::format("the class \"{}\" of {} is not among those of the training split", others.begin()->first,
+                              others.begin()->second[0]->row->file);
+  if (is_medical && !requested)
+    notes.push_back(
         fmt::format("Folder names such as \"{}\" become class names, which outputs record; pass --labels none if they "
                     "name patients",
                     *classes.begin()));
-  if (nested)
-    listing.notes.push_back(fmt::format(
+  if (is_nested && !requested)
+    notes.push_back(fmt::format(
         "The sub-folders of each class folder are merged; pass --labels folders:{} if they are the classes, or use "
         "--set data.sites=FOLDER instead of --data if the top folders are sites",
-        roles.level + 2));
+        level + 2));
+  return notes;
 }
 
-/// Returns false only if no table can have a say in the labels, groups, sites, splits or attributes of `listing`.
-bool may_use_tables(const Listing& listing, const ReadOptions& options) {
-  if (!(options.group_column + options.site_column).empty()) return true;
-  if (!options.attributes.empty() && options.attributes != "none") return true;
-  if (options.labels == "none" || options.labels == "folders" || options.labels.starts_with("folders:")) return false;
-  return !options.labels.empty() || std::ranges::any_of(listing.other_files, is_table_name);
-}
-
-/// Returns false only if no file of `listing` can be the mask of another one.
-bool may_have_masks(const Listing& listing, const ReadOptions& options) {
-  std::set<std::string> folders[2];  // of images, of masks
-  for (const ListedImage& image : listing.images) {
-    const PairKey key = PairKey::by_words(image.path);
-    if (folders[!key.is_mask].contains(key.folder)) return true;
-    folders[key.is_mask].insert(key.folder);
-  }
-  return options.masks.find('*') != std::string::npos;
-}
-
-/// Determines the splits, labels and groups of `listing`, from its folders and tables.
-void interpret(const FileTree& tree, ReadOptions options, Listing& listing) {
-  const bool groups_by_folder = options.group_column == "folder";
-  if (groups_by_folder) options.group_column.clear();
-  PlacedImages all;
-  for (ListedImage& image : listing.images) {
-    Words folders = pieces_of(std::string_view(image.path).substr(listing.root), "/");
-    const std::string_view file = folders.back();
-    folders.pop_back();
-    if (!image.mask.empty()) {
-      for (std::string_view& folder : folders) folder = without_role(folder);
-      std::erase(folders, "");
-    }
-    if (groups_by_folder && !folders.empty()) {
-      image.group = normalized_name(folders.back());
-      folders.pop_back();
-    }
-    all.push_back({&image, std::move(folders), file});
-  }
-  find_splits(all);
-  choose_splits(listing);
-  std::erase_if(all, [](const PlacedImage& one) { return one.image->skipped != nullptr; });
-  PlacedImages train = all;
-  std::erase_if(train, [](const PlacedImage& one) { return is_held_out(*one.image); });
-
-  const FolderRoles roles = folder_roles(tree, train, options.labels);
-  const bool unlabeled = options.labels == "none";
-  const bool requested = options.labels == "folders" || options.labels.starts_with("folders:");
-  const std::string splits = requested ? "" : unrecognized_splits(train, roles.level);
-  bool grouped = false;
-  for (const PlacedImage& one : all) {
-    if (!unlabeled && !roles.no_classes) one.image->label = normalized_name(roles.class_of(one));
-    if (options.group_column.empty() && !groups_by_folder) one.image->group = normalized_name(roles.patient_of(one));
-    grouped |= !one.image->group.empty();
-  }
-  if (grouped) listing.notes.push_back("The images in a patient's folder stay on one side of the held-out split");
-
-  const bool by_table =
-      may_use_tables(listing, options) &&
-      require_import(fmt::format("reading {} with a table (--labels folders or none does without)", tree.name))
-          .read_label_tables(tree, options, listing);
-  choose_splits(listing);
-  if (by_table || unlabeled) {
-    if (!splits.empty() && std::ranges::none_of(listing.images, is_held_out))
-      listing.notes.push_back("The folders " + splits +
-                              " are not read as splits; rename them to train and test if they are");
-  } else if (!splits.empty()) {
-    fail(
-        ErrorCode::kData,
-        "found {} in {}: if they are splits, rename them to train and test; if they are classes, pass --labels folders",
-        splits, tree.name);
-  } else if (roles.no_classes) {
-    listing.notes.push_back(fmt::format(
-        "The images have no labels, because their folders look like {}; pass --labels folders if they are classes",
-        roles.no_classes));
-  } else {
-    use_class_folders(tree, train, roles, requested, listing);
-  }
-}
-
-/// Skips the images without a label, unless they are a whole test split, and notes groups that are in both splits.
-void check_listing(Listing& listing) {
-  const bool test_is_labeled = std::ranges::any_of(listing.images, [](const ListedImage& image) {
-    return !image.skipped && is_held_out(image) && !image.label.empty();
-  });
-  std::set<std::string> groups[2];  // training, held-out
-  bool has_test = false;
-  for (ListedImage& image : listing.images) {
-    if (image.skipped) continue;
-    has_test |= is_held_out(image);
-    if (!listing.class_names.empty() && image.label.empty() && (test_is_labeled || !is_held_out(image)))
-      image.skipped = "without a label";
-    else if (!image.group.empty())
-      groups[is_held_out(image)].insert(image.group);
-  }
-  if (has_test && test_is_labeled == listing.class_names.empty())
-    listing.notes.push_back(test_is_labeled ? "The test split's folders are not classes, as the training split has none"
-                                            : "The test split has no labels");
-  if (const auto shared =
-          std::ranges::count_if(groups[1], [&](const auto& group) { return groups[0].contains(group); }))
-    listing.notes.push_back(fmt::format(
-        "{} of the {} patients (groups) in the given test split are in both splits, so scores and audits are too "
-        "optimistic",
-        shared, groups[1].size()));
-}
-
-/// Moves generated samples and their tables from `listing` to tree.skipped, unless no image would remain.
-void skip_generated(FileTree& tree, Listing& listing) {
-  std::vector<std::string> folders;
-  for (const std::string& path : listing.other_files)
+/// Leaves out generated samples and their tables, unless no image would remain.
+void skip_generated(Index& index) {
+  const FileTree& tree = index.tree;
+  Paths folders;
+  for (const std::string& path : index.other_files)
     if (is_table_name(path) && is_generated_file(tree, path)) folders.push_back(path.substr(0, path.rfind('/') + 1));
   // A folder of samples has tables and numbered images, which lose their signature if another program saves them.
   const auto is_in_output = [&](const std::string& path) {
-    const std::string_view name = without_image_suffix(pieces_of(path, "/").back());
+    const std::string_view name = without_image_suffix(std::string_view(path).substr(path.rfind('/') + 1));
     return (name == "dataset.json" || name == "attributes.csv" || (name.size() == 7 && is_digits(name))) &&
            std::ranges::any_of(folders, [&](const std::string& folder) { return path.starts_with(folder); });
   };
-  const int64_t count = std::ssize(listing.images);
-  std::vector<uint8_t> generated(count);
-  ParallelPass("listing " + tree.name, count).run(count, [&](int64_t i) {
-    const std::string& path = listing.images[i].path;
-    generated[i] = is_in_output(path) || is_generated_file(tree, path);
+  std::vector<uint8_t> generated(index.rows.size());
+  ParallelPass("listing " + tree.name, std::ssize(generated)).run(std::ssize(generated), [&](int64_t i) {
+    generated[i] = is_in_output(index.rows[i].file) || is_generated_file(tree, index.rows[i].file);
   });
-  const int64_t real = std::ranges::count(generated, 0);
-  for (const std::string& path : listing.other_files)
-    if (real == 0 && is_zip_or_tar(tree.prefix + path))
-      fail(ErrorCode::kData,
-           "expected real images in {}, found only generated ones and the archive {}; pass the one that you mean",
-           tree.name, path);
-  if (real == 0 && !folders.empty()) listing.notes.push_back("All images were generated by agon");
-  if (real == 0 || (real == count && folders.empty())) return;
-  const auto skip = [&](const std::string& path) { tree.skipped.push_back({tree.prefix + path, "generated by agon"}); };
-  int64_t i = 0;
-  for (ListedImage& image : std::exchange(listing.images, {}))
-    generated[i++] ? skip(image.path) : listing.images.push_back(std::move(image));
-  for (std::string& path : std::exchange(listing.other_files, {}))
-    is_in_output(path) ? skip(path) : listing.other_files.push_back(std::move(path));
+  if (std::ranges::count(generated, 0) == 0) {
+    for (const std::string& path : index.other_files)
+      if (is_zip_or_tar(tree.prefix + path))
+        fail(ErrorCode::kData,
+             "expected real images in {}, found only generated ones and the archive {}; pass the one that you mean",
+             tree.name, path);
+    if (!folders.empty()) index.notes.push_back("All images were generated by agon");
+    return;
+  }
+  const auto skip = [&](const std::string& path) { return index.skip(path, "generated by agon"), true; };
+  std::erase_if(index.rows, [&](const IndexRow& row) { return generated[&row - index.rows.data()] && skip(row.file); });
+  std::erase_if(index.other_files, [&](const std::string& path) { return is_in_output(path) && skip(path); });
 }
 
-/// Converts the images that are not skipped to entries, numbering their classes and sites.
-void add_entries(const Listing& listing, const std::string& prefix, const ReadOptions& options, ImageFiles& files) {
-  const bool groups_are_stated = !options.group_column.empty() && options.group_column != "folder";
-  std::map<std::string, int32_t> labels, sites;
-  for (const std::string& name : listing.class_names) labels.emplace(name, &name - listing.class_names.data());
-  for (const ListedImage& image : listing.images) {
-    if (image.skipped) {
-      files.skipped.push_back({prefix + image.path, image.skipped});
-      continue;
-    }
-    ImageFiles::Entry entry{.name = prefix + image.path};
-    if (!image.mask.empty()) entry.mask = prefix + image.mask;
-    for (const std::string& path : image.contrasts) entry.contrasts.push_back(prefix + path);
-    for (const std::string& name : listing.attribute_names)
-      if (image.has_attributes)
-        entry.attributes.push_back(image.attributes.contains(name) ? image.attributes.at(name) : 0);
-    if (const auto label = labels.find(image.label); label != labels.end()) entry.label = label->second;
-    if (!image.group.empty()) entry.group = checksum64(image.group.data(), image.group.size());
-    entry.group_is_stated = groups_are_stated && !image.group.empty();
-    if (!image.site.empty()) entry.site = sites.emplace(image.site, sites.size()).first->second;
-    if (entry.site == std::ssize(files.site_names)) files.site_names.push_back(image.site);
-    (is_held_out(image) ? files.test : files.train).push_back(std::move(entry));
+/// Returns why too many of the images are left out, or "". The files in tree.skipped from `first` on have lost their
+/// rows. A held-out split that has no masks or labels at all is of no use, and does not count.
+std::string doubt_about_omissions(const Index& index, size_t first, const ReadOptions& options) {
+  const std::vector<const char*> omissions = index.omissions();
+  std::set<std::string> kept;
+  for (size_t i = 0; i < omissions.size(); ++i)
+    if (!omissions[i]) kept.insert(index.rows[i].split);
+  std::map<std::string, Paths> files;  // by reason
+  for (size_t i = first; i < index.tree.skipped.size(); ++i)
+    files[index.tree.skipped[i].reason].push_back(index.tree.skipped[i].name);
+  for (size_t i = 0; i < omissions.size(); ++i)
+    if (const IndexRow& row = index.rows[i]; omissions[i] && (!is_held_out(row.split) || kept.contains(row.split)))
+      files[omissions[i]].push_back(index.tree.prefix + row.file);
+  Paths reasons;
+  size_t count = 0;
+  for (const auto& [reason, names] : files) {
+    const bool is_asked_for = reason.find("mask") != reason.npos
+                                  ? options.skip_bad || !options.masks.empty()
+                                  : index.labels_are_given && reason != "without a split";
+    if (is_asked_for || reason.starts_with("unused")) continue;
+    count += names.size();
+    reasons.push_back(fmt::format("{} {}, such as {}", names.size(), reason, names[0]));
   }
-  files.class_names = listing.class_names;
-  files.attribute_names = listing.attribute_names;
+  if (20 * count <= index.rows.size()) return {};
+  return fmt::format("more than a twentieth of its {} images would be left out: {}", index.rows.size(),
+                     format_list(reasons));
 }
 
 }  // namespace
 
-std::string_view without_image_suffix(std::string_view path) {
-  const std::string lower = ascii_lower(path.substr(path.size() - std::min<size_t>(path.size(), 8)));
-  for (const std::string_view suffix : kImageSuffixes)
-    if (lower.ends_with(suffix)) return path.substr(0, path.size() - suffix.size());
-  return path;
-}
-
-bool is_table_name(std::string_view path) {
-  const std::string lower = "/" + ascii_lower(path);
-  return lower.ends_with(".csv") || lower.ends_with(".tsv") || lower.ends_with(".jsonl") ||
-         lower.ends_with("/dataset.json");
-}
-
 bool is_image_file(const FileTree& tree, const FileTree::File& file) {
-  if (without_image_suffix(file.path).size() < file.path.size()) return true;
+  if (has_image_suffix(file.path)) return true;
   if (!file.error.empty() || is_table_name(file.path) || ("/" + file.path).ends_with("/DICOMDIR")) return false;
   const FileBytes start = tree.read(file.path, kFormatPrefix);
   return !image_format(start.bytes.first(std::min(start.bytes.size(), kFormatPrefix))).empty();
@@ -568,64 +451,94 @@ bool is_generated_file(const FileTree& tree, const std::string& path) try {
   if (!signed_at_end && !is(".png", ".nii", ".nii.gz")) return false;
   const FileBytes file = tree.read(path, signed_at_end ? SIZE_MAX : kSignatureBytes);
   return has_signature(file.bytes, kGeneratedSignature) || has_signature(file.bytes, kPlotSignature);
-} catch (const Error&) {  // reading the images reports it
+} catch (const Error&) {  // Reading the images reports it.
   return false;
 }
 
-std::string split_word(std::string_view name) {
-  const std::string lower = ascii_lower(name);
-  for (const std::string_view word : pieces_of(lower, "_- "))
-    if (is_train_word(word) || is_among(word, kHeldOutWords)) return std::string(word);
-  return {};
+Index guess_index(FileTree tree, const ReadOptions& options, std::string_view suffix) {
+  Index index{.tree = std::move(tree), .labels_are_given = !options.labels.empty()};
+  const std::string& name = index.tree.name;
+  Paths unreadable;  // may be or hold images
+  for (const FileTree::File& file : index.tree.files) try {
+      if (suffix.empty() ? is_image_file(index.tree, file) : file.path.ends_with(suffix))
+        index.rows.push_back({.file = file.path});
+      else
+        (file.error.empty() ? index.other_files : unreadable).push_back(file.path);
+    } catch (const Error&) {
+      unreadable.push_back(file.path);
+    }
+  if (index.rows.empty())
+    fail(ErrorCode::kData, "expected image files in {}, found none among its {} files; {}", name,
+         index.tree.files.size(),
+         unreadable.empty() ? "if it is an archive of arrays, unpack it first" : unreadable[0] + " cannot be read");
+  if (!options.keeps_generated) skip_generated(index);
+  const size_t first_omitted = index.tree.skipped.size();
+  const std::vector<PairKey> keys = suffix.empty() ? find_masks(index, options) : std::vector<PairKey>();
+  const bool has_masks =
+      !keys.empty() &&
+      require_import(fmt::format("reading {}, whose paths suggest masks,", name)).pair_masks(index, keys, options);
+  const Paths notes = read_folders(index, has_masks, options);
+  if (options.masks == "none")
+    for (IndexRow& row : index.rows) row.mask.clear();
+
+  const bool wants_labels = options.labels != "none" && !options.labels.starts_with("folders");
+  const bool names_columns = (options.group_column != "folder" && !options.group_column.empty()) ||
+                             !options.site_column.empty() ||
+                             (options.attributes != "none" && !options.attributes.empty());
+  const bool has_tables = std::ranges::any_of(
+      index.other_files, [](const auto& path) { return is_table_name(path) || is_split_list(path); });
+  if (!(names_columns || (wants_labels && (has_tables || !options.labels.empty()))) ||
+      !require_import(fmt::format("reading {} with a table (--labels folders or none does without)", name))
+           .read_label_tables(index, options))
+    index.notes.insert(index.notes.end(), notes.begin(), notes.end());
+
+  if (index.doubt.empty()) index.doubt = doubt_about_omissions(index, first_omitted, options);
+  if (!has_masks && options.masks.empty() && suffix.empty() && !options.keeps_generated && index.rows.size() >= 8) {
+    Paths files;
+    for (const IndexRow& row : index.rows) files.push_back(row.file);
+    std::map<Look, Paths> looks = sample_looks(index.tree, files, 32);
+    const size_t count = std::min<size_t>(32, files.size()), masks = looks[Look::kMask].size();
+    if (masks > 1 && 5 * (masks + looks[Look::kBlank].size()) >= count && 4 * looks[Look::kPhoto].size() >= count)
+      index.doubt = fmt::format(
+          "many files look like segmentation masks, such as {}, but would be read as images; if they are images, pass "
+          "--masks none",
+          index.tree.prefix + looks[Look::kMask][0]);
+  }
+  if (options.keeps_generated) index.doubt.clear();  // What is left out of samples is reported by their audit.
+  for (const std::string& path : std::exchange(index.other_files, {})) index.skip(path, "not an image");
+  index.unreadable = std::move(unreadable);
+  return index;
 }
 
-bool is_train_word(std::string_view word) { return is_among(word, kTrainWords); }
-
-ImageFiles list_image_files(FileTree tree, const ReadOptions& options, std::string_view suffix) {
-  Listing listing;
-  std::map<std::string, std::string> errors;  // by entry name
-  std::vector<std::string> unreadable;        // may be or hold images
-  for (const FileTree::File& file : tree.files) {
-    const std::string name = tree.prefix + file.path;
-    if (!file.error.empty()) errors[name] = name + " " + file.error;
-    try {
-      if (suffix.empty() ? is_image_file(tree, file) : file.path.ends_with(suffix))
-        listing.images.push_back({.path = file.path});
-      else if (file.error.empty())
-        listing.other_files.push_back(file.path);
-      else
-        unreadable.push_back(name);
-    } catch (const Error& error) {
-      errors[name] = error.what();
-      unreadable.push_back(name);
-    }
+ImageFiles list_image_files(const std::filesystem::path& path, const ReadOptions& options, std::string_view suffix) {
+  if (is_index_file(path)) {
+    Table table = parse_table(read_text(path), path);
+    FileTree tree = open_root(table, path);
+    return image_files_of(parse_index(std::move(table), std::move(tree), options), options);
   }
-  if (listing.images.empty())
-    fail(ErrorCode::kData, "expected image files in {}, found none among its {} files{}", tree.name, tree.files.size(),
-         errors.empty() ? "; if it is an archive of arrays, unpack it first" : "; " + errors.begin()->second);
-  if (!options.keeps_generated) skip_generated(tree, listing);
-  if (suffix.empty() && may_have_masks(listing, options))
-    require_import(fmt::format("reading {}, whose paths suggest masks,", tree.name)).pair_masks(tree, options, listing);
-  interpret(tree, options, listing);
-  check_listing(listing);
-
-  ImageFiles files{.name = tree.name, .skipped = std::move(tree.skipped)};
-  for (const std::string& path : listing.other_files) files.skipped.push_back({tree.prefix + path, "not an image"});
-  add_entries(listing, tree.prefix, options, files);
-  if (files.train.empty())
-    fail(ErrorCode::kData, "none of the {} images in {} is left for training; the last one is {}",
-         listing.images.size(), tree.name, files.skipped.back().reason);
-  for (const std::string& name : unreadable) {  // reported with the other bad files
-    files.train.push_back(files.train.front());
-    files.train.back().name = name;
+  FileTree tree = open_file_tree(path);
+  const bool names_layout =
+      (options.labels + options.attributes + options.masks).find_first_of(".:*") != std::string::npos ||
+      options.labels == "folders" || options.group_column == "folder";
+  for (const std::string name : {"index.csv", "metadata.csv"}) {
+    if (names_layout || std::ranges::count(tree.files, name, &FileTree::File::path) == 0) continue;
+    Table table = read_table(tree, name);
+    if (!table.find({"file_name"}) || (name != "index.csv" && !table.find({"mask"}))) continue;
+    Index index = parse_index(std::move(table), std::move(tree), options);
+    std::set<std::string> named{name};
+    for (const IndexRow& row : index.rows)
+      named.insert({row.file, row.mask}), named.insert(row.contrasts.begin(), row.contrasts.end());
+    const size_t first_omitted = index.tree.skipped.size();
+    for (const FileTree::File& file : index.tree.files)
+      if (!named.contains(file.path) && has_image_suffix(file.path))
+        index.skip(file.path, PairKey(file.path, "", true).is_mask || is_generated_file(index.tree, file.path)
+                                  ? "unused mask or sample"
+                                  : "without a row");
+    if (!options.keeps_generated) index.doubt = doubt_about_omissions(index, first_omitted, options);
+    index.notes.insert(index.notes.begin(), "The images are those that " + name + " lists");
+    return image_files_of(std::move(index), options);
   }
-  files.read = [read = std::move(tree.read), skip = tree.prefix.size(), errors](const std::string& name) {
-    if (const auto error = errors.find(name); error != errors.end()) throw Error(ErrorCode::kData, error->second);
-    return read(name.substr(skip), SIZE_MAX);
-  };
-  for (const std::string& note : listing.notes) files.notes.push_back(note + ".");
-  files.pixel_info = listing.pixel_info;
-  return files;
+  return image_files_of(guess_index(std::move(tree), options, suffix), options);
 }
 
 }  // namespace agon

@@ -403,8 +403,7 @@ TEST(Folder, BadFoldersAreRefused) {
   for (const char* name : {"mixed/1.png", "linked/1.png"}) put_image(folder / name, 4, 4, {1});
   folder.put("mixed/2.tif", "II*");
   fs::create_symlink("annex/2.png", folder / "linked/2.png");
-  for (const char* name : {"cycle/trainA/1.png", "cycle/testA/1.png", "kaggle/train/1.png", "kaggle/test1/1.png"})
-    put_image(folder / name, 4, 4, {1});
+  for (const char* name : {"kaggle/train/1.png", "kaggle/test1/1.png"}) put_image(folder / name, 4, 4, {1});
   put_image(folder / "scans/1.png", 4, 4, {1});
   folder.put("scans/IM0001", std::string(128, '\0') + "DICM");
   put_image(folder / "cut/a.png", 40, 40, {1, 200, 3});
@@ -419,12 +418,11 @@ TEST(Folder, BadFoldersAreRefused) {
       {"no image, read as a folder", [&] { convert("folder", folder / "empty", folder / "o.safetensors"); },
        "found none"},
 
-      {"images beside class folders", load("both"), "one sub-folder per class, or none"},
+      {"images beside class folders", load("both"), "1 without a label"},
       {"a class only in the test split", load("extra-class"), "\"cow\""},
       {"a class of bad images", load("web"), folder / "web/dog/1.WebP"},
       {"a bad image among others", load("mixed"), folder / "mixed/2.tif"},
       {"a broken link", load("linked"), (folder / "linked/2.png") + " is a broken link"},
-      {"splits with other names", load("cycle"), "found trainA and testA"},
       {"a split with another name", load("kaggle"), "found train and test1"},
       {"a scan without extension", load("scans"), folder / "scans/IM0001"},
       {"text named png", load("text"), folder / "text/a.png"},
@@ -479,6 +477,7 @@ TEST(WithoutImport, DataAreReadAlikeOrTheOptionIsNamed) {
   folder.put("table/labels.csv", "file,label\n0.png,a\n1.png,b\n2.png,a\n");
   folder.put("pnm/3.pgm", "P2 1 1 255 7");
   folder.put("x.npz", "");
+  folder.put("x.bin", "");
   const auto read = [&](const std::string& name, ReadOptions options = {}) {
     return [=, &folder] { return load_data(folder / name, 1, options).train; };
   };
@@ -489,6 +488,7 @@ TEST(WithoutImport, DataAreReadAlikeOrTheOptionIsNamed) {
   EXPECT_EQ(read("faces")().checksum(), faces.checksum());
   EXPECT_EQ(read("faces")().class_names(), (std::vector<std::string>{"bare", "mask"}));
   EXPECT_EQ(read("table", {.labels = "none"})().count(), 3);
+  EXPECT_EQ(read("table/labels.csv")().classes(), 2);
   convert("", folder / "faces", folder / "a.safetensors");
   convert("", folder / "a.safetensors", folder / "b.safetensors", {.size = 2});
   EXPECT_EQ(read("b.safetensors")().height(), 2);
@@ -503,7 +503,7 @@ TEST(WithoutImport, DataAreReadAlikeOrTheOptionIsNamed) {
       {"a channel of masks", read("faces", {.masks = "last-channel"}), kOption, ErrorCode::kUsage},
       {"another codec, which is no bad file", read("pnm", {.skip_bad = true}), kOption, ErrorCode::kUsage},
       {"arrays", read("x.npz"), kOption, ErrorCode::kUsage},
-      {"an unknown format", read("table/labels.csv"), kOption},
+      {"an unknown format", read("x.bin"), kOption},
   });
 }
 

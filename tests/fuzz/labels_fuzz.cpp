@@ -17,10 +17,13 @@ extern "C" int LLVMFuzzerTestOneInput(const uint8_t* data, size_t size) {
                               return agon::FileBytes{std::as_bytes(std::span(data + 1, size - 1))};
                             }};
   try {
-    agon::list_image_files(tree, {.skip_bad = (data[0] & 4) != 0,
-                                  .labels = data[0] & 8 ? name + ":label" : "",
-                                  .group_column = data[0] & 16 ? "patient" : "",
-                                  .site_column = data[0] & 32 ? "patient" : ""});
+    const agon::ReadOptions options{.skip_bad = (data[0] & 4) != 0,
+                                    .labels = data[0] & 8 ? name + ":label" : "",
+                                    .group_column = data[0] & 16 ? "patient" : "",
+                                    .site_column = data[0] & 32 ? "patient" : ""};
+    agon::image_files_of(data[0] & 64 ? agon::parse_index(agon::read_table(tree, name), tree, options)
+                                      : agon::guess_index(tree, options),
+                         options);
   } catch (const agon::Error&) {
   }
   return 0;

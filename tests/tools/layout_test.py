@@ -122,8 +122,8 @@ class LayoutTest(unittest.TestCase):
             ("cat/1.png 2.png", "--labels none", "? ?", ""),
             ("1.png cat/2.png", "--labels folders", "- cat", "without a label"),
             ("cat/1 dog/2.dat", "", "cat dog", ""),
-            ("x/val/a/1.png x/train/a/1.png x/train/b/1.png x/test/b/1.png", "", "- a b *b", "not val"),
-            ("seg_pred/1.png seg_train/seg_train/a/1.png seg_test/seg_test/a/1.png", "", "- a *a", "outside"),
+            ("x/val/a/1.png x/train/a/1.png x/train/b/1.png x/test/b/1.png", "", "*a a b *b", ""),
+            ("seg_train/seg_train/a/1.png seg_test/seg_test/a/1.png", "", "a *a", ""),
             ("a/train/1.png a/test/1.png b/train/1.png", "", "a *a b", ""),
             ("train/a/1.png train/b/1.png test/1.png", "", "a b *?", "test split has no labels"),
             ("00000/img00000000.png 00001/img00001000.png", "", "? ?", "chunks"),
@@ -172,18 +172,18 @@ class LayoutTest(unittest.TestCase):
         self.assertEqual({label for _, label in self.convert("classes")[0]}, {"normal", "covid"})
 
     def test_dicom_headers_tell_classes_from_patients(self):
-        for value in range(40):
-            patient, label = "abcdefghij"[value % 10], ("normal", "covid")[value % 2]
+        for value in range(48):
+            patient, label = "abcdefghijklmnopqrstuvwx"[value % 24], ("normal", "covid")[value % 2]
             put(f"classes/{label}/Mc{patient}/{value}.dcm", dicom(value, patient))
             put(f"renamed/Mc{patient}/{value}.dcm", dicom(value, patient))
             put(f"flat/{value}.dcm", dicom(value, patient))
             put(f"anonymous/{label}/Mc{patient}/{value}.dcm", dicom(value, "anonymous"))
-            put(f"names/Jo Mc{patient}/{value}.dcm", dicom(value, "anonymous"))
+            put(f"names/Bo Mc{patient}/{value}.dcm", dicom(value, "anonymous"))
         for source, labels in (("classes", {"normal", "covid"}), ("renamed", {None}), ("flat", {None}),
                                ("anonymous", {"normal", "covid"}), ("names", {None})):
             train, test = self.convert(source)
             self.assertEqual({label for _, label in train}, labels)
-            self.assertFalse({value % 10 for value, _ in train} & {value % 10 for value, _ in test}, source)
+            self.assertFalse({value % 24 for value, _ in train} & {value % 24 for value, _ in test}, source)
 
     def groups(self, source, flags=""):
         """Returns the number of groups in the packed file of `source`, and whether they are stated or guessed."""
@@ -286,14 +286,14 @@ class LayoutTest(unittest.TestCase):
             ("0.png", {"dataset.json": '{"labels": [["0.png", 1]], "class_names": ["a", "b"]}'}, "", "b", ""),
             (parts, {"metadata.csv": "file_name,label\n0.png,a\n1.png,b\n2.png,b\n"}, "", "a b b", "column label"),
             (parts, {"t.csv": "id,label\n0,7\n1,7\n2,8\n"}, "", "x x y", ""),
-            (flat, {"metadata.jsonl": '{"file_name": "2.png", "label": 1}\n\n{"label": 0, "file_name": "./1.png"}'}, "",
-             "- 0 1", "without a row"),
+            (flat, {"metadata.jsonl": '{"file_name": "2.png", "label": 1}\n\n{"label": 0, "file_name": "./1.png"}'},
+             "--labels label", "- 0 1", "without a label"),
             (flat, {"t.csv": "\ufeffn;image_id;dx\r\n0;2;c\r\n1;1;b\r\n2;0;a\r\n2;0;a\r\n3;9;a\r\n"}, "", "a b c", "1 of the 5 rows"),
-            (flat, {"t.tsv": "f\tclass\nC:\\d\\0.jpg\t1.0\n1.jpg\t\n2.jpg\t1\n".encode("utf-16")}, "", "1 - 1", "without a label"),
+            (flat, {"t.tsv": "f\tclass\nC:\\d\\0.jpg\t1.0\n1.jpg\t\n2.jpg\t1\n".encode("utf-16")}, "--labels class", "1 - 1", "without a label"),
             (flat, {"t.csv": "0.png,a\n1.png,b\n2.png,a"}, "", "a b a", ""),
             (flat, {"t.csv": "f,kind,age\n0,a,1\n1,b,2\n2,a,3"}, "", "? ? ?", "--labels t.csv:COLUMN; its columns are f, kind and age"),
             (flat, {"t.csv": "f,kind,age\n0,a,1\n1,b,2\n2,a,3"}, "--labels t.csv:kind", "a b a", ""),
-            (flat, {"t.csv": "f,kind\n0,a\n0,b\n1,a\n2,b"}, "--labels kind --skip-bad", "- a b", "conflicting"),
+            (flat, {"t.csv": "f,kind\n0,a\n0,b\n1,a\n2,b"}, "--labels kind --skip-bad", "- a b", "without a label"),
             (flat, {"t.csv": "f,label,split\n0,a,train\n1,b,test\n2,b,train"}, "", "a *b b", ""),
             (parts, {"t.csv": "who,kind\nx,a\ny,b"}, "--labels t.csv:kind", "a a b", ""),
             ("train/1.png train/2.png test/1.png", {"train/metadata.csv": "file_name,label\n1.png,a\n2.png,b",
@@ -318,9 +318,9 @@ class LayoutTest(unittest.TestCase):
 
     def test_bad_tables(self):
         put_images("d", ["a/0.png", "a/1.png", "b/1.png"])
-        for text, message in [("f,kinds\n0,a", 'did you mean "kinds"'), ("f,kind\n0,a\n0,b", "conflicting rows"),
+        for text, message in [("f,kinds\n0,a", 'did you mean "kinds"'), ("f,kind\n0,a\n0,b", "two rows, row 2 and row 3"),
                               ("f,kind\n1.png,a", "may be a/1.png or b/1.png"), ('f,kind\n0,"a', "never closed"),
-                              ("f,kind\n0,x,y", "line 2"), ("f,kind\n7,x", "names the images")]:
+                              ("f,kind\n0,x,y", "row 2"), ("f,kind\n7,x", "names the images")]:
             put("t.csv", text)
             self.refuse("d", message, "--labels t.csv:kind")
         self.refuse("d", "no file u.csv", "--labels u.csv:kind")

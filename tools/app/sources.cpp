@@ -10,6 +10,7 @@
 #include "algorithms/core/options.h"
 #include "algorithms/presets/presets.h"
 #include "algorithms/train/run_folder.h"
+#include "datasets/formats/report.h"
 #include "datasets/held_out.h"
 #include "datasets/read_options.h"
 #include "datasets/sites.h"
@@ -34,6 +35,8 @@ namespace {
 
 namespace fs = std::filesystem;
 using nlohmann::json;
+
+constexpr const char* kSiteReading = "reading.toml";
 
 /// Returns the path of the dataset with a bare name such as "mnist", or "" if it is not found.
 std::string find_data(const std::string& name) {
@@ -97,6 +100,24 @@ std::string absolute_model_path(const std::string& name) {
   names.insert(names.end(), {"auto", "none", "random"});
   std::error_code ignored;
   return fs::is_directory(name, ignored) && std::ranges::count(names, name) == 0 ? absolute_data_path(name) : name;
+}
+
+/// Returns true if two folders hold the same names, as a copy of a dataset does.
+bool have_same_entries(const fs::path& one, const fs::path& other) {
+  std::set<fs::path> names[2];
+  std::error_code ignored;
+  for (const bool second : {false, true})
+    for (const auto& entry : fs::directory_iterator(second ? other : one, ignored))
+      names[second].insert(entry.path().filename());
+  return !names[0].empty() && names[0] == names[1];
+}
+
+/// Makes the paths of the tables in `settings` absolute.
+void locate_tables(Settings& settings) {
+  for (const char* key : {"data.labels", "data.attributes"})
+    if (const std::string text = settings.text(key), table = text.substr(0, text.rfind(':'));
+        path_exists(table) && fs::path(table).has_extension())
+      settings.set_text(key, absolute_data_path(table) + text.substr(table.size()));
 }
 
 /// Applies absolute_model_path() to the models in a list of layers, and in those nested in it.
@@ -169,17 +190,27 @@ ReadOptions data_options(const std::vector<std::string>& assignments) {
   return read_options(settings);
 }
 
-std::vector<std::string> read_like_run(const std::string& folder, const std::string& data,
+std::vector<std::string> read_like_run(const std::string& source, const std::string& data,
                                        const std::vector<std::string>& assignments) {
-  if (folder.empty()) return assignments;
-  const std::string config = folder + "/config.toml";
+  for (const std::string& assignment : assignments)
+    if (const std::string key = assignment.substr(0, assignment.find('=')); is_layout_key(key))
+      fail(ErrorCode::kUsage, "{} applies only where data enter; pass a table from agon data index, or a packed file",
+           key);
+  const std::string folder = run_folder_of(source);
+  const fs::path site = (fs::is_directory(source) ? fs::path(source) : fs::path(source).parent_path()) / kSiteReading;
+  if (folder.empty() && !path_exists(site)) return assignments;
+  const std::string config = folder.empty() ? site.string() : folder + "/config.toml";
   const json recorded = parse_toml(read_text(config), config);
   json run = recorded.value("data", json::object());
   const json privacy = recorded.value("privacy", json::object());
   if (privacy.value("epsilon", json(0)) > 0) run["hold_out"] = "no";
-  const fs::path own = run.contains("path") && run["path"].is_string() ? run["path"].get<std::string>() : "",
-                 given = absolute_data_path(data);
-  const bool is_own = data.empty() || given == own || (!path_exists(own) && given.filename() == own.filename());
+  const auto path_of = [&](const char* key) {
+    return fs::path(run[key].is_string() ? run[key].get<std::string>() : "");
+  };
+  const fs::path own = path_of("path"), sites = path_of("sites"), given = absolute_data_path(data);
+  const bool is_own = data.empty() || given == own || (!path_exists(own) && given.filename() == own.filename()) ||
+                      (!sites.empty() && (given == sites || given.parent_path() == sites)) ||
+                      have_same_entries(own, given);
   const std::set<std::string> for_any_data = {"size",       "resize", "channels", "window",
                                               "slice_axis", "depth",  "crops",    "hold_out"};
   std::vector<std::string> all;
@@ -189,6 +220,17 @@ std::vector<std::string> read_like_run(const std::string& folder, const std::str
       all.push_back(option.key + "=" + to_toml(run[name]));
   all.insert(all.end(), assignments.begin(), assignments.end());
   return all;
+}
+
+void write_site_reading(const std::string& folder, const std::string& data,
+                        const std::vector<std::string>& assignments) {
+  Settings settings;
+  settings.declare({{"data.path", "\"\"", "the site's data"}});
+  settings.declare(read_keys());
+  for (const std::string& assignment : assignments) settings.set(assignment, "command line");
+  if (is_utf8(data)) settings.set_text("data.path", absolute_data_path(data));
+  locate_tables(settings);
+  write_atomically(folder + "/" + kSiteReading, settings.to_toml());
 }
 
 std::string data_cache_key(const Settings& settings) {
@@ -253,18 +295,18 @@ std::vector<DatasetMetadata> served_sites(const std::string& folder) {
 DataSource open_data(const Settings& settings, const Frontend& frontend) {
   if (config_of(settings).data.sites.empty())
     return open_dataset(config_of(settings).data.path, data_options(settings), config_of(settings).run.seed, frontend);
+  std::optional<ReadingReport> report(data_options(settings));
   const std::optional<DataSource> eval_data = evaluation_data(settings, frontend);
   const DataSource data = sites_data_source(
       open_sites(config_of(settings).data.sites, data_options(settings), frontend), eval_data ? &*eval_data : nullptr);
+  report.reset();  // No other command shows how the sites differ.
   warn_about_differences(data);
   return data;
 }
 
 void locate_data(Settings& settings) {
   for (const char* key : {"data.path", "data.sites"}) settings.set_text(key, absolute_data_path(settings.text(key)));
-  const std::string labels = read_options(settings).labels, table = labels.substr(0, labels.rfind(':'));
-  if (path_exists(table) && fs::path(table).has_extension())
-    settings.set_text("data.labels", absolute_data_path(table) + labels.substr(table.size()));
+  locate_tables(settings);
   for (const char* key : {"generator.init_from", "discriminator.init_from", "generator.frozen_weights",
                           "discriminator.frozen_weights", "eval.extractor"})
     if (const std::string file = settings.text(key);

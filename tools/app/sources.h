@@ -44,9 +44,14 @@ ReadOptions data_options(const Settings& settings);
 /// Returns the options that `assignments` select, each key=value for one of read_keys().
 ReadOptions data_options(const std::vector<std::string>& assignments);
 
-/// Returns the assignments that read `data` like the run in `folder`, followed by `assignments`. Those about single
-/// files and labels are included only for the run's own data. `folder` may be empty, and so may `data`, for the run's.
-std::vector<std::string> read_like_run(const std::string& folder, const std::string& data,
+/// Records in a site's `folder` for a run how the site reads its `data`, for read_like_run().
+void write_site_reading(const std::string& folder, const std::string& data,
+                        const std::vector<std::string>& assignments);
+
+/// Returns the assignments that read `data` like the run or site that `source` belongs to, if any, followed by
+/// `assignments`. Those about single files and labels are included only for the run's own data, which an empty `data`
+/// stands for, and for a copy of them. Throws Error(kUsage) if `assignments` have an is_layout_key().
+std::vector<std::string> read_like_run(const std::string& source, const std::string& data,
                                        const std::vector<std::string>& assignments);
 
 /// Returns a text that differs between settings whose data are read from other paths or with other options.

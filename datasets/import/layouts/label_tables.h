@@ -1,12 +1,12 @@
 #pragma once
 
-#include "datasets/standard/listing.h"
+#include "datasets/standard/index.h"
 
 namespace agon {
 
-/// Takes labels, attributes, groups, sites and splits from the tables that `options` name, or from an obvious one.
+/// Takes labels, attributes, groups, sites and splits from the tables that `options` name, or from obvious ones.
 /// Returns true if they determine the labels, or that there are none; otherwise the labels from the folders stay. Warns
 /// about tables that are not read. Throws Error(kData) if a required table is missing, malformed or contradictory.
-bool read_label_tables(const FileTree& tree, const ReadOptions& options, Listing& listing);
+bool read_label_tables(Index& index, const ReadOptions& options);
 
 }  // namespace agon

@@ -5,9 +5,9 @@
 #include <algorithm>
 #include <cmath>
 #include <nlohmann/json.hpp>
-#include <numbers>
 #include <set>
 
+#include "datasets/class_names.h"
 #include "datasets/formats/parallel.h"
 #include "datasets/image/decode.h"
 #include "datasets/import/masks/mask_decoder.h"
@@ -19,73 +19,27 @@
 namespace agon {
 namespace {
 
-constexpr const char* kPatternAdvice = "say which files are pairs, as in --masks 'scans/*.png=truth/*_a.png'";
-
-/// Holds the paths of `--masks IMAGES=MASKS`, in each of which one * stands for what a pair has in common.
-class PairPatterns {
- public:
-  /// Returns nothing if `text` has no *. Throws Error(kUsage) if it is malformed.
-  static std::optional<PairPatterns> parse(const std::string& text) {
-    if (text.find('*') == text.npos) return std::nullopt;
-    const std::vector<std::string> both = split_list(text, '=');
-    if (both.size() != 2 || std::ranges::count(both[0], '*') != 1 || std::ranges::count(both[1], '*') != 1)
-      fail(ErrorCode::kUsage, "--masks is {}, expected two paths inside the dataset with one * in each; {}", text,
-           kPatternAdvice);
-    return PairPatterns(both[0], both[1]);
+/// Records the names of the contrasts, and applies what the dataset says about the values of its masks: in the
+/// dataset.json of nnU-Net or the Medical Segmentation Decathlon, or by being the trimaps of Oxford-IIIT Pet.
+void read_declarations(ImageFiles& files, ReadOptions& options, std::vector<int32_t>& ignored) try {
+  const ImageFiles::Entry& first = files.train.front();
+  std::vector<std::string> contrasts = first.contrasts, classes;
+  if (!contrasts.empty()) {
+    contrasts.insert(contrasts.begin(), first.name);
+    for (std::string& name : contrasts)
+      name = without_image_suffix(name), name.erase(0, name.find_last_of("_-. /") + 1);
+    files.pixel_info.contrasts = names_text(contrasts);
+    files.notes.push_back("The channels are the files that end in " + format_list(contrasts) + ".");
   }
-
-  /// Returns the key of a file. If it matches both patterns, the longer one decides.
-  PairKey key_of(std::string_view path) const {
-    const std::optional<std::string_view> image = match(images_, path), mask = match(masks_, path);
-    const bool is_mask = mask && (!image || masks_.size() > images_.size());
-    const std::string_view common = is_mask ? *mask : image.value_or("");
-    const size_t name = common.rfind('/') + 1;
-    return {.folder = std::string(common.substr(0, name)),
-            .stem = std::string(without_image_suffix(common.substr(name))),
-            .is_mask = is_mask,
-            .is_ignored = !image && !mask};
+  const bool keeps_values = options.mask_classes.empty() && !options.mask_threshold;
+  if (keeps_values && first.mask.find("annotations/trimaps/") != std::string::npos) {
+    options.mask_classes = {2, 1}, ignored = {3};
+    files.notes.push_back(
+        "As in Oxford-IIIT Pet, 2 is the background of the trimaps, 1 the foreground, and 3 unknown.");
   }
-  /// Returns the length of the folders that all images have in common.
-  size_t root() const { return images_.rfind('/', images_.find('*')) + 1; }
-
- private:
-  PairPatterns(std::string images, std::string masks) : images_(std::move(images)), masks_(std::move(masks)) {}
-
-  /// Returns what the * of `pattern` stands for in `path`.
-  static std::optional<std::string_view> match(std::string_view pattern, std::string_view path) {
-    const size_t star = pattern.find('*');
-    if (path.size() < pattern.size() || !path.starts_with(pattern.substr(0, star)) ||
-        !path.ends_with(pattern.substr(star + 1)))
-      return std::nullopt;
-    return path.substr(star, path.size() - pattern.size() + 1);
-  }
-
-  std::string images_, masks_;
-};
-
-/// Returns the key of each of `files`, by its path.
-std::map<std::string, PairKey> pair_keys(const std::vector<ListedImage>& files,
-                                         const std::optional<PairPatterns>& patterns) {
-  std::map<std::string, PairKey> keys;
-  std::set<std::string> masks;
-  for (const ListedImage& file : files)
-    if (const PairKey& key = keys[file.path] = patterns ? patterns->key_of(file.path) : PairKey::by_words(file.path);
-        key.is_mask)
-      masks.insert(key.folder + key.stem);
-  for (auto& [path, key] : keys) {  // 1_mask_2.png beside 1_mask.png is a further mask.
-    const std::string shorter = key.stem.substr(0, key.stem.find_last_of(kWordSeparators));
-    if (const RoleName name(shorter);
-        !patterns && !key.is_mask && name.is_mask && masks.contains(key.folder + std::string(name.rest)))
-      key.stem = name.rest, key.is_mask = true;
-  }
-  return keys;
-}
-
-/// Records the names that the dataset.json of nnU-Net or of the Medical Segmentation Decathlon gives to the contrasts
-/// and to the values of the masks.
-void read_declared_names(const FileTree& tree, const std::string& path, const ReadOptions& options,
-                         PixelInfo& info) try {
-  const FileBytes file = tree.read(path, SIZE_MAX);
+  const size_t folder = first.mask.rfind("labelsTr/");
+  if (folder == std::string::npos || !options.surveys) return;  // A private record is read alone.
+  const FileBytes file = files.read(first.mask.substr(0, folder) + "dataset.json");
   const nlohmann::json table =
       parse_untrusted_json(std::string(reinterpret_cast<const char*>(file.bytes.data()), file.bytes.size()));
   const auto names_in = [&](const char* key) {  // {"1": "liver"}, or {"liver": 1}
@@ -95,16 +49,19 @@ void read_declared_names(const FileTree& tree, const std::string& path, const Re
         value.is_string() ? names[name] = value.get<std::string>() : names[json_text(value)] = name;
     return names;
   };
-  std::vector<std::string> contrasts, classes;
+  contrasts.clear();
   for (const char* key : {"channel_names", "modality"})
     for (const auto& [index, name] : names_in(key)) contrasts.push_back(name);
   for (const auto& [value, name] : names_in("labels"))
-    if (value != "0") classes.push_back(value + ":" + name);
-  if (!contrasts.empty()) info.contrasts = names_text(contrasts);
-  if (!classes.empty() && options.mask_classes.empty() && !options.mask_threshold)
-    info.mask_classes = names_text(classes);
-} catch (const Error&) {
-  log_warning("warning: {}{} cannot be read as JSON, and is ignored", tree.prefix, path);
+    if (const double number = parse_double(value);
+        number > 0 && number < 1e6 && is_among(ascii_lower(name), {"ignore", "void", "unlabeled", "unlabelled"}))
+      ignored.push_back(static_cast<int32_t>(number));
+    else if (value != "0")
+      classes.push_back(value + ":" + name);
+  if (!contrasts.empty()) files.pixel_info.contrasts = names_text(contrasts);
+  if (!classes.empty() && keeps_values) files.pixel_info.mask_classes = names_text(classes);
+} catch (const std::exception&) {
+  log_warning("warning: {} has no readable dataset.json, so all values of its masks are classes", files.name);
 }
 
 /// Throws Error(kData) for `problems`, unless there are none or they may be skipped.
@@ -118,8 +75,8 @@ void report_unpaired(std::vector<std::string> problems, const std::string& sourc
   if (count > 0)
     fail(ErrorCode::kData,
          "expected one mask of the same size for each image in {}; fix these files, pass --skip-bad to leave them out, "
-         "--masks none to use the images alone, or {}:\n  {}",
-         source, kPatternAdvice, fmt::join(problems, "\n  "));
+         "or --masks none to use the images alone:\n  {}",
+         source, fmt::join(problems, "\n  "));
 }
 
 /// Passes the values [height, width] of each frame of a mask to `take`, as numbers or mask_color()s.
@@ -181,7 +138,7 @@ PairShape inspect_pair(const ImageFiles& files, const ImageFiles::Entry& entry, 
     if (options.skip_bad) decode_frames(file.bytes, name, {.slice_axis = options.slice_axis}, [](Frame&) {});
     return read_image_header(file.bytes, name, {.slice_axis = options.slice_axis});
   };
-  if (entry.mask.empty()) return {.problem = (files.read(entry.name), entry.name + " has no mask")};
+  if (entry.mask.empty()) return {.problem = entry.name + " has no mask"};
   PairShape shape{header_of(entry.mask)};
   const ImageHeader& mask = shape.mask;
   std::vector<std::string> names = entry.contrasts;
@@ -249,156 +206,104 @@ RawSource read_contrasts(const ImageFiles& files, const ReadOptions& options) {
 
 }  // namespace
 
-MaskRole mask_role(const std::string& path, const ReadOptions& options) {
-  const std::optional<PairPatterns> patterns = PairPatterns::parse(options.masks);
-  const PairKey key = patterns ? patterns->key_of(path) : PairKey::by_words(path);
-  return {key.folder + key.stem, key.is_mask, key.is_ignored};
-}
-
-void pair_masks(FileTree& tree, const ReadOptions& options, Listing& listing) {
-  struct Case {
-    std::vector<std::string> masks;
-    std::multimap<std::string, std::string> images;  // by the word that tells contrasts apart
-  };
-  const std::optional<PairPatterns> patterns = PairPatterns::parse(options.masks);
-  const std::map<std::string, PairKey> keys = pair_keys(listing.images, patterns);
-  std::map<std::string, Case> cases;
-  std::set<std::string> mask_folders;
-  for (const ListedImage& file : listing.images)
-    if (const PairKey& key = keys.at(file.path); key.is_mask) {
-      cases[key.folder + key.stem].masks.push_back(file.path);
-      if (key.in_mask_folder) mask_folders.insert(key.folder);
-    }
-  std::map<std::string, std::string> case_of;  // by the path of an image
-  bool has_both_folders = false;
-  for (const ListedImage& file : listing.images) {
-    const PairKey& key = keys.at(file.path);
-    if (key.is_mask || key.is_ignored) continue;
-    has_both_folders |= key.in_image_folder && mask_folders.contains(key.folder);
-    const size_t last = key.stem.find_last_of(kWordSeparators);
-    std::string name = key.folder + key.stem, contrast;
-    if (!cases.contains(name)) {
-      name = key.folder + (last == key.stem.npos ? "" : key.stem.substr(0, last));
-      contrast = key.stem.substr(last + 1);
-    }
-    if (const auto found = cases.find(name); found != cases.end()) {
-      found->second.images.emplace(contrast, file.path);
-      case_of[file.path] = name;
-    }
+bool pair_masks(Index& index, const std::vector<PairKey>& keys, const ReadOptions& options) {
+  constexpr size_t kMaxContrasts = 16;
+  std::vector<size_t> images, masks, preferred;
+  for (size_t i = 0; i < keys.size(); ++i) {
+    const auto has = [path = ascii_lower(index.rows[i].file)](const char* text) {
+      return path.find(text) != path.npos;
+    };
+    if (keys[i].is_ignored) index.skip(index.rows[i].file, "matched by neither pattern of --masks");
+    if (!keys[i].is_ignored) (keys[i].is_mask ? masks : images).push_back(i);
+    // Classes go before colors and instances, and the first observer before the second and the field of view.
+    if (keys[i].is_mask && std::ranges::any_of(std::array{"labelids", "segmentationclass", "1st", "manual1"}, has))
+      preferred.push_back(i);
   }
-  // Classes may be called "mask" too, as in a dataset of faces.
-  const auto paired = std::ranges::count_if(cases, [](const auto& one) { return !one.second.images.empty(); });
-  if (options.labels.starts_with("folders") && !has_both_folders && !mask_folders.empty() && options.masks.empty())
-    return;
-  if (!patterns && !has_both_folders && 2 * paired <= std::ssize(cases)) return;
+  if (5 * preferred.size() >= masks.size())
+    for (const size_t i : std::exchange(masks, preferred))
+      if (!std::ranges::binary_search(preferred, i)) index.skip(index.rows[i].file, kUnusedMask);
 
-  const auto contrasts_of = [](const Case& one) {
-    std::vector<std::string> words;
-    for (const auto& [word, path] : one.images) words.push_back(word);
+  struct Case {
+    std::vector<size_t> masks, images, contrasts;
+  };
+  std::map<std::string, Case> cases;
+  int64_t most = -1;
+  for (int loosely = 0; loosely < 3; ++loosely) {  // The folders must be equal, or their splits, or nothing.
+    std::map<std::string, Case> found;
+    const auto name = [&](size_t i, const std::string& stem) {
+      std::string folder = loosely < 2 ? keys[i].folder : "";
+      if (loosely == 1) std::ranges::replace(folder, '/', ' '), folder = split_word(folder).substr(0, 2);
+      return folder + "/" + stem;
+    };
+    for (const size_t i : images) found[name(i, keys[i].stem)].images.push_back(i);
+    for (const size_t i : images) found[name(i, keys[i].short_stem)].contrasts.push_back(i);
+    int64_t paired = 0;
+    for (const size_t i : masks) {
+      const std::string whole = name(i, keys[i].stem), start = name(i, keys[i].short_stem);
+      // 1_mask_2.png and 1_a.png may belong to 1.png, but masks/1_2.png does not belong to images/1_3.png.
+      const bool is_cut = !found.contains(whole) && !keys[i].short_stem.empty() && found.contains(start) &&
+                          (!found[start].images.empty() ||
+                           RoleName(std::filesystem::path(index.rows[i].file).stem().string(), true).is_mask);
+      Case& one = found[is_cut ? start : whole];
+      const auto is_beside_first = [&](size_t other) { return keys[other].folder == keys[one.contrasts[0]].folder; };
+      one.masks.push_back(i);
+      paired += one.masks.size() == 1 &&
+                (one.images.empty() ? !one.contrasts.empty() && std::ranges::all_of(one.contrasts, is_beside_first)
+                                    : one.images.size() == 1);
+    }
+    // A few missing files must not make a looser rule win.
+    if (most < 0 || paired > 2 * most) most = paired, cases = std::move(found);
+  }
+
+  const auto contrasts_of = [&](const Case& one) {
+    std::set<std::string> words;
+    for (const size_t i : one.images)
+      words.insert(one.images.size() > 1 ? keys[i].stem.substr(keys[i].short_stem.size()) : "");
     return words;
   };
-  std::map<std::vector<std::string>, int64_t> votes;
-  for (const auto& [name, one] : cases)
-    if (!one.images.empty()) ++votes[one.images.size() > 1 ? contrasts_of(one) : std::vector<std::string>(1)];
-  const std::vector<std::string> usual =
-      votes.empty() ? std::vector<std::string>(1)
-                    : std::ranges::max_element(votes, {}, [](auto& vote) { return vote.second; })->first;
-  const bool uses_masks = options.masks != "none";
-  std::vector<std::string> problems;
-  std::vector<ListedImage> images;
-  const auto skip = [&](const std::string& path, const char* reason, const std::string& problem = "") {
-    tree.skipped.push_back({tree.prefix + path, reason});
-    if (!problem.empty() && uses_masks) problems.push_back(tree.prefix + path + " " + problem);
-  };
-  for (const auto& [name, one] : cases)
-    for (const std::string& path : one.masks)
-      if (!uses_masks)
-        skip(path, "a mask");
-      else if (one.images.empty())
-        skip(path, "a mask without an image", "has no image");
-  for (ListedImage& image : listing.images) {
-    const PairKey& key = keys.at(image.path);
-    if (key.is_ignored) skip(image.path, "matched by neither pattern of --masks");
-    if (key.is_mask || key.is_ignored) continue;
-    const std::string path = "/" + ascii_lower(image.path);
-    const bool is_test = path.find("/imagests/") != path.npos;  // nnU-Net's, which need no masks
-    if (is_test || path.find("/imagestr/") != path.npos) image.split = is_test ? "test" : "train";
-    const Case* const one = case_of.contains(image.path) ? &cases.at(case_of.at(image.path)) : nullptr;
-    if (!uses_masks) {
-      image.mask = "none";  // so that the folders are interpreted alike
-    } else if (!one) {
-      skip(image.path, "without a mask", is_test ? "" : "has no mask");
-      continue;
-    } else if (one->masks.size() > 1) {
-      skip(image.path, "with several masks", "has several masks: " + format_list(one->masks));
-      continue;
-    } else if (one->images.size() != usual.size() ||
-               (usual.size() > 1 && (contrasts_of(*one) != usual || usual[0] == usual[1]))) {
-      skip(image.path, "with other contrasts",
-           fmt::format("is one of {} files for the mask {}, expected {}", one->images.size(), one->masks.front(),
-                       usual.size() > 1 && usual[0] != usual[1] ? "those ending in " + format_list(usual) : "one"));
-      continue;
-    } else if (image.path != one->images.begin()->second) {
-      continue;
-    } else {
-      image.mask = one->masks.front();
-      for (const auto& [word, other] : one->images)
-        if (other != image.path) image.contrasts.push_back(other);
+  std::map<std::set<std::string>, int64_t> votes;
+  std::erase_if(cases, [](const auto& one) { return one.second.masks.empty(); });
+  for (auto& [name, one] : cases) {
+    if (one.images.empty() && one.contrasts.size() <= kMaxContrasts) one.images = one.contrasts;
+    if (!one.images.empty()) ++votes[contrasts_of(one)];
+  }
+  const auto usual = std::ranges::max_element(votes, {}, [](const auto& vote) { return vote.second; });
+  std::vector<bool> has_row(keys.size());
+  for (const size_t i : images) has_row[i] = true;
+  for (const auto& [name, one] : cases) {
+    const bool fits = !one.images.empty() && one.masks.size() == 1 && contrasts_of(one) == usual->first &&
+                      one.images.size() == usual->first.size();
+    const bool is_used = fits && options.masks != "none";
+    for (const size_t i : is_used ? std::vector<size_t>() : one.masks)
+      index.skip(index.rows[i].file, one.images.empty()     ? "a mask without an image"
+                                     : one.masks.size() > 1 ? "unused, as its image has several masks"
+                                                            : kUnusedMask);
+    if (!fits) continue;
+    IndexRow& row = index.rows[one.images[0]];
+    row.mask = index.rows[one.masks[0]].file;
+    for (size_t c = 1; c < one.images.size() && is_used; ++c) {
+      row.contrasts.push_back(index.rows[one.images[c]].file);
+      has_row[one.images[c]] = false;
     }
-    images.push_back(std::move(image));
+    // Slices are often named like patient_03_slice12.png.
+    if (const Words words = words_of(keys[one.masks[0]].stem);
+        options.group_column.empty() && words.size() > 2 &&
+        is_among(ascii_lower(words[0]), {"patient", "subject", "sub", "case"}))
+      row.group = name_key(fmt::format("{} {}", words[0], words[1]));
   }
-  if (images.empty() && problems.empty()) problems.push_back("no image has a mask");
-  report_unpaired(std::move(problems), tree.name, images.empty() ? ReadOptions() : options);
-  listing.images = std::move(images);
-  if (!uses_masks) return;
-  listing.notes.push_back("Each image has its mask in a file of the same name");
-  if (patterns) listing.root = patterns->root();
-  if (usual.size() > 1) {
-    listing.notes.push_back("The channels are the files that end in " + format_list(usual));
-    listing.pixel_info.contrasts = names_text(usual);
-  }
-  if (listing.images.front().split.empty()) return;
-  const auto is_description = [](const std::string& path) { return ("/" + path).ends_with("/dataset.json"); };
-  if (const auto found = std::ranges::find_if(listing.other_files, is_description); found != listing.other_files.end())
-    read_declared_names(tree, *found, options, listing.pixel_info);
-  std::erase_if(listing.other_files, is_description);
+  std::erase_if(index.rows, [&](const IndexRow& row) { return !has_row[&row - index.rows.data()]; });
+  if (index.rows.empty()) fail(ErrorCode::kData, "no image has a mask in {}; check --masks", index.tree.name);
+  if (!votes.empty() && options.masks != "none" &&
+      std::ranges::all_of(index.rows, &std::string::empty, &IndexRow::mask))
+    index.doubt = "each image has several masks; choose one kind, or merge them";
+  return !votes.empty();
 }
 
-void warn_about_unpaired_masks(const ImageFiles& files, const ReadOptions& options) {
-  constexpr size_t kFiles = 16, kMaxBytes = 64 << 20, kMaxMaskValues = 8, kMinImageValues = 32;
-  if (files.train.size() < 8) return;
-  std::set<size_t> sample;  // The golden ratio avoids the period of alternating images and masks.
-  for (size_t i = 0; i < kFiles; ++i)
-    sample.insert(static_cast<size_t>(std::fmod(i * std::numbers::phi, 1) * static_cast<double>(files.train.size())));
-  std::vector<std::string> masks;
-  size_t images = 0;
-  for (const size_t i : sample) try {
-      const std::string& name = files.train[i].name;
-      const FileBytes file = files.read(name);
-      const std::string format = image_format(file.bytes.first(std::min(file.bytes.size(), kFormatPrefix)));
-      if (format == "JPEG" || format == "DICOM" || file.bytes.size() > kMaxBytes) {
-        ++images;
-        continue;
-      }
-      std::set<float> values;
-      const auto add = [&](const auto& all) {
-        for (size_t p = 0; p < all.size() && values.size() < kMinImageValues; ++p)
-          if (const auto value = static_cast<float>(all[p]); !std::isnan(value)) values.insert(value);
-      };
-      decode_frames(file.bytes, name, {.slice_axis = options.slice_axis},
-                    [&](Frame& frame) { add(frame.pixels), add(frame.values); });
-      images += values.size() == kMinImageValues;
-      if (values.size() > 1 && values.size() <= kMaxMaskValues) masks.push_back(name);
-    } catch (const Error&) {  // Reading the images reports it.
-    }
-  if (4 * std::min(images, masks.size()) >= sample.size())
-    log_warning(
-        "warning: many files look like segmentation masks, such as {}, but are read as images; {}, or pass --masks "
-        "none if they are images",
-        masks.front(), kPatternAdvice);
-}
-
-RawSource read_mask_pairs(ImageFiles files, const ReadOptions& options) {
+RawSource read_mask_pairs(ImageFiles files, const ReadOptions& given) {
+  ReadOptions options = given;
+  std::vector<int32_t> ignored;
+  read_declarations(files, options, ignored);
+  if (files.train.front().mask.empty()) return read_contrasts(files, options);
   if (options.depth > 0)
     fail(ErrorCode::kUsage, "volumes cannot have masks, but {} has; remove --depth, or pass --masks none", files.name);
   std::map<std::string, ImageHeader> headers;  // by the name of a mask
@@ -439,7 +344,7 @@ RawSource read_mask_pairs(ImageFiles files, const ReadOptions& options) {
         displaced.size(), displaced.front());
 
   RawSource source = read_contrasts(files, options);
-  MaskDecoder decoder(options);
+  MaskDecoder decoder(options, ignored);
   for (RawSplit* split : source.splits()) {
     const std::vector<ImageFiles::Entry>& entries = split == &source.train ? files.train : files.test;
     std::vector<int64_t> first{0};
@@ -450,7 +355,7 @@ RawSource read_mask_pairs(ImageFiles files, const ReadOptions& options) {
     if (first.back() != split->count)
       fail(ErrorCode::kData, "the files of {} changed while they were read", files.name);
     const int64_t area = split->height * split->width;
-    const auto masks = split->annotations.masks = std::make_shared<std::vector<uint8_t>>(split->count * area);
+    const auto masks = split->annotations.masks = std::make_shared<SampleBuffer>(split->count * area);
     ParallelPass("decoding the masks of " + files.name, std::ssize(entries)).run(std::ssize(entries), [&](int64_t i) {
       const std::string& name = entries[i].mask;
       const ImageHeader& header = headers.at(name);

@@ -81,6 +81,33 @@ void add_convert(CLI::App& data) {
   });
 }
 
+void add_index(CLI::App& data) {
+  struct Arguments {
+    std::string source, out;
+    std::vector<std::string> assignments;
+  };
+  const auto arguments = std::make_shared<Arguments>();
+  CLI::App* command =
+      data.add_subcommand("index", "Write a table of a folder's images, to check, correct and pass as --data");
+  command->add_option("FOLDER", arguments->source, "Folder, or zip or tar archive of images")->required();
+  command->add_option("--out", arguments->out, "Output table, with a row for each image")
+      ->type_name("FILE.csv")
+      ->check(writable)
+      ->required();
+  add_read_options(*command, arguments->assignments, ReadFlags::kLayout);
+  add_force_flag(*command);
+  command->footer("Example:\n  agon data index scans/ --out index.csv\n  agon train --data index.csv");
+  command->callback([arguments] {
+    if (!arguments->out.ends_with(".csv"))
+      fail(ErrorCode::kUsage, "--out is {}, expected a name that ends in .csv", arguments->out);
+    std::error_code ignored;
+    if (!terminal().force && std::filesystem::file_size(arguments->out, ignored) > 0 && !ignored)
+      fail(ErrorCode::kUsage, "{} exists, and may hold corrections; choose another path, or pass --force to replace it",
+           arguments->out);
+    fmt::print("{}", write_index(arguments->source, arguments->out, data_options(arguments->assignments)));
+  });
+}
+
 void add_data_info(CLI::App& data) {
   struct Arguments {
     std::string source;
@@ -208,6 +235,7 @@ void add_data(CLI::App& program) {
   CLI::App* data = program.add_subcommand("data", "Convert, inspect, generate and partition datasets");
   data->require_subcommand(1);
   add_convert(*data);
+  add_index(*data);
   add_data_info(*data);
   add_preview(*data);
   add_synth(*data);

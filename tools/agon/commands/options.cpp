@@ -37,15 +37,27 @@ void add_plugin_option(CLI::App& command) {
       ->type_name("FILE.so");
 }
 
-void add_read_options(CLI::App& command, std::vector<std::string>& assignments) {
-  const std::map<std::string, std::string> value_names = {{"--size", "N|HxW"},       {"--resize", "MODE"},
-                                                          {"--channels", "1|3|4"},   {"--window", "LOW:HIGH"},
-                                                          {"--slice-axis", "AXIS"},  {"--labels", "FILE:COLUMN"},
-                                                          {"--classes", "NAME,..."}, {"--hold-out", "auto|yes|no"},
-                                                          {"--masks", "SOURCE"},     {"--mask-classes", "VALUE,..."},
-                                                          {"--mask-threshold", "T"}, {"--crops", "N"},
-                                                          {"--depth", "N"},          {"--attributes", "COLUMN,..."}};
+void add_read_options(CLI::App& command, std::vector<std::string>& assignments, ReadFlags which) {
+  const std::map<std::string, std::string> value_names = {{"--size", "N|HxW"},
+                                                          {"--resize", "MODE"},
+                                                          {"--channels", "1|3|4"},
+                                                          {"--window", "LOW:HIGH"},
+                                                          {"--slice-axis", "AXIS"},
+                                                          {"--labels", "FILE:COLUMN"},
+                                                          {"--classes", "NAME,..."},
+                                                          {"--hold-out", "auto|yes|no"},
+                                                          {"--masks", "SOURCE"},
+                                                          {"--mask-classes", "VALUE,..."},
+                                                          {"--mask-ignore", "VALUE,..."},
+                                                          {"--mask-threshold", "T"},
+                                                          {"--crops", "N"},
+                                                          {"--depth", "N"},
+                                                          {"--paired", "left|right"},
+                                                          {"--attributes", "COLUMN,..."}};
   for (const Settings::Option& option : read_keys()) {
+    const bool finds_rows = (is_layout_key(option.key) && option.key != "data.paired") || option.key == "data.skip_bad";
+    if (which == ReadFlags::kLayout ? !finds_rows : which == ReadFlags::kWithoutLayout && is_layout_key(option.key))
+      continue;
     std::string flag = "--" + option.key.substr(option.key.find('.') + 1);
     std::ranges::replace(flag, '_', '-');
     const std::string help = option.description.substr(0, option.description.size() - 1);  // Without the period.
@@ -68,7 +80,8 @@ void add_settings_options(CLI::App& command, SettingsArguments& arguments) {
       ->allow_extra_args(false)
       ->type_name("KEY=VALUE");
   add_plugin_option(command);
-  command.add_option("--data", arguments.data, "Dataset file or folder, or a built-in dataset: strokes, ring, grid")
+  command
+      .add_option("--data", arguments.data, "Dataset file, folder or table, or a built-in dataset: strokes, ring, grid")
       ->type_name("PATH|NAME");
   add_key_option(command, "world.workers", arguments.workers,
                  "Number of workers that the data are partitioned among (sets world.workers)")

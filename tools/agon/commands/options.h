@@ -71,8 +71,11 @@ void add_plugin_option(CLI::App& command);
 /// Heads the flags of add_read_options() in the help.
 constexpr const char* kReadingGroup = "Reading the data";
 
+/// Selects flags by is_layout_key().
+enum class ReadFlags { kAll, kLayout, kWithoutLayout };
+
 /// Adds one flag for each of read_keys(), such as --size. Parsing appends key=value to `assignments`.
-void add_read_options(CLI::App& command, std::vector<std::string>& assignments);
+void add_read_options(CLI::App& command, std::vector<std::string>& assignments, ReadFlags which = ReadFlags::kAll);
 
 /// Adds the flags that determine a run's settings to `command`. `arguments` must outlive the parsing.
 void add_settings_options(CLI::App& command, SettingsArguments& arguments);

@@ -55,7 +55,7 @@ void add_audit_options(CLI::App* command, AuditArguments* arguments) {
   add_plugin_option(*command);
   add_device_option(*command, arguments->device);
   add_integer_option(*command, "--threads", arguments->threads, "CPU threads (default: 0, all cores)")->type_name("N");
-  add_read_options(*command, arguments->reading);
+  add_read_options(*command, arguments->reading, ReadFlags::kWithoutLayout);
 }
 
 void add_audit(CLI::App& program) {

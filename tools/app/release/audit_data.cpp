@@ -100,15 +100,7 @@ AuditSource data_without_run(const std::optional<Provenance>& provenance, const 
                              const ReadOptions& options, const Frontend& frontend) {
   if (path == kInMemory) return single_dataset(open_dataset(path, options, /*seed=*/1, frontend), path);
   const std::string found = require_data_path(path);
-  if (provenance && provenance->sites > 0) {
-    // With data.site_column, the sites were parts of one dataset.
-    if (options.site_column.empty()) return site_data(path, options);
-    const DataSource data = load_with_test(found, /*seed=*/1, options);
-    AuditSource source = single_dataset(data, path);
-    if (data.sites) source.parts = parts_of(*data.sites);
-    return source;
-  }
-  if (only_dataset(found) != found) return site_data(path, options);
+  if ((provenance && provenance->sites > 0) || only_dataset(found) != found) return site_data(path, options);
   if (provenance && provenance->test_split)
     if (AuditSource split = single_dataset(load_with_test(found, /*seed=*/1, options), path);
         are_among(split.parts, provenance->data))
@@ -191,7 +183,7 @@ AuditSource open_audit_data(const std::string& source, const std::optional<Prove
     fail(ErrorCode::kUsage, "{}; pass the images that {} trained on with --data",
          was_served ? "the training images stay at the sites" : source + " is not part of a run folder",
          was_served ? "this site" : "the generator was");
-  ReadOptions options = data_options(read_like_run(run, path, reading));
+  ReadOptions options = data_options(read_like_run(source, path, reading));
   if (is_unrecorded) options.hold_out = options.hold_out.value_or(false);  // as for a summary
   AuditSource real = [&] {
     if (run.empty() || was_served) return data_without_run(provenance, path, options, frontend);
@@ -205,7 +197,8 @@ AuditSource open_audit_data(const std::string& source, const std::optional<Prove
   if (!unseen.empty()) {
     ReadOptions like = options;
     like.labels = like.site_column = "";  // These describe the files of the training data.
-    if (like.group_column != "folder") like.group_column = "";
+    if (like.masks.find('*') != std::string::npos && !fs::is_directory(unseen)) like.masks = "";
+    if (like.group_column != "folder" || !fs::is_directory(unseen)) like.group_column = "";
     like.attributes = "none";
     real.data.test = load_data(require_data_path(unseen), /*seed=*/1, like).train;
   }

@@ -34,8 +34,7 @@ Settings eval_settings(const EvalArguments& arguments) {
   settings.declare({{"data.path", "\"\"", "the real data"}, {"run.seed", "1", "seed"}});
   settings.declare(evaluation_options());
   settings.declare(read_keys());
-  for (const std::string& assignment :
-       read_like_run(run_folder_of(arguments.source), arguments.data, arguments.reading))
+  for (const std::string& assignment : read_like_run(arguments.source, arguments.data, arguments.reading))
     settings.set(assignment, "command line");
   settings.set_text("data.path", arguments.data);
   settings.set_integer("run.seed", static_cast<int64_t>(arguments.seed));

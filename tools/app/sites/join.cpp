@@ -265,6 +265,7 @@ class SiteSession {
         [folder, logs = arguments_.out] { return folder_bytes(folder) + audit_log_bytes(logs); }, log_, frontend_);
     consent_.save(folder);
     write_site_note(folder, own_);
+    write_site_reading(folder, arguments_.data, arguments_.reading);
     Trainer trainer(run.settings, run.data, response.processes);
     trainer.set_checkpoint_folder(folder);
     if (response.iteration >= 0)

@@ -9,9 +9,9 @@
 #include "datasets/formats/window.h"
 #include "datasets/held_out.h"
 #include "datasets/import/arrays/arrays.h"
-#include "datasets/import/layouts/table.h"
 #include "datasets/read_options.h"
 #include "datasets/standard/listing.h"
+#include "datasets/standard/table.h"
 #include "engine/text.h"
 #include "tools/app/format.h"
 
@@ -26,9 +26,7 @@ void suggest_columns(const std::string& path, SuggestedFlags& flags) {
   const FileTree tree = open_file_tree(path);
   const auto file = std::ranges::find_if(tree.files, is_table_name, &FileTree::File::path);
   if (file == tree.files.end()) return;
-  const FileBytes text = tree.read(file->path, SIZE_MAX);
-  for (const std::string& column :
-       parse_table({reinterpret_cast<const char*>(text.bytes.data()), text.bytes.size()}, file->path).columns) {
+  for (const std::string& column : read_table(tree, file->path).columns) {
     if (ArrayName(column).role == ArrayName::kLabels || ascii_lower(column) == "class")
       flags.emplace("--labels", file->path + ":" + column);
     if (ArrayName(column).role == ArrayName::kGroups) flags.emplace("--group-column", column);

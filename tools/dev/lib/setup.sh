@@ -30,7 +30,7 @@ packages_of() {
     bundle) echo patchelf pigz python3 ;;
     lint) echo git clang-format shellcheck ;;
     references) echo python3-pil python3-gdcm python3-h5py python3-nibabel python3-pydicom python3-skimage python3-tifffile \
-      python3-scipy python3-grpcio python3-protobuf strace ;;
+      python3-pandas python3-scipy python3-grpcio python3-protobuf strace ;;
     browser) echo chromium chromium-driver python3-selenium ;;
     notebook) echo python3-nbclient python3-ipykernel ;;
     deploy) echo podman crun netavark aardvark-dns catatonit iptables iproute2 procps docker-compose systemd systemd-container ;;

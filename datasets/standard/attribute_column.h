@@ -3,10 +3,11 @@
 #include <algorithm>
 #include <cmath>
 #include <map>
+#include <optional>
 #include <set>
 
 #include "datasets/class_names.h"
-#include "datasets/import/layouts/table.h"
+#include "datasets/standard/table.h"
 #include "engine/text.h"
 #include "kernels/error.h"
 
@@ -14,9 +15,53 @@ namespace agon {
 
 /// Returns a cell's value: empty if it is missing, and "1" for pandas's "1.0".
 inline std::string cell_value(const std::string& cell) {
-  if (cell == "NA" || cell == "N/A" || ascii_lower(cell) == "nan") return {};
+  constexpr std::string_view kMissing[] = {"NA", "N/A", "n/a", "<NA>", "#N/A", "#DIV/0!", "#VALUE!", "NULL", "null"};
+  if (std::ranges::count(kMissing, cell) > 0 || ascii_lower(cell) == "nan") return {};
   return cell.ends_with(".0") && std::isfinite(parse_double(cell)) ? cell.substr(0, cell.size() - 2)
                                                                    : normalized_name(cell);
+}
+
+/// Returns the number in a cell_value(): 1 for yes, 0 for no, and NaN for other text.
+inline double cell_number(const std::string& value) {
+  const std::string word = ascii_lower(value);
+  return word == "true" || word == "yes" ? 1 : word == "false" || word == "no" ? 0 : parse_double(value);
+}
+
+/// Returns true if a cell says yes, also by a tick.
+inline bool is_ticked(const std::string& cell) {
+  return cell == "x" || cell == "X" || cell == "\u2713" || cell_number(cell) == 1;
+}
+
+/// Appends a column "label" with the name of the one of `columns` that says yes in each row; it is empty if they are
+/// all blank. Without `columns`, takes all but `key` that hold only yes, no and blanks. Returns a note, or nothing if
+/// the columns are not one-hot; the table is then unchanged.
+inline std::optional<std::string> merge_one_hot_columns(Table& table, size_t key, std::vector<size_t> columns = {}) {
+  const auto holds_flags = [&](size_t column) {
+    const auto is_blank = [&](const auto& row) { return cell_value(row[column]).empty(); };
+    return std::ranges::all_of(table.rows, [&](const auto& row) {
+      return is_blank(row) || is_ticked(row[column]) || cell_number(row[column]) == 0;
+    });
+  };
+  if (!std::ranges::all_of(columns, holds_flags)) return std::nullopt;
+  for (size_t column = 0, count = columns.empty() ? table.columns.size() : 0; column < count; ++column)
+    if (column != key && !table.columns[column].empty() && holds_flags(column)) columns.push_back(column);
+  std::vector<std::string> labels, names;
+  std::set<size_t> used;
+  for (const std::vector<std::string>& row : table.rows) {
+    int64_t ticks = 0, filled = 0;
+    std::string& label = labels.emplace_back();
+    for (const size_t column : columns) {
+      if (cell_value(row[column]).empty()) continue;
+      ++filled, used.insert(column);
+      if (is_ticked(row[column])) ++ticks, label = table.columns[column];
+    }
+    if (ticks != (filled > 0)) return std::nullopt;
+  }
+  if (used.size() < 2) return std::nullopt;
+  for (const size_t column : used) names.push_back(table.columns[column]);
+  table.columns.push_back("label");
+  for (size_t i = 0; i < labels.size(); ++i) table.rows[i].push_back(std::move(labels[i]));
+  return fmt::format("The labels are from the one-hot columns {:.200}", format_list(names));
 }
 
 /// Reads one column of a table as attributes: a number or a yes or no as one, and a vector or a list of names as
@@ -28,14 +73,17 @@ class AttributeColumn {
   AttributeColumn(const Table& table, size_t column) : column_(column), name_(normalized_name(table.columns[column])) {
     std::set<size_t> lengths;
     std::set<std::string> numbers, words;
+    bool has_blanks = false, are_ticks = true;
     for (const std::vector<std::string>& row : table.rows) {
       const std::string cell = cell_value(row[column]);
+      has_blanks |= row[column].empty();
       if (cell.empty()) continue;
+      are_ticks &= is_ticked(cell);
       is_list_ |= cell.starts_with('[') || cell.find('|') != cell.npos;
       const std::vector<std::string> items = items_in(cell);
       lengths.insert(items.size());
       for (const std::string& item : items) {
-        const double number = number_in(item);
+        const double number = cell_number(item);
         std::string with_point = item;
         std::ranges::replace(with_point, ',', '.');
         (std::isfinite(parse_double(with_point)) ? numbers : words).insert(item);
@@ -46,6 +94,7 @@ class AttributeColumn {
       }
     }
     is_numeric_ &= lengths.size() <= 1;
+    blanks_mean_no_ = has_blanks && are_ticks && !lengths.empty();
     constexpr size_t kMinNumbers = 10;  // Fewer may be categories, such as the stages 1, 2, 3a and 3b.
     if (is_list_ || numbers.size() < std::max(kMinNumbers, words.size())) stray_.clear();
   }
@@ -54,6 +103,8 @@ class AttributeColumn {
   bool is_no_class() const {
     return is_list_ || (is_numeric_ && has_decimals_) || ((is_numeric_ || !stray_.empty()) && name_key(name_) == "age");
   }
+  /// Returns true if the column has only ticks and blanks.
+  bool blanks_mean_no() const { return blanks_mean_no_; }
   /// Adds the attributes of a row to `values`. Returns false if they are missing.
   bool read(const std::vector<std::string>& row, Values& values) const {
     const std::string cell = cell_value(row[column_]);
@@ -65,11 +116,15 @@ class AttributeColumn {
            "expected numbers in the column {}, as most of its cells are, found \"{:.40}\"; write a number with a "
            "decimal point there, or leave the cell empty",
            name_, printable(stray_));
+    if (blanks_mean_no_) {
+      values[name_] = !cell.empty();
+      return !cell.empty() || row[column_].empty();
+    }
     const std::vector<std::string> items = items_in(cell);
     for (size_t i = 0; i < items.size(); ++i)
       if (is_numeric_)
         values[is_list_ ? fmt::format("{}_{}", name_, i) : name_] =
-            are_signs_ ? number_in(items[i]) > 0 : static_cast<float>(number_in(items[i]));
+            are_signs_ ? cell_number(items[i]) > 0 : static_cast<float>(cell_number(items[i]));
       else if (const std::string key = name_key(items[i]); !is_list_)
         values[name_ + "=" + items[i]] = 1;
       else if (!key.empty() && key != "none" && key != name_key("no finding"))
@@ -84,15 +139,11 @@ class AttributeColumn {
     std::erase_if(cell, [](char c) { return c == '\'' || c == '"'; });
     return split_list(cell.substr(1, cell.size() - 2), '|');
   }
-  static double number_in(const std::string& item) {
-    const std::string word = ascii_lower(item);
-    return word == "true" || word == "yes" ? 1 : word == "false" || word == "no" ? 0 : parse_double(item);
-  }
 
   size_t column_;
   std::string name_;
   std::string stray_;  // the first cell that is no number, in a column of numbers
-  bool is_list_ = false, is_numeric_ = true, has_decimals_ = false, are_signs_ = true;
+  bool is_list_ = false, is_numeric_ = true, has_decimals_ = false, are_signs_ = true, blanks_mean_no_ = false;
 };
 
 }  // namespace agon

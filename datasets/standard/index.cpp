@@ -1,0 +1,465 @@
+#include "datasets/standard/index.h"
+
+#include <fmt/ranges.h>
+
+#include <set>
+
+#include "datasets/class_names.h"
+#include "datasets/standard/attribute_column.h"
+#include "engine/io/checksum.h"
+#include "kernels/runtime/log.h"
+
+namespace agon {
+namespace {
+
+namespace fs = std::filesystem;
+
+constexpr char kMissingAttribute[] = "with a missing attribute";
+
+/// Returns a path as a table would spell it.
+std::string spelled_path(const std::string& path) { return normalized_name(trimmed(as_utf8(path))); }
+
+/// Returns `cell` as a site's name, which must be a visible file name. Escapes like a URL.
+std::string site_name(const std::string& cell) {
+  std::string name;
+  for (const unsigned char c : cell)
+    name += c < ' ' || c == '/' || (c == '.' && name.empty()) ? fmt::format("%{:02X}", c) : std::string(1, c);
+  return name;
+}
+
+/// Returns true for a column of row numbers, identifiers or free text.
+bool identifies_rows(const Table& table, size_t column) {
+  const std::string name = name_key(table.columns[column]);
+  std::set<std::string_view> texts;
+  for (const std::vector<std::string>& row : table.rows)
+    if (!is_numeric_class(row[column]) && row[column].find_first_of("|[") == std::string::npos)
+      texts.insert(row[column]);
+  return table.is_unnamed(column) || is_among(name, {"index", "id", "site", "patient"}) || name.ends_with(" id") ||
+         texts.size() > std::clamp<size_t>(table.rows.size() / 2, 8, kMaxAttributes);
+}
+
+/// Finds the files that the cells of an index name.
+class IndexPaths {
+ public:
+  IndexPaths(const Table& table, size_t key, const FileTree& tree) : table_(table), tree_(tree) {
+    has_paths_ = std::ranges::any_of(table.rows, [&](const auto& row) { return !find_path(row[key]).empty(); });
+  }
+
+  /// Returns the file in a cell; empty if there is none. If no row has a path, a key such as "17" may name an image.
+  std::string find(size_t row, size_t column, bool is_image) {
+    const std::string& cell = table_.rows[row][column];
+    if (!path_in_tree(cell, tree_)) fail_for_file(table_, row, cell, tree_);
+    std::string path = find_path(cell);
+    if (FileFinder::Found found; is_image && !has_paths_ && !cell.empty() && !(found = finder().files(cell)).empty()) {
+      const auto is_mask = [&](int32_t i) { return PairKey(paths_[i], "").is_mask; };
+      if (!std::ranges::all_of(found, is_mask)) std::erase_if(found, is_mask);
+      if (found.size() > 1)
+        fail(ErrorCode::kData, "{} in {} may be {} or {}; write its whole path", cell, table_.place(row),
+             paths_[found[0]], paths_[found[1]]);
+      path = paths_[found[0]];
+    }
+    if (!path.empty() && tree_.files.empty() && !table_.find({"root"}) && leaves_by_link(tree_, path))
+      fail(ErrorCode::kData,
+           "{} in {} leaves the dataset's folder by a link; if that is meant, add a column root with \".\" in each row",
+           cell, table_.place(row));
+    return path;
+  }
+
+ private:
+  std::string find_path(const std::string& cell) {
+    const std::string path = path_in_tree(cell, tree_).value_or("");
+    if (std::error_code ignored; tree_.files.empty()) {
+      if (fs::is_regular_file(tree_.prefix + path, ignored)) return path;
+      if (std::ranges::all_of(path, [](unsigned char c) { return c < 0x80; })) return {};
+    }
+    const FileFinder::Found found = finder().at(path);
+    return found.size() == 1 ? paths_[found[0]] : "";
+  }
+  const FileFinder& finder() {
+    if (finder_) return *finder_;
+    for (const auto& file : tree_.files.empty() ? open_file_tree(tree_.prefix + ".").files : tree_.files)
+      paths_.push_back(file.path);
+    return finder_.emplace(paths_, fs::path(table_.name).filename());
+  }
+
+  const Table& table_;
+  const FileTree& tree_;
+  bool has_paths_ = false;
+  std::vector<std::string> paths_;
+  std::optional<FileFinder> finder_;
+};
+
+/// Returns the names of all attributes. Throws Error(kData) if there are too many.
+std::vector<std::string> attribute_names_of(const Index& index) {
+  std::set<std::string> names;
+  for (const IndexRow& row : index.rows)
+    if (row.attributes)
+      for (const auto& [name, value] : *row.attributes) names.insert(name);
+  if (std::ssize(names) > kMaxAttributes)
+    fail(ErrorCode::kData,
+         "expected at most {} attributes in {}, found {}, such as \"{}\"; choose columns with --attributes",
+         kMaxAttributes, index.tree.name, names.size(), *names.begin());
+  return {names.begin(), names.end()};
+}
+
+}  // namespace
+
+std::vector<const char*> Index::omissions() const {
+  std::vector<const char*> reasons(rows.size());
+  // A test split may lack a value altogether, unless it `is_essential`.
+  const auto require = [&](const char* reason, bool is_essential, const auto& has_it) {
+    bool some[2] = {};  // training, held-out
+    for (size_t i = 0; i < rows.size(); ++i) some[is_held_out(rows[i].split)] |= !reasons[i] && has_it(rows[i]);
+    for (size_t i = 0; i < rows.size(); ++i)
+      if (!reasons[i] && !has_it(rows[i]) &&
+          (is_essential ? some[0] || some[1] : some[0] && some[is_held_out(rows[i].split)]))
+        reasons[i] = reason;
+  };
+  require("without a split", false, [](const IndexRow& row) { return !row.split.empty(); });
+  require("without a mask", true, [](const IndexRow& row) { return !row.mask.empty(); });
+  require("without a label", false, [](const IndexRow& row) { return !row.label.empty(); });
+  require(kMissingAttribute, false, [](const IndexRow& row) { return row.attributes.has_value(); });
+  require("without a site", false, [](const IndexRow& row) { return !row.site.empty(); });
+  return reasons;
+}
+
+FileFinder::FileFinder(const std::vector<std::string>& paths, const std::string& table)
+    : folder_("/" + spelled_path(table.substr(0, table.rfind('/') + 1))) {
+  std::string scope = table.substr(0, table.rfind('.')) + "/";
+  const auto is_below = [&](const std::string& path) { return path.starts_with(scope); };
+  if (std::ranges::none_of(paths, is_below)) scope = table.substr(0, table.rfind('/') + 1);
+  if (std::ranges::none_of(paths, is_below)) scope.clear();
+  for (int32_t i = 0; i < std::ssize(paths); ++i) {
+    if (!scope.empty() && !paths[i].starts_with(std::string_view(table).substr(0, table.rfind('/') + 1))) continue;
+    const auto add = [i](Found& found) { found.empty() || found.back() != i ? found.push_back(i) : void(); };
+    const std::string path = "/" + spelled_path(paths[i]);
+    for (size_t at = 0, slash = 0; slash != path.npos && (at == 0 || is_below(paths[i])); at = slash + 1) {
+      const std::string stem(without_image_suffix(path.substr(at)));
+      add(files_[path.substr(at)]), add(files_[stem]);
+      if ((slash = path.find('/', at)) != path.npos && at > 0) add(folders_[name_key(path.substr(at, slash - at))]);
+      if (is_numeric_class(stem)) add(files_["\n" + name_key(stem)]);
+    }
+  }
+}
+
+FileFinder::Found FileFinder::at(const std::string& path) const {
+  const auto found = files_.find(fs::path(folder_ + normalized_name(path)).lexically_normal());
+  return found == files_.end() ? Found() : found->second;
+}
+
+FileFinder::Found FileFinder::files(std::string cell) const {
+  if (cell.empty() || cell.size() > PATH_MAX) return {};
+  std::ranges::replace(cell, '\\', '/');
+  cell = fs::path(normalized_name(cell)).lexically_normal();
+  if (!files_.contains(cell.substr(cell.rfind('/') + 1)))  // The images may have been converted.
+    cell.resize(without_image_suffix(cell).size());
+  if (Found exact = at(cell); !exact.empty()) return exact;
+  for (const std::string& name : {cell, "\n" + name_key(cell)})  // A spreadsheet makes 7 or 7.0 of 007.
+    if (const auto found = files_.find(name); found != files_.end()) return found->second;
+  for (size_t slash = cell.find('/'); slash != cell.npos; slash = cell.find('/', slash + 1))
+    if (Found rest = at(cell.substr(slash + 1)); !rest.empty()) return rest;  // It begins above the table's folder.
+  return {};
+}
+
+FileFinder::Found FileFinder::folder(const std::string& cell) const {
+  const auto found = folders_.find(name_key(cell));
+  return found == folders_.end() ? Found() : found->second;
+}
+
+TableColumns::TableColumns(Table& table, const std::vector<size_t>& files, const std::string& label_name,
+                           const ReadOptions& options, bool is_index)
+    : table_(table) {
+  const std::string file = fs::path(table.name).filename();
+  const auto is_free = [&](std::optional<size_t> one) {
+    return one && one != group && one != site && one != split && std::ranges::count(files, *one) == 0;
+  };
+  split = table.find({"split"});
+  if (!options.site_column.empty()) site = table.require(options.site_column);
+  if (!options.group_column.empty())
+    group = table.require(options.group_column);
+  else if (const auto usual = table.find({is_index || table.find({"file_name"}) ? "group" : "patient_id", "patient_id",
+                                          "patientid", "patient", "subject_id", "lesion_id"});
+           is_free(usual))
+    group = usual;
+
+  std::vector<size_t> named, hot;
+  for (size_t column = 0; column < table.columns.size(); ++column)
+    if (const std::string name = name_key(table.columns[column]); name.ends_with(" label") || name.ends_with(" labels"))
+      named.push_back(column);
+  label = table.find({"label", "labels", "class", "class_name", "category", "target", "diagnosis", "dx"});
+  if (!is_free(label) && named.size() == 1) label = named[0];
+  if (!is_free(label) && table.columns.size() == 2 &&
+      (table.columns[0] == "1" || ascii_lower(file).find("label") != file.npos))
+    label = 1 - files[0];
+  if (!is_free(label) || !label_name.empty()) label.reset();
+  if (!label_name.empty() && label_name != "none" && !(label = table.find({label_name})))
+    for (const std::string& name : split_list(label_name)) hot.push_back(table.require(name));
+  const bool is_encoded = std::ranges::any_of(table.columns, [](auto& name) { return name.find('=') != name.npos; });
+  if (!label && (!hot.empty() || (label_name.empty() && options.attributes.empty() && !is_encoded)))
+    if (const std::optional<std::string> note = merge_one_hot_columns(table, files[0], hot)) {
+      label = table.columns.size() - 1;
+      is_index = false;
+      hot.clear();
+      notes.push_back(*note);
+    }
+
+  std::vector<size_t> columns = hot;
+  std::vector<std::string> used, unused;
+  replaces_labels =
+      !hot.empty() || (label && table.class_names.empty() && AttributeColumn(table, *label).is_no_class());
+  if (replaces_labels && label) columns.push_back(*label);
+  if (options.attributes != "none")
+    for (const std::string& name : split_list(options.attributes.substr(options.attributes.rfind(':') + 1)))
+      if (const size_t column = table.require(name); std::ranges::count(columns, column) == 0)
+        columns.push_back(column);
+  for (size_t column = 0; is_index && options.attributes.empty() && column < table.columns.size(); ++column)
+    if (is_free(column) && column != label && (label_name.empty() || name_key(table.columns[column]) != "label"))
+      identifies_rows(table, column) ? unused.push_back(table.columns[column]) : columns.push_back(column);
+  if (label && std::ranges::count(columns, *label) > 0) label.reset(), replaces_labels = true;
+  for (const size_t column : options.attributes == "none" ? std::vector<size_t>() : columns) {
+    const AttributeColumn attribute(table, column);
+    attributes_.push_back(std::bind_front(&AttributeColumn::read, attribute));
+    used.push_back(table.columns[column] + (attribute.blanks_mean_no() ? " (a blank means no)" : ""));
+  }
+  std::erase(unused, "");
+  if (label && notes.empty() && (!is_index || table.columns[*label] != "label"))
+    notes.push_back(fmt::format("The labels are from column {} of {}", table.columns[*label], file));
+  if (!used.empty()) notes.push_back(fmt::format("The attributes are from {:.300} of {}", format_list(used), file));
+  if (!unused.empty()) notes.push_back(fmt::format("These columns are not read: {:.300}", format_list(unused)));
+  if (group && options.group_column.empty() && table.columns[*group] != "group")
+    notes.push_back(fmt::format("The images of a {} stay on one side of the held-out split", table.columns[*group]));
+}
+
+IndexRow TableColumns::read(size_t i) const try {
+  const std::vector<std::string>& cells = table_.rows[i];
+  const auto value = [&](std::optional<size_t> column) { return column ? cell_value(cells[*column]) : ""; };
+  IndexRow row{.label = label && !table_.class_names.empty() ? normalized_name(cells[*label]) : value(label),
+               .group = name_key(value(group)),
+               .site = site_name(value(site)),
+               .split = split_word(value(split))};
+  if (!attributes_.empty()) row.attributes.emplace();
+  if (!std::ranges::all_of(attributes_, [&](const auto& read) { return read(cells, *row.attributes); }))
+    row.attributes.reset();
+  return row;
+} catch (const Error& error) {
+  fail(error.code(), "{}: {}", table_.name, error.what());
+}
+
+bool is_index_file(const fs::path& path) { return is_table_name(path.string()) && !fs::is_directory(path); }
+
+Table read_table(const FileTree& tree, const std::string& path) {
+  const FileBytes file = tree.read(path, SIZE_MAX);
+  return parse_table({reinterpret_cast<const char*>(file.bytes.data()), file.bytes.size()}, tree.prefix + path);
+}
+
+size_t file_column(const Table& table) {
+  if (const auto named = table.find({"file_name", "filename", "file", "file_path", "filepath", "path", "image_path"}))
+    return *named;
+  for (size_t column = 0; !table.rows.empty() && column < table.columns.size(); ++column)
+    if (has_image_suffix(table.rows[0][column]) && column != table.find({"mask"})) return column;
+  const std::optional<size_t> key = table.find({"image", "image_id", "id"});
+  return key ? *key : table.require("file_name");
+}
+
+FileTree open_root(const Table& table, const fs::path& path) {
+  fs::path root = path.parent_path();
+  if (const std::optional<size_t> column = table.find({"root"}); column && !table.rows.empty()) {
+    for (size_t i = 0; i < table.rows.size(); ++i)
+      if (table.rows[i][*column] != table.rows[0][*column])
+        fail(ErrorCode::kData, "expected the root {} in {} as in the first row, found \"{}\"; an index has one root",
+             table.rows[0][*column], table.place(i), table.rows[i][*column]);
+    root /= table.rows[0][*column];
+  }
+  FileTree tree = is_zip_or_tar(root) ? open_file_tree(root) : unlisted_folder(root);
+  tree.name = table.name;
+  return tree;
+}
+
+std::optional<std::string> path_in_tree(std::string cell, const FileTree& tree) {
+  std::ranges::replace(cell, '\\', '/');
+  fs::path path = fs::path(cell).lexically_normal();
+  if (path.is_absolute()) path = path.lexically_relative(fs::absolute(tree.prefix + ".").lexically_normal());
+  if (cell.find(":/") == 1 || (!path.empty() && *path.begin() == "..")) return std::nullopt;
+  return path;
+}
+
+void fail_for_file(const Table& table, size_t row, const std::string& cell, const FileTree& tree) {
+  const std::string folder = tree.prefix.empty() ? "./" : tree.prefix;
+  if (!path_in_tree(cell, tree))
+    fail(ErrorCode::kData, "{:.300} in {} leaves the dataset's folder {}; write a path inside it", printable(cell),
+         table.place(row), folder);
+  fail(ErrorCode::kData,
+       "there is no file \"{:.300}\" in {}, which {} names; correct or remove the row, or pass --skip-bad",
+       printable(cell), folder, table.place(row));
+}
+
+Index parse_index(Table table, FileTree tree, const ReadOptions& options) {
+  if (options.labels.starts_with("folders") || options.group_column == "folder" ||
+      options.masks.find('*') != std::string::npos)
+    fail(ErrorCode::kUsage, "{} is a table, so flags about folders do not apply; pass them to agon data index",
+         table.name);
+  std::vector<size_t> files{file_column(table)};
+  if (table.rows.empty())
+    fail(ErrorCode::kData, "expected a row for each image in {}, found only a header", table.name);
+  while (const auto contrast = table.find({fmt::format("file_name_{}", files.size() + 1)})) files.push_back(*contrast);
+  const size_t images = files.size();
+  const std::optional<size_t> mask = table.find({"mask", "mask_file_name", "mask_path", "mask_file"});
+  for (const std::optional<size_t> column : {mask, table.find({"root"})})
+    if (column) files.push_back(*column);
+  const TableColumns columns(table, files, options.labels.substr(options.labels.rfind(':') + 1), options, true);
+  Index index{.tree = std::move(tree), .notes = columns.notes, .groups_are_given = true};
+  IndexPaths paths(table, files[0], index.tree);
+  std::unordered_map<std::string, size_t> seen;                  // rows, by file
+  std::map<std::string, std::pair<size_t, std::string>> groups;  // the first row and split of each
+  for (size_t i = 0; i < table.rows.size(); ++i) {
+    const std::vector<std::string>& cells = table.rows[i];
+    IndexRow row = columns.read(i);
+    bool is_complete = true;
+    const auto file_in = [&](size_t column) {
+      const std::string path = paths.find(i, column, column == files[0]);
+      if (path.empty() && !options.skip_bad) fail_for_file(table, i, cells[column], index.tree);
+      if (path.empty() && std::exchange(is_complete, false)) index.skip(cells[column], "does not exist");
+      // Images may share a mask, but no image is a mask.
+      if (const auto [first, is_new] = seen.emplace(path, i);
+          !is_new && !path.empty() &&
+          (column != mask || first->second == i || path != paths.find(first->second, *mask, false)))
+        fail(ErrorCode::kData, "{} is named twice, in row {} and in {}; keep one", path, table.numbers[first->second],
+             table.place(i));
+      return path;
+    };
+    row.file = file_in(files[0]);
+    for (size_t c = 1; c < images; ++c) row.contrasts.push_back(file_in(files[c]));
+    if (mask && options.masks != "none" && !cell_value(cells[*mask]).empty()) row.mask = file_in(*mask);
+    if (columns.split && row.split.empty() && !cell_value(cells[*columns.split]).empty())
+      fail(ErrorCode::kData, "expected the split train, val or test in {}, found \"{:.100}\"", table.place(i),
+           printable(cells[*columns.split]));
+    if (!row.group.empty() && !row.split.empty())
+      if (const auto& [first, split] = groups.try_emplace(row.group, i, row.split).first->second;
+          split.substr(0, 2) != row.split.substr(0, 2))
+        fail(ErrorCode::kData, "the group \"{}\" is in the split {} in row {}, but in {} in {}; move it to one split",
+             printable(cells[*columns.group]), split, table.numbers[first], row.split, table.place(i));
+    if (is_complete) index.rows.push_back(std::move(row));
+  }
+  if (std::ranges::all_of(index.rows, is_held_out, &IndexRow::split))  // such as the table of --unseen
+    for (IndexRow& row : index.rows) row.split.clear();
+  return index;
+}
+
+std::string index_text(const Index& index, const std::string& folder, const std::string& root) {
+  std::vector<std::string> lines(index.rows.size() + 1);
+  const auto add_column = [&](const std::string& name, const auto& cell_of) {
+    const auto append = [](std::string& line, const std::string& cell) {
+      const char* const quote = cell.find_first_of(",\"\r\n") == cell.npos ? "" : "\"";
+      (line += line.empty() ? "" : ",") += quote;
+      for (const char c : cell) line.append(c == '"' ? 2 : 1, c);
+      line += quote;
+    };
+    if (std::ranges::all_of(index.rows, [&](const IndexRow& row) { return cell_of(row).empty(); })) return;
+    append(lines[0], name);
+    for (size_t i = 0; i < index.rows.size(); ++i) append(lines[i + 1], cell_of(index.rows[i]));
+  };
+  const auto path = [&](const std::string& file) { return file.empty() ? file : folder + file; };
+  add_column("file_name", [&](const IndexRow& row) { return path(row.file); });
+  size_t contrasts = 0;
+  for (const IndexRow& row : index.rows) contrasts = std::max(contrasts, row.contrasts.size());
+  for (size_t c = 0; c < contrasts; ++c)
+    add_column(fmt::format("file_name_{}", c + 2),
+               [&](const IndexRow& row) { return c < row.contrasts.size() ? path(row.contrasts[c]) : ""; });
+  add_column("mask", [&](const IndexRow& row) { return path(row.mask); });
+  for (const auto& [name, member] : {std::pair{"label", &IndexRow::label},
+                                     {"group", &IndexRow::group},
+                                     {"split", &IndexRow::split},
+                                     {"site", &IndexRow::site}})
+    add_column(name, std::mem_fn(member));
+  for (const std::string& name : attribute_names_of(index))
+    add_column(name, [&](const IndexRow& row) {
+      return !row.attributes ? "" : fmt::to_string(row.attributes->contains(name) ? row.attributes->at(name) : 0);
+    });
+  add_column("root", [&](const IndexRow&) { return root; });
+  return fmt::format("{}\n", fmt::join(lines, "\n"));
+}
+
+ImageFiles image_files_of(Index index, const ReadOptions& options) {
+  FileTree& tree = index.tree;
+  if (!index.doubt.empty())
+    fail(ErrorCode::kData,
+         "the layout of {} is in doubt: {}. Write the guess as a table, correct it, and pass the table instead: "
+         "agon data index {} --out index.csv",
+         tree.name, index.doubt,
+         tree.name.find_first_of(" ()&;") == tree.name.npos ? tree.name : "'" + tree.name + "'");
+  const std::vector<const char*> omissions = index.omissions();
+  const auto is_blank = [](const char* reason) { return reason == kMissingAttribute; };
+  if (const size_t blank = std::ranges::count_if(omissions, is_blank);
+      !options.skip_bad && blank > 1 && 20 * blank > omissions.size())
+    fail(ErrorCode::kData,
+         "expected attributes for the images of {}, but {} of {} have a blank cell, such as {}; fill the cells (with 0 "
+         "if a blank means no), choose other columns with --attributes, or pass --skip-bad to leave these images out",
+         tree.name, blank, omissions.size(),
+         index.rows[std::ranges::find_if(omissions, is_blank) - omissions.begin()].file);
+  std::set<std::string> labels[2], groups[2], sites;  // training, held-out
+  for (size_t i = 0; i < index.rows.size(); ++i) {
+    const IndexRow& row = index.rows[i];
+    if (omissions[i]) index.skip(row.file, omissions[i]);
+    if (!omissions[i] && !row.label.empty()) labels[is_held_out(row.split)].insert(row.label);
+    if (!omissions[i] && !row.group.empty()) groups[is_held_out(row.split)].insert(row.group);
+    if (!omissions[i] && !row.site.empty()) sites.insert(row.site);
+  }
+  ImageFiles files{.name = tree.name,
+                   .site_names = {sites.begin(), sites.end()},
+                   .skipped = std::move(tree.skipped),
+                   .attribute_names = attribute_names_of(index),
+                   .groups_are_given = index.groups_are_given};
+  if (!labels[0].empty()) {
+    labels[0].insert(labels[1].begin(), labels[1].end());
+    files.class_names = index.class_names.empty() ? sorted_class_names(labels[0]) : index.class_names;
+  }
+  std::map<std::string, int32_t> numbers;
+  for (const std::string& name : files.class_names) numbers.emplace(name, &name - files.class_names.data());
+  int64_t ungrouped = 0;
+  for (size_t i = 0; i < index.rows.size(); ++i) {
+    if (omissions[i]) continue;
+    IndexRow row = std::move(index.rows[i]);
+    ImageFiles::Entry& entry = (is_held_out(row.split) ? files.test : files.train).emplace_back(tree.prefix + row.file);
+    if (!row.mask.empty()) entry.mask = tree.prefix + row.mask;
+    for (const std::string& path : row.contrasts) entry.contrasts.push_back(tree.prefix + path);
+    if (row.attributes)
+      for (const std::string& name : files.attribute_names) entry.attributes.push_back((*row.attributes)[name]);
+    if (numbers.contains(row.label)) entry.label = numbers[row.label];
+    if (!row.group.empty()) entry.group = checksum64(row.group.data(), row.group.size());
+    entry.group_is_stated = !row.group.empty() && !options.group_column.empty() && options.group_column != "folder";
+    if (!row.site.empty()) entry.site = std::ranges::lower_bound(files.site_names, row.site) - files.site_names.begin();
+    ungrouped += row.group.empty() && !options.group_column.empty();
+  }
+  if (files.train.empty())
+    fail(ErrorCode::kData, "none of the images in {} is left for training{}", tree.name,
+         files.skipped.empty() ? "" : "; the last one is " + files.skipped.back().reason);
+  for (const std::string& path : index.unreadable) {  // reported with the other bad files
+    files.train.push_back(files.train.front());
+    files.train.back().name = tree.prefix + path;
+  }
+
+  for (const std::string& pair : look_alikes(files.site_names))
+    log_warning("{} in column {} are two sites; spell them alike if they are one", pair, options.site_column);
+  if (ungrouped > 0)
+    index.notes.push_back(
+        fmt::format("{} images have no {}; each is a group of its own", ungrouped, options.group_column));
+  if (!files.test.empty() && labels[0].empty() != labels[1].empty())
+    index.notes.push_back(labels[1].empty() ? "The test split has no labels"
+                                            : "The test split's labels are not used, as the training split has none");
+  if (const auto shared = std::ranges::count_if(groups[1], [&](const auto& one) { return groups[0].contains(one); }))
+    index.notes.insert(index.notes.begin(),
+                       fmt::format("{} of the {} patients (groups) in the given test split are in both splits, so "
+                                   "scores and audits are too optimistic",
+                                   shared, groups[1].size()));
+  for (const std::string& note : index.notes) files.notes.push_back(note.ends_with('.') ? note : note + ".");
+  std::map<std::string, std::string> errors;
+  for (const FileTree::File& file : tree.files)
+    if (!file.error.empty()) errors[tree.prefix + file.path] = file.error;
+  files.read = [read = std::move(tree.read), skip = tree.prefix.size(), errors](const std::string& name) {
+    if (errors.contains(name)) fail(ErrorCode::kData, "{} {}", name, errors.at(name));
+    return read(name.substr(skip), SIZE_MAX);
+  };
+  return files;
+}
+
+}  // namespace agon

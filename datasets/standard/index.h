@@ -1,0 +1,111 @@
+// The index: a table with one row for each image. A folder's layout is guessed into one (listing.h), or a person writes
+// it, and image_files_of() is the only way from there to a dataset.
+#pragma once
+
+#include <map>
+#include <optional>
+#include <unordered_map>
+
+#include "datasets/standard/file_tree.h"
+#include "datasets/standard/path_words.h"
+#include "datasets/standard/table.h"
+
+namespace agon {
+
+/// Is the reason for leaving out a mask that no image needs. Reasons that begin like it cause no doubt.
+inline constexpr const char* kUnusedMask = "unused mask";
+
+/// Holds what is known about one image file. Empty text means unknown, and paths are those of the FileTree.
+struct IndexRow {
+  std::string file, mask, label, group, site;
+  std::string split;                                       ///< a split_word()
+  std::vector<std::string> contrasts;                      ///< paths of its further channels
+  std::optional<std::map<std::string, float>> attributes;  ///< by name; those that are missing are 0
+
+  bool operator==(const IndexRow&) const = default;
+};
+
+/// Holds the rows of a dataset, and the files that they name. tree.skipped lists the files without a row.
+struct Index {
+  FileTree tree;
+  std::vector<IndexRow> rows;
+  std::vector<std::string> class_names;  ///< in order, if the source lists them
+  std::vector<std::string> notes;        ///< recorded in outputs, so they never name a patient's file or folder
+  std::vector<std::string> other_files;  ///< files that are no images, and of which the guess has made no use yet
+  std::vector<std::string> unreadable;   ///< files and folders that may be or hold images
+  std::string doubt;                     ///< why a guess must not be used without a person's review
+  bool labels_are_given = false;         ///< a person has said where they are, and so which images have none
+  bool groups_are_given = false;         ///< by a person, so that they override DICOM's PatientID
+
+  /// Returns for each row why it is left out, or null: it lacks a split, mask, label, attribute or site.
+  std::vector<const char*> omissions() const;
+  /// Counts a file as unused.
+  void skip(const std::string& path, const char* reason) { tree.skipped.push_back({tree.prefix + path, reason}); }
+};
+
+/// Finds files by what a table's cell says: the end of a path, with or without suffix and leading zeros.
+class FileFinder {
+ public:
+  using Found = std::vector<int32_t>;  ///< indices into the paths
+
+  /// `table` is the table's path among the sorted `paths`. Its cells mean the files below the folder that is named like
+  /// it (train.csv), or else below its own.
+  FileFinder(const std::vector<std::string>& paths, const std::string& table);
+
+  /// Returns the file with exactly this path from the table's folder, in any Unicode form or Windows-1252.
+  Found at(const std::string& path) const;
+  /// Returns the files that a cell may name; several if it is ambiguous.
+  Found files(std::string cell) const;
+  /// Returns the files below the folders called `cell`.
+  Found folder(const std::string& cell) const;
+
+ private:
+  std::string folder_;                                      // the table's, between slashes
+  std::unordered_map<std::string, Found> files_, folders_;  // A whole path has a leading slash.
+};
+
+/// Takes the label, group, site, split and attributes of a row from the cells of a table.
+class TableColumns {
+ public:
+  /// Chooses the columns: `label`, those that `options` name, and obvious ones. If `is_index`, all others that are not
+  /// in `files` are attributes. May add a column. Throws Error(kData) if a named one is missing.
+  TableColumns(Table& table, const std::vector<size_t>& files, const std::string& label, const ReadOptions& options,
+               bool is_index);
+
+  /// Returns the values of row `i`, without files. Throws Error(kData) for an invalid cell.
+  IndexRow read(size_t i) const;
+
+  std::optional<size_t> label, group, site, split;
+  bool replaces_labels = false;  ///< the label column holds numbers or lists, which are read as attributes
+  std::vector<std::string> notes;
+
+ private:
+  const Table& table_;
+  std::vector<std::function<bool(const std::vector<std::string>&, std::map<std::string, float>&)>> attributes_;
+};
+
+/// Returns true if `path` is a file that is named like a table.
+bool is_index_file(const std::filesystem::path& path);
+/// Parses the table at `path` in `tree`, like parse_table().
+Table read_table(const FileTree& tree, const std::string& path);
+/// Returns the column of an index that names the images. Throws Error(kData) if there is none.
+size_t file_column(const Table& table);
+/// Returns the files that the index at `path` refers to: its own folder, or the folder or archive in its column `root`.
+/// A folder is not listed. Throws Error(kData) if the rows differ in that column.
+FileTree open_root(const Table& table, const std::filesystem::path& path);
+/// Returns a cell as a normalized path in `tree`, or nullopt if it leaves the tree.
+std::optional<std::string> path_in_tree(std::string cell, const FileTree& tree);
+/// Throws Error(kData) for a row whose `cell` is not the path of a file in `tree`.
+[[noreturn]] void fail_for_file(const Table& table, size_t row, const std::string& cell, const FileTree& tree);
+
+/// Reads an index whose paths are in `tree`. Throws Error(kData), naming the row, for a missing file (unless
+/// options.skip_bad), a path that leaves the tree, an image with two rows, or a group in two splits.
+Index parse_index(Table table, FileTree tree, const ReadOptions& options);
+/// Returns `index` as CSV, with `folder` before each path, and with a column `root` unless that is empty.
+std::string index_text(const Index& index, const std::string& folder, const std::string& root);
+
+/// Numbers the classes and sites of `index`, and divides its rows into two splits. Throws Error(kData) if it has a
+/// doubt, or if no row is left for training.
+ImageFiles image_files_of(Index index, const ReadOptions& options);
+
+}  // namespace agon

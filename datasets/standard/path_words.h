@@ -1,0 +1,54 @@
+// Recognizes splits, images and their masks by the words in their paths.
+#pragma once
+
+#include <algorithm>
+#include <string>
+#include <string_view>
+#include <vector>
+
+namespace agon {
+
+using Words = std::vector<std::string_view>;
+
+/// Returns true if `word` is one of `words`.
+inline bool is_among(std::string_view word, const Words& words) { return std::ranges::count(words, word) > 0; }
+
+/// Splits a name at separators, and a piece such as "gtFine2" also where its case changes or a number begins or ends.
+Words words_of(std::string_view name);
+
+/// Returns `name` without the words that stand for a split, and the first of these, in lowercase: "images" and "train"
+/// for "Train_images" and for "imagesTr".
+std::pair<std::string, std::string> without_split(std::string_view name);
+/// Returns the word in `name` that stands for a split; empty if there is none.
+inline std::string split_word(std::string_view name) { return without_split(name).second; }
+/// Returns true if a split_word() stands for a test or validation split.
+inline bool is_held_out(std::string_view word) { return !word.empty() && !word.starts_with("train"); }
+
+/// Holds the name of a folder or a file without the words that mark images or masks.
+struct RoleName {
+  std::string rest;  ///< "train" for "train_images" and for "imagesTr"
+  bool is_mask = false;
+
+  /// `loosely` also accepts words that often mean something else, such as "manual".
+  explicit RoleName(std::string_view name, bool loosely = false);
+};
+
+/// Describes a file by what its image and its mask have in common.
+struct PairKey {
+  std::string folder;  ///< each part ends in "/"
+  std::string stem;
+  std::string short_stem;  ///< up to a word that marks masks, or else without the last piece, such as a contrast
+  bool is_mask = false;
+  bool is_ignored = false;  ///< the file matches neither pattern
+
+  /// Looks at `path` alone: by the patterns IMAGES=MASKS in `masks`, which is ReadOptions::masks, or else by its words.
+  /// Throws Error(kUsage) if the patterns are malformed.
+  PairKey(std::string_view path, const std::string& masks, bool loosely = false);
+};
+
+/// Returns `path` without its suffix if that is an image's, such as ".JPG" or ".nii.gz".
+std::string_view without_image_suffix(std::string_view path);
+/// Returns true if `path` has the suffix of an image.
+inline bool has_image_suffix(std::string_view path) { return without_image_suffix(path).size() < path.size(); }
+
+}  // namespace agon

@@ -1,0 +1,425 @@
+#!/usr/bin/env python3
+"""The index table: what agon writes and reads, bad tables, doubts, and the layouts of public datasets.
+
+    index_test.py BUILD [TEST...]     a folder with bin/agon; exit code 77: no Python with Pillow and pandas here
+"""
+import csv
+import json
+import os
+import pathlib
+import shutil
+import struct
+import subprocess
+import sys
+import tempfile
+import unittest
+
+ROOT = os.path.abspath(os.path.join(os.path.dirname(__file__), "../.."))
+sys.dont_write_bytecode = True
+sys.path.insert(0, os.path.join(ROOT, "tools", "dev", "lib"))
+sys.path.append(os.path.join(ROOT, "tests", "support"))
+import interpreter  # noqa: E402
+from ports import reserve_port  # noqa: E402
+
+if not interpreter.with_modules("PIL", "pandas"):
+    print("skipped: no Python here has Pillow and pandas")
+    sys.exit(77)
+interpreter.require("PIL", "pandas")
+import numpy as np  # noqa: E402
+import pandas  # noqa: E402
+from PIL import Image  # noqa: E402
+
+AGON = os.path.abspath(os.path.join(sys.argv.pop(1), "bin", "agon"))
+FAST = "--iterations 1 --workers 2 --device cpu --set run.threads=1 run.evaluate_every=0 run.tflop=0.001"
+SIDE = 32
+
+
+def new(path):
+    os.makedirs(os.path.dirname(path) or ".", exist_ok=True)
+    return pathlib.Path(path)
+
+
+def photo(path, i=0):
+    """Writes noise around a gray level that stands for `i`, which is below 40."""
+    Image.fromarray(np.uint8(30 + 5 * i + np.random.default_rng(i).integers(-25, 26, (SIDE, SIDE)))).save(new(path), quality=95)
+
+
+def mask(path, i=0, value=255, background=0):
+    """Writes a mask whose area stands for `i`."""
+    Image.fromarray(np.where(np.arange(SIDE * SIDE) < 16 * (i + 1), value, background).astype(np.uint8).reshape(SIDE, SIDE)).save(new(path))
+
+
+def pairs(image, truth, numbers=range(8), **values):
+    for i in numbers:
+        photo(image.format(i), i)
+        mask(truth.format(i), i, **values)
+
+
+def packed(path):
+    """Returns the tensors and metadata of a packed file, with `numbers` and `areas`, the i of photo() and mask()."""
+    if not os.path.exists(path):
+        return {"numbers": [], "names": []}
+    data = pathlib.Path(path).read_bytes()
+    start = 8 + struct.unpack_from("<Q", data)[0]
+    header = json.loads(data[8:start])
+    types = {"U8": "u1", "I32": "<i4", "F32": "<f4"}
+    found = header.pop("__metadata__") | {
+        name: np.frombuffer(data[start:][slice(*one["data_offsets"])], types[one["dtype"]]).reshape(one["shape"]) for name, one in header.items()}
+    found["numbers"] = [round((image.mean() - 30) / 5) for image in found["images"]]
+    found["names"] = [json.loads(found["class_names"])[label] for label in found.get("labels", [])]
+    found["areas"] = [(one == one[0, 0]).sum() // 16 - 1 for one in found.get("masks", [])]
+    return found
+
+
+def rows_of(path):
+    with open(path, newline="", encoding="utf-8") as file:
+        return list(csv.DictReader(file))
+
+
+class Case(unittest.TestCase):
+    def setUp(self):
+        folder = tempfile.TemporaryDirectory()
+        self.addCleanup(folder.cleanup)
+        self.addCleanup(os.chdir, ROOT)
+        os.chdir(folder.name)
+        self.environment = {**os.environ, "XDG_CACHE_HOME": os.path.abspath("cache"), "XDG_STATE_HOME": os.path.abspath("state")}
+
+    def agon(self, command, code=0, *says):
+        done = subprocess.run([AGON, *command.split()], stdout=subprocess.PIPE, stderr=subprocess.STDOUT, timeout=100, env=self.environment,
+                              errors="replace")
+        self.assertEqual(done.returncode, code, done.stdout)
+        for text in says:
+            self.assertIn(text, done.stdout)
+        return done.stdout
+
+    def read(self, source, *says):
+        """Returns both splits."""
+        shutil.rmtree("out", ignore_errors=True)
+        said = self.agon(f"data convert --hold-out no {source} {new('out/d.safetensors')}", 0, *says)
+        self.assertLessEqual(sum(not line.startswith("wrote") for line in said.splitlines()), 5, said)
+        return packed("out/d.safetensors"), packed("out/d-test.safetensors")
+
+    def refuse(self, source, *says):
+        self.agon(f"data convert {source} no.safetensors", 3, *says)
+        self.assertEqual([name for name in os.listdir() if "safetensors" in name], [])
+
+    def check(self, source, train, test=(), names=None, masks=True, flags=""):
+        """Checks the images of both splits and their masks, and that the index of a folder is read as the folder is."""
+        splits = self.read(f"{source} {flags}")
+        self.assertEqual([sorted(split["numbers"]) for split in splits], [list(train), list(test)])
+        for split in splits[:1 + bool(test)]:
+            self.assertEqual(split["areas"], split["numbers"] if masks else [])
+            self.assertEqual(split["names"], [names(i) if names else "foreground" for i in split["numbers"]])
+        if not source.endswith(".csv"):
+            self.agon(f"data index {source} --out index.csv --force")
+            self.assertEqual([split.get("checksum") for split in self.read(f"index.csv {flags}")], [split.get("checksum") for split in splits])
+        return splits[0]
+
+    def stops(self, source, *says):
+        self.refuse(source, f"agon data index {source} --out", *says)
+        self.agon(f"data index {source} --out index.csv --force", 0, "check the table")
+
+
+class PublicLayouts(Case):
+    """Each is named and arranged as its authors' download, with fewer and smaller images."""
+
+    def test_isic_2018(self):
+        for split, numbers in ("Training", range(8)), ("Validation", [8]), ("Test", [9, 10]):
+            folders = f"d/ISIC2018_Task1-2_{split}_Input", f"d/ISIC2018_Task1_{split}_GroundTruth"
+            pairs(folders[0] + "/ISIC_{:07}.jpg", folders[1] + "/ISIC_{:07}_segmentation.png", numbers)
+            for folder in folders:
+                new(f"{folder}/LICENSE.txt").write_text("CC0")
+        self.check("d", range(8), [8, 9, 10])
+
+    def test_cvc_clinicdb(self):
+        pairs("d/CVC-ClinicDB/Original/{}.tif", "d/CVC-ClinicDB/Ground Truth/{}.tif")
+        self.check("d", range(8))
+
+    def test_busi(self):
+        kind = lambda i: ("benign", "malignant", "normal")[i % 3]  # noqa: E731
+        for i in range(24):
+            name = f"d/Dataset_BUSI_with_GT/{kind(i)}/{kind(i)} ({i // 3 + 1})"
+            photo(name + ".png", i), mask(name + "_mask.png", i)
+        mask(name + "_mask_1.png")
+        self.check("d", range(23), names=kind)
+        self.read("d", "several masks")
+
+    def test_oxford_pets(self):
+        name = lambda i: f"{('Abyssinian', 'american_bulldog')[i % 2]}_{i}"  # noqa: E731
+        for i in range(24):
+            photo(f"d/images/{name(i)}.jpg", i), mask(f"d/annotations/trimaps/{name(i)}.png", i, 1, 2)
+            new(f"d/annotations/trimaps/._{name(i)}.png").write_bytes(b"fork")
+        with Image.open("d/annotations/trimaps/Abyssinian_0.png") as image:
+            image.putpixel((20, 20), 3), image.save(image.filename)
+        for file, numbers in ("list", range(23)), ("trainval", range(12)), ("test", range(12, 23)):
+            new(f"d/annotations/{file}.txt").write_text("".join(f"{name(i)} {1 + i % 2} {1 + i % 2} 1\n" for i in numbers))
+        train = self.check("d", range(12), range(12, 23), names=lambda i: str(1 + i % 2))
+        self.assertEqual(train["masks"][0, [0, 31], 0].tolist(), [1, 0])
+
+    def test_cityscapes(self):
+        for i, place in enumerate(["train/aachen", "train/aachen", "train/bremen", "val/lindau", "test/berlin"]):
+            name = f"{place}/{place.split('/')[1]}_{i:06}_000019"
+            photo(f"d/leftImg8bit/{name}_leftImg8bit.png", i), mask(f"d/gtFine/{name}_gtFine_labelIds.png", i, 26)
+            mask(f"d/gtFine/{name}_gtFine_color.png", 30), mask(f"d/gtFine/{name}_gtFine_instanceIds.png", 30)
+            new(f"d/gtFine/{name}_gtFine_polygons.json").write_text("{}")
+        self.check("d", range(3), [3, 4])
+        for i in range(2):
+            values = np.uint8(17 * i + np.arange(SIDE * SIDE) * 17 // SIDE**2).reshape(SIDE, SIDE)
+            Image.fromarray(values).save(f"d/gtFine/train/aachen/aachen_{i:06}_000019_gtFine_labelIds.png")
+        self.refuse("d", "--mask-classes")  # The real masks have more values than agon has classes.
+        self.read("d --mask-classes " + ",".join(map(str, range(7, 34))) + " --mask-ignore 0,1,2,3,4,5,6")
+
+    def test_pascal_voc(self):
+        top = "d/VOCdevkit/VOC2012"
+        pairs(top + "/JPEGImages/2007_{:06}.jpg", top + "/SegmentationClass/2007_{:06}.png", range(6))
+        for i in range(30):
+            photo(f"{top}/JPEGImages/2007_{i:06}.jpg", i) if i >= 6 else mask(f"{top}/SegmentationObject/2007_{i:06}.png", 30)
+        for file, numbers in (("Segmentation/train", range(4)), ("Segmentation/val", [4, 5]), ("Segmentation/trainval", range(6)),
+                              ("Main/train", range(0, 30, 2)), ("Main/val", range(1, 30, 2)), ("Action/train", [5])):
+            new(f"{top}/ImageSets/{file}.txt").write_text("".join(f"2007_{i:06}\n" for i in numbers))
+        self.stops("d", "24 without a")
+        self.check("index.csv", range(4), [4, 5])
+
+    def test_drive(self):
+        pairs("d/training/images/2{}_training.tif", "d/training/1st_manual/2{}_manual1.gif", range(4))
+        pairs("d/test/images/0{}_test.tif", "d/test/1st_manual/0{}_manual1.gif", range(4, 8))
+        for i in range(4):
+            mask(f"d/training/mask/2{i}_training_mask.gif", 30), mask(f"d/test/mask/0{i + 4}_test_mask.gif", 30)
+            mask(f"d/test/2nd_manual/0{i + 4}_manual2.gif", 30)
+        self.check("d", range(4), range(4, 8))
+        shutil.rmtree("d/test/1st_manual"), shutil.rmtree("d/test/2nd_manual")  # as it is distributed now
+        self.check("d", range(4))
+
+    def test_mvtec_ad(self):
+        for i in range(8):
+            photo(f"d/{('train', 'test')[i // 6]}/good/{i % 6:03}.png", 30)
+        for i in range(6):
+            name = f"{('broken_large', 'contamination')[i // 3]}/{i % 3:03}"
+            photo(f"d/test/{name}.png", i), mask(f"d/ground_truth/{name}_mask.png", i)
+        self.stops("d")
+        table = pandas.read_csv("index.csv").query("file_name.str.contains('broken|contam')", engine="python")[["file_name"]]
+        table["mask"] = table.file_name.str.replace("test", "ground_truth").str.replace(".png", "_mask.png", regex=False)
+        table.to_csv("index.csv")
+        self.check("index.csv", range(6))
+
+    def test_ham10000(self):
+        for i in range(12):
+            photo(f"d/HAM10000_images_part_{1 + i % 2}/ISIC_{24306 + i:07}.jpg", i)
+        new("d/HAM10000_metadata.csv").write_text("lesion_id,image_id,dx,dx_type,age,sex,localization\n" + "".join(
+            f"HAM_{i // 3:07},ISIC_{24306 + i:07},{('bkl', 'nv')[i // 6]},histo,{'80.0' * (i > 0)},male,scalp\n" for i in range(12)))
+        train = self.check("d", range(12), names=lambda i: ("bkl", "nv")[i // 6], masks=False)
+        self.assertEqual(len({(group, i // 3) for group, i in zip(train["groups"], train["numbers"])}), 4)
+
+    def test_chest_xray_14(self):
+        name, findings = lambda i: f"{i // 2:08}_{i % 2:03}.png", ["No Finding", "Cardiomegaly|Effusion", "Effusion"]
+        for i in range(12):
+            photo(f"d/images/{name(i)}", i)
+        new("d/Data_Entry_2017.csv").write_text(
+            "Image Index,Finding Labels,Follow-up #,Patient ID,Patient Age,Patient Gender,View Position,OriginalImage[Width,Height],"
+            "OriginalImagePixelSpacing[x,y],\n" + "".join(f"{name(i)},{findings[i % 3]},0,{i // 2},58,M,PA,2682,2749,0.143,0.143,\n" for i in range(12)))
+        new("d/BBox_List_2017.csv").write_text("Image Index,Finding Label,Bbox [x,y,w,h],,,\n" + "".join(
+            f"{name(1)},{one},225.1,547.0,86.8,79.2,,,\n" for one in ("Effusion", "Cardiomegaly")))
+        for file, numbers in ("train_val", range(8)), ("test", range(8, 12)):
+            new(f"d/{file}_list.txt").write_text("\n".join(map(name, numbers)))
+        self.agon("data index d --out index.csv")
+        for source in "d", "index.csv":
+            train, test = self.read(source)
+            self.assertEqual((train["numbers"], test["numbers"]), (list(range(8)), [8, 9, 10, 11]))
+            self.assertEqual(train["attributes"].tolist(), [[i % 3 == 1, i % 3 > 0] for i in range(8)])
+            self.assertEqual(train["groups"].tolist(), [i // 2 for i in range(8)])
+
+
+class FurtherLayouts(Case):
+    """These were tried after the rules had been made. They may stop, but must not be misread."""
+
+    def test_camvid(self):
+        pairs("d/701_StillsRaw_full/0001TP_{:06}.png", "d/LabeledApproved_full/0001TP_{:06}_L.png")
+        self.check("d", range(8))
+
+    def test_montgomery(self):
+        for side in "left", "right":
+            pairs("d/CXR_png/MCUCXR_{:04}_0.png", f"d/ManualMask/{side}Mask/MCUCXR_{{:04}}_0.png")
+        self.stops("d", "several masks")
+
+    def test_ph2(self):
+        top = "d/PH2 Dataset images/IMD{0:03}/IMD{0:03}_"
+        pairs(top + "Dermoscopic_Image/IMD{0:03}.bmp", top + "lesion/IMD{0:03}_lesion.bmp")
+        mask((top + "roi/IMD{0:03}_R1_Label4.bmp").format(2))
+        self.stops("d")
+
+    def test_acdc(self):
+        """The download has NIfTI files."""
+        for i in range(8):
+            name = f"d/{('training', 'testing')[i // 6]}/patient{i // 2:03}/patient{i // 2:03}"
+            photo(f"{name}_4d.tif", 30), photo(f"{name}_frame{i % 2:02}.tif", i), mask(f"{name}_frame{i % 2:02}_gt.tif", i)
+        self.stops("d", "4 without a mask")
+        self.check("index.csv", range(6), [6, 7])
+
+
+class Guesses(Case):
+    def test_masks_that_differ_only_in_file_type(self):
+        pairs("d/pitted/{}.jpg", "d/pitted/{}.png", range(4)), pairs("d/good/{}.jpg", "d/good/{}.png", range(4, 12))
+        self.check("d", range(12), names=lambda i: "pitted" if i < 4 else "good")
+        for i in range(12):
+            photo(f"copies/{i}.jpg", i), photo(f"copies/{i}.png", i)
+        self.assertNotIn("masks", self.read("copies")[0])
+
+    def test_masks_are_never_taken_for_photos(self):
+        pairs("d/a/x{}.png", "d/b/y{}.png")
+        pairs("soft/a/{}.jpg", "soft/b/{}.jpg")
+        for source in "d", "soft":
+            self.stops(source, "look like segmentation masks")
+        self.assertEqual(len(self.read("d --masks none")[0]["numbers"]), 16)
+
+    def test_a_twentieth_may_be_left_out(self):
+        for n, (lose, reason) in enumerate([(lambda d, i: os.remove(f"{d}/train/a/{i}_mask.png"), "without a mask"),
+                                            (lambda d, i: os.remove(f"{d}/train/a/{i}.png"), "without an image"),
+                                            (lambda d, i: pairs(d + "/more/{}.png", d + "/more/{}_mask.png", [i]), "without a split")]):
+            with self.subTest(reason):
+                pairs(f"d{n}/train/a/{{}}.png", f"d{n}/train/a/{{}}_mask.png", range(24)), pairs(f"d{n}/test/a/{{}}.png", f"d{n}/test/a/{{}}_mask.png", [30])
+                lose(f"d{n}", 0)
+                self.read(f"d{n}", reason)
+                lose(f"d{n}", 1)
+                self.stops(f"d{n}", "more than a twentieth", reason)
+                self.read("index.csv")
+
+    def test_a_table_that_misses_images(self):
+        for i in range(10):
+            photo(f"d/{i}.png", i)
+        new("d/t.csv").write_text("id,label\n" + "".join(f"{i},a\n" for i in range(8)))
+        self.stops("d", "2 without a label")
+        self.assertEqual([row["label"] for row in rows_of("index.csv")], ["a"] * 8 + [""] * 2)
+        self.read("d --labels t.csv:label", "without a label")
+
+    def test_two_domains(self):
+        for i in range(6):
+            photo(f"d/{('train', 'test')[i // 4]}{'AB'[i % 2]}/{i // 2}.png", i)
+        self.check("d", range(4), [4, 5], names=lambda i: "AB"[i % 2], masks=False)
+
+    def test_two_images_side_by_side(self):
+        left, right = np.random.default_rng(0).integers(0, 256, (2, 8, 8, 3), np.uint8)
+        Image.fromarray(np.hstack([left, right])).save(new("d/0.png"))
+        for side, halves in ("right", [left, right]), ("left", [right, left]):
+            np.testing.assert_array_equal(self.read(f"d --paired {side}")[0]["images"][0], np.dstack(halves).transpose(2, 0, 1))
+        small = [Image.fromarray(half).resize((4, 4), Image.BICUBIC) for half in (left, right)]
+        np.testing.assert_array_equal(self.read("d --paired right --size 4 --resize crop")[0]["images"][0], np.dstack(small).transpose(2, 0, 1))
+
+    def test_several_sites_get_five_lines(self):
+        for site in range(4):
+            pairs(f"sites/{site}/images/{{}}.png", f"sites/{site}/masks/{{}}.jpg", range(4))
+            for name in "notes.txt", ".hidden", "t.csv":
+                new(f"sites/{site}/{name}").write_text("a,b\n1,2\n")
+        said = self.agon("plan --set data.sites=sites run.tflop=0.001 --size 8x16 --json", 0, "4 files (hidden", "more messages")
+        self.assertEqual(len([line for line in said.splitlines() if line.startswith("agon: ")]), 5, said)
+
+
+class Tables(Case):
+    def setUp(self):
+        super().setUp()
+        for i in range(6):
+            photo(f"d/images/{i:03}.png", i), mask(f"d/masks/{i:03}.png", i)
+        self.table = pandas.DataFrame({"file_name": [f"images/{i:03}.png" for i in range(6)], "mask": [f"masks/{i:03}.png" for i in range(6)],
+                                       "label": ["é, \"a\"", "b;c"] * 3, "group": ["01", "01", "02", "02", "03", "03"],
+                                       "split": ["train"] * 4 + ["val"] * 2, "age": range(20, 26)})
+
+    def test_what_pandas_and_excel_write(self):
+        table, names = self.table, lambda i: self.table.label[i]
+        for changed, options in [(table, {}), (table, dict(index=False, encoding="utf-8-sig", lineterminator="\r\n")),
+                                 (table, dict(sep="\t", encoding="utf-16")), (table, dict(sep=";", encoding="cp1252")),
+                                 (table[::-1], dict(quoting=csv.QUOTE_ALL)), (table.rename(columns=str.upper), {}),
+                                 (table.replace("/", r"\\", regex=True), {}), (table.assign(file_name=range(6)), {}),
+                                 (table.assign(file_name=np.arange(6.)), {}), (table.assign(file_name=os.getcwd() + "/d/" + table.file_name), {})]:
+            with self.subTest(options=options, first=changed.iloc[0, 0]):
+                changed.to_csv("d/t.csv", **options)
+                train = self.check("d/t.csv", range(4), [4, 5], names)
+                self.assertEqual(train["attributes"].tolist(), [[20 + i] for i in train["numbers"]])
+                self.assertEqual(train["groups"].tolist(), [0, 0, 1, 1])
+        table.assign(label=[1, 2, None, 1, 2, 1], text=None).to_csv("d/t.csv")
+        self.check("d/t.csv", [0, 1, 3], [4, 5], lambda i: "12-121"[i])
+
+    def test_keys_without_zeros_beside_row_numbers(self):
+        pandas.DataFrame({"id": np.float64([3, 4, 5, 0, 1, 2]), "label": list("bbbaaa")}).to_csv("d/t.csv")
+        self.check("d", range(6), names=lambda i: "ab"[i // 3])
+
+    def test_file_names_in_any_encoding(self):
+        for i, name in enumerate(["e\u0301", "\udcff", 'a,"b"']):
+            photo(f"odd/{i}{name}.png", i)
+        self.agon("data index odd --out index.csv")
+        self.assertEqual(self.read("index.csv")[0]["numbers"], [0, 1, 2])
+        new("odd/t.csv").write_text("file_name\n0é.png\n", "cp1252")
+        self.assertEqual(self.read("odd/t.csv")[0]["numbers"], [0])
+
+    def test_a_table_may_be_anywhere(self):
+        os.mkdir("elsewhere"), os.mkdir("linked"), shutil.make_archive("d", "zip", ".", "d")
+        for name in "images", "masks":
+            os.symlink(f"../d/{name}", f"linked/{name}")
+        for source, out, first in [("d", "d/t.csv", "images/000.png"), ("d", "a.csv", "d/images/000.png"), ("d", "elsewhere/a.csv", "images/000.png"),
+                                   ("d.zip", "b.csv", "images/000.png"), ("linked", "linked/t.csv", "images/000.png")]:
+            self.agon(f"data index {source} --out {out}", 0, "6 rows")
+            self.assertEqual(rows_of(out)[0]["file_name"], first)
+            self.check(out, range(6))
+        self.agon("data index d --out a.csv", 2, "--force")
+
+    def test_a_folder_is_read_by_its_index(self):
+        self.table.to_csv("d/index.csv")
+        self.assertEqual(self.read("d", "index.csv")[1]["numbers"], [4, 5])
+        photo("d/images/new.png")
+        self.refuse("d", "1 without a row")
+
+    def test_bad_rows(self):
+        photo("outside.png"), os.symlink("../outside.png", "d/link.png")
+        for column, cell, says in [("file_name", "images/9.png", "no file"), ("file_name", "", "no file"), ("file_name", "images", "no file"),
+                                   ("file_name", "003.png", "no file"), ("mask", "masks/9.png", "no file"),
+                                   ("file_name", "images/000.png", "twice, in row 2"), ("file_name", ".\\images//000.png", "twice, in row 2"),
+                                   ("mask", "images/003.png", "twice"), ("file_name", "masks/000.png", "twice"),
+                                   ("split", "Test", "train in row 4"), ("split", "holdout", "expected the split"),
+                                   ("file_name", "../outside.png", "leaves"), ("mask", "images/../../outside.png", "leaves"),
+                                   ("file_name", "..\\outside.png", "leaves"), ("file_name", os.path.abspath("outside.png"), "leaves"),
+                                   ("file_name", "C:\\outside.png", "leaves"), ("file_name", "link.png", "leaves")]:
+            with self.subTest(cell):
+                table = self.table.copy()
+                table.loc[3, column] = cell
+                table.to_csv("d/t.csv")
+                self.refuse("d/t.csv", says, "row 5 of d/t.csv")
+        self.table.assign(group=["P1", 1, 1, 2, 3, "p1"]).to_csv("d/t.csv")
+        self.agon(f"train --data d/t.csv {FAST} --out run", 3, "row 7 of")
+        self.assertFalse(os.path.exists("run"))
+        self.table.to_csv("d/t.csv"), os.remove("d/images/001.png")
+        self.assertEqual(self.read("d/t.csv --skip-bad", "does not exist")[0]["numbers"], [0, 2, 3])
+
+    def test_bad_rows_of_hugging_face(self):
+        for cell, says in ("9.png", "no file"), ("000.png", "two rows"), ("../../001.png", "leaves"):
+            new("d/images/metadata.csv").write_text(f"file_name,label\n000.png,a\n{cell},a\n")
+            self.refuse("d/images", says, "row 3 of")
+
+    def test_a_summary_leaves_out_bad_rows(self):
+        self.table.assign(label=list("ababab"), file_name=["../x.png", "images/9.png", *self.table.file_name[2:]]).to_csv("d/t.csv")
+        self.agon("summarize --data d/t.csv --size 8 --channels 1 --classes a,b --max-epsilon 1 --set privacy.epsilon=1 privacy.unit=image --out s.safetensors --check",
+                  0, "2 records", "2 that name no file", "2 that are in a test")
+
+    def test_later_commands_read_as_the_run_did(self):
+        for i in range(40):
+            photo(f"e/{i}.png", i)
+        new("t.csv").write_text("file,kind,ward\n" + "".join(f"{i}.png,{'ab'[i % 2]},{i // 2}\n" for i in range(40)))
+        self.agon(f"train --data e --labels t.csv:kind --group-column ward --size 8 {FAST} --out run")
+        shutil.copytree("e", "copy")
+        os.chdir("d")
+        scores = [self.agon(f"eval ../run --data ../{data} --extractor random --samples 8 --json", 0, "column kind").splitlines()[-1] for data in ("e", "copy")]
+        self.assertEqual(*(json.loads(one)["fd"] for one in scores))
+        self.assertNotIn("not exactly", self.agon("audit ../run --extractor none --samples 20 --steps 10 --max-workers 0", 0, "column kind"))
+        for command in "eval", "audit", "release":
+            self.assertNotRegex(self.agon(f"{command} --help"), "--(labels|masks|attributes|group-column|site-column) ")
+
+    def test_a_site_is_read_as_it_joined(self):
+        new("t.csv").write_text("file,kind,ward\n" + "".join(f"{i:03}.png,{'ab'[i % 2]},1\n" for i in range(6)))
+        address = f"127.0.0.1:{reserve_port()}"
+        join = f"join {address} --data d/images --labels t.csv:kind --size 8 --out site --trust-server --device cpu --quiet"
+        site = subprocess.Popen([AGON, *join.split()], env=self.environment, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+        self.addCleanup(site.wait), self.addCleanup(site.kill)
+        self.agon(f"serve --sites 1 --listen {address} {FAST.replace('--workers 2', '')} --out served")
+        self.assertEqual(site.wait(60), 0)
+        generator, = pathlib.Path("site").rglob("generator.safetensors")
+        self.agon(f"eval {generator.parent} --data d/images --extractor random --samples 4", 0, "column kind")
+
+
+unittest.main()
