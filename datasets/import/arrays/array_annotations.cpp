@@ -36,7 +36,7 @@ void check_mask_shape(const NamedArray& array, int64_t count, int64_t height, in
 void read_masks(const NamedArray& array, MaskDecoder& decoder, RawSplit& split, const std::string& path) {
   check_mask_shape(array, split.count, split.height, split.width, path);
   const SampleReader reader(array, {}, path);
-  const auto masks = split.annotations.masks = std::make_shared<std::vector<uint8_t>>(split.count * reader.size());
+  const auto masks = split.annotations.masks = std::make_shared<SampleBuffer>(split.count * reader.size());
   ParallelPass("reading the masks of " + path, split.count).run(split.count, [&](int64_t n) {
     std::vector<double> values(reader.size());
     for (int64_t i = 0; i < reader.size(); ++i) values[i] = reader.value(n, i);
