@@ -40,9 +40,9 @@ class MappedFile {
 };
 
 /// Writes a file atomically. Data go to a file without a name in the same folder, which commit() syncs and names.
-/// Without commit(), after an error such as a full disk, and after `kill -9`, an existing file is unchanged and no other
-/// is left. On file systems that lack O_TMPFILE, such as NFS, a killed process leaves the hidden file .NAME.partial,
-/// which the next writer replaces. All methods throw Error(kRun) on failure.
+/// Without commit(), after an error such as a full disk, and after `kill -9`, an existing file is unchanged and no
+/// other is left. On file systems that lack O_TMPFILE, such as NFS, a killed process leaves the hidden file
+/// .NAME.partial, which the next writer replaces. All methods throw Error(kRun) on failure.
 class AtomicFile {
  public:
   /// Creates the temporary file for `path`.
