@@ -27,7 +27,23 @@ std::string site_name(const std::string& cell) {
   return name;
 }
 
-/// Returns true for a column of row numbers, identifiers or free text.
+/// Returns true if the first value of a column is named like an image file.
+bool holds_paths(const Table& table, size_t column) {
+  const auto first =
+      std::ranges::find_if(table.rows, [&](const auto& row) { return !cell_value(row[column]).empty(); });
+  return first != table.rows.end() && has_image_suffix((*first)[column]);
+}
+
+/// Returns the column of the masks: by its usual name, or else one of paths with a name such as "seg" or MONAI's
+/// "label".
+std::optional<size_t> mask_column(const Table& table) {
+  if (const auto named = table.find({"mask", "mask_file_name", "mask_path", "mask_file"})) return named;
+  for (size_t column = 0; column < table.columns.size(); ++column)
+    if (RoleName(table.columns[column], true).is_mask && holds_paths(table, column)) return column;
+  return std::nullopt;
+}
+
+/// Returns true for a column of row numbers, identifiers, paths or free text.
 bool identifies_rows(const Table& table, size_t column) {
   const std::string name = name_key(table.columns[column]);
   std::set<std::string_view> texts;
@@ -35,7 +51,7 @@ bool identifies_rows(const Table& table, size_t column) {
     if (!is_numeric_class(row[column]) && row[column].find_first_of("|[") == std::string::npos)
       texts.insert(row[column]);
   return table.is_unnamed(column) || is_among(name, {"index", "id", "site", "patient"}) || name.ends_with(" id") ||
-         texts.size() > std::clamp<size_t>(table.rows.size() / 2, 8, kMaxAttributes);
+         holds_paths(table, column) || texts.size() > std::clamp<size_t>(table.rows.size() / 2, 8, kMaxAttributes);
 }
 
 /// Finds the files that the cells of an index name.
@@ -63,6 +79,17 @@ class IndexPaths {
            "{} in {} leaves the dataset's folder by a link; if that is meant, add a column root with \".\" in each row",
            cell, table_.place(row));
     return path;
+  }
+
+  /// Returns what all paths to a file have in common. In a tree of links, files with equal contents may share a target,
+  /// so only the links to folders count there.
+  std::string identity(const std::string& path) const {
+    std::error_code is_member;  // of an archive
+    const fs::path file = tree_.prefix + path;
+    const fs::path real = tree_.files.empty() && !table_.find({"root"})
+                              ? fs::canonical(file, is_member)
+                              : fs::canonical(file.parent_path() / ".", is_member) / file.filename();
+    return is_member || path.empty() ? path : real.string();
   }
 
  private:
@@ -255,8 +282,13 @@ Table read_table(const FileTree& tree, const std::string& path) {
 size_t file_column(const Table& table) {
   if (const auto named = table.find({"file_name", "filename", "file", "file_path", "filepath", "path", "image_path"}))
     return *named;
-  for (size_t column = 0; !table.rows.empty() && column < table.columns.size(); ++column)
-    if (has_image_suffix(table.rows[0][column]) && column != table.find({"mask"})) return column;
+  for (size_t column = 0; column < table.columns.size(); ++column)
+    if (has_image_suffix(table.columns[column]))
+      fail(ErrorCode::kData,
+           "expected a header in row 1 of {}, found {:.300}; add a row with file_name above the images", table.name,
+           printable(table.columns[column]));
+  for (size_t column = 0; column < table.columns.size(); ++column)
+    if (holds_paths(table, column) && !RoleName(table.columns[column], true).is_mask) return column;
   const std::optional<size_t> key = table.find({"image", "image_id", "id"});
   return key ? *key : table.require("file_name");
 }
@@ -298,12 +330,17 @@ Index parse_index(Table table, FileTree tree, const ReadOptions& options) {
       options.masks.find('*') != std::string::npos)
     fail(ErrorCode::kUsage, "{} is a table, so flags about folders do not apply; pass them to agon data index",
          table.name);
+  for (const std::string& flag : {options.labels, options.attributes})
+    if (const fs::path file = flag.substr(0, flag.rfind(':'));
+        is_table_name(file.string()) && file.filename() != fs::path(table.name).filename())
+      log_warning("warning: {} is not read, because {} is a table itself; copy the column into it", file.string(),
+                  table.name);
   std::vector<size_t> files{file_column(table)};
   if (table.rows.empty())
     fail(ErrorCode::kData, "expected a row for each image in {}, found only a header", table.name);
   while (const auto contrast = table.find({fmt::format("file_name_{}", files.size() + 1)})) files.push_back(*contrast);
   const size_t images = files.size();
-  const std::optional<size_t> mask = table.find({"mask", "mask_file_name", "mask_path", "mask_file"});
+  const std::optional<size_t> mask = mask_column(table);
   for (const std::optional<size_t> column : {mask, table.find({"root"})})
     if (column) files.push_back(*column);
   const TableColumns columns(table, files, options.labels.substr(options.labels.rfind(':') + 1), options, true);
@@ -320,9 +357,10 @@ Index parse_index(Table table, FileTree tree, const ReadOptions& options) {
       if (path.empty() && !options.skip_bad) fail_for_file(table, i, cells[column], index.tree);
       if (path.empty() && std::exchange(is_complete, false)) index.skip(cells[column], "does not exist");
       // Images may share a mask, but no image is a mask.
-      if (const auto [first, is_new] = seen.emplace(path, i);
+      if (const auto [first, is_new] = seen.emplace(paths.identity(path), i);
           !is_new && !path.empty() &&
-          (column != mask || first->second == i || path != paths.find(first->second, *mask, false)))
+          (column != mask || first->second == i ||
+           first->first != paths.identity(paths.find(first->second, *mask, false))))
         fail(ErrorCode::kData, "{} is named twice, in row {} and in {}; keep one", path, table.numbers[first->second],
              table.place(i));
       return path;

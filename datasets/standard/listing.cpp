@@ -82,6 +82,32 @@ bool are_photos(const FileTree& tree, const Paths& paths, bool unless_seen = fal
          looks[Look::kPlain].size() + looks[Look::kBlank].size() + looks[Look::kMask].size();
 }
 
+/// Returns a file of a folder that looks like masks throughout, and whose names are those of photos in another folder;
+/// empty if there is none. A sample of all files misses these if they are few, or if the photos are.
+std::string mask_with_twin(const Index& index) {
+  constexpr size_t kMaxFolders = 32;
+  const auto name_of = [](std::string_view path) { return without_image_suffix(path.substr(path.rfind('/') + 1)); };
+  std::unordered_map<std::string_view, size_t> counts;
+  for (const IndexRow& row : index.rows) ++counts[name_of(row.file)];
+  std::map<std::string, Paths> folders;
+  for (const IndexRow& row : index.rows)
+    if (const std::string folder = row.file.substr(0, row.file.rfind('/') + 1);
+        counts[name_of(row.file)] > 1 && (folders.size() < kMaxFolders || folders.contains(folder)))
+      folders[folder].push_back(row.file);
+  std::map<std::string, std::string, std::less<>> masks;  // by name
+  for (const auto& [folder, files] : folders) {
+    if (files.size() < 2 || look_of(index.tree, files[0]) == Look::kPhoto) continue;
+    std::map<Look, Paths> looks = sample_looks(index.tree, files, 8);
+    if (looks[Look::kMask].size() > 1 && looks[Look::kPhoto].empty() && looks[Look::kPlain].empty())
+      masks.emplace(name_of(looks[Look::kMask][0]), looks[Look::kMask][0]);
+  }
+  for (const auto& [folder, files] : folders) {
+    const auto twin = std::ranges::find_if(files, [&](const auto& file) { return masks.contains(name_of(file)); });
+    if (twin != files.end() && are_photos(index.tree, files)) return masks.find(name_of(*twin))->second;
+  }
+  return {};
+}
+
 /// Returns the key of each row, or none if no file is a mask. Masks are named like masks, or else they look like masks
 /// and lie beside photos of the same name, as 1.png or 1_a.png does beside 1.jpg.
 std::vector<PairKey> find_masks(const Index& index, const ReadOptions& options) {
@@ -197,6 +223,20 @@ void find_splits(PlacedImages& images) {
   if (!splits.empty()) std::erase_if(images, [](const PlacedImage& one) { return one.row->split.empty(); });
 }
 
+/// Sets the splits from names such as train_1.bmp and testA_1.bmp, if every file has one and both kinds occur.
+void find_splits_in_names(Index& index) {
+  Paths splits;
+  for (const IndexRow& row : index.rows) {
+    const Words words = words_of(std::string_view(row.file).substr(row.file.rfind('/') + 1));
+    const auto word = std::ranges::find_if(words, [](std::string_view one) { return !split_word(one).empty(); });
+    if (word == words.end() || !row.split.empty()) return;
+    splits.push_back(split_word(*word));
+  }
+  if (std::ranges::all_of(splits, is_held_out) || std::ranges::none_of(splits, is_held_out)) return;
+  for (size_t i = 0; i < splits.size(); ++i) index.rows[i].split = splits[i];
+  index.notes.push_back("The splits are from the names of the files");
+}
+
 /// Returns the first `limit` bytes of a file, or none if it cannot be read; reading the images reports that.
 std::string file_start(const FileTree& tree, const PlacedImage& one, size_t limit) try {
   const FileBytes file = tree.read(one.row->file, limit);
@@ -285,6 +325,7 @@ Paths read_folders(Index& index, bool has_masks, const ReadOptions& options) {
     all.push_back({&row, std::move(folders)});
   }
   find_splits(all);
+  find_splits_in_names(index);
   std::ranges::copy_if(all, std::back_inserter(train), [](const auto& one) { return !is_held_out(one.row->split); });
   const int level = class_level(train, options.labels);
   const bool requested = options.labels.starts_with("folders");
@@ -493,16 +534,19 @@ Index guess_index(FileTree tree, const ReadOptions& options, std::string_view su
     index.notes.insert(index.notes.end(), notes.begin(), notes.end());
 
   if (index.doubt.empty()) index.doubt = doubt_about_omissions(index, first_omitted, options);
-  if (!has_masks && options.masks.empty() && suffix.empty() && !options.keeps_generated && index.rows.size() >= 8) {
+  if (!has_masks && options.masks.empty() && suffix.empty() && !options.keeps_generated) {
     Paths files;
     for (const IndexRow& row : index.rows) files.push_back(row.file);
-    std::map<Look, Paths> looks = sample_looks(index.tree, files, 32);
-    const size_t count = std::min<size_t>(32, files.size()), masks = looks[Look::kMask].size();
-    if (masks > 1 && 5 * (masks + looks[Look::kBlank].size()) >= count && 4 * looks[Look::kPhoto].size() >= count)
+    const size_t count = std::min<size_t>(32, files.size());
+    std::map<Look, Paths> looks = sample_looks(index.tree, files, count < 8 ? 0 : count);
+    const size_t masks = looks[Look::kMask].size();
+    const bool are_many =
+        masks > 1 && 5 * (masks + looks[Look::kBlank].size()) >= count && 4 * looks[Look::kPhoto].size() >= count;
+    if (const std::string mask = are_many ? looks[Look::kMask][0] : mask_with_twin(index); !mask.empty())
       index.doubt = fmt::format(
           "many files look like segmentation masks, such as {}, but would be read as images; if they are images, pass "
           "--masks none",
-          index.tree.prefix + looks[Look::kMask][0]);
+          index.tree.prefix + mask);
   }
   if (options.keeps_generated) index.doubt.clear();  // What is left out of samples is reported by their audit.
   for (const std::string& path : std::exchange(index.other_files, {})) index.skip(path, "not an image");

@@ -3,6 +3,7 @@
 #include <iconv.h>
 
 #include <algorithm>
+#include <cmath>
 #include <map>
 #include <nlohmann/json.hpp>
 
@@ -68,6 +69,14 @@ std::vector<std::string> take_csv_record(std::string_view& text, char separator,
   return cells;
 }
 
+/// Replaces the comma of a number such as -1,5 or 2,5E-03 by a point.
+void use_decimal_point(std::string& cell) {
+  const size_t comma = cell.find(',');
+  if (comma == cell.npos || cell.find_first_not_of("0123456789,+-eE") != cell.npos) return;
+  cell[comma] = '.';
+  if (!std::isfinite(parse_double(cell))) cell[comma] = ',';
+}
+
 Table parse_csv(std::string_view text, const std::string& path) {
   const char separator = csv_separator(text);
   if (text.starts_with("sep=")) take_csv_record(text, separator, 0, path);  // a hint for Excel
@@ -85,6 +94,8 @@ Table parse_csv(std::string_view text, const std::string& path) {
     if (cells.size() != table.columns.size())
       fail(ErrorCode::kData, "expected {} fields as in the header, found {} in row {} of {}", table.columns.size(),
            cells.size(), row, path);
+    // Spreadsheets write semicolons where the comma is the decimal mark.
+    if (separator == ';') std::ranges::for_each(cells, use_decimal_point);
     table.rows.push_back(std::move(cells));
     table.numbers.push_back(row);
   }

@@ -247,6 +247,14 @@ class FurtherLayouts(Case):
         mask((top + "roi/IMD{0:03}_R1_Label4.bmp").format(2))
         self.stops("d")
 
+    def test_glas(self):
+        for split, numbers in ("train", range(5)), ("testA", [5, 6]), ("testB", [7]):
+            pairs(f"d/{split}_{{}}.bmp", f"d/{split}_{{}}_anno.bmp", numbers)
+        self.check("d", range(5), [5, 6, 7])
+        for i, name in enumerate(["train_1", "test_tube", "bus_1"]):
+            photo(f"things/{name}.png", i)
+        self.assertEqual(len(self.read("things")[0]["numbers"]), 3)
+
     def test_acdc(self):
         """The download has NIfTI files."""
         for i in range(8):
@@ -270,6 +278,19 @@ class Guesses(Case):
         for source in "d", "soft":
             self.stops(source, "look like segmentation masks")
         self.assertEqual(len(self.read("d --masks none")[0]["numbers"]), 16)
+
+    def test_few_masks_or_few_photos(self):
+        pairs("few/photos/{}.png", "few/outlines/{}.png", range(4)), pairs("tiny/photos/{}.png", "tiny/outlines/{}.png", range(3))
+        for i in range(4, 40):
+            photo(f"few/photos/{i}.png", i)
+        for organ in "liver", "kidney", "spleen", "aorta", "lung":
+            pairs("many/ct/{}.png", f"many/{organ}/{{}}.png", range(6))
+        for source in "few", "tiny", "many":
+            self.stops(source, "look like segmentation masks")
+
+    def test_masks_of_another_split(self):
+        pairs("d/train/images/{}.png", "d/test/masks/{}.png")
+        self.stops("d", "of another split")
 
     def test_a_twentieth_may_be_left_out(self):
         for n, (lose, reason) in enumerate([(lambda d, i: os.remove(f"{d}/train/a/{i}_mask.png"), "without a mask"),
@@ -337,6 +358,24 @@ class Tables(Case):
         table.assign(label=[1, 2, None, 1, 2, 1], text=None).to_csv("d/t.csv")
         self.check("d/t.csv", [0, 1, 3], [4, 5], lambda i: "12-121"[i])
 
+    def test_decimal_commas(self):
+        self.table.assign(age=[-0.5, 1.25, 2, 2**-20, 4, 5]).to_csv("d/t.csv", sep=";", decimal=",")
+        self.assertEqual(self.read("d/t.csv")[0]["attributes"].tolist(), [[-0.5], [1.25], [2], [2**-20]])
+
+    def test_other_names_of_the_mask_column(self):
+        for name in "label", "masks", "segmentation", "mask_path":
+            with self.subTest(name):
+                pandas.DataFrame({name: self.table["mask"], "image": self.table.file_name, "source": self.table.file_name}).to_csv("d/t.csv")
+                self.assertNotIn("attributes", self.check("d/t.csv", range(6)))
+
+    def test_a_table_needs_a_header(self):
+        self.table[["file_name", "label"]].to_csv("d/t.csv", header=False, index=False)
+        self.refuse("d/t.csv", "expected a header in row 1")
+
+    def test_a_second_table_is_not_read(self):
+        self.table.to_csv("d/t.csv"), self.table.to_csv("other.csv")
+        self.read("d/t.csv --labels other.csv:label", "other.csv is not read")
+
     def test_keys_without_zeros_beside_row_numbers(self):
         pandas.DataFrame({"id": np.float64([3, 4, 5, 0, 1, 2]), "label": list("bbbaaa")}).to_csv("d/t.csv")
         self.check("d", range(6), names=lambda i: "ab"[i // 3])
@@ -368,9 +407,11 @@ class Tables(Case):
 
     def test_bad_rows(self):
         photo("outside.png"), os.symlink("../outside.png", "d/link.png")
+        os.symlink("images", "d/alias"), os.symlink("images/000.png", "d/alias.png")
         for column, cell, says in [("file_name", "images/9.png", "no file"), ("file_name", "", "no file"), ("file_name", "images", "no file"),
                                    ("file_name", "003.png", "no file"), ("mask", "masks/9.png", "no file"),
                                    ("file_name", "images/000.png", "twice, in row 2"), ("file_name", ".\\images//000.png", "twice, in row 2"),
+                                   ("file_name", "alias/000.png", "twice, in row 2"), ("file_name", "alias.png", "twice, in row 2"),
                                    ("mask", "images/003.png", "twice"), ("file_name", "masks/000.png", "twice"),
                                    ("split", "Test", "train in row 4"), ("split", "holdout", "expected the split"),
                                    ("file_name", "../outside.png", "leaves"), ("mask", "images/../../outside.png", "leaves"),

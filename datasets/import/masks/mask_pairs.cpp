@@ -223,6 +223,11 @@ bool pair_masks(Index& index, const std::vector<PairKey>& keys, const ReadOption
     for (const size_t i : std::exchange(masks, preferred))
       if (!std::ranges::binary_search(preferred, i)) index.skip(index.rows[i].file, kUnusedMask);
 
+  const auto split_of = [&](size_t i) {
+    std::string folder = keys[i].folder;
+    std::ranges::replace(folder, '/', ' ');
+    return split_word(folder).substr(0, 2);
+  };
   struct Case {
     std::vector<size_t> masks, images, contrasts;
   };
@@ -231,9 +236,7 @@ bool pair_masks(Index& index, const std::vector<PairKey>& keys, const ReadOption
   for (int loosely = 0; loosely < 3; ++loosely) {  // The folders must be equal, or their splits, or nothing.
     std::map<std::string, Case> found;
     const auto name = [&](size_t i, const std::string& stem) {
-      std::string folder = loosely < 2 ? keys[i].folder : "";
-      if (loosely == 1) std::ranges::replace(folder, '/', ' '), folder = split_word(folder).substr(0, 2);
-      return folder + "/" + stem;
+      return (loosely == 0 ? keys[i].folder : loosely == 1 ? split_of(i) : "") + "/" + stem;
     };
     for (const size_t i : images) found[name(i, keys[i].stem)].images.push_back(i);
     for (const size_t i : images) found[name(i, keys[i].short_stem)].contrasts.push_back(i);
@@ -281,6 +284,9 @@ bool pair_masks(Index& index, const std::vector<PairKey>& keys, const ReadOption
     if (!fits) continue;
     IndexRow& row = index.rows[one.images[0]];
     row.mask = index.rows[one.masks[0]].file;
+    if (const std::string own = split_of(one.images[0]), other = split_of(one.masks[0]);
+        is_used && !own.empty() && !other.empty() && own != other)
+      index.doubt = fmt::format("{} would get the mask {} of another split", row.file, row.mask);
     for (size_t c = 1; c < one.images.size() && is_used; ++c) {
       row.contrasts.push_back(index.rows[one.images[c]].file);
       has_row[one.images[c]] = false;
