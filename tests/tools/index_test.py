@@ -435,7 +435,8 @@ class Tables(Case):
 
     def test_a_summary_leaves_out_bad_rows(self):
         self.table.assign(label=list("ababab"), file_name=["../x.png", "images/9.png", *self.table.file_name[2:]]).to_csv("d/t.csv")
-        self.agon("summarize --data d/t.csv --size 8 --channels 1 --classes a,b --max-epsilon 1 --set privacy.epsilon=1 privacy.unit=image --out s.safetensors --check",
+        self.agon("summarize --data d/t.csv --size 8 --channels 1 --classes a,b --max-epsilon 1 --set privacy.epsilon=1 "
+                  "privacy.unit=image --out s.safetensors --check",
                   0, "2 records", "2 that name no file", "2 that are in a test")
 
     def test_later_commands_read_as_the_run_did(self):
