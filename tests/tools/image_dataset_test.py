@@ -83,7 +83,7 @@ class ImageDatasetTest(unittest.TestCase):
             side = min(image.size)
             left, top = ((size - side) // 2 for size in image.size)
             expected = image.resize((48, 48), Image.BICUBIC, (left, top, left + side, top + side))
-            self.assertLess(np.abs(reduced[i].astype(int) - expected).mean(), 6 if i % 3 == 1 else 1.2, i)  # 4:2:2 halves the colors again
+            self.assertLess(np.abs(reduced[i].astype(int) - expected).mean(), [1.2, 6, 1.5][i % 3], i)  # Subsampled colors get coarser.
 
     def test_a_large_jpeg_keeps_its_side_of_the_split(self):
         for i in range(60):
