@@ -94,11 +94,7 @@ json auto_generator(const Problem& problem) {
   }
   // Without this input, each turn of cyclic pulls all samples toward one site, and the largest displaces the others.
   if (problem.site_looks > 0) {
-    layers.push_back({{"layer", "worker_one_hot"},
-                      {"workers", problem.site_looks},
-                      {"classes", problem.classes},
-                      {"input", "input"},
-                      {"name", "site"}});
+    layers.push_back({{"layer", "worker_one_hot"}, {"classes", problem.classes}, {"input", "input"}, {"name", "site"}});
     inputs.push_back("site");
   }
   if (inputs.size() > 1) layers.push_back({{"layer", "cat"}, {"inputs", inputs}});

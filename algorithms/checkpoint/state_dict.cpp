@@ -140,8 +140,9 @@ std::vector<InputColumn> columns_of(const Network& network, size_t value, const 
     if (own.name == "condition")
       for (const AnnotationInfo::Attribute& one : spec.annotations.attributes)
         columns.push_back({"the attribute " + one.name, one.normalize(one.mean)});
-  } else if (const Network::Node& node = *network.producer(value);
-             node.in.flat() && std::set<std::string>{"flatten", "cat", "concatenate_class"}.contains(node.spec.type)) {
+  } else if (const Network::Node& node = *network.producer(value); node.spec.type == "worker_one_hot") {
+    for (int64_t n = 0; n < node.out.channels; ++n) columns.push_back({fmt::format("worker {}", n)});
+  } else if (node.in.flat() && std::set<std::string>{"flatten", "cat", "concatenate_class"}.contains(node.spec.type)) {
     for (size_t i = 0; i < node.inputs.size(); ++i) {
       const bool has_ordinary = std::ranges::count(columns, "", &InputColumn::name) > 0;
       for (const InputColumn& column : columns_of(network, node.inputs[i], spec, modules))
@@ -477,6 +478,11 @@ LoadedWeights load_state_dict(const StateDict& source, const Network& network, c
   for (const TorchModule& target : targets)
     if (target.is_factor && !pairs.contains(&target))  // The layers after it have learned without it.
       for (const float index : target.main()->values) loaded.values[std::bit_cast<uint32_t>(index)] = 1;
+  for (const std::vector<TorchArray>* side : {&arrays, &source.tensors})  // Statistics of each worker are made anew.
+    for (const TorchArray& array : *side)
+      if (array.name.ends_with("running_count") ||
+          (array.name.find("running_") != std::string::npos && array.shape.size() == 2))
+        done.insert(&array);
   std::vector<std::string> names;
   for (const int64_t index : new_classes) names.push_back(class_name(spec.class_names, index));
   if (!names.empty()) loaded.warnings.push_back("classes not in the file, initialized anew: " + format_some(names));

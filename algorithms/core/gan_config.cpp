@@ -180,6 +180,10 @@ GeneratorSpec make_generator_spec(const Settings& settings, const DataShape& dat
   if (!spec.has_teacher && algorithm_of(settings).has_discriminators) spec.annotations.mask_values.clear();
   const int64_t drawn_masks = spec.generated_mask_channels();
   nlohmann::json layers = layer_list(settings, "generator");
+  for (nlohmann::json& layer : layers)  // The settings thus also fit a federation that has changed.
+    if (layer.is_object() && layer.contains("layer") && layer["layer"] == "worker_one_hot" &&
+        !layer.contains("workers"))
+      layer["workers"] = config_of(settings).world.workers;
   const auto build = [&] {
     spec.network = build_network(settings, "generator", layers, spec.inputs(), classes, options);
   };
@@ -195,8 +199,8 @@ GeneratorSpec make_generator_spec(const Settings& settings, const DataShape& dat
   }
   if (const auto* node = spec.network->find([](const Network::Node& one) { return one.spec.type == "worker_one_hot"; });
       node && node->out.channels != config_of(settings).world.workers)
-    fail(ErrorCode::kUsage, "{} is for {} workers, but the run has {}; change it, or let auto choose the layers",
-         node->spec.where, node->out.channels, config_of(settings).world.workers);
+    fail(ErrorCode::kUsage, "{} is for {} workers, but the run has {}; remove its \"workers\"", node->spec.where,
+         node->out.channels, config_of(settings).world.workers);
   Shape generated = data.sample;
   generated.channels += drawn_masks - spec.condition_channels;
   check_generator_output(spec, generated, drawn_masks > 0);

@@ -71,7 +71,7 @@ class ConcatenateClass(nn.Embedding):
 class WorkerOneHot(nn.Module):
     def __init__(self, workers, classes=0):
         super().__init__()
-        self.register_buffer("running_counts", torch.zeros(max(1, classes), workers))
+        self.register_buffer("running_counts", torch.ones(max(1, classes), workers))
 
     def forward(self, x):
         counts = self.running_counts[Label.now] if len(self.running_counts) > 1 else self.running_counts.expand(len(x), -1)

@@ -65,7 +65,8 @@ class FinalCheck(unittest.TestCase):
             self.assertAlmostEqual(framed.mean(), share, delta=0.12)
 
         np.savez(self.folder / "sites/c.npz", images=images, labels=np.arange(count) % 2)
-        self.assertIn("is for 2 workers", self.agon("train run/config.toml --set world.workers=3 --out other", code=2).stderr)
+        wrong = '--set generator.layers=[{layer="worker_one_hot",workers=2}]'
+        self.assertIn("is for 2 workers", self.agon(f"{train} {wrong} --out other", code=2).stderr)
         grown = f"{train} generator.init_from=run algorithm.local_steps=2 --iterations 4 --out"
         here, apart = (json.loads(self.agon(words).stdout.splitlines()[-1]) for words in (f"{grown} here", f"launch --ranks 3 -- {grown} apart"))
         self.assertEqual(here["weights_hash"], apart["weights_hash"])

@@ -116,7 +116,7 @@ const LayerRegistration worker_one_hot{
      {"workers", "classes"},
      "Returns a one-hot vector for a worker, for generators that train on the workers. In training, that is the worker "
      "that runs the pass. In evaluation, the first latent variable draws one, as often as it has trained on the "
-     "sample's class. Options: workers (required), classes = 0 (unconditional).",
+     "sample's class. Options: workers (by default, those of the run), classes = 0 (unconditional).",
      make_layer<WorkerOneHot>,
      {},
      R"({layer = "worker_one_hot", workers = 4})",
