@@ -76,7 +76,7 @@ class WorkerOneHot(nn.Module):
     def forward(self, x):
         counts = self.running_counts[Label.now] if len(self.running_counts) > 1 else self.running_counts.expand(len(x), -1)
         drawn = torch.searchsorted(counts.cumsum(1) / counts.sum(1, keepdim=True), 0.99999 * torch.sigmoid(1.702 * x[:, :1]))
-        return F.one_hot(drawn[:, 0], counts.shape[1]).float()
+        return F.one_hot(drawn[:, 0], counts.shape[1]).to(x.dtype)
 
 
 class Projection(nn.Module):
