@@ -26,6 +26,7 @@ nav:
       - how-to/install.md
       - how-to/python.md
       - how-to/own-data.md
+      - how-to/index-table.md
       - how-to/labels.md
       - how-to/arrays.md
       - how-to/masks.md
