@@ -21,8 +21,6 @@ namespace fs = std::filesystem;
 namespace agon::cuda {
 namespace {
 
-constexpr const char* kFailed = "FAILED";
-
 float milliseconds_between(const Event& start, const Event& end) {
   float milliseconds = 0;
   check(cudaEventElapsedTime(&milliseconds, start, end), "autotuning");
@@ -85,7 +83,7 @@ Autotuner::Autotuner(const std::string& device) : preferred_(env_var("AGON_CUDA_
 void Autotuner::read() {
   std::ifstream lines(path_);
   for (std::string line; std::getline(lines, line);)
-    if (const size_t tab = line.find('\t'); tab != std::string::npos && line.find(kFailed) == std::string::npos)
+    if (const size_t tab = line.find('\t'); tab != std::string::npos)
       known_.emplace(line.substr(0, tab), line.substr(tab + 1, line.find('\t', tab + 1) - tab - 1));  // the first wins
 }
 
@@ -104,7 +102,7 @@ void Autotuner::autotune(const std::string& shape, const std::vector<Algo>& algo
       }
     } catch (const Error& error) {
       check(cudaStreamSynchronize(context.stream()), "autotuning");  // throws again if the GPU was lost
-      results.push_back(fmt::format("{} {}: {}", algo.name, kFailed, error.what()));
+      results.push_back(fmt::format("{} FAILED: {}", algo.name, error.what()));
       if (failed_.insert(algo.name).second)
         log_warning("the autotuner skips {} for {}, and wherever else it fails: {}", algo.name, shape, error.what());
     }
