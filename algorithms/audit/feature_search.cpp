@@ -22,11 +22,15 @@ FeatureSearch::FeatureSearch(FeatureExtractor& extractor, const Dataset& train, 
     : extractor_(extractor), distinct_(std::move(distinct)) {
   std::ranges::sort(distinct_);
   extractor_.set_image_shape({train.height(), train.width(), train.channels()});
-  train_ = with_unit_norm(extractor_.extract(train, distinct_));
+  train_ = with_unit_norm(extractor_.extract_cached(train, distinct_));
 }
 
-std::vector<Match> FeatureSearch::search(const Dataset& queries, std::span<const int32_t> indices) const {
-  return find(with_unit_norm(extractor_.extract(queries, indices)).features, {});
+std::vector<Match> FeatureSearch::search(const Dataset& queries, std::span<const int32_t> indices,
+                                         bool are_real) const {
+  return find(
+      with_unit_norm(are_real ? extractor_.extract_cached(queries, indices) : extractor_.extract(queries, indices))
+          .features,
+      {});
 }
 
 std::vector<Match> FeatureSearch::search_leave_one_out(std::span<const int32_t> indices) const {

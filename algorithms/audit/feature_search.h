@@ -16,8 +16,8 @@ class FeatureSearch {
   /// Computes the features of the images of `train` at `distinct`, at least two. `extractor` must outlive the search.
   FeatureSearch(FeatureExtractor& extractor, const Dataset& train, std::vector<int32_t> distinct);
 
-  /// Returns the match of each image of `queries` at `indices`.
-  std::vector<Match> search(const Dataset& queries, std::span<const int32_t> indices) const;
+  /// Returns the match of each image of `queries` at `indices`. If they `are_real`, their features are cached.
+  std::vector<Match> search(const Dataset& queries, std::span<const int32_t> indices, bool are_real = false) const;
   /// Returns the match among the other training images for each of `indices`, which must be among `distinct`.
   std::vector<Match> search_leave_one_out(std::span<const int32_t> indices) const;
 

@@ -128,7 +128,7 @@ Memorization measure_memorization(std::shared_ptr<Device> device, const Dataset&
   const float threshold = found.threshold(kFalsePositiveRate);
   if (extractor) {
     const FeatureSearch features(*extractor, train, index.distinct());
-    const Matches more{held_out ? features.search(*held_out, unseen_indices) : std::vector<Match>(),
+    const Matches more{held_out ? features.search(*held_out, unseen_indices, /*are_real=*/true) : std::vector<Match>(),
                        features.search_leave_one_out(left_out_indices),
                        features.search(samples, index_range(0, count))};
     found.merge(more, more.threshold(kFeatureFalsePositiveRate), threshold);

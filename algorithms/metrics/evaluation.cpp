@@ -262,7 +262,7 @@ void Evaluator::Impl::prepare_reference(const Dataset& train) {
   FeatureExtractor::Output output;
   const auto add_features = [&](const Dataset& data) {
     chosen = evaluation_indices(data, scope.all_real ? data.count() : samples);
-    const FeatureExtractor::Output more = extractor->extract(data, chosen);
+    const FeatureExtractor::Output more = extractor->extract_cached(data, chosen);
     output.count += more.count, output.classes = more.classes, output.width = more.width;
     output.logits.insert(output.logits.end(), more.logits.begin(), more.logits.end());
     output.features.insert(output.features.end(), more.features.begin(), more.features.end());

@@ -1,4 +1,4 @@
-// Caches trained feature extractors on disk, so that runs on the same data share one.
+// Caches trained feature extractors and the features of real images on disk, so that runs on the same data share them.
 #include <unistd.h>
 
 #include <cerrno>
@@ -39,6 +39,40 @@ std::string first_writable(const std::vector<std::string>& folders) {
 }
 
 }  // namespace
+
+FeatureExtractor::Output FeatureExtractor::extract_cached(const Dataset& data, std::span<const int32_t> indices) {
+  if (!card_.pretrained || cache_folder().empty() || indices.empty() || !data.images()) return extract(data, indices);
+  const std::string key =
+      fmt::format("{} {} {} {}x{}x{}", kExtractorVersion, hash(), device_->name().substr(0, device_->name().find(':')),
+                  data.height(), data.width(), data.channels());
+  Checksum sum;
+  sum.add(key.data(), key.size());
+  for (const int32_t i : indices) sum.add(data.images() + i * data.values_per_item(), data.values_per_item());
+  const std::string folder = cache_folder() + "/features",
+                    path = fmt::format("{}/{}.safetensors", folder, checksum_text(sum.value()));
+  Output output{.count = std::ssize(indices), .width = model_->network().output().size()};
+  std::error_code error;
+  if (fs::exists(path, error)) try {
+      const SafetensorsFile file = SafetensorsFile::open(path);
+      file.verify();
+      output.features = file.at("features", "F32", {output.count, output.width}).values<float>();
+      if (on_progress_) on_progress_({.step = output.count, .steps = output.count, .trains = false});
+      return output;
+    } catch (const Error& failure) {
+      log_warning("{}; computing the features again", failure.what());
+    }
+  output = extract(data, indices);
+  fs::create_directories(folder, error);
+  fs::permissions(folder, fs::perms::owner_all, error);
+  if (!error) try {
+      SafetensorsWriter writer;
+      writer.add("features", "F32", {output.count, output.width}, output.features.data());
+      writer.write(path);
+    } catch (const Error& failure) {
+      log_warning("cannot cache the features of the real images: {}", failure.what());
+    }
+  return output;
+}
 
 FeatureExtractor cached_extractor(std::shared_ptr<Device> device, const DataSource& data,
                                   const ExtractorCallback& on_progress, const std::string& fallback_folder) {
