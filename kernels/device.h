@@ -6,6 +6,7 @@
 #include <memory>
 #include <span>
 #include <string>
+#include <string_view>
 #include <vector>
 
 #include "kernels/ops.h"
@@ -37,6 +38,8 @@ class Device {
   virtual DeviceProperties properties() const { return {}; }
   /// Tells the device whether all other ranks are waiting for this one. The CPU then borrows their cores.
   virtual void set_exclusive(bool /*exclusive*/) {}
+  /// Names the layer that the following operations belong to, for profilers; empty between layers.
+  virtual void annotate(std::string_view /*layer*/) {}
 
   /// Allocates zeroed, 64-byte aligned memory. Throws Error(kRun) with the requested size if memory is exhausted.
   virtual void* allocate(size_t bytes) = 0;

@@ -64,7 +64,7 @@ enum class Precision {
 };
 
 /// Selects an element-wise activation function (see kernels/common/formulas.h).
-enum class Activation { kNone, kRelu, kLeakyRelu, kTanh, kSigmoid, kElu };
+enum class Activation { kNone, kRelu, kLeakyRelu, kTanh, kSigmoid, kElu, kHardswish };
 
 /// Selects a function of ops::MapReduce. At a kink, its derivatives are those of PyTorch's autograd.
 enum class Function { kIdentity, kRelu, kAbs, kExp, kRsqrt, kGelu, kSilu, kHardswish, kHardsigmoid };
@@ -80,14 +80,31 @@ struct RandomKey {
   bool operator==(const RandomKey&) const = default;
 };
 
-/// Describes the bias and activation that are fused into a GEMM or convolution: y <- f(y + bias).
+/// Describes the derivative of an activation, as a factor on a gradient.
+struct ActivationGrad {
+  StridedPtr<const float> at;                 ///< the activation's output, or for kHardswish its input
+  Activation activation = Activation::kNone;  ///< kNone: the factor is 1
+  float slope = 0.2f;                         ///< negative slope of LeakyReLU, or alpha of ELU
+
+  /// Returns true unless the factor is 1.
+  AGON_DEVICE_INLINE explicit operator bool() const { return activation != Activation::kNone; }
+  bool operator==(const ActivationGrad&) const = default;
+};
+
+/// Describes the element-wise work that is fused into a GEMM or convolution: y <- f(y + bias + residual) factor.
+/// The arrays other than the bias have the shape of y, and must not alias it.
 struct Epilogue {
   StridedPtr<const float> bias;               ///< [R, output columns], optional
   Activation activation = Activation::kNone;  ///< f
   float slope = 0.2f;                         ///< negative slope of LeakyReLU, or alpha of ELU
+  StridedPtr<const float> residual = {};      ///< optional
+  StridedPtr<float> preactivation = {};       ///< output, optional: the argument of f
+  ActivationGrad factor = {};                 ///< backpropagates y through an activation
 
   /// Returns true unless the epilogue is the identity.
-  explicit operator bool() const { return bias || activation != Activation::kNone; }
+  explicit operator bool() const {
+    return bias || activation != Activation::kNone || residual || preactivation || factor;
+  }
   bool operator==(const Epilogue&) const = default;
 };
 
@@ -186,7 +203,7 @@ struct Convolution {
   bool operator==(const Convolution&) const = default;
 };
 
-/// Applies an epilogue in place, y <- f(y + bias), where it cannot be fused into a GEMM or convolution.
+/// Applies an epilogue in place, where it cannot be fused into a GEMM or convolution.
 struct BiasActivation {
   int64_t replicas;       ///< R
   int64_t rows;           ///< samples, or samples * H * W
@@ -203,7 +220,7 @@ struct BiasActivationGrad {
   int64_t rows;               ///< samples, or samples * H * W
   int64_t cols;               ///< features or channels
   StridedPtr<float> dy;       ///< [R, rows, cols], updated in place
-  StridedPtr<const float> y;  ///< [R, rows, cols] output of the activation; optional with Activation::kNone
+  StridedPtr<const float> y;  ///< [R, rows, cols] as ActivationGrad::at; optional with Activation::kNone
   StridedPtr<float> dbias;    ///< [R, cols] output, optional
   Activation activation = Activation::kNone;  ///< f
   float slope = 0.2f;                         ///< negative slope of LeakyReLU, or alpha of ELU
@@ -212,7 +229,7 @@ struct BiasActivationGrad {
 };
 
 /// Applies batch normalization (Ioffe & Szegedy 2015) to each group of rows:
-///   y = gamma (x - mean) / sqrt(var + epsilon) + beta
+///   y = f(gamma (x - mean) / sqrt(var + epsilon) + beta)
 /// In training, mean and var are those of the group, and each group in turn updates the running statistics:
 ///   running <- (1 - momentum) running + momentum batch    (with the unbiased variance, as in PyTorch)
 struct BatchNorm {
@@ -231,10 +248,13 @@ struct BatchNorm {
   float epsilon = 1e-5f;    ///< added to the variance
   bool training = true;     ///< false normalizes with the running statistics
   bool intra_op = false;    ///< intra-op parallelism
+  Activation activation = Activation::kNone;  ///< f
+  float slope = 0.2f;                         ///< negative slope of LeakyReLU, or alpha of ELU
   bool operator==(const BatchNorm&) const = default;
 };
 
-/// Computes the gradients of BatchNorm in training mode. With h the normalized input and means over a group's rows:
+/// Computes the gradients of BatchNorm without f, in training mode. With h the normalized input and means over a
+/// group's rows:
 ///   dbeta = sum dy,  dgamma = sum dy h,  dx = gamma (dy - mean(dy) - h mean(dy h)) / sqrt(var + epsilon)
 struct BatchNormGrad {
   int64_t replicas;               ///< R
@@ -252,36 +272,62 @@ struct BatchNormGrad {
   bool operator==(const BatchNormGrad&) const = default;
 };
 
-/// Applies layer normalization (Ba et al. 2016) to each row: y = gamma (x - mean) / sqrt(var + epsilon) + beta.
+/// Applies layer normalization (Ba et al. 2016) to each row, or group normalization (Wu & He 2018) to each group of
+/// channels of a row of pixels: y = gamma (x - mean) / sqrt(var + epsilon) + beta.
 struct LayerNorm {
   int64_t replicas;               ///< R
-  int64_t rows;                   ///< vectors that are normalized separately
-  int64_t cols;                   ///< features
-  StridedPtr<const float> x;      ///< [R, rows, cols]
-  StridedPtr<float> y;            ///< [R, rows, cols] output
+  int64_t rows;                   ///< vectors or images that are normalized separately
+  int64_t cols;                   ///< features or channels
+  StridedPtr<const float> x;      ///< [R, rows, pixels, cols]
+  StridedPtr<float> y;            ///< [R, rows, pixels, cols] output
   StridedPtr<const float> gamma;  ///< [R, cols]
   StridedPtr<const float> beta;   ///< [R, cols]
-  StridedPtr<float> saved;        ///< [R, rows, 2] output: mean, 1 / sqrt(var + epsilon)
+  StridedPtr<float> saved;        ///< [R, rows, groups, 2] output: mean, 1 / sqrt(var + epsilon)
   float epsilon = 1e-5f;          ///< added to the variance
   bool intra_op = false;          ///< intra-op parallelism
+  int64_t pixels = 1;             ///< per row
+  int64_t groups = 1;             ///< of consecutive channels; divides cols
   bool operator==(const LayerNorm&) const = default;
 };
 
-/// Computes the gradients of LayerNorm. With h the normalized input, dh = gamma dy and means over a row:
+/// Computes the gradients of LayerNorm. With h the normalized input, dh = gamma dy and means over a group of a row:
 ///   dbeta = sum dy,  dgamma = sum dy h,  dx = (dh - mean(dh) - h mean(dh h)) / sqrt(var + epsilon)
 struct LayerNormGrad {
   int64_t replicas;               ///< R
-  int64_t rows;                   ///< vectors that were normalized separately
-  int64_t cols;                   ///< features
-  StridedPtr<const float> x;      ///< [R, rows, cols] input of the forward pass
-  StridedPtr<const float> dy;     ///< [R, rows, cols]
+  int64_t rows;                   ///< vectors or images that were normalized separately
+  int64_t cols;                   ///< features or channels
+  StridedPtr<const float> x;      ///< [R, rows, pixels, cols] input of the forward pass
+  StridedPtr<const float> dy;     ///< [R, rows, pixels, cols]
   StridedPtr<const float> gamma;  ///< [R, cols]
-  StridedPtr<const float> saved;  ///< [R, rows, 2] from the forward pass
-  StridedPtr<float> dx;           ///< [R, rows, cols] output, optional
+  StridedPtr<const float> saved;  ///< [R, rows, groups, 2] from the forward pass
+  StridedPtr<float> dx;           ///< [R, rows, pixels, cols] output, optional
   StridedPtr<float> dgamma;       ///< [R, cols] output, optional
   StridedPtr<float> dbeta;        ///< [R, cols] output, null exactly if dgamma is
   bool intra_op = false;          ///< intra-op parallelism
+  int64_t pixels = 1;             ///< per row
+  int64_t groups = 1;             ///< of consecutive channels; divides cols
   bool operator==(const LayerNormGrad&) const = default;
+};
+
+/// Applies MobileNetV3's squeeze-and-excitation block (Hu et al. 2018), or computes its input gradient:
+///   y = x hardsigmoid(relu(mean of x over the pixels w1 + b1) w2 + b2)
+struct SqueezeExcitation {
+  int64_t replicas;                 ///< R
+  int64_t batch;                    ///< B
+  int64_t pixels;                   ///< H * W
+  int64_t channels;                 ///< C
+  int64_t hidden;                   ///< columns of w1
+  StridedPtr<const float> x;        ///< [R, B, pixels, C]
+  StridedPtr<const float> w1;       ///< [R, C, hidden]
+  StridedPtr<const float> b1;       ///< [R, hidden]
+  StridedPtr<const float> w2;       ///< [R, hidden, C]
+  StridedPtr<const float> b2;       ///< [R, C]
+  StridedPtr<float> saved;          ///< [R, 2 B (C + hidden)] workspace, of which the gradient needs the forward pass's
+  StridedPtr<float> result;         ///< [R, B, pixels, C] output: y, or the gradient of x if dy is given
+  StridedPtr<const float> dy = {};  ///< [R, B, pixels, C], optional
+  Epilogue epilogue = {};           ///< of the result
+  bool intra_op = false;            ///< intra-op parallelism
+  bool operator==(const SqueezeExcitation&) const = default;
 };
 
 /// Applies the softmax to each row: y = exp(scale x) / sum of exp(scale x).
@@ -364,6 +410,23 @@ struct PoolGrad {
   StridedPtr<float> dx;        ///< [R, B, H, W, C] output
   bool intra_op = false;       ///< intra-op parallelism
   bool operator==(const PoolGrad&) const = default;
+};
+
+/// Blurs images with a binomial filter, or computes the input gradient of that. It equals `order` average poolings of
+/// 2 x 2 pixels with a stride of 1, times `scale`.
+struct Blur {
+  int64_t replicas;        ///< R
+  int64_t batch;           ///< B
+  int64_t height;          ///< H
+  int64_t width;           ///< W
+  int64_t channels;        ///< C
+  int64_t order;           ///< 1 or 2
+  float scale;             ///< multiplies the result
+  StridedPtr<float> x;     ///< [R, B, H, W, C] image, or its gradient
+  StridedPtr<float> y;     ///< [R, B, H - order, W - order, C] result, or its gradient
+  bool backwards = false;  ///< computes x from y by the transposed map, instead of y from x
+  bool intra_op = false;   ///< intra-op parallelism
+  bool operator==(const Blur&) const = default;
 };
 
 /// Upsamples images by nearest-neighbor interpolation: y[i, j] = x[i / f, j / f].
@@ -546,6 +609,7 @@ struct GanLoss {
   StridedPtr<float> loss;                      ///< [R], optional: the mean loss over B is added to it
   float scale = 1.f;                           ///< 1 / B gives the gradient of the mean
   StridedPtr<const float> paired_logits = {};  ///< [R, B, 1 + classes], optional
+  float weight = 1.f;                          ///< multiplies what is added to `loss`
   bool operator==(const GanLoss&) const = default;
 };
 
@@ -587,26 +651,21 @@ struct SoftmaxLoss {
   bool operator==(const SoftmaxLoss&) const = default;
 };
 
-/// Completes a power iteration step of spectral normalization (Miyato et al. 2018):
-///   vector <- x / |x| if `updates`, then value = <x, vector>
-struct SingularVector {
-  int64_t replicas;           ///< R
-  int64_t count;              ///< length of the vector
-  StridedPtr<const float> x;  ///< [R, count] the weight matrix times the other singular vector
-  StridedPtr<float> vector;   ///< [R, count] estimate of the singular vector
-  StridedPtr<float> value;    ///< [R] output, optional: estimate of the largest singular value
-  bool updates;               ///< false leaves `vector` unchanged
-  bool operator==(const SingularVector&) const = default;
-};
-
-/// Divides each replica by a scalar: y = x / divisor. A divisor of 0, as before the first power iteration, copies x.
-struct Divide {
-  int64_t replicas;                 ///< R
-  int64_t count;                    ///< elements per replica
-  StridedPtr<const float> x;        ///< [R, count]
-  StridedPtr<const float> divisor;  ///< [R]
-  StridedPtr<float> y;              ///< [R, count] output
-  bool operator==(const Divide&) const = default;
+/// Applies spectral normalization (Miyato et al. 2018): y = w / sigma, with sigma = v^T w u. A sigma of 0 copies w.
+/// If `updates`, a power iteration comes first: u <- w^T v / |w^T v|, then v <- w u / |w u|.
+struct SpectralNorm {
+  int64_t replicas;             ///< R
+  int64_t rows;                 ///< rows of w
+  int64_t cols;                 ///< columns of w
+  StridedPtr<const float> w;    ///< [R, rows, cols]
+  StridedPtr<float> u;          ///< [R, cols] estimate of the singular vector
+  StridedPtr<float> v;          ///< [R, rows] estimate of the singular vector
+  StridedPtr<float> y;          ///< [R, rows, cols] output
+  StridedPtr<float> sigma;      ///< [R] output: estimate of the largest singular value
+  StridedPtr<float> workspace;  ///< [R, max(rows, cols)]
+  bool updates;                 ///< false leaves u and v unchanged
+  bool intra_op = false;        ///< intra-op parallelism
+  bool operator==(const SpectralNorm&) const = default;
 };
 
 /// Backpropagates through spectral normalization y = w / sigma, sigma = v^T w u (Miyato et al. 2018):
@@ -917,9 +976,10 @@ struct Advance {
   X(LayerNorm) X(LayerNormGrad) X(Dropout) X(Pool) X(PoolGrad) X(Upsample) X(UpsampleGrad) \
   X(Transpose) X(Embedding) X(EmbeddingGrad) X(Projection) X(MinibatchDiscrimination) \
   X(MinibatchDiscriminationGrad) X(GanLoss) X(GradientPenalty) X(Blend) X(SoftmaxLoss) \
-  X(SingularVector) X(Divide) X(SpectralGrad) X(Augment) X(Step) X(DenseStep) X(Count) X(Fill) \
+  X(SpectralNorm) X(SpectralGrad) X(Augment) X(Step) X(DenseStep) X(Count) X(Fill) \
   X(RandomFill) X(RandomLabels) X(LoadBatch) X(Mix) X(Select) X(RobustMix) X(Compress) X(Decompress) \
-  X(Axpby) X(Advance) X(BatchedGemm) X(MapReduce) X(Softmax) X(SoftmaxGrad) X(Resize) X(RandomAffine)
+  X(Axpby) X(Advance) X(BatchedGemm) X(MapReduce) X(Softmax) X(SoftmaxGrad) X(Resize) X(RandomAffine) \
+  X(Blur) X(SqueezeExcitation)
 // clang-format on
 
 }  // namespace agon

@@ -4,7 +4,7 @@
 # Each takes at most about three seconds and needs no further packages. Together they must stay well under a minute.
 set(fast
     accountant_test algorithm_test annotations_test available_cores_test batched_model_test check_includes class_aware_test
-    coevolution_test counting_device_test datasets_test elementwise_test image_test layer_kernels_test
+    coevolution_test counting_device_test datasets_test elementwise_test fusion_test image_test layer_kernels_test
     layers_test ledger_test link_simulator_test lipizzaner_test loss_test mean_embedding_test mechanism_test metrics_test network_test
     normalization_test optimizers_test packed_test partition_test placement_test presets_test random_test rivals_test
     robust_test safetensors_test secure_random_test settings_test stream_test supervised_test synthetic_test
@@ -87,7 +87,7 @@ foreach(test ${tests})
     set_property(TEST ${test} APPEND PROPERTY ENVIRONMENT ASAN_OPTIONS=detect_leaks=0)
   endif()
   set_property(TEST ${test} PROPERTY LABELS ${labels})
-  if(NOT program MATCHES "^(backbones|models|utilization)_test$")  # The others must not depend on which models a machine has.
+  if(NOT program MATCHES "^(auto_on_gpu|backbones|models|utilization)_test$")  # The others must not depend on which models a machine has.
     set_property(TEST ${test} APPEND PROPERTY ENVIRONMENT HF_HUB_OFFLINE=1 HF_HUB_CACHE=/nonexistent)
   endif()
 endforeach()

@@ -93,7 +93,12 @@ ScoredBatch Discriminators::score(const Batch& batch, const std::vector<Tensor>&
                                   int64_t groups) {
   std::vector<Tensor> inputs = uses_backbone() ? features : std::vector<Tensor>();
   inputs.push_back(batch.condition);
-  model_.forward(batch.x, {.groups = groups, .labels = batch.y, .key = key, .inputs = inputs, .part = phase().part});
+  model_.forward(batch.x, {.groups = groups,
+                           .labels = batch.y,
+                           .key = key,
+                           .inputs = inputs,
+                           .part = phase().part,
+                           .has_all_losses = true});
   return model_.replicas() > 0 ? ScoredBatch::of(model_.executor(), batch) : ScoredBatch{batch};
 }
 
@@ -102,7 +107,7 @@ void Discriminators::step(int64_t l, const GradHook& grad_hook) {
     fail(ErrorCode::kUsage,
          "the server's discriminator cannot be trained, because the server has no data; train the workers' "
          "discriminators and average them, as algorithms/ren.cpp does");
-  context_.shards().sample(key(RandomStream::kSamples, l), static_cast<uint32_t>(context_.gan().local_steps), real());
+  context_.shards().sample(key(RandomStream::kSamples, l), context_.rng().draws(context_.gan().local_steps), real());
   if (uses_backbone()) frozen_->load(model_.math(scratch_), active_slice(input_).x, key(RandomStream::kSamples, l), l);
   const ScoredBatch both = score(active_slice(input_), frozen_ ? frozen_->rows(0, 2 * batch_) : std::vector<Tensor>{},
                                  key(RandomStream::kDropout, l), /*groups=*/2);

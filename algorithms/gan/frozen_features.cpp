@@ -59,7 +59,7 @@ void FrozenFeatures::load(const Math& math, const Tensor& input, const RandomKey
       const double turns = takes_turns_ ? static_cast<double>(gan.workers) : 1;  // One worker is charged for all.
       model_.record_compute(turns * gan.mean_shard_size() * count_flops(gan.split->backbone).forward, 0);
     }
-    context_.shards().sample_features(samples, static_cast<uint32_t>(gan.local_steps), rows(0, gan.batch));
+    context_.shards().sample_features(samples, context_.rng().draws(gan.local_steps), rows(0, gan.batch));
   }
   compute(gan.batch);
 }

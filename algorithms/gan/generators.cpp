@@ -57,7 +57,7 @@ Batch Generators::generate(uint32_t draw) {
   if (real_.view().condition || follows_labels_) {
     const Batch real = real_.view(model_.replicas());
     context_.shards().sample(context_.rng().worker_key(RandomStream::kSamples, step, first_worker_ + model_.first()),
-                             steps,
+                             context_.rng().draws(steps),
                              {real.x, follows_labels_ ? noise_.view(model_.replicas()).y : real.y, conditions()});
   }
   return generate([&](RandomStream stream) {

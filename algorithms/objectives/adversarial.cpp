@@ -32,8 +32,9 @@ class AdversarialLoss final : public Term {
                                    .labels = shape.channels > 1 ? logits.labels.block() : StridedPtr<int32_t>{},
                                    .dlogits = logits.gradient.block(),
                                    .loss = c.loss,
-                                   .scale = c.scale / static_cast<float>(patches),
-                                   .paired_logits = paired_ ? others.values.block() : StridedPtr<float>{}});
+                                   .scale = c.weight * c.scale / static_cast<float>(patches),
+                                   .paired_logits = paired_ ? others.values.block() : StridedPtr<float>{},
+                                   .weight = c.weight});
   }
 
   ops::GanLossKind kind_;
@@ -47,7 +48,8 @@ TermRegistration adversarial(const char* name, ops::GanLossKind kind, const char
                            .needs_real_samples = paired,
                            .description = description,
                            .torch = torch,
-                           .make = [=](const Arguments&) { return std::make_unique<AdversarialLoss>(kind, paired); }});
+                           .make = [=](const Arguments&) { return std::make_unique<AdversarialLoss>(kind, paired); },
+                           .applies_weight = true});
 }
 
 const TermRegistration adversarial_losses[] = {

@@ -223,8 +223,10 @@ Tensor Objective::add_losses(bool of_generator, const Math& math, ScoredBatch re
                     {fake.outputs[i], fake.batch.y, fake.gradients[i]},
                     scale,
                     loss};
-      const bool writes_in_place = entry.weight == 1 && !is_written[i];
-      if (!writes_in_place) {
+      const bool writes_in_place = (entry.weight == 1 || entry.kind->applies_weight) && !is_written[i];
+      if (writes_in_place) {
+        c.weight = static_cast<float>(entry.weight);
+      } else {
         for (Tensor* gradient : {&c.real.gradient, &c.fake.gradient})
           if (*gradient) *gradient = math.temporary_like(*gradient);
         math.device.run(ops::Fill{math.replicas, 1, c.loss = math.scratch.take(1)});

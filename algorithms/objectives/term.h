@@ -24,7 +24,7 @@ struct LossInput {
   explicit operator bool() const { return static_cast<bool>(values); }
 };
 
-/// Holds the arguments of a loss, for all replicas at once. The Objective applies the term's weight.
+/// Holds the arguments of a loss, for all replicas at once.
 struct LossContext {
   Math math;
   /// Absent from the generator's loss unless TermKind::needs_real_samples; it has no gradient there.
@@ -32,6 +32,7 @@ struct LossContext {
   LossInput fake;
   float scale;             ///< 1 / b gives the gradient of the mean loss, and 1 gives b times that
   StridedPtr<float> loss;  ///< [R], to which the mean loss is added
+  float weight = 1;        ///< of the loss and its gradients; 1 unless TermKind::applies_weight
 };
 
 /// Holds the arguments of a penalty, for all replicas at once.
@@ -83,6 +84,7 @@ struct TermKind {
   std::string torch;                      ///< the PyTorch equivalent
   std::vector<std::string> numbers = {};  ///< keys of its own options
   std::function<std::unique_ptr<Term>(const Arguments&)> make;  ///< factory
+  bool applies_weight = false;  ///< the loss applies LossContext::weight itself, which saves operations
 };
 
 /// Registers a type of term at startup. Define one in the term's source file; see l1.cpp.

@@ -134,6 +134,15 @@ struct Elu {
   AGON_DEVICE_INLINE float operator()(float x) const { return x > 0.f ? x : alpha * expm1(smaller(x, 0.f)); }
   AGON_DEVICE_INLINE float derivative(float y) const { return y > 0.f ? 1.f : y + alpha; }
 };
+/// Computes x hardsigmoid(x). It is not monotonic, so derivative() takes x.
+struct Hardswish {
+  /// Returns the hard sigmoid.
+  static AGON_DEVICE_INLINE float gate(float x) { return smaller(larger(x + 3.f, 0.f), 6.f) * (1.f / 6); }
+  /// Returns the derivative of the hard sigmoid.
+  static AGON_DEVICE_INLINE float gate_slope(float x) { return absolute(x) < 3.f ? 1.f / 6 : 0.f; }
+  AGON_DEVICE_INLINE float operator()(float x) const { return x * gate(x); }
+  AGON_DEVICE_INLINE float derivative(float x) const { return std::fma(x, gate_slope(x), gate(x)); }
+};
 
 /// Calls use(f) with the functor of an activation.
 template <class Use>
@@ -151,6 +160,8 @@ void with_activation(Activation activation, float slope, Use use) {
       return use(Sigmoid{});
     case Activation::kElu:
       return use(Elu{slope});
+    case Activation::kHardswish:
+      return use(Hardswish{});
   }
 }
 
@@ -169,6 +180,8 @@ AGON_DEVICE_INLINE float activate(Activation activation, float slope, float x) {
       return Sigmoid{}(x);
     case Activation::kElu:
       return Elu{slope}(x);
+    case Activation::kHardswish:
+      return Hardswish{}(x);
   }
   return x;
 }

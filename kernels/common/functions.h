@@ -50,11 +50,9 @@ AGON_DEVICE_INLINE float normal_cdf(float x) {
       return select(x * s, s * std::fma(x, rest, 1.f), s * rest * std::fma(x, rest - s, 2.f));
     }
     case Function::kHardswish:
-    case Function::kHardsigmoid: {
-      const float gate = smaller(larger(x + 3.f, 0.f), 6.f) * (1.f / 6), slope = absolute(x) < 3.f ? 1.f / 6 : 0.f;
-      if (function == Function::kHardsigmoid) return select(gate, slope, 0.f);
-      return select(x * gate, std::fma(x, slope, gate), 2.f * slope);
-    }
+      return select(Hardswish{}(x), Hardswish{}.derivative(x), 2.f * Hardswish::gate_slope(x));
+    case Function::kHardsigmoid:
+      return select(Hardswish::gate(x), Hardswish::gate_slope(x), 0.f);
   }
   return x;
 }

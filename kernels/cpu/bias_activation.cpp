@@ -6,32 +6,99 @@
 
 namespace agon::cpu {
 
-void ReplicaEpilogue::row(float* y, int64_t first, int64_t count) const {
-  formulas::with_activation(activation_, slope_, [&](auto f) {
-    float* __restrict out = y;
-    if (!bias_) {
-      for (int64_t i = 0; i < count; ++i) out[i] = f(out[i]);
-      return;
-    }
-    const float* __restrict bias = bias_ + first;
-    for (int64_t i = 0; i < count; ++i) out[i] = f(out[i] + bias[i]);
-  });
+#if AGON_TILES
+namespace {
+
+/// Returns true for the activations that are written in vectors below, with the rounding of formulas.h.
+bool is_piecewise(Activation f) { return f != Activation::kTanh && f != Activation::kSigmoid && f != Activation::kElu; }
+
+Vector hardsigmoid(Vector x) {
+  x += 3.f;
+  x = x < 0.f ? zero() : x;
+  return (6.f < x ? splat(6.f) : x) * (1.f / 6);
 }
 
-void ReplicaEpilogue::rows(float* y, int64_t rows, int64_t cols) const {
+Vector activate(Activation f, float slope, Vector x) {
+  if (f == Activation::kNone) return x;
+  return f == Activation::kHardswish ? x * hardsigmoid(x)
+         : f == Activation::kRelu    ? relu(x)
+                                     : leaky_relu(x, splat(slope));
+}
+
+Vector derivative(Activation f, float slope, Vector at) {
+  if (f != Activation::kHardswish) return at > 0.f ? splat(1.f) : splat(f == Activation::kRelu ? 0.f : slope);
+  return fmadd(at, at * at < 9.f ? splat(1.f / 6) : zero(), hardsigmoid(at));
+}
+
+}  // namespace
+#endif
+
+void ReplicaEpilogue::rows(std::span<float* const> rows, int64_t first, int64_t count) const {
+  if (count == 0) return;
+  const Epilogue e = e_;  // A local copy stays in registers.
+#if AGON_TILES
+  if (is_piecewise(e.activation) && is_piecewise(e.factor.activation)) {
+    constexpr int64_t kAhead = 512;  // floats; the hardware prefetcher stops at each page
+    const Lanes last = lanes((count - 1) % kVector + 1);
+    const auto run = [&](Activation f, Activation g, bool has_terms, bool keeps) __attribute__((always_inline)) {
+      for (float* const y : rows) {
+        const auto step = [&, at = y - output_ ](int64_t i, Lanes in) __attribute__((always_inline)) {
+          Vector v = load(in, y + i);
+          if (has_terms && e.bias) v += load(in, e.bias.data + first + i);
+          if (has_terms && e.residual) v += load(in, e.residual.data + at + i);
+          if (keeps) store(e.preactivation.data + at + i, in, v);
+          v = activate(f, e.slope, v);
+          if (g != Activation::kNone) v *= derivative(g, e.factor.slope, load(in, e.factor.at.data + at + i));
+          store(y + i, in, v);
+          if (i + kAhead < count && (keeps || g != Activation::kNone))
+            _mm_prefetch((keeps ? e.preactivation.data : e.factor.at.data) + at + i + kAhead, _MM_HINT_T0);
+        };
+        int64_t i = 0;
+        for (; i + kVector < count; i += kVector) step(i, lanes(kVector));
+        step(i, last);
+      }
+    };
+    // The common cases get loops without branches.
+    using enum Activation;
+    if (e.bias || e.residual) return run(e.activation, e.factor.activation, true, bool{e.preactivation});
+    if (e.activation == kHardswish && e.preactivation && !e.factor) return run(kHardswish, kNone, false, true);
+    if (e.activation != kNone || e.preactivation)
+      return run(e.activation, e.factor.activation, false, bool{e.preactivation});
+    if (e.factor.activation == kHardswish) return run(kNone, kHardswish, false, false);
+    if (e.factor.activation == kRelu) return run(kNone, kRelu, false, false);
+    if (e.factor) run(kNone, kLeakyRelu, false, false);
+    return;
+  }
+#endif
+  for (float* const y : rows) {
+    const int64_t at = y - output_;
+    for (const float* term : {e.bias ? e.bias.data + first : nullptr, e.residual ? e.residual.data + at : nullptr})
+      for (int64_t i = 0; term && i < count; ++i) y[i] += term[i];
+    if (e.preactivation) std::copy_n(y, count, e.preactivation.data + at);
+    formulas::with_activation(e.activation, e.slope, [=](auto f) {
+      for (int64_t i = 0; i < count; ++i) y[i] = f(y[i]);
+    });
+    if (!e.factor) continue;
+    formulas::with_activation(e.factor.activation, e.factor.slope, [=, z = e.factor.at.data + at](auto f) {
+      for (int64_t i = 0; i < count; ++i) y[i] *= f.derivative(z[i]);
+    });
+  }
+}
+
+void ReplicaEpilogue::matrix(float* y, int64_t rows, int64_t cols) const {
   if (!*this) return;
-  if (!bias_) return row(y, 0, rows * cols);
+  if (!e_.bias) return row(y, 0, rows * cols);
   ReplicaEpilogue strip = *this;
   float* const bias = scratch(kParameterSlot, strip_width(cols));
-  fill_strip(bias, bias_, cols);
-  strip.bias_ = bias;
+  fill_strip(bias, e_.bias.data, cols);
+  strip.e_.bias.data = bias;
   each_strip(0, rows, cols, [&](int64_t first, int64_t count) { strip.row(y + first, 0, count); });
 }
 
 void enqueue(Stream& stream, const ops::BiasActivation& op) {
   if (!op.epilogue) return;
   each_row(stream, op.replicas, op.rows, op.cols, op.intra_op, [op](int64_t r, int64_t begin, int64_t end) {
-    ReplicaEpilogue(op.epilogue, r).rows(op.y.at(r) + begin * op.cols, end - begin, op.cols);
+    ReplicaEpilogue(op.epilogue, op.y, r).matrix(op.y.at(r) + begin * op.cols, end - begin, op.cols);
   });
 }
 

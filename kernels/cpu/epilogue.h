@@ -1,55 +1,77 @@
 #pragma once
 
-// The bias and activation that GEMM and convolution kernels apply to their output.
+// The element-wise work that GEMM and convolution kernels apply to their output.
+
+#include <span>
 
 #include "kernels/cpu/gemm/tiles.h"
 #include "kernels/ops.h"
 
 namespace agon::cpu {
 
-/// Applies one replica's epilogue, y <- f(y + bias), to output that was just written.
+/// Applies one replica's epilogue to output that was just written.
 class ReplicaEpilogue {
  public:
   ReplicaEpilogue() = default;
-  ReplicaEpilogue(const Epilogue& epilogue, int64_t replica)
-      : bias_(epilogue.bias ? epilogue.bias.at(replica) : nullptr),
-        activation_(epilogue.activation),
-        slope_(epilogue.slope) {}
+  /// Takes the epilogue of the array `output`, into which all further pointers must point.
+  ReplicaEpilogue(const Epilogue& epilogue, const StridedPtr<float>& output, int64_t replica)
+      : e_(epilogue), output_(output.at(replica)) {
+    for (auto* array : {&e_.bias, &e_.residual, &e_.factor.at})
+      if (*array) array->data = array->at(replica);
+    if (e_.preactivation) e_.preactivation.data = e_.preactivation.at(replica);
+  }
   /// Returns true unless the epilogue is the identity.
-  explicit operator bool() const { return bias_ || activation_ != Activation::kNone; }
+  explicit operator bool() const { return static_cast<bool>(e_); }
 
-  /// Processes columns first .. first + count - 1 of one row; y points to column `first`.
-  void row(float* y, int64_t first, int64_t count) const;
+  /// Processes columns first .. first + count - 1 of some rows, whose pointers are to column `first`.
+  void rows(std::span<float* const> rows, int64_t first, int64_t count) const;
+  /// Processes these columns of one row.
+  void row(float* y, int64_t first, int64_t count) const { rows({&y, 1}, first, count); }
   /// Processes a contiguous matrix y [rows, cols].
-  void rows(float* y, int64_t rows, int64_t cols) const;
+  void matrix(float* y, int64_t rows, int64_t cols) const;
 
 #if AGON_TILES
-  /// Adds the bias to a tile in registers, whose columns start at `first`, and applies ReLU or leaky ReLU. Other
-  /// activations are left to remainder(). `last` masks the last vector of each row.
+  /// Adds the bias to a tile in registers, whose columns start at `first`, and applies ReLU or leaky ReLU if they come
+  /// next. The rest is left to remainder(). `last` masks the last vector of each row.
   template <int M, int N>
   [[gnu::always_inline]] void tile(Vector (&y)[M][N], int64_t first, Lanes last) const {
     AGON_UNROLL for (unsigned j = 0; j < N; ++j) {
-      if (!bias_) break;
-      const Vector bias = load(j + 1 < N ? lanes(kVector) : last, bias_ + first + j * kVector);
+      if (!e_.bias) break;
+      const Vector bias = load(j + 1 < N ? lanes(kVector) : last, e_.bias.data + first + j * kVector);
       AGON_UNROLL for (unsigned i = 0; i < M; ++i) y[i][j] = plus(y[i][j], bias);
     }
-    if (activation_ == Activation::kRelu) {
+    if (!activates_tiles()) return;
+    if (e_.activation == Activation::kRelu) {
       AGON_UNROLL for (unsigned i = 0; i < M * N; ++i) y[i / N][i % N] = relu(y[i / N][i % N]);
-    } else if (activation_ == Activation::kLeakyRelu) {
-      AGON_UNROLL for (unsigned i = 0; i < M * N; ++i) y[i / N][i % N] = leaky_relu(y[i / N][i % N], splat(slope_));
+    } else {
+      AGON_UNROLL for (unsigned i = 0; i < M * N; ++i) y[i / N][i % N] = leaky_relu(y[i / N][i % N], splat(e_.slope));
     }
+  }
+  /// Prefetches what rows() will access beside `rows`, so that it arrives while these are computed.
+  [[gnu::always_inline]] void prefetch(std::span<float* const> rows, int64_t count) const {
+    const float* const array = e_.factor          ? e_.factor.at.data
+                               : e_.preactivation ? e_.preactivation.data
+                                                  : e_.residual.data;
+    for (const float* const y : rows)
+      for (int64_t i = 0; array && i < count; i += 16) _mm_prefetch(array + (y - output_) + i, _MM_HINT_T0);
   }
   /// Returns the part of the epilogue that tile() does not apply.
   ReplicaEpilogue remainder() const {
-    if (activation_ == Activation::kRelu || activation_ == Activation::kLeakyRelu) return {};
-    return {{.activation = activation_, .slope = slope_}, 0};
+    ReplicaEpilogue rest = *this;
+    rest.e_.bias = {};
+    if (activates_tiles()) rest.e_.activation = Activation::kNone;
+    return rest;
   }
 #endif
 
  private:
-  const float* bias_ = nullptr;
-  Activation activation_ = Activation::kNone;
-  float slope_ = 0;
+  bool activates_tiles() const {
+    return (e_.activation == Activation::kRelu || e_.activation == Activation::kLeakyRelu) && !e_.residual &&
+           !e_.preactivation;
+  }
+
+  Epilogue e_;  // of the replica
+  const float* output_ = nullptr;
 };
 
 }  // namespace agon::cpu

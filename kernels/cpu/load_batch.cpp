@@ -21,6 +21,7 @@ void load_sample(const ops::LoadBatch& op, int64_t sample, float* to) {
   const int64_t pixels = op.height * op.width, size = op.channels * pixels;
   if (op.points) {
     const float* from = op.points + sample * size;
+    if (op.channels == 1) return static_cast<void>(std::copy_n(from, size, to));
     for (int64_t p = 0; p < pixels; ++p)
       for (int64_t c = 0; c < op.channels; ++c) to[p * op.channels + c] = from[c * pixels + p];
   } else {

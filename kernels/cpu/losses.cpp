@@ -34,7 +34,7 @@ void enqueue(Stream& stream, const ops::GanLoss& op) {
                   const int32_t label = checked(op.labels.at(r)[b], op.classes);
                   total += formulas::softmax_cross_entropy(logits + 1, op.classes, label, op.scale, gradient + 1);
                 }
-                add_mean(op.loss, r, total, op.batch);
+                add_mean(op.loss, r, op.weight * total, op.batch);
               }});
 }
 

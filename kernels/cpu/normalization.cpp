@@ -1,6 +1,7 @@
-// Batch normalization (Ioffe & Szegedy 2015) and layer normalization (Ba et al. 2016).
+// Batch (Ioffe & Szegedy 2015), layer (Ba et al. 2016) and group normalization (Wu & He 2018).
 #include <cmath>
 
+#include "kernels/common/formulas.h"
 #include "kernels/cpu/operations.h"
 #include "kernels/cpu/rows.h"
 
@@ -91,6 +92,111 @@ void each_group(int64_t rows, int64_t begin, int64_t end, Body body) {
     body(g, std::max<int64_t>(begin - g * rows, 0), std::min(end - g * rows, rows));
 }
 
+/// Works on one image [pixels, cols] of a group normalization, whose statistics are sums of sums over each channel.
+template <class Op>
+class ImageGroups {
+ public:
+  ImageGroups(const Op& op, int64_t r, int64_t row)
+      : op_(op),
+        offset_(row * op.pixels * op.cols),
+        r_(r),
+        width_(op.cols / op.groups),
+        saved_(op.saved.at(r) + row * op.groups * 2) {}
+
+  /// Returns the image's part of an array of the operation.
+  auto of(const auto& array) const { return array.at(r_) + offset_; }
+  /// Returns the saved mean (which = 0) or inverse standard deviation (which = 1) of channel j.
+  auto& saved(int64_t j, int64_t which) const { return saved_[op_.groups == 1 ? which : j / width_ * 2 + which]; }
+  /// Calls body(element, position in its strip) for all elements.
+  void each(auto body) const {
+    each_strip(0, op_.pixels, op_.cols, [=](int64_t first, int64_t count) {
+#pragma GCC ivdep
+      for (int64_t i = 0; i < count; ++i) body(first + i, i);
+    });
+  }
+  /// Returns the sums [cols] of value(element, position in its strip) over the pixels.
+  std::vector<double> sums(auto value) const {
+    constexpr int64_t kStrips = 64;  // that are summed in float
+    const int64_t width = strip_width(op_.cols), step = kStrips * (width / op_.cols);
+    std::vector<double> total(op_.cols);
+    float* __restrict strip = scratch(kStripSlot, width);
+    for (int64_t begin = 0; begin < op_.pixels; begin += step) {
+      std::fill_n(strip, width, 0.f);
+      each_strip(begin, std::min(op_.pixels, begin + step), op_.cols, [=](int64_t first, int64_t count) {
+#pragma GCC ivdep
+        for (int64_t i = 0; i < count; ++i) strip[i] += value(first + i, i);
+      });
+      for (int64_t i = 0; i < width; i += op_.cols)
+        for (int64_t j = 0; j < op_.cols; ++j) total[j] += strip[i + j];
+    }
+    return total;
+  }
+  /// Replaces the sums [cols], each times its weight if there are any, by the mean of their group.
+  std::vector<double> means(std::vector<double> sums, const float* weights = nullptr) const {
+    for (int64_t first = 0; first < op_.cols; first += width_) {
+      const double sum =
+          sum_over(width_, [&](int64_t j) { return sums[first + j] * (weights ? weights[first + j] : 1); });
+      std::fill_n(&sums[first], width_, sum / static_cast<double>(width_ * op_.pixels));
+    }
+    return sums;
+  }
+
+ private:
+  const Op& op_;
+  int64_t offset_, r_, width_;
+  decltype(Op::saved.data) saved_;
+};
+
+void enqueue_group_norm(Stream& stream, const ops::LayerNorm& op) {
+  each_item(stream, op.replicas, op.rows, op.intra_op, [op](int64_t r, int64_t row) {
+    const ImageGroups image(op, r, row);
+    Strips strips(3, op.cols);
+    const float *const x = image.of(op.x), *const mean = strips[0], *const scale = strips[1], *const beta = strips[2];
+    std::vector<double> means = image.means(image.sums([=](int64_t e, int64_t) { return x[e]; }));
+    strips.set(0, [&](int64_t j) { return means[j]; });
+    means = image.means(image.sums([=](int64_t e, int64_t i) { return (x[e] - mean[i]) * (x[e] - mean[i]); }));
+    for (int64_t j = 0; j < op.cols; j += op.cols / op.groups) {
+      image.saved(j, 0) = mean[j];
+      std::fill_n(&means[j], op.cols / op.groups,
+                  image.saved(j, 1) = static_cast<float>(1 / std::sqrt(means[j] + op.epsilon)));
+    }
+    strips.set(1, [&](int64_t j) { return means[j] * op.gamma.at(r)[j]; });
+    strips.set(2, [&](int64_t j) { return op.beta.at(r)[j]; });
+    image.each([=, y = image.of(op.y)](int64_t e, int64_t i) { y[e] = std::fma(x[e] - mean[i], scale[i], beta[i]); });
+  });
+}
+
+void enqueue_group_norm(Stream& stream, const ops::LayerNormGrad& op) {
+  const RowSums parts(op.replicas, op.rows, 1, 2 * op.cols);  // of dbeta and dgamma
+  each_item(stream, op.replicas, op.rows, op.intra_op, [=](int64_t r, int64_t row) {
+    const ImageGroups image(op, r, row);
+    Strips strips(5, op.cols);
+    for (const int64_t which : {0, 1}) strips.set(which, [&](int64_t j) { return image.saved(j, which); });
+    const float *const x = image.of(op.x), *const dy = image.of(op.dy), *const mean = strips[0],
+                       *const inverse = strips[1];
+    const auto h = [=](int64_t e, int64_t i) { return (x[e] - mean[i]) * inverse[i]; };
+    const std::vector<double> sums[] = {image.sums([=](int64_t e, int64_t) { return dy[e]; }),
+                                        image.sums([=](int64_t e, int64_t i) { return dy[e] * h(e, i); })};
+    for (const int64_t which : {0, 1}) {
+      std::ranges::copy(sums[which], parts.at(r, row) + which * op.cols);
+      strips.set(2 + which, [means = image.means(sums[which], op.gamma.at(r))](int64_t j) { return -means[j]; });
+    }
+    if (!op.dx) return;
+    strips.set(4, [&](int64_t j) { return op.gamma.at(r)[j]; });
+    image.each([=, dx = image.of(op.dx), shift = strips[2], tilt = strips[3], gamma = strips[4]](int64_t e, int64_t i) {
+      dx[e] = inverse[i] * std::fma(tilt[i], h(e, i), std::fma(gamma[i], dy[e], shift[i]));
+    });
+  });
+  if (!op.dgamma) return;
+  stream.add({op.replicas, 1, false, [=](int64_t r, int64_t) {
+                double* const total = parts.at(r, 0);
+                for (int64_t row = 1; row < op.rows; ++row)
+                  for (int64_t j = 0; j < 2 * op.cols; ++j) total[j] += parts.at(r, row)[j];
+                std::copy_n(total, op.cols, op.dbeta.at(r));
+                std::copy_n(total + op.cols, op.cols, op.dgamma.at(r));
+              }});
+}
+
 }  // namespace
 
 void enqueue(Stream& stream, const ops::BatchNorm& op) {
@@ -109,11 +215,14 @@ void enqueue(Stream& stream, const ops::BatchNorm& op) {
       const float *from = group_of(op.x, op, r, g), *mean = parameters[0], *scale = parameters[1],
                   *beta = parameters[2];
       float* to = group_of(op.y, op, r, g);
-      each_strip(begin, end, op.cols, [=](int64_t first, int64_t count) {
-        const float* x = from + first;
-        float* y = to + first;
-#pragma GCC ivdep  // y may be x
-        for (int64_t i = 0; i < count; ++i) y[i] = std::fma(x[i] - mean[i], scale[i], beta[i]);
+      formulas::with_activation(op.activation, op.slope, [&](auto f) {
+        each_strip(begin, end, op.cols, [=](int64_t first, int64_t count) {
+          const float* x = from + first;
+          float* y = to + first;
+          const auto local = f;  // a local copy stays in registers, so the loop vectorizes
+#pragma GCC ivdep                // y may be x
+          for (int64_t i = 0; i < count; ++i) y[i] = local(std::fma(x[i] - mean[i], scale[i], beta[i]));
+        });
       });
     });
   });
@@ -187,6 +296,7 @@ void enqueue(Stream& stream, const ops::BatchNormGrad& op) {
 }
 
 void enqueue(Stream& stream, const ops::LayerNorm& op) {
+  if (op.pixels * op.groups > 1) return enqueue_group_norm(stream, op);
   each_row(stream, op.replicas, op.rows, op.cols, op.intra_op, [op](int64_t r, int64_t begin, int64_t end) {
     const float *gamma = op.gamma.at(r), *beta = op.beta.at(r);
     const double n = static_cast<double>(op.cols);
@@ -205,6 +315,7 @@ void enqueue(Stream& stream, const ops::LayerNorm& op) {
 
 /// Uses the formulas of BatchNormGrad with sums within a row; only dgamma and dbeta are summed across rows.
 void enqueue(Stream& stream, const ops::LayerNormGrad& op) {
+  if (op.pixels * op.groups > 1) return enqueue_group_norm(stream, op);
   if (op.dgamma) {
     const RowShape shape{op.replicas, 1, op.rows, op.cols};
     const RowSums sums =

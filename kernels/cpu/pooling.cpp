@@ -1,4 +1,4 @@
-// Pooling and upsampling of channels-last images; the inner loops run over channels.
+// Pooling, blurring and upsampling of channels-last images; the inner loops run over channels.
 #include "kernels/common/formulas.h"
 #include "kernels/cpu/operations.h"
 #include "kernels/cpu/rows.h"
@@ -30,38 +30,25 @@ float window_size(const Op& op, Window window) {
   return pixels;
 }
 
-/// Returns whether `op` is a box blur. Its windows are then whole, and adjacent in memory, so loops can run over rows.
-template <class Op>
-bool is_box_blur(const Op& op) {
-  return op.kind != ops::Pool::Kind::kMax && op.stride == 1 && op.pad == 0;
-}
-
-void box_blur(const ops::Pool& op, const float* x, float* y) {
-  const int64_t line = op.out_width * op.channels;
-  const auto pixels = static_cast<float>(op.kernel * op.kernel);
-  for (int64_t i = 0; i < op.out_height; ++i) {
-    float* __restrict to = y + i * line;
-    std::fill_n(to, line, 0.f);
-    for (int64_t u = 0; u < op.kernel; ++u)
-      for (int64_t v = 0; v < op.kernel; ++v) {
-        const float* __restrict from = x + ((i + u) * op.width + v) * op.channels;
-        for (int64_t j = 0; j < line; ++j) to[j] += from[j];
-      }
-    for (int64_t j = 0; j < line; ++j) to[j] /= pixels;
-  }
-}
-
-void box_blur_grad(const ops::PoolGrad& op, const float* dy, float* dx) {
-  const int64_t line = op.out_width * op.channels;
-  const auto pixels = static_cast<float>(op.kernel * op.kernel);
-  float* __restrict scaled = scratch(kParameterSlot, line);
-  for (int64_t i = 0; i < op.out_height; ++i) {
-    for (int64_t j = 0; j < line; ++j) scaled[j] = dy[i * line + j] / pixels;
-    for (int64_t u = 0; u < op.kernel; ++u)
-      for (int64_t v = op.kernel - 1; v >= 0; --v) {
-        float* __restrict to = dx + ((i + u) * op.width + v) * op.channels;
-        for (int64_t j = 0; j < line; ++j) to[j] += scaled[j];
-      }
+/// Blurs image b of replica r, one axis after the other. The gradient is the same filter on a zero-padded image.
+template <int kOrder>
+void blur(const ops::Blur& op, int64_t r, int64_t b) {
+  const int64_t C = op.channels, pad = op.backwards ? kOrder : 0;
+  const int64_t height = op.height - pad, line = (op.width - pad) * C;  // of the source
+  const int64_t rows = height + 2 * pad - kOrder, target_line = line + (2 * pad - kOrder) * C;
+  const float* const source = (op.backwards ? op.y : op.x).at(r) + b * height * line;
+  float* __restrict to = (op.backwards ? op.x : op.y).at(r) + b * rows * target_line;
+  float *const zeros = scratch(kStripSlot, 2 * line + 2 * pad * C), *const sums = zeros + line;
+  std::fill_n(zeros, 2 * line + 2 * pad * C, 0.f);
+  const float scale = op.scale / (1 << 2 * kOrder);
+  const auto taps = [](float a, float b, float c) { return kOrder == 1 ? a + c : std::fma(2.f, b, a + c); };
+  for (int64_t i = -pad; i < rows - pad; ++i, to += target_line) {
+    const auto row = [&](int64_t u) { return i + u < 0 || i + u >= height ? zeros : source + (i + u) * line; };
+    const float *const top = row(0), *const middle = row(1), *const bottom = row(kOrder);
+    float* const inside = sums + pad * C;
+#pragma GCC ivdep
+    for (int64_t j = 0; j < line; ++j) inside[j] = taps(top[j], middle[j], bottom[j]);
+    for (int64_t j = 0; j < target_line; ++j) to[j] = scale * taps(sums[j], sums[j + C], sums[j + kOrder * C]);
   }
 }
 
@@ -88,7 +75,6 @@ void enqueue(Stream& stream, const ops::Pool& op) {
   each_item(stream, op.replicas, op.batch, op.intra_op, [op](int64_t r, int64_t b) {
     const float* x = op.x.at(r) + b * op.height * op.width * op.channels;
     float* y = op.y.at(r) + b * op.out_height * op.out_width * op.channels;
-    if (is_box_blur(op)) return box_blur(op, x, y);
     if (op.tangent && op.kind == ops::Pool::Kind::kMax)
       return max_tangent(op, x, op.tangent.at(r) + (x - op.x.at(r)), y);
     const int64_t channels = op.channels;
@@ -120,7 +106,6 @@ void enqueue(Stream& stream, const ops::PoolGrad& op) {
     const float *x = op.x.at(r) + b * in_size, *y = op.y.at(r) + b * out_size, *dy = op.dy.at(r) + b * out_size;
     float *dx = op.dx.at(r) + b * in_size, *open = scratch(kParameterSlot, channels);
     std::fill_n(dx, in_size, 0.f);
-    if (is_box_blur(op)) return box_blur_grad(op, dy, dx);
     each_window(op, [&](int64_t out, auto window) {
       float* __restrict rest = open;  // gradient not yet routed to an input
       if (op.kind == ops::Pool::Kind::kMax) {
@@ -145,6 +130,11 @@ void enqueue(Stream& stream, const ops::PoolGrad& op) {
       }
     });
   });
+}
+
+void enqueue(Stream& stream, const ops::Blur& op) {
+  each_item(stream, op.replicas, op.batch, op.intra_op,
+            [op](int64_t r, int64_t b) { (op.order == 1 ? blur<1> : blur<2>)(op, r, b); });
 }
 
 void enqueue(Stream& stream, const ops::Upsample& op) {

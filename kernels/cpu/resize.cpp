@@ -3,6 +3,7 @@
 
 #include "kernels/cpu/operations.h"
 #include "kernels/cpu/slots.h"
+#include "kernels/cpu/vector.h"
 
 namespace agon::cpu {
 namespace {
@@ -21,6 +22,21 @@ struct Band {
   /// Maps from [outer, sources, inner] to [outer, targets, inner].
   void apply(const float* __restrict from, float* __restrict to, int64_t outer, int64_t inner) const {
     constexpr int64_t kMinVectorized = 8;
+#if AGON_TILES
+    // A pixel of few channels is one vector, and several lines share the weights.
+    for (constexpr int kLines = 8; inner < kMinVectorized && outer >= kLines;
+         outer -= kLines, from += kLines * sources * inner, to += kLines * targets * inner) {
+      const Lanes pixel = lanes(inner);
+      for (int64_t t = 0; t < targets; ++t) {
+        Vector sum[kLines] = {};
+        for (int64_t s = ranges[t].begin; s < ranges[t].end; ++s) {
+          const Vector w = splat(weights[t * width + s - ranges[t].begin]);
+          for (int l = 0; l < kLines; ++l) sum[l] = fmadd(w, load(pixel, from + (l * sources + s) * inner), sum[l]);
+        }
+        for (int l = 0; l < kLines; ++l) store(to + (l * targets + t) * inner, pixel, sum[l]);
+      }
+    }
+#endif
     for (int64_t i = 0; i < outer; ++i, from += sources * inner)
       for (int64_t t = 0; t < targets; ++t, to += inner) {
         const float *const w = weights.data() + t * width, *const x = from + ranges[t].begin * inner;

@@ -1,6 +1,7 @@
 // Spectral normalization: power iteration for the largest singular value, and the gradient through it.
 #include <cmath>
 
+#include "kernels/common/composite.h"
 #include "kernels/cpu/operations.h"
 
 namespace agon::cpu {
@@ -21,26 +22,27 @@ double dot(const float* a, const float* b, int64_t count) {
   return total;
 }
 
-}  // namespace
-
-void enqueue(Stream& stream, const ops::SingularVector& op) {
-  stream.add({op.replicas, 1, false, [op](int64_t r, int64_t) {
-                const float* x = op.x.at(r);
-                float* vector = op.vector.at(r);
-                if (op.updates) {
-                  const auto norm = static_cast<float>(std::sqrt(dot(x, x, op.count)));
-                  for (int64_t i = 0; i < op.count; ++i) vector[i] = x[i] / std::max(norm, 1e-12f);
-                }
-                if (op.value) *op.value.at(r) = static_cast<float>(dot(x, vector, op.count));
-              }});
+void normalize(const float* x, float* y, int64_t count) {
+  const auto norm = static_cast<float>(std::sqrt(dot(x, x, count)));
+  for (int64_t i = 0; i < count; ++i) y[i] = x[i] / std::max(norm, 1e-12f);
 }
 
-void enqueue(Stream& stream, const ops::Divide& op) {
-  each_element(stream, op.replicas, op.count, false, [op](int64_t r, int64_t begin, int64_t end) {
-    const float *x = op.x.at(r), divisor = *op.divisor.at(r), factor = divisor == 0.f ? 1.f : 1.f / divisor;
-    float* y = op.y.at(r);
-    for (int64_t i = begin; i < end; ++i) y[i] = x[i] * factor;
-  });
+}  // namespace
+
+void enqueue(Stream& stream, const ops::SpectralNorm& op) {
+  if (op.updates) {
+    enqueue(stream, power_iteration_product(op, /*transposed=*/true));
+    stream.add(
+        {op.replicas, 1, false, [op](int64_t r, int64_t) { normalize(op.workspace.at(r), op.u.at(r), op.cols); }});
+  }
+  enqueue(stream, power_iteration_product(op, /*transposed=*/false));
+  stream.add({op.replicas, 1, false, [op](int64_t r, int64_t) {
+                if (op.updates) normalize(op.workspace.at(r), op.v.at(r), op.rows);
+                const float sigma = *op.sigma.at(r) = static_cast<float>(dot(op.workspace.at(r), op.v.at(r), op.rows));
+                const float *const w = op.w.at(r), factor = sigma == 0.f ? 1.f : 1.f / sigma;
+                float* const y = op.y.at(r);
+                for (int64_t i = 0, count = op.rows * op.cols; i < count; ++i) y[i] = w[i] * factor;
+              }});
 }
 
 void enqueue(Stream& stream, const ops::SpectralGrad& op) {

@@ -50,7 +50,7 @@ struct Moments {
   }
 };
 
-/// Computes y = (x - mean) * inverse * gamma + beta. In evaluation, each group's first row also fills `saved`.
+/// Computes y = f((x - mean) * inverse * gamma + beta). In evaluation, each group's first row also fills `saved`.
 struct Normalize {
   ops::BatchNorm op;
   Divisor cols, rows;
@@ -62,7 +62,8 @@ struct Normalize {
     const float mean = op.training ? saved[0] : op.running_mean.at(r)[col];
     const float inverse = op.training ? saved[op.cols] : 1.f / std::sqrt(op.running_var.at(r)[col] + op.epsilon);
     const float scale = op.gamma ? inverse * op.gamma.at(r)[col] : inverse;
-    op.y.at(r)[e] = std::fma(op.x.at(r)[e] - mean, scale, op.beta ? op.beta.at(r)[col] : 0.f);
+    op.y.at(r)[e] = formulas::activate(op.activation, op.slope,
+                                       std::fma(op.x.at(r)[e] - mean, scale, op.beta ? op.beta.at(r)[col] : 0.f));
     if (op.training || !op.saved || row > 0) return;
     saved[0] = mean;
     saved[op.cols] = inverse;

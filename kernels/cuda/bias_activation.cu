@@ -1,38 +1,22 @@
 // Fused bias and activation, and their backward pass, which also computes the bias gradient.
 #include "kernels/cuda/epilogue.cuh"
+#include "kernels/cuda/fusion.h"
 #include "kernels/cuda/rows.cuh"
 
 namespace agon::cuda {
 namespace {
 
-/// Computes y <- f(y + bias).
+/// Applies an epilogue in place, to kWidth columns per thread.
+template <int kWidth>
 struct Forward {
-  ops::BiasActivation op;
+  GemmOutput output;
   Divisor cols;
 
-  struct Replica {
-    float* y;
-    const float* bias;
-    Divisor cols;
-    Activation activation;
-    float slope;
-    template <int kWidth>
-    __device__ void run(int64_t i) const {
-      Pack<kWidth> v = Pack<kWidth>::load(y + i);
-      uint32_t column = bias ? cols.remainder(static_cast<uint32_t>(i)) : 0;
-#pragma unroll
-      for (int lane = 0; lane < kWidth; ++lane) {
-        v[lane] = formulas::activate(activation, slope, v[lane] + (bias ? bias[column] : 0.f));
-        if (++column == cols.value()) column = 0;
-      }
-      v.store(y + i);
-    }
-  };
-  AGON_DEVICE_INLINE Replica replica(int64_t r) const {
-    const Epilogue& e = op.epilogue;
-    return {op.y.at(r), e.bias ? e.bias.at(r) : nullptr, cols, e.activation, e.slope};
+  __device__ void operator()(int64_t r, uint32_t pack) const {
+    const uint32_t i = pack * kWidth;
+    Pack<kWidth> values[] = {Pack<kWidth>::load(output.c.at(r) + i)};
+    output.store(r, cols.remainder(i), {int64_t{i}}, {kWidth}, true, values);
   }
-  AGON_DEVICE_INLINE const float* anchor(int64_t r) const { return op.y.at(r); }
 };
 
 /// Computes dy <- dy f'(y).
@@ -81,12 +65,14 @@ struct BackwardAndBias {
 
 void launch(Context& context, const ops::BiasActivation& op) {
   if (!op.epilogue) return;
-  check_count(op.rows * op.cols);
   const int64_t count = op.rows * op.cols;
-  if (op.replicas == 0 || count == 0) return;
-  const dim3 grid(element_blocks(op.replicas, count, true), grid_rows(op.replicas));  // one operand always packs
-  launch_kernel(context, each_element<true, Forward>, grid, dim3(kThreads), op.replicas, count,
-                Forward{op, Divisor(op.cols)});
+  if (count == 0) return;
+  check_count(count);
+  const GemmOutput output{op.y, false, op.epilogue};
+  if (output.packs(op.epilogue.bias ? op.cols : count))
+    launch_each_index(context, op.replicas, count / 4, Forward<4>{output, Divisor(op.cols)});
+  else
+    launch_each_index(context, op.replicas, count, Forward<1>{output, Divisor(op.cols)});
 }
 
 void launch(Context& context, const ops::Count& count, const ops::BiasActivationGrad& grad) {

@@ -22,11 +22,4 @@ __device__ T block_sum(T value) {
   return sum;
 }
 
-/// Returns the dot product of a [count] and b [count], computed by the whole block, to every thread.
-__device__ inline float block_dot(const float* a, const float* b, int64_t count) {
-  CompensatedSum total;
-  for (int64_t i = threadIdx.x; i < count; i += blockDim.x) total += a[i] * b[i];
-  return block_sum(total.value());
-}
-
 }  // namespace agon::cuda

@@ -2,13 +2,13 @@
 
 // The element-wise work that is fused into the end of a GEMM or convolution.
 
+#include "kernels/common/composite.h"
 #include "kernels/common/formulas.h"
 #include "kernels/cuda/elements.cuh"
-#include "kernels/cuda/fusion.h"
 
 namespace agon::cuda {
 
-/// Returns f'(x) as a function of y = f(x), dispatching per element as formulas::activate() does.
+/// Returns f'(x) as a function of ActivationGrad::at, dispatching per element as formulas::activate() does.
 AGON_DEVICE_INLINE float activation_derivative(Activation activation, float slope, float y) {
   switch (activation) {
     case Activation::kNone:
@@ -23,20 +23,22 @@ AGON_DEVICE_INLINE float activation_derivative(Activation activation, float slop
       return formulas::Sigmoid{}.derivative(y);
     case Activation::kElu:
       return formulas::Elu{slope}.derivative(y);
+    case Activation::kHardswish:
+      return formulas::Hardswish{}.derivative(y);
   }
   return 1.f;
 }
 
-/// Writes the sums of a GEMM or convolution: c = f(sum [+ c] + bias) g'(y).
+/// Writes the sums of a GEMM or convolution, after its epilogue.
 struct GemmOutput {
-  StridedPtr<float> c;           ///< [R, rows, cols]
-  bool accumulate;               ///< adds the previous c
-  Epilogue epilogue;             ///< bias [R, cols] and f
-  ops::BiasActivationGrad grad;  ///< g and y, which has the layout of c; Activation::kNone omits the factor
+  StridedPtr<float> c;  ///< [R, rows, cols]
+  bool accumulate;      ///< adds the previous c first
+  Epilogue epilogue;    ///< with a bias [R, cols]
 
-  /// Returns true if c and y allow 16-byte accesses, given that rows consist of runs of `run` floats.
+  /// Returns true if all arrays allow 16-byte accesses, given that rows consist of runs of `run` floats.
   bool packs(int64_t run) const {
-    return is_packed(c, run) && (grad.activation == Activation::kNone || is_packed(grad.y, run));
+    return is_packed(c, run) && is_packed(epilogue.residual, run) && is_packed(epilogue.preactivation, run) &&
+           is_packed(epilogue.factor.at, run);
   }
 
   /// Writes up to kWidth columns, from `col` on, of kRows rows of replica r. Row i has count[i] of them, at offset[i]
@@ -57,21 +59,26 @@ struct GemmOutput {
       for (int i = 0; i < kRows; ++i)
         for (int j = 0; j < kWidth; ++j) sum[i][j] += bias[j];
     }
+    if (epilogue.residual)
+      combine(epilogue.residual.at(r), [](float value, float residual) { return value + residual; });
+    if (epilogue.preactivation)
+      for (int i = 0; i < kRows; ++i) sum[i].store(epilogue.preactivation.at(r) + offset[i], count[i], packed);
 #pragma unroll
     for (int i = 0; i < kRows; ++i)
 #pragma unroll
       for (int j = 0; j < kWidth; ++j) sum[i][j] = formulas::activate(epilogue.activation, epilogue.slope, sum[i][j]);
-    if (grad.activation != Activation::kNone)
-      combine(grad.y.at(r),
-              [&](float value, float y) { return value * activation_derivative(grad.activation, grad.slope, y); });
+    if (const ActivationGrad& factor = epilogue.factor)
+      combine(factor.at.at(r), [&](float value, float at) {
+        return value * activation_derivative(factor.activation, factor.slope, at);
+      });
     for (int i = 0; i < kRows; ++i) sum[i].store(c.at(r) + offset[i], count[i], packed);
   }
 };
 
-/// Returns the GemmOutput of a convolution that `grad` follows.
-inline GemmOutput output_of(const ops::Convolution& op, const ops::BiasActivationGrad& grad) {
-  return {result_of(op), false, op.direction == ops::Convolution::Direction::kWeightGrad ? Epilogue{} : op.epilogue,
-          grad};
+/// Returns the GemmOutput of a convolution.
+inline GemmOutput output_of(const ops::Convolution& op) {
+  const ops::BiasActivation result = epilogue_of(op);
+  return {result.y, false, result.epilogue};
 }
 
 }  // namespace agon::cuda

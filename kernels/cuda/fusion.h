@@ -9,34 +9,6 @@
 
 namespace agon::cuda {
 
-/// Returns the operand that a convolution writes.
-inline StridedPtr<float> result_of(const ops::Convolution& op) {
-  using Direction = ops::Convolution::Direction;
-  return op.direction == Direction::kForward ? op.y : op.direction == Direction::kInputGrad ? op.x : op.w;
-}
-
-/// Returns true if `grad` only multiplies all of `result` [replicas, count] by the derivative of an activation.
-inline bool scales_result(const ops::BiasActivationGrad& grad, const StridedPtr<float>& result, int64_t replicas,
-                          int64_t count) {
-  return !grad.dbias && grad.dy == result && grad.y.data != result.data && grad.replicas == replicas &&
-         grad.rows * grad.cols == count;
-}
-
-inline bool can_fuse(const ops::Gemm& op, const ops::BiasActivationGrad& grad) {
-  return scales_result(grad, op.c, op.replicas, op.m * op.n);
-}
-/// Queues a GEMM whose epilogue multiplies by the derivative of an activation. After cuBLAS that is a second launch.
-void launch(Context& context, const ops::Gemm& op, const ops::BiasActivationGrad& grad);
-
-inline bool can_fuse(const ops::Convolution& op, const ops::BiasActivationGrad& grad) {
-  using Direction = ops::Convolution::Direction;
-  const int64_t sample = op.direction == Direction::kForward ? op.out_height * op.out_width * op.out_channels
-                                                             : op.height * op.width * op.in_channels;
-  return op.direction != Direction::kWeightGrad && scales_result(grad, result_of(op), op.replicas, op.batch * sample);
-}
-/// Queues a convolution in the same way.
-void launch(Context& context, const ops::Convolution& op, const ops::BiasActivationGrad& grad);
-
 inline bool can_fuse(const ops::Count& count, const ops::BiasActivationGrad& grad) {
   return grad.dbias && grad.cols > 0 && grad.replicas == count.replicas;
 }

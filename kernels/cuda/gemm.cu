@@ -35,9 +35,9 @@ struct DenseGemm {
   }
 };
 
-void gemm_tiles(Context& context, const ops::Gemm& op, const ops::BiasActivationGrad& grad, int64_t batch = 1) {
+void gemm_tiles(Context& context, const ops::Gemm& op, int64_t batch = 1) {
   check_count(std::max(op.replicas, op.m) * batch);
-  const GemmOutput output{op.c, op.accumulate, op.epilogue, grad};
+  const GemmOutput output{op.c, op.accumulate, op.epilogue};
   const Packing packed{is_packed(op.a, op.transpose_a ? op.m : op.k), is_packed(op.b, op.transpose_b ? op.k : op.n),
                        output.packs(op.n)};
   const TileGemm gemm{op.replicas * batch, op.m, op.n, op.k, packed, output};
@@ -55,18 +55,15 @@ std::string shape_of(const ops::Gemm& op) {
 
 }  // namespace
 
-void launch(Context& context, const ops::Gemm& op) { launch(context, op, ops::BiasActivationGrad{}); }
-
-void launch(Context& context, const ops::Gemm& op, const ops::BiasActivationGrad& grad) {
+void launch(Context& context, const ops::Gemm& op) {
   const bool may_autotune = !context.capturing && !op.accumulate;  // timing would accumulate repeatedly
   context.autotuner().run(shape_of(op),
                           {{"cublas",
                             [&] {
                               blas_gemm(context, op);
                               launch(context, ops::BiasActivation{op.replicas, op.m, op.n, op.c, op.epilogue});
-                              launch(context, grad);
                             }},
-                           {"tiles", [&] { gemm_tiles(context, op, grad); }}},
+                           {"tiles", [&] { gemm_tiles(context, op); }}},
                           context, may_autotune);
 }
 
@@ -77,7 +74,7 @@ void launch(Context& context, const ops::BatchedGemm& op) {
   const int64_t a = op.m * op.k, b = op.k * op.n, c = op.m * op.n;
   const bool evenly_spaced =
       op.replicas == 1 || (op.a.stride == op.batch * a && op.b.stride == op.batch * b && op.c.stride == op.batch * c);
-  if (!evenly_spaced) return gemm_tiles(context, gemm, {}, op.batch);  // cuBLAS has only one batch stride
+  if (!evenly_spaced) return gemm_tiles(context, gemm, op.batch);  // cuBLAS has only one batch stride
   gemm.replicas *= op.batch;
   gemm.a.stride = a;
   gemm.b.stride = b;

@@ -1,4 +1,5 @@
-// Layer normalization (Ba et al. 2016), one warp per row, or one block for the long rows of group norm.
+// Layer and group normalization (Ba et al. 2016, Wu & He 2018), with one warp for each group, or one block if it is
+// large.
 #include "kernels/cuda/block_sum.cuh"
 #include "kernels/cuda/rows.cuh"
 #include "kernels/cuda/warp.cuh"
@@ -20,49 +21,78 @@ __device__ float row_mean(int64_t count, Value value) {
   }
 }
 
+/// Locates the values that share their statistics: the channels of a group, at all pixels of a row.
+struct Groups {
+  Divisor groups, width;
+  uint32_t cols, pixels;
+
+  explicit Groups(const auto& op)
+      : groups(op.groups),
+        width(op.cols / op.groups),
+        cols(static_cast<uint32_t>(op.cols)),
+        pixels(static_cast<uint32_t>(op.pixels)) {
+    check_count(op.rows * op.pixels * op.cols);
+  }
+  /// Returns the number of values in a group.
+  AGON_DEVICE_INLINE int64_t size() const { return pixels * width.value(); }
+  /// Returns the channel of value i of a group, which counts through all rows.
+  AGON_DEVICE_INLINE uint32_t channel(int64_t group, int64_t i) const {
+    return groups.remainder(static_cast<uint32_t>(group)) * width.value() + width.remainder(static_cast<uint32_t>(i));
+  }
+  /// Returns its offset in the replica.
+  AGON_DEVICE_INLINE uint32_t at(int64_t group, int64_t i) const {
+    return (groups.quotient(static_cast<uint32_t>(group)) * pixels + width.quotient(static_cast<uint32_t>(i))) * cols +
+           channel(group, i);
+  }
+};
+
 template <int64_t kLanes>
 struct LayerNormForward {
   ops::LayerNorm op;
-  __device__ void operator()(int64_t r, int64_t row) const {
-    const float *x = op.x.at(r) + row * op.cols, *gamma = op.gamma.at(r), *beta = op.beta.at(r);
-    float *y = op.y.at(r) + row * op.cols, *saved = op.saved.at(r) + row * 2;
-    const float mean = row_mean<kLanes>(op.cols, [=](int64_t i) { return x[i]; });
-    const float variance = row_mean<kLanes>(op.cols, [=](int64_t i) { return (x[i] - mean) * (x[i] - mean); });
+  Groups in;
+  __device__ void operator()(int64_t r, int64_t group) const {
+    const auto x = [&](int64_t i) { return op.x.at(r)[in.at(group, i)]; };
+    const float mean = row_mean<kLanes>(in.size(), x);
+    const float variance = row_mean<kLanes>(in.size(), [&](int64_t i) { return (x(i) - mean) * (x(i) - mean); });
     const float inverse = 1.f / std::sqrt(variance + op.epsilon);
-    for (int64_t i = threadIdx.x; i < op.cols; i += kLanes) y[i] = std::fma((x[i] - mean) * inverse, gamma[i], beta[i]);
+    for (int64_t i = threadIdx.x; i < in.size(); i += kLanes) {
+      const uint32_t c = in.channel(group, i);
+      op.y.at(r)[in.at(group, i)] = std::fma((x(i) - mean) * inverse, op.gamma.at(r)[c], op.beta.at(r)[c]);
+    }
     if (threadIdx.x == 0) {
-      saved[0] = mean;
-      saved[1] = inverse;
+      op.saved.at(r)[group * 2] = mean;
+      op.saved.at(r)[group * 2 + 1] = inverse;
     }
   }
 };
 
-/// Computes dx as batch normalization does, with sums within a row.
+/// Computes dx as batch normalization does, with sums within a group.
 template <int64_t kLanes>
 struct LayerNormInputGradient {
   ops::LayerNormGrad op;
-  __device__ void operator()(int64_t r, int64_t row) const {
-    const float *x = op.x.at(r) + row * op.cols, *dy = op.dy.at(r) + row * op.cols, *gamma = op.gamma.at(r);
-    const float mean = op.saved.at(r)[row * 2], inverse = op.saved.at(r)[row * 2 + 1];
-    float* dx = op.dx.at(r) + row * op.cols;
-    const auto h = [=](int64_t i) { return (x[i] - mean) * inverse; };
-    const auto dh = [=](int64_t i) { return dy[i] * gamma[i]; };
-    const float mean_dh = row_mean<kLanes>(op.cols, dh);
-    const float mean_dh_h = row_mean<kLanes>(op.cols, [=](int64_t i) { return dh(i) * h(i); });
-    for (int64_t i = threadIdx.x; i < op.cols; i += kLanes)
-      dx[i] = inverse * std::fma(-mean_dh_h, h(i), dh(i) - mean_dh);
+  Groups in;
+  __device__ void operator()(int64_t r, int64_t group) const {
+    const float mean = op.saved.at(r)[group * 2], inverse = op.saved.at(r)[group * 2 + 1];
+    const auto h = [&](int64_t i) { return (op.x.at(r)[in.at(group, i)] - mean) * inverse; };
+    const auto dh = [&](int64_t i) { return op.dy.at(r)[in.at(group, i)] * op.gamma.at(r)[in.channel(group, i)]; };
+    const float mean_dh = row_mean<kLanes>(in.size(), dh);
+    const float mean_dh_h = row_mean<kLanes>(in.size(), [&](int64_t i) { return dh(i) * h(i); });
+    for (int64_t i = threadIdx.x; i < in.size(); i += kLanes)
+      op.dx.at(r)[in.at(group, i)] = inverse * std::fma(-mean_dh_h, h(i), dh(i) - mean_dh);
   }
 };
 
-/// Sums dy and dy h into dbeta and dgamma.
+/// Sums dy and dy h over all pixels into dbeta and dgamma.
 struct ParameterGradients {
   static constexpr int kSums = 2;
   ops::LayerNormGrad op;
+  Divisor pixels, width;
 
   __device__ void sum(const RowChunk& chunk, float* sums) const {
-    chunk.sum<kSums>(sums, [&](int64_t row) {
-      const int64_t e = row * op.cols + chunk.col;
-      const float* saved = op.saved.at(chunk.r) + row * 2;
+    const float* const first = op.saved.at(chunk.r) + width.quotient(static_cast<uint32_t>(chunk.col)) * 2;
+    chunk.sum<kSums>(sums, [&](int64_t pixel) {
+      const int64_t e = pixel * op.cols + chunk.col;
+      const float* saved = first + pixels.quotient(static_cast<uint32_t>(pixel)) * op.groups * 2;
       const float dy = op.dy.at(chunk.r)[e];
       sums[0] += dy;
       sums[1] = std::fma(dy, (op.x.at(chunk.r)[e] - saved[0]) * saved[1], sums[1]);
@@ -76,8 +106,10 @@ struct ParameterGradients {
 
 template <template <int64_t> class Body, class Op>
 void launch_rows(Context& context, const Op& op) {
-  if (op.cols >= kLongRow) return launch_each_row<kThreads>(context, op.replicas, op.rows, Body<kThreads>{op});
-  launch_each_row(context, op.replicas, op.rows, Body<kWarp>{op});
+  const Groups groups(op);
+  if (groups.size() >= kLongRow)
+    return launch_each_row<kThreads>(context, op.replicas, op.rows * op.groups, Body<kThreads>{op, groups});
+  launch_each_row(context, op.replicas, op.rows * op.groups, Body<kWarp>{op, groups});
 }
 
 }  // namespace
@@ -85,7 +117,9 @@ void launch_rows(Context& context, const Op& op) {
 void launch(Context& context, const ops::LayerNorm& op) { launch_rows<LayerNormForward>(context, op); }
 
 void launch(Context& context, const ops::LayerNormGrad& op) {
-  if (op.dgamma) sum_rows(context, {op.replicas, 1, op.rows, op.cols}, ParameterGradients{op});
+  if (op.dgamma)
+    sum_rows(context, {op.replicas, 1, op.rows * op.pixels, op.cols},
+             ParameterGradients{op, Divisor(op.pixels), Divisor(op.cols / op.groups)});
   if (op.dx) launch_rows<LayerNormInputGradient>(context, op);
 }
 

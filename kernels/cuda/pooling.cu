@@ -1,5 +1,6 @@
-// Pooling and upsampling of channels-last images, one thread per output element. Gradients are gathered from the
-// windows that contain an element, in order, so no atomics are needed.
+// Pooling, blurring and upsampling of channels-last images, one thread per output element. Gradients are gathered from
+// the windows that contain an element, in order, so no atomics are needed.
+#include <cmath>
 #include <limits>
 
 #include "kernels/cuda/launch.cuh"
@@ -96,6 +97,23 @@ struct PoolGrad {
   }
 };
 
+/// Computes the gradient as the same filter on a zero-padded image.
+struct Blur {
+  ops::Blur op;
+  ImageIndexer target;
+  AGON_DEVICE_INLINE void operator()(int64_t r, uint32_t e) const {
+    const Coord p = target.coord(e);
+    const int64_t pad = op.backwards ? op.order : 0, height = op.height - pad, width = op.width - pad;
+    const float* const source = (op.backwards ? op.y : op.x).at(r) + p.b * height * width * op.channels + p.c;
+    const auto weight = [&](int64_t tap) { return tap == 1 ? static_cast<float>(op.order) : 1.f; };
+    float sum = 0.f;
+    for (int64_t u = max_of(p.h - pad, 0); u < min_of(p.h - pad + op.order + 1, height); ++u)
+      for (int64_t v = max_of(p.w - pad, 0); v < min_of(p.w - pad + op.order + 1, width); ++v)
+        sum = std::fma(weight(u - p.h + pad) * weight(v - p.w + pad), source[(u * width + v) * op.channels], sum);
+    (op.backwards ? op.x : op.y).at(r)[e] = sum * (op.scale / static_cast<float>(1 << 2 * op.order));
+  }
+};
+
 struct Upsample {
   ops::Upsample op;
   ImageIndexer out;
@@ -135,6 +153,12 @@ void launch(Context& context, const ops::Pool& op) {
 void launch(Context& context, const ops::PoolGrad& op) {
   launch_each_index(context, op.replicas, op.batch * op.height * op.width * op.channels,
                     PoolGrad{op, indexer(op.height, op.width, op.channels), Divisor(op.stride)});
+}
+
+void launch(Context& context, const ops::Blur& op) {
+  const int64_t less = op.backwards ? 0 : op.order, height = op.height - less, width = op.width - less;
+  launch_each_index(context, op.replicas, op.batch * height * width * op.channels,
+                    Blur{op, indexer(height, width, op.channels)});
 }
 
 void launch(Context& context, const ops::Upsample& op) {

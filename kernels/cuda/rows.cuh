@@ -75,6 +75,22 @@ __device__ inline void reduce_over_y(float* sums) {
   __syncthreads();  // before shared memory is reused
 }
 
+/// Calls finish(col, sum of term(row, col) over the rows) for each column, within one block of two dimensions. Its
+/// threads see each other's results afterwards.
+template <class Term, class Finish>
+__device__ void block_column_sums(int64_t rows, int64_t cols, Term term, Finish finish) {
+  for (int64_t first = 0; first < cols; first += blockDim.x) {
+    const int64_t col = first + threadIdx.x;
+    CompensatedSum lane;
+    if (col < cols)
+      for (int64_t row = threadIdx.y; row < rows; row += blockDim.y) lane += term(row, col);
+    float sum = lane.value();
+    reduce_over_y<1>(&sum);
+    if (col < cols && threadIdx.y == 0) finish(col, sum);
+  }
+  __syncthreads();
+}
+
 /// Describes the rows [begin, end) of one column that a block sums.
 struct RowChunk {
   int64_t r;      ///< replica

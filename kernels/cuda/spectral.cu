@@ -1,31 +1,59 @@
 // Spectral normalization: power iteration for the largest singular value, and the gradient through it.
-#include "kernels/cuda/block_sum.cuh"
+#include "kernels/common/composite.h"
 #include "kernels/cuda/rows.cuh"
 
 namespace agon::cuda {
 namespace {
 
-__global__ void __launch_bounds__(kThreads) singular_vector(ops::SingularVector op) {
+/// Selects steps of spectral_norm, as bits.
+enum Steps : unsigned { kProducts = 1, kUpdateU = 2, kSigma = 4, kDivide = 8 };
+
+AGON_DEVICE_INLINE float normalized(const ops::SpectralNorm& op, int64_t r, int64_t i) {
+  const float sigma = *op.sigma.at(r);
+  return op.w.at(r)[i] * (sigma == 0.f ? 1.f : 1.f / sigma);
+}
+
+/// Runs some steps for each replica in one block of two dimensions. Without kProducts, the workspace holds them.
+__global__ void __launch_bounds__(kThreads) spectral_norm(ops::SpectralNorm op, unsigned steps) {
+  __shared__ float result;
+  const int64_t thread = threadIdx.y * blockDim.x + threadIdx.x;
   for (int64_t r = blockIdx.x; r < op.replicas; r += gridDim.x) {
-    const float* x = op.x.at(r);
-    float* vector = op.vector.at(r);
-    if (op.updates) {
-      const float norm = std::sqrt(block_dot(x, x, op.count));
-      for (int64_t i = threadIdx.x; i < op.count; i += blockDim.x) vector[i] = x[i] / (norm > 1e-12f ? norm : 1e-12f);
+    const float* const w = op.w.at(r);
+    float *const u = op.u.at(r), *const v = op.v.at(r), *const product = op.workspace.at(r);
+    const auto keep = [=](int64_t i, float sum) { product[i] = sum; };
+    const auto dot = [&](const float* vector, int64_t count) {  // with the product
+      block_column_sums(
+          count, 1, [=](int64_t i, int64_t) { return product[i] * vector[i]; },
+          [&](int64_t, float sum) { result = sum; });
+      return result;
+    };
+    const auto update = [&](float* vector, int64_t count) {
+      const float norm = std::sqrt(dot(product, count));
+      for (int64_t i = thread; i < count; i += kThreads) vector[i] = product[i] / (norm > 1e-12f ? norm : 1e-12f);
+      __syncthreads();
+    };
+    if (steps & kUpdateU) {
+      if (steps & kProducts)
+        block_column_sums(
+            op.rows, op.cols, [&](int64_t i, int64_t j) { return v[i] * w[i * op.cols + j]; }, keep);
+      update(u, op.cols);
+    }
+    if (steps & kSigma) {
+      if (steps & kProducts)
+        block_column_sums(
+            op.cols, op.rows, [&](int64_t j, int64_t i) { return u[j] * w[i * op.cols + j]; }, keep);
+      if (op.updates) update(v, op.rows);
+      if (const float sigma = dot(v, op.rows); thread == 0) *op.sigma.at(r) = sigma;
       __syncthreads();
     }
-    if (!op.value) continue;
-    const float value = block_dot(x, vector, op.count);
-    if (threadIdx.x == 0) *op.value.at(r) = value;
+    if (steps & kDivide)
+      for (int64_t i = thread; i < op.rows * op.cols; i += kThreads) op.y.at(r)[i] = normalized(op, r, i);
   }
 }
 
 struct Divide {
-  ops::Divide op;
-  AGON_DEVICE_INLINE void operator()(int64_t r, uint32_t i) const {
-    const float divisor = *op.divisor.at(r);
-    op.y.at(r)[i] = op.x.at(r)[i] * (divisor == 0.f ? 1.f : 1.f / divisor);
-  }
+  ops::SpectralNorm op;
+  AGON_DEVICE_INLINE void operator()(int64_t r, uint32_t i) const { op.y.at(r)[i] = normalized(op, r, i); }
 };
 
 /// Computes dot [R] = <g, y>.
@@ -53,11 +81,21 @@ struct ProjectGradient {
 
 }  // namespace
 
-void launch(Context& context, const ops::SingularVector& op) {
-  if (op.replicas > 0) launch_kernel(context, singular_vector, dim3(grid_rows(op.replicas)), dim3(kThreads), op);
+void launch(Context& context, const ops::SpectralNorm& op) {
+  constexpr int64_t kMaxInOneBlock = 1 << 16;  // weights
+  if (op.replicas == 0) return;
+  const auto run = [&](unsigned steps) {
+    launch_kernel(context, spectral_norm, dim3(grid_rows(op.replicas)), dim3(32, kThreads / 32), op, steps);
+  };
+  if (op.rows * op.cols <= kMaxInOneBlock) return run(kProducts | (op.updates ? kUpdateU : 0u) | kSigma | kDivide);
+  if (op.updates) {
+    launch(context, power_iteration_product(op, /*transposed=*/true));
+    run(kUpdateU);
+  }
+  launch(context, power_iteration_product(op, /*transposed=*/false));
+  run(kSigma);
+  launch_each_index(context, op.replicas, op.rows * op.cols, Divide{op});
 }
-
-void launch(Context& context, const ops::Divide& op) { launch_each_index(context, op.replicas, op.count, Divide{op}); }
 
 void launch(Context& context, const ops::SpectralGrad& op) {
   const RowShape shape{op.replicas, 1, op.rows * op.cols, 1};

@@ -21,6 +21,11 @@ Cost gemm_cost(int64_t multiply_adds, int64_t elements) {
 
 int64_t if_given(const void* operand, int64_t elements) { return operand ? elements : 0; }
 
+/// Returns the elements that an epilogue accesses beside its output [rows, cols].
+int64_t accesses(const Epilogue& e, int64_t rows, int64_t cols) {
+  return if_given(e.bias.data, cols) + rows * cols * (bool{e.residual} + bool{e.preactivation} + bool{e.factor});
+}
+
 /// Returns the memory accesses per weight: w, m and v are each read and written.
 int64_t state_accesses(const ops::Optimizer& o) { return 2 + if_given(o.m.data, 2) + if_given(o.v.data, 2); }
 
@@ -36,7 +41,7 @@ Cost mixing_cost(const std::shared_ptr<const ops::Mix::Rows>& matrix, int64_t co
 Cost cost(const ops::Gemm& o) {
   return gemm_cost(
       o.replicas * o.m * o.n * o.k,
-      o.replicas * (o.m * o.k + o.k * o.n + (o.accumulate ? 2 : 1) * o.m * o.n + if_given(o.epilogue.bias.data, o.n)));
+      o.replicas * (o.m * o.k + o.k * o.n + (o.accumulate ? 2 : 1) * o.m * o.n + accesses(o.epilogue, o.m, o.n)));
 }
 Cost cost(const ops::BatchedGemm& o) {
   const int64_t products = o.replicas * o.batch;
@@ -55,12 +60,13 @@ Cost cost(const ops::Convolution& o) {
   const int64_t weights = o.kernel.area() * o.in_channels / o.groups * o.out_channels,
                 map = o.batch * o.out_height * o.out_width;
   const bool forward = o.direction == ops::Convolution::Direction::kForward;
-  const int64_t biases = if_given(o.epilogue.bias.data, forward ? o.out_channels : o.in_channels);
+  const int64_t fused = forward ? accesses(o.epilogue, map, o.out_channels)
+                                : accesses(o.epilogue, o.batch * o.height * o.width, o.in_channels);
   return gemm_cost(o.replicas * map * weights, o.replicas * (o.batch * o.height * o.width * o.in_channels + weights +
-                                                             biases + map * o.out_channels));
+                                                             fused + map * o.out_channels));
 }
 Cost cost(const ops::BiasActivation& o) {
-  return memory_cost(o.replicas * (2 * o.rows + if_given(o.epilogue.bias.data, 1)) * o.cols);
+  return memory_cost(o.replicas * (2 * o.rows * o.cols + accesses(o.epilogue, o.rows, o.cols)));
 }
 Cost cost(const ops::BiasActivationGrad& o) {
   return memory_cost(o.replicas * (3 * o.rows + if_given(o.dbias.data, 1)) * o.cols);
@@ -69,9 +75,18 @@ Cost cost(const ops::BatchNorm& o) { return memory_cost(o.replicas * o.groups * 
 Cost cost(const ops::BatchNormGrad& o) {
   return memory_cost(o.replicas * o.groups * ((2 + if_given(o.dx.data, 1)) * o.rows + 5) * o.cols);
 }
-Cost cost(const ops::LayerNorm& o) { return memory_cost(o.replicas * (2 * o.rows + 2) * o.cols); }
+Cost cost(const ops::LayerNorm& o) { return memory_cost(o.replicas * (2 * o.rows * o.pixels + 2) * o.cols); }
 Cost cost(const ops::LayerNormGrad& o) {
-  return memory_cost(o.replicas * ((2 + if_given(o.dx.data, 1)) * o.rows + 3) * o.cols);
+  return memory_cost(o.replicas * ((2 + if_given(o.dx.data, 1)) * o.rows * o.pixels + 3) * o.cols);
+}
+Cost cost(const ops::SqueezeExcitation& o) {
+  const int64_t weights = 2 * o.channels * o.hidden, rows = o.batch * o.pixels;
+  return gemm_cost(o.replicas * o.batch * weights, o.replicas * (weights + (o.dy ? 3 : 2) * rows * o.channels +
+                                                                 accesses(o.epilogue, rows, o.channels)));
+}
+Cost cost(const ops::Blur& o) {
+  return memory_cost(o.replicas * o.batch * o.channels *
+                     (o.height * o.width + (o.height - o.order) * (o.width - o.order)));
 }
 Cost cost(const ops::Softmax& o) { return memory_cost(2 * o.replicas * o.rows * o.cols); }
 Cost cost(const ops::SoftmaxGrad& o) { return memory_cost(3 * o.replicas * o.rows * o.cols); }
@@ -113,8 +128,10 @@ Cost cost(const ops::GanLoss& o) { return memory_cost(o.replicas * o.batch * (2 
 Cost cost(const ops::GradientPenalty& o) { return memory_cost(3 * o.replicas * o.batch * o.cols); }
 Cost cost(const ops::Blend& o) { return memory_cost(3 * o.replicas * o.batch * o.cols); }
 Cost cost(const ops::SoftmaxLoss& o) { return memory_cost(o.replicas * o.batch * (2 * o.classes + 1)); }
-Cost cost(const ops::SingularVector& o) { return memory_cost(2 * o.replicas * o.count); }
-Cost cost(const ops::Divide& o) { return memory_cost(2 * o.replicas * o.count); }
+Cost cost(const ops::SpectralNorm& o) {
+  const int64_t weights = o.replicas * o.rows * o.cols;
+  return gemm_cost((1 + o.updates) * weights, 2 * weights);
+}
 Cost cost(const ops::SpectralGrad& o) { return memory_cost(4 * o.replicas * o.rows * o.cols); }
 Cost cost(const ops::RandomAffine& o) {
   return memory_cost(2 * o.replicas * o.batch * o.height * o.width * o.channels);

@@ -323,8 +323,8 @@ TEST_F(GraphTest, NodesPerIteration) {
   };
   control().computes = false;
   for (const auto& [name, image, nodes] : {Row{"md-gan-mnist-mlp", {28, 28, 1}, 39},
-                                           {"md-gan-mnist-cnn", {28, 28, 1}, 78},
-                                           {"md-gan-cifar10-cnn", {32, 32, 3}, 83}}) {
+                                           {"md-gan-mnist-cnn", {28, 28, 1}, 73},
+                                           {"md-gan-cifar10-cnn", {32, 32, 3}, 78}}) {
     Iterations gan(emulated(preset(name).toml, {"world.workers=3", "algorithm.swap_epochs=0"}), random_images(image));
     gan.run(1);  // includes the setup
     const int64_t before = control().nodes;
@@ -509,17 +509,7 @@ struct PairOperands {
 };
 
 TEST_F(FusionTest, APairEqualsItsOperationsAndSavesANode) {
-  using Direction = ops::Convolution::Direction;
   using B = const PairOperands&;
-  const auto gemm = [](B b) {
-    return ops::Gemm{.replicas = 2, .m = 3, .n = 4, .k = 300, .a = b[0], .b = b[1], .c = b[2]};
-  };
-  const auto convolution = [](Direction direction) {  // x [3, 6, 6, 4], y [3, 3, 3, 5]
-    return [=](B b) {
-      const bool forward = direction == Direction::kForward;
-      return ops::Convolution{direction, 2, 3, 6, 6, 4, 3, 3, 5, 4, 2, 1, b[forward ? 0 : 2], b[1], b[forward ? 2 : 0]};
-    };
-  };
   const auto grad = [](int64_t rows, int64_t cols, bool bias = false) {
     return [=](B b) {
       return ops::BiasActivationGrad{2, rows, cols, b[2], b[3], bias ? b[4] : StridedPtr<float>{}, Activation::kTanh};
@@ -550,14 +540,6 @@ TEST_F(FusionTest, APairEqualsItsOperationsAndSavesANode) {
     };
     EXPECT_TRUE(run(true) == run(false));
   };
-  expect_pair("GEMM", "tiles", 1, gemm, grad(3, 4));
-  expect_pair("GEMM", "cublas", 0, gemm, grad(3, 4));
-  expect_pair("GEMM and a part of its result", "tiles", 0, gemm, grad(2, 4));
-  expect_pair("GEMM and a bias gradient", "tiles", 0, gemm, grad(3, 4, true));
-  for (const auto& [algo, forward, backward] : {std::tuple{"implicit", 1, 1}, {"im2col", 0, 1}, {"cudnn", 0, 0}}) {
-    expect_pair("convolution", algo, forward, convolution(Direction::kForward), grad(27, 5));
-    expect_pair("input gradient", algo, backward, convolution(Direction::kInputGrad), grad(3, 144));
-  }
   const auto count = [](B b) { return ops::Count{2, b.ints(0)}; };
   expect_pair("step count", "tiles", 1, count, grad(300, 4, true));
   expect_pair("step count without a bias gradient", "tiles", 0, count, grad(3, 4));
@@ -663,7 +645,7 @@ TEST_F(AutotunerTest, TimesOnceAndCachesTheResult) {
   EXPECT_EQ(read_file(files[0].string()), text);
 }
 
-TEST_F(AutotunerTest, ReportsAlgosThatFailAndTriesThemAgainInTheNextRun) {
+TEST_F(AutotunerTest, ReportsAlgosThatFailAndKeepsItsChoice) {
   const ScratchFolder folder;
   control().captures_succeed = false;
   gemm_once(folder);  // no algo can be captured, so the first is used
@@ -671,8 +653,9 @@ TEST_F(AutotunerTest, ReportsAlgosThatFailAndTriesThemAgainInTheNextRun) {
   EXPECT_NE(read_file(path).find("cublas, tiles\tcublas\tcublas FAILED: a CUDA call"), std::string::npos)
       << read_file(path);
   control().captures_succeed = true;
+  const std::string before = read_file(path);
   gemm_once(folder);
-  EXPECT_NE(read_file(path).find(" us, tiles "), std::string::npos) << read_file(path);
+  EXPECT_EQ(read_file(path), before) << "a resumed run must compute as the first did";
 }
 
 TEST_F(AutotunerTest, IgnoresCorruptCacheLines) {

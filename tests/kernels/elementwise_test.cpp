@@ -142,6 +142,34 @@ TEST(BiasActivation, EqualsItsFormula) {
       }
 }
 
+TEST(BiasActivation, AddsTheResidualKeepsTheArgumentAndMultipliesByADerivative) {
+  const auto gate = [](double x) { return std::clamp(x / 6 + 0.5, 0., 1.); };
+  for (const auto& [R, rows, cols] : {MatrixShape{3, 7, 5}, {2, 70, 20}})
+    for (const bool is_tanh : {false, true}) {  // The CPU has other code for curved activations.
+      Operands make(R, 1);
+      const int64_t count = rows * cols;
+      run_check({.name = fmt::format("{}x{}x{} tanh {}", R, rows, cols, is_tanh),
+                 .replicas = R,
+                 .operands = {make.uniform(count, -3, 3), make.uniform(cols), make.uniform(count), make.output(count),
+                              make.uniform(count, -4, 4)},
+                 .run =
+                     [&](Device& device, const Blocks& b, bool intra_op) {
+                       const Epilogue epilogue{b[1], is_tanh ? Activation::kTanh : Activation::kHardswish,
+                                               0,    b[2],
+                                               b[3], {b[4], Activation::kHardswish}};
+                       device.run(ops::BiasActivation{R, rows, cols, b[0], epilogue, intra_op});
+                     },
+                 .reference =
+                     [&](Values& v, int64_t) {
+                       for (int64_t i = 0; i < count; ++i) {
+                         const double x = v[3][i] = v[0][i] + v[1][i % cols] + v[2][i], at = v[4][i];
+                         v[0][i] =
+                             (is_tanh ? std::tanh(x) : x * gate(x)) * (gate(at) + (std::abs(at) < 3 ? at / 6 : 0));
+                       }
+                     }});
+    }
+}
+
 TEST(BiasActivationGrad, EqualsItsFormulaAndSumsTheBias) {
   for (const ActivationRow& a : kActivations)
     for (const auto& [R, rows, cols] : kMatrices)
@@ -269,38 +297,40 @@ TEST(Blend, InterpolatesWithAPerSampleWeight) {
 
 TEST(SpectralNorm, OperationsEqualTheirFormulas) {
   constexpr int64_t R = 2;
-  for (const auto& [rows, cols] : {std::pair<int64_t, int64_t>{3, 5}, {70, 40}}) {
+  for (const auto& [rows, cols] : {std::pair<int64_t, int64_t>{5, 3}, {70, 40}, {260, 253}}) {
     const auto dot = [](const std::vector<double>& a, const std::vector<double>& b) {
       double sum = 0;
       for (size_t i = 0; i < a.size(); ++i) sum += a[i] * b[i];
       return sum;
     };
     Operands make(R, 11);
+    const int64_t count = rows * cols;
     for (const bool updates : {false, true})
-      run_check({.name = fmt::format("vector of {}, updated: {}", rows, updates),
+      run_check({.name = fmt::format("{} x {}, updated: {}", rows, cols, updates),
                  .replicas = R,
-                 .operands = {make.uniform(rows), updates ? make.output(rows) : make.uniform(rows), make.output(1, 1)},
+                 .operands = {make.uniform(count, 0, 1), make.uniform(cols, 0, 1), make.uniform(rows, 0, 1),
+                              make.output(count), make.output(1), make.output(rows)},
                  .run =
                      [&](Device& device, const Blocks& b, bool) {
-                       device.run(ops::SingularVector{R, rows, b[0], b[1], b[2], updates});
+                       device.run(ops::SpectralNorm{R, rows, cols, b[0], b[1], b[2], b[3], b[4], b[5], updates});
                      },
                  .reference =
-                     [&](Values& v, int64_t) {
-                       for (int64_t i = 0; i < rows && updates; ++i) v[1][i] = v[0][i] / std::sqrt(dot(v[0], v[0]));
-                       v[2][0] = dot(v[0], v[1]);
+                     [&](Values& all, int64_t) {
+                       std::vector<double>&w = all[0], &u = all[1], &v = all[2], &wu = all[5];
+                       const auto normalize = [&](std::vector<double>& x) {
+                         for (const double norm = std::sqrt(dot(x, x)); double& value : x) value /= norm;
+                       };
+                       if (updates) {
+                         u.assign(cols, 0);
+                         for (int64_t i = 0; i < count; ++i) u[i % cols] += w[i] * v[i / cols];
+                         normalize(u);
+                       }
+                       wu.assign(rows, 0);
+                       for (int64_t i = 0; i < count; ++i) wu[i / cols] += w[i] * u[i % cols];
+                       if (updates) normalize(v = wu);
+                       all[4][0] = dot(v, wu);
+                       for (int64_t i = 0; i < count; ++i) all[3][i] = w[i] / all[4][0];
                      }});
-    const int64_t count = rows * cols;
-    run_check({.name = "divide",
-               .replicas = R,
-               .operands = {make.uniform(count), make.uniform(1, 0.5f, 2.f), make.output(count)},
-               .run =
-                   [&](Device& device, const Blocks& b, bool) {
-                     device.run(ops::Divide{R, count, b[0], b[1], b[2]});
-                   },
-               .reference =
-                   [&](Values& v, int64_t) {
-                     for (int64_t i = 0; i < count; ++i) v[2][i] = v[0][i] / v[1][0];
-                   }});
     run_check({.name = "gradient",
                .replicas = R,
                .operands = {make.uniform(count), make.uniform(count), make.uniform(cols), make.uniform(rows),

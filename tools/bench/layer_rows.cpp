@@ -13,6 +13,24 @@ constexpr int64_t kBatch = 20;
 void add_images(const Bench& bench, int64_t R) {
   constexpr int64_t kSide = 14, kChannels = 64, kHalf = kSide / 2;
   constexpr int64_t kIn = kBatch * kSide * kSide * kChannels, kOut = kBatch * kHalf * kHalf * kChannels;
+  add_operation(bench, with_replicas("blur", R), 2 * R * kIn, [=](Arena& a) {
+    return ops::Blur{R, kBatch, kSide, kSide, kChannels, /*order=*/2, 1.f, a.floats(R, kIn), a.floats(R, kIn)};
+  });
+  add_operation(bench, with_replicas("squeeze and excitation", R), 2 * R * kIn, [=](Arena& a) {
+    constexpr int64_t kHidden = kChannels / 4, kWeights = kChannels * kHidden;
+    return ops::SqueezeExcitation{R,
+                                  kBatch,
+                                  kSide * kSide,
+                                  kChannels,
+                                  kHidden,
+                                  a.floats(R, kIn),
+                                  a.floats(R, kWeights),
+                                  a.floats(R, kHidden),
+                                  a.floats(R, kWeights),
+                                  a.floats(R, kChannels),
+                                  a.floats(R, 2 * kBatch * (kChannels + kHidden)),
+                                  a.floats(R, kIn)};
+  });
   for (const auto& [name, kind] :
        {std::pair{"max", ops::Pool::Kind::kMax}, std::pair{"average", ops::Pool::Kind::kAverage}}) {
     add_operation(bench, with_replicas(std::string(name) + " pool", R), R * (kIn + kOut), [=, kind = kind](Arena& a) {
@@ -177,11 +195,17 @@ void add_regularizers(const Bench& bench, int64_t R) {
   });
   add_operation(bench, with_replicas("blend", R), 3 * R * kSize,
                 [=](Arena& a) { return ops::Blend{R, kBatch, kWidth, a.floats(R, kSize), a.floats(R, kSize), {}}; });
-  add_operation(bench, with_replicas("singular vector", R), 3 * R * kWidth, [=](Arena& a) {
-    return ops::SingularVector{R, kWidth, a.floats(R, kWidth), a.floats(R, kWidth), a.floats(R, 1), /*updates=*/true};
-  });
-  add_operation(bench, with_replicas("divide", R), 2 * R * kWeights, [=](Arena& a) {
-    return ops::Divide{R, kWeights, a.floats(R, kWeights), a.floats(R, 1), a.floats(R, kWeights)};
+  add_operation(bench, with_replicas("spectral norm", R), 2 * R * kWeights, [=](Arena& a) {
+    return ops::SpectralNorm{R,
+                             kWidth,
+                             kWidth,
+                             a.floats(R, kWeights),
+                             a.floats(R, kWidth),
+                             a.floats(R, kWidth),
+                             a.floats(R, kWeights),
+                             a.floats(R, 1),
+                             a.floats(R, kWidth),
+                             /*updates=*/true};
   });
   add_operation(bench, with_replicas("spectral grad", R), 4 * R * kWeights, [=](Arena& a) {
     return ops::SpectralGrad{R,

@@ -176,7 +176,8 @@ Tensor BatchedModel::forward(const Tensor& x, const Pass& pass) {
   latest_pass_.inputs = std::move(inputs);
   const Executor current = executor();
   current.forward();
-  for (size_t i = 1; i < latest_->output_gradients.size(); ++i)  // An output that no loss reads has no gradient.
+  // An output that no loss reads has no gradient.
+  for (size_t i = 1; i < latest_->output_gradients.size() && !pass.has_all_losses; ++i)
     device_->run(ops::Fill{replicas_, x.batch * network->output(i).size(), current.output_gradient(i).block()});
   return current.output();
 }
@@ -219,7 +220,7 @@ bool BatchedModel::begin_backward(Grads wanted) {
 Tensor BatchedModel::backward(const Tensor& dy, Grads wanted) {
   if (!begin_backward(wanted)) return {nullptr, 0, dy.batch, network_->input(), 0};
   check_output_gradient(dy);
-  input_gradients_ = executor().backward(dy, wanted, [&](const Network::Node& node, LayerContext& c) {
+  input_gradients_ = executor().backward({dy}, wanted, [&](const Network::Node& node, LayerContext& c) {
     if (wanted != Grads::kInput) c.gradients = node.gradient_views(gradients(), {0, network_->parameters()});
     node.layer->backward(c);
   });

@@ -104,6 +104,7 @@ class BatchedModel {
     std::vector<Tensor> inputs = {};  ///< [R or 1, B, ...] the network's inputs after the first; a surplus is ignored
     /// If set, this part of network() runs in its place. The backward pass leaves the other layers' gradients alone.
     std::shared_ptr<const Network> part = nullptr;
+    bool has_all_losses = false;  ///< the caller will write every output_gradient(), so they need not start at 0
   };
   /// Runs a forward pass. A single input is broadcast to all replicas. The result is valid until the next forward pass.
   ///   x [R or 1, B, input] -> [R, B, output], the first output

@@ -2,6 +2,7 @@
 
 #include <algorithm>
 #include <numeric>
+#include <utility>
 
 namespace agon {
 namespace {
@@ -37,64 +38,80 @@ class BufferPlanner {
 }  // namespace
 
 PassLayout::PassLayout(const Network& network, int64_t batch, int64_t groups, bool backward)
-    : batch(batch), groups(groups), slots(network.nodes().size()) {
+    : batch(batch), groups(groups), slots(network.values().size()) {
+  for (const Network::Node& step : network.steps()) slots[step.output].step = &step;
   plan_activations(network, backward);
   if (backward) plan_gradients(network);
 }
 
 void PassLayout::plan_activations(const Network& network, bool backward) {
   const auto storage = [&](size_t value) { return network.values()[value].storage; };
-  const auto slot_of = [&](size_t value) -> Slot& { return slots[value - network.inputs()]; };
-  std::vector<int> readers(network.values().size());
+  std::vector<int> readers(slots.size());
+  std::vector<bool> is_kept(slots.size());  // for the backward pass
   for (const size_t output : network.outputs()) ++readers[storage(output)];
-  for (const Network::Node& node : network.nodes())
-    for (const size_t input : node.inputs) readers[storage(input)] += !node.traits.view;
+  for (const Network::Node& step : network.steps()) {
+    is_kept[step.output] = backward && step.traits.keeps_output;
+    for (size_t i = 0; i < step.inputs.size(); ++i) {
+      ++readers[storage(step.inputs[i])];
+      if (backward && i + step.has_residual < step.inputs.size() &&
+          (!step.traits.discards_inputs || step.weights().size() > 0))
+        is_kept[storage(step.inputs[i])] = true;
+    }
+  }
 
   BufferPlanner planner;
   std::vector<int> pending = readers;
-  for (const Network::Node& node : network.nodes()) {
-    if (node.traits.view) continue;
-    const size_t first = storage(node.inputs.front());
-    const Network::Node* const producer = network.producer(first);
-    const bool in_place = node.traits.in_place && producer && !producer->traits.keeps_output && readers[first] == 1;
-    Slot& slot = slot_of(node.output);
-    slot.y = in_place ? slot_of(first).y : planner.take(batch * node.out.size());
-    slot.saved = planner.take(node.layer->saved_floats(node.in, batch, groups));
-    if (backward) continue;
-    planner.release(slot.saved);
-    for (size_t i = in_place; i < node.inputs.size(); ++i)
-      if (const size_t input = storage(node.inputs[i]); --pending[input] == 0 && network.producer(input))
-        planner.release(slot_of(input).y);
+  for (const Network::Node& step : network.steps()) {
+    const size_t first = storage(step.inputs.front());
+    const Network::Node* const producer = slots[first].step;
+    const bool in_place = step.traits.in_place && producer && !producer->traits.keeps_output && readers[first] == 1;
+    Slot& slot = slots[step.output];
+    slot.y = in_place ? slots[first].y : planner.take(batch * step.out.size());
+    if (const int64_t floats = step.layer->saved_floats(step.in, batch, groups); floats > 0) {
+      slot.saved = planner.take(floats);
+      if (!backward) planner.release(slot.saved);
+    }
+    if (backward && step.activation.first == Activation::kHardswish)
+      slot.preactivation = planner.take(batch * step.out.size());
+    for (size_t i = in_place; i < step.inputs.size(); ++i)
+      if (const size_t input = storage(step.inputs[i]); --pending[input] == 0 && slots[input].step && !is_kept[input])
+        planner.release(slots[input].y);
   }
   const std::vector<int64_t> offsets = planner.offsets();
-  for (Slot& slot : slots) slot.y = offsets[slot.y], slot.saved = offsets[slot.saved];
+  for (Slot& slot : slots) {
+    slot.y = offsets[slot.y], slot.saved = offsets[slot.saved];
+    if (slot.preactivation) slot.preactivation = offsets[*slot.preactivation];
+  }
   activations = offsets.back();
 }
 
-// The first gradient that reaches a value stays in its buffer. Executor::backward() adds the others to it.
+// Each gradient that reaches a value gets a buffer, to which Executor::backward() adds the sum of the earlier ones.
 void PassLayout::plan_gradients(const Network& network) {
   BufferPlanner planner;
-  std::map<size_t, int64_t> buffers;  // by storage
-  for (const size_t output : network.outputs()) {
-    output_gradients.push_back(planner.take(batch * network.values()[output].shape.size()));
-    buffers.emplace(network.values()[output].storage, output_gradients.back());
-  }
-  for (size_t i = slots.size(); i-- > 0;) {
-    const Network::Node& node = network.nodes()[i];
-    if (node.traits.view) continue;
-    std::vector<int64_t> finished{buffers.at(node.output)};
-    for (const size_t input : node.inputs) {
-      const Network::Value& value = network.values()[input];
-      if (node.traits.in_place && slots[i].dx.empty() && buffers.emplace(value.storage, finished.front()).second) {
-        slots[i].dx.push_back(kInPlace);
-        finished.clear();
-        continue;
-      }
-      slots[i].dx.push_back(planner.take(batch * value.shape.size()));
-      if (!buffers.emplace(value.storage, slots[i].dx.back()).second) finished.push_back(slots[i].dx.back());
+  std::map<size_t, int64_t> sums;      // by storage
+  std::map<size_t, Slot*> completers;  // likewise
+  std::vector<int64_t> finished;
+  const auto add = [&](size_t value, int64_t buffer, Slot* completer) {
+    const size_t storage = network.values()[value].storage;
+    if (sums.contains(storage)) finished.push_back(sums[storage]);
+    sums[storage] = buffer;
+    completers[storage] = completer;
+  };
+  for (const size_t output : network.outputs())
+    add(output, output_gradients.emplace_back(planner.take(batch * network.values()[output].shape.size())), nullptr);
+  for (auto step = network.steps().rbegin(); step != network.steps().rend(); ++step) {
+    Slot& slot = slots[step->output];
+    const int64_t dy = sums.at(step->output);
+    if (!step->traits.in_place && !step->has_residual) finished.push_back(dy);
+    for (size_t i = 0; i < step->inputs.size(); ++i) {
+      const bool is_dy = step->has_residual ? i + 1 == step->inputs.size() : step->traits.in_place && i == 0;
+      slot.dx.push_back(is_dy ? kInPlace : planner.take(batch * network.values()[step->inputs[i]].shape.size()));
+      add(step->inputs[i], is_dy ? dy : slot.dx.back(), i == 0 ? &slot : nullptr);
     }
-    for (const int64_t buffer : finished) planner.release(buffer);
+    for (const int64_t buffer : std::exchange(finished, {})) planner.release(buffer);
   }
+  for (const auto& [storage, slot] : completers)
+    if (slot) slot->completes_dx = true;
   const std::vector<int64_t> offsets = planner.offsets();
   for (int64_t& buffer : output_gradients) buffer = offsets[buffer];
   for (Slot& slot : slots)
@@ -109,80 +126,107 @@ Tensor Executor::tensor(const StridedPtr<float>& memory, int64_t offset, const S
 Tensor Executor::value(size_t index) const {
   const Network::Value& value = network.values()[index];
   return value.storage < inputs.size() ? tensor(inputs[value.storage].block(), 0, value.shape)
-                                       : tensor(activations, slot(value.storage).y, value.shape);
+                                       : tensor(activations, layout.slots[value.storage].y, value.shape);
 }
 
 Tensor Executor::output_gradient(size_t index) const {
   return tensor(gradients, layout.output_gradients[index], network.output(index));
 }
 
-LayerContext Executor::context(const Network::Node& node) const {
+ActivationGrad Executor::derivative(const Network::Node& step) const {
+  if (primal) return primal->derivative(step);
+  const auto [activation, slope] = step.activation;
+  if (activation == Activation::kNone) return {};
+  const PassLayout::Slot& slot = layout.slots[step.output];
+  return {{activations.data + slot.preactivation.value_or(slot.y), activations.stride}, activation, slope};
+}
+
+LayerContext Executor::context(const Network::Node& step) const {
+  const PassLayout::Slot& slot = layout.slots[step.output];
   LayerContext c = common;
-  c.training &= !node.spec.frozen;
-  c.key.draw = common.key.draw * Network::kMaxRandomLayers + node.draw % Network::kMaxRandomLayers;
-  for (const size_t input : node.inputs) c.inputs.push_back(value(input));
+  c.training &= !step.spec.frozen;
+  c.key.draw = common.key.draw * Network::kMaxRandomLayers + step.draw % Network::kMaxRandomLayers;
+  for (size_t i = 0; i + step.has_residual < step.inputs.size(); ++i) c.inputs.push_back(value(step.inputs[i]));
   c.x = c.inputs.front();
-  c.y = value(node.output);
-  for (size_t i = 0; i < node.parameters.size(); ++i) {
-    const Parameter& p = node.parameters[i];
+  c.y = value(step.output);
+  for (size_t i = 0; i < step.parameters.size(); ++i) {
+    const Parameter& p = step.parameters[i];
     const StridedPtr<float> arena = p.frozen ? StridedPtr<float>{frozen, 0} : p.trained() ? weights : state;
-    c.parameters.push_back({arena.data + node.offsets[i], arena.stride});
+    c.parameters.push_back({arena.data + step.offsets[i], arena.stride});
   }
-  c.saved = {activations.data + slot(node.output).saved, activations.stride};
+  c.saved = {activations.data + slot.saved, activations.stride};
+  if (step.has_residual) c.epilogue.residual = value(step.inputs.back()).block();
+  if (slot.preactivation) c.epilogue.preactivation = {activations.data + *slot.preactivation, activations.stride};
+  if (primal)
+    c.epilogue.factor = derivative(step);
+  else
+    std::tie(c.epilogue.activation, c.epilogue.slope) = step.activation;
   c.scratch.release();
+  c.device.annotate(step.spec.where);
   return c;
 }
 
 void Executor::forward() const {
-  for (const Network::Node& node : network.nodes()) {
-    if (node.traits.view) continue;
-    LayerContext c = context(node);
+  for (const Network::Node& step : network.steps()) {
+    LayerContext c = context(step);
     if (primal) {
-      const LayerContext original = primal->context(node);
+      const LayerContext original = primal->context(step);
       c.primal = &original;
-      node.layer->jvp(c);
+      step.layer->jvp(c);
     } else {
-      node.layer->forward(c);
+      step.layer->forward(c);
     }
   }
+  common.device.annotate({});
 }
 
-std::vector<Tensor> Executor::backward(const Tensor& dy, Grads wanted, const Backward& run) const {
+std::vector<Tensor> Executor::backward(const std::vector<Tensor>& dy, Grads wanted, const Backward& run) const {
   const std::vector<Network::Value>& values = network.values();
   const auto is_needed = [&](size_t value) {
     return (wanted != Grads::kParams && values[value].depends_on_input) ||
            (wanted != Grads::kInput && values[value].depends_on_weights);
   };
   std::vector<StridedPtr<float>> sums(values.size());  // by storage
+  std::vector<bool> has_factor(values.size());         // the sum includes the derivative of the fused activation
   const auto add_gradient = [&](size_t value, const StridedPtr<float>& gradient) {
-    if (StridedPtr<float>& sum = sums[values[value].storage]; !sum)
-      sum = gradient;
-    else
+    if (const StridedPtr<float> earlier = std::exchange(sums[values[value].storage], gradient))
       common.device.run(ops::Axpby{.replicas = common.replicas,
                                    .count = common.batch * values[value].shape.size(),
-                                   .x = gradient,
-                                   .y = sum,
+                                   .x = earlier,
+                                   .y = gradient,
                                    .intra_op = common.intra_op});
   };
   for (size_t i = 0; i < network.outputs().size(); ++i)
-    add_gradient(network.outputs()[i], i == 0 ? dy.block() : output_gradient(i).block());
+    add_gradient(network.outputs()[i], (i < dy.size() ? dy[i] : output_gradient(i)).block());
 
-  for (auto node = network.nodes().rbegin(); node != network.nodes().rend(); ++node) {
-    if (node->traits.view || !is_needed(node->output)) continue;
-    LayerContext c = context(*node);
-    const std::optional<LayerContext> original = primal ? std::optional(primal->context(*node)) : std::nullopt;
+  for (auto step = network.steps().rbegin(); step != network.steps().rend(); ++step) {
+    if (!is_needed(step->output)) continue;
+    const PassLayout::Slot& slot = layout.slots[step->output];
+    LayerContext c = context(*step);
+    const std::optional<LayerContext> original = primal ? std::optional(primal->context(*step)) : std::nullopt;
     c.primal = original ? &*original : nullptr;
-    c.dy = tensor(sums[node->output], 0, node->out);
-    c.dinputs.resize(node->inputs.size());
+    c.dy = tensor(sums[step->output], 0, step->out);
+    if (!has_factor[step->output]) c.dy_factor = derivative(*step);
+    c.dinputs.resize(c.inputs.size());
     for (size_t i = 0; i < c.dinputs.size(); ++i)
-      if (const int64_t offset = slot(node->output).dx[i]; is_needed(node->inputs[i]))
-        c.dinputs[i] = offset == PassLayout::kInPlace ? tensor(c.dy.block(), 0, c.inputs[i].shape)
-                                                      : tensor(gradients, offset, c.inputs[i].shape);
+      if (is_needed(step->inputs[i]))
+        c.dinputs[i] = slot.dx[i] == PassLayout::kInPlace ? tensor(c.dy.block(), 0, c.inputs[i].shape)
+                                                          : tensor(gradients, slot.dx[i], c.inputs[i].shape);
     c.dx = c.dinputs.front();
-    run(*node, c);
+    if (const size_t input = values[step->inputs.front()].storage; c.dx && step->traits.fuses == Fuses::kEpilogue) {
+      c.dx_epilogue.residual = std::exchange(sums[input], {});
+      // A layer that sums the gradient of its bias multiplies by the derivative in that operation.
+      const Network::Node* const before = layout.slots[input].step;
+      has_factor[input] = before && slot.completes_dx &&
+                          (wanted == Grads::kInput || primal || !before->traits.geometry || before->spec.frozen);
+      if (has_factor[input]) c.dx_epilogue.factor = derivative(*before);
+    }
+    run(*step, c);
     for (size_t i = 0; i < c.dinputs.size(); ++i)
-      if (c.dinputs[i]) add_gradient(node->inputs[i], c.dinputs[i].block());
+      if (c.dinputs[i]) add_gradient(step->inputs[i], c.dinputs[i].block());
+    if (step->has_residual && is_needed(step->inputs.back())) add_gradient(step->inputs.back(), c.dy.block());
   }
+  common.device.annotate({});
   std::vector<Tensor> dx(inputs.size());
   for (size_t i = 0; i < dx.size() && wanted != Grads::kParams; ++i) dx[i] = tensor(sums[i], 0, network.input(i));
   return dx;

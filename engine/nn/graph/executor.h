@@ -7,24 +7,27 @@
 
 namespace agon {
 
-/// Plans one replica's memory for a pass of a given batch size. All offsets and sizes are in floats. Gradients, and the
-/// activations of a pass without a backward pass, reuse the memory of values that are no longer needed.
+/// Plans one replica's memory for a pass of a given batch size. All offsets and sizes are in floats. Activations and
+/// gradients reuse the memory of values that are no longer needed.
 struct PassLayout {
   /// Plans a forward pass and, if `backward` is true, its backward pass.
   PassLayout(const Network& network, int64_t batch, int64_t groups, bool backward);
 
   static constexpr int64_t kInPlace = -1;  ///< in Slot::dx: the gradient overwrites dy
 
-  /// Locates one node's memory. Views have none.
+  /// Locates the memory of one of Network::steps().
   struct Slot {
-    int64_t y = 0;            ///< offset of the output within the activations
-    int64_t saved = 0;        ///< offset of the values saved for the backward pass, within the activations
-    std::vector<int64_t> dx;  ///< offset of each input's gradient within the gradients
+    const Network::Node* step = nullptr;   ///< null for the network's inputs, and for values that are not computed
+    int64_t y = 0;                         ///< offset of the output within the activations
+    int64_t saved = 0;                     ///< offset of the values saved for the backward pass, within the activations
+    std::optional<int64_t> preactivation;  ///< offset of the input of a fused activation, if its derivative needs that
+    std::vector<int64_t> dx;               ///< offset of each input's gradient within the gradients
+    bool completes_dx = false;  ///< no later step of the backward pass adds to the gradient of the first input
   };
 
   int64_t batch;                          ///< samples per replica
   int64_t groups;                         ///< see LayerContext::groups
-  std::vector<Slot> slots;                ///< one per node
+  std::vector<Slot> slots;                ///< indexed by the output, as Network::values()
   std::vector<int64_t> output_gradients;  ///< offset of each output's gradient within the gradients
   int64_t activations = 0;                ///< size of all outputs and saved values
   int64_t gradients = 0;                  ///< size of the memory that only the backward pass uses
@@ -34,7 +37,7 @@ struct PassLayout {
   void plan_gradients(const Network& network);
 };
 
-/// Runs a network's layers in order, for all replicas at once. Owns no memory.
+/// Runs a network's steps in order, for all replicas at once. Owns no memory.
 struct Executor {
   const Network& network;
   const PassLayout& layout;
@@ -55,17 +58,18 @@ struct Executor {
   /// Returns the buffer [R, B, ...] into which a loss writes d(loss)/d(output).
   Tensor output_gradient(size_t index = 0) const;
 
-  /// Provides memory for a node's parameter gradients and calls its Layer::backward().
+  /// Provides memory for a step's parameter gradients and calls its Layer::backward().
   using Backward = std::function<void(const Network::Node&, LayerContext&)>;
-  /// Calls `run` for the nodes that contribute to the `wanted` gradients, in reverse order. `dy` belongs to the first
-  /// output, and output_gradient() to each other one. Overwrites all of them.
-  ///   dy [R, B, output] -> dx [R, B, ...] of each input; null for Grads::kParams, and where no gradient arrives
-  std::vector<Tensor> backward(const Tensor& dy, Grads wanted, const Backward& run) const;
+  /// Calls `run` for the steps that contribute to the `wanted` gradients, in reverse order. `dy` belongs to the first
+  /// outputs, and output_gradient() to each other one. Overwrites all of them.
+  ///   dy [R, B, output] each -> dx [R, B, ...] of each input; null for Grads::kParams, and where no gradient arrives
+  std::vector<Tensor> backward(const std::vector<Tensor>& dy, Grads wanted, const Backward& run) const;
 
  private:
   Tensor value(size_t index) const;
-  LayerContext context(const Network::Node& node) const;
-  const PassLayout::Slot& slot(size_t value) const { return layout.slots[value - network.inputs()]; }
+  LayerContext context(const Network::Node& step) const;
+  /// Returns the derivative of the activation that is fused into `step`, at the inputs of `primal` if that is set.
+  ActivationGrad derivative(const Network::Node& step) const;
   Tensor tensor(const StridedPtr<float>& memory, int64_t offset, const Shape& shape) const;
 };
 

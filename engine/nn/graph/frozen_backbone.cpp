@@ -18,7 +18,7 @@ std::optional<BackboneSplit> BackboneSplit::of(const std::shared_ptr<const Netwo
   std::vector<size_t> features;
   std::ranges::copy_if(read, std::back_inserter(features),
                        [&](size_t value) { return value > 0 && fixed.contains(value); });
-  const auto backbone = std::make_shared<Network>(network, features);
+  const auto backbone = std::make_shared<Network>(network, features, std::vector<size_t>{}, /*first_order=*/true);
   if (!backbone->find([](const Network::Node& node) { return !node.parameters.empty(); })) return std::nullopt;
   BackboneSplit split{backbone, std::make_shared<Network>(network, network->outputs(), features)};
 
@@ -82,13 +82,11 @@ std::vector<Tensor> FrozenBackbone::features() const {
 Tensor FrozenBackbone::backward() {
   model_.record_compute(plans_.at(x_.batch).flops.backward[static_cast<int>(Grads::kInput)], 0);
   if (model_.replicas() == 0) return {};
-  const Executor pass = executor();
-  const Math math = model_.math(scratch_);
-  for (size_t i = 0; i < backbone_->outputs().size(); ++i)
-    math.assign(pass.output_gradient(i), model_.input_gradient(1 + i));
-  const auto run = [](const Network::Node& node, LayerContext& c) { node.layer->backward(c); };
-  const Tensor dx = pass.backward(pass.output_gradient(), Grads::kInput, run).front();
-  if (const Tensor beside = model_.input_gradient(0)) math.add(dx, beside);
+  std::vector<Tensor> dy;
+  for (size_t i = 0; i < backbone_->outputs().size(); ++i) dy.push_back(model_.input_gradient(1 + i));
+  const auto run = [](const Network::Node& step, LayerContext& c) { step.layer->backward(c); };
+  const Tensor dx = executor().backward(dy, Grads::kInput, run).front();
+  if (const Tensor beside = model_.input_gradient(0)) model_.math(scratch_).add(dx, beside);
   return dx;
 }
 

@@ -14,8 +14,12 @@ Tensor GradientPenalty::select_outputs(const std::vector<size_t>& outputs) {
   }
   for (size_t i = 0; i < model_.executor().network.outputs().size(); ++i) {
     const Tensor e = model_.output_gradient(i);
-    model_.device().run(ops::Fill{.replicas = e.replicas, .count = e.size_per_replica(), .y = e.block()});
-    if (std::ranges::count(outputs, i) > 0)
+    const bool is_selected = std::ranges::count(outputs, i) > 0;
+    model_.device().run(ops::Fill{.replicas = e.replicas,
+                                  .count = e.size_per_replica(),
+                                  .y = e.block(),
+                                  .value = is_selected && e.shape.channels == 1 ? 1.f : 0.f});
+    if (is_selected && e.shape.channels > 1)
       model_.math(scratch_).assign(View(e).narrow(3, 0, 1), View({one_.data(), 0}, {1}));
   }
   return model_.output_gradient();
@@ -64,7 +68,7 @@ void GradientPenalty::accumulate(const Tensor& x, const BatchedModel::Pass& pass
   const StridedPtr<float> own = model_.reserve(gradients_, P, &BatchedModel::Memory::gradients);
   const ops::Axpby add_own{.replicas = R, .count = P, .x = own, .y = model_.gradients(), .intra_op = model_.intra_op()};
   std::map<const Network::Node*, std::vector<Tensor>> curvature;
-  linearized.backward(select_outputs(outputs), Grads::kParams, [&](const Network::Node& node, LayerContext& c) {
+  linearized.backward({select_outputs(outputs)}, Grads::kParams, [&](const Network::Node& node, LayerContext& c) {
     c.gradients = node.gradient_views(own, {0, P});
     for (size_t p = 0; p < c.gradients.size(); ++p)
       if (node.parameters[p].is_additive()) c.gradients[p] = {};
@@ -75,7 +79,7 @@ void GradientPenalty::accumulate(const Tensor& x, const BatchedModel::Pass& pass
   });
   device.run(add_own);
   if (has_curvature) {
-    primal.backward(select_outputs({}), Grads::kParams, [&](const Network::Node& node, LayerContext& c) {
+    primal.backward({select_outputs({})}, Grads::kParams, [&](const Network::Node& node, LayerContext& c) {
       c.gradients = node.gradient_views(own, {0, P});
       node.layer->backward(c);
       for (size_t i = 0; i < curvature[&node].size(); ++i)

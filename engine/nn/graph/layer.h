@@ -79,6 +79,7 @@ struct LayerContext {
   Tensor y;                                   ///< output [R, B, out]
   std::vector<StridedPtr<float>> parameters;  ///< in the order of Layer::parameters()
   StridedPtr<float> saved;                    ///< [R, saved_floats()], kept from forward to backward
+  Epilogue epilogue;                          ///< to apply to y, without a bias; see LayerTraits::fuses
 
   // Backward only.
 
@@ -91,6 +92,8 @@ struct LayerContext {
   /// If set, backward() applies this update to the layer's weights, and gradients[0] is null. Requires
   /// LayerTraits::outer_product.
   std::optional<ops::Optimizer> optimizer;
+  ActivationGrad dy_factor;  ///< that of a fused activation, by which the layer must first multiply dy in place
+  Epilogue dx_epilogue;      ///< to apply to dx
 
   // Layer::jvp() and Layer::double_backward() only. There, `inputs` and `y` are tangents.
 
@@ -101,6 +104,8 @@ struct LayerContext {
   Math math() const { return {device, replicas, intra_op, scratch}; }
   /// Returns the arguments of an ordinary backward() at the primal inputs, from dy to `dinputs`.
   LayerContext at_primal() const;
+  /// Multiplies `values` [R, B, ...] in place by `factor`.
+  void multiply(const Tensor& values, const ActivationGrad& factor) const;
 };
 
 /// Describes the GEMM or convolution that a layer computes, for tools such as benchmarks.
@@ -121,6 +126,13 @@ enum class Curvature {
   kCurved,   ///< Layer::double_backward() writes LayerContext::curvature
 };
 
+/// Says what a layer can do for its neighbors in the same operations. Network::steps() then leaves these out.
+enum class Fuses {
+  kNothing,
+  kActivation,  ///< the activation of LayerContext::epilogue, and LayerContext::dy_factor, except in second order
+  kEpilogue,    ///< all of LayerContext::epilogue, dy_factor and dx_epilogue; the layer has one input
+};
+
 /// Describes what the engine and the algorithms need to know of a layer.
 struct LayerTraits {
   Curvature curvature = Curvature::kUnknown;
@@ -131,7 +143,7 @@ struct LayerTraits {
   bool mixes_samples = false;     ///< in training, an output depends on other samples of the batch
   bool rearranges = false;        ///< every output value is an input value
   bool input_embedding = false;   ///< when first in a list, it is the module "embedding", outside the numbered ones
-  std::optional<std::pair<Activation, float>> activation = {};  ///< what Layer::fuse() is offered, with its slope
+  std::optional<std::pair<Activation, float>> activation = {};  ///< that the layer equals, with its slope
   std::optional<LayerGeometry> geometry = {};                   ///< of a linear or convolution layer
 
   // Optimizations.
@@ -139,6 +151,9 @@ struct LayerTraits {
   bool view = false;          ///< the output is the input with another shape; the layer is never called
   bool in_place = false;      ///< y may alias x, and dx may alias dy
   bool keeps_output = false;  ///< backward() reads y, so the next layer must not overwrite it
+  /// No pass after forward() reads the inputs, except for the gradients of parameters, so their memory can be reused.
+  bool discards_inputs = false;
+  Fuses fuses = Fuses::kNothing;
   /// The gradient of the first parameter is x^T dy, with one row per sample and the dy that backward() leaves behind,
   /// and a second one is a bias. backward() supports LayerContext::optimizer.
   bool outer_product = false;
@@ -177,9 +192,6 @@ class Layer {
   /// Appends the layer's evaluation-mode computation to an ONNX graph. Returns the name of the result, or "" if the
   /// layer cannot be exported. OnnxContext is in onnx.h.
   virtual std::string to_onnx(const OnnxContext& /*o*/) const { return ""; }
-
-  /// Tries to fuse the following activation into this layer. Returns true if the layer now computes it.
-  virtual bool fuse(Activation /*activation*/, float /*slope*/) { return false; }
 };
 
 /// Lets a LayerKind expand into several layers. A value is an input of the network or the output of a layer.

@@ -9,6 +9,7 @@
 
 #include "engine/config/toml.h"
 #include "engine/io/checksum.h"
+#include "engine/nn/graph/fusion.h"
 #include "engine/nn/graph/init.h"
 #include "engine/nn/graph/model_limits.h"
 #include "engine/nn/graph/onnx.h"
@@ -43,8 +44,9 @@ class Network::Builder final : public GraphBuilder {
     const Value last = add_layers(layers, 0, "", false);
     std::erase(network.outputs_, last);
     network.outputs_.insert(network.outputs_.begin(), last);
-    const std::vector<int> readers = count_readers();
-    for (Node& node : nodes_) finish(node, readers);
+    check_that_all_are_used();
+    for (Node& node : nodes_) finish(node);
+    network.steps_ = fuse_layers(network, network.options_.fuses);
     int64_t model_bytes = 0;  // A pretrained model chooses the sizes of its layers.
     for (const auto& [name, files] : models_) model_bytes += std::filesystem::file_size(files.weights);
     if (!models_.empty()) check_activations(network, model_bytes);
@@ -160,12 +162,8 @@ class Network::Builder final : public GraphBuilder {
     return value;
   }
 
-  /// Returns how many layers and outputs use each value. Throws Error(kUsage) if there are none.
-  std::vector<int> count_readers() const {
-    std::vector<int> readers(values_.size());
-    for (const Value output : network_.outputs_) ++readers[output];
-    for (const Node& node : nodes_)
-      for (const Value input : node.inputs) ++readers[input];
+  void check_that_all_are_used() const {
+    const std::vector<int> readers = count_readers(network_);
     const Value unused = std::ranges::find(readers, 0) - readers.begin();
     if (unused < network_.inputs())
       fail(ErrorCode::kUsage, "{0}.layers: no layer uses the input \"{1}\" ({2}); give one `inputs = [..., \"{1}\"]`",
@@ -174,25 +172,17 @@ class Network::Builder final : public GraphBuilder {
       fail(ErrorCode::kUsage,
            "{}: no layer uses its output ({}); remove it, or give it a name for a later layer's inputs",
            network_.producer(unused)->spec.where, shape(unused).text());
-    return readers;
   }
 
-  /// Fuses an activation, and places the node's output and parameters.
-  void finish(Node& node, const std::vector<int>& readers) {
+  /// Places the node's output and parameters.
+  void finish(Node& node) {
     LayerTraits& traits = node.traits;
     const Value input = node.inputs.front();
-    const bool twice = network_.twice_differentiable();
-    if (twice && !traits.view && traits.curvature == Curvature::kUnknown)
+    if (network_.twice_differentiable() && !traits.view && traits.curvature == Curvature::kUnknown)
       fail(ErrorCode::kUsage,
            "{} has no second-order rule, which gradient penalties need; remove the layer or the penalty, or give the "
            "layer a rule (see Layer::jvp())",
            node.spec.where);
-    if (traits.activation && input >= network_.inputs() && readers[input] == 1 &&
-        !(twice && traits.curvature == Curvature::kCurved)) {
-      Node& before = nodes_[input - network_.inputs()];
-      traits.view = before.layer->fuse(traits.activation->first, traits.activation->second);
-      before.traits.keeps_output |= traits.view;
-    }
     if (node.spec.frozen) traits.random = traits.stateful = traits.outer_product = false;
     node.draw = random_layers_;
     if ((random_layers_ += traits.random) > kMaxRandomLayers)
@@ -245,7 +235,7 @@ Network::Network(std::string name, const std::vector<Input>& inputs, const std::
 }
 
 Network::Network(std::shared_ptr<const Network> whole, const std::vector<size_t>& outputs,
-                 const std::vector<size_t>& given)
+                 const std::vector<size_t>& given, bool first_order)
     : name_(whole->name_), options_(whole->options_), whole_(whole), frozen_(whole->frozen_) {
   std::map<size_t, size_t> renumbered;
   const auto add_input = [&](size_t value, bool gets_gradient) {
@@ -276,6 +266,8 @@ Network::Network(std::shared_ptr<const Network> whole, const std::vector<size_t>
     nodes_.push_back(std::move(node));
   }
   for (const size_t value : outputs) outputs_.push_back(renumbered.at(value));
+  options_.twice_differentiable &= !first_order;
+  steps_ = fuse_layers(*this, options_.fuses);
 }
 
 WeightRange Network::Node::weights(size_t first) const {
@@ -295,12 +287,6 @@ std::vector<StridedPtr<float>> Network::Node::gradient_views(const StridedPtr<fl
     if (parameters[p].trained() && offsets[p] >= range.begin && offsets[p] < range.end)
       views[p] = {memory.data + (offsets[p] - range.begin), memory.stride};
   return views;
-}
-
-int64_t Network::max_unfused_weights() const {
-  int64_t largest = 0;
-  for (const Node& node : nodes_) largest = std::max(largest, node.unfused_weights().size());
-  return largest;
 }
 
 int64_t Network::table_parameters() const {

@@ -23,14 +23,15 @@ class OnnxGraph;
 
 /// Configures a Network.
 struct NetworkOptions {
-  /// Allows gradient penalties. Throws Error(kUsage) for a layer without a second-order rule, and fuses no curved
-  /// activation into the layer before it.
+  /// Allows gradient penalties. Throws Error(kUsage) for a layer without a second-order rule, and leaves out the
+  /// fusions that have none.
   bool twice_differentiable = false;
   /// Returns the values [F] of the frozen parameters; always the same. Empty: they are initialized at random.
   std::function<std::vector<float>(const Network&)> frozen_values = {};
   /// Finds the models of `pretrained` layers. Empty: they are rejected, so that a layer list from a file or a peer
   /// cannot start a download or read a folder.
   std::function<ModelFiles(const std::string& name)> find_model = {};
+  bool fuses = true;  ///< false: each layer is a step of its own; see Network::steps()
 };
 
 /// Describes an architecture: a validated static graph of layers with named inputs and outputs, their shapes and their
@@ -65,10 +66,12 @@ class Network {
     size_t output;                      ///< index into values()
     Shape in;                           ///< shape of one sample of the first input
     Shape out;                          ///< output shape of one sample
-    LayerTraits traits;                 ///< `view` is also set for an activation that is fused into its input's layer
+    LayerTraits traits;                 ///< of the layer
     uint32_t draw;                      ///< number of random layers before this one
     std::vector<Parameter> parameters;  ///< and buffers
     std::vector<int64_t> offsets;       ///< start of each parameter in its arena (weights, state or frozen), in floats
+    bool has_residual = false;          ///< of a step: the last input is added to the layer's output
+    std::pair<Activation, float> activation = {};  ///< of a step: what is applied after that, with its slope
 
     /// Returns the parameter's key in PyTorch's state_dict, such as "3.weight".
     std::string name_of(const Parameter& parameter) const { return spec.prefix + parameter.name; }
@@ -91,9 +94,9 @@ class Network {
   /// Builds the part of `whole` that computes the values `outputs`, as torchvision's create_feature_extractor() does.
   /// The values `given` are not computed, but become the inputs after the first, and get gradients as that does. The
   /// other inputs of `whole` follow, up to the last that is needed. The part uses the parameters of `whole`, at the
-  /// same offsets; see BatchedModel::Pass::part.
+  /// same offsets; see BatchedModel::Pass::part. With `first_order`, it is not twice_differentiable().
   Network(std::shared_ptr<const Network> whole, const std::vector<size_t>& outputs,
-          const std::vector<size_t>& given = {});
+          const std::vector<size_t>& given = {}, bool first_order = false);
 
   /// Returns the name.
   const std::string& name() const { return name_; }
@@ -107,8 +110,11 @@ class Network {
   const Shape& output(size_t index = 0) const { return values_[outputs_[index]].shape; }
   /// Returns the inputs, followed by the output of each node.
   const std::vector<Value>& values() const { return values_; }
-  /// Returns the layers in the order in which they run. Nested lists are flattened.
+  /// Returns the layers, each after those that it reads. Nested lists are flattened.
   const std::vector<Node>& nodes() const { return nodes_; }
+  /// Returns what runs in their place, in order: no views, and one node for each group of fused layers. The values
+  /// inside such a group are never computed.
+  const std::vector<Node>& steps() const { return steps_; }
   /// Returns the node whose output is values()[value], or null for an input.
   const Node* producer(size_t value) const { return value < inputs() ? nullptr : &nodes_[value - inputs()]; }
   /// Returns the activation that produces an output, disregarding layers that only rearrange it.
@@ -128,8 +134,6 @@ class Network {
   int64_t frozen() const { return frozen_; }
   /// Returns how many of the P parameters belong to class embeddings, which are reported separately.
   int64_t table_parameters() const;
-  /// Returns the size of the largest Node::unfused_weights().
-  int64_t max_unfused_weights() const;
   /// Loads the frozen parameters [F].
   std::vector<float> frozen_values() const;
   /// Returns the one copy of the frozen parameters [F] on `device`, which lives as long as somebody holds it.
@@ -149,7 +153,7 @@ class Network {
   NetworkOptions options_;
   std::shared_ptr<const Network> whole_;  // null unless this is a part
   std::vector<Value> values_;
-  std::vector<Node> nodes_;
+  std::vector<Node> nodes_, steps_;
   std::vector<size_t> outputs_;
   int64_t parameters_ = 0;
   int64_t state_ = 0;

@@ -1,28 +1,13 @@
 // Element-wise activations, y = f(x), and the softmax.
 #include <numbers>
 
+#include "engine/nn/graph/layer.h"
 #include "engine/nn/graph/onnx.h"
-#include "engine/nn/layers/biased_layer.h"
 
 namespace agon {
-
-void multiply_by_derivative(const LayerContext& c, const Tensor& values, const Tensor& y, Activation activation,
-                            float slope) {
-  if (activation == Activation::kNone) return;
-  c.device.run(ops::BiasActivationGrad{.replicas = c.replicas,
-                                       .rows = c.batch,
-                                       .cols = values.row_size(),
-                                       .dy = values.block(),
-                                       .y = y.block(),
-                                       .activation = activation,
-                                       .slope = slope,
-                                       .intra_op = c.intra_op});
-}
-
 namespace {
 
-/// Applies a function whose derivative follows from its output. It is fused into a preceding linear or convolution
-/// layer.
+/// Applies a function whose derivative follows from its output.
 class FusableActivation final : public Layer {
  public:
   FusableActivation(Activation kind, double slope) : kind_(kind), slope_(static_cast<float>(slope)) {}
@@ -32,7 +17,8 @@ class FusableActivation final : public Layer {
     return {.curvature = is_curved() ? Curvature::kCurved : Curvature::kNone,
             .activation = std::pair{kind_, slope_},
             .in_place = true,
-            .keeps_output = true};
+            .keeps_output = true,
+            .discards_inputs = true};
   }
 
   void forward(const LayerContext& c) const override {
@@ -72,7 +58,7 @@ class FusableActivation final : public Layer {
   /// Computes to = from f'(y).
   void scale(const LayerContext& c, const Tensor& from, const Tensor& to, const Tensor& y) const {
     copy_unless_same(c, from, to);
-    multiply_by_derivative(c, to, y, kind_, slope_);
+    c.multiply(to, {y.block(), kind_, slope_});
   }
 
   Activation kind_;
@@ -85,7 +71,11 @@ class Pointwise final : public Layer {
   explicit Pointwise(Function f) : f_(f) {}
 
   Shape output(const Shape& in) const override { return in; }
-  LayerTraits traits(const Shape&) const override { return {.curvature = Curvature::kCurved}; }
+  LayerTraits traits(const Shape&) const override {
+    LayerTraits traits{.curvature = Curvature::kCurved};
+    if (f_ == Function::kHardswish) traits.activation = {Activation::kHardswish, 0.f};
+    return traits;
+  }
 
   void forward(const LayerContext& c) const override { c.math().assign(c.y, apply(f_, c.x)); }
   void backward(const LayerContext& c) const override { c.math().assign(c.dx, apply(f_, c.x, 1) * c.dy); }

@@ -49,12 +49,15 @@ class ConvolutionBase : public BiasedLayer {
   void backward(const LayerContext& c) const override {
     begin_backward(c);
     if (!c.gradients.empty()) run(c, Direction::kWeightGrad, c.x, c.gradients[0], c.dy);
-    if (c.dx) run(c, backward_direction(), c.dx, c.parameters[0], c.dy);
+    if (c.dx) run(c, backward_direction(), c.dx, c.parameters[0], c.dy, c.dx_epilogue);
   }
   LayerTraits traits(const Shape&) const override {
     using Kind = LayerGeometry::Kind;
     const Kind kind = forward_direction() == Direction::kForward ? Kind::kConv : Kind::kConvTranspose;
-    return {.curvature = Curvature::kNone, .geometry = LayerGeometry{kind, kernel_, stride_, pad_}};
+    return {.curvature = Curvature::kNone,
+            .geometry = LayerGeometry{kind, kernel_, stride_, pad_},
+            .discards_inputs = true,
+            .fuses = Fuses::kEpilogue};
   }
 
  protected:

@@ -16,7 +16,11 @@ class Linear final : public BiasedLayer {
 
   Shape output(const Shape& in) const override { return {in.height, in.width, out_}; }
   LayerTraits traits(const Shape& in) const override {
-    return {.curvature = Curvature::kNone, .geometry = LayerGeometry{}, .outer_product = in.flat()};
+    return {.curvature = Curvature::kNone,
+            .geometry = LayerGeometry{},
+            .discards_inputs = true,
+            .fuses = Fuses::kEpilogue,
+            .outer_product = in.flat()};
   }
   std::vector<Parameter> parameters(const Shape& in) const override {
     std::vector<Parameter> list{{"weight", Parameter::Role::kWeight, {in.channels, out_}, {1, 0}, in.channels, out_}};
@@ -57,7 +61,8 @@ class Linear final : public BiasedLayer {
                              .b = c.parameters[0],
                              .c = c.dx.block(),
                              .precision = c.precision,
-                             .intra_op = c.intra_op});
+                             .intra_op = c.intra_op,
+                             .epilogue = c.dx_epilogue});
     if (c.optimizer)
       c.device.run(ops::DenseStep{.replicas = c.replicas,
                                   .rows = rows(c),

@@ -41,7 +41,9 @@ class Add final : public Layer {
   explicit Add(const LayerSpec& spec) : shapes_(spec.shapes), out_(broadcast_shape(spec)) {}
 
   Shape output(const Shape&) const override { return out_; }
-  LayerTraits traits(const Shape& in) const override { return {.curvature = Curvature::kNone, .in_place = in == out_}; }
+  LayerTraits traits(const Shape& in) const override {
+    return {.curvature = Curvature::kNone, .in_place = in == out_, .discards_inputs = true};
+  }
   void forward(const LayerContext& c) const override {
     for (size_t i = c.y.data == c.x.data; i < c.inputs.size(); ++i) c.math().run(c.y, c.inputs[i], i > 0);
   }
@@ -87,7 +89,7 @@ class Cat final : public Layer {
   }
 
   Shape output(const Shape& in) const override { return {in.height, in.width, begin_.back()}; }
-  LayerTraits traits(const Shape&) const override { return {.curvature = Curvature::kNone}; }
+  LayerTraits traits(const Shape&) const override { return {.curvature = Curvature::kNone, .discards_inputs = true}; }
   void forward(const LayerContext& c) const override {
     for (size_t i = 0; i < c.inputs.size(); ++i) c.math().assign(part(c.y, i), c.inputs[i]);
   }

@@ -103,7 +103,8 @@ class BatchNorm : public Normalization {
       : Normalization(spec), momentum_(static_cast<float>(spec.number("momentum", 0.1, 0, 1))) {}
 
   LayerTraits traits(const Shape&) const override {
-    return {.curvature = Curvature::kCurved, .batch_statistics = true, .mixes_samples = true};
+    return {
+        .curvature = Curvature::kCurved, .batch_statistics = true, .mixes_samples = true, .fuses = Fuses::kActivation};
   }
   std::vector<Parameter> parameters(const Shape& in) const override {
     const int64_t c = in.channels;
@@ -123,6 +124,7 @@ class BatchNorm : public Normalization {
   void forward(const LayerContext& c) const override { normalize(c, c.y.block(), c.parameters[0], c.parameters[1]); }
   void backward(const LayerContext& c) const override {
     const bool param_grads = !c.gradients.empty();
+    c.multiply(c.dy, c.dy_factor);
     differentiate(c, c.dy.block(), c.parameters[0], param_grads ? c.gradients[0] : StridedPtr<float>{},
                   param_grads ? c.gradients[1] : StridedPtr<float>{});
   }
@@ -145,7 +147,9 @@ class BatchNorm : public Normalization {
                                 .momentum = c.calibration_momentum > 0 ? c.calibration_momentum : momentum_,
                                 .epsilon = epsilon_,
                                 .training = c.training,
-                                .intra_op = c.intra_op});
+                                .intra_op = c.intra_op,
+                                .activation = c.epilogue.activation,
+                                .slope = c.epilogue.slope});
   }
   void differentiate(const LayerContext& c, const StridedPtr<float>& dy, const StridedPtr<float>& gamma,
                      const StridedPtr<float>& dgamma, const StridedPtr<float>& dbeta) const {
@@ -215,6 +219,7 @@ class ConditionalBatchNorm final : public BatchNorm {
   LayerTraits traits(const Shape& in) const override {
     LayerTraits traits = BatchNorm::traits(in);
     traits.classes = classes_;
+    traits.fuses = Fuses::kNothing;
     return traits;
   }
   /// Reserves the batch statistics and norm(x).
@@ -302,6 +307,11 @@ class DomainBatchNorm final : public BatchNorm {
     for (size_t i : {2, 3}) list[i] = {list[i].name, list[i].role, {domains_, in.channels}};
     list.push_back({"running_count", Parameter::Role::kRunningMean, {domains_}});
     return list;
+  }
+  LayerTraits traits(const Shape& in) const override {
+    LayerTraits traits = BatchNorm::traits(in);
+    traits.fuses = Fuses::kNothing;
+    return traits;
   }
 
   std::string to_onnx(const OnnxContext& o) const override {
@@ -393,35 +403,30 @@ class DomainBatchNorm final : public BatchNorm {
   int64_t domains_;
 };
 
-class LayerNorm final : public Normalization {
+/// Normalizes each of `groups` groups of channels, over each run of `pixels` pixels.
+///   x, y [R, B, H, W, C]   weight, bias [R, C]
+class SampleNorm : public Normalization {
  public:
-  explicit LayerNorm(const LayerSpec& spec) : Normalization(spec) {}
-
-  int64_t saved_floats(const Shape& in, int64_t batch, int64_t) const override {
-    return 2 * batch * in.height * in.width;
-  }
-  std::string to_onnx(const OnnxContext& o) const override {
-    return o.from_channels_last(o.node("LayerNormalization",
-                                       {o.channels_last(o.x, o.in), o.prefix + "weight", o.prefix + "bias"},
-                                       {{"axis", -1}, {"epsilon", epsilon_}}));
-  }
+  int64_t saved_floats(const Shape&, int64_t batch, int64_t) const override { return 2 * rows(batch) * groups_; }
   void forward(const LayerContext& c) const override {
     c.device.run(ops::LayerNorm{.replicas = c.replicas,
-                                .rows = rows(c),
-                                .cols = c.x.shape.channels,
+                                .rows = rows(c.batch),
+                                .cols = in_.channels,
                                 .x = c.x.block(),
                                 .y = c.y.block(),
                                 .gamma = c.parameters[0],
                                 .beta = c.parameters[1],
                                 .saved = c.saved,
                                 .epsilon = epsilon_,
-                                .intra_op = c.intra_op});
+                                .intra_op = c.intra_op,
+                                .pixels = pixels_,
+                                .groups = groups_});
   }
   void backward(const LayerContext& c) const override {
     const bool param_grads = !c.gradients.empty();
     c.device.run(ops::LayerNormGrad{.replicas = c.replicas,
-                                    .rows = rows(c),
-                                    .cols = c.x.shape.channels,
+                                    .rows = rows(c.batch),
+                                    .cols = in_.channels,
                                     .x = c.x.block(),
                                     .dy = c.dy.block(),
                                     .gamma = c.parameters[0],
@@ -429,130 +434,60 @@ class LayerNorm final : public Normalization {
                                     .dx = c.dx.block(),
                                     .dgamma = param_grads ? c.gradients[0] : StridedPtr<float>{},
                                     .dbeta = param_grads ? c.gradients[1] : StridedPtr<float>{},
-                                    .intra_op = c.intra_op});
+                                    .intra_op = c.intra_op,
+                                    .pixels = pixels_,
+                                    .groups = groups_});
   }
 
- private:
-  static int64_t rows(const LayerContext& c) { return c.batch * c.x.shape.height * c.x.shape.width; }
-  Statistics statistics(const LayerContext& c) const override {
-    return {{rows(c), c.x.shape.channels}, View(c.saved, {rows(c), 2}), 1};
-  }
-};
-
-/// Normalizes each group of channels of each sample (Wu & He 2018). With the channels first, a group is one row of
-/// ops::LayerNorm. The gain and shift are an ops::Embedding with a single class.
-///   x, y [R, B, H, W, C]   weight, bias [R, C]
-class GroupNorm final : public Normalization {
- public:
-  explicit GroupNorm(const LayerSpec& spec) : Normalization(spec), in_(spec.in), groups_(spec.integer("num_groups")) {
+ protected:
+  SampleNorm(const LayerSpec& spec, int64_t pixels, int64_t groups)
+      : Normalization(spec), in_(spec.in), pixels_(pixels), groups_(groups) {
     if (in_.channels % groups_ != 0)
       fail(ErrorCode::kUsage, "{}: {} channels are not divisible into {} groups", spec.where, in_.channels, groups_);
   }
 
-  int64_t saved_floats(const Shape&, int64_t batch, int64_t) const override {
-    return 2 * batch * (in_.size() + groups_) + 2 * cols() + batch;
+  Shape in_;
+  int64_t pixels_, groups_;
+
+ private:
+  int64_t rows(int64_t batch) const { return batch * in_.height * in_.width / pixels_; }
+  Statistics statistics(const LayerContext& c) const override {
+    return {
+        {rows(c.batch), pixels_, groups_, in_.channels / groups_}, View(c.saved, {rows(c.batch), 1, groups_, 2}), 3};
   }
+};
+
+class LayerNorm final : public SampleNorm {
+ public:
+  explicit LayerNorm(const LayerSpec& spec) : SampleNorm(spec, 1, 1) {}
 
   std::string to_onnx(const OnnxContext& o) const override {
+    return o.from_channels_last(o.node("LayerNormalization",
+                                       {o.channels_last(o.x, o.in), o.prefix + "weight", o.prefix + "bias"},
+                                       {{"axis", -1}, {"epsilon", epsilon_}}));
+  }
+};
+
+/// Normalizes each group of channels of each sample (Wu & He 2018).
+class GroupNorm final : public SampleNorm {
+ public:
+  explicit GroupNorm(const LayerSpec& spec)
+      : SampleNorm(spec, spec.in.height * spec.in.width, spec.integer("num_groups")) {}
+
+  std::string to_onnx(const OnnxContext& o) const override {
+    const int64_t size = in_.size() / groups_;
     const auto reshape = [&](const std::string& value, std::vector<int64_t> shape) {
       if (in_.flat() && shape.size() == 4) shape.resize(2);
       return o.node("Reshape", {value, o.integers(shape)});
     };
-    const std::string normalized = o.node("LayerNormalization",
-                                          {reshape(o.x, {-1, cols()}), o.floats(std::vector(cols(), 1.f), {cols()}),
-                                           o.floats(std::vector(cols(), 0.f), {cols()})},
-                                          {{"axis", -1}, {"epsilon", epsilon_}});
+    const std::string normalized = o.node(
+        "LayerNormalization",
+        {reshape(o.x, {-1, size}), o.floats(std::vector(size, 1.f), {size}), o.floats(std::vector(size, 0.f), {size})},
+        {{"axis", -1}, {"epsilon", epsilon_}});
     const std::string scaled = o.node("Mul", {reshape(normalized, {-1, in_.channels, in_.height, in_.width}),
                                               reshape(o.prefix + "weight", {1, in_.channels, 1, 1})});
     return o.node("Add", {scaled, reshape(o.prefix + "bias", {1, in_.channels, 1, 1})});
   }
-
-  void forward(const LayerContext& c) const override {
-    const Saved s = saved(c);
-    c.device.run(ops::Fill{c.replicas, cols(), s.ones, 1.f});
-    c.device.run(ops::Fill{c.replicas, std::max(cols(), c.batch), s.zeros});
-    c.device.run(ops::Transpose{c.replicas, c.batch, pixels(), in_.channels, c.x.block(), s.x, c.intra_op});
-    c.device.run(ops::LayerNorm{.replicas = c.replicas,
-                                .rows = c.batch * groups_,
-                                .cols = cols(),
-                                .x = s.x,
-                                .y = c.y.block(),
-                                .gamma = s.ones,
-                                .beta = s.zeros,
-                                .saved = s.statistics,
-                                .epsilon = epsilon_,
-                                .intra_op = c.intra_op});
-    c.device.run(ops::Transpose{c.replicas, c.batch, in_.channels, pixels(), c.y.block(), s.normalized, c.intra_op});
-    c.device.run(ops::Embedding{.replicas = c.replicas,
-                                .batch = c.batch * pixels(),
-                                .cols = in_.channels,
-                                .classes = 1,
-                                .labels = s.labels(),
-                                .table = c.parameters[0],
-                                .x = s.normalized,
-                                .y = c.y.block(),
-                                .intra_op = c.intra_op,
-                                .pixels = pixels(),
-                                .shift = c.parameters[1]});
-  }
-
-  void backward(const LayerContext& c) const override {
-    const bool param_grads = !c.gradients.empty();
-    const Saved s = saved(c);
-    c.device.run(ops::EmbeddingGrad{.replicas = c.replicas,
-                                    .batch = c.batch * pixels(),
-                                    .cols = in_.channels,
-                                    .classes = 1,
-                                    .labels = s.labels(),
-                                    .table = c.parameters[0],
-                                    .x = s.normalized,
-                                    .dy = c.dy.block(),
-                                    .dtable = param_grads ? c.gradients[0] : StridedPtr<float>{},
-                                    .dx = c.dx.block(),
-                                    .intra_op = c.intra_op,
-                                    .pixels = pixels(),
-                                    .dshift = param_grads ? c.gradients[1] : StridedPtr<float>{}});
-    if (!c.dx) return;
-    const StridedPtr<float> dy = c.scratch.take(c.x.size_per_replica()), dx = c.scratch.take(c.x.size_per_replica());
-    c.device.run(ops::Transpose{c.replicas, c.batch, pixels(), in_.channels, c.dx.block(), dy, c.intra_op});
-    c.device.run(ops::LayerNormGrad{.replicas = c.replicas,
-                                    .rows = c.batch * groups_,
-                                    .cols = cols(),
-                                    .x = s.x,
-                                    .dy = dy,
-                                    .gamma = s.ones,
-                                    .saved = s.statistics,
-                                    .dx = dx,
-                                    .intra_op = c.intra_op});
-    c.device.run(ops::Transpose{c.replicas, c.batch, in_.channels, pixels(), dx, c.dx.block(), c.intra_op});
-  }
-
- private:
-  /// Describes the layout of LayerContext::saved.
-  struct Saved {
-    StridedPtr<float> x;           // [R, B, C, H, W]
-    StridedPtr<float> normalized;  // [R, B, H, W, C]
-    StridedPtr<float> statistics;  // [R, B, groups, 2]
-    StridedPtr<float> ones;        // [R, cols()]
-    StridedPtr<float> zeros;       // [R, max(cols(), B)]
-
-    StridedPtr<const int32_t> labels() const { return {reinterpret_cast<const int32_t*>(zeros.data), zeros.stride}; }
-  };
-  Saved saved(const LayerContext& c) const {
-    const auto at = [&](int64_t offset) { return StridedPtr<float>{c.saved.data + offset, c.saved.stride}; };
-    const int64_t size = c.batch * in_.size(), ones = 2 * (size + c.batch * groups_);
-    return {at(0), at(size), at(2 * size), at(ones), at(ones + cols())};
-  }
-  Statistics statistics(const LayerContext& c) const override {
-    return {
-        {c.batch, pixels(), groups_, in_.channels / groups_}, View(saved(c).statistics, {c.batch, 1, groups_, 2}), 3};
-  }
-  int64_t pixels() const { return in_.height * in_.width; }
-  /// Returns the number of values in a group.
-  int64_t cols() const { return in_.size() / groups_; }
-
-  Shape in_;
-  int64_t groups_;
 };
 
 const LayerRegistration batch_norm{

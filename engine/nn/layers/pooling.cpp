@@ -27,7 +27,7 @@ class Pooling final : public Layer {
     return {h / stride_ + 1, w / stride_ + 1, in.channels};
   }
   LayerTraits traits(const Shape&) const override {
-    return {.curvature = Curvature::kNone, .keeps_output = kind_ == Kind::kMax};
+    return {.curvature = Curvature::kNone, .keeps_output = kind_ == Kind::kMax, .discards_inputs = kind_ != Kind::kMax};
   }
 
   std::string to_onnx(const OnnxContext& o) const override {

@@ -17,7 +17,7 @@ class Resize final : public Layer {
   }
 
   Shape output(const Shape& in) const override { return {size_.height, size_.width, in.channels}; }
-  LayerTraits traits(const Shape&) const override { return {.curvature = Curvature::kNone}; }
+  LayerTraits traits(const Shape&) const override { return {.curvature = Curvature::kNone, .discards_inputs = true}; }
 
   void forward(const LayerContext& c) const override {
     const Shape& s = c.x.shape;

@@ -13,7 +13,10 @@ class Reshape final : public Layer {
 
   Shape output(const Shape&) const override { return flattens_ ? Shape{1, 1, image_.size()} : image_; }
   LayerTraits traits(const Shape&) const override {
-    return {.curvature = Curvature::kNone, .rearranges = true, .view = image_.channels == 1 || image_.flat()};
+    return {.curvature = Curvature::kNone,
+            .rearranges = true,
+            .view = image_.channels == 1 || image_.flat(),
+            .discards_inputs = true};
   }
   void forward(const LayerContext& c) const override { transpose(c, c.x, c.y, flattens_); }
   void backward(const LayerContext& c) const override { transpose(c, c.dy, c.dx, !flattens_); }
@@ -65,7 +68,9 @@ class Scale final : public Layer {
       : factor_(static_cast<float>(spec.number("factor"))), learned_(spec.flag("learned", false)) {}
 
   Shape output(const Shape& in) const override { return in; }
-  LayerTraits traits(const Shape&) const override { return {.curvature = Curvature::kNone, .in_place = !learned_}; }
+  LayerTraits traits(const Shape&) const override {
+    return {.curvature = Curvature::kNone, .in_place = !learned_, .discards_inputs = true};
+  }
   std::vector<Parameter> parameters(const Shape&) const override {
     if (!learned_) return {};
     return {{.name = "weight", .role = Parameter::Role::kGain, .dims = {1}, .initial = factor_}};

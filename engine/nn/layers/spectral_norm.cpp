@@ -31,7 +31,6 @@ class SpectralNorm final : public Layer {
   }
   int64_t saved_floats(const Shape& in, int64_t, int64_t) const override { return Matrix(in, *layer_).floats(); }
 
-  bool fuse(Activation activation, float slope) override { return layer_->fuse(activation, slope); }
   LayerTraits traits(const Shape& in) const override {
     LayerTraits traits = layer_->traits(in);
     traits.stateful = true;
@@ -110,26 +109,17 @@ class SpectralNorm final : public Layer {
 
   void normalize(const LayerContext& c) const {
     const Matrix w(c.x.shape, *layer_);
-    const StridedPtr<float> W = c.parameters.front(), u = c.parameters.end()[-2], v = c.parameters.back();
-    const StridedPtr<float> product = w.product(c.saved);
-    const auto multiply = [&](bool transposed, const StridedPtr<float>& vector) {
-      c.device.run(ops::Gemm{.replicas = c.replicas,
-                             .m = transposed ? w.cols : w.rows,
-                             .n = 1,
-                             .k = transposed ? w.rows : w.cols,
-                             .transpose_a = transposed,
-                             .a = W,
-                             .b = vector,
-                             .c = product,
-                             .intra_op = c.intra_op});
-    };
-    if (c.training) {
-      multiply(true, v);
-      c.device.run(ops::SingularVector{c.replicas, w.cols, product, u, {}, /*updates=*/true});
-    }
-    multiply(false, u);
-    c.device.run(ops::SingularVector{c.replicas, w.rows, product, v, w.sigma(c.saved), c.training});
-    c.device.run(ops::Divide{c.replicas, w.rows * w.cols, W, w.sigma(c.saved), c.saved});
+    c.device.run(ops::SpectralNorm{.replicas = c.replicas,
+                                   .rows = w.rows,
+                                   .cols = w.cols,
+                                   .w = c.parameters.front(),
+                                   .u = c.parameters.end()[-2],
+                                   .v = c.parameters.back(),
+                                   .y = c.saved,
+                                   .sigma = w.sigma(c.saved),
+                                   .workspace = w.product(c.saved),
+                                   .updates = c.training,
+                                   .intra_op = c.intra_op});
   }
 
   const std::unique_ptr<Layer> layer_;

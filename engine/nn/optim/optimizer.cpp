@@ -2,6 +2,7 @@
 
 #include <algorithm>
 #include <cmath>
+#include <utility>
 
 #include "engine/nn/graph/batched_model.h"
 #include "engine/nn/graph/executor.h"
@@ -79,28 +80,44 @@ void Optimizer::step(double grad_scale) {
 
 void Optimizer::backward_and_step(double grad_scale) { backward_and_step(model_->output_gradient(), grad_scale); }
 
+// Consecutive layers share an ops::Step, as far as their gradients fit into one buffer, which fills from its end.
 void Optimizer::backward_and_step(const Tensor& dy, double grad_scale) {
+  constexpr int64_t kMaxSharing = 1 << 17;  // weights
   BatchedModel& model = *model_;
-  StridedPtr<float> gradients;  // shared by all layers
+  int64_t largest = 0, all = 0;
+  for (const Network::Node& node : model.network().nodes()) {
+    largest = std::max(largest, node.unfused_weights().size());
+    if (!node.traits.outer_product) all += node.weights().size();
+  }
+  const int64_t room = std::max(largest, std::min(all, kMaxSharing));
+  StridedPtr<float> gradients;
   if (model.replicas() > 0) {
     model.check_training_pass(Grads::kParams);
-    gradients = model.gradients(model.network().max_unfused_weights());
+    gradients = model.gradients(room);
   }
   const ops::Optimizer update = begin_step(grad_scale);
   if (model.begin_backward(Grads::kParams)) {
     model.check_output_gradient(dy);
-    model.executor().backward(dy, Grads::kParams, [&](const Network::Node& node, LayerContext& c) {
-      const WeightRange unfused = node.unfused_weights();
-      c.gradients = node.gradient_views(gradients, unfused);
-      if (node.traits.outer_product) c.optimizer = update.from(node.offsets[0]);
+    WeightRange pending;
+    const auto last = [&](int64_t count) { return StridedPtr<float>{gradients.data + room - count, gradients.stride}; };
+    const auto step_pending = [&] {
+      if (const auto [begin, end] = std::exchange(pending, {}); end > begin)
+        model.device().run(
+            ops::Step{model.replicas(), end - begin, last(end - begin), update.from(begin), model.intra_op()});
+    };
+    model.executor().backward({dy}, Grads::kParams, [&](const Network::Node& node, LayerContext& c) {
+      const WeightRange own = node.unfused_weights();
+      if (node.traits.outer_product) {
+        step_pending();
+        c.optimizer = update.from(node.offsets[0]);
+      } else if (own.size() > 0) {
+        if (own.end != pending.begin || pending.size() + own.size() > room) step_pending();
+        pending = {own.begin, pending.size() > 0 ? pending.end : own.end};
+      }
+      c.gradients = node.gradient_views(last(c.optimizer ? own.size() : pending.size()), own);
       node.layer->backward(c);
-      if (c.optimizer || unfused.size() == 0) return;
-      c.device.run(ops::Step{.replicas = c.replicas,
-                             .count = unfused.size(),
-                             .g = gradients,
-                             .optimizer = update.from(unfused.begin),
-                             .intra_op = c.intra_op});
     });
+    step_pending();
   }
   model.record_compute(0, 2 + 2 * options_.moments());  // reads and writes weights and moments
 }

@@ -1,6 +1,7 @@
 // Convolution dispatch: selects the kernel for a shape and partitions the work for intra-op parallelism.
 #include <optional>
 
+#include "kernels/common/composite.h"
 #include "kernels/common/input_checks.h"
 #include "kernels/cpu/conv/depthwise.h"
 #include "kernels/cpu/conv/dnnl_conv.h"
@@ -56,9 +57,9 @@ struct Plan {
     if (has_tiles()) return tile_convolution(shape, columns, x, w, y, epilogue);
     dnnl->run(x, w, y);
     if (shape.direction == Direction::kForward)
-      epilogue.rows(y, shape.batch * shape.out_height * shape.out_width, shape.out_channels);
+      epilogue.matrix(y, shape.batch * shape.out_height * shape.out_width, shape.out_channels);
     if (shape.direction == Direction::kInputGrad)
-      epilogue.rows(x, shape.batch * shape.height * shape.width, shape.in_channels);
+      epilogue.matrix(x, shape.batch * shape.height * shape.width, shape.in_channels);
   }
 };
 
@@ -111,12 +112,11 @@ void enqueue_groups(Stream& stream, const ops::Convolution& op) {
     const GroupPart& result = s.direction == Direction::kForward ? y : s.direction == Direction::kInputGrad ? x : w;
     for (const GroupPart* part : {&x, &w, &y})
       if (part != &result) part->read();
-    Epilogue epilogue = op.epilogue;
-    if (epilogue.bias) epilogue.bias.data += group * result.group_channels;
-    plan.run(all_columns(s), x.packed, w.packed, y.packed, ReplicaEpilogue(epilogue, r));
+    plan.run(all_columns(s), x.packed, w.packed, y.packed);
     result.write();
   };
   each_item(stream, op.replicas, op.groups, op.intra_op, convolve);
+  enqueue(stream, epilogue_of(op));
 }
 
 /// Returns the matrix product that a pointwise convolution of few pixels equals, if the skinny GEMM can compute it.
@@ -171,7 +171,7 @@ void enqueue(Stream& stream, const ops::Convolution& op) {
                 float *const x = op.x.at(r), *const y = op.y.at(r);
                 float* const w = sums.of(r, sums_chunks ? chunk : 0);
                 const int64_t begin = pieces.begin(chunk);
-                const ReplicaEpilogue epilogue(op.epilogue, r);
+                const ReplicaEpilogue epilogue(op.epilogue, epilogue_of(op).y, r);
                 if (whole_shape)
                   plan.run({begin, pieces.end(chunk)}, x, w, y, epilogue);
                 else if (!pieces.by_columns)

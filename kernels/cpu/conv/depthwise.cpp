@@ -88,10 +88,13 @@ struct Prefetcher {
   }
 };
 
-/// Calls tile<N>(first channel, mask of the last vector) for all channels, N vectors at a time.
-template <class Tile>
+/// Calls tile<N>(first channel, mask of the last vector) for all channels, N vectors at a time. Tiles of few rows M
+/// are wider, so that they have enough sums to hide the latency of an FMA.
+template <int M, class Tile>
 [[gnu::always_inline]] inline void each_vector(int64_t channels, Tile tile) {
   int64_t c = 0;
+  if constexpr (constexpr int N = std::min(6, 2 * kMaxTile / M); N > 2)
+    for (; c + N * kVector <= channels; c += N * kVector) tile.template operator()<N>(c, lanes(kVector));
   for (; c + 2 * kVector <= channels; c += 2 * kVector) tile.template operator()<2>(c, lanes(kVector));
   for (; c < channels; c += kVector) tile.template operator()<1>(c, lanes(channels - c));
 }
@@ -116,7 +119,7 @@ template <int M>
                                      const ReplicaEpilogue& epilogue, Prefetcher* ahead) {
   const float* from[M];
   AGON_UNROLL for (unsigned i = 0; i < M; ++i) from[i] = opaque(source + pixels[i].source);
-  each_vector(
+  each_vector<M>(
       channels, [&]<int N>(int64_t c, Lanes last) __attribute__((always_inline)) {
         if (ahead)
           for (const int image : {0, 1}) ahead[image].advance(M * N * kVector);
@@ -143,7 +146,7 @@ template <int M>
                                       const float* x, const float* dy, float* dw) {
   const float* from[M];
   AGON_UNROLL for (unsigned i = 0; i < M; ++i) from[i] = opaque(x + taps[i].source);
-  each_vector(
+  each_vector<M>(
       channels, [&]<int N>(int64_t c, Lanes last) __attribute__((always_inline)) {
         Vector sum[M][N];
         start(sum, nullptr, false, last);
@@ -189,7 +192,7 @@ class Depthwise {
     float* const target = (transposed ? op_.x : op_.y).at(r) + sample * targets;
     const float* const factor =
         dw ? rounded(kScratchB, target, targets) : rounded(kScratchB, op_.w.at(r), op_.kernel.area() * channels);
-    const ReplicaEpilogue epilogue(op_.epilogue, r), remainder = epilogue.remainder();
+    const ReplicaEpilogue epilogue(op_.epilogue, transposed ? op_.x : op_.y, r), remainder = epilogue.remainder();
     constexpr int64_t kCachedFloats = 1 << 21;  // smaller batches are assumed to be in the last-level cache
     const bool uncached = op_.batch * (sources + targets) > kCachedFloats;
     const int64_t end = std::min(begin + band_rows_, rows_.targets), line = cols_.targets * channels;
@@ -215,7 +218,7 @@ class Depthwise {
         }
       }
     }
-    if (!dw) remainder.rows(target + begin * line, (end - begin) * cols_.targets, channels);
+    if (!dw) remainder.matrix(target + begin * line, (end - begin) * cols_.targets, channels);
   }
 
  private:

@@ -2,6 +2,7 @@
 #include "kernels/cpu/conv/tile_conv.h"
 
 #include <algorithm>
+#include <cmath>
 #include <optional>
 #include <utility>
 #include <vector>
@@ -88,6 +89,8 @@ void sweep(const WindowGemm& p, const Span& down, const Span& across, int64_t lo
   const int64_t origin = p.origin + low * p.row_stride + across.low * p.depth;
   panel += words_for<T>(across.low * p.depth) * vectors * kVector;
   const auto finish = [&](auto& sums) { target.epilogue.tile(sums, target.column, target.last); };
+  const ReplicaEpilogue remainder = target.epilogue.remainder();
+  const bool has_remainder{remainder};
 
   // Addresses are queued in groups of fixed size, which vectorizes; the surplus of a group is overwritten by the next.
   constexpr int64_t kQueue = 256, kGroup = 8;
@@ -95,11 +98,11 @@ void sweep(const WindowGemm& p, const Span& down, const Span& across, int64_t lo
   float* result[kQueue + kGroup];
   const auto run = [&](int64_t count) __attribute__((noinline)) {
     each_tile(count, vectors, [&]<int M, int N>(int64_t m) {
+      if (has_remainder) remainder.prefetch({result + m, M}, target.count);
       window_tile<T, M, N>(window + m, rows, p.row_stride, words, panel, panel_row, result + m, target.accumulate,
                            target.last, finish);
+      if (has_remainder) remainder.rows({result + m, M}, target.column, target.count);
     });
-    if (const ReplicaEpilogue remainder = target.epilogue.remainder())
-      for (int64_t m = 0; m < count; ++m) remainder.row(result[m], target.column, target.count);
   };
   const Strides from = p.from, to = p.to;
   const int64_t width = across.end - across.begin;
@@ -166,8 +169,7 @@ void sweep_amx(const WindowGemm& p, int64_t low, int64_t rows, int64_t words, co
           store(to, in, target.accumulate ? plus(load(in, to), sum) : sum);
         }
     }
-    if (target.epilogue)
-      for (int64_t m = 0; m < some; ++m) target.epilogue.row(result[m], target.column, target.count);
+    if (target.epilogue) target.epilogue.rows(std::span(result, some), target.column, target.count);
   }
 }
 
@@ -389,7 +391,72 @@ void input_grad_by_patches(const ConvShape& s, float* x, const float* w, const f
                 pack_transposed<T>(w, 1, 0, size, s.out_channels, begin, vectors, to);
               });
   col2im(s, patches, ld, x);
-  epilogue.rows(x, s.batch * s.height * s.width, s.in_channels);
+  epilogue.matrix(x, s.batch * s.height * s.width, s.in_channels);
+}
+
+/// Returns true if input_grad_by_blocks() applies, and is the fastest. That was measured only with AVX-512.
+bool has_blocks(const ConvShape& s) {
+  return AGON_TILES == 512 && s.stride == 2 && std::max(s.kernel.height, s.kernel.width) <= 4 && s.kernel.area() >= 9 &&
+         s.in_channels >= 3 && 2 * s.in_channels <= kVector && skips_padding<float>(s.out_channels) &&
+         s.out_channels <= 32;
+}
+
+/// Computes the input gradient for a stride of 2 and few input channels, as a sub-pixel convolution (Shi et al. 2016):
+/// a window of 2 x 2 pixels of y gives all channels of a block of 2 x 2 pixels of the padded x.
+void input_grad_by_blocks(const ConvShape& s, float* x, const float* w, const float* y,
+                          const ReplicaEpilogue& epilogue) {
+  const int64_t C = s.in_channels, depth = s.out_channels, vectors = parts(4 * C, kVector), ld = vectors * kVector;
+  float* const panel = scratch(kScratchD, 4 * depth * ld);
+  std::fill_n(panel, 4 * depth * ld, 0.f);
+  for (int64_t kh = 0; kh < s.kernel.height; ++kh)
+    for (int64_t kw = 0; kw < s.kernel.width; ++kw)
+      transpose<float>(w + (kh * s.kernel.width + kw) * C * depth, C, depth, depth,
+                       panel + (3 - kh / 2 * 2 - kw / 2) * depth * ld + (kh % 2 * 2 + kw % 2) * C, ld);
+
+  constexpr int64_t kBandFloats = 1 << 13;
+  const int64_t across = parts(s.width + s.pad.width, 2), line = s.out_width * depth, row = s.width * C;
+  const int64_t band = std::max<int64_t>(1, kBandFloats / (across * ld));
+  float *const blocks = scratch(kScratchC, band * across * ld), *const padded_row = scratch(kScratchE, 2 * across * C);
+  const Lanes pair = lanes(2 * C);
+  for (int64_t b = 0; b < s.batch; ++b, x += s.height * row, y += s.out_height * line)
+    each_part(parts(s.height + s.pad.height, 2), band, [&](int64_t first, int64_t end) {
+      const WindowGemm gemm{.batch = 1,
+                            .down = spans(end - first, first - 1, 1, 2, s.out_height),
+                            .across = spans(across, -1, 1, 2, s.out_width),
+                            .origin = (first - 1) * line - depth,
+                            .from = {0, line, depth},
+                            .rows = 2,
+                            .row_stride = line,
+                            .taps = 2,
+                            .depth = depth,
+                            .columns = ld,
+                            .to = {0, across * ld, ld}};
+      multiply<float>(
+          gemm, {0, vectors}, y, blocks, [](auto...) {}, panel);
+      const int64_t top = std::max<int64_t>(0, 2 * first - s.pad.height),
+                    bottom = std::min(s.height, 2 * end - s.pad.height);
+      for (int64_t h = top; h < bottom; ++h) {
+        const int64_t padded = h + s.pad.height - 2 * first;
+        const float* const from = blocks + padded / 2 * across * ld + padded % 2 * 2 * C;
+        for (int64_t j = 0; j < across; ++j) store(padded_row + 2 * j * C, pair, load(pair, from + j * ld));
+        std::copy_n(padded_row + s.pad.width * C, row, x + h * row);
+      }
+      if (top < bottom) epilogue.matrix(x + top * row, (bottom - top) * s.width, C);
+    });
+}
+
+/// Computes a pointwise convolution between RGB images, or its input gradient, in vectors of pixels.
+void mix_colors(const ConvShape& s, float* x, const float* w, float* y, const ReplicaEpilogue& epilogue) {
+  const bool forward = s.direction == Direction::kForward;
+  const int64_t pixels = s.batch * s.height * s.width;
+  float m[3][3];
+  for (int i = 0; i < 9; ++i) m[i / 3][i % 3] = w[forward ? i % 3 * 3 + i / 3 : i];
+  const float* __restrict from = forward ? x : y;
+  float* __restrict to = forward ? y : x;
+  for (int64_t p = 0; p < pixels; ++p)
+    for (int c = 0; c < 3; ++c)
+      to[3 * p + c] = std::fma(m[c][2], from[3 * p + 2], std::fma(m[c][1], from[3 * p + 1], m[c][0] * from[3 * p]));
+  epilogue.matrix(to, pixels, 3);
 }
 
 /// Returns the shape of at most `max` images from `begin` on, and advances x and y to them.
@@ -402,6 +469,11 @@ ConvShape images_of(ConvShape s, int64_t begin, int64_t max, float*& x, float*& 
 
 template <class T>
 void convolve(const ConvShape& s, Columns columns, float* x, float* w, float* y, const ReplicaEpilogue& epilogue) {
+  if (kPerWord<T> == 1 && s.direction == Direction::kInputGrad && has_blocks(s))
+    return input_grad_by_blocks(s, x, w, y, epilogue);
+  if (kPerWord<T> == 1 && s.direction != Direction::kWeightGrad && s.kernel.area() == 1 && s.stride == 1 &&
+      s.pad == Size2d(0) && s.in_channels == 3 && s.out_channels == 3)
+    return mix_colors(s, x, w, y, epilogue);
   if constexpr (kPerWord<T> == 1)
     if (const int64_t images = winograd_images(s); images > 0)
       return each_part(s.batch, images, [&](int64_t begin, int64_t end) {

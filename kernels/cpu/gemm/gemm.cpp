@@ -184,9 +184,8 @@ void enqueue(Stream& stream, const ops::Gemm& op) {
                 const OutputBlock block = plan.partition().block(chunk);
                 const GemmArgs gemm = gemm_args(op, block, r);
                 plan.run(chunk, gemm);
-                if (op.epilogue)
-                  for (int64_t i = 0; i < block.m; ++i)
-                    ReplicaEpilogue(op.epilogue, r).row(gemm.c + i * gemm.ldc, block.col, block.n);
+                if (const ReplicaEpilogue epilogue{op.epilogue, op.c, r})
+                  for (int64_t i = 0; i < block.m; ++i) epilogue.row(gemm.c + i * gemm.ldc, block.col, block.n);
               }});
 }
 

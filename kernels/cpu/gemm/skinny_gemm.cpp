@@ -350,16 +350,18 @@ bool is_skinny([[maybe_unused]] const ops::Gemm& op) {
 #if AGON_TILES
   constexpr int64_t kMaxRows = 64;          // larger batches amortize packing the weights
   constexpr int64_t kMaxForwardRows = 512;  // the same limit for the forward pass
+  constexpr int64_t kMaxTinyRows = 8;       // and with AVX-512
   constexpr int64_t kMaxSums = 256;         // longer sums of outer products amortize packing the operands
   constexpr int64_t kMinSum = 64;           // shorter dot products do not amortize the horizontal sums
   constexpr int64_t kMaxCached = 1 << 20;   // with more weights, oneDNN's packing is memory-bound
-  // With AVX-512, oneDNN's forward pass is usually as fast. bf16 instructions exist only with AVX-512.
+  // With AVX-512, oneDNN's forward pass is as fast beyond that. bf16 instructions exist only with AVX-512.
   const bool fp32 = op.precision == Precision::kFp32, outer_products = AGON_TILES == 256 && fp32;
   if (op.k == 0 || op.n == 0) return false;
   if (!fp32 && has_amx()) return !op.intra_op && !op.accumulate && !(op.transpose_a && op.transpose_b);
   if (op.transpose_b) return !op.transpose_a && op.m <= kMaxRows && op.k >= kMinSum && (fp32 || has_fast_bf16());
   if (op.transpose_a) return fp32 && op.k <= kMaxSums;
   if (fills_lanes(op) && op.k * op.n > kMaxCached) return true;
+  if (AGON_TILES == 512 && fp32 && op.m <= kMaxTinyRows) return true;
   // A narrower matrix would be packed entirely.
   return outer_products && op.m <= kMaxForwardRows && op.n >= kTileWidth * kVector;
 #else

@@ -1,31 +1,23 @@
 // Convolution dispatch: lists the candidate algorithms (implicit GEMM, im2col, cuDNN) for the autotuner.
+#include "kernels/common/composite.h"
 #include "kernels/common/input_checks.h"
 #include "kernels/common/workspace.h"
 #include "kernels/cuda/conv/cudnn_conv.h"
 #include "kernels/cuda/conv/depthwise.h"
 #include "kernels/cuda/conv/im2col.h"
 #include "kernels/cuda/conv/implicit_gemm.h"
-#include "kernels/cuda/fusion.h"
 
 namespace agon::cuda {
 
-void launch(Context& context, const ops::Convolution& op) { launch(context, op, ops::BiasActivationGrad{}); }
-
-void launch(Context& context, const ops::Convolution& op, const ops::BiasActivationGrad& grad) {
+void launch(Context& context, const ops::Convolution& op) {
   check_output_size(op);
   if (op.replicas == 0 || op.batch == 0) return;
-  const auto apply_epilogue = [&] {  // for algorithms without a fused epilogue
-    const bool forward = op.direction == ops::Convolution::Direction::kForward;
-    const int64_t pixels = forward ? op.out_height * op.out_width : op.height * op.width;
-    launch(context, ops::BiasActivation{op.replicas, op.batch * pixels, forward ? op.out_channels : op.in_channels,
-                                        forward ? op.y : op.x, op.epilogue});
-    launch(context, grad);
-  };
+  const auto apply_epilogue = [&] { launch(context, epilogue_of(op)); };  // for algorithms without a fused one
   const auto own_kernel = is_depthwise(op) ? convolve_depthwise : convolve_implicit_gemm;
-  std::vector<Algo> algos{{"implicit", [&] { own_kernel(context, op, grad); }}};
+  std::vector<Algo> algos{{"implicit", [&] { own_kernel(context, op); }}};
   if (workspace::im2col_bytes(op) > 0)
     algos.push_back({"im2col", [&] {
-                       convolve_im2col(context, op, grad);
+                       convolve_im2col(context, op);
                        if (op.direction != ops::Convolution::Direction::kInputGrad) apply_epilogue();
                      }});
   for (const auto& [name, grouped] : {std::pair{"cudnn", false}, {"cudnn-grouped", true}})

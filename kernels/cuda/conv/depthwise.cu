@@ -85,9 +85,9 @@ void filter(Context& context, const ops::Convolution& op, const GemmOutput& outp
 
 }  // namespace
 
-void convolve_depthwise(Context& context, const ops::Convolution& op, const ops::BiasActivationGrad& grad) {
-  if (op.direction == Direction::kForward) return filter<false>(context, op, output_of(op, grad));
-  if (op.direction == Direction::kInputGrad) return filter<true>(context, op, output_of(op, grad));
+void convolve_depthwise(Context& context, const ops::Convolution& op) {
+  if (op.direction == Direction::kForward) return filter<false>(context, op, output_of(op));
+  if (op.direction == Direction::kInputGrad) return filter<true>(context, op, output_of(op));
   const int64_t pixels = op.batch * op.out_height * op.out_width;
   check_count(std::max(pixels, op.batch * op.height * op.width));
   sum_rows(context, {op.replicas, 1, pixels, op.kernel.area() * op.in_channels},

@@ -6,7 +6,7 @@
 
 namespace agon::cuda {
 
-/// Queues a convolution with groups = Cin = Cout, its epilogue and `grad` (see fusion.h) as one launch.
-void convolve_depthwise(Context& context, const ops::Convolution& op, const ops::BiasActivationGrad& grad);
+/// Queues a convolution with groups = Cin = Cout and its epilogue as one launch.
+void convolve_depthwise(Context& context, const ops::Convolution& op);
 
 }  // namespace agon::cuda

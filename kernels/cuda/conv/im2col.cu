@@ -63,14 +63,14 @@ struct Col2im {
 
 }  // namespace
 
-void convolve_im2col(Context& context, const ops::Convolution& op, const ops::BiasActivationGrad& grad) {
+void convolve_im2col(Context& context, const ops::Convolution& op) {
   const int64_t R = op.replicas, pixels = map_pixels(op), size = pixels * taps(op);
   const StridedPtr<float> patches{static_cast<float*>(context.scratch(workspace::im2col_bytes(op))), size};
   if (op.direction == Direction::kInputGrad) {
     blas_gemm(context, {R, pixels, taps(op), op.out_channels, false, true, op.y, op.w, patches, false, op.precision});
     return launch_each_index(context, R, op.batch * op.height * op.width * op.in_channels,
                              Col2im{op, Divisor(op.in_channels), Divisor(op.width), Divisor(op.height),
-                                    Divisor(op.stride), patches.data, size, output_of(op, grad)});
+                                    Divisor(op.stride), patches.data, size, output_of(op)});
   }
   launch_each_index(context, R, size,
                     Im2col{op, Divisor(op.in_channels), Divisor(op.kernel.width), Divisor(op.kernel.height),

@@ -196,7 +196,7 @@ struct InputGrad {
 
 }  // namespace
 
-void convolve_implicit_gemm(Context& context, const ops::Convolution& op, const ops::BiasActivationGrad& grad) {
+void convolve_implicit_gemm(Context& context, const ops::Convolution& op) {
   using Direction = ops::Convolution::Direction;
   const int64_t pixels = op.batch * op.out_height * op.out_width, gemms = op.replicas * op.groups;
   check_count(pixels * op.out_channels);
@@ -204,7 +204,7 @@ void convolve_implicit_gemm(Context& context, const ops::Convolution& op, const 
   const Geometry geometry(op);
   const int64_t in = geometry.in.value(), out = geometry.out.value(), taps = op.kernel.area() * in;
   const bool x = is_packed(op.x, in), w = is_packed(op.w, out), y = is_packed(op.y, out);
-  const GemmOutput output = output_of(op, grad);
+  const GemmOutput output = output_of(op);
   switch (op.direction) {
     case Direction::kForward:
       return run_tiles(context, {gemms, pixels, out, taps, {x, w, output.packs(out)}, output},

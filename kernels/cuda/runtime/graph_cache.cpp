@@ -43,9 +43,7 @@ bool launch_pair(Context& context, const Operation& a, const Operation& b) {
 }
 
 bool launch_fused(Context& context, const Operation& a, const Operation& b) {
-  return launch_pair<ops::Gemm, ops::BiasActivationGrad>(context, a, b) ||
-         launch_pair<ops::Convolution, ops::BiasActivationGrad>(context, a, b) ||
-         launch_pair<ops::Count, ops::BiasActivationGrad>(context, a, b) ||
+  return launch_pair<ops::Count, ops::BiasActivationGrad>(context, a, b) ||
          launch_pair<ops::EmbeddingGrad, ops::Step>(context, a, b) ||
          launch_pair<ops::GanLoss, ops::GanLoss>(context, a, b) ||
          launch_pair<ops::RandomFill, ops::RandomLabels>(context, a, b) ||

@@ -102,6 +102,8 @@ const Row kRows[] = {
     {"projection", R"(["linear 5","leaky_relu 0.2","linear 4","projection"])", {1, 1, 3}, 5},
     {"layer_norm", R"(["layer_norm","relu"])", {2, 3, 8}, 2, 1, 1e-5},
     {"group_norm", R"(["group_norm 3","relu"])", {2, 3, 6}, 2, 1, 1e-5},
+    {"group_norm of single channels", R"(["group_norm 3"])", {9, 8, 3}, 2, 1, 1e-5},
+    {"group_norm of one group", R"(["group_norm 1"])", {2, 2, 37}, 2, 1, 1e-5},
     {"dense group_norm", R"(["linear 8","group_norm 2","elu","linear 1"])", {1, 1, 4}, 5, 1, 1e-5},
     {"dense layer_norm", R"(["linear 9","layer_norm","elu","linear 1"])", {1, 1, 4}, 3, 1, 1e-5},
     {"max_pool 5x7", R"(["max_pool2d"])", {5, 7, 3}, 2},

@@ -30,10 +30,11 @@ struct Row {
 
 /// Holds a row's network with random weights, inputs and output gradients for R replicas.
 struct Case {
-  Case(const Row& row, int64_t replicas, bool twice_differentiable = false) : row(row), replicas(replicas) {
+  Case(const Row& row, int64_t replicas, bool twice_differentiable = false, bool fuses = true)
+      : row(row), replicas(replicas) {
     network =
         std::make_shared<Network>("network", row.input, parse_layers(nlohmann::json::parse(row.layers), "network", 4),
-                                  NetworkOptions{twice_differentiable});
+                                  NetworkOptions{.twice_differentiable = twice_differentiable, .fuses = fuses});
     std::mt19937 random(7);
     const auto uniform = [&](double low, double high) {
       return static_cast<float>(std::uniform_real_distribution<double>(low, high)(random));

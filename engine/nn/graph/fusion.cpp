@@ -1,0 +1,176 @@
+#include "engine/nn/graph/fusion.h"
+
+#include <algorithm>
+
+namespace agon {
+namespace {
+
+using Node = Network::Node;
+
+struct Blur final : Layer {
+  Blur(int64_t order, float scale) : order(order), scale(scale) {}
+
+  Shape output(const Shape& in) const override { return {in.height - order, in.width - order, in.channels}; }
+  LayerTraits traits(const Shape&) const override { return {.curvature = Curvature::kNone, .discards_inputs = true}; }
+  void forward(const LayerContext& c) const override { run(c, c.x, c.y, false); }
+  void backward(const LayerContext& c) const override { run(c, c.dx, c.dy, true); }
+  void run(const LayerContext& c, const Tensor& x, const Tensor& y, bool backwards) const {
+    const auto [H, W, C] = x.shape;
+    c.device.run(ops::Blur{c.replicas, c.batch, H, W, C, order, scale, x.block(), y.block(), backwards, c.intra_op});
+  }
+
+  int64_t order;
+  float scale;
+};
+
+/// Has the weights and biases of both convolutions as its parameters.
+struct SqueezeExcitation final : Layer {
+  explicit SqueezeExcitation(int64_t hidden) : hidden(hidden) {}
+
+  Shape output(const Shape& in) const override { return in; }
+  LayerTraits traits(const Shape&) const override { return {.fuses = Fuses::kEpilogue}; }
+  int64_t saved_floats(const Shape& in, int64_t batch, int64_t) const override {
+    return 2 * batch * (in.channels + hidden);
+  }
+  void forward(const LayerContext& c) const override { run(c, c.y, {}, c.epilogue); }
+  void backward(const LayerContext& c) const override {
+    c.multiply(c.dy, c.dy_factor);
+    if (c.dx) run(c, c.dx, c.dy, c.dx_epilogue);
+  }
+  void run(const LayerContext& c, const Tensor& result, const Tensor& dy, const Epilogue& epilogue) const {
+    const auto [H, W, C] = c.x.shape;
+    const std::vector<StridedPtr<float>>& p = c.parameters;
+    c.device.run(ops::SqueezeExcitation{c.replicas, c.batch, H * W, C, hidden, c.x.block(), p[0], p[1], p[2], p[3],
+                                        c.saved, result.block(), dy.block(), epilogue, c.intra_op});
+  }
+
+  int64_t hidden;
+};
+
+/// Visits the layers in order. Each rule may merge a layer with steps before it; the result then runs in the layer's
+/// place, when all of its inputs exist.
+class Fuser {
+ public:
+  Fuser(const Network& network, bool fuses)
+      : network_(network), readers_(count_readers(network)), steps_(network.values().size()) {
+    for (const Node& node : network.nodes()) {
+      if (node.traits.view) continue;
+      std::optional<Node>& step = steps_[node.output];
+      for (const auto rule : {&Fuser::activation, &Fuser::residual, &Fuser::blur, &Fuser::squeeze_excitation})
+        if (fuses && !step) step = (this->*rule)(node);
+      if (!step) step = node;
+      step->output = node.output;
+      step->out = node.out;
+    }
+  }
+
+  std::vector<Node> steps() && {
+    std::vector<Node> list;
+    for (std::optional<Node>& step : steps_)
+      if (step) list.push_back(std::move(*step));
+    return list;
+  }
+
+ private:
+  /// Returns the step that computes `value` for only one reader, or null.
+  const Node* sole(size_t value) const { return readers_[value] == 1 && steps_[value] ? &*steps_[value] : nullptr; }
+  /// Removes a step from the list, and returns it.
+  Node take(const Node* step) { return *std::exchange(steps_[step->output], std::nullopt); }
+  static Node with_layer(Node step, std::shared_ptr<Layer> layer) {
+    step.traits = layer->traits(step.in);
+    step.layer = std::move(layer);
+    return step;
+  }
+
+  std::optional<Node> activation(const Node& node) {
+    const Node* const before = sole(node.inputs.front());
+    if (!node.traits.activation || !before || before->activation.first != Activation::kNone) return {};
+    const bool twice = network_.twice_differentiable(),
+               reads_input = node.traits.activation->first == Activation::kHardswish;
+    if (before->traits.fuses == Fuses::kEpilogue ? twice && node.traits.curvature == Curvature::kCurved
+                                                 : twice || reads_input || before->traits.fuses == Fuses::kNothing)
+      return {};
+    Node step = take(before);
+    step.activation = *node.traits.activation;
+    step.traits.keeps_output |= !reads_input;
+    return step;
+  }
+
+  std::optional<Node> residual(const Node& node) {
+    const auto is_whole = [&](size_t input) { return network_.values()[input].shape == node.out; };
+    if ((node.spec.type != "add" && node.spec.type != "residual") || node.inputs.size() != 2 ||
+        !std::ranges::all_of(node.inputs, is_whole))
+      return {};
+    for (const size_t i : {0, 1}) {
+      const Node* const before = sole(node.inputs[i]);
+      if (!before || before->traits.fuses != Fuses::kEpilogue || before->has_residual ||
+          before->activation.first != Activation::kNone)
+        continue;
+      Node step = take(before);
+      step.inputs.push_back(node.inputs[1 - i]);
+      step.has_residual = true;
+      return step;
+    }
+    return {};
+  }
+
+  std::optional<Node> blur(const Node& node) {
+    const LayerSpec& spec = node.spec;
+    const Node* const before = sole(node.inputs.front());
+    const auto* const first = before ? dynamic_cast<const Blur*>(before->layer.get()) : nullptr;
+    const auto extended = [&](int64_t order, double scale) {
+      auto layer = std::make_shared<Blur>(first->order + order, first->scale * static_cast<float>(scale));
+      return with_layer(take(before), std::move(layer));
+    };
+    if (first && spec.type == "scale" && node.parameters.empty()) return extended(0, spec.number("factor"));
+    if (spec.type != "avg_pool2d" || spec.number("kernel_size", 2) != 2 || spec.number("stride", 2) != 1 ||
+        spec.number("padding", 0) != 0)
+      return {};
+    return first && first->order == 1 ? extended(1, 1) : with_layer(node, std::make_shared<Blur>(1, 1.f));
+  }
+
+  std::optional<Node> squeeze_excitation(const Node& node) {
+    if (node.spec.type != "mul" || network_.twice_differentiable()) return {};
+    const auto before = [&](const Node* step) { return step ? sole(step->inputs.front()) : nullptr; };
+    const Node *const gate = sole(node.inputs[1]), *const expand = before(gate), *const reduce = before(expand),
+                      *const pool = before(reduce);
+    const auto is_frozen_matrix = [](const Node& step, Activation activation) {
+      return step.traits.geometry && step.traits.geometry->kind != LayerGeometry::Kind::kConvTranspose &&
+             step.spec.frozen && step.parameters.size() == 2 &&
+             step.parameters[0].size() == step.in.size() * step.out.size() && step.traits.geometry->pad == Size2d(0) &&
+             step.traits.geometry->kernel.area() == 1 && step.activation.first == activation && !step.has_residual &&
+             step.parameters[1].is_additive();
+    };
+    if (!pool || pool->spec.type != "adaptive_avg_pool2d" || !pool->out.flat() || pool->inputs[0] != node.inputs[0] ||
+        !is_frozen_matrix(*reduce, Activation::kRelu) || !is_frozen_matrix(*expand, Activation::kNone) ||
+        gate->spec.type != "hardsigmoid" || gate->out != pool->out)
+      return {};
+    Node step = with_layer(node, std::make_shared<SqueezeExcitation>(reduce->out.channels));
+    step.spec = reduce->spec;
+    step.inputs.pop_back();
+    for (const Node* part : {reduce, expand}) {
+      std::ranges::copy(part->parameters, std::back_inserter(step.parameters));
+      std::ranges::copy(part->offsets, std::back_inserter(step.offsets));
+    }
+    for (const Node* part : {gate, expand, reduce, pool}) take(part);
+    return step;
+  }
+
+  const Network& network_;
+  const std::vector<int> readers_;
+  std::vector<std::optional<Node>> steps_;  // by output
+};
+
+}  // namespace
+
+std::vector<int> count_readers(const Network& network) {
+  std::vector<int> readers(network.values().size());
+  for (const size_t output : network.outputs()) ++readers[output];
+  for (const Node& node : network.nodes())
+    for (const size_t input : node.inputs) ++readers[input];
+  return readers;
+}
+
+std::vector<Node> fuse_layers(const Network& network, bool fuses) { return Fuser(network, fuses).steps(); }
+
+}  // namespace agon

@@ -1,0 +1,18 @@
+// The pass over a network's static graph that fuses layers.
+#pragma once
+
+#include "engine/nn/graph/network.h"
+
+namespace agon {
+
+/// Returns how many layers and outputs use each of Network::values().
+std::vector<int> count_readers(const Network& network);
+
+/// Returns Network::steps(). If `fuses`, these layers become one, provided that no other reads the values between them:
+///   a linear layer or a convolution, a sum with another value, and an activation
+///   batch norm and an activation
+///   one or two blurs (average pooling of 2 x 2 pixels with a stride of 1), and a constant scale
+///   a frozen squeeze-and-excitation block
+std::vector<Network::Node> fuse_layers(const Network& network, bool fuses);
+
+}  // namespace agon

@@ -1,0 +1,67 @@
+// Squeeze-and-excitation (Hu et al. 2018): a sum over the pixels, two small GEMMs, and a product with the gates.
+#include "kernels/common/composite.h"
+#include "kernels/common/formulas.h"
+#include "kernels/cpu/epilogue.h"
+#include "kernels/cpu/operations.h"
+#include "kernels/cpu/rows.h"
+
+namespace agon::cpu {
+
+void enqueue(Stream& stream, const ops::SqueezeExcitation& op) {
+  using formulas::Hardswish;
+  const ExcitationArrays arrays(op);
+  const int64_t R = op.replicas, B = op.batch, C = op.channels, size = op.pixels * C;
+  const float mean = 1.f / static_cast<float>(op.pixels);
+
+  const RowSums sums = sum_rows(
+      stream, {R, B, op.pixels, C}, 1, op.intra_op,
+      [=](int64_t r, int64_t b, int64_t begin, int64_t end, float* total) {
+        each_strip(begin, end, C, [&](int64_t first, int64_t count) {
+          const float *const x = op.x.at(r) + b * size + first, *const dy =
+                                                                    op.dy ? op.dy.at(r) + b * size + first : nullptr;
+          float* __restrict sum = total;
+          if (dy)
+            for (int64_t i = 0; i < count; ++i) sum[i] = std::fma(dy[i], x[i], sum[i]);
+          else
+            for (int64_t i = 0; i < count; ++i) sum[i] += x[i];
+        });
+      });
+  each_item(stream, R, B, false, [=](int64_t r, int64_t b) {
+    const float* const logits = arrays.logits.at(r) + b * C;
+    for (int64_t c = 0; c < C; ++c)
+      arrays.pooled.at(r)[b * C + c] =
+          static_cast<float>(sums.at(r, b)[c]) * (op.dy ? Hardswish::gate_slope(logits[c]) : mean);
+  });
+
+  const auto multiply = [&](StridedPtr<float> from, StridedPtr<const float> w, StridedPtr<float> to, bool widens,
+                            Epilogue epilogue) {
+    enqueue(stream, ops::Gemm{R, B, widens ? C : op.hidden, widens ? op.hidden : C, false, bool{op.dy}, from, w, to,
+                              false, Precision::kFp32, op.intra_op, epilogue});
+  };
+  if (op.dy) {
+    multiply(arrays.pooled, op.w2, arrays.dhidden, false, {.factor = {arrays.hidden, Activation::kRelu}});
+    multiply(arrays.dhidden, op.w1, arrays.pooled, true, {});
+  } else {
+    multiply(arrays.pooled, op.w1, arrays.hidden, false, {op.b1, Activation::kRelu});
+    multiply(arrays.hidden, op.w2, arrays.logits, true, {op.b2});
+  }
+
+  each_item(stream, R, B, op.intra_op, [=](int64_t r, int64_t b) {
+    const int64_t width = strip_width(C);
+    float *const gate = scratch(kStripSlot, 2 * width), *const shift = gate + width;
+    for (int64_t i = 0; i < width; i += C)
+      for (int64_t c = 0; c < C; ++c) {
+        gate[i + c] = Hardswish::gate(arrays.logits.at(r)[b * C + c]);
+        shift[i + c] = op.dy ? mean * arrays.pooled.at(r)[b * C + c] : 0.f;
+      }
+    float* const result = op.result.at(r) + b * size;
+    each_strip(0, op.pixels, C, [&](int64_t first, int64_t count) {
+      const float* const from = (op.dy ? op.dy : op.x).at(r) + b * size + first;
+      float* __restrict to = result + first;
+      for (int64_t i = 0; i < count; ++i) to[i] = std::fma(from[i], gate[i], shift[i]);
+    });
+    ReplicaEpilogue(op.epilogue, op.result, r).matrix(result, op.pixels, C);
+  });
+}
+
+}  // namespace agon::cpu
