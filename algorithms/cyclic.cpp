@@ -39,10 +39,10 @@ class Cyclic final : public Algorithm {
       world().send(n, discriminator_, D_.model(), MessageKind::kDiscriminators, precision_);
     });
     context().state().for_workers({n}, [&] {  // Worker n: L steps of both networks, with its own optimizer state.
-      for (int64_t l = 0; l < gan().local_steps; ++l) {
+      rng().for_steps(gan().local_steps, [&](int64_t l) {
         const Batch X = G_.generate(static_cast<uint32_t>(l));
         G_.train_step(D_.step_and_feedback(X, l), 1.0 / static_cast<double>(gan().batch));
-      }
+      });
     });
     trace().concurrently([&] {
       world().recv(n, G_.model(), generator_, MessageKind::kGenerators, precision_);

@@ -31,16 +31,31 @@ void IterationRng::set_iteration(int64_t iteration) {
   device_iteration_.set(std::span<const uint64_t>(&value, 1));
 }
 
+void IterationRng::for_steps(int64_t steps, const std::function<void(int64_t)>& body) {
+  device_iteration_.set(std::vector{static_cast<uint64_t>(iteration_ * steps)});
+  for (step_ = 0; *step_ < steps; ++*step_) {
+    body(*step_);
+    device_->run(ops::Advance{device_iteration_.data()});
+    device_->flush();
+  }
+  step_.reset();
+  set_iteration(iteration_);
+}
+
+RandomKey IterationRng::key(RandomStream stream, uint32_t draw, const uint32_t* ids) const {
+  return {seed_, static_cast<uint32_t>(stream), draw - step_.value_or(0), ids, device_iteration_.data()};
+}
+
 RandomKey IterationRng::server_key(RandomStream stream, uint32_t draw) const {
-  return {seed_, static_cast<uint32_t>(stream), draw, server_id_.data(), device_iteration_.data()};
+  return key(stream, draw, server_id_.data());
 }
 
 RandomKey IterationRng::worker_key(RandomStream stream, uint32_t draw, int64_t first) const {
-  return {seed_, static_cast<uint32_t>(stream), draw, local_ids_.data() + first, device_iteration_.data()};
+  return key(stream, draw, local_ids_.data() + first);
 }
 
 RandomKey IterationRng::key_for_worker(int64_t worker, RandomStream stream, uint32_t draw) const {
-  return {seed_, static_cast<uint32_t>(stream), draw, all_ids_.data() + worker, device_iteration_.data()};
+  return key(stream, draw, all_ids_.data() + worker);
 }
 
 HostRandom IterationRng::shared_random(RandomStream stream) const {

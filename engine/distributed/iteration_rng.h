@@ -1,7 +1,9 @@
 #pragma once
 
 #include <cstdint>
+#include <functional>
 #include <memory>
+#include <optional>
 #include <vector>
 
 #include "engine/comm/communicator.h"
@@ -43,6 +45,11 @@ class IterationRng {
     }
     set_iteration(current);
   }
+  /// Calls body(l) for l = 0 .. steps - 1, while the counter on the device counts these steps, and keys take the draw l
+  /// for their first. The steps then queue equal operations, which a GPU replays from one small graph.
+  void for_steps(int64_t steps, const std::function<void(int64_t l)>& body);
+  /// Returns the `draws` of Shards::sample() for one batch in each of an iteration's `steps`.
+  uint32_t draws(int64_t steps) const { return step_ ? 1 : static_cast<uint32_t>(steps); }
 
   /// Returns the key for the server's draws.
   RandomKey server_key(RandomStream stream, uint32_t draw = 0) const;
@@ -57,9 +64,12 @@ class IterationRng {
   void set_local_workers(const std::vector<int64_t>& workers);
 
  private:
+  RandomKey key(RandomStream stream, uint32_t draw, const uint32_t* ids) const;
+
   std::shared_ptr<Device> device_;
   uint64_t seed_;
   int64_t iteration_ = 0;
+  std::optional<uint32_t> step_;       // of for_steps()
   Buffer<uint64_t> device_iteration_;  // [1]
   Buffer<uint32_t> local_ids_;         // [N], begins with the IDs of the local workers
   Buffer<uint32_t> all_ids_;           // [N], 0 .. N - 1
