@@ -29,6 +29,14 @@ void set_default(Settings& settings, const std::string& key, const nlohmann::jso
   settings.declare({{key, to_toml(value)}});
 }
 
+FlopEstimate run_flops(Settings settings, const DataShape& data) {
+  if (!algorithm_of(settings).takes_turns) return estimate_flops(settings, data);
+  const auto steps = static_cast<double>(config_of(settings).algorithm.local_steps);
+  settings.set_integer("algorithm.local_steps", 1);
+  const FlopEstimate flops = estimate_flops(settings, data);
+  return {.once = flops.once, .per_iteration = steps * flops.per_iteration};
+}
+
 }  // namespace auto_rules
 
 namespace {
@@ -113,8 +121,8 @@ double default_tflop(const Settings& settings, const DataShape& data) {
 
 /// A discriminator that sees only a few hundred images overfits them, so small datasets get fewer workers.
 int64_t default_workers(const Settings& settings, const Problem& problem) {
-  if (algorithm_of(settings).single_worker || algorithm_of(settings).takes_turns) return 1;
-  if (problem.has_summaries) return 1;
+  if (algorithm_of(settings).single_worker || problem.has_summaries) return 1;
+  if (algorithm_of(settings).takes_turns) return std::max<int64_t>(1, problem.gpus);
   const int64_t workers = std::clamp<int64_t>(problem.count / 500, 1, problem.recipe->max_workers);
   return problem.gpus > 1 ? std::max<int64_t>(1, workers / problem.gpus) * problem.gpus : workers;
 }
@@ -278,15 +286,6 @@ void apply_tuned_settings(Settings& settings, const Problem& problem) {
   for (const auto& [key, value] : values.items())  // A round in iterations would override one that was set in epochs.
     if (key != "algorithm.round_iterations" || !settings.is_set("algorithm.round_epochs"))
       set_default(settings, key, value);
-}
-
-/// Returns the FLOPs of a run with `settings`. Those of a turn are estimated from single steps, which takes less time.
-FlopEstimate run_flops(Settings settings, const DataShape& data) {
-  if (!algorithm_of(settings).takes_turns) return estimate_flops(settings, data);
-  const auto steps = static_cast<double>(config_of(settings).algorithm.local_steps);
-  settings.set_integer("algorithm.local_steps", 1);
-  const FlopEstimate flops = estimate_flops(settings, data);
-  return {.once = flops.once, .per_iteration = steps * flops.per_iteration};
 }
 
 /// Returns `settings` with the networks that are open, and their hyperparameters.

@@ -6,6 +6,7 @@
 #include <optional>
 
 #include "algorithms/auto/auto_config.h"
+#include "algorithms/plan/plan.h"
 
 namespace agon::auto_rules {
 
@@ -106,6 +107,8 @@ struct Problem {
 
 /// Replaces the default of `key`, so that a value that was set explicitly stays.
 void set_default(Settings& settings, const std::string& key, const nlohmann::json& value);
+/// Returns the FLOPs of a run with `settings`. Those of a turn are estimated from single steps, which takes less time.
+FlopEstimate run_flops(Settings settings, const DataShape& data);
 
 // ---- Networks -------------------------------------------------------------------------------------------------------
 

@@ -2,7 +2,7 @@
 #include <algorithm>
 #include <cmath>
 
-#include "algorithms/auto/auto_config.h"
+#include "algorithms/auto/auto_rules.h"
 #include "algorithms/core/algorithm.h"
 #include "algorithms/core/annotated_data.h"
 #include "algorithms/core/options.h"
@@ -38,9 +38,58 @@ Dataset blank_dataset(const DataShape& data, const Settings& settings, int64_t c
   return Dataset(std::move(contents));
 }
 
-/// Returns the FLOP/s with which this process trains with the resolved `settings`.
+/// Returns the mean seconds of a call of `run`, after `warmups` calls. Lazy penalties recur within a group of calls.
+double mean_seconds(Device& device, int warmups, int group, const std::function<void()>& run) {
+  constexpr double kSeconds = 1;
+  for (int i = 0; i < warmups; ++i) run();
+  device.synchronize();
+  Stopwatch time;
+  int calls = 0;
+  for (; time.seconds() < kSeconds; calls += group) {
+    const Stopwatch::Scope timed(time);
+    for (int i = 0; i < group; ++i) run();
+    device.synchronize();
+  }
+  return time.seconds() / calls;
+}
+
+/// Returns the seconds of a step of the algorithm. The warmup builds plans; a GPU also autotunes and captures graphs.
+double step_seconds(TrainContext& context) {
+  const std::unique_ptr<Algorithm> algorithm = make_algorithm(context);
+  const bool takes_turns = algorithm_of(context.settings()).takes_turns;
+  const int group = takes_turns || algorithm_of(context.settings()).iterates_over_epochs ? 1 : 4;
+  const int warmups = context.device()->properties().is_gpu() ? (takes_turns ? 4 : 2) * group : 1;
+  return mean_seconds(*context.device(), warmups, group,
+                      [&] {
+                        context.world().next_iteration();
+                        algorithm->run_iteration();
+                        context.device()->flush();
+                        context.trace().finish(context.membership().alive());
+                      }) /
+         static_cast<double>(takes_turns ? context.gan().local_steps : 1);
+}
+
+/// Returns the seconds of one step of the workers' teachers.
+double teacher_step_seconds(const TrainContext& context) {
+  const TeacherConfig& teacher = *context.gan().teacher;
+  ModelOptions options = supervised_options(context.gan().workers, 0);
+  options.precision = context.gan().precision;
+  BatchedModel model(context.device(), teacher.network, options);
+  Scratch scratch(model);
+  const TensorBuffer images(context.device(), options.replicas, teacher.batch, teacher.task.image),
+      masks(context.device(), options.replicas, teacher.batch, teacher.network->output());
+  const LabelBuffer labels(context.device(), options.replicas, teacher.batch);
+  return mean_seconds(*context.device(), 2, 1, [&] {
+    scratch.release();
+    supervised_step(model, scratch, teacher.task, {images, labels, {}, masks}, {.seed = 1}, 0, teacher.steps);
+  });
+}
+
+/// Returns the FLOP/s with which this process trains with the resolved `settings`. The iterations before the heads
+/// start, those after that, and the teacher each have their own speed.
 double training_flops(Settings settings, const DataShape& data, int64_t gpus) {
-  constexpr double kSeconds = 1.5;
+  const auto iterations = static_cast<double>(iterations_of(settings));
+  const double flops = auto_rules::run_flops(settings, data).total(iterations_of(settings));
   double speedup = 1;  // of all GPUs over one; see docs/how-to/multi-gpu.md
   if (const char* key = "algorithm.data_parallel"; gpus > 1 && settings.has(key) && settings.raw(key) == true) {
     const int64_t workers = config_of(settings).world.workers, share = (workers + gpus - 1) / gpus;
@@ -55,23 +104,24 @@ double training_flops(Settings settings, const DataShape& data, int64_t gpus) {
   const int64_t count = config_of(settings).world.workers * config_of(settings).algorithm.batch_size;
   const DataSource blank{.train = blank_dataset(data, settings, count)};
   settings.set("gan.site_condition=false");  // The blank data have those attributes.
-  TrainContext context(settings, blank, local_communicator());
-  const std::unique_ptr<Algorithm> algorithm = make_algorithm(context);
-  const auto iterate = [&] {
-    context.world().next_iteration();
-    algorithm->run_iteration();
-    context.device()->synchronize();
-    context.trace().finish(context.membership().alive());
-  };
-  // Builds plans. A GPU also autotunes and captures graphs, those of lazy penalties too.
-  for (int i = 0; i < (gpus > 0 && !algorithm_of(settings).takes_turns ? 8 : gpus > 0 ? 2 : 1); ++i) iterate();
-  context.trace().take_comm_stats();
-  Stopwatch time;
-  while (time.seconds() < kSeconds) {
-    const Stopwatch::Scope timed(time);
-    iterate();
+  double steps = iterations;
+  if (algorithm_of(settings).takes_turns) {
+    steps *= static_cast<double>(config_of(settings).algorithm.local_steps);
+    settings.set_integer("algorithm.local_steps", 4);
   }
-  return speedup * context.world().comm_stats().flops() / time.seconds();
+  double seconds = 0, share = 1;  // of the steps that are not counted yet
+  settings.set_integer("run.iterations", 1'000'000);
+  if (const TrainContext context(settings, blank, local_communicator()); context.gan().teacher)
+    seconds += static_cast<double>(context.gan().teacher->steps) * teacher_step_seconds(context);
+  settings.set_integer("teacher.steps", 0);
+  for (const bool is_late : {false, true}) {
+    TrainContext context(settings, blank, local_communicator());
+    const double own = is_late || !context.gan().split ? share : config_of(settings).discriminator.backbone_start;
+    if (own > 0) seconds += own * steps * step_seconds(context);
+    if ((share -= own) <= 0) break;
+    settings.set("discriminator.backbone_start=0");
+  }
+  return speedup * flops / seconds;
 }
 
 /// Works like convert_minutes() for `hardware`. Times all workers, or one GPU's share of them, in this process.
@@ -79,18 +129,14 @@ Settings minutes_to_tflop(Settings settings, const DataShape& data, const Hardwa
   const double seconds = 60 * config_of(settings).run.minutes;
   if (seconds == 0 || config_of(settings).run.tflop > 0) return settings;
   // The networks depend on the budget, and the speed on the networks, so measure again if the first guess changes them.
-  Settings trial = settings;
-  trial.set_integer("run.iterations", 1'000'000);
   std::string measured;
   for (int round = 0; round < (hardware.gpus > 0 ? 4 : 2); ++round) {
-    const Settings resolved = auto_config(trial, data, hardware);
-    const std::string size =
-        json_text(resolved.raw("generator.layers")) + json_text(resolved.raw("algorithm.batch_size"));
-    if (std::exchange(measured, size) == size) break;
-    const std::string budget =
-        fmt::format("run.tflop={:.3g}", training_flops(resolved, data, hardware.gpus) * seconds / 1e12);
-    trial.set(budget);
-    settings.set(budget);
+    const Settings resolved = auto_config(settings, data, hardware);
+    std::string kind = resolved.raw("teacher.steps") == 0 ? "" : "teacher";
+    for (const char* key : {"generator.layers", "algorithm.batch_size", "gan.terms"})
+      kind += json_text(resolved.raw(key));
+    if (std::exchange(measured, kind) == kind) break;
+    settings.set(fmt::format("run.tflop={:.3g}", training_flops(resolved, data, hardware.gpus) * seconds / 1e12));
   }
   return settings;
 }
