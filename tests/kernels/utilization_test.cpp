@@ -5,6 +5,7 @@
 #include <set>
 
 #include "algorithms/auto/auto_config.h"
+#include "algorithms/metrics/extractor.h"
 #include "algorithms/presets/presets.h"
 #include "engine/nn/graph/model_hub.h"
 #include "kernels/runtime/counting_device.h"
@@ -28,25 +29,22 @@ struct Workload {
   Shape shape;
   int64_t count;
   std::vector<std::string> overrides = {};
-  int64_t graphs = 2;  // the most launches in an iteration
+  bool has_masks = false;
+  int64_t graphs = 2;  // the most launches in an iteration, beside one for each step of a turn
   int64_t copies = 2;  // between host and device
   int64_t waits = 0;
 };
 void PrintTo(const Workload& workload, std::ostream* out) { *out << workload.name; }
 
 const std::string kNoHeads = "discriminator.backbone=none";
-constexpr const char* kBackbone = "timm/mobilenetv3_small_100.lamb_in1k";
 const Workload kWorkloads[] = {
     {"gray_28", {28, 28, 1}, 60'000},  // The two copies are the scheduled learning rates.
-    {"color_64", {64, 64, 3}, 4'000, {kNoHeads}},
-    {"color_256", {256, 256, 3}, 500, {kNoHeads}},
-    {"backbone",
-     {64, 64, 3},
-     2'000,
-     {std::string("discriminator.backbone=") + kBackbone, "discriminator.backbone_start=0"}},
-    {"cyclic", {64, 64, 3}, 2'000, {"algorithm.name=cyclic", "algorithm.local_steps=8", kNoHeads}},
+    {"color_64", {64, 64, 3}, 4'000},
+    {"color_256", {256, 256, 3}, 500},
+    {"masks", {64, 64, 3}, 3'000, {}, true},
+    {"cyclic", {64, 64, 3}, 3'000, {"algorithm.name=cyclic"}, true, 2, 4},  // It also sets the counter of its steps.
     // The loss on the mean embedding is computed on the host.
-    {"dp_merf", {28, 28, 1}, 6'000, {"algorithm.name=dp-merf", "world.workers=1", "run.tflop=1"}, 4, 5, 1},
+    {"dp_merf", {28, 28, 1}, 6'000, {"algorithm.name=dp-merf", "world.workers=1", "run.tflop=1"}, false, 4, 5, 1},
 };
 
 /// Returns black images in ten classes.
@@ -61,6 +59,10 @@ DataSource data_of(const Workload& workload) {
                            .images = pixels->data(),
                            .storage = pixels};
   for (int32_t i = 0; i < workload.count; ++i) contents.labels.push_back(i % 10);
+  if (workload.has_masks) {
+    contents.annotations.mask_values = {0, 1};
+    contents.annotations.masks = std::make_shared<SampleBuffer>(workload.count * height * width);
+  }
   return {Dataset(std::move(contents))};
 }
 
@@ -96,7 +98,8 @@ class Utilization : public EmulatedGpu, public testing::WithParamInterface<Workl
  protected:
   void SetUp() override {
     EmulatedGpu::SetUp();
-    if (const std::string reason = GetParam().name == "backbone" ? model_problem(kBackbone) : ""; !reason.empty())
+    if (const std::string reason = GetParam().shape.height >= 32 ? model_problem(kDefaultBackbone) : "";
+        !reason.empty())
       GTEST_SKIP() << "needs the model hub: " << reason;
   }
   Settings settings_for(const Gpu& gpu, std::vector<std::string> overrides = {}) {
@@ -112,6 +115,8 @@ class Utilization : public EmulatedGpu, public testing::WithParamInterface<Workl
       context.device()->flush();
     }
   }
+  /// Goes on from the first iteration that has heads, if there are any.
+  static void start_heads(TrainContext& context) { context.rng().set_iteration(context.gan().backbone_start - 1); }
 
   const DataSource data_ = data_of(GetParam());
 };
@@ -120,17 +125,19 @@ TEST_P(Utilization, ASteadyIterationIsAFewGraphs) {
   setenv("AGON_CUDA_ALGO", "cublas", 1);                                // Timing would take longer than the test.
   TrainContext context(settings_for(kT4, {"teacher.steps=0"}), data_);  // Its rounds are not steady iterations.
   const std::unique_ptr<Algorithm> algorithm = make_algorithm(context);
-  iterate(context, *algorithm, 130);  // The EMA's decay is constant from iteration 128 to 255.
-  // A worker's rare kind of turn is launched eagerly at first.
-  constexpr int kIterations = 40;
+  const bool takes_turns = algorithm_of(context.settings()).takes_turns;
+  // The EMA's decay is constant from iteration 128 to 255.
+  context.rng().set_iteration(std::max<int64_t>(128, context.gan().backbone_start));
+  const int iterations = takes_turns ? 2 : 40;
+  iterate(context, *algorithm, takes_turns ? 3 : 10);
   int64_t steady = 0;
-  for (int i = 0; i < kIterations; ++i) {
+  for (int i = 0; i < iterations; ++i) {
     const Control before = control();
     iterate(context, *algorithm, 1);
     if (control().nodes > before.nodes) continue;
     ++steady;
     const int64_t graphs = control().graph_launches - before.graph_launches;
-    EXPECT_LE(graphs, GetParam().graphs);
+    EXPECT_LE(graphs, GetParam().graphs + takes_turns * (context.gan().local_steps + 1));
     EXPECT_LE(control().host_copies - before.host_copies, GetParam().copies);
     EXPECT_LE(control().waits - before.waits, GetParam().waits);
     EXPECT_EQ(control().allocations, before.allocations);
@@ -138,7 +145,20 @@ TEST_P(Utilization, ASteadyIterationIsAFewGraphs) {
       fmt::print("{} graphs, {} copies, {} waits\n", graphs, control().host_copies - before.host_copies,
                  control().waits - before.waits);
   }
-  EXPECT_GE(steady, kIterations - 4);
+  EXPECT_GE(steady, iterations * 9 / 10);
+}
+
+TEST_P(Utilization, NoGraphIsLarge) {
+  setenv("AGON_CUDA_ALGO", "cublas", 1);
+  for (const Gpu& gpu : {kT4, kH100}) {
+    TrainContext context(settings_for(gpu), data_);
+    const std::unique_ptr<Algorithm> algorithm = make_algorithm(context);
+    start_heads(context);
+    iterate(context, *algorithm, algorithm_of(context.settings()).takes_turns ? 2 : 12);
+    fmt::print("{}: {} nodes\n", gpu.name, control().largest_graph);
+    EXPECT_GT(control().largest_graph, 10u);
+    EXPECT_LE(control().largest_graph, 5'000u);
+  }
 }
 
 /// Launches each operation alone, and notes those that leave more than half of the multiprocessors idle although each
@@ -193,7 +213,9 @@ TEST_P(Utilization, EveryKernelFillsTheGpu) {
     setenv("AGON_CUDA_ALGO", "tiles", 1);  // The libraries choose their own grids.
     const auto checker = std::make_shared<GridChecker>(control());
     TrainContext context(settings, data_, local_communicator(), checker);
-    iterate(context, *make_algorithm(context), 4);
+    const std::unique_ptr<Algorithm> algorithm = make_algorithm(context);
+    start_heads(context);
+    iterate(context, *algorithm, algorithm_of(settings).takes_turns ? 1 : 4);
     EXPECT_GT(checker->operations, 40);
     for (const std::string& kernel : checker->idle) ADD_FAILURE() << gpu.name << ", " << kernel;
   }
@@ -212,6 +234,27 @@ TEST_P(Utilization, ThePlanKnowsTheMemory) {
 }
 
 INSTANTIATE_TEST_SUITE_P(Auto, Utilization, testing::ValuesIn(kWorkloads), testing::PrintToStringParamName());
+
+TEST(ColorDefault, HasHalfTheOperationsThatItHadWithoutFusion) {
+  if (const std::string reason = model_problem(kDefaultBackbone); !reason.empty())
+    GTEST_SKIP() << "needs the model hub: " << reason;
+  const DataShape data{.sample = {64, 64, 3}, .classes = 8, .count = 8'000};
+  const auto device = std::make_shared<CountingDevice>();
+  Settings settings = auto_config(training::settings_of(preset("auto").toml, {}), data);
+  TrainContext context(settings, data_of({"", data.sample, data.count}), local_communicator(), device);
+  const std::unique_ptr<Algorithm> algorithm = make_algorithm(context);
+  context.rng().set_iteration(context.gan().backbone_start);
+  std::vector<int64_t> counts;
+  for (int i = 0; i < 9; ++i) {
+    const int64_t before = device->total().launches;
+    context.world().next_iteration();
+    algorithm->run_iteration();
+    counts.push_back(device->total().launches - before);
+  }
+  std::ranges::sort(counts);
+  fmt::print("{} operations, and {} with the penalty\n", counts.front(), counts.end()[-3]);
+  EXPECT_LE(counts.front(), 306);  // 599 before, in an iteration with heads
+}
 
 TEST_F(EmulatedGpu, TheDefaultBudgetIsInMinutesUnlessResultsMustBeDeterministic) {
   const DataShape data{.sample = {28, 28, 1}, .classes = 10, .count = 60'000};

@@ -97,17 +97,34 @@ TEST(AutoConfig, TheBatchGrowsWithTheGpusButNotWithinTheMeasuredBudgets) {
   EXPECT_EQ(for_budget(3e5, kMnist, kEightH100, {"data.partition=one-class"}).raw("algorithm.data_parallel"), false);
 }
 
-TEST(AutoConfig, EightGpusAreSixTimesAsFastAsOneByTheCostModel) {
+TEST(AutoConfig, EveryDefaultGivesEachGpuAsManyWorkers) {
+  DataShape masks{.sample = {64, 64, 3}, .classes = 2, .count = 3'000};
+  masks.annotations.mask_values = {0, 1};
+  for (const DataShape& data : {kMnist, masks, DataShape{.sample = {256, 256, 3}, .count = 300}})
+    for (const char* algorithm : {"md-gan", "cyclic"})
+      for (const int64_t gpus : {1, 2, 4, 8}) {
+        const std::vector<std::string> chosen(algorithm != std::string("md-gan"),
+                                              std::string("algorithm.name=") + algorithm);
+        const Settings settings = auto_config(unresolved(chosen), data, {gpus, kT4.gpu});
+        EXPECT_EQ(settings.text("algorithm.name"), algorithm);
+        EXPECT_EQ(settings.integer("world.workers") % gpus, 0) << data.sample.text() << " on " << gpus;
+      }
+}
+
+TEST(AutoConfig, EightGpusPayOnlyForLargeBudgetsByTheCostModel) {
   const DataShape photos{.sample = {128, 128, 3}, .count = 20'000};
-  const auto images_per_second = [&](int64_t gpus) {  // over PCIe 4; see docs/how-to/multi-gpu.md
-    const Settings settings =
-        for_budget(1000, photos, {},
-                   {fmt::format("world.workers={}", gpus), "algorithm.data_parallel=true", "algorithm.batch_size=32",
-                    "run.iterations=100", "sim.worker_flops=2e13", "sim.bandwidth=2e11", "sim.latency=1e-5"});
-    return static_cast<double>(images_per_iteration(settings)) /
-           plan(settings, photos)["seconds_simulated"].get<double>();
+  const auto speedup = [&](double tflop) {  // over PCIe 4; see docs/how-to/multi-gpu.md
+    Settings settings = auto_config(unresolved({fmt::format("run.tflop={}", tflop)}), photos, kEightH100);
+    EXPECT_EQ(settings.integer("world.workers"), 8);
+    for (const char* assignment : {"run.iterations=100", "sim.server_flops=2e13", "sim.worker_flops=2e13",
+                                   "sim.bandwidth=2e11", "sim.server_bandwidth=2e11", "sim.latency=1e-5"})
+      settings.set(assignment);
+    const nlohmann::json planned = plan(settings, photos);
+    return 100 * planned["flops"]["per_iteration"].get<double>() / planned["seconds_simulated"].get<double>() / 2e13;
   };
-  EXPECT_GT(images_per_second(8) / images_per_second(1), 6);
+  fmt::print("{:.1f} and {:.1f}\n", speedup(1'000), speedup(100'000));
+  EXPECT_LT(speedup(1'000), 3);
+  EXPECT_GT(speedup(100'000), 5);
 }
 
 TEST(AutoConfig, TheMemorySaversWork) {

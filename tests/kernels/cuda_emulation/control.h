@@ -40,6 +40,7 @@ struct Control {
   int64_t waits = 0;                  ///< times the host waited for an idle GPU, or polled for it
   int64_t host_copies = 0;            ///< copies between host and device
   int64_t nodes = 0;                  ///< queued work that can be a graph node: kernels, library calls, device copies
+  size_t largest_graph = 0;           ///< nodes
   int64_t cudnn_calls = 0;            ///< convolutions
   int64_t fewest_blocks = INT64_MAX;  ///< in one grid
   int64_t most_blocks = 0;            ///< likewise
