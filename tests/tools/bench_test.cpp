@@ -35,6 +35,20 @@ class BenchTest : public Cli {
   }
 };
 
+TEST_F(BenchTest, ShowsEachLayerBesideItsRoofline) {
+  const Outcome outcome = run(kBench + "iteration md-gan-ring-mlp --iterations 3 --layers --json");
+  ASSERT_EQ(outcome.code, 0) << outcome.err;
+  std::set<std::string> networks;
+  for (const json result = json::parse(outcome.last_line()); const json& layer : result["parts"]) {
+    const std::string what = layer["what"];
+    networks.insert(what.substr(0, what.find('.')));
+    EXPECT_GT(layer["microseconds"], 0) << what;
+    EXPECT_GE(layer["times"], 1) << what;
+    EXPECT_TRUE(layer.contains("microseconds_roofline")) << what;
+  }
+  EXPECT_EQ(networks, (std::set<std::string>{"discriminator", "generator", "outside the layers"}));
+}
+
 TEST_F(BenchTest, UsageErrorsAreOneMessageWithCodeTwo) {
   for (const std::string arguments : {"--nonsense", "iteration", "--compare old.json", "--threads many"}) {
     const Outcome outcome = run(kBench + arguments);

@@ -125,19 +125,21 @@ void add_data_rows(const Bench& bench);
 /// the powers of two up to the number of GPUs. Throws Error(kUsage) if there are more ranks than GPUs.
 void add_collective_rows(const std::string& device, std::vector<int> ranks);
 
-/// Holds the time that an iteration spends in one operation at one shape.
+/// Holds the time that an iteration spends in one layer, or in one operation at one shape.
 struct OpTiming {
-  std::string what;    ///< Name and shape: "Gemm R10 20x512x784 nn".
-  int64_t times = 0;   ///< Calls per iteration.
-  double seconds = 0;  ///< Total over all calls.
+  std::string what;     ///< The layer, or the operation's name and shape: "Gemm R10 20x512x784 nn".
+  double times = 0;     ///< Operations per iteration.
+  double seconds = 0;   ///< Total over these.
+  double roofline = 0;  ///< Sum of their Roofline::seconds().
 };
 
 /// Runs a few iterations on `device`, and calls `after_each` after each one.
 using IterationRunner =
     std::function<void(const std::shared_ptr<Device>& device, const std::function<void()>& after_each)>;
 
-/// Times each operation of an iteration in isolation. Returns them sorted by decreasing time.
-std::vector<OpTiming> time_operations(const std::shared_ptr<Device>& device, const IterationRunner& iterate);
+/// Times each operation of the iterations after the first in isolation. Returns their means by operation or `by_layer`,
+/// sorted by decreasing time.
+std::vector<OpTiming> time_operations(const Bench& bench, const IterationRunner& iterate, bool by_layer);
 
 /// Holds the arguments of `agon-bench iteration`.
 struct IterationOptions {
@@ -148,6 +150,7 @@ struct IterationOptions {
   int iterations = 0;                    ///< Timed iterations; 0 runs for about three seconds.
   bool json = false;                     ///< Also print a JSON object.
   bool parts = false;                    ///< Also time each operation.
+  bool layers = false;                   ///< Also time each layer.
 };
 
 /// Times training iterations on random data. Prints the time beside the roofline, and the memory beside the plan.

@@ -84,13 +84,13 @@ DataShape capped_data_shape(const Settings& settings) {
   return shape;
 }
 
-/// Returns a runner of two iterations, for per-operation analysis.
+/// Returns a runner of five iterations. The last four are one period of a lazy penalty.
 IterationRunner few_iterations(Settings settings) {
   settings.set_text("world.transport", "host");  // NCCL needs a CUDA stream, which Recorder lacks.
   return [=](const std::shared_ptr<Device>& device, const std::function<void()>& after_each) {
     TrainContext context(settings, random_dataset(capped_data_shape(settings)), local_communicator(), device);
     const std::unique_ptr<Algorithm> algorithm = make_algorithm(context);
-    for (int i = 0; i < 2; ++i) {
+    for (int i = 0; i < 5; ++i) {
       context.world().next_iteration();
       algorithm->iterate();
       after_each();
@@ -98,13 +98,17 @@ IterationRunner few_iterations(Settings settings) {
   };
 }
 
-/// Prints the slowest operations, and returns all of them as JSON.
-nlohmann::json print_op_timings(const std::vector<OpTiming>& parts) {
-  constexpr size_t kMaxPrinted = 12;
+/// Prints the first `printed` parts, and returns all of them as JSON.
+nlohmann::json print_op_timings(const std::vector<OpTiming>& parts, size_t printed) {
   nlohmann::json list = nlohmann::json::array();
-  for (const OpTiming& part : parts) {
-    if (list.size() < kMaxPrinted) fmt::print("{:8.1f} us  {} x {}\n", part.seconds * 1e6, part.times, part.what);
-    list.push_back({{"what", part.what}, {"times", part.times}, {"microseconds", std::round(part.seconds * 1e7) / 10}});
+  const auto microseconds = [](double seconds) { return std::round(seconds * 1e7) / 10; };
+  fmt::print("{:>10} {:>10} {:>10}\n", "us", "roofline", "operations");
+  for (const auto& [what, times, seconds, roofline] : parts) {
+    if (list.size() < printed) fmt::print("{:10.1f} {:10.1f} {:10g}  {}\n", seconds * 1e6, roofline * 1e6, times, what);
+    list.push_back({{"what", what},
+                    {"times", times},
+                    {"microseconds", microseconds(seconds)},
+                    {"microseconds_roofline", microseconds(roofline)}});
   }
   return list;
 }
@@ -176,8 +180,10 @@ void run_iterations(const IterationOptions& run) {
       roofline.launch_seconds * 1e6, measured.min.flops * 1e-9, flops_per_second * 1e-9,
       static_cast<double>(measured.memory) / kMebibyte, static_cast<double>(measured.memory_planned) / kMebibyte);
   nlohmann::json parts;
-  if (run.parts)
-    parts = print_op_timings(time_operations(open_device(run.device, run.threads), few_iterations(settings)));
+  if (run.parts || run.layers)
+    parts = print_op_timings(
+        time_operations({open_device(run.device, run.threads), roofline}, few_iterations(settings), run.layers),
+        run.layers ? SIZE_MAX : 12);
   if (run.json)
     fmt::print(
         "{}\n",

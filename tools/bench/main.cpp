@@ -117,6 +117,7 @@ int run(int argc, char** argv) {
                       "Number of timed iterations (default: about three seconds)");
   command->add_flag("--json", iteration.json, "Print the result as JSON on the last line of stdout");
   command->add_flag("--parts", iteration.parts, "Also time each operation in isolation");
+  command->add_flag("--layers", iteration.layers, "Also time each layer, beside its roofline")->excludes("--parts");
   std::string kind = "auto";
   std::vector<int> ranks;
   CLI::App* collectives = app.add_subcommand("collectives", "Time the collectives over message sizes and ranks");

@@ -1,4 +1,4 @@
-// Breaks an iteration down by operation, for `agon-bench iteration --parts`.
+// Breaks an iteration down by operation or by layer, for `agon-bench iteration --parts` and `--layers`.
 #include <fmt/format.h>
 
 #include <algorithm>
@@ -33,6 +33,8 @@ std::string shape_text(const Op& op) {
 struct RecordedOp {
   std::string what;
   std::function<void()> replay;
+  Work work;
+  std::string layer = "";
 };
 
 /// Wraps a device and records its operations.
@@ -44,6 +46,7 @@ class Recorder final : public Device {
   std::string name() const override { return device_->name(); }
   std::string description() const override { return device_->description(); }
   DeviceProperties properties() const override { return device_->properties(); }
+  void annotate(std::string_view layer) override { layer_ = layer; }
   void* allocate(size_t bytes) override { return device_->allocate(bytes); }
   void release(void* memory) noexcept override { device_->release(memory); }
   void upload(void* to, const void* from, size_t bytes) override { device_->upload(to, from, bytes); }
@@ -52,11 +55,13 @@ class Recorder final : public Device {
   void flush() override { device_->flush(); }
   void synchronize() override { device_->synchronize(); }
   void copy(void* to, const void* from, size_t bytes) override {
-    record({.what = "Copy", .replay = [=, this] { device_->copy(to, from, bytes); }});
+    record({fmt::format("Copy {}", bytes),
+            [=, this] { device_->copy(to, from, bytes); },
+            {.bytes = 2. * static_cast<double>(bytes)}});
   }
-#define AGON_RECORD(Name)                                               \
-  void run(const ops::Name& op) override {                              \
-    record({describe_op(#Name, op), [op, this] { device_->run(op); }}); \
+#define AGON_RECORD(Name)                                                            \
+  void run(const ops::Name& op) override {                                           \
+    record({describe_op(#Name, op), [op, this] { device_->run(op); }, work_of(op)}); \
   }
   AGON_OPERATIONS(AGON_RECORD)
 #undef AGON_RECORD
@@ -67,36 +72,46 @@ class Recorder final : public Device {
     if constexpr (requires { op.replicas; }) name += fmt::format(" R{}", op.replicas);
     return name + shape_text(op);
   }
+  template <class Op>
+  static Work work_of(const Op& op) {
+    Work work{cost(op).flops, cost(op).bytes};
+    if constexpr (requires { op.precision; }) work.precision = op.precision;
+    return work;
+  }
   void record(RecordedOp recorded) {
+    recorded.layer = layer_.empty() ? "outside the layers" : layer_;
     recorded.replay();
     device_->flush();
     list_.push_back(std::move(recorded));
   }
 
   std::shared_ptr<Device> device_;
-
+  std::string layer_;
   std::vector<RecordedOp> list_;
 };
 
 }  // namespace
 
-std::vector<OpTiming> time_operations(const std::shared_ptr<Device>& device, const IterationRunner& iterate) {
-  const auto recorder = std::make_shared<Recorder>(device);
-  const int queued = device->name() == "cpu" ? 1 : 20;
+std::vector<OpTiming> time_operations(const Bench& bench, const IterationRunner& iterate, bool by_layer) {
+  const auto recorder = std::make_shared<Recorder>(bench.device);
   std::map<std::string, OpTiming> parts;
-  bool first = true;
+  std::map<std::string, double> seconds;  // of one call
+  double iterations = -1;
   iterate(recorder, [&] {
     const std::vector<RecordedOp> list = recorder->take();
-    if (std::exchange(first, false)) return;  // The first iteration includes setup.
-    std::map<std::string, double> seconds;
+    if (++iterations == 0) return;  // The first iteration includes setup.
     for (const RecordedOp& op : list) {
-      if (!seconds.contains(op.what)) seconds[op.what] = best_seconds(*device, op.replay, queued);
-      OpTiming& part = parts[op.what];
-      part = {op.what, part.times + 1, part.seconds + seconds[op.what]};
+      const auto [entry, is_new] = seconds.try_emplace(fmt::format("{} {} {}", op.what, op.work.flops, op.work.bytes));
+      if (is_new) entry->second = best_seconds(*bench.device, op.replay, bench.is_cpu() ? 1 : 20);
+      OpTiming& part = parts[by_layer ? op.layer : op.what];
+      ++part.times;
+      part.seconds += entry->second;
+      part.roofline += bench.roofline.seconds(op.work);
     }
   });
   std::vector<OpTiming> longest_first;
-  for (const auto& [what, part] : parts) longest_first.push_back(part);
+  for (const auto& [what, part] : parts)
+    longest_first.push_back({what, part.times / iterations, part.seconds / iterations, part.roofline / iterations});
   std::ranges::sort(longest_first, std::greater(), &OpTiming::seconds);
   return longest_first;
 }
