@@ -123,7 +123,7 @@ def run(options):
     for subject in subjects:  # Fail now if data are missing.
         subject.agon("fp32", 0)
     if not options.python:
-        install_pytorch()
+        install_pytorch("timm")
         options.python = interpreter.PYTORCH
     record = {"date": str(datetime.date.today()), "load": os.getloadavg()[0], "agon": output_of(options.agon, "info"),
               "torch": output_of(options.python, "-c", "import torch; print(torch.__version__)").strip(), "results": {}}

@@ -6,7 +6,7 @@ import re
 import sys
 
 folder = sys.argv[1]
-STEPS = ("look", "auto", "tests", "speed", "pytorch", "train", "nccl", "bench", "sanitizer")
+STEPS = ("look", "auto", "tests", "speed", "pytorch", "train", "batches", "nccl", "bench", "sanitizer")
 MODES = ("eager", "fused", "fused-compiled", "fused-graph", "grouped", "grouped-compiled", "grouped-graph")
 
 
@@ -79,7 +79,7 @@ if measured:
     print("The roofline is max(bytes / bandwidth + graph launch, FLOPs / GEMM rate), with rates measured on this device.\n")
     print("Time per operation, measured in isolation (R is the number of replicas):\n")
     cells = []
-    for name in ("auto 64 px", "auto 256 px", "mnist-mlp fp32", "mnist-cnn fp32", "cifar10-cnn fp32", "mnist-mlp N=1000"):
+    for name in ("auto 64 px", "auto 64 px heads", "auto 256 px", "mnist-mlp fp32", "mnist-cnn fp32", "cifar10-cnn fp32", "mnist-mlp N=1000"):
         for part in (measured.get(name, {}).get("parts") or [])[:12]:
             cells.append([name, part["what"], part["times"], f"{part['microseconds']:.1f}"])
     table(["configuration", "operation", "calls", "us"], cells)

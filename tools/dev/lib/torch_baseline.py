@@ -1,7 +1,8 @@
 #!/usr/bin/env python3
 """Times MD-GAN (Hardy et al. 2019, Algorithm 1) in PyTorch, on a GPU if there is one: what agon is measured against.
 
-Networks, batches, steps, gradient penalty and EMA follow a preset or a finished run; data are noise. Exits if a layer is not supported,
+Networks, batches, steps, gradient penalty and EMA follow a preset or a finished run; data are noise. Heads on a pretrained backbone need
+timm, and take part in the same fraction of the iterations as in agon. Exits if a layer is not supported,
 or if the number of parameters differs from agon's. Prints one JSON line: iterations per second of whole global iterations.
 
     torch_baseline.py md-gan-mnist-cnn --agon build/bin/agon --mode fused
@@ -9,6 +10,7 @@ or if the number of parameters differs from agon's. Prints one JSON line: iterat
 """
 import argparse
 import contextlib
+import itertools
 import json
 import math
 import pathlib
@@ -140,6 +142,9 @@ class Network(nn.Module):
         if name == "batch_norm" and x.dim() == 4:
             self.parts.append(norm := nn.BatchNorm2d(R * channels))
             return lambda x, _: norm(x)
+        if name == "group_norm":
+            self.parts.append(norm := nn.GroupNorm(R * options["num_groups"], R * channels))
+            return lambda x, _: norm(x)
         if name == "batch_norm" and R == 1:
             self.parts.append(norm := nn.BatchNorm1d(channels))
             return lambda x, _: norm(x[0])[None]
@@ -176,6 +181,44 @@ class Network(nn.Module):
         return steps[name]
 
 
+class Backbone(nn.Module):
+    """Returns the features of "pretrained" layers by their names. The weights are random and frozen, with the batch norms folded in."""
+
+    def __init__(self, layers):
+        super().__init__()
+        import timm
+        self.size, self.names = layers[0]["size"], [layer["name"] for layer in layers]
+        self.model = timm.create_model(layers[0]["model"].removeprefix("timm/"), features_only=True,
+                                       out_indices=[layer["last_stage"] for layer in layers]).eval()
+        for parent in list(self.model.modules()):
+            for (first, conv), (second, norm) in itertools.pairwise(list(parent.named_children())):
+                if isinstance(conv, nn.Conv2d) and isinstance(norm, nn.BatchNorm2d):
+                    setattr(parent, first, nn.utils.fuse_conv_bn_eval(conv, norm))
+                    setattr(parent, second, getattr(norm, "act", nn.Identity()))
+        self.requires_grad_(False)
+
+    def forward(self, images, _=None):
+        x = F.interpolate(images.flatten(0, 1).contiguous(memory_format=layout), self.size, mode="bilinear")
+        return {name: features.unflatten(0, images.shape[:2]) for name, features in zip(self.names, self.model(x))}
+
+
+class Discriminator(nn.Module):
+    """Holds a Network for the pixels, and one for each input among the backbone's `features` [N, B, C, H, W]."""
+
+    def __init__(self, layers, shape, features, replicas, classes):
+        super().__init__()
+        self.replicas, chains = replicas, {}
+        for layer in layers:
+            chains.setdefault(layer.get("input") or next(reversed(chains), "input"), []).append(layer)
+        self.pixels = Network(chains.pop("input"), shape, replicas, classes)
+        self.heads = nn.ModuleDict({name: Network(chain, features[name].shape[2:], replicas, classes) for name, chain in chains.items()})
+
+    def forward(self, features, labels):
+        """Returns the logits [R, B, patches] of each head."""
+        logits = [head(stacked(features[name]), labels) for name, head in self.heads.items()]
+        return [y.transpose(0, 1).flatten(2) if y.dim() == 4 else y for y in logits]
+
+
 def adversarial_loss(logits, labels, sign, for_generator=False):
     """Returns the sum over the replicas of the mean loss of logits [R, B, heads]; sign is 1 for real and -1 for generated."""
     margin = sign * logits[..., 0].float()
@@ -193,11 +236,12 @@ def stacked(images):
     return images.transpose(0, 1).flatten(1, 2).contiguous(memory_format=layout)
 
 
-def discriminator_loss(D, real, real_labels, fake, fake_labels, with_penalty):
+def discriminator_loss(D, real, real_labels, fake, fake_labels, features, with_penalty):
     x, labels = stacked(torch.cat((real, fake), 1)).requires_grad_(with_penalty), torch.cat((real_labels, fake_labels), 1)
     with autocast():
-        logits = D(x, labels) if with_penalty else forward(D, x, labels)  # torch.compile has no double backward
-    loss = adversarial_loss(logits, labels, signs)
+        logits = D.pixels(x, labels) if with_penalty else forward(D.pixels, x, labels)  # torch.compile has no double backward
+        heads = forward(D, features, labels) if features else []
+    loss = adversarial_loss(logits, labels, signs) + sum(F.relu(1 - signs[:, None] * y).mean() for y in heads)
     if with_penalty:
         part = {"r1": slice(b), "r2": slice(b, None), "r1r2": slice(None)}[penalty]
         gradient, = torch.autograd.grad(logits[:, part, 0].float().sum(), x, create_graph=True)
@@ -205,26 +249,41 @@ def discriminator_loss(D, real, real_labels, fake, fake_labels, with_penalty):
     return loss
 
 
-def iteration(number):
+def features_of(images):
+    with autocast():
+        return forward(backbone, images, None)
+
+
+def split(features):
+    """Returns the part of the backbone's features of each Discriminator."""
+    return [{name: values[first:first + R] for name, values in features.items()} for first in range(0, N, R)]
+
+
+def iteration(number, with_heads=False):
     labels = integers(max(classes, 1), k, b)
     with autocast():
         X = forward(G, torch.randn(1, k * b, latent, device=device), labels.view(1, -1))
     batches = X.detach().float().unflatten(0, (k, b))
-    fake, fake_labels = batches[for_training], labels[for_training]
+    fake, fake_labels, scored = batches[for_training], labels[for_training], batches[for_feedback].requires_grad_()
+    # As in agon, the real images' features are cached, and one forward pass serves a batch that is used twice.
+    scored_features = features_of(scored) if with_heads else {}
+    fake_features = features_of(fake) if with_heads and for_training is not for_feedback else scored_features
     for _ in range(algorithm["local_steps"]):
         own = worker[:, None], integers(SHARD, N, b)
+        features = {name: torch.cat((cache[name][own], values.detach()), 1) for name, values in fake_features.items()}
         with_penalty = penalty != "none" and number % config["discriminator"]["penalty_every"] == 0
         step_discriminators.zero_grad()
-        for D, *samples in zip(discriminators, *(t.split(R) for t in (shards[own], shard_labels[own], fake, fake_labels))):
+        for D, *samples in zip(discriminators, *(t.split(R) for t in (shards[own], shard_labels[own], fake, fake_labels)), split(features)):
             discriminator_loss(D, *samples, with_penalty).backward(inputs=list(D.parameters()))
         step_discriminators.step()
-    feedback = []
-    for D, x, y in zip(discriminators, batches[for_feedback].split(R), labels[for_feedback].split(R)):
+    loss = 0
+    for D, x, y, features in zip(discriminators, scored.split(R), labels[for_feedback].split(R), split(scored_features)):
         with autocast():
-            logits = forward(D, stacked(x.requires_grad_()), y)
-        feedback += torch.autograd.grad(adversarial_loss(logits, y, 1, for_generator=True), x)
+            logits, heads = forward(D.pixels, stacked(x), y), forward(D, features, y) if features else []
+        loss = loss + adversarial_loss(logits, y, 1, for_generator=True) - sum(head.mean() for head in heads)
+    feedback, = torch.autograd.grad(loss, scored)
     step_generator.zero_grad()
-    X.backward(torch.zeros_like(batches).index_add_(0, for_feedback, torch.cat(feedback), alpha=1 / N).flatten(0, 1).to(X.dtype))
+    X.backward(torch.zeros_like(batches).index_add_(0, for_feedback, feedback, alpha=1 / N).flatten(0, 1).to(X.dtype))
     step_generator.step()
     if decay := config["generator"]["ema_decay"]:
         with torch.no_grad():
@@ -287,12 +346,12 @@ def captured():
     graph = torch.cuda.CUDAGraph()
     with torch.cuda.graph(graph):
         iteration(0)
-    return lambda _: graph.replay()
+    return lambda *_: graph.replay()
 
 
 def run(iterations):
     for number in range(iterations):
-        step(number)
+        step(number, bool(backbone) and number >= config["discriminator"]["backbone_start"] * iterations)
     if device == "cuda":
         torch.cuda.synchronize()
 
@@ -348,16 +407,22 @@ if not classes and sizes["embedding"]:  # agon conditions such a generator throu
 SHARD = 100
 with torch.device(device) if device == "cuda" else contextlib.nullcontext():  # Only here: the context slows down every call.
     G = Network(generator_layers, (latent,), 1, classes).to(memory_format=layout)
-    discriminators = [Network(layers_of("discriminator"), G.output_shape, R, classes).to(memory_format=layout) for _ in range(N // R)]
     shards, shard_labels = torch.rand(N, SHARD, *G.output_shape) * 2 - 1, torch.randint(max(classes, 1), (N, SHARD))
+    layers = layers_of("discriminator")
+    frozen = [layer for layer in layers if layer["layer"] == "pretrained"]
+    backbone = Backbone(frozen).to(memory_format=layout) if frozen else None
+    cache = backbone(shards) if backbone else {}
+    discriminators = [Discriminator(layers[len(frozen):], G.output_shape, cache, R, classes).to(memory_format=layout) for _ in range(N // R)]
     signs = torch.tensor([1.0, -1.0]).repeat_interleave(b)
 check_size("generator", G, sizes["generator"] + sizes["embedding"])
 check_size("discriminator", discriminators[0], sizes["discriminator"])
 step_generator, step_discriminators = adam(G.parameters()), adam([p for D in discriminators for p in D.parameters()])
 ema = [p.detach().clone() for p in G.parameters()]
 
+if backbone and options.mode.endswith("graph"):
+    fail("a CUDA graph of an iteration with a backbone is not supported")
 step = captured() if options.mode.endswith("graph") else iteration
-run(options.warmup)
+run(max(options.warmup, 16 * bool(backbone)))  # with and without heads and penalty
 start, done = time.perf_counter(), 0
 while not done or time.perf_counter() - start < options.seconds:
     run(options.iterations)
