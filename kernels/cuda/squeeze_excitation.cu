@@ -1,4 +1,4 @@
-// Squeeze-and-excitation (Hu et al. 2018). One block computes a sample's gates, and a second launch applies them.
+// Squeeze-and-excitation (Hu et al. 2018). Three sums over rows compute the gates, and a fourth launch applies them.
 #include "kernels/cuda/epilogue.cuh"
 #include "kernels/cuda/rows.cuh"
 
@@ -7,38 +7,61 @@ namespace {
 
 using formulas::Hardswish;
 
-template <bool kBackward>
-__global__ void __launch_bounds__(kThreads) excite(ops::SqueezeExcitation op, ExcitationArrays arrays) {
-  const int64_t C = op.channels, H = op.hidden, b = blockIdx.x;
-  for (int64_t r = blockIdx.y; r < op.replicas; r += gridDim.y) {
-    const float *const x = op.x.at(r) + b * op.pixels * C, *const w1 = op.w1.at(r), *const w2 = op.w2.at(r);
-    float *const logits = arrays.logits.at(r) + b * C, *const pooled = arrays.pooled.at(r) + b * C;
-    float* const hidden = arrays.hidden.at(r) + b * H;
-    if constexpr (kBackward) {
-      const float* const dy = op.dy.at(r) + b * op.pixels * C;
-      float* const dhidden = arrays.dhidden.at(r) + b * H;
-      block_column_sums(
-          op.pixels, C, [=](int64_t p, int64_t c) { return dy[p * C + c] * x[p * C + c]; },
-          [=](int64_t c, float sum) { pooled[c] = sum * Hardswish::gate_slope(logits[c]); });
-      block_column_sums(
-          C, H, [=](int64_t c, int64_t j) { return pooled[c] * w2[j * C + c]; },
-          [=](int64_t j, float sum) { dhidden[j] = sum * formulas::Relu{}.derivative(hidden[j]); });
-      block_column_sums(
-          H, C, [=](int64_t j, int64_t c) { return dhidden[j] * w1[c * H + j]; },
-          [=](int64_t c, float sum) { pooled[c] = sum; });
-    } else {
-      block_column_sums(
-          op.pixels, C, [=](int64_t p, int64_t c) { return x[p * C + c]; },
-          [&](int64_t c, float sum) { pooled[c] = sum / static_cast<float>(op.pixels); });
-      block_column_sums(
-          C, H, [=](int64_t c, int64_t j) { return pooled[c] * w1[c * H + j]; },
-          [&](int64_t j, float sum) { hidden[j] = formulas::Relu{}(sum + op.b1.at(r)[j]); });
-      block_column_sums(
-          H, C, [=](int64_t j, int64_t c) { return hidden[j] * w2[j * C + c]; },
-          [&](int64_t c, float sum) { logits[c] = sum + op.b2.at(r)[c]; });
+enum class Stage { kMean, kHidden, kLogits, kLogitsGrad, kHiddenGrad, kMeanGrad };
+
+/// Computes one of the ExcitationArrays, with a sample in each group.
+struct Excite {
+  static constexpr int kSums = 1;
+  ops::SqueezeExcitation op;
+  ExcitationArrays arrays;
+  Stage stage;
+
+  __device__ float term(int64_t r, int64_t b, int64_t row, int64_t col) const {
+    const int64_t C = op.channels, H = op.hidden, value = (b * op.pixels + row) * C + col;
+    switch (stage) {
+      case Stage::kMean:
+        return op.x.at(r)[value];
+      case Stage::kHidden:
+        return arrays.pooled.at(r)[b * C + row] * op.w1.at(r)[row * H + col];
+      case Stage::kLogits:
+        return arrays.hidden.at(r)[b * H + row] * op.w2.at(r)[row * C + col];
+      case Stage::kLogitsGrad:
+        return op.dy.at(r)[value] * op.x.at(r)[value];
+      case Stage::kHiddenGrad:
+        return arrays.pooled.at(r)[b * C + row] * op.w2.at(r)[col * C + row];
+      default:
+        return arrays.dhidden.at(r)[b * H + row] * op.w1.at(r)[col * H + row];
     }
   }
-}
+  __device__ void sum(const RowChunk& chunk, float* sums) const {
+    chunk.sum<kSums>(sums, [&](int64_t row) { sums[0] += term(chunk.r, chunk.g, row, chunk.col); });
+  }
+  __device__ void finish(int64_t r, int64_t col, const RowTotals<kSums>& totals) const {
+    for (int64_t b = 0; b < op.batch; ++b) {
+      const float sum = totals.of(b, 0);
+      const int64_t i = b * totals.cols + col;
+      switch (stage) {
+        case Stage::kMean:
+          arrays.pooled.at(r)[i] = sum / static_cast<float>(op.pixels);
+          break;
+        case Stage::kHidden:
+          arrays.hidden.at(r)[i] = formulas::Relu{}(sum + op.b1.at(r)[col]);
+          break;
+        case Stage::kLogits:
+          arrays.logits.at(r)[i] = sum + op.b2.at(r)[col];
+          break;
+        case Stage::kLogitsGrad:
+          arrays.pooled.at(r)[i] = sum * Hardswish::gate_slope(arrays.logits.at(r)[i]);
+          break;
+        case Stage::kHiddenGrad:
+          arrays.dhidden.at(r)[i] = sum * formulas::Relu{}.derivative(arrays.hidden.at(r)[i]);
+          break;
+        default:
+          arrays.pooled.at(r)[i] = sum;
+      }
+    }
+  }
+};
 
 /// Computes x gate, or dy gate plus the gradient through the mean.
 struct ApplyGates {
@@ -61,9 +84,12 @@ struct ApplyGates {
 void launch(Context& context, const ops::SqueezeExcitation& op) {
   if (op.replicas * op.batch == 0) return;
   const ExcitationArrays arrays(op);
-  launch_kernel(context, op.dy ? excite<true> : excite<false>,
-                dim3(static_cast<unsigned>(op.batch), grid_rows(op.replicas)),
-                RowPartition({.cols = op.channels}).block(), op, arrays);
+  const auto run = [&](Stage stage, int64_t rows, int64_t cols) {
+    sum_rows(context, {op.replicas, op.batch, rows, cols}, Excite{op, arrays, stage});
+  };
+  run(op.dy ? Stage::kLogitsGrad : Stage::kMean, op.pixels, op.channels);
+  run(op.dy ? Stage::kHiddenGrad : Stage::kHidden, op.channels, op.hidden);
+  run(op.dy ? Stage::kMeanGrad : Stage::kLogits, op.hidden, op.channels);
   launch_each_index(context, op.replicas, op.batch * op.pixels * op.channels,
                     ApplyGates{op, arrays, Divisor(op.channels), Divisor(op.pixels), {op.result, false, op.epilogue}});
 }

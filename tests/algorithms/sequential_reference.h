@@ -139,13 +139,14 @@ class SequentialReference {
     context_.world().next_iteration();
     for (auto* models : {&G_, &D_})
       (*models)[n]->set_replica(0, (*models)[previous]->replica_weights(0), (*models)[previous]->replica_state(0));
-    for (uint32_t l = 0; l < gan_.local_steps; ++l) {
+    context_.rng().for_steps(gan_.local_steps, [&](int64_t draw) {
+      const auto l = static_cast<uint32_t>(draw);
       const Batch z = noise(static_cast<uint32_t>(n), b_, l);
       const Samples X = generate(*G_[n], z);
       discriminator_gradient(n, X, l);
       D_[n]->optimizer().step();
       step(*G_[n], gradient(*G_[n], z, feedback(n, X)), 1.0 / static_cast<double>(b_));
-    }
+    });
   }
 
   /// Runs one FeGAN round (Guirguis et al. 2020): `now` train for K iterations, and `next` receive the average.
@@ -398,7 +399,7 @@ class SequentialReference {
     const BatchBuffer buffer(device_, 1, 2 * b_, gan_.sample(), gan_.conditional());
     const Batch both = buffer.view(1), real = both.rows(0, b_), generated = both.rows(b_, b_);
     put(fake, generated);
-    const auto L = static_cast<uint32_t>(gan_.local_steps), id = static_cast<uint32_t>(n);
+    const auto L = context_.rng().draws(gan_.local_steps), id = static_cast<uint32_t>(n);
     context_.shards().sample(key(id, RandomStream::kSamples, l), L, real);
     const Tensor logits = D.forward(both.x, {.groups = 2, .labels = both.y, .key = key(id, RandomStream::kDropout, l)});
     const Tensor gradient = D.output_gradient();

@@ -189,8 +189,9 @@ struct GridChecker final : Device {
     control.most_blocks = 0;
     run();
     gpu->flush();
-    // Each kernel of an operation is charged with all of its work, except those for a table of weights or the biases.
-    const bool has_helper = std::set<std::string>{"Resize", "DenseStep"}.contains(name);
+    // Each kernel of an operation is charged with all of its work, except those for a table of weights, biases or
+    // gates.
+    const bool has_helper = std::set<std::string>{"Resize", "DenseStep", "SqueezeExcitation"}.contains(name);
     const auto blocks = static_cast<double>(has_helper ? control.most_blocks : control.fewest_blocks);
     ++operations;
     if (2 * blocks < control.multiprocessors &&
@@ -238,7 +239,7 @@ INSTANTIATE_TEST_SUITE_P(Auto, Utilization, testing::ValuesIn(kWorkloads), testi
 TEST(ColorDefault, HasHalfTheOperationsThatItHadWithoutFusion) {
   if (const std::string reason = model_problem(kDefaultBackbone); !reason.empty())
     GTEST_SKIP() << "needs the model hub: " << reason;
-  const DataShape data{.sample = {64, 64, 3}, .classes = 8, .count = 8'000};
+  const DataShape data{.sample = {64, 64, 3}, .classes = 10, .count = 8'000};
   const auto device = std::make_shared<CountingDevice>();
   Settings settings = auto_config(training::settings_of(preset("auto").toml, {}), data);
   TrainContext context(settings, data_of({"", data.sample, data.count}), local_communicator(), device);

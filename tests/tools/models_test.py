@@ -165,18 +165,20 @@ class Scores(Case):
     def test_features_of_real_images_are_computed_once(self):
         self.environment["AGON_CACHE"] = "own-cache"
         first = self.score()["fd"]
-        file, = Path("own-cache/features").iterdir()
-        self.assertEqual(file.parent.stat().st_mode & 0o077, 0)
-        written = file.stat().st_mtime_ns
-        self.assertEqual((self.score()["fd"], file.stat().st_mtime_ns), (first, written))
-        intact = file.read_bytes()
+        folder = Path("own-cache/features")
+        self.assertEqual(folder.stat().st_mode & 0o077, 0)
+
+        def files():
+            return {file: file.stat().st_mtime_ns for file in folder.iterdir()}
+        written = files()
+        self.assertEqual((self.score()["fd"], files()), (first, written))
+        intact = (file := min(written)).read_bytes()
         file.write_bytes(intact[:-4] + bytes(255 - byte for byte in intact[-4:]))
         self.assertEqual((self.score()["fd"], file.read_bytes()), (first, intact))
-        self.real[-1, 0, 0] += 1
-        np.savez("real.npz", x=self.real, y=self.labels)
-        self.score()
         self.score(size=48)
-        self.assertEqual(len(list(file.parent.iterdir())), 3)
+        self.assertEqual(len(files()), 2 * len(written))
+        np.savez("real.npz", x=self.real + 9, y=self.labels)
+        self.assertGreater(self.score()["fd"], first)
 
     def test_images_are_resized_to_bytes_as_by_pillow(self):
         from PIL import Image
