@@ -253,7 +253,7 @@ TEST(ColorDefault, HasHalfTheOperationsThatItHadWithoutFusion) {
     counts.push_back(device->total().launches - before);
   }
   std::ranges::sort(counts);
-  fmt::print("{} operations, and {} with the penalty\n", counts.front(), counts.end()[-3]);
+  fmt::print("{} operations, and {} with the penalty\n", counts.front(), counts.end()[-2]);
   EXPECT_LE(counts.front(), 306);  // 599 before, in an iteration with heads
 }
 
