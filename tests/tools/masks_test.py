@@ -423,7 +423,7 @@ class TrainingTest(Case):
                 np.savez("d.npz", images=images, masks=np.broadcast_to(np.uint8(np.arange(60) < full)[:, None, None], images.shape))
                 self.agon(f"train {FAST} --data d.npz --hold-out no --mask-classes 0,1 --iterations 100 --set teacher.steps=40 --out run")
                 self.assertAlmostEqual(self.sample("--count 60")["masks"].mean(), full / 60, delta=0.15)
-        self.agon("plan --data d.npz", 3, "the background is not obvious")
+        self.agon("plan --data d.npz", 3, "is not obvious; list the classes with the background first, as in --mask-classes '0,1'")
 
     def test_attributes_and_sites_can_be_set(self):
         random = np.random.default_rng(0)

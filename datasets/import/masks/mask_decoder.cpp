@@ -134,10 +134,11 @@ std::map<int32_t, uint8_t> MaskDecoder::guess_classes(RawSplit& train, std::set<
   if (white_is_odd && white_beside_ > 0) ignore_if([](int32_t value) { return value == 255; });
 
   const auto refuse = [&](const char* doubt) {
+    const char* const background = found.size() == 1 ? "0," : "";  // A single value would become the background.
     fail(ErrorCode::kData,
          "the masks of {0} have the values {1:.200}, {2}; list the classes with the background first, as in "
-         "--mask-classes '{1:.200}', name those that are not annotated with --mask-ignore, or {3}",
-         train.name, mask_values_text(found), doubt, kThresholdAdvice);
+         "--mask-classes '{4}{1:.200}', name those that are not annotated with --mask-ignore, or {3}",
+         train.name, mask_values_text(found), doubt, kThresholdAdvice, background);
   };
   if (found.empty()) fail(ErrorCode::kData, "expected annotated pixels in the masks of {}, found none", train.name);
   if (found.front() != 0) refuse("so that the background is not obvious");
