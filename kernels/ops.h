@@ -706,6 +706,23 @@ struct Augment {
   bool operator==(const Augment&) const = default;
 };
 
+/// Applies the augmentation pipeline of ADA (Karras et al. 2020) as R3GAN configures it: pixel blitting, geometric and
+/// color transformations, and cutout. It interpolates bicubically, where the authors filter a larger image. For a given
+/// key, each sample undergoes an affine map x -> A x + a.
+struct AugmentPipe {
+  Augment::Direction direction;  ///< pass to compute
+  int64_t replicas;              ///< R
+  int64_t batch;                 ///< B
+  int64_t height;                ///< H
+  int64_t width;                 ///< W
+  int64_t channels;              ///< C; hue rotation needs 3
+  float p;                       ///< probability of each transformation; half that for colors
+  StridedPtr<const float> x;     ///< [R, B, H, W, C]
+  StridedPtr<float> y;           ///< [R, B, H, W, C] output; must not alias x
+  RandomKey key;                 ///< determines A and a
+  bool operator==(const AugmentPipe&) const = default;
+};
+
 /// Applies a random affine map to each image, like torchvision's RandomAffine with the nearest pixel and a replicated
 /// border, and a random tone curve to each of its channels. Equal keys give an image and its mask the same map.
 struct RandomAffine {
@@ -979,7 +996,7 @@ struct Advance {
   X(SpectralNorm) X(SpectralGrad) X(Augment) X(Step) X(DenseStep) X(Count) X(Fill) \
   X(RandomFill) X(RandomLabels) X(LoadBatch) X(Mix) X(Select) X(RobustMix) X(Compress) X(Decompress) \
   X(Axpby) X(Advance) X(BatchedGemm) X(MapReduce) X(Softmax) X(SoftmaxGrad) X(Resize) X(RandomAffine) \
-  X(Blur) X(SqueezeExcitation)
+  X(Blur) X(SqueezeExcitation) X(AugmentPipe)
 // clang-format on
 
 }  // namespace agon

@@ -1,6 +1,6 @@
 #pragma once
 
-// Augmentation (ops::Augment and ops::RandomAffine) of one sample, shared by all devices.
+// Augmentation (ops::Augment, ops::AugmentPipe and ops::RandomAffine) of one sample, shared by all devices.
 
 #include "kernels/common/philox.h"
 
@@ -96,6 +96,149 @@ struct AugmentedPixel {
     const float added = op.direction == ops::Augment::Direction::kForward ? params.brightness : 0.f;
     for (int64_t c = 0; c < op.channels; ++c) y[c] = params.jitter(from ? from[c] : 0.f, gray, mean) + added;
   }
+};
+
+/// Holds the random transformations of one sample of ops::AugmentPipe, and computes single pixels.
+class AugmentPipeline {
+ public:
+  /// Draws the transformations of sample number `sample`.
+  AGON_DEVICE_INLINE AugmentPipeline(const ops::AugmentPipe& op, const RandomWords& words, int64_t sample)
+      : height_(static_cast<int>(op.height)),
+        width_(static_cast<int>(op.width)),
+        channels_(static_cast<int>(op.channels)),
+        direction_(op.direction) {
+    auto block = static_cast<uint32_t>(13 * sample);
+    PhiloxBlock r{};  // The first word decides whether a transformation applies, and the others how.
+    const auto applies = [&](float p) { return formulas::uniform((r = words.block(block++)).word[0]) < p; };
+    const auto normal = [&] { return formulas::normal_pair(r.word[1], r.word[2]); };
+    const auto log_normal = [&](float log2_std) { return formulas::exp(0.69314718f * log2_std * normal().first); };
+    const auto H = static_cast<float>(height_), W = static_cast<float>(width_);
+
+    if (applies(op.p) && r.word[1] >> 31) stretch(-1, 1);  // x-flip
+    if (applies(op.p)) rotate(r.word[1] & 0xc0000000u);    // by multiples of 90 degrees
+    if (applies(op.p)) translate(shift(r.word[1], width_), shift(r.word[2], height_));
+    if (applies(op.p)) stretch(log_normal(0.2f), log_normal(0.2f));  // isotropic
+    const float p_rotate = 1 - std::sqrt(1 - op.p);                  // One of two rotations has probability p.
+    if (applies(p_rotate)) rotate(r.word[1]);
+    if (applies(op.p)) stretch(log_normal(0.2f), 1 / log_normal(0.2f));  // anisotropic
+    if (applies(p_rotate)) rotate(r.word[1]);
+    if (applies(op.p)) translate(0.125f * W * normal().first, 0.125f * H * normal().second);
+
+    const float p_color = op.p / 2;
+    if (applies(p_color)) brightness_ = 0.2f * normal().first;
+    if (applies(p_color)) luma_ = chroma_ = log_normal(0.5f);        // contrast
+    if (formulas::uniform(r.word[3]) < p_color / 2) luma_ = -luma_;  // luma flip
+    if (applies(p_color)) chroma_ *= log_normal(1);                  // saturation
+    if (applies(p_color) && channels_ == 3) {                        // hue
+      const auto [cos, sin] = formulas::normal_pair_at(chroma_, r.word[1]);
+      chroma_ = cos;
+      hue_ = (direction_ == Direction::kBackward ? -0.57735027f : 0.57735027f) * sin;
+    }
+    if (applies(op.p)) hole_x_ = W * formulas::uniform(r.word[1]), hole_y_ = H * formulas::uniform(r.word[2]);
+  }
+
+  /// Writes one pixel of the result to y [C], given the input x [H, W, C].
+  AGON_DEVICE_INLINE void write(const float* x, int row, int col, float* y) const {
+    for (int c = 0; c < channels_; ++c) y[c] = 0;
+    if (direction_ == Direction::kBackward) {
+      // The image continues by one reflection on each side.
+      for (int i = row > 0 ? -1 : 0; i <= (row < height_ - 1); ++i)
+        for (int j = col > 0 ? -1 : 0; j <= (col < width_ - 1); ++j)
+          add_readers(x, mirror(row, i, height_), mirror(col, j, width_), y);
+    } else if (is_cut_out(row, col)) {
+      return;
+    } else {
+      interpolate(x, source(row, col), y);
+    }
+    transform_color(y);
+  }
+
+ private:
+  using Direction = ops::Augment::Direction;
+  struct Point {
+    float x, y;
+  };
+
+  AGON_DEVICE_INLINE void stretch(float x, float y) { xx_ *= x, yx_ *= x, xy_ *= y, yy_ *= y; }
+  AGON_DEVICE_INLINE void translate(float x, float y) { x0_ += xx_ * x + xy_ * y, y0_ += yx_ * x + yy_ * y; }
+  /// Rotates by `angle` / 2^32 turns.
+  AGON_DEVICE_INLINE void rotate(uint32_t angle) {
+    const auto [cos, sin] = formulas::normal_pair_at(1, angle);
+    const float xx = xx_ * cos + xy_ * sin, yx = yx_ * cos + yy_ * sin;
+    xy_ = xy_ * cos - xx_ * sin, yy_ = yy_ * cos - yx_ * sin, xx_ = xx, yx_ = yx;
+  }
+  /// Returns a uniform number of pixels within an eighth of `side`, rounded.
+  static AGON_DEVICE_INLINE float shift(uint32_t word, int side) {
+    return static_cast<float>((int64_t{static_cast<int32_t>(word)} * side + (int64_t{1} << 33)) >> 34);
+  }
+  static AGON_DEVICE_INLINE int mirror(int index, int edge, int side) {
+    return edge == 0 ? index : edge < 0 ? -index : 2 * (side - 1) - index;
+  }
+  static AGON_DEVICE_INLINE int reflected(int index, int side) {
+    return mirror(index, index < 0 ? -1 : index >= side, side);
+  }
+  static AGON_DEVICE_INLINE float center(int side) { return 0.5f * static_cast<float>(side - 1); }
+  /// Returns the weight of the pixel `index` at `position` (Catmull-Rom).
+  static AGON_DEVICE_INLINE float weight(float position, int index) {
+    const float d = formulas::absolute(position - static_cast<float>(index));
+    return d < 1 ? (1.5f * d - 2.5f) * d * d + 1 : d < 2 ? ((2.5f - 0.5f * d) * d - 4) * d + 2 : 0;
+  }
+
+  /// Returns the position in the input that an output pixel shows.
+  AGON_DEVICE_INLINE Point source(int row, int col) const {
+    const float x = static_cast<float>(col) - center(width_), y = static_cast<float>(row) - center(height_);
+    return {xx_ * x + xy_ * y + x0_ + center(width_), yx_ * x + yy_ * y + y0_ + center(height_)};
+  }
+  AGON_DEVICE_INLINE bool is_cut_out(int row, int col) const {
+    return 4 * formulas::absolute(static_cast<float>(col) + 0.5f - hole_x_) < static_cast<float>(width_) &&
+           4 * formulas::absolute(static_cast<float>(row) + 0.5f - hole_y_) < static_cast<float>(height_);
+  }
+  AGON_DEVICE_INLINE void add_pixel(const float* x, int row, int col, float factor, float* y) const {
+    if (factor == 0) return;
+    for (int c = 0; c < channels_; ++c) y[c] += factor * x[(int64_t{row} * width_ + col) * channels_ + c];
+  }
+  AGON_DEVICE_INLINE void interpolate(const float* x, Point at, float* y) const {
+    const int top = static_cast<int>(std::floor(at.y)) - 1, left = static_cast<int>(std::floor(at.x)) - 1;
+    for (int i = top; i < top + 4; ++i)
+      for (int j = left; j < left + 4; ++j)
+        if (i > -height_ && i < 2 * height_ - 1 && j > -width_ && j < 2 * width_ - 1)
+          add_pixel(x, reflected(i, height_), reflected(j, width_), weight(at.y, i) * weight(at.x, j), y);
+  }
+  /// Adds the gradients of all output pixels whose interpolation reads (`row`, `col`) of the continued image.
+  AGON_DEVICE_INLINE void add_readers(const float* gradient, int row, int col, float* y) const {
+    using formulas::absolute;
+    const float u = static_cast<float>(col) - center(width_) - x0_, v = static_cast<float>(row) - center(height_) - y0_;
+    const float inverse = 1 / (xx_ * yy_ - xy_ * yx_);
+    const Point middle{inverse * (yy_ * u - xy_ * v) + center(width_), inverse * (xx_ * v - yx_ * u) + center(height_)};
+    const Point reach{2 * absolute(inverse) * (absolute(yy_) + absolute(xy_)),
+                      2 * absolute(inverse) * (absolute(xx_) + absolute(yx_))};
+    const auto first = [](float from) { return from > 0 ? static_cast<int>(from) + 1 : 0; };
+    for (int i = first(middle.y - reach.y); i < height_ && static_cast<float>(i) < middle.y + reach.y; ++i)
+      for (int j = first(middle.x - reach.x); j < width_ && static_cast<float>(j) < middle.x + reach.x; ++j)
+        if (const Point at = source(i, j); !is_cut_out(i, j))
+          add_pixel(gradient, i, j, weight(at.y, row) * weight(at.x, col), y);
+  }
+  /// Scales a pixel's gray level and the rest separately, and rotates the rest around the gray axis.
+  AGON_DEVICE_INLINE void transform_color(float* y) const {
+    float gray = 0;
+    for (int c = 0; c < channels_; ++c) gray += y[c];
+    gray /= static_cast<float>(channels_);
+    const float added = (luma_ - chroma_) * gray + (direction_ == Direction::kForward ? luma_ * brightness_ : 0);
+    if (channels_ != 3) {
+      for (int c = 0; c < channels_; ++c) y[c] = chroma_ * y[c] + added;
+      return;
+    }
+    const float r = y[0], g = y[1], b = y[2];
+    y[0] = chroma_ * r + hue_ * (b - g) + added;
+    y[1] = chroma_ * g + hue_ * (r - b) + added;
+    y[2] = chroma_ * b + hue_ * (g - r) + added;
+  }
+
+  int height_, width_, channels_;
+  Direction direction_;
+  float xx_ = 1, xy_ = 0, x0_ = 0, yx_ = 0, yy_ = 1, y0_ = 0;  // from the output to the input, around the center
+  float brightness_ = 0, luma_ = 1, chroma_ = 1, hue_ = 0;
+  float hole_x_ = -1e9f, hole_y_ = -1e9f;  // center of the cutout
 };
 
 /// Holds the map of one sample of ops::RandomAffine in fixed point, so that every device picks the same pixels.

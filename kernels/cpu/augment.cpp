@@ -1,4 +1,4 @@
-// Differentiable augmentation (DiffAugment) and random affine maps, one task item per sample.
+// Differentiable augmentation (DiffAugment and ADA) and random affine maps, one task item per sample.
 #include "kernels/common/augmentation.h"
 #include "kernels/common/input_checks.h"
 #include "kernels/cpu/operations.h"
@@ -71,6 +71,18 @@ void enqueue(Stream& stream, const ops::Augment& op) {
                 each_kept_run(op, params, [&](int64_t original, int64_t augmented, int64_t pixels) {
                   jitter(params, mean, added, x + original, y + augmented, pixels, op.channels);
                 });
+              }});
+}
+
+void enqueue(Stream& stream, const ops::AugmentPipe& op) {
+  check_key(op.key);
+  stream.add({op.replicas, op.batch, false, [op](int64_t r, int64_t b) {
+                const int64_t first = b * op.height * op.width * op.channels;
+                const AugmentPipeline pipeline(op, RandomWords(op.key, r), b);
+                float* y = op.y.at(r) + first;
+                for (int row = 0; row < op.height; ++row)
+                  for (int col = 0; col < op.width; ++col, y += op.channels)
+                    pipeline.write(op.x.at(r) + first, row, col, y);
               }});
 }
 

@@ -1,5 +1,5 @@
-// Differentiable augmentation (DiffAugment): the mean of each sample, then one thread per pixel. Random affine
-// maps: one thread per pixel.
+// Differentiable augmentation (DiffAugment): the mean of each sample, then one thread per pixel. ADA's pipeline
+// and random affine maps: one thread per pixel.
 #include "kernels/common/augmentation.h"
 #include "kernels/cuda/rows.cuh"
 
@@ -45,6 +45,18 @@ struct Augment {
   }
 };
 
+struct AugmentPipe {
+  ops::AugmentPipe op;
+  Divisor height, width;
+
+  __device__ void operator()(int64_t r, uint32_t index) const {
+    uint32_t b = index;
+    const int col = static_cast<int>(width.divmod(b)), row = static_cast<int>(height.divmod(b));
+    AugmentPipeline(op, RandomWords(op.key, r), b)
+        .write(op.x.at(r) + b * op.height * op.width * op.channels, row, col, op.y.at(r) + index * op.channels);
+  }
+};
+
 struct RandomAffine {
   ops::RandomAffine op;
   Divisor height, width;
@@ -60,6 +72,11 @@ struct RandomAffine {
 };
 
 }  // namespace
+
+void launch(Context& context, const ops::AugmentPipe& op) {
+  launch_each_index(context, op.replicas, op.batch * op.height * op.width,
+                    AugmentPipe{op, Divisor(op.height), Divisor(op.width)});
+}
 
 void launch(Context& context, const ops::RandomAffine& op) {
   launch_each_index(context, op.replicas, op.batch * op.height * op.width,

@@ -137,6 +137,7 @@ Cost cost(const ops::RandomAffine& o) {
   return memory_cost(2 * o.replicas * o.batch * o.height * o.width * o.channels);
 }
 Cost cost(const ops::Augment& o) { return memory_cost(3 * o.replicas * o.batch * o.height * o.width * o.channels); }
+Cost cost(const ops::AugmentPipe& o) { return memory_cost(2 * o.replicas * o.batch * o.height * o.width * o.channels); }
 Cost cost(const ops::Step& o) { return memory_cost((1 + state_accesses(o.optimizer)) * o.replicas * o.count); }
 Cost cost(const ops::DenseStep& o) {
   const int64_t bias = if_given(o.dbias.data, o.out), weights = o.in * o.out + bias;

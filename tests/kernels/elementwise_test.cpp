@@ -419,6 +419,79 @@ TEST(Augment, EqualsItsStepsAndTheirTransposes) {
   expect_augmentation(1, 1, 1);
 }
 
+/// Returns ops::AugmentPipe of one sample `x`, computed on the host.
+std::vector<float> piped(const ops::AugmentPipe& op, int64_t r, int64_t b, const std::vector<float>& x) {
+  const AugmentPipeline pipeline(op, RandomWords(op.key, r), b);
+  std::vector<float> y(x.size());
+  for (int i = 0; i < op.height * op.width; ++i)
+    pipeline.write(x.data(), i / op.width, i % op.width, &y[i * op.channels]);
+  return y;
+}
+
+TEST(AugmentPipe, IsAnAffineMapWithItsTranspose) {
+  using Direction = ops::Augment::Direction;
+  const int64_t R = 2, B = 4;
+  for (const auto& row : {std::tuple{7, 9, 3, 0.6f}, {11, 4, 1, 1.f}, {5, 5, 2, 0.3f}, {1, 1, 3, 1.f}})
+    for (const Direction direction : {Direction::kForward, Direction::kLinear, Direction::kBackward}) {
+      const ops::AugmentPipe forward{Direction::kForward, R,  B,  std::get<0>(row), std::get<1>(row), std::get<2>(row),
+                                     std::get<3>(row),    {}, {}, {.seed = 4}};
+      const int64_t size = forward.height * forward.width * forward.channels;
+      const auto run = [&](Device& device, const Blocks& b, bool) {
+        ops::AugmentPipe op = forward;
+        op.direction = direction, op.x = b[0], op.y = b[1];
+        device.run(op);
+      };
+      const auto reference = [&](Values& v, int64_t r) {
+        for (int64_t b = 0; b < B; ++b) {
+          const std::vector<float> shift = piped(forward, r, b, std::vector<float>(size));
+          double *const x = &v[0][b * size], *const y = &v[1][b * size];
+          for (int64_t i = 0; i < size; ++i) y[i] = direction == Direction::kForward ? shift[i] : 0;
+          for (int64_t j = 0; j < size; ++j) {
+            std::vector<float> one(size);
+            one[j] = 1;
+            const std::vector<float> column = piped(forward, r, b, one);
+            for (int64_t i = 0; i < size; ++i)
+              direction == Direction::kBackward ? y[j] += (column[i] - shift[i]) * x[i]
+                                                : y[i] += (column[i] - shift[i]) * x[j];
+          }
+        }
+      };
+      Operands make(R, 12);
+      run_check({.name = fmt::format("{} values, direction {}", size, static_cast<int>(direction)),
+                 .replicas = R,
+                 .operands = {make.uniform(B * size), make.output(B * size)},
+                 .run = run,
+                 .reference = reference,
+                 .tolerance = 5e-5});
+    }
+}
+
+// The expected values are from 2,000 draws of the AugmentPipe of R3GAN's authors, on the same image.
+TEST(AugmentPipe, HasTheDistributionOfThePublishedOne) {
+  constexpr int64_t kSide = 16, kDraws = 2000;
+  std::vector<float> x;
+  for (int i = 0; i < kSide * kSide; ++i)
+    x.insert(x.end(),
+             {(i / kSide) / 8.f - 0.5f, (i % kSide) / 16.f, std::sin((i / kSide + 2 * (i % kSide)) / 3.f) / 2});
+  for (const auto& [p, product, square, zeros] :
+       {std::tuple{0.f, 0.3175, 0.3175, 0.}, {0.3f, 0.174, 0.339, 0.055}, {0.55f, 0.113, 0.368, 0.103}}) {
+    const ops::AugmentPipe op{ops::Augment::Direction::kForward, 1, kDraws, kSide, kSide, 3, p, {}, {}, {.seed = 1}};
+    double sums[3] = {};
+    for (int64_t b = 0; b < kDraws; ++b) {
+      const std::vector<float> y = piped(op, 0, b, x);
+      if (p == 0) {
+        ASSERT_EQ(y, x);
+      }
+      for (size_t i = 0; i < x.size(); ++i)
+        sums[0] += x[i] * y[i], sums[1] += y[i] * y[i], sums[2] += y[i] == 0 && x[i] != 0;
+    }
+    const auto count = static_cast<double>(kDraws * std::ssize(x));
+    EXPECT_NEAR(sums[0] / count, product, 0.012) << p;
+    EXPECT_NEAR(sums[1] / count, square, 0.08 * square) << p;
+    EXPECT_NEAR(sums[2] / count, zeros, 0.008) << p;
+  }
+}
+
 /// Returns the row and column, in pixels, that RandomAffine shows at (`row`, `col`) for a sample's random `words`.
 std::pair<double, double> affine_position(const ops::RandomAffine& op, const PhiloxBlock& words, int64_t row,
                                           int64_t col) {

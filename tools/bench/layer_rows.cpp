@@ -232,6 +232,18 @@ void add_regularizers(const Bench& bench, int64_t R) {
                         .y = a.floats(R, kImage),
                         .key = {}};
   });
+  add_operation(bench, with_replicas("augment pipe 20x32x32x3", R), 2 * R * kImage, [=](Arena& a) {
+    return ops::AugmentPipe{ops::Augment::Direction::kForward,
+                            R,
+                            kBatch,
+                            kSide,
+                            kSide,
+                            3,
+                            0.5f,
+                            a.floats(R, kImage),
+                            a.floats(R, kImage),
+                            {}};
+  });
   add_operation(bench, with_replicas("random affine 20x32x32x3", R), 2 * R * kImage, [=](Arena& a) {
     return ops::RandomAffine{
         R, kBatch, kSide, kSide, 3, true, 0.25f, 0.1f, 0.05f, 0.14f, a.floats(R, kImage), a.floats(R, kImage), {}};

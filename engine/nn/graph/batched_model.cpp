@@ -127,6 +127,7 @@ Executor BatchedModel::executor() const {
                             .groups = latest_->groups,
                             .training = latest_pass_.training,
                             .calibration_momentum = latest_pass_.calibration_momentum,
+                            .augmentation = latest_pass_.augmentation,
                             .intra_op = options_.intra_op,
                             .precision = options_.precision,
                             .scratch = scratch_,

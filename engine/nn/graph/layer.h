@@ -68,6 +68,7 @@ struct LayerContext {
   /// If positive, this is a calibration pass: batch norm updates its running statistics with this momentum, and dropout
   /// and augmentation are off.
   float calibration_momentum = 0;
+  float augmentation = 1;                  ///< multiplies the probability of augment_pipe
   bool intra_op = false;                   ///< see ModelOptions::intra_op
   Precision precision = Precision::kFp32;  ///< for all GEMMs and convolutions
   Scratch& scratch;                        ///< temporary memory, valid during this call

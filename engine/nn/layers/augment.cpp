@@ -1,5 +1,6 @@
-// Differentiable augmentation (DiffAugment, Zhao et al. 2020). As a discriminator's first layer it augments both real
-// and generated samples, and the generator's gradient flows through it.
+// Differentiable augmentation: DiffAugment (Zhao et al. 2020), and the pipeline of ADA (Karras et al. 2020). As a
+// discriminator's first layer it augments both real and generated samples, and the generator's gradient flows through
+// it.
 //   x, y [R, B, H, W, C]
 #include "engine/nn/graph/layer.h"
 #include "engine/nn/graph/onnx.h"
@@ -7,14 +8,9 @@
 namespace agon {
 namespace {
 
-class Augment final : public Layer {
+/// Applies a random affine map to each image in training, and the identity in evaluation and calibration.
+class AugmentationLayer : public Layer {
  public:
-  explicit Augment(const LayerSpec& spec)
-      : color_(static_cast<float>(spec.number("color", 1, 0, 1))),
-        translation_(static_cast<float>(spec.number("translation", 0.125, 0, 1))),
-        cutout_(static_cast<float>(spec.number("cutout", 0.5, 0, 1))),
-        where_(spec.where) {}
-
   Shape output(const Shape& in) const override {
     if (in.flat())
       fail(ErrorCode::kUsage, "{}: expected an image, got {}; put it before \"flatten\"", where_, in.text());
@@ -22,13 +18,32 @@ class Augment final : public Layer {
   }
   LayerTraits traits(const Shape&) const override { return {.curvature = Curvature::kNone, .random = true}; }
   std::string to_onnx(const OnnxContext& o) const override { return o.x; }
-  void forward(const LayerContext& c) const override { run(c, ops::Augment::Direction::kForward, c.x, c.y); }
-  void backward(const LayerContext& c) const override { run(c, ops::Augment::Direction::kBackward, c.dy, c.dx); }
-  void jvp(const LayerContext& c) const override { run(c, ops::Augment::Direction::kLinear, c.x, c.y); }
+  void forward(const LayerContext& c) const override { run(c, Direction::kForward, c.x, c.y); }
+  void backward(const LayerContext& c) const override { run(c, Direction::kBackward, c.dy, c.dx); }
+  void jvp(const LayerContext& c) const override { run(c, Direction::kLinear, c.x, c.y); }
+
+ protected:
+  using Direction = ops::Augment::Direction;
+
+  explicit AugmentationLayer(const LayerSpec& spec) : where_(spec.where) {}
+  static bool is_on(const LayerContext& c) { return c.training && c.calibration_momentum == 0; }
+  virtual void run(const LayerContext& c, Direction direction, const Tensor& from, const Tensor& to) const = 0;
 
  private:
-  void run(const LayerContext& c, ops::Augment::Direction direction, const Tensor& from, const Tensor& to) const {
-    const bool on = c.training && c.calibration_momentum == 0;  // identity in evaluation and calibration
+  std::string where_;
+};
+
+class Augment final : public AugmentationLayer {
+ public:
+  explicit Augment(const LayerSpec& spec)
+      : AugmentationLayer(spec),
+        color_(static_cast<float>(spec.number("color", 1, 0, 1))),
+        translation_(static_cast<float>(spec.number("translation", 0.125, 0, 1))),
+        cutout_(static_cast<float>(spec.number("cutout", 0.5, 0, 1))) {}
+
+ private:
+  void run(const LayerContext& c, Direction direction, const Tensor& from, const Tensor& to) const override {
+    const bool on = is_on(c);
     c.device.run(ops::Augment{.direction = direction,
                               .replicas = c.replicas,
                               .batch = c.batch,
@@ -44,7 +59,21 @@ class Augment final : public Layer {
   }
 
   float color_, translation_, cutout_;
-  std::string where_;
+};
+
+class AugmentPipe final : public AugmentationLayer {
+ public:
+  explicit AugmentPipe(const LayerSpec& spec)
+      : AugmentationLayer(spec), p_(static_cast<float>(spec.number("p", {}, 0, 1))) {}
+
+ private:
+  void run(const LayerContext& c, Direction direction, const Tensor& from, const Tensor& to) const override {
+    const auto [H, W, C] = c.x.shape;
+    c.device.run(ops::AugmentPipe{direction, c.replicas, c.batch, H, W, C, is_on(c) ? p_ * c.augmentation : 0.f,
+                                  from.block(), to.block(), c.key});
+  }
+
+  float p_;
 };
 
 const LayerRegistration augment_registration{
@@ -56,6 +85,16 @@ const LayerRegistration augment_registration{
      {},
      R"({layer = "augment", cutout = 0.3})",
      "none; see DiffAugment (Zhao et al. 2020)"}};
+const LayerRegistration augment_pipe_registration{
+    {"augment_pipe",
+     {"p"},
+     "Applies the augmentation pipeline of ADA (Karras et al. 2020) to real and generated images during training: "
+     "flips, rotations, shifts, scaling, color transformations and cutout. Options: p (required; the probability of "
+     "each, and half that for colors), which gan.burn_in raises from 0.",
+     make_layer<AugmentPipe>,
+     {},
+     R"({layer = "augment_pipe", p = 0.3})",
+     "none; see AugmentPipe (Karras et al. 2020)"}};
 
 }  // namespace
 }  // namespace agon
