@@ -10,7 +10,8 @@ namespace agon {
 namespace {
 
 /// Initializes one parameter, whose `values` are zero on entry.
-void init_parameter(const Parameter& p, Init init, HostRandom random, std::span<float> values) {
+void init_parameter(const Parameter& p, Init init, std::optional<double> gain, HostRandom random,
+                    std::span<float> values) {
   const double fan_in = static_cast<double>(p.fan_in), fan_out = static_cast<double>(p.fan_out);
   const auto uniform = [&](double bound) {
     for (float& w : values) w = static_cast<float>((2 * random.uniform() - 1) * bound);
@@ -20,14 +21,17 @@ void init_parameter(const Parameter& p, Init init, HostRandom random, std::span<
   };
   switch (p.role) {
     case Parameter::Role::kWeight:
+      if (gain) return normal(*gain / std::sqrt(fan_in));
       if (init == Init::kGlorot) uniform(std::sqrt(6.0 / (fan_in + fan_out)));
       if (init == Init::kTorch) uniform(1.0 / std::sqrt(fan_in));
       if (init == Init::kNormal) normal(0.02);
       break;
     case Parameter::Role::kBias:
-      if (init == Init::kTorch) uniform(1.0 / std::sqrt(fan_in));
+      if (init == Init::kTorch && !gain) uniform(1.0 / std::sqrt(fan_in));
       break;
     case Parameter::Role::kTable:
+      normal(gain ? *gain / std::sqrt(fan_in) : 1.0);
+      break;
     case Parameter::Role::kSingularV:
       normal(1.0);
       break;
@@ -87,7 +91,7 @@ void init_layers(const Network& network, bool frozen, Init init, uint64_t seed, 
   for (const Network::Node& node : network.nodes())
     for (size_t i = 0; i < node.parameters.size(); ++i, ++draw)
       if (const Parameter& p = node.parameters[i]; p.frozen == frozen && !node.spec.values)
-        init_parameter(p, init, HostRandom(seed, RandomStream::kInit, replica, stream, draw),
+        init_parameter(p, init, node.spec.init_gain, HostRandom(seed, RandomStream::kInit, replica, stream, draw),
                        values_of_parameter(node, i, p.trained() ? weights : state));
   power_iterate_layers(network, frozen, weights, state);
 }

@@ -66,6 +66,9 @@ bool parse_common_argument(LayerSpec& spec, const std::string& key, const nlohma
   } else if (key == "output" || key == "frozen") {
     expect(value.is_boolean(), "true or false");
     (key == "output" ? spec.is_output : spec.frozen) = value.get<bool>();
+  } else if (key == "init_gain") {
+    expect(value.is_number() && value >= 0 && value <= 1e6, "a number from 0 to 1e6");
+    spec.init_gain = value.get<double>();
   } else {
     return key == "layer";
   }

@@ -57,6 +57,9 @@ struct LayerSpec : Arguments {
   std::vector<std::string> inputs;  ///< names of layers or of the network's inputs; empty: the previous layer
   bool is_output = false;           ///< an output of the network, beside the last layer
   bool frozen = false;              ///< see Parameter::frozen; it also runs in evaluation mode
+  /// If set, it replaces Init: weights and embeddings start normal with a standard deviation of init_gain /
+  /// sqrt(fan_in), and biases at 0.
+  std::optional<double> init_gain;
   /// Nested layer lists by key: "body", "shortcut". A list of lists is stored as "branches.0", "branches.1", ...
   std::map<std::string, std::vector<LayerSpec>> lists;
   /// Loads the parameters, in PyTorch's layout, of a frozen layer that is a part of a pretrained network.

@@ -190,6 +190,10 @@ class Network::Builder final : public GraphBuilder {
     network_.takes_labels_ |= traits.classes > 0;
 
     node.parameters = node.layer->parameters(node.in);
+    if (node.spec.init_gain && std::ranges::none_of(node.parameters, [](const Parameter& p) {
+          return p.role == Parameter::Role::kWeight || p.role == Parameter::Role::kTable;
+        }))
+      fail(ErrorCode::kUsage, "{} has no weight matrix or embedding for \"init_gain\"; remove it", node.spec.where);
     for (Parameter& parameter : node.parameters) {
       parameter.frozen = node.spec.frozen;
       if (parameter.to_torch.empty())

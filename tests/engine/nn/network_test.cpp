@@ -127,6 +127,8 @@ TEST(Layers, InvalidListsGiveErrorMessages) {
       {R"(["dropout 1"])", "\"p\" is 1, expected a value in [0, 1)"},
       {R"(["leaky_relu -0.2"])", "\"negative_slope\" is -0.2, expected 0 to"},
       {R"(["batch_norm 2"])", "\"momentum\" is 2, expected 0 to 1"},
+      {R"([{"layer":"relu","init_gain":1}])", "has no weight matrix or embedding for \"init_gain\""},
+      {R"(["augment_pipe 1.5"])", "\"p\" is 1.5, expected 0 to 1"},
       {R"(["flatten","augment"])", "expected an image, got 72 features; put it before \"flatten\""},
       {R"([{"layer":"residual","body":"relu"}])", "\"body\" is \"relu\", expected a list of layers"},
       {R"([{"layer":"layer_norm","eps":0}])", "\"eps\" is 0"},
