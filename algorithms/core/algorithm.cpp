@@ -51,7 +51,7 @@ void Algorithm::init_ema() {
   BatchedModel& average =
       context_.add_model("average of generators", original.shared_network(), {.trains = false},
                          original.on_server() ? Place::kServer : Place::kWorkers, workers().local_workers());
-  ema_ = std::make_unique<Ema>(average, original, decay);
+  ema_ = std::make_unique<Ema>(average, original, decay, gan().burn_in());
 }
 
 GeneratorWeights Algorithm::generator(int64_t index) const {

@@ -230,6 +230,7 @@ GanConfig make_gan_config(const Settings& settings, const DataShape& data) {
   const auto model_options = [&](const char* network, uint32_t stream) {
     OptimizerOptions optimizer = config.model(network).optimizer;
     optimizer.schedule.iterations = iterations_of(settings);
+    optimizer.schedule.burn_in = {config.gan.burn_in};
     return ModelOptions{.precision = gan.precision,
                         .optimizer = optimizer,
                         .init = config.model(network).init,

@@ -50,6 +50,8 @@ struct GanConfig {
 
   /// Returns whether the generator takes class labels.
   bool conditional() const { return generator.classes > 0; }
+  /// Returns gan.burn_in.
+  const BurnIn& burn_in() const { return generator_options.optimizer.schedule.burn_in; }
   /// Returns the shape of one generated sample, without its condition.
   const Shape& sample() const { return generator.network->output(); }
   /// Allocates samples [replicas, size, ...] with their labels and conditions.

@@ -172,6 +172,10 @@ struct RunConfig {
     nlohmann::json terms = keys.list("gan.terms",
                                      "Terms that are added to the objective, with their weights, such as `[\"l1 100\", "
                                      "{term = \"moment-matching\", output = \"features\"}]`.");
+    int64_t burn_in = keys.integer(
+        "gan.burn_in", 0, {0, 999'999'999},
+        "Iterations of R3GAN's cosine schedules, over which the learning rates fall to a quarter, the weights of "
+        "penalties and Adam's 1 - beta2 to a tenth, and the EMA's half-life and the p of augment_pipe rise from 0.");
     bool shared_init = keys.flag("gan.shared_init", true, "Whether all workers start from the same initial weights.");
   };
 

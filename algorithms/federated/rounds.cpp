@@ -26,6 +26,7 @@ int64_t read_chunk_size(const TrainContext& context) {
   if (!context.config().world.join.empty()) reject("world.join lets workers join within a round");
   if (context.config().generator.ema_decay > 0)
     reject("generator.ema_decay needs all generators after every iteration");
+  if (context.config().gan.burn_in > 0) reject("gan.burn_in is not 0");
   if (context.gan().objective.find([](const Objective::Entry& term) { return term.every > 1; }))
     reject("discriminator.penalty_every is not 1");
   return chunk_size;

@@ -40,6 +40,10 @@ Discriminators::~Discriminators() = default;
 
 bool Discriminators::uses_backbone() const { return frozen_ && frozen_->has_started(); }
 
+double Discriminators::burn_in_factor(double first, double last) const {
+  return context_.gan().burn_in().factor(context_.trace().iteration(), first, last);
+}
+
 RandomKey Discriminators::key(RandomStream stream, int64_t draw) const {
   const World& world = context_.world();
   const auto number = static_cast<uint32_t>(draw);
@@ -77,12 +81,13 @@ void Discriminators::penalize(const std::vector<const Objective::Entry*>& penalt
     if (frozen_) std::iota(outputs.begin(), outputs.end(), 0);
     const auto add = [&](const Batch& at, double factor, double target) {
       const BatchedModel::Pass pass{.groups = at.x.batch == 2 * batch_ ? 2 : 1,
+                                    .augmentation = static_cast<float>(burn_in_factor(0, 1)),
                                     .labels = at.y,
                                     .key = key(RandomStream::kPenalty, l),
                                     .inputs = {at.condition},
                                     .part = frozen_ ? entry->part : nullptr};
-      penalty_.accumulate(at.x, pass, factor * entry->weight * static_cast<double>(entry->every), target, loss_.sums(),
-                          outputs);
+      const double weight = factor * entry->weight * static_cast<double>(entry->every) * burn_in_factor(1, 0.1);
+      penalty_.accumulate(at.x, pass, weight, target, loss_.sums(), outputs);
     };
     scratch_.release();
     entry->term->penalize({model_.math(scratch_), active_slice(input_), key(RandomStream::kBlend, l), add});
@@ -94,6 +99,7 @@ ScoredBatch Discriminators::score(const Batch& batch, const std::vector<Tensor>&
   std::vector<Tensor> inputs = uses_backbone() ? features : std::vector<Tensor>();
   inputs.push_back(batch.condition);
   model_.forward(batch.x, {.groups = groups,
+                           .augmentation = static_cast<float>(burn_in_factor(0, 1)),
                            .labels = batch.y,
                            .key = key,
                            .inputs = inputs,

@@ -149,6 +149,8 @@ class Discriminators {
   RandomKey key(RandomStream stream, int64_t draw) const;
   /// Returns whether the network has a frozen backbone, and GanConfig::backbone_start has come.
   bool uses_backbone() const;
+  /// Returns BurnIn::factor() for this iteration of the run.
+  double burn_in_factor(double first, double last) const;
   const Phase& phase() const { return frozen_ && !uses_backbone() ? early_ : phase_; }
   /// Returns the penalties that apply in step `l` of this iteration.
   std::vector<const Objective::Entry*> due_penalties(int64_t l) const;

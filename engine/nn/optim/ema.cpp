@@ -18,11 +18,16 @@ void ema_update(BatchedModel& average, const BatchedModel& source, double decay)
   average.copy_running_stats(source);
 }
 
-Ema::Ema(BatchedModel& average, const BatchedModel& source, double decay) : average_(average), decay_(decay) {
+Ema::Ema(BatchedModel& average, const BatchedModel& source, double decay, BurnIn burn_in)
+    : average_(average), decay_(decay), burn_in_(burn_in) {
   ema_update(average_, source, 0);
 }
 
 void Ema::update(const BatchedModel& source, int64_t iteration) {
+  if (burn_in_.iterations > 0) {
+    const double half_life = burn_in_.factor(iteration, 0, 1);
+    return ema_update(average_, source, half_life > 0 ? std::pow(decay_, 1 / half_life) : 0);
+  }
   // The decay changes rarely, so most iterations queue identical operations and can replay one CUDA graph.
   const double t = std::exp2(std::floor(std::log2(static_cast<double>(iteration))));
   ema_update(average_, source, std::min(decay_, (1 + t) / (10 + t)));

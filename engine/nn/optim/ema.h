@@ -12,10 +12,11 @@ void ema_update(BatchedModel& average, const BatchedModel& source, double decay)
 class Ema {
  public:
   /// Initializes `average`, which must outlive this object, as a copy of `source`.
-  Ema(BatchedModel& average, const BatchedModel& source, double decay);
+  Ema(BatchedModel& average, const BatchedModel& source, double decay, BurnIn burn_in = {});
 
   /// Updates the average after `iteration`, counted from 1. The decay warms up as min(decay, (1 + t) / (10 + t)), where
-  /// t is `iteration` rounded down to a power of two, so that the initial weights are forgotten quickly.
+  /// t is `iteration` rounded down to a power of two, so that the initial weights are forgotten quickly. With a
+  /// burn-in, the half-life grows from 0 over that instead.
   void update(const BatchedModel& source, int64_t iteration);
   /// Returns the model that holds the average.
   const BatchedModel& average() const { return average_; }
@@ -23,6 +24,7 @@ class Ema {
  private:
   BatchedModel& average_;
   double decay_;
+  BurnIn burn_in_;
 };
 
 }  // namespace agon

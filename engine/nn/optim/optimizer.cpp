@@ -9,7 +9,16 @@
 
 namespace agon {
 
+double BurnIn::factor(int64_t iteration, double first, double last) const {
+  if (iterations == 0) return 1;
+  if (iteration > iterations) return last;
+  const int64_t stride = (iterations + 255) / 256, done = std::max<int64_t>(0, iteration - 1) / stride * stride;
+  const double angle = std::acos(-1.0) * static_cast<double>(done) / static_cast<double>(iterations);
+  return first + (last - first) * (1 - std::cos(angle)) / 2;
+}
+
 double LrSchedule::rate(double base_rate, int64_t iteration) const {
+  base_rate *= burn_in.factor(iteration, 1, 0.25);
   if (kind == Kind::kConstant) return base_rate;
   const double length = std::max(1.0, static_cast<double>(iterations));
   // The + 1 keeps the rate of the last iteration above zero.
@@ -60,7 +69,7 @@ ops::Optimizer Optimizer::begin_step(double grad_scale) {
           .learning_rate = learning_rates_ptr(),
           .steps = step_counts_ptr(),
           .beta1 = static_cast<float>(adam ? options_.beta1 : options_.momentum),
-          .beta2 = static_cast<float>(adam ? options_.beta2 : kRmsPropAlpha),
+          .beta2 = static_cast<float>(adam ? beta2_ : kRmsPropAlpha),
           .epsilon = static_cast<float>(options_.epsilon),
           .scale = static_cast<float>(grad_scale),
           .clip = static_cast<float>(options_.weight_clip)};
@@ -124,6 +133,8 @@ void Optimizer::backward_and_step(const Tensor& dy, double grad_scale) {
 
 void Optimizer::follow_schedule(int64_t iteration) {
   if (!model_->trains() || !options_.schedule.varies()) return;
+  if (const BurnIn& burn_in = options_.schedule.burn_in; burn_in.iterations > 0)
+    beta2_ = std::min(1 - (1 - options_.beta2) * burn_in.factor(iteration, 1, 0.1), 1 - 1e-7);
   set_learning_rates(std::vector<float>(model_->capacity(), static_cast<float>(options_.learning_rate_at(iteration))));
 }
 

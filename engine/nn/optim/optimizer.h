@@ -9,6 +9,15 @@ namespace agon {
 
 class BatchedModel;
 
+/// Describes R3GAN's burn-in (Huang et al. 2024), over which several hyperparameters follow half a cosine.
+struct BurnIn {
+  int64_t iterations = 0;  ///< 0: none
+
+  /// Returns the factor at `iteration`, counted from 1, that goes from `first` to `last`, or 1 without a burn-in. It
+  /// changes at most 256 times, so that most iterations can replay a CUDA graph.
+  double factor(int64_t iteration, double first, double last) const;
+};
+
 /// Describes a learning-rate schedule: a constant rate or a decay to zero.
 struct LrSchedule {
   /// Selects the shape.
@@ -16,9 +25,10 @@ struct LrSchedule {
 
   Kind kind = Kind::kConstant;
   int64_t iterations = 0;  ///< length of the run; a decay reaches zero just after the last iteration
+  BurnIn burn_in = {};     ///< also lowers the rate to a quarter, and Adam's 1 - beta2 to a tenth
 
   /// Returns true if the rate depends on the iteration.
-  bool varies() const { return kind != Kind::kConstant; }
+  bool varies() const { return kind != Kind::kConstant || burn_in.iterations > 0; }
   /// Returns the learning rate at `iteration`, counted from 1, for a peak rate of `base_rate`.
   double rate(double base_rate, int64_t iteration) const;
 };
@@ -69,7 +79,7 @@ class Optimizer {
   /// Calls backward_and_step() with the model's output_gradient().
   void backward_and_step(double grad_scale = 1.0);
 
-  /// Sets every replica's learning rate to the scheduled one. Does nothing if the schedule is constant.
+  /// Sets beta2 and every replica's learning rate as scheduled. Does nothing if the schedule is constant.
   void follow_schedule(int64_t iteration);
   /// Zeroes the moments and step counts of all replicas.
   void reset();
@@ -97,10 +107,11 @@ class Optimizer {
 
   BatchedModel* model_;
   OptimizerOptions options_;
-  Buffer<float> moment1_;         // [R, P]: Adam's m, SGD's velocity or RMSprop's mean square
-  Buffer<float> moment2_;         // [R, P]: Adam's v
-  Buffer<float> learning_rates_;  // [R]
-  Buffer<int32_t> step_counts_;   // [R]
+  double beta2_ = options_.beta2;  // of the current iteration
+  Buffer<float> moment1_;          // [R, P]: Adam's m, SGD's velocity or RMSprop's mean square
+  Buffer<float> moment2_;          // [R, P]: Adam's v
+  Buffer<float> learning_rates_;   // [R]
+  Buffer<int32_t> step_counts_;    // [R]
 };
 
 }  // namespace agon

@@ -2,6 +2,7 @@
 // resuming, determinism, simulated failures and invalid settings.
 #include <filesystem>
 #include <fstream>
+#include <set>
 
 #include "algorithms/checkpoint/checkpoint_files.h"
 #include "algorithms/core/faults.h"
@@ -55,6 +56,10 @@ const std::vector<Run>& runs() {
                              {layer = "reshape", height = 28, width = 28, channels = 1}, "tanh"])",
         R"(discriminator.layers=["flatten", "linear 9", "leaky_relu 0.2", "linear heads", "projection"])",
         "discriminator.penalty=wgan-gp", "discriminator.penalty_every=3"}},
+      {"md_gan_burn_in",
+       kStrokes,
+       {R"(discriminator.layers=["augment_pipe 0.8", "flatten", {layer = "linear", out_features = "heads", init_gain = 1}])",
+        "discriminator.penalty=r1r2", "gan.loss=relativistic", "gan.burn_in=5", "generator.ema_decay=0.9"}},
       {"md_gan_skew", kStrokes, {"data.partition=skew", "data.skew=60"}},
       {"md_gan_data_parallel",
        kStrokes,
@@ -476,6 +481,37 @@ TEST(Faults, RunEndsWhenAllWorkersHaveFailed) {
     ASSERT_TRUE(again.resume());
     EXPECT_EQ(again.fit().weights_hash, summary.weights_hash);
   }
+}
+
+TEST(BurnIn, FollowsHalfACosineInFewSteps) {
+  const BurnIn burn_in{78'125};
+  std::set<double> values;
+  for (int64_t i = 1; i < 80'000; ++i) {
+    const double angle = std::acos(-1.0) * std::min(1.0, static_cast<double>(i - 1) / 78'125);
+    ASSERT_NEAR(*values.insert(burn_in.factor(i, 10, 1)).first, 5.5 + 4.5 * std::cos(angle), 0.06) << i;
+  }
+  EXPECT_LE(values.size(), 257u);
+  EXPECT_EQ(BurnIn().factor(7, 0, 0.5), 1);
+}
+
+TEST(BurnIn, EndsAtThePublishedFractions) {
+  // With a burn-in of one iteration, a run continues from the second with the final values.
+  const auto after = [](const std::vector<std::string>& overrides) {
+    const Settings settings = settings_of(
+        kStrokes,
+        plus({R"(discriminator.layers=["augment_pipe 0.8", "flatten", "linear heads"])", "discriminator.penalty=r1r2"},
+             overrides));
+    TrainContext context(settings, data_of(settings));
+    const std::unique_ptr<Algorithm> algorithm = make_algorithm(context);
+    context.world().next_iteration();
+    for (int i = 0; i < 3; ++i) context.world().next_iteration(), algorithm->run_iteration();
+    return everything(context);
+  };
+  const std::vector<float> found =
+      after({"gan.burn_in=1", "discriminator.penalty_weight=10", "generator.beta2=0.9", "discriminator.beta2=0.9",
+             "generator.learning_rate=4e-3", "discriminator.learning_rate=4e-3"});
+  EXPECT_EQ(found, after({"discriminator.penalty_weight=1", "generator.beta2=0.99", "discriminator.beta2=0.99",
+                          "generator.learning_rate=1e-3", "discriminator.learning_rate=1e-3"}));
 }
 
 TEST(Faults, ScheduleOfALongRunIsFast) {
