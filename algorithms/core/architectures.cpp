@@ -4,6 +4,7 @@
 
 #include <nlohmann/json.hpp>
 
+#include "algorithms/core/r3gan.h"
 #include "engine/text.h"
 #include "kernels/error.h"
 
@@ -106,32 +107,12 @@ Architecture r3gan_tiny() {
           G + conv(3, 1) + R"(,"tanh"])", D + block(96) + R"("flatten","linear heads"])"};
 }
 
-// R3GAN for 32x32 images as in its authors' code (Huang et al. 2024), except for the initialization: residual blocks
-// of 1x1, grouped 3x3 and 1x1 convolutions without normalization. The resampling filter [1, 3, 3, 1] is built from 2x2
-// average pooling, which replicates the border where the authors pad with zeros.
 Architecture r3gan32() {
-  constexpr int kWidth = 768;
-  const auto conv1 = [](int filters, int bias) {
-    return fmt::format(R"({{"layer":"conv2d","out_channels":{},"kernel_size":1,"bias":{}}})", filters, bias);
-  };
-  const std::string grouped = R"({"layer":"conv2d","out_channels":1536,"kernel_size":3,"padding":1,"groups":96})",
-                    block = residual(conv1(2 * kWidth, 1) + R"(,"leaky_relu 0.2",)" + grouped +
-                                         R"(,"leaky_relu 0.2",)" + conv1(kWidth, 0),
-                                     ""),
-                    smooth = R"({"layer":"avg_pool2d","kernel_size":2,"stride":1,"padding":1,"count_include_pad":0},
-                                {"layer":"avg_pool2d","kernel_size":2,"stride":1},)";
-  std::string
-      G = R"([{"layer":"linear","out_features":768,"bias":0},{"layer":"reshape","height":1,"width":1,"channels":768},
-                      {"layer":"conv_transpose2d","out_channels":768,"kernel_size":4,"groups":768,"bias":0},)",
-      D = "[" + conv1(kWidth, 0) + ",";
-  for (int stage = 0; stage < 4; ++stage) {
-    G += (stage > 0 ? R"("upsample",)" + smooth : "") + block + block;
-    D += block + block + (stage < 3 ? smooth + R"("avg_pool2d",)" : "");
-  }
+  constexpr int64_t kWidth = 768;
+  nlohmann::json D = r3gan_features({32, 32, 3}, kWidth, /*p=*/0.55);
+  D.push_back(r3gan_head(0, kWidth).front());
   return {"cifar10-r3gan", "residual networks of grouped convolutions for 32x32 images (Huang et al. 2024)",
-          G + conv1(3, 0) + "]",
-          D + R"({"layer":"conv2d","out_channels":768,"kernel_size":4,"groups":768,"bias":0},"flatten",
-                 {"layer":"linear","out_features":"heads","bias":0}])"};
+          json_text(r3gan_generator({32, 32, 3}, kWidth)), json_text(D)};
 }
 
 std::vector<Architecture> make_architectures() {

@@ -34,7 +34,7 @@ def squared_gradient(logits, x):
     return torch.autograd.grad(logits.sum(), x, create_graph=True)[0].square().sum([1, 2, 3])
 
 
-def r3gan():
+def r3gan(widths=(64, 64, 64, 64), depth=1):
     taps = torch.tensor([1., 3, 3, 1]) / 8
     kernel = taps.outer(taps)[None, None]
 
@@ -44,22 +44,26 @@ def r3gan():
             return y.view(*x.shape[:2], *y.shape[2:])
         return Lambda(apply)
 
-    def block():
-        return Residual([nn.Conv2d(64, 128, 1), nn.LeakyReLU(0.2), nn.Conv2d(128, 128, 3, padding=1, groups=8),
-                         nn.LeakyReLU(0.2), nn.Conv2d(128, 64, 1, bias=False)])
+    def blocks(c):
+        return [Residual([nn.Conv2d(c, 2 * c, 1), nn.LeakyReLU(0.2), nn.Conv2d(2 * c, 2 * c, 3, padding=1, groups=c // 8),
+                          nn.LeakyReLU(0.2), nn.Conv2d(2 * c, c, 1, bias=False)]) for _ in range(depth)]
+
+    def transition(a, b):
+        return nn.Identity() if a == b else nn.Conv2d(a, b, 1, bias=False)
 
     class GenerativeBasis(nn.Module):
         def __init__(self):
             super().__init__()
-            self.linear, self.basis = nn.Linear(64, 64, bias=False), nn.ParameterList([torch.empty(64, 4, 4)])
+            self.linear, self.basis = nn.Linear(64, widths[0], bias=False), nn.ParameterList([torch.empty(widths[0], 4, 4)])
 
         def forward(self, z):
             return self.basis[0] * self.linear(z)[:, :, None, None]
 
-    G = nn.Sequential(GenerativeBasis(), block(), *[m for _ in range(3) for m in (resample(F.conv_transpose2d, 4), block())],
-                      nn.Conv2d(64, 3, 1, bias=False))
-    D = nn.Sequential(nn.Conv2d(3, 64, 1, bias=False), *[m for _ in range(3) for m in (block(), resample(F.conv2d, 1))], block(),
-                      nn.Conv2d(64, 64, 4, groups=64, bias=False), nn.Flatten(), nn.Linear(64, 1, bias=False))
+    c, pairs = widths[0], list(zip(widths, widths[1:]))
+    G = nn.Sequential(GenerativeBasis(), *blocks(c),
+                      *[m for a, b in pairs for m in (transition(a, b), resample(F.conv_transpose2d, 4), *blocks(b))], transition(widths[-1], 3))
+    D = nn.Sequential(transition(3, widths[-1]), *[m for a, b in pairs[::-1] for m in (*blocks(b), resample(F.conv2d, 1), transition(b, a))],
+                      *blocks(c), nn.Conv2d(c, c, 4, groups=c, bias=False), nn.Flatten(), nn.Linear(c, 1, bias=False))
 
     def d_loss(real, fake, _):
         of_real, of_fake = D(real.requires_grad_()), D(fake.requires_grad_())
@@ -67,6 +71,10 @@ def r3gan():
         return F.softplus(of_fake - of_real).mean() + 0.05 / 2 * penalties.mean()
 
     return G, D, d_loss, lambda real, fake, _: F.softplus(D(real) - D(fake)).mean(), (2e-4, 2e-4), (0., 0.99)
+
+
+def r3gan_stages():
+    return r3gan((16, 16, 16, 16, 8), 2)
 
 
 def sagan():
@@ -199,4 +207,4 @@ def check(make):
     return all(error < 1e-4 for error in errors.values())  # false for NaN
 
 
-sys.exit(not all([check(make) for make in (r3gan, sagan, pix2pix, features)]))
+sys.exit(not all([check(make) for make in (r3gan, r3gan_stages, sagan, pix2pix, features)]))

@@ -5,8 +5,10 @@
 #include <regex>
 
 #include "algorithms/core/plugins.h"
+#include "algorithms/core/r3gan.h"
 #include "algorithms/gan/gan.h"
 #include "algorithms/presets/resolve_settings.h"
+#include "engine/config/toml.h"
 #include "engine/io/files.h"
 #include "engine/nn/graph/torch_layout.h"
 #include "tests/support/data_files.h"
@@ -80,7 +82,7 @@ void write_step(const std::string& toml, const Shape& sample, const std::string&
   for (const auto& [name, model] : {std::pair{"G", &G.model()}, {"D", &D.model()}}) {
     std::vector<float> weights = model->replica_weights(0);
     for (float& weight : weights)
-      if (weight == 0) weight = static_cast<float>(random.uniform());  // such as the gain of the attention
+      if (weight == 0) weight = static_cast<float>(random.uniform() - 0.5) / 4;  // such as the gain of the attention
     model->set_replica(0, weights, model->replica_state(0));
     add_model(name, *model, weights);
   }
@@ -110,6 +112,13 @@ TEST(TrainingStep, EqualsPyTorch) {
     return std::regex_replace(text, std::regex("p = 0.5"), "p = 0");
   };
   write_step(example("r3gan"), {32, 32, 3}, folder / "r3gan");
+  nlohmann::json D = r3gan_features({64, 64, 3}, 16, /*p=*/0.5);  // The burn-in begins without augmentation.
+  D.push_back(r3gan_head(0, 16).front());
+  write_step(fmt::format(R"(gan = {{latent_dim = 64, loss = "relativistic", burn_in = 10}}
+                            generator = {{beta1 = 0.0, beta2 = 0.99, layers = {}}}
+                            discriminator = {{beta1 = 0.0, beta2 = 0.99, penalty = "r1r2", penalty_weight = 0.05, layers = {}}})",
+                         to_toml(r3gan_generator({64, 64, 3}, 16)), to_toml(D)),
+             {64, 64, 3}, folder / "r3gan_stages");
   write_step(example("sagan"), {32, 32, 3}, folder / "sagan");
   write_step(example("pix2pix"), {64, 64, 4}, folder / "pix2pix");
   load_plugin(build_folder() + "/lib/liblayer_and_term.so");
