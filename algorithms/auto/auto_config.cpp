@@ -216,12 +216,13 @@ void choose_hyperparameters(Settings& settings, const Problem& problem, const Da
   }
 }
 
-/// Returns true if the GPUs should share md-gan's generator. Batch norm then sees one worker's batch, which must be
-/// large enough and have the classes of all data.
+/// Returns true if the GPUs should share md-gan's generator. Batch norm, which R3GAN lacks, then sees one worker's
+/// batch, which must be large enough and have the classes of all data.
 bool prefers_data_parallel(const Settings& settings, const Problem& problem) {
   const auto is_set = [&](const char* key) { return settings.is_set(key); };
-  return problem.gpus > 1 && settings.has("algorithm.data_parallel") && (problem.is_iid || problem.classes == 0) &&
-         config_of(settings).algorithm.batch_size >= 8 &&
+  const bool suits_batch_norm =
+      (problem.is_iid || problem.classes == 0) && config_of(settings).algorithm.batch_size >= 8;
+  return problem.gpus > 1 && settings.has("algorithm.data_parallel") && (suits_batch_norm || problem.r3gan_width > 0) &&
          active_discriminators(settings) == config_of(settings).world.workers &&
          std::ranges::none_of(
              std::array{"gan.shared_init", "algorithm.kappa", "algorithm.discriminators", "algorithm.compress_batches",
@@ -239,8 +240,8 @@ std::string choose_backbone(const Settings& settings, const Problem& problem) {
                             ? config.run.iterations.value < (algorithm_of(settings).takes_turns ? 50 : 1000)
                             : problem.relative_tflop() < 0.5;
   static bool is_missing = false;  // Each try may wait for the network.
-  if (!problem.recipe->has_heads || (problem.image.channels != 1 && problem.image.channels != 3) || is_short ||
-      is_missing)
+  if (!problem.recipe->has_heads || problem.r3gan_width > 0 ||
+      (problem.image.channels != 1 && problem.image.channels != 3) || is_short || is_missing)
     return "";
   const std::string reason = model_problem(kDefaultBackbone);
   if (reason.empty()) return kDefaultBackbone;
@@ -292,10 +293,7 @@ void apply_tuned_settings(Settings& settings, const Problem& problem) {
 Settings with_networks(Settings settings, const Problem& problem, const DataShape& data) {
   choose_hyperparameters(settings, problem, data);
   if (!problem.has_summaries) apply_tuned_settings(settings, problem);  // The benchmark adds no noise.
-  if (const int64_t batch = config_of(settings).algorithm.batch_size; problem.batch_factor > 1)
-    set_default(settings, "algorithm.batch_size",
-                std::max(batch, std::min(static_cast<int64_t>(static_cast<double>(batch) * problem.batch_factor),
-                                         problem.count / config_of(settings).world.workers)));
+  if (problem.r3gan_width > 0) choose_r3gan_hyperparameters(settings, problem);
   if (data.workers.empty() && prefers_data_parallel(settings, problem))
     set_default(settings, "algorithm.data_parallel", true);
   if (is_open(settings, "generator")) settings.set("generator.layers=" + to_toml(auto_generator(problem)));
@@ -308,53 +306,50 @@ Settings with_networks(Settings settings, const Problem& problem, const DataShap
   return settings;
 }
 
-/// Spends a budget beyond the measured ones, so that no larger budget buys fewer steps or narrower networks: the steps
-/// grow with its cube root, and the rest goes to the batch that fills the GPUs, and then to the width. Sets
-/// Problem::width and Problem::batch_factor, and returns the steps, or infinity if they take what remains.
-double scale_up(const Settings& open, Problem& problem, const DataShape& data, const Hardware& hardware) {
-  constexpr int64_t kMaxWidth = 64;
-  constexpr double kPixelsPerMultiprocessor = 4096;  // an assumption, as are the bounds below
-  const double ratio = problem.relative_tflop() / kMeasuredTflop;
-  if (ratio <= 1 || !problem.is_gan || problem.levels() == 0 || algorithm_of(open).iterates_over_epochs)
-    return INFINITY;
-  const auto step_flops = [&](const Settings& settings) {
-    return run_flops(settings, data).per_iteration / static_cast<double>(steps_per_turn(settings));
+/// Sets the Problem's R3GAN: that of generator.init_from, or else the widest for which the budget buys half of the
+/// burn-in, if any. Its batch is halved until the run fits into memory.
+void consider_r3gan(const Settings& open, Problem& problem, const DataShape& data, const Hardware& hardware) {
+  if (algorithm_of(open).name != "md-gan" || problem.is_small() || !is_open(open, "generator") ||
+      !is_open(open, "discriminator"))
+    return;
+  const auto use_width = [&](int64_t width) {
+    problem.r3gan_width = width;
+    problem.r3gan_batch = std::llround(r3gan_settings(problem).batch) * width / R3ganSettings::kWidth;
+    problem.embedding = embedding_size(open, problem);
+    return width;
   };
-  const Settings measured = with_networks(open, problem, data);
-  double flops = step_flops(measured);
-  const double affordable = flops * std::cbrt(ratio * ratio);
+  const auto is_affordable = [&] {
+    const Settings settings = with_networks(open, problem, data);
+    const int64_t batch = model_owners(settings) * config_of(settings).algorithm.batch_size;
+    const double images = static_cast<double>(batch) * problem.tflop * 1e12 / run_flops(settings, data).per_iteration;
+    return 2 * images >= R3ganSettings::kBurnIn * static_cast<double>(problem.r3gan_width) / R3ganSettings::kWidth;
+  };
+  if (!config_of(open).generator.init_from.empty())
+    use_width(inherited_r3gan_width(open));
+  else if (problem.relative_tflop() > kMeasuredTflop)
+    for (int64_t width = R3ganSettings::kWidth; use_width(width) > 0 && !is_affordable();)
+      width = width > R3ganSettings::kMinWidth ? width / 2 : 0;
+  if (problem.r3gan_width == 0) return;
 
-  const auto batch = static_cast<double>(config_of(measured).algorithm.batch_size),
-             discriminators = static_cast<double>(active_discriminators(measured));
-  const double images =
-      std::min(discriminators, static_cast<double>(hardware.gpus)) *
-      std::clamp(static_cast<double>(hardware.gpu.multiprocessors) * kPixelsPerMultiprocessor / problem.pixels(), 8.,
-                 256.);
-  const double shard = static_cast<double>(problem.count / config_of(measured).world.workers);
-  const double wanted = open.is_set("algorithm.batch_size")
-                            ? 1
-                            : std::max(1.0, std::min(std::ceil(images / discriminators), shard) / batch);
-
-  bool is_widest = true;
-  for (Problem wider = problem; problem.inherited.empty() && is_widest && problem.width < kMaxWidth;) {
-    wider.width = std::max(problem.width, problem.recipe->measured_width) + 8;
-    const double more = step_flops(with_networks(open, wider, data));
-    if ((is_widest = more * wanted <= affordable)) problem.width = wider.width, flops = more;
+  constexpr double kCpuMemory = 16e9, kUsable = 0.7;  // The settings of CPUs must not depend on the machine.
+  const double memory = kUsable * (hardware.gpu.memory > 0 ? static_cast<double>(hardware.gpu.memory) : kCpuMemory);
+  for (; !open.is_set("algorithm.batch_size"); problem.r3gan_batch /= 2) {
+    const Settings settings = with_networks(open, problem, data);
+    const json bytes = plan_memory(first_iterations(settings), data, hardware.gpu);
+    const int64_t sharing = settings.raw("algorithm.data_parallel") == true ? std::max<int64_t>(1, hardware.gpus) : 1;
+    if (config_of(settings).algorithm.batch_size == 1 ||
+        bytes["total"].get<double>() - bytes["data"].get<double>() <= memory * static_cast<double>(sharing))
+      return;
   }
-  problem.batch_factor = affordable / flops;
-  if (!is_widest || problem.batch_factor < wanted) return problem.tflop * 1e12 / affordable;
-  problem.batch_factor = wanted * (1 + 1e-9);
-  return INFINITY;
 }
 
-/// Returns the channels of an automatic generator's outermost level, or 0 if it has fewer than two levels.
-int64_t width_of(const Settings& settings) {
-  std::vector<int64_t> widths;  // The last is that of the image.
+/// Returns the width of R3GAN if `settings` have its automatic networks, and else 0.
+int64_t r3gan_width_of(const Settings& settings) {
   for (const json& layer : config_of(settings).generator.layers)
-    if (layer.is_object() && layer.value("layer", "") == "conv_transpose2d" &&
-        layer.value("out_channels", json()).is_number_integer())
-      widths.push_back(layer["out_channels"]);
-  return widths.size() > 1 ? widths.end()[-2] : 0;
+    if (layer.is_object() && layer.value("layer", "") == "conv_transpose2d" && layer.contains("init_gain") &&
+        layer.value("groups", json()).is_number_integer())
+      return layer["groups"];
+  return 0;
 }
 
 /// Returns the fraction of the budget that a teacher gets, or 0 if the run needs none. FedAvg cannot teach classes that
@@ -406,8 +401,8 @@ void choose_turn_length(Settings& settings, const Problem& problem, const DataSh
 
 }  // namespace
 
-bool has_measured_width(const Settings& settings, const DataShape& data) {
-  return width_of(settings) <= recipe_for(settings, data).measured_width;
+double measured_tflop(const DataShape& data) {
+  return kMeasuredTflop * std::max(1.0, static_cast<double>(data.sample.height * data.sample.width) / kMnistPixels);
 }
 
 double planned_epochs(const Settings& settings, const DataShape& data) {
@@ -448,7 +443,6 @@ Settings auto_config(Settings settings, const DataShape& data, const Hardware& h
       .has_one_site_in_a_batch = takes_turns && config_of(settings).gan.site_condition && !data.worker_sites.empty(),
       .is_gaussian = is_gaussian(settings, data),
       .gpus = hardware.gpus};
-  double max_steps = INFINITY;
   Settings open;
   const bool chooses_networks = is_open(settings, "generator") || is_open(settings, "discriminator");
   if (chooses_networks) {
@@ -473,7 +467,7 @@ Settings auto_config(Settings settings, const DataShape& data, const Hardware& h
       problem.site_looks = workers;
     if (hardware.gpu.compute_capability >= 80) set_default(settings, "run.precision", "tf32");
     open = settings;
-    max_steps = scale_up(open, problem, data, hardware);
+    consider_r3gan(open, problem, data, hardware);
     settings = with_networks(open, problem, data);
     if (takes_turns) choose_turn_length(settings, problem, data);
   }
@@ -490,15 +484,15 @@ Settings auto_config(Settings settings, const DataShape& data, const Hardware& h
            problem.tflop, once + each, enough, std::ceil(enough * (minutes > 0 ? minutes / problem.tflop : 0.3)),
            minutes > 0 ? "on this machine" : "on two CPU cores");
     }
-    const double max =
-        problem.is_gan
-            ? std::clamp(std::floor(max_steps / static_cast<double>(steps_per_turn(settings))), 1., 999'999'999.)
-        : problem.is_gaussian && given == 0 ? 2'000
-                                            : 10'000;  // By then dp-merf has converged.
+    const double max = problem.is_gan                      ? 999'999'999
+                       : problem.is_gaussian && given == 0 ? 2'000
+                                                           : 10'000;  // By then dp-merf has converged.
     settings.set_integer("run.iterations", std::llround(std::min(max, std::floor((problem.tflop - once) / each))));
     settings.set(fmt::format("run.tflop={}", problem.tflop));
   }
-  if (chooses_networks && problem.is_gan && is_open(open, "discriminator")) {  // Augmentation adds no FLOPs.
+  if (problem.r3gan_width > 0) {
+    choose_r3gan_schedule(settings, problem);
+  } else if (chooses_networks && problem.is_gan && is_open(open, "discriminator")) {  // Augmentation adds no FLOPs.
     problem.epochs = planned_epochs(settings, data);
     if (augments(problem))
       settings.set("discriminator.layers=" + to_toml(with_networks(open, problem, data).raw("discriminator.layers")));
@@ -537,11 +531,17 @@ std::vector<std::string> budget_warnings(const Settings& settings, const DataSha
         fmt::format("to save memory, the {} workers take turns with {} discriminators; algorithm.discriminators = 0 "
                     "gives each its own",
                     workers, kSharedDiscriminators));
-  if (!has_measured_width(settings, data))
-    warnings.push_back(
-        fmt::format("the networks are {} channels wide, but the automatic settings were measured only up to {} for "
-                    "such images; look at the samples during the run, and lower the learning rates if they collapse",
-                    width_of(settings), recipe_for(settings, data).measured_width));
+  if (const int64_t width = r3gan_width_of(settings); width > 0)
+    warnings.push_back(fmt::format(
+        "the networks are R3GAN's (Huang et al. 2024), with {} of its {} channels, which agon has tested only in short "
+        "runs; its penalty was chosen for faces and CIFAR-10, so look at the samples during the run, and raise "
+        "discriminator.penalty_weight if they collapse",
+        width, R3ganSettings::kWidth));
+  else if (const double tflop = config_of(settings).run.tflop; tflop > measured_tflop(data))
+    warnings.push_back(fmt::format(
+        "the budget is {:g} TFLOP, but the automatic settings were measured only up to {:.0f} for such images; the "
+        "networks stay as they are and train for longer, so look at the samples during the run",
+        tflop, measured_tflop(data)));
   if (const int64_t iterations = iterations_of(settings);
       iterations * steps < kMinIterations && !algorithm_of(settings).iterates_over_epochs)
     warnings.push_back(fmt::format(

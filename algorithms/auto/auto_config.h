@@ -19,14 +19,15 @@ struct Hardware {
 ///                                                of workers, the optimizers, EMA, evaluation and MD-GAN's keys
 ///   run.iterations = "auto"                      spends run.tflop, or a default budget if that is 0
 /// On summaries, the default algorithm is dp-merf.
-/// With GPUs, automatic networks get tf32, at least one worker for each GPU and, as the budget allows, a larger batch.
+/// If md-gan's budget buys R3GAN (Huang et al. 2024) with an eighth of its channels or more, the settings are R3GAN's.
+/// With GPUs, automatic networks get tf32 and at least one worker for each GPU.
 /// Expects world.workers to be that of the sites, if any. Ignores run.minutes; see complete_settings().
 /// Throws Error(kData) for images larger than 512 x 512 pixels, and Error(kUsage) if the budget is too small for
 /// one iteration.
 Settings auto_config(Settings settings, const DataShape& data, const Hardware& hardware);
 
-/// Returns whether the networks that auto_config() has chosen are no wider than those that were measured.
-bool has_measured_width(const Settings& settings, const DataShape& data);
+/// Returns the largest budget for which the rules were measured on samples of this size.
+double measured_tflop(const DataShape& data);
 /// Returns how often the discriminators see each sample in a run with the result of auto_config().
 double planned_epochs(const Settings& settings, const DataShape& data);
 /// Limits the epochs of small images without augmentation, and those that a GPU's default budget buys.

@@ -4,6 +4,7 @@
 
 #include "algorithms/auto/auto_rules.h"
 #include "algorithms/checkpoint/pretrained.h"
+#include "algorithms/core/r3gan.h"
 
 namespace agon::auto_rules {
 namespace {
@@ -34,22 +35,27 @@ void add_normalization(json& layers, const Problem& problem, int64_t level) {
   layers.push_back({{"layer", "add"}, {"inputs", json::array({name("norm"), name("bias")})}});
 }
 
+/// Appends to the discriminator's `features` their product with an embedding of the attributes, as a projection does
+/// for a class.
+void add_attribute_projection(json& layers, int64_t features) {
+  layers.push_back({{"layer", "flatten"}, {"name", "features"}});
+  layers.push_back({{"layer", "linear"}, {"out_features", features}, {"input", "condition"}, {"name", "embedding"}});
+  layers.push_back({{"layer", "mul"}, {"inputs", {"features", "embedding"}}, {"name", "product"}});
+  layers.push_back({{"layer", "cat"}, {"inputs", {"features", "product"}}});
+}
+
 }  // namespace
 
 // Returns the channels of the feature maps after `level` >= 1 halvings, in both networks. Iterations count for more
 // than width: 16 channels with five times the budget of 8 gain under 2 points on MNIST. Color images were
-// measured up to 32 (docs/results/color.md); for larger budgets see scale_up(). A run that continues another
+// measured up to 32 (docs/results/color.md). A run that continues another
 // keeps its channels, and halves them for each further level.
 int64_t channels_at(const Problem& problem, int64_t level) {
   if (const int64_t depth = problem.levels() - level, known = std::ssize(problem.inherited); known > 0)
     return depth < known ? problem.inherited[depth].channels
                          : std::max<int64_t>(8, problem.inherited.back().channels >> (depth - known + 1));
   const double budget = problem.relative_tflop();
-  const int64_t width = problem.width > 0 ? problem.width
-                        : !problem.is_gan ? 16
-                        : budget < 2      ? 8
-                        : budget < 12     ? 16
-                                          : problem.recipe->measured_width;
+  const int64_t width = !problem.is_gan ? 16 : budget < 2 ? 8 : budget < 12 ? 16 : problem.recipe->max_width;
   return width << std::min<int64_t>(level - 1, 2);
 }
 
@@ -68,12 +74,21 @@ std::vector<Level> inherited_levels(const Settings& settings, const Problem& pro
   return levels;
 }
 
+int64_t inherited_r3gan_width(const Settings& settings) {
+  const std::optional<GeneratorSpec> source = initial_generator(settings);
+  const Network::Node* const basis = !source ? nullptr : source->network->find([](const Network::Node& node) {
+    return node.spec.type == "conv_transpose2d" && node.in.flat() && node.spec.integer("groups", 1) == node.in.channels;
+  });
+  return basis ? basis->in.channels : 0;
+}
+
 int64_t embedding_size(const Settings& settings, const Problem& problem) {
   const std::optional<GeneratorSpec> source = initial_generator(settings);
   if (source)
     if (const Network::Node* const node =
             source->network->find([](const Network::Node& one) { return one.spec.type == "concatenate_class"; }))
       return node->out.channels - node->in.channels;
+  if (problem.r3gan_width > 0 && !source) return R3ganSettings::kLatent;
   const uint64_t largest_label = std::max<int64_t>(0, problem.classes - 1);
   // A generator that has learned without classes gets few new inputs, so that its first layer stays mostly as it is.
   return std::max<int64_t>((source ? kImagesRecipe : *problem.recipe).embedding, 1 + std::bit_width(largest_label));
@@ -101,6 +116,11 @@ json auto_generator(const Problem& problem) {
   // Conditional batch norm in addition gains nothing (MNIST: 92.8 against 93.2); no batch norm at all loses 2.5 points.
   if (problem.classes > 0)
     layers.push_back({{"layer", "concatenate_class"}, {"classes", problem.classes}, {"features", problem.embedding}});
+  if (problem.r3gan_width > 0) {
+    if (problem.classes > 0) layers.back()["init_gain"] = 1;
+    std::ranges::copy(r3gan_generator(problem.image, problem.r3gan_width), std::back_inserter(layers));
+    return layers;
+  }
   if (problem.is_gaussian) {
     // One linear map for each class, at the resolution that the summary has. It fits the Gaussians more closely
     // than convolutions, with fewer FLOPs. Sampling clamps the pixels.
@@ -156,6 +176,12 @@ bool augments(const Problem& problem) {
 }
 
 json auto_discriminator(const Problem& problem) {
+  if (const int64_t width = problem.r3gan_width; width > 0) {
+    json layers = r3gan_features(problem.image, width, r3gan_settings(problem).augmentation);
+    if (problem.has_attributes) add_attribute_projection(layers, width);
+    std::ranges::copy(r3gan_head(problem.classes, width), std::back_inserter(layers));
+    return layers;
+  }
   json layers = json::array();
   const auto add = [&](std::initializer_list<json> more) { std::ranges::copy(more, std::back_inserter(layers)); };
   if (augments(problem))
@@ -175,11 +201,7 @@ json auto_discriminator(const Problem& problem) {
   if (problem.levels() == 0) add({"linear 128", "leaky_relu 0.2"});
   // A hidden layer is better than a third convolution, with fewer FLOPs (MNIST at 5 TFLOP: 95.3 against 94.4).
   add({"linear 64", "leaky_relu 0.2"});
-  if (problem.has_attributes)  // Features times an embedding of the attributes, as a projection does for a class.
-    add({{{"layer", "flatten"}, {"name", "features"}},
-         {{"layer", "linear"}, {"out_features", 64}, {"input", "condition"}, {"name", "embedding"}},
-         {{"layer", "mul"}, {"inputs", {"features", "embedding"}}, {"name", "product"}},
-         {{"layer", "cat"}, {"inputs", {"features", "product"}}}});
+  if (problem.has_attributes) add_attribute_projection(layers, 64);
   layers.push_back("linear heads");
   if (problem.classes > 0) layers.push_back("projection");
   return layers;

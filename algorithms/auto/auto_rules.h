@@ -16,10 +16,10 @@ constexpr double kMeasuredTflop = 64;
 
 /// Names the choices that depend on the kind of data. recipe_for() selects one of those below.
 struct Recipe {
-  int64_t batch;           ///< images of 28 x 28 pixels in an iteration, over all workers; larger ones get fewer
-  int64_t min_batch;       ///< lower bound of that number
-  int64_t max_workers;     ///< by default
-  int64_t measured_width;  ///< largest that was measured; the width is the number of channels at the highest resolution
+  int64_t batch;                  ///< images of 28 x 28 pixels in an iteration, over all workers; larger ones get fewer
+  int64_t min_batch;              ///< lower bound of that number
+  int64_t max_workers;            ///< by default
+  int64_t max_width;              ///< channels at the highest resolution
   int64_t discriminator_divisor;  ///< of the generator's channels
   int64_t embedding;              ///< size of the class embedding; see embedding_size()
   const char* output;             ///< the generator's last layer
@@ -35,7 +35,7 @@ struct Recipe {
 inline constexpr Recipe kSmallRecipe{.batch = 100,
                                      .min_batch = 16,
                                      .max_workers = 10,
-                                     .measured_width = 16,
+                                     .max_width = 16,
                                      .discriminator_divisor = 1,
                                      .embedding = 32,
                                      .output = "tanh",
@@ -51,7 +51,7 @@ inline constexpr Recipe kSmallRecipe{.batch = 100,
 inline constexpr Recipe kImagesRecipe{.batch = 8,
                                       .min_batch = 8,
                                       .max_workers = 4,
-                                      .measured_width = 32,
+                                      .max_width = 32,
                                       .discriminator_divisor = 2,
                                       .embedding = 4,
                                       .output = "scale 0.3",
@@ -86,8 +86,8 @@ struct Problem {
   std::vector<Level> inherited = {};  ///< the levels of the generator that the run starts from, coarsest first
   int64_t embedding = 0;              ///< see embedding_size()
   int64_t gpus = 0;
-  int64_t width = 0;        ///< beyond Recipe::measured_width; 0: it follows from the budget
-  double batch_factor = 1;  ///< multiplies the measured batch size
+  int64_t r3gan_width = 0;  ///< if positive, R3GAN replaces the recipe's networks and hyperparameters
+  int64_t r3gan_batch = 0;  ///< its images in an iteration, over all workers
   double epochs = 0;        ///< see planned_epochs(); 0 until the iterations are known
 
   bool is_small() const { return recipe == &kSmallRecipe; }
@@ -119,6 +119,8 @@ std::vector<Level> inherited_levels(const Settings& settings, const Problem& pro
 /// Returns the size of the class embedding: that of generator.init_from, or else a recipe's, or a dimension more than
 /// the bits of a label if that is larger.
 int64_t embedding_size(const Settings& settings, const Problem& problem);
+/// Returns the width of the generator in generator.init_from if that is R3GAN's, and else 0.
+int64_t inherited_r3gan_width(const Settings& settings);
 /// Returns the generator's layers.
 nlohmann::json auto_generator(const Problem& problem);
 /// Returns whether the discriminator augments its input.
@@ -128,5 +130,24 @@ nlohmann::json auto_discriminator(const Problem& problem);
 /// Returns stages 2 to 4 of the pretrained `model`, and a small head on each (Sauer et al. 2021), as the outputs
 /// "head2" to "head4". The first judges patches, and the others whole images with their class.
 nlohmann::json backbone_with_heads(const Problem& problem, const std::string& model);
+
+// ---- R3GAN, for budgets far beyond the measured ones ---------------------------------------------------------------
+
+/// Holds the settings of Huang et al. (2024) for an image size, at their full width.
+struct R3ganSettings {
+  static constexpr int64_t kWidth = 768, kMinWidth = 96, kLatent = 64;
+  static constexpr double kBurnIn = 2e7;  ///< images
+
+  double batch;         ///< images
+  double half_life;     ///< of the EMA, in images
+  double gamma;         ///< initial weight of R1 and R2
+  double augmentation;  ///< final probability
+};
+/// Returns the settings for CIFAR-10 below 64 x 64 pixels, and else those for FFHQ.
+R3ganSettings r3gan_settings(const Problem& problem);
+/// Replaces the defaults of the batch size, the loss and the optimizers.
+void choose_r3gan_hyperparameters(Settings& settings, const Problem& problem);
+/// Replaces the defaults of the burn-in and the EMA, for a run whose iterations are known.
+void choose_r3gan_schedule(Settings& settings, const Problem& problem);
 
 }  // namespace agon::auto_rules

@@ -7,6 +7,7 @@
 #include "algorithms/core/annotated_data.h"
 #include "algorithms/core/options.h"
 #include "algorithms/train/stopwatch.h"
+#include "engine/nn/graph/frozen_backbone.h"
 #include "engine/text.h"
 
 namespace agon {
@@ -85,8 +86,17 @@ double teacher_step_seconds(const TrainContext& context) {
   });
 }
 
+/// Returns the seconds in which the frozen backbone computes the features of one real sample, for FrozenFeatures.
+double backbone_seconds(const TrainContext& context) {
+  const GanConfig& gan = context.gan();
+  BatchedModel model(context.device(), gan.split->backbone,
+                     {.replicas = gan.batch, .precision = gan.precision, .trains = false});
+  const TensorBuffer samples(context.device(), gan.batch, 1, gan.sample());
+  return mean_seconds(*context.device(), 2, 4, [&] { model.forward(samples); }) / static_cast<double>(gan.batch);
+}
+
 /// Returns the FLOP/s with which this process trains with the resolved `settings`. The iterations before the heads
-/// start, those after that, and the teacher each have their own speed.
+/// start, those after that, the cache of features and the teacher each have their own speed.
 double training_flops(Settings settings, const DataShape& data, int64_t gpus) {
   const auto iterations = static_cast<double>(iterations_of(settings));
   const double flops = auto_rules::run_flops(settings, data).total(iterations_of(settings));
@@ -111,8 +121,13 @@ double training_flops(Settings settings, const DataShape& data, int64_t gpus) {
   }
   double seconds = 0, share = 1;  // of the steps that are not counted yet
   settings.set_integer("run.iterations", 1'000'000);
-  if (const TrainContext context(settings, blank, local_communicator()); context.gan().teacher)
-    seconds += static_cast<double>(context.gan().teacher->steps) * teacher_step_seconds(context);
+  {
+    const TrainContext context(settings, blank, local_communicator());
+    GanConfig gan = context.gan();
+    if (gan.teacher) seconds += static_cast<double>(gan.teacher->steps) * teacher_step_seconds(context);
+    gan.shard_sizes = {data.count};
+    if (gan.cached_bytes_per_sample() > 0) seconds += static_cast<double>(data.count) * backbone_seconds(context);
+  }
   settings.set_integer("teacher.steps", 0);
   for (const bool is_late : {false, true}) {
     TrainContext context(settings, blank, local_communicator());
@@ -152,14 +167,12 @@ Settings with_gpu_budget(Settings settings, const DataShape& data, const Hardwar
   const double on_cpus = config_of(auto_config(settings, data)).run.tflop;
   settings.set(fmt::format("run.minutes={}", std::ceil(kMinutesPerTflop * on_cpus)));
   settings = minutes_to_tflop(std::move(settings), data, hardware);
-  for (double tflop = config_of(settings).run.tflop; tflop > on_cpus;) {
-    const Settings resolved = auto_config(settings, data, hardware);
-    const double excess = planned_epochs(resolved, data) / kManyEpochs;
-    if (excess <= 1 && has_measured_width(resolved, data)) break;
-    tflop = std::max(on_cpus, std::floor(tflop / std::max(excess, 1.2)));
+  for (double tflop = std::min(config_of(settings).run.tflop, std::floor(measured_tflop(data)));;) {
     settings.set(fmt::format("run.tflop={}", tflop));
+    const double excess = planned_epochs(auto_config(settings, data, hardware), data) / kManyEpochs;
+    if (excess <= 1 || tflop <= on_cpus) return settings;
+    tflop = std::max(on_cpus, std::floor(tflop / std::max(excess, 1.2)));
   }
-  return settings;
 }
 
 /// Implements complete_settings(). A deterministic GPU gets the settings of CPUs.
@@ -173,7 +186,8 @@ Settings complete_for_device(Settings settings, const DataShape& data, Communica
     }
     settings = minutes_to_tflop(std::move(settings), data, hardware);
   }
-  for (int64_t* value : {&hardware.gpus, &hardware.gpu.multiprocessors, &hardware.gpu.compute_capability})
+  for (int64_t* value :
+       {&hardware.gpus, &hardware.gpu.multiprocessors, &hardware.gpu.compute_capability, &hardware.gpu.memory})
     *value = processes.broadcast(*value);
   for (const std::string key : {"run.minutes", "run.tflop"})
     settings.set(key + "=" + processes.broadcast(json_text(settings.raw(key))));

@@ -264,7 +264,7 @@ TEST_F(EmulatedGpu, TheDefaultBudgetIsInMinutesUnlessResultsMustBeDeterministic)
   EXPECT_EQ(settings.number("run.minutes"), 3);
   EXPECT_GT(settings.number("run.tflop"), 10) << "a GPU that computes nothing is fast";
   EXPECT_LE(planned_epochs(settings, data), kManyEpochs);
-  EXPECT_TRUE(has_measured_width(settings, data));
+  EXPECT_LE(settings.number("run.tflop"), measured_tflop(data));
   EXPECT_EQ(settings.text("run.precision"), "tf32");
   setenv("AGON_CUDA_ALGO", "tiles", 1);
   EXPECT_EQ(resolve().to_toml(), auto_config(open_settings({}), data).to_toml());

@@ -4,6 +4,7 @@
 #include <fmt/ranges.h>
 
 #include <fstream>
+#include <set>
 
 #include "algorithms/plan/plan.h"
 #include "algorithms/presets/presets.h"
@@ -45,12 +46,12 @@ TEST(AutoConfig, SpendsTheBudget) {
     for (const double tflop : {2.0, 10.0, 300.0}) {
       const double spent = planned_tflop(auto_config(unresolved({fmt::format("run.tflop={}", tflop)}), data), data);
       EXPECT_LE(spent, tflop * 1.001);
-      EXPECT_GT(spent, tflop * (tflop < 64 ? 0.98 : 0.9)) << "beyond the measured budgets, the batch is rounded down";
+      EXPECT_GT(spent, tflop * 0.98);
     }
   EXPECT_EQ(auto_config(unresolved(), kMnist).number("run.tflop"), 10);
 }
 
-const Hardware kT4{1, {40, 75}}, kH100{1, {132, 90}}, kEightH100{8, kH100.gpu};
+const Hardware kT4{1, {40, 75}}, kH100{1, {132, 90}}, kEightH100{8, {132, 90, int64_t{80} << 30}};
 
 Settings for_budget(double tflop, const DataShape& data, const Hardware& hardware, std::vector<std::string> more = {}) {
   more.insert(more.end(), {fmt::format("run.tflop={}", tflop), "discriminator.backbone=none"});
@@ -61,40 +62,82 @@ int64_t images_per_iteration(const Settings& settings) {
   return settings.integer("world.workers") * settings.integer("algorithm.batch_size");
 }
 
-TEST(AutoConfig, ALargerBudgetNeverBuysFewerIterationsOrASmallerGenerator) {
+TEST(AutoConfig, NetworksStopGrowingAtTheMeasuredBudgetsWithAWarning) {
   const DataShape photos{.sample = {64, 64, 3}, .count = 20'000};
-  for (const auto& [data, first] : {std::pair{kMnist, 2.0}, {photos, 64.0}})  // from the last measured width on
-    for (const Hardware& hardware : {Hardware{}, kH100}) {
-      int64_t iterations = 0, parameters = 0;
-      for (double tflop = first; tflop < 3e5; tflop *= 1.7) {
-        const Settings settings = for_budget(tflop, data, hardware);
-        const int64_t size = make_gan_config(settings, data).generator.network->parameters();
-        EXPECT_GE(settings.integer("run.iterations"), std::exchange(iterations, settings.integer("run.iterations")))
-            << tflop;
-        EXPECT_GE(size, std::exchange(parameters, size)) << tflop;
-      }
-    }
-}
-
-TEST(AutoConfig, WarnsOfWidthsThatWereNotMeasured) {
-  const auto warnings = [](double tflop) {
-    return fmt::format("{}", auto_config_warnings(for_budget(tflop, kMnist, {}), kMnist));
-  };
-  EXPECT_EQ(warnings(50), "[]");
-  EXPECT_NE(warnings(1000).find("measured only up to 16"), std::string::npos) << warnings(1000);
-}
-
-TEST(AutoConfig, TheBatchGrowsWithTheGpusButNotWithinTheMeasuredBudgets) {
-  const DataShape photos{.sample = {128, 128, 3}, .count = 20'000};
-  int64_t images = 0;
-  for (const Hardware& hardware : {Hardware{}, kT4, kH100, kEightH100}) {
-    const Settings settings = for_budget(3e6, photos, hardware);
-    EXPECT_GT(images_per_iteration(settings), std::exchange(images, images_per_iteration(settings)));
-    EXPECT_EQ(settings.raw("algorithm.data_parallel"), hardware.gpus > 1);
-    EXPECT_EQ(settings.text("run.precision"), hardware.gpu.compute_capability == 90 ? "tf32" : "fp32");
+  for (const auto& [data, large] : {std::pair{kMnist, 1e5}, {photos, 1e4}}) {
+    const Settings measured = for_budget(std::floor(measured_tflop(data)), data, kH100),
+                   longer = for_budget(large, data, kH100);
+    EXPECT_EQ(longer.raw("generator.layers"), measured.raw("generator.layers"));
+    EXPECT_EQ(images_per_iteration(longer), images_per_iteration(measured));
+    EXPECT_TRUE(auto_config_warnings(measured, data).empty());
+    EXPECT_NE(auto_config_warnings(longer, data).at(0).find("measured only up to"), std::string::npos);
   }
-  EXPECT_EQ(images_per_iteration(for_budget(10, kMnist, kH100)), 100);
-  EXPECT_EQ(for_budget(3e5, kMnist, kEightH100, {"data.partition=one-class"}).raw("algorithm.data_parallel"), false);
+}
+
+const Hardware kHugeGpu{1, {132, 90, int64_t{1} << 44}};
+
+// The expected values are those of the authors' presets CIFAR10, FFHQ-64 and FFHQ-256.
+TEST(AutoConfig, TheLargestBudgetsGetR3ganAsPublished) {
+  struct Row {
+    DataShape data;
+    int64_t generator, discriminator, batch, burn_in;
+    double gamma, p, half_life;
+  };
+  for (const Row& row : {Row{{{32, 32, 3}, 10, 50'000}, 20'781'952, 21'280'512, 512, 39'063, 0.05, 0.55, 5e6},
+                         {{{64, 64, 3}, 0, 70'000}, 22'429'824, 22'381'440, 256, 78'125, 2, 0.3, 5e5},
+                         {{{256, 256, 3}, 0, 70'000}, 23'057'952, 23'009'568, 256, 78'125, 150, 0.3, 5e5}}) {
+    const Settings settings = auto_config(unresolved({"run.tflop=1e8"}), row.data, kHugeGpu);
+    const GanConfig gan = make_gan_config(settings, row.data);
+    EXPECT_EQ(gan.generator.network->parameters(), row.generator);
+    EXPECT_EQ(gan.discriminator_parameters(), row.discriminator);
+    EXPECT_EQ(images_per_iteration(settings), row.batch);
+    EXPECT_EQ(settings.integer("gan.burn_in"), row.burn_in);
+    EXPECT_EQ(settings.text("gan.loss"), "relativistic");
+    EXPECT_EQ(settings.number("discriminator.penalty_weight"), row.gamma);
+    EXPECT_EQ(settings.raw("discriminator.layers").front()["p"], row.p);
+    EXPECT_NEAR(std::pow(settings.number("generator.ema_decay"), row.half_life / row.batch), 0.5, 1e-3);
+    EXPECT_NE(auto_config_warnings(settings, row.data).at(0).find("768 of its 768 channels"), std::string::npos);
+  }
+}
+
+TEST(AutoConfig, R3ganWidensWithTheBudgetAndFinishesItsBurnIn) {
+  const DataShape photos{.sample = {64, 64, 3}, .count = 20'000};
+  std::vector<int64_t> widths;
+  for (double tflop = 3e4; tflop < 2e7; tflop *= 3) {
+    const Settings settings = for_budget(tflop, photos, kHugeGpu);
+    widths.push_back(settings.raw("generator.layers").front()["out_features"]);
+    EXPECT_EQ(3 * images_per_iteration(settings), widths.back());
+    EXPECT_GE(settings.integer("gan.burn_in"), 78'125 / 2);
+    EXPECT_LE(settings.integer("gan.burn_in"), settings.integer("run.iterations"));
+  }
+  EXPECT_TRUE(std::ranges::is_sorted(widths));
+  EXPECT_EQ(std::set(widths.begin(), widths.end()), (std::set<int64_t>{96, 192, 384, 768}));
+}
+
+TEST(AutoConfig, R3gansBatchFitsIntoTheGpus) {
+  const DataShape photos{.sample = {512, 512, 3}, .count = 2'000};
+  const DeviceProperties t4{40, 75, int64_t{15} << 30}, h100{132, 90, int64_t{80} << 30};
+  int64_t images = 0;
+  for (const Hardware& hardware : {Hardware{1, t4}, {1, h100}, {8, h100}}) {
+    const Settings settings = for_budget(1e6, photos, hardware);
+    EXPECT_EQ(settings.text("gan.loss"), "relativistic");
+    EXPECT_GT(images_per_iteration(settings), std::exchange(images, images_per_iteration(settings)));
+    EXPECT_EQ(settings.text("run.precision"), hardware.gpu.compute_capability == 90 ? "tf32" : "fp32");
+    if (hardware.gpus > 1) continue;
+    EXPECT_EQ(memory_warning(settings, plan_memory(settings, photos, hardware.gpu), hardware.gpu), "");
+  }
+  EXPECT_EQ(for_budget(1e6, photos, {4, h100}).raw("algorithm.data_parallel"), true);
+}
+
+TEST(AutoConfig, R3ganFitsEveryShapeAndCondition) {
+  for (const Shape& shape : {Shape{32, 512, 1}, {218, 178, 3}, {63, 65, 4}, {127, 33, 3}, {511, 511, 3}})
+    for (const int64_t classes : {0, 3}) {
+      DataShape data{shape, classes, 1000};
+      if (shape.channels == 4) data.annotations.attributes = {{.name = "age"}};
+      const Settings settings = for_budget(3e6, data, {}, {"algorithm.name=md-gan", "algorithm.batch_size=2"});
+      EXPECT_GT(settings.integer("gan.burn_in"), 0) << shape.text();
+      EXPECT_NO_THROW(dry_run(settings, data)) << shape.text();
+    }
 }
 
 TEST(AutoConfig, EveryDefaultGivesEachGpuAsManyWorkers) {
@@ -275,7 +318,6 @@ TEST(AutoConfig, AugmentsOnlyInRunsOfManyEpochs) {
   EXPECT_FALSE(augments(28, 1000, 4));
   EXPECT_TRUE(augments(64, 1000, 30));
   EXPECT_FALSE(augments(64, 60'000, 30));
-  EXPECT_FALSE(augments(28, 60'000, 450)) << "wider networks see fewer images for each TFLOP";
 }
 
 TEST(AutoConfig, NeverTranslatesColorImages) {
