@@ -24,6 +24,7 @@ constexpr double kSamplingFlops = 2e12;
 constexpr int64_t kMinSamplesPerClass = 5;  // rare classes are the likeliest to be memorized
 constexpr int64_t kFewTestImages = 100;
 constexpr int64_t kFeatureSearchSide = 70;  // every training image passes the extractor, so 224 would take hours
+constexpr int64_t kScoreSide = 98;          // 224 would take a third as long as the default training
 
 std::function<void(double)> stage_progress(const AuditOptions& options, const std::string& stage) {
   if (!options.on_progress) return {};
@@ -405,11 +406,12 @@ Memorization search_for_copies(const std::shared_ptr<Device>& device, const Audi
                               stage_progress(options, "searching for copies"), extractor ? &*extractor : nullptr);
 }
 
-/// Scores the samples as `agon eval` does, against the held-out images if there are enough.
+/// Scores the samples as `agon eval --extractor-size 98` does, against the held-out images if there are enough.
 Scores audit_scores(const std::shared_ptr<Device>& device, const Audit& audit, const AuditOptions& options) {
   Settings settings;
   settings.declare(evaluation_options());
   settings.set_text("eval.extractor", options.extractor);
+  settings.set_integer("eval.size", kScoreSide);
   const bool has_test = audit.data.test && audit.data.test->count() >= kFewTestImages;
   const Dataset& real = has_test ? *audit.data.test : audit.data.train;
   const int64_t max = settings.get<EvaluationOptions>().samples,
