@@ -33,10 +33,15 @@ void IterationRng::set_iteration(int64_t iteration) {
 
 void IterationRng::for_steps(int64_t steps, const std::function<void(int64_t)>& body) {
   device_iteration_.set(std::vector{static_cast<uint64_t>(iteration_ * steps)});
-  for (step_ = 0; *step_ < steps; ++*step_) {
-    body(*step_);
-    device_->run(ops::Advance{device_iteration_.data()});
-    device_->flush();
+  try {
+    for (step_ = 0; *step_ < steps; ++*step_) {
+      body(*step_);
+      device_->run(ops::Advance{device_iteration_.data()});
+      device_->flush();
+    }
+  } catch (...) {
+    step_.reset();
+    throw;
   }
   step_.reset();
   set_iteration(iteration_);
