@@ -472,7 +472,8 @@ Settings auto_config(Settings settings, const DataShape& data, const Hardware& h
     if (takes_turns) choose_turn_length(settings, problem, data);
   }
   if (chooses_teacher && share > 0) choose_teacher_steps(settings, problem, data, share);
-  if (config_of(settings).run.iterations.word == "auto") {
+  const bool spends_budget = config_of(settings).run.iterations.word == "auto";
+  if (spends_budget) {
     const FlopEstimate flops = run_flops(settings, data);
     const double once = flops.once / 1e12, each = flops.per_iteration / 1e12;
     if (once + each > problem.tflop) {
@@ -491,7 +492,7 @@ Settings auto_config(Settings settings, const DataShape& data, const Hardware& h
     settings.set(fmt::format("run.tflop={}", problem.tflop));
   }
   if (problem.r3gan_width > 0) {
-    choose_r3gan_schedule(settings, problem);
+    choose_r3gan_schedule(settings, problem, spends_budget);
   } else if (chooses_networks && problem.is_gan && is_open(open, "discriminator")) {  // Augmentation adds no FLOPs.
     problem.epochs = planned_epochs(settings, data);
     if (augments(problem))

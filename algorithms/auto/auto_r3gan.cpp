@@ -37,13 +37,13 @@ void choose_r3gan_hyperparameters(Settings& settings, const Problem& problem) {
   if (problem.is_iid && workers > 1 && discriminators == workers) choose("algorithm.swap_epochs", 1.0);
 }
 
-void choose_r3gan_schedule(Settings& settings, const Problem& problem) {
-  const double iterations_per_image =
-      static_cast<double>(problem.r3gan_width) /
-      static_cast<double>(R3ganSettings::kWidth * model_owners(settings) * config_of(settings).algorithm.batch_size);
-  set_default(settings, "gan.burn_in",
-              std::min<int64_t>(iterations_of(settings), std::llround(R3ganSettings::kBurnIn * iterations_per_image)));
-  const double decay = std::exp2(-1 / (r3gan_settings(problem).half_life * iterations_per_image));
+void choose_r3gan_schedule(Settings& settings, const Problem& problem, bool spends_budget) {
+  const auto batch = static_cast<double>(model_owners(settings) * config_of(settings).algorithm.batch_size);
+  double burn_in = R3ganSettings::kBurnIn * static_cast<double>(problem.r3gan_width) / R3ganSettings::kWidth / batch;
+  if (spends_budget) burn_in = std::min(burn_in, static_cast<double>(iterations_of(settings)));
+  set_default(settings, "gan.burn_in", std::llround(burn_in));
+  if (const int64_t chosen = config_of(settings).gan.burn_in; chosen > 0) burn_in = static_cast<double>(chosen);
+  const double decay = std::exp2(-R3ganSettings::kBurnIn / (r3gan_settings(problem).half_life * burn_in));
   set_default(settings, "generator.ema_decay", std::stod(fmt::format("{:.7f}", decay)));
 }
 

@@ -147,7 +147,8 @@ struct R3ganSettings {
 R3ganSettings r3gan_settings(const Problem& problem);
 /// Replaces the defaults of the batch size, the loss and the optimizers.
 void choose_r3gan_hyperparameters(Settings& settings, const Problem& problem);
-/// Replaces the defaults of the burn-in and the EMA, for a run whose iterations are known.
-void choose_r3gan_schedule(Settings& settings, const Problem& problem);
+/// Replaces the defaults of the burn-in and the EMA, for a run whose iterations are known. If these follow from the
+/// budget, both are shortened to fit; otherwise the run is the beginning of a longer one.
+void choose_r3gan_schedule(Settings& settings, const Problem& problem, bool spends_budget);
 
 }  // namespace agon::auto_rules

@@ -114,6 +114,14 @@ TEST(AutoConfig, R3ganWidensWithTheBudgetAndFinishesItsBurnIn) {
   EXPECT_EQ(std::set(widths.begin(), widths.end()), (std::set<int64_t>{96, 192, 384, 768}));
 }
 
+TEST(AutoConfig, AShortR3ganTrialIsTheBeginningOfALongRun) {
+  const DataShape photos{.sample = {64, 64, 3}, .count = 20'000};
+  const Settings trial = for_budget(1e5, photos, {}, {"run.iterations=60"}), whole = for_budget(1e5, photos, {});
+  for (const char* key : {"gan.burn_in", "generator.ema_decay"}) EXPECT_EQ(trial.raw(key), whole.raw(key)) << key;
+  // The half-life is a fortieth of any burn-in.
+  EXPECT_NEAR(for_budget(1e5, photos, {}, {"gan.burn_in=40"}).number("generator.ema_decay"), 0.5, 1e-6);
+}
+
 TEST(AutoConfig, R3gansBatchFitsIntoTheGpus) {
   const DataShape photos{.sample = {512, 512, 3}, .count = 2'000};
   const DeviceProperties t4{40, 75, int64_t{15} << 30}, h100{132, 90, int64_t{80} << 30};
