@@ -193,7 +193,11 @@ class Network::Builder final : public GraphBuilder {
     if (node.spec.init_gain && std::ranges::none_of(node.parameters, [](const Parameter& p) {
           return p.role == Parameter::Role::kWeight || p.role == Parameter::Role::kTable;
         }))
-      fail(ErrorCode::kUsage, "{} has no weight matrix or embedding for \"init_gain\"; remove it", node.spec.where);
+      fail(ErrorCode::kUsage, "{}: \"init_gain\" is for linear, convolution and embedding layers; remove it",
+           node.spec.where);
+    if (node.spec.init_gain == 0 && node.spec.flag("spectral_norm", false))
+      fail(ErrorCode::kUsage, "{}: spectral normalization cannot divide weights of 0; raise \"init_gain\"",
+           node.spec.where);
     for (Parameter& parameter : node.parameters) {
       parameter.frozen = node.spec.frozen;
       if (parameter.to_torch.empty())
