@@ -26,7 +26,7 @@ class Cyclic final : public Algorithm {
       : Algorithm(context),
         precision_(context.settings().get<CyclicOptions>().model_precision),
         G_(context, Place::kWorkers, {.batch = gan().batch, .follows_labels = true}),
-        D_(context, Place::kWorkers, {.counts_steps = true}),
+        D_(context, Place::kWorkers, {.counted_steps = gan().local_steps}),
         generator_(add_server_model("generator", gan().generator.network, gan().generator_options)),
         discriminator_(add_server_model("discriminator", gan().discriminator, gan().discriminator_options)) {
     if (gan().conditional()) oversample(context.settings().get<CyclicOptions>().oversampling);

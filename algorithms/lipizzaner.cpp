@@ -23,10 +23,17 @@ class Lipizzaner final : public Algorithm {
            {"generators", gan().generator.network, gan().generator_options, Draw::kTournamentG, Draw::kRatesG}),
         V_(context, options_, fitness_,
            {"discriminators", gan().discriminator, gan().discriminator_options, Draw::kTournamentD, Draw::kRatesD}),
-        loss_u_(context, options_, fitness_, U_.members()),
-        loss_v_(context.state().add_loss(MeanLoss::Role::kDiscriminator, V_.members())),
-        samples_(context.device(), fitness_.cells(), 2 * gan().batch, gan().sample(), gan().conditional()),
-        mixtures_(context, options_, U_.members()) {}
+        mustangs_(options_.mustangs ? std::make_shared<MustangsLoss>(context, fitness_) : nullptr),
+        v_(context, Place::kWorkers,
+           {.counted_steps = (batches_ + options_.skip) / (options_.skip + 1),
+            .model = &V_.selected(),
+            .keys = fitness_.discriminator_keys()}),
+        copy_of_v_(context, Place::kWorkers,
+                   {.generator_loss = mustangs_,
+                    .model = &fitness_.opponent_discriminators(),
+                    .keys = fitness_.discriminator_keys()}),
+        ema_(context, U_),
+        mixtures_(context, options_, ema_.generators()) {}
 
   /// Runs steps 1 to 4 of section 3.
   void iterate() override {
@@ -35,7 +42,7 @@ class Lipizzaner final : public Algorithm {
     schedule_.begin();
     if (options_.asynchronous && world().iteration() > 1) trace().one_sided([&] { record_exchange(); });
     fitness_.begin_epoch(batches_);
-    loss_u_.begin_epoch();
+    if (mustangs_) mustangs_->begin_epoch();
     U_.gather();
     V_.gather();
 
@@ -45,17 +52,18 @@ class Lipizzaner final : public Algorithm {
     // Step 3: select u and v by tournament, and train them against each other with mutating learning rates.
     U_.select(members.u);
     V_.select(members.v);
+    ema_.begin_epoch();
     for (int64_t t = 0; t < batches_; ++t) {
       fitness_.next_batch();
       U_.mutate_learning_rates();
-      train_generators();
+      train_generators(t);
       if (t % (options_.skip + 1) != 0) continue;
       V_.mutate_learning_rates();
-      train_discriminators();
+      train_discriminators(t / (options_.skip + 1));
     }
     const FitnessEvaluator::Fitness trained =
         fitness_.evaluate_pairs(U_.selected(), V_.selected(), U_.versions(), V_.versions());
-    U_.replace(members.u, trained.u, schedule_);
+    ema_.replace(U_.replace(members.u, trained.u, schedule_));
     V_.replace(members.v, trained.v, schedule_);
     if (!options_.asynchronous) trace().concurrently([&] { record_exchange(); });
     schedule_.end();
@@ -63,39 +71,29 @@ class Lipizzaner final : public Algorithm {
     // Step 4: evolve the weights of each neighborhood's generator mixture.
     mixtures_.evolve(fitness_.now(), [&](int64_t r) { return fitness_.host_random(r, Draw::kMixture); });
   }
-  const BatchedModel& eval_generators() const override { return U_.members(); }
+  const BatchedModel& eval_generators() const override { return ema_.generators(); }
   std::vector<GeneratorMixture> mixtures() const override { return mixtures_.all(); }
   bool needs_evaluator() const override { return true; }
   void set_evaluator(Evaluator& evaluator) override { mixtures_.set_evaluator(evaluator); }
   std::vector<CellMetrics> cell_metrics() const override { return gather_cell_metrics(world(), U_, V_, mixtures()); }
 
  private:
-  /// Takes one step of every u against a copy of its cell's v; the copy protects v's batch norm statistics.
-  void train_generators() {
-    BatchedModel &u = U_.prepare_step(), &v = fitness_.opponent_discriminators();
-    v.copy_from(V_.selected(), 0, fitness_.cells());
-    const Batch fake = fitness_.generate(u);
-    const Tensor logits = fitness_.discriminate(v, fake);
-    loss_u_(logits, fake.y, v.output_gradient());
-    u.optimizer().backward_and_step(v.backward(Grads::kInput), 1.0 / static_cast<double>(gan().batch));
+  /// Takes step `t` of every u against a copy of its cell's v; the copy protects v's batch norm statistics.
+  void train_generators(int64_t t) {
+    BatchedModel& u = U_.prepare_step();
+    copy_of_v_.model().copy_from(V_.selected(), 0, fitness_.cells());
+    u.optimizer().backward_and_step(copy_of_v_.feedback(fitness_.generate(u)), 1.0 / static_cast<double>(gan().batch));
+    ema_.update((world().iteration() - 1) * batches_ + t + 1);
     fitness_.advance_tick();
   }
 
-  /// Takes one step of every v on its cell's data and on samples from a copy of u.
-  void train_discriminators() {
-    BatchedModel &v = V_.prepare_step(), &u = fitness_.opponent_generators();
-    const int64_t b = gan().batch;
-    const Batch all = samples_.view(fitness_.cells()), real = all.rows(0, b), fake = all.rows(b, b);
+  /// Takes step `l` of every v on its cell's data and on samples from a copy of u.
+  void train_discriminators(int64_t l) {
+    V_.prepare_step();
+    BatchedModel& u = fitness_.opponent_generators();
     u.copy_from(U_.selected(), 0, fitness_.cells());
-    copy(world().device(), fitness_.generate(u), fake);
-    fitness_.sample(real);
-    const Tensor logits = fitness_.discriminate(v, all, /*groups=*/2), gradient = v.output_gradient();
-    float* const sums = loss_v_.sums().data;
-    const float mean = 1.f / static_cast<float>(b);
-    fitness_.loss(ops::GanRole::kReal, logits.rows(0, b), real.y, sums, gradient.rows(0, b), mean);
-    fitness_.loss(ops::GanRole::kFake, logits.rows(b, b), fake.y, sums, gradient.rows(b, b), mean);
-    loss_v_.count_pass();
-    v.optimizer().backward_and_step();
+    copy(world().device(), fitness_.generate(u), v_.fake_batch());
+    v_.step(l);
     fitness_.advance_tick();
   }
 
@@ -113,9 +111,9 @@ class Lipizzaner final : public Algorithm {
   EpochSchedule schedule_;
   FitnessEvaluator fitness_;
   Population U_, V_;  // generators and discriminators
-  GeneratorLoss loss_u_;
-  MeanLoss& loss_v_;
-  BatchBuffer samples_;  // [N, 2b] real, then generated
+  const std::shared_ptr<MustangsLoss> mustangs_;
+  Discriminators v_, copy_of_v_;  // in training, and as u's opponent
+  EpochEma ema_;
   Mixtures mixtures_;
 };
 

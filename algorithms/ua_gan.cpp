@@ -19,7 +19,7 @@ class UaGan final : public Algorithm {
   explicit UaGan(TrainContext& context)
       : Algorithm(context),
         G_(context, Place::kServer, {.batch = gan().batch}),
-        D_(context, Place::kWorkers, {.generator_loss = "wasserstein"}),
+        D_(context, Place::kWorkers, {.generator_loss = term_kinds().at("wasserstein").make({})}),
         feedback_(context) {
     if (context.config().gan.loss != "non-saturating")
       fail(ErrorCode::kUsage, "ua-gan aggregates the odds D / (1 - D): gan.loss is \"{}\", expected \"non-saturating\"",
@@ -45,7 +45,7 @@ class UaGan final : public Algorithm {
   ///
   /// G minimizes -log D_ua, where D_ua = O / (1 + O), O = sum over n of pi_n odds_n, odds_n = exp(logit_n), and pi_n is
   /// worker n's fraction of class y (or of all data). F_n is the gradient of -logit_n, so by the chain rule its weight
-  /// is (1 - D_ua) pi_n odds_n / O. With a class head, the same weight also multiplies the gradient of the class loss.
+  /// is (1 - D_ua) pi_n odds_n / O. The same weight also multiplies the gradients of a class loss and of further heads.
   std::vector<double> weights(const std::vector<double>& logits, int64_t y) {
     std::vector<double> terms;  // log(pi_n odds_n)
     double total = 0, O = 0;

@@ -85,7 +85,7 @@ foreach(source ${AGON_TESTS_SOURCES})
     # that are simulated by threads, apply to the CPU only.
     set(left_out "*AnyNumberOfThreads*:*_threads:*_processes")
     add_device_test(${name}.cuda ${name} cuda tiles -${left_out})
-    string(APPEND left_out ":Learning.*:*_learning:*_faults:*_checkpoints:*DoesNotDepend*/many_images*:Lipizzaner.EqualsCells*:Plan.*")  # too slow in emulation, or independent of the device
+    string(APPEND left_out ":Learning.*:*_learning:*_faults:*_checkpoints:*_recipe:*DoesNotDepend*/many_images*:Lipizzaner.EqualsCells*:Plan.*")  # too slow in emulation, or independent of the device
     if(TARGET agon_cuda_ptx AND NOT name MATCHES "^(class_aware|conformance|training)_test$")
       add_device_test(${name}.cuda-ptx ${name} cuda-ptx tiles -${left_out}:*_large)
       if(name STREQUAL matrix_kernels_test)

@@ -4,6 +4,7 @@
 #include <algorithm>
 
 #include "engine/distributed/replicas.h"
+#include "engine/nn/graph/frozen_backbone.h"
 
 namespace agon {
 
@@ -32,13 +33,9 @@ FitnessEvaluator::FitnessEvaluator(TrainContext& context, const LipizzanerOption
       tick_(context.device(), 1),
       batch_number_(context.device(), 1),
       first_cell_(context.device(), cells()) {
-  if (gan_.objective.terms().size() > 1 || !gan_.objective.terms().front().term->pointwise_loss() ||
-      gan_.generator.condition() || gan_.generator_options.optimizer.schedule.varies() ||
-      gan_.discriminator_options.optimizer.schedule.varies())
+  if (gan_.generator.condition() || gan_.burn_in().iterations > 0)
     fail(ErrorCode::kUsage,
-         "lipizzaner evolves its own losses and learning rates, and does not support discriminator.penalty, the "
-         "relativistic loss, discriminator.backbone, gan.terms, gan.condition_channels or learning "
-         "rate schedules; remove them");
+         "lipizzaner does not support attributes, gan.condition_channels or gan.burn_in; remove them");
   loss_ = gan_.objective.pointwise_loss("lipizzaner");
 }
 
@@ -65,10 +62,13 @@ void FitnessEvaluator::begin_epoch(int64_t batches) {
   batch_number_.set(std::span<const uint64_t>(&before_first, 1));
 }
 
-void FitnessEvaluator::sample(const Batch& real) const {
-  RandomKey key = data_key(RandomStream::kSamples, 0);
-  key.iteration = batch_number_.data();
-  context_.shards().sample(key, 1, real);
+std::function<RandomKey(RandomStream)> FitnessEvaluator::discriminator_keys() const {
+  return [this](RandomStream stream) {
+    if (stream != RandomStream::kSamples) return key(stream, 1);  // Draw 0 is the generator's.
+    RandomKey samples = data_key(stream, 0);
+    samples.iteration = batch_number_.data();
+    return samples;
+  };
 }
 
 void FitnessEvaluator::advance_tick() {
@@ -100,21 +100,21 @@ Batch FitnessEvaluator::generate(BatchedModel& generators) {
   return {generators.forward(z.x, {.labels = z.y, .key = key(RandomStream::kDropout, 0)}), z.y};
 }
 
-Tensor FitnessEvaluator::discriminate(BatchedModel& discriminators, const Batch& batch, int64_t groups) const {
-  return discriminators.forward(batch.x, {.groups = groups, .labels = batch.y, .key = key(RandomStream::kDropout, 1)});
+Tensor FitnessEvaluator::discriminate(BatchedModel& discriminators, const Batch& batch) const {
+  return discriminators.forward(
+      batch.x,
+      {.labels = batch.y, .key = key(RandomStream::kDropout, 1), .part = gan_.split ? gan_.split->beside : nullptr});
 }
 
-void FitnessEvaluator::loss(ops::GanRole role, const Tensor& logits, const Labels& labels, float* sums,
-                            const Tensor& gradient, float scale, std::optional<ops::GanLossKind> kind) {
+void FitnessEvaluator::loss(ops::GanRole role, const Tensor& logits, const Labels& labels, float* sums) {
   ops::GanLoss op = loss_;
-  op.kind = kind.value_or(op.kind);
   op.role = role;
   op.replicas = cells();
   op.batch = logits.batch;
-  op.scale = scale;
+  op.scale = 1;
   op.logits = logits.block();
   op.labels = labels.block();
-  op.dlogits = gradient ? gradient.block() : scratch_gradient_.view().block();
+  op.dlogits = scratch_gradient_.view().block();
   op.loss = {sums, 1};
   run(op);
 }

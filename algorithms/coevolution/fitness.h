@@ -17,13 +17,13 @@ struct Members {
   BatchedModel* previous;  ///< before that epoch; null if the cells are synchronous
 };
 
-/// Evaluates generators against discriminators for all N local cells at once; their losses are their fitness
-/// (Schmiedlechner et al. 2018). An epoch has many forward passes, so random numbers are keyed by a tick counter
-/// instead of the iteration.
+/// Evaluates generators against discriminators for all N local cells at once; gan.loss is their fitness
+/// (Schmiedlechner et al. 2018), without penalties and heads. An epoch has many forward passes, so random numbers are
+/// keyed by a tick counter instead of the iteration.
 class FitnessEvaluator {
  public:
-  /// Allocates the opponents and buffers. Throws Error(kUsage) for gradient penalties, the relativistic loss and
-  /// learning rate schedules.
+  /// Allocates the opponents and buffers. Throws Error(kUsage) unless Objective::pointwise_loss() exists, and for
+  /// tensors as conditions and gan.burn_in.
   FitnessEvaluator(TrainContext& context, const LipizzanerOptions& options, const EpochSchedule& schedule);
 
   /// Starts an epoch of `batches` training batches per cell.
@@ -36,8 +36,8 @@ class FitnessEvaluator {
   int64_t cells() const { return std::ssize(world_.membership().local_workers()); }
   /// Advances to the next batch of the cells' data.
   void next_batch() { run(ops::Advance{batch_number_.data()}); }
-  /// Copies the current batch of each cell's data to `real` [N, b, ...].
-  void sample(const Batch& real) const;
+  /// Returns Discriminators::Options::keys, for the current batch and tick.
+  std::function<RandomKey(RandomStream)> discriminator_keys() const;
 
   /// Returns the current tick.
   uint64_t now() const { return now_; }
@@ -50,12 +50,6 @@ class FitnessEvaluator {
 
   /// Returns G(z) [N, b, ...] for the noise of the current tick.
   Batch generate(BatchedModel& generators);
-  /// Returns the logits of `batch`, which consists of `groups` parts with separate batch norm statistics.
-  Tensor discriminate(BatchedModel& discriminators, const Batch& batch, int64_t groups = 1) const;
-  /// Adds each cell's loss (`kind`, or gan.loss by default) to `sums` [N] on the device. If `gradient` is given, writes
-  /// `scale` times the gradient with respect to `logits` to it.
-  void loss(ops::GanRole role, const Tensor& logits, const Labels& labels, float* sums, const Tensor& gradient = {},
-            float scale = 1, std::optional<ops::GanLossKind> kind = {});
   /// Runs `operation` on the device, unless this process has no cells.
   template <class Operation>
   void run(const Operation& operation) const {
@@ -84,6 +78,10 @@ class FitnessEvaluator {
                               bool differentiable);
   /// Returns the key for sampling real data; all cells share it with algorithm.reference_impl.
   RandomKey data_key(RandomStream stream, uint32_t draw) const;
+  /// Returns the logits of `batch`.
+  Tensor discriminate(BatchedModel& discriminators, const Batch& batch) const;
+  /// Adds each cell's loss to `sums` [N] on the device.
+  void loss(ops::GanRole role, const Tensor& logits, const Labels& labels, float* sums);
   struct Sums;
   Sums zeroed_sums(int64_t candidates, int64_t opponents);
   Fitness fitness(const Sums& sums) const;

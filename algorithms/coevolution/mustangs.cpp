@@ -11,16 +11,12 @@ constexpr ops::GanLossKind kLosses[] = {ops::GanLossKind::kMinimax, ops::GanLoss
 
 }  // namespace
 
-GeneratorLoss::GeneratorLoss(TrainContext& context, const LipizzanerOptions& options,
-                             FitnessEvaluator& fitness_evaluator, const BatchedModel& generators)
-    : fitness_evaluator_(fitness_evaluator), mean_(context.state().add_loss(MeanLoss::Role::kGenerator, generators)) {
-  if (options.mustangs)
-    gradients_ = TensorBuffer(context.device(), std::ssize(kLosses) * fitness_evaluator.cells(), context.gan().batch,
-                              context.gan().discriminator->output());
-}
+MustangsLoss::MustangsLoss(TrainContext& context, const FitnessEvaluator& fitness_evaluator)
+    : fitness_evaluator_(fitness_evaluator),
+      gradients_(context.device(), std::ssize(kLosses) * fitness_evaluator.cells(), context.gan().batch,
+                 context.gan().discriminator->output()) {}
 
-void GeneratorLoss::begin_epoch() {
-  if (!gradients_.view()) return;
+void MustangsLoss::begin_epoch() {
   std::vector<int64_t> drawn;
   for (int64_t r = 0; r < fitness_evaluator_.cells(); ++r)
     drawn.push_back(
@@ -29,18 +25,24 @@ void GeneratorLoss::begin_epoch() {
 }
 
 // Mustangs computes all three losses for every cell and then selects one, so that every epoch runs the same operations.
-void GeneratorLoss::operator()(const Tensor& logits, const Labels& labels, const Tensor& gradient) {
-  if (!gradients_.view()) {
-    fitness_evaluator_.loss(ops::GanRole::kGenerator, logits, labels, mean_.sums().data, gradient);
-    return mean_.count_pass();
-  }
+void MustangsLoss::generator_loss(const LossContext& c) const {
+  const Tensor& logits = c.fake.values;
   Tensor slot = gradients_.view();
   for (const ops::GanLossKind kind : kLosses) {
-    fitness_evaluator_.loss(ops::GanRole::kGenerator, logits, labels, mean_.sums().data, slot, 1, kind);
-    mean_.count_pass();
-    slot.data += fitness_evaluator_.cells() * slot.stride;
+    c.math.device.run(ops::GanLoss{.kind = kind,
+                                   .role = ops::GanRole::kGenerator,
+                                   .replicas = c.math.replicas,
+                                   .batch = logits.batch,
+                                   .classes = logits.shape.channels - 1,
+                                   .logits = logits.block(),
+                                   .labels = c.fake.labels.block(),
+                                   .dlogits = slot.block(),
+                                   .loss = c.loss,
+                                   .scale = c.weight * c.scale,
+                                   .weight = c.weight / 3});
+    slot.data += c.math.replicas * slot.stride;
   }
-  fitness_evaluator_.run(ops::Mix{gradient.size_per_replica(), gradients_.view().block(), gradient.block(), drawn_});
+  c.math.device.run(ops::Mix{logits.size_per_replica(), gradients_.view().block(), c.fake.gradient.block(), drawn_});
 }
 
 }  // namespace agon

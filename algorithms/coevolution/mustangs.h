@@ -1,29 +1,25 @@
 #pragma once
 
 #include <memory>
-#include <vector>
 
 #include "algorithms/coevolution/fitness.h"
 
 namespace agon {
 
-/// Computes the generator loss of Lipizzaner's cells: gan.loss or, with algorithm.mustangs, one of three losses that
-/// each cell draws every epoch (Toutouh, Hemberg & O'Reilly 2019).
-class GeneratorLoss {
+/// Computes one of three generator losses, which each cell draws every epoch (Toutouh, Hemberg & O'Reilly 2019). The
+/// logged loss is the mean of all three.
+class MustangsLoss final : public Term {
  public:
-  /// Registers the loss for logging. `generators` has one replica per local cell.
-  GeneratorLoss(TrainContext& context, const LipizzanerOptions& options, FitnessEvaluator& fitness_evaluator,
-                const BatchedModel& generators);
+  /// Allocates the gradients of the local cells.
+  MustangsLoss(TrainContext& context, const FitnessEvaluator& fitness_evaluator);
 
-  /// Draws each cell's loss for this epoch, with algorithm.mustangs.
+  /// Draws each cell's loss for this epoch.
   void begin_epoch();
-  /// Writes the gradient of each cell's loss with respect to `logits` [N, b, heads] to `gradient` (same shape).
-  void operator()(const Tensor& logits, const Labels& labels, const Tensor& gradient);
+  void generator_loss(const LossContext& c) const override;
 
  private:
-  FitnessEvaluator& fitness_evaluator_;
-  MeanLoss& mean_;          // with Mustangs, over all three losses
-  TensorBuffer gradients_;  // [3 N, b], with Mustangs
+  const FitnessEvaluator& fitness_evaluator_;
+  TensorBuffer gradients_;  // [3 N, b]
   std::shared_ptr<const ops::Mix::Rows> drawn_;
 };
 

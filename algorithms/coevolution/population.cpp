@@ -6,13 +6,22 @@
 #include "engine/distributed/replicas.h"
 
 namespace agon {
+namespace {
+
+Population::Kind without_schedule(Population::Kind kind) {
+  kind.options.optimizer.schedule = {};
+  return kind;
+}
+
+}  // namespace
 
 Population::Population(TrainContext& context, const LipizzanerOptions& options,
                        const FitnessEvaluator& fitness_evaluator, Kind kind)
     : world_(context.world()),
       options_(options),
       fitness_evaluator_(fitness_evaluator),
-      kind_(std::move(kind)),
+      schedule_(kind.options.optimizer.schedule),
+      kind_(without_schedule(std::move(kind))),
       members_{add_members(context, kind_.name),
                options.asynchronous ? add_members(context, "previous " + kind_.name) : nullptr},
       selected_(context.add_model("trained " + kind_.name, kind_.network, kind_.options, Place::kWorkers,
@@ -56,12 +65,14 @@ void Population::mutate_learning_rates() {
 }
 
 BatchedModel& Population::prepare_step() {
-  selected_.optimizer().set_learning_rates(std::vector<float>(rates_.begin(), rates_.end()));
+  std::vector<float> rates;
+  for (const double rate : rates_) rates.push_back(static_cast<float>(schedule_.rate(rate, world_.iteration())));
+  selected_.optimizer().set_learning_rates(rates);
   return selected_;
 }
 
-void Population::replace(const FitnessEvaluator::Losses& members, const FitnessEvaluator::Losses& selected,
-                         const EpochSchedule& schedule) {
+std::vector<int64_t> Population::replace(const FitnessEvaluator::Losses& members,
+                                         const FitnessEvaluator::Losses& selected, const EpochSchedule& schedule) {
   constexpr int64_t kKeepMember = -1;
   std::vector<int64_t> trained, successors;
   losses_.clear();
@@ -72,13 +83,39 @@ void Population::replace(const FitnessEvaluator::Losses& members, const FitnessE
     successors.push_back(better ? static_cast<int64_t>(cell) : kKeepMember);
     losses_[world_.membership().local_workers()[cell]] = (better ? selected : members)[cell].front();
   }
+  if (schedule_.varies()) selected_.optimizer().set_learning_rates(std::vector<float>(rates_.begin(), rates_.end()));
   if (members_.previous) copy_replicas(*members_.newest, *members_.previous, trained, /*with_optimizer_state=*/true);
   copy_replicas(selected_, *members_.newest, successors, /*with_optimizer_state=*/true);
+  return successors;
 }
 
 double Population::loss_of(int64_t cell) const {
   const auto found = losses_.find(cell);
   return found == losses_.end() ? NAN : found->second;
+}
+
+EpochEma::EpochEma(TrainContext& context, Population& generators)
+    : generators_(generators), decay_(context.config().generator.ema_decay) {
+  if (decay_ == 0) return;
+  const auto add = [&](const char* name, StateRegistry::Lifetime lifetime) {
+    return &context.add_model(name, context.gan().generator.network, {.trains = false}, Place::kWorkers,
+                              context.membership().local_workers(), lifetime);
+  };
+  of_members_ = add("average of generators", StateRegistry::Lifetime::kRun);
+  of_selected_ = add("average of trained generators", StateRegistry::Lifetime::kIteration);
+  ema_update(*of_members_, generators.members(), 0);
+}
+
+void EpochEma::begin_epoch() {
+  if (of_selected_) ema_.emplace(*of_selected_, generators_.selected(), decay_);
+}
+
+void EpochEma::update(int64_t step) {
+  if (ema_) ema_->update(generators_.selected(), step);
+}
+
+void EpochEma::replace(const std::vector<int64_t>& successors) {
+  if (of_selected_) copy_replicas(*of_selected_, *of_members_, successors, /*with_optimizer_state=*/false);
 }
 
 }  // namespace agon

@@ -5,6 +5,7 @@
 #include <vector>
 
 #include "algorithms/coevolution/fitness.h"
+#include "engine/nn/optim/ema.h"
 
 namespace agon {
 
@@ -38,12 +39,13 @@ class Population {
   void select(const FitnessEvaluator::Losses& members);
   /// Applies Gaussian mutation to the selected models' learning rates; takes effect at the next prepare_step().
   void mutate_learning_rates();
-  /// Applies the current learning rates and returns selected().
+  /// Applies the current learning rates, times the schedule's factor for this epoch, and returns selected().
   BatchedModel& prepare_step();
   /// Replaces each member by the trained model if that has a lower loss. A cell without neighbors always replaces it,
   /// and so trains a plain GAN. Cells that do not train according to `schedule` are left unchanged.
-  void replace(const FitnessEvaluator::Losses& members, const FitnessEvaluator::Losses& selected,
-               const EpochSchedule& schedule);
+  /// Returns what it has passed to copy_replicas(): each local cell's index if it was replaced, and else -1.
+  std::vector<int64_t> replace(const FitnessEvaluator::Losses& members, const FitnessEvaluator::Losses& selected,
+                               const EpochSchedule& schedule);
   /// Returns the loss of the member of local `cell` at the last replace(), or NaN if the cell was not part of it.
   double loss_of(int64_t cell) const;
 
@@ -53,12 +55,36 @@ class Population {
   World& world_;
   const LipizzanerOptions& options_;
   const FitnessEvaluator& fitness_evaluator_;
+  const LrSchedule schedule_;  // The models have none, so that members keep their mutated rates.
   const Kind kind_;
   const Members members_;
   BatchedModel& selected_;
   std::vector<double> rates_;         // [N] current learning rates
   std::vector<HostRandom> randoms_;   // [N] for their next mutations
   std::map<int64_t, double> losses_;  // by cell; only logged
+};
+
+/// Keeps an EMA of each cell's generator, if generator.ema_decay is set. A tournament's winner may be a neighbor's
+/// network, so the average starts from it in every epoch, and is never sent.
+class EpochEma {
+ public:
+  /// Creates and registers the averages of `generators`, which must outlive this object.
+  EpochEma(TrainContext& context, Population& generators);
+
+  /// Returns the averages of the local cells' members, or without an EMA the members.
+  const BatchedModel& generators() const { return of_members_ ? *of_members_ : generators_.members(); }
+  /// Starts from Population::selected().
+  void begin_epoch();
+  /// Follows the generators' `step`, counted from 1 over all epochs.
+  void update(int64_t step);
+  /// Follows Population::replace(), which has returned `successors`.
+  void replace(const std::vector<int64_t>& successors);
+
+ private:
+  Population& generators_;
+  const double decay_;
+  BatchedModel *of_members_ = nullptr, *of_selected_ = nullptr;
+  std::optional<Ema> ema_;
 };
 
 }  // namespace agon

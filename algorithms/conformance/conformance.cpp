@@ -317,6 +317,42 @@ std::string check_faults(const Assignments& overrides) {
   return "";
 }
 
+/// Checks a run with all parts of the automatic recipe, and that the generator depends on each.
+std::string check_recipe(const Assignments& overrides) {
+  Assignments recipe = short_periods(small_run(kSmallStrokes, overrides));
+  const Settings plain = small_run(kSmallStrokes, overrides, recipe);
+  if (!algorithm_of(plain).has_discriminators) return "";
+  const auto head = [](double weight) {
+    return fmt::format(R"(gan.terms=[{{term = "hinge", output = "head", weight = {}}}])", weight);
+  };
+  recipe.insert(
+      recipe.end(),
+      {fmt::format("run.iterations={}", period_of(plain) + 4), "discriminator.penalty=r1r2",
+       "discriminator.penalty_every=2", "generator.ema_decay=0.9", "generator.schedule=linear",
+       "discriminator.schedule=linear", "teacher.steps=1", "discriminator.feature_cache=0", head(1),
+       "discriminator.backbone_start=0.25",
+       R"(discriminator.layers=[{layer = "conv2d", out_channels = 2, kernel_size = 4, stride = 4, frozen = true},
+                      {layer = "conv2d", out_channels = 1, kernel_size = 3, name = "head", output = true},
+                      {layer = "augment", input = "input"}, "avg_pool2d 4", "flatten", "linear 6", "leaky_relu 0.2",
+                      "linear heads", "projection"])"});
+  const auto hash_with = [&](const Assignments& changes) {
+    Assignments all = overrides;
+    all.insert(all.end(), changes.begin(), changes.end());
+    const Settings settings = small_run(kSmallStrokes, all, recipe);
+    return Trainer(settings, data_of(settings)).fit().weights_hash;
+  };
+  const std::string whole = hash_with({"teacher.steps=0"});
+  for (const std::string& change :
+       Assignments{"discriminator.penalty_weight=0", "generator.ema_decay=0", "generator.schedule=constant",
+                   "discriminator.schedule=constant", head(0)})
+    if (hash_with({"teacher.steps=0", change}) == whole)
+      return fmt::format("the generator is the same with {}; train with Generators and Discriminators, which follow it",
+                         change);
+  for (const auto check : {check_plan, check_processes, check_checkpoints})
+    if (const std::string found = check(small_run(kSmallStrokes, overrides, recipe)); !found.empty()) return found;
+  return "";
+}
+
 /// Stops a run at the first evaluation that covers the ring. Small GANs cycle through its modes, so the last iteration
 /// alone says little.
 struct ModeCoverageGoal : Observer {
@@ -374,6 +410,8 @@ const std::vector<ConformanceCheck>& conformance_checks() {
        on_points_and_images<check_processes>},
       {"checkpoints", "resuming from any checkpoint is bitwise identical", on_points_and_images<check_checkpoints>},
       {"faults", "the plan, processes and checkpoints checks pass when a worker fails and rejoins", check_faults},
+      {"recipe", "penalties, EMA, schedules, frozen heads and a teacher work, on any processes and after resuming",
+       check_recipe},
       {"learning", "the generator learns the ring dataset", check_learning}};
   return list;
 }

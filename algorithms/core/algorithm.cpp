@@ -42,11 +42,7 @@ Algorithm::~Algorithm() = default;
 
 void Algorithm::init_ema() {
   const double decay = context_.config().generator.ema_decay;
-  if (decay == 0) return;
-  if (!mixtures().empty())
-    fail(ErrorCode::kUsage,
-         "generator.ema_decay is {}, but {} produces mixtures of generators, which have no EMA; set it to 0", decay,
-         context_.config().algorithm.name);
+  if (decay == 0 || algorithm_of(context_.settings()).iterates_over_epochs) return;
   const BatchedModel& original = eval_generators();
   BatchedModel& average =
       context_.add_model("average of generators", original.shared_network(), {.trains = false},

@@ -126,8 +126,8 @@ struct AlgorithmKind {
   bool single_worker = false;           ///< trains on all data in one place
   bool swaps_discriminators = false;    ///< uses Swaps
   bool scatters_by_class = false;       ///< can use ClassAwareScatter
-  bool evolves_learning_rates = false;  ///< supports neither schedules, EMA nor gradient penalties
-  bool iterates_over_epochs = false;    ///< an iteration is an epoch, not a batch
+  bool evolves_learning_rates = false;  ///< automatic settings leave its optimizers and penalties to tuning
+  bool iterates_over_epochs = false;    ///< an iteration is an epoch, not a batch; it keeps the EMA itself
   bool takes_turns = false;             ///< an iteration is algorithm.local_steps steps of one worker
   bool fits_summaries = false;          ///< trains on DataSource::summaries, or makes exact ones in its first iteration
 };

@@ -6,30 +6,34 @@
 #include "algorithms/gan/gan.h"
 
 namespace agon {
+namespace {
+
+BatchedModel& add_discriminators(TrainContext& context, Place place, const Discriminators::Options& options) {
+  const char* const usual_name = place == Place::kServer ? "discriminator" : "discriminators";
+  return context.add_model(options.name.empty() ? usual_name : options.name, context.gan().discriminator,
+                           with_distinct_init(context.gan().discriminator_options, options.name), place,
+                           initial_workers(context.world(), options.replicas), options.lifetime);
+}
+
+}  // namespace
 
 Discriminators::Discriminators(TrainContext& context, Place place, const Options& options)
     : context_(context),
       place_(place),
       batch_(context.gan().batch),
       has_one_batch_(options.has_one_batch),
-      counts_steps_(options.counts_steps),
-      phase_{context.gan().objective, options.generator_loss.empty()
-                                          ? context.gan().objective
-                                          : Objective({{{}, options.generator_loss}}, context.gan().discriminator,
-                                                      context.gan().generator.classes)},
-      model_(context.add_model(!options.name.empty()     ? options.name
-                               : place == Place::kServer ? "discriminator"
-                                                         : "discriminators",
-                               context.gan().discriminator,
-                               with_distinct_init(context.gan().discriminator_options, options.name), place,
-                               initial_workers(context.world(), options.replicas), options.lifetime)),
+      counted_steps_(options.counted_steps),
+      keys_(options.keys),
+      phase_{context.gan().objective, options.generator_loss ? context.gan().objective.with_loss(options.generator_loss)
+                                                             : context.gan().objective},
+      model_(options.model ? *options.model : add_discriminators(context, place, options)),
       input_(context.gan().make_batch(context.device(), model_.capacity(), 2 * batch_)),
       loss_(context.state().add_loss(MeanLoss::Role::kDiscriminator, model_)),
       generator_loss_(context.state().add_loss(MeanLoss::Role::kGenerator, model_)) {
   if (place == Place::kWorkers)
     model_.set_replicas(std::min(model_.capacity(), std::ssize(context.membership().local_workers())));
   if (const auto& split = context.gan().split) {
-    frozen_ = std::make_unique<FrozenFeatures>(context, model_, counts_steps_);
+    frozen_ = std::make_unique<FrozenFeatures>(context, model_, algorithm_of(context.settings()).takes_turns);
     phase_.part = split->heads;
     early_ = {phase_.objective.restricted_to(split->outputs_beside),
               phase_.generator_objective.restricted_to(split->outputs_beside), split->beside};
@@ -45,6 +49,7 @@ double Discriminators::burn_in_factor(double first, double last) const {
 }
 
 RandomKey Discriminators::key(RandomStream stream, int64_t draw) const {
+  if (keys_) return keys_(stream);
   const World& world = context_.world();
   const auto number = static_cast<uint32_t>(draw);
   return place_ == Place::kServer ? world.rng().server_key(stream, number)
@@ -64,8 +69,7 @@ void Discriminators::train_step() {
 std::vector<const Objective::Entry*> Discriminators::due_penalties(int64_t l) const {
   World& world = context_.world();
   // In md-gan-async, the iteration is the worker's own turn count.
-  const int64_t count =
-      counts_steps_ ? (world.iteration() - 1) * context_.gan().local_steps + l + 1 : world.iteration();
+  const int64_t count = counted_steps_ > 0 ? (world.iteration() - 1) * counted_steps_ + l + 1 : world.iteration();
   std::vector<const Objective::Entry*> due;
   for (const Objective::Entry& entry : phase().objective.terms()) {
     if (entry.kind->role != TermKind::Role::kPenalty) continue;

@@ -94,10 +94,12 @@ class Discriminators {
   struct Options {
     int64_t replicas = 0;  ///< maximum in this process; 0: one per local worker
     StateRegistry::Lifetime lifetime = StateRegistry::Lifetime::kRun;
-    std::string name = "";            ///< state name of an additional set, which gets its own initial weights
-    std::string generator_loss = "";  ///< name of a term that replaces the objective in feedback()
-    bool has_one_batch = false;       ///< feedback_batch() always equals fake_batch(), so they share frozen features
-    bool counts_steps = false;        ///< lazy penalties count steps, and not iterations
+    std::string name = "";  ///< state name of an additional set, which gets its own initial weights
+    std::shared_ptr<const Term> generator_loss = nullptr;  ///< replaces gan.loss in feedback()
+    bool has_one_batch = false;     ///< feedback_batch() always equals fake_batch(), so they share frozen features
+    int64_t counted_steps = 0;      ///< if positive, lazy penalties count steps, of which an iteration has so many
+    BatchedModel* model = nullptr;  ///< a model of the algorithm's, in place of a new one
+    std::function<RandomKey(RandomStream)> keys = {};  ///< of the next pass, in place of those of the iteration
   };
   /// Creates the discriminators and registers them with the context's state.
   explicit Discriminators(TrainContext& context, Place place = Place::kWorkers)
@@ -170,7 +172,8 @@ class Discriminators {
   Place place_;
   const int64_t batch_;  // b
   const bool has_one_batch_;
-  const bool counts_steps_;
+  const int64_t counted_steps_;
+  const std::function<RandomKey(RandomStream)> keys_;
   Phase phase_;
   Phase early_;  // before GanConfig::backbone_start
   BatchedModel& model_;

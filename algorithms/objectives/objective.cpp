@@ -170,6 +170,12 @@ Objective Objective::restricted_to(const std::vector<size_t>& outputs) const {
   return part;
 }
 
+Objective Objective::with_loss(std::shared_ptr<const Term> term) const {
+  Objective changed = *this;
+  changed.terms_.at(0).term = std::move(term);
+  return changed;
+}
+
 const Objective::Entry* Objective::find(const std::function<bool(const Entry&)>& predicate) const {
   const auto found = std::ranges::find_if(terms_, predicate);
   return found == terms_.end() ? nullptr : &*found;
@@ -182,15 +188,16 @@ const Objective::Entry* Objective::loss_with_real_samples() const {
 
 ops::GanLoss Objective::pointwise_loss(const std::string& algorithm) const {
   const Entry& first = terms_.at(0);
+  const auto is_head = [](const Entry& entry) { return entry.term->pointwise_loss() && entry.outputs.front() > 0; };
   if (const Entry* other = find([&](const Entry& entry) {
         return &entry == &first ? !entry.term->pointwise_loss() || entry.weight != 1
-                                : entry.kind->role != TermRole::kPenalty;
+                                : entry.kind->role != TermRole::kPenalty && !is_head(entry);
       }))
     fail(ErrorCode::kUsage, "{} needs one loss of each sample's logit, and does not support {}; choose another",
          algorithm, other->where);
-  if (shapes_.size() > 1 || !shapes_.front().flat())
+  if (first.outputs.size() > 1 || !shapes_.front().flat())
     fail(ErrorCode::kUsage, "{} needs one logit for each sample, but the discriminator has {}", algorithm,
-         shapes_.size() > 1 ? "several outputs" : "patches of " + shapes_.front().text());
+         first.outputs.size() > 1 ? "several outputs" : "patches of " + shapes_.front().text());
   return {.kind = *first.term->pointwise_loss(), .classes = shapes_.front().channels - 1};
 }
 

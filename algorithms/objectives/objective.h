@@ -55,12 +55,14 @@ class Objective {
   const std::vector<Entry>& terms() const { return terms_; }
   /// Returns the objective of a discriminator that has only these `outputs`, without the terms on the others.
   Objective restricted_to(const std::vector<size_t>& outputs) const;
+  /// Returns the objective with `term` in place of the first one, gan.loss. It must apply LossContext::weight.
+  Objective with_loss(std::shared_ptr<const Term> term) const;
   /// Returns the first term that satisfies `predicate`, or null.
   const Entry* find(const std::function<bool(const Entry&)>& predicate) const;
   /// Returns the first loss with TermKind::needs_real_samples, or null. Penalties do not count.
   const Entry* loss_with_real_samples() const;
-  /// Returns the `kind` and `classes` of the one loss, for an algorithm that relies on its formula. Throws
-  /// Error(kUsage), naming `algorithm`, unless it is pointwise, has weight 1, and there is one logit per sample.
+  /// Returns the `kind` and `classes` of gan.loss, for an algorithm that relies on its formula. Throws Error(kUsage),
+  /// naming `algorithm`, unless it is pointwise and reads one logit per sample, and further losses are those of heads.
   ops::GanLoss pointwise_loss(const std::string& algorithm) const;
 
   /// Queues the discriminator's loss, adds its mean to `loss` [R], and writes `scale` times each sample's output

@@ -243,7 +243,7 @@ class Audits(Case):
         self.assertAlmostEqual(new["memorization"]["expected"], pixels["memorization"]["expected"], delta=0.02)
 
     def test_score_as_eval_does(self):
-        expected = self.agon("eval new.npz --data unseen.npz --all --extractor lab/tiny --json")
+        expected = self.agon("eval new.npz --data unseen.npz --all --extractor lab/tiny --extractor-size 98 --json")
         self.assertAlmostEqual(self.audit("new", "--extractor lab/tiny --json")["scores"]["fd"] / expected["fd"], 1, 3)
         self.assertIn("Quality: Frechet distance", Path("audit.html").read_text())
         self.assertIn("cannot get the model", self.audit("new", "--extractor lab/unknown", 3))
@@ -314,7 +314,6 @@ class Automatic(Case):
         for run, backbone in ("heads", "none"), ("heads", "lab/other"), ("plain", "lab/tiny"):
             self.assertIn("of a new run", self.agon(f"train --resume --out {run} --iterations 2 --set discriminator.backbone={backbone}", 2))
         self.assertIn("without a preset", self.agon("plan md-gan-strokes-mlp --set discriminator.backbone=lab/tiny", 2))
-        self.assertIn("discriminator.backbone", self.agon(f"{train} discriminator.backbone=lab/tiny algorithm.name=lipizzaner --out grid", 2))
 
     def test_finds_a_models_folder_from_elsewhere(self):
         Path("lab/own").mkdir(parents=True)

@@ -152,6 +152,7 @@ TEST(BadAlgorithms, GetHelpfulErrors) {
         Row{"bad-forgets", "checkpoints", "iteration 2 differs in \"generator\""},
         Row{"bad-forgets-rounds", "checkpoints", "iteration 41 differs in \"generator\""},
         Row{"bad-counts-rounds", "plan", "so use trace().due(K) for an action every K iterations"},
+        Row{"bad-forgets", "recipe", "iteration 2 differs in"},
         Row{"bad-twice", "plan", "two algorithms are named \"bad-twice\""},
         Row{"bad-depends-on-weights", "plan", "but not on learned values"},
         Row{"bad-depends-on-process", "processes", "processes and with one differ in the generator's weights"}}) {

@@ -173,7 +173,8 @@ const std::vector<Run>& runs() {
       {"lipizzaner_reference_impl", kRing,
        plus(kGrid, {"world.workers=9", "algorithm.reference_impl=true", "data.partition=diet", "run.iterations=3"})},
       {"lipizzaner_crash_and_join", kStrokes,
-       plus(kGrid, {"run.iterations=4", "world.crash=[\"1:1\", \"2:3\"]", "world.join=[\"3:1\"]"})},
+       plus(kGrid, {"run.iterations=4", "generator.ema_decay=0.9", "generator.schedule=linear",
+                    "world.crash=[\"1:1\", \"2:3\"]", "world.join=[\"3:1\"]"})},
   };
   return list;
 }
