@@ -58,6 +58,7 @@ nav:
       - concepts/architecture.md
       - concepts/algorithms.md
       - concepts/auto.md
+      - concepts/r3gan.md
       - concepts/fault-tolerance.md
       - concepts/security.md
       - concepts/metrics.md
@@ -70,6 +71,7 @@ nav:
       - results/benchmark.md
       - results/auto.md
       - results/color.md
+      - results/r3gan.md
       - results/sites.md
       - results/privacy.md
       - results/comparison.md
