@@ -195,6 +195,9 @@ class AugmentPipeline {
   }
   AGON_DEVICE_INLINE void add_pixel(const float* x, int row, int col, float factor, float* y) const {
     if (factor == 0) return;
+#ifdef __CUDA_ARCH__
+#pragma unroll 1  // Unrolling would spill registers.
+#endif
     for (int c = 0; c < channels_; ++c) y[c] += factor * x[(int64_t{row} * width_ + col) * channels_ + c];
   }
   AGON_DEVICE_INLINE void interpolate(const float* x, Point at, float* y) const {
