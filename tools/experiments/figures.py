@@ -345,6 +345,18 @@ def verdict_of(figure, kind, first, second, score):
     return f"{verdict} ({low:+.1f} to {high:+.1f}%)"
 
 
+def seeds_needed(figure, kind, first, second, score):
+    """Returns the number of seeds that decide a claim with a power of 90%, if the mean and variance of the differences so far are the true ones."""
+    import numpy as np
+    from scipy import stats
+    a, b = figure.final(first, score), figure.final(second, score)
+    pairs = np.array([(a[seed], b[seed]) for seed in a.keys() & b.keys()])
+    differences = pairs[:, 0] - pairs[:, 1]
+    margin, alpha = (0, 0.025) if kind == "better" else (limit(figure, score) / 100 * pairs[:, 1].mean(), 0.05)
+    effect = abs(abs(differences.mean()) - margin) / differences.std(ddof=1)
+    return next((n for n in range(3, 1000) if effect * math.sqrt(n) >= stats.t.ppf([1 - alpha, 0.9], n - 1).sum()), math.inf)
+
+
 def limit(figure, score):
     """Returns the equivalence margin of a score, in percent."""
     return figure.figure.get("within", {}).get(score, SCORES[score][2])
