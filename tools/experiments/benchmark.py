@@ -227,7 +227,7 @@ def add_arguments(parser):
     parser.add_argument("--tune", action="append", default=[], type=search_range, metavar="KEY=FIRST:LOW:HIGH",
                         help="key to tune for a plugin's algorithm, besides the learning rates and the batch size")
     parser.add_argument("--out", type=pathlib.Path, metavar="DIR", help="folder for a new record and page, instead of the project's")
-    parser.add_argument("--data", type=pathlib.Path, default="/usr/share/datasets/fashion-mnist", metavar="DIR",
+    parser.add_argument("--data", type=pathlib.Path, default=pathlib.Path("/usr/share/datasets/fashion-mnist"), metavar="DIR",
                         help="the four .gz files of Fashion-MNIST (default: %(default)s)")
     parser.add_argument("--tflop", type=positive(float), default=5.0, help="budget of a run or trial (default: 5)")
     parser.add_argument("--trials", type=positive(int), default=8, help="trials per algorithm (default: 8)")
