@@ -125,7 +125,7 @@ const AlgorithmRegistration lipizzaner_registration{
      .check_overrides = {"world.workers=4", "gan.shared_init=false", "data.partition=diet", "data.fraction=0.07",
                          "run.iterations=800", "run.evaluate_every=25", "algorithm.skip_discriminator=0",
                          "algorithm.fitness_batches=1"},
-     .evolves_learning_rates = true,
+     .keeps_own_ema = true,
      .iterates_over_epochs = true}};
 
 }  // namespace

@@ -69,10 +69,8 @@ bool is_large_image(const DataShape& data) {
   return data.value_bytes == 1 && std::min(data.sample.height, data.sample.width) >= 32;
 }
 
-/// Returns the recipe for `data`. The other algorithms' tuned settings are relative to the small one.
 const Recipe& recipe_for(const Settings& settings, const DataShape& data) {
-  const AlgorithmKind& algorithm = algorithm_of(settings);
-  return is_large_image(data) && (algorithm.name == "md-gan" || algorithm.takes_turns) ? kImagesRecipe : kSmallRecipe;
+  return is_large_image(data) && algorithm_of(settings).has_discriminators ? kImagesRecipe : kSmallRecipe;
 }
 
 /// Returns true if cyclic should replace md-gan, which over sites sends 35 times the bytes for images of 64 x 64
@@ -170,11 +168,13 @@ void choose_hyperparameters(Settings& settings, const Problem& problem, const Da
   if (workers > kMaxDiscriminators && settings.has("algorithm.data_parallel") && data.workers.empty() &&
       settings.raw("algorithm.data_parallel") == false)
     choose("algorithm.discriminators", kSharedDiscriminators);
-  const int64_t batch = algorithm.takes_turns
-                            ? batch_size(problem, 1, 1, /*at_sites=*/false)
-                            : batch_size(problem, workers, active_discriminators(settings), !data.workers.empty());
-  choose("algorithm.batch_size", batch);
-  if (algorithm.evolves_learning_rates) return;
+  // The few images of the recipe for large ones are as few as a generator's batch norm takes. Only class-aware
+  // scatter generates the batches of all workers in one pass.
+  const bool splits_batch = algorithm.scatters_by_class || (problem.is_small() && !algorithm.takes_turns);
+  choose("algorithm.batch_size",
+         splits_batch ? batch_size(problem, workers, active_discriminators(settings), !data.workers.empty())
+                      : batch_size(problem, algorithm.takes_turns ? 1 : workers, 1, /*at_sites=*/false));
+  if (settings.has("algorithm.skip_discriminator")) choose("algorithm.skip_discriminator", 0);
   choose("gan.latent_dim", 64);  // MNIST: 92.5 with 16, 93.5 with 64, 93.3 with 160
   // Deeper networks need lower rates: on X-rays (four levels) the discriminators' loss explodes at 5e-3, and not at
   // 2.5e-3. Wide generators of larger images get them as a precaution against collapse.
@@ -236,9 +236,12 @@ std::string choose_backbone(const Settings& settings, const Problem& problem) {
   if (config.discriminator.backbone != "auto")
     return config.discriminator.backbone == "none" ? "" : config.discriminator.backbone;
   // In a short run, computing the features of the real images would take most of the time.
-  const bool is_short = config.run.iterations.word.empty()
-                            ? config.run.iterations.value < (algorithm_of(settings).takes_turns ? 50 : 1000)
-                            : problem.relative_tflop() < 0.5;
+  const AlgorithmKind& algorithm = algorithm_of(settings);
+  const int64_t steps = algorithm.iterates_over_epochs
+                            ? problem.count / (config.world.workers * config.algorithm.batch_size)
+                            : (algorithm.takes_turns ? 20 : 1);  // in an iteration, roughly
+  const bool is_short =
+      config.run.iterations.word.empty() ? config.run.iterations.value * steps < 1000 : problem.relative_tflop() < 0.5;
   static bool is_missing = false;  // Each try may wait for the network.
   if (!problem.recipe->has_heads || problem.r3gan_width > 0 ||
       (problem.image.channels != 1 && problem.image.channels != 3) || is_short || is_missing)
@@ -270,12 +273,14 @@ json add_heads(Settings& settings, const Problem& problem, const std::string& mo
   return layers;
 }
 
-/// Adjusts the defaults to what tuning has found for the algorithm (docs/results/benchmark.md).
+/// Adjusts the defaults to what tuning has found for the algorithm (docs/results/benchmark.md). Its factors hold only
+/// for the small recipe.
 void apply_tuned_settings(Settings& settings, const Problem& problem) {
   const PresetFile file = *std::ranges::find(preset_files(), "presets/parts/tuned", &PresetFile::path);
   const json tuned =
       parse_toml(std::string(file.text), "tuned.toml").value(config_of(settings).algorithm.name, json::object());
-  const json factors = tuned.value("scale", json::object()), values = tuned.value("set", json::object());
+  const json factors = problem.is_small() ? tuned.value("scale", json::object()) : json::object();
+  const json values = tuned.value("set", json::object());
   const int64_t max_batch = std::max<int64_t>(1, problem.count / config_of(settings).world.workers);
   for (const auto& [key, factor] : factors.items()) {
     const double value = settings.number(key) * factor.get<double>();
@@ -499,10 +504,11 @@ Settings auto_config(Settings settings, const DataShape& data, const Hardware& h
       settings.set("discriminator.layers=" + to_toml(with_networks(open, problem, data).raw("discriminator.layers")));
   }
   if (chooses_networks) {  // An evaluation costs as much as a few iterations.
-    const int64_t unit = takes_turns ? 10 : 100, tenth = (iterations_of(settings) + 10 * unit - 1) / (10 * unit) * unit;
+    const int64_t unit = algorithm_of(settings).iterates_over_epochs ? 1 : takes_turns ? 10 : 100;
+    const int64_t tenth = (iterations_of(settings) + 10 * unit - 1) / (10 * unit) * unit;
     set_default(settings, "run.evaluate_every", problem.has_summaries ? 0 : tenth);  // Scores need real samples.
     set_default(settings, "run.sample_every", tenth);
-    set_default(settings, "run.log_every", problem.pixels() > 64 * 64 ? unit / 5 : unit);
+    set_default(settings, "run.log_every", problem.pixels() > 64 * 64 ? (unit + 4) / 5 : unit);
     set_default(settings, "eval.samples", problem.pixels() > 64 * 64 ? 200 : 500);
   }
   return settings;

@@ -42,7 +42,7 @@ Algorithm::~Algorithm() = default;
 
 void Algorithm::init_ema() {
   const double decay = context_.config().generator.ema_decay;
-  if (decay == 0 || algorithm_of(context_.settings()).iterates_over_epochs) return;
+  if (decay == 0 || algorithm_of(context_.settings()).keeps_own_ema) return;
   const BatchedModel& original = eval_generators();
   BatchedModel& average =
       context_.add_model("average of generators", original.shared_network(), {.trains = false},

@@ -60,7 +60,7 @@ SPACES = {
     "f2u": COMMON,
     "fegan": {**COMMON, "algorithm.round_iterations": (30, 2, 600), "algorithm.client_fraction": (0.2, 0.2, 1.0)},
     "fl-gan": {**COMMON, "algorithm.round_iterations": (600, 2, 600)},
-    "lipizzaner": {**COMMON, "generator.learning_rate": (2e-4, 2e-4, 4e-3), "discriminator.learning_rate": (2e-4, 2e-4, 4e-3)},
+    "lipizzaner": COMMON,
     "ren-parallel": REN,
     "gossip-ind": {**COMMON, "algorithm.round_iterations": (200, 2, 600)},
 }

@@ -219,10 +219,26 @@ TEST(AutoConfig, ItsResultNeedsNoData) {
 }
 
 TEST(AutoConfig, WorksWithEveryAlgorithm) {
-  for (const auto& [name, kind] : algorithm_kinds()) {
-    std::vector<std::string> overrides{"algorithm.name=" + name, "run.iterations=2"};
-    if (name == "lipizzaner") overrides.insert(overrides.end(), {"gan.conditional=no", "world.workers=9"});
-    EXPECT_NO_THROW(dry_run(auto_config(unresolved(overrides), kMnist), kMnist)) << name;
+  for (const auto& [name, kind] : algorithm_kinds())
+    EXPECT_NO_THROW(dry_run(auto_config(unresolved({"algorithm.name=" + name, "run.iterations=2"}), kMnist), kMnist))
+        << name;
+}
+
+TEST(AutoConfig, EveryAlgorithmGetsMdGansRecipe) {
+  const DataShape color{.sample = {64, 64, 3}, .classes = 8, .count = 2000};
+  for (const DataShape& data : {kMnist, color}) {
+    const Settings md_gan = auto_config(unresolved(), data);  // with heads, if their backbone can be had
+    for (const auto& [name, kind] : algorithm_kinds()) {
+      if (!kind.has_discriminators) continue;
+      const Settings rival = auto_config(unresolved({"algorithm.name=" + name}), data);
+      for (const char* key : {"generator.layers", "generator.schedule", "discriminator.schedule", "gan.terms",
+                              "discriminator.penalty", "discriminator.penalty_weight", "discriminator.backbone_start"})
+        EXPECT_EQ(rival.raw(key), md_gan.raw(key)) << name << " " << key;
+      EXPECT_GT(rival.number("generator.ema_decay"), 0) << name;
+      if (data.sample != color.sample) continue;
+      EXPECT_GT(rival.integer("teacher.steps"), 0) << name;
+      EXPECT_EQ(rival.integer("algorithm.batch_size"), name == "md-gan" ? 2 : 8) << name;
+    }
   }
 }
 
