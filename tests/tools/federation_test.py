@@ -136,7 +136,7 @@ class FederationTest(sites.SitesTest):
         pack("x", 150, 2)
         small = f"--iterations 2 {FAST} algorithm.name=fl-gan algorithm.batch_size=4"  # Its two widths have a layer in common.
         self.agon(f"train --data x.safetensors {small} run.tflop=1 --out narrow").wait()
-        self.train(f"{small} run.tflop=100 generator.init_from=narrow", "x", settings="")
+        self.train(f"{small} run.tflop=10 generator.init_from=narrow", "x", settings="")
         self.assertGreater(Path("run/generator.safetensors").stat().st_size, 1.2 * Path("narrow/generator.safetensors").stat().st_size)
 
     def test_sites_learn_why_the_server_cannot_start(self):
