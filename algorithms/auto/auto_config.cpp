@@ -168,8 +168,8 @@ void choose_hyperparameters(Settings& settings, const Problem& problem, const Da
   if (workers > kMaxDiscriminators && settings.has("algorithm.data_parallel") && data.workers.empty() &&
       settings.raw("algorithm.data_parallel") == false)
     choose("algorithm.discriminators", kSharedDiscriminators);
-  // The few images of the recipe for large ones are as few as a generator's batch norm takes. Only class-aware
-  // scatter generates the batches of all workers in one pass.
+  // The recipe for images has the smallest batch that batch norm tolerates. Workers can split it only if the server
+  // generates their batches in one pass.
   const bool splits_batch = algorithm.scatters_by_class || (problem.is_small() && !algorithm.takes_turns);
   choose("algorithm.batch_size",
          splits_batch ? batch_size(problem, workers, active_discriminators(settings), !data.workers.empty())
