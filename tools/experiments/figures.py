@@ -25,7 +25,7 @@ BUILD = ROOT / "build"
 EXPERIMENTS = ROOT / "algorithms/experiments"
 # For each score: its title, its sign (1: higher is better), and the default equivalence margin in percent.
 SCORES = {"fd": ("Fréchet distance", -1, 5), "ms": ("MNIST score", 1, 2), "is": ("inception score", 1, 5), "tvd": ("class TVD", -1, 5),
-          "high_quality": ("fraction of points near a mode", 1, 5)}
+          "modes": ("modes covered", 1, 5), "high_quality": ("fraction of points near a mode", 1, 5)}
 COSTS = (("GB sent", "bytes", 1e9), ("simulated seconds", "seconds_simulated", 1))
 CURVES = ("iteration", "bytes", "seconds_simulated", "fd_logits", *SCORES)
 
@@ -98,7 +98,7 @@ class Figure:
             self.plans = [(run, plan_of(run)) for run in runs]
             return
         if self.figure.get("costs"):
-            self.costs = {point_of(run["name"]): PLANNED[self.figure["costs"]](plan_of(run)) for run in runs if run["seed"] == 1}
+            self.costs = {point_of(run["name"]): PLANNED[self.figure["costs"]](plan_of(run)) for run in runs if run["seed"] == runs[0]["seed"]}
         for run in runs:  # If a key is set more than once, the last value wins.
             run["settings"] = [f"{key}={value}" for key, value in dict(setting.split("=", 1) for setting in run["settings"]).items()]
         self.planned, self.points = runs, list(points)
@@ -346,12 +346,16 @@ def verdict_of(figure, kind, first, second, score):
 
 
 def seeds_needed(figure, kind, first, second, score):
-    """Returns the number of seeds that decide a claim with a power of 90%, if the mean and variance of the differences so far are the true ones."""
+    """Returns the number of seeds that decide a claim with a power of 90%, if the differences so far have the true mean and variance.
+
+    Returns infinity for 1,000 or more, or if there is no variance to go by.
+    """
     import numpy as np
     from scipy import stats
     a, b = figure.final(first, score), figure.final(second, score)
-    pairs = np.array([(a[seed], b[seed]) for seed in a.keys() & b.keys()])
-    differences = pairs[:, 0] - pairs[:, 1]
+    pairs = np.array([(a[seed], b[seed]) for seed in a.keys() & b.keys()]).reshape(-1, 2)
+    if len(set(differences := pairs[:, 0] - pairs[:, 1])) < 2:
+        return math.inf
     margin, alpha = (0, 0.025) if kind == "better" else (limit(figure, score) / 100 * pairs[:, 1].mean(), 0.05)
     effect = abs(abs(differences.mean()) - margin) / differences.std(ddof=1)
     return next((n for n in range(3, 1000) if effect * math.sqrt(n) >= stats.t.ppf([1 - alpha, 0.9], n - 1).sum()), math.inf)
@@ -364,6 +368,10 @@ def limit(figure, score):
 
 def claims(figure):
     return [(kind, first, second) for kind in ("better", "alike") for first, second in figure.figure.get(kind, [])]
+
+
+def claim_text(kind, first, second):
+    return f"`{first}` {'is better than' if kind == 'better' else 'is equivalent to'} `{second}`"
 
 
 def plots(name, count):
@@ -500,8 +508,7 @@ def claims_table(figure):
     """Returns a table with the verdict on each claim by each score."""
     scores = figure.scores()
     text = table(["Claim", *(SCORES[score][0] for score in scores)],
-                 [[f"`{first}` {'is better than' if kind == 'better' else 'is equivalent to'} `{second}`",
-                   *(verdict_of(figure, kind, first, second, score) for score in scores)] for kind, first, second in claims(figure)])
+                 [[claim_text(*claim), *(verdict_of(figure, *claim, score) for score in scores)] for claim in claims(figure)])
     if "within" in figure.figure:
         text += ["", f"Equivalence margins for this figure: {', '.join(f'{limit(figure, s)}% ({SCORES[s][0]})' for s in scores)}."]
     return text
@@ -599,6 +606,11 @@ def overview(figures):
         rows.append(f"| {figure.link()}{ours} | {runs} | {' | '.join(str(count or '') for count in counts)} |")
     rows += ["", "For images, this table counts the verdicts by Fréchet distance; each figure's section also has the other scores. "
              "Figures marked \"ours\" test our own expectations, not a paper's.", ""]
+    papers = [(figure, claim) for figure in filter(Figure.has_results, figures) if "finding" in figure.figure for claim in claims(figure)]
+    undecided = [[figure.link(), claim_text(*claim), figure.seeds(), f"{seeds_needed(figure, *claim, figure.scores()[0]):g}".replace("inf", "?")]
+                 for figure, claim in papers if not verdict_of(figure, *claim, figure.scores()[0]).startswith(kinds)]
+    rows += [f"Of the papers' {len(papers)} claims, {len(undecided)} are not decided.",
+             *folded("These claims, and the seeds that they need", table(["Figure", "Claim", "Seeds", "Seeds needed"], undecided)), ""]
     if calculated := [figure.link() for figure in figures if figure.plans]:
         rows += [f"Computed by `agon plan`, without training: {', '.join(calculated)}.", ""]
     if pending := [f"`{figure.name}`" for figure in figures if figure.is_pending()]:
