@@ -1,6 +1,6 @@
 #!/usr/bin/env python3
 """Tests tools/reproduce: verdicts on fixed numbers, and two small figures that are interrupted, resumed, drawn and share runs;
-and the suite on tiny datasets.
+and the suite and the ranking on tiny datasets.
 
     reproduce_test.py BUILD     BUILD contains bin/agon. Exits with 77 (skipped) if matplotlib or scipy is missing.
 """
@@ -98,10 +98,15 @@ def test_verdicts(folder):
     assert verdict("alike", [91, 92, 93], [82, 82, 82], "fd") == "agrees"
     assert verdict("alike", [7.9, 7.91, 7.92], [8.2, 8.2, 8.2]) == "disagrees"  # Other scores keep their margin.
 
+    for mean, seeds in (1, 13), (0.5, 44):  # G*Power's sample sizes for a paired t-test with these effect sizes
+        verdict("better", [mean - 1, mean, mean + 1], [0, 0, 0])
+        assert module.seeds_needed(figure, "better", "first", "second", "ms") in (seeds, seeds + 1)
+
     verdict("better", [71, 73, 72], [81, 82, 83], "fd")
     figure.figure["better"] = [["first", "second"], *2 * [["second", "first"]], *3 * [["first", "third"]]]
     figure.planned = [{"name": f"{point}_seed-{seed}", "seed": seed, "seconds": 1} for point in ("first", "second", "third") for seed in range(3)]
     assert "| [learns](paper.md#learns) | 6 of 9, **not finished** | 1 | 2 | 3 |" in module.overview([figure])
+    assert "Of the papers' 6 claims, 3 are not decided." in module.overview([figure])
 
 
 def test_machines(folder):
@@ -259,6 +264,25 @@ def test_suite(folder):
     assert "](polyps-real.jpg)" in (folder / "suite/suite.md").read_text() and not list((folder / "results").rglob("*-real.jpg"))
 
 
+def test_ranking(folder):
+    """Tunes one key on the groceries and ranks on the polyps, with the data and the changes of test_suite()."""
+    import ranking
+    distances = {(1, 8): 100, (2, 8): 97, (0.5, 8): 90, (0.5, 4): 80}  # A gain of 3% is too small, and one that suffices ends a key's search.
+    assert ranking.search({"a": (1.0, 2), "b": (8, 0.5)}, lambda settings: distances[tuple(settings.values())]) == {"a": 0.5, "b": 4}
+
+    folder = pathlib.Path(folder)
+    ranking.PAGES, ranking.require, ranking.SPACES = folder / "results", lambda *modules: None, {"md-gan": {"algorithm.batch_size": (2, 2)}}
+    ranking.TUNING, ranking.DATASETS, ranking.TUNING_TFLOP, ranking.TFLOP = "groceries", {"polyps": "Dice"}, 1e-4, 1e-4
+    ranking.add_arguments(parser := argparse.ArgumentParser())
+    for program in folder / "agon", "nowhere":  # The second time, nothing is missing.
+        with mock.patch("concurrent.futures.ProcessPoolExecutor", concurrent.futures.ThreadPoolExecutor):
+            ranking.run(parser.parse_args(["--data", str(folder), "--runs", str(folder / "suite"), "--agon", str(program), "--seeds", "1"]))
+    *trials, final = ranking.read_record()
+    assert len({trial["weights_hash"] for trial in trials}) == len(trials) > 1 and final["settings"] in [trial["settings"] for trial in trials], trials
+    assert f"| `md-gan` | {final['distance']:,.0f} | {final['utility']} |" in (folder / "results/ranking.md").read_text()
+    assert (folder / "results/figures/ranking/polyps-md-gan.jpg").exists()
+
+
 def main():
     if sys.argv[1] == "--reproduce":
         folder = sys.argv[2]
@@ -287,6 +311,7 @@ def main():
         if interpreter.with_modules("torch", "PIL") == os.path.abspath(sys.executable):
             os.symlink(os.path.abspath(os.path.join(sys.argv[1], "bin", "agon")), os.path.join(folder, "agon"))
             test_suite(folder)
+            test_ranking(folder)
         else:
             print("SKIPPED: the suite needs PyTorch and Pillow: bash tools/dev/lib/setup.sh torch")
     print("verdicts and figures are right")

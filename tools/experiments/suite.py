@@ -29,7 +29,7 @@ def load(name, seed, options, temporary):
     """Returns a dataset's test arrays, the arrays of each site, some shuffled training images, and the settings of its run."""
     import numpy as np
     from PIL import Image
-    source, partition = options.data / DATASETS[name], "iid" if name == "faces" else "dirichlet"
+    source, partition = options.data / DATASETS.get(name, name), "iid" if name == "faces" else "dirichlet"
     if (source / "sites").is_dir():
         sites, test = [dict(np.load(path)) for path in sorted(source.glob("sites/*.npz"))], dict(np.load(source / "test.npz"))
         train = np.random.default_rng(0).permutation(np.concatenate([site["images"] for site in sites]))

@@ -1,0 +1,145 @@
+"""Tunes seven algorithms on CIFAR-10, ranks them on the suite's blood cells and polyps, and writes docs/results/ranking.md.
+
+Results are appended to docs/results/ranking.jsonl, and only what is missing there is run; delete lines to repeat them.
+"""
+import concurrent.futures
+import itertools
+import json
+import os
+import pathlib
+import statistics
+import tempfile
+
+import suite
+from common import AGON, PAGES, ROOT, charts, fail, log, output_of, plain_ticks, read_arrays, require, table, write_generated
+
+TUNING, DATASETS = "cifar10-part", {"blood": "accuracy, %", "polyps": "Dice"}
+TFLOP, TUNING_TFLOP = 12, 3  # The same budget for each pixel, and therefore networks of the same width.
+TUNING_SEED, TUNING_SAMPLES, MIN_GAIN = 100, 500, 0.05
+
+# For each key, `auto`'s value for blood cells on four workers, and the factor that the search tries first.
+COMMON = {"generator.learning_rate": (2e-3, 2), "discriminator.learning_rate": (4e-3, 2), "algorithm.batch_size": (8, 0.5)}
+SPACES = {
+    "md-gan": {**COMMON, "algorithm.batch_size": (2, 2)},
+    "fl-gan": {**COMMON, "algorithm.round_iterations": (32, 0.25)},
+    "gossip": {**COMMON, "algorithm.round_iterations": (9, 0.25)},
+    "ren-serial": {**COMMON, "algorithm.generator_steps": (5, 2)},
+    "lipizzaner": {**COMMON, "algorithm.tournament": (2, 0.5)},
+    "cyclic": {**COMMON, "algorithm.local_steps": (100, 0.25)},
+    "local": COMMON,
+}
+
+
+def search(space, distance_of):
+    """Returns the settings after a pass of coordinate search: each key is multiplied by its factor, or else divided by it, if that helps."""
+    best = {key: first for key, (first, _) in space.items()}
+    for key, (first, factor) in space.items():
+        trials = ({**best, key: round(value) if isinstance(first, int) else value} for value in (first * factor, first / factor))
+        limit = (1 - MIN_GAIN) * distance_of(best)
+        best = next((trial for trial in trials if distance_of(trial) < limit), best)
+    return best
+
+
+def with_masks_as_channel(sites, folder):
+    """Writes the sites' images with their masks as a last channel, which the GAN must then draw itself, and returns `folder`."""
+    import numpy as np
+    folder.mkdir()
+    for n, site in enumerate(sites):
+        np.savez(folder / f"{n}.npz", images=np.concatenate([site["images"], np.uint8(255) * (site["masks"][:, None] > 0)], 1))
+    return folder
+
+
+def measure(algorithm, name, seed, settings, options):
+    """Trains without a teacher, and returns the scores and costs of the run."""
+    from suite_scores import distance, utility
+    with tempfile.TemporaryDirectory() as folder:
+        folder, tunes = pathlib.Path(folder), name == TUNING
+        test, sites, _, data = suite.load(name, seed, options, folder)
+        if "masks" in test:
+            data["data.sites"] = with_masks_as_channel(sites, folder / "joint")
+        if algorithm == "md-gan":  # Its workers share the generator's batch.
+            settings = {**settings, "algorithm.batch_size": settings["algorithm.batch_size"] * suite.WORKERS // len(sites)}
+        settings = {**data, **settings, "algorithm.name": algorithm, "run.tflop": TUNING_TFLOP if tunes else TFLOP, "run.seed": seed,
+                    "teacher.steps": 0, "run.threads": 1, "run.evaluate_every": 10**8}  # The final evaluation ranks Lipizzaner's mixtures.
+        output_of(options.agon, "train", "--out", folder / "run", "--quiet", "--set", *(f"{key}={value}" for key, value in settings.items()))
+        output_of(options.agon, "sample", folder / "run", "--count", TUNING_SAMPLES if tunes else suite.SAMPLES, "--out", folder / "samples.safetensors")
+        samples, summary = read_arrays(folder / "samples.safetensors"), json.loads((folder / "run/summary.json").read_text())
+    if "masks" in test:
+        samples = {"images": samples["images"][:, :-1], "masks": samples["images"][:, -1] > 127}
+    if seed == 1:
+        suite.draw(PAGES / f"figures/ranking/{name}-{algorithm}.jpg", samples, spread=False)
+    return {"distance": distance(samples["images"][:suite.SCORED], test["images"][:suite.SCORED], options.runs / "features"),
+            **({} if tunes else {"utility": utility([[samples]], test)}), "warned": bool(summary.get("collapse")),
+            "bytes": sum(kind["bytes"] for kind in summary["traffic"].values()), "weights_hash": summary["weights_hash"]}
+
+
+def read_record():
+    path = PAGES / "ranking.jsonl"
+    return [json.loads(line) for line in path.read_text().splitlines()] if path.exists() else []
+
+
+def result_of(algorithm, name, seed, settings, options):
+    """Returns the record's line for a run, which is made first if it is missing."""
+    run = {"algorithm": algorithm, "dataset": name, "seed": seed, "settings": settings}
+    if not (line := next((line for line in read_record() if run.items() <= line.items()), None)):
+        log(text := json.dumps(line := run | measure(algorithm, name, seed, settings, options)))
+        with (PAGES / "ranking.jsonl").open("a") as file:
+            file.write(text + "\n")
+    return line
+
+
+def tune(algorithm, options):
+    return search(SPACES[algorithm], lambda settings: result_of(algorithm, TUNING, TUNING_SEED, settings, options)["distance"])
+
+
+def page(record):
+    """Draws the plot, and returns the tables."""
+    def lines_of(algorithm, name):
+        return sorted((line for line in record if (line["algorithm"], line["dataset"]) == (algorithm, name)), key=lambda line: line["seed"])
+
+    text = ["![Utility over distance](figures/ranking.png)", ""]
+    with charts(PAGES / "figures/ranking.png", 1, len(DATASETS), legend_columns=len(SPACES)) as (axes,):
+        for axis, (name, utility) in zip(axes, DATASETS.items()):
+            runs = {algorithm: lines for algorithm in SPACES if (lines := lines_of(algorithm, name))}
+            for algorithm, lines in runs.items():
+                axis.plot(*([line[key] for line in lines] for key in ("distance", "utility")), "o-", color=f"C{list(SPACES).index(algorithm)}", label=algorithm)
+            axis.set(title=name, xlabel="distance in DINOv2's features", ylabel=utility, xscale="log")
+            plain_ticks(axis.xaxis, (1, 1.5, 2, 3, 5, 7))
+            rows = [[f"`{algorithm}`", " / ".join(f"{line['distance']:,.0f}" for line in lines), " / ".join(str(line["utility"]) for line in lines),
+                     f"{lines[0]['bytes'] / 1e6:,.0f}", " / ".join("yes" if line["warned"] else "no" for line in lines),
+                     f"![{name}, {algorithm}](figures/ranking/{name}-{algorithm}.jpg)" * (lines[0]["seed"] == 1)]
+                    for algorithm, lines in sorted(runs.items(), key=lambda run: statistics.mean(line["distance"] for line in run[1]))]
+            text += [f"## {name.capitalize()}", "", *table(["Algorithm", "Distance", f"Utility ({utility})", "MB", "Warned", "Unselected samples"], rows), ""]
+    rows = []
+    for algorithm, space in SPACES.items():
+        if trials := {json.dumps(line["settings"]): line["distance"] for line in lines_of(algorithm, TUNING)}:
+            chosen = search(space, lambda settings, trials=trials: trials.get(json.dumps(settings), float("inf")))
+            rows.append([f"`{algorithm}`", len(trials), f"{next(iter(trials.values())):,.0f}", f"{trials[json.dumps(chosen)]:,.0f}",
+                         ", ".join(f"`{key}` = {value:g}" for key, value in chosen.items() if value != space[key][0])])
+    return "\n".join([*text, "## Tuning", "", *table(["Algorithm", "Trials", "First distance", "Chosen distance", "Changed settings"], rows), ""])
+
+
+def add_arguments(parser):
+    parser.add_argument("--data", type=pathlib.Path, default=os.environ.get("AGON_DATA", ROOT / "data"), help="(default: $AGON_DATA, or data/)")
+    parser.add_argument("--algorithms", nargs="+", choices=SPACES, default=list(SPACES))
+    parser.add_argument("--seeds", nargs="*", type=int, default=[1, 2], help="none: only tune; the figures show seed 1")
+    parser.add_argument("--draw", action="store_true", help="run nothing; only rewrite the page")
+    parser.add_argument("--agon", default=AGON, help="the program")
+    parser.add_argument("--runs", type=pathlib.Path, default=ROOT / "runs/suite", help="folder for cached features")
+    parser.add_argument("--jobs", type=int, default=2, help="number of runs at a time")
+
+
+def run(options):
+    if not options.draw:
+        for path in (options.data / suite.DATASETS.get(name, name) for name in (TUNING, *DATASETS)):
+            if not path.exists():
+                fail(f"there is no {path}; pass the datasets' folder as --data. suite.md and index.md in docs/results describe them")
+        require("torch", "transformers", "PIL", "matplotlib")
+        (options.runs / "features").mkdir(parents=True, exist_ok=True)
+        with concurrent.futures.ProcessPoolExecutor(options.jobs) as pool:
+            tuned = dict(zip(options.algorithms, pool.map(tune, options.algorithms, itertools.repeat(options))))
+            for future in [pool.submit(result_of, algorithm, name, seed, settings, options)
+                           for seed in options.seeds for name in DATASETS for algorithm, settings in tuned.items()]:
+                future.result()
+    require("matplotlib")
+    write_generated(PAGES / "ranking.md", page(read_record()))
