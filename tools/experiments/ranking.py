@@ -11,7 +11,7 @@ import statistics
 import tempfile
 
 import suite
-from common import AGON, PAGES, ROOT, charts, fail, log, output_of, plain_ticks, read_arrays, require, table, write_generated
+from common import AGON, PAGES, ROOT, charts, fail, log, plain_ticks, require, table, write_generated
 
 TUNING, DATASETS = "cifar10-part", {"blood": "accuracy, %", "polyps": "Dice"}
 TFLOP, TUNING_TFLOP = 12, 3  # The same budget for each pixel, and therefore networks of the same width.
@@ -61,16 +61,15 @@ def measure(algorithm, name, seed, settings, options):
             settings = {**settings, "algorithm.batch_size": settings["algorithm.batch_size"] * suite.WORKERS // len(sites)}
         settings = {**data, **settings, "algorithm.name": algorithm, "run.tflop": TUNING_TFLOP if tunes else TFLOP, "run.seed": seed,
                     "teacher.steps": 0, "run.threads": 1, "run.evaluate_every": 10**8}  # The final evaluation ranks Lipizzaner's mixtures.
-        output_of(options.agon, "train", "--out", folder / "run", "--quiet", "--set", *(f"{key}={value}" for key, value in settings.items()))
-        output_of(options.agon, "sample", folder / "run", "--count", TUNING_SAMPLES if tunes else suite.SAMPLES, "--out", folder / "samples.safetensors")
-        samples, summary = read_arrays(folder / "samples.safetensors"), json.loads((folder / "run/summary.json").read_text())
+        suite.train_into(folder / "run", settings, options)
+        samples = suite.sample_from(folder / "run", TUNING_SAMPLES if tunes else suite.SAMPLES, options, folder)
+        summary = json.loads((folder / "run/summary.json").read_text())
     if "masks" in test:
         samples = {"images": samples["images"][:, :-1], "masks": samples["images"][:, -1] > 127}
     if seed == 1:
         suite.draw(PAGES / f"figures/ranking/{name}-{algorithm}.jpg", samples, spread=False)
     return {"distance": distance(samples["images"][:suite.SCORED], test["images"][:suite.SCORED], options.runs / "features"),
-            **({} if tunes else {"utility": utility([[samples]], test)}), "warned": bool(summary.get("collapse")),
-            "bytes": sum(kind["bytes"] for kind in summary["traffic"].values()), "weights_hash": summary["weights_hash"]}
+            **({} if tunes else {"utility": utility([[samples]], test)}), **suite.facts_of(summary)}
 
 
 def read_record():

@@ -53,6 +53,22 @@ def load(name, seed, options, temporary):
     return test, sites, train, {"data.path": source, "world.workers": WORKERS, "data.partition": partition, "data.alpha": ALPHA, "run.tflop": 20}
 
 
+def train_into(folder, settings, options):
+    output_of(options.agon, "train", "--out", folder, "--quiet", "--set", *(f"{key}={value}" for key, value in settings.items()))
+
+
+def sample_from(folder, count, options, temporary):
+    """Returns the arrays of `count` samples from the run in `folder`."""
+    output_of(options.agon, "sample", folder, "--count", count, "--out", temporary / "samples.safetensors")
+    return read_arrays(temporary / "samples.safetensors")
+
+
+def facts_of(summary):
+    """Returns what a record keeps of a run's summary.json."""
+    return {"warned": bool(summary.get("collapse")), "bytes": sum(kind["bytes"] for kind in summary["traffic"].values()),
+            "weights_hash": summary["weights_hash"]}
+
+
 def generate(result, settings, options, temporary):
     """Returns the samples of a run, and what the record says about it. Trains from the start unless the run is finished."""
     label, name, seed = result["run"]
@@ -62,15 +78,13 @@ def generate(result, settings, options, temporary):
         if folder.exists():
             shutil.rmtree(folder)
         settings, start = {**settings, "run.seed": seed, "run.threads": 1, "run.evaluate_every": 0, **dict(options.set)}, sum(os.times()[2:4])
-        output_of(options.agon, "train", "--out", folder, "--quiet", "--set", *(f"{key}={value}" for key, value in settings.items()))
+        train_into(folder, settings, options)
         clock.write_text(str(sum(os.times()[2:4]) - start))
     summary = json.loads(file.read_text()) if file.exists() else None
     if not summary or summary["interrupted"] or summary["weights_hash"] != result.get("weights_hash", summary["weights_hash"]):
         fail(f"expected a finished run with the weights of suite.jsonl in {folder}; pass its --runs, or delete its lines to repeat it")
-    output_of(options.agon, "sample", folder, "--count", SCORED if name == "faces" else SAMPLES, "--out", temporary / "samples.safetensors")
-    return read_arrays(temporary / "samples.safetensors"), {
-        "seconds": round(float(clock.read_text()) if clock.exists() else summary["seconds_training"]), "warned": bool(summary.get("collapse")),
-        "bytes": sum(kind["bytes"] for kind in summary["traffic"].values()), "weights_hash": summary["weights_hash"], "set": dict(options.set)}
+    return sample_from(folder, SCORED if name == "faces" else SAMPLES, options, temporary), {
+        "seconds": round(float(clock.read_text()) if clock.exists() else summary["seconds_training"]), **facts_of(summary), "set": dict(options.set)}
 
 
 def figure_path(name, label, options):
