@@ -14,8 +14,9 @@ struct NearDuplicates {
   int64_t test = 0;      ///< index of one of these
   int64_t train = 0;     ///< index of the training image that it resembles
 
-  /// Returns true if there are more than most collections of images have: two, and over a twentieth.
-  bool are_many() const { return found > 1 && 20 * found > examined; }
+  /// Returns true if there are more than most collections of images have: two, and over a tenth. The similar
+  /// products of Fashion-MNIST give 4 in 64.
+  bool are_many() const { return found > 1 && 10 * found > examined; }
 };
 
 /// Searches `train` for 64 to 128 images of `test`, which may be mirrored, turned by right angles, slightly rotated,

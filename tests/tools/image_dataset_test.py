@@ -176,6 +176,9 @@ class ImageDatasetTest(unittest.TestCase):
         for name, copy in copies.items():
             np.savez(f"{name}.npz", x=np.stack(scenes[:100]), x_test=np.stack([*scenes[100:], *map(copy, scenes[:20])]))
             self.assertRegex(self.agon(f"data convert {name}.npz {name}.safetensors"), r"(1[6-9]|20) of 40 held-out images examined are near duplicates")
+        for count, warns in ((4, False), (6, True)):  # Ordinary datasets have a few.
+            np.savez("few.npz", x=np.stack(scenes[:80]), x_test=np.stack([*scenes[80 + count:], *map(copies["mirrored"], scenes[:count])]))
+            self.assertEqual("near duplicates" in self.agon("data info few.npz"), warns)
         frames = np.stack([scenes[i // 5].resize((32, 32), box=(i % 5, 0, i % 5 + 40, 40)) for i in range(200)])
         for i, frame in enumerate(frames):
             put(f"video/{i:03}.png", frame)
