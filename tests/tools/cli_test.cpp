@@ -427,6 +427,8 @@ TEST_F(Cli, PlanKeepsItsContract) {
   EXPECT_GT(plan["traffic"]["total"]["discriminators"]["bytes"], 0);
   for (const char* key : {"flops", "memory"}) EXPECT_TRUE(plan[key].is_object()) << key;
   EXPECT_NE(run("agon plan md-gan-cifar10-cnn").out.find("6.34 MiB"), std::string::npos);
+  const std::string as_mnist = "agon plan md-gan-mnist-mlp --json --set data.path=cifar10 data.size=28 data.channels=1";
+  EXPECT_NE(run(as_mnist).out.find("716560"), std::string::npos) << "data that are not here are resized too";
   // Ten iterations wait for two messages each.
   EXPECT_NE(run("agon plan md-gan-ring-mlp --iterations 10 --set sim.latency=30")
                 .out.find("simulated time              10:00"),

@@ -62,6 +62,7 @@ const std::vector<KnownSet> kKnownSets = {
     {"celeba64", {.sample = {64, 64, 3}, .classes = 0, .count = 192599}},     // agon data convert celeba ... --size 64
     {"cifar10-64", {.sample = {64, 64, 3}, .classes = 10, .count = 50000}},   // agon data convert cifar10 ... --size 64
     {"cifar10-part", {.sample = {32, 32, 3}, .classes = 10, .count = 7728}},  // the parts of the scaled-down figures
+    {"mnist-part", {.sample = {28, 28, 1}, .classes = 10, .count = 15000}},
     {"cifar10-part-64", {.sample = {64, 64, 3}, .classes = 10, .count = 7728}},
     {"celeba-part-64", {.sample = {64, 64, 3}, .classes = 0, .count = 900}},
     {"chest-xray-64", {.sample = {64, 64, 1}, .classes = 3, .count = 1012}},
@@ -321,10 +322,16 @@ void locate_data(Settings& settings) {
   if (layers != settings.raw("discriminator.layers")) settings.set("discriminator.layers=" + to_toml(layers));
 }
 
-std::optional<DataShape> known_shape(const std::string& name) {
-  const auto known =
-      std::find_if(kKnownSets.begin(), kKnownSets.end(), [&](const KnownSet& set) { return set.name == name; });
-  return known == kKnownSets.end() ? std::nullopt : std::optional(known->shape);
+std::optional<DataShape> known_shape(const Settings& settings) {
+  const auto known = std::ranges::find(kKnownSets, config_of(settings).data.path, &KnownSet::name);
+  if (known == kKnownSets.end()) return std::nullopt;
+  const ReadOptions options = read_options(settings);
+  DataShape shape = known->shape;
+  if (options.size > 0) shape.sample.height = options.size;
+  if (options.size > 0) shape.sample.width = options.width > 0 ? options.width : options.size;
+  if (options.channels > 0) shape.sample.channels = options.channels;
+  shape.count *= (options.flip ? 2 : 1) * (options.resize == Resize::kRandomCrop ? options.crops : 1);
+  return shape;
 }
 
 DataShape data_shape(const Settings& settings, const Frontend& frontend) {
@@ -343,7 +350,7 @@ DataShape data_shape(const Settings& settings, const Frontend& frontend) {
     shape.labels.clear();
     return shape;
   }
-  if (const std::optional<DataShape> known = known_shape(name); known && find_data(name).empty()) return *known;
+  if (const std::optional<DataShape> known = known_shape(settings); known && find_data(name).empty()) return *known;
   const std::optional<RawSplit> split = training_split(require_data_path(name), options);
   if (!split) return shape_of(open_data(settings, frontend));
   return {.sample = {split->height, split->width, split->channels},

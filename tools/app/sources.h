@@ -92,8 +92,8 @@ std::optional<DataSource> evaluation_data(const Settings& settings, const Fronte
 /// Makes the paths of existing input files absolute, so that config.toml does not depend on the working directory.
 void locate_data(Settings& settings);
 
-/// Returns the shape of a standard dataset ("mnist", "cifar10", "celeba", ...), or nullopt for other names.
-std::optional<DataShape> known_shape(const std::string& name);
+/// Returns the shape in which `settings` read a standard dataset ("mnist", "cifar10", ...), or nullopt for other data.
+std::optional<DataShape> known_shape(const Settings& settings);
 
 /// Returns the shape of a run's data, for plan(). Uses known_shape() if the dataset is not on this machine.
 DataShape data_shape(const Settings& settings, const Frontend& frontend = {});

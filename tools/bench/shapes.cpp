@@ -61,7 +61,7 @@ Shapes make_shapes() {
   for (const Paper& paper : kPapers) {
     const app::SettingsSource source = app::settings_source(paper.preset);
     const Settings settings = resolve_settings(source.text, source.origin, {});
-    const DataShape data = app::known_shape(config_of(settings).data.path).value();
+    const DataShape data = app::known_shape(settings).value();
     const GanConfig gan = make_gan_config(settings, data);
     add_network_shapes(shapes, std::string(paper.name) + " D", *gan.discriminator);
     add_network_shapes(shapes, std::string(paper.name) + " G", *gan.generator.network);

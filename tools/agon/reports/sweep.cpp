@@ -108,7 +108,7 @@ void check_run(const Settings& settings, SharedData& data, bool plan) {
     check_settings(auto_config(settings, shape_of(source)), source);  // Sites determine world.workers.
   } catch (const Error& error) {
     if (!plan || error.code() != ErrorCode::kData) throw;
-    if (const auto shape = known_shape(config_of(settings).data.path)) check_settings(settings, *shape);
+    if (const auto shape = known_shape(settings)) check_settings(settings, *shape);
   }
 }
 
