@@ -109,6 +109,12 @@ def test_verdicts(folder):
     assert "Of the papers' 6 claims, 3 are not decided." in module.overview([figure])
 
 
+def test_settings_are_recognized(folder):
+    holds, settings = reproduce(folder).holds, {"data": {"size": "14", "fraction": 0.2}}
+    assert holds(settings, "data.size=14") and holds(settings, "data.fraction=0.2")
+    assert not holds(settings, "data.size=28")
+
+
 def test_machines(folder):
     module = reproduce(folder)
     figure = module.Figure(os.path.join(folder, "experiments", "paper", "learns.toml"))
@@ -301,6 +307,7 @@ def main():
         write_figure(folder, "twin", "0.001")
         with open(os.path.join(folder, "experiments", "paper", "twin.toml"), "a", encoding="utf-8") as file:
             file.write('over = "generator.learning_rate"\n')  # The same runs, plotted against a setting.
+        test_settings_are_recognized(folder)
         test_x_values(folder, planned=None)
         test_x_values(folder, planned="work")
         test_verdicts(folder)

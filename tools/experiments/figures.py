@@ -308,7 +308,7 @@ def value_in(settings, key):
 def holds(settings, setting):
     """Returns whether a run's settings contain this "key=value". The location of the data may differ."""
     key, value = parsed(setting)
-    return key == "data.path" or value_in(settings, key) == value
+    return key == "data.path" or value_in(settings, key) in (value, str(value))  # data.size=14 is a string.
 
 
 def set_aside(run, why):
@@ -322,24 +322,27 @@ def rounded(value):
     return float(f"{value:.5g}") if isinstance(value, float) else value
 
 
+def paired(figure, first, second, score):
+    """Returns the final scores of two points as two arrays, for the seeds that both have."""
+    import numpy as np
+    a, b = figure.final(first, score), figure.final(second, score)
+    return np.array([(a[seed], b[seed]) for seed in sorted(a.keys() & b.keys())]).reshape(-1, 2).T
+
+
 def verdict_of(figure, kind, first, second, score):
     """Tests a claim with a paired t-test over seeds, and returns the verdict with the effect size."""
     from scipy import stats
-    a, b = figure.final(first, score), figure.final(second, score)
-    seeds = sorted(set(a) & set(b))
-    if not seeds:
-        return "not run"
-    if len(seeds) < 3:  # Too few seeds for a test.
-        return f"not decided ({('one seed', 'two seeds')[len(seeds) - 1]})"
-    difference = sum(a[s] - b[s] for s in seeds) / len(seeds)
-    if len({a[s] - b[s] for s in seeds}) == 1:  # The t-test is undefined without variance.
-        return f"not decided ({number(difference * SCORES[score][1], 3, '+')})"
-    test = stats.ttest_rel([a[s] for s in seeds], [b[s] for s in seeds])
+    a, b = paired(figure, first, second, score)
+    if len(a) < 3:  # Too few seeds for a test.
+        return ("not run", "not decided (one seed)", "not decided (two seeds)")[len(a)]
+    difference = (a - b).mean() * SCORES[score][1]
+    if len(set(a - b)) == 1:  # The t-test is undefined without variance.
+        return f"not decided ({number(difference, 3, '+')})"
+    test = stats.ttest_rel(a, b)
     if kind == "better":
-        difference *= SCORES[score][1]
         verdict = "not decided" if not test.pvalue < 0.05 else "agrees" if difference > 0 else "disagrees"
         return f"{verdict} ({number(difference, 3, '+')}, p = {test.pvalue:.2g})"
-    low, high = (100 * bound / (sum(b[s] for s in seeds) / len(seeds)) for bound in test.confidence_interval(0.9))
+    low, high = (100 * bound / b.mean() for bound in test.confidence_interval(0.9))
     margin = limit(figure, score)
     verdict = "agrees" if -margin < low and high < margin else "disagrees" if low > margin or high < -margin else "not decided"
     return f"{verdict} ({low:+.1f} to {high:+.1f}%)"
@@ -350,13 +353,11 @@ def seeds_needed(figure, kind, first, second, score):
 
     Returns infinity for 1,000 or more, or if there is no variance to go by.
     """
-    import numpy as np
     from scipy import stats
-    a, b = figure.final(first, score), figure.final(second, score)
-    pairs = np.array([(a[seed], b[seed]) for seed in a.keys() & b.keys()]).reshape(-1, 2)
-    if len(set(differences := pairs[:, 0] - pairs[:, 1])) < 2:
+    a, b = paired(figure, first, second, score)
+    if len(set(differences := a - b)) < 2:
         return math.inf
-    margin, alpha = (0, 0.025) if kind == "better" else (limit(figure, score) / 100 * pairs[:, 1].mean(), 0.05)
+    margin, alpha = (0, 0.025) if kind == "better" else (limit(figure, score) / 100 * b.mean(), 0.05)
     effect = abs(abs(differences.mean()) - margin) / differences.std(ddof=1)
     return next((n for n in range(3, 1000) if effect * math.sqrt(n) >= stats.t.ppf([1 - alpha, 0.9], n - 1).sum()), math.inf)
 
@@ -410,6 +411,9 @@ def draw_ends(axis, figure, score):
         if numbers:
             axis.errorbar(x, mean, yerr=stddev, marker="o", capsize=3, linewidth=1.3, label=name or None)
             axis.set_xlabel(figure.figure["over"])
+            if x and 0 < x[0] <= x[-1] / 100:
+                axis.set_xscale("log")
+                plain_ticks(axis.xaxis, (1, 2, 5))
         else:
             axis.errorbar(mean, x, xerr=stddev, fmt="o", capsize=3)
             axis.locator_params(axis="x", nbins=6)
@@ -597,19 +601,22 @@ def overview(figures):
     """Returns a table of the figures that have runs: their progress, and the verdicts by their first score."""
     kinds = ("agrees", "disagrees")
     rows = table(["Figure", "Runs", "Claims that agree", "Claims that disagree", "Not decided"])
+    total, undecided = 0, []  # Of the papers' claims.
     for figure in filter(Figure.has_results, figures):
-        verdicts = [verdict_of(figure, *claim, figure.scores()[0]).split()[0] for claim in claims(figure)]
+        score = figure.scores()[0]
+        verdicts = [verdict_of(figure, *claim, score).split()[0] for claim in claims(figure)]
         counts = [*map(verdicts.count, kinds), sum(verdict not in kinds for verdict in verdicts)]
         planned, missing = len(figure.planned), len(figure.missing())
         runs = f"{planned - missing} of {planned}, **not finished**" if missing else planned
         ours = "" if "finding" in figure.figure else " (ours)"
         rows.append(f"| {figure.link()}{ours} | {runs} | {' | '.join(str(count or '') for count in counts)} |")
+        if not ours:
+            total += len(verdicts)
+            undecided += [[figure.link(), claim_text(*claim), figure.seeds(), f"{seeds_needed(figure, *claim, score):g}".replace("inf", "?")]
+                          for claim, verdict in zip(claims(figure), verdicts) if verdict not in kinds]
     rows += ["", "For images, this table counts the verdicts by Fréchet distance; each figure's section also has the other scores. "
              "Figures marked \"ours\" test our own expectations, not a paper's.", ""]
-    papers = [(figure, claim) for figure in filter(Figure.has_results, figures) if "finding" in figure.figure for claim in claims(figure)]
-    undecided = [[figure.link(), claim_text(*claim), figure.seeds(), f"{seeds_needed(figure, *claim, figure.scores()[0]):g}".replace("inf", "?")]
-                 for figure, claim in papers if not verdict_of(figure, *claim, figure.scores()[0]).startswith(kinds)]
-    rows += [f"Of the papers' {len(papers)} claims, {len(undecided)} are not decided.",
+    rows += [f"Of the papers' {total} claims, {len(undecided)} are not decided.",
              *folded("These claims, and the seeds that they need", table(["Figure", "Claim", "Seeds", "Seeds needed"], undecided)), ""]
     if calculated := [figure.link() for figure in figures if figure.plans]:
         rows += [f"Computed by `agon plan`, without training: {', '.join(calculated)}.", ""]
