@@ -67,6 +67,7 @@ nav:
       - concepts/cuda-backend.md
   - Results:
       - results/index.md
+      - results/papers.md
       - results/suite.md
       - results/benchmark.md
       - results/auto.md
