@@ -25,7 +25,7 @@ SPACES = {
     "gossip": {**COMMON, "algorithm.round_iterations": (9, 0.25)},
     "ren-serial": {**COMMON, "algorithm.generator_steps": (5, 2)},
     "lipizzaner": {**COMMON, "algorithm.tournament": (2, 0.5)},
-    "cyclic": {**COMMON, "algorithm.local_steps": (100, 0.25)},
+    "cyclic": {**COMMON, "algorithm.local_steps": (100, 0.4)},
     "local": COMMON,
 }
 
