@@ -13,7 +13,9 @@ import tempfile
 import suite
 from common import AGON, PAGES, ROOT, charts, fail, log, plain_ticks, require, table, write_generated
 
-TUNING, DATASETS = "cifar10-part", {"blood": "accuracy, %", "polyps": "Dice"}
+TUNING = "cifar10-part"
+DATASETS = {"blood": "Blood cells", "polyps-images": "Polyps", "polyps": "Polyps with drawn masks"}
+UTILITIES = {"blood": "Accuracy, %", "polyps": "Dice"}
 TFLOP, TUNING_TFLOP = 12, 3  # The same budget for each pixel, and therefore networks of the same width.
 TUNING_SEED, TUNING_SAMPLES, MIN_GAIN = 100, 500, 0.05
 
@@ -54,22 +56,22 @@ def measure(algorithm, name, seed, settings, options):
     from suite_scores import distance, utility
     with tempfile.TemporaryDirectory() as folder:
         folder, tunes = pathlib.Path(folder), name == TUNING
-        test, sites, _, data = suite.load(name, seed, options, folder)
-        if "masks" in test:
+        test, sites, _, data = suite.load(name.removesuffix("-images"), seed, options, folder)
+        if draws_masks := "masks" in test and name in UTILITIES:
             data["data.sites"] = with_masks_as_channel(sites, folder / "joint")
         if algorithm == "md-gan":  # Its workers share the generator's batch.
             settings = {**settings, "algorithm.batch_size": settings["algorithm.batch_size"] * suite.WORKERS // len(sites)}
         settings = {**data, **settings, "algorithm.name": algorithm, "run.tflop": TUNING_TFLOP if tunes else TFLOP, "run.seed": seed,
                     "teacher.steps": 0, "run.threads": 1, "run.evaluate_every": 10**8}  # The final evaluation ranks Lipizzaner's mixtures.
         suite.train_into(folder / "run", settings, options)
-        samples = suite.sample_from(folder / "run", TUNING_SAMPLES if tunes else suite.SAMPLES, options, folder)
+        samples = suite.sample_from(folder / "run", TUNING_SAMPLES if tunes else suite.SAMPLES if name in UTILITIES else suite.SCORED, options, folder)
         summary = json.loads((folder / "run/summary.json").read_text())
-    if "masks" in test:
+    if draws_masks:
         samples = {"images": samples["images"][:, :-1], "masks": samples["images"][:, -1] > 127}
     if seed == 1:
         suite.draw(PAGES / f"figures/ranking/{name}-{algorithm}.jpg", samples, spread=False)
     return {"distance": distance(samples["images"][:suite.SCORED], test["images"][:suite.SCORED], options.runs / "features"),
-            **({} if tunes else {"utility": utility([[samples]], test)}), **suite.facts_of(summary)}
+            **({"utility": utility([[samples]], test)} if name in UTILITIES else {}), **suite.facts_of(summary)}
 
 
 def read_record():
@@ -96,19 +98,22 @@ def page(record):
     def lines_of(algorithm, name):
         return sorted((line for line in record if (line["algorithm"], line["dataset"]) == (algorithm, name)), key=lambda line: line["seed"])
 
-    text = ["![Utility over distance](figures/ranking.png)", ""]
-    with charts(PAGES / "figures/ranking.png", 1, len(DATASETS), legend_columns=len(SPACES)) as (axes,):
-        for axis, (name, utility) in zip(axes, DATASETS.items()):
-            runs = {algorithm: lines for algorithm in SPACES if (lines := lines_of(algorithm, name))}
-            for algorithm, lines in runs.items():
+    runs = {name: {algorithm: lines for algorithm in SPACES if (lines := lines_of(algorithm, name))} for name in DATASETS}
+    with charts(PAGES / "figures/ranking.png", 1, len(UTILITIES), legend_columns=len(SPACES)) as (axes,):
+        for axis, (name, utility) in zip(axes, UTILITIES.items()):
+            for algorithm, lines in runs[name].items():
                 axis.plot(*([line[key] for line in lines] for key in ("distance", "utility")), "o-", color=f"C{list(SPACES).index(algorithm)}", label=algorithm)
-            axis.set(title=name, xlabel="distance in DINOv2's features", ylabel=utility, xscale="log")
-            plain_ticks(axis.xaxis, (1, 1.5, 2, 3, 5, 7))
-            rows = [[f"`{algorithm}`", " / ".join(f"{line['distance']:,.0f}" for line in lines), " / ".join(str(line["utility"]) for line in lines),
-                     f"{lines[0]['bytes'] / 1e6:,.0f}", " / ".join("yes" if line["warned"] else "no" for line in lines),
-                     f"![{name}, {algorithm}](figures/ranking/{name}-{algorithm}.jpg)" * (lines[0]["seed"] == 1)]
-                    for algorithm, lines in sorted(runs.items(), key=lambda run: statistics.mean(line["distance"] for line in run[1]))]
-            text += [f"## {name.capitalize()}", "", *table(["Algorithm", "Distance", f"Utility ({utility})", "MB", "Warned", "Unselected samples"], rows), ""]
+            axis.set(title=DATASETS[name], xlabel="distance in DINOv2's features", ylabel=utility, xscale="log")
+            plain_ticks(axis.xaxis, (1, 1.5, 2, 2.5, 3, 5, 7))
+    text = ["![Utility over distance](figures/ranking.png)", ""]
+    for name, title in DATASETS.items():
+        columns = {"Distance": lambda line: f"{line['distance']:,.0f}",
+                   **({UTILITIES[name]: lambda line: str(line["utility"])} if name in UTILITIES else {}),
+                   "Warned": lambda line: "yes" if line["warned"] else "no"}
+        rows = [[f"`{algorithm}`", *(" / ".join(map(cell, lines)) for cell in columns.values()), f"{lines[0]['bytes'] / 1e6:,.0f}",
+                 f"![{title}, {algorithm}](figures/ranking/{name}-{algorithm}.jpg)" * (lines[0]["seed"] == 1)]
+                for algorithm, lines in sorted(runs[name].items(), key=lambda run: statistics.mean(line["distance"] for line in run[1]))]
+        text += [f"## {title}", "", *table(["Algorithm", *columns, "MB", "Unselected samples"], rows), ""]
     rows = []
     for algorithm, space in SPACES.items():
         if trials := {json.dumps(line["settings"]): line["distance"] for line in lines_of(algorithm, TUNING)}:
@@ -130,7 +135,7 @@ def add_arguments(parser):
 
 def run(options):
     if not options.draw:
-        for path in (options.data / suite.DATASETS.get(name, name) for name in (TUNING, *DATASETS)):
+        for path in (options.data / suite.DATASETS.get(name, name) for name in (TUNING, *UTILITIES)):
             if not path.exists():
                 fail(f"there is no {path}; pass the datasets' folder as --data. suite.md and index.md in docs/results describe them")
         require("torch", "transformers", "PIL", "matplotlib")
