@@ -69,6 +69,7 @@ nav:
       - results/index.md
       - results/papers.md
       - results/suite.md
+      - results/ranking.md
       - results/benchmark.md
       - results/auto.md
       - results/color.md
