@@ -278,15 +278,17 @@ def test_ranking(folder):
 
     folder = pathlib.Path(folder)
     ranking.PAGES, ranking.require, ranking.SPACES = folder / "results", lambda *modules: None, {"md-gan": {"algorithm.batch_size": (2, 2)}}
-    ranking.TUNING, ranking.DATASETS, ranking.TUNING_TFLOP, ranking.TFLOP = "groceries", {"polyps": "Dice"}, 1e-4, 1e-4
+    ranking.TUNING, ranking.TUNING_TFLOP, ranking.TFLOP = "groceries", 1e-4, 1e-4
+    del ranking.DATASETS["blood"], ranking.UTILITIES["blood"]
     ranking.add_arguments(parser := argparse.ArgumentParser())
     for program in folder / "agon", "nowhere":  # The second time, nothing is missing.
         with mock.patch("concurrent.futures.ProcessPoolExecutor", concurrent.futures.ThreadPoolExecutor):
             ranking.run(parser.parse_args(["--data", str(folder), "--runs", str(folder / "suite"), "--agon", str(program), "--seeds", "1"]))
-    *trials, final = ranking.read_record()
+    *trials, images, final = ranking.read_record()
     assert len({trial["weights_hash"] for trial in trials}) == len(trials) > 1 and final["settings"] in [trial["settings"] for trial in trials], trials
     assert f"| `md-gan` | {final['distance']:,.0f} | {final['utility']} |" in (folder / "results/ranking.md").read_text()
     assert (folder / "results/figures/ranking/polyps-md-gan.jpg").exists()
+    assert "utility" not in images and images["weights_hash"] != final["weights_hash"], images  # Without the masks' channel.
 
 
 def main():
