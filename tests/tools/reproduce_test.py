@@ -278,8 +278,9 @@ def test_ranking(folder):
 
     folder = pathlib.Path(folder)
     ranking.PAGES, ranking.require, ranking.SPACES = folder / "results", lambda *modules: None, {"md-gan": {"algorithm.batch_size": (2, 2)}}
-    ranking.TUNING, ranking.TUNING_TFLOP, ranking.TFLOP = "groceries", 1e-4, 1e-4
-    del ranking.DATASETS["blood"], ranking.UTILITIES["blood"]
+    ranking.RANKED.remove("blood")
+    ranking.TASKS = {ranking.TUNING: ranking.TASKS[ranking.TUNING]._replace(data="groceries", tflop=1e-4),
+                     **{name: ranking.TASKS[name]._replace(tflop=1e-4) for name in ranking.RANKED}}
     ranking.add_arguments(parser := argparse.ArgumentParser())
     for program in folder / "agon", "nowhere":  # The second time, nothing is missing.
         with mock.patch("concurrent.futures.ProcessPoolExecutor", concurrent.futures.ThreadPoolExecutor):

@@ -9,15 +9,28 @@ import os
 import pathlib
 import statistics
 import tempfile
+import typing
 
 import suite
 from common import AGON, PAGES, ROOT, charts, fail, log, plain_ticks, require, table, write_generated
 
-TUNING = "cifar10-part"
-DATASETS = {"blood": "Blood cells", "polyps-images": "Polyps", "polyps": "Polyps with drawn masks"}
-UTILITIES = {"blood": "Accuracy, %", "polyps": "Dice"}
-TFLOP, TUNING_TFLOP = 12, 3  # The same budget for each pixel, and therefore networks of the same width.
-TUNING_SEED, TUNING_SAMPLES, MIN_GAIN = 100, 500, 0.05
+
+class Task(typing.NamedTuple):
+    title: str
+    data: str  # The argument of suite.load().
+    tflop: float  # The same for each pixel, and therefore networks of the same width.
+    samples: int
+    utility: str = ""  # The name of the score. For data with masks, the GAN must then draw them.
+
+
+TASKS = {
+    "cifar10-part": Task("Tuning", "cifar10-part", 3, 500),
+    "blood": Task("Blood cells", "blood", 12, suite.SAMPLES, "Accuracy, %"),
+    "polyps-images": Task("Polyps", "polyps", 12, suite.SCORED),
+    "polyps": Task("Polyps with drawn masks", "polyps", 12, suite.SAMPLES, "Dice"),
+}
+TUNING, *RANKED = TASKS
+TUNING_SEED, MIN_GAIN = 100, 0.05
 
 # For each key, `auto`'s value for blood cells on four workers, and the factor that the search tries first.
 COMMON = {"generator.learning_rate": (2e-3, 2), "discriminator.learning_rate": (4e-3, 2), "algorithm.batch_size": (8, 0.5)}
@@ -55,23 +68,23 @@ def measure(algorithm, name, seed, settings, options):
     """Trains without a teacher, and returns the scores and costs of the run."""
     from suite_scores import distance, utility
     with tempfile.TemporaryDirectory() as folder:
-        folder, tunes = pathlib.Path(folder), name == TUNING
-        test, sites, _, data = suite.load(name.removesuffix("-images"), seed, options, folder)
-        if draws_masks := "masks" in test and name in UTILITIES:
+        folder, task = pathlib.Path(folder), TASKS[name]
+        test, sites, _, data = suite.load(task.data, seed, options, folder)
+        if draws_masks := task.utility and "masks" in test:
             data["data.sites"] = with_masks_as_channel(sites, folder / "joint")
         if algorithm == "md-gan":  # Its workers share the generator's batch.
             settings = {**settings, "algorithm.batch_size": settings["algorithm.batch_size"] * suite.WORKERS // len(sites)}
-        settings = {**data, **settings, "algorithm.name": algorithm, "run.tflop": TUNING_TFLOP if tunes else TFLOP, "run.seed": seed,
+        settings = {**data, **settings, "algorithm.name": algorithm, "run.tflop": task.tflop, "run.seed": seed,
                     "teacher.steps": 0, "run.threads": 1, "run.evaluate_every": 10**8}  # The final evaluation ranks Lipizzaner's mixtures.
         suite.train_into(folder / "run", settings, options)
-        samples = suite.sample_from(folder / "run", TUNING_SAMPLES if tunes else suite.SAMPLES if name in UTILITIES else suite.SCORED, options, folder)
+        samples = suite.sample_from(folder / "run", task.samples, options, folder)
         summary = json.loads((folder / "run/summary.json").read_text())
     if draws_masks:
         samples = {"images": samples["images"][:, :-1], "masks": samples["images"][:, -1] > 127}
     if seed == 1:
         suite.draw(PAGES / f"figures/ranking/{name}-{algorithm}.jpg", samples, spread=False)
     return {"distance": distance(samples["images"][:suite.SCORED], test["images"][:suite.SCORED], options.runs / "features"),
-            **({"utility": utility([[samples]], test)} if name in UTILITIES else {}), **suite.facts_of(summary)}
+            **({"utility": utility([[samples]], test)} if task.utility else {}), **suite.facts_of(summary)}
 
 
 def read_record():
@@ -98,17 +111,19 @@ def page(record):
     def lines_of(algorithm, name):
         return sorted((line for line in record if (line["algorithm"], line["dataset"]) == (algorithm, name)), key=lambda line: line["seed"])
 
-    runs = {name: {algorithm: lines for algorithm in SPACES if (lines := lines_of(algorithm, name))} for name in DATASETS}
-    with charts(PAGES / "figures/ranking.png", 1, len(UTILITIES), legend_columns=len(SPACES)) as (axes,):
-        for axis, (name, utility) in zip(axes, UTILITIES.items()):
+    runs = {name: {algorithm: lines for algorithm in SPACES if (lines := lines_of(algorithm, name))} for name in RANKED}
+    plotted = [name for name in RANKED if TASKS[name].utility]
+    with charts(PAGES / "figures/ranking.png", 1, len(plotted), legend_columns=len(SPACES)) as (axes,):
+        for axis, name in zip(axes, plotted):
             for algorithm, lines in runs[name].items():
                 axis.plot(*([line[key] for line in lines] for key in ("distance", "utility")), "o-", color=f"C{list(SPACES).index(algorithm)}", label=algorithm)
-            axis.set(title=DATASETS[name], xlabel="distance in DINOv2's features", ylabel=utility, xscale="log")
+            axis.set(title=TASKS[name].title, xlabel="distance in DINOv2's features", ylabel=TASKS[name].utility, xscale="log")
             plain_ticks(axis.xaxis, (1, 1.5, 2, 2.5, 3, 5, 7))
     text = ["![Utility over distance](figures/ranking.png)", ""]
-    for name, title in DATASETS.items():
+    for name in RANKED:
+        title, utility = TASKS[name].title, TASKS[name].utility
         columns = {"Distance": lambda line: f"{line['distance']:,.0f}",
-                   **({UTILITIES[name]: lambda line: str(line["utility"])} if name in UTILITIES else {}),
+                   **({utility: lambda line: str(line["utility"])} if utility else {}),
                    "Warned": lambda line: "yes" if line["warned"] else "no"}
         rows = [[f"`{algorithm}`", *(" / ".join(map(cell, lines)) for cell in columns.values()), f"{lines[0]['bytes'] / 1e6:,.0f}",
                  f"![{title}, {algorithm}](figures/ranking/{name}-{algorithm}.jpg)" * (lines[0]["seed"] == 1)]
@@ -135,7 +150,7 @@ def add_arguments(parser):
 
 def run(options):
     if not options.draw:
-        for path in (options.data / suite.DATASETS.get(name, name) for name in (TUNING, *UTILITIES)):
+        for path in (options.data / suite.DATASETS.get(task.data, task.data) for task in TASKS.values()):
             if not path.exists():
                 fail(f"there is no {path}; pass the datasets' folder as --data. suite.md and index.md in docs/results describe them")
         require("torch", "transformers", "PIL", "matplotlib")
@@ -143,7 +158,7 @@ def run(options):
         with concurrent.futures.ProcessPoolExecutor(options.jobs) as pool:
             tuned = dict(zip(options.algorithms, pool.map(tune, options.algorithms, itertools.repeat(options))))
             for future in [pool.submit(result_of, algorithm, name, seed, settings, options)
-                           for seed in options.seeds for name in DATASETS for algorithm, settings in tuned.items()]:
+                           for seed in options.seeds for name in RANKED for algorithm, settings in tuned.items()]:
                 future.result()
     require("matplotlib")
     write_generated(PAGES / "ranking.md", page(read_record()))
