@@ -429,6 +429,9 @@ TEST_F(Cli, PlanKeepsItsContract) {
   EXPECT_NE(run("agon plan md-gan-cifar10-cnn").out.find("6.34 MiB"), std::string::npos);
   const std::string as_mnist = "agon plan md-gan-mnist-mlp --json --set data.path=cifar10 data.size=28 data.channels=1";
   EXPECT_NE(run(as_mnist).out.find("716560"), std::string::npos) << "data that are not here are resized too";
+  const Outcome copies =
+      run("agon plan md-gan-cifar10-cnn --json --set data.flip=true data.size=32 data.resize=random-crop data.crops=3");
+  EXPECT_EQ(json::parse(copies.last_line())["memory"]["data"], 2 * 3 * plan["memory"]["data"].get<int64_t>());
   // Ten iterations wait for two messages each.
   EXPECT_NE(run("agon plan md-gan-ring-mlp --iterations 10 --set sim.latency=30")
                 .out.find("simulated time              10:00"),
