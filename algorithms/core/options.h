@@ -224,7 +224,7 @@ struct RunConfig {
     std::string backbone = keys.text(
         "backbone", "auto",
         "Pretrained model on whose frozen features the automatic discriminator gets heads: a name on the Hugging Face "
-        "Hub, a folder, none, or auto, which means MobileNetV3 for md-gan and cyclic on images from 32 x 32 pixels "
+        "Hub, a folder, none, or auto, which means MobileNetV3 for images from 32 x 32 pixels "
         "on, if it can be had.");
     double backbone_start = keys.number("backbone_start", 0, {0, 1},
                                         "Fraction of the iterations for which the outputs that depend on frozen layers "
