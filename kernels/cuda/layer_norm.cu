@@ -90,12 +90,12 @@ struct ParameterGradients {
 
   __device__ void sum(const RowChunk& chunk, float* sums) const {
     const float* const first = op.saved.at(chunk.r) + width.quotient(static_cast<uint32_t>(chunk.col)) * 2;
+    const float *const x = op.x.at(chunk.r) + chunk.col, *const dy = op.dy.at(chunk.r) + chunk.col;
     chunk.sum<kSums>(sums, [&](int64_t pixel) {
-      const int64_t e = pixel * op.cols + chunk.col;
+      const int64_t e = pixel * op.cols;
       const float* saved = first + pixels.quotient(static_cast<uint32_t>(pixel)) * op.groups * 2;
-      const float dy = op.dy.at(chunk.r)[e];
-      sums[0] += dy;
-      sums[1] = std::fma(dy, (op.x.at(chunk.r)[e] - saved[0]) * saved[1], sums[1]);
+      sums[0] += dy[e];
+      sums[1] = std::fma(dy[e], (x[e] - saved[0]) * saved[1], sums[1]);
     });
   }
   __device__ void finish(int64_t r, int64_t col, const RowTotals<kSums>& totals) const {
