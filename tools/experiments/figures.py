@@ -394,6 +394,8 @@ def draw_curves(axis, figure, score):
     axis.set_xlabel(over.replace("_", " "))
     if score == "fd":
         axis.set_yscale("log")
+        lowest = min(min(run[score]) for seeds in figure.runs.values() for run in seeds.values() if score in run)
+        axis.set_ylim(bottom=max(axis.get_ylim()[0], lowest / 2))  # One collapsed seed takes its band below zero.
         plain_ticks(axis.yaxis, (1, 2, 5))
 
 
