@@ -51,7 +51,7 @@ std::vector<uint8_t> resize_mask(std::span<const uint8_t> mask, int64_t width, i
     for (uint32_t p = 0; p < covered.size(); ++p)
       if (covered[p] > 0 && resized[p] != value) pixels.push_back(p);
     // Multiplicative hashing spreads ties over the image.
-    std::ranges::sort(pixels, {}, [&](uint32_t p) { return std::pair(-covered[p], p * 2654435769u); });
+    std::ranges::sort(pixels, {}, [&cover = covered](uint32_t p) { return std::pair(-cover[p], p * 2654435769u); });
     for (const uint32_t p : std::span(pixels).first(std::min<size_t>(pixels.size(), due - kept))) resized[p] = value;
   }
   return resized;

@@ -457,7 +457,8 @@ ImageFiles image_files_of(Index index, const ReadOptions& options) {
   for (size_t i = 0; i < index.rows.size(); ++i) {
     if (omissions[i]) continue;
     IndexRow row = std::move(index.rows[i]);
-    ImageFiles::Entry& entry = (is_held_out(row.split) ? files.test : files.train).emplace_back(tree.prefix + row.file);
+    ImageFiles::Entry& entry = (is_held_out(row.split) ? files.test : files.train).emplace_back();
+    entry.name = tree.prefix + row.file;
     if (!row.mask.empty()) entry.mask = tree.prefix + row.mask;
     for (const std::string& path : row.contrasts) entry.contrasts.push_back(tree.prefix + path);
     if (row.attributes)

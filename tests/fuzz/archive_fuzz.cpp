@@ -15,14 +15,15 @@ extern "C" int LLVMFuzzerTestOneInput(const uint8_t* data, size_t size) {
   if (ftruncate(file, 0) != 0 || pwrite(file, data, size, 0) != static_cast<ssize_t>(size)) std::abort();
   agon::raise_log_level(agon::LogLevel::kOff);
   try {
-    const agon::FileTree tree = agon::open_file_tree(fmt::format("/proc/self/fd/{}", file));
+    const std::string path = fmt::format("/proc/self/fd/{}", file);
+    const agon::FileTree tree = agon::open_file_tree(path);
     for (const agon::FileTree::File& member : tree.files) {
       try {
         if (member.error.empty()) tree.read(member.path, 1 << 20);
       } catch (const agon::Error&) {
       }
     }
-    agon::list_image_files(tree, {});
+    agon::list_image_files(path, {});
   } catch (const agon::Error&) {
   }
   return 0;
