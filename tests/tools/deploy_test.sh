@@ -97,7 +97,7 @@ units() {
   on_failure 'cat boot.log; inside journalctl --no-pager -n 60'
   wait_until inside systemctl is-active basic.target
   for unit in $server $site; do
-    [ -z "$(inside systemd-analyze verify --man=no "$unit.service" 2>&1 | tee /dev/stderr)" ]
+    [ -z "$(inside systemd-analyze verify --man=no "$unit.service" 2>&1 | tee >(cat >&2))" ]
     inside systemd-analyze security --offline true --threshold 15 "$unit.service" | tail -n 1
   done
 
