@@ -215,6 +215,9 @@ endif()
 
 # The library on top of it: datasets, algorithms, the application, and the parts that are on.
 find_package(Eigen3 REQUIRED NO_MODULE)
+if(AGON_SANITIZE)  # Eigen would change its allocator, but uninstrumented tests free the library's matrices.
+  target_compile_definitions(Eigen3::Eigen INTERFACE EIGEN_MALLOC_ALREADY_ALIGNED=1)
+endif()
 find_package(ZLIB REQUIRED)
 find_package(JPEG REQUIRED)
 find_package(PNG REQUIRED)
