@@ -83,6 +83,13 @@ inline bool wait_until_busy(pid_t process) {
   return wait_for([&, before = seconds()] { return seconds() > before + 0.5; });
 }
 
+/// Turns LeakSanitizer off for the programs that start from now on. When one that uses gRPC or MPI exits, it reports the
+/// leaks of OpenSSL and MPI, or crashes itself.
+inline void ignore_leaks() {
+  const char* options = getenv("ASAN_OPTIONS");
+  setenv("ASAN_OPTIONS", (std::string(options ? options : "") + ":detect_leaks=0").c_str(), 1);
+}
+
 /// Holds world.timeout in seconds: for tests in which no heartbeat may expire, and for those that wait until one does.
 constexpr int kLongTimeout = 30, kExpiringTimeout = 3;
 

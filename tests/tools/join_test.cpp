@@ -16,9 +16,7 @@ class Sites : public Cli {
   void SetUp() override {
     Cli::SetUp();
     if (!fs::exists(build_folder() + "/lib/libagon_grpc.so")) GTEST_SKIP() << "this build has no gRPC plugin";
-    // When a process that uses gRPC exits, LeakSanitizer reports 904 bytes of OpenSSL's, or crashes itself.
-    const char* options = getenv("ASAN_OPTIONS");
-    setenv("ASAN_OPTIONS", fmt::format("{}:detect_leaks=0", options ? options : "").c_str(), 1);
+    ignore_leaks();
     // Site 1 has two workers and site 2 has one. other.safetensors is incompatible with both.
     const Outcome made =
         run("(agon data synth ring ring.safetensors --count 600) && (agon data split ring.safetensors shards --workers "

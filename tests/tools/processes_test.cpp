@@ -12,6 +12,7 @@ class Processes : public Cli {
   void SetUp() override {
     Cli::SetUp();
     if (!fs::exists(build_folder() + "/lib/libagon_grpc.so")) GTEST_SKIP() << "this build has no gRPC plugin";
+    ignore_leaks();
     if (!needs_mpi()) return;
     if (!fs::exists(build_folder() + "/lib/libagon_mpi.so")) GTEST_SKIP() << "this build has no MPI plugin";
     if (std::system("command -v mpirun >/dev/null") != 0) GTEST_SKIP() << "there is no mpirun here";
@@ -20,8 +21,6 @@ class Processes : public Cli {
           "OMPI_MCA_orte_execute_quiet", "OMPI_MCA_mpi_yield_when_idle"})
       setenv(name, "1", 1);
     setenv("PRTE_MCA_rmaps_default_mapping_policy", ":oversubscribe", 1);
-    if (const char* options = std::getenv("ASAN_OPTIONS"))  // ignore MPI's own leaks
-      setenv("ASAN_OPTIONS", (options + std::string(":detect_leaks=0")).c_str(), 1);
   }
   virtual bool needs_mpi() const { return true; }
   /// Runs `agon ARGUMENTS` directly, or in several processes over MPI or gRPC with a time limit.
