@@ -69,8 +69,6 @@ def tensor(path, name):
 
 class LargeDataTest(unittest.TestCase):
     def setUp(self):
-        if b"libasan" in (BUILD / "bin/agon").read_bytes():
-            self.skipTest("AddressSanitizer does not run under ulimit -d")
         folder = tempfile.TemporaryDirectory()
         self.addCleanup(folder.cleanup)
         self.addCleanup(os.chdir, ROOT)
