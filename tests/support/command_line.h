@@ -83,8 +83,8 @@ inline bool wait_until_busy(pid_t process) {
   return wait_for([&, before = seconds()] { return seconds() > before + 0.5; });
 }
 
-/// Turns LeakSanitizer off for the programs that start from now on. When one that uses gRPC or MPI exits, it reports the
-/// leaks of OpenSSL and MPI, or crashes itself.
+/// Turns LeakSanitizer off for the programs that start from now on. When one that uses gRPC or MPI exits, it reports
+/// the leaks of OpenSSL and MPI, or crashes itself.
 inline void ignore_leaks() {
   const char* options = getenv("ASAN_OPTIONS");
   setenv("ASAN_OPTIONS", (std::string(options ? options : "") + ":detect_leaks=0").c_str(), 1);
