@@ -83,13 +83,6 @@ inline bool wait_until_busy(pid_t process) {
   return wait_for([&, before = seconds()] { return seconds() > before + 0.5; });
 }
 
-/// Turns LeakSanitizer off for the programs that start from now on. When one that uses gRPC or MPI exits, it reports
-/// the leaks of OpenSSL and MPI, or crashes itself.
-inline void ignore_leaks() {
-  const char* options = getenv("ASAN_OPTIONS");
-  setenv("ASAN_OPTIONS", (std::string(options ? options : "") + ":detect_leaks=0").c_str(), 1);
-}
-
 /// Holds world.timeout in seconds: for tests in which no heartbeat may expire, and for those that wait until one does.
 constexpr int kLongTimeout = 30, kExpiringTimeout = 3;
 
@@ -132,6 +125,8 @@ class Cli : public testing::Test {
     setenv("AGON_CACHE", (folder_ / "cache").c_str(), 1);
     setenv("XDG_STATE_HOME", (folder_ / "state").c_str(), 1);
     setenv("CUDA_VISIBLE_DEVICES", "", 1);  // Hide GPUs, so that results do not depend on the machine.
+    if (const char* options = getenv("ASAN_OPTIONS"); !detect_leaks_)
+      setenv("ASAN_OPTIONS", (std::string(options ? options : "") + ":detect_leaks=0").c_str(), 1);
     execl("/bin/sh", "sh", "-c", script.c_str(), nullptr);
     _exit(127);
   }
@@ -180,6 +175,9 @@ class Cli : public testing::Test {
   }
 
   fs::path folder_;
+  /// Enables LeakSanitizer in this test's commands. When a program that uses gRPC or MPI exits, it reports the leaks of
+  /// OpenSSL and MPI, or crashes itself.
+  bool detect_leaks_ = true;
 };
 
 /// Selects a tiny configuration that trains hundreds of iterations per second.

@@ -52,7 +52,7 @@ TEST_F(AutoCommand, ResumingKeepsTheBudgetInMinutes) {
 
 TEST_F(AutoCommand, ServerEqualsOneProcess) {
   if (!fs::exists(build_folder() + "/lib/libagon_grpc.so")) GTEST_SKIP() << "no gRPC plugin";
-  ignore_leaks();
+  detect_leaks_ = false;
   succeed("agon data split small.safetensors sites --workers 2 --partition dirichlet --alpha 0.1");
   const std::string address = "127.0.0.1:" + std::to_string(reserve_port()), budget = " --set run.tflop=0.001 --json";
   const json served = result("for site in sites/*.safetensors; do (agon join " + address +

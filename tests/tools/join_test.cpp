@@ -16,7 +16,7 @@ class Sites : public Cli {
   void SetUp() override {
     Cli::SetUp();
     if (!fs::exists(build_folder() + "/lib/libagon_grpc.so")) GTEST_SKIP() << "this build has no gRPC plugin";
-    ignore_leaks();
+    detect_leaks_ = false;
     // Site 1 has two workers and site 2 has one. other.safetensors is incompatible with both.
     const Outcome made =
         run("(agon data synth ring ring.safetensors --count 600) && (agon data split ring.safetensors shards --workers "

@@ -12,7 +12,7 @@ class Processes : public Cli {
   void SetUp() override {
     Cli::SetUp();
     if (!fs::exists(build_folder() + "/lib/libagon_grpc.so")) GTEST_SKIP() << "this build has no gRPC plugin";
-    ignore_leaks();
+    detect_leaks_ = false;
     if (!needs_mpi()) return;
     if (!fs::exists(build_folder() + "/lib/libagon_mpi.so")) GTEST_SKIP() << "this build has no MPI plugin";
     if (std::system("command -v mpirun >/dev/null") != 0) GTEST_SKIP() << "there is no mpirun here";
