@@ -248,7 +248,8 @@ struct RunConfig {
     Keys keys;
     double epsilon = keys.number("privacy.epsilon", 0, {0, 1e6},
                                  "Epsilon of the noisy summary on which the generator trains instead of the data: 1 "
-                                 "is strict, 10 is weak, and 0 means no differential privacy.");
+                                 "is strict, 10 is weak, and 0 means no differential privacy, which is experimental "
+                                 "and not independently audited.");
     double delta = keys.number("privacy.delta", 1e-5, {1e-30, 1e-3},
                                "Delta of the (epsilon, delta) guarantee, which should be less than 1 / records.");
     std::string unit = keys.choice("privacy.unit", "", {"", "image", "group"},

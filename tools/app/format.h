@@ -10,6 +10,9 @@
 
 namespace agon {
 
+/// Accompanies every epsilon that agon states.
+constexpr const char* kPrivacyCaveat = "Differential privacy in agon is experimental and not independently audited.";
+
 /// Quotes `text` for a POSIX shell if necessary: a b -> 'a b'.
 std::string shell_quote(const std::string& text);
 

@@ -9,6 +9,7 @@
 #include "engine/io/files.h"
 #include "engine/io/safetensors.h"
 #include "engine/text.h"
+#include "tools/app/format.h"
 #include "tools/app/sample/samples.h"
 
 namespace agon::app {
@@ -39,6 +40,11 @@ std::string stored_provenance(const std::string& source) try {
              : file.metadata("provenance");
 } catch (const nlohmann::json::exception& error) {
   fail(ErrorCode::kData, "cannot read the provenance of {} ({}); restore the file", source, error.what());
+}
+
+std::string privacy_note() {
+  return fmt::format("The epsilon is a claim of whoever trained the generator; agon cannot verify it. {}",
+                     kPrivacyCaveat);
 }
 
 bool claims_privacy(const std::string& provenance) {

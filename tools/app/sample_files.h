@@ -13,8 +13,8 @@ namespace agon::app {
 /// JSON; "" if there is none. Throws Error(kData) if a file is malformed.
 std::string stored_provenance(const std::string& source);
 
-/// Accompanies an epsilon in JSON, as "privacy_note".
-constexpr const char* kClaimNote = "The epsilon is a claim of whoever trained the generator; agon cannot verify it.";
+/// Returns what accompanies a generator's epsilon in JSON, as "privacy_note".
+std::string privacy_note();
 
 /// Returns true if `provenance`, which is JSON or "", claims differential privacy. Nothing that real data have steered
 /// may carry such a claim. Throws like Provenance::parse().

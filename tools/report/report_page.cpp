@@ -221,6 +221,7 @@ std::string result_table(const std::vector<ReportedRun>& runs) {
                         escape_html(summary.value("weights_hash", "–")));
   }
   html += "</table></div>\n";
+  if (any_private) html += fmt::format("<p>{}</p>\n", kPrivacyCaveat);
   std::vector<json> all;
   for (const ReportedRun& run : runs) all.push_back(last_scores(run));
   if (const std::string reason = why_incomparable(all); !reason.empty())

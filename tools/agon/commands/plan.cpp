@@ -108,6 +108,7 @@ void add_plan(CLI::App& program) {
   command->callback([arguments, as_json] {
     const PlanResult result = plan_run(*arguments, terminal());
     *as_json ? fmt::print("{}\n", json_text(result.plan)) : print_plan(result.plan, result.settings);
+    if (result.plan.contains("privacy")) print_stderr("agon: {}\n", kPrivacyCaveat);
   });
 }
 

@@ -46,7 +46,7 @@ void add_train(CLI::App& program) {
   const auto as_json = add_training_options(*command, *arguments);
   command
       ->add_option("--summaries", arguments->summaries,
-                   "Train on these files of agon summarize, or on folders of them, in place of --data")
+                   "Train on these files of agon summarize, or on folders of them, in place of --data (experimental)")
       ->type_name("FILE");
   command
       ->add_option("--ca", arguments->authority.certificate,

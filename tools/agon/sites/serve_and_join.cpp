@@ -92,7 +92,7 @@ void add_serve(CLI::App& program) {
   add_tls_options(*command, arguments->credentials);
   command->footer(
       "The server and the sites can learn about each site's images, and any of them can spoil the model.\n"
-      "For differential privacy, see agon summarize.\n"
+      "For differential privacy (experimental), see agon summarize.\n"
       "Create the TLS files with agon certificates. Without them, all sites must run on this machine.\n\n"
       "Examples:\n"
       "  agon serve --sites 3 --minutes 10 --listen 0.0.0.0:7000 \\\n"

@@ -46,7 +46,7 @@ void print_summary(const SummarizeArguments& arguments, bool as_json) {
 void add_summarize(CLI::App& program) {
   const auto arguments = std::make_shared<SummarizeArguments>();
   CLI::App* command = program.add_subcommand(
-      "summarize", "Write a site's private summary for agon train --summaries, without a network");
+      "summarize", "Write a site's private summary, without a network (experimental and not independently audited)");
   command->add_option("REQUEST.toml", arguments->request,
                       "What the server asks for: epsilon, its unit, and the size, channels and classes of the images");
   command->add_option("--data", arguments->data, "Dataset file or folder")->required()->type_name("PATH");

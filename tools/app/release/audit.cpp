@@ -12,6 +12,7 @@
 #include "engine/nn/graph/model_hub.h"
 #include "engine/text.h"
 #include "tools/app/errors.h"
+#include "tools/app/format.h"
 #include "tools/app/outputs.h"
 #include "tools/app/release/audit_data.h"
 #include "tools/app/release/audit_run.h"
@@ -177,7 +178,7 @@ nlohmann::json AuditResult::to_json() const {
   nlohmann::json json = audit.to_json();
   json["provenance"] = provenance ? provenance->to_json() : nlohmann::json();
   json["privacy"] = provenance ? json["provenance"]["privacy"] : nlohmann::json();
-  if (!json["privacy"].is_null()) json["privacy_note"] = kClaimNote;
+  if (!json["privacy"].is_null()) json["privacy_note"] = privacy_note();
   json["page"] = page;
   if (filtered)
     json["without_copies"] = {{"path", filtered->kept > 0 ? nlohmann::json(filtered->path) : nlohmann::json()},
@@ -203,10 +204,10 @@ std::string guarantee_text(const std::optional<Provenance>& provenance) {
   return fmt::format(
       "Whoever trained this model claims differential privacy, with epsilon {:.3g} and delta {:g} for each {}; agon "
       "cannot verify that. If it is true, a test for whether {} was used that wrongly says yes for 1% of the unused "
-      "ones finds at most {:.1f}% of the used ones.{}",
+      "ones finds at most {:.1f}% of the used ones.{} {}",
       bound.epsilon, bound.delta, per_group ? "group (all images of a patient)" : "image",
       per_group ? "a group" : "an image", 100 * bound.tpr(),
-      per_group ? "" : " A person with several images is protected less.");
+      per_group ? "" : " A person with several images is protected less.", kPrivacyCaveat);
 }
 
 }  // namespace agon::app

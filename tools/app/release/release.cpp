@@ -344,7 +344,7 @@ json model_config(const SamplingSpec& spec) {
                  {"teacher", spec.has_teacher},
                  {"pixels", parse_json(spec.pixels.to_json())},
                  {"provenance", provenance ? provenance->to_json() : json()}};
-  if (claims_privacy(spec.provenance)) config["privacy_note"] = kClaimNote;
+  if (claims_privacy(spec.provenance)) config["privacy_note"] = privacy_note();
   return config;
 }
 

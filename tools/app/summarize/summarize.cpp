@@ -334,6 +334,7 @@ SummarizeResult summarize(SummarizeArguments arguments, const Frontend& frontend
   const Settings requested = read_request(arguments.request);
   apply_policy(arguments, frontend);
   check_summarize_arguments(arguments, frontend.force);
+  if (arguments.max_epsilon) frontend.print("agon: {}\n", kPrivacyCaveat);
   arguments.data = require_data_path(arguments.data);
   std::optional<PrivacyLedger> ledger;
   if (arguments.max_epsilon) ledger.emplace(ledger_folder(arguments.ledger), *arguments.max_epsilon, arguments.delta);

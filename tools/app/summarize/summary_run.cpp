@@ -8,6 +8,7 @@
 #include "algorithms/core/options.h"
 #include "algorithms/presets/presets.h"
 #include "engine/config/toml.h"
+#include "tools/app/format.h"
 #include "tools/app/sources.h"
 #include "tools/app/summarize/summaries.h"
 #include "tools/app/summarize/summarize.h"
@@ -79,9 +80,9 @@ DataSource open_summaries(const TrainArguments& arguments, PreparedRun& run, con
   if (arguments.workers && arguments.workers != 1)
     frontend.print("agon: --workers has no effect, because a private run has one summary for each site\n");
   DataSource data = summaries_data_source(find_summaries(arguments, run, frontend), run.settings, frontend);
-  if (const auto& privacy = config_of(run.settings).privacy; !data.guarantee.empty() && !run.quiet)
-    frontend.print("privacy: epsilon {:g} per {}, delta {:g}\n", privacy.epsilon,
-                   privacy.unit.empty() ? "image or group" : privacy.unit, privacy.delta);
+  if (const auto& privacy = config_of(run.settings).privacy; !data.guarantee.empty())
+    frontend.print("privacy: epsilon {:g} per {}, delta {:g}. {}\n", privacy.epsilon,
+                   privacy.unit.empty() ? "image or group" : privacy.unit, privacy.delta, kPrivacyCaveat);
   return data;
 }
 

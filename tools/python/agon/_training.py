@@ -55,7 +55,8 @@ def train(images: Any = None, labels: Any = None, *, workers: int | None = None,
         minutes: Training time on this machine, from which the networks and the number of iterations follow.
         iterations: Number of iterations, in place of `minutes`.
         algorithm: Such as "md-gan" or "fl-gan"; by default it follows from the data.
-        privacy_epsilon: Summarize the data with differential privacy and this epsilon, and train on the summary. Needs
+        privacy_epsilon: Summarize the data with differential privacy and this epsilon, and train on the summary. This is
+            experimental and not independently audited. Needs
             `size`, `channels`, `classes` (or `labels="none"`) and `privacy_unit` ("image" or "group").
         size: Pixels to which images are resized, as N or (height, width).
         seed: Seed of the run; by default 1, so that a call can be repeated and resumed.
@@ -104,6 +105,8 @@ def plan(images: Any = None, labels: Any = None, *, workers: int | None = None, 
 def summarize(images: Any, labels: Any = None, *, out: PathLike, request: Config = None, max_epsilon: float | None = None,
               trust_server: bool = False, name: str | None = None, ledger: PathLike | None = None, **settings: Any) -> Summary:
     """Write a site's one message, like `agon summarize`, in a child process that has no network.
+
+    Differential privacy in agon is experimental and not independently audited.
 
     Args:
         images: This site's data, as for `train()`. Arrays are stored in a private temporary file meanwhile.

@@ -522,7 +522,7 @@ const char* const kAuditLimits = R"html(<h2>What this audit cannot tell you</h2>
 another brightness, and if they are mirrored, inverted, shifted by up to a tenth, rotated by up to 10 degrees or cropped to 80%.
 It misses some of these, larger changes, copies of a part of an image, and new images of the same person. The membership inference attacks are simple ones, and measure an average over images. An attacker who trains
 shadow models, uses the generator's weights or sees the messages during training may do better, above all on unusual images.</p>
-<p>For a guarantee, train with differential privacy on summaries, which bounds what
+<p>Differential privacy, which is experimental in agon, bounds what
 any one image can contribute. See <code>docs/how-to/differential-privacy.md</code> in agon's documentation.</p>
 )html";
 
@@ -581,7 +581,8 @@ std::string audit_summary(const Audit& audit, const std::optional<Provenance>& p
     for (std::string line; std::getline(lines, line);) text += "  " + line + "\n";
   }
   for (const std::string& note : audit.notes) text += "Note: " + note + "\n";
-  if (audit.privacy) text += "This audit stays at home: the generator's epsilon does not cover it.\n";
+  if (audit.privacy)
+    text += fmt::format("This audit stays at home: the generator's epsilon does not cover it. {}\n", kPrivacyCaveat);
   return text + "Passing this audit is not a privacy guarantee.\n";
 }
 

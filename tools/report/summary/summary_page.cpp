@@ -38,9 +38,10 @@ std::string summary_guarantee(const DataSummary& summary, const nlohmann::json& 
       "<p>Differential privacy with <strong>epsilon {:g}</strong> and delta {:g} if one <strong>{}</strong> is added "
       "or "
       "removed, with the noise multiplier {:g}. This holds for the sums below, and for every generator and sample that "
-      "is computed from them alone.{}</p>\n",
+      "is computed from them alone.{} <strong>{}</strong></p>\n",
       request.epsilon, request.delta, request.unit == "group" ? "group (all images of a patient)" : "image",
-      request.noise_multiplier, request.unit == "group" ? "" : " A person with several images is protected less.");
+      request.noise_multiplier, request.unit == "group" ? "" : " A person with several images is protected less.",
+      kPrivacyCaveat);
   if (const auto& [sites, fingerprints, honest] = summary.aggregation; !sites.empty()) {
     html += fmt::format(
         "<p>The sums are masked, and can be read only as part of the total of these {} sites. This site takes "
