@@ -92,15 +92,18 @@ std::vector<std::string> look_alikes(const std::vector<std::string>& names) {
   return pairs;
 }
 
-std::vector<std::string> class_warnings(const std::vector<std::string>& names) {
+Findings class_warnings(const std::vector<std::string>& names) {
   static const std::set<std::string> kMissing = {"",     "-",   "?",    "na",   "n/a",       "#n/a",
                                                  "<na>", "nan", "none", "null", "unlabeled", "unlabelled"};
-  std::vector<std::string> warnings, missing, lists, negative;
+  Findings warnings;
+  std::vector<std::string> missing, lists, negative;
   if (const std::vector<std::string> pairs = look_alikes(names); !pairs.empty())
-    warnings.push_back(fmt::format(
-        "the classes {} look alike or may mean the same, but are trained as two{}; "
-        "spell them alike if they are one",
-        pairs.front(), pairs.size() > 1 ? fmt::format(", and so are {} more pairs", pairs.size() - 1) : ""));
+    warnings.push_back(
+        {Finding::kDoubtfulLabels,
+         fmt::format("the classes {} look alike or may mean the same, but are trained as two{}; "
+                     "spell them alike if they are one",
+                     pairs.front(),
+                     pairs.size() > 1 ? fmt::format(", and so are {} more pairs", pairs.size() - 1) : "")});
   for (const std::string& name : names) {
     if (kMissing.contains(name_key(name))) missing.push_back(name);
     if (parse_double(name) < 0) negative.push_back(name);
@@ -109,17 +112,20 @@ std::vector<std::string> class_warnings(const std::vector<std::string>& names) {
   if (negative.size() == 1 && names.size() > 2) missing.push_back(negative.front());  // -1 and 1 alone are classes
   if (!missing.empty())
     warnings.push_back(
-        fmt::format("{} may stand for a missing label, but is trained as a class; if so, remove those samples",
-                    quoted_names(missing)));
+        {Finding::kDoubtfulLabels,
+         fmt::format("{} may stand for a missing label, but is trained as a class; if so, remove those samples",
+                     quoted_names(missing))});
   if (!lists.empty())
     warnings.push_back(
-        fmt::format("labels such as {} look like lists, but each combination is trained as a class of its own",
-                    quoted_names({lists.front()})));
+        {Finding::kDoubtfulLabels,
+         fmt::format("labels such as {} look like lists, but each combination is trained as a class of its own",
+                     quoted_names({lists.front()}))});
   if (names.size() > 20 && std::ranges::all_of(names, is_numeric_class) &&
       parse_double(names.back()) > std::ssize(names))
     warnings.push_back(
-        "each number is trained as a class of its own; if they are quantities, pass their column or array as "
-        "--attributes");
+        {Finding::kDoubtfulLabels,
+         "each number is trained as a class of its own; if they are quantities, pass their column or array as "
+         "--attributes"});
   return warnings;
 }
 

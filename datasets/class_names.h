@@ -6,6 +6,7 @@
 #include <string>
 #include <vector>
 
+#include "datasets/finding.h"
 #include "engine/text.h"
 
 namespace agon {
@@ -22,9 +23,9 @@ std::string name_key(std::string_view name);
 /// two cases of a single letter are not a pair.
 std::vector<std::string> look_alikes(const std::vector<std::string>& names);
 
-/// Returns a message for each kind of class name that is probably not meant as a class of its own: look_alikes(), marks
+/// Returns a warning for each kind of class name that is probably not meant as a class of its own: look_alikes(), marks
 /// of a missing label such as -1 and "None", and lists of labels.
-std::vector<std::string> class_warnings(const std::vector<std::string>& names);
+Findings class_warnings(const std::vector<std::string>& names);
 
 /// Returns a message that names the classes that only one of two places has. Returns "" if there are none, if a place
 /// has no classes, or if `subset_is_fine` and one place has all classes of the other.

@@ -23,7 +23,6 @@
 #include "engine/io/files.h"
 #include "engine/text.h"
 #include "kernels/error.h"
-#include "kernels/runtime/log.h"
 
 namespace agon {
 namespace {
@@ -69,6 +68,12 @@ std::string summary(const char* split, const Dataset& data) {
                                        : "images",
                      data.channels(), data.height(), data.width(), data.is_float() ? "F32" : "U8",
                      checksum_text(data.checksum()));
+}
+
+std::string finding_lines(const Findings& findings) {
+  std::string text;
+  for (const Finding& one : findings) text += fmt::format("{}: {}\n", name(one.severity()), one.message());
+  return text;
 }
 
 /// Formats the number of samples of each class.
@@ -202,7 +207,7 @@ Partition partition_groups(const Dataset& data, int64_t workers, const Partition
 
 std::vector<std::string> convert(const std::string& kind, const std::string& source, const std::string& destination,
                                  const ReadOptions& options) {
-  const ReadingReport report(options);
+  ReadingReport report(options);
   const std::string expected = kind.empty() ? "a dataset" : reader(kind).expects;
   if (!fs::exists(source)) fail(ErrorCode::kData, "there is no file or folder {}; expected {}", source, expected);
   const Reader& format = kind.empty() ? detect_format(source) : reader(kind);
@@ -221,12 +226,18 @@ std::vector<std::string> convert(const std::string& kind, const std::string& sou
       white += std::ranges::all_of(values, [](uint8_t value) { return value == 255; });
     };
   std::vector<std::string> written = pack(destination, source, raw.train, raw.test);
+  Findings late;  // These need the pixels.
   if (4 * (dark + white) > raw.train.count)
-    log_warning(
-        "{}: {} of the {} training images are black or white throughout; check --window and --size, and whether "
-        "masks are among the images",
-        source, dark + white, raw.train.count);
-  if (raw.test) warn_about_near_duplicates(read_packed(written.front()), read_packed(written.back()));
+    late.push_back(
+        {Finding::kDoubtfulPixels, fmt::format("{} of the {} training images are black or white throughout; check "
+                                               "--window and --size, and whether masks are among the images",
+                                               dark + white, raw.train.count)});
+  if (late.empty() && !raw.test) return written;
+  Dataset train = read_packed(destination);
+  if (raw.test) add_findings(late, near_duplicate_warnings(train, read_packed(written.back())));
+  ReadingReport::add(train.name(), late);
+  train.add_findings(late);
+  if (!late.empty()) write_packed(destination, train, "train");
   return written;
 }
 
@@ -260,16 +271,16 @@ std::string write_index(const std::string& source, const std::string& destinatio
   std::set<std::string> labels;
   for (const SkippedFile& file : index.tree.skipped)
     unused["files have no row (" + file.reason + ")"].push_back(file.name);
-  const std::vector<const char*> omissions = index.omissions();
+  const std::vector<Lack> omissions = index.omissions();
   for (size_t i = 0; i < index.rows.size(); ++i)
-    if (omissions[i])
-      unused[fmt::format("rows are left out unless you complete them ({})", omissions[i])].push_back(
+    if (omissions[i] != Lack::kNothing)
+      unused[fmt::format("rows are left out unless you complete them ({})", lack_text(omissions[i]))].push_back(
           index.rows[i].file);
     else if (!index.rows[i].label.empty())
       labels.insert(index.rows[i].label);
   std::string text = fmt::format("wrote {} with {} rows\n", destination, index.rows.size());
   for (const auto& [what, names] : unused) text += fmt::format("{} {}, such as {}\n", names.size(), what, names[0]);
-  for (const std::string& note : index.notes) text += fmt::format("note: {}\n", note);
+  text += finding_lines(index.findings);
   if (!labels.empty() && !index.class_names.empty() && index.class_names != sorted_class_names(labels))
     text += fmt::format("note: Pass --classes '{}' with the table to keep the list of classes\n",
                         fmt::join(index.class_names, ","));
@@ -286,7 +297,7 @@ std::string describe(const DataSource& source) {
   std::string text = fmt::format("source {}\n", source.train.name()) + summary("train", source.train);
   if (source.test) text += summary("test", *source.test);
   text += class_summary(source) + annotation_summary(source.train);
-  for (const std::string& note : source.train.notes()) text += fmt::format("note: {}\n", note);
+  text += finding_lines(source.train.findings());
   if (const std::string pixels = source.train.pixel_info().text(); !pixels.empty())
     text += fmt::format("note: {}\n", pixels);
   return text + flaw_warnings(source);
@@ -342,7 +353,7 @@ std::string split(const Dataset& data, const std::string& folder, int64_t worker
 }
 
 std::string split_sites(const std::string& source, const std::string& folder, ReadOptions options) {
-  const ReadingReport report(options);
+  ReadingReport report(options);
   options.data_dependent = false;
   const RawSource raw = hold_out(read_raw(detect_format(source), source, options), options);
   std::map<std::string, RawSplit> sites = split_by_site(raw.train), tests;

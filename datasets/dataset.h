@@ -7,6 +7,7 @@
 #include <vector>
 
 #include "datasets/annotations.h"
+#include "datasets/finding.h"
 #include "datasets/pixel_info.h"
 
 namespace agon {
@@ -28,9 +29,8 @@ struct DatasetContents {
   std::optional<uint64_t> checksum;      ///< if known; avoids reading a large memory-mapped file
   std::vector<Window> windows;           ///< [channels], the source's units of `floats`; empty: they were not scaled
   std::vector<int64_t> sample_shape;     ///< one sample's shape in the source array, if not [channels, height, width]
-  std::vector<std::string> notes;        ///< how the source was changed or filtered, in sentences for people
+  Findings findings;                     ///< what reading the source has found
   PixelInfo pixel_info;                  ///< what the values mean
-  bool omits_other_data = false;         ///< the source is a folder that also holds data in another format
   Annotations annotations;               ///< masks, attributes and groups
 };
 
@@ -73,12 +73,12 @@ class Dataset {
   const std::vector<Window>& windows() const { return contents_.windows; }
   /// Returns one sample's shape in the source array; empty if it is [channels, height, width].
   const std::vector<int64_t>& sample_shape() const { return contents_.sample_shape; }
-  /// Returns how the source was changed or filtered while it was read, such as its skipped files. For display only.
-  const std::vector<std::string>& notes() const { return contents_.notes; }
+  /// Returns the notes on how the source was read, and the warnings about it.
+  const Findings& findings() const { return contents_.findings; }
+  /// Appends those of `more` that are new to findings().
+  void add_findings(const Findings& more) { agon::add_findings(contents_.findings, more); }
   /// Returns what the values of the samples mean.
   const PixelInfo& pixel_info() const { return contents_.pixel_info; }
-  /// Returns true if the samples are from a folder that also holds data in another format, which were not read.
-  bool omits_other_data() const { return contents_.omits_other_data; }
 
   /// Returns the masks, attributes and groups.
   const Annotations& annotations() const { return contents_.annotations; }

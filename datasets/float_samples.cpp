@@ -18,9 +18,8 @@ DatasetContents description_of(const Dataset& data) {
           .width = data.width(),
           .labels = data.labels(),
           .class_names = data.class_names(),
-          .notes = data.notes(),
+          .findings = data.findings(),
           .pixel_info = data.pixel_info(),
-          .omits_other_data = data.omits_other_data(),
           .annotations = data.annotations()};
 }
 

@@ -38,23 +38,29 @@ std::vector<bool> hashed_tenth(const RawSplit& all) {
   return chosen;
 }
 
+/// Records and reports a `problem` of the held-out split of `train`.
+void warn_about_split(RawSplit& train, const std::string& problem) {
+  const Findings warnings{{Finding::kPoorSplit, problem + "; provide a test split, or pass --hold-out no"}};
+  add_findings(train.findings, warnings);
+  ReadingReport::add(train.name, warnings);
+}
+
 /// Warns if the held-out split is too small or too large, or takes all images of a class or a site.
-void warn_about_split(const RawSplit& train, const RawSplit& test) {
-  constexpr const char* kAdvice = "provide a test split, or pass --hold-out no";
+void check_split(RawSplit& train, const RawSplit& test) {
   const int64_t all = train.count + test.count;
   if (test.count < kMinUsefulHeldOut)
-    log_warning("{}: only {} of its {} images are held out, too few for reliable scores and audits; {}", train.name,
-                test.count, all, kAdvice);
+    warn_about_split(train, fmt::format("only {} of its {} images are held out, too few for reliable scores and audits",
+                                        test.count, all));
   else if (4 * test.count > all)
-    log_warning("{} has so few patients or volumes that {} of its {} images are held out; {}", train.name, test.count,
-                all, kAdvice);
+    warn_about_split(
+        train, fmt::format("it has so few patients or volumes that {} of its {} images are held out", test.count, all));
   const auto check = [&](const char* kind, const std::vector<int32_t>& trained, const std::vector<int32_t>& held,
                          const std::vector<std::string>& names) {
     std::set<int32_t> lost(held.begin(), held.end());
     for (const int32_t index : trained) lost.erase(index);
     if (!lost.empty())
-      log_warning("{}: all images of the {} \"{}\"{} are held out; {}", train.name, kind, names[*lost.begin()],
-                  lost.size() > 1 ? fmt::format(" and of {} more", lost.size() - 1) : "", kAdvice);
+      warn_about_split(train, fmt::format("all images of the {} \"{}\"{} are held out", kind, names[*lost.begin()],
+                                          lost.size() > 1 ? fmt::format(" and of {} more", lost.size() - 1) : ""));
   };
   check("class", train.labels, test.labels, train.class_names);
   check("site", train.sites, test.sites, train.site_names);
@@ -110,7 +116,7 @@ DataSource with_options(DataSource source, const std::string& path, const ReadOp
         path);
   if (!changes_samples(train, options)) {
     check_window_allowed(train.pixel_info(), options, path);
-    for (const std::string& warning : class_warnings(train.class_names())) log_warning("{}: {}", path, warning);
+    source.train.add_findings(class_warnings(train.class_names()));
     return source;
   }
   if (train.is_float() && changes_shape(train, options))
@@ -127,13 +133,15 @@ DataSource load_packed(const std::string& path, bool with_test) {
   if (!fs::exists(sibling)) {
     const bool unscaled = source.train.is_float() && source.train.windows().empty();
     if (with_test && !unscaled) source = in_memory(hold_out({.train = unpacked(source.train)}));
-    if (source.test) warn_about_near_duplicates(source.train, *source.test);
+    if (source.test) source.train.add_findings(near_duplicate_warnings(source.train, *source.test));
     return source;
   }
   check_not_generated(sibling, path);
   source.test = rescale(read_packed(sibling), units_of(source.train));
   check_alike(source.train, path, *source.test, sibling);
-  warn_about_pixels(source.train.pixel_info(), path, source.test->pixel_info(), sibling);
+  for (const std::string& difference :
+       pixel_differences(source.train.pixel_info(), "the training split", source.test->pixel_info(), "its test split"))
+    source.train.add_findings({{Finding::kDoubtfulPixels, difference}});
   return source;
 }
 
@@ -145,8 +153,7 @@ void check_exists(const std::string& path) {
          path, format_list(names), nearest(path, names));
 }
 
-DataSource load(const std::string& path_or_name, uint64_t seed, const ReadOptions& options, bool with_test) {
-  const ReadingReport report(options);
+DataSource read_source(const std::string& path_or_name, uint64_t seed, const ReadOptions& options, bool with_test) {
   const std::vector<std::string> names = synthetic_names();
   if (std::find(names.begin(), names.end(), path_or_name) != names.end())
     return with_options(synthesize(path_or_name, {.seed = seed}), path_or_name, options);
@@ -155,24 +162,33 @@ DataSource load(const std::string& path_or_name, uint64_t seed, const ReadOption
   if (is_packed_file(path, options)) return with_options(load_packed(path, with_test), path, options);
   RawSource raw = read_raw(detect_format(path), path, options);
   if (with_test) raw = hold_out(std::move(raw));
-  const DataSource source = in_memory(raw);
-  if (with_test && source.test) warn_about_near_duplicates(source.train, *source.test);
+  DataSource source = in_memory(raw);
+  if (with_test && source.test) source.train.add_findings(near_duplicate_warnings(source.train, *source.test));
   if (raw.train.sites.empty()) return source;
   raw.train.image = unpacked(source.train).image;  // decoded already
+  raw.train.findings = source.train.findings();
   std::vector<Site> sites;
   for (const auto& [name, split] : split_by_site(raw.train)) sites.push_back(make_site(name, {in_memory(split)}));
   return sites_data_source(std::move(sites), &source);
 }
 
+DataSource load(const std::string& path_or_name, uint64_t seed, const ReadOptions& options, bool with_test) {
+  ReadingReport report(options);
+  DataSource source = read_source(path_or_name, seed, options, with_test);
+  ReadingReport::add(source.train.name(), warnings_among(source.train.findings()));
+  return source;
+}
+
 }  // namespace
 
 std::optional<RawSplit> training_split(const std::string& path, const ReadOptions& options) {
-  const ReadingReport report(options);
+  ReadingReport report(options);
   check_exists(path);
   if (!is_packed_file(path, options)) return hold_out(read_raw(detect_format(path), path, options), options).train;
   const Dataset packed = read_packed(path);
   if (packed.is_float() || changes_samples(packed, options) || !options.classes.empty()) return std::nullopt;
   check_window_allowed(packed.pixel_info(), options, path);
+  ReadingReport::add(packed.name(), warnings_among(packed.findings()));
   return fs::exists(test_sibling(path)) ? unpacked(packed) : hold_out({.train = unpacked(packed)}, options).train;
 }
 
@@ -196,15 +212,15 @@ RawSource hold_out(RawSource source) {
   if (source.test || all.count < kMinImagesToSplit) return source;
   const std::vector<bool> chosen = held_out_mask(all);
   if (chosen.empty()) {
-    log_warning("{} has too few distinct images or patients to hold any out: scores are computed on training images",
-                all.name);
+    warn_about_split(
+        all, "it has too few distinct images or patients to hold any out: scores are computed on training images");
     return source;
   }
   // Name all classes now, because the highest label may end up in only one of the splits.
   const int64_t classes = classes_of(all.name, all.count, all.labels, all.class_names);
   for (int64_t c = std::ssize(all.class_names); c < classes; ++c) all.class_names.push_back(std::to_string(c));
   RawSource split{.train = part_of_split(all, chosen, false), .test = part_of_split(all, chosen, true)};
-  warn_about_split(split.train, *split.test);
+  check_split(split.train, *split.test);
   return split;
 }
 

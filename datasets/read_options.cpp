@@ -107,6 +107,9 @@ ReadOptions read_options(const Keys& keys) {
                                "DICOM file is read as one volume; 0 reads every slice as an image.");
   options.skip_bad =
       keys.flag("data.skip_bad", false, "Whether to leave out files that cannot be decoded, instead of failing.");
+  options.keep_burned_in_text = keys.flag(
+      "data.keep_burned_in_text", false,
+      "Whether to read DICOM images that declare identifying text in their pixels, instead of leaving them out.");
   options.labels = keys.text("data.labels", "",
                              "Source of the labels: FILE:COLUMN of a CSV or JSONL file, folders, folders:LEVEL or "
                              "none; by default, an obvious table or else the class folders.");

@@ -122,6 +122,7 @@ Dataset concatenate(const std::vector<Dataset>& parts, const DatasetMetadata& me
                       .checksum = 0};  // DatasetMetadata keeps the checksums of the parts
   for (const Dataset& part : parts) {
     all.count += part.count();
+    add_findings(all.findings, warnings_among(part.findings()));
     const std::vector<int32_t> labels = labels_in(class_names_of(part), classes);
     for (const int32_t label : part.labels()) all.labels.push_back(labels[label]);
   }
@@ -175,7 +176,8 @@ DatasetMetadata metadata_of(const Dataset& data) {
                       .checksums = {data.checksum()},
                       .units = units_of(data),
                       .pixels = data.pixel_info(),
-                      .annotations = AnnotationInfo::of(data.annotations(), data.labels())};
+                      .annotations = AnnotationInfo::of(data.annotations(), data.labels()),
+                      .warnings = warning_kinds(data.findings())};
   one.classes = class_names_of(data);
   return one;
 }
@@ -327,6 +329,7 @@ DatasetMetadata merge_metadata(const std::vector<DatasetMetadata>& parts, const 
       for (size_t label = 0; label < std::min(own.size(), labels.size()); ++label) counts[labels[label]] += own[label];
     }
     all.checksums.insert(all.checksums.end(), part.checksums.begin(), part.checksums.end());
+    all.warnings.insert(part.warnings.begin(), part.warnings.end());
     if (&part != &parts.front()) add_checksum(part.checksum);
     // A renamed class may change the labels, and a resumed run must notice that.
     if (!keeps_labels(part.classes, all.classes))
@@ -401,6 +404,7 @@ std::string DatasetMetadata::to_json() const {
   if (!units.empty()) json["units"] = units.to_json();
   if (!pixels.empty()) json["pixels"] = pixels.to_json();
   if (const std::string text = annotations.to_json(); !text.empty()) json["annotations"] = text;
+  if (!warnings.empty()) json["warnings"] = warning_names(warnings);
   return json_text(json);
 }
 
@@ -435,6 +439,8 @@ DatasetMetadata DatasetMetadata::from_json(const std::string& text) {
     for (const AnnotationInfo::Component& component : parsed.annotations.components)
       valid = valid && component.label < std::max<int64_t>(1, std::ssize(parsed.classes));
     parsed.pixels = PixelInfo::from_json(json.value("pixels", ""), "the metadata of a site");
+    if (json.contains("warnings"))
+      parsed.warnings = parse_warning_kinds(UntrustedJson::parse(text, "the metadata of a site").at("warnings"));
     for (const int64_t side : shape) valid = valid && in_range(side, 1);
   } catch (const nlohmann::json::exception&) {
     valid = false;
@@ -456,7 +462,7 @@ DatasetMetadata DatasetMetadata::from_json(const std::string& text) {
 }
 
 Site load_site(const std::string& path, std::string name, ReadOptions options) {
-  const ReadingReport report(options);
+  ReadingReport report(options);
   options.data_dependent = false;
   std::error_code ignored;
   std::vector<std::string> files;
@@ -471,15 +477,17 @@ Site load_site(const std::string& path, std::string name, ReadOptions options) {
              "expected only packed files (one per worker) in {}, found the folder {} as well; move it out", path,
              fs::path(other).filename().string());
   }
-  if (files.empty()) {
+  Findings warnings;
+  if (files.empty())
     files = {path};
-  } else if (const OtherData other = find_other_data(path, "packed"); !other.message.empty()) {
-    log_warning("warning: {}: {}", path, other.message);
-  }
+  else if (const OtherData other = find_other_data(path, "packed"); !other.message.empty())
+    warnings.push_back({Finding::kOtherData, other.message});
+  ReadingReport::add(path, warnings);
   std::vector<Dataset> data;
   for (const std::string& file : files)
     data.push_back(options.hold_out.value_or(false) ? load_with_test(file, /*seed=*/1, options).train
                                                     : load_data(file, /*seed=*/1, options).train);
+  data.front().add_findings(warnings);
   Site site = make_site(name.empty() ? name_of(path) : name, std::move(data));
   DifferenceFinder finder;
   for (size_t n = 0; files.size() > 1 && n < files.size(); ++n) finder.add(metadata_of(site.data[n]), files[n]);
@@ -507,7 +515,7 @@ std::vector<std::string> list_sites(const std::string& folder) {
 }
 
 std::vector<Site> load_sites(const std::string& folder, const ReadOptions& options) {
-  const ReadingReport report(options);
+  ReadingReport report(options);
   std::vector<Site> sites;
   for (const std::string& path : list_sites(folder)) sites.push_back(load_site(path, "", options));
   return sites;
@@ -602,6 +610,8 @@ void warn_about_differences(const DataSource& source) {
   for (const DatasetMetadata& site : source.sites->metadata()) finder.add(site, "site " + site.site);
   const AnnotationInfo& all = source.sites->all().annotations;
   for (const DatasetMetadata& site : source.sites->metadata()) {
+    if (source.sites->local_dataset().count() == 0)  // Otherwise, reading has shown them.
+      for (const Finding::Kind kind : site.warnings) log_warning("warning: site {}: {}", site.site, warning_text(kind));
     if (site.annotations.mask_values.size() == 1)
       log_warning(
           "warning: all masks of site {} are empty; if its images were not annotated, they teach that what they "

@@ -26,6 +26,7 @@ struct DatasetMetadata {
   SampleUnits units;                          ///< of F32 samples
   PixelInfo pixels;                           ///< what the values mean
   AnnotationInfo annotations;                 ///< of its masks and attributes
+  WarningKinds warnings;                      ///< that reading its data gave
 
   /// Serializes the metadata for a join request or a run manifest.
   std::string to_json() const;

@@ -26,6 +26,7 @@ Provenance Provenance::of(const TrainContext& context, const DataSource& data) {
   if (!data.guarantee.empty() && !result.pretrained) result.privacy = nlohmann::json::parse(data.guarantee);
   if (data.sites) result.sites = std::ssize(data.sites->metadata());
   if (!data.summaries.empty()) return result;
+  result.warnings = data.sites ? data.sites->all().warnings : warning_kinds(data.train.findings());
   if (data.sites) {
     const DatasetMetadata& all = data.sites->all();
     const std::vector<int64_t> sizes = sizes_of(all.workers);
@@ -47,8 +48,11 @@ nlohmann::json Provenance::to_json() const {
     parts.push_back({{"images", part.images}});
     if (!part.checksum.empty()) parts.back()["checksum"] = part.checksum;
   }
-  return {{"privacy", privacy},   {"pretrained", pretrained}, {"data", parts}, {"test_split", test_split},
-          {"all_used", all_used}, {"workers", workers},       {"sites", sites}};
+  nlohmann::json json = {
+      {"privacy", privacy},   {"pretrained", pretrained}, {"data", parts}, {"test_split", test_split},
+      {"all_used", all_used}, {"workers", workers},       {"sites", sites}};
+  if (!warnings.empty()) json["warnings"] = warning_names(warnings);
+  return json;
 }
 
 std::optional<Provenance> Provenance::parse(const std::string& text, const std::string& source) {
@@ -64,6 +68,8 @@ std::optional<Provenance> Provenance::parse(const std::string& text, const std::
     json.at("all_used").get_to(result.all_used);
     json.at("workers").get_to(result.workers);
     json.at("sites").get_to(result.sites);
+    if (json.contains("warnings"))
+      result.warnings = parse_warning_kinds(UntrustedJson::parse(text, "the provenance of " + source).at("warnings"));
     bool valid = json.at("data").is_array();
     for (const nlohmann::json& part : json.at("data")) {
       const Part& one = result.data.emplace_back(Part{part.value("images", int64_t{0}), part.value("checksum", "")});

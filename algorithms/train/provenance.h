@@ -33,7 +33,8 @@ struct Provenance {
   bool test_split = false;  ///< the data had a test split, their own or a held-out one; false with sites
   bool all_used = true;     ///< every image of `data` was given to a worker
   int64_t workers = 0;
-  int64_t sites = 0;  ///< 0 if one dataset was partitioned
+  int64_t sites = 0;      ///< 0 if one dataset was partitioned
+  WarningKinds warnings;  ///< that reading the data gave, at any site
 
   /// Returns the provenance of the generators of a run. It is the same on every rank.
   static Provenance of(const TrainContext& context, const DataSource& data);

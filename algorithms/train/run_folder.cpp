@@ -72,9 +72,15 @@ std::vector<std::string> changed_settings(const std::string& before, const std::
   return list;
 }
 
-/// Returns the notes of the training data, such as their window, as TOML comments.
+/// Returns the findings about the training data, such as their window, as TOML comments.
 std::string data_comments(const DataSource& data) {
-  std::vector<std::string> notes = data.train.notes();
+  std::vector<std::string> notes;
+  for (const Finding& one : data.train.findings())
+    notes.push_back((one.severity() == Severity::kWarning ? "warning: " : "") + one.text);
+  if (data.sites)
+    for (const DatasetMetadata& site : data.sites->metadata())
+      for (const Finding::Kind kind : site.warnings)
+        notes.push_back(fmt::format("warning: site {}: {}", site.site, warning_text(kind)));
   const PixelInfo& pixels = data.sites ? data.sites->all().pixels : data.train.pixel_info();
   if (const std::string line = pixels.text(); !line.empty()) notes.push_back(line);
   std::string text;

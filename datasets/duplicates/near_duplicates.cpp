@@ -2,6 +2,7 @@
 // are correlated, because most images of one kind, such as X-rays, agree in their coarse shapes.
 #include "datasets/duplicates/near_duplicates.h"
 
+#include <fmt/format.h>
 #include <algorithm>
 #include <array>
 #include <cmath>
@@ -11,7 +12,6 @@
 #include <tuple>
 
 #include "datasets/formats/parallel.h"
-#include "kernels/runtime/log.h"
 
 namespace agon {
 namespace near_duplicates {
@@ -199,13 +199,16 @@ NearDuplicates find_near_duplicates(const Dataset& train, const Dataset& test) {
   return result;
 }
 
-void warn_about_near_duplicates(const Dataset& train, const Dataset& test) {
-  if (const NearDuplicates near = find_near_duplicates(train, test); near.are_many())
-    log_warning(
-        "warning: {}: {} of {} held-out images examined are near duplicates of training images, such as test[{}] of "
-        "train[{}], so scores are too good and audits cannot pass; give the frames of a video, or the copies of an "
-        "image, one group in the table of agon data index or in an array \"groups\"",
-        train.name(), near.found, near.examined, near.test, near.train);
+Findings near_duplicate_warnings(const Dataset& train, const Dataset& test) {
+  const NearDuplicates near = find_near_duplicates(train, test);
+  if (!near.are_many()) return {};
+  return {
+      {Finding::kSplitsOverlap,
+       fmt::format(
+           "{} of {} held-out images examined are near duplicates of training images, such as test[{}] of "
+           "train[{}], so scores are too good and audits cannot pass; give the frames of a video, or the copies of an "
+           "image, one group in the table of agon data index or in an array \"groups\"",
+           near.found, near.examined, near.test, near.train)}};
 }
 
 }  // namespace agon

@@ -24,7 +24,7 @@ struct NearDuplicates {
 /// nothing if the shapes differ, or have fewer than 16 x 16 pixels. The result does not depend on the threads.
 NearDuplicates find_near_duplicates(const Dataset& train, const Dataset& test);
 
-/// Logs a warning if find_near_duplicates() finds many. It depends on the data, so a private run must not call it.
-void warn_about_near_duplicates(const Dataset& train, const Dataset& test);
+/// Returns a warning if find_near_duplicates() finds many. It depends on the data, so a private run must not call it.
+Findings near_duplicate_warnings(const Dataset& train, const Dataset& test);
 
 }  // namespace agon

@@ -94,9 +94,10 @@ void label_by_foreground(RawSource& source) {
     for (const std::string& name : own)
       split->labels.push_back(static_cast<int32_t>(std::distance(classes.begin(), classes.find(name))));
   }
-  std::vector<std::string>& notes = source.train.notes;
-  notes.push_back(values.size() > 2 ? "An image's class is the smallest structure in its mask."
-                                    : "An image's class says whether its mask has any foreground.");
+  Findings& findings = source.train.findings;
+  findings.push_back({Finding::kMasks, values.size() > 2
+                                           ? "An image's class is the smallest structure in its mask."
+                                           : "An image's class says whether its mask has any foreground."});
 }
 
 Dataset with_mask_channels(const Dataset& data, const std::vector<uint8_t>& mask_values, bool only_masks) {

@@ -63,6 +63,18 @@ Annotations read_annotations(const SafetensorsFile& file, const DatasetContents&
   return annotations;
 }
 
+Findings read_findings(const SafetensorsFile& file) {
+  if (file.metadata("format") != kFormat) return {};
+  Findings findings =
+      parse_findings(UntrustedJson::parse(file.metadata("findings", "[]"), "the findings in " + file.path()));
+  if (const std::vector<std::string> notes = file.names("notes"); !notes.empty())
+    findings.push_back(
+        {Finding::kEarlierVersion, fmt::format("it is from an earlier version of agon, which did not tell warnings "
+                                               "from notes; convert its source again. Its notes are: {}",
+                                               fmt::join(notes, " "))});
+  return findings;
+}
+
 PixelInfo read_pixel_info(const SafetensorsFile& file) {
   if (!file.metadata("pixels").empty() || file.metadata("notes").empty())
     return PixelInfo::from_json(file.metadata("pixels"), file.path());
@@ -94,14 +106,14 @@ void add_samples(SafetensorsWriter& writer, bool is_float, const std::vector<int
 
 /// Adds the labels and the metadata.
 void add_description(SafetensorsWriter& writer, const std::string& source, const std::vector<std::string>& class_names,
-                     const std::vector<std::string>& notes, const PixelInfo& pixels, const std::string& split,
+                     const Findings& findings, const PixelInfo& pixels, const std::string& split,
                      const std::vector<int32_t>& labels) {
   if (!labels.empty()) writer.add("labels", "I32", {static_cast<int64_t>(labels.size())}, labels.data());
   writer.metadata("format", kFormat);
   writer.metadata("source", source);
   writer.metadata("split", split);
   if (!class_names.empty()) writer.metadata("class_names", json_text(class_names));
-  if (!notes.empty()) writer.metadata("notes", json_text(notes));
+  if (!findings.empty()) writer.metadata("findings", findings_json(findings));
   writer.metadata("pixels", pixels.to_json());
 }
 
@@ -131,9 +143,8 @@ RawSplit unpacked(const Dataset& data) {
                  .width = data.width(),
                  .labels = data.labels(),
                  .class_names = data.class_names(),
-                 .notes = data.notes(),
+                 .findings = data.findings(),
                  .pixel_info = data.pixel_info(),
-                 .omits_other_data = data.omits_other_data(),
                  .windows = data.windows(),
                  .sample_shape = data.sample_shape(),
                  .annotations = data.annotations()};
@@ -159,7 +170,7 @@ Dataset read_packed(const SafetensorsFile& file, std::shared_ptr<const void> sto
                            .width = images.shape[3],
                            .class_names = file.names("class_names"),
                            .storage = std::move(storage),
-                           .notes = file.names("notes"),
+                           .findings = read_findings(file),
                            .pixel_info = read_pixel_info(file)};
   contents.annotations = read_annotations(file, contents);
   if (file.contains("labels")) contents.labels = read_labels(file);
@@ -213,7 +224,7 @@ void write_packed(AtomicFile& file, const Dataset& data, const std::string& spli
     for (int32_t index : *subset) labels.push_back(data.labels()[index]);
   }
   SafetensorsWriter writer;
-  add_description(writer, data.name(), data.class_names(), data.notes(), data.pixel_info(), split, labels);
+  add_description(writer, data.name(), data.class_names(), data.findings(), data.pixel_info(), split, labels);
   if (!provenance.empty()) writer.metadata("provenance", provenance);
 
   const int64_t count = subset != nullptr ? static_cast<int64_t>(subset->size()) : data.count();
@@ -237,7 +248,7 @@ void write_packed(AtomicFile& file, const Dataset& data, const std::string& spli
 
 void write_packed(AtomicFile& file, const RawSplit& data, const std::string& split) {
   SafetensorsWriter writer;
-  add_description(writer, data.name, data.class_names, data.notes, data.pixel_info, split, data.labels);
+  add_description(writer, data.name, data.class_names, data.findings, data.pixel_info, split, data.labels);
   if (data.is_float()) writer.metadata("units", units_of(data.windows, data.sample_shape).to_json());
   add_samples(writer, data.is_float(), {data.count, data.channels, data.height, data.width}, data.annotations,
               [&](const SafetensorsWriter::Sink& sink) {

@@ -21,7 +21,6 @@
 #include "engine/io/checksum.h"
 #include "engine/text.h"
 #include "kernels/error.h"
-#include "kernels/runtime/log.h"
 
 namespace agon {
 namespace {
@@ -92,10 +91,11 @@ RawSplit with_flips(const RawSplit& original) {
 }
 
 /// Notes that `options` make several samples of one image.
-void note_copies(const ReadOptions& options, std::vector<std::string>& notes) {
-  if (options.flip) notes.push_back("Each image is also used flipped from left to right.");
+void note_copies(const ReadOptions& options, Findings& findings) {
+  if (options.flip) findings.push_back({Finding::kPixels, "Each image is also used flipped from left to right."});
   if (options.resize == Resize::kRandomCrop)
-    notes.push_back(fmt::format("{} random patches were cut from each larger image.", options.crops));
+    findings.push_back(
+        {Finding::kPixels, fmt::format("{} random patches were cut from each larger image.", options.crops)});
 }
 
 /// Resizes or crops the images of a split as `options` say.
@@ -103,10 +103,11 @@ RawSplit scaled(RawSplit split, const ReadOptions& options) {
   const int64_t height = split.height, width = split.width, channels = split.channels;
   const int64_t to_height = options.size, to_width = options.width > 0 ? options.width : options.size;
   if (options.size == 0 || (height == to_height && width == to_width)) return split;
-  note_cropping(height, width, options, split.notes);
+  note_cropping(height, width, options, split.findings);
   if (channels == 4 && split.pixel_info.is_color_or_gray(channels) && options.resize != Resize::kRandomCrop)
-    split.notes.push_back(
-        "The four channels were resized separately; if the last is alpha, resize image files instead.");
+    split.findings.push_back(
+        {Finding::kPixels,
+         "The four channels were resized separately; if the last is alpha, resize image files instead."});
   if (cropped_fraction(height, width, {.size = options.size, .width = options.width}) > 0)
     split.pixel_info.resize = options.resize.value_or(Resize::kCrop);
   if (options.resize == Resize::kRandomCrop) {
@@ -164,23 +165,28 @@ RawSplit with_halves_stacked(RawSplit split, bool left_is_last) {
   };
   split.width = half;
   split.pixel_info.bands = split.channels *= 2;
-  split.notes.push_back(fmt::format(
-      "The {} half of each image became its last channels; gan.condition_channels={} makes it the condition.",
-      left_is_last ? "left" : "right", split.channels / 2));
+  split.findings.push_back(
+      {Finding::kLayout,
+       fmt::format(
+           "The {} half of each image became its last channels; gan.condition_channels={} makes it the condition.",
+           left_is_last ? "left" : "right", split.channels / 2)});
   return split;
 }
 
 /// Warns about classes that are probably not what the user means.
-void warn_about_classes(const RawSource& source) {
-  const RawSplit& train = source.train;
-  for (const std::string& warning : class_warnings(train.class_names)) log_warning("{}: {}", train.name, warning);
+void warn_about_classes(RawSource& source) {
+  RawSplit& train = source.train;
+  add_findings(train.findings, class_warnings(train.class_names));
   if (!source.test || train.labels.empty()) return;
   const std::set<int32_t> trained(train.labels.begin(), train.labels.end());
   const auto unseen = std::ranges::find_if(source.test->labels, [&](int32_t one) { return !trained.contains(one); });
   if (unseen != source.test->labels.end())
-    log_warning(
-        "{}: class \"{}\" is only in the test split; check that both splits name and number their classes alike",
-        train.name, *unseen < std::ssize(train.class_names) ? train.class_names[*unseen] : std::to_string(*unseen));
+    add_findings(
+        train.findings,
+        {{Finding::kDoubtfulLabels,
+          fmt::format(
+              "class \"{}\" is only in the test split; check that both splits name and number their classes alike",
+              *unseen < std::ssize(train.class_names) ? train.class_names[*unseen] : std::to_string(*unseen))}});
 }
 
 /// Applies options.masks and options.attributes as far as the reader has not.
@@ -311,7 +317,7 @@ RawSource read_raw(const Reader& reader, const std::filesystem::path& path, cons
   for (const int64_t side : {options.size, options.width})
     if (side < 0 || side > kMaxImageSide)
       fail(ErrorCode::kUsage, "expected a size from 1 to {} pixels, got {}", kMaxImageSide, side);
-  const ReadingReport report(options);
+  ReadingReport report(options);
   ReadOptions whole = options;
   if (!options.paired.empty()) {  // The halves are resized one by one.
     whole.default_height = options.size > 0 ? options.size : 64;
@@ -321,7 +327,7 @@ RawSource read_raw(const Reader& reader, const std::filesystem::path& path, cons
   }
   RawSource source = readable([&] { return reader.read(path, whole); });
   const OtherData other = readable([&] { return find_other_data(path, reader.kind); });
-  if (!other.message.empty()) log_warning("warning: {}: {}", path.string(), other.message);
+  if (!other.message.empty()) source.train.findings.push_back({Finding::kOtherData, other.message});
   for (RawSplit* split : source.splits())
     if (!split->keys) split->keys = [original = *split] { return split_keys(original); };
   select_annotations(source, options);
@@ -339,7 +345,7 @@ RawSource read_raw(const Reader& reader, const std::filesystem::path& path, cons
     fail(ErrorCode::kUsage, "--depth applies to image files without masks, not to {}; remove it", source.train.name);
   for (RawSplit* split : source.splits())
     if (options.flip) *split = with_flips(*split);
-  note_copies(options, source.train.notes);
+  note_copies(options, source.train.findings);
   label_by_foreground(source);
   for (RawSplit* split : source.splits()) {
     classes_of(split->name, split->count, split->labels, split->class_names);  // checks the labels
@@ -351,15 +357,15 @@ RawSource read_raw(const Reader& reader, const std::filesystem::path& path, cons
   check_window_allowed(source.train.pixel_info, options, path);
 
   warn_about_classes(source);
-  options.on_read ? options.on_read(source) : ReadingReport::add(source);
+  options.on_read ? options.on_read(source)
+                  : ReadingReport::add(source.train.name, source.train.findings, source.skipped);
   std::map<std::string, int64_t> counts;  // no names, which may identify patients
   for (const SkippedFile& file : source.skipped) ++counts[file.reason];
   for (const auto& [reason, count] : counts)
-    source.train.notes.push_back(fmt::format("Left out {} {} ({}).", count, count == 1 ? "file" : "files", reason));
-  source.train.omits_other_data = !other.message.empty();
-  if (source.train.omits_other_data) source.train.notes.push_back("The folder holds data in two formats.");
+    source.train.findings.push_back(
+        {Finding::kLeftOut, fmt::format("Left out {} {} ({}).", count, count == 1 ? "file" : "files", reason)});
   if (source.test) {
-    source.test->notes = source.train.notes;
+    source.test->findings = source.train.findings;
     source.test->pixel_info = source.train.pixel_info;
   }
   return source;
@@ -399,9 +405,8 @@ Dataset in_memory(const RawSplit& split) {
                   .storage = pixels,
                   .windows = split.windows,
                   .sample_shape = split.sample_shape,
-                  .notes = split.notes,
+                  .findings = split.findings,
                   .pixel_info = split.pixel_info,
-                  .omits_other_data = split.omits_other_data,
                   .annotations = split.annotations});
 }
 

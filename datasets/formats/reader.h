@@ -34,7 +34,7 @@ struct ReadOptions {
   int slice_axis = 2;            ///< NIfTI: the axis along which a volume is cut into images
   int64_t default_height = 0;    ///< pixels, for images of mixed sizes without `size`; 0: chosen by the reader
   int64_t default_width = 0;     ///< pixels
-  /// Receives the notes and skipped files of a source, which are logged if this is null.
+  /// Receives the findings and skipped files of a source, which are logged if this is null.
   std::function<void(const RawSource&)> on_read;
   std::vector<std::string> classes;   ///< names of all classes, in the order of their labels; empty: from the data
   std::optional<bool> hold_out;       ///< data.hold_out; empty for "auto"
@@ -48,6 +48,7 @@ struct ReadOptions {
   bool flip = false;                 ///< each image also occurs mirrored
   std::string paired;                ///< "left" or "right": this half of each image becomes the other's last channels
   std::vector<int32_t> mask_ignore;  ///< values or mask_color()s of pixels that are not annotated
+  bool keep_burned_in_text = false;  ///< read DICOM images that declare identifying text in their pixels
 
   /// Returns the number of samples that are cut from an image of `height` x `from_width` pixels.
   int64_t crops_of(int64_t height, int64_t from_width) const {
@@ -57,10 +58,14 @@ struct ReadOptions {
   bool holds_out() const { return hold_out.value_or(true); }
 };
 
+/// Lists what a file may lack that the others of its dataset have. kMask also stands for the image of a mask.
+enum class Lack { kNothing, kSplit, kMask, kLabel, kAttribute, kSite, kRow };
+
 /// Describes a file that is not part of the dataset.
 struct SkippedFile {
   std::string name;
-  std::string reason;  ///< files with the same reason are counted together
+  std::string reason;          ///< files with the same reason are counted together
+  Lack lack = Lack::kNothing;  ///< if it is left out for that
 };
 
 /// Describes one split whose images are decoded lazily, so that a dataset larger than memory can be converted.
@@ -78,9 +83,8 @@ struct RawSplit {
   std::function<std::vector<uint64_t>()> keys;
   std::vector<int32_t> sites;  ///< [count] or empty; indices into `site_names`
   std::vector<std::string> site_names;
-  std::vector<std::string> notes;  ///< see Dataset::notes()
+  Findings findings;
   PixelInfo pixel_info;
-  bool omits_other_data = false;  ///< see Dataset::omits_other_data()
 
   /// Holds the source's units [channels] of float samples. If it is not empty, `image` writes float32 in [-1, 1].
   std::vector<Window> windows;
@@ -112,8 +116,7 @@ struct RawSource {
   RawSplit train;
   std::optional<RawSplit> test;
   std::vector<SkippedFile> skipped;
-  std::vector<std::string> partly_read;  ///< the notes about files of which a part is not decoded
-  bool has_unused_arrays = false;        ///< other than the provenance of samples
+  bool has_unused_arrays = false;  ///< other than the provenance of samples
 
   /// Returns the training split and, if there is one, the test split.
   std::vector<RawSplit*> splits() { return test ? std::vector{&train, &*test} : std::vector{&train}; }

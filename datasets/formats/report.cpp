@@ -6,7 +6,6 @@
 
 #include "engine/text.h"
 #include "kernels/runtime/log.h"
-#include "kernels/runtime/log_capture.h"
 
 namespace agon {
 namespace {
@@ -22,38 +21,48 @@ std::string first_names(const std::vector<std::string>& names, size_t shown) {
 
 }  // namespace
 
-ReadingReport::ReadingReport(const ReadOptions& options) {
-  if (outermost_report || options.on_read) return;
-  outermost_report = this;
-  captured_warnings() = &warnings_;
+ReadingReport::ReadingReport(const ReadOptions& options) : is_silent_(options.on_read) {
+  if (!outermost_report) outermost_report = this;
 }
 
 ReadingReport::~ReadingReport() {
-  constexpr size_t kMaxLines = 5;
+  constexpr int64_t kMaxLines = 5;
   if (outermost_report != this) return;
   outermost_report = nullptr;
-  captured_warnings() = nullptr;
-  std::vector<std::string> lines, reasons;
+  if (is_silent_ && std::uncaught_exceptions() == 0) return;  // A warning may explain an error.
+  std::vector<std::string> lines, notes, reasons;
   for (const auto& [reason, names] : skipped_)
     reasons.push_back(fmt::format("{} {} ({}): {}", names.size(), names.size() == 1 ? "file" : "files", reason,
                                   first_names(names, 3)));
   if (!reasons.empty()) lines.push_back(fmt::format("Left out {}", fmt::join(reasons, "; ")));
-  for (const std::string& warning : warnings_)
-    if (std::ranges::count(lines, warning) == 0) lines.push_back(warning);
-  for (const std::string& note : notes_) lines.push_back(first_names(sources_[note], 1) + ": " + note);
-  const size_t shown = lines.size() > kMaxLines ? kMaxLines - 1 : lines.size();
-  for (size_t i = 0; i < shown; ++i) log_warning("{}", lines[i]);
-  if (shown < lines.size())
-    log_warning("{} more messages; agon data info, with the same flags, shows all for a dataset", lines.size() - shown);
+  for (const auto& [finding, sources] : entries_)
+    if (finding.severity() == Severity::kWarning)
+      lines.push_back(fmt::format("warning: {}: {}", format_list(sources), finding.message()));
+    else
+      notes.push_back(fmt::format("{}: {}", first_names(sources, 1), finding.message()));
+  if (const int64_t room = std::max<int64_t>(1, kMaxLines - std::ssize(lines)); std::ssize(notes) > room) {
+    notes[room - 1] = fmt::format("{} more notes; agon data info, with the same flags, shows all for a dataset",
+                                  std::ssize(notes) - room + 1);
+    notes.resize(room);
+  }
+  lines.insert(lines.end(), notes.begin(), notes.end());
+  for (const std::string& line : lines) log_warning("{}", printable(line));
 }
 
-void ReadingReport::add(const RawSource& source) {
+void ReadingReport::add(const std::string& source, const Findings& findings, const std::vector<SkippedFile>& skipped) {
+  ReadingReport fallback{ReadOptions()};
   ReadingReport& report = *outermost_report;
-  for (const SkippedFile& file : source.skipped) report.skipped_[file.reason].push_back(file.name);
-  for (const std::string& note : source.train.notes) {
-    if (report.sources_[note].empty()) report.notes_.push_back(note);
-    report.sources_[note].push_back(source.train.name);
+  for (const SkippedFile& file : skipped) report.skipped_[file.reason].push_back(file.name);
+  for (const Finding& finding : findings) {
+    auto entry = std::ranges::find(report.entries_, finding, &Entry::finding);
+    if (entry == report.entries_.end()) entry = report.entries_.insert(entry, {finding});
+    if (std::ranges::count(entry->sources, source) == 0) entry->sources.push_back(source);
   }
+}
+
+Findings warnings_among(Findings findings) {
+  std::erase_if(findings, [](const Finding& one) { return one.severity() != Severity::kWarning; });
+  return findings;
 }
 
 }  // namespace agon

@@ -6,22 +6,30 @@
 
 namespace agon {
 
-/// Collects this thread's warnings while data are read, and finally logs at most five lines: the files that were left
-/// out, the warnings, and the notes, each once for all sources. Does nothing inside another one, or with
-/// ReadOptions::on_read.
+/// Collects the findings while this thread reads data, and finally logs each once for all sources: the files that were
+/// left out, all warnings, and as many notes as fit into five lines. Does nothing inside another one, and logs nothing
+/// with ReadOptions::on_read.
 class ReadingReport {
  public:
   explicit ReadingReport(const ReadOptions& options);
   ReadingReport(const ReadingReport&) = delete;
   ~ReadingReport();
 
-  /// Adds the notes and the skipped files of `source` to the outermost report, which must exist.
-  static void add(const RawSource& source);
+  /// Adds the findings and the skipped files of `source` to the outermost report. Logs them at once if there is none.
+  static void add(const std::string& source, const Findings& findings, const std::vector<SkippedFile>& skipped = {});
 
  private:
-  std::vector<std::string> warnings_, notes_;
-  std::map<std::string, std::vector<std::string>> sources_;  // by note
+  struct Entry {
+    Finding finding;
+    std::vector<std::string> sources;
+  };
+
+  const bool is_silent_;
+  std::vector<Entry> entries_;
   std::map<std::string, std::vector<std::string>> skipped_;  // by reason
 };
+
+/// Returns the warnings among `findings`.
+Findings warnings_among(Findings findings);
 
 }  // namespace agon

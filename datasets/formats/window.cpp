@@ -35,7 +35,7 @@ void check_window_allowed(const PixelInfo& info, const ReadOptions& options, con
 }
 
 Window percentile_window(std::vector<float> sample, const Window& type_range, const ReadOptions& options,
-                         const std::string& source, std::vector<std::string>& notes, PixelInfo& info) {
+                         const std::string& source, Findings& findings, PixelInfo& info) {
   check_may_use_data(options, source);
   info.window_is_from_data = true;
   std::erase_if(sample, [](float value) { return !std::isfinite(value); });
@@ -60,10 +60,11 @@ Window percentile_window(std::vector<float> sample, const Window& type_range, co
   } else if (window.low == window.high) {
     window.high += std::max(1.0, std::abs(window.low));
   }
-  notes.push_back(
-      fmt::format("Values of more than 8 bits were mapped to 0..255 by the window {} ({}), computed from the data; "
-                  "--window LOW:HIGH sets another.",
-                  window_text(window), choice));
+  findings.push_back(
+      {Finding::kPixels,
+       fmt::format("Values of more than 8 bits were mapped to 0..255 by the window {} ({}), computed from the data; "
+                   "--window LOW:HIGH sets another.",
+                   window_text(window), choice)});
   return window;
 }
 
@@ -74,17 +75,19 @@ double cropped_fraction(int64_t height, int64_t width, const ReadOptions& option
   return 1 - std::min(ratio, 1 / ratio);
 }
 
-void note_cropping(int64_t height, int64_t width, const ReadOptions& options, std::vector<std::string>& notes) {
+void note_cropping(int64_t height, int64_t width, const ReadOptions& options, Findings& findings) {
   const double fraction = cropped_fraction(height, width, options);
   if (fraction == 0) return;
   const bool swapped =
       options.width > 0 && cropped_fraction(height, width, {.size = options.width, .width = options.size}) < fraction;
-  notes.push_back(fmt::format(
-      "Center-cropping cuts off up to {:.0f}% of an image; --resize pad or stretch keeps all of it{}.",
-      std::ceil(100 * fraction),
-      swapped ? fmt::format(". The height comes first: --size {}x{} fits better", options.width, options.size)
-      : width == 2 * height ? ", and --paired reads two images side by side"
-                            : ""));
+  findings.push_back(
+      {Finding::kPixels,
+       fmt::format("Center-cropping cuts off up to {:.0f}% of an image; --resize pad or stretch keeps all of it{}.",
+                   std::ceil(100 * fraction),
+                   swapped
+                       ? fmt::format(". The height comes first: --size {}x{} fits better", options.width, options.size)
+                   : width == 2 * height ? ", and --paired reads two images side by side"
+                                         : "")});
 }
 
 }  // namespace agon

@@ -29,16 +29,16 @@ void check_may_use_data(const ReadOptions& options, const std::string& source);
 void check_window_allowed(const PixelInfo& info, const ReadOptions& options, const std::string& path);
 
 /// Returns the window from the 0.5th to the 99.5th percentile of the finite values in `sample`, and records it in
-/// `notes` and `info`. If it covers nine tenths of `type_range`, the values that their type can hold ({0, 0} for
+/// `findings` and `info`. If it covers nine tenths of `type_range`, the values that their type can hold ({0, 0} for
 /// floats), returns that range instead. Throws like check_may_use_data().
 Window percentile_window(std::vector<float> sample, const Window& type_range, const ReadOptions& options,
-                         const std::string& source, std::vector<std::string>& notes, PixelInfo& info);
+                         const std::string& source, Findings& findings, PixelInfo& info);
 
 /// Returns the fraction of an image of `height` x `width` pixels that the size of `options` cuts off without having
 /// been asked to by --resize.
 double cropped_fraction(int64_t height, int64_t width, const ReadOptions& options);
 
 /// Adds a note if cropped_fraction() is not zero.
-void note_cropping(int64_t height, int64_t width, const ReadOptions& options, std::vector<std::string>& notes);
+void note_cropping(int64_t height, int64_t width, const ReadOptions& options, Findings& findings);
 
 }  // namespace agon

@@ -45,8 +45,9 @@ struct ImageHeader {
   int64_t stacked = 1;     ///< each run of this many gray frames holds the channels of one image, as in ImageJ
   /// Is the offset of the compressed pixels, in bytes, if the file supports DecodeOptions::reduction (JPEG); else 0.
   size_t reducible_from = 0;
-  bool flips_rows = false;     ///< the EXIF orientation reverses the order of the frame's rows
-  bool flips_columns = false;  ///< and that of its columns
+  bool flips_rows = false;          ///< the EXIF orientation reverses the order of the frame's rows
+  bool flips_columns = false;       ///< and that of its columns
+  bool has_burned_in_text = false;  ///< DICOM: the file declares that its pixels identify the patient
 };
 
 /// Holds one decoded frame [height, width, channels], in either `pixels` or `values`.

@@ -129,7 +129,7 @@ void correct_emnist(RawSplit& split, const std::string& file) {
     stored(index, columns.data());
     for (int64_t i = 0; i < height * width; ++i) pixels[i] = columns[i % width * height + i / width];
   };
-  split.notes.push_back("EMNIST's images are stored by columns, and were transposed.");
+  split.findings.push_back({Finding::kPixels, "EMNIST's images are stored by columns, and were transposed."});
   if (split.labels.empty()) return;
   const std::string lower = "abcdefghijklmnopqrstuvwxyz", digits_upper = "0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZ";
   std::string characters;
@@ -139,7 +139,8 @@ void correct_emnist(RawSplit& split, const std::string& file) {
   if (file.starts_with("emnist-letters")) {
     characters = lower;
     for (int32_t& label : split.labels) --label;
-    split.notes.push_back("EMNIST's labels 1 to 26 are the classes a to z, which are numbered from 0.");
+    split.findings.push_back(
+        {Finding::kLayout, "EMNIST's labels 1 to 26 are the classes a to z, which are numbered from 0."});
   }
   for (const char c : characters) split.class_names.emplace_back(1, c);
 }

@@ -55,6 +55,10 @@ bool is_padding(const Frame& frame, float value) {
   return frame.padding && value >= frame.padding->low && value <= frame.padding->high;
 }
 
+bool has_nan(const Frame& frame) {
+  return std::ranges::any_of(frame.values, [](float value) { return std::isnan(value); });
+}
+
 /// Lists the most frequent texts with their counts, such as "CT (12) and MR (3)".
 std::string most_frequent(const std::map<std::string, int64_t>& counts) {
   constexpr size_t kShown = 4;
@@ -122,6 +126,7 @@ class ImageSet {
   RawSource read(const std::shared_ptr<ImageSet>& self) {
     read_headers();
     drop_files_without_pixels();
+    if (!options_.keep_burned_in_text) drop_burned_in_text();
     if (options_.skip_bad)
       drop_bad_files();
     else if (std::ranges::any_of(files_, &File::is_bad))
@@ -139,9 +144,8 @@ class ImageSet {
     if (options_.surveys) survey_values();
     note_properties();
     note_transparency();
-    source.train.notes = notes_;
+    source.train.findings = findings_;
     source.train.pixel_info = info_;
-    source.partly_read = partly_read_;
     return source;
   }
 
@@ -257,6 +261,15 @@ class ImageSet {
     std::erase_if(files_, is_empty);
   }
 
+  static bool has_burned_in_text(const File& file) { return file.header.has_burned_in_text; }
+
+  void drop_burned_in_text() {
+    for (const File& file : files_)
+      if (has_burned_in_text(file)) listing_.skipped.push_back({file.entry->name, kBurnedInReason});
+    if (std::erase_if(files_, has_burned_in_text) > 0 && (files_.empty() || files_.front().is_test))
+      fail(ErrorCode::kData, "no training image is left in {}: each {}", listing_.name, kBurnedInReason);
+  }
+
   /// Counts the files of which the decoder leaves something out, such as an animation, or has something to say.
   void note_unread_parts() {
     std::map<std::string, int64_t> unread, counts;
@@ -267,11 +280,14 @@ class ImageSet {
       if (std::abs(std::log(file.header.pixel_aspect)) > 0.05)
         ++counts["the pixels are not square, and are not resampled, so shapes are distorted"];
     }
-    const auto add = [&](const std::string& text, int64_t count) {
-      return notes_.emplace_back(fmt::format("In {} {}, {}.", count, count == 1 ? "file" : "files", text));
+    const auto add = [&](Finding::Kind kind, const std::string& text, int64_t count) {
+      findings_.push_back({kind, fmt::format("In {} {}, {}.", count, count == 1 ? "file" : "files", text)});
     };
-    for (const auto& [text, count] : unread) partly_read_.push_back(add(text, count));
-    for (const auto& [text, count] : counts) add(text, count);
+    for (const auto& [text, count] : unread) add(Finding::kPartlyRead, text, count);
+    for (const auto& [text, count] : counts) add(Finding::kPixels, text, count);
+    if (const auto count = std::ranges::count_if(files_, has_burned_in_text))
+      add(Finding::kBurnedInText, "identifying text is declared to be burned into the pixels, and is not removed",
+          count);
   }
 
   /// Sets the keys of the files that are in a group: that of --group-column, or else the patient in the header, or else
@@ -293,7 +309,7 @@ class ImageSet {
       known += by_header;
     }
     if (!files_.back().is_test && patients.size() < known)
-      notes_.push_back("The images of a patient stay on one side of the held-out split.");
+      findings_.push_back({Finding::kLayout, "The images of a patient stay on one side of the held-out split."});
   }
 
   /// Sets the keys of the files that are in no group, from the values of all their frames. Those that may never be
@@ -380,7 +396,8 @@ class ImageSet {
              "with --channels",
              channels_, file.entry->name, options_.channels > 0 ? "--channels" : first.entry->name, own);
     if (std::ranges::any_of(files_, [&](const File& file) { return file.header.channels > channels_; }))
-      notes_.push_back(fmt::format("Only the first {} bands are read; without --channels, all are.", channels_));
+      findings_.push_back(
+          {Finding::kPixels, fmt::format("Only the first {} bands are read; without --channels, all are.", channels_)});
     else if (options_.depth > 0)
       info_.depth = options_.depth;
     else
@@ -395,9 +412,10 @@ class ImageSet {
     const auto color = std::ranges::count_if(files_, is_color);
     channels_ = options_.channels > 0 ? options_.channels : color > 0 ? 3 : 1;
     if (options_.channels == 0 && color > 0 && 2 * color < std::ssize(files_))
-      notes_.push_back(
-          fmt::format("All images are read as RGB, for {} in color among {} files; --channels 1 reads them as gray.",
-                      color, files_.size()));
+      findings_.push_back(
+          {Finding::kPixels,
+           fmt::format("All images are read as RGB, for {} in color among {} files; --channels 1 reads them as gray.",
+                       color, files_.size())});
   }
 
   /// Sets the size of the dataset's images.
@@ -409,7 +427,7 @@ class ImageSet {
         return cropped_fraction(file.header.height, file.header.width, options_);
       };
       const ImageHeader& worst = std::ranges::max_element(files_, {}, loss)->header;
-      return note_cropping(worst.height, worst.width, options_, notes_);
+      return note_cropping(worst.height, worst.width, options_, findings_);
     }
 
     std::map<std::pair<int64_t, int64_t>, size_t> sizes;
@@ -431,13 +449,15 @@ class ImageSet {
       std::ranges::sort(sides);
       height_ = width_ = std::min(kDefaultSide, sides[count / 2]);
     }
-    notes_.push_back(fmt::format(
-        "The images have {} different sizes, and were {} to {} x {} pixels; --size and --resize change this.",
-        sizes.size(),
-        options_.resize == Resize::kPad       ? "resized and padded"
-        : options_.resize == Resize::kStretch ? "stretched"
-                                              : "center-cropped and resized",
-        height_, width_));
+    findings_.push_back(
+        {Finding::kPixels,
+         fmt::format(
+             "The images have {} different sizes, and were {} to {} x {} pixels; --size and --resize change this.",
+             sizes.size(),
+             options_.resize == Resize::kPad       ? "resized and padded"
+             : options_.resize == Resize::kStretch ? "stretched"
+                                                   : "center-cropped and resized",
+             height_, width_)});
   }
 
   RawSplit make_split(const std::shared_ptr<ImageSet>& self, bool is_test) {
@@ -464,9 +484,10 @@ class ImageSet {
     if (!split.labels.empty()) split.class_names = listing_.class_names;
     if (!split.sites.empty()) split.site_names = listing_.site_names;
     if (std::ranges::any_of(files, [](const File& file) { return file.header.frames > 1; }))
-      notes_.push_back(fmt::format("Each frame or slice is one image: the {} {} {} {} images. --depth reads volumes.",
-                                   files.size(), is_test ? "test" : "image",
-                                   files.size() == 1 ? "file holds" : "files hold", split.count));
+      findings_.push_back(
+          {Finding::kPixels,
+           fmt::format("Each frame or slice is one image: the {} {} {} {} images. --depth reads volumes.", files.size(),
+                       is_test ? "test" : "image", files.size() == 1 ? "file holds" : "files hold", split.count)});
     split.keys = [self, files] {
       self->hash_files();
       std::vector<uint64_t> keys;
@@ -486,9 +507,10 @@ class ImageSet {
     for (const File& file : files_) deep += file.header.deep ? file.header.frames : 0;
     if (options_.window) {
       window_ = *options_.window;
-      notes_.push_back(deep > 0 ? fmt::format("Values of more than 8 bits were mapped to 0..255 by --window {}.",
-                                              window_text(window_))
-                                : "--window has no effect, because no image has more than 8 bits.");
+      findings_.push_back(
+          {Finding::kPixels, deep > 0 ? fmt::format("Values of more than 8 bits were mapped to 0..255 by --window {}.",
+                                                    window_text(window_))
+                                      : "--window has no effect, because no image has more than 8 bits."});
     }
     if (options_.window || deep == 0) return;
 
@@ -523,34 +545,37 @@ class ImageSet {
       });
     });
     if (with_own > 0)
-      notes_.push_back(
-          fmt::format("{} of {} images of more than 8 bits were mapped to 0..255 by their file's own "
-                      "window; --window LOW:HIGH sets one for all.",
-                      with_own, deep));
+      findings_.push_back({Finding::kPixels,
+                           fmt::format("{} of {} images of more than 8 bits were mapped to 0..255 by their file's own "
+                                       "window; --window LOW:HIGH sets one for all.",
+                                       with_own, deep)});
     if (with_own == deep) return;
     if (sample.empty())
       fail(ErrorCode::kData,
            "only test images of {} have more than 8 bits and no window of their own; pass --window LOW:HIGH",
            listing_.name);
-    window_ = percentile_window(std::move(sample), *type_range, options_, listing_.name, notes_, info_);
+    window_ = percentile_window(std::move(sample), *type_range, options_, listing_.name, findings_, info_);
   }
 
-  /// Records the window, and notes if the images are not all mapped to pixels in the same way.
+  /// Records the window, and findings if the images are not all mapped to pixels in the same way.
   void note_windows() {
     const auto deep = std::ranges::count_if(files_, [](const File& file) { return file.header.deep; });
     if (deep == 0) return;
     if (deep < std::ssize(files_))
-      notes_.push_back(
-          fmt::format("The bit depths differ: {} of the {} files have 8 bits and are not windowed, so their brightness "
-                      "may not match "
-                      "that of the others.",
-                      std::ssize(files_) - deep, files_.size()));
+      findings_.push_back(
+          {Finding::kPixels,
+           fmt::format(
+               "The bit depths differ: {} of the {} files have 8 bits and are not windowed, so their brightness "
+               "may not match "
+               "that of the others.",
+               std::ssize(files_) - deep, files_.size())});
     if (own_windows_.size() > 1)
-      notes_.push_back(
-          fmt::format("The files' own windows differ, so the same value becomes different pixels: {}. If the images "
-                      "share a unit, as "
-                      "in CT, pass one --window LOW:HIGH.",
-                      most_frequent(own_windows_)));
+      findings_.push_back(
+          {Finding::kPixels,
+           fmt::format("The files' own windows differ, so the same value becomes different pixels: {}. If the images "
+                       "share a unit, as "
+                       "in CT, pass one --window LOW:HIGH.",
+                       most_frequent(own_windows_))});
     const bool has_common = window_ != Window();
     if (has_common) info_.window = window_;
     info_.has_several_windows = own_windows_.size() + has_common > 1;
@@ -577,6 +602,9 @@ class ImageSet {
       decode_or_fail(file, [&](int64_t, Frame& frame) {
         if (frame.window && !options_.window) return;
         is_inverted = frame.inverted;
+        if (has_nan(frame) && !warned_of_nan_.exchange(true))
+          findings_.push_back(
+              {Finding::kDoubtfulPixels, "a file contains NaN; such values become black", file.entry->name});
         for (auto pixel = frame.values.begin(); pixel != frame.values.end(); pixel += channels)
           for (const float value : std::span(pixel, colors)) {
             if (!std::isfinite(value) || is_padding(frame, value)) continue;
@@ -594,17 +622,20 @@ class ImageSet {
     });
     if (examined > 0) info_.values = rounded_range(all);
     if (misfits > 0)
-      log_warning(
-          "{}: {} of {} files examined cover less than a twelfth of the window {}, or lie mostly above it; check that "
-          "all have the same units and bit depth, and that the window suits them",
-          listing_.name, misfits, examined, window_text(window_));
+      findings_.push_back(
+          {Finding::kDoubtfulPixels,
+           fmt::format(
+               "{} of {} files examined cover less than a twelfth of the window {}, or lie mostly above it; check that "
+               "all have the same units and bit depth, and that the window suits them",
+               misfits, examined, window_text(window_))});
     if (inverted > 0 && inverted < examined)
-      notes_.push_back(
-          "Files in which low values are white (MONOCHROME1) share a window with files in which they are black; their "
-          "brightness matches only if --window spans all stored values.");
+      findings_.push_back(
+          {Finding::kPixels,
+           "Files in which low values are white (MONOCHROME1) share a window with files in which they are black; their "
+           "brightness matches only if --window spans all stored values."});
   }
 
-  /// Records what the headers declare about the images, and notes where the files disagree.
+  /// Records what the headers declare about the images, and findings where the files disagree.
   void note_properties() {
     for (const auto& [name, member] : {std::pair{"intent", &PixelInfo::intent},
                                        {"modality", &PixelInfo::modality},
@@ -615,8 +646,9 @@ class ImageSet {
       values.erase("");
       if (!values.empty()) info_.*member = values.size() > 1 ? "mixed" : values.begin()->first;
       if (values.size() > 1)
-        notes_.push_back(
-            fmt::format("The files differ in {}, but are read as one kind of image: {}.", name, most_frequent(values)));
+        findings_.push_back(
+            {Finding::kPixels, fmt::format("The files differ in {}, but are read as one kind of image: {}.", name,
+                                           most_frequent(values))});
     }
     std::vector<double> fields;
     for (const File& file : files_)
@@ -627,9 +659,9 @@ class ImageSet {
       std::ranges::sort(fields);
       info_.field_of_view = parse_double(fmt::format("{:.3g}", fields[fields.size() / 2]));
       if (fields.back() > 2 * fields.front())
-        notes_.push_back(fmt::format(
-            "By their pixel spacing, the images are from {:.3g} to {:.3g} mm wide; they are not brought to one scale.",
-            fields.front(), fields.back()));
+        findings_.push_back({Finding::kPixels, fmt::format("By their pixel spacing, the images are from {:.3g} to "
+                                                           "{:.3g} mm wide; they are not brought to one scale.",
+                                                           fields.front(), fields.back())});
     }
     info_.slice_axis = options_.slice_axis;
     const auto is_gray = [](const File& file) { return file.header.channels < 3 && !file.header.has_bands; };
@@ -647,7 +679,8 @@ class ImageSet {
     };
     if (channels_ == 4 && options_.resize != Resize::kRandomCrop && options_.masks != "last-channel" &&
         std::ranges::any_of(files_, is_weighted))
-      notes_.push_back("Resizing weighted the colors by alpha; if the fourth channel is other data, save arrays.");
+      findings_.push_back({Finding::kPixels,
+                           "Resizing weighted the colors by alpha; if the fourth channel is other data, save arrays."});
     std::atomic<bool> found = false;
     for_each_file("looking for transparency in", [&](File& file) {
       const auto step = static_cast<size_t>(file.header.channels);
@@ -660,7 +693,9 @@ class ImageSet {
                      [&](int64_t, Frame& frame) { file.header.deep ? search(frame.values) : search(frame.pixels); });
     });
     if (found)
-      notes_.push_back("Transparent pixels were composited on white; --channels 4 keeps the alpha channel instead.");
+      findings_.push_back(
+          {Finding::kPixels,
+           "Transparent pixels were composited on white; --channels 4 keeps the alpha channel instead."});
   }
 
   /// Returns the pixels of a deep frame.
@@ -673,8 +708,7 @@ class ImageSet {
     });
     if (const auto step = static_cast<size_t>(file.header.channels); has_alpha(file.header))
       for (size_t i = step - 1; i < pixels.size(); i += step) pixels[i] = window_pixel(frame.values[i], {0, 255});
-    const auto is_nan = [](float value) { return std::isnan(value); };
-    if (std::ranges::any_of(frame.values, is_nan) && !warned_of_nan_.exchange(true))
+    if (has_nan(frame) && !warned_of_nan_.exchange(true))  // in a file that survey_values() has passed over
       log_warning("{} contains NaN; such values become black, in any file", file.entry->name);
     return pixels;
   }
@@ -752,7 +786,7 @@ class ImageSet {
   int64_t channels_ = 0, height_ = 0, width_ = 0;
   Window window_;  // of the deep frames that have none of their own; {0, 0} if there are none
   std::map<std::string, int64_t> own_windows_;  // numbers of frames, by window_text()
-  std::vector<std::string> notes_ = listing_.notes, partly_read_;
+  Findings findings_ = listing_.findings;
   PixelInfo info_ = listing_.pixel_info;
   std::atomic<bool> warned_of_nan_ = false;
   const size_t max_cached_ = 4 * static_cast<size_t>(ParallelPass::threads());

@@ -12,6 +12,10 @@
 
 namespace agon {
 
+/// Is the reason for leaving out a file with ImageHeader::has_burned_in_text.
+inline constexpr const char* kBurnedInReason =
+    "declares identifying text that is burned into the pixels; --keep-burned-in-text keeps it";
+
 /// Lists the image files of a dataset, in a folder or in an archive.
 struct ImageFiles {
   struct Entry {
@@ -31,7 +35,7 @@ struct ImageFiles {
   std::vector<std::string> site_names;
   std::function<FileBytes(const std::string& name)> read;  ///< thread-safe; throws Error(kData)
   std::vector<SkippedFile> skipped;                        ///< files that the listing left out
-  std::vector<std::string> notes;                          ///< see Dataset::notes()
+  Findings findings;
   std::vector<std::string> attribute_names;
   bool groups_are_given = false;  ///< see Index
   PixelInfo pixel_info;           ///< what the layout says about the pixels

@@ -5,6 +5,7 @@
 #include <set>
 
 #include "datasets/class_names.h"
+#include "datasets/formats/report.h"
 #include "datasets/standard/attribute_column.h"
 #include "engine/io/checksum.h"
 #include "kernels/runtime/log.h"
@@ -13,8 +14,6 @@ namespace agon {
 namespace {
 
 namespace fs = std::filesystem;
-
-constexpr char kMissingAttribute[] = "with a missing attribute";
 
 /// Returns a path as a table would spell it.
 std::string spelled_path(const std::string& path) { return normalized_name(trimmed(as_utf8(path))); }
@@ -131,23 +130,34 @@ std::vector<std::string> attribute_names_of(const Index& index) {
 
 }  // namespace
 
-std::vector<const char*> Index::omissions() const {
-  std::vector<const char*> reasons(rows.size());
+const char* lack_text(Lack lack) {
+  return std::array{"",
+                    "without a split",
+                    "without a mask",
+                    "without a label",
+                    "with a missing attribute",
+                    "without a site",
+                    "without a row"}[static_cast<int>(lack)];
+}
+
+std::vector<Lack> Index::omissions() const {
+  std::vector<Lack> lacks(rows.size(), Lack::kNothing);
   // A test split may lack a value altogether, unless it `is_essential`.
-  const auto require = [&](const char* reason, bool is_essential, const auto& has_it) {
+  const auto require = [&](Lack lack, bool is_essential, const auto& has_it) {
     bool some[2] = {};  // training, held-out
-    for (size_t i = 0; i < rows.size(); ++i) some[is_held_out(rows[i].split)] |= !reasons[i] && has_it(rows[i]);
     for (size_t i = 0; i < rows.size(); ++i)
-      if (!reasons[i] && !has_it(rows[i]) &&
+      some[is_held_out(rows[i].split)] |= lacks[i] == Lack::kNothing && has_it(rows[i]);
+    for (size_t i = 0; i < rows.size(); ++i)
+      if (lacks[i] == Lack::kNothing && !has_it(rows[i]) &&
           (is_essential ? some[0] || some[1] : some[0] && some[is_held_out(rows[i].split)]))
-        reasons[i] = reason;
+        lacks[i] = lack;
   };
-  require("without a split", false, [](const IndexRow& row) { return !row.split.empty(); });
-  require("without a mask", true, [](const IndexRow& row) { return !row.mask.empty(); });
-  require("without a label", false, [](const IndexRow& row) { return !row.label.empty(); });
-  require(kMissingAttribute, false, [](const IndexRow& row) { return row.attributes.has_value(); });
-  require("without a site", false, [](const IndexRow& row) { return !row.site.empty(); });
-  return reasons;
+  require(Lack::kSplit, false, [](const IndexRow& row) { return !row.split.empty(); });
+  require(Lack::kMask, true, [](const IndexRow& row) { return !row.mask.empty(); });
+  require(Lack::kLabel, false, [](const IndexRow& row) { return !row.label.empty(); });
+  require(Lack::kAttribute, false, [](const IndexRow& row) { return row.attributes.has_value(); });
+  require(Lack::kSite, false, [](const IndexRow& row) { return !row.site.empty(); });
+  return lacks;
 }
 
 FileFinder::FileFinder(const std::vector<std::string>& paths, const std::string& table)
@@ -227,7 +237,7 @@ TableColumns::TableColumns(Table& table, const std::vector<size_t>& files, const
       label = table.columns.size() - 1;
       is_index = false;
       hot.clear();
-      notes.push_back(*note);
+      findings.push_back({Finding::kLayout, *note});
     }
 
   std::vector<size_t> columns = hot;
@@ -249,12 +259,17 @@ TableColumns::TableColumns(Table& table, const std::vector<size_t>& files, const
     used.push_back(table.columns[column] + (attribute.blanks_mean_no() ? " (a blank means no)" : ""));
   }
   std::erase(unused, "");
-  if (label && notes.empty() && (!is_index || table.columns[*label] != "label"))
-    notes.push_back(fmt::format("The labels are from column {} of {}", table.columns[*label], file));
-  if (!used.empty()) notes.push_back(fmt::format("The attributes are from {:.300} of {}", format_list(used), file));
-  if (!unused.empty()) notes.push_back(fmt::format("These columns are not read: {:.300}", format_list(unused)));
+  if (label && findings.empty() && (!is_index || table.columns[*label] != "label"))
+    findings.push_back(
+        {Finding::kLayout, fmt::format("The labels are from column {} of {}", table.columns[*label], file)});
+  if (!used.empty())
+    findings.push_back(
+        {Finding::kLayout, fmt::format("The attributes are from {:.300} of {}", format_list(used), file)});
+  if (!unused.empty())
+    findings.push_back({Finding::kLayout, fmt::format("These columns are not read: {:.300}", format_list(unused))});
   if (group && options.group_column.empty() && table.columns[*group] != "group")
-    notes.push_back(fmt::format("The images of a {} stay on one side of the held-out split", table.columns[*group]));
+    findings.push_back({Finding::kLayout, fmt::format("The images of a {} stay on one side of the held-out split",
+                                                      table.columns[*group])});
 }
 
 IndexRow TableColumns::read(size_t i) const try {
@@ -344,7 +359,7 @@ Index parse_index(Table table, FileTree tree, const ReadOptions& options) {
   for (const std::optional<size_t> column : {mask, table.find({"root"})})
     if (column) files.push_back(*column);
   const TableColumns columns(table, files, options.labels.substr(options.labels.rfind(':') + 1), options, true);
-  Index index{.tree = std::move(tree), .notes = columns.notes, .groups_are_given = true};
+  Index index{.tree = std::move(tree), .findings = columns.findings, .groups_are_given = true};
   IndexPaths paths(table, files[0], index.tree);
   std::unordered_map<std::string, size_t> seen;                  // rows, by file
   std::map<std::string, std::pair<size_t, std::string>> groups;  // the first row and split of each
@@ -419,28 +434,31 @@ std::string index_text(const Index& index, const std::string& folder, const std:
 
 ImageFiles image_files_of(Index index, const ReadOptions& options) {
   FileTree& tree = index.tree;
+  ReadingReport::add(tree.name, warnings_among(index.findings));  // They may explain an error below.
   if (!index.doubt.empty())
     fail(ErrorCode::kData,
          "the layout of {} is in doubt: {}. Write the guess as a table, correct it, and pass the table instead: "
          "agon data index {} --out index.csv",
          tree.name, index.doubt,
          tree.name.find_first_of(" ()&;") == tree.name.npos ? tree.name : "'" + tree.name + "'");
-  const std::vector<const char*> omissions = index.omissions();
-  const auto is_blank = [](const char* reason) { return reason == kMissingAttribute; };
-  if (const size_t blank = std::ranges::count_if(omissions, is_blank);
+  const std::vector<Lack> omissions = index.omissions();
+  if (const size_t blank = std::ranges::count(omissions, Lack::kAttribute);
       !options.skip_bad && blank > 1 && 20 * blank > omissions.size())
     fail(ErrorCode::kData,
          "expected attributes for the images of {}, but {} of {} have a blank cell, such as {}; fill the cells (with 0 "
          "if a blank means no), choose other columns with --attributes, or pass --skip-bad to leave these images out",
          tree.name, blank, omissions.size(),
-         index.rows[std::ranges::find_if(omissions, is_blank) - omissions.begin()].file);
+         index.rows[std::ranges::find(omissions, Lack::kAttribute) - omissions.begin()].file);
   std::set<std::string> labels[2], groups[2], sites;  // training, held-out
   for (size_t i = 0; i < index.rows.size(); ++i) {
     const IndexRow& row = index.rows[i];
-    if (omissions[i]) index.skip(row.file, omissions[i]);
-    if (!omissions[i] && !row.label.empty()) labels[is_held_out(row.split)].insert(row.label);
-    if (!omissions[i] && !row.group.empty()) groups[is_held_out(row.split)].insert(row.group);
-    if (!omissions[i] && !row.site.empty()) sites.insert(row.site);
+    if (omissions[i] != Lack::kNothing) {
+      index.skip(row.file, lack_text(omissions[i]), omissions[i]);
+      continue;
+    }
+    if (!row.label.empty()) labels[is_held_out(row.split)].insert(row.label);
+    if (!row.group.empty()) groups[is_held_out(row.split)].insert(row.group);
+    if (!row.site.empty()) sites.insert(row.site);
   }
   ImageFiles files{.name = tree.name,
                    .site_names = {sites.begin(), sites.end()},
@@ -455,7 +473,7 @@ ImageFiles image_files_of(Index index, const ReadOptions& options) {
   for (const std::string& name : files.class_names) numbers.emplace(name, &name - files.class_names.data());
   int64_t ungrouped = 0;
   for (size_t i = 0; i < index.rows.size(); ++i) {
-    if (omissions[i]) continue;
+    if (omissions[i] != Lack::kNothing) continue;
     IndexRow row = std::move(index.rows[i]);
     ImageFiles::Entry& entry = (is_held_out(row.split) ? files.test : files.train).emplace_back();
     entry.name = tree.prefix + row.file;
@@ -478,19 +496,23 @@ ImageFiles image_files_of(Index index, const ReadOptions& options) {
   }
 
   for (const std::string& pair : look_alikes(files.site_names))
-    log_warning("{} in column {} are two sites; spell them alike if they are one", pair, options.site_column);
+    index.findings.push_back(
+        {Finding::kDoubtfulLabels,
+         fmt::format("{} in column {} are two sites; spell them alike if they are one", pair, options.site_column)});
   if (ungrouped > 0)
-    index.notes.push_back(
-        fmt::format("{} images have no {}; each is a group of its own", ungrouped, options.group_column));
+    index.findings.push_back({Finding::kLayout, fmt::format("{} images have no {}; each is a group of its own",
+                                                            ungrouped, options.group_column)});
   if (!files.test.empty() && labels[0].empty() != labels[1].empty())
-    index.notes.push_back(labels[1].empty() ? "The test split has no labels"
-                                            : "The test split's labels are not used, as the training split has none");
+    index.findings.push_back(
+        {Finding::kLayout, labels[1].empty() ? "The test split has no labels"
+                                             : "The test split's labels are not used, as the training split has none"});
   if (const auto shared = std::ranges::count_if(groups[1], [&](const auto& one) { return groups[0].contains(one); }))
-    index.notes.insert(index.notes.begin(),
-                       fmt::format("{} of the {} patients (groups) in the given test split are in both splits, so "
-                                   "scores and audits are too optimistic",
-                                   shared, groups[1].size()));
-  for (const std::string& note : index.notes) files.notes.push_back(note.ends_with('.') ? note : note + ".");
+    index.findings.push_back(
+        {Finding::kSplitsOverlap,
+         fmt::format("{} of the {} patients (groups) in the given test split are in both splits, so "
+                     "scores and audits are too optimistic",
+                     shared, groups[1].size())});
+  files.findings = std::move(index.findings);
   std::map<std::string, std::string> errors;
   for (const FileTree::File& file : tree.files)
     if (!file.error.empty()) errors[tree.prefix + file.path] = file.error;

@@ -12,8 +12,8 @@
 
 namespace agon {
 
-/// Is the reason for leaving out a mask that no image needs. Reasons that begin like it cause no doubt.
-inline constexpr const char* kUnusedMask = "unused mask";
+/// Returns the reason for leaving out a file, such as "without a label".
+const char* lack_text(Lack lack);
 
 /// Holds what is known about one image file. Empty text means unknown, and paths are those of the FileTree.
 struct IndexRow {
@@ -30,17 +30,19 @@ struct Index {
   FileTree tree;
   std::vector<IndexRow> rows;
   std::vector<std::string> class_names;  ///< in order, if the source lists them
-  std::vector<std::string> notes;        ///< recorded in outputs, so they never name a patient's file or folder
+  Findings findings;
   std::vector<std::string> other_files;  ///< files that are no images, and of which the guess has made no use yet
   std::vector<std::string> unreadable;   ///< files and folders that may be or hold images
   std::string doubt;                     ///< why a guess must not be used without a person's review
   bool labels_are_given = false;         ///< a person has said where they are, and so which images have none
   bool groups_are_given = false;         ///< by a person, so that they override DICOM's PatientID
 
-  /// Returns for each row why it is left out, or null: it lacks a split, mask, label, attribute or site.
-  std::vector<const char*> omissions() const;
+  /// Returns for each row what it lacks, for which it is left out.
+  std::vector<Lack> omissions() const;
   /// Counts a file as unused.
-  void skip(const std::string& path, const char* reason) { tree.skipped.push_back({tree.prefix + path, reason}); }
+  void skip(const std::string& path, const char* reason, Lack lack = Lack::kNothing) {
+    tree.skipped.push_back({tree.prefix + path, reason, lack});
+  }
 };
 
 /// Finds files by what a table's cell says: the end of a path, with or without suffix and leading zeros.
@@ -77,7 +79,7 @@ class TableColumns {
 
   std::optional<size_t> label, group, site, split;
   bool replaces_labels = false;  ///< the label column holds numbers or lists, which are read as attributes
-  std::vector<std::string> notes;
+  Findings findings;
 
  private:
   const Table& table_;

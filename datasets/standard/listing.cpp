@@ -234,7 +234,7 @@ void find_splits_in_names(Index& index) {
   }
   if (std::ranges::all_of(splits, is_held_out) || std::ranges::none_of(splits, is_held_out)) return;
   for (size_t i = 0; i < splits.size(); ++i) index.rows[i].split = splits[i];
-  index.notes.push_back("The splits are from the names of the files");
+  index.findings.push_back({Finding::kLayout, "The splits are from the names of the files"});
 }
 
 /// Returns the first `limit` bytes of a file, or none if it cannot be read; reading the images reports that.
@@ -312,9 +312,14 @@ int class_level(const PlacedImages& train, const std::string& labels) {
   return level;
 }
 
-/// Sets the splits, labels and groups of `index` from its folders. Returns the notes that hold unless a table gives the
-/// labels.
-Paths read_folders(Index& index, bool has_masks, const ReadOptions& options) {
+/// Holds what there is to say about the class folders, unless a table gives the labels.
+struct FolderClasses {
+  Findings findings;
+  std::string doubt;  // see Index
+};
+
+/// Sets the splits, labels and groups of `index` from its folders.
+FolderClasses read_folders(Index& index, bool has_masks, const ReadOptions& options) {
   PlacedImages all, train;
   for (IndexRow& row : index.rows) {
     Paths folders;
@@ -378,18 +383,23 @@ Paths read_folders(Index& index, bool has_masks, const ReadOptions& options) {
     is_nested |= !one.at(level + 1).empty() && !is_patient_name(one.folders.back());
     has_groups |= !one.row->group.empty();
   }
-  if (has_groups) index.notes.push_back("The images in a patient's folder stay on one side of the held-out split");
-  Paths splits[2], notes;  // the folders that are named like training and held-out splits
+  if (has_groups)
+    index.findings.push_back(
+        {Finding::kLayout, "The images in a patient's folder stay on one side of the held-out split"});
+  FolderClasses result;
+  Paths splits[2];  // the folders that are named like training and held-out splits
   for (const auto& [name, images] : folders)
     if (const std::string word = split_word(name); !word.empty()) splits[is_held_out(word)].push_back(name);
   if (!requested && !splits[0].empty() && !splits[1].empty())
     index.doubt = fmt::format("found {} and {}, which may be splits; if they are classes, pass --labels folders",
                               splits[0][0], splits[1][0]);
   if (!are_classes && options.labels != "none" && !marks_images)
-    notes.push_back(fmt::format(
-        "The images have no labels, because their folders look like {}; pass --labels folders if they are classes",
-        are_patients ? "patients, studies or scenes" : "chunks of one dataset"));
-  if (!are_classes) return notes;
+    result.findings.push_back(
+        {Finding::kLayout,
+         fmt::format(
+             "The images have no labels, because their folders look like {}; pass --labels folders if they are classes",
+             are_patients ? "patients, studies or scenes" : "chunks of one dataset")});
+  if (!are_classes) return result;
 
   std::set<std::string> classes, parents;
   for (const auto& [name, images] : folders)
@@ -402,19 +412,20 @@ Paths read_folders(Index& index, bool has_masks, const ReadOptions& options) {
   if (others.empty())
     index.class_names = sorted_class_names(classes);
   else
-    index.doubt = fmt::format("the class \"{}\" of {} is not among those of the training split", others.begin()->first,
-                              others.begin()->second[0]->row->file);
+    result.doubt = fmt::format("the class \"{}\" of {} is not among those of the training split", others.begin()->first,
+                               others.begin()->second[0]->row->file);
   if (is_medical && !requested)
-    notes.push_back(
-        fmt::format("Folder names such as \"{}\" become class names, which outputs record; pass --labels none if they "
-                    "name patients",
-                    *classes.begin()));
+    result.findings.push_back({Finding::kIdentifyingNames,
+                               fmt::format("Folder names such as \"{}\" become class names, which outputs record; pass "
+                                           "--labels none if they name patients, and else --labels folders",
+                                           *classes.begin())});
   if (is_nested && !requested)
-    notes.push_back(fmt::format(
-        "The sub-folders of each class folder are merged; pass --labels folders:{} if they are the classes, or use "
-        "--set data.sites=FOLDER instead of --data if the top folders are sites",
-        level + 2));
-  return notes;
+    result.findings.push_back(
+        {Finding::kLayout, fmt::format("The sub-folders of each class folder are merged; pass --labels folders:{} if "
+                                       "they are the classes, or use "
+                                       "--set data.sites=FOLDER instead of --data if the top folders are sites",
+                                       level + 2)});
+  return result;
 }
 
 /// Leaves out generated samples and their tables, unless no image would remain.
@@ -439,7 +450,7 @@ void skip_generated(Index& index) {
         fail(ErrorCode::kData,
              "expected real images in {}, found only generated ones and the archive {}; pass the one that you mean",
              tree.name, path);
-    if (!folders.empty()) index.notes.push_back("All images were generated by agon");
+    if (!folders.empty()) index.findings.push_back({Finding::kLayout, "All images were generated by agon"});
     return;
   }
   const auto skip = [&](const std::string& path) { return index.skip(path, "generated by agon"), true; };
@@ -447,26 +458,26 @@ void skip_generated(Index& index) {
   std::erase_if(index.other_files, [&](const std::string& path) { return is_in_output(path) && skip(path); });
 }
 
-/// Returns why too many of the images are left out, or "". The files in tree.skipped from `first` on have lost their
-/// rows. A held-out split that has no masks or labels at all is of no use, and does not count.
-std::string doubt_about_omissions(const Index& index, size_t first, const ReadOptions& options) {
-  const std::vector<const char*> omissions = index.omissions();
+/// Returns why too many of the images are left out, or "". A held-out split that has no masks or labels at all is
+/// of no use, and does not count.
+std::string doubt_about_omissions(const Index& index, const ReadOptions& options) {
+  const std::vector<Lack> omissions = index.omissions();
   std::set<std::string> kept;
   for (size_t i = 0; i < omissions.size(); ++i)
-    if (!omissions[i]) kept.insert(index.rows[i].split);
+    if (omissions[i] == Lack::kNothing) kept.insert(index.rows[i].split);
   std::map<std::string, Paths> files;  // by reason
-  for (size_t i = first; i < index.tree.skipped.size(); ++i)
-    files[index.tree.skipped[i].reason].push_back(index.tree.skipped[i].name);
+  const auto add = [&](const SkippedFile& file) {
+    const bool is_asked_for = file.lack == Lack::kMask ? options.skip_bad || !options.masks.empty()
+                                                       : index.labels_are_given && file.lack != Lack::kSplit;
+    if (file.lack != Lack::kNothing && !is_asked_for) files[file.reason].push_back(file.name);
+  };
+  for (const SkippedFile& file : index.tree.skipped) add(file);
   for (size_t i = 0; i < omissions.size(); ++i)
-    if (const IndexRow& row = index.rows[i]; omissions[i] && (!is_held_out(row.split) || kept.contains(row.split)))
-      files[omissions[i]].push_back(index.tree.prefix + row.file);
+    if (const IndexRow& row = index.rows[i]; !is_held_out(row.split) || kept.contains(row.split))
+      add({index.tree.prefix + row.file, lack_text(omissions[i]), omissions[i]});
   Paths reasons;
   size_t count = 0;
   for (const auto& [reason, names] : files) {
-    const bool is_asked_for = reason.find("mask") != reason.npos
-                                  ? options.skip_bad || !options.masks.empty()
-                                  : index.labels_are_given && reason != "without a split";
-    if (is_asked_for || reason.starts_with("unused")) continue;
     count += names.size();
     reasons.push_back(fmt::format("{} {}, such as {}", names.size(), reason, names[0]));
   }
@@ -513,12 +524,11 @@ Index guess_index(FileTree tree, const ReadOptions& options, std::string_view su
          index.tree.files.size(),
          unreadable.empty() ? "if it is an archive of arrays, unpack it first" : unreadable[0] + " cannot be read");
   if (!options.keeps_generated) skip_generated(index);
-  const size_t first_omitted = index.tree.skipped.size();
   const std::vector<PairKey> keys = suffix.empty() ? find_masks(index, options) : std::vector<PairKey>();
   const bool has_masks =
       !keys.empty() &&
       require_import(fmt::format("reading {}, whose paths suggest masks,", name)).pair_masks(index, keys, options);
-  const Paths notes = read_folders(index, has_masks, options);
+  const FolderClasses classes = read_folders(index, has_masks, options);
   if (options.masks == "none")
     for (IndexRow& row : index.rows) row.mask.clear();
 
@@ -530,10 +540,12 @@ Index guess_index(FileTree tree, const ReadOptions& options, std::string_view su
       index.other_files, [](const auto& path) { return is_table_name(path) || is_split_list(path); });
   if (!(names_columns || (wants_labels && (has_tables || !options.labels.empty()))) ||
       !require_import(fmt::format("reading {} with a table (--labels folders or none does without)", name))
-           .read_label_tables(index, options))
-    index.notes.insert(index.notes.end(), notes.begin(), notes.end());
+           .read_label_tables(index, options)) {
+    add_findings(index.findings, classes.findings);
+    if (!classes.doubt.empty()) index.doubt = classes.doubt;
+  }
 
-  if (index.doubt.empty()) index.doubt = doubt_about_omissions(index, first_omitted, options);
+  if (index.doubt.empty()) index.doubt = doubt_about_omissions(index, options);
   if (!has_masks && options.masks.empty() && suffix.empty() && !options.keeps_generated) {
     Paths files;
     for (const IndexRow& row : index.rows) files.push_back(row.file);
@@ -572,14 +584,15 @@ ImageFiles list_image_files(const std::filesystem::path& path, const ReadOptions
     std::set<std::string> named{name};
     for (const IndexRow& row : index.rows)
       named.insert({row.file, row.mask}), named.insert(row.contrasts.begin(), row.contrasts.end());
-    const size_t first_omitted = index.tree.skipped.size();
-    for (const FileTree::File& file : index.tree.files)
-      if (!named.contains(file.path) && has_image_suffix(file.path))
-        index.skip(file.path, PairKey(file.path, "", true).is_mask || is_generated_file(index.tree, file.path)
-                                  ? "unused mask or sample"
-                                  : "without a row");
-    if (!options.keeps_generated) index.doubt = doubt_about_omissions(index, first_omitted, options);
-    index.notes.insert(index.notes.begin(), "The images are those that " + name + " lists");
+    for (const FileTree::File& file : index.tree.files) {
+      if (named.contains(file.path) || !has_image_suffix(file.path)) continue;
+      if (PairKey(file.path, "", true).is_mask || is_generated_file(index.tree, file.path))
+        index.skip(file.path, "unused mask or sample");
+      else
+        index.skip(file.path, lack_text(Lack::kRow), Lack::kRow);
+    }
+    if (!options.keeps_generated) index.doubt = doubt_about_omissions(index, options);
+    index.findings.insert(index.findings.begin(), {Finding::kLayout, "The images are those that " + name + " lists"});
     return image_files_of(std::move(index), options);
   }
   return image_files_of(guess_index(std::move(tree), options, suffix), options);

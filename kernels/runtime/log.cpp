@@ -6,8 +6,6 @@
 #include <algorithm>
 #include <array>
 
-#include "kernels/runtime/log_capture.h"
-
 namespace agon {
 namespace {
 
@@ -25,14 +23,8 @@ void log_to_stderr(const char* program) {
 
 void raise_log_level(LogLevel level) { spdlog::set_level(std::max(spdlog::get_level(), to_spdlog(level))); }
 
-std::vector<std::string>*& captured_warnings() {
-  thread_local std::vector<std::string>* warnings = nullptr;
-  return warnings;
-}
-
 void log_message(LogLevel level, fmt::string_view message, fmt::format_args args) {
   const std::string text = fmt::vformat(message, args);
-  if (level == LogLevel::kWarning && captured_warnings()) return captured_warnings()->push_back(text);
   spdlog::default_logger_raw()->log(to_spdlog(level), spdlog::string_view_t(text));
 }
 

@@ -51,7 +51,7 @@ TEST(Packed, PixelInfoIsKeptAndNotesMeanNothing) {
                           .height = 2,
                           .width = 2,
                           .images = pixels.data(),
-                          .notes = {note},
+                          .findings = {{Finding::kPixels, note}},
                           .pixel_info = info}),
                  "train");
   };

@@ -296,11 +296,10 @@ std::vector<DatasetMetadata> served_sites(const std::string& folder) {
 DataSource open_data(const Settings& settings, const Frontend& frontend) {
   if (config_of(settings).data.sites.empty())
     return open_dataset(config_of(settings).data.path, data_options(settings), config_of(settings).run.seed, frontend);
-  std::optional<ReadingReport> report(data_options(settings));
+  ReadingReport report(data_options(settings));
   const std::optional<DataSource> eval_data = evaluation_data(settings, frontend);
   const DataSource data = sites_data_source(
       open_sites(config_of(settings).data.sites, data_options(settings), frontend), eval_data ? &*eval_data : nullptr);
-  report.reset();  // No other command shows how the sites differ.
   warn_about_differences(data);
   return data;
 }

@@ -98,7 +98,7 @@ Dataset to_dataset(const RawSplit& split, const Arrays::mapped_type* array, cons
                   .labels = split.labels,
                   .class_names = split.class_names,
                   .storage = std::make_shared<Bytes>(bytes),
-                  .notes = split.notes,
+                  .findings = split.findings,
                   .pixel_info = split.pixel_info,
                   .annotations = split.annotations});
 }

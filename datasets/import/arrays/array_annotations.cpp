@@ -11,7 +11,6 @@
 #include "datasets/import/arrays/arrays.h"
 #include "engine/io/checksum.h"
 #include "kernels/error.h"
-#include "kernels/runtime/log.h"
 
 namespace agon {
 
@@ -45,7 +44,7 @@ void read_masks(const NamedArray& array, MaskDecoder& decoder, RawSplit& split, 
   });
 }
 
-void warn_about_mask_channel(const SampleReader& reader, const SampleAxes& axes, const std::string& path) {
+void warn_about_mask_channel(const SampleReader& reader, const SampleAxes& axes, Findings& findings) {
   constexpr size_t kFewValues = 8;
   const int64_t area = axes.height * axes.width;
   std::set<double> first, last;
@@ -53,10 +52,11 @@ void warn_about_mask_channel(const SampleReader& reader, const SampleAxes& axes,
     for (int64_t i = 0; i < area; ++i)
       first.insert(reader.value(n, i)), last.insert(reader.value(n, reader.size() - 1 - i));
   if (first.size() > kFewValues && last.size() > 1 && last.size() <= kFewValues && last.contains(0))
-    log_warning(
-        "{}: the last channel has only the values {}; if it is a mask, pass --masks last-channel, which keeps "
-        "generated masks discrete",
-        path, fmt::join(last, ", "));
+    findings.push_back(
+        {Finding::kDoubtfulMasks,
+         fmt::format("the last channel has only the values {}; if it is a mask, pass --masks last-channel, which keeps "
+                     "generated masks discrete",
+                     fmt::join(last, ", "))});
 }
 
 bool holds_attributes(const NamedArray& labels, const std::string& path) {

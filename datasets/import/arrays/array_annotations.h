@@ -13,7 +13,7 @@ void check_mask_shape(const NamedArray& array, int64_t count, int64_t height, in
 /// Reads a mask for each sample of `split`.
 void read_masks(const NamedArray& array, MaskDecoder& decoder, RawSplit& split, const std::string& path);
 /// Warns if the last channel of 8-bit images has as few values as a mask, while the first has many.
-void warn_about_mask_channel(const SampleReader& reader, const SampleAxes& axes, const std::string& path);
+void warn_about_mask_channel(const SampleReader& reader, const SampleAxes& axes, Findings& findings);
 /// Returns true if `labels` are no classes: decimals, or several labels for a sample.
 bool holds_attributes(const NamedArray& labels, const std::string& path);
 /// Reads attributes from arrays [count] or [count, columns]. `names` lists the columns of a single array, or is null.

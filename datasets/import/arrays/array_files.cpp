@@ -162,8 +162,8 @@ RawSource read_sample_files(const fs::path& path, const ReadOptions& options) {
     const std::vector<ImageFiles::Entry>& entries = split == &source.train ? files.train : files.test;
     split->annotations = annotations_of(files, entries, std::vector<int64_t>(entries.size(), 1));
   }
-  source.train.notes.insert(source.train.notes.begin(), "Each .npy file is one sample.");
-  source.train.notes.insert(source.train.notes.end(), files.notes.begin(), files.notes.end());
+  source.train.findings.insert(source.train.findings.begin(), {Finding::kLayout, "Each .npy file is one sample."});
+  add_findings(source.train.findings, files.findings);
   source.skipped = std::move(files.skipped);
   return source;
 }

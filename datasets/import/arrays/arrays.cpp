@@ -22,7 +22,6 @@
 #include "engine/io/checksum.h"
 #include "engine/text.h"
 #include "kernels/error.h"
-#include "kernels/runtime/log.h"
 
 namespace agon {
 namespace {
@@ -195,12 +194,13 @@ bool lies_within(const Window& inner, const Window& outer) {
 
 /// Returns the window of each channel of float samples.
 std::vector<Window> float_windows(const std::vector<Window>& ranges, const ElementType& type, const SampleAxes& axes,
-                                  const std::string& path, const ReadOptions& options, std::vector<std::string>& notes,
+                                  const std::string& path, const ReadOptions& options, Findings& findings,
                                   PixelInfo& info) {
   const Window all = overall_range(ranges);
   const auto common = [&](const Window& window, const char* why) {
-    notes.push_back(fmt::format("Values from {:g} to {:g} ({}) are scaled to [-1, 1]{}.", window.low, window.high, why,
-                                lies_within(all, window) ? "" : "; values outside are clipped"));
+    findings.push_back({Finding::kPixels,
+                        fmt::format("Values from {:g} to {:g} ({}) are scaled to [-1, 1]{}.", window.low, window.high,
+                                    why, lies_within(all, window) ? "" : "; values outside are clipped")});
     return std::vector(ranges.size(), window);
   };
   if (options.window) return common(*options.window, "--window");
@@ -218,20 +218,21 @@ std::vector<Window> float_windows(const std::vector<Window>& ranges, const Eleme
   for (size_t c = 0; c < std::min<size_t>(ranges.size(), 8); ++c)
     texts.push_back(fmt::format("{:g} to {:g}", ranges[c].low, ranges[c].high));
   info.window_is_from_data = true;
-  notes.push_back(fmt::format("Each channel's range, computed from the data, is scaled to [-1, 1]: {}{}.",
-                              fmt::join(texts, ", "), ranges.size() > texts.size() ? ", ..." : ""));
+  findings.push_back(
+      {Finding::kPixels, fmt::format("Each channel's range, computed from the data, is scaled to [-1, 1]: {}{}.",
+                                     fmt::join(texts, ", "), ranges.size() > texts.size() ? ", ..." : "")});
   return ranges;
 }
 
 void read_as_floats(std::vector<ArraySplit>& splits, const SampleAxes& axes, const std::string& path,
-                    const ReadOptions& options, std::vector<std::string>& notes) {
+                    const ReadOptions& options, Findings& findings) {
   if ((options.size > 0 &&
        (options.size != axes.height || (options.width > 0 ? options.width : options.size) != axes.width)) ||
       (options.channels > 0 && options.channels != axes.channels))
     fail(ErrorCode::kUsage, "--size and --channels apply to images, but {} in {} is read as float samples; remove them",
          splits[0].samples->text(), path);
   const std::vector<Window> windows = float_windows(channel_ranges(splits, path), splits[0].samples->type, axes, path,
-                                                    options, notes, splits[0].raw.pixel_info);
+                                                    options, findings, splits[0].raw.pixel_info);
   for (ArraySplit& split : splits) {
     split.raw.windows = windows;
     split.raw.sample_shape.assign(split.samples->shape.begin() + 1, split.samples->shape.end());
@@ -247,11 +248,11 @@ void read_as_floats(std::vector<ArraySplit>& splits, const SampleAxes& axes, con
 
 /// Returns the window of integer pixels.
 Window pixel_window(std::vector<ArraySplit>& splits, const std::string& path, const ReadOptions& options,
-                    std::vector<std::string>& notes) {
+                    Findings& findings) {
   const ElementType& type = splits[0].samples->type;
   const auto fixed = [&](const Window& window, const char* why) {
-    notes.push_back(fmt::format("The {} values from {:g} to {:g} ({}) were mapped to 0..255.", type.name(), window.low,
-                                window.high, why));
+    findings.push_back({Finding::kPixels, fmt::format("The {} values from {:g} to {:g} ({}) were mapped to 0..255.",
+                                                      type.name(), window.low, window.high, why)});
     return window;
   };
   if (type.bytes == 1)
@@ -266,15 +267,16 @@ Window pixel_window(std::vector<ArraySplit>& splits, const std::string& path, co
       sample.push_back(static_cast<float>(train.value(at / train.size(), at % train.size())));
   const double levels = std::ldexp(1, 8 * static_cast<int>(type.bytes));
   const double lowest = type.kind == ElementType::kSigned ? -levels / 2 : 0;
-  return percentile_window(std::move(sample), {lowest, lowest + levels - 1}, options, path, notes,
+  return percentile_window(std::move(sample), {lowest, lowest + levels - 1}, options, path, findings,
                            splits[0].raw.pixel_info);
 }
 
 void read_as_pixels(std::vector<ArraySplit>& splits, const std::string& path, const ReadOptions& options,
-                    std::vector<std::string>& notes) {
-  const Window window = pixel_window(splits, path, options, notes);
+                    Findings& findings) {
+  const Window window = pixel_window(splits, path, options, findings);
   const bool deep = splits[0].samples->type.bytes > 1;
-  if (options.window && !deep) notes.push_back("--window has no effect, because the images have 8 bits.");
+  if (options.window && !deep)
+    findings.push_back({Finding::kPixels, "--window has no effect, because the images have 8 bits."});
   if (deep && window != Window{0, 255}) splits[0].raw.pixel_info.window = window;
   for (ArraySplit& split : splits) {
     const bool plain = split.samples->type.kind == ElementType::kUnsigned && split.samples->type.bytes == 1;
@@ -288,8 +290,8 @@ void read_as_pixels(std::vector<ArraySplit>& splits, const std::string& path, co
 
 /// Records the range of values, and warns if it differs between splits or samples, or does not suit the window. Looks
 /// at a part of each split.
-void survey_values(std::vector<ArraySplit>& splits, const SampleAxes& axes, const std::string& path,
-                   const ReadOptions& options) {
+void survey_values(std::vector<ArraySplit>& splits, const SampleAxes& axes, const ReadOptions& options,
+                   Findings& findings) {
   constexpr int64_t kSamples = 256, kValues = 1 << 14;
   const ElementType& type = splits[0].samples->type;
   const auto sample_ranges = [](const SampleReader& reader) {
@@ -305,18 +307,21 @@ void survey_values(std::vector<ArraySplit>& splits, const SampleAxes& axes, cons
   const Window all = overall_range(ranges);
   if (type.bytes > 1) splits[0].raw.pixel_info.values = rounded_range(all);
   if (splits.size() > 1)
-    warn_about_pixels({.values = rounded_range(all)}, "the training split of " + path,
-                      {.values = rounded_range(overall_range(sample_ranges(*splits[1].reader)))}, "its test split");
+    for (const std::string& difference : pixel_differences(
+             {.values = rounded_range(all)}, "the training split",
+             {.values = rounded_range(overall_range(sample_ranges(*splits[1].reader)))}, "its test split"))
+      findings.push_back({Finding::kDoubtfulPixels, difference});
   if (type.kind == ElementType::kBool || !(axes.is_image() || options.window)) return;
   const Window window = splits[0].raw.is_float() ? overall_range(splits[0].raw.windows)
                                                  : splits[0].raw.pixel_info.window.value_or(byte_range({}));
   const auto narrow = std::ranges::count_if(ranges, [&](const Window& range) { return uses_little_of(range, window); });
   if (axes.is_image() ? 5 * narrow >= std::ssize(ranges) : uses_little_of(all, window))
-    log_warning(
-        "{}: {} of {} samples examined cover less than a twelfth of the window {:g}:{:g}, and are nearly uniform; "
-        "check "
-        "that all have the same units and bit depth, and that the window suits them",
-        path, narrow, ranges.size(), window.low, window.high);
+    findings.push_back(
+        {Finding::kDoubtfulPixels,
+         fmt::format(
+             "{} of {} samples examined cover less than a twelfth of the window {:g}:{:g}, and are nearly uniform; "
+             "check that all have the same units and bit depth, and that the window suits them",
+             narrow, ranges.size(), window.low, window.high)});
 }
 
 // ---- Labels ---------------------------------------------------------------------------------------------------------
@@ -388,7 +393,7 @@ void renumber(std::vector<ArrayLabel>& labels, const NamedArray& from, const Nam
 /// Sets the labels and class names of the splits. `names` lists the classes, and `test_names` those of a test split
 /// that has its own list; either may be null.
 void assign_labels(std::vector<ArraySplit>& splits, const NamedArray* names, const NamedArray* test_names,
-                   std::optional<int64_t> column, const std::string& path, std::vector<std::string>& notes) {
+                   std::optional<int64_t> column, const std::string& path, Findings& findings) {
   std::vector<std::vector<ArrayLabel>> labels;
   std::map<ArrayLabel, int32_t> classes;
   const bool strings = splits[0].labels->type.is_string();
@@ -416,8 +421,10 @@ void assign_labels(std::vector<ArraySplit>& splits, const NamedArray* names, con
       class_names.push_back(strings ? label.second : std::to_string(label.first));
     }
     if (!strings && (lowest != 0 || highest != std::ssize(classes) - 1))
-      notes.push_back(fmt::format("The labels from {} to {} are the names of {} classes, which are numbered from 0.",
-                                  lowest, highest, classes.size()));
+      findings.push_back(
+          {Finding::kLayout,
+           fmt::format("The labels from {} to {} are the names of {} classes, which are numbered from 0.", lowest,
+                       highest, classes.size())});
   }
   for (size_t s = 0; s < splits.size(); ++s) {
     for (const ArrayLabel& label : labels[s]) splits[s].raw.labels.push_back(classes[label]);
@@ -510,9 +517,9 @@ RawSource read_arrays(const std::vector<NamedArray>& arrays, const std::string& 
     if (const NamedArray* test = counterpart(all, samples, split); test && splits.size() == 1)
       splits.push_back({test, labels ? counterpart(all, *labels, split) : nullptr});
 
-  std::vector<std::string> notes{fmt::format("The array {} is read as {}{}.", samples.text(), axes.names,
-                                             axes.hint.empty() ? "" : " by assumption; " + axes.hint)};
-  if (labels) notes.push_back(fmt::format("The labels are {}.", labels->text()));
+  Findings findings{{Finding::kLayout, fmt::format("The array {} is read as {}{}.", samples.text(), axes.names,
+                                                   axes.hint.empty() ? "" : " by assumption; " + axes.hint)}};
+  if (labels) findings.push_back({Finding::kLayout, fmt::format("The labels are {}.", labels->text())});
   ArrayList used;
   for (ArraySplit& split : splits) {
     const std::vector<int64_t>& shape = split.samples->shape;
@@ -521,8 +528,8 @@ RawSource read_arrays(const std::vector<NamedArray>& arrays, const std::string& 
       fail(ErrorCode::kData, "expected test samples like {}, found {} in {}", samples.text(), split.samples->text(),
            path);
     if (split.samples != &samples)
-      notes.push_back(fmt::format("The test split is {}{}.", split.samples->text(),
-                                  labels && !split.labels ? ", without labels" : ""));
+      findings.push_back({Finding::kLayout, fmt::format("The test split is {}{}.", split.samples->text(),
+                                                        labels && !split.labels ? ", without labels" : "")});
     split.reader = std::make_shared<const SampleReader>(*split.samples, axes, path);
     split.raw = {
         .name = path, .count = shape[0], .channels = axes.channels, .height = axes.height, .width = axes.width};
@@ -532,15 +539,15 @@ RawSource read_arrays(const std::vector<NamedArray>& arrays, const std::string& 
     used.insert(used.end(), {split.samples, split.labels});
   }
   const bool pixels = !samples.type.is_float() && axes.is_image();
-  pixels ? read_as_pixels(splits, path, options, notes) : read_as_floats(splits, axes, path, options, notes);
-  survey_values(splits, axes, path, options);
+  pixels ? read_as_pixels(splits, path, options, findings) : read_as_floats(splits, axes, path, options, findings);
+  survey_values(splits, axes, options, findings);
   if (labels) {
     const ArrayList test_names = arrays_where(all, [&](const NamedArray& array, const ArrayName& name) {
       return name.split == ArrayName::kTest && name.rest == "classnames" && array.type.is_string() &&
              chosen.class_names;
     });
     used.insert(used.end(), {chosen.class_names, test_names.empty() ? nullptr : test_names[0]});
-    assign_labels(splits, chosen.class_names, used.back(), chosen.column, path, notes);
+    assign_labels(splits, chosen.class_names, used.back(), chosen.column, path, findings);
   }
 
   const auto attribute_names = std::ranges::find_if(all, [&](const NamedArray* array) {
@@ -565,16 +572,20 @@ RawSource read_arrays(const std::vector<NamedArray>& arrays, const std::string& 
     if (array->name == "soft_labels" && labels && std::ranges::count(used, array) == 0 &&
         read_soft_labels(*array, splits[0].raw, path))
       used.push_back(array);
-  if (masks) notes.push_back(fmt::format("The masks are {}.", masks->text()));
-  if (!attributes.empty()) notes.push_back(fmt::format("The attributes are {}.", list_arrays(attributes)));
-  if (groups) notes.push_back(fmt::format("The groups {} stay on one side of the held-out split.", groups->text()));
+  if (masks) findings.push_back({Finding::kLayout, fmt::format("The masks are {}.", masks->text())});
+  if (!attributes.empty())
+    findings.push_back({Finding::kLayout, fmt::format("The attributes are {}.", list_arrays(attributes))});
+  if (groups)
+    findings.push_back(
+        {Finding::kLayout, fmt::format("The groups {} stay on one side of the held-out split.", groups->text())});
   if (pixels && !masks && options.masks.empty() && axes.channels > 1)
-    warn_about_mask_channel(*splits[0].reader, axes, path);
+    warn_about_mask_channel(*splits[0].reader, axes, findings);
 
   std::erase_if(all, [&](const NamedArray* array) { return std::ranges::count(used, array) > 0; });
   if (!all.empty())
-    notes.push_back(fmt::format("Not used: {}{}.", list_arrays(all), labels ? "" : "; --labels NAME selects labels"));
-  splits[0].raw.notes = std::move(notes);
+    findings.push_back({Finding::kLayout, fmt::format("Not used: {}{}.", list_arrays(all),
+                                                      labels ? "" : "; --labels NAME selects labels")});
+  splits[0].raw.findings = std::move(findings);
   RawSource source{.train = std::move(splits[0].raw)};
   source.has_unused_arrays = std::ranges::any_of(
       all, [](const NamedArray* one) { return one->name != "provenance" || !one->type.is_string(); });

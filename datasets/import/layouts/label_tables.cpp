@@ -4,9 +4,9 @@
 #include <set>
 
 #include "datasets/class_names.h"
+#include "datasets/formats/report.h"
 #include "engine/io/files.h"
 #include "kernels/error.h"
-#include "kernels/runtime/log.h"
 
 namespace agon {
 namespace {
@@ -70,7 +70,8 @@ void read_split_lists(Index& index, const std::vector<std::string>& images, bool
     index.rows[image].split = is_held_out(row.split) ? row.split : "train";
     if (index.rows[image].label.empty()) index.rows[image].label = row.label;
   }
-  index.notes.push_back("The splits are from lists such as " + fs::path(lists[0]).filename().string());
+  index.findings.push_back(
+      {Finding::kLayout, "The splits are from lists such as " + fs::path(lists[0]).filename().string()});
   std::erase_if(index.other_files, is_split_list);
 }
 
@@ -100,10 +101,10 @@ std::optional<size_t> key_column(const Table& table, const FileFinder& finder, c
   return key;
 }
 
-/// Returns what the table at `path` in the tree says about `images`, and adds to `notes`. Throws Error(kData) if it
+/// Returns what the table at `path` in the tree says about `images`, and adds to `findings`. Throws Error(kData) if it
 /// says nothing of use, or is contradictory.
 Rows match_table(Table& table, const std::string& path, const std::string& label, const ReadOptions& options,
-                 const std::vector<std::string>& images, Index& index, std::vector<std::string>& notes) {
+                 const std::vector<std::string>& images, Index& index, Findings& findings) {
   const FileFinder finder(images, path);
   bool by_folder = false;
   const std::optional<size_t> key = key_column(table, finder, label, by_folder);
@@ -123,6 +124,7 @@ Rows match_table(Table& table, const std::string& path, const std::string& label
   const bool is_strict = table.columns[*key] == "file_name" && is_standard_table(path);
   Rows rows;
   size_t unmatched = 0;
+  std::string example;
   for (size_t i = 0; i < table.rows.size(); ++i) {
     IndexRow row = columns.read(i);
     if (!columns.split) row.split = split_word(fs::path(table.name).stem().string());
@@ -134,7 +136,8 @@ Rows match_table(Table& table, const std::string& path, const std::string& label
     if (found.size() > 1 && !by_folder)
       fail(ErrorCode::kData, "{} in {} may be {} or {}; list the paths of the images", cell, table.place(i),
            images[found[0]], images[found[1]]);
-    if (found.empty() && unmatched++ == 0) log_warning("{} lists {}, which is not an image", table.place(i), cell);
+    if (found.empty() && unmatched++ == 0)
+      example = fmt::format("{} lists {}, which is not an image", table.place(i), cell);
     for (const int32_t image : found) {
       const auto [known, is_new] = rows.try_emplace(image, row, table.numbers[i]);
       if (is_new || (known->second.first == row && !is_strict)) continue;
@@ -144,9 +147,11 @@ Rows match_table(Table& table, const std::string& path, const std::string& label
       known->second.first = {};
     }
   }
-  notes.insert(notes.end(), columns.notes.begin(), columns.notes.end());
+  add_findings(findings, columns.findings);
   if (unmatched == 0) return rows;
-  notes.push_back(fmt::format("{} of the {} rows of the table have no image file", unmatched, table.rows.size()));
+  findings.push_back({Finding::kUnreadTable,
+                      fmt::format("{} of the {} rows of the table have no image file", unmatched, table.rows.size()),
+                      example});
   index.labels_are_given = false;  // Images without a row may be named in another way.
   return rows;
 }
@@ -169,8 +174,8 @@ bool read_label_tables(Index& index, const ReadOptions& given) {
   ReadOptions options = given;
   if (options.group_column == "folder") options.group_column.clear();
   const auto [file, label] = requested_table(options, index);
-  std::vector<std::string> images, notes, class_names,
-      paths = file.empty() ? index.other_files : tables_named(file, index);
+  Findings findings;
+  std::vector<std::string> images, class_names, paths = file.empty() ? index.other_files : tables_named(file, index);
   for (const IndexRow& row : index.rows) images.push_back(row.file);
   std::erase_if(
       paths, [&, &file = file](const std::string& path) {  // Kaggle's sample_submission.csv has made-up labels.
@@ -191,7 +196,7 @@ bool read_label_tables(Index& index, const ReadOptions& given) {
       if (path.ends_with("dataset.json") && table.rows.empty())  // That of nnU-Net has no columns either.
         is_unlabeled |= !table.columns.empty() && label != "none";
       else
-        for (const auto& [image, row] : match_table(table, path, label, options, images, index, notes))
+        for (const auto& [image, row] : match_table(table, path, label, options, images, index, findings))
           if (rows.emplace(image, row).first->second.first.label != row.first.label)
             index.doubt =
                 fmt::format("two tables disagree about {}; choose one with --labels FILE:COLUMN", images[image]);
@@ -200,15 +205,19 @@ bool read_label_tables(Index& index, const ReadOptions& given) {
       is_settled |= is_standard_table(path) && !rows.empty();
     } catch (const Error& error) {
       if (!file.empty() || (is_standard_table(path) && (table.name.empty() || table.find({"label"})))) throw;
-      log_warning("{} was not read: {}. To take labels from it, pass --labels {}:COLUMN; its columns are {}", path,
-                  error.what(), path, table.column_list());
+      findings.push_back(
+          {Finding::kUnreadTable, "a table was not read; to do without, say where the labels are with --labels",
+           fmt::format("{} was not read: {}. To take labels from it, pass --labels {}:COLUMN; its columns are {}", path,
+                       error.what(), path, table.column_list())});
     }
   }
-  if (rows.empty() && (!(options.group_column + options.site_column).empty() || (!label.empty() && label != "none")))
+  if (rows.empty() && (!(options.group_column + options.site_column).empty() || (!label.empty() && label != "none"))) {
+    ReadingReport::add(index.tree.name, findings);
     fail(ErrorCode::kData,
          "expected a table in {} that names the images and has the columns that were given, found none; "
          "name it with --labels FILE:COLUMN",
          index.tree.name);
+  }
 
   const auto any = [&](const auto& test) {
     return std::ranges::any_of(rows, [&](const auto& one) { return test(one.second.first); });
@@ -222,7 +231,6 @@ bool read_label_tables(Index& index, const ReadOptions& given) {
                        (!options.labels.empty() || paths[0].ends_with(".json") || !repeats_folders(rows, index)));
   if (lacks_splits && !with_splits) read_split_lists(index, images, label.empty() && rows.empty());
   if (with_labels) index.class_names = class_names;
-  if (with_labels && index.doubt.starts_with("the class")) index.doubt.clear();
   for (int32_t i = 0; i < std::ssize(images); ++i) {
     IndexRow &row = index.rows[i], cells = std::move(rows[i].first);
     if (with_labels) row.label = cells.label;
@@ -231,9 +239,8 @@ bool read_label_tables(Index& index, const ReadOptions& given) {
     row.site = cells.site;
     row.attributes = std::move(cells.attributes);
   }
-  if (with_splits) notes.push_back("The splits are from the table");
-  for (const std::string& note : notes)
-    if (std::ranges::count(index.notes, note) == 0) index.notes.push_back(note);
+  if (with_splits) findings.push_back({Finding::kLayout, "The splits are from the table"});
+  add_findings(index.findings, findings);
   return with_labels;
 }
 

@@ -157,15 +157,16 @@ std::map<int32_t, uint8_t> MaskDecoder::guess_classes(RawSplit& train, std::set<
   }
   std::vector<int32_t> numbers;
   for (const int32_t value : found) numbers.push_back(classes[value]);
-  train.notes.push_back(
-      found.size() == 1 ? "All masks are empty."
-                        : fmt::format("The masks have the values {}{}; 0 is the background.", mask_values_text(found),
-                                      numbers == found ? "" : ", read as " + mask_values_text(numbers)));
+  train.findings.push_back(
+      {found.size() == 1 ? Finding::kDoubtfulMasks : Finding::kMasks,
+       found.size() == 1 ? "All masks are empty."
+                         : fmt::format("The masks have the values {}{}; 0 is the background.", mask_values_text(found),
+                                       numbers == found ? "" : ", read as " + mask_values_text(numbers))});
   return classes;
 }
 
 void MaskDecoder::finish(RawSource& source) const {
-  std::vector<std::string>& notes = source.train.notes;
+  Findings& findings = source.train.findings;
   std::set<int32_t> ignored;
   for (const int32_t value : ignore_)
     if (codes_.contains(value)) ignored.insert(value);
@@ -173,10 +174,11 @@ void MaskDecoder::finish(RawSource& source) const {
   if (!options_.mask_classes.empty() || options_.mask_threshold) {
     while (values.size() < std::max<size_t>(2, options_.mask_classes.size()))
       values.insert(static_cast<uint8_t>(values.size()));
-    notes.push_back(options_.mask_threshold
-                        ? fmt::format("Mask values from {:g} on are the foreground.", *options_.mask_threshold)
-                        : fmt::format("The mask values {} are the classes 0 to {}.",
-                                      mask_values_text(options_.mask_classes), values.size() - 1));
+    findings.push_back(
+        {Finding::kMasks, options_.mask_threshold
+                              ? fmt::format("Mask values from {:g} on are the foreground.", *options_.mask_threshold)
+                              : fmt::format("The mask values {} are the classes 0 to {}.",
+                                            mask_values_text(options_.mask_classes), values.size() - 1)});
   } else {
     std::array<uint8_t, 256> by_code;
     by_code.fill(kIgnoredPixel);
@@ -187,8 +189,10 @@ void MaskDecoder::finish(RawSource& source) const {
         for (uint8_t& pixel : *split->annotations.masks) pixel = by_code[pixel];
   }
   if (!ignored.empty())
-    notes.back() += fmt::format(" Pixels with {} are ignored as not annotated.", mask_values_text(ignored));
-  if (lossy_ > 0) notes.push_back(fmt::format("The noise in {} JPEG masks was removed by a threshold of 128.", lossy_));
+    findings.back().text += fmt::format(" Pixels with {} are ignored as not annotated.", mask_values_text(ignored));
+  if (lossy_ > 0)
+    findings.push_back(
+        {Finding::kMasks, fmt::format("The noise in {} JPEG masks was removed by a threshold of 128.", lossy_)});
   for (RawSplit* split : source.splits())
     if (split->annotations.masks) split->annotations.mask_values.assign(values.begin(), values.end());
 }

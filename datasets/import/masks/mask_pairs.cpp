@@ -19,6 +19,8 @@
 namespace agon {
 namespace {
 
+constexpr const char* kUnusedMask = "unused mask";
+
 /// Records the names of the contrasts, and applies what the dataset says about the values of its masks: in the
 /// dataset.json of nnU-Net or the Medical Segmentation Decathlon, or by being the trimaps of Oxford-IIIT Pet.
 void read_declarations(ImageFiles& files, ReadOptions& options, std::vector<int32_t>& ignored) try {
@@ -29,13 +31,15 @@ void read_declarations(ImageFiles& files, ReadOptions& options, std::vector<int3
     for (std::string& name : contrasts)
       name = without_image_suffix(name), name.erase(0, name.find_last_of("_-. /") + 1);
     files.pixel_info.contrasts = names_text(contrasts);
-    files.notes.push_back("The channels are the files that end in " + format_list(contrasts) + ".");
+    files.findings.push_back(
+        {Finding::kLayout, "The channels are the files that end in " + format_list(contrasts) + "."});
   }
   const bool keeps_values = options.mask_classes.empty() && !options.mask_threshold;
   if (keeps_values && first.mask.find("annotations/trimaps/") != std::string::npos) {
     options.mask_classes = {2, 1}, ignored = {3};
-    files.notes.push_back(
-        "As in Oxford-IIIT Pet, 2 is the background of the trimaps, 1 the foreground, and 3 unknown.");
+    files.findings.push_back(
+        {Finding::kMasks,
+         "As in Oxford-IIIT Pet, 2 is the background of the trimaps, 1 the foreground, and 3 unknown."});
   }
   const size_t folder = first.mask.rfind("labelsTr/");
   if (folder == std::string::npos || !options.surveys) return;  // A private record is read alone.
@@ -61,7 +65,8 @@ void read_declarations(ImageFiles& files, ReadOptions& options, std::vector<int3
   if (!contrasts.empty()) files.pixel_info.contrasts = names_text(contrasts);
   if (!classes.empty() && keeps_values) files.pixel_info.mask_classes = names_text(classes);
 } catch (const std::exception&) {
-  log_warning("warning: {} has no readable dataset.json, so all values of its masks are classes", files.name);
+  files.findings.push_back(
+      {Finding::kDoubtfulMasks, "it has no readable dataset.json, so all values of its masks are classes"});
 }
 
 /// Throws Error(kData) for `problems`, unless there are none or they may be skipped.
@@ -163,6 +168,33 @@ PairShape inspect_pair(const ImageFiles& files, const ImageFiles::Entry& entry, 
   return {.problem = error.what()};
 }
 
+/// Returns true if the image of `entry`, or one of its contrasts, declares identifying text in its pixels.
+bool declares_burned_in_text(const ImageFiles& files, const ImageFiles::Entry& entry) {
+  const auto declares = [&](const std::string& name) {
+    try {
+      const FileBytes file = files.read(name);
+      return image_format(file.bytes) == "DICOM" && read_image_header(file.bytes, name).has_burned_in_text;
+    } catch (const Error&) {  // Reading the images reports it.
+      return false;
+    }
+  };
+  return declares(entry.name) || std::ranges::any_of(entry.contrasts, declares);
+}
+
+/// Leaves out whole entries, so that masks and contrasts stay with their images.
+void drop_burned_in_entries(ImageFiles& files) {
+  for (auto* entries : {&files.train, &files.test}) {
+    std::vector<uint8_t> drops(entries->size());
+    ParallelPass("looking for burned-in text in " + files.name, std::ssize(drops))
+        .run(std::ssize(drops), [&](int64_t i) { drops[i] = declares_burned_in_text(files, (*entries)[i]); });
+    for (size_t i = 0; i < drops.size(); ++i)
+      if (drops[i]) files.skipped.push_back({(*entries)[i].name, kBurnedInReason});
+    std::erase_if(*entries, [&](const ImageFiles::Entry& entry) { return drops[&entry - entries->data()]; });
+  }
+  if (files.train.empty())
+    fail(ErrorCode::kData, "no training image is left in {}: each {}", files.name, kBurnedInReason);
+}
+
 /// Appends the channels of `more` to those of `split`.
 void append_channels(RawSplit& split, const RawSplit& more) {
   split.image = [first = std::move(split.image), second = more.image, bytes = split.image_bytes()](int64_t index,
@@ -192,15 +224,11 @@ RawSource read_contrasts(const ImageFiles& files, const ReadOptions& options) {
     info.window_is_from_data |= own.window_is_from_data;
     info.has_several_windows |= own.has_several_windows || own.window != info.window;
     if (info.has_several_windows) info.window.reset();
-    const auto merge = [](const std::vector<std::string>& notes, std::vector<std::string>& all) {
-      for (const std::string& note : notes)
-        if (std::ranges::count(all, note) == 0) all.push_back(note);
-    };
-    merge(more.train.notes, source.train.notes);
-    merge(more.partly_read, source.partly_read);
+    add_findings(source.train.findings, more.train.findings);
   }
   if (files.volumes > 1)
-    source.train.notes.push_back(fmt::format("The {} volumes of each file are its channels.", count));
+    source.train.findings.push_back(
+        {Finding::kLayout, fmt::format("The {} volumes of each file are its channels.", count)});
   return source;
 }
 
@@ -213,7 +241,7 @@ bool pair_masks(Index& index, const std::vector<PairKey>& keys, const ReadOption
     const auto has = [path = ascii_lower(index.rows[i].file)](const char* text) {
       return path.find(text) != path.npos;
     };
-    if (keys[i].is_ignored) index.skip(index.rows[i].file, "matched by neither pattern of --masks");
+    if (keys[i].is_ignored) index.skip(index.rows[i].file, "matched by neither pattern of --masks", Lack::kMask);
     if (!keys[i].is_ignored) (keys[i].is_mask ? masks : images).push_back(i);
     // Classes go before colors and instances, and the first observer before the second and the field of view.
     if (keys[i].is_mask && std::ranges::any_of(std::array{"labelids", "segmentationclass", "1st", "manual1"}, has))
@@ -278,9 +306,11 @@ bool pair_masks(Index& index, const std::vector<PairKey>& keys, const ReadOption
                       one.images.size() == usual->first.size();
     const bool is_used = fits && options.masks != "none";
     for (const size_t i : is_used ? std::vector<size_t>() : one.masks)
-      index.skip(index.rows[i].file, one.images.empty()     ? "a mask without an image"
-                                     : one.masks.size() > 1 ? "unused, as its image has several masks"
-                                                            : kUnusedMask);
+      index.skip(index.rows[i].file,
+                 one.images.empty()     ? "a mask without an image"
+                 : one.masks.size() > 1 ? "unused, as its image has several masks"
+                                        : kUnusedMask,
+                 one.images.empty() ? Lack::kMask : Lack::kNothing);
     if (!fits) continue;
     IndexRow& row = index.rows[one.images[0]];
     row.mask = index.rows[one.masks[0]].file;
@@ -308,6 +338,7 @@ bool pair_masks(Index& index, const std::vector<PairKey>& keys, const ReadOption
 RawSource read_mask_pairs(ImageFiles files, const ReadOptions& given) {
   ReadOptions options = given;
   std::vector<int32_t> ignored;
+  if (!options.keep_burned_in_text) drop_burned_in_entries(files);
   read_declarations(files, options, ignored);
   if (files.train.front().mask.empty()) return read_contrasts(files, options);
   if (options.depth > 0)
@@ -344,10 +375,11 @@ RawSource read_mask_pairs(ImageFiles files, const ReadOptions& given) {
   report_unpaired(std::move(problems), files.name, files.train.empty() ? ReadOptions() : options);
 
   if (!displaced.empty())
-    log_warning(
-        "warning: {} masks, such as {}, have another spacing or origin than their images; they are matched voxel by "
-        "voxel, so check them with agon data preview",
-        displaced.size(), displaced.front());
+    files.findings.push_back({Finding::kDoubtfulMasks,
+                              fmt::format("{} masks have another spacing or origin than their images; they are matched "
+                                          "voxel by voxel, so check them with agon data preview",
+                                          displaced.size()),
+                              "such as " + displaced.front()});
 
   RawSource source = read_contrasts(files, options);
   MaskDecoder decoder(options, ignored);

@@ -113,7 +113,6 @@ void check_status(DicomStatus status, const DecodeJob& job) {
 }
 
 constexpr std::pair<DicomRemark, const char*> kRemarks[] = {
-    {kBurnedIn, "identifying text is declared to be burned into the pixels, and is not removed"},
     {kNonlinearVoi, "a linear window replaces the VOI LUT or sigmoid"},
     {kInverseShape, "MONOCHROME2 is inverted, because the Presentation LUT Shape is INVERSE"},
     {kIdentityShape, "MONOCHROME1 is inverted, although the Presentation LUT Shape is IDENTITY"},
@@ -129,7 +128,8 @@ ImageHeader header_of(const DicomReply& reply) {
                      .deep = reply.deep != 0,
                      .patient = reply.patient,
                      .pixel_aspect = reply.pixel_aspect,
-                     .pixel_width = reply.pixel_width};
+                     .pixel_width = reply.pixel_width,
+                     .has_burned_in_text = (reply.remarks & kBurnedIn) != 0};
   for (const auto& [bit, text] : kRemarks)
     if (reply.remarks & bit) header.remarks.push_back(text);
   const auto text_of = [](size_t term) { return term > 0 && term < std::size(kDicomTerms) ? kDicomTerms[term] : ""; };

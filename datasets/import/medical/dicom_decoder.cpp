@@ -302,7 +302,7 @@ class DicomImage {
     if (const std::string_view id = first_text(data, kPatientId); !id.empty())
       header_.patient = std::hash<std::string_view>()(id);
     describe_image(data, header_);
-    remark(kBurnedIn, first_text(data, kBurnedInAnnotation) == "YES");
+    remark(kBurnedIn, first_text(data, kBurnedInAnnotation).find_first_of("Yy") == 0);
     const std::string_view shape = first_text(data, kPresentationLutShape);
     remark(kInverseShape, photometric_ == Photometric::MONOCHROME2 && shape == "INVERSE");
     remark(kIdentityShape, photometric_ == Photometric::MONOCHROME1 && shape == "IDENTITY");

@@ -62,7 +62,7 @@ int64_t write_without_copies(const SampleOutput& output, const Dataset& samples,
   for (int32_t i = 0; i < samples.count(); ++i)
     if (!found.is_copy(i)) indices.push_back(i);
   RawSplit kept = subset(unpacked(samples), std::move(indices));
-  kept.notes.clear();
+  kept.findings.clear();
   kept.pixel_info = {};
   if (kept.count > 0) write_samples(output, in_memory(kept), spec, frontend);
   return kept.count;
@@ -77,6 +77,17 @@ SamplingSpec spec_of(const Dataset& samples, const std::string& provenance) {
                            .sample = {samples.height(), samples.width(), samples.channels()},
                            .annotations = {.mask_values = samples.annotations().mask_values}};
   return {spec, units_of(samples), pixels, provenance};
+}
+
+/// Adds a reason for each kind of warning about the real images: of those at hand, and of all that were trained on.
+void add_data_warnings(Audit& audit, const Dataset& train, const std::optional<Provenance>& provenance,
+                       bool has_unseen) {
+  WarningKinds kinds = warning_kinds(train.findings());
+  if (provenance) kinds.insert(provenance->warnings.begin(), provenance->warnings.end());
+  for (const Finding::Kind kind : kinds) {
+    const bool is_replaced = has_unseen && (kind == Finding::kSplitsOverlap || kind == Finding::kPoorSplit);
+    audit.add_reason(is_replaced ? Verdict::kPass : Verdict::kReview, warning_text(kind));
+  }
 }
 
 }  // namespace
@@ -153,6 +164,7 @@ AuditResult audit(const AuditArguments& arguments, const Frontend& frontend) {
   }
   result.notes.insert(result.notes.begin(), real.notes.begin(), real.notes.end());
   for (const std::string& doubt : doubts) result.add_reason(Verdict::kReview, doubt);
+  add_data_warnings(result, train, provenance, !arguments.unseen.empty());
   if (constexpr size_t kMinSamples = 100; generator && result.memorization.matches.size() < kMinSamples)
     result.add_reason(
         Verdict::kReview,

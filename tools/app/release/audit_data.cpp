@@ -192,7 +192,7 @@ AuditSource open_audit_data(const std::string& source, const std::optional<Prove
     if (sites.empty()) return partitioned_data(settings, provenance.value_or(Provenance()), path, options, frontend);
     return path.empty() || fs::exists(sites) ? all_sites_data(settings, path, frontend) : site_data(path, options);
   }();
-  if (fs::is_directory(real.name) && real.data.train.omits_other_data())
+  if (fs::is_directory(real.name) && warning_kinds(real.data.train.findings()).contains(Finding::kOtherData))
     fail_mixed_folder(real.name, {"it holds two, and copies of what is left out would not be found"});
   if (!unseen.empty()) {
     ReadOptions like = options;

@@ -122,6 +122,8 @@ std::string data_rows(const SamplingSpec& spec, const std::optional<Provenance>&
   add("Attributes", format_list(spec.annotations.attribute_names()));
   if (const size_t classes = spec.annotations.mask_values.size(); classes > 0)
     add("Masks", fmt::format("{} classes, with the background", classes));
+  if (provenance)
+    for (const Finding::Kind kind : provenance->warnings) add("**Warning**", warning_text(kind));
   return rows;
 }
 

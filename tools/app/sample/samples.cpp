@@ -108,11 +108,13 @@ void note_unread_samples(const std::string& path, const RawSource& raw, std::vec
   if (raw.test)
     doubts.push_back(
         fmt::format("{} more samples form a test split, which was not audited. Audit it on its own.", raw.test->count));
-  for (const std::string& note : raw.train.notes) log_warning("{}: {}", path, note);
+  for (const Finding& finding : raw.train.findings) {
+    log_warning("{}: {}", path, finding.message());
+    if (finding.kind == Finding::kPartlyRead) doubts.push_back(finding.text + " The rest was not audited.");
+  }
   if (raw.has_unused_arrays)
     doubts.push_back(
         "The samples come with other arrays, which were not audited. Remove them, or audit them on their own.");
-  for (const std::string& note : raw.partly_read) doubts.push_back(note + " The rest was not audited.");
   if (!raw.train.is_float() && raw.train.pixel_info.window_is_from_data)
     doubts.push_back(
         "The window of the samples was computed from them, which may hide copies. Audit them as 8-bit images.");

@@ -30,6 +30,7 @@ set(AGON_PUBLIC_HEADERS
     engine/sim/simulated_clock.h
     datasets/annotations.h
     datasets/dataset.h
+    datasets/finding.h
     datasets/partition/partition.h
     datasets/partition/shards.h
     datasets/pixel_info.h
