@@ -115,13 +115,12 @@ void prune_parts(const std::string& newest, int64_t keep_from, int64_t keep) {
 std::string fallback_generator(const std::string& path) {
   const std::string best = path + "/" + kBestGeneratorFile, failure = path + "/failure.txt";
   if (std::error_code ignored; !fs::exists(best, ignored)) return "";
-  if (fs::exists(failure)) return read_text(failure).find("diverged") == std::string::npos ? "" : best;
+  if (fs::exists(failure)) return fs::exists(path + "/" + kDivergedFile) ? best : "";
   if (!fs::is_regular_file(path + "/summary.json")) return "";
   const auto summary = try_parse_json(read_text(path + "/summary.json"));
-  if (!summary.contains("collapse") || !summary.contains("/best/iteration"_json_pointer)) return "";
+  if (!summary.contains("/best/iteration"_json_pointer)) return "";
   // Other failures do not suggest that an earlier generator is better.
-  const std::string cause = json_text(summary["collapse"]);
-  if (!cause.starts_with("\"the generator has collapsed") && !cause.starts_with("\"training has diverged")) return "";
+  if (summary.value("has_degraded", nlohmann::json()) != true) return "";
   return summary["best"]["iteration"] < summary.value("iterations", nlohmann::json()) ? best : "";
 }
 

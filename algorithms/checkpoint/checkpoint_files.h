@@ -37,6 +37,8 @@ void prune_parts(const std::string& newest, int64_t keep_from, int64_t keep);
 
 /// Names the file in a run folder that holds the generator with the best score.
 constexpr const char* kBestGeneratorFile = "generator-best.safetensors";
+/// Names the empty file that marks a run folder whose training has ended with Diverged.
+constexpr const char* kDivergedFile = ".diverged";
 
 /// Returns the file of a run's best generator if the run has since collapsed or diverged, and "" otherwise.
 std::string fallback_generator(const std::string& path);

@@ -11,6 +11,7 @@
 #include "algorithms/checkpoint/checkpoint_files.h"
 #include "algorithms/checkpoint/checkpoint_format.h"
 #include "algorithms/checkpoint/run_state.h"
+#include "algorithms/generator/diverged.h"
 #include "engine/comm/communicator.h"
 #include "engine/distributed/screening.h"
 #include "engine/io/checksum.h"
@@ -24,12 +25,6 @@ namespace {
 
 namespace fs = std::filesystem;
 
-/// Reports a value that is NaN or infinite.
-class Diverged : public Error {
- public:
-  using Error::Error;
-};
-
 /// Streams `count` floats from the device to a file in chunks, which avoids a host copy of a large model.
 /// Throws Diverged, with `what` in the message, at the first value that is not finite.
 void stream_floats(const World& world, const float* from, int64_t count, const std::string& what,
@@ -41,10 +36,10 @@ void stream_floats(const World& world, const float* from, int64_t count, const s
     world.device().download(chunk.data(), from + begin, n * sizeof(float));
     for (size_t i = 0; i < n; ++i)
       if (!std::isfinite(chunk[i]))
-        throw Diverged(ErrorCode::kRun,
-                       fmt::format("training diverged: a value in {} is NaN or infinite at iteration {}; no checkpoint "
-                                   "was written, and earlier ones are intact",
-                                   what, world.iteration()));
+        throw Diverged(
+            "training diverged: a value in {} is NaN or infinite at iteration {}; no checkpoint "
+            "was written, and earlier ones are intact",
+            what, world.iteration());
     sink(chunk.data(), n * sizeof(float));
   }
 }
@@ -97,8 +92,9 @@ uint64_t write_part(const std::string& path, TrainContext& context, const std::s
 /// Holds the outcome of writing one rank's part.
 struct PartStatus {
   uint64_t checksum = 0;
-  int64_t keep_from = 0;  ///< Set by rank 0: checkpoints before this iteration are no longer needed.
-  char error[496] = "";   ///< Why the part was not written; empty on success.
+  int64_t keep_from = 0;     ///< Set by rank 0: checkpoints before this iteration are no longer needed.
+  char error[495] = "";      ///< Why the part was not written; empty on success.
+  uint8_t has_diverged = 0;  ///< Nonzero if that error was Diverged.
 };
 static_assert(sizeof(PartStatus) == 512,
               "PartStatus is sent as raw bytes: bump kProtocolVersion if its layout changes");
@@ -167,8 +163,9 @@ nlohmann::json write_parts(const std::string& path, TrainContext& context, const
     try {
       status.checksum = write_part(own_part, context, fingerprint);
     } catch (const Error& error) {
+      status.has_diverged = dynamic_cast<const Diverged*>(&error) != nullptr;
       // A site (which logs for itself) leaves on its own I/O error, and the run continues without it.
-      if (processes.is_logging_rank() && !dynamic_cast<const Diverged*>(&error))
+      if (processes.is_logging_rank() && !status.has_diverged)
         fail(error.code(), "{}; this site is leaving the run, and can rejoin it later", error.what());
       std::string(error.what()).copy(status.error, sizeof(status.error) - 1);
     }
@@ -178,6 +175,7 @@ nlohmann::json write_parts(const std::string& path, TrainContext& context, const
   if (*statuses.front().error) {
     if (!world.is_server() && is_new) fs::remove(own_part, ignored);
     processes.barrier();  // Rank 0 must not end the run before every rank has cleaned up.
+    if (std::ranges::any_of(statuses, &PartStatus::has_diverged)) throw Diverged("{}", statuses.front().error);
     fail(ErrorCode::kRun, "{}", statuses.front().error);
   }
   if (!world.is_server()) prune_parts(own_part, statuses.front().keep_from, keep);

@@ -5,6 +5,7 @@
 #include <numeric>
 #include <utility>
 
+#include "algorithms/generator/diverged.h"
 #include "datasets/dataset.h"
 #include "datasets/formats/masks.h"
 #include "engine/io/checksum.h"
@@ -299,8 +300,7 @@ std::vector<uint8_t> Generator::images(const std::vector<int32_t>& labels, uint6
     const Tensor x = sample(chunk, seed, stream, iteration, static_cast<int64_t>(begin));
     if (annotations) append_annotations(*annotations);
     for (const float v : to_host<float>(*device_, x.data, x.size_per_replica())) {
-      if (!std::isfinite(v))
-        fail(ErrorCode::kRun, "the generator outputs NaN or infinite pixels: its training has diverged");
+      if (!std::isfinite(v)) throw Diverged("the generator outputs NaN or infinite pixels: its training has diverged");
       images.push_back(to_pixel(v));
     }
   }

@@ -6,6 +6,8 @@
 #include <numeric>
 #include <set>
 
+#include "algorithms/generator/diverged.h"
+
 namespace agon {
 namespace {
 
@@ -64,7 +66,7 @@ std::vector<Projector::Candidate> Projector::nearest(std::span<const float> targ
   std::vector<std::pair<double, size_t>> order;
   for (size_t i = 0; i < all; ++i) order.emplace_back(mean_squared_error(row_of(samples_, i, all), target), i);
   if (!std::ranges::all_of(order, [](const auto& one) { return std::isfinite(one.first); }))
-    fail(ErrorCode::kRun, "the generator outputs NaN or infinite values: its training has diverged");
+    throw Diverged("the generator outputs NaN or infinite values: its training has diverged");
   std::ranges::sort(order);
   std::vector<size_t> chosen, others;
   std::set<int32_t> classes;

@@ -4,6 +4,7 @@
 #include <cmath>
 #include <nlohmann/json.hpp>
 
+#include "algorithms/generator/diverged.h"
 #include "datasets/annotations.h"
 #include "engine/io/untrusted_json.h"
 #include "engine/nn/graph/model_limits.h"
@@ -28,8 +29,7 @@ Teacher::Teacher(std::shared_ptr<Device> device, const SupervisedTask& task, Gen
       weights_(std::move(weights)),
       model_(std::move(device), task.network("teacher"), {.intra_op = true, .trains = false}) {
   if (!are_finite(weights_))
-    fail(ErrorCode::kRun,
-         "training diverged: a weight of the teacher is NaN or infinite; start again with teacher.steps=0");
+    throw Diverged("training diverged: a weight of the teacher is NaN or infinite; start again with teacher.steps=0");
   model_.set_replica(0, weights_.weights, weights_.state);
 }
 

@@ -212,7 +212,7 @@ SiteReport inspect_site(const DiagnosticSamples& samples, Teacher* teacher, cons
   return report;
 }
 
-std::string diagnose_generator(const std::vector<DiagnosedSite>& sites, const GeneratorSpec& spec) {
+Diagnosis diagnose_generator(const std::vector<DiagnosedSite>& sites, const GeneratorSpec& spec) {
   constexpr const char* kRetry = "try another --seed or lower learning rates";
   double near = 0, compared = 0;  // fractions of the samples, and of the real images
   double closest = 10;            // the least distance of a site from the samples
@@ -226,11 +226,12 @@ std::string diagnose_generator(const std::vector<DiagnosedSite>& sites, const Ge
     const auto held = [&](const DiagnosedSite& by) { return spec.classes > 0 ? by.class_counts[y] : by.share; };
     if (y >= 0 && y < std::max<int64_t>(1, spec.classes) && 2 * held(site) >= held(std::ranges::max(sites, {}, held))) {
       const std::string name = y < std::ssize(spec.class_names) ? printable(spec.class_names[y]) : std::to_string(y);
-      return "the generator has collapsed: " +
-             (spec.classes < 2
-                  ? "its samples are nearly the same; "
-                  : "its samples of the class \"" + name + "\" are nearly the same; add images if it is rare, or ") +
-             kRetry;
+      return {Diagnosis::kCollapsed,
+              "the generator has collapsed: " +
+                  (spec.classes < 2 ? "its samples are nearly the same; "
+                                    : "its samples of the class \"" + name +
+                                          "\" are nearly the same; add images if it is rare, or ") +
+                  kRetry};
     }
     if (report.near_samples < 0) continue;
     near += report.near_samples / 100.;
@@ -240,16 +241,18 @@ std::string diagnose_generator(const std::vector<DiagnosedSite>& sites, const Ge
       missing.push_back(printable(site.name));
   }
   if (near < compared / 4)
-    return fmt::format(
-        "the samples are far from the data: only {:.0f}% resemble real images in color and layout; train longer, or {}",
-        100 * near, kRetry);
+    return {Diagnosis::kPoorFit, fmt::format("the samples are far from the data: only {:.0f}% resemble real images in "
+                                             "color and layout; train longer, or {}",
+                                             100 * near, kRetry)};
   if (compared > 0 && closest > kMaxDistanceOfAllSites)
-    return fmt::format("the samples lack most of the data's variety; train longer, or {}", kRetry);
-  if (missing.empty()) return "";
-  return fmt::format(
-      "the samples lack the look of the images of site {}; check that all sites prepare their images alike, or "
-      "train longer",
-      format_list(missing));
+    return {Diagnosis::kPoorFit,
+            fmt::format("the samples lack most of the data's variety; train longer, or {}", kRetry)};
+  if (missing.empty()) return {};
+  return {Diagnosis::kPoorFit,
+          fmt::format(
+              "the samples lack the look of the images of site {}; check that all sites prepare their images alike, or "
+              "train longer",
+              format_list(missing))};
 }
 
 std::string diagnose_teacher(const std::vector<DiagnosedSite>& sites) {

@@ -42,10 +42,16 @@ DiagnosticSamples diagnostic_samples(Generator& generator);
 SiteReport inspect_site(const DiagnosticSamples& samples, Teacher* teacher, const Dataset& real,
                         std::vector<int32_t> indices, double share, bool compares_looks = true);
 
-/// Returns what is wrong with the generator according to the `sites`, and what to do about it, or "". Reports may hold
-/// any values.
-std::string diagnose_generator(const std::vector<DiagnosedSite>& sites, const GeneratorSpec& spec);
-/// Returns the same for the teacher.
+/// Says what is wrong with a generator, and what to do about it.
+struct Diagnosis {
+  enum Kind { kNone, kCollapsed, kDiverged, kPoorFit };
+  Kind kind = kNone;
+  std::string text = {};
+};
+
+/// Diagnoses the generator by the reports of the `sites`, which may hold any values.
+Diagnosis diagnose_generator(const std::vector<DiagnosedSite>& sites, const GeneratorSpec& spec);
+/// Returns what is wrong with the teacher, and what to do about it, or "".
 std::string diagnose_teacher(const std::vector<DiagnosedSite>& sites);
 
 }  // namespace agon

@@ -6,6 +6,7 @@
 #include <numeric>
 #include <string_view>
 
+#include "algorithms/generator/diverged.h"
 #include "algorithms/linalg/linalg.h"
 #include "kernels/error.h"
 
@@ -23,9 +24,8 @@ Matrix matrix(std::span<const float> values, int64_t count, int64_t width, int64
     fail(ErrorCode::kUsage, "expected {} x {} values of {}, got {}", count, width, what, values.size());
   for (int64_t i = 0; i < count * width; ++i)
     if (!std::isfinite(values[i]))
-      fail(ErrorCode::kRun,
-           "cannot compute scores: expected finite {} for sample {}, got {}; the generator may have diverged", what,
-           i / width, values[i]);
+      throw Diverged("cannot compute scores: expected finite {} for sample {}, got {}; the generator may have diverged",
+                     what, i / width, values[i]);
   return Eigen::Map<const Eigen::MatrixXf>(values.data(), width, count).cast<double>();
 }
 

@@ -54,8 +54,9 @@ struct Summary {
   std::string transport;      ///< Transport::name(): "local", "mpi", "grpc" or "nccl".
   std::vector<Event> events;  ///< Worker failures and joins, in order.
   std::shared_ptr<const nlohmann::json> privacy;  ///< Provenance::privacy; null without a guarantee.
-  std::string collapse;      ///< Why the final generator is unusable; empty if nothing suggests that it is.
-  bool interrupted = false;  ///< Whether the run stopped early and can be resumed.
+  std::string collapse;       ///< Why the final generator is unusable; empty if nothing suggests that it is.
+  bool has_degraded = false;  ///< It has collapsed or diverged, so an earlier generator may be better.
+  bool interrupted = false;   ///< Whether the run stopped early and can be resumed.
 
   /// Returns the JSON object that is stored as summary.json.
   nlohmann::json to_json() const;

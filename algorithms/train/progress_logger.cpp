@@ -2,6 +2,7 @@
 
 #include <cmath>
 
+#include "algorithms/generator/diverged.h"
 #include "kernels/error.h"
 
 namespace agon {
@@ -21,10 +22,9 @@ void ProgressLogger::log(double seconds_training, const std::string& last_checkp
 
   const bool discriminator_is_finite = std::isfinite(record.losses.discriminator.value_or(0));
   if (!discriminator_is_finite || !std::isfinite(record.losses.generator.value_or(0)))
-    fail(ErrorCode::kRun,
-         "training diverged: the {} loss is NaN or infinite at iteration {}; try a lower learning rate{}",
-         discriminator_is_finite ? "generator" : "discriminator", iteration,
-         last_checkpoint.empty() ? "" : " (the last good checkpoint is " + last_checkpoint + ")");
+    throw Diverged("training diverged: the {} loss is NaN or infinite at iteration {}; try a lower learning rate{}",
+                   discriminator_is_finite ? "generator" : "discriminator", iteration,
+                   last_checkpoint.empty() ? "" : " (the last good checkpoint is " + last_checkpoint + ")");
 
   record.cells = algorithm_.cell_metrics();
   if (const double elapsed = seconds_training - begin_seconds_; elapsed > 0)

@@ -147,7 +147,7 @@ void RunEvaluator::update_best(Evaluation& evaluation) {
   for (const auto& observer : observers_) observer->on_best_generator(generator);
 }
 
-std::string RunEvaluator::diagnose_collapse(const std::vector<MixtureComponent>& components) const {
+Diagnosis RunEvaluator::diagnose_collapse(const std::vector<MixtureComponent>& components) const {
   constexpr int64_t kMinSteps = 200, kMinStepsForLooks = 1000, kMinHeldOut = 50;
   constexpr double kMaxRegression = 3;
   const World& world = context_.world();
@@ -157,8 +157,8 @@ std::string RunEvaluator::diagnose_collapse(const std::vector<MixtureComponent>&
       world.iteration() * (kind.takes_turns            ? gan.local_steps
                            : kind.iterates_over_epochs ? epoch_iterations(gan.mean_shard_size(), 1, gan.batch)
                                                        : 1);
-  if (steps < kMinSteps || gan.generator.sample.flat() || !data_.summaries.empty()) return "";
-  if (!data_.sites && !world.is_server()) return "";
+  if (steps < kMinSteps || gan.generator.sample.flat() || !data_.summaries.empty()) return {};
+  if (!data_.sites && !world.is_server()) return {};
   Generator generator(context_.device(), output_.spec());
   generator.set(components);
   const DiagnosticSamples samples = diagnostic_samples(generator);
@@ -171,21 +171,24 @@ std::string RunEvaluator::diagnose_collapse(const std::vector<MixtureComponent>&
   auto sites = data_.sites
                    ? inspect_sites(context_, *data_.sites, inspect)
                    : std::vector<DiagnosedSite>{{"", 1, data_.train.class_counts(), inspect(data_.train, {}, 1)}};
-  std::string found = diagnose_generator(sites, gan.generator);
+  Diagnosis found = diagnose_generator(sites, gan.generator);
   const nlohmann::json last = scores_json_->value("fd_train", scores_json_->value("fd", nlohmann::json()));
-  if (!found.starts_with("the generator has collapsed") && best_ && last.is_number() &&
+  if (found.kind != Diagnosis::kCollapsed && best_ && last.is_number() &&
       last.get<double>() > kMaxRegression * -best_->metric.first)
-    found = fmt::format(
-        "training has diverged: the Frechet distance rose from {:.3g} at iteration {} to {:.3g}; try another --seed or "
-        "lower learning rates",
-        -best_->metric.first, json_text(best_->record->at("iteration")), last.get<double>());
+    found = {Diagnosis::kDiverged,
+             fmt::format("training has diverged: the Frechet distance rose from {:.3g} at iteration {} to {:.3g}; try "
+                         "another --seed or "
+                         "lower learning rates",
+                         -best_->metric.first, json_text(best_->record->at("iteration")), last.get<double>())};
   if (teacher && !data_.sites && data_.test && data_.test->classes() > 0 && data_.test->count() >= kMinHeldOut) {
     sites[0].class_counts = data_.test->class_counts();  // A teacher can memorize labels that mean nothing.
     sites[0].report.class_recall =
         inspect_site(samples, teacher.get(), *data_.test, {}, 1, /*compares_looks=*/false).class_recall;
   }
   const std::string of_teacher = diagnose_teacher(sites);
-  return found + (found.empty() || of_teacher.empty() ? "" : ". Also, ") + of_teacher;
+  if (of_teacher.empty()) return found;
+  if (found.kind == Diagnosis::kNone) return {Diagnosis::kPoorFit, of_teacher};
+  return {found.kind, found.text + ". Also, " + of_teacher};
 }
 
 void RunEvaluator::add_to(Summary& summary) const {

@@ -9,6 +9,7 @@
 #include <nlohmann/json_fwd.hpp>
 
 #include "algorithms/core/algorithm.h"
+#include "algorithms/metrics/diagnosis.h"
 #include "algorithms/metrics/evaluation.h"
 #include "algorithms/train/observer.h"
 #include "algorithms/train/output_generator.h"
@@ -41,7 +42,7 @@ class RunEvaluator {
   /// Returns why the final generator, given as its `components`, or its teacher is unusable, with advice. The result
   /// is empty if there is no sign of that, or if the run is private or was too short to tell. Collective: every rank
   /// must call it, at sites after OutputGenerator::broadcast(). Only rank 0 knows whether the scores have diverged.
-  std::string diagnose_collapse(const std::vector<MixtureComponent>& components) const;
+  Diagnosis diagnose_collapse(const std::vector<MixtureComponent>& components) const;
 
   /// Copies the latest scores, the best generator's record and the evaluation time into `summary`.
   void add_to(Summary& summary) const;

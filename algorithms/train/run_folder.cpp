@@ -260,7 +260,7 @@ void RunFolder::on_train_begin(const Trainer& trainer) {
   config.sync();
   metrics.write(kept.data(), kept.size());
   metrics.sync();
-  std::vector<const char*> outdated = {"/failure.txt"};
+  std::vector<std::string> outdated = {"/failure.txt", fmt::format("/{}", kDivergedFile)};
   json summary = read_summary(path_);
   if (summary.is_object() && trainer.iteration() > 0 && summary.value("iterations", json()) == trainer.iteration()) {
     summary["interrupted"] = true;
@@ -268,7 +268,7 @@ void RunFolder::on_train_begin(const Trainer& trainer) {
   } else {
     outdated.push_back("/summary.json");
   }
-  for (const char* name : outdated) {
+  for (const std::string& name : outdated) {
     std::error_code error;
     fs::remove(path_ + name, error);
     if (error) fail(ErrorCode::kRun, "cannot remove {}{}: {}", path_, name, error.message());

@@ -6,6 +6,7 @@
 #include <utility>
 #include <vector>
 
+#include "algorithms/generator/diverged.h"
 #include "algorithms/metrics/extractor.h"
 #include "datasets/float_samples.h"
 #include "datasets/formats/masks.h"
@@ -33,7 +34,7 @@ Dataset generate_floats(Generator& generator, const std::vector<int32_t>& labels
         for (int64_t i = begin + c; i < begin + size; i += channels) values->push_back(batch[i]);
   }
   if (!std::ranges::all_of(*values, [](float value) { return std::isfinite(value); }))
-    fail(ErrorCode::kRun, "the generator outputs NaN or infinite values: its training has diverged");
+    throw Diverged("the generator outputs NaN or infinite values: its training has diverged");
   if (spec.sample.flat() && !spec.units.empty()) fit_to_columns(*values, spec.units);
   DatasetContents contents{.name = name,
                            .count = count,

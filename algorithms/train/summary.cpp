@@ -32,7 +32,7 @@ nlohmann::json Summary::to_json() const {
                          {"events", agon::to_json(events)},
                          {"interrupted", interrupted}};
   if (best) json["best"] = *best;
-  if (!collapse.empty()) json["collapse"] = collapse;
+  if (!collapse.empty()) json.update({{"collapse", collapse}, {"has_degraded", has_degraded}});
   if (privacy) json["privacy"] = *privacy;
   return json;
 }

@@ -10,6 +10,7 @@
 #include "algorithms/checkpoint/fingerprint.h"
 #include "algorithms/checkpoint/pretrained.h"
 #include "algorithms/core/options.h"
+#include "algorithms/generator/diverged.h"
 #include "algorithms/plan/plan.h"
 #include "algorithms/presets/complete_settings.h"
 #include "algorithms/train/checkpointer.h"
@@ -182,7 +183,11 @@ struct Trainer::Impl {
     Result result = gather_result();
     if (data.sites && context.world().is_server() && !unfinished()) unchecked = result;
     if (data.sites && context.world().is_distributed()) output.broadcast(result.generator);
-    if (!unfinished()) result.summary.collapse = evaluator.diagnose_collapse(result.generator);
+    if (!unfinished()) {
+      const Diagnosis found = evaluator.diagnose_collapse(result.generator);
+      result.summary.collapse = found.text;
+      result.summary.has_degraded = found.kind == Diagnosis::kCollapsed || found.kind == Diagnosis::kDiverged;
+    }
     membership.report_incidents();
     membership.check_consistency();
     processes().final_barrier();
@@ -242,9 +247,9 @@ struct Trainer::Impl {
   Result gather_result() {
     const GeneratorWeights first = algorithm->generator(0);
     if (!std::ranges::all_of(first.weights, [](float weight) { return std::isfinite(weight); }))
-      fail(ErrorCode::kRun,
-           "training diverged: a generator weight is NaN or infinite at iteration {}; try a lower learning rate",
-           iteration());
+      throw Diverged(
+          "training diverged: a generator weight is NaN or infinite at iteration {}; try a lower learning rate",
+          iteration());
     Result result;
     result.generator = output.gather();
     result.summary = summarize(context, first);

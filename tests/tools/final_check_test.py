@@ -97,9 +97,10 @@ class FinalCheck(unittest.TestCase):
         run = self.folder / "run"
         (run / "generator-best.safetensors").write_bytes((run / "generator.safetensors").read_bytes())
         summary = dict(json.loads((run / "summary.json").read_text()), best={"iteration": 1})
-        for collapse in found, "the generator has collapsed":
-            (run / "summary.json").write_text(json.dumps(dict(summary, collapse=collapse)))
-            self.assertEqual("best generator" in self.agon("sample run --count 4 --out grid.png").stderr, collapse != found)
+        self.assertFalse(summary["has_degraded"])
+        for has_degraded in False, True:
+            (run / "summary.json").write_text(json.dumps(dict(summary, has_degraded=has_degraded)))
+            self.assertEqual("best generator" in self.agon("sample run --count 4 --out grid.png").stderr, has_degraded)
 
 
 if __name__ == "__main__":

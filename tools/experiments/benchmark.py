@@ -96,8 +96,8 @@ def run_trial(algorithm, settings, options):
             try:
                 run = agon.train(images[:count], labels[:count], eval_data=validation, out=folder, quiet=True, **arguments)
                 accuracies[partition] = accuracy_of(run, validation, options)
-            except agon.RunError as error:
-                if "diverged" not in str(error):
+            except agon.RunError:  # A run that has finished fails by samples that are not finite.
+                if not any(pathlib.Path(folder, name).exists() for name in (".diverged", "summary.json")):
                     raise
                 accuracies[partition] = 0
     return accuracies

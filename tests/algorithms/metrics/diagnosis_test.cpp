@@ -74,7 +74,7 @@ TEST(Diagnosis, NamesThePlantedFailure) {
       sites.push_back({std::to_string(sites.size()), share, real.class_counts(),
                        inspect_site({samples, samples}, nullptr, real, {}, share)});
     }
-    const std::string found = diagnose_generator(sites, {.classes = 2, .class_names = {"cat", "dog"}});
+    const std::string found = diagnose_generator(sites, {.classes = 2, .class_names = {"cat", "dog"}}).text;
     EXPECT_TRUE(expected.empty() ? found.empty() : found.find(expected) != std::string::npos)
         << expected << " / " << found;
   }
@@ -87,9 +87,11 @@ TEST(Diagnosis, TinySitesDecideNothing) {
     EXPECT_EQ(inspect_site({samples, samples}, nullptr, real, first_indices(count), 1).near_samples, -1);
   const DiagnosedSite large{"large", 0.97, {970, 0}, {.near_samples = 90, .distance = 10}};
   EXPECT_EQ(
-      diagnose_generator({large, {"small", 0.03, {20, 10}, {.collapsed_class = 0, .near_samples = 0}}}, {.classes = 2}),
-      "");
-  EXPECT_NE(diagnose_generator({large, {"small", 0.03, {20, 10}, {.collapsed_class = 1}}}, {.classes = 2}), "");
+      diagnose_generator({large, {"small", 0.03, {20, 10}, {.collapsed_class = 0, .near_samples = 0}}}, {.classes = 2})
+          .kind,
+      Diagnosis::kNone);
+  EXPECT_EQ(diagnose_generator({large, {"small", 0.03, {20, 10}, {.collapsed_class = 1}}}, {.classes = 2}).kind,
+            Diagnosis::kCollapsed);
 }
 
 TEST(Diagnosis, GuessingDependsOnTheClassesOfTheSites) {

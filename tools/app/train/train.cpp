@@ -9,6 +9,7 @@
 
 #include "algorithms/checkpoint/checkpoint_files.h"
 #include "algorithms/core/options.h"
+#include "algorithms/generator/diverged.h"
 #include "algorithms/plan/plan.h"
 #include "algorithms/presets/complete_settings.h"
 #include "algorithms/presets/presets.h"
@@ -375,8 +376,13 @@ Summary train_into(const PreparedRun& run, const DataSource& data, Frontend& fro
     trainer.add_observer(progress);
     trainer.set_extractor_callback(progress->extractor_watch());
   }
-  if (is_root && monitored_fit && !run.is_monitored) return monitored_fit(trainer, run.folder, frontend);
-  return trainer.fit(frontend.stop);
+  try {
+    if (is_root && monitored_fit && !run.is_monitored) return monitored_fit(trainer, run.folder, frontend);
+    return trainer.fit(frontend.stop);
+  } catch (const Diverged&) {
+    if (is_root) write_atomically(run.folder + "/" + kDivergedFile, "");
+    throw;
+  }
 }
 
 }  // namespace agon::app
