@@ -29,8 +29,9 @@ struct Annotations {
   std::vector<float> attributes;             ///< [count, A]: numbers in their own units, or 0 and 1
   std::vector<std::string> attribute_names;  ///< [A]
   std::vector<int32_t> groups;               ///< [count], such as patients, numbered as they first occur
-  /// Is true if `groups` follow from paths, volumes, flips, crops or an array's name, and not for all samples from a
-  /// column or array that the user named, or from DICOM's PatientID. Such groups are good enough only for splits.
+  /// Is true if `groups` follow from paths, volumes, flips or crops, and not for all samples from a column or an array
+  /// of
+  /// patients, or from DICOM's PatientID. Such groups are good enough only for splits.
   bool groups_are_guessed = false;
   std::vector<float> soft_labels = {};  ///< [count, K]: a teacher's probabilities of the classes
 

@@ -6,6 +6,7 @@
 #include <algorithm>
 #include <atomic>
 #include <filesystem>
+#include <ranges>
 #include <set>
 #include <string_view>
 #include <unordered_map>
@@ -253,6 +254,7 @@ std::string write_index(const std::string& source, const std::string& destinatio
   const bool has_arrays = 3 * std::ranges::count_if(tree.files, is_array) > 2 * std::ssize(tree.files);
   Index index = guess_index(std::move(tree), options, has_arrays ? ".npy" : "");
   for (const std::string& path : index.unreadable) index.skip(path, "cannot be read");
+  read_dicom_patients(index);
 
   // Paths begin at the table's folder. Files that are not below it need a root.
   const fs::path whole = fs::canonical(source),
@@ -281,6 +283,12 @@ std::string write_index(const std::string& source, const std::string& destinatio
   std::string text = fmt::format("wrote {} with {} rows\n", destination, index.rows.size());
   for (const auto& [what, names] : unused) text += fmt::format("{} {}, such as {}\n", names.size(), what, names[0]);
   text += finding_lines(index.findings);
+  if (const auto columns = attribute_columns(index); !columns.empty())
+    text += fmt::format("note: Pass --attributes '{}' with the table to use these columns\n",
+                        fmt::join(std::views::values(columns), ","));
+  if (!std::ranges::all_of(index.rows, &std::string::empty, &IndexRow::guessed_group))
+    text +=
+        "note: The column guessed_group names no patients; if each of its values is one person, rename it to group\n";
   if (!labels.empty() && !index.class_names.empty() && index.class_names != sorted_class_names(labels))
     text += fmt::format("note: Pass --classes '{}' with the table to keep the list of classes\n",
                         fmt::join(index.class_names, ","));

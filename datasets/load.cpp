@@ -13,6 +13,7 @@
 #include "datasets/formats/signature.h"
 #include "datasets/formats/window.h"
 #include "datasets/held_out.h"
+#include "datasets/identifiers.h"
 #include "datasets/sites.h"
 #include "datasets/synthetic/synthetic.h"
 #include "engine/io/checksum.h"
@@ -116,6 +117,9 @@ DataSource with_options(DataSource source, const std::string& path, const ReadOp
         path);
   if (!changes_samples(train, options)) {
     check_window_allowed(train.pixel_info(), options, path);
+    RawSplit checked = unpacked(train);
+    check_for_identifiers(checked, options);
+    source.train.add_findings(checked.findings);
     source.train.add_findings(class_warnings(train.class_names()));
     return source;
   }

@@ -15,6 +15,7 @@
 #include "datasets/formats/report.h"
 #include "datasets/formats/window.h"
 #include "datasets/held_out.h"
+#include "datasets/identifiers.h"
 #include "datasets/image/image.h"
 #include "datasets/import_steps.h"
 #include "datasets/mixed_folder.h"
@@ -356,6 +357,7 @@ RawSource read_raw(const Reader& reader, const std::filesystem::path& path, cons
     fail(ErrorCode::kData, "--classes lists classes, but {} has no labels; remove it", source.train.name);
   check_window_allowed(source.train.pixel_info, options, path);
 
+  check_for_identifiers(source.train, options);
   warn_about_classes(source);
   options.on_read ? options.on_read(source)
                   : ReadingReport::add(source.train.name, source.train.findings, source.skipped);

@@ -129,7 +129,7 @@ class AttributeColumn {
         values[name_ + "=" + items[i]] = 1;
       else if (!key.empty() && key != "none" && key != name_key("no finding"))
         values[items[i]] = 1;
-    return !cell.empty() || (is_list_ && !is_numeric_);
+    return !cell.empty() || (is_list_ && !is_numeric_ && row[column_].empty());
   }
 
  private:

@@ -290,24 +290,25 @@ class ImageSet {
           count);
   }
 
-  /// Sets the keys of the files that are in a group: that of --group-column, or else the patient in the header, or else
-  /// the one that the listing guessed. A patient that all headers share is a placeholder.
+  /// Sets the keys of the files that are in a group: the one that a person gave, or else the patient in the header, or
+  /// else the one that the listing guessed. A patient that all headers share is a placeholder.
   void group_by_patient() {
     const auto patient_of = [&](const File& file) {
-      return file.entry->group != 0 && (listing_.groups_are_given || !options_.group_column.empty())
-                 ? 0
-                 : file.header.patient;
+      return file.entry->group_is_stated && listing_.groups_are_given ? 0 : file.header.patient;
     };
     std::set<uint64_t> patients;
     for (const File& file : files_) patients.insert(patient_of(file));
     patients.erase(0);
     size_t known = 0;
+    std::set<uint64_t> groups[2];  // training, test
     for (File& file : files_) {
       const bool by_header = patients.size() > 1 && patient_of(file) != 0;
       file.key = by_header ? file.header.patient : file.entry->group;
-      file.group_is_stated = options_.group_column.empty() ? by_header : file.entry->group_is_stated;
+      file.group_is_stated = by_header || file.entry->group_is_stated;
+      groups[file.is_test].insert(file.key);
       known += by_header;
     }
+    add_findings(findings_, shared_group_warnings(groups[0], groups[1]));
     if (!files_.back().is_test && patients.size() < known)
       findings_.push_back({Finding::kLayout, "The images of a patient stay on one side of the held-out split."});
   }
@@ -816,6 +817,15 @@ Annotations annotations_of(const ImageFiles& files, std::span<const ImageFiles::
   else
     annotations.attributes.clear();
   return annotations;
+}
+
+Findings shared_group_warnings(const std::set<uint64_t>& train, std::set<uint64_t> test) {
+  test.erase(0);
+  const auto shared = std::ranges::count_if(test, [&](uint64_t group) { return train.contains(group); });
+  if (shared == 0) return {};
+  return {{Finding::kSplitsOverlap, fmt::format("{} of the {} patients (groups) in the given test split are in both "
+                                                "splits, so scores and audits are too optimistic",
+                                                shared, test.size())}};
 }
 
 RawSource read_image_files(ImageFiles files, const ReadOptions& options) {

@@ -48,6 +48,9 @@ struct ImageFiles {
 Annotations annotations_of(const ImageFiles& files, std::span<const ImageFiles::Entry> entries,
                            const std::vector<int64_t>& frames);
 
+/// Returns a warning if groups are among both the `train` and the `test` ones, in which 0 is none.
+Findings shared_group_warnings(const std::set<uint64_t>& train, std::set<uint64_t> test);
+
 /// Creates the splits of a dataset from its image files, with one image per frame, and applies the window, size and
 /// channels of `options`. Throws Error(kData), naming every bad file, unless options.skip_bad is set.
 RawSource read_image_files(ImageFiles files, const ReadOptions& options);

@@ -2,11 +2,14 @@
 
 #include <fmt/ranges.h>
 
+#include <charconv>
 #include <set>
 
 #include "datasets/class_names.h"
+#include "datasets/formats/parallel.h"
 #include "datasets/formats/report.h"
-#include "datasets/standard/attribute_column.h"
+#include "datasets/identifiers.h"
+#include "datasets/image/decode.h"
 #include "engine/io/checksum.h"
 #include "kernels/runtime/log.h"
 
@@ -42,15 +45,15 @@ std::optional<size_t> mask_column(const Table& table) {
   return std::nullopt;
 }
 
-/// Returns true for a column of row numbers, identifiers, paths or free text.
-bool identifies_rows(const Table& table, size_t column) {
-  const std::string name = name_key(table.columns[column]);
-  std::set<std::string_view> texts;
-  for (const std::vector<std::string>& row : table.rows)
-    if (!is_numeric_class(row[column]) && row[column].find_first_of("|[") == std::string::npos)
-      texts.insert(row[column]);
-  return table.is_unnamed(column) || is_among(name, {"index", "id", "site", "patient"}) || name.ends_with(" id") ||
-         holds_paths(table, column) || texts.size() > std::clamp<size_t>(table.rows.size() / 2, 8, kMaxAttributes);
+constexpr std::string_view kDicomGroup = "dicom-";  // precedes ImageHeader::patient, in hexadecimal
+
+/// Returns ImageFiles::Entry::group. Spellings of an ID are merged, which is the safe side for a split.
+uint64_t group_key(const IndexRow& row) {
+  if (uint64_t patient = 0; row.group.starts_with(kDicomGroup) && row.group.size() == kDicomGroup.size() + 16 &&
+                            !*std::from_chars(&row.group[kDicomGroup.size()], &row.group.back() + 1, patient, 16).ptr)
+    return patient;
+  const std::string key = name_key(cell_value(row.group.empty() ? row.guessed_group : row.group));
+  return key.empty() ? 0 : checksum64(key.data(), key.size());
 }
 
 /// Finds the files that the cells of an index name.
@@ -205,83 +208,112 @@ FileFinder::Found FileFinder::folder(const std::string& cell) const {
 
 TableColumns::TableColumns(Table& table, const std::vector<size_t>& files, const std::string& label_name,
                            const ReadOptions& options, bool is_index)
-    : table_(table) {
-  const std::string file = fs::path(table.name).filename();
-  const auto is_free = [&](std::optional<size_t> one) {
-    return one && one != group && one != site && one != split && std::ranges::count(files, *one) == 0;
-  };
+
+    : table_(table), files_(files) {
   split = table.find({"split"});
+  guessed_group = table.find({"guessed_group"});
   if (!options.site_column.empty()) site = table.require(options.site_column);
   if (!options.group_column.empty())
     group = table.require(options.group_column);
   else if (const auto usual = table.find({is_index || table.find({"file_name"}) ? "group" : "patient_id", "patient_id",
-                                          "patientid", "patient", "subject_id", "lesion_id"});
+                                          "patientid", "patient", "subject_id"});
            is_free(usual))
     group = usual;
+  else if (const auto lesion = table.find({"lesion_id"}); is_free(lesion))
+    guessed_group = lesion;
+  if (group && group == guessed_group)
+    fail(ErrorCode::kUsage,
+         "--group-column is guessed_group, but a guess is never a patient; if each value in {} is one person, rename "
+         "the column to group",
+         table.name);
 
-  std::vector<size_t> named, hot;
-  for (size_t column = 0; column < table.columns.size(); ++column)
-    if (const std::string name = name_key(table.columns[column]); name.ends_with(" label") || name.ends_with(" labels"))
-      named.push_back(column);
-  label = table.find({"label", "labels", "class", "class_name", "category", "target", "diagnosis", "dx"});
-  if (!is_free(label) && named.size() == 1) label = named[0];
-  if (!is_free(label) && table.columns.size() == 2 &&
-      (table.columns[0] == "1" || ascii_lower(file).find("label") != file.npos))
-    label = 1 - files[0];
-  if (!is_free(label) || !label_name.empty()) label.reset();
-  if (!label_name.empty() && label_name != "none" && !(label = table.find({label_name})))
-    for (const std::string& name : split_list(label_name)) hot.push_back(table.require(name));
-  const bool is_encoded = std::ranges::any_of(table.columns, [](auto& name) { return name.find('=') != name.npos; });
-  if (!label && (!hot.empty() || (label_name.empty() && options.attributes.empty() && !is_encoded)))
-    if (const std::optional<std::string> note = merge_one_hot_columns(table, files[0], hot)) {
-      label = table.columns.size() - 1;
-      is_index = false;
-      hot.clear();
-      findings.push_back({Finding::kLayout, *note});
-    }
-
-  std::vector<size_t> columns = hot;
-  std::vector<std::string> used, unused;
+  const size_t given = table.columns.size();
+  std::vector<size_t> columns = choose_label(table, label_name, !is_index && options.attributes.empty());
   replaces_labels =
-      !hot.empty() || (label && table.class_names.empty() && AttributeColumn(table, *label).is_no_class());
+      !columns.empty() || (label && table.class_names.empty() && AttributeColumn(table, *label).is_no_class());
   if (replaces_labels && label) columns.push_back(*label);
   if (options.attributes != "none")
     for (const std::string& name : split_list(options.attributes.substr(options.attributes.rfind(':') + 1)))
-      if (const size_t column = table.require(name); std::ranges::count(columns, column) == 0)
-        columns.push_back(column);
-  for (size_t column = 0; is_index && options.attributes.empty() && column < table.columns.size(); ++column)
-    if (is_free(column) && column != label && (label_name.empty() || name_key(table.columns[column]) != "label"))
-      identifies_rows(table, column) ? unused.push_back(table.columns[column]) : columns.push_back(column);
+      columns.push_back(table.require(name));
   if (label && std::ranges::count(columns, *label) > 0) label.reset(), replaces_labels = true;
-  for (const size_t column : options.attributes == "none" ? std::vector<size_t>() : columns) {
-    const AttributeColumn attribute(table, column);
-    attributes_.push_back(std::bind_front(&AttributeColumn::read, attribute));
+  if (options.attributes == "none") columns.clear();
+  for (const size_t column : columns) attributes_.try_emplace(column, table, column);
+
+  std::vector<std::string> used, unused;
+  for (size_t column = 0; column < given; ++column)
+    if (column == label || column == site || attributes_.contains(column))
+      check_may_publish(column);
+    else if (is_index && is_free(column) && !table.is_unnamed(column) && given == table.columns.size())
+      unused.push_back(table.columns[column]);
+  for (const auto& [column, attribute] : attributes_)
     used.push_back(table.columns[column] + (attribute.blanks_mean_no() ? " (a blank means no)" : ""));
-  }
-  std::erase(unused, "");
-  if (label && findings.empty() && (!is_index || table.columns[*label] != "label"))
-    findings.push_back(
-        {Finding::kLayout, fmt::format("The labels are from column {} of {}", table.columns[*label], file)});
-  if (!used.empty())
-    findings.push_back(
-        {Finding::kLayout, fmt::format("The attributes are from {:.300} of {}", format_list(used), file)});
+  const std::string file = fs::path(table.name).filename();
+  const auto note = [&](const std::string& text) { findings.push_back({Finding::kLayout, text}); };
+  if (label && *label < given && (!is_index || table.columns[*label] != "label"))
+    note(fmt::format("The labels are from column {} of {}", table.columns[*label], file));
+  if (!used.empty()) note(fmt::format("The attributes are from {:.300} of {}", format_list(used), file));
   if (!unused.empty())
-    findings.push_back({Finding::kLayout, fmt::format("These columns are not read: {:.300}", format_list(unused))});
-  if (group && options.group_column.empty() && table.columns[*group] != "group")
-    findings.push_back({Finding::kLayout, fmt::format("The images of a {} stay on one side of the held-out split",
-                                                      table.columns[*group])});
+    note(fmt::format("These columns are not read: {:.300}; --labels and --attributes name those to use",
+                     format_list(unused)));
+  if (const auto key = group ? group : guessed_group;
+      key && options.group_column.empty() && table.columns[*key] != "group")
+    note(fmt::format("The images of a {} stay on one side of the held-out split", table.columns[*key]));
+}
+
+bool TableColumns::is_free(std::optional<size_t> column) const {
+  return column && column != group && column != guessed_group && column != site && column != split &&
+         std::ranges::count(files_, *column) == 0;
+}
+
+std::vector<size_t> TableColumns::choose_label(Table& table, const std::string& name, bool may_guess) {
+  std::vector<size_t> hot;
+  if (name == "none" || (!name.empty() && (label = table.find({name})))) return hot;
+  for (const std::string& one : split_list(name)) hot.push_back(table.require(one));
+  if (name.empty()) {
+    std::vector<size_t> named;
+    for (size_t column = 0; column < table.columns.size(); ++column)
+      if (const std::string key = name_key(table.columns[column]); key.ends_with(" label") || key.ends_with(" labels"))
+        named.push_back(column);
+    label = table.find({"label", "labels", "class", "class_name", "category", "target", "diagnosis", "dx"});
+    if (!is_free(label) && named.size() == 1) label = named[0];
+    if (!is_free(label) && may_guess && table.columns.size() == 2 &&
+        (table.columns[0] == "1" || ascii_lower(fs::path(table.name).filename().string()).find("label") != name.npos))
+      label = 1 - files_[0];
+    if (!is_free(label)) label.reset();
+    if (label || !may_guess || std::ranges::any_of(table.columns, [](auto& one) { return one.find('=') != one.npos; }))
+      return hot;
+  }
+  const std::optional<std::string> note = merge_one_hot_columns(table, files_[0], hot);
+  if (!note) return hot;
+  label = table.columns.size() - 1;
+  findings.push_back({Finding::kLayout, *note});
+  return {};
+}
+
+void TableColumns::check_may_publish(size_t column) const {
+  const std::string& name = table_.columns[column];
+  if (column == group || column == guessed_group || std::ranges::count(files_, column) > 0 ||
+      holds_paths(table_, column))
+    fail(ErrorCode::kData,
+         "the column \"{}\" of {} names files or tells patients apart, so it cannot give classes, attributes or sites; "
+         "choose another",
+         printable(name), table_.name);
+  check_not_identifier(name, table_.name);
 }
 
 IndexRow TableColumns::read(size_t i) const try {
   const std::vector<std::string>& cells = table_.rows[i];
   const auto value = [&](std::optional<size_t> column) { return column ? cell_value(cells[*column]) : ""; };
   IndexRow row{.label = label && !table_.class_names.empty() ? normalized_name(cells[*label]) : value(label),
-               .group = name_key(value(group)),
+               .group = value(group).empty() ? "" : cells[*group],
+               .guessed_group = value(guessed_group),
                .site = site_name(value(site)),
                .split = split_word(value(split))};
   if (!attributes_.empty()) row.attributes.emplace();
-  if (!std::ranges::all_of(attributes_, [&](const auto& read) { return read(cells, *row.attributes); }))
-    row.attributes.reset();
+  for (const auto& [column, attribute] : attributes_) {
+    row.attribute_cells[table_.columns[column]] = cells[column];
+    if (row.attributes && !attribute.read(cells, *row.attributes)) row.attributes.reset();
+  }
   return row;
 } catch (const Error& error) {
   fail(error.code(), "{}: {}", table_.name, error.what());
@@ -361,8 +393,8 @@ Index parse_index(Table table, FileTree tree, const ReadOptions& options) {
   const TableColumns columns(table, files, options.labels.substr(options.labels.rfind(':') + 1), options, true);
   Index index{.tree = std::move(tree), .findings = columns.findings, .groups_are_given = true};
   IndexPaths paths(table, files[0], index.tree);
-  std::unordered_map<std::string, size_t> seen;                  // rows, by file
-  std::map<std::string, std::pair<size_t, std::string>> groups;  // the first row and split of each
+  std::unordered_map<std::string, size_t> seen;               // rows, by file
+  std::map<uint64_t, std::pair<size_t, std::string>> groups;  // the first row and split of each
   for (size_t i = 0; i < table.rows.size(); ++i) {
     const std::vector<std::string>& cells = table.rows[i];
     IndexRow row = columns.read(i);
@@ -387,7 +419,7 @@ Index parse_index(Table table, FileTree tree, const ReadOptions& options) {
       fail(ErrorCode::kData, "expected the split train, val or test in {}, found \"{:.100}\"", table.place(i),
            printable(cells[*columns.split]));
     if (!row.group.empty() && !row.split.empty())
-      if (const auto& [first, split] = groups.try_emplace(row.group, i, row.split).first->second;
+      if (const auto& [first, split] = groups.try_emplace(group_key(row), i, row.split).first->second;
           split.substr(0, 2) != row.split.substr(0, 2))
         fail(ErrorCode::kData, "the group \"{}\" is in the split {} in row {}, but in {} in {}; move it to one split",
              printable(cells[*columns.group]), split, table.numbers[first], row.split, table.place(i));
@@ -396,6 +428,40 @@ Index parse_index(Table table, FileTree tree, const ReadOptions& options) {
   if (std::ranges::all_of(index.rows, is_held_out, &IndexRow::split))  // such as the table of --unseen
     for (IndexRow& row : index.rows) row.split.clear();
   return index;
+}
+
+void read_dicom_patients(Index& index) {
+  const FileTree& tree = index.tree;
+  std::vector<uint64_t> patients(index.rows.size());
+  ParallelPass("reading the patients in " + tree.name, std::ssize(patients)).run(std::ssize(patients), [&](int64_t i) {
+    const IndexRow& row = index.rows[i];
+    try {
+      if ((row.group.empty() || !index.groups_are_given) &&
+          image_format(tree.read(row.file, kFormatPrefix).bytes) == "DICOM")
+        patients[i] = read_image_header(tree.read(row.file, SIZE_MAX).bytes, row.file).patient;
+    } catch (const Error& error) {  // Reading the images reports a bad file.
+      if (error.code() != ErrorCode::kData) throw;
+    }
+  });
+  if (const std::set distinct(patients.begin(), patients.end()); distinct.size() - distinct.count(0) < 2)
+    return;  // A patient that all files share is a placeholder.
+  for (size_t i = 0; i < patients.size(); ++i) {
+    if (patients[i] == 0) continue;
+    index.rows[i].group = fmt::format("{}{:016x}", kDicomGroup, patients[i]);
+    index.rows[i].guessed_group.clear();
+  }
+}
+
+std::map<std::string, std::string> attribute_columns(const Index& index) {
+  const bool has_labels = !std::ranges::all_of(index.rows, &std::string::empty, &IndexRow::label);
+  std::map<std::string, std::string> names;
+  for (const IndexRow& row : index.rows)
+    for (const auto& [name, cell] : row.attribute_cells) names.emplace(name, name);
+  for (auto& [name, written] : names)
+    if (const std::string key = name_key(name);
+        is_among(key, {"mask", "group", "split", "site", "root"}) || (key == "label" && has_labels))
+      written += "_attribute";
+  return names;
 }
 
 std::string index_text(const Index& index, const std::string& folder, const std::string& root) {
@@ -421,12 +487,13 @@ std::string index_text(const Index& index, const std::string& folder, const std:
   add_column("mask", [&](const IndexRow& row) { return path(row.mask); });
   for (const auto& [name, member] : {std::pair{"label", &IndexRow::label},
                                      {"group", &IndexRow::group},
+                                     {"guessed_group", &IndexRow::guessed_group},
                                      {"split", &IndexRow::split},
                                      {"site", &IndexRow::site}})
     add_column(name, std::mem_fn(member));
-  for (const std::string& name : attribute_names_of(index))
-    add_column(name, [&](const IndexRow& row) {
-      return !row.attributes ? "" : fmt::to_string(row.attributes->contains(name) ? row.attributes->at(name) : 0);
+  for (const auto& column : attribute_columns(index))
+    add_column(column.second, [&](const IndexRow& row) {
+      return row.attribute_cells.contains(column.first) ? row.attribute_cells.at(column.first) : "NA";
     });
   add_column("root", [&](const IndexRow&) { return root; });
   return fmt::format("{}\n", fmt::join(lines, "\n"));
@@ -449,7 +516,7 @@ ImageFiles image_files_of(Index index, const ReadOptions& options) {
          "if a blank means no), choose other columns with --attributes, or pass --skip-bad to leave these images out",
          tree.name, blank, omissions.size(),
          index.rows[std::ranges::find(omissions, Lack::kAttribute) - omissions.begin()].file);
-  std::set<std::string> labels[2], groups[2], sites;  // training, held-out
+  std::set<std::string> labels[2], sites;  // training, held-out
   for (size_t i = 0; i < index.rows.size(); ++i) {
     const IndexRow& row = index.rows[i];
     if (omissions[i] != Lack::kNothing) {
@@ -457,7 +524,6 @@ ImageFiles image_files_of(Index index, const ReadOptions& options) {
       continue;
     }
     if (!row.label.empty()) labels[is_held_out(row.split)].insert(row.label);
-    if (!row.group.empty()) groups[is_held_out(row.split)].insert(row.group);
     if (!row.site.empty()) sites.insert(row.site);
   }
   ImageFiles files{.name = tree.name,
@@ -482,8 +548,8 @@ ImageFiles image_files_of(Index index, const ReadOptions& options) {
     if (row.attributes)
       for (const std::string& name : files.attribute_names) entry.attributes.push_back((*row.attributes)[name]);
     if (numbers.contains(row.label)) entry.label = numbers[row.label];
-    if (!row.group.empty()) entry.group = checksum64(row.group.data(), row.group.size());
-    entry.group_is_stated = !row.group.empty() && !options.group_column.empty() && options.group_column != "folder";
+    entry.group = group_key(row);
+    entry.group_is_stated = !row.group.empty();
     if (!row.site.empty()) entry.site = std::ranges::lower_bound(files.site_names, row.site) - files.site_names.begin();
     ungrouped += row.group.empty() && !options.group_column.empty();
   }
@@ -506,12 +572,6 @@ ImageFiles image_files_of(Index index, const ReadOptions& options) {
     index.findings.push_back(
         {Finding::kLayout, labels[1].empty() ? "The test split has no labels"
                                              : "The test split's labels are not used, as the training split has none"});
-  if (const auto shared = std::ranges::count_if(groups[1], [&](const auto& one) { return groups[0].contains(one); }))
-    index.findings.push_back(
-        {Finding::kSplitsOverlap,
-         fmt::format("{} of the {} patients (groups) in the given test split are in both splits, so "
-                     "scores and audits are too optimistic",
-                     shared, groups[1].size())});
   files.findings = std::move(index.findings);
   std::map<std::string, std::string> errors;
   for (const FileTree::File& file : tree.files)

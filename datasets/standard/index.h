@@ -6,6 +6,7 @@
 #include <optional>
 #include <unordered_map>
 
+#include "datasets/standard/attribute_column.h"
 #include "datasets/standard/file_tree.h"
 #include "datasets/standard/path_words.h"
 #include "datasets/standard/table.h"
@@ -17,10 +18,14 @@ const char* lack_text(Lack lack);
 
 /// Holds what is known about one image file. Empty text means unknown, and paths are those of the FileTree.
 struct IndexRow {
-  std::string file, mask, label, group, site;
+  std::string file, mask, label;
+  std::string group;          ///< its patient, as a table or a flag states it
+  std::string guessed_group;  ///< only keeps images on one side of the held-out split, and never overrides a patient
+  std::string site;
   std::string split;                                       ///< a split_word()
   std::vector<std::string> contrasts;                      ///< paths of its further channels
   std::optional<std::map<std::string, float>> attributes;  ///< by name; those that are missing are 0
+  std::map<std::string, std::string> attribute_cells;      ///< from which they were read, by column
 
   bool operator==(const IndexRow&) const = default;
 };
@@ -69,21 +74,28 @@ class FileFinder {
 /// Takes the label, group, site, split and attributes of a row from the cells of a table.
 class TableColumns {
  public:
-  /// Chooses the columns: `label`, those that `options` name, and obvious ones. If `is_index`, all others that are not
-  /// in `files` are attributes. May add a column. Throws Error(kData) if a named one is missing.
+  /// Chooses the columns: `label`, those that `options` name, and those with a fixed name. Unless `is_index`, may also
+  /// guess the label, and add a column. Throws Error(kData) if a named one is missing, or is an identifier.
   TableColumns(Table& table, const std::vector<size_t>& files, const std::string& label, const ReadOptions& options,
                bool is_index);
 
   /// Returns the values of row `i`, without files. Throws Error(kData) for an invalid cell.
   IndexRow read(size_t i) const;
 
-  std::optional<size_t> label, group, site, split;
+  std::optional<size_t> label, group, guessed_group, site, split;
   bool replaces_labels = false;  ///< the label column holds numbers or lists, which are read as attributes
   Findings findings;
 
  private:
+  /// Sets `label`. Returns the columns that `name` lists, if they are not one-hot.
+  std::vector<size_t> choose_label(Table& table, const std::string& name, bool may_guess);
+  bool is_free(std::optional<size_t> column) const;
+  /// Throws Error(kData) if the values of `column` must not become the names of classes, attributes or sites.
+  void check_may_publish(size_t column) const;
+
   const Table& table_;
-  std::vector<std::function<bool(const std::vector<std::string>&, std::map<std::string, float>&)>> attributes_;
+  const std::vector<size_t> files_;
+  std::map<size_t, AttributeColumn> attributes_;  // by column
 };
 
 /// Returns true if `path` is a file that is named like a table.
@@ -103,6 +115,10 @@ std::optional<std::string> path_in_tree(std::string cell, const FileTree& tree);
 /// Reads an index whose paths are in `tree`. Throws Error(kData), naming the row, for a missing file (unless
 /// options.skip_bad), a path that leaves the tree, an image with two rows, or a group in two splits.
 Index parse_index(Table table, FileTree tree, const ReadOptions& options);
+/// Sets the groups of DICOM files to a hash of their PatientID, as reading the files would.
+void read_dicom_patients(Index& index);
+/// Returns the names under which index_text() writes the columns of attributes, by their original ones.
+std::map<std::string, std::string> attribute_columns(const Index& index);
 /// Returns `index` as CSV, with `folder` before each path, and with a column `root` unless that is empty.
 std::string index_text(const Index& index, const std::string& folder, const std::string& root);
 

@@ -326,7 +326,7 @@ FolderClasses read_folders(Index& index, bool has_masks, const ReadOptions& opti
     for (const auto& folder : std::filesystem::path(row.file).parent_path())
       folders.push_back(normalized_name(has_masks ? RoleName(folder.string(), true).rest : folder.string()));
     std::erase(folders, "");
-    if (options.group_column == "folder" && !folders.empty()) row.group = name_key(folders.back()), folders.pop_back();
+    if (options.group_column == "folder" && !folders.empty()) row.group = folders.back(), folders.pop_back();
     all.push_back({&row, std::move(folders)});
   }
   find_splits(all);
@@ -374,14 +374,14 @@ FolderClasses read_folders(Index& index, bool has_masks, const ReadOptions& opti
     const auto named = std::ranges::find_if(one.folders, is_patient_name);
     const std::string folder = one.at(level);
     if (options.group_column.empty() && !by_headers &&
-        (one.row->group.empty() || named != one.folders.end() || are_patients))
-      one.row->group = name_key(named != one.folders.end() ? *named
-                                : are_patients             ? folder
-                                : is_medical && level >= 0 ? one.at(level + 1)
-                                                           : "");
+        (one.row->guessed_group.empty() || named != one.folders.end() || are_patients))
+      one.row->guessed_group = name_key(named != one.folders.end() ? *named
+                                        : are_patients             ? folder
+                                        : is_medical && level >= 0 ? one.at(level + 1)
+                                                                   : "");
     if (are_classes && (folders.contains(folder) || others.contains(folder))) one.row->label = folder;
     is_nested |= !one.at(level + 1).empty() && !is_patient_name(one.folders.back());
-    has_groups |= !one.row->group.empty();
+    has_groups |= !(one.row->group + one.row->guessed_group).empty();
   }
   if (has_groups)
     index.findings.push_back(
@@ -508,7 +508,9 @@ bool is_generated_file(const FileTree& tree, const std::string& path) try {
 }
 
 Index guess_index(FileTree tree, const ReadOptions& options, std::string_view suffix) {
-  Index index{.tree = std::move(tree), .labels_are_given = !options.labels.empty()};
+  Index index{.tree = std::move(tree),
+              .labels_are_given = !options.labels.empty(),
+              .groups_are_given = !options.group_column.empty()};
   const std::string& name = index.tree.name;
   Paths unreadable;  // may be or hold images
   for (const FileTree::File& file : index.tree.files) try {

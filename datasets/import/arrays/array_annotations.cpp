@@ -8,6 +8,7 @@
 
 #include "datasets/class_names.h"
 #include "datasets/formats/parallel.h"
+#include "datasets/identifiers.h"
 #include "datasets/import/arrays/arrays.h"
 #include "engine/io/checksum.h"
 #include "kernels/error.h"
@@ -76,8 +77,8 @@ bool holds_attributes(const NamedArray& labels, const std::string& path) {
   return false;
 }
 
-void read_attributes(const std::vector<const NamedArray*>& arrays, const NamedArray* names, RawSplit& split,
-                     const std::string& path) {
+void read_attributes(const std::vector<const NamedArray*>& arrays, const NamedArray* names, bool are_named,
+                     RawSplit& split, const std::string& path) {
   Annotations& annotations = split.annotations;
   std::vector<std::vector<float>> columns;
   for (const NamedArray* array : arrays) {
@@ -91,7 +92,9 @@ void read_attributes(const std::vector<const NamedArray*>& arrays, const NamedAr
     const ArrayElements elements(*array, path);
     const std::vector<int64_t> strides = array->strides();
     const ArrayName parts(array->name);
-    const std::string name = parts.split == ArrayName::kNone ? array->name : parts.rest + parts.word;
+    const std::string name = !are_named && !parts.word.empty() ? parts.word
+                             : parts.split == ArrayName::kNone ? array->name
+                                                               : parts.rest + parts.word;
     for (int64_t k = 0, count = array->size() / split.count; k < count; ++k) {
       annotations.attribute_names.push_back(count == 1 ? name : fmt::format("{}_{}", name, k));
       std::vector<float>& column = columns.emplace_back();
@@ -104,6 +107,8 @@ void read_attributes(const std::vector<const NamedArray*>& arrays, const NamedAr
     }
   }
   if (names && names->size() == std::ssize(columns)) annotations.attribute_names = read_class_names(*names, path);
+  for (const std::string& name : annotations.attribute_names)
+    check_not_identifier(name.substr(0, name.find('=')), path);
   for (int64_t n = 0; n < split.count; ++n)
     for (const std::vector<float>& column : columns) annotations.attributes.push_back(column[n]);
 }

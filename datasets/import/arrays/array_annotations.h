@@ -17,8 +17,9 @@ void warn_about_mask_channel(const SampleReader& reader, const SampleAxes& axes,
 /// Returns true if `labels` are no classes: decimals, or several labels for a sample.
 bool holds_attributes(const NamedArray& labels, const std::string& path);
 /// Reads attributes from arrays [count] or [count, columns]. `names` lists the columns of a single array, or is null.
-void read_attributes(const std::vector<const NamedArray*>& arrays, const NamedArray* names, RawSplit& split,
-                     const std::string& path);
+/// An array's name may be that of a file, so only its role is kept unless the arrays `are_named` by the user.
+void read_attributes(const std::vector<const NamedArray*>& arrays, const NamedArray* names, bool are_named,
+                     RawSplit& split, const std::string& path);
 /// Reads probabilities [count, classes] as the soft labels of `split`. Returns false if `array` holds anything else.
 bool read_soft_labels(const NamedArray& array, RawSplit& split, const std::string& path);
 /// Reads the group of each sample, which then decides its side of the held-out split.

@@ -158,10 +158,13 @@ RawSource read_sample_files(const fs::path& path, const ReadOptions& options) {
     return keys;
   };
   source.train.site_names = files.site_names;
+  std::set<uint64_t> groups[2];  // training, test
   for (RawSplit* split : source.splits()) {
     const std::vector<ImageFiles::Entry>& entries = split == &source.train ? files.train : files.test;
     split->annotations = annotations_of(files, entries, std::vector<int64_t>(entries.size(), 1));
+    for (const ImageFiles::Entry& entry : entries) groups[split != &source.train].insert(entry.group);
   }
+  add_findings(source.train.findings, shared_group_warnings(groups[0], groups[1]));
   source.train.findings.insert(source.train.findings.begin(), {Finding::kLayout, "Each .npy file is one sample."});
   add_findings(source.train.findings, files.findings);
   source.skipped = std::move(files.skipped);

@@ -17,6 +17,7 @@
 #include "datasets/float_samples.h"
 #include "datasets/formats/parallel.h"
 #include "datasets/formats/window.h"
+#include "datasets/identifiers.h"
 #include "datasets/import/arrays/array_annotations.h"
 #include "datasets/import/masks/mask_decoder.h"
 #include "engine/io/checksum.h"
@@ -512,6 +513,8 @@ RawSource read_arrays(const std::vector<NamedArray>& arrays, const std::string& 
   const SampleAxes& axes = chosen.axes;
   if (labels && !chosen.column && holds_attributes(*labels, path)) attributes.push_back(std::exchange(labels, nullptr));
   if (options.attributes == "none") attributes.clear();
+  for (const NamedArray* array : attributes) check_not_identifier(array->name, path);
+  if (labels) check_not_identifier(labels->name, path);
   std::vector<ArraySplit> splits{{&samples, labels}};
   for (const ArrayName::Split split : {ArrayName::kTest, ArrayName::kValidation})
     if (const NamedArray* test = counterpart(all, samples, split); test && splits.size() == 1)
@@ -563,10 +566,10 @@ RawSource read_arrays(const std::vector<NamedArray>& arrays, const std::string& 
     };
     if (const NamedArray* array = own(masks)) read_masks(*array, decoder, split.raw, path);
     if (const NamedArray* array = own(groups)) read_groups(*array, split.raw, path);
-    split.raw.annotations.groups_are_guessed = groups && options.group_column.empty();
     ArrayList columns;
     std::ranges::transform(attributes, std::back_inserter(columns), own);
-    if (std::ranges::count(columns, nullptr) == 0) read_attributes(columns, names, split.raw, path);
+    if (std::ranges::count(columns, nullptr) == 0)
+      read_attributes(columns, names, /*are_named=*/!options.attributes.empty(), split.raw, path);
   }
   for (const NamedArray* array : all)
     if (array->name == "soft_labels" && labels && std::ranges::count(used, array) == 0 &&

@@ -236,7 +236,9 @@ bool read_label_tables(Index& index, const ReadOptions& given) {
     if (with_labels) row.label = cells.label;
     if (with_splits) row.split = cells.split;
     if (!options.group_column.empty() || (!cells.group.empty() && given.group_column.empty())) row.group = cells.group;
+    if (!(cells.group + cells.guessed_group).empty()) row.guessed_group = cells.guessed_group;
     row.site = cells.site;
+    row.attribute_cells = std::move(cells.attribute_cells);
     row.attributes = std::move(cells.attributes);
   }
   if (with_splits) findings.push_back({Finding::kLayout, "The splits are from the table"});

@@ -21,6 +21,17 @@ namespace {
 
 constexpr const char* kUnusedMask = "unused mask";
 
+/// Returns the contrast that `path` names, out of a fixed list, because a path may also name a patient; empty if none.
+std::string known_contrast(const std::string& path) {
+  const Words known = {"t1", "t1w", "t1n", "t1c", "t1ce", "t1gd", "t2",  "t2w",   "t2f",  "flair",
+                       "pd", "dwi", "adc", "swi", "ct",   "pet",  "red", "green", "blue", "nir"};
+  const std::string file = ascii_lower(without_image_suffix(path));
+  for (const std::string& word :
+       {file.substr(file.find_last_of("_-. /") + 1), std::filesystem::path(file).parent_path().filename().string()})
+    if (is_among(word, known)) return word;
+  return {};
+}
+
 /// Records the names of the contrasts, and applies what the dataset says about the values of its masks: in the
 /// dataset.json of nnU-Net or the Medical Segmentation Decathlon, or by being the trimaps of Oxford-IIIT Pet.
 void read_declarations(ImageFiles& files, ReadOptions& options, std::vector<int32_t>& ignored) try {
@@ -28,11 +39,14 @@ void read_declarations(ImageFiles& files, ReadOptions& options, std::vector<int3
   std::vector<std::string> contrasts = first.contrasts, classes;
   if (!contrasts.empty()) {
     contrasts.insert(contrasts.begin(), first.name);
-    for (std::string& name : contrasts)
-      name = without_image_suffix(name), name.erase(0, name.find_last_of("_-. /") + 1);
-    files.pixel_info.contrasts = names_text(contrasts);
-    files.findings.push_back(
-        {Finding::kLayout, "The channels are the files that end in " + format_list(contrasts) + "."});
+    const std::string example = "such as " + format_list(contrasts);
+    std::ranges::transform(contrasts, contrasts.begin(), known_contrast);
+    const bool are_known = std::ranges::count(contrasts, "") == 0;
+    if (are_known) files.pixel_info.contrasts = names_text(contrasts);
+    files.findings.push_back({Finding::kLayout,
+                              are_known ? "The channels are " + format_list(contrasts)
+                                        : fmt::format("The channels are from {} files", contrasts.size()),
+                              example});
   }
   const bool keeps_values = options.mask_classes.empty() && !options.mask_threshold;
   if (keeps_values && first.mask.find("annotations/trimaps/") != std::string::npos) {
@@ -325,7 +339,7 @@ bool pair_masks(Index& index, const std::vector<PairKey>& keys, const ReadOption
     if (const Words words = words_of(keys[one.masks[0]].stem);
         options.group_column.empty() && words.size() > 2 &&
         is_among(ascii_lower(words[0]), {"patient", "subject", "sub", "case"}))
-      row.group = name_key(fmt::format("{} {}", words[0], words[1]));
+      row.guessed_group = name_key(fmt::format("{} {}", words[0], words[1]));
   }
   std::erase_if(index.rows, [&](const IndexRow& row) { return !has_row[&row - index.rows.data()]; });
   if (index.rows.empty()) fail(ErrorCode::kData, "no image has a mask in {}; check --masks", index.tree.name);

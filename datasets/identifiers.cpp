@@ -1,0 +1,111 @@
+#include "datasets/identifiers.h"
+
+#include <cmath>
+#include <map>
+#include <numeric>
+#include <set>
+
+#include "datasets/standard/path_words.h"
+#include "engine/text.h"
+#include "kernels/error.h"
+
+namespace agon {
+namespace {
+
+/// Holds for each value of a column the patients that have it.
+using PatientsByValue = std::map<float, std::set<int32_t>>;
+
+[[noreturn]] void fail_for_identifier(const std::string& what, const std::string& source, const std::string& evidence,
+                                      const char* advice) {
+  fail(ErrorCode::kData,
+       "{} of {} tells patients apart, and a generator would publish its values: {}. Leave it out; {}", printable(what),
+       source, evidence, advice);
+}
+
+bool has_stated_groups(const RawSplit& split) {
+  return !split.annotations.groups.empty() && !split.annotations.groups_are_guessed;
+}
+
+/// Checks a column of names, which messages call `what`.
+void check_categories(const PatientsByValue& values, int64_t patients, const std::string& what, const char* advice,
+                      RawSplit& split) {
+  constexpr int64_t kFewPatients = 5, kManyValues = 20;
+  const auto held_by_at_most = [&](int64_t count) {
+    return std::ranges::count_if(values, [&](const auto& value) { return std::ssize(value.second) <= count; });
+  };
+  const int64_t own = held_by_at_most(1), rare = held_by_at_most(has_stated_groups(split) ? 2 : 12);
+  const bool are_many_own = own >= (has_stated_groups(split) ? kFewPatients : kManyValues);
+  if (are_many_own && 4 * own > patients)
+    fail_for_identifier(what, split.name,
+                        fmt::format("{} of its {} values belong to one {} each", own, values.size(),
+                                    split.annotations.groups.empty() ? "image" : "patient"),
+                        advice);
+  if (are_many_own || (rare >= kManyValues && 2 * rare > std::ssize(values)))
+    add_findings(split.findings,
+                 {{Finding::kIdentifyingNames,
+                   fmt::format("{} has {} rare values, which outputs record; check that they name no patients, and {}",
+                               what, rare, advice)}});
+}
+
+/// Returns true for long integers of about one length, and for shorter ones of which each patient has another.
+bool are_record_numbers(const PatientsByValue& values, int64_t patients, bool are_patients_stated) {
+  const float low = values.begin()->first, high = values.rbegin()->first;
+  if (!std::ranges::all_of(values, [](const auto& value) { return value.first == std::floor(value.first); }))
+    return false;
+  if (low >= 1e5 && high < 10 * low) return true;
+  return are_patients_stated && high >= 1000 && patients >= 10 && std::ssize(values) == patients &&
+         std::ranges::all_of(values, [](const auto& value) { return value.second.size() == 1; });
+}
+
+}  // namespace
+
+void check_not_identifier(const std::string& name, const std::string& source) {
+  const Words always = {"mrn",       "ssn",         "pid",       "dob",      "accession", "birthdate",
+                        "birthday",  "surname",     "firstname", "lastname", "fullname",  "email",
+                        "patientid", "patientname", "subjectid", "uid"};
+  // A name that consists of these alone, such as "Patient ID", but not "Patient Age" or "class_name".
+  const Words keys = {"patient", "patients", "subject", "participant", "name",   "names",
+                      "id",      "ids",      "record",  "birth",       "address"};
+  const Words fillers = {"first",   "last",   "full", "given", "family", "person", "case", "study", "lesion",
+                         "medical", "number", "no",   "nr",    "code",   "key",    "date", "of",    "s"};
+  bool has_key = false, has_other = false, is_certain = false;
+  for (const std::string_view word : words_of(name)) {
+    const std::string lower = ascii_lower(word);
+    is_certain |= is_among(lower, always);
+    has_key |= is_among(lower, keys);
+    has_other |= !is_among(lower, keys) && !is_among(lower, fillers);
+  }
+  if (is_certain || (has_key && !has_other))
+    fail_for_identifier('"' + name + '"', source, "it is named like an identifier", "if it is none, rename it");
+}
+
+void check_for_identifiers(RawSplit& split, const ReadOptions& options) {
+  const Annotations& annotations = split.annotations;
+  std::vector<int32_t> groups = annotations.groups;
+  if (groups.empty()) {
+    groups.resize(split.count);
+    std::iota(groups.begin(), groups.end(), 0);
+  }
+  if (groups.empty() || options.keeps_generated) return;
+  const int64_t patients = std::ranges::max(groups) + 1;
+  if (options.classes.empty() && !split.class_names.empty()) {
+    PatientsByValue classes;
+    for (size_t i = 0; i < split.labels.size(); ++i) classes[split.labels[i]].insert(groups[i]);
+    check_categories(classes, patients, "the label", "if they are classes, list them with --classes", split);
+  }
+  std::map<std::string, PatientsByValue> columns;  // A binary attribute is one value of its column.
+  for (size_t a = 0, A = annotations.attribute_names.size(); a < A; ++a) {
+    const std::string& name = annotations.attribute_names[a];
+    PatientsByValue values;
+    for (int64_t i = 0; i < split.count; ++i) values[annotations.attributes[i * A + a]].insert(groups[i]);
+    if (are_record_numbers(values, patients, has_stated_groups(split)))
+      fail_for_identifier("the attribute " + name, split.name, "they look like record numbers or dates",
+                          "if it is a quantity, give it in a larger unit");
+    if (const size_t equals = name.find('='); values.contains(1) && values.size() == 1 + values.count(0))
+      columns[equals == name.npos ? "the list of attributes" : "the column " + name.substr(0, equals)][a] = values[1];
+  }
+  for (const auto& [what, values] : columns)
+    check_categories(values, patients, what, "if they are categories, merge the rare ones", split);
+}
+
+}  // namespace agon

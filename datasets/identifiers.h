@@ -1,0 +1,18 @@
+// Keeps what tells patients apart from becoming a class or an attribute, whose names and ranges a generator publishes.
+// No rule finds every identifier, so commands also show those names before they send or release them.
+#pragma once
+
+#include "datasets/formats/reader.h"
+
+namespace agon {
+
+/// Throws Error(kData) if `name`, of a column or an array in `source`, is that of an identifier, such as patient_name
+/// or MRN.
+void check_not_identifier(const std::string& name, const std::string& source);
+
+/// Throws Error(kData) if many patients of `split` have a class or a category of their own, or if a number looks like
+/// a record number. Without groups, each image counts as a patient. Adds a warning if there are many rare classes or
+/// categories. Classes that `options` list are exempt.
+void check_for_identifiers(RawSplit& split, const ReadOptions& options);
+
+}  // namespace agon
