@@ -14,6 +14,7 @@
 #include "datasets/class_names.h"
 #include "datasets/duplicates/near_duplicates.h"
 #include "datasets/float_samples.h"
+#include "datasets/formats/links.h"
 #include "datasets/formats/masks.h"
 #include "datasets/formats/packed.h"
 #include "datasets/formats/report.h"
@@ -245,6 +246,7 @@ std::vector<std::string> convert(const std::string& kind, const std::string& sou
 std::string write_index(const std::string& source, const std::string& destination, const ReadOptions& options) {
   if (!fs::is_directory(source) && !is_zip_or_tar(source))
     fail(ErrorCode::kData, "expected a folder, or a zip or tar archive of images, found none at {}", source);
+  check_links_below(source, options);
   FileTree tree = open_file_tree(source);
   std::error_code ignored;
   std::erase_if(tree.files, [&](const auto& file) {
@@ -259,11 +261,7 @@ std::string write_index(const std::string& source, const std::string& destinatio
   // Paths begin at the table's folder. Files that are not below it need a root.
   const fs::path whole = fs::canonical(source),
                  below = whole.lexically_relative(fs::canonical(fs::absolute(destination).parent_path()));
-  const auto is_linked = [&](const IndexRow& row) {
-    return leaves_by_link(index.tree, row.file) || leaves_by_link(index.tree, row.mask);
-  };
-  const bool is_outside = *below.begin() == "..",
-             has_root = is_outside || !fs::is_directory(source) || std::ranges::any_of(index.rows, is_linked);
+  const bool is_outside = *below.begin() == "..", has_root = is_outside || !fs::is_directory(source);
   write_atomically(destination, index_text(index, has_root || below == "." ? "" : below / "",
                                            !has_root    ? ""
                                            : is_outside ? whole
@@ -283,6 +281,9 @@ std::string write_index(const std::string& source, const std::string& destinatio
   std::string text = fmt::format("wrote {} with {} rows\n", destination, index.rows.size());
   for (const auto& [what, names] : unused) text += fmt::format("{} {}, such as {}\n", names.size(), what, names[0]);
   text += finding_lines(index.findings);
+  if (is_outside)
+    text += fmt::format("note: Pass --root {} with the table, because the images are outside its folder\n",
+                        shell_quote(source));
   if (const auto columns = attribute_columns(index); !columns.empty())
     text += fmt::format("note: Pass --attributes '{}' with the table to use these columns\n",
                         fmt::join(std::views::values(columns), ","));

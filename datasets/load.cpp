@@ -8,6 +8,7 @@
 #include "datasets/class_names.h"
 #include "datasets/duplicates/near_duplicates.h"
 #include "datasets/float_samples.h"
+#include "datasets/formats/links.h"
 #include "datasets/formats/packed.h"
 #include "datasets/formats/report.h"
 #include "datasets/formats/signature.h"
@@ -131,7 +132,7 @@ DataSource with_options(DataSource source, const std::string& path, const ReadOp
   return in_memory(read_raw({.read = read}, path, options));
 }
 
-DataSource load_packed(const std::string& path, bool with_test) {
+DataSource load_packed(const std::string& path, const ReadOptions& options, bool with_test) {
   DataSource source{.train = read_packed(path)};
   const std::string sibling = test_sibling(path);
   if (!fs::exists(sibling)) {
@@ -140,6 +141,7 @@ DataSource load_packed(const std::string& path, bool with_test) {
     if (source.test) source.train.add_findings(near_duplicate_warnings(source.train, *source.test));
     return source;
   }
+  check_sibling_link(sibling, path, options);
   check_not_generated(sibling, path);
   source.test = rescale(read_packed(sibling), units_of(source.train));
   check_alike(source.train, path, *source.test, sibling);
@@ -163,7 +165,7 @@ DataSource read_source(const std::string& path_or_name, uint64_t seed, const Rea
     return with_options(synthesize(path_or_name, {.seed = seed}), path_or_name, options);
   check_exists(path_or_name);
   const fs::path path(path_or_name);
-  if (is_packed_file(path, options)) return with_options(load_packed(path, with_test), path, options);
+  if (is_packed_file(path, options)) return with_options(load_packed(path, options, with_test), path, options);
   RawSource raw = read_raw(detect_format(path), path, options);
   if (with_test) raw = hold_out(std::move(raw));
   DataSource source = in_memory(raw);

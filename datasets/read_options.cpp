@@ -107,6 +107,10 @@ ReadOptions read_options(const Keys& keys) {
                                "DICOM file is read as one volume; 0 reads every slice as an image.");
   options.skip_bad =
       keys.flag("data.skip_bad", false, "Whether to leave out files that cannot be decoded, instead of failing.");
+  options.root = keys.text("data.root", "",
+                           "Folder or archive at which the paths of a table begin; by default, the table's folder.");
+  options.follow_links =
+      keys.flag("data.follow_links", false, "Whether symbolic links may lead out of the dataset's folder.");
   options.keep_burned_in_text = keys.flag(
       "data.keep_burned_in_text", false,
       "Whether to read DICOM images that declare identifying text in their pixels, instead of leaving them out.");

@@ -12,6 +12,7 @@
 
 #include "datasets/class_names.h"
 #include "datasets/float_samples.h"
+#include "datasets/formats/links.h"
 #include "datasets/formats/masks.h"
 #include "datasets/formats/packed.h"
 #include "datasets/formats/report.h"
@@ -32,12 +33,13 @@ bool natural_less(const std::string& a, const std::string& b) { return strverscm
 bool is_packed(const std::string& path) { return path.ends_with(".safetensors"); }
 
 /// Lists `folder` in natural order, without hidden files and the test splits of packed datasets.
-std::vector<std::string> list_data_paths(const fs::path& folder) {
+std::vector<std::string> list_data_paths(const fs::path& folder, const ReadOptions& options) {
   std::vector<std::string> paths;
   std::error_code error;
   for (const auto& entry : fs::directory_iterator(folder, error))
     if (entry.path().filename().string().front() != '.') paths.push_back(entry.path().string());
   if (error) fail(ErrorCode::kData, "cannot read the folder {}: {}", folder.string(), error.message());
+  for (const std::string& path : paths) check_link(path, folder, options);
   std::vector<std::string> tests;
   for (const std::string& path : paths)
     if (is_packed(path)) tests.push_back(test_sibling(path));
@@ -467,7 +469,7 @@ Site load_site(const std::string& path, std::string name, ReadOptions options) {
   std::error_code ignored;
   std::vector<std::string> files;
   if (fs::is_directory(path, ignored)) {
-    const std::vector<std::string> all = list_data_paths(path);
+    const std::vector<std::string> all = list_data_paths(path, options);
     std::copy_if(all.begin(), all.end(), std::back_inserter(files), is_packed);
     if (std::ranges::all_of(files, is_generated) && files.size() < all.size()) files.clear();
     erase_generated(files);
@@ -507,8 +509,8 @@ Site make_site(const std::string& name, std::vector<Dataset> data) {
   return site;
 }
 
-std::vector<std::string> list_sites(const std::string& folder) {
-  std::vector<std::string> paths = list_data_paths(folder);
+std::vector<std::string> list_sites(const std::string& folder, const ReadOptions& options) {
+  std::vector<std::string> paths = list_data_paths(folder, options);
   erase_generated(paths);
   if (paths.empty()) fail(ErrorCode::kData, "expected a file or folder for each site in {}, found none", folder);
   return paths;
@@ -517,7 +519,7 @@ std::vector<std::string> list_sites(const std::string& folder) {
 std::vector<Site> load_sites(const std::string& folder, const ReadOptions& options) {
   ReadingReport report(options);
   std::vector<Site> sites;
-  for (const std::string& path : list_sites(folder)) sites.push_back(load_site(path, "", options));
+  for (const std::string& path : list_sites(folder, options)) sites.push_back(load_site(path, "", options));
   return sites;
 }
 

@@ -48,7 +48,7 @@ Site load_site(const std::string& path, std::string name = "", ReadOptions optio
 Site make_site(const std::string& name, std::vector<Dataset> data);
 
 /// Returns the path of each site in `folder`, one for each file or subfolder. Throws Error(kData) if there is none.
-std::vector<std::string> list_sites(const std::string& folder);
+std::vector<std::string> list_sites(const std::string& folder, const ReadOptions& options);
 
 /// Loads one site from each file or subfolder in `folder`, all into this process. Throws Error(kData) if there is none.
 std::vector<Site> load_sites(const std::string& folder, const ReadOptions& options = {});

@@ -26,6 +26,9 @@ std::string trimmed(std::string_view text);
 /// Splits `text` at each `separator`, and trims the items. An empty last item is dropped, so "" has none.
 std::vector<std::string> split_list(const std::string& text, char separator = ',');
 
+/// Quotes `text` for a POSIX shell if necessary: a b -> 'a b'.
+std::string shell_quote(const std::string& text);
+
 /// Returns `text` with ASCII letters in lowercase.
 std::string ascii_lower(std::string_view text);
 

@@ -5,6 +5,7 @@
 
 #include "algorithms/privacy/records.h"
 #include "datasets/class_names.h"
+#include "datasets/formats/links.h"
 #include "datasets/formats/parallel.h"
 #include "datasets/image/decode.h"
 #include "datasets/import/arrays/arrays.h"
@@ -85,7 +86,7 @@ class ImageRecords {
 
   /// Takes the files, and all that is known about them, from an index. A bad row is left out, and affects no other.
   ImageRecords(const Table& table, const Request& request, const ReadOptions& site)
-      : tree_(open_root(table, table.name)), request_(request), site_(site), is_indexed_(true) {
+      : tree_(open_root(table, site)), request_(request), site_(site), is_indexed_(true) {
     if (table.find({"file_name_2"}) || table.name.ends_with(".json") || table.name.ends_with(".jsonl"))
       fail(ErrorCode::kData,
            "expected a CSV table with one file for each image in {} for a summary; convert the data first", table.name);
@@ -106,7 +107,8 @@ class ImageRecords {
     const auto path_of = [&](const std::string& cell) {
       const std::string path = path_in_tree(cell, tree_).value_or("");
       const auto exists = [&] {
-        return fs::is_regular_file(tree_.prefix + path) && (table.find({"root"}) || !leaves_by_link(tree_, path));
+        return fs::is_regular_file(tree_.prefix + path) &&
+               (site.follow_links || !leaves_folder(tree_.prefix + path, tree_.prefix));
       };
       return members.contains(path) || holds(exists) ? path : "";
     };

@@ -10,6 +10,7 @@
 #include <set>
 
 #include "datasets/class_names.h"
+#include "datasets/formats/links.h"
 #include "datasets/formats/masks.h"
 #include "datasets/formats/parallel.h"
 #include "datasets/formats/report.h"
@@ -319,6 +320,7 @@ RawSource read_raw(const Reader& reader, const std::filesystem::path& path, cons
     if (side < 0 || side > kMaxImageSide)
       fail(ErrorCode::kUsage, "expected a size from 1 to {} pixels, got {}", kMaxImageSide, side);
   ReadingReport report(options);
+  check_links_below(path, options);
   ReadOptions whole = options;
   if (!options.paired.empty()) {  // The halves are resized one by one.
     whole.default_height = options.size > 0 ? options.size : 64;

@@ -49,6 +49,8 @@ struct ReadOptions {
   std::string paired;                ///< "left" or "right": this half of each image becomes the other's last channels
   std::vector<int32_t> mask_ignore;  ///< values or mask_color()s of pixels that are not annotated
   bool keep_burned_in_text = false;  ///< read DICOM images that declare identifying text in their pixels
+  std::string root;                  ///< folder or archive at which the paths of a table begin; empty: its own folder
+  bool follow_links = false;         ///< symbolic links may lead out of the dataset's folder
 
   /// Returns the number of samples that are cut from an image of `height` x `from_width` pixels.
   int64_t crops_of(int64_t height, int64_t from_width) const {

@@ -5,6 +5,7 @@
 #include <map>
 #include <utility>
 
+#include "datasets/formats/links.h"
 #include "datasets/formats/packed.h"
 #include "datasets/formats/signature.h"
 #include "datasets/import_steps.h"
@@ -29,7 +30,10 @@ RawSource read_packed_splits(const std::string& path, const ReadOptions& options
 }
 
 RawSource read_array_source(const fs::path& path, const ReadOptions& options) {
-  if (path.extension() == ".safetensors") check_not_generated(test_sibling(path), path);
+  if (path.extension() == ".safetensors") {
+    check_sibling_link(test_sibling(path), path, options);
+    check_not_generated(test_sibling(path), path);
+  }
   if (is_packed_file(path, options)) return read_packed_splits(path, options);
   return require_import("reading the arrays in " + path.string()).read_array_files(path, options);
 }

@@ -246,12 +246,6 @@ FileTree unlisted_folder(const fs::path& folder) {
           }};
 }
 
-bool leaves_by_link(const FileTree& tree, const std::string& path) {
-  std::error_code missing;
-  const std::string file = fs::canonical(tree.prefix + path, missing) / "";
-  return !missing && !file.starts_with((fs::canonical(tree.prefix + ".") / "").string());
-}
-
 FileTree open_file_tree(const fs::path& path, bool follows_links) {
   const bool is_archive = is_zip_or_tar(path), is_folder = fs::is_directory(path);
   FileTree tree = unlisted_folder(is_archive || is_folder ? path : path.parent_path());

@@ -35,7 +35,5 @@ bool is_zip_or_tar(const std::filesystem::path& path);
 FileTree open_file_tree(const std::filesystem::path& path, bool follows_links = true);
 /// Returns a tree that reads the files below `folder`, but does not list them.
 FileTree unlisted_folder(const std::filesystem::path& folder);
-/// Returns true if links lead from the file at `path` out of the folder of `tree`.
-bool leaves_by_link(const FileTree& tree, const std::string& path);
 
 }  // namespace agon

@@ -7,6 +7,7 @@
 #include <filesystem>
 
 #include "datasets/formats/archive.h"
+#include "datasets/formats/links.h"
 #include "datasets/formats/reader.h"
 #include "kernels/error.h"
 
@@ -181,8 +182,12 @@ RawSplit read_split(const fs::path& images_path) {
 
 /// Reads one file of images. In a folder of several datasets, a training file stands for its dataset, with the test
 /// split.
-RawSource read_idx_file(const fs::path& path) {
-  RawSource source{.train = read_split(path)};
+RawSource read_idx_file(const fs::path& path, const ReadOptions& options) {
+  const auto read = [&](const fs::path& images) {
+    for (const fs::path& file : {images, labels_of(images)}) check_sibling_link(file, path, options);
+    return read_split(images);
+  };
+  RawSource source{.train = read(path)};
   const fs::path folder = fs::absolute(path).parent_path();
   const auto is_other = [&](const fs::path& file) { return set_of(file) != set_of(path); };
   if (path.filename().string().find("train") == std::string::npos ||
@@ -190,12 +195,12 @@ RawSource read_idx_file(const fs::path& path) {
     return source;
   for (const char* split : {"t10k", "test"})
     for (const fs::path& file : idx_image_files(folder, split))
-      if (!source.test && !is_other(file)) source.test = read_split(file);
+      if (!source.test && !is_other(file)) source.test = read(file);
   return source;
 }
 
-RawSource read_idx(const fs::path& path, const ReadOptions&) {
-  if (fs::is_regular_file(path)) return read_idx_file(path);
+RawSource read_idx(const fs::path& path, const ReadOptions& options) {
+  if (fs::is_regular_file(path)) return read_idx_file(path, options);
   std::vector<fs::path> test = idx_image_files(path, "t10k"), train = idx_image_files(path, "train");
   if (test.empty()) test = idx_image_files(path, "test");
   if (train.empty()) {

@@ -6,6 +6,7 @@
 #include <set>
 
 #include "datasets/class_names.h"
+#include "datasets/formats/links.h"
 #include "datasets/formats/parallel.h"
 #include "datasets/formats/report.h"
 #include "datasets/identifiers.h"
@@ -59,7 +60,8 @@ uint64_t group_key(const IndexRow& row) {
 /// Finds the files that the cells of an index name.
 class IndexPaths {
  public:
-  IndexPaths(const Table& table, size_t key, const FileTree& tree) : table_(table), tree_(tree) {
+  IndexPaths(const Table& table, size_t key, const FileTree& tree, bool follows_links)
+      : table_(table), tree_(tree), follows_links_(follows_links) {
     has_paths_ = std::ranges::any_of(table.rows, [&](const auto& row) { return !find_path(row[key]).empty(); });
   }
 
@@ -76,9 +78,8 @@ class IndexPaths {
              paths_[found[0]], paths_[found[1]]);
       path = paths_[found[0]];
     }
-    if (!path.empty() && tree_.files.empty() && !table_.find({"root"}) && leaves_by_link(tree_, path))
-      fail(ErrorCode::kData,
-           "{} in {} leaves the dataset's folder by a link; if that is meant, add a column root with \".\" in each row",
+    if (!path.empty() && tree_.files.empty() && !follows_links_ && leaves_folder(tree_.prefix + path, tree_.prefix))
+      fail(ErrorCode::kData, "{} in {} leaves the dataset's folder by a link; if that is meant, pass --follow-links",
            cell, table_.place(row));
     return path;
   }
@@ -88,7 +89,7 @@ class IndexPaths {
   std::string identity(const std::string& path) const {
     std::error_code is_member;  // of an archive
     const fs::path file = tree_.prefix + path;
-    const fs::path real = tree_.files.empty() && !table_.find({"root"})
+    const fs::path real = tree_.files.empty() && !follows_links_
                               ? fs::canonical(file, is_member)
                               : fs::canonical(file.parent_path() / ".", is_member) / file.filename();
     return is_member || path.empty() ? path : real.string();
@@ -113,6 +114,7 @@ class IndexPaths {
 
   const Table& table_;
   const FileTree& tree_;
+  const bool follows_links_;
   bool has_paths_ = false;
   std::vector<std::string> paths_;
   std::optional<FileFinder> finder_;
@@ -340,17 +342,30 @@ size_t file_column(const Table& table) {
   return key ? *key : table.require("file_name");
 }
 
-FileTree open_root(const Table& table, const fs::path& path) {
-  fs::path root = path.parent_path();
-  if (const std::optional<size_t> column = table.find({"root"}); column && !table.rows.empty()) {
+FileTree open_root(const Table& table, const ReadOptions& options) {
+  const fs::path folder = fs::path(table.name).parent_path();
+  fs::path root = options.root.empty() ? folder : fs::path(options.root);
+  if (const std::optional<size_t> column = table.find({"root"});
+      column && !table.rows.empty() && options.root.empty()) {
     for (size_t i = 0; i < table.rows.size(); ++i)
       if (table.rows[i][*column] != table.rows[0][*column])
         fail(ErrorCode::kData, "expected the root {} in {} as in the first row, found \"{}\"; an index has one root",
              table.rows[0][*column], table.place(i), table.rows[i][*column]);
     root /= table.rows[0][*column];
+    if (leaves_folder(root, folder))
+      fail(ErrorCode::kData, "the column root of {} leaves the table's folder; if its images are there, pass --root {}",
+           table.name, shell_quote(printable(fs::weakly_canonical(root))));
   }
+  if (!root.empty() && !fs::is_directory(root) && !is_zip_or_tar(root))
+    fail(ErrorCode::kData, "expected the images of {} in {}, which is no folder or archive; pass their place as --root",
+         table.name, printable(root));
   FileTree tree = is_zip_or_tar(root) ? open_file_tree(root) : unlisted_folder(root);
   tree.name = table.name;
+  if (tree.files.empty())  // parse_index() checks the files that cells name, but not a dataset.json beside them.
+    tree.read = [read = tree.read, root, options](const std::string& path, size_t limit) {
+      if (is_table_name(path)) check_link(root / path, root, options);
+      return read(path, limit);
+    };
   return tree;
 }
 
@@ -365,8 +380,10 @@ std::optional<std::string> path_in_tree(std::string cell, const FileTree& tree) 
 void fail_for_file(const Table& table, size_t row, const std::string& cell, const FileTree& tree) {
   const std::string folder = tree.prefix.empty() ? "./" : tree.prefix;
   if (!path_in_tree(cell, tree))
-    fail(ErrorCode::kData, "{:.300} in {} leaves the dataset's folder {}; write a path inside it", printable(cell),
-         table.place(row), folder);
+    fail(ErrorCode::kData,
+         "{:.300} in {} leaves the dataset's folder {}; write a path inside it, or pass the folder at which the paths "
+         "begin as --root",
+         printable(cell), table.place(row), folder);
   fail(ErrorCode::kData,
        "there is no file \"{:.300}\" in {}, which {} names; correct or remove the row, or pass --skip-bad",
        printable(cell), folder, table.place(row));
@@ -392,7 +409,7 @@ Index parse_index(Table table, FileTree tree, const ReadOptions& options) {
     if (column) files.push_back(*column);
   const TableColumns columns(table, files, options.labels.substr(options.labels.rfind(':') + 1), options, true);
   Index index{.tree = std::move(tree), .findings = columns.findings, .groups_are_given = true};
-  IndexPaths paths(table, files[0], index.tree);
+  IndexPaths paths(table, files[0], index.tree, options.follow_links);
   std::unordered_map<std::string, size_t> seen;               // rows, by file
   std::map<uint64_t, std::pair<size_t, std::string>> groups;  // the first row and split of each
   for (size_t i = 0; i < table.rows.size(); ++i) {
@@ -468,10 +485,7 @@ std::string index_text(const Index& index, const std::string& folder, const std:
   std::vector<std::string> lines(index.rows.size() + 1);
   const auto add_column = [&](const std::string& name, const auto& cell_of) {
     const auto append = [](std::string& line, const std::string& cell) {
-      const char* const quote = cell.find_first_of(",\"\r\n") == cell.npos ? "" : "\"";
-      (line += line.empty() ? "" : ",") += quote;
-      for (const char c : cell) line.append(c == '"' ? 2 : 1, c);
-      line += quote;
+      line += (line.empty() ? "" : ",") + csv_cell(cell);
     };
     if (std::ranges::all_of(index.rows, [&](const IndexRow& row) { return cell_of(row).empty(); })) return;
     append(lines[0], name);
@@ -506,8 +520,7 @@ ImageFiles image_files_of(Index index, const ReadOptions& options) {
     fail(ErrorCode::kData,
          "the layout of {} is in doubt: {}. Write the guess as a table, correct it, and pass the table instead: "
          "agon data index {} --out index.csv",
-         tree.name, index.doubt,
-         tree.name.find_first_of(" ()&;") == tree.name.npos ? tree.name : "'" + tree.name + "'");
+         tree.name, index.doubt, shell_quote(tree.name));
   const std::vector<Lack> omissions = index.omissions();
   if (const size_t blank = std::ranges::count(omissions, Lack::kAttribute);
       !options.skip_bad && blank > 1 && 20 * blank > omissions.size())

@@ -104,9 +104,9 @@ bool is_index_file(const std::filesystem::path& path);
 Table read_table(const FileTree& tree, const std::string& path);
 /// Returns the column of an index that names the images. Throws Error(kData) if there is none.
 size_t file_column(const Table& table);
-/// Returns the files that the index at `path` refers to: its own folder, or the folder or archive in its column `root`.
-/// A folder is not listed. Throws Error(kData) if the rows differ in that column.
-FileTree open_root(const Table& table, const std::filesystem::path& path);
+/// Returns the files that an index refers to: options.root, or else the folder or archive in its column `root`, or else
+/// its own folder. A folder is not listed. Throws Error(kData) if that column varies, or leaves the table's folder.
+FileTree open_root(const Table& table, const ReadOptions& options);
 /// Returns a cell as a normalized path in `tree`, or nullopt if it leaves the tree.
 std::optional<std::string> path_in_tree(std::string cell, const FileTree& tree);
 /// Throws Error(kData) for a row whose `cell` is not the path of a file in `tree`.

@@ -571,7 +571,7 @@ Index guess_index(FileTree tree, const ReadOptions& options, std::string_view su
 ImageFiles list_image_files(const std::filesystem::path& path, const ReadOptions& options, std::string_view suffix) {
   if (is_index_file(path)) {
     Table table = parse_table(read_text(path), path);
-    FileTree tree = open_root(table, path);
+    FileTree tree = open_root(table, options);
     return image_files_of(parse_index(std::move(table), std::move(tree), options), options);
   }
   FileTree tree = open_file_tree(path);

@@ -40,6 +40,12 @@ char csv_separator(std::string_view text) {
   return std::max({'\t', ';', ','}, [&](char a, char b) { return counts[a] < counts[b]; });
 }
 
+/// Returns true if `text`, after any apostrophes and spaces, begins like a formula and is no number.
+bool is_formula(const std::string& text) {
+  const size_t first = text.find_first_not_of("' \t\r\n");
+  return first != text.npos && text.find_first_of("=+-@") == first && !is_numeric_class(text.substr(first));
+}
+
 /// Removes one record from the start of `text`, and returns its cells.
 std::vector<std::string> take_csv_record(std::string_view& text, char separator, int64_t row, const std::string& path) {
   std::vector<std::string> cells(1);
@@ -65,7 +71,7 @@ std::vector<std::string> take_csv_record(std::string_view& text, char separator,
     }
   }
   if (quoted) fail(ErrorCode::kData, "the quote in row {} of {} is never closed", row, path);
-  for (std::string& cell : cells) cell = trimmed(as_utf8(cell));
+  for (std::string& cell : cells) cell = trimmed(unescaped_cell(as_utf8(cell)));
   return cells;
 }
 
@@ -189,6 +195,16 @@ std::string as_utf8(const std::string& text) {
   const bool is_plain = std::ranges::all_of(text, [](unsigned char c) { return c < 0x80; });
   return is_plain || is_utf8(text) ? text : converted_from("WINDOWS-1252", 1, text);
 }
+
+std::string csv_cell(std::string text) {
+  if (is_formula(text)) text.insert(0, 1, '\'');
+  if (text.find_first_of(",;\t\"\r\n") == text.npos) return text;
+  std::string quoted = "\"";
+  for (const char c : text) quoted.append(c == '"' ? 2 : 1, c);
+  return quoted + '"';
+}
+
+std::string unescaped_cell(std::string cell) { return cell.erase(0, cell.starts_with('\'') && is_formula(cell)); }
 
 bool is_table_name(std::string_view path) {
   const std::string lower = "/" + ascii_lower(path);

@@ -8,13 +8,12 @@
 #include <utility>
 #include <vector>
 
+#include "engine/text.h"
+
 namespace agon {
 
 /// Accompanies every epsilon that agon states.
 constexpr const char* kPrivacyCaveat = "Differential privacy in agon is experimental and not independently audited.";
-
-/// Quotes `text` for a POSIX shell if necessary: a b -> 'a b'.
-std::string shell_quote(const std::string& text);
 
 /// Replaces the middle of a UTF-8 string longer than 29 bytes with an ellipsis.
 std::string elide_middle(const std::string& text);

@@ -115,6 +115,8 @@ bool have_same_entries(const fs::path& one, const fs::path& other) {
 
 /// Makes the paths of the tables in `settings` absolute.
 void locate_tables(Settings& settings) {
+  if (const std::string root = settings.text("data.root"); !root.empty())
+    settings.set_text("data.root", absolute_data_path(root));
   for (const char* key : {"data.labels", "data.attributes"})
     if (const std::string text = settings.text(key), table = text.substr(0, text.rfind(':'));
         path_exists(table) && fs::path(table).has_extension())

@@ -5,6 +5,7 @@
 #include <filesystem>
 #include <nlohmann/json.hpp>
 
+#include "datasets/formats/links.h"
 #include "datasets/formats/npz.h"
 #include "datasets/formats/packed.h"
 #include "datasets/formats/signature.h"
@@ -59,7 +60,7 @@ void add_array_file(std::vector<NamedArray>& arrays, const fs::path& path) {
 
 /// Adds the files that belong to `path`: labels.npy and masks.npy to images.npy, and y_train, x_test and y_test to
 /// x_train.
-void add_sibling_files(std::vector<NamedArray>& arrays, const fs::path& path) {
+void add_sibling_files(std::vector<NamedArray>& arrays, const fs::path& path, const ReadOptions& options) {
   const ArrayName own(path.stem());
   const std::string labels = !names_images(own) ? own.word : own.word == "x" ? "y" : "labels";
   const auto belongs = [&](const ArrayName& name) {
@@ -70,13 +71,15 @@ void add_sibling_files(std::vector<NamedArray>& arrays, const fs::path& path) {
   };
   for (const fs::path& file : array_files(path.parent_path(), belongs))
     if (file.extension() == path.extension()) {
+      check_sibling_link(file, path, options);
       check_not_generated(file, path);
       add_array_file(arrays, file);
     }
 }
 
-/// Adds the arrays of the file that `labels` names, if any, and returns `labels` with an array's name in its place.
-std::string add_labels_file(std::vector<NamedArray>& arrays, const fs::path& source, const std::string& labels) {
+/// Adds the arrays of the file that options.labels names, if any, and returns that with an array's name in its place.
+std::string add_labels_file(std::vector<NamedArray>& arrays, const fs::path& source, const ReadOptions& options) {
+  const std::string& labels = options.labels;
   const size_t colon = std::min(labels.find(':'), labels.size());
   fs::path file = labels.substr(0, colon);
   if (!has_array_suffix(file)) return labels;
@@ -86,7 +89,7 @@ std::string add_labels_file(std::vector<NamedArray>& arrays, const fs::path& sou
   const std::string stem = file.stem();
   std::erase_if(arrays, [&](const NamedArray& array) { return array.name == stem; });
   add_array_file(arrays, file);
-  add_sibling_files(arrays, file);
+  add_sibling_files(arrays, file, options);
   if (std::ranges::count(arrays, stem, &NamedArray::name) > 0) return stem + labels.substr(colon);
   return colon < labels.size() ? stem + "/" + labels.substr(colon + 1) : labels;
 }
@@ -225,11 +228,11 @@ std::vector<NamedArray> list_array_files(const fs::path& path, ReadOptions& opti
         arrays.push_back(std::move(array));
       }
     } else if (arrays.size() == 1) {
-      add_sibling_files(arrays, path);
+      add_sibling_files(arrays, path, options);
       if (arrays.size() > 1) arrays[0].name = path.stem();
     }
   }
-  options.labels = add_labels_file(arrays, path, options.labels);
+  options.labels = add_labels_file(arrays, path, options);
   return arrays;
 }
 

@@ -51,11 +51,13 @@ void add_read_options(CLI::App& command, std::vector<std::string>& assignments, 
                                                           {"--mask-ignore", "VALUE,..."},
                                                           {"--mask-threshold", "T"},
                                                           {"--crops", "N"},
+                                                          {"--root", "PATH"},
                                                           {"--depth", "N"},
                                                           {"--paired", "left|right"},
                                                           {"--attributes", "COLUMN,..."}};
   for (const Settings::Option& option : read_keys()) {
-    const bool finds_rows = (is_layout_key(option.key) && option.key != "data.paired") || option.key == "data.skip_bad";
+    const bool finds_rows = (is_layout_key(option.key) && option.key != "data.paired") ||
+                            option.key == "data.skip_bad" || option.key == "data.follow_links";
     if (which == ReadFlags::kLayout ? !finds_rows : which == ReadFlags::kWithoutLayout && is_layout_key(option.key))
       continue;
     std::string flag = "--" + option.key.substr(option.key.find('.') + 1);

@@ -7,6 +7,7 @@
 
 #include "algorithms/metrics/metrics.h"
 #include "algorithms/metrics/student.h"
+#include "datasets/standard/table.h"
 #include "engine/config/toml.h"
 #include "engine/io/files.h"
 #include "engine/text.h"
@@ -62,13 +63,6 @@ std::vector<std::string> lines_of(const Sweep& sweep, const std::vector<SweepPoi
     if (const std::string line = line_of(point, sweep.x); std::ranges::find(names, line) == names.end())
       names.push_back(line);
   return names;
-}
-
-std::string csv_field(const std::string& text) {
-  if (text.find_first_of(",\"\n") == std::string::npos) return text;
-  std::string quoted = "\"";
-  for (const char c : text) quoted += c == '"' ? "\"\"" : std::string(1, c);
-  return quoted + "\"";
 }
 
 constexpr double kSignificanceLevel = 0.05;
@@ -349,7 +343,7 @@ namespace {
 std::string sweep_csv(const std::vector<SweepPoint>& points) {
   const std::vector<std::string> names = value_names(points);
   std::string text;
-  for (const auto& [key, value] : points.front().at) text += csv_field(key) + ",";
+  for (const auto& [key, value] : points.front().at) text += csv_cell(key) + ",";
   text += "runs,failed";
   std::set<std::string> tested;
   for (const SweepPoint& point : points)
@@ -359,7 +353,7 @@ std::string sweep_csv(const std::vector<SweepPoint>& points) {
     text += fmt::format(",{0},{0}_deviation{1}", name, tested.contains(name) ? "," + name + "_p" : "");
   for (const SweepPoint& point : points) {
     text += "\n";
-    for (const auto& [key, value] : point.at) text += (value.is_null() ? "" : csv_field(format_setting(value))) + ",";
+    for (const auto& [key, value] : point.at) text += (value.is_null() ? "" : csv_cell(format_setting(value))) + ",";
     text += fmt::format("{},{}", point.runs, point.failed);
     for (const std::string& name : names) {
       const SweepPoint::Value* value = point.find(name);

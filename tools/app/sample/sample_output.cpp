@@ -20,6 +20,7 @@
 #include "datasets/image/encode.h"
 #include "datasets/image/scatter_plot.h"
 #include "datasets/standard/folder.h"
+#include "datasets/standard/table.h"
 #include "engine/io/files.h"
 #include "engine/text.h"
 #include "kernels/error.h"
@@ -160,14 +161,11 @@ void write_grid(const SampleOutput& output, const Dataset& samples, const Sampli
 /// Returns the attributes of the samples in `files` as a table.
 std::string attribute_table(const std::vector<std::string>& files, const Annotations& annotations) {
   std::string text = "file";
-  for (std::string name : annotations.attribute_names) {
-    std::ranges::replace(name, '"', '\'');
-    text += ",\"" + name + "\"";
-  }
+  for (const std::string& name : annotations.attribute_names) text += "," + csv_cell(name);
   const size_t count = annotations.attribute_names.size();
   for (size_t i = 0; i < files.size(); ++i)
-    text +=
-        fmt::format("\n{},{}", files[i], fmt::join(std::span(annotations.attributes).subspan(i * count, count), ","));
+    text += fmt::format("\n{},{}", csv_cell(files[i]),
+                        fmt::join(std::span(annotations.attributes).subspan(i * count, count), ","));
   return text + "\n";
 }
 

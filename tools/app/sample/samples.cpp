@@ -161,8 +161,11 @@ bool holds_generator(const std::string& source) {
 std::optional<Dataset> load_samples(const std::string& source, const Dataset& real, const ReadOptions& like,
                                     std::vector<std::string>* doubts) {
   if (holds_generator(source)) return std::nullopt;
-  ReadOptions options{
-      .resize = like.resize, .skip_bad = like.skip_bad, .slice_axis = like.slice_axis, .keeps_generated = true};
+  ReadOptions options{.resize = like.resize,
+                      .skip_bad = like.skip_bad,
+                      .slice_axis = like.slice_axis,
+                      .keeps_generated = true,
+                      .follow_links = like.follow_links};
   if (!real.is_points() && detect_format(source).kind != "arrays") {
     options.size = real.height();
     options.width = real.width();

@@ -321,7 +321,7 @@ std::vector<std::string> run_data_paths(const Settings& settings) {
   const std::string path = data.sites.empty() ? data.path : data.sites;
   return path == kInMemory    ? std::vector{path}
          : data.sites.empty() ? std::vector{require_data_path(path)}
-                              : list_sites(path);
+                              : list_sites(path, read_options(settings));
 }
 
 }  // namespace

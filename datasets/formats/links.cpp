@@ -1,0 +1,47 @@
+#include "datasets/formats/links.h"
+
+#include <set>
+
+#include "engine/text.h"
+#include "kernels/error.h"
+
+namespace agon {
+
+namespace fs = std::filesystem;
+
+bool leaves_folder(const fs::path& path, const fs::path& folder) {
+  std::error_code error;
+  const std::string target = fs::canonical(path, error) / "";
+  if (error) return fs::exists(path, error);  // Its real path may be too long to tell.
+  return !target.starts_with((fs::canonical(folder / ".") / "").string());
+}
+
+void check_link(const fs::path& path, const fs::path& folder, const ReadOptions& options) {
+  if (std::error_code ignored; !options.follow_links && leaves_folder(path, folder))
+    fail(ErrorCode::kData, "{} leaves the dataset's folder by a link, to {}; if that is meant, pass --follow-links",
+         printable(path), printable(fs::canonical(path, ignored)));
+}
+
+void check_links_below(const fs::path& folder, const ReadOptions& options) {
+  std::set<fs::path> followed;
+  for (std::vector<fs::path> pending{folder}; !pending.empty() && !options.follow_links;) {
+    std::error_code error, ignored;  // Readers report what cannot be listed.
+    fs::directory_iterator entry(pending.back(), error);
+    for (pending.pop_back(); !error && entry != fs::directory_iterator(); entry.increment(error)) {
+      if (entry->path().filename().string().starts_with('.')) continue;
+      const bool is_link = entry->is_symlink(ignored);
+      if (is_link) check_link(*entry, folder, options);
+      if (!entry->is_directory(ignored)) continue;
+      if (!is_link)
+        pending.push_back(*entry);
+      else if (const auto [target, is_new] = followed.insert(fs::canonical(*entry, ignored)); is_new)
+        pending.push_back(*target);  // It may be hidden.
+    }
+  }
+}
+
+void check_sibling_link(const fs::path& sibling, const fs::path& named, const ReadOptions& options) {
+  if (leaves_folder(sibling, fs::canonical(named).parent_path())) check_link(sibling, named.parent_path(), options);
+}
+
+}  // namespace agon
