@@ -104,7 +104,7 @@ class FeatureExtractor {
   /// Runs the network on the images of `data` at `indices`.
   Output extract(const Dataset& data, std::span<const int32_t> indices);
   /// Works like extract() for real images, whose features in a pretrained network are computed only once: they are kept
-  /// in the folder features/ of the cache (see cached_extractor()), which only the user can read.
+  /// in the cache (see cached_extractor()), which only the user can read.
   Output extract_cached(const Dataset& data, std::span<const int32_t> indices);
   /// Reports the progress of each later extract() by a published network, in images.
   void watch(ExtractorCallback on_progress) { on_progress_ = std::move(on_progress); }

@@ -1,4 +1,5 @@
 // Caches trained feature extractors and the features of real images on disk, so that runs on the same data share them.
+#include <sys/stat.h>
 #include <unistd.h>
 
 #include <cerrno>
@@ -22,37 +23,45 @@ namespace fs = std::filesystem;
 constexpr int kExtractorVersion = 3;
 constexpr uint64_t kMnistChecksum = 0xa6b47a3a8f955dc5;  // covers the training set's values, not its shape
 
-std::vector<std::string> cache_folders(const std::string& fallback) {
-  std::vector<std::string> folders = {cache_folder(), fallback};
-  std::erase(folders, "");
-  return folders;
+/// Returns this user's folder in `cache`, which may be shared, and creates it if necessary. Returns "" if it cannot be
+/// written, or if anybody else has access to it.
+std::string private_folder(const std::string& cache) {
+  if (cache.empty()) return "";
+  std::error_code ignored;
+  fs::create_directories(cache, ignored);
+  const std::string folder = fmt::format("{}/private-{}", cache, geteuid());
+  mkdir(folder.c_str(), S_IRWXU);
+  struct stat status;
+  if (lstat(folder.c_str(), &status) != 0) return "";
+  if (S_ISDIR(status.st_mode) && status.st_uid == geteuid() && (status.st_mode & (S_IRWXG | S_IRWXO)) == 0)
+    return access(folder.c_str(), W_OK | X_OK) == 0 ? folder : "";
+  log_warning(
+      "warning: {} is not used as a cache, because it is not a folder of this user alone; remove it, or set AGON_CACHE",
+      folder);
+  return "";
 }
 
-/// Returns the first folder that is writable, creating it if necessary, or "" if there is none.
-std::string first_writable(const std::vector<std::string>& folders) {
-  for (const std::string& folder : folders) {
-    std::error_code error;
-    fs::create_directories(folder, error);
-    if (access(folder.c_str(), W_OK | X_OK) == 0) return folder;
-  }
-  return "";
+/// Returns true if `path` is a file of this user.
+bool is_own_file(const std::string& path) {
+  struct stat status;
+  return lstat(path.c_str(), &status) == 0 && S_ISREG(status.st_mode) && status.st_uid == geteuid();
 }
 
 }  // namespace
 
 FeatureExtractor::Output FeatureExtractor::extract_cached(const Dataset& data, std::span<const int32_t> indices) {
-  if (!card_.pretrained || cache_folder().empty() || indices.empty() || !data.images()) return extract(data, indices);
+  const std::string folder =
+      card_.pretrained && !indices.empty() && data.images() ? private_folder(cache_folder()) : "";
+  if (folder.empty()) return extract(data, indices);
   const std::string key =
       fmt::format("{} {} {} {}x{}x{}", kExtractorVersion, hash(), device_->name().substr(0, device_->name().find(':')),
                   data.height(), data.width(), data.channels());
   Checksum sum;
   sum.add(key.data(), key.size());
   for (const int32_t i : indices) sum.add(data.images() + i * data.values_per_item(), data.values_per_item());
-  const std::string folder = cache_folder() + "/features",
-                    path = fmt::format("{}/{}.safetensors", folder, checksum_text(sum.value()));
+  const std::string path = fmt::format("{}/features-{}.safetensors", folder, checksum_text(sum.value()));
   Output output{.count = std::ssize(indices), .width = model_->network().output().size()};
-  std::error_code error;
-  if (fs::exists(path, error)) try {
+  if (is_own_file(path)) try {
       const SafetensorsFile file = SafetensorsFile::open(path);
       file.verify();
       output.features = file.at("features", "F32", {output.count, output.width}).values<float>();
@@ -62,15 +71,14 @@ FeatureExtractor::Output FeatureExtractor::extract_cached(const Dataset& data, s
       log_warning("{}; computing the features again", failure.what());
     }
   output = extract(data, indices);
-  fs::create_directories(folder, error);
-  fs::permissions(folder, fs::perms::owner_all, error);
-  if (!error) try {
-      SafetensorsWriter writer;
-      writer.add("features", "F32", {output.count, output.width}, output.features.data());
-      writer.write(path);
-    } catch (const Error& failure) {
-      log_warning("cannot cache the features of the real images: {}", failure.what());
-    }
+  try {
+    SafetensorsWriter writer;
+    writer.add("features", "F32", {output.count, output.width}, output.features.data());
+    writer.write(path);
+    chmod(path.c_str(), S_IRUSR | S_IWUSR);
+  } catch (const Error& failure) {
+    log_warning("cannot cache the features of the real images: {}", failure.what());
+  }
   return output;
 }
 
@@ -82,25 +90,23 @@ FeatureExtractor cached_extractor(std::shared_ptr<Device> device, const DataSour
     return FeatureExtractor::read(std::move(device),
                                   SafetensorsFile::parse(mnist_extractor(), "the bundled MNIST feature extractor"));
 
-  // The card records the test accuracy, so the test split is part of the key. The prefix "scorer" keeps existing
-  // caches valid.
+  // The card records the test accuracy, so the test split is part of the key.
   const std::string test = data.test ? checksum_text(data.test->checksum()) : "none";
   const std::string kind = device->name().substr(0, device->name().find(':'));
-  const std::string name = fmt::format("/scorer-v{}-{}-{}-{}-{}.safetensors", kExtractorVersion, kind, shape,
+  const std::string name = fmt::format("/extractor-v{}-{}-{}-{}-{}.safetensors", kExtractorVersion, kind, shape,
                                        checksum_text(train.checksum()), test);
-  const std::vector<std::string> folders = cache_folders(fallback_folder);
+  std::string folder = private_folder(cache_folder());
+  if (folder.empty()) folder = private_folder(fallback_folder);
+  if (folder.empty()) return train_extractor(std::move(device), data, {}, on_progress);
   const auto load_cached = [&]() -> std::optional<FeatureExtractor> {
-    for (const std::string& folder : folders)
-      if (std::error_code ignored; fs::exists(folder + name, ignored)) try {
-          return FeatureExtractor::open(device, folder + name);
-        } catch (const Error& error) {
-          log_warning("{}; retraining the feature extractor", error.what());
-        }
+    if (is_own_file(folder + name)) try {
+        return FeatureExtractor::open(device, folder + name);
+      } catch (const Error& error) {
+        log_warning("{}; retraining the feature extractor", error.what());
+      }
     return std::nullopt;
   };
   if (std::optional<FeatureExtractor> extractor = load_cached()) return std::move(*extractor);
-  const std::string folder = first_writable(folders);
-  if (folder.empty()) return train_extractor(std::move(device), data, {}, on_progress);
 
   // One process trains while the others wait and then load its result. Without file locking each process trains its
   // own copy, which is slower but correct.
@@ -115,6 +121,7 @@ FeatureExtractor cached_extractor(std::shared_ptr<Device> device, const DataSour
   FeatureExtractor extractor = train_extractor(std::move(device), data, {}, on_progress);
   try {
     extractor.save(path);
+    chmod(path.c_str(), S_IRUSR | S_IWUSR);
   } catch (const Error& error) {
     log_warning("cannot cache the feature extractor, so the next run will retrain it: {}", error.what());
   }

@@ -165,7 +165,7 @@ class Scores(Case):
     def test_features_of_real_images_are_computed_once(self):
         self.environment["AGON_CACHE"] = "own-cache"
         first = self.score()["fd"]
-        folder = Path("own-cache/features")
+        folder = Path(f"own-cache/private-{os.geteuid()}")
         self.assertEqual(folder.stat().st_mode & 0o077, 0)
 
         def files():

@@ -285,7 +285,7 @@ TEST(ExtractorCache, TrainsOnceAndReplacesACorruptFile) {
   EXPECT_EQ(reports, 0) << "retrained despite the cached file";
 
   int files = 0;
-  for (const auto& entry : std::filesystem::directory_iterator(folder / "cache"))
+  for (const auto& entry : std::filesystem::recursive_directory_iterator(folder / "cache"))
     if (entry.path().extension() == ".safetensors") {
       ++files;
       std::filesystem::resize_file(entry.path(), 100);
@@ -293,6 +293,27 @@ TEST(ExtractorCache, TrainsOnceAndReplacesACorruptFile) {
   EXPECT_EQ(files, 1);
   EXPECT_EQ(cached_extractor(cpu(), few, on_progress).hash(), hash);
   EXPECT_GT(reports, 0) << "the corrupt file was used";
+}
+
+TEST(ExtractorCache, IsForItsOwnerAlone) {
+  namespace fs = std::filesystem;
+  const ScratchFolder folder;
+  const ScopedEnv cache("AGON_CACHE", folder / "cache");
+  const auto trains = [few = tiny_images()] {
+    bool trained = false;
+    cached_extractor(cpu(), few, [&](const ExtractorProgress&) { trained = true; });
+    return trained;
+  };
+  EXPECT_TRUE(trains());
+  const fs::path own = fs::directory_iterator(folder / "cache")->path();
+  EXPECT_EQ(fs::status(own).permissions(), fs::perms::owner_all);
+  EXPECT_FALSE(trains());
+  fs::permissions(own, fs::perms::all);
+  EXPECT_TRUE(trains()) << "anybody could have planted that file";
+  fs::permissions(own, fs::perms::owner_all);
+  fs::rename(own, folder / "elsewhere");
+  fs::create_symlink(folder / "elsewhere", own);
+  EXPECT_TRUE(trains());
 }
 
 TEST(ExtractorCache, IsKeyedByShape) {
