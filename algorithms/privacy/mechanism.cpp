@@ -65,12 +65,14 @@ RecordSums sum_records(const Request& request, const Records& records) {
   const Embedding embedding(request.features);
   RecordSums sums{.values = std::vector<int64_t>(layout.size()), .left_out = records.left_out};
   std::mutex mutex;
-  const int64_t count = std::ssize(records.records);
+  std::vector<std::span<const int64_t>> items;
+  for (const auto& [id, own] : records.items) items.emplace_back(own);
+  const int64_t count = std::ssize(items);
   ParallelPass("summarizing", count).run(count, [&](int64_t r) {
     RecordTerm term(layout);
     std::vector<double> features(request.features.size());
     int64_t images = 0, uniform = 0;
-    for (const int64_t item : records.records[r]) try {
+    for (const int64_t item : items[r]) try {
         for (const Sample& sample : records.read(item)) {
           embedding.embed(sample.x, sample.attributes, features);
           term.add(features, sample.label);

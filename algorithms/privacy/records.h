@@ -1,8 +1,8 @@
 // Divides a site's data into records, and reads each alone.
 //
-// An item is an image file with its mask and its row in the table, or a row of arrays. A record is one item, or with
-// the unit "group" all items of one patient. How an item is read, and to which record it belongs, follows from that
-// item, the request and the site's flags. Nothing here votes, samples or takes a statistic over several items.
+// An item is a line of a table, with the image and the mask that it names, or a row of arrays. A record is one image,
+// or with the unit "group" all items of one patient. How an item is read, and to which record it belongs, follows from
+// that item, the header, the request and the site's flags. Nothing here lists a folder or compares items, except by ID.
 #pragma once
 
 #include <functional>
@@ -27,40 +27,39 @@ using LeftOut = std::map<std::string, std::vector<std::string>>;
 
 /// Holds a site's records.
 struct Records {
-  std::vector<std::vector<int64_t>> records;  ///< the items of each
+  std::map<std::string, std::vector<int64_t>> items;  ///< of each record, by the bytes of its ID
   /// Returns the images of an item. Thread-safe. Throws if the item does not fit the request.
   std::function<std::vector<Sample>(int64_t item)> read;
   LeftOut left_out;
-  std::string warning;  ///< for the site, if a person may be in several records
-
-  /// Adds `item` to the record of `patient`. An item without one is left out, and called `name`.
-  void add_to_patient(int64_t item, const std::string& patient, const std::string& name);
-
- private:
-  std::map<std::string, size_t> patients_;
+  std::vector<std::string> warnings;  ///< for the site
 };
 
-// The functions below take from the `site`'s options only where its labels, patients, masks and attributes are. They
-// keep a reference to `request`. They throw MissingFlag if those options do not say where to find what it asks for, and
-// Error(kData) if the source as a whole cannot be read. Neither depends on the classes or values that it lists.
+// The readers keep a reference to `request`. They throw Error only for the header of a table, or for the names, types
+// and shapes of arrays, and never for an item.
 
-/// Opens a folder or an archive with image files, or else a file of arrays, a packed file or a built-in dataset.
-Records open_records(const std::string& path, const Request& request, const ReadOptions& site);
-/// Opens named arrays, which messages call `source`.
-Records open_records(const std::vector<NamedArray>& arrays, const std::string& source, const Request& request,
-                     const ReadOptions& site);
+/// Opens a CSV file with the columns file_name, mask, label, group, split, and the request's attributes. Of the
+/// `site`'s options, uses root, follow_links and keep_burned_in_text.
+Records table_records(const std::string& path, const Request& request, const ReadOptions& site);
+/// Opens the arrays images, labels, masks, attributes and groups, which messages call `source`.
+Records array_records(const std::vector<NamedArray>& arrays, const std::string& source, const Request& request);
+
+/// Says which columns a table has, or which arrays there are.
+struct InputSchema {
+  bool has_labels, has_masks, has_groups;
+};
+
+/// Returns no records yet, but warnings. Throws Error(kUsage) if `schema` lacks what `request` needs, or if it names
+/// patients and the unit is "image".
+Records check_schema(const InputSchema& schema, const std::string& source, const Request& request);
 
 /// Holds what a site's table or arrays say about one item.
 struct ItemCells {
-  std::string name;                     ///< for messages
-  std::string label;                    ///< empty if there is none
-  std::vector<std::string> attributes;  ///< [A]
+  std::string name;                  ///< for messages
+  std::optional<std::string> label;  ///< empty if there is no such column; the mask then gives the class
+  std::vector<double> attributes;    ///< [A]
 };
 
 /// Converts the decoded images of one item to samples. Throws Error(kData) if they do not fit `request`.
 std::vector<Sample> to_samples(RawSource item, const ItemCells& cells, const Request& request);
-
-/// Implements open_records() for image files. Returns nullopt if `path` has none.
-std::optional<Records> open_image_records(const std::string& path, const Request& request, const ReadOptions& site);
 
 }  // namespace agon

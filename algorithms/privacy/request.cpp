@@ -16,19 +16,20 @@ namespace {
 
 constexpr const char* kAttributesKey = "data.attributes";  // Only the site may name its columns.
 
-/// Throws MissingFlag if `settings` leave anything open that would otherwise follow from the data.
+/// Throws Error(kUsage) if `settings` leave anything open that would otherwise follow from the data.
 void check_complete(const Settings& settings, const ReadOptions& reading, bool is_unlabeled) {
   const auto& privacy = config_of(settings).privacy;
   std::vector<std::string> missing;
-  if (reading.size == 0) missing.push_back("data.size");
-  if (reading.channels == 0 && reading.depth == 0) missing.push_back("data.channels");
-  if (!settings.is_set("data.classes") && !is_unlabeled) missing.push_back("data.classes");
-  if (!reading.masks.empty() && reading.masks != "none" && reading.mask_classes.empty() && !reading.mask_threshold)
-    missing.push_back("data.mask_classes");
-  if (privacy.epsilon > 0 && privacy.unit.empty()) missing.push_back("privacy.unit");
+  if (reading.size == 0) missing.push_back("data.size (--size 64)");
+  if (reading.channels == 0 && reading.depth == 0) missing.push_back("data.channels (--channels 3)");
+  if (!settings.is_set("data.classes") && !is_unlabeled)
+    missing.push_back("data.classes (--classes cat,dog, or --labels none)");
+  if (privacy.epsilon > 0 && privacy.unit.empty())
+    missing.push_back("privacy.unit (--set privacy.unit=group for patients, or image)");
   if (!missing.empty())
-    throw MissingFlag(fmt::format("expected {} to be stated, because a summary takes nothing but sums from the data",
-                                  format_list(missing)));
+    fail(ErrorCode::kUsage,
+         "expected {} to be stated, because a summary takes nothing but sums from the data. The values will be public",
+         format_list(missing));
 }
 
 /// Throws Error(kUsage) unless computing the summary takes a few hundred MB at most, and a server can read it.
@@ -88,7 +89,7 @@ Request Request::of(const Settings& settings) {
   check_complete(settings, given, is_unlabeled);
   nlohmann::json keys;
   for (const std::string& key : allowed_keys()) keys[key] = settings.raw(key);
-  keys[kAttributesKey] = given.attributes == "none" ? "" : given.attributes.substr(given.attributes.rfind(':') + 1);
+  keys[kAttributesKey] = given.attributes == "none" ? "" : given.attributes;
   if (is_unlabeled) keys["data.classes"] = "";
   return parse(keys);
 }

@@ -62,20 +62,15 @@ struct SummaryOptions {
   FeatureSpec spec_for(const Shape& sample, int64_t mask_channels, int64_t attributes, uint64_t seed) const;
 };
 
-/// Reports that the request and the site's flags leave open something that must not be guessed from the data.
-class MissingFlag : public Error {
- public:
-  explicit MissingFlag(const std::string& message) : Error(ErrorCode::kUsage, message) {}
-};
-
 /// Holds a validated request for a summary, after the site's flags have completed it.
 struct Request {
-  /// Returns the keys that the author of a request may set. None names a file or a column.
+  /// Returns the keys that the author of a request may set. None names a file or a column. A site ignores the
+  /// privacy.unit of a request, with which a server only selects summaries.
   static const std::vector<std::string>& allowed_keys();
   /// Returns settings that declare the keys of a request, and of how a site reads its data.
   static Settings default_settings();
-  /// Takes a request from `settings`; a privacy.epsilon of 0 means no noise. Throws MissingFlag unless they state the
-  /// size, the channels, the classes and, with noise, the unit, and Error(kUsage) if the summary would be too large.
+  /// Takes a request from `settings`; a privacy.epsilon of 0 means no noise. Throws Error(kUsage) unless they state the
+  /// size, the channels, the classes and, with noise, the unit, or if the summary would be too large.
   static Request of(const Settings& settings);
   /// Parses an untrusted copy of `keys`. Throws Error if it is invalid.
   static Request parse(const nlohmann::json& keys);

@@ -167,7 +167,7 @@ void list_archive(FileTree& tree) {
 /// Lists a folder recursively.
 class FolderWalk {
  public:
-  FolderWalk(FileTree& tree, bool follows_links) : tree_(tree), follows_links_(follows_links) {}
+  explicit FolderWalk(FileTree& tree) : tree_(tree) {}
 
   /// Adds the contents of `folder`, which is empty or ends in "/".
   void add(const std::string& folder) {
@@ -203,8 +203,6 @@ class FolderWalk {
           {path, is_link ? "is a broken link; fix or remove it" : "is unreadable: " + error.message()});
     else if (!entry.is_directory(ignored))
       tree_.skipped.push_back({entry.path(), kSpecialReason});
-    else if (is_link && !follows_links_)
-      tree_.skipped.push_back({entry.path(), "link to a folder"});
     else if (is_link)
       follow(entry.path(), path);
     else
@@ -224,7 +222,6 @@ class FolderWalk {
   }
 
   FileTree& tree_;
-  const bool follows_links_;
   std::vector<std::string> links_;  // the real folders of the links that lead to the current folder
   std::map<std::string, int> visits_;
 };
@@ -246,14 +243,14 @@ FileTree unlisted_folder(const fs::path& folder) {
           }};
 }
 
-FileTree open_file_tree(const fs::path& path, bool follows_links) {
+FileTree open_file_tree(const fs::path& path) {
   const bool is_archive = is_zip_or_tar(path), is_folder = fs::is_directory(path);
   FileTree tree = unlisted_folder(is_archive || is_folder ? path : path.parent_path());
   tree.name = path;
   if (is_archive)
     list_archive(tree);
   else if (is_folder)
-    FolderWalk(tree, follows_links).add("");
+    FolderWalk(tree).add("");
   else
     tree.files.push_back({path.filename()});
   const auto rank = [](unsigned char c) { return c == '/' ? -1 : c; };

@@ -31,8 +31,7 @@ bool is_zip_or_tar(const std::filesystem::path& path);
 /// Lists a folder, following links; an archive, without its top folder if it has only one; or a single other file.
 /// A compressed tar archive, which has no random access, is decompressed once into an unnamed file in $TMPDIR or
 /// /var/tmp. Throws Error(kData) if an archive is truncated, corrupt, a decompression bomb, or has a path with "..".
-/// Unless `follows_links`, links to folders are skipped.
-FileTree open_file_tree(const std::filesystem::path& path, bool follows_links = true);
+FileTree open_file_tree(const std::filesystem::path& path);
 /// Returns a tree that reads the files below `folder`, but does not list them.
 FileTree unlisted_folder(const std::filesystem::path& folder);
 

@@ -24,7 +24,6 @@
 #include "tools/agon/commands/program.h"
 #include "tools/agon/commands/terminal.h"
 #include "tools/app/errors.h"
-#include "tools/app/format.h"
 
 namespace agon::cli {
 
@@ -35,8 +34,7 @@ int run_and_print(int count, char** values) {
   const auto fail_output = [](int error) {
     fail(ErrorCode::kRun, "cannot write to stdout: {}; redirect it to a writable file", std::strerror(error));
   };
-  terminal().command = values[0];
-  for (int i = 1; i < count; ++i) terminal().command += " " + shell_quote(values[i]);
+  terminal().command.assign(values, values + count);
   int code = 0;
   try {
     code = run_command({values + 1, values + count});

@@ -41,7 +41,7 @@ struct Frontend {
   std::function<void()> on_waiting = [] {};
   /// Asks a `question` that is answered with yes or no. Without anybody to ask, the answer is yes.
   std::function<bool(const std::string& question)> confirm = [](const std::string&) { return true; };
-  std::string command;                 ///< The command line, for errors that suggest another; may be empty.
+  std::vector<std::string> command;    ///< The command line, for errors that suggest another; may be empty.
   std::shared_ptr<Observer> observer;  ///< Observes train() and serve(), after the run folder; may be null.
 
   /// Connects the processes that train together. serve() replaces it with the connection to its sites.

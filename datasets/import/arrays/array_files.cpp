@@ -40,15 +40,6 @@ std::vector<NamedArray> safetensors_arrays(const std::string& path) {
   return arrays;
 }
 
-std::vector<NamedArray> arrays_in_file(const fs::path& path) {
-  const auto file = std::make_shared<const MappedFile>(path);
-  if (starts_with_magic(*file, "\x93NUMPY")) return {parse_npy({file->bytes(), file}, path.stem(), path)};
-  if (path.extension() == ".safetensors") return safetensors_arrays(path);
-  if (starts_with_magic(*file, "PK") || path.extension() == ".npz") return parse_npz({file->bytes(), file}, path);
-  if (path.extension() != ".npy") return list_hdf5(path);
-  fail(ErrorCode::kData, "{} is truncated or not a file of numpy.save: expected its magic string", path.string());
-}
-
 /// Adds the arrays of a file, named after the file: "x_train", or "train/x" if it has several.
 void add_array_file(std::vector<NamedArray>& arrays, const fs::path& path) {
   std::vector<NamedArray> more = arrays_in_file(path);
@@ -210,8 +201,7 @@ const RegisterReader kParquet({.kind = "parquet",
                                .read = refuse_parquet,
                                .rank = 60});
 
-}  // namespace
-
+/// Lists the arrays of read_array_files(). If `options.labels` names a file, makes it the name of one of its arrays.
 std::vector<NamedArray> list_array_files(const fs::path& path, ReadOptions& options) {
   std::vector<NamedArray> arrays;
   if (fs::is_directory(path)) {
@@ -234,6 +224,17 @@ std::vector<NamedArray> list_array_files(const fs::path& path, ReadOptions& opti
   }
   options.labels = add_labels_file(arrays, path, options);
   return arrays;
+}
+
+}  // namespace
+
+std::vector<NamedArray> arrays_in_file(const fs::path& path) {
+  const auto file = std::make_shared<const MappedFile>(path);
+  if (starts_with_magic(*file, "\x93NUMPY")) return {parse_npy({file->bytes(), file}, path.stem(), path)};
+  if (path.extension() == ".safetensors") return safetensors_arrays(path);
+  if (starts_with_magic(*file, "PK") || path.extension() == ".npz") return parse_npz({file->bytes(), file}, path);
+  if (path.extension() != ".npy") return list_hdf5(path);
+  fail(ErrorCode::kData, "{} is truncated or not a file of numpy.save: expected its magic string", path.string());
 }
 
 RawSource read_array_files(const fs::path& path, const ReadOptions& given) {

@@ -185,6 +185,12 @@ std::vector<Window> channel_ranges(const std::vector<ArraySplit>& splits, const 
   return ranges;
 }
 
+/// Returns the values that a type of one byte can hold.
+Window byte_range(const ElementType& type) {
+  if (type.kind == ElementType::kBool) return {0, 1};
+  return type.kind == ElementType::kSigned ? Window{-128, 127} : Window{0, 255};
+}
+
 Window overall_range(const std::vector<Window>& ranges) {
   return {std::ranges::min(ranges, {}, &Window::low).low, std::ranges::max(ranges, {}, &Window::high).high};
 }
@@ -462,13 +468,20 @@ std::pair<std::string, std::optional<int64_t>> split_column(const std::string& l
   return {labels.substr(0, colon), column};
 }
 
-}  // namespace
+/// Says which arrays hold the training split. Those that it does not have are null.
+struct ChosenArrays {
+  std::vector<const NamedArray*> all;  ///< that were considered
+  const NamedArray* samples = nullptr;
+  const NamedArray* labels = nullptr;
+  std::optional<int64_t> column;  ///< of `labels`, if the options name one
+  const NamedArray* class_names = nullptr;
+  const NamedArray* masks = nullptr;
+  const NamedArray* groups = nullptr;
+  std::vector<const NamedArray*> attributes;
+  SampleAxes axes;  ///< of `samples`
+};
 
-Window byte_range(const ElementType& type) {
-  if (type.kind == ElementType::kBool) return {0, 1};
-  return type.kind == ElementType::kSigned ? Window{-128, 127} : Window{0, 255};
-}
-
+/// Chooses among `arrays` by their names, types and shapes. Throws Error(kData), naming `path`, if that is ambiguous.
 ChosenArrays choose_arrays(const std::vector<NamedArray>& arrays, const std::string& path, const ReadOptions& options) {
   ChosenArrays chosen;
   auto& [all, samples, labels, column, class_names, masks, groups, attributes, axes] = chosen;
@@ -503,6 +516,8 @@ ChosenArrays choose_arrays(const std::vector<NamedArray>& arrays, const std::str
   axes = interpret_axes(*samples, path);
   return chosen;
 }
+
+}  // namespace
 
 RawSource read_arrays(const std::vector<NamedArray>& arrays, const std::string& path, const ReadOptions& options) {
   if (!options.site_column.empty())

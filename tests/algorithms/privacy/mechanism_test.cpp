@@ -26,7 +26,7 @@ Request request_with(const std::vector<std::string>& assignments) {
 /// Returns `count` records with one random image each, and then one with `last`.
 Records records_with(int64_t count, const std::vector<Sample>& last) {
   Records records;
-  for (int64_t i = 0; i <= count; ++i) records.records.push_back({i});
+  for (int64_t i = 0; i <= count; ++i) records.items[std::to_string(i)] = {i};
   records.read = [=](int64_t item) {
     if (item == count) return last;
     HostRandom random(item, RandomStream::kSynthetic);

@@ -48,8 +48,10 @@ void add_summarize(CLI::App& program) {
   CLI::App* command = program.add_subcommand(
       "summarize", "Write a site's private summary, without a network (experimental and not independently audited)");
   command->add_option("REQUEST.toml", arguments->request,
-                      "What the server asks for: epsilon, its unit, and the size, channels and classes of the images");
-  command->add_option("--data", arguments->data, "Dataset file or folder")->required()->type_name("PATH");
+                      "What the server asks for: epsilon, and the size, channels and classes of the images");
+  command->add_option("--data", arguments->data, "CSV table of the images (see agon data index), or file of arrays")
+      ->required()
+      ->type_name("PATH");
   command->add_option("--out", arguments->out, "The summary; a page with the same name shows what is in it")
       ->required()
       ->check(writable)
@@ -67,7 +69,7 @@ void add_summarize(CLI::App& program) {
       ->type_name("NAME|DIR/");
   command
       ->add_option("--unit", arguments->unit,
-                   "What epsilon protects: an image, or a group such as a patient; group overrides the request")
+                   "What epsilon protects: an image, or a group such as a patient; required with --max-epsilon")
       ->check(CLI::IsMember({"image", "group"}).description(""))
       ->type_name("image|group");
   command->add_flag("--trust-server", arguments->trust_server,
@@ -84,7 +86,7 @@ void add_summarize(CLI::App& program) {
           "Override a key of the request (repeatable)")
       ->allow_extra_args(false)
       ->type_name("KEY=VALUE");
-  command->add_option("--name", arguments->name, "Site name (default: the name in --cert, or that of the dataset)")
+  command->add_option("--name", arguments->name, "Site name (default: the name in --cert, or else site)")
       ->type_name("NAME");
   command
       ->add_option("--cert", arguments->certificate, "Certificate of this site (PEM), with which the summary is signed")
@@ -108,8 +110,8 @@ void add_summarize(CLI::App& program) {
       "Either --max-epsilon or --trust-server is required. The process gives up its access to the network before it "
       "opens the data.\nIf /etc/agon/policy.toml exists, it overrides weaker flags.\n\n"
       "Examples:\n"
-      "  agon summarize request.toml --data scans/ --max-epsilon 3 --out site-1.safetensors\n"
-      "  agon summarize request.toml --data scans/ --max-epsilon 3 --out site-1.safetensors \\\n"
+      "  agon summarize request.toml --data scans.csv --unit group --max-epsilon 3 --out site-1.safetensors\n"
+      "  agon summarize request.toml --data scans.csv --unit group --max-epsilon 3 --out site-1.safetensors \\\n"
       "    --cert site-1.crt --key site-1.key --peers site-2.crt site-3.crt --honest 2");
   command->callback([=] {
     if (arguments->quiet) hide_read_progress();

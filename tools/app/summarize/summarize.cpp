@@ -14,6 +14,7 @@
 #include "algorithms/privacy/ledger.h"
 #include "algorithms/privacy/mechanism.h"
 #include "algorithms/privacy/secure_aggregation.h"
+#include "datasets/formats/links.h"
 #include "datasets/read_options.h"
 #include "datasets/sites.h"
 #include "datasets/synthetic/synthetic.h"
@@ -21,9 +22,10 @@
 #include "engine/text.h"
 #include "tools/app/admin_policy.h"
 #include "tools/app/format.h"
+#include "tools/app/shared_text.h"
 #include "tools/app/sources.h"
 #include "tools/app/summarize/confinement.h"
-#include "tools/app/summarize/suggested_flags.h"
+#include "tools/app/summarize/summary_input.h"
 
 namespace agon::app {
 namespace {
@@ -50,20 +52,6 @@ Settings read_request(const std::string& path) {
   return settings;
 }
 
-/// Returns where the site's labels, patients, masks and attributes are. Throws Error(kUsage) for flags that would make
-/// several records of one, or treat a record in the light of others.
-ReadOptions site_options(const Settings& settings) {
-  ReadOptions options = read_options(settings);
-  if (options.group_column == "none") options.group_column.clear();
-  if (options.flip || !options.site_column.empty() || options.hold_out.value_or(false))
-    fail(ErrorCode::kUsage,
-         "--flip, --site-column and --hold-out do not apply to a summary; remove them. To hold images out, move them "
-         "to a folder test/");
-  if (options.masks == "none" && (options.mask_threshold || !options.mask_classes.empty()))
-    fail(ErrorCode::kUsage, "the request asks for masks, but --masks is none; ask for one without data.mask_classes");
-  return options;
-}
-
 /// Returns `settings` with the shape and the classes of a built-in dataset, which are public.
 Settings with_built_in_shape(Settings settings, const std::string& path) {
   if (!is_synthetic(path)) return settings;
@@ -75,12 +63,6 @@ Settings with_built_in_shape(Settings settings, const std::string& path) {
        {fmt::format("data.size={}", data.height()), fmt::format("data.channels={}", data.channels()),
         fmt::format("data.classes={}", fmt::join(classes, ",")), std::string("privacy.unit=image")})
     if (!settings.is_set(assignment.substr(0, assignment.find('=')))) settings.set(assignment);
-  return settings;
-}
-
-/// Returns `settings` with the unit "group" if the site has named its patients. A request cannot ask for less.
-Settings with_site_unit(Settings settings) {
-  if (!site_options(settings).group_column.empty()) settings.set("privacy.unit=group");
   return settings;
 }
 
@@ -102,19 +84,19 @@ int64_t expected_sites(const DataSummary& summary) {
   return std::max<int64_t>({1, summary.request.expected_sites, std::ssize(summary.aggregation.sites)});
 }
 
-// ---- What only the site is told
-// ---------------------------------------------------------------------------------------
+// ---- What only the site is told -------------------------------------------------------------------------------------
 
-/// Adds up `records` for `summary`, and tells the site what it is about to spend epsilon on.
-RecordSums sum_and_report(const DataSummary& summary, const Records& records, bool quiet, const Frontend& frontend) {
+/// Adds up the `records` at `path` for `summary`, and tells the site what it is about to spend epsilon on.
+RecordSums sum_and_report(const DataSummary& summary, const Records& records, const std::string& path, bool quiet,
+                          const Frontend& frontend) {
   constexpr size_t kShown = 3;
   const Request& request = summary.request;
   RecordSums sums = sum_records(request, records);
   const auto warn = [&](const std::string& text) {
-    if (!text.empty()) frontend.print("agon: warning: {}: {}\n", summary.site, printable(text));
+    if (!text.empty()) frontend.print("agon: warning: {}: {}\n", path, printable(text));
   };
   if (!quiet)
-    frontend.print("agon: {} has {} {} with {} images\n", summary.site, format_count(sums.records),
+    frontend.print("agon: {} has {} {} with {} images\n", path, format_count(sums.records),
                    request.unit == "group" ? "patients (groups)" : "records", format_count(sums.images));
   for (auto& [reason, names] : sums.left_out) {
     std::ranges::sort(names);
@@ -123,8 +105,8 @@ RecordSums sum_and_report(const DataSummary& summary, const Records& records, bo
                      names.size() > kShown ? "; ..." : ""));
   }
   if (2 * sums.uniform_images > sums.images) warn("most images are nearly uniform; check that data.window suits them");
+  for (const std::string& warning : records.warnings) warn(warning);
   if (request.epsilon == 0) return sums;
-  warn(records.warning);
   if (request.delta * static_cast<double>(sums.records) >= 1)
     warn(fmt::format("privacy.delta is {:g}, but should be less than 1 / {} records", request.delta, sums.records));
   if (sums.records == 0)
@@ -134,9 +116,13 @@ RecordSums sum_and_report(const DataSummary& summary, const Records& records, bo
   return sums;
 }
 
-std::string dataset_name(const std::string& path) {
-  const std::filesystem::path whole = (std::filesystem::absolute(path) / "").lexically_normal().parent_path();
-  return printable(whole.stem().string().substr(0, 90));
+/// Shows all text that `summary` will hold, beside the keys of its request.
+void show_public_text(const DataSummary& summary, const Frontend& frontend) {
+  show_text("the summary will hold",
+            {{"site", {summary.site}},
+             {"classes", summary.request.reading.classes},
+             {"attributes", summary.request.annotations.attribute_names()}},
+            frontend);
 }
 
 /// Returns DataSummary::source for a site without a name.
@@ -202,9 +188,10 @@ std::string ledger_folder(const std::string& name) {
   return state_folder("--ledger") + "/ledgers/" + (name.empty() ? "default" : name);
 }
 
-/// Returns the request with the site's keys and flags on top. Its unit is the strictest that anybody asks for.
-Settings site_settings(const Settings& requested, const SummarizeArguments& arguments, const std::string& ledger_unit) {
+/// Returns the request with the site's keys and flags on top. Its unit comes from the site alone.
+Settings site_settings(const Settings& requested, const SummarizeArguments& arguments, const Frontend& frontend) {
   Settings settings = requested;
+  settings.set_text("privacy.unit", "");
   for (const std::string& assignment : arguments.assignments) {
     const std::string key = trimmed(assignment.substr(0, assignment.find('=')));
     if (std::ranges::count(Request::allowed_keys(), key) +
@@ -214,10 +201,16 @@ Settings site_settings(const Settings& requested, const SummarizeArguments& argu
     settings.set(assignment, "command line");
   }
   if (arguments.trust_server) settings.set("privacy.epsilon=0");
-  if (!arguments.unit.empty() && config_of(settings).privacy.unit != "group")
-    settings.set_text("privacy.unit", arguments.unit);
-  if (ledger_unit == "group") settings.set("privacy.unit=group");
-  return with_built_in_shape(with_site_unit(settings), arguments.data);
+  if (!arguments.unit.empty()) settings.set_text("privacy.unit", arguments.unit);
+  check_summary_input(arguments.data, read_options(settings), frontend);
+  const std::string unit = config_of(settings).privacy.unit, asked = config_of(requested).privacy.unit;
+  if (unit.empty() && !arguments.trust_server)
+    fail(ErrorCode::kUsage,
+         "expected --unit group, so that epsilon protects each patient with all their images, or --unit image if "
+         "nobody has more than one; a request cannot choose this");
+  if (!unit.empty() && !asked.empty() && unit != asked)
+    frontend.print("agon: warning: the request has the unit {}, but the site's holds: {}\n", asked, unit);
+  return with_built_in_shape(settings, arguments.data);
 }
 
 // ---- Secure aggregation ---------------------------------------------------------------------------------------------
@@ -257,7 +250,7 @@ DataSummary blank_summary(const Request& request, const SummarizeArguments& argu
   if (!arguments.name.empty() && arguments.name != name)
     fail(ErrorCode::kUsage, "--name is {}, but the certificate is that of {}; remove it", arguments.name, name);
   DataSummary summary{.request = request,
-                      .site = name.empty() ? dataset_name(arguments.data) : name,
+                      .site = name.empty() ? "site" : name,
                       .source = name.empty() ? source_of(arguments.data) : sha256_of_json(name),
                       .aggregation = {.honest = arguments.honest},
                       .certificate = key ? key->certificate().pem() : ""};
@@ -276,15 +269,18 @@ SummarizeResult answer(const Settings& requested, const Settings& settings, cons
   if (!arguments.key.empty()) key.emplace(arguments.certificate, arguments.key);
   const std::vector<Certificate> participants = participants_of(arguments, key);
   const Request request = Request::of(settings);
-  if (ledger && request.epsilon == 0) throw MissingFlag("expected the request to state privacy.epsilon");
+  if (ledger && request.epsilon == 0)
+    fail(ErrorCode::kUsage,
+         "expected the request to state privacy.epsilon; to spend the whole budget, pass --set privacy.epsilon={}",
+         *arguments.max_epsilon);
   if (!participants.empty() && !arguments.request.empty()) warn_about_own_keys(requested, request, frontend);
-  const ReadOptions site = site_options(settings);
+  const ReadOptions site = read_options(settings);
   SummarizeResult result{blank_summary(request, arguments, key, participants)};
   DataSummary& summary = result.summary;
+  show_public_text(summary, frontend);
 
   // Nothing here depends on a record, so neither does whether a summary is new, repeated or refused.
-  const std::string id =
-      sha256_of_json({summary.metadata(), site.labels, site.group_column, site.masks, site.attributes});
+  const std::string id = sha256_of_json({summary.metadata(), site.root, site.follow_links, site.keep_burned_in_text});
   const std::string masks =
       participants.empty() ? "" : sha256_of_json({summary.session(), key->certificate().fingerprint()});
   if (std::optional<DataSummary> earlier = ledger ? ledger->find(id) : std::nullopt; earlier && !arguments.check)
@@ -297,7 +293,7 @@ SummarizeResult answer(const Settings& requested, const Settings& settings, cons
          reason);
 
   const RecordSums sums =
-      sum_and_report(summary, open_records(arguments.data, request, site), arguments.quiet, frontend);
+      sum_and_report(summary, open_records(arguments.data, request, site), arguments.data, arguments.quiet, frontend);
   size_t left_out = 0;
   for (const auto& [reason, names] : sums.left_out) left_out += names.size();
   result.counts = {{"records", sums.records}, {"images", sums.images}, {"left_out", left_out}};
@@ -319,9 +315,20 @@ SummarizeResult answer(const Settings& requested, const Settings& settings, cons
 std::vector<std::string> run_data_paths(const Settings& settings) {
   const auto& data = config_of(settings).data;
   const std::string path = data.sites.empty() ? data.path : data.sites;
-  return path == kInMemory    ? std::vector{path}
-         : data.sites.empty() ? std::vector{require_data_path(path)}
-                              : list_sites(path, read_options(settings));
+  if (path == kInMemory) return {path};
+  if (data.sites.empty()) return {require_data_path(path)};
+  std::vector<std::string> paths = list_sites(path, read_options(settings));
+  for (std::string& site : paths) {
+    if (!std::filesystem::is_directory(site)) continue;
+    const std::string folder = std::exchange(site, site + "/index.csv");
+    check_link(site, folder, read_options(settings));
+    if (!std::filesystem::exists(site))
+      fail(ErrorCode::kUsage,
+           "a summary lists no folder, so each site's needs an index.csv. Write it, and check that its column group "
+           "names each image's patient:\n  agon data index {} --out {}",
+           shell_quote(folder), shell_quote(site));
+  }
+  return paths;
 }
 
 }  // namespace
@@ -336,61 +343,49 @@ SummarizeResult summarize(SummarizeArguments arguments, const Frontend& frontend
   check_summarize_arguments(arguments, frontend.force);
   if (arguments.max_epsilon) frontend.print("agon: {}\n", kPrivacyCaveat);
   arguments.data = require_data_path(arguments.data);
+  const Settings settings = site_settings(requested, arguments, frontend);
   std::optional<PrivacyLedger> ledger;
   if (arguments.max_epsilon) ledger.emplace(ledger_folder(arguments.ledger), *arguments.max_epsilon, arguments.delta);
   if (ledger && ledger->unit().empty() && !arguments.quiet)
     frontend.print("agon: nothing has been spent from the ledger {}\n", ledger_folder(arguments.ledger));
 
-  const Settings settings = site_settings(requested, arguments, ledger ? ledger->unit() : "");
-  try {
-    SummarizeResult result = answer(requested, settings, arguments, ledger ? &*ledger : nullptr, frontend);
-    if (!arguments.check) result.summary.save(arguments.out);
-    if (ledger)
-      result.ledger = {{"max_epsilon", *arguments.max_epsilon},
-                       {"delta", arguments.delta},
-                       {"epsilon", ledger->epsilon()},
-                       {"epsilon_if_all_collude", ledger->epsilon(/*alone=*/true)}};
-    return result;
-  } catch (const MissingFlag& error) {
-    fail_with_suggested_flags(error.what(), settings, arguments.data, arguments.max_epsilon.value_or(0), frontend);
-  }
+  SummarizeResult result = answer(requested, settings, arguments, ledger ? &*ledger : nullptr, frontend);
+  if (!arguments.check) result.summary.save(arguments.out);
+  if (ledger)
+    result.ledger = {{"max_epsilon", *arguments.max_epsilon},
+                     {"delta", arguments.delta},
+                     {"epsilon", ledger->epsilon()},
+                     {"epsilon_if_all_collude", ledger->epsilon(/*alone=*/true)}};
+  return result;
 }
 
-Request request_of_run(const Settings& settings, const Frontend& frontend) try {
-  return Request::of(with_built_in_shape(with_site_unit(settings), config_of(settings).data.path));
-} catch (const MissingFlag& error) {
-  fail_with_suggested_flags(error.what(), settings, run_data_paths(settings).front(),
-                            config_of(settings).privacy.epsilon, frontend);
+Request request_of_run(const Settings& settings) {
+  return Request::of(with_built_in_shape(settings, config_of(settings).data.path));
 }
 
 std::vector<DataSummary> summarize_run_data(const Settings& settings, bool quiet, const Frontend& frontend) {
   const std::vector<std::string> paths = run_data_paths(settings);
+  const ReadOptions options = read_options(settings);
+  for (const std::string& path : paths) check_summary_input(path, options, frontend);
   std::map<std::string, std::vector<NamedArray>> arrays;
   if (paths.front() == kInMemory && !frontend.load_arrays) require_data_path(kInMemory);  // Throws.
   if (paths.front() == kInMemory) arrays = frontend.load_arrays();
   Settings for_all = settings;
   for_all.set_integer("algorithm.expected_sites", std::ssize(paths) * std::max<int64_t>(1, std::ssize(arrays)));
-  const Request request = request_of_run(for_all, frontend);
-  const ReadOptions site = site_options(settings);
+  const Request request = request_of_run(for_all);
 
   std::vector<DataSummary> summaries;
-  const auto add = [&](const std::string& name, const std::string& path, const std::function<Records()>& open) {
-    const DataSummary blank{.request = request, .site = name, .source = source_of(path == kInMemory ? name : path)};
-    check_site_name(name);
-    try {
-      const RecordSums sums = sum_and_report(blank, open(), quiet, frontend);
-      if (sums.records == 0)
-        fail(ErrorCode::kData, "expected records that fit the stated shape and classes in {}, found none", path);
-      summaries.push_back(add_noise(blank, sums));
-    } catch (const MissingFlag& error) {
-      fail_with_suggested_flags(error.what(), with_site_unit(settings), path, request.epsilon, frontend);
-    }
+  const auto add = [&](const std::string& path, const Records& records) {
+    const DataSummary blank{
+        .request = request, .site = fmt::format("site-{}", summaries.size() + 1), .source = source_of(path)};
+    const RecordSums sums = sum_and_report(blank, records, path, quiet, frontend);
+    if (sums.records == 0)
+      fail(ErrorCode::kData, "expected records that fit the stated shape and classes in {}, found none", path);
+    summaries.push_back(add_noise(blank, sums));
   };
-  for (const auto& site_arrays : arrays)
-    add(site_arrays.first, kInMemory,
-        [&] { return open_records(site_arrays.second, site_arrays.first, request, site); });
-  for (const std::string& path : arrays.empty() ? paths : std::vector<std::string>())
-    add(dataset_name(path), path, [&] { return open_records(path, request, site); });
+  for (const auto& [name, own] : arrays) add(name, array_records(own, name, request));
+  for (const std::string& path : paths)
+    if (path != kInMemory) add(path, open_records(path, request, options));
   return summaries;
 }
 

@@ -13,13 +13,13 @@ namespace agon::app {
 struct SummarizeArguments {
   std::string request;                   ///< The server's TOML file, which is not trusted; may be empty.
   std::vector<std::string> assignments;  ///< The site's own key=value, which override it.
-  std::string data;                      ///< Dataset file or folder.
-  std::string name;                      ///< By default that in the certificate, or that of the dataset.
+  std::string data;                      ///< CSV table, or file of arrays.
+  std::string name;                      ///< By default that in the certificate, or else "site".
   std::string out;                       ///< The summary's file.
   std::optional<double> max_epsilon;     ///< Limit of the ledger. Either this or `trust_server` is required.
   double delta = 1e-5;                   ///< Belongs to `max_epsilon`.
   std::string ledger;                    ///< Name of the ledger, or its folder if it has a "/".
-  std::string unit;                      ///< "image", "group", or empty for that of the request.
+  std::string unit;                      ///< "image" or "group"; required with `max_epsilon`.
   bool trust_server = false;             ///< Add no noise.
   std::string certificate, key;          ///< PEM files, with which the summary is signed.
   std::vector<std::string> peers;        ///< Certificates of the other sites, for secure aggregation.
@@ -45,9 +45,8 @@ struct SummarizeResult {
 /// if a file cannot be written. It needs a process of its own, which can no longer open a socket afterwards.
 SummarizeResult summarize(SummarizeArguments arguments, const Frontend& frontend);
 
-/// Returns what a private run with `settings` asks of its data. Reads them only to suggest the flags that are missing.
-/// Throws Error(kUsage).
-Request request_of_run(const Settings& settings, const Frontend& frontend);
+/// Returns what a private run with `settings` asks of its data. Throws Error(kUsage) if that is incomplete.
+Request request_of_run(const Settings& settings);
 
 /// Returns one summary of data.path, or of each site in data.sites, for a private run. No ledger records them. Throws
 /// like summarize(), and Error(kData) if no record fits.

@@ -87,7 +87,7 @@ DataSource open_summaries(const TrainArguments& arguments, PreparedRun& run, con
 }
 
 DataSource placeholder_summaries(Settings& settings, const Frontend& frontend) {
-  return summaries_data_source({{.request = request_of_run(settings, frontend), .site = "data"}}, settings, frontend);
+  return summaries_data_source({{.request = request_of_run(settings), .site = "data"}}, settings, frontend);
 }
 
 std::optional<DataSource> open_kept_summaries(const std::string& folder, Settings& settings, const Frontend& frontend) {

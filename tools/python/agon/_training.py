@@ -103,7 +103,8 @@ def plan(images: Any = None, labels: Any = None, *, workers: int | None = None, 
 
 
 def summarize(images: Any, labels: Any = None, *, out: PathLike, request: Config = None, max_epsilon: float | None = None,
-              trust_server: bool = False, name: str | None = None, ledger: PathLike | None = None, **settings: Any) -> Summary:
+              unit: str | None = None, trust_server: bool = False, name: str | None = None, ledger: PathLike | None = None,
+              **settings: Any) -> Summary:
     """Write a site's one message, like `agon summarize`, in a child process that has no network.
 
     Differential privacy in agon is experimental and not independently audited.
@@ -112,8 +113,9 @@ def summarize(images: Any, labels: Any = None, *, out: PathLike, request: Config
         images: This site's data, as for `train()`. Arrays are stored in a private temporary file meanwhile.
         labels: Their labels [N].
         out: The .safetensors file to write.
-        request: A TOML file, or its settings as a dict. With `settings`, it must state `privacy_epsilon`, `privacy_unit`,
-            `size`, `channels` and `classes`.
+        request: A TOML file, or its settings as a dict. With `settings`, it must state `privacy_epsilon`, `size`,
+            `channels` and `classes`.
+        unit: What epsilon protects: "group", a patient with all their images, or "image". Required with `max_epsilon`.
         max_epsilon: The most that all summaries of the ledger may spend together.
         trust_server: Write exact sums without a budget, in place of `max_epsilon`.
         name: Name of the site, by which a repeated request is recognized. Arrays need one.
@@ -131,9 +133,8 @@ def summarize(images: Any, labels: Any = None, *, out: PathLike, request: Config
     _add_annotations(data, annotations)
     if data.arrays and name is None and "cert" not in settings:
         raise UsageError("arrays have no name by which a repeated request is recognized; pass name='SITE'")
-    if "groups" in annotations:
-        settings.setdefault("group_column", "groups")
-    settings.update(max_epsilon=max_epsilon, trust_server=trust_server, name=name, ledger=ledger)
+    _use_fixed_names(data, settings)
+    settings.update(max_epsilon=max_epsilon, unit=unit, trust_server=trust_server, name=name, ledger=ledger)
     flags = [key.split(".")[1] for key in _core.read_keys()] + _SUMMARY_FLAGS
     words = ["summarize", *source, *to_flags(keys, flags), *to_flags(settings, flags), "--out", os.fspath(out), "--json"]
     with contextlib.ExitStack() as resources:
@@ -293,6 +294,16 @@ def _add_annotations(data: Data, annotations: dict[str, Any]) -> None:
     data.arrays.update({name: as_array(value) for name, value in annotations.items()})
 
 
+def _use_fixed_names(data: Data, keywords: dict[str, Any]) -> None:
+    """Turn the names of classes and attributes, which a summary does not read as arrays, into labels and `keywords`."""
+    for arrays in data.arrays, *data.sites.values():
+        if "class_names" in arrays:
+            names = dict(enumerate(arrays.pop("class_names")))
+            arrays["labels"] = np.array([names.get(label, "") for label in arrays["labels"].ravel()])
+        if "attribute_names" in arrays:
+            keywords["attributes"] = ",".join(arrays.pop("attribute_names"))
+
+
 def _fill_settings(arguments: _core.SettingsArguments, images: Any, labels: Any, eval_data: Any, config: Config,
                    preset: PathLike | None, settings: dict[str, Any]) -> Data:
     """Set the fields of `arguments`, and return the data."""
@@ -300,11 +311,11 @@ def _fill_settings(arguments: _core.SettingsArguments, images: Any, labels: Any,
     sources, keys = _source_and_keys(config, preset, images if is_preset else None)
     arguments.source = encode("".join(sources))
     annotations = _pop_annotations(settings)
-    if "groups" in annotations and settings.get("privacy_epsilon"):
-        settings.setdefault("group_column", "groups")  # A private run takes no array for the patients by its name alone.
     fill(arguments, keys, settings)  # Before the data, whose reading may take long.
     data = to_data(None if is_preset else images, labels, eval_data)
     _add_annotations(data, annotations)
+    if settings.get("privacy_epsilon"):
+        _use_fixed_names(data, data.keywords)
     fill(arguments, data.keywords)
     return data
 
@@ -343,7 +354,7 @@ def _as_file(data: Data) -> Iterator[list[str]]:
         yield to_flags(data.keywords)
         return
     with tempfile.TemporaryDirectory(prefix="agon-") as folder:
-        path = os.path.join(folder, f"arrays-{os.urandom(4).hex()}.npz")  # Part of the default name of a local site.
+        path = os.path.join(folder, f"arrays-{os.urandom(4).hex()}.npz")  # Gives a local site its own default name.
         np.savez(path, **data.arrays)  # type: ignore[arg-type]
         yield ["--data", path]
 
