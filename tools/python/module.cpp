@@ -388,16 +388,17 @@ NB_MODULE(_core, module) {
     return released(&frontend, [&] { return json_text(project(arguments, frontend)); });
   });
   module.def("release", [](const Frontend& frontend, const AuditArguments& arguments, const std::string& folder,
-                           const std::string& description) {
+                           const std::string& description, bool with_teacher) {
     return released(&frontend, [&] {
-      const ReleaseResult result = release(arguments, folder, description, cli::write_audit_page, frontend);
+      const ReleaseResult result =
+          release(arguments, folder, {description, with_teacher}, cli::write_audit_page, frontend);
       if (result.audit) check_verdict(arguments, *result.audit);
       return json_text(result.to_json());
     });
   });
   module.def("save_model", [](const Frontend& frontend, const std::string& source, const std::string& folder,
-                              const std::string& description) {
-    released(&frontend, [&] { save_model(source, folder, description, frontend); });
+                              const std::string& description, bool with_teacher) {
+    released(&frontend, [&] { save_model(source, folder, {description, with_teacher}, frontend); });
   });
   module.def("download_model", [](const Frontend& frontend, const std::string& name) {
     const std::string file = released(&frontend, [&] { return find_model(name).weights; });

@@ -33,6 +33,8 @@ int terminal_columns() {
 /// Implements Frontend::confirm.
 bool ask_at_terminal(const std::string& question) {
   if (isatty(STDIN_FILENO) != 1 || isatty(STDERR_FILENO) != 1) return true;
+  if (const pid_t foreground = tcgetpgrp(STDIN_FILENO); foreground > 0 && foreground != getpgrp())
+    return true;  // Reading would stop a background job.
   print_stderr("{} [y/N] ", question);
   return std::tolower(std::getchar()) == 'y';
 }

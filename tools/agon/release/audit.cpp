@@ -103,7 +103,8 @@ void add_audit(CLI::App& program) {
 
 void add_release(CLI::App& program) {
   const auto arguments = std::make_shared<AuditArguments>();
-  const auto out = std::make_shared<std::string>(), description = std::make_shared<std::string>();
+  const auto out = std::make_shared<std::string>();
+  const auto options = std::make_shared<ModelFolderOptions>();
   CLI::App* command =
       program.add_subcommand("release", "Put a generator and all else that may be shared into one folder");
   command
@@ -111,7 +112,7 @@ void add_release(CLI::App& program) {
                    "A run folder, a checkpoint in one, a site's folder, or a generator file")
       ->required();
   command->add_option("--out", *out, "Output folder, which must be new or empty")->type_name("DIR")->required();
-  command->add_option("--description", *description, "What the training data are, for the model card")
+  command->add_option("--description", options->description, "What the training data are, for the model card")
       ->type_name("TEXT");
   add_integer_option(*command, "--samples", arguments->samples,
                      "Number of samples to generate and check (default: 5,000)")
@@ -122,6 +123,9 @@ void add_release(CLI::App& program) {
                    "only exit with code 5")
       ->type_name("review|fail");
   add_audit_options(command, arguments.get());
+  command->add_flag(
+      "--with-teacher", options->with_teacher,
+      "Include a teacher that has seen the images of several sites, or on which the attack is inconclusive");
   command->add_flag("--force", terminal().force,
                     "Release a run that ended with a warning of collapse; the verdict is then review at best");
   const auto as_json = add_json_flag(*command, "Print the audit's result as JSON on one line");
@@ -129,12 +133,13 @@ void add_release(CLI::App& program) {
       "The folder holds the samples that are not copies, the generator with its model card, the audit's page without "
       "images, SHA256SUMS, and the teacher if the attack on it finds no leak. If the release is refused, nothing is "
       "written, and the exit code is 5.\n"
-      "If the generator claims differential privacy, the folder holds no audit and does not depend on the data. With "
+      "If the generator claims differential privacy (experimental), the folder holds no audit and does not depend on "
+      "the data. With "
       "--data, --unseen or --fail-on, the audit follows, in DIR-audit.html, and stays at home.\n"
       "Example:\n"
       "  agon release runs/mine --out release/ --description 'Chest X-rays of adults, 2019 to 2023'");
   command->callback([=] {
-    const ReleaseResult result = release(*arguments, *out, *description, write_audit_page, terminal());
+    const ReleaseResult result = release(*arguments, *out, *options, write_audit_page, terminal());
     *as_json ? fmt::print("{}\n", json_text(result.to_json())) : print_release(result);
     if (arguments->fail_on.empty()) arguments->fail_on = "fail";
     if (result.audit) check_verdict(*arguments, *result.audit);

@@ -33,9 +33,11 @@ void add_export(CLI::App& program) {
                    "the teacher if there is one, and a model card")
       ->type_name("FILE.onnx|DIR/")
       ->required();
-  const auto description = std::make_shared<std::string>();
-  command->add_option("--description", *description, "What the training data are, for the model card")
+  const auto options = std::make_shared<ModelFolderOptions>();
+  command->add_option("--description", options->description, "What the training data are, for the model card")
       ->type_name("TEXT");
+  command->add_flag("--with-teacher", options->with_teacher,
+                    "Include a teacher that has seen the images of several sites");
   add_plugin_option(*command);
   add_force_flag(*command);
   command->footer(
@@ -47,9 +49,9 @@ void add_export(CLI::App& program) {
       "  agon export runs/md-gan-mnist-mlp-1 --out digits.onnx\n"
       "  agon export runs/md-gan-mnist-mlp-1 --out digits/ --description 'Handwritten digits of MNIST'");
   command->callback([=] {
-    if (!description->empty() && !out->ends_with('/'))
-      fail(ErrorCode::kUsage, "--description is for the card of a model folder; end --out in /");
-    out->ends_with('/') ? save_model(*source, *out, *description, terminal()) : export_generator(*source, *out);
+    if ((!options->description.empty() || options->with_teacher) && !out->ends_with('/'))
+      fail(ErrorCode::kUsage, "--description and --with-teacher are for a model folder; end --out in /");
+    out->ends_with('/') ? save_model(*source, *out, *options, terminal()) : export_generator(*source, *out);
   });
 }
 

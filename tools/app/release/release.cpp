@@ -122,8 +122,7 @@ std::string data_rows(const SamplingSpec& spec, const std::optional<Provenance>&
   add("Attributes", format_list(spec.annotations.attribute_names()));
   if (const size_t classes = spec.annotations.mask_values.size(); classes > 0)
     add("Masks", fmt::format("{} classes, with the background", classes));
-  if (provenance)
-    for (const Finding::Kind kind : provenance->warnings) add("**Warning**", warning_text(kind));
+  for (const std::string& warning : model_warnings(spec)) add("**Warning**", warning);
   return rows;
 }
 
@@ -145,6 +144,16 @@ std::string audit_section(const SamplingSpec& spec, const json& record) {
   return text;
 }
 
+/// Takes the teacher from `generator` if it has seen the data of several sites, unless that `is_requested`.
+void withhold_federated_teacher(Generator& generator, bool is_requested, const Frontend& frontend) {
+  if (!generator.teacher() || is_requested || !is_federated(generator.spec().provenance)) return;
+  frontend.print(
+      "agon: warning: {} is left out, because it has seen the images of several sites; if all of them agree, pass "
+      "--with-teacher\n",
+      kTeacherFile);
+  generator.set_teacher(nullptr);
+}
+
 /// Writes the files of save_model(). `contents` is a further section of the card.
 void write_model(const Generator& generator, const std::string& folder, const std::string& description,
                  const json& verdict, bool failed_final_check, std::string contents, const Frontend& frontend) {
@@ -153,14 +162,11 @@ void write_model(const Generator& generator, const std::string& folder, const st
     fail(ErrorCode::kData,
          "the generator claims differential privacy, but has a teacher, which no epsilon covers; remove its {}",
          kTeacherFile);
-  if (!spec.annotations.attributes.empty())
-    frontend.print(
-        "agon: warning: the model holds the names of its attributes ({:.300}), and their ranges and distribution, "
-        "which "
-        "the audit does not cover\n",
-        printable(format_list(spec.annotations.attribute_names())));
-  if (spec.network->find([](const Network::Node& node) { return node.spec.type == "worker_one_hot"; }))
-    frontend.print("agon: warning: the model holds each site's look and its class frequencies, though not its name\n");
+  std::string teacher_text = generator.teacher() ? kTeacherCard : "";
+  if (generator.teacher() && is_federated(spec.provenance)) {
+    frontend.print("agon: warning: {}\n", kFederatedTeacherWarning);
+    teacher_text += fmt::format("\n\n**Warning:** {}", kFederatedTeacherWarning);
+  }
   const std::optional<Provenance> provenance = Provenance::parse(spec.provenance, "the generator");
   json config = model_config(spec);
   config.update(
@@ -202,7 +208,7 @@ On the command line, `agon sample` takes this folder in place of a run.
       generates_floats(spec) || spec.classes > 0 || spec.condition() ? ""
                                                                      : "pipeline_tag: unconditional-image-generation\n",
       description.empty() ? "The author has not described the data." : utf8_text(description),
-      data_rows(spec, provenance), markdown_text(guarantee_text(provenance)), generator.teacher() ? kTeacherCard : "",
+      data_rows(spec, provenance), markdown_text(guarantee_text(provenance)), teacher_text,
       audit_section(spec, verdict), contents, spec.condition_channels > 0 ? ", conditions=\"path/to/conditions\"" : "");
   AtomicFileGroup draft(folder);
   generator.save(draft.path("model.safetensors"));
@@ -283,7 +289,7 @@ int64_t write_private_release(Generator& generator, std::optional<int64_t> sampl
 }
 
 /// Audits a generator, and writes its release unless the verdict forbids that.
-AuditResult write_audited_release(Generator& generator, AuditArguments arguments, const std::string& description,
+AuditResult write_audited_release(Generator& generator, AuditArguments arguments, const ModelFolderOptions& options,
                                   const fs::path& target, const AuditPageWriter& write_page, const Frontend& frontend) {
   DraftFolder draft(target);
   const SampleOutput output = released_samples(draft.path(), generator.spec());
@@ -306,17 +312,18 @@ AuditResult write_audited_release(Generator& generator, AuditArguments arguments
          arguments.source);
 
   const std::optional<MembershipAttack>& attack = found.teacher_attack;
-  const bool drops_teacher = generator.teacher() && (!attack || attack->flagged() || attack->inconclusive());
+  const bool had_teacher = generator.teacher() != nullptr;
   const json record = verdict_record(generator, found);
-  if (drops_teacher) {
+  withhold_federated_teacher(generator, options.with_teacher, frontend);
+  if (generator.teacher() &&
+      (options.with_teacher ? attack && attack->flagged() : !attack || attack->flagged() || attack->inconclusive())) {
     frontend.print("agon: warning: the release has no {}, because the audit could not rule out that it leaks\n",
                    kTeacherFile);
     generator.set_teacher(nullptr);
   }
   write_page(arguments, result);
-  write_model(
-      generator, draft.path(), description, record, !run_failure(arguments.source).is_null(),
-      fmt::format(R"(
+  write_model(generator, draft.path(), options.description, record, !run_failure(arguments.source).is_null(),
+              fmt::format(R"(
 [audit.html](audit.html) has the findings.{}
 
 ## Samples
@@ -325,10 +332,12 @@ AuditResult write_audited_release(Generator& generator, AuditArguments arguments
 happen by chance. New samples of the generator have not been searched for copies. `sha256sum --check SHA256SUMS`
 verifies all files.
 )",
-                  drops_teacher ? " The teacher that labeled the samples was left out, because it may leak." : "",
-                  released_samples("", generator.spec()).path, format_count(result.filtered->kept),
-                  format_count(result.filtered->total - result.filtered->kept)),
-      frontend);
+                          had_teacher && !generator.teacher()
+                              ? " The teacher that labeled the samples was left out, because it may leak."
+                              : "",
+                          released_samples("", generator.spec()).path, format_count(result.filtered->kept),
+                          format_count(result.filtered->total - result.filtered->kept)),
+              frontend);
   draft.commit();
   return result;
 }
@@ -362,7 +371,7 @@ void record_verdict(const std::string& source, const Generator& generator, const
   frontend.print("agon: warning: a model card will not have this verdict: {}\n", error.what());
 }
 
-void save_model(const std::string& source, const std::string& folder, const std::string& description,
+void save_model(const std::string& source, const std::string& folder, const ModelFolderOptions& options,
                 const Frontend& frontend) {
   check_writable(folder + "/");
   const fs::path card = fs::path(folder) / "README.md";
@@ -374,7 +383,9 @@ void save_model(const std::string& source, const std::string& folder, const std:
         !(fs::exists(card) && read_text(card).starts_with(kCardStart)))
       fail(ErrorCode::kUsage, "{} has a {} that agon did not write; choose another folder, or pass --force", folder,
            file);
-  const Generator generator = open_generator(open_device("cpu"), source, frontend);
+  Generator generator = open_generator(open_device("cpu"), source, frontend);
+  withhold_federated_teacher(generator, options.with_teacher, frontend);
+  show_model_text(generator.spec(), frontend);
   const fs::path origin = folder_holding(source);
   const bool is_private = claims_privacy(generator.spec().provenance);
   if (is_private && has_failed(origin, generator))
@@ -383,7 +394,8 @@ void save_model(const std::string& source, const std::string& folder, const std:
   const json earlier = fs::exists(origin / "model.safetensors")
                            ? stored_object(origin / "config.json").value("description", json())
                            : json();
-  write_model(generator, folder, description.empty() && earlier.is_string() ? earlier.get<std::string>() : description,
+  write_model(generator, folder,
+              options.description.empty() && earlier.is_string() ? earlier.get<std::string>() : options.description,
               verdict, !run_failure(source).is_null(), "", frontend);
   if (!is_private && (verdict.is_null() || verdict.at("verdict") != "pass"))
     frontend.print("agon: warning: {}, and the model card says so\n",
@@ -391,7 +403,7 @@ void save_model(const std::string& source, const std::string& folder, const std:
                                      : "the audit's verdict is " + printable(verdict.at("verdict")));
 }
 
-ReleaseResult release(AuditArguments arguments, const std::string& folder, const std::string& description,
+ReleaseResult release(AuditArguments arguments, const std::string& folder, const ModelFolderOptions& options,
                       const AuditPageWriter& write_page, const Frontend& frontend) {
   check_writable(folder + "/");
   const fs::path target = (fs::absolute(folder) / "").lexically_normal().parent_path();
@@ -414,15 +426,17 @@ ReleaseResult release(AuditArguments arguments, const std::string& folder, const
   if (const json failure = run_failure(arguments.source); failure.is_string() && !frontend.force)
     fail(ErrorCode::kVerdict, "nothing was released, because {}. If its samples will do, pass --force",
          printable(failure.get<std::string>()));
+  show_model_text(spec, frontend);
   if (!claims_privacy(spec.provenance)) {
-    AuditResult result = write_audited_release(generator, arguments, description, target, write_page, frontend);
+    AuditResult result = write_audited_release(generator, arguments, options, target, write_page, frontend);
     result.page = fs::path(folder) / "audit.html";
     result.filtered->path = released_samples(folder, spec).path;
     return {folder, result.filtered->kept, /*is_private=*/false, result};
   }
 
   ReleaseResult result{
-      folder, write_private_release(generator, arguments.samples, arguments.seed, description, target, frontend),
+      folder,
+      write_private_release(generator, arguments.samples, arguments.seed, options.description, target, frontend),
       /*is_private=*/true};
   if ((arguments.data + arguments.unseen + arguments.fail_on).empty()) return result;
   arguments.out = target.string() + "-audit.html";

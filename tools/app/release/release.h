@@ -17,11 +17,17 @@ nlohmann::json model_config(const SamplingSpec& spec);
 void record_verdict(const std::string& source, const Generator& generator, const Audit& audit,
                     const Frontend& frontend);
 
+/// Says what goes into the folder of a model.
+struct ModelFolderOptions {
+  std::string description;    ///< What the training data are, for the card.
+  bool with_teacher = false;  ///< Include a teacher that has seen several sites' data, or whose audit is inconclusive.
+};
+
 /// Writes the generator of `source` into `folder` as config.json, model.safetensors, its teacher and the model card
-/// README.md. The card holds `description`, the data's size and classes, and either the claimed epsilon or the latest
+/// README.md. The card holds the description, the data's size and classes, and either the claimed epsilon or the latest
 /// verdict on these very weights. Throws Error(kUsage) if `folder` is a run or holds another README.md, and
 /// Error(kData) for a bad source.
-void save_model(const std::string& source, const std::string& folder, const std::string& description,
+void save_model(const std::string& source, const std::string& folder, const ModelFolderOptions& options,
                 const Frontend& frontend);
 
 /// Writes the page of an audit.
@@ -41,14 +47,14 @@ struct ReleaseResult {
 /// Creates `folder` with what save_model() writes for the generator `arguments.source`, samples, and SHA256SUMS. The
 /// folder appears whole or not at all. Throws like save_model() and audit().
 ///
-/// If the generator claims differential privacy, the folder depends only on it, `description`, and the number, seed and
-/// device of the samples. If `arguments` have `data`, `unseen` or `fail_on`, the generator is audited afterwards, into
-/// FOLDER-audit.html. Pass that result to check_verdict().
+/// If the generator claims differential privacy, the folder depends only on it, the description, and the number, seed
+/// and device of the samples. If `arguments` have `data`, `unseen` or `fail_on`, the generator is audited afterwards,
+/// into FOLDER-audit.html. Pass that result to check_verdict().
 ///
 /// Any other generator is audited first. The folder holds the audited samples that are not copies, and audit.html
-/// without images. It holds the teacher only if the attack on that is conclusive and finds no leak. Throws
+/// without images. It holds the teacher only if the attack on that finds no leak; see ModelFolderOptions. Throws
 /// Error(kVerdict) if this or an earlier verdict is "fail", or if it reaches `arguments.fail_on`.
-ReleaseResult release(AuditArguments arguments, const std::string& folder, const std::string& description,
+ReleaseResult release(AuditArguments arguments, const std::string& folder, const ModelFolderOptions& options,
                       const AuditPageWriter& write_page, const Frontend& frontend);
 
 }  // namespace agon::app

@@ -15,6 +15,7 @@
 #include "datasets/float_samples.h"
 #include "datasets/formats/masks.h"
 #include "datasets/held_out.h"
+#include "engine/io/safetensors.h"
 #include "engine/random.h"
 #include "engine/text.h"
 #include "kernels/error.h"
@@ -24,6 +25,7 @@
 #include "tools/app/sample/latents.h"
 #include "tools/app/sample/sample_output.h"
 #include "tools/app/sample_files.h"
+#include "tools/app/shared_text.h"
 #include "tools/app/sources.h"
 
 namespace agon::app {
@@ -304,6 +306,36 @@ Samples sample(const SampleArguments& arguments, const Frontend& frontend) {
   return result;
 }
 
+std::vector<std::string> model_warnings(const SamplingSpec& spec) {
+  std::vector<std::string> warnings;
+  if (const std::optional<Provenance> provenance = Provenance::parse(spec.provenance, "the generator"))
+    for (const Finding::Kind kind : provenance->warnings) warnings.push_back(warning_text(kind));
+  if (!spec.annotations.attributes.empty())
+    warnings.push_back(
+        "The model holds the names of its attributes, and their ranges and distribution, which the audit does not "
+        "cover.");
+  if (spec.network->find([](const Network::Node& node) { return node.spec.type == "worker_one_hot"; }))
+    warnings.push_back(
+        "The model holds each site's look and its class frequencies, though not its name. It can show which site has a "
+        "rare class.");
+  return warnings;
+}
+
+void show_model_text(const SamplingSpec& spec, const Frontend& frontend) {
+  show_text("the model holds",
+            {{"classes", spec.class_names},
+             {"attributes", spec.annotations.attribute_names()},
+             {"images", {spec.pixels.text()}}},
+            frontend);
+  for (const std::string& warning : model_warnings(spec)) frontend.print("agon: warning: {}\n", warning);
+  if (claims_privacy(spec.provenance)) frontend.print("agon: {}\n", kPrivacyCaveat);
+}
+
+bool is_federated(const std::string& provenance) {
+  const std::optional<Provenance> parsed = Provenance::parse(provenance, "the generator");
+  return parsed && parsed->sites > 1;
+}
+
 SamplingSpec export_onnx(const std::string& source, const std::string& out, const Frontend& frontend) {
   check_writable(out);
   if (std::filesystem::path(out).extension() != ".onnx")
@@ -311,10 +343,13 @@ SamplingSpec export_onnx(const std::string& source, const std::string& out, cons
   check_not_overwriting(out, source);
   check_may_replace(out, frontend);
   if (std::filesystem::is_regular_file(source) && Teacher::is_file(source)) {
+    if (is_federated(SafetensorsFile::open(source).metadata("provenance")))
+      frontend.print("agon: warning: {}\n", kFederatedTeacherWarning);
     Teacher::open(open_device("cpu"), source).save_onnx(out);
     return {};
   }
   const Generator generator = open_generator(open_device("cpu"), source, frontend);
+  show_model_text(generator.spec(), frontend);
   generator.save_onnx(out);
   if (generator.teacher())
     frontend.print("agon: {} come from the teacher; export the run's {} too\n",

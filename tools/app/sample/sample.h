@@ -70,6 +70,18 @@ std::vector<int32_t> choose_labels(const std::vector<std::string>& choices, int6
 /// description. Throws like sample().
 SamplingSpec export_onnx(const std::string& source, const std::string& out, const Frontend& frontend);
 
+/// Returns what the file of a generator reveals that no audit covers, as sentences.
+std::vector<std::string> model_warnings(const SamplingSpec& spec);
+/// Prints all text from the data in the file of a generator, and its model_warnings().
+void show_model_text(const SamplingSpec& spec, const Frontend& frontend);
+
+/// Returns true if `provenance`, which is JSON or "", is that of a run over several sites.
+bool is_federated(const std::string& provenance);
+/// Accompanies the teacher of such a run.
+constexpr const char* kFederatedTeacherWarning =
+    "The teacher was trained on the images of several sites, and an audit at one of them does not cover the others. It "
+    "may reveal who was in their data.";
+
 /// Returns a name for each class of a generator, which is its number if it has none.
 std::vector<std::string> names_of_classes(const SamplingSpec& spec);
 

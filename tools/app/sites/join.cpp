@@ -16,6 +16,7 @@
 #include "algorithms/presets/complete_settings.h"
 #include "engine/comm/rendezvous.h"
 #include "engine/config/toml.h"
+#include "engine/io/checksum.h"
 #include "engine/io/files.h"
 #include "engine/nn/graph/model_hub.h"
 #include "engine/text.h"
@@ -24,6 +25,7 @@
 #include "tools/app/admin_policy.h"
 #include "tools/app/format.h"
 #include "tools/app/sample_files.h"
+#include "tools/app/shared_text.h"
 #include "tools/app/sites/audit_log.h"
 #include "tools/app/sites/registration.h"
 #include "tools/app/sites/shared_settings.h"
@@ -43,13 +45,15 @@ constexpr const char* kTrustWarning =
     "the model";
 
 /// Returns the stem of the certificate's file name, which agon certificates also uses as the common name. Without TLS,
-/// returns the host name, followed by the dataset's name if the server is on this machine.
+/// returns the host name, followed by a hash of the dataset's name if the server is on this machine.
 std::string default_site_name(const Address& address, const std::string& data) {
   if (const std::string& certificate = address.credentials.certificate; !certificate.empty())
     return utf8_text(std::filesystem::path(certificate).stem().string());
   char host[65] = "";
   gethostname(host, sizeof(host) - 1);
-  return utf8_text(is_localhost(address.host) ? fmt::format("{}-{}", host, data) : host);
+  return utf8_text(is_localhost(address.host)
+                       ? fmt::format("{}-{:.6}", host, checksum_text(checksum64(data.data(), data.size())))
+                       : host);
 }
 
 /// Replaces the arguments that are weaker than the administrator's policy, and says so. Throws Error(kUsage) for a
@@ -88,6 +92,19 @@ void check_join_arguments(const JoinArguments& arguments, const Address& address
          address.host);
   if (arguments.name.find('/') != std::string::npos || arguments.name.size() > 100)
     fail(ErrorCode::kUsage, "--name is {}, expected at most 100 characters and no \"/\"", arguments.name);
+}
+
+/// Shows all text in a site's metadata. Throws Error(kUsage) if the user then declines to send it.
+void confirm_metadata(const DatasetMetadata& site, const JoinArguments& arguments, const Frontend& frontend) {
+  show_text("the server and the other sites will get",
+            {{"site", {site.site}},
+             {"classes", site.classes},
+             {"attributes", site.annotations.attribute_names()},
+             {"images", {site.pixels.text()}},
+             {"warnings", warning_names(site.warnings)}},
+            frontend);
+  if (!arguments.quiet && arguments.consent.empty() && !frontend.confirm("Send it?"))
+    fail(ErrorCode::kUsage, "stopped; nothing has been sent");
 }
 
 /// Returns the size of the audit log in a site's `folder`, in bytes.
@@ -333,6 +350,7 @@ auto with_session(JoinArguments arguments, const Frontend& frontend, bool only_c
   if (arguments.name.empty()) own.metadata.site = default_site_name(address, own.metadata.site);
   DatasetMetadata::from_json(own.metadata.to_json());  // validates the names locally
   if (!arguments.quiet) frontend.print("agon: site {} with {}\n", own.metadata.site, describe_site(own.metadata));
+  confirm_metadata(own.metadata, arguments, frontend);
   if (arguments.out.empty()) arguments.out = default_site_folder(own.metadata.site);
   const AuditLog log(arguments.out + "/" + kAuditLogFile);
   address.audit = log.callback();

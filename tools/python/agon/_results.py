@@ -65,18 +65,19 @@ class Generator:
         generator._describe()  # Validates the file.
         return generator
 
-    def save_pretrained(self, folder: PathLike, *, description: str = "", force: bool = False) -> None:
+    def save_pretrained(self, folder: PathLike, *, description: str = "", with_teacher: bool = False, force: bool = False) -> None:
         """Write `config.json`, `model.safetensors` and the model card `README.md`, like `agon export --out FOLDER/`.
 
         The card holds `description`, the size and the classes of the training data, and the verdict of the latest
         `audit()` of these weights. For a private generator, it holds the claimed epsilon in place of size and verdict.
         A teacher, which has seen real images, is written as `teacher.safetensors`; `release()` includes it only if its
-        audit finds no leak. `huggingface_hub.upload_folder()` publishes the folder.
+        audit finds no leak. One that has seen several sites needs `with_teacher`.
+        `huggingface_hub.upload_folder()` publishes the folder.
 
         Raises:
             UsageError: If `folder` holds a run or, without `force`, files of these names that agon did not write.
         """
-        _engine.execute(_core.save_model, encode(self.path), encode(folder), encode(description), data=self._data, force=force)
+        _engine.execute(_core.save_model, encode(self.path), encode(folder), encode(description), bool(with_teacher), data=self._data, force=force)
 
     def _describe(self) -> dict[str, Any]:
         return json.loads(_engine.execute(_core.model_config, encode(self.path), data=self._data, silent=True))
@@ -251,7 +252,7 @@ class Generator:
         return self._audit(_core.audit, images, labels, eval_data, dict(options, samples=samples, fail_on=fail_on, no_images=no_images, out=out))
 
     def release(self, folder: PathLike, images: Any = None, labels: Any = None, *, eval_data: Any = None, description: str = "",
-                samples: int | None = None, fail_on: Literal["review", "fail"] | None = None, **options: Any) -> AuditResult:
+                with_teacher: bool = False, samples: int | None = None, fail_on: Literal["review", "fail"] | None = None, **options: Any) -> AuditResult:
         """Audit the generator, and put all that may be shared into the new `folder`, like `agon release`.
 
         The other arguments are those of `audit()` and `save_pretrained()`. The release of a private generator does not
@@ -263,9 +264,9 @@ class Generator:
                 release of a private generator is written then.
         """
         return self._audit(_core.release, images, labels, eval_data, dict(options, samples=samples, fail_on=fail_on),
-                           encode(folder), encode(description))
+                           encode(folder), encode(description), bool(with_teacher))
 
-    def _audit(self, call: Any, images: Any, labels: Any, eval_data: Any, options: dict[str, Any], *more: bytes) -> AuditResult:
+    def _audit(self, call: Any, images: Any, labels: Any, eval_data: Any, options: dict[str, Any], *more: bytes | bool) -> AuditResult:
         if images is None and eval_data is not None:
             raise UsageError("expected eval_data together with the training images, got only eval_data")
         data = self._data if images is None else to_data(images, labels, eval_data)
