@@ -294,7 +294,9 @@ class ImageSet {
   /// else the one that the listing guessed. A patient that all headers share is a placeholder.
   void group_by_patient() {
     const auto patient_of = [&](const File& file) {
-      return file.entry->group_is_stated && listing_.groups_are_given ? 0 : file.header.patient;
+      const bool is_given =
+          options_.group_column == "folder" || (file.entry->group_is_stated && listing_.groups_are_given);
+      return is_given && file.entry->group != 0 ? 0 : file.header.patient;
     };
     std::set<uint64_t> patients;
     for (const File& file : files_) patients.insert(patient_of(file));

@@ -564,7 +564,7 @@ ImageFiles image_files_of(Index index, const ReadOptions& options) {
     entry.group = group_key(row);
     entry.group_is_stated = !row.group.empty();
     if (!row.site.empty()) entry.site = std::ranges::lower_bound(files.site_names, row.site) - files.site_names.begin();
-    ungrouped += row.group.empty() && !options.group_column.empty();
+    ungrouped += entry.group == 0 && !options.group_column.empty();
   }
   if (files.train.empty())
     fail(ErrorCode::kData, "none of the images in {} is left for training{}", tree.name,

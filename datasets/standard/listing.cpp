@@ -326,7 +326,8 @@ FolderClasses read_folders(Index& index, bool has_masks, const ReadOptions& opti
     for (const auto& folder : std::filesystem::path(row.file).parent_path())
       folders.push_back(normalized_name(has_masks ? RoleName(folder.string(), true).rest : folder.string()));
     std::erase(folders, "");
-    if (options.group_column == "folder" && !folders.empty()) row.group = folders.back(), folders.pop_back();
+    if (options.group_column == "folder" && !folders.empty())
+      row.guessed_group = name_key(folders.back()), folders.pop_back();
     all.push_back({&row, std::move(folders)});
   }
   find_splits(all);
@@ -381,7 +382,7 @@ FolderClasses read_folders(Index& index, bool has_masks, const ReadOptions& opti
                                                                    : "");
     if (are_classes && (folders.contains(folder) || others.contains(folder))) one.row->label = folder;
     is_nested |= !one.at(level + 1).empty() && !is_patient_name(one.folders.back());
-    has_groups |= !(one.row->group + one.row->guessed_group).empty();
+    has_groups |= !one.row->guessed_group.empty();
   }
   if (has_groups)
     index.findings.push_back(

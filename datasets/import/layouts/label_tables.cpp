@@ -235,8 +235,10 @@ bool read_label_tables(Index& index, const ReadOptions& given) {
     IndexRow &row = index.rows[i], cells = std::move(rows[i].first);
     if (with_labels) row.label = cells.label;
     if (with_splits) row.split = cells.split;
-    if (!options.group_column.empty() || (!cells.group.empty() && given.group_column.empty())) row.group = cells.group;
-    if (!(cells.group + cells.guessed_group).empty()) row.guessed_group = cells.guessed_group;
+    if (given.group_column != "folder" && !(cells.group + cells.guessed_group).empty()) {
+      row.group = cells.group;
+      row.guessed_group = cells.guessed_group;
+    }
     row.site = cells.site;
     row.attribute_cells = std::move(cells.attribute_cells);
     row.attributes = std::move(cells.attributes);
