@@ -86,7 +86,7 @@ void add_summarize(CLI::App& program) {
           "Override a key of the request (repeatable)")
       ->allow_extra_args(false)
       ->type_name("KEY=VALUE");
-  command->add_option("--name", arguments->name, "Site name (default: the name in --cert, or else site)")
+  command->add_option("--name", arguments->name, "Site name (default: the name in --cert, or else a hash)")
       ->type_name("NAME");
   command
       ->add_option("--cert", arguments->certificate, "Certificate of this site (PEM), with which the summary is signed")

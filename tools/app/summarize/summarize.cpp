@@ -250,7 +250,7 @@ DataSummary blank_summary(const Request& request, const SummarizeArguments& argu
   if (!arguments.name.empty() && arguments.name != name)
     fail(ErrorCode::kUsage, "--name is {}, but the certificate is that of {}; remove it", arguments.name, name);
   DataSummary summary{.request = request,
-                      .site = name.empty() ? "site" : name,
+                      .site = name.empty() ? "site-" + source_of(arguments.data).substr(0, 6) : name,
                       .source = name.empty() ? source_of(arguments.data) : sha256_of_json(name),
                       .aggregation = {.honest = arguments.honest},
                       .certificate = key ? key->certificate().pem() : ""};

@@ -14,7 +14,7 @@ struct SummarizeArguments {
   std::string request;                   ///< The server's TOML file, which is not trusted; may be empty.
   std::vector<std::string> assignments;  ///< The site's own key=value, which override it.
   std::string data;                      ///< CSV table, or file of arrays.
-  std::string name;                      ///< By default that in the certificate, or else "site".
+  std::string name;                      ///< By default that in the certificate, or else a hash.
   std::string out;                       ///< The summary's file.
   std::optional<double> max_epsilon;     ///< Limit of the ledger. Either this or `trust_server` is required.
   double delta = 1e-5;                   ///< Belongs to `max_epsilon`.

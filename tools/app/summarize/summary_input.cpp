@@ -149,10 +149,10 @@ void check_summary_input(const std::string& path, const ReadOptions& options, co
 
 Records open_records(const std::string& path, const Request& request, const ReadOptions& options) {
   if (path.ends_with(".csv")) return table_records(path, request, options);
-  return array_records(is_synthetic(path)               ? built_in_arrays(path)
-                       : path.ends_with(".safetensors") ? packed_arrays(path, request)
-                                                        : arrays_in_file(path),
-                       path, request);
+  if (is_synthetic(path)) return array_records(built_in_arrays(path), path, request);
+  std::vector<NamedArray> arrays = path.ends_with(".safetensors") ? packed_arrays(path, request) : arrays_in_file(path);
+  if (path.ends_with(".npy") && arrays.size() == 1) arrays[0].name = "images";  // It has no name of its own.
+  return array_records(arrays, path, request);
 }
 
 }  // namespace agon::app

@@ -110,7 +110,7 @@ def summarize(images: Any, labels: Any = None, *, out: PathLike, request: Config
     Differential privacy in agon is experimental and not independently audited.
 
     Args:
-        images: This site's data, as for `train()`. Arrays are stored in a private temporary file meanwhile.
+        images: This site's table, file of arrays, or arrays, which are stored in a private temporary file meanwhile.
         labels: Their labels [N].
         out: The .safetensors file to write.
         request: A TOML file, or its settings as a dict. With `settings`, it must state `privacy_epsilon`, `size`,
