@@ -11,6 +11,7 @@ import json
 import os
 import pathlib
 import re
+import shutil
 import signal
 import struct
 import subprocess
@@ -108,7 +109,9 @@ def run_page(page, shared, environment):
         else:
             script.append(block)
     with tempfile.TemporaryDirectory() as folder, tempfile.TemporaryFile("w+", errors="replace") as log:
-        for name in ("my-images", "sites", "data", "build", "tools", "algorithms"):
+        for name in ("my-images", "sites") if script else ():  # Their tables must not lead through a link.
+            shutil.copytree(shared / name, f"{folder}/{name}", copy_function=os.link)
+        for name in ("data", "build", "tools", "algorithms"):
             os.symlink(shared / name, f"{folder}/{name}")
         shell = subprocess.Popen(["bash", "-exo", "pipefail", "-c", "".join(script)], cwd=folder, env=environment, stdin=subprocess.DEVNULL,
                                  stdout=log, stderr=log, start_new_session=True)

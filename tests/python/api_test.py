@@ -423,8 +423,8 @@ class Generators(Case):
 
 class Summaries(Case):
     def test_from_arrays_and_from_a_path(self):
-        np.savez("b.npz", *make_data(seed=2))
-        budget = {"max_epsilon": 4, "ledger": "ledger/", **REQUEST, "privacy_unit": "group"}
+        np.savez("b.npz", images=IMAGES, labels=LABELS)
+        budget = {"max_epsilon": 4, "ledger": "ledger/", **REQUEST, "unit": "group"}
         patients = np.arange(120) // 4
         first = agon.summarize(IMAGES, LABELS, groups=patients, name="a", out="a.safetensors", **budget)
         self.assertEqual((first.site, first.records, first.privacy["unit"], first.repeated), ("a", 30, "group", False))
@@ -432,11 +432,11 @@ class Summaries(Case):
         self.assertEqual(*(pathlib.Path(file).read_bytes() for file in ("a.safetensors", "again.safetensors")))
         with self.assertRaisesRegex(agon.UsageError, "pass name="):
             agon.summarize(IMAGES, LABELS, groups=patients, out="c.safetensors", **budget)
-        with self.assertRaisesRegex(agon.UsageError, "--group-column"):
+        with self.assertRaisesRegex(agon.UsageError, "an array groups"):
             agon.summarize("b.npz", out="b.safetensors", **{**budget, "ledger": "other/"})
 
-        np.savez("b.npz", images=IMAGES[::-1], labels=LABELS, ward=patients)
-        second = agon.summarize("b.npz", group_column="ward", out="b.safetensors", **{**budget, "ledger": "other/"})
+        np.savez("b.npz", images=IMAGES[::-1], labels=LABELS, groups=patients)
+        second = agon.summarize("b.npz", out="b.safetensors", **{**budget, "ledger": "other/"})
         run = train(summaries=[first.summary, pathlib.Path(second.summary)])
         self.assertEqual((run.summary["workers"], run.provenance["privacy"]["unit"]), (2, "group"))
         self.assertEqual(run.sample(3)[0].shape, (3, 3, 8, 8))

@@ -89,7 +89,7 @@ class Case(unittest.TestCase):
         self.assertEqual(found["labels"].tolist() if "labels" in found else None, labels and list(labels), source)
         if names:
             self.assertEqual(json.loads(found["class_names"]), names)
-        return found.get("notes")
+        return found.get("findings")
 
     def refused(self, source, *parts):
         message = self.agon(f"data convert {source} refused.safetensors", code=3)
@@ -132,7 +132,7 @@ class Reading(Case):
         np.save("x.npy", x)
         self.check("x.npy --window=-500:2000", np.clip(np.floor((x + 500) / 2500 * 255 + 0.5), 0, 255))
         found = self.read("x.npy")
-        self.assertIn("percentiles", found["notes"])
+        self.assertIn("percentiles", found["findings"])
         self.assertAlmostEqual(found["images"].mean(), 127.5, delta=8)
 
     def test_names_of_splits(self):

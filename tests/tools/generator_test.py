@@ -162,7 +162,8 @@ class Sources(Case):
     def test_png_of_16_bits(self):
         for i in range(40):
             Image.fromarray(noise(8, 8, high=4096, dtype=np.uint16)).save(new(f"xray/{i}.png"))
-        self.agon("train --data xray --window 0:4095 --size 8 --channels 1 --labels none --iterations 2 --out run --quiet "
+        self.agon("data index xray --out xray.csv")
+        self.agon("train --data xray.csv --window 0:4095 --size 8 --channels 1 --labels none --iterations 2 --out run --quiet "
                   "--set privacy.epsilon=5 privacy.unit=image")
         self.agon("sample run --count 2 --out out/")
         image = Image.open("out/0000001.png")

@@ -66,7 +66,7 @@ class ImageDatasetTest(unittest.TestCase):
         pathlib.Path("out-test.safetensors").unlink(missing_ok=True)
         self.log = self.agon(f"data convert {arguments} out.safetensors")
         images, metadata = packed("out.safetensors")
-        self.notes = " ".join(json.loads(metadata.get("notes", "[]")))
+        self.notes = " ".join(one["text"] for one in json.loads(metadata.get("findings", "[]")))
         return images
 
     def test_large_jpegs_shrink_while_they_are_decoded(self):

@@ -221,8 +221,8 @@ class PublicLayouts(Case):
             f"{name(1)},{one},225.1,547.0,86.8,79.2,,,\n" for one in ("Effusion", "Cardiomegaly")))
         for file, numbers in ("train_val", range(8)), ("test", range(8, 12)):
             new(f"d/{file}_list.txt").write_text("\n".join(map(name, numbers)))
-        self.agon("data index d --out index.csv")
-        for source in "d", "index.csv":
+        self.agon("data index d --out index.csv", 0, "--attributes 'Finding Labels'")
+        for source in "d", "index.csv --attributes finding_labels":
             train, test = self.read(source)
             self.assertEqual((train["numbers"], test["numbers"]), (list(range(8)), [8, 9, 10, 11]))
             self.assertEqual(train["attributes"].tolist(), [[i % 3 == 1, i % 3 > 0] for i in range(8)])
@@ -325,13 +325,14 @@ class Guesses(Case):
         small = [Image.fromarray(half).resize((4, 4), Image.BICUBIC) for half in (left, right)]
         np.testing.assert_array_equal(self.read("d --paired right --size 4 --resize crop")[0]["images"][0], np.dstack(small).transpose(2, 0, 1))
 
-    def test_several_sites_get_five_lines(self):
+    def test_only_notes_are_folded(self):
         for site in range(4):
             pairs(f"sites/{site}/images/{{}}.png", f"sites/{site}/masks/{{}}.jpg", range(4))
             for name in "notes.txt", ".hidden", "t.csv":
                 new(f"sites/{site}/{name}").write_text("a,b\n1,2\n")
-        said = self.agon("plan --set data.sites=sites run.tflop=0.001 --size 8x16 --json", 0, "4 files (hidden", "more messages")
-        self.assertEqual(len([line for line in said.splitlines() if line.startswith("agon: ")]), 5, said)
+        said = self.agon("plan --set data.sites=sites run.tflop=0.001 --size 8x16 --json", 0, "4 files (hidden", "more notes")
+        self.assertEqual(len([line for line in said.splitlines() if line.startswith("agon: ")]), 6, said)
+        self.assertEqual(said.count("warning: sites/"), 4)
 
 
 class Tables(Case):
@@ -352,7 +353,7 @@ class Tables(Case):
                                  (table.assign(file_name=np.arange(6.)), {}), (table.assign(file_name=os.getcwd() + "/d/" + table.file_name), {})]:
             with self.subTest(options=options, first=changed.iloc[0, 0]):
                 changed.to_csv("d/t.csv", **options)
-                train = self.check("d/t.csv", range(4), [4, 5], names)
+                train = self.check("d/t.csv", range(4), [4, 5], names, flags="--attributes age")
                 self.assertEqual(train["attributes"].tolist(), [[20 + i] for i in train["numbers"]])
                 self.assertEqual(train["groups"].tolist(), [0, 0, 1, 1])
         table.assign(label=[1, 2, None, 1, 2, 1], text=None).to_csv("d/t.csv")
@@ -360,7 +361,7 @@ class Tables(Case):
 
     def test_decimal_commas(self):
         self.table.assign(age=[-0.5, 1.25, 2, 2**-20, 4, 5]).to_csv("d/t.csv", sep=";", decimal=",")
-        self.assertEqual(self.read("d/t.csv")[0]["attributes"].tolist(), [[-0.5], [1.25], [2], [2**-20]])
+        self.assertEqual(self.read("d/t.csv --attributes age")[0]["attributes"].tolist(), [[-0.5], [1.25], [2], [2**-20]])
 
     def test_other_names_of_the_mask_column(self):
         for name in "label", "masks", "segmentation", "mask_path":
@@ -394,9 +395,10 @@ class Tables(Case):
             os.symlink(f"../d/{name}", f"linked/{name}")
         for source, out, first in [("d", "d/t.csv", "images/000.png"), ("d", "a.csv", "d/images/000.png"), ("d", "elsewhere/a.csv", "images/000.png"),
                                    ("d.zip", "b.csv", "images/000.png"), ("linked", "linked/t.csv", "images/000.png")]:
-            self.agon(f"data index {source} --out {out}", 0, "6 rows")
+            links, root = " --follow-links" * (source == "linked"), " --root d" * out.startswith("elsewhere")
+            self.agon(f"data index {source} --out {out}{links}", 0, "6 rows", root)
             self.assertEqual(rows_of(out)[0]["file_name"], first)
-            self.check(out, range(6))
+            self.check(out, range(6), flags=links + root)
         self.agon("data index d --out a.csv", 2, "--force")
 
     def test_a_folder_is_read_by_its_index(self):
@@ -432,12 +434,6 @@ class Tables(Case):
         for cell, says in ("9.png", "no file"), ("000.png", "two rows"), ("../../001.png", "leaves"):
             new("d/images/metadata.csv").write_text(f"file_name,label\n000.png,a\n{cell},a\n")
             self.refuse("d/images", says, "row 3 of")
-
-    def test_a_summary_leaves_out_bad_rows(self):
-        self.table.assign(label=list("ababab"), file_name=["../x.png", "images/9.png", *self.table.file_name[2:]]).to_csv("d/t.csv")
-        self.agon("summarize --data d/t.csv --size 8 --channels 1 --classes a,b --max-epsilon 1 --set privacy.epsilon=1 "
-                  "privacy.unit=image --out s.safetensors --check",
-                  0, "2 records", "2 that name no file", "2 that are in a test")
 
     def test_later_commands_read_as_the_run_did(self):
         for i in range(40):

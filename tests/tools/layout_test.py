@@ -146,9 +146,10 @@ class LayoutTest(unittest.TestCase):
         os.symlink("..", "d/a/loop")
         put("more/1.png", png(4))
         os.symlink("../more", "d/b")
-        self.assertEqual(self.convert("d")[0], [(0, "a"), (1, "a"), (2, "a"), (3, "a-b"), (4, "b")])
+        self.assertEqual(self.convert("d", "--follow-links")[0], [(0, "a"), (1, "a"), (2, "a"), (3, "a-b"), (4, "b")])
         for name in ("notes.txt", ".DS_Store", "pipe", "loop"):
             self.assertIn(name, self.said)
+        os.remove("d/b"), os.rename("more", "d/b")
         put("d/a/page.jpg", "<html>")
         put("d/a/empty.png", "")
         os.symlink("unmounted", "d/c")

@@ -128,7 +128,7 @@ class ReadingTest(Case):
                     self.assertEqual(json.loads(data["class_names"]), ["background", "foreground"])
         for source in "d1 --masks none", "d1/Original", "d1/Truth":
             self.read(source)
-            self.assertNotIn("warning", self.stderr)
+            self.assertEqual("warning" in self.stderr, source == "d1/Truth")  # whose images are nearly black
         self.agon("data info d1 --masks Truth/*.png", 2, "one * in each")
         self.agon("data info d1 --masks a/*.png=b/*.png", 3, "no image has a mask")
 
@@ -296,7 +296,7 @@ class ReadingTest(Case):
                     self.assertEqual((data["labels"].tolist(), json.loads(data["class_names"])), ([0, 1, 2] * 4, ["green", "ripe", "rotten"]))
         os.remove("out-test.safetensors")
         put_table("d/train/ticks.csv", "file_name,edema,mass", lambda i: f"{'x' * (i % 2)},{'1' * (i % 3 == 0)}")
-        data = self.read("d/train/ticks.csv", says="a blank means no")
+        data = self.read("d/train/ticks.csv --attributes edema,mass", says="a blank means no")
         self.assertEqual(data["attributes"].tolist(), [[i % 2, i % 3 == 0] for i in range(12)])
         put_table("d/train/gaps.csv", "file_name,edema", lambda i: ["0", "1", "", "#N/A"][i % 4])
         self.agon("data info d/train/gaps.csv", 3, "6 of 12 have a blank cell, such as 02.png")

@@ -271,7 +271,7 @@ class Pixels(Case):
             ({}, dict(PixelSpacing=[2, 1]), "In 1 file, the pixels are not square"),
             ({}, dict(PixelAspectRatio=[4, 3]), "In 1 file, the pixels are not square"),
             ({}, dict(RescaleSlope=None, RescaleIntercept=None), "may not be Hounsfield units"),
-            ({}, dict(BurnedInAnnotation="YES", VOILUTFunction="SIGMOID"), "replaces the VOI LUT or sigmoid"),
+            ({}, dict(VOILUTFunction="SIGMOID"), "replaces the VOI LUT or sigmoid"),
             ({}, dict(PhotometricInterpretation="MONOCHROME1", PresentationLUTShape="IDENTITY"), "although"),
         ]):
             with self.subTest(other):
@@ -367,7 +367,7 @@ class Pixels(Case):
         self.assertIn("the window is -1000:400 in the run's training data, but -160:240", self.agon(f"{evaluate} soft.safetensors"))
         self.assertNotIn("warning", self.agon(f"{evaluate} lung.safetensors"))
         os.rename("soft.safetensors", "lung-test.safetensors")
-        self.assertIn("but -160:240 in lung-test", self.agon("data info lung.safetensors"))
+        self.assertIn("but -160:240 in its test split", self.agon("data info lung.safetensors"))
 
 
 class Sites(Case):

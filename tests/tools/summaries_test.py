@@ -99,6 +99,7 @@ def write_site(name, seed, count=400, **more):
 
 
 def summarize(site, flags="", request="request.toml", code=0, out=None, ledger=None):
+    flags += "" if "--unit" in flags else " --unit image"
     return agon(f"summarize {request} --data {site}.npz --max-epsilon 3 --ledger {ledger or site} --out {out or site}.safetensors --json {flags}", code)
 
 
@@ -186,7 +187,7 @@ class FilesTest(Case):
         files = "small small small many a b".split()
         log = agon(f"train --summaries {' '.join(name + '.safetensors' for name in files)} --out run {FAST} 1").stderr
         self.assertEqual([line.split()[3] for line in log.splitlines() if "refused" in line], 3 * ["small.safetensors:"])
-        self.assertRegex(log, "summary of c is much larger .* weight [0-9.]+e-06")
+        self.assertRegex(log, f"summary of {described('c.safetensors')['site']} is much larger .* weight [0-9.]+e-06")
         self.assertEqual(result_of("run")["privacy"], {"epsilon": 2, "delta": 1e-5, "unit": "image"})
 
     def test_survives_any_description(self):
@@ -231,7 +232,7 @@ class FilesTest(Case):
         # The process waits for the ledger's lock, before it opens the data.
         with open("state/agon/ledgers/a/.lock") as lock:
             fcntl.flock(lock, fcntl.LOCK_EX)
-            child = subprocess.Popen([BUILD / "bin/agon", *"summarize request.toml --data b.npz --max-epsilon 3 --out b.safetensors".split(),
+            child = subprocess.Popen([BUILD / "bin/agon", *"summarize request.toml --data b.npz --unit image --max-epsilon 3 --out b.safetensors".split(),
                                       "--ledger", "state/agon/ledgers/a"], stderr=subprocess.PIPE, text=True)
             self.addCleanup(child.kill)
             deadline = time.monotonic() + 100
@@ -245,7 +246,7 @@ class FilesTest(Case):
         generator = np.random.default_rng(0)
         images = generator.normal(128, 25, (2000, 1, 1, 1)) + generator.normal(0, 2, (2000, 1, 8, 8))
         np.savez("d.npz", images=images.clip(0, 255).astype(np.uint8), labels=np.arange(2000) % 2)
-        agon("summarize request.toml --data d.npz --max-epsilon 500 --set privacy.epsilon=500 --set algorithm.frequencies=0 --out d.safetensors")
+        agon("summarize request.toml --data d.npz --unit image --max-epsilon 500 --set privacy.epsilon=500 --set algorithm.frequencies=0 --out d.safetensors")
         agon(f"train --summaries d.safetensors --out run {FAST} 500")
         samples = sample("run")["images"].reshape(-1, 64)
         self.assertAlmostEqual(samples.mean(1).std(), 25, delta=5)
@@ -258,7 +259,7 @@ class FilesTest(Case):
         for mask, (y, x) in zip(masks, generator.integers(2, 10, (3000, 2))):
             mask[y:y + 4, x:x + 4] = 1
         images = 40 + 100 * masks + 80 * bright[:, None, None]
-        np.savez("d.npz", images=images[:, None].astype(np.uint8), masks=masks, labels=np.zeros(3000, int), age=ages, bright=bright * 1)
+        np.savez("d.npz", images=images[:, None].astype(np.uint8), masks=masks, labels=np.zeros(3000, int), attributes=np.stack([ages, bright], 1))
         flags = "--attributes age,bright --mask-classes 0,1 --classes 0 --size 16 --set algorithm.frequencies=64 --set privacy.epsilon=3"
         self.assertIn("privacy.attribute_ranges", summarize("d", flags + " --check").stderr)
         self.assertIn("asks for masks", summarize("d", flags + " --masks none", code=2).stderr)
@@ -278,7 +279,7 @@ class FilesTest(Case):
 class PrivateRunTest(Case):
     def test_summarizes_once_and_never_opens_the_data_again(self):
         train = f"train request.toml --data a.npz --out run {FAST} 200 --set generator.schedule=constant"
-        self.assertRegex(agon(train).stderr, "(?s)a has 400 records.*privacy: epsilon 2 per image, delta 1e-05")
+        self.assertRegex(agon(train).stderr, "(?s)a.npz has 400 records.*privacy: epsilon 2 per image, delta 1e-05")
         os.remove("a.npz")
         agon("train --resume --out run --iterations 210")
         agon(f"train request.toml --summaries run/summaries --out again {FAST} 210 --set generator.schedule=constant")
@@ -295,7 +296,7 @@ class PrivateRunTest(Case):
         for site in "abc":
             shutil.move(site + ".npz", "sites")
         agon(f"train request.toml --set data.sites=sites --out run {FAST} 200")
-        self.assertEqual([described(path)["site"] for path in sorted(Path("run/summaries").iterdir())], list("abc"))
+        self.assertEqual([described(path)["site"] for path in sorted(Path("run/summaries").iterdir())], ["site-1", "site-2", "site-3"])
         self.assert_learned("run")
 
     def test_needs_dp_merf(self):
@@ -303,14 +304,19 @@ class PrivateRunTest(Case):
             self.assertIn("trains dp-merf", agon(f"train {flags} --data strokes --set privacy.epsilon=1 --out run", 2).stderr)
         self.assertEqual(json.loads(agon("plan --data strokes --set privacy.epsilon=1 --json").stdout)["privacy"]["epsilon"], 1)
 
-    def test_an_error_for_a_missing_flag_prints_a_command_that_works(self):
-        write_site("p", 5, groups=np.arange(400) // 20)
-        np.savez("deep.npz", images=np.arange(400 * 64, dtype=np.uint16).reshape(400, 8, 8))
-        for command, unit in ((f"train --data p.npz --set privacy.epsilon=1 --out run {FAST} 1", "group"),
-                              ("summarize --data deep.npz --max-epsilon 1 --out s.safetensors", "image")):
-            program, suggested = agon(command + " --json", 2).stderr.splitlines()[-1].split(None, 1)
-            self.assertEqual(Path(program), BUILD / "bin/agon")
-            self.assertEqual(json.loads(agon(suggested).stdout)["privacy"]["unit"], unit)
+    def test_an_error_names_the_missing_flags(self):
+        self.assertRegex(agon("train --data a.npz --set privacy.epsilon=1 --out run", 2).stderr, "--size.*--channels.*--classes.*privacy.unit")
+        np.savez("deep.npz", images=np.zeros((4, 8, 8), np.uint16), labels=[0] * 4)
+        self.assertIn("--window", summarize("deep", code=2).stderr)
+
+    def test_every_epsilon_is_called_experimental(self):
+        commands = ["--help", "summarize --help", "plan request.toml --data a.npz", f"train request.toml --data a.npz --quiet --out run {FAST} 1",
+                    "compare run run", "export run --out model/", "release run --samples 2 --out release",
+                    "audit run --samples 20 --steps 10 --extractor none"]
+        texts = [done.stdout + done.stderr for done in (summarize("a", "--quiet"), *map(agon, commands))]
+        agon("report run --out report.html")
+        for text in *texts, *(Path(file).read_text() for file in ("a.html", "report.html", "run/audit.html", "model/README.md", "release/config.json")):
+            self.assertIn("experimental and not independently audited", " ".join(text.split()))
 
 
 class BudgetTest(Case):
@@ -324,27 +330,27 @@ class BudgetTest(Case):
         os.rename("a.npz", "renamed.npz")
         summarize("renamed", "--size 4", ledger="study")
         self.assertIn("above --max-epsilon 3", summarize("b", "--size 6", ledger="study", code=2).stderr)
-        agon("summarize request.toml --data b.npz --max-epsilon 2 --out b.safetensors")
-        self.assertIn("ledgers/default has spent", agon("summarize request.toml --data c.npz --max-epsilon 2 --out c.safetensors", 2).stderr)
+        agon("summarize request.toml --data b.npz --unit image --max-epsilon 2 --out b.safetensors")
+        self.assertIn("ledgers/default has spent", agon("summarize request.toml --data c.npz --unit image --max-epsilon 2 --out c.safetensors", 2).stderr)
 
     def test_a_request_cannot_lower_the_unit(self):
         write_site("p", 5, 600, groups=np.arange(600) // 60)
-        self.assertIn("epsilon protects single images", summarize("p", ledger="images").stderr)
-        self.assertIn("counts epsilon per image", summarize("p", "--group-column groups", ledger="images", code=2).stderr)
-        result = json.loads(summarize("p", "--group-column groups").stdout)
+        summarize("a", ledger="images")
+        self.assertIn("counts epsilon per image", summarize("p", "--unit group", ledger="images", code=2).stderr)
+        result = json.loads(summarize("p", "--unit group").stdout)
         self.assertEqual((result["records"], result["privacy"]["unit"]), (10, "group"))
-        self.assertIn("--group-column groups", summarize("p", "--set algorithm.request=next", code=2).stderr)
+        self.assertIn("counts epsilon per group", summarize("p", "--set algorithm.request=next", code=2).stderr)
 
     def test_the_site_sees_its_patients_before_it_spends(self):
         write_site("p", 5, 600, groups=np.arange(600) // 60)
-        done = summarize("p", "--group-column groups --check --set algorithm.expected_records=0")
-        self.assertRegex(done.stderr, "p has 10 patients .* with 600 images\n.*too few")
+        done = summarize("p", "--unit group --check --set algorithm.expected_records=0")
+        self.assertRegex(done.stderr, "p.npz has 10 patients .* with 600 images\n.*too few")
         self.assertEqual(json.loads(done.stdout)["ledger"]["epsilon"], 0)
         for answer, code in (b"n\n", 2), (b"y\n", 0):
             self.assertFalse(os.path.exists("p.safetensors"))
             user, terminal = pty.openpty()
             os.write(user, answer)
-            command = "summarize request.toml --data p.npz --group-column groups --max-epsilon 2 --ledger ./asked --out p.safetensors"
+            command = "summarize request.toml --data p.npz --unit group --max-epsilon 2 --ledger ./asked --out p.safetensors"
             self.assertEqual(subprocess.run([BUILD / "bin/agon", *command.split()], stdin=terminal, stderr=terminal, timeout=300).returncode, code)
             os.close(terminal)
             shown = b""
@@ -395,13 +401,14 @@ class BudgetTest(Case):
         generator = np.random.default_rng(0)
         images, included = generator.integers(0, 256, (count, 1, 4, 4), np.uint8), np.flatnonzero(generator.random(count) < 0.5)
         np.savez("all.npz", images=images, labels=np.arange(count))
-        np.savez("d.npz", **{key: values.repeat(6, 0) for key, values in {"images": images[included], "labels": included, "groups": included}.items()})
+        rows = included.repeat(6)
         Path("request.toml").write_text(f"""privacy = {{epsilon = {epsilon}, unit = "image"}}
                                             data = {{size = "4", channels = 1, classes = "{",".join(map(str, range(count)))}"}}""")
         agon("summarize request.toml --data all.npz --trust-server --out all.safetensors")
         expected = read("all.safetensors")[0]
 
         def canary_scores(flags, draw):
+            np.savez("d.npz", images=images[rows], labels=rows, **({"groups": rows} if flags else {}))
             summarize("d", flags, ledger=f"{len(flags)}-{draw}")
             released = read("d.safetensors")[0]
             directions = expected["mean"] / np.linalg.norm(expected["mean"], axis=1, keepdims=True)
@@ -416,7 +423,7 @@ class BudgetTest(Case):
             low, high = stats.beta.ppf(1e-4, hits, len(members) - hits + 1), stats.beta.ppf(1 - 1e-4, false + 1, len(others) - false)
             return np.log((low - delta) / high)  # Clopper-Pearson
 
-        self.assertLess(lower_bound("--group-column groups"), epsilon)
+        self.assertLess(lower_bound("--unit group"), epsilon)
         self.assertGreater(lower_bound(""), epsilon)
 
 

@@ -43,7 +43,7 @@ def summarize(options, data, folder, epsilon, is_secure):
     """Returns the paths of the sites' summaries. Each run has new ledgers, as if it were the only one."""
     keys, request = options.out / "keys", folder / "request.toml"
     images, labels, classes = map(read_arrays(data / "data-test.safetensors").get, ["images", "labels", "class_names"])
-    request.write_text(f"privacy.epsilon = {epsilon}\nprivacy.unit = 'image'\nalgorithm.expected_sites = {SITES}\n"
+    request.write_text(f"privacy.epsilon = {epsilon}\nalgorithm.expected_sites = {SITES}\n"
                        f"data.size = '{images.shape[2]}'\ndata.channels = {images.shape[1]}\n"
                        f"data.classes = '{','.join(classes or map(str, range(labels.max() + 1)))}'\n")
     files = [folder / f"site-{n + 1}.safetensors" for n in range(SITES)]
@@ -51,7 +51,7 @@ def summarize(options, data, folder, epsilon, is_secure):
         secure = ["--cert", keys / f"{file.stem}.crt", "--key", keys / f"{file.stem}.key", "--honest", SITES - 1,
                   "--peers", *keys.glob("site-*.crt")]
         output_of(options.agon, "summarize", request, "--data", data / f"sites/worker-{n}.safetensors", "--max-epsilon", epsilon,
-                  "--ledger", folder / f"ledger-{n + 1}", "--out", file, *(secure if is_secure else []))
+                  "--unit", "image", "--ledger", folder / f"ledger-{n + 1}", "--out", file, *(secure if is_secure else []))
     return files
 
 
