@@ -26,14 +26,15 @@ bool has_stated_groups(const RawSplit& split) {
   return !split.annotations.groups.empty() && !split.annotations.groups_are_guessed;
 }
 
-/// Checks a column of names, which messages call `what`.
-void check_categories(const PatientsByValue& values, int64_t patients, const std::string& what, const char* advice,
-                      RawSplit& split) {
+/// Checks a column of names, which messages call `what`. Without stated groups, a value of up to `max_images` images
+/// may be one patient's.
+void check_categories(const PatientsByValue& values, int64_t patients, int64_t max_images, const std::string& what,
+                      const char* advice, RawSplit& split) {
   constexpr int64_t kFewPatients = 5, kManyValues = 20;
   const auto held_by_at_most = [&](int64_t count) {
     return std::ranges::count_if(values, [&](const auto& value) { return std::ssize(value.second) <= count; });
   };
-  const int64_t own = held_by_at_most(1), rare = held_by_at_most(has_stated_groups(split) ? 2 : 12);
+  const int64_t own = held_by_at_most(1), rare = held_by_at_most(has_stated_groups(split) ? 2 : max_images);
   const bool are_many_own = own >= (has_stated_groups(split) ? kFewPatients : kManyValues);
   if (are_many_own && 4 * own > patients)
     fail_for_identifier(what, split.name,
@@ -52,30 +53,33 @@ bool are_record_numbers(const PatientsByValue& values, int64_t patients, bool ar
   const float low = values.begin()->first, high = values.rbegin()->first;
   if (!std::ranges::all_of(values, [](const auto& value) { return value.first == std::floor(value.first); }))
     return false;
-  if (low >= 1e5 && high < 10 * low) return true;
+  if (low >= 1e5 && high < 10 * low && (values.size() >= 10 || low > 0x1p24)) return true;  // Floats merge longer ones.
   return are_patients_stated && high >= 1000 && patients >= 10 && std::ssize(values) == patients &&
          std::ranges::all_of(values, [](const auto& value) { return value.second.size() == 1; });
 }
 
 }  // namespace
 
+bool names_patients(const std::string& name) {
+  const Words always = {"mrn",       "ssn",       "nhs",         "pid",       "dob",      "accession",
+                        "birthdate", "birthday",  "surname",     "firstname", "lastname", "fullname",
+                        "email",     "patientid", "patientname", "subjectid"};
+  // Otherwise it consists of the following alone, as "Patient ID" does, but not "Patient Age" or "class_name".
+  const Words people = {"patient", "patients", "subject", "participant", "person", "birth", "address"};
+  const Words keys = {"name", "names", "id", "ids", "uid", "number", "no", "nr"};
+  const Words owners = {"pat",  "pt",    "first",  "last",   "full",      "given",
+                        "case", "study", "lesion", "record", "insurance", "phone"};
+  const Words fillers = {"medical", "code", "key", "date", "of"};
+  const Words words = words_of(name);
+  const auto count = [&](const Words& list) {
+    return std::ranges::count_if(words, [&](std::string_view word) { return is_among(ascii_lower(word), list); });
+  };
+  return count(always) > 0 || (count(people) + count(keys) + count(owners) + count(fillers) == std::ssize(words) &&
+                               (count(people) > 0 || (count(keys) > 0 && count(owners) > 0)));
+}
+
 void check_not_identifier(const std::string& name, const std::string& source) {
-  const Words always = {"mrn",       "ssn",         "pid",       "dob",      "accession", "birthdate",
-                        "birthday",  "surname",     "firstname", "lastname", "fullname",  "email",
-                        "patientid", "patientname", "subjectid", "uid"};
-  // A name that consists of these alone, such as "Patient ID", but not "Patient Age" or "class_name".
-  const Words keys = {"patient", "patients", "subject", "participant", "name",   "names",
-                      "id",      "ids",      "record",  "birth",       "address"};
-  const Words fillers = {"first",   "last",   "full", "given", "family", "person", "case", "study", "lesion",
-                         "medical", "number", "no",   "nr",    "code",   "key",    "date", "of",    "s"};
-  bool has_key = false, has_other = false, is_certain = false;
-  for (const std::string_view word : words_of(name)) {
-    const std::string lower = ascii_lower(word);
-    is_certain |= is_among(lower, always);
-    has_key |= is_among(lower, keys);
-    has_other |= !is_among(lower, keys) && !is_among(lower, fillers);
-  }
-  if (is_certain || (has_key && !has_other))
+  if (names_patients(name) || is_among(ascii_lower(name), {"name", "id"}))
     fail_for_identifier('"' + name + '"', source, "it is named like an identifier", "if it is none, rename it");
 }
 
@@ -91,7 +95,8 @@ void check_for_identifiers(RawSplit& split, const ReadOptions& options) {
   if (options.classes.empty() && !split.class_names.empty()) {
     PatientsByValue classes;
     for (size_t i = 0; i < split.labels.size(); ++i) classes[split.labels[i]].insert(groups[i]);
-    check_categories(classes, patients, "the label", "if they are classes, list them with --classes", split);
+    check_categories(classes, patients, /*max_images=*/12, "the label", "if they are classes, list them with --classes",
+                     split);
   }
   std::map<std::string, PatientsByValue> columns;  // A binary attribute is one value of its column.
   for (size_t a = 0, A = annotations.attribute_names.size(); a < A; ++a) {
@@ -105,7 +110,8 @@ void check_for_identifiers(RawSplit& split, const ReadOptions& options) {
       columns[equals == name.npos ? "the list of attributes" : "the column " + name.substr(0, equals)][a] = values[1];
   }
   for (const auto& [what, values] : columns)
-    check_categories(values, patients, what, "if they are categories, merge the rare ones", split);
+    check_categories(values, patients, /*max_images=*/patients / 20, what,
+                     "if they are categories, merge the rare ones", split);
 }
 
 }  // namespace agon

@@ -6,8 +6,9 @@
 
 namespace agon {
 
-/// Throws Error(kData) if `name`, of a column or an array in `source`, is that of an identifier, such as patient_name
-/// or MRN.
+/// Returns true if a column or an array is named like an identifier of people, such as patient_name or MRN.
+bool names_patients(const std::string& name);
+/// Throws Error(kData) if a column or an array in `source` names_patients(), or is called just "name" or "id".
 void check_not_identifier(const std::string& name, const std::string& source);
 
 /// Throws Error(kData) if many patients of `split` have a class or a category of their own, or if a number looks like

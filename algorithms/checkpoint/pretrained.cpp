@@ -188,6 +188,10 @@ StateDict read_weights(const Settings& settings, const Network& network) {
   if (file.metadata("kind") == "agon generator") {
     dict.spec = Generator::open(open_device("cpu", 1), file.path(), /*with_teacher=*/false).spec();
     dict.network = dict.spec.network;
+    if (const auto provenance = UntrustedJson::parse(file.metadata("provenance", "{}"), file.path());
+        provenance.contains("warnings"))
+      for (const Finding::Kind kind : parse_warning_kinds(provenance.at("warnings")))
+        log_warning("warning: the data of {}: {}", file.path(), warning_text(kind));
   }
   return dict;
 }

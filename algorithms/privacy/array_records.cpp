@@ -6,6 +6,7 @@
 #include "datasets/class_names.h"
 #include "datasets/formats/window.h"
 #include "datasets/import/arrays/array_annotations.h"
+#include "datasets/standard/attribute_column.h"
 #include "datasets/standard/path_words.h"
 
 namespace agon {
@@ -120,9 +121,11 @@ Records array_records(const std::vector<NamedArray>& arrays, const std::string& 
   }
   const ArrayElements groups(column("groups", 1, true), source);
   const ElementType& type = named["groups"]->type;
+  const double exact_below = !type.is_float() ? INFINITY : type.bytes == 8 ? 0x1p53 : type.bytes == 4 ? 0x1p24 : 0x1p8;
   for (int64_t row = 0; row < count; ++row)
-    if (type.is_string() ? groups.string(row).empty() : std::isnan(groups.number(row)))
-      records.left_out["have no patient"].push_back(fmt::format("row {}", row));
+    if (type.is_string() ? cell_value(trimmed(groups.string(row))).empty()
+                         : !(std::abs(groups.number(row)) < exact_below))
+      records.left_out["have no patient, or an ID that is too long for a float"].push_back(fmt::format("row {}", row));
     else
       records.items[std::string(reinterpret_cast<const char*>(groups.at(row)), type.bytes)].push_back(row);
   return records;

@@ -4,6 +4,7 @@
 #include <cmath>
 #include <map>
 #include <mutex>
+#include <set>
 
 #include "algorithms/privacy/features.h"
 #include "algorithms/privacy/secure_random.h"
@@ -65,6 +66,7 @@ RecordSums sum_records(const Request& request, const Records& records) {
   const Embedding embedding(request.features);
   RecordSums sums{.values = std::vector<int64_t>(layout.size()), .left_out = records.left_out};
   std::mutex mutex;
+  std::set<uint64_t> all_patients;
   std::vector<std::span<const int64_t>> items;
   for (const auto& [id, own] : records.items) items.emplace_back(own);
   const int64_t count = std::ssize(items);
@@ -72,11 +74,13 @@ RecordSums sum_records(const Request& request, const Records& records) {
     RecordTerm term(layout);
     std::vector<double> features(request.features.size());
     int64_t images = 0, uniform = 0;
+    std::set<uint64_t> patients;
     for (const int64_t item : items[r]) try {
         for (const Sample& sample : records.read(item)) {
           embedding.embed(sample.x, sample.attributes, features);
           term.add(features, sample.label);
           ++images;
+          if (sample.patient != 0) patients.insert(sample.patient);
           uniform += std::ranges::max(sample.x) - std::ranges::min(sample.x) < 2.f / 12;
         }
       } catch (const std::exception& error) {  // If it ended the run, the missing file would reveal this record.
@@ -88,6 +92,7 @@ RecordSums sum_records(const Request& request, const Records& records) {
     sums.records += images > 0;
     sums.images += images;
     sums.uniform_images += uniform;
+    for (const uint64_t patient : patients) sums.splits_patients |= !all_patients.insert(patient).second;
   });
   return sums;
 }

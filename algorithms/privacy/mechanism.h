@@ -21,6 +21,7 @@ struct RecordSums {
   int64_t images = 0;          ///< in them
   int64_t uniform_images = 0;  ///< whose values cover less than a twelfth of the window
   LeftOut left_out;
+  bool splits_patients = false;  ///< a PatientID of DICOM occurs in several records
 };
 
 /// Reads and adds up `records`, in parallel. A file or a row that does not fit `request` contributes zero.

@@ -55,7 +55,8 @@ std::vector<Sample> to_samples(RawSource item, const ItemCells& cells, const Req
     if (!classes.empty() && listed == classes.end())
       fail(ErrorCode::kData, "expected one of data.classes for {}, found {}", cells.name,
            label.empty() ? "no class" : '"' + label + '"');
-    Sample& sample = samples.emplace_back(Sample{{}, attributes, static_cast<int32_t>(listed - classes.begin())});
+    Sample& sample =
+        samples.emplace_back(Sample{{}, attributes, static_cast<int32_t>(listed - classes.begin()), cells.patient});
     images.image(n, pixels.data());
     sample.x.resize(area * C);
     for (int64_t p = 0; p < area; ++p) {

@@ -20,6 +20,7 @@ struct Sample {
   std::vector<float> x;           ///< [H, W, C] in [-1, 1], with the channels of its mask
   std::vector<float> attributes;  ///< [A], normalized
   int32_t label = 0;
+  uint64_t patient = 0;  ///< ImageHeader::patient; only for a warning to the site
 };
 
 /// Lists what contributes nothing, by reason. Only the site is told.
@@ -57,6 +58,7 @@ struct ItemCells {
   std::string name;                  ///< for messages
   std::optional<std::string> label;  ///< empty if there is no such column; the mask then gives the class
   std::vector<double> attributes;    ///< [A]
+  uint64_t patient = 0;              ///< see Sample
 };
 
 /// Converts the decoded images of one item to samples. Throws Error(kData) if they do not fit `request`.

@@ -7,6 +7,7 @@
 #include "algorithms/privacy/accountant.h"
 #include "algorithms/privacy/data_summary.h"
 #include "datasets/class_names.h"
+#include "datasets/identifiers.h"
 #include "datasets/read_options.h"
 #include "engine/config/toml.h"
 #include "engine/text.h"
@@ -87,6 +88,7 @@ Request Request::of(const Settings& settings) {
   const ReadOptions given = read_options(settings);
   const bool is_unlabeled = given.labels == "none" || config_of(settings).gan.conditional == "no";
   check_complete(settings, given, is_unlabeled);
+  for (const std::string& name : split_list(given.attributes)) check_not_identifier(name, "--attributes");
   nlohmann::json keys;
   for (const std::string& key : allowed_keys()) keys[key] = settings.raw(key);
   keys[kAttributesKey] = given.attributes == "none" ? "" : given.attributes;

@@ -92,6 +92,7 @@ struct TableLines {
     const std::string& name = cells.name;
     const ImageHeader header =
         read_image_header(root.read(name, SIZE_MAX).bytes, name, {.slice_axis = options.slice_axis});
+    cells.patient = header.patient;
     if (header.patient != 0 && request.unit == "image")
       fail(ErrorCode::kData, "{} has a PatientID, so it needs the unit group, and its patient in the column group",
            name);
@@ -141,7 +142,7 @@ Records table_records(const std::string& path, const Request& request, const Rea
       leave_out("are not in the split train");
     else if (!has("group"))
       records.items[path_in_tree(table.cell(i, "file_name"), table.root).value_or("")].push_back(i);
-    else if (const std::string& patient = cells[table.columns.at("group")]; patient.empty())
+    else if (const std::string& patient = cells[table.columns.at("group")]; cell_value(trimmed(patient)).empty())
       leave_out("have no patient");
     else
       records.items[patient].push_back(i);

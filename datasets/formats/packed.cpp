@@ -63,18 +63,6 @@ Annotations read_annotations(const SafetensorsFile& file, const DatasetContents&
   return annotations;
 }
 
-Findings read_findings(const SafetensorsFile& file) {
-  if (file.metadata("format") != kFormat) return {};
-  Findings findings =
-      parse_findings(UntrustedJson::parse(file.metadata("findings", "[]"), "the findings in " + file.path()));
-  if (const std::vector<std::string> notes = file.names("notes"); !notes.empty())
-    findings.push_back(
-        {Finding::kEarlierVersion, fmt::format("it is from an earlier version of agon, which did not tell warnings "
-                                               "from notes; convert its source again. Its notes are: {}",
-                                               fmt::join(notes, " "))});
-  return findings;
-}
-
 PixelInfo read_pixel_info(const SafetensorsFile& file) {
   if (!file.metadata("pixels").empty() || file.metadata("notes").empty())
     return PixelInfo::from_json(file.metadata("pixels"), file.path());
@@ -118,6 +106,18 @@ void add_description(SafetensorsWriter& writer, const std::string& source, const
 }
 
 }  // namespace
+
+Findings read_findings(const SafetensorsFile& file) {
+  if (file.metadata("format") != kFormat) return {};
+  Findings findings =
+      parse_findings(UntrustedJson::parse(file.metadata("findings", "[]"), "the findings in " + file.path()));
+  if (const std::vector<std::string> notes = file.names("notes"); !notes.empty())
+    findings.push_back(
+        {Finding::kEarlierVersion, fmt::format("it is from an earlier version of agon, which did not tell warnings "
+                                               "from notes; convert its source again. Its notes are: {}",
+                                               fmt::join(notes, " "))});
+  return findings;
+}
 
 bool is_packed_file(const std::string& path, const ReadOptions& options) {
   if (!path.ends_with(".safetensors")) return false;

@@ -41,4 +41,7 @@ std::string test_sibling(const std::string& path);
 /// Throws Error(kUsage) if test_sibling(path) exists, because it would be mistaken for the test split of `source`.
 void check_no_test_split(const std::string& path, const std::string& source);
 
+/// Returns the findings in a packed file; none for other files. Throws Error(kData) if they are malformed.
+Findings read_findings(const SafetensorsFile& file);
+
 }  // namespace agon

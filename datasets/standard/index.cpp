@@ -46,6 +46,19 @@ std::optional<size_t> mask_column(const Table& table) {
   return std::nullopt;
 }
 
+/// Returns true if `column` holds text, and has another value for each of at least five in the column `ids`.
+bool are_same_ids(const Table& table, size_t column, size_t ids) {
+  std::set<std::string> own, others;
+  std::set<std::pair<std::string, std::string>> pairs;
+  for (const std::vector<std::string>& row : table.rows) {
+    own.insert(row[column]);
+    others.insert(row[ids]);
+    pairs.emplace(row[column], row[ids]);
+  }
+  return pairs.size() >= 5 && own.size() == pairs.size() && others.size() == pairs.size() &&
+         std::ranges::none_of(own, is_numeric_class);
+}
+
 constexpr std::string_view kDicomGroup = "dicom-";  // precedes ImageHeader::patient, in hexadecimal
 
 /// Returns ImageFiles::Entry::group. Spellings of an ID are merged, which is the safe side for a split.
@@ -217,12 +230,14 @@ TableColumns::TableColumns(Table& table, const std::vector<size_t>& files, const
   if (!options.site_column.empty()) site = table.require(options.site_column);
   if (!options.group_column.empty())
     group = table.require(options.group_column);
-  else if (const auto usual = table.find({is_index || table.find({"file_name"}) ? "group" : "patient_id", "patient_id",
-                                          "patientid", "patient", "subject_id"});
+  else if (const auto usual =
+               table.find({is_index ? "group" : "patient_id", "patient_id", "patientid", "patient", "subject_id"});
            is_free(usual))
     group = usual;
-  else if (const auto lesion = table.find({"lesion_id"}); is_free(lesion))
-    guessed_group = lesion;
+  // In a dataset's own table, a group may be a visit or an arm of the study.
+  else if (const auto other = table.find({table.find({"file_name"}) ? "group" : "lesion_id", "lesion_id"});
+           is_free(other))
+    guessed_group = other;
   if (group && group == guessed_group)
     fail(ErrorCode::kUsage,
          "--group-column is guessed_group, but a guess is never a patient; if each value in {} is one person, rename "
@@ -241,11 +256,15 @@ TableColumns::TableColumns(Table& table, const std::vector<size_t>& files, const
   if (options.attributes == "none") columns.clear();
   for (const size_t column : columns) attributes_.try_emplace(column, table, column);
 
+  if (guessed_group && guessed_group == table.find({"group"}) &&
+      (guessed_group == label || attributes_.contains(*guessed_group)))
+    guessed_group.reset();
+
   std::vector<std::string> used, unused;
   for (size_t column = 0; column < given; ++column)
     if (column == label || column == site || attributes_.contains(column))
       check_may_publish(column);
-    else if (is_index && is_free(column) && !table.is_unnamed(column) && given == table.columns.size())
+    else if (is_free(column) && !table.is_unnamed(column) && given == table.columns.size())
       unused.push_back(table.columns[column]);
   for (const auto& [column, attribute] : attributes_)
     used.push_back(table.columns[column] + (attribute.blanks_mean_no() ? " (a blank means no)" : ""));
@@ -254,7 +273,12 @@ TableColumns::TableColumns(Table& table, const std::vector<size_t>& files, const
   if (label && *label < given && (!is_index || table.columns[*label] != "label"))
     note(fmt::format("The labels are from column {} of {}", table.columns[*label], file));
   if (!used.empty()) note(fmt::format("The attributes are from {:.300} of {}", format_list(used), file));
-  if (!unused.empty())
+  if (const auto patient = std::ranges::find_if(unused, names_patients); !group && patient != unused.end())
+    note(
+        fmt::format("The column {0} seems to name patients, but is not read; to keep their images together, pass "
+                    "--group-column {0}",
+                    shell_quote(*patient)));
+  if (is_index && !unused.empty())
     note(fmt::format("These columns are not read: {:.300}; --labels and --attributes name those to use",
                      format_list(unused)));
   if (const auto key = group ? group : guessed_group;
@@ -301,11 +325,21 @@ void TableColumns::check_may_publish(size_t column) const {
          "choose another",
          printable(name), table_.name);
   check_not_identifier(name, table_.name);
+  for (size_t other = 0; other < table_.columns.size() && !group;
+       ++other)  // With groups, check_for_identifiers() tells.
+    if (names_patients(table_.columns[other]) && are_same_ids(table_, column, other))
+      fail(ErrorCode::kData, "the column \"{}\" of {} tells patients apart, as \"{}\" does; choose another",
+           printable(name), table_.name, printable(table_.columns[other]));
 }
 
 IndexRow TableColumns::read(size_t i) const try {
   const std::vector<std::string>& cells = table_.rows[i];
   const auto value = [&](std::optional<size_t> column) { return column ? cell_value(cells[*column]) : ""; };
+  for (size_t column = 0; column < cells.size(); ++column)  // Such a cell may have swallowed whole rows.
+    if ((column == label || column == site || attributes_.contains(column)) &&
+        cells[column].find_first_of("\r\n") != std::string::npos)
+      fail(ErrorCode::kData, "expected one line in the column {} of row {}, found several; look for a stray quote",
+           printable(table_.columns[column]), table_.numbers[i]);
   IndexRow row{.label = label && !table_.class_names.empty() ? normalized_name(cells[*label]) : value(label),
                .group = value(group).empty() ? "" : cells[*group],
                .guessed_group = value(guessed_group),
@@ -460,8 +494,10 @@ void read_dicom_patients(Index& index) {
       if (error.code() != ErrorCode::kData) throw;
     }
   });
-  if (const std::set distinct(patients.begin(), patients.end()); distinct.size() - distinct.count(0) < 2)
-    return;  // A patient that all files share is a placeholder.
+  if (const std::set distinct(patients.begin(), patients.end()); distinct.size() - distinct.count(0) == 1)
+    return index.findings.push_back({Finding::kLayout,
+                                     "The files have only one PatientID, which may be a placeholder; a private run "
+                                     "needs the patients in a column group"});
   for (size_t i = 0; i < patients.size(); ++i) {
     if (patients[i] == 0) continue;
     index.rows[i].group = fmt::format("{}{:016x}", kDicomGroup, patients[i]);

@@ -202,6 +202,22 @@ class Identifiers(Case):
     def test_without_patients_rare_classes_get_a_warning(self):
         self.agon(f"data info {table('t.csv', file_name=self.files, label=self.names)}", 0, "warning: the label has 30 rare values")
 
+    def test_an_unread_identifier_gives_another_away(self):
+        self.agon(f"data info {table('t.csv', file_name=self.files, label=self.names, mrn=self.patients)}", 3, "tells patients apart")
+
+    def test_a_label_cannot_swallow_other_cells(self):
+        Path("t.csv").write_text('file_name,patient_name,label\nd/0.png,Doe,"a\nd/1.png,Roe,a"\n')
+        self.agon("data info t.csv", 3, "row 2", "stray quote")
+
+    def test_an_index_keeps_the_patients_of_a_table(self):
+        columns = {"file_name": [Path(file).name for file in self.files], "label": ["a"] * 90, "group": ["control", "treated"] * 45}
+        table("d/metadata.csv", **columns, patient_id=self.patients)
+        self.agon("data index d --out a.csv")
+        self.agon("data info a.csv --hold-out no", 0, "30 groups")
+        table("d/metadata.csv", **columns, mrn=self.patients)
+        self.agon("data index d --out b.csv", 0, "--group-column mrn", "guessed_group")
+        self.agon("data info d --labels metadata.csv:group", 0, "treated")
+
     def test_an_index_keeps_the_patients_of_dicom_files(self):
         for i in range(90):
             image(f"export/S{i}0/I0.dcm", f"P{i // 3}")
@@ -236,6 +252,8 @@ class Warnings(Case):
         self.agon("data split d.safetensors parts --workers 1", 0, "burned")
         self.agon(f"train --data parts/worker-0.safetensors --workers 1 --quiet --out run {FAST}", 0, "burned")
         self.agon("export run --out model/", 0, "burned")
+        self.agon(f"train --data d --labels none --workers 1 --out tuned {FAST} generator.init_from=run", 0, "Samples may show it")
+        self.agon("summarize --data d.safetensors --size 8 --channels 1 --labels none --trust-server --out s.safetensors", 3, "burned")
         self.agon(f"release run --out release {AUDIT}", 0, "burned")
         for file in "run/config.toml", "model/README.md", "release/README.md", "release/audit.html":
             self.assertIn("burned", Path(file).read_text(), file)

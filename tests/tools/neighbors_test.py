@@ -126,7 +126,7 @@ class RandomStudy:
         self.columns = ["file_name", *filter(self.has.get, self.has)]
         self.random.shuffle(self.columns)
         # Readers have merged each of these with another.
-        self.ids = ["3.1", "3.10", "3", "03", "3.0", "p 1", "P_1", "p-1", "p 1 ", "é", "e\u0301", "NA"] if self.texts else [10**17 + i for i in range(12)]
+        self.ids = ["3.1", "3.10", "3", "03", "3.0", "p 1", "P_1", "p-1", "p 1 ", "é", "e\u0301", "-3"] if self.texts else [10**17 + i for i in range(12)]
         self.random.shuffle(self.ids)
         self.files = itertools.count()
 
@@ -160,7 +160,7 @@ class RandomStudy:
 
     def line(self, patient, either):
         image = pixels(self.random.getrandbits(30))
-        cells = {"file_name": self.file(image, either), "mask": self.file(image // 128, either), "group": either(patient, f'"{patient}"', ""),
+        cells = {"file_name": self.file(image, either), "mask": self.file(image // 128, either), "group": either(patient, f'"{patient}"', "", "NA"),
                  "label": either(self.pick("a", "a", "b", "0"), "", "-1", "masks", "a|b", '"a', 'a"', "\udcff", "a\r", "\0", "=a"),
                  "age": either("40", "", "old", "1e999", "nan", "-inf", '"1,5"'), "split": either("train", "test", "", "?")}
         line = ",".join(map(cells.get, self.columns))
@@ -264,7 +264,7 @@ class InputTest(Case):
 
     def test_a_bad_line_affects_no_other_and_is_told_to_the_site(self):
         sums = self.release(write_table(LINES))
-        bad = ['70.png,"a,Q', "71.png,-1,Q", "72.png,a,Q,surplus", "73.png,a,", "../x.png,a,Q"]
+        bad = ['70.png,"a,Q', "71.png,-1,Q", "72.png,a,Q,surplus", "73.png,a,NA", "../x.png,a,Q"]
         np.testing.assert_array_equal(self.release(write_table(bad + LINES + ['74.png,a",Q'])), sums)
         for text in "60 patients", "3 that are malformed: line 2; line 4", "2 that do not fit", "1 that have no patient":
             self.assertIn(text, self.said)
@@ -283,6 +283,10 @@ class InputTest(Case):
         self.release(write_arrays([(pixels(i), 0, 10**17 + i // 2) for i in range(8)], ("images", "labels", "groups")))
         self.assertEqual(self.records, 4)
 
+    def test_ids_that_floats_have_merged_are_no_patients(self):
+        self.release(write_arrays([(pixels(1), 0, patient) for patient in (1, 2, np.nan, 10**17, 10**17 + 1)], ("images", "labels", "groups")))
+        self.assertEqual(self.records, 2)
+
     def test_an_image_with_several_lines_is_one_record(self):
         self.release(write_table(["1.png,a", "./1.png,b", "2.png,a"], "file_name,label"), ABC)
         self.assertEqual(self.records, 2)
@@ -293,6 +297,7 @@ class InputTest(Case):
         for column in "note", "patient_id", "Group", "label":
             self.refuse(write_table(LINES, f"file_name,label,{column}"), 3, f'"{column}"', ABC + " --unit image")
         self.refuse(write_table(LINES) + " --group-column label", 2, "fixed names")
+        self.refuse(write_table(LINES, "file_name,label,mrn"), 3, "tells patients apart", ABC + " --unit image --attributes mrn")
 
     def test_the_unit_comes_from_the_site(self):
         pathlib.Path("request.toml").write_text('privacy.unit = "image"')
@@ -333,6 +338,8 @@ class InputTest(Case):
         self.assertRegex(self.said, "4 patients .* 12 images\n.*2 that have no patient")
         self.release(write_table([f"{path},a" for path, _ in files], "file_name,label"), ABC + " --unit image")
         self.assertRegex(self.said, "2 records .*\n.*12 that do not fit.*has a PatientID")
+        self.release(write_table([f"{path},a,{path}" for path, _ in files]))
+        self.assertIn("one PatientID are in several groups", self.said)
 
     def test_a_guessed_group_is_no_patient(self):
         write_files([(f"a/patient{i // 3}/{i}.png", png(pixels(i))) for i in range(30)])

@@ -113,7 +113,8 @@ std::string data_rows(const SamplingSpec& spec, const std::optional<Provenance>&
     if (images > 0)
       add("Size", format_count(images) + " samples" +
                       (provenance->sites > 0 ? fmt::format(", at {} sites", provenance->sites) : ""));
-    if (provenance->pretrained) add("Initial weights", "from another model, with its own training data");
+    if (provenance->pretrained)
+      add("Initial weights", "from another model, with its own training data, whose warnings apply too");
   }
   add(spec.pixels.depth > 0 ? "Height x width x depth" : "Height x width x channels",
       fmt::format("{} x {} x {}", spec.sample.height, spec.sample.width, spec.sample.channels));
@@ -133,9 +134,10 @@ std::string audit_section(const SamplingSpec& spec, const json& record) {
   if (record.is_null())
     return "**These weights have not been audited.** Their samples may copy training images; `agon audit` looks for "
            "that.\n";
-  std::string text =
-      fmt::format("The verdict is **{}**, for {} samples. Passing an audit is not a privacy guarantee.\n\n",
-                  markdown_text(record.at("verdict")), markdown_text(record.value("samples", json())));
+  std::string text = fmt::format(
+      "The verdict is **{}**, for {} samples. Passing an audit is not a privacy guarantee, and does not show that the "
+      "names above identify nobody.\n\n",
+      markdown_text(record.at("verdict")), markdown_text(record.value("samples", json())));
   if (record.at("verdict") != "pass")
     text +=
         "**The audit could not rule out a leak.** A person must weigh these findings before this folder is passed "

@@ -352,8 +352,9 @@ SamplingSpec export_onnx(const std::string& source, const std::string& out, cons
   show_model_text(generator.spec(), frontend);
   generator.save_onnx(out);
   if (generator.teacher())
-    frontend.print("agon: {} come from the teacher; export the run's {} too\n",
-                   generator.spec().annotations.mask_values.empty() ? "soft labels" : "masks", kTeacherFile);
+    frontend.print("agon: {} come from the teacher; export the run's {} too{}\n",
+                   generator.spec().annotations.mask_values.empty() ? "soft labels" : "masks", kTeacherFile,
+                   is_federated(generator.spec().provenance) ? ", but only if all sites agree" : "");
   return generator.spec();
 }
 

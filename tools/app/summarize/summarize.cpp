@@ -106,6 +106,10 @@ RecordSums sum_and_report(const DataSummary& summary, const Records& records, co
   }
   if (2 * sums.uniform_images > sums.images) warn("most images are nearly uniform; check that data.window suits them");
   for (const std::string& warning : records.warnings) warn(warning);
+  if (sums.splits_patients)
+    warn(
+        "files with one PatientID are in several groups; unless it is a placeholder, epsilon does not protect that "
+        "patient");
   if (request.epsilon == 0) return sums;
   if (request.delta * static_cast<double>(sums.records) >= 1)
     warn(fmt::format("privacy.delta is {:g}, but should be less than 1 / {} records", request.delta, sums.records));

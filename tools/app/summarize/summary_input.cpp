@@ -6,6 +6,8 @@
 #include <cmath>
 
 #include "datasets/formats/links.h"
+#include "datasets/formats/packed.h"
+#include "datasets/formats/report.h"
 #include "datasets/formats/window.h"
 #include "datasets/import/arrays/arrays.h"
 #include "datasets/standard/file_tree.h"
@@ -87,12 +89,17 @@ std::vector<NamedArray> built_in_arrays(const std::string& name) {
 }
 
 /// Returns the arrays of a safetensors file. A packed dataset numbers its labels; each gets its own text back here.
-std::vector<NamedArray> packed_arrays(const std::string& path, const Request& request) {
+std::vector<NamedArray> packed_arrays(const std::string& path, const Request& request, const ReadOptions& options) {
   const SafetensorsFile file = SafetensorsFile::open(path);
   if (file.metadata("groups") == "guessed")
     fail(ErrorCode::kData,
          "{} has groups that were guessed, so neither its images nor its groups are known to be patients; summarize a "
          "table of the original files",
+         path);
+  const Findings warnings = warnings_among(read_findings(file));
+  ReadingReport::add(path, warnings);
+  if (warning_kinds(warnings).contains(Finding::kBurnedInText) && !options.keep_burned_in_text)
+    fail(ErrorCode::kData, "{} has images with burned-in text; convert it without them, or pass --keep-burned-in-text",
          path);
   check_window_allowed(PixelInfo::from_json(file.metadata("pixels"), path), request.reading, path);
   if (const auto own = file.names("attribute_names"), named = request.annotations.attribute_names();
@@ -148,9 +155,14 @@ void check_summary_input(const std::string& path, const ReadOptions& options, co
 }
 
 Records open_records(const std::string& path, const Request& request, const ReadOptions& options) {
+  if (options.keep_burned_in_text)
+    ReadingReport::add(path,
+                       {{Finding::kBurnedInText,
+                         "images that declare identifying text to be burned into their pixels are summarized too"}});
   if (path.ends_with(".csv")) return table_records(path, request, options);
   if (is_synthetic(path)) return array_records(built_in_arrays(path), path, request);
-  std::vector<NamedArray> arrays = path.ends_with(".safetensors") ? packed_arrays(path, request) : arrays_in_file(path);
+  std::vector<NamedArray> arrays =
+      path.ends_with(".safetensors") ? packed_arrays(path, request, options) : arrays_in_file(path);
   if (path.ends_with(".npy") && arrays.size() == 1) arrays[0].name = "images";  // It has no name of its own.
   return array_records(arrays, path, request);
 }
