@@ -172,7 +172,8 @@ void Client::abort(int exit_code) {
   if (!is_site() && state_ == ConnectionState::kConnected) {
     post(make_frame(&ClientFrame::set_abort, exit_code));
     std::unique_lock lock(mutex_);  // the coordinator's abort normally terminates this process first
-    changed_.wait_for(lock, std::chrono::seconds(3), [&] { return state_ != ConnectionState::kConnected; });
+    const Seconds limit = Seconds(3) + (has_sites_ ? kGracePeriod : Seconds::zero());
+    changed_.wait_for(lock, limit, [&] { return state_ != ConnectionState::kConnected; });
   }
   std::_Exit(exit_code);
 }

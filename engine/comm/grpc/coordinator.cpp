@@ -97,15 +97,17 @@ void Coordinator::on_close(const PeerPtr& peer) {
 void Coordinator::tick() {
   const auto lock = enter();
   const Seconds elapsed = std::min<Seconds>(now_ - std::exchange(last_tick_, now_), 3 * kHeartbeatInterval);
-  // The other ranks get a second to exit first, because a broken stream discards unread frames.
-  if (exit_code_ && (all_disconnected() || now_ - aborted_at_ > Seconds(1))) stop();
+  // The other ranks get time to leave first, because a broken stream discards unread frames.
+  if (exit_code_ && (all_disconnected() || now_ - aborted_at_ > (launched_ ? Seconds(1) : kGracePeriod))) stop();
   if (stopping_) return;
   for (const PeerPtr& peer : std::vector(peers_)) {
     if (!peer->connected) continue;
+    // Nobody waits for a site after the final barrier, and removing it would discard its last frames.
+    const bool may_be_silent = launched_ ? peer->is_waiting : all_ready_;
     if (is_stranger(peer) && !has_request(peer)) {
       if (now_ - peer->connected_at > kJoinTimeout)
         refuse(peer, "it did not ask to take part in time", ErrorCode::kRun);
-    } else if (now_ - peer->last_seen > timeout_ && !(launched_ && peer->is_waiting)) {
+    } else if (now_ - peer->last_seen > timeout_ && !may_be_silent) {
       remove(peer, fmt::format("sent no heartbeat for {} s", timeout_.count()));
     } else if (!launched_ && peer->sink->backlog() > max_backlog(size())) {
       penalize(peer, "did not read what it was sent");
@@ -529,8 +531,10 @@ void Coordinator::abort(int exit_code) {
   stopping_ = true;
   exit_code_ = exit_code;
   aborted_at_ = now_;
-  for (const PeerPtr& peer : peers_)
+  for (const PeerPtr& peer : peers_) {
+    if (launched_) peer->sink->drop_data();
     if (peer->rank > 0) peer->sink->send(make_frame(&ServerFrame::set_abort, exit_code));
+  }
 }
 
 void Coordinator::stop() {

@@ -72,6 +72,16 @@ Listener::Listener(const Address& address, int sites, OnAccept on_accept, InUse 
   if (is_wildcard && !problem.empty()) problem = bind_all("0.0.0.0", address.port);
   if (!problem.empty())
     fail(ErrorCode::kUsage, "the server cannot listen at {}:{}: {}", address.host, address.port, problem);
+  start_polling();
+}
+
+void Listener::stop_accepting() {
+  thread_ = {};
+  listeners_.clear();
+  start_polling();
+}
+
+void Listener::start_polling() {
   thread_ = std::jthread([this](std::stop_token stop) {
     while (!stop.stop_requested()) poll_once();
   });

@@ -23,6 +23,9 @@ class Listener {
   /// Throws Error(kUsage) if it cannot.
   Listener(const Address& address, int sites, OnAccept on_accept, InUse in_use);
 
+  /// Closes the port. Idle connections are still closed when they are due.
+  void stop_accepting();
+
  private:
   /// Owns a file descriptor, or -1.
   struct File {
@@ -43,6 +46,8 @@ class Listener {
 
   /// Listens at every IP address of `host`. Returns the system's error text if it can at none, or "".
   std::string bind_all(const std::string& host, uint16_t port);
+  /// Starts the thread that calls poll_once().
+  void start_polling();
   /// Waits a moment for a new connection, and closes the idle ones that are due.
   void poll_once();
   /// Accepts a connection if that leaves enough file descriptors for the run.

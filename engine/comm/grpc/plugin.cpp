@@ -140,14 +140,14 @@ class RootClient final : public Client, public Relay, private grpc::CallbackGene
       listener_.emplace(options.address, options.sites, hand_over, [this] { return coordinator_.addresses_in_use(); });
     ticker_ = start_ticking([this] { coordinator_.tick(); });
     reviewer_ = std::jthread([this](std::stop_token stop) {
-      while (coordinator_.wait_for_request(stop)) coordinator_.review_request();
+      while (!stop.stop_requested() && coordinator_.wait_for_request(stop)) coordinator_.review_request();
     });
     if (!credentials_.revocations.empty())
       revoker_ = start_ticking([this] {
         for (const Coordinator::PeerPtr& peer : revocations_.take_revoked()) coordinator_.revoke(peer);
       });
   }
-  ~RootClient() override { shut_down(); }
+  ~RootClient() override { shut_down(Seconds::zero()); }  // sites reconnect, whatever they have missed
 
   void exchange(std::span<const Outgoing> out, std::span<const Incoming> in) override {
     std::vector<Message> messages;
@@ -177,7 +177,22 @@ class RootClient final : public Client, public Relay, private grpc::CallbackGene
   void wait_for_root() override {
     coordinator_.finish();
     wait_until(2 * timeout_.load(), [&] { return coordinator_.all_disconnected(); });
-    shut_down();  // now, because OpenSSL cleans up at exit before static destructors run
+    // Shuts down now, because OpenSSL cleans up at exit before static destructors run.
+    shut_down(launched_ ? Seconds::zero() : kGracePeriod);
+  }
+
+  /// Closes the port and all connections. That discards unread frames, so gRPC first waits up to `grace` for each peer
+  /// to end its stream and to acknowledge a ping.
+  void shut_down(Seconds grace) {
+    if (!server_) return;
+    if (listener_) listener_->stop_accepting();
+    revoker_ = {};
+    reviewer_ = {};  // answers the request that is under review
+    ticker_ = {};
+    coordinator_.stop();
+    std::exchange(server_, nullptr)
+        ->Shutdown(std::chrono::system_clock::now() + std::chrono::ceil<std::chrono::milliseconds>(grace));
+    listener_.reset();  // only now: it drops a peer that blocks gRPC's last write by not reading
   }
 
  private:
@@ -210,14 +225,6 @@ class RootClient final : public Client, public Relay, private grpc::CallbackGene
     if (refusal.empty() && !credentials_.revocations.empty()) revocations_.watch(peer, pem);
     stream->read();
     return stream.get();
-  }
-  void shut_down() {
-    listener_.reset();
-    ticker_ = {};
-    revoker_ = {};
-    coordinator_.stop();
-    reviewer_ = {};
-    if (server_) std::exchange(server_, nullptr)->Shutdown(std::chrono::system_clock::now());
   }
 
   const bool launched_;
@@ -367,7 +374,10 @@ std::shared_ptr<Communicator> open_server(const Address& address, int sites, OnJ
                                           const std::vector<std::string>& known) {
   auto root = std::make_shared<RootClient>(
       Coordinator::Options{address, sites, std::move(on_join), std::move(on_leave), late, known, report_exit_code});
-  if (address.start_timeout > 0 && !root->starts_within(Seconds(address.start_timeout))) throw SitesAbsent();
+  if (address.start_timeout > 0 && !root->starts_within(Seconds(address.start_timeout))) {
+    root->shut_down(kGracePeriod);  // delivers the refusals
+    throw SitesAbsent();
+  }
   root->wait_for_start();
   return root;
 }

@@ -20,6 +20,7 @@ using wire::ServerFrame;
 inline constexpr int kProtocolVersion = wire::VERSION_CURRENT;
 inline constexpr std::chrono::milliseconds kHeartbeatInterval(100);
 inline constexpr Seconds kInitialTimeout(10);  ///< for heartbeats, until Communicator::enable_fault_tolerance()
+inline constexpr Seconds kGracePeriod(10);     ///< for sites to confirm the last frames of a server that exits
 inline constexpr int kMaxRanks = 1 << 16;
 inline constexpr int64_t kMaxIteration = int64_t{1} << 60;  ///< leaves room for additions
 inline constexpr int kMaxFrameBytes = 4 << 20;
@@ -71,7 +72,7 @@ template <class Frame>
 class Sink {
  public:
   virtual ~Sink() = default;
-  /// Queues a frame. Other frames overtake queued Data frames.
+  /// Queues a frame. Other frames overtake queued Data frames, except for the coordinator's Abort.
   virtual void send(Frame frame) = 0;
   /// Ends the connection. A client throws `reason`. Queued and later frames are dropped.
   virtual void close(const Error& reason) = 0;

@@ -34,7 +34,8 @@ class Stream : public Reactor, public Sink<Out> {
     if (closed_ || writes_ended_) return;
     sent_[kind_name(frame)] += bytes.size();
     backlog_ += bytes.size() + kChunkOverhead;
-    (frame.has_data() ? data_ : control_).push_back(bytes);
+    const bool is_last = std::is_same_v<Out, ServerFrame> && frame.has_abort();  // the data may say why the run failed
+    (frame.has_data() || is_last ? data_ : control_).push_back(bytes);
     if (writing_ == 0) write();
   }
   void drop_data() override {

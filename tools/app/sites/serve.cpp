@@ -3,6 +3,7 @@
 #include <sys/resource.h>
 
 #include <algorithm>
+#include <chrono>
 #include <filesystem>
 #include <map>
 #include <memory>
@@ -258,7 +259,8 @@ void dismiss_sites(Address address, const std::set<std::string>& sites, const Er
          sites.contains(request.name) ? error.what() : "ask its operator");
   };
   address.start_timeout = 1.5;
-  for (int attempt = 0; attempt < 10 && !untold.empty(); ++attempt) try {
+  const auto deadline = std::chrono::steady_clock::now() + std::chrono::seconds(15);
+  while (!untold.empty() && std::chrono::steady_clock::now() < deadline) try {
       open_server(address, static_cast<int>(sites.size()), refuse);
     } catch (const SitesAbsent&) {
     }
