@@ -54,6 +54,9 @@ struct Address {
   /// Holds the server's record of each site. Copies share it, so that a ban still holds when open_server() is called
   /// again.
   std::shared_ptr<std::map<std::string, SiteConduct>> conduct = std::make_shared<std::map<std::string, SiteConduct>>();
+  /// Returns whether the operator has asked the server to stop, on any thread. If so, Communicator::abort() makes the
+  /// sites throw RunEnded instead of RootFailure.
+  std::function<bool()> stop_requested = [] { return false; };
 };
 
 /// Holds what a site sends to the server when it connects.
@@ -104,6 +107,16 @@ struct JoinResponse {
 class ServerUnreachable : public Error {
  public:
   using Error::Error;
+};
+
+/// Signals to a site that the run has finished or was stopped without it, so that reconnecting is pointless. Both
+/// join_server() and the communicator throw it.
+class RunEnded : public Error {
+ public:
+  RunEnded()
+      : Error(ErrorCode::kRun,
+              "the server has ended the run before this site received the generator; ask its operator for the "
+              "generator, or run agon join again if the run is resumed") {}
 };
 
 /// Joins the server at `address`, and blocks until the run starts. A check request returns as soon as the server

@@ -454,8 +454,10 @@ class HostileServer(Test):
                 self.assertIn("the server violated the protocol: it sent " + violation, run.log("a"))
 
     def test_chooses_the_exit_code(self):
-        run = Run(self, 1).join("a", down=once("start", lambda frame: [frame, wire.ServerFrame(abort=0)]))
+        run = Run(self, 1).join("a", down=once("start", lambda frame: [frame, wire.ServerFrame(abort=7)]))
         run.wait_for("a", "reconnecting")
+        run = Run(self, 1).join("a", down=once("start", lambda frame: [frame, wire.ServerFrame(abort=0)]))
+        self.assertEqual(run.exit_code("a"), 4, run.log("a"))
 
     def test_restarts_before_it_has_answered(self):
         answers = []

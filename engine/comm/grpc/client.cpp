@@ -160,6 +160,7 @@ void Client::check_failures(bool wait) {
 }
 
 void Client::throw_failure() const {
+  if (state_ == ConnectionState::kEnded) throw RunEnded();
   if (state_ == ConnectionState::kEvicted || state_ == ConnectionState::kViolated)
     throw Evicted(close_reason_->code(), close_reason_->what());
   if (state_ == ConnectionState::kBroken)
@@ -181,6 +182,7 @@ void Client::abort(int exit_code) {
 std::string Client::wait_for_response() {
   std::unique_lock lock(mutex_);
   changed_.wait(lock, [&] { return payload_ || close_reason_; });
+  if (!payload_ && state_ == ConnectionState::kEnded) throw RunEnded();
   if (!payload_ || state_ == ConnectionState::kViolated) throw *close_reason_;
   return *payload_;
 }
@@ -193,6 +195,7 @@ bool Client::starts_within(std::chrono::duration<double> limit) {
 int64_t Client::wait_for_start() {
   std::unique_lock lock(mutex_);
   changed_.wait(lock, [&] { return size_ > 0 || close_reason_; });
+  if (state_ == ConnectionState::kEnded) throw RunEnded();
   if (size_ == 0 || state_ == ConnectionState::kViolated) throw *close_reason_;
   return iteration_;
 }
@@ -201,7 +204,7 @@ void Client::wait_for_root() {
   std::unique_lock lock(mutex_);
   changed_.wait(lock, [&] { return done_ || state_ != ConnectionState::kConnected; });
   // Eviction after the final barrier is harmless.
-  if (state_ == ConnectionState::kViolated || (state_ == ConnectionState::kBroken && !done_)) throw_failure();
+  if (state_ == ConnectionState::kViolated || (state_ != ConnectionState::kEvicted && !done_)) throw_failure();
 }
 
 Error Client::on_close(const Error& reason, bool evicted) {
@@ -214,10 +217,14 @@ Error Client::on_close(const Error& reason, bool evicted) {
 }
 
 void Client::reject(std::unique_lock<std::mutex>& lock, const std::string& violation) {
-  close_reason_.emplace(ErrorCode::kData,
-                        fmt::format("the server violated the protocol: it sent {}; contact its operator", violation));
-  state_ = ConnectionState::kViolated;
-  const Error reason = *close_reason_;
+  disconnect(
+      lock, ConnectionState::kViolated,
+      {ErrorCode::kData, fmt::format("the server violated the protocol: it sent {}; contact its operator", violation)});
+}
+
+void Client::disconnect(std::unique_lock<std::mutex>& lock, ConnectionState state, const Error& reason) {
+  close_reason_ = reason;
+  state_ = state;
   lock.unlock();
   hang_up(reason);
   changed_.notify_all();
@@ -226,6 +233,8 @@ void Client::reject(std::unique_lock<std::mutex>& lock, const std::string& viola
 void Client::on_frame(ServerFrame frame) {
   std::unique_lock lock(mutex_);
   if (close_reason_ || frame.has_heartbeat()) return;
+  if (is_site() && frame.has_abort() && frame.abort() == 0)  // valid in any state; hanging up confirms it
+    return disconnect(lock, ConnectionState::kEnded, RunEnded());
   if (const char* const violation = apply(frame)) return reject(lock, violation);
   const int64_t answer = answer_;
   lock.unlock();

@@ -52,7 +52,7 @@ class Client : public Communicator {
  protected:
   /// Sends a frame to the coordinator. Is never called with mutex_ locked.
   virtual void send_frame(ClientFrame frame) = 0;
-  /// Ends the connection after a violation of the protocol, and drops the frames that are queued.
+  /// Ends the connection after a violation of the protocol or the end of the run, and drops the frames that are queued.
   virtual void hang_up([[maybe_unused]] const Error& reason) {}
   /// Returns whether the connection has not ended.
   bool is_open() const { return state_ == ConnectionState::kConnected; }
@@ -62,7 +62,7 @@ class Client : public Communicator {
   std::atomic<Seconds> timeout_ = kInitialTimeout;
 
  private:
-  enum class ConnectionState { kConnected, kBroken, kEvicted, kViolated };
+  enum class ConnectionState { kConnected, kBroken, kEvicted, kViolated, kEnded };
   /// Holds the data exchanged with one rank in one generation. Amounts are window costs.
   struct Link {
     std::deque<std::string> inbox;
@@ -81,6 +81,8 @@ class Client : public Communicator {
   /// Ends the connection because the coordinator has sent `violation`, and unlocks `lock`. From then on nothing is
   /// sent, and every call that communicates throws Evicted with the code kData.
   void reject(std::unique_lock<std::mutex>& lock, const std::string& violation);
+  /// Enters the final `state`, unlocks `lock`, and hangs up.
+  void disconnect(std::unique_lock<std::mutex>& lock, ConnectionState state, const Error& reason);
   /// Calls send_frame(), unless the coordinator has violated the protocol.
   void post(ClientFrame frame);
   /// Sends the first of `chunks` in one frame, and removes them.
@@ -91,7 +93,7 @@ class Client : public Communicator {
   void wait(std::unique_lock<std::mutex>& lock, const auto& ready);
   /// Returns whether a failure is unhandled or the connection has ended.
   bool has_failure() const { return failures_ != generation_ || state_ != ConnectionState::kConnected; }
-  /// Throws Evicted, RootFailure or ProcessFailure, depending on the connection state.
+  /// Throws RunEnded, Evicted, RootFailure or ProcessFailure, depending on the connection state.
   [[noreturn]] void throw_failure() const;
 
   const bool is_root_;

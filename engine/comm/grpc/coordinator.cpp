@@ -53,6 +53,7 @@ void Coordinator::on_connect(const PeerPtr& peer, const std::string& refusal) {
   peer->connected_at = peer->last_seen = now_;
   peers_.push_back(peer);
   if (!refusal.empty()) return refuse(peer, refusal, ErrorCode::kUsage, "");
+  if (dismissed_all_ || (done_ && stopping_ && !launched_)) dismiss(*peer);
   if (std::ssize(peers_) <= options_.sites + kMaxStrangers) return;
   // The oldest of the certificate that has the most gives way, so that nobody can lock the sites out.
   std::map<std::string, int> streams;
@@ -98,7 +99,8 @@ void Coordinator::tick() {
   const auto lock = enter();
   const Seconds elapsed = std::min<Seconds>(now_ - std::exchange(last_tick_, now_), 3 * kHeartbeatInterval);
   // The other ranks get time to leave first, because a broken stream discards unread frames.
-  if (exit_code_ && (all_disconnected() || now_ - aborted_at_ > (launched_ ? Seconds(1) : kGracePeriod))) stop();
+  const bool have_left = dismissed_all_ ? peers_.empty() : all_disconnected();
+  if (exit_code_ && (have_left || now_ - aborted_at_ > (launched_ ? Seconds(1) : kGracePeriod))) stop();
   if (stopping_) return;
   for (const PeerPtr& peer : std::vector(peers_)) {
     if (!peer->connected) continue;
@@ -517,7 +519,10 @@ void Coordinator::finish() {
   const auto lock = enter();
   done_ = true;
   for (const PeerPtr& peer : std::vector(peers_))
-    if (!peer->confirmed) remove(peer, "rejoined after the run had ended");
+    if (peer->is_waiting || !peer->confirmed) {
+      dismiss(*peer);
+      forget(peer, "was rejoining when the run ended");
+    }
   broadcast(make_frame(&ServerFrame::set_done, true));
 }
 
@@ -531,21 +536,32 @@ void Coordinator::abort(int exit_code) {
   stopping_ = true;
   exit_code_ = exit_code;
   aborted_at_ = now_;
+  dismissed_all_ = options_.address.stop_requested();
   for (const PeerPtr& peer : peers_) {
     if (launched_) peer->sink->drop_data();
-    if (peer->rank > 0) peer->sink->send(make_frame(&ServerFrame::set_abort, exit_code));
+    if (dismissed_all_)
+      dismiss(*peer);
+    else if (peer->rank > 0)
+      peer->sink->send(make_frame(&ServerFrame::set_abort, exit_code));
   }
 }
 
 void Coordinator::stop() {
   const auto lock = enter();
   stopping_ = true;
+  for (const PeerPtr& peer : peers_)
+    if (done_ && !launched_ && peer->rank < 0) dismiss(*peer);  // its join request will not be answered
   while (!peers_.empty()) disconnect(peers_.back(), "was connected when the server stopped");
   flush_audit();
   if (exit_code_) root_->sink->send(make_frame(&ServerFrame::set_abort, *exit_code_));
 }
 
 // ---- Leaving --------------------------------------------------------------------------------------------------------
+
+void Coordinator::dismiss(const Peer& peer) {
+  peer.sink->drop_data();
+  peer.sink->send(make_frame(&ServerFrame::set_abort, 0));
+}
 
 void Coordinator::refuse(PeerPtr peer, const std::string& reason, ErrorCode code, const char* prefix) {
   if (audit("refused", *peer, {{"reason", reason}}))

@@ -79,7 +79,7 @@ class Coordinator {
   void enable_fault_tolerance(Seconds timeout);
   /// Notes that all ranks have readmitted `ranks`, unless `generation` has ended.
   void confirm_rejoined(std::span<const int> ranks, int generation);
-  /// Tells all ranks that the results are written.
+  /// Tells all ranks that the results are written, and dismisses the sites that are not yet readmitted.
   void finish();
   /// Returns whether all ranks other than 0 have disconnected.
   bool all_disconnected();
@@ -128,6 +128,8 @@ class Coordinator {
   /// Tells all ranks to exit, rank 0 last.
   void abort(int exit_code);
 
+  /// Tells a site that the run has ended without it. The site confirms that by hanging up.
+  void dismiss(const Peer& peer);
   /// Turns away a peer that has not been accepted. It receives `prefix` + `reason`.
   void refuse(PeerPtr peer, const std::string& reason, ErrorCode code = ErrorCode::kUsage,
               const char* prefix = "the server rejected this process because ");
@@ -190,6 +192,7 @@ class Coordinator {
   bool all_ready_ = false;
   bool done_ = false;
   bool stopping_ = false;
+  bool dismissed_all_ = false;    ///< abort() has followed a stop request
   std::optional<int> exit_code_;  ///< set by abort()
 };
 

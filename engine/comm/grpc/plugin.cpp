@@ -404,6 +404,8 @@ JoinResponse join_server(const Address& address, const JoinRequest& request, con
   if (on_accepted) on_accepted(response.payload);
   try {
     response.iteration = client->wait_for_start();
+  } catch (const RunEnded&) {
+    throw;
   } catch (const Error& error) {
     if (address.launched || error.code() != ErrorCode::kRun) throw;
     throw RootFailure(ErrorCode::kRun, error.what());  // the site was accepted, so it may retry

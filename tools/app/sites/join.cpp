@@ -187,6 +187,8 @@ class SiteSession {
         response = join_server(address_, {own_.metadata.site, json_text(metadata)},
                                [this](const std::string& payload) { on_accepted(payload); });
       } catch (const RootFailure&) {  // disconnected while waiting for the other sites
+      } catch (const RunEnded&) {
+        throw;
       } catch (const Error& error) {
         monitor_->set_connected(false);
         const bool may_pass =

@@ -416,6 +416,7 @@ class Server {
     check_serve_arguments(arguments_);
     address_ = parse_address(arguments_.listen, arguments_.credentials);
     address_.rejoin_delay = arguments_.rejoin_delay;
+    address_.stop_requested = [&frontend] { return frontend.stop.load(); };
     raise_file_limit();
   }
 
