@@ -179,6 +179,10 @@ add_library(file_faults MODULE tools/file_faults.cpp)
 target_link_libraries(file_faults PRIVATE ${CMAKE_DL_LIBS})
 set_target_properties(file_faults PROPERTIES POSITION_INDEPENDENT_CODE ON)
 add_dependencies(file_faults_test file_faults)
+# Slows down the servers of tests that wait (support/paced).
+add_library(slow_sends MODULE support/slow_sends.cpp)
+set_target_properties(slow_sends PROPERTIES POSITION_INDEPENDENT_CODE ON)
+add_dependencies(join_test slow_sends)
 
 add_dependencies(bench_test agon_bench agon_nccl_emulated)
 add_dependencies(processes_test agon_nccl_emulated)

@@ -36,9 +36,14 @@ class Sites : public Cli {
   static std::string tls_flags(const std::string& who, const std::string& folder = "keys") {
     return fmt::format(" --cert {0}/{1}.crt --key {0}/{1}.key --ca {0}/ca.crt ", folder, who);
   }
-  /// Starts a command with its output in NAME.out and NAME.err.
+  /// Starts a command with its output in NAME.out and NAME.err. Servers are paced, because most train until the test
+  /// stops them.
   pid_t spawn(const std::string& name, const std::string& command) {
-    children_.push_back(start(fmt::format("agon {0} >{1}.out 2>{1}.err", command, name)));
+    const std::string program =
+        command.starts_with("serve")
+            ? fmt::format("exec '{0}/source/tests/support/paced' '{0}/bin/agon'", build_folder())
+            : "agon";
+    children_.push_back(start(fmt::format("{0} {1} >{2}.out 2>{2}.err", program, command, name)));
     return children_.back();
   }
   pid_t serve(const std::string& more) {
@@ -153,7 +158,7 @@ TEST_F(Sites, ReceiveConfigurationErrors) {
 }
 
 TEST_F(Sites, MayFailWithoutEndingTheRun) {
-  const pid_t server = serve("--set run.iterations=1500 --set run.log_every=100 " + tls_flags("server"));
+  const pid_t server = serve("--set run.iterations=300 --set run.log_every=10 " + tls_flags("server"));
   const pid_t one = spawn("one", join("sites/site-1", tls_flags("site-1")));
   spawn("unauthenticated", join("sites/site-1", tls_flags("site-1", "strange")));  // signed by another CA
   ASSERT_TRUE(logs("server", "rejected an unauthenticated peer"));
@@ -170,10 +175,10 @@ TEST_F(Sites, MayFailWithoutEndingTheRun) {
 }
 
 TEST_F(Sites, RejoinAfterFailure) {
-  const pid_t server = serve("--set run.iterations=100000000 --set run.log_every=100 " + kExpiring);
+  const pid_t server = serve("--set run.iterations=100000000 --set run.log_every=10 " + kExpiring);
   const pid_t one = spawn("one", join("sites/site-1", "")), two = spawn("two", join("sites/site-2.safetensors", ""));
   // Simulate a network outage at one site, then restart the other.
-  ASSERT_TRUE(logs("server", "100/"));
+  ASSERT_TRUE(logs("server", "10/"));
   kill(two, SIGSTOP);
   ASSERT_TRUE(logs("server", "worker 2 lost"));
   kill(two, SIGCONT);
@@ -243,13 +248,13 @@ TEST_F(Sites, RejoinOnlyTheirOwnRun) {
 const std::string kEndless = "--set run.iterations=100000000 --set algorithm.swap_epochs=0";
 
 TEST_F(Sites, MayJoinLate) {
-  const pid_t server = serve("--late 1 --set run.log_every=100 " + kEndless);
+  const pid_t server = serve("--late 1 --set run.log_every=10 " + kEndless);
   const pid_t two = spawn("two", join("sites/site-2.safetensors", "--name second"));
   ASSERT_TRUE(logs("server", "second connected"));
   // A check request does not affect a connected site of the same name.
   EXPECT_EQ(wait_exit(spawn("same", join("sites/site-1", "--name second --check")), "same").code, 0);
   EXPECT_EQ(wait_exit(spawn("asks", join("sites/site-1", "--check")), "asks").code, 0);
-  ASSERT_TRUE(logs("server", "100/"));
+  ASSERT_TRUE(logs("server", "10/"));
   const Outcome unknown = wait_exit(spawn("unknown", join("sites/site-1", "--name third")), "unknown");
   EXPECT_EQ(unknown.code, 2) << unknown.err;
   EXPECT_NE(unknown.err.find("tried to join as \"third\" after the run had started"), std::string::npos) << unknown.err;
@@ -307,9 +312,9 @@ TEST_F(Sites, FreeTheirSlotIfTheyLeaveBeforeTheStart) {
 }
 
 TEST_F(Sites, ReconnectAfterTotalOutage) {
-  const pid_t server = serve("--set run.iterations=2000 --set run.checkpoint_every=50 " + kExpiring);
+  const pid_t server = serve("--set run.iterations=400 --set run.checkpoint_every=20 " + kExpiring);
   const pid_t one = spawn("one", join("sites/site-1", "")), two = spawn("two", join("sites/site-2.safetensors", ""));
-  ASSERT_TRUE(wait_for_checkpoint(150));
+  ASSERT_TRUE(wait_for_checkpoint(60));
   for (const pid_t site : {one, two}) kill(site, SIGSTOP);
   ASSERT_TRUE(logs("server", "lost all sites"));
   for (const pid_t site : {one, two}) kill(site, SIGCONT);
@@ -320,14 +325,14 @@ TEST_F(Sites, ReconnectAfterTotalOutage) {
   const Outcome served = wait_exit(server, "server");
   ASSERT_EQ(served.code, 0) << served.err;
   EXPECT_EQ(wait_exit(one, "one").code + wait_exit(two, "two").code, 0);
-  EXPECT_EQ(json::parse(served.last_line())["iterations"], 2000);
+  EXPECT_EQ(json::parse(served.last_line())["iterations"], 400);
 }
 
 TEST_F(Sites, WaitForASiteWithTheLastCheckpoint) {
-  const pid_t server = serve("--late 1 --set run.checkpoint_every=50 " + kEndless);
+  const pid_t server = serve("--late 1 --set run.checkpoint_every=20 " + kEndless);
   ASSERT_EQ(wait_exit(spawn("two", join("sites/site-2.safetensors", "--check")), "two").code, 0);
   const pid_t lost = spawn("one", join("sites/site-1", ""));
-  ASSERT_TRUE(wait_for_checkpoint(150));
+  ASSERT_TRUE(wait_for_checkpoint(60));
   kill(lost, SIGKILL);
   wait_exit(lost, "one");
   ASSERT_TRUE(logs("server", "waiting for 2 sites", 2));
@@ -344,13 +349,13 @@ TEST_F(Sites, WaitForASiteWithTheLastCheckpoint) {
 }
 
 TEST_F(Sites, ResumeFromTheLastCheckpoint) {
-  const std::string flags = "--set run.iterations=1000 --set run.checkpoint_every=50 ";
+  const std::string flags = "--set run.iterations=300 --set run.checkpoint_every=20 ";
   const pid_t server = serve(flags);
   const pid_t one = spawn("one", join("sites/site-1", "")), two = spawn("two", join("sites/site-2.safetensors", ""));
-  ASSERT_TRUE(wait_for_checkpoint(150));
+  ASSERT_TRUE(wait_for_checkpoint(60));
   kill(server, SIGKILL);
   EXPECT_EQ(wait_exit(server, "server").code, 128 + SIGKILL);
-  EXPECT_FALSE(fs::exists(folder_ / "run/checkpoints/iteration-000001000.safetensors"));
+  EXPECT_FALSE(fs::exists(folder_ / "run/checkpoints/iteration-000000300.safetensors"));
   // The sites reconnect automatically and load their own checkpoint parts.
   const Outcome served = wait_exit(
       spawn("again", fmt::format("serve --resume --out run --sites 2 --listen 127.0.0.1:{} --json", port_)), "again");
@@ -395,10 +400,10 @@ TEST_F(Sites, MustBeUnchangedOnResume) {
 }
 
 TEST_F(Sites, LeaveIfTheAlgorithmChanges) {
-  const pid_t server = serve("--set run.iterations=100000000 --set run.log_every=100");
+  const pid_t server = serve("--set run.iterations=100000000 --set run.log_every=10");
   const pid_t one = spawn("one", join("sites/site-1", "")), two = spawn("two", join("sites/site-2.safetensors", ""));
   for (const char* site : {"one", "two"}) ASSERT_TRUE(logs(site, "taking part in md-gan"));
-  ASSERT_TRUE(logs("server", "100/")) << "by now, the sites have the resolved settings";
+  ASSERT_TRUE(logs("server", "10/")) << "by now, the sites have the resolved settings";
   kill(server, SIGKILL);
   wait_exit(server, "server");
   std::string config = contents(folder_ / "run/config.toml");
@@ -427,9 +432,9 @@ TEST_F(Sites, LeaveIfTheRunChangesBeforeTheStart) {
 }
 
 TEST_F(Sites, AreNotAwaitedIfTheyLeftBeforeAnOutage) {
-  const pid_t server = serve("--set run.iterations=100000000 --set run.log_every=100 " + kExpiring);
+  const pid_t server = serve("--set run.iterations=100000000 --set run.log_every=10 " + kExpiring);
   const pid_t one = spawn("one", join("sites/site-1", "")), two = spawn("two", join("sites/site-2.safetensors", ""));
-  ASSERT_TRUE(logs("server", "100/"));
+  ASSERT_TRUE(logs("server", "10/"));
   kill(two, SIGINT);
   wait_exit(two, "two");
   ASSERT_TRUE(logs("server", "worker 2 lost"));
@@ -448,10 +453,10 @@ TEST_F(Sites, AreNotAwaitedIfTheyLeftBeforeAnOutage) {
 
 /// Covers a site whose checkpoint part is missing, and a site that joins late.
 TEST_F(Sites, ResumeWithoutTheirCheckpointPart) {
-  const std::string flags = "--set run.iterations=100000000 --set run.checkpoint_every=50 --set run.log_every=100 ";
+  const std::string flags = "--set run.iterations=100000000 --set run.checkpoint_every=20 --set run.log_every=10 ";
   const pid_t server = serve(flags);
   const pid_t one = spawn("one", join("sites/site-1", "")), two = spawn("two", join("sites/site-2.safetensors", ""));
-  ASSERT_TRUE(wait_for_checkpoint(150));
+  ASSERT_TRUE(wait_for_checkpoint(60));
   for (const auto& [child, name] : {std::pair{server, "server"}, {one, "one"}, {two, "two"}})
     kill(child, SIGKILL), wait_exit(child, name);
   fs::remove_all(folder_ / "site-2-parts");
@@ -483,11 +488,11 @@ TEST_F(Sites, ResumeWithoutTheirCheckpointPart) {
 /// Workers cannot join a run that has fewer discriminators than workers.
 TEST_F(Sites, StayRemovedWithoutADiscriminatorToCopy) {
   const pid_t server = serve(
-      "--set run.iterations=100000000 --set run.checkpoint_every=50 --set run.log_every=100 --set "
+      "--set run.iterations=100000000 --set run.checkpoint_every=20 --set run.log_every=10 --set "
       "algorithm.discriminators=2 "
       "--set algorithm.swap_optimizer_state=transfer");
   const pid_t one = spawn("one", join("sites/site-1", "")), two = spawn("two", join("sites/site-2.safetensors", ""));
-  ASSERT_TRUE(logs("server", "100/"));
+  ASSERT_TRUE(logs("server", "10/"));
   kill(two, SIGKILL);
   wait_exit(two, "two");
   ASSERT_TRUE(logs("server", "worker 2 lost"));
@@ -519,9 +524,9 @@ TEST_F(Sites, ReportDivergence) {
 }
 
 TEST_F(Sites, LeaveIfTheyCannotWriteCheckpoints) {
-  const pid_t server = serve("--set run.iterations=100000000 --set run.checkpoint_every=50");
+  const pid_t server = serve("--set run.iterations=100000000 --set run.checkpoint_every=20");
   const pid_t one = spawn("one", join("sites/site-1", "")), two = spawn("two", join("sites/site-2.safetensors", ""));
-  ASSERT_TRUE(wait_for_checkpoint(50));
+  ASSERT_TRUE(wait_for_checkpoint(20));
   const fs::path parts = folder_ / "site-2-parts" / contents(folder_ / "run/.identity");
   ASSERT_TRUE(wait_for([&] {  // the site may recreate the folder concurrently
     fs::remove_all(parts);
@@ -538,9 +543,9 @@ TEST_F(Sites, LeaveIfTheyCannotWriteCheckpoints) {
 }
 
 TEST_F(Sites, MayStopTogetherWithTheServer) {
-  const pid_t server = serve("--set run.iterations=100000000 --set run.log_every=100");
+  const pid_t server = serve("--set run.iterations=100000000 --set run.log_every=10");
   const pid_t one = spawn("one", join("sites/site-1", "")), two = spawn("two", join("sites/site-2.safetensors", ""));
-  ASSERT_TRUE(logs("server", "100/"));
+  ASSERT_TRUE(logs("server", "10/"));
   for (const pid_t process : {one, two, server}) kill(process, SIGTERM);
   for (const auto& [child, name] : {std::pair{server, "server"}, {one, "one"}, {two, "two"}}) {
     const Outcome outcome = wait_exit(child, name);

@@ -35,6 +35,7 @@ with tempfile.TemporaryDirectory() as generated:
     sys.path.append(generated)
     import protocol_pb2 as wire
 
+PACED = pathlib.Path(__file__).resolve().parents[1] / "support/paced"
 LIMIT = 120  # seconds, for everything that waits
 SMALL = ["run.threads=1", "algorithm.batch_size=8", "run.evaluate_every=0", "run.sample_every=0", "run.log_every=0",
          "run.checkpoint_every=0", "run.iterations=100000000", "world.timeout=60", 'generator.layers=["linear 16", "linear 2"]',
@@ -107,7 +108,7 @@ class Run:
         self.port = reserve_port()
         sets = [word for setting in defaults + list(settings) for word in ("--set", setting)]
         self.start("server", "serve", preset, "--sites", sites, "--listen", f"127.0.0.1:{self.port}",
-                   "--out", "run", "--json", *sets, *flags)
+                   "--out", "run", "--json", *sets, *flags, prefix=[PACED])
 
     def start(self, name, *words, prefix=()):
         environment = dict(os.environ, XDG_STATE_HOME=str(self.folder / "state"))
@@ -332,6 +333,7 @@ class HostileSite(Test):
             self.assertNotIn('"a" because', run.log("server"))
             if run in endless:
                 run.expect_to_finish_without("b")
+        starves_a.processes["server"].kill()
         alone.wait_for("server", "lost all sites")
         self.assertEqual((never_ready.exit_code("server"), never_ready.exit_code("a")), (0, 0), never_ready.log("server"))
 

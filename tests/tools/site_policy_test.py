@@ -21,6 +21,8 @@ BUILD = Path(sys.argv.pop(1)).resolve()
 if not (BUILD / "lib/libagon_grpc.so").exists():
     print("skipped: this build has no gRPC plugin")
     sys.exit(77)
+PACED = Path(__file__).resolve().parents[1] / "support/paced"
+ENDLESS = "--iterations 10000000"  # a server with this flag is paced
 LIMIT = 300  # seconds for anything to happen, also under the sanitizers on a busy machine
 
 SMALL = """
@@ -100,7 +102,8 @@ class SitesTest(unittest.TestCase):
         return process
 
     def serve(self, more="", sites=1, out="run", settings="small.toml"):
-        return self.agon(f"serve {settings} --sites {sites} --listen {self.address} --out {out} --json {more}")
+        return self.agon(f"serve {settings} --sites {sites} --listen {self.address} --out {out} --json {more}",
+                         prefix=[PACED] if ENDLESS in more else [])
 
     def join(self, more, name="a", data=None):
         return self.agon(f"join {self.address} --data {data or name + '.safetensors'} --name {name} --out {name} {more}")
@@ -118,7 +121,7 @@ class SitePolicyTest(SitesTest):
             self.assertIn("let each site run agon summarize", self.serve("--set privacy.epsilon=1", settings=settings).wait(2))
 
     def test_a_site_can_leave_dp_merf_after_its_one_message(self):
-        server, site = self.serve("--set algorithm.name=dp-merf --iterations 10000000"), self.join("--trust-server")
+        server, site = self.serve(f"--set algorithm.name=dp-merf {ENDLESS}"), self.join("--trust-server")
         self.assertTrue(wait_until(logged_iteration))
         site.kill()
         server.wait_for("worker 0 lost")
@@ -131,13 +134,13 @@ class SitePolicyTest(SitesTest):
         server.wait()
 
     def test_a_copied_run_id_does_not_carry_consent_to_other_settings(self):
-        server = self.serve("--iterations 10000000")
+        server = self.serve(ENDLESS)
         site = self.join("--trust-server")
         self.assertTrue(wait_until(logged_iteration))
         server.kill()
         os.mkdir("other")
         shutil.copy("run/.identity", "other")
-        self.serve("--iterations 10000000 --set discriminator.learning_rate=1.0", out="other")
+        self.serve(f"{ENDLESS} --set discriminator.learning_rate=1.0", out="other")
         self.assertIn("has changed discriminator.learning_rate from", site.wait(2))
 
     def test_check_predicts_the_run_and_binds_consent(self):
@@ -157,7 +160,7 @@ class SitePolicyTest(SitesTest):
         server.wait()
 
     def test_consent_survives_a_restart_of_both_sides(self):
-        server = self.serve("--iterations 10000000")
+        server = self.serve(ENDLESS)
         consent = self.join("--trust-server --check --json").result()["settings_hash"]
         site = self.join(f"--trust-server --consent {consent}")
         self.assertTrue(wait_until(logged_iteration))

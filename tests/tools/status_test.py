@@ -25,6 +25,7 @@ BUILD = Path(sys.argv.pop(1)).resolve()
 if not shutil.which("promtool") or not all((BUILD / f"lib/libagon_{kind}.so").exists() for kind in ("grpc", "prometheus")):
     print("skipped: needs Prometheus, and the gRPC and prometheus plugins")
     sys.exit(77)
+PACED = Path(__file__).resolve().parents[1] / "support/paced"
 LIMIT = 60  # seconds for anything to happen
 SMALL = """
 run = {threads = 1, evaluate_every = 0, sample_every = 0, iterations = 10000000, log_every = 20}
@@ -59,9 +60,9 @@ class StatusTest(unittest.TestCase):
         self.address = f"127.0.0.1:{reserve_port()}"
         self.agon("data synth ring a.safetensors --count 400")
 
-    def start(self, command, program=BUILD / "bin/agon", log="log"):
+    def start(self, command, program=BUILD / "bin/agon", log="log", prefix=()):
         with open(log, "a") as file:
-            process = subprocess.Popen([program, *shlex.split(command)], stdout=file, stderr=file)
+            process = subprocess.Popen([*prefix, program, *shlex.split(command)], stdout=file, stderr=file)
         self.addCleanup(process.wait)
         self.addCleanup(process.kill)
         return process
@@ -166,7 +167,7 @@ class StatusTest(unittest.TestCase):
         with self.assertRaises(OSError):  # A bare port is bound to one address only.
             get(at_site, "/healthz", host="127.0.0.2")
         serve = f"serve small.toml --sites 2 --listen {self.address} --out run"
-        server = self.start(f"{serve} --allow north,south --metrics {at_server}")
+        server = self.start(f"{serve} --allow north,south --metrics {at_server}", prefix=[PACED])
         self.status("run", lambda now: site_states(now) == {"north": "connected", "south": "awaited"})
         self.status("north", lambda now: now["state"] == "waiting")
         self.assertIn("still awaiting south\n", Path("log").read_text())
