@@ -19,7 +19,7 @@ set(hostile
 # take two; tools/test has two slots a core, and one more.
 set(processes
     communicator_test federation_test join_test mpi_test nccl_test peer_fuzz_test processes_test protocol_test
-    site_policy_test status_test tls_test launchers_test own_loop_test)
+    run_end_test site_policy_test status_test tls_test launchers_test own_loop_test)
 
 # Tests that are left to tools/release-check, for what they install.
 set(release launchers_test.slurm python_integrations_test)
@@ -44,7 +44,7 @@ set(needs_masks_test ${script} pip:onnx pip:onnxruntime)
 set(needs_masks_test.reading ${needs_masks_test})
 set(needs_networks_test ${script} build:layer_and_term)
 set(needs_own_loop_test build:own_loop build:agon_nccl_emulated)
-foreach(test protocol_test site_policy_test)
+foreach(test protocol_test run_end_test site_policy_test)
   set(needs_${test} ${script} build:slow_sends)
 endforeach()
 set(needs_status_test ${script} build:slow_sends apt:prometheus)
