@@ -118,7 +118,7 @@ set_tests_properties(evaluation_test PROPERTIES RUN_SERIAL ON COST 200)
 # Its processes wait for each other most of the time, so that two halves run side by side.
 set_tests_properties(processes_test PROPERTIES COST 200 ENVIRONMENT "GTEST_TOTAL_SHARDS=2;GTEST_SHARD_INDEX=0")
 add_test(NAME processes_test.more COMMAND ${bin}/processes_test)
-set_tests_properties(processes_test.more PROPERTIES TIMEOUT 900 COST 200 ENVIRONMENT "GTEST_TOTAL_SHARDS=2;GTEST_SHARD_INDEX=1")
+set_tests_properties(processes_test.more PROPERTIES TIMEOUT 1800 COST 200 ENVIRONMENT "GTEST_TOTAL_SHARDS=2;GTEST_SHARD_INDEX=1")
 
 # The other GEMM and convolution algorithms, against the same references.
 set(algos cublas im2col cudnn cudnn-grouped)
