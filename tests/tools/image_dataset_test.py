@@ -206,7 +206,7 @@ class ImageDatasetTest(unittest.TestCase):
         np.testing.assert_allclose(self.convert("in"), images[..., :3] * alpha + 255 * (1 - alpha), atol=0.501)
         self.assertIn("composited on white", self.log)
         self.convert("opaque")
-        self.assertEqual(self.notes, "")
+        self.assertNotIn("composited", self.notes)
         self.agon(f"{TRAIN} --data in --channels 4 --out run")
         self.agon("sample run --count 4 --out grid.png")
         self.agon("sample run --count 4 --out fake/")

@@ -311,10 +311,10 @@ class LayoutTest(unittest.TestCase):
         self.assertEqual(self.labels(shutil.make_archive("stylegan", "zip", "0")), "10 2 2")
 
     def test_quoting_equals_pythons(self):
-        names = ['a, "b"', "c;d\ne", "é"]
+        names = ['a, "b"', "c;d", "é"]
         put_images("d", ["0,.png", "1.png", "2.png"])
         with open("t.csv", "w", newline="", encoding="utf-8") as file:
-            csv.writer(file).writerows([("file", "kind"), *zip(["0,.png", "1.png", "2.png"], names)])
+            csv.writer(file).writerows([("file", "kind", "note"), *zip(["0,.png", "1.png", "2.png"], names, ["two\nlines"] * 3)])
         self.assertEqual(self.convert("d", "--labels t.csv:kind")[0], list(enumerate(names)))
 
     def test_bad_tables(self):

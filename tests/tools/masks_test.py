@@ -299,8 +299,8 @@ class ReadingTest(Case):
         data = self.read("d/train/ticks.csv --attributes edema,mass", says="a blank means no")
         self.assertEqual(data["attributes"].tolist(), [[i % 2, i % 3 == 0] for i in range(12)])
         put_table("d/train/gaps.csv", "file_name,edema", lambda i: ["0", "1", "", "#N/A"][i % 4])
-        self.agon("data info d/train/gaps.csv", 3, "6 of 12 have a blank cell, such as 02.png")
-        self.assertEqual(self.read("d/train/gaps.csv --skip-bad")["attributes"].tolist(), [[0], [1]] * 3)
+        self.agon("data info d/train/gaps.csv --attributes edema", 3, "6 of 12 have a blank cell, such as 02.png")
+        self.assertEqual(self.read("d/train/gaps.csv --skip-bad --attributes edema")["attributes"].tolist(), [[0], [1]] * 3)
 
     def test_attributes(self):
         has = np.random.default_rng(0).random((12, 3)) < 0.5
