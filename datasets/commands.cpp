@@ -257,6 +257,10 @@ std::string write_index(const std::string& source, const std::string& destinatio
   Index index = guess_index(std::move(tree), options, has_arrays ? ".npy" : "");
   for (const std::string& path : index.unreadable) index.skip(path, "cannot be read");
   read_dicom_patients(index);
+  if (std::ranges::count(index.tree.skipped, index.tree.prefix + "index.csv", &SkippedFile::name) > 0)
+    index.findings.push_back({Finding::kUnreadTable,
+                              "this is a new guess, without the patients, labels and corrections in the folder's own "
+                              "index.csv; to keep those, pass that table as --data"});
 
   // Paths begin at the table's folder. Files that are not below it need a root.
   const fs::path whole = fs::canonical(source),

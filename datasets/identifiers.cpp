@@ -92,12 +92,16 @@ void check_for_identifiers(RawSplit& split, const ReadOptions& options) {
   }
   if (groups.empty() || options.keeps_generated) return;
   const int64_t patients = std::ranges::max(groups) + 1;
-  if (options.classes.empty() && !split.class_names.empty()) {
-    PatientsByValue classes;
-    for (size_t i = 0; i < split.labels.size(); ++i) classes[split.labels[i]].insert(groups[i]);
-    check_categories(classes, patients, /*max_images=*/12, "the label", "if they are classes, list them with --classes",
-                     split);
-  }
+  const auto patients_by = [&](const std::vector<int32_t>& column) {
+    PatientsByValue values;
+    for (size_t i = 0; i < column.size(); ++i) values[column[i]].insert(groups[i]);
+    return values;
+  };
+  if (options.classes.empty() && !split.class_names.empty())
+    check_categories(patients_by(split.labels), patients, /*max_images=*/12, "the label",
+                     "if they are classes, list them with --classes", split);
+  check_categories(patients_by(split.sites), patients, /*max_images=*/12, "the site column",
+                   "if they are sites, merge the small ones", split);
   std::map<std::string, PatientsByValue> columns;  // A binary attribute is one value of its column.
   for (size_t a = 0, A = annotations.attribute_names.size(); a < A; ++a) {
     const std::string& name = annotations.attribute_names[a];

@@ -98,6 +98,7 @@ struct TableLines {
            name);
     if (options.depth == 0 && header.frames * request.features.sample.size() > kMaxValues)
       fail(ErrorCode::kData, "the {} frames of {} are too many at this data.size", header.frames, name);
+    at_most(kMaxValues / 2, "the number of voxels at this data.depth", header.height * header.width * options.depth);
     ImageFiles alone{.name = name, .train = {{.name = name}}, .read = [&](const std::string& file) {
                        return root.read(file, SIZE_MAX);
                      }};

@@ -46,17 +46,23 @@ std::optional<size_t> mask_column(const Table& table) {
   return std::nullopt;
 }
 
-/// Returns true if `column` holds text, and has another value for each of at least five in the column `ids`.
-bool are_same_ids(const Table& table, size_t column, size_t ids) {
-  std::set<std::string> own, others;
-  std::set<std::pair<std::string, std::string>> pairs;
+/// Throws Error(kData) if many of the patients in the column `ids` have a name of their own in `column`. A number is a
+/// name only if it repeats the ID.
+void check_against_ids(const Table& table, size_t column, size_t ids) {
+  std::set<std::string> patients;
+  std::map<std::string, std::set<std::string>> owners;  // by name
   for (const std::vector<std::string>& row : table.rows) {
-    own.insert(row[column]);
-    others.insert(row[ids]);
-    pairs.emplace(row[column], row[ids]);
+    const std::string name = cell_value(row[column]), id = cell_value(row[ids]);
+    if (name.empty() || id.empty()) continue;
+    patients.insert(id);
+    if (name == id || (!is_numeric_class(name) && name.find_first_of("|[") == name.npos)) owners[name].insert(id);
   }
-  return pairs.size() >= 5 && own.size() == pairs.size() && others.size() == pairs.size() &&
-         std::ranges::none_of(own, is_numeric_class);
+  if (const auto own = std::ranges::count_if(owners, [](const auto& one) { return one.second.size() == 1; });
+      own >= 5 && 4 * own > std::ssize(patients))
+    fail(ErrorCode::kData,
+         "the column \"{}\" of {} tells patients apart, as \"{}\" does; choose another, or if it holds classes, list "
+         "them with --classes",
+         printable(table.columns[column]), table.name, printable(table.columns[ids]));
 }
 
 constexpr std::string_view kDicomGroup = "dicom-";  // precedes ImageHeader::patient, in hexadecimal
@@ -262,10 +268,13 @@ TableColumns::TableColumns(Table& table, const std::vector<size_t>& files, const
 
   std::vector<std::string> used, unused;
   for (size_t column = 0; column < given; ++column)
-    if (column == label || column == site || attributes_.contains(column))
+    if (column == label || column == site || attributes_.contains(column)) {
       check_may_publish(column);
-    else if (is_free(column) && !table.is_unnamed(column) && given == table.columns.size())
+      for (size_t ids = 0; ids < given && (column != label || options.classes.empty()); ++ids)
+        if (names_patients(table.columns[ids])) check_against_ids(table, column, ids);
+    } else if (is_free(column) && !table.is_unnamed(column) && given == table.columns.size()) {
       unused.push_back(table.columns[column]);
+    }
   for (const auto& [column, attribute] : attributes_)
     used.push_back(table.columns[column] + (attribute.blanks_mean_no() ? " (a blank means no)" : ""));
   const std::string file = fs::path(table.name).filename();
@@ -273,9 +282,10 @@ TableColumns::TableColumns(Table& table, const std::vector<size_t>& files, const
   if (label && *label < given && (!is_index || table.columns[*label] != "label"))
     note(fmt::format("The labels are from column {} of {}", table.columns[*label], file));
   if (!used.empty()) note(fmt::format("The attributes are from {:.300} of {}", format_list(used), file));
-  if (const auto patient = std::ranges::find_if(unused, names_patients); !group && patient != unused.end())
+  if (const auto patient = std::ranges::find_if(unused, names_patients);
+      patient != unused.end() && !(group && names_patients(table.columns[*group])))
     note(
-        fmt::format("The column {0} seems to name patients, but is not read; to keep their images together, pass "
+        fmt::format("The column {0} seems to name patients, but is not read; to group the images by it, pass "
                     "--group-column {0}",
                     shell_quote(*patient)));
   if (is_index && !unused.empty())
@@ -325,11 +335,6 @@ void TableColumns::check_may_publish(size_t column) const {
          "choose another",
          printable(name), table_.name);
   check_not_identifier(name, table_.name);
-  for (size_t other = 0; other < table_.columns.size() && !group;
-       ++other)  // With groups, check_for_identifiers() tells.
-    if (names_patients(table_.columns[other]) && are_same_ids(table_, column, other))
-      fail(ErrorCode::kData, "the column \"{}\" of {} tells patients apart, as \"{}\" does; choose another",
-           printable(name), table_.name, printable(table_.columns[other]));
 }
 
 IndexRow TableColumns::read(size_t i) const try {

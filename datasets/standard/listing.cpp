@@ -415,7 +415,7 @@ FolderClasses read_folders(Index& index, bool has_masks, const ReadOptions& opti
   else
     result.doubt = fmt::format("the class \"{}\" of {} is not among those of the training split", others.begin()->first,
                                others.begin()->second[0]->row->file);
-  if (is_medical && !requested)
+  if (is_medical && !requested && (classes.size() > 1 || !RoleName(*classes.begin()).rest.empty()))
     result.findings.push_back({Finding::kIdentifyingNames,
                                fmt::format("Folder names such as \"{}\" become class names, which outputs record; pass "
                                            "--labels none if they name patients, and else --labels folders",

@@ -183,10 +183,9 @@ class Identifiers(Case):
         table("t.csv", file_name=self.files, group=self.patients, who=self.names, number=4711 + 3 * self.patients, born=19500101 + self.patients // 2,
               PatientName=["x", "y"] * 45, patient_age=20 + self.patients, class_name=self.patients % 3)
         for column in "who", "number", "PatientName", "group", "file_name":
-            for flag in "--labels", "--attributes":
+            for flag in "--labels", "--attributes", "--site-column":
                 self.agon(f"data info t.csv {flag} {column}", 3, "tells patients apart")
         self.agon("data info t.csv --attributes born", 3, "dates")
-        self.agon("data info t.csv --site-column PatientName", 3, "tells patients apart")
         self.assertNotIn("attributes\n", self.agon("data info t.csv", 0, "not read: who, number"))
         self.agon("data info t.csv --attributes patient_age", 0, "3 classes", "1 attribute")
 
@@ -203,7 +202,9 @@ class Identifiers(Case):
         self.agon(f"data info {table('t.csv', file_name=self.files, label=self.names)}", 0, "warning: the label has 30 rare values")
 
     def test_an_unread_identifier_gives_another_away(self):
-        self.agon(f"data info {table('t.csv', file_name=self.files, label=self.names, mrn=self.patients)}", 3, "tells patients apart")
+        for label in self.names, self.patients:
+            table("t.csv", file_name=self.files, label=label, mrn=["", *self.patients[1:]], group=range(90))
+            self.agon("data info t.csv", 3, 'tells patients apart, as "mrn" does')
 
     def test_a_label_cannot_swallow_other_cells(self):
         Path("t.csv").write_text('file_name,patient_name,label\nd/0.png,Doe,"a\nd/1.png,Roe,a"\n')
@@ -217,6 +218,8 @@ class Identifiers(Case):
         table("d/metadata.csv", **columns, mrn=self.patients)
         self.agon("data index d --out b.csv", 0, "--group-column mrn", "guessed_group")
         self.agon("data info d --labels metadata.csv:group", 0, "treated")
+        os.rename("d/metadata.csv", "d/index.csv")
+        self.agon("data index d --out c.csv", 0, "warning: this is a new guess")
 
     def test_an_index_keeps_the_patients_of_dicom_files(self):
         for i in range(90):

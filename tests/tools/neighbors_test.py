@@ -276,6 +276,13 @@ class InputTest(Case):
         self.release(source, SHAPE + " --unit group --mask-classes 0,1 --classes a,b,c,rare,masks")
         self.assertEqual(self.records, COUNT)
 
+    def test_a_request_cannot_inflate_a_volume(self):
+        source = write_table(["x.tif,a,P"])
+        Image.new("L", (256, 256)).save("data/x.tif", save_all=True, append_images=[Image.new("L", (256, 256))])
+        for depth, count in (4, 1), (1024, 0):
+            self.release(source, f"--size 4 --depth {depth} --classes a --unit group")
+            self.assertIn(f"has {count} patients", self.said)
+
     def test_ids_are_compared_as_bytes(self):
         self.release(write_table([f"{i}.png,a,{patient}" for i, patient in enumerate(["3.1", "3.10", "p1", "P1", '"P1"'])]))
         self.assertEqual(self.records, 4)
