@@ -30,8 +30,8 @@ struct Annotations {
   std::vector<std::string> attribute_names;  ///< [A]
   std::vector<int32_t> groups;               ///< [count], such as patients, numbered as they first occur
   /// Is true if `groups` follow from paths, volumes, flips or crops, and not for all samples from a column or an array
-  /// of
-  /// patients, or from DICOM's PatientID. Such groups are good enough only for splits.
+  /// of patients, or from DICOM's PatientID. Such groups are good enough only for splits, and are never the unit of
+  /// differential privacy.
   bool groups_are_guessed = false;
   std::vector<float> soft_labels = {};  ///< [count, K]: a teacher's probabilities of the classes
 

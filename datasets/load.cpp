@@ -118,9 +118,12 @@ DataSource with_options(DataSource source, const std::string& path, const ReadOp
         path);
   if (!changes_samples(train, options)) {
     check_window_allowed(train.pixel_info(), options, path);
-    RawSplit checked = unpacked(train);
-    check_for_identifiers(checked, options);
-    source.train.add_findings(checked.findings);
+    // Labels alone are not checked again: a small shard has classes of one image.
+    if (!train.annotations().groups.empty() || !train.annotations().attributes.empty()) {
+      RawSplit checked = unpacked(train);
+      check_for_identifiers(checked, options);
+      source.train.add_findings(checked.findings);
+    }
     source.train.add_findings(class_warnings(train.class_names()));
     return source;
   }

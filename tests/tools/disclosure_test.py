@@ -206,6 +206,11 @@ class Identifiers(Case):
             table("t.csv", file_name=self.files, label=label, mrn=["", *self.patients[1:]], group=range(90))
             self.agon("data info t.csv", 3, 'tells patients apart, as "mrn" does')
 
+    def test_a_small_shard_is_not_refused(self):
+        np.savez("a.npz", images=np.zeros((2000, 8, 8), np.uint8), labels=np.arange(2000) % 100)
+        self.agon("data split a.npz parts --workers 40 --hold-out no")
+        self.agon("data info parts/worker-0.safetensors")
+
     def test_a_label_cannot_swallow_other_cells(self):
         Path("t.csv").write_text('file_name,patient_name,label\nd/0.png,Doe,"a\nd/1.png,Roe,a"\n')
         self.agon("data info t.csv", 3, "row 2", "stray quote")
@@ -320,8 +325,8 @@ class Access(Case):
 
     def test_a_teacher_of_several_sites_is_released_only_on_request(self):
         for site in "ab":
-            np.savez(site, images=RANDOM.integers(0, 256, (40, 8, 8), np.uint8), labels=np.arange(40) % 2)
-        self.federate(["--data a.npz", "--data b.npz"], "teacher.steps=2")
+            np.savez(site, images=RANDOM.integers(0, 256, (40, 32, 32), np.uint8), labels=np.arange(40) % 2)
+        self.federate(["--data a.npz", "--data b.npz"], "teacher.steps=2 algorithm.name=cyclic algorithm.local_steps=1")
         generator, = Path("site0").rglob("generator.safetensors")
         for n, command in enumerate([f"export {generator}", f"release {generator} --data a.npz {AUDIT}"]):
             for flag in "", "--with-teacher":
@@ -329,6 +334,8 @@ class Access(Case):
                 self.assertEqual(os.path.exists(f"{n}{flag}/teacher.safetensors"), bool(flag))
                 self.assertEqual("does not cover the others" in Path(f"{n}{flag}/README.md").read_text(), bool(flag))
         self.agon(f"export {generator.with_name('teacher.safetensors')} --out teacher.onnx", 0, "several sites")
+        self.agon(f"export {generator} --out model.onnx", 0, "which site has a rare class")
+        self.assertIn("which site has a rare class", Path("0/README.md").read_text())
 
 
 unittest.main()

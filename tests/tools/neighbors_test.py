@@ -164,7 +164,7 @@ class RandomStudy:
                  "label": either(self.pick("a", "a", "b", "0"), "", "-1", "masks", "a|b", '"a', 'a"', "\udcff", "a\r", "\0", "=a"),
                  "age": either("40", "", "old", "1e999", "nan", "-inf", '"1,5"'), "split": either("train", "test", "", "?")}
         line = ",".join(map(cells.get, self.columns))
-        return either(line, line + "\r", line + ",surplus", line.rpartition(",")[0], '"' + line, line.replace(",", ";"), "", "sep=;").encode(errors="surrogateescape")
+        return either(line, line + "\r", line + ",surplus", line.rpartition(",")[0], '"' + line, line.replace(",", ";"), "", "sep=;")
 
     def row(self, patient, either):
         seed = self.random.getrandbits(30)
@@ -175,7 +175,7 @@ class RandomStudy:
 
     def write(self, items):
         if self.form == "csv":
-            return write_files([("x.csv", b"\n".join([",".join(self.columns).encode(), *items]))])
+            return write_files([("x.csv", "\n".join([",".join(self.columns), *items]).encode(errors="surrogateescape"))])
         kinds = {"images": (True, self.dtype, self.shape), "masks": (self.has["mask"], "f4", (8, 8)), "attributes": (self.has["age"], "f8", ()),
                  "labels": (self.has["label"], str if self.texts else "f8", ()), "groups": (self.has["group"], str if self.texts else "i8", ())}
         arrays = {name: np.array([item[name] for item in items], dtype).reshape(-1, *shape) for name, (has, dtype, shape) in kinds.items() if has}
