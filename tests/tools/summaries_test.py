@@ -291,6 +291,11 @@ class PrivateRunTest(Case):
         self.assertIn("would spend epsilon again", agon("train --resume --out run --iterations 220", 3).stderr)
         self.assertIn("come from those summaries", agon("train --resume --out run --summaries again/summaries", 3).stderr)
 
+    def test_is_audited_with_its_own_flags(self):
+        write_site("a", 0, attributes=np.arange(400) % 3 == 0)
+        agon(f"train request.toml --data a.npz --attributes smoker --out run {FAST} 1")
+        agon("audit run --samples 20 --steps 10 --extractor none")
+
     def test_each_site_is_summarized_alone(self):
         os.mkdir("sites")
         for site in "abc":

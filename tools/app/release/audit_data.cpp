@@ -185,6 +185,7 @@ AuditSource open_audit_data(const std::string& source, const std::optional<Prove
          was_served ? "this site" : "the generator was");
   ReadOptions options = data_options(read_like_run(source, path, reading));
   if (is_unrecorded) options.hold_out = options.hold_out.value_or(false);  // as for a summary
+  if (is_unrecorded) options.attributes = "none";  // For a summary, the flag names the columns of one array.
   AuditSource real = [&] {
     if (run.empty() || was_served) return data_without_run(provenance, path, options, frontend);
     const Settings settings = settings_of_run(run, reading);
