@@ -10,6 +10,7 @@
 #include <memory>
 #include <nlohmann/json.hpp>
 #include <optional>
+#include <regex>
 #include <thread>
 
 #include "algorithms/core/options.h"
@@ -45,15 +46,17 @@ constexpr const char* kTrustWarning =
     "the model";
 
 /// Returns the stem of the certificate's file name, which agon certificates also uses as the common name. Without TLS,
-/// returns the host name, followed by a hash of the dataset's name if the server is on this machine.
+/// returns the host name. If the server is on this machine, the dataset's name follows, hashed if it could name
+/// anybody.
 std::string default_site_name(const Address& address, const std::string& data) {
   if (const std::string& certificate = address.credentials.certificate; !certificate.empty())
     return utf8_text(std::filesystem::path(certificate).stem().string());
   char host[65] = "";
   gethostname(host, sizeof(host) - 1);
-  return utf8_text(is_localhost(address.host)
-                       ? fmt::format("{}-{:.6}", host, checksum_text(checksum64(data.data(), data.size())))
-                       : host);
+  if (!is_localhost(address.host)) return utf8_text(host);
+  // Workers are numbered in the order of the names, which must be that of data.sites for the shards of agon data split.
+  const bool is_shard = std::regex_match(data, std::regex("(worker|site)-[0-9]{1,3}"));
+  return utf8_text(host + ("-" + (is_shard ? data : checksum_text(checksum64(data.data(), data.size())).substr(0, 6))));
 }
 
 /// Replaces the arguments that are weaker than the administrator's policy, and says so. Throws Error(kUsage) for a
