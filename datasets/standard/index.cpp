@@ -229,11 +229,9 @@ FileFinder::Found FileFinder::folder(const std::string& cell) const {
 
 TableColumns::TableColumns(Table& table, const std::vector<size_t>& files, const std::string& label_name,
                            const ReadOptions& options, bool is_index)
-
     : table_(table), files_(files) {
   split = table.find({"split"});
   guessed_group = table.find({"guessed_group"});
-  if (!options.site_column.empty()) site = table.require(options.site_column);
   if (!options.group_column.empty())
     group = table.require(options.group_column);
   else if (const auto usual =
@@ -250,6 +248,7 @@ TableColumns::TableColumns(Table& table, const std::vector<size_t>& files, const
          "the column to group",
          table.name);
 
+  if (!options.site_column.empty()) site = table.require(options.site_column);
   const size_t given = table.columns.size();
   std::vector<size_t> columns = choose_label(table, label_name, !is_index && options.attributes.empty());
   replaces_labels =
@@ -263,7 +262,7 @@ TableColumns::TableColumns(Table& table, const std::vector<size_t>& files, const
   for (const size_t column : columns) attributes_.try_emplace(column, table, column);
 
   if (guessed_group && guessed_group == table.find({"group"}) &&
-      (guessed_group == label || attributes_.contains(*guessed_group)))
+      (guessed_group == label || guessed_group == site || attributes_.contains(*guessed_group)))
     guessed_group.reset();
 
   std::vector<std::string> used, unused;
