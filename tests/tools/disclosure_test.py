@@ -91,6 +91,7 @@ class Case(unittest.TestCase):
         os.chdir(self.enterContext(tempfile.TemporaryDirectory()))
         self.addCleanup(os.chdir, AGON.parent)
         os.environ.update(AGON_CACHE="cache", XDG_STATE_HOME=os.path.abspath("state"))
+        RANDOM.bit_generator.state = np.random.PCG64(0).state  # A few in 100 datasets fail an audit, so each test has fixed data.
 
     def agon(self, words, code=0, *says):
         done = subprocess.run([AGON, *shlex.split(words)], stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=200)
