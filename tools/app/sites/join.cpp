@@ -10,7 +10,6 @@
 #include <memory>
 #include <nlohmann/json.hpp>
 #include <optional>
-#include <regex>
 #include <thread>
 
 #include "algorithms/core/options.h"
@@ -55,7 +54,8 @@ std::string default_site_name(const Address& address, const std::string& data) {
   gethostname(host, sizeof(host) - 1);
   if (!is_localhost(address.host)) return utf8_text(host);
   // Workers are numbered in the order of the names, which must be that of data.sites for the shards of agon data split.
-  const bool is_shard = std::regex_match(data, std::regex("(worker|site)-[0-9]{1,3}"));
+  const std::string stem = data.substr(0, data.find_last_not_of("0123456789") + 1);
+  const bool is_shard = (stem == "worker-" || stem == "site-") && data.size() <= stem.size() + 3;
   return utf8_text(host + ("-" + (is_shard ? data : checksum_text(checksum64(data.data(), data.size())).substr(0, 6))));
 }
 
