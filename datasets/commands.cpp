@@ -6,7 +6,6 @@
 #include <algorithm>
 #include <atomic>
 #include <filesystem>
-#include <ranges>
 #include <set>
 #include <string_view>
 #include <unordered_map>
@@ -288,9 +287,10 @@ std::string write_index(const std::string& source, const std::string& destinatio
   if (is_outside)
     text += fmt::format("note: Pass --root {} with the table, because the images are outside its folder\n",
                         shell_quote(source));
-  if (const auto columns = attribute_columns(index); !columns.empty())
-    text += fmt::format("note: Pass --attributes '{}' with the table to use these columns\n",
-                        fmt::join(std::views::values(columns), ","));
+  std::vector<std::string> columns;
+  for (const auto& [name, written] : attribute_columns(index)) columns.push_back(written);
+  if (!columns.empty())
+    text += fmt::format("note: Pass --attributes '{}' with the table to use these columns\n", fmt::join(columns, ","));
   if (!std::ranges::all_of(index.rows, &std::string::empty, &IndexRow::guessed_group))
     text +=
         "note: The column guessed_group names no patients; if each of its values is one person, rename it to group\n";
