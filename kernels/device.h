@@ -9,6 +9,7 @@
 #include <string_view>
 #include <vector>
 
+#include "kernels/error.h"
 #include "kernels/ops.h"
 
 namespace agon {
@@ -80,6 +81,9 @@ class Device {
 ///   "auto"    "cuda" if it opens, else "cpu", with a warning if an NVIDIA driver is installed
 std::shared_ptr<Device> open_device(const std::string& name, int threads = 0);
 
+/// Returns a device for dry runs, which has no memory and computes nothing, like PyTorch's "meta" device.
+std::shared_ptr<Device> meta_device();
+
 /// Describes an entry of list_devices().
 struct DeviceInfo {
   std::string name;         ///< as open_device() accepts it
@@ -126,8 +130,12 @@ class Buffer {
   /// Returns true unless the buffer is empty.
   explicit operator bool() const { return data_ != nullptr; }
 
-  /// Uploads at most size() elements to the start of the buffer.
-  void set(std::span<const T> host) { device_->upload(data_, host.data(), host.size_bytes()); }
+  /// Uploads to the start of the buffer. Throws Error(kUsage) if there are more than size() elements.
+  void set(std::span<const T> host) {
+    if (std::ssize(host) > count_)
+      fail(ErrorCode::kUsage, "set() expected at most {} values, the size of the buffer, got {}", count_, host.size());
+    device_->upload(data_, host.data(), host.size_bytes());
+  }
   /// Downloads all elements. Blocks until the queued operations have run.
   std::vector<T> host() const { return count_ > 0 ? to_host<T>(*device_, data_, count_) : std::vector<T>(); }
 

@@ -67,7 +67,23 @@ enum class Precision {
 enum class Activation { kNone, kRelu, kLeakyRelu, kTanh, kSigmoid, kElu, kHardswish };
 
 /// Selects a function of ops::MapReduce. At a kink, its derivatives are those of PyTorch's autograd.
-enum class Function { kIdentity, kRelu, kAbs, kExp, kRsqrt, kGelu, kSilu, kHardswish, kHardsigmoid };
+enum class Function {
+  kIdentity,
+  kRelu,
+  kAbs,
+  kExp,
+  kRsqrt,
+  kGelu,
+  kSilu,
+  kHardswish,
+  kHardsigmoid,
+  kLog,
+  kSqrt,
+  kReciprocal,
+  kSigmoid,
+  kSoftplus,
+  kTanh
+};
 
 /// Identifies a sequence of counter-based random numbers. Each number is a pure function of (seed, stream, worker,
 /// iteration, draw, element); see kernels/common/philox.h.
@@ -651,6 +667,19 @@ struct SoftmaxLoss {
   bool operator==(const SoftmaxLoss&) const = default;
 };
 
+/// Encodes labels as one-hot vectors, or decodes these. A label out of range gives zeros, and a vector that is not
+/// one-hot gives the label -1.
+struct OneHot {
+  int64_t replicas;            ///< R
+  int64_t batch;               ///< B
+  int64_t classes;             ///< number of classes
+  StridedPtr<int32_t> labels;  ///< [R, B]
+  StridedPtr<float> x;         ///< [R, B, classes]
+  bool decodes = false;        ///< computes the labels from x instead of x from the labels
+
+  bool operator==(const OneHot&) const = default;
+};
+
 /// Applies spectral normalization (Miyato et al. 2018): y = w / sigma, with sigma = v^T w u. A sigma of 0 copies w.
 /// If `updates`, a power iteration comes first: u <- w^T v / |w^T v|, then v <- w u / |w u|.
 struct SpectralNorm {
@@ -984,6 +1013,20 @@ struct Advance {
   bool operator==(const Advance&) const = default;
 };
 
+/// Runs a kernel that is not a part of agon; see LayerContext::launch().
+struct Custom {
+  int64_t replicas;                                                  ///< R
+  std::shared_ptr<const void> kernel;                                ///< its arguments
+  void (*cpu)(const void* kernel, int64_t replica);                  ///< computes one replica
+  void (*cuda)(const void* kernel, int64_t replicas, void* stream);  ///< queues all on a cudaStream_t; optional
+  bool (*equal)(const void* kernel, const void* other);              ///< compares the arguments
+
+  bool operator==(const Custom& other) const {
+    return replicas == other.replicas && cpu == other.cpu && cuda == other.cuda &&
+           equal(kernel.get(), other.kernel.get());
+  }
+};
+
 }  // namespace ops
 
 /// Expands X(Name) for every operation. Devices use it to declare and define one `run` overload each.
@@ -996,7 +1039,7 @@ struct Advance {
   X(SpectralNorm) X(SpectralGrad) X(Augment) X(Step) X(DenseStep) X(Count) X(Fill) \
   X(RandomFill) X(RandomLabels) X(LoadBatch) X(Mix) X(Select) X(RobustMix) X(Compress) X(Decompress) \
   X(Axpby) X(Advance) X(BatchedGemm) X(MapReduce) X(Softmax) X(SoftmaxGrad) X(Resize) X(RandomAffine) \
-  X(Blur) X(SqueezeExcitation) X(AugmentPipe)
+  X(Blur) X(SqueezeExcitation) X(AugmentPipe) X(OneHot) X(Custom)
 // clang-format on
 
 }  // namespace agon

@@ -53,6 +53,34 @@ AGON_DEVICE_INLINE float normal_cdf(float x) {
       return select(Hardswish{}(x), Hardswish{}.derivative(x), 2.f * Hardswish::gate_slope(x));
     case Function::kHardsigmoid:
       return select(Hardswish::gate(x), Hardswish::gate_slope(x), 0.f);
+    case Function::kLog: {
+      constexpr float kInfinity = std::numeric_limits<float>::infinity(),
+                      kNan = std::numeric_limits<float>::quiet_NaN();
+      const bool is_denormal = x < std::numeric_limits<float>::min();
+      const float y = log(absolute(is_denormal ? x * 0x1p24f : x)) - (is_denormal ? 16.6355323f : 0.f),
+                  inverse = 1.f / x;
+      return select(x > 0.f ? y : x == 0.f ? -kInfinity : kNan, inverse, -inverse * inverse);
+    }
+    case Function::kSqrt: {
+      const float y = std::sqrt(x), slope = 0.5f / y;
+      return select(y, slope, -2.f * slope * slope * slope);
+    }
+    case Function::kReciprocal: {
+      const float y = 1.f / x;
+      return select(y, -y * y, 2.f * y * y * y);
+    }
+    case Function::kSigmoid: {
+      const float s = sigmoid(x), rest = 1.f - s;
+      return select(s, s * rest, s * rest * (rest - s));
+    }
+    case Function::kSoftplus: {
+      const float s = sigmoid(x);
+      return select(softplus(x), s, s * (1.f - s));
+    }
+    case Function::kTanh: {
+      const float y = tanh(x), slope = Tanh{}.derivative(y);
+      return select(y, slope, -2.f * y * slope);
+    }
   }
   return x;
 }

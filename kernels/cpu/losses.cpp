@@ -67,4 +67,10 @@ void enqueue(Stream& stream, const ops::SoftmaxLoss& op) {
               }});
 }
 
+void enqueue(Stream& stream, const ops::OneHot& op) {
+  stream.add({op.replicas, 1, false, [op](int64_t r, int64_t) {
+                for (int64_t b = 0; b < op.batch; ++b) formulas::one_hot(op, r, b);
+              }});
+}
+
 }  // namespace agon::cpu

@@ -19,7 +19,7 @@ constexpr int64_t kTileSize = 2048;  // elements
 using Map = void (*)(const float* x, float* y, int64_t count);
 
 Map map_of(Function function, int derivative) {
-  constexpr size_t kOrders = 3, kFunctions = static_cast<size_t>(Function::kHardsigmoid) + 1;
+  constexpr size_t kOrders = 3, kFunctions = static_cast<size_t>(Function::kTanh) + 1;
   static constexpr auto kMaps = []<size_t... kIndex>(std::index_sequence<kIndex...>) {
     return std::array<Map, sizeof...(kIndex)>{[](const float* x, float* y, int64_t count) {
       for (int64_t i = 0; i < count; ++i)

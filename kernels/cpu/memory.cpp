@@ -1,4 +1,4 @@
-// Fill, Axpby and the counter increment.
+// Fill, Axpby, the counter increment, and users' kernels.
 #include <cmath>
 
 #include "kernels/cpu/operations.h"
@@ -29,6 +29,10 @@ void enqueue(Stream& stream, const ops::Axpby& op) {
 
 void enqueue(Stream& stream, const ops::Advance& op) {
   stream.add({1, 1, true, [op](int64_t, int64_t) { ++*op.counter; }});
+}
+
+void enqueue(Stream& stream, const ops::Custom& op) {
+  stream.add({op.replicas, 1, false, [op](int64_t r, int64_t) { op.cpu(op.kernel.get(), r); }});
 }
 
 }  // namespace agon::cpu

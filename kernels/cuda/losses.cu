@@ -93,6 +93,11 @@ __global__ void __launch_bounds__(kThreads) softmax_loss(ops::SoftmaxLoss op, De
   }
 }
 
+struct OneHot {
+  ops::OneHot op;
+  __device__ void operator()(int64_t r, uint32_t b) const { formulas::one_hot(op, r, b); }
+};
+
 /// Returns a block size for the batch: a power of two between 32 and kThreads.
 template <class Op>
 dim3 block_of(const Op& op) {
@@ -125,5 +130,7 @@ void launch(Context& context, const ops::SoftmaxLoss& op) {
   if (op.replicas > 0)
     launch_kernel(context, softmax_loss, dim3(grid_rows(op.replicas)), block_of(op), op, context.device_error());
 }
+
+void launch(Context& context, const ops::OneHot& op) { launch_each_index(context, op.replicas, op.batch, OneHot{op}); }
 
 }  // namespace agon::cuda

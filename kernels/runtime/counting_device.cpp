@@ -160,7 +160,11 @@ Cost cost(const ops::RobustMix& o) { return mixing_cost(o.matrix, o.count); }
 Cost cost(const ops::Compress& o) { return memory_cost(2 * o.replicas * o.rows * o.cols); }
 Cost cost(const ops::Decompress& o) { return memory_cost(2 * o.rows * o.cols); }
 Cost cost(const ops::Axpby& o) { return memory_cost((o.a == 0.f ? 2 : 3) * o.replicas * o.rows * o.count); }
+Cost cost(const ops::OneHot& o) { return memory_cost(o.replicas * o.batch * (o.classes + 1)); }
+Cost cost(const ops::Custom&) { return memory_cost(0); }
 Cost cost(const ops::Advance&) { return memory_cost(2); }
+
+std::shared_ptr<Device> meta_device() { return std::make_shared<CountingDevice>(); }
 
 void* CountingDevice::allocate(size_t bytes) {
   constexpr size_t kAlignment = 64;

@@ -38,7 +38,7 @@ AGON_OPERATIONS(AGON_DECLARE)
 
 /// Accumulates the cost of operations without running them, like PyTorch's "meta" device. Its addresses are not backed
 /// by memory, and downloads return zeros. Dry runs use it to estimate an algorithm's cost.
-class CountingDevice final : public Device {
+class CountingDevice : public Device {
  public:
   std::string name() const override { return "counting"; }
   std::string description() const override { return "counts operations without running them"; }

@@ -227,5 +227,17 @@ TEST(SoftmaxLoss, RejectsAnOutOfRangeLabel) {
   expect_refused({{"label 3 of 3 classes", [&] { device->synchronize(); }, "label 3"}});
 }
 
+TEST(OneHot, EncodesAndDecodes) {
+  const auto device = test_device(2);
+  Buffer<float> x(device, 12);
+  Buffer<int32_t> labels(device, 4);
+  labels.set(std::vector<int32_t>{2, 0, 3, 1});
+  device->run(ops::OneHot{2, 2, 3, {labels.data(), 2}, {x.data(), 6}});
+  EXPECT_EQ(x.host(), (std::vector<float>{0, 0, 1, 1, 0, 0, 0, 0, 0, 0, 1, 0}));
+  x.set(std::vector<float>{0, 1, 0, 1, 1, 0, 0, 0.9f, 0, 0, 0, 1});
+  device->run(ops::OneHot{2, 2, 3, {labels.data(), 2}, {x.data(), 6}, /*decodes=*/true});
+  EXPECT_EQ(labels.host(), (std::vector<int32_t>{1, -1, -1, 2}));
+}
+
 }  // namespace loss_test
 }  // namespace agon

@@ -33,6 +33,18 @@ double value_of(Function function, double x) {
       return x * std::clamp(x + 3, 0., 6.) / 6;
     case Function::kHardsigmoid:
       return std::clamp(x + 3, 0., 6.) / 6;
+    case Function::kLog:
+      return std::log(x);
+    case Function::kSqrt:
+      return std::sqrt(x);
+    case Function::kReciprocal:
+      return 1 / x;
+    case Function::kSigmoid:
+      return 1 / (1 + std::exp(-x));
+    case Function::kSoftplus:
+      return std::log1p(std::exp(x));
+    case Function::kTanh:
+      return std::tanh(x);
   }
   return 0;
 }
@@ -52,11 +64,13 @@ ops::MapReduce elementwise(int64_t replicas, int64_t count, const Blocks& b, Fun
 
 TEST(MapReduce, EvaluatesFunctionsAndTheirDerivatives) {
   constexpr int64_t kCount = 601;
-  for (int f = 0; f <= static_cast<int>(Function::kHardsigmoid); ++f)
+  for (int f = 0; f <= static_cast<int>(Function::kTanh); ++f)
     for (const int order : {0, 1, 2}) {
       const auto function = static_cast<Function>(f);
       Operands make(1, 1);
-      Operand x = make.uniform(kCount, function == Function::kRsqrt ? 0.5f : -9.f, function == Function::kExp ? 3 : 9);
+      const bool is_singular =
+          function == Function::kRsqrt || (function >= Function::kLog && function <= Function::kReciprocal);
+      Operand x = make.uniform(kCount, is_singular ? 0.5f : -9.f, function == Function::kExp ? 3 : 9);
       for (float& value : x.values) value = (std::floor(value * 64) + 0.4f) / 64;  // away from the kinks
       run_check({.name = fmt::format("function {}, derivative {}", f, order),
                  .replicas = 1,

@@ -1,5 +1,6 @@
 #pragma once
 
+#include <concepts>
 #include <map>
 #include <memory>
 #include <optional>
@@ -103,6 +104,21 @@ struct LayerContext {
 
   /// Returns the arithmetic for this call.
   Math math() const { return {device, replicas, intra_op, scratch}; }
+  /// Queues a kernel of one's own, which is a struct of its arguments with these members:
+  ///   void cpu(int64_t replica) const;  may run for several replicas at once
+  ///   void cuda(int64_t replicas, void* stream) const;  optional; only launches on that cudaStream_t
+  ///   bool operator==(const Kernel&) const = default;  equal launches are replayed from a CUDA graph
+  /// A dry run calls neither function. Throws Error(kUsage) on a GPU if there is no cuda().
+  template <std::equality_comparable Kernel>
+  void launch(const Kernel& kernel) const {
+    using Pointer = const Kernel*;
+    ops::Custom op{.replicas = replicas, .kernel = std::make_shared<Kernel>(kernel)};
+    op.cpu = [](const void* self, int64_t replica) { Pointer(self)->cpu(replica); };
+    op.equal = [](const void* self, const void* other) { return *Pointer(self) == *Pointer(other); };
+    if constexpr (requires { &Kernel::cuda; })
+      op.cuda = [](const void* self, int64_t count, void* stream) { Pointer(self)->cuda(count, stream); };
+    device.run(op);
+  }
   /// Returns the arguments of an ordinary backward() at the primal inputs, from dy to `dinputs`.
   LayerContext at_primal() const;
   /// Multiplies `values` [R, B, ...] in place by `factor`.

@@ -57,4 +57,10 @@ uint32_t* Context::counters(int64_t count) {
   return static_cast<uint32_t*>(counters_.data);
 }
 
+void launch(Context& context, const ops::Custom& op) {
+  (void)cudaGetLastError();
+  op.cuda(op.kernel.get(), op.replicas, context.stream());
+  check(cudaGetLastError(), "launching a custom kernel");
+}
+
 }  // namespace agon::cuda

@@ -108,6 +108,10 @@ class CudaDevice final : public Device {
   void add(Op op) {
     if constexpr (requires { op.key; }) check_key(op.key);
     if constexpr (requires { op.derivative; }) check_derivative(op);
+    if constexpr (requires { op.cuda; })
+      if (!op.cuda)
+        fail(ErrorCode::kUsage, "a custom kernel has no function cuda(), which {} needs; add one, or use the CPU",
+             name_);
     if constexpr (requires { op.precision; })
       if (op.precision == Precision::kBf16) op.precision = instead_of_bf16();
     queue_.emplace_back(std::move(op));
