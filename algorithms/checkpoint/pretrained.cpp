@@ -7,10 +7,11 @@
 #include <fstream>
 #include <nlohmann/json.hpp>
 
-#include "algorithms/checkpoint/checkpoint_files.h"
-#include "algorithms/checkpoint/checkpoint_format.h"
+#include "algorithms/checkpoint/run_files.h"
 #include "algorithms/core/architectures.h"
 #include "algorithms/core/options.h"
+#include "engine/checkpoint/checkpoint_files.h"
+#include "engine/checkpoint/checkpoint_format.h"
 #include "engine/comm/communicator.h"
 #include "engine/config/toml.h"
 #include "engine/io/files.h"

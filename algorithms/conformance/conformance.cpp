@@ -6,11 +6,11 @@
 #include <map>
 #include <nlohmann/json.hpp>
 
-#include "algorithms/checkpoint/checkpoint_files.h"
 #include "algorithms/core/options.h"
 #include "algorithms/plan/plan.h"
 #include "algorithms/train/trainer.h"
 #include "datasets/synthetic/synthetic.h"
+#include "engine/checkpoint/checkpoint_files.h"
 #include "engine/comm/threads.h"
 #include "engine/distributed/replicas.h"
 #include "engine/io/checksum.h"

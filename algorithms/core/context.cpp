@@ -67,7 +67,6 @@ TrainContext::TrainContext(const Settings& settings, const DataShape& data, std:
   if (data.workers.empty()) check_batches(gan_);  // sites may be tiny
   world_ = std::make_unique<World>(device_, gan_.seed, processes,
                                    placement_of(settings, gan_.workers, processes->size()), gan_.links);
-  state_ = std::make_unique<StateRegistry>(*world_);
 }
 
 TrainContext::TrainContext(const Settings& settings, const DataSource& data, std::shared_ptr<Communicator> processes,
@@ -90,12 +89,8 @@ TrainContext::TrainContext(const Settings& settings, const DataShape& data)
 BatchedModel& TrainContext::add_model(const std::string& name, std::shared_ptr<const Network> network,
                                       ModelOptions options, Place place, std::vector<int64_t> workers,
                                       StateRegistry::Lifetime lifetime) {
-  options.on_server = place == Place::kServer;
-  if (options.on_server) workers.assign(world_->is_server() ? 1 : 0, 0);
-  options.replicas = std::ssize(workers);
-  options.intra_op = options.on_server || gan_.workers == 1 || algorithm_of(settings_).takes_turns;
-  options.trace = &world_->trace();
-  return state_->add(name, BatchedModel(device_, std::move(network), options, workers), lifetime);
+  options.intra_op = algorithm_of(settings_).takes_turns;
+  return state().add_model(name, std::move(network), options, place, std::move(workers), lifetime);
 }
 
 }  // namespace agon

@@ -3,18 +3,15 @@
 #include <memory>
 
 #include "algorithms/core/gan_config.h"
-#include "algorithms/core/state_registry.h"
 #include "datasets/dataset.h"
 #include "datasets/partition/shards.h"
 #include "engine/config/settings.h"
+#include "engine/distributed/state_registry.h"
 #include "engine/distributed/world.h"
 
 namespace agon {
 
 struct RunConfig;
-
-/// Says where a model lives: one replica on the server, or one on each worker.
-enum class Place { kServer, kWorkers };
 
 /// Owns everything that an algorithm uses: settings, networks, data shards, the World and the state registry. It takes
 /// the settings as they are: nothing in them may be "auto", and world.workers must be that of the sites, if any.
@@ -40,6 +37,8 @@ class TrainContext {
   const World& world() const { return *world_; }
   /// Returns which workers are alive and where they are.
   const Membership& membership() const { return world_->membership(); }
+  /// Returns whether this process holds sites' data and not the server.
+  bool is_site() const { return !gan_.count_scales.empty() && !world_->is_server(); }
   /// Returns the iteration counter and its random keys.
   IterationRng& rng() { return world_->rng(); }
   const IterationRng& rng() const { return world_->rng(); }
@@ -51,8 +50,8 @@ class TrainContext {
   /// Returns the device of this process.
   std::shared_ptr<Device> device() const { return device_; }
   /// Returns the registry of everything that is checkpointed.
-  StateRegistry& state() { return *state_; }
-  const StateRegistry& state() const { return *state_; }
+  StateRegistry& state() { return world_->state(); }
+  const StateRegistry& state() const { return world_->state(); }
   /// Declares that the generator's labels are not uniform, see GeneratorSpec::label_weights.
   void set_label_weights(std::vector<double> weights) { gan_.generator.label_weights = std::move(weights); }
   /// Replaces the distribution from which the generator draws attributes, see AnnotationInfo::components.
@@ -62,9 +61,7 @@ class TrainContext {
   /// Returns DataSource::summaries.
   const std::vector<std::shared_ptr<const DataSummary>>& summaries() const { return summaries_; }
 
-  /// Creates a batched model and registers it under `name`. It has one replica on the server, or one for each of the
-  /// local `workers`; without shared initialization, each replica gets its worker's initial weights. `options` describe
-  /// a single replica.
+  /// Calls StateRegistry::add_model(), with intra-op parallelism if the workers take turns.
   BatchedModel& add_model(const std::string& name, std::shared_ptr<const Network> network, ModelOptions options,
                           Place place, std::vector<int64_t> workers,
                           StateRegistry::Lifetime lifetime = StateRegistry::Lifetime::kRun);
@@ -79,7 +76,6 @@ class TrainContext {
   GanConfig gan_;
   std::unique_ptr<World> world_;
   std::unique_ptr<Shards> shards_;
-  std::unique_ptr<StateRegistry> state_;
   std::vector<std::shared_ptr<const DataSummary>> summaries_;
 };
 

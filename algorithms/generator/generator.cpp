@@ -5,9 +5,9 @@
 #include <numeric>
 #include <utility>
 
-#include "algorithms/generator/diverged.h"
 #include "datasets/dataset.h"
 #include "datasets/formats/masks.h"
+#include "engine/diverged.h"
 #include "engine/io/checksum.h"
 #include "engine/nn/graph/model_limits.h"
 

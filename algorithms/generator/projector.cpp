@@ -6,7 +6,7 @@
 #include <numeric>
 #include <set>
 
-#include "algorithms/generator/diverged.h"
+#include "engine/diverged.h"
 
 namespace agon {
 namespace {

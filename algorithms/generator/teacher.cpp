@@ -4,8 +4,8 @@
 #include <cmath>
 #include <nlohmann/json.hpp>
 
-#include "algorithms/generator/diverged.h"
 #include "datasets/annotations.h"
+#include "engine/diverged.h"
 #include "engine/io/untrusted_json.h"
 #include "engine/nn/graph/model_limits.h"
 #include "engine/nn/graph/onnx.h"

@@ -6,8 +6,8 @@
 #include <numeric>
 #include <string_view>
 
-#include "algorithms/generator/diverged.h"
 #include "algorithms/linalg/linalg.h"
+#include "engine/diverged.h"
 #include "kernels/error.h"
 
 namespace agon {

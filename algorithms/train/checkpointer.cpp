@@ -21,7 +21,7 @@ void Checkpointer::save(const nlohmann::json& trainer_state, const std::function
   const Clock::time_point start = Clock::now();
   for (const auto& observer : observers_) observer->on_before_checkpoint();
   try {
-    latest_ = write_checkpoint(folder_, context_, {fingerprint_, trainer_state, latest_}, keep_);
+    latest_ = write_checkpoint(folder_, context_.world(), {fingerprint_, trainer_state, latest_}, keep_);
   } catch (const ProcessFailure&) {
     throw;
   } catch (const Error&) {

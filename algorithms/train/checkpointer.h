@@ -7,9 +7,9 @@
 
 #include <nlohmann/json_fwd.hpp>
 
-#include "algorithms/checkpoint/checkpoint.h"
 #include "algorithms/core/context.h"
 #include "algorithms/train/observer.h"
+#include "engine/checkpoint/checkpoint.h"
 
 namespace agon {
 

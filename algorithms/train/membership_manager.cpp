@@ -3,8 +3,8 @@
 #include <algorithm>
 #include <nlohmann/json.hpp>
 
-#include "algorithms/checkpoint/run_state.h"
 #include "algorithms/core/options.h"
+#include "engine/checkpoint/run_state.h"
 #include "engine/comm/communicator.h"
 #include "engine/distributed/screening.h"
 #include "engine/io/checksum.h"
@@ -84,7 +84,7 @@ std::vector<int64_t> MembershipManager::resynchronize(const std::string& advice)
   while (true) {
     try {
       processes.reconfigure();
-      const RunState state = RunState::broadcast(context_);
+      const RunState state = RunState::broadcast(context_.world(), context_.is_site());
       std::vector<int64_t> removed, alive;
       for (int64_t worker = 0; worker < context_.gan().workers; ++worker) {
         const bool is_gone = any_about(world, worker, !workers.is_alive(worker));
@@ -139,7 +139,7 @@ void MembershipManager::readmit(const std::vector<int>& ranks) {
     throw InvalidState(
         "expected no site to rejoin a run that sets algorithm.discriminators, but the server says one has");
   World& world = context_.world();
-  const RunState state = RunState::broadcast(context_);
+  const RunState state = RunState::broadcast(context_.world(), context_.is_site());
   // A rejoining rank starts from the initial membership, and workers may have failed or joined since.
   for (const int64_t worker : std::vector<int64_t>(world.membership().alive()))
     if (!std::ranges::binary_search(state.alive(), worker)) algorithm_.remove_worker(worker);

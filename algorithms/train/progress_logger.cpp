@@ -2,7 +2,7 @@
 
 #include <cmath>
 
-#include "algorithms/generator/diverged.h"
+#include "engine/diverged.h"
 #include "kernels/error.h"
 
 namespace agon {

@@ -12,10 +12,11 @@
 #include <sstream>
 #include <system_error>
 
-#include "algorithms/checkpoint/checkpoint_files.h"
+#include "algorithms/checkpoint/run_files.h"
 #include "algorithms/core/context.h"
 #include "datasets/image/scatter_plot.h"
 #include "datasets/sites.h"
+#include "engine/checkpoint/checkpoint_files.h"
 #include "engine/config/toml.h"
 #include "engine/io/files.h"
 #include "engine/text.h"

@@ -6,12 +6,12 @@
 #include <utility>
 #include <vector>
 
-#include "algorithms/generator/diverged.h"
 #include "algorithms/metrics/extractor.h"
 #include "datasets/float_samples.h"
 #include "datasets/formats/masks.h"
 #include "datasets/image/image.h"
 #include "datasets/image/scatter_plot.h"
+#include "engine/diverged.h"
 #include "engine/nn/graph/model_limits.h"
 
 namespace agon {

@@ -10,7 +10,6 @@
 #include "algorithms/checkpoint/fingerprint.h"
 #include "algorithms/checkpoint/pretrained.h"
 #include "algorithms/core/options.h"
-#include "algorithms/generator/diverged.h"
 #include "algorithms/plan/plan.h"
 #include "algorithms/presets/complete_settings.h"
 #include "algorithms/train/checkpointer.h"
@@ -23,6 +22,7 @@
 #include "algorithms/train/stopwatch.h"
 #include "datasets/held_out.h"
 #include "engine/comm/transport.h"
+#include "engine/diverged.h"
 #include "kernels/runtime/log.h"
 
 namespace agon {
@@ -241,7 +241,14 @@ struct Trainer::Impl {
       evaluator.load_state(state);
       membership.set_events(events_from_json(state.at("events"), context.gan().workers));
     };
-    return {context, fingerprint, load_state, sites_can_rejoin() ? &workers_without_state : nullptr};
+    const auto mismatch = [this](const std::string& stored) -> std::string {
+      // Per-worker state, such as feedback on its way, has the size of a batch.
+      if (context.state().rows().empty() ? is_resumable(stored, fingerprint) : stored == fingerprint) return "";
+      return fingerprint_difference(stored, fingerprint) + changed_data_advice(stored, fingerprint);
+    };
+    return {context.world(),   mismatch,
+            load_state,        sites_can_rejoin() ? &workers_without_state : nullptr,
+            context.is_site(), /*reads_parts=*/context.summaries().empty()};
   }
 
   Result gather_result() {

@@ -10,6 +10,7 @@
 #include "engine/comm/relay.h"
 #include "engine/distributed/router.h"
 #include "engine/distributed/screening.h"
+#include "engine/distributed/state_registry.h"
 #include "kernels/common/mixing.h"
 
 namespace agon {
@@ -36,7 +37,8 @@ World::World(std::shared_ptr<Device> device, uint64_t seed, std::shared_ptr<Comm
       rng_(device_, seed, membership_.workers()),
       accounting_(membership_, std::move(network)),
       transport_(host_transport(device_, processes_)),
-      router_(std::make_unique<Router>(*this)) {
+      router_(std::make_unique<Router>(*this)),
+      state_(std::make_unique<StateRegistry>(*this)) {
   set_alive(membership_.alive());
 }
 

@@ -21,6 +21,9 @@
 
 namespace agon {
 
+/// Says where a model or a value lives: once on the server, or once on each worker.
+enum class Place { kServer, kWorkers };
+
 /// Selects what happens to the optimizer state (moments and step count) of a model that is swapped or averaged.
 enum class OptimizerState {
   kKeep,      ///< each worker keeps its own
@@ -72,6 +75,7 @@ struct ValidRange {
 
 class Router;
 class Screening;
+class StateRegistry;
 class Transport;
 class World;
 
@@ -226,6 +230,8 @@ class World {
   /// Starts the next iteration in rng() and accounting().
   void next_iteration();
 
+  /// Returns the registry of everything that is checkpointed.
+  StateRegistry& state() { return *state_; }
   /// Returns the object that records the messages of collectives.
   Accounting& accounting() { return accounting_; }
   /// Returns the trace of computation and communication, which is the same on every rank.
@@ -269,6 +275,7 @@ class World {
   AllReduceOrder all_reduce_order_ = AllReduceOrder::kAuto;
   std::unique_ptr<Screening> screening_;
   std::unique_ptr<Router> router_;
+  std::unique_ptr<StateRegistry> state_;
   uint32_t models_ = 0;  // made so far; each gets its own initial weights
 };
 

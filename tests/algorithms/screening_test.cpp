@@ -5,9 +5,9 @@
 #include <cstring>
 #include <set>
 
-#include "algorithms/checkpoint/checkpoint_files.h"
 #include "algorithms/core/faults.h"
 #include "datasets/sites.h"
+#include "engine/checkpoint/checkpoint_files.h"
 #include "engine/comm/threads.h"
 #include "engine/io/safetensors.h"
 #include "kernels/runtime/log.h"

@@ -1,6 +1,6 @@
 // Crash safety under fault injection. One file operation of a run fails, writes short, fills the disk, or is the last
 // before a kill or a power cut. The folder must stay readable, and resuming must match an undisturbed run.
-#include "algorithms/checkpoint/checkpoint_files.h"
+#include "engine/checkpoint/checkpoint_files.h"
 #include "tests/support/command_line.h"
 
 namespace agon::command_line {

@@ -1,7 +1,7 @@
 // agon serve and agon join on this machine: results, admission of sites, and fault tolerance.
-#include "algorithms/checkpoint/checkpoint_files.h"
 #include "algorithms/core/algorithm.h"
 #include "algorithms/presets/resolve_settings.h"
+#include "engine/checkpoint/checkpoint_files.h"
 #include "tests/support/command_line.h"
 #include "tools/app/sites/shared_settings.h"
 

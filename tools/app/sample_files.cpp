@@ -3,7 +3,7 @@
 #include <filesystem>
 #include <fstream>
 
-#include "algorithms/checkpoint/checkpoint_files.h"
+#include "algorithms/checkpoint/run_files.h"
 #include "algorithms/train/run_folder.h"
 #include "datasets/formats/npz.h"
 #include "engine/io/files.h"

@@ -6,7 +6,7 @@
 #include <nlohmann/json.hpp>
 #include <set>
 
-#include "algorithms/checkpoint/checkpoint_files.h"
+#include "algorithms/checkpoint/run_files.h"
 #include "algorithms/core/options.h"
 #include "algorithms/presets/presets.h"
 #include "algorithms/train/run_folder.h"

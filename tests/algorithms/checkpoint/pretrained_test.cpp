@@ -5,11 +5,11 @@
 
 #include <cmath>
 
-#include "algorithms/checkpoint/checkpoint_files.h"
 #include "algorithms/conformance/conformance.h"
 #include "algorithms/core/data_shape.h"
 #include "algorithms/train/run_folder.h"
 #include "algorithms/train/trainer.h"
+#include "engine/checkpoint/checkpoint_files.h"
 #include "engine/comm/threads.h"
 #include "tests/support/data_files.h"
 

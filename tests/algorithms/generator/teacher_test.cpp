@@ -5,10 +5,10 @@
 #include <filesystem>
 #include <fstream>
 
-#include "algorithms/checkpoint/checkpoint_files.h"
 #include "algorithms/plan/plan.h"
 #include "algorithms/presets/resolve_settings.h"
 #include "algorithms/train/trainer.h"
+#include "engine/checkpoint/checkpoint_files.h"
 #include "engine/comm/threads.h"
 #include "tests/support/data_files.h"
 #include "tests/support/refused.h"

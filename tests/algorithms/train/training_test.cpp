@@ -4,9 +4,9 @@
 #include <fstream>
 #include <set>
 
-#include "algorithms/checkpoint/checkpoint_files.h"
 #include "algorithms/core/faults.h"
 #include "algorithms/train/run_folder.h"
+#include "engine/checkpoint/checkpoint_files.h"
 #include "engine/comm/threads.h"
 #include "engine/io/files.h"
 #include "engine/io/safetensors.h"

@@ -1,9 +1,9 @@
 // agon sweep: trains a grid of settings and seeds sequentially, and aggregates the results.
 #include "tools/agon/reports/sweep.h"
-#include "algorithms/checkpoint/checkpoint_files.h"
 #include "algorithms/core/options.h"
 #include "algorithms/presets/complete_settings.h"
 #include "datasets/read_options.h"
+#include "engine/checkpoint/checkpoint_files.h"
 
 #include <CLI/CLI.hpp>
 #include <algorithm>

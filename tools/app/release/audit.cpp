@@ -4,7 +4,7 @@
 #include <memory>
 #include <nlohmann/json.hpp>
 
-#include "algorithms/checkpoint/checkpoint_files.h"
+#include "algorithms/checkpoint/run_files.h"
 #include "algorithms/train/run_folder.h"
 #include "datasets/float_samples.h"
 #include "datasets/formats/packed.h"

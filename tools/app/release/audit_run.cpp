@@ -5,10 +5,10 @@
 #include <filesystem>
 #include <nlohmann/json.hpp>
 
-#include "algorithms/checkpoint/checkpoint_files.h"
-#include "algorithms/checkpoint/checkpoint_format.h"
 #include "algorithms/core/context.h"
 #include "algorithms/train/run_folder.h"
+#include "engine/checkpoint/checkpoint_files.h"
+#include "engine/checkpoint/checkpoint_format.h"
 #include "engine/io/safetensors.h"
 #include "engine/text.h"
 #include "kernels/error.h"

@@ -4,7 +4,7 @@
 #include <nlohmann/json.hpp>
 #include <set>
 
-#include "algorithms/checkpoint/checkpoint_files.h"
+#include "algorithms/checkpoint/run_files.h"
 #include "algorithms/train/run_folder.h"
 #include "engine/io/files.h"
 #include "engine/io/sha256.h"

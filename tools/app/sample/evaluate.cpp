@@ -7,7 +7,7 @@
 #include <nlohmann/json.hpp>
 #include <sstream>
 
-#include "algorithms/checkpoint/checkpoint_files.h"
+#include "algorithms/checkpoint/run_files.h"
 #include "algorithms/metrics/evaluation.h"
 #include "algorithms/metrics/metrics.h"
 #include "algorithms/train/run_folder.h"

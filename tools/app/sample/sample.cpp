@@ -8,7 +8,7 @@
 #include <filesystem>
 #include <memory>
 
-#include "algorithms/checkpoint/checkpoint_files.h"
+#include "algorithms/checkpoint/run_files.h"
 #include "algorithms/train/run_folder.h"
 #include "algorithms/train/sample_writer.h"
 #include "datasets/class_names.h"

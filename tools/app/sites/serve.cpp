@@ -13,13 +13,13 @@
 #include <set>
 #include <tuple>
 
-#include "algorithms/checkpoint/checkpoint.h"
-#include "algorithms/checkpoint/checkpoint_files.h"
 #include "algorithms/checkpoint/pretrained.h"
 #include "algorithms/core/options.h"
 #include "algorithms/presets/complete_settings.h"
 #include "algorithms/train/membership_manager.h"
 #include "datasets/class_names.h"
+#include "engine/checkpoint/checkpoint.h"
+#include "engine/checkpoint/checkpoint_files.h"
 #include "engine/comm/rendezvous.h"
 #include "engine/config/toml.h"
 #include "engine/io/files.h"

@@ -4,9 +4,9 @@
 #include <nlohmann/json.hpp>
 #include <utility>
 
-#include "algorithms/checkpoint/checkpoint_files.h"
 #include "algorithms/core/options.h"
 #include "algorithms/presets/presets.h"
+#include "engine/checkpoint/checkpoint_files.h"
 #include "engine/config/toml.h"
 #include "tools/app/format.h"
 #include "tools/app/sources.h"

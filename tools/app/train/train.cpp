@@ -7,17 +7,18 @@
 #include <nlohmann/json.hpp>
 #include <set>
 
-#include "algorithms/checkpoint/checkpoint_files.h"
+#include "algorithms/checkpoint/run_files.h"
 #include "algorithms/core/options.h"
-#include "algorithms/generator/diverged.h"
 #include "algorithms/plan/plan.h"
 #include "algorithms/presets/complete_settings.h"
 #include "algorithms/presets/presets.h"
 #include "algorithms/train/membership_manager.h"
 #include "datasets/formats/reader.h"
 #include "datasets/read_options.h"
+#include "engine/checkpoint/checkpoint_files.h"
 #include "engine/comm/communicator.h"
 #include "engine/config/toml.h"
+#include "engine/diverged.h"
 #include "engine/io/files.h"
 #include "engine/text.h"
 #include "kernels/error.h"

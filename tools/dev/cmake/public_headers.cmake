@@ -12,6 +12,7 @@ set(AGON_PUBLIC_HEADERS
     engine/distributed/iteration_rng.h
     engine/distributed/membership.h
     engine/distributed/mixing.h
+    engine/distributed/state_registry.h
     engine/distributed/world.h
     engine/io/untrusted_json.h
     engine/nn/graph/batched_model.h
@@ -40,7 +41,6 @@ set(AGON_PUBLIC_HEADERS
     algorithms/core/context.h
     algorithms/core/gan_config.h
     algorithms/core/options.h
-    algorithms/core/state_registry.h
     algorithms/gan/gan.h
     algorithms/generator/generator.h
     algorithms/generator/generator_spec.h

@@ -7,13 +7,13 @@
 #include <limits>
 #include <map>
 
-#include "algorithms/checkpoint/checkpoint.h"
-#include "algorithms/checkpoint/checkpoint_files.h"
-#include "algorithms/checkpoint/checkpoint_format.h"
-#include "algorithms/checkpoint/run_state.h"
-#include "algorithms/generator/diverged.h"
+#include "engine/checkpoint/checkpoint.h"
+#include "engine/checkpoint/checkpoint_files.h"
+#include "engine/checkpoint/checkpoint_format.h"
+#include "engine/checkpoint/run_state.h"
 #include "engine/comm/communicator.h"
 #include "engine/distributed/screening.h"
+#include "engine/diverged.h"
 #include "engine/io/checksum.h"
 #include "engine/io/files.h"
 #include "engine/io/safetensors.h"
@@ -78,12 +78,12 @@ std::vector<T> all_gather_replicas(std::vector<T> values, const BatchedModel& mo
 }
 
 /// Writes the state of the local workers to `path`, and returns the file's checksum.
-uint64_t write_part(const std::string& path, TrainContext& context, const std::string& fingerprint) {
+uint64_t write_part(const std::string& path, World& world, const std::string& fingerprint) {
   make_folder(fs::path(path).parent_path());
   SafetensorsWriter writer;
-  for (const auto& [name, model] : context.state().models())
-    if (!model->on_server()) add_model(writer, name, *model, context.world());
-  for (const StateRegistry::Rows& rows : context.state().rows()) add_rows(writer, rows, context.world());
+  for (const auto& [name, model] : world.state().models())
+    if (!model->on_server()) add_model(writer, name, *model, world);
+  for (const StateRegistry::Rows& rows : world.state().rows()) add_rows(writer, rows, world);
   writer.metadata("kind", checkpoint_format::kPartKind);
   writer.metadata(checkpoint_format::kFingerprint, fingerprint);
   return writer.write(path);
@@ -144,9 +144,7 @@ std::vector<PartStatus> exchange_status(const World& world, const PartStatus& ow
 
 /// Writes the parts of all ranks except rank 0, whose workers are in the main file. Returns the main file's index of
 /// parts on rank 0: [{"file", "checksum", "workers"}, ...]. Collective.
-nlohmann::json write_parts(const std::string& path, TrainContext& context, const std::string& fingerprint,
-                           int64_t keep) {
-  const World& world = context.world();
+nlohmann::json write_parts(const std::string& path, World& world, const std::string& fingerprint, int64_t keep) {
   Communicator& processes = world.processes();
   const std::string own_part = part_path(path, processes.rank(), processes.size());
   PartStatus status;
@@ -161,7 +159,7 @@ nlohmann::json write_parts(const std::string& path, TrainContext& context, const
   const bool is_new = !fs::exists(own_part, ignored);  // Otherwise an earlier checkpoint of this iteration needs it.
   if (!world.is_server() && !world.membership().local_workers().empty()) {
     try {
-      status.checksum = write_part(own_part, context, fingerprint);
+      status.checksum = write_part(own_part, world, fingerprint);
     } catch (const Error& error) {
       status.has_diverged = dynamic_cast<const Diverged*>(&error) != nullptr;
       // A site (which logs for itself) leaves on its own I/O error, and the run continues without it.
@@ -193,9 +191,7 @@ nlohmann::json write_parts(const std::string& path, TrainContext& context, const
 
 }  // namespace
 
-std::string write_checkpoint(const std::string& folder, TrainContext& context, const CheckpointInfo& info,
-                             int64_t keep) {
-  World& world = context.world();
+std::string write_checkpoint(const std::string& folder, World& world, const CheckpointInfo& info, int64_t keep) {
   const std::string path = checkpoint_path(folder, world.iteration());
   if (world.is_server()) {
     make_folder(folder);
@@ -205,7 +201,7 @@ std::string write_checkpoint(const std::string& folder, TrainContext& context, c
   std::map<std::string, std::vector<int32_t>> steps;  // The writer points into these two until it has written.
   std::map<std::string, std::vector<float>> rates;
   nlohmann::json optimizers = nlohmann::json::object();
-  for (const auto& [name, model] : context.state().models()) {
+  for (const auto& [name, model] : world.state().models()) {
     add_model(writer, name, *model, world);
     if (!model->trains()) continue;
     optimizers[name] = checkpoint_format::optimizer_json(model->optimizer().options(), world.iteration());
@@ -217,13 +213,13 @@ std::string write_checkpoint(const std::string& folder, TrainContext& context, c
     writer.add(name + ".steps", "I32", {std::ssize(step)}, step.data());
     writer.add(name + ".learning_rates", "F32", {std::ssize(rate)}, rate.data());
   }
-  for (const StateRegistry::Rows& rows : context.state().rows()) add_rows(writer, rows, world);
-  const nlohmann::json losses = context.state().losses();
+  for (const StateRegistry::Rows& rows : world.state().rows()) add_rows(writer, rows, world);
+  const nlohmann::json losses = world.state().losses();
   const nlohmann::json parts =
-      world.is_distributed() ? write_parts(path, context, info.fingerprint, keep) : nlohmann::json::array();
+      world.is_distributed() ? write_parts(path, world, info.fingerprint, keep) : nlohmann::json::array();
   if (!world.is_server()) return "";
 
-  nlohmann::json description = RunState::save(context);
+  nlohmann::json description = RunState::save(world);
   description.update(
       {{"parts", parts}, {checkpoint_format::kOptimizers, optimizers}, {"losses", losses}, {"trainer", info.trainer}});
   writer.metadata("kind", checkpoint_format::kMainKind);

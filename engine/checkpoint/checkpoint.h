@@ -18,13 +18,13 @@
 
 #include <nlohmann/json.hpp>
 
-#include "algorithms/core/context.h"
+#include "engine/distributed/state_registry.h"
 
 namespace agon {
 
-/// Holds what write_checkpoint() needs besides the context.
+/// Holds what write_checkpoint() needs besides the world.
 struct CheckpointInfo {
-  std::string fingerprint;  ///< See run_fingerprint(). A run that resumes must have the same.
+  std::string fingerprint;  ///< Identifies the run; see CheckpointTarget::mismatch.
   nlohmann::json trainer;   ///< The trainer's own state: timings, events and scores.
   std::string previous;     ///< Path of the checkpoint that this run last wrote or read; "" if there is none.
 };
@@ -33,16 +33,18 @@ struct CheckpointInfo {
 /// checkpoints, including this one. Also removes those of later iterations, which are damaged or abandoned.
 /// Collective: every rank must call it. Throws Error(kRun) if a value is NaN or infinite or a file cannot be written;
 /// earlier checkpoints stay valid. If a part fails, every rank throws the same error.
-std::string write_checkpoint(const std::string& folder, TrainContext& context, const CheckpointInfo& info,
-                             int64_t keep);
+std::string write_checkpoint(const std::string& folder, World& world, const CheckpointInfo& info, int64_t keep);
 
 /// Describes where a checkpoint is loaded to.
 struct CheckpointTarget {
-  TrainContext& context;           ///< Receives the models and the algorithm's state.
-  const std::string& fingerprint;  ///< Must equal the checkpoint's.
+  World& world;  ///< Receives the models and the other registered state.
+  /// Returns why a checkpoint with this fingerprint belongs to another run, or "" if it does not.
+  std::function<std::string(const std::string& fingerprint)> mismatch;
   std::function<void(const UntrustedJson& trainer)> restore_trainer;  ///< Receives CheckpointInfo::trainer.
   /// Receives the workers that got no models because their part is missing or damaged. If null, all parts are required.
   std::vector<int64_t>* workers_without_state = nullptr;
+  bool is_site = false;     ///< This process holds sites' data, and does not trust the server.
+  bool reads_parts = true;  ///< False if the workers have no state; their parts may be at sites that are gone.
 };
 
 /// Loads the checkpoint at `path`. If it is damaged, appends the reason to `damaged` and returns false; the target is

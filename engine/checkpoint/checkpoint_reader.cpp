@@ -6,11 +6,10 @@
 #include <numeric>
 #include <optional>
 
-#include "algorithms/checkpoint/checkpoint.h"
-#include "algorithms/checkpoint/checkpoint_files.h"
-#include "algorithms/checkpoint/checkpoint_format.h"
-#include "algorithms/checkpoint/fingerprint.h"
-#include "algorithms/checkpoint/run_state.h"
+#include "engine/checkpoint/checkpoint.h"
+#include "engine/checkpoint/checkpoint_files.h"
+#include "engine/checkpoint/checkpoint_format.h"
+#include "engine/checkpoint/run_state.h"
 #include "engine/comm/communicator.h"
 #include "engine/io/safetensors.h"
 #include "engine/text.h"
@@ -119,7 +118,7 @@ class CheckpointReader {
 
   /// Returns rank 0's result of read_header(), or throws its error. Collective.
   UntrustedJson broadcast_header(const CheckpointTarget& target) {
-    const World& world = target.context.world();
+    const World& world = target.world;
     nlohmann::json own;
     try {
       if (world.is_server()) own = read_header(target);
@@ -132,7 +131,7 @@ class CheckpointReader {
       own = {{"damaged", error.what()}};
     }
     const UntrustedJson header = UntrustedJson::parse(world.processes().broadcast(json_text(own)),
-                                                      is_site(target.context) ? "the server's checkpoint" : path_);
+                                                      target.is_site ? "the server's checkpoint" : path_);
     constexpr size_t kMaxMessage = 1 << 16;
     if (header.contains("foreign"))
       throw IncompatibleCheckpoint(ErrorCode::kData, header.at("foreign").text(kMaxMessage));
@@ -150,14 +149,8 @@ class CheckpointReader {
     if (file.metadata("kind") != checkpoint_format::kMainKind)
       fail(ErrorCode::kData, "{} is not a checkpoint of this version of agon", path_);
     file.verify();
-    const std::string fingerprint = file.metadata(checkpoint_format::kFingerprint);
-    // Per-worker state, such as feedback on its way, has the size of a batch.
-    if (target.context.state().rows().empty() ? !is_resumable(fingerprint, target.fingerprint)
-                                              : fingerprint != target.fingerprint)
-      throw IncompatibleCheckpoint(
-          ErrorCode::kData,
-          fmt::format("{} belongs to another run: {}{}", path_, fingerprint_difference(fingerprint, target.fingerprint),
-                      changed_data_advice(fingerprint, target.fingerprint)));
+    if (const std::string why = target.mismatch(file.metadata(checkpoint_format::kFingerprint)); !why.empty())
+      throw IncompatibleCheckpoint(ErrorCode::kData, fmt::format("{} belongs to another run: {}", path_, why));
 
     nlohmann::json description = file.metadata_json("description");
     for (const char* key : {"iteration", checkpoint_format::kAlive, checkpoint_format::kOwners,
@@ -169,15 +162,14 @@ class CheckpointReader {
           fmt::format("{} does not fit these settings: it has {}; resume with the settings that the run started with",
                       path_, contents));
     };
-    StateRegistry& state = target.context.state();
+    StateRegistry& state = target.world.state();
     for (const StateRegistry::Rows& rows : state.rows())
       if (!file.contains(rows.name)) throw incompatible("no " + rows.name);
     const nlohmann::json values = state.values();
     for (const auto& [name, value] : values.items())
       if (!description["algorithm"].contains(name)) throw incompatible("no " + name);
 
-    const bool single_process =
-        !target.context.world().is_distributed() && description.value("parts", nlohmann::json()).empty();
+    const bool single_process = !target.world.is_distributed() && description.value("parts", nlohmann::json()).empty();
     nlohmann::json header;
     header["steps"] = header["rates"] = nlohmann::json::object();
     for (const auto& [name, model] : state.models()) {
@@ -271,17 +263,16 @@ void read_rows(const CheckpointReader& checkpoint, const StateRegistry::Rows& ro
 
 /// Loads this rank's state. Returns why its part could not be read if the target tolerates that, and "" on success.
 std::string read_local_state(const std::string& path, const CheckpointTarget& target) {
-  World& world = target.context.world();
-  StateRegistry& state = target.context.state();
+  World& world = target.world;
+  StateRegistry& state = target.world.state();
   CheckpointReader checkpoint(path, target);
   const UntrustedJson& description = checkpoint.description();
-  const RunState saved(description, target.context);
+  const RunState saved(description, world, target.is_site);
   world.set_alive(saved.alive());
   world.set_owners(saved.owners());
   std::string part_error;
   try {
-    // Workers whose summaries stand in for them have no state, and their parts may be at sites that are gone.
-    if (target.context.summaries().empty()) checkpoint.open_parts(world.membership());
+    if (target.reads_parts) checkpoint.open_parts(world.membership());
   } catch (const InvalidState&) {
     throw;
   } catch (const Error& error) {
@@ -317,7 +308,7 @@ bool find_workers_without_state(const World& world, bool part_missing, std::vect
 }  // namespace
 
 bool read_checkpoint(const std::string& path, const CheckpointTarget& target, std::vector<std::string>& damaged) {
-  const World& world = target.context.world();
+  const World& world = target.world;
   bool loaded = false;
   std::string part_error;
   try {
@@ -326,7 +317,7 @@ bool read_checkpoint(const std::string& path, const CheckpointTarget& target, st
   } catch (const nlohmann::json::exception& error) {
     damaged.push_back(damaged_metadata_message(path, error));
   } catch (const InvalidState& error) {
-    if (is_site(target.context)) throw;  // It must not answer a server that lies.
+    if (target.is_site) throw;  // It must not answer a server that lies.
     damaged.push_back(fmt::format("damaged metadata: {}", error.what()));
   } catch (const IncompatibleCheckpoint&) {
     throw;
@@ -360,7 +351,7 @@ bool read_checkpoint(const std::string& path, const CheckpointTarget& target, st
 std::string read_newest_checkpoint(const std::string& folder, const CheckpointTarget& target,
                                    std::vector<std::string>& damaged) {
   // Only rank 0 can list the main files, so it broadcasts their iterations.
-  const World& world = target.context.world();
+  const World& world = target.world;
   Communicator& processes = world.processes();
   const std::vector<std::string> paths = world.is_server() ? list_checkpoints(folder) : std::vector<std::string>{};
   std::vector<int64_t> iterations;

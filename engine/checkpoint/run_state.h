@@ -3,15 +3,10 @@
 #include <cstdint>
 #include <vector>
 
-#include "algorithms/core/context.h"
+#include "engine/distributed/state_registry.h"
 #include "engine/io/untrusted_json.h"
 
 namespace agon {
-
-/// Returns whether this process holds sites' data and not the server.
-inline bool is_site(const TrainContext& context) {
-  return !context.gan().count_scales.empty() && !context.world().is_server();
-}
 
 /// Holds the state that all ranks share between two iterations, apart from the models. It is what a rank takes over
 /// from rank 0 on a resume, a rejoin or a failure, and the only way for a server to change a site's membership.
@@ -20,12 +15,12 @@ inline bool is_site(const TrainContext& context) {
 /// has models, and each local one has a replica.
 class RunState {
  public:
-  /// Returns the state of `context` as JSON, whose keys are part of the checkpoint format.
-  static nlohmann::json save(TrainContext& context);
-  /// Parses the output of save(). Throws InvalidState unless the settings of `context` permit it.
-  RunState(const UntrustedJson& saved, TrainContext& context);
+  /// Returns the state of `world` as JSON, whose keys are part of the checkpoint format.
+  static nlohmann::json save(World& world);
+  /// Parses the output of save(). Throws InvalidState unless `world` permits it. `is_site` is as in CheckpointTarget.
+  RunState(const UntrustedJson& saved, World& world, bool is_site);
   /// Returns the state of rank 0. Collective. Throws like the constructor.
-  static RunState broadcast(TrainContext& context);
+  static RunState broadcast(World& world, bool is_site);
 
   /// Returns the number of completed iterations.
   int64_t iteration() const { return iteration_; }
@@ -42,7 +37,8 @@ class RunState {
 
  private:
   const UntrustedJson saved_;
-  TrainContext& context_;
+  World& world_;
+  const bool is_site_;
   const int64_t iteration_;
   const std::vector<int64_t> alive_;
   const std::vector<int64_t> owners_;

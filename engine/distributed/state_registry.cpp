@@ -1,4 +1,4 @@
-#include "algorithms/core/state_registry.h"
+#include "engine/distributed/state_registry.h"
 
 #include <algorithm>
 #include <cmath>
@@ -20,10 +20,18 @@ void erase_replica(BatchedModel& model, int64_t replica) {
 
 }  // namespace
 
-BatchedModel& StateRegistry::add(const std::string& name, BatchedModel model, Lifetime lifetime) {
+BatchedModel& StateRegistry::add_model(const std::string& name, std::shared_ptr<const Network> network,
+                                       ModelOptions options, Place place, std::vector<int64_t> workers,
+                                       Lifetime lifetime) {
   for (const Entry& entry : models_)
     if (entry.name == name) fail(ErrorCode::kUsage, "two models are registered as \"{}\"; rename one of them", name);
-  return models_.emplace_back(Entry{name, std::move(model), lifetime}).model;
+  options.on_server = place == Place::kServer;
+  if (options.on_server) workers.assign(world_.is_server() ? 1 : 0, 0);
+  options.replicas = std::ssize(workers);
+  options.intra_op |= options.on_server || world_.membership().workers() == 1;
+  options.trace = &world_.trace();
+  return models_.emplace_back(Entry{name, {world_.shared_device(), std::move(network), options, workers}, lifetime})
+      .model;
 }
 
 void StateRegistry::add(const std::string& name, const Tensor& rows) {

@@ -1,4 +1,4 @@
-#include "algorithms/checkpoint/checkpoint_files.h"
+#include "engine/checkpoint/checkpoint_files.h"
 
 #include <fmt/format.h>
 #include <algorithm>
@@ -6,11 +6,8 @@
 #include <cstring>
 #include <filesystem>
 #include <fstream>
-#include <nlohmann/json.hpp>
 #include <set>
 
-#include "engine/io/files.h"
-#include "engine/text.h"
 #include "kernels/error.h"
 
 namespace fs = std::filesystem;
@@ -110,27 +107,6 @@ void prune_parts(const std::string& newest, int64_t keep_from, int64_t keep) {
   for (int64_t i = 0; i < std::ssize(own); ++i)
     if (iteration_of(own[i]) < keep_from || i > last || i < last - keep) fs::remove(own[i], ignored);
   remove_partial_files(folder, name.substr(name.find('.')) + ".partial");
-}
-
-std::string fallback_generator(const std::string& path) {
-  const std::string best = path + "/" + kBestGeneratorFile, failure = path + "/failure.txt";
-  if (std::error_code ignored; !fs::exists(best, ignored)) return "";
-  if (fs::exists(failure)) return fs::exists(path + "/" + kDivergedFile) ? best : "";
-  if (!fs::is_regular_file(path + "/summary.json")) return "";
-  const auto summary = try_parse_json(read_text(path + "/summary.json"));
-  if (!summary.contains("/best/iteration"_json_pointer)) return "";
-  // Other failures do not suggest that an earlier generator is better.
-  if (summary.value("has_degraded", nlohmann::json()) != true) return "";
-  return summary["best"]["iteration"] < summary.value("iterations", nlohmann::json()) ? best : "";
-}
-
-std::string generator_file(const std::string& path) {
-  if (!fs::exists(path)) fail(ErrorCode::kData, "there is no run folder or generator file {}", path);
-  if (!fs::is_directory(path)) return path;
-  if (std::string best = fallback_generator(path); !best.empty()) return best;
-  for (const char* name : {"/generator.safetensors", "/model.safetensors"})  // of a run, and of a model folder
-    if (fs::exists(path + name)) return path + name;
-  fail(ErrorCode::kData, "{} holds no generator.safetensors; a run writes it at its first checkpoint", path);
 }
 
 }  // namespace agon

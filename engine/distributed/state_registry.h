@@ -38,7 +38,7 @@ class MeanLoss {
   int64_t count_ = 0;   // number of terms in total_
 };
 
-/// Holds all state of an algorithm. Its parts register their models, tensors and values here, so that checkpoints,
+/// Holds all state of a run. Its parts register their models, tensors and values here, so that checkpoints,
 /// memory estimates, loss logging, worker failures and joins work for every algorithm.
 ///
 /// Registered names are stored in checkpoints. Names of models, and names of values, must be unique (Error(kUsage)).
@@ -51,9 +51,11 @@ class StateRegistry {
   /// Says whether a model lasts for the whole run and is checkpointed, or is scratch space that each iteration
   /// overwrites.
   enum class Lifetime { kRun, kIteration };
-  /// Takes ownership of a model with one replica per local worker, or one on the server. A failed worker's replica is
-  /// removed; a joining worker gets a copy of another worker's.
-  BatchedModel& add(const std::string& name, BatchedModel model, Lifetime lifetime = Lifetime::kRun);
+  /// Creates a model with one replica on the server, or one for each of the local `workers`; without shared
+  /// initialization, each gets its worker's initial weights. A failed worker's replica is removed; a joining worker
+  /// gets a copy of another's.
+  BatchedModel& add_model(const std::string& name, std::shared_ptr<const Network> network, ModelOptions options,
+                          Place place, std::vector<int64_t> workers, Lifetime lifetime = Lifetime::kRun);
   /// Registers a tensor [local workers, ...]. Its rows stay with their workers; a joining worker starts with zeros.
   void add(const std::string& name, const Tensor& rows);
   /// Registers a tensor of the server.

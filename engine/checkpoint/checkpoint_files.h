@@ -35,16 +35,4 @@ void prune_checkpoints(const std::string& newest, int64_t keep, int processes);
 /// those after the part `newest`, and all but `keep` before it, so that a site controls its own disk usage.
 void prune_parts(const std::string& newest, int64_t keep_from, int64_t keep);
 
-/// Names the file in a run folder that holds the generator with the best score.
-constexpr const char* kBestGeneratorFile = "generator-best.safetensors";
-/// Names the empty file that marks a run folder whose training has ended with Diverged.
-constexpr const char* kDivergedFile = ".diverged";
-
-/// Returns the file of a run's best generator if the run has since collapsed or diverged, and "" otherwise.
-std::string fallback_generator(const std::string& path);
-
-/// Returns the generator file of the run folder `path`, or `path` itself if it is a file. Prefers fallback_generator().
-/// Throws Error(kData) if there is no such file.
-std::string generator_file(const std::string& path);
-
 }  // namespace agon

@@ -1,0 +1,35 @@
+#include "algorithms/checkpoint/run_files.h"
+
+#include <filesystem>
+#include <nlohmann/json.hpp>
+
+#include "engine/io/files.h"
+#include "engine/text.h"
+#include "kernels/error.h"
+
+namespace agon {
+
+namespace fs = std::filesystem;
+
+std::string fallback_generator(const std::string& path) {
+  const std::string best = path + "/" + kBestGeneratorFile, failure = path + "/failure.txt";
+  if (std::error_code ignored; !fs::exists(best, ignored)) return "";
+  if (fs::exists(failure)) return fs::exists(path + "/" + kDivergedFile) ? best : "";
+  if (!fs::is_regular_file(path + "/summary.json")) return "";
+  const auto summary = try_parse_json(read_text(path + "/summary.json"));
+  if (!summary.contains("/best/iteration"_json_pointer)) return "";
+  // Other failures do not suggest that an earlier generator is better.
+  if (summary.value("has_degraded", nlohmann::json()) != true) return "";
+  return summary["best"]["iteration"] < summary.value("iterations", nlohmann::json()) ? best : "";
+}
+
+std::string generator_file(const std::string& path) {
+  if (!fs::exists(path)) fail(ErrorCode::kData, "there is no run folder or generator file {}", path);
+  if (!fs::is_directory(path)) return path;
+  if (std::string best = fallback_generator(path); !best.empty()) return best;
+  for (const char* name : {"/generator.safetensors", "/model.safetensors"})  // of a run, and of a model folder
+    if (fs::exists(path + name)) return path + name;
+  fail(ErrorCode::kData, "{} holds no generator.safetensors; a run writes it at its first checkpoint", path);
+}
+
+}  // namespace agon

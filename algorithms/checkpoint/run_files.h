@@ -1,0 +1,20 @@
+// Finds the generator in a run folder.
+#pragma once
+
+#include <string>
+
+namespace agon {
+
+/// Names the file in a run folder that holds the generator with the best score.
+constexpr const char* kBestGeneratorFile = "generator-best.safetensors";
+/// Names the empty file that marks a run folder whose training has ended with Diverged.
+constexpr const char* kDivergedFile = ".diverged";
+
+/// Returns the file of a run's best generator if the run has since collapsed or diverged, and "" otherwise.
+std::string fallback_generator(const std::string& path);
+
+/// Returns the generator file of the run folder `path`, or `path` itself if it is a file. Prefers fallback_generator().
+/// Throws Error(kData) if there is no such file.
+std::string generator_file(const std::string& path);
+
+}  // namespace agon
