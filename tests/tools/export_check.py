@@ -194,6 +194,10 @@ def attention(query, key, value, heads, scale):
     return (v @ weights.transpose(2, 3)).reshape(len(q), -1, *query.shape[2:])
 
 
+def sides(padding=0, **others):
+    return [others.get(side, padding) for side in ("left", "right", "top", "bottom")]
+
+
 def as_image(x):
     return x[:, :, None, None] if x.dim() == 2 else x
 
@@ -241,7 +245,8 @@ def as_table(spec):
     first = {"linear": "out_features", "dropout": "p", "avg_pool2d": "kernel_size", "max_pool2d": "kernel_size",
              "upsample": "scale_factor", "scale": "factor", "group_norm": "num_groups", "leaky_relu": "negative_slope",
              "elu": "alpha", "pixel_shuffle": "upscale_factor", "adaptive_avg_pool2d": "output_size",
-             "multihead_attention": "num_heads", "interpolate": "size", "softmax": "scale"}
+             "multihead_attention": "num_heads", "interpolate": "size", "softmax": "scale", "dropout2d": "p",
+             "reflection_pad2d": "padding"}
     return {"layer": kind, **dict(zip([first.get(kind, "classes")], map(float, numbers)))}
 
 
@@ -270,6 +275,11 @@ def layer(spec, shape):
         "batch_norm": lambda: BatchNorm(shape[0], **options),
         "conditional_batch_norm": lambda: ConditionalBatchNorm(channels=shape[0], **options),
         "domain_batch_norm": lambda: DomainBatchNorm(shape[0]),
+        "instance_norm": lambda: nn.InstanceNorm2d(shape[0], **options),
+        "dropout2d": lambda: nn.Dropout2d(**options),
+        "prelu": lambda: nn.PReLU(**options),
+        "reflection_pad2d": lambda: nn.ReflectionPad2d(sides(**options)),
+        "zero_pad2d": lambda: nn.ZeroPad2d(sides(**options)),
         "group_norm": lambda: nn.GroupNorm(num_channels=shape[0], **options),
         "layer_norm": lambda: LayerNorm(shape[0], **options),
         "class_embedding": lambda: ClassEmbedding(get("classes"), shape[0]),

@@ -318,6 +318,12 @@ class RandomLayers {
     static const std::map<std::string, std::vector<double>> kValues = {{"bias", {0, 1}},
                                                                        {"spectral_norm", {0, 1}},
                                                                        {"learned", {0, 1}},
+                                                                       {"affine", {0, 1}},
+                                                                       {"init", {0.1, 0.4}},
+                                                                       {"left", {0, 2}},
+                                                                       {"right", {0, 1}},
+                                                                       {"top", {0, 1}},
+                                                                       {"bottom", {0, 2}},
                                                                        {"classes", {kClasses}},
                                                                        {"p", {0}},
                                                                        {"negative_slope", {0.1, .3}},
@@ -392,9 +398,10 @@ void add_penalized_examples(std::vector<TrainingCase>& discriminators) {
                              json::parse(R"({"layer": "reshape", "height": 4, "width": 4, "channels": 4})"),
                              json::parse(R"({"layer": "avg_pool2d", "kernel_size": 3, "stride": 2, "padding": 1})"),
                              json::parse(R"({"layer": "conv2d", "out_channels": 4, "kernel_size": 3, "groups": 4})"),
-                             "dropout 0"};
+                             "dropout 0",
+                             "dropout2d 0"};
   for (const auto& [name, kind] : layer_kinds())
-    if (!kind.torch.starts_with("none") && name != "dropout" && name != "reshape" && name != "pretrained")
+    if (!kind.torch.starts_with("none") && !name.starts_with("dropout") && name != "reshape" && name != "pretrained")
       examples.push_back(parse_toml("layer = " + kind.example, name).at("layer"));
   for (const json& example : examples) {
     const Shape input{5, 4, 2};

@@ -5,7 +5,7 @@
 namespace agon {
 namespace {
 
-class Dropout final : public Layer {
+class Dropout : public Layer {
  public:
   explicit Dropout(const LayerSpec& spec) : rate_(static_cast<float>(spec.number("p", 0.5))) {
     if (!(rate_ >= 0 && rate_ < 1))
@@ -20,8 +20,8 @@ class Dropout final : public Layer {
   void forward(const LayerContext& c) const override { run(c, c.x, c.y); }
   void backward(const LayerContext& c) const override { run(c, c.dy, c.dx); }
 
- private:
-  void run(const LayerContext& c, const Tensor& from, const Tensor& to) const {
+ protected:
+  virtual void run(const LayerContext& c, const Tensor& from, const Tensor& to) const {
     const float rate = c.training && c.calibration_momentum == 0 ? rate_ : 0.f;
     if (rate == 0.f && from.data == to.data) return;
     c.device.run(ops::Dropout{.replicas = c.replicas,
@@ -32,7 +32,23 @@ class Dropout final : public Layer {
                               .key = c.key,
                               .intra_op = c.intra_op});
   }
+
+ private:
   float rate_;
+};
+
+/// Drops whole channels of each sample (Tompson et al. 2015).
+class Dropout2d final : public Dropout {
+ public:
+  using Dropout::Dropout;
+
+ private:
+  void run(const LayerContext& c, const Tensor& from, const Tensor& to) const override {
+    const Tensor mask = c.math().temporary_like({.batch = c.batch, .shape = {.channels = from.shape.channels}});
+    c.device.run(ops::Fill{c.replicas, mask.size_per_replica(), mask.block(), 1.f});
+    Dropout::run(c, mask, mask);
+    c.math().assign(to, from * mask);
+  }
 };
 
 const LayerRegistration dropout_registration{
@@ -43,6 +59,14 @@ const LayerRegistration dropout_registration{
      {},
      R"("dropout 0.5")",
      "nn.Dropout(0.5)"}};
+const LayerRegistration dropout2d_registration{{"dropout2d",
+                                                {"p"},
+                                                "Zeroes each channel of each sample with probability p during "
+                                                "training, and scales the others by 1 / (1 - p). Options: p = 0.5.",
+                                                make_layer<Dropout2d>,
+                                                {},
+                                                R"("dropout2d 0.25")",
+                                                "nn.Dropout2d(0.25)"}};
 
 }  // namespace
 }  // namespace agon

@@ -1,5 +1,5 @@
-// Batch, conditional batch, domain-specific batch, layer and group normalization. Batch statistics are computed per
-// replica and per group of the batch.
+// Batch, conditional batch, domain-specific batch, layer, group and instance normalization. Batch statistics are
+// computed per replica and per group of the batch.
 #include <cmath>
 
 #include "engine/nn/graph/layer.h"
@@ -7,6 +7,13 @@
 
 namespace agon {
 namespace {
+
+/// Returns a temporary array in which every element is `value`.
+View filled(const LayerContext& c, const std::vector<int64_t>& sizes, float value) {
+  const View values = c.math().temporary(sizes);
+  c.device.run(ops::Fill{c.replicas, values.sizes[0] * values.strides[0], values.data, value});
+  return values;
+}
 
 /// Implements the second-order rule of y = gain h + shift, where h = (x - mean) s and s = 1 / sqrt(var + eps).
 /// With m() the mean over the values that share their statistics, the Jacobian of h is symmetric:
@@ -360,11 +367,6 @@ class DomainBatchNorm final : public BatchNorm {
   static void clear(const LayerContext& c, const Tensor& t) {
     if (t) c.device.run(ops::Fill{c.replicas, t.size_per_replica(), t.block()});
   }
-  static View filled(const LayerContext& c, const std::vector<int64_t>& sizes, float value) {
-    const View values = c.math().temporary(sizes);
-    c.device.run(ops::Fill{c.replicas, values.sizes[0] * values.strides[0], values.data, value});
-    return values;
-  }
   View one_hot(const LayerContext& c) const { return {c.inputs[1].block(), {c.batch, domains_, 1}}; }
   /// Returns each sample's row of a running statistic, [B, 1, 1, C].
   View lookup(const LayerContext& c, size_t parameter) const {
@@ -471,8 +473,8 @@ class LayerNorm final : public SampleNorm {
 /// Normalizes each group of channels of each sample (Wu & He 2018).
 class GroupNorm final : public SampleNorm {
  public:
-  explicit GroupNorm(const LayerSpec& spec)
-      : SampleNorm(spec, spec.in.height * spec.in.width, spec.integer("num_groups")) {}
+  GroupNorm(const LayerSpec& spec, int64_t groups) : SampleNorm(spec, spec.in.height * spec.in.width, groups) {}
+  explicit GroupNorm(const LayerSpec& spec) : GroupNorm(spec, spec.integer("num_groups")) {}
 
   std::string to_onnx(const OnnxContext& o) const override {
     const int64_t size = in_.size() / groups_;
@@ -490,17 +492,47 @@ class GroupNorm final : public SampleNorm {
   }
 };
 
-const LayerRegistration batch_norm{
-    {"batch_norm",
-     {"momentum", "eps"},
-     "Applies batch normalization per channel; real and generated samples have separate batch statistics. "
-     "Options: momentum = 0.1, eps = 1e-5.",
-     [](const LayerSpec& spec) {
-       return spec.frozen ? make_layer<FrozenBatchNorm>(spec) : make_layer<BatchNorm>(spec);
-     },
-     {},
-     R"("batch_norm")",
-     "nn.BatchNorm2d(channels)"}};
+/// Normalizes each channel of each sample, without a gain or a shift (Ulyanov et al. 2016).
+class InstanceNorm final : public SampleNorm {
+ public:
+  explicit InstanceNorm(const LayerSpec& spec) : SampleNorm(spec, spec.in.height * spec.in.width, spec.in.channels) {}
+  std::vector<Parameter> parameters(const Shape&) const override { return {}; }
+  void forward(const LayerContext& c) const override { SampleNorm::forward(with_constants(c, {1, 0})); }
+  void backward(const LayerContext& c) const override { SampleNorm::backward(with_constants(c, {1})); }
+  std::string to_onnx(const OnnxContext& o) const override {
+    const auto constant = [&](float value) { return o.floats(std::vector(groups_, value), {groups_}); };
+    return o.node("InstanceNormalization", {o.x, constant(1), constant(0)}, {{"epsilon", epsilon_}});
+  }
+
+ private:
+  void apply_gain(const LayerContext& c, const Tensor& from, const Tensor& to) const override {
+    c.math().assign(to, from);
+  }
+  LayerContext with_constants(LayerContext c, std::initializer_list<float> parameters) const {
+    for (const float value : parameters) c.parameters.push_back(filled(c, {groups_}, value).data);
+    return c;
+  }
+};
+
+std::unique_ptr<Layer> make_instance_norm(const LayerSpec& spec) {
+  if (spec.in.flat())
+    fail(ErrorCode::kUsage, "{}: expected more than one pixel, got {}; remove the layer", spec.where, spec.in.text());
+  return spec.flag("affine", false) ? std::make_unique<GroupNorm>(spec, spec.in.channels)
+                                    : make_layer<InstanceNorm>(spec);
+}
+
+const LayerRegistration batch_norm{{"batch_norm",
+                                    {"momentum", "eps"},
+                                    "Applies batch normalization per channel. Each call of a model has its own batch "
+                                    "statistics, and in the built-in algorithms so have real and generated samples. "
+                                    "Options: momentum = 0.1, eps = 1e-5.",
+                                    [](const LayerSpec& spec) {
+                                      return spec.frozen ? make_layer<FrozenBatchNorm>(spec)
+                                                         : make_layer<BatchNorm>(spec);
+                                    },
+                                    {},
+                                    R"("batch_norm")",
+                                    "nn.BatchNorm2d(channels)"}};
 const LayerRegistration conditional_batch_norm{
     {"conditional_batch_norm",
      {"classes", "momentum", "eps"},
@@ -531,6 +563,14 @@ const LayerRegistration group_norm{
      {},
      R"("group_norm 4")",
      "nn.GroupNorm(4, channels)"}};
+const LayerRegistration instance_norm{{"instance_norm",
+                                       {"eps", "affine"},
+                                       "Applies instance normalization over the pixels of each channel of each sample. "
+                                       "Options: eps = 1e-5, affine = false.",
+                                       make_instance_norm,
+                                       {},
+                                       R"("instance_norm")",
+                                       "nn.InstanceNorm2d(channels)"}};
 const LayerRegistration layer_norm{{"layer_norm",
                                     {"eps"},
                                     "Applies layer normalization over the channels of each pixel. Options: eps = 1e-5.",

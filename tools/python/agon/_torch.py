@@ -53,6 +53,7 @@ _OPERATORS: dict[str, Callable[..., torch.Tensor]] = {
     "HardSigmoid": lambda x, alpha, beta: (alpha * x + beta).clamp(0, 1),
     "HardSwish": F.hardswish,
     "Identity": lambda x: x,
+    "InstanceNormalization": lambda x, weight, bias, epsilon: F.instance_norm(x, weight=weight, bias=bias, eps=epsilon),
     "LayerNormalization": lambda x, weight, bias, axis, epsilon: F.layer_norm(x, x.shape[axis:], weight, bias, epsilon),
     "LeakyRelu": lambda x, alpha: F.leaky_relu(x, alpha),
     "Less": torch.lt,
@@ -60,6 +61,8 @@ _OPERATORS: dict[str, Callable[..., torch.Tensor]] = {
     "MaxPool": lambda x, kernel_shape, strides, pads: F.max_pool2d(x, kernel_shape, strides, pads[:2]),
     "Mul": torch.mul,
     "Neg": torch.neg,
+    "Pad": lambda x, pads, mode: F.pad(x, [pads[i] for i in (3, 7, 2, 6)], mode),
+    "PRelu": lambda x, weight: F.prelu(x, weight.flatten()),
     "ReduceL1": lambda x, axes, keepdims: x.abs().sum(axes, bool(keepdims)),
     "Relu": torch.relu,
     "Reshape": torch.reshape,
@@ -74,7 +77,7 @@ _OPERATORS: dict[str, Callable[..., torch.Tensor]] = {
     "Unsqueeze": _unsqueeze,
     "Where": torch.where,
 }
-_TAKE_LISTS = {"Reshape", "Resize", "Slice", "Unsqueeze"}  # in PyTorch, all their inputs but the first are Python lists
+_TAKE_LISTS = {"Pad", "Reshape", "Resize", "Slice", "Unsqueeze"}  # in PyTorch, all their inputs but the first are Python lists
 
 
 def _fields(message: bytes) -> dict[int, list]:
