@@ -39,6 +39,11 @@ Optimizer::Optimizer(BatchedModel& model, const OptimizerOptions& options) : mod
   if (!model.trains()) return;
   if (!(options.learning_rate >= 0))
     fail(ErrorCode::kUsage, "expected a learning rate of at least 0, got {}", options.learning_rate);
+  for (const double decay : {options.beta1, options.beta2, options.momentum})
+    if (!(decay >= 0 && decay < 1)) fail(ErrorCode::kUsage, "expected betas and a momentum in [0, 1), got {}", decay);
+  for (const double value : {options.epsilon, options.weight_clip, options.weight_decay})
+    if (!(value >= 0))
+      fail(ErrorCode::kUsage, "expected an epsilon, weight_clip and weight_decay of at least 0, got {}", value);
   const int64_t R = model.capacity(), P = model.network().parameters();
   if (options.moments() > 0) model.reserve(moment1_, P, &BatchedModel::Memory::moments);
   if (options.moments() > 1) model.reserve(moment2_, P, &BatchedModel::Memory::moments);
@@ -80,6 +85,14 @@ void Optimizer::step(double grad_scale) {
   model_->record_compute(0, 3 + 2 * options_.moments());  // reads gradients; reads and writes weights and moments
   const ops::Optimizer update = begin_step(grad_scale);
   if (model_->replicas() == 0) return;
+  if (const auto decay = static_cast<float>(options_.weight_decay); decay > 0) {
+    Scratch unused(*model_);
+    const View w(model_->weights(), {model_->network().parameters()});
+    if (options_.decoupled_weight_decay)
+      model_->math(unused).add(w, -decay * Factor(w) * View(learning_rates_ptr(), {1}));
+    else
+      model_->math(unused).add({gradients, w.sizes}, decay / update.scale * Factor(w));
+  }
   model_->device().run(ops::Step{.replicas = model_->replicas(),
                                  .count = model_->network().parameters(),
                                  .g = gradients,
@@ -93,6 +106,10 @@ void Optimizer::backward_and_step(double grad_scale) { backward_and_step(model_-
 void Optimizer::backward_and_step(const Tensor& dy, double grad_scale) {
   constexpr int64_t kMaxSharing = 1 << 17;  // weights
   BatchedModel& model = *model_;
+  if (options_.weight_decay > 0) {  // The fused kernels have none.
+    model.backward(dy, Grads::kParams);
+    return step(grad_scale);
+  }
   int64_t largest = 0, all = 0;
   for (const Network::Node& node : model.network().nodes()) {
     largest = std::max(largest, node.unfused_weights().size());

@@ -42,12 +42,14 @@ const char* optimizer_name(OptimizerKind kind);
 /// Holds the hyperparameters of an Optimizer.
 struct OptimizerOptions {
   OptimizerKind kind = OptimizerKind::kAdam;
-  double learning_rate = 2e-4;  ///< peak rate of the schedule
-  double beta1 = 0.5;           ///< Adam only
-  double beta2 = 0.999;         ///< Adam only
-  double epsilon = 1e-8;        ///< Adam and RMSprop
-  double momentum = 0.0;        ///< SGD only
-  double weight_clip = 0.0;     ///< if positive, clamps the weights to +-weight_clip after each step (WGAN)
+  double learning_rate = 2e-4;          ///< peak rate of the schedule
+  double beta1 = 0.5;                   ///< Adam only
+  double beta2 = 0.999;                 ///< Adam only
+  double epsilon = 1e-8;                ///< Adam and RMSprop
+  double momentum = 0.0;                ///< SGD only
+  double weight_clip = 0.0;             ///< if positive, clamps the weights to +-weight_clip after each step (WGAN)
+  double weight_decay = 0.0;            ///< adds this multiple of each weight to its gradient, as in torch.optim
+  bool decoupled_weight_decay = false;  ///< multiplies the weights by 1 - rate * weight_decay instead, as AdamW does
   LrSchedule schedule = {};
 
   /// Returns the scheduled learning rate at `iteration`, counted from 1.
