@@ -15,6 +15,7 @@
 #include "engine/comm/communicator.h"
 #include "engine/config/toml.h"
 #include "engine/io/files.h"
+#include "engine/nn/graph/model_file.h"
 #include "engine/nn/graph/model_hub.h"
 #include "engine/text.h"
 #include "kernels/runtime/log.h"
@@ -87,7 +88,7 @@ WeightsFile open_weights(const Settings& settings, const std::string& network) {
       throw;
     }
   }();
-  if (network == "discriminator" && file.metadata("kind") == "agon generator")
+  if (network == "discriminator" && file.metadata("kind") == kGeneratorKind)
     fail(ErrorCode::kData, "{} holds only a generator; set discriminator.init_from to its run folder or a checkpoint",
          path);
   return {file, prefix};
@@ -186,7 +187,7 @@ StateDict read_weights(const Settings& settings, const Network& network) {
   if (prefix.empty() && mixture.is_array() && std::ranges::all_of(mixture, &nlohmann::json::is_number))
     prefix = fmt::format("members.{}", std::max_element(mixture.begin(), mixture.end()) - mixture.begin());
   StateDict dict = read_state_dict(file, network.name(), prefix);
-  if (file.metadata("kind") == "agon generator") {
+  if (file.metadata("kind") == kGeneratorKind) {
     dict.spec = Generator::open(open_device("cpu", 1), file.path(), /*with_teacher=*/false).spec();
     dict.network = dict.spec.network;
     if (const auto provenance = UntrustedJson::parse(file.metadata("provenance", "{}"), file.path());
@@ -231,7 +232,7 @@ void check_weight_files(const Settings& settings) {
 std::optional<GeneratorSpec> initial_generator(const Settings& settings) {
   if (config_of(settings).generator.init_from.empty()) return std::nullopt;
   const SafetensorsFile file = open_weights(settings, "generator").file;
-  if (file.metadata("kind") != "agon generator") return std::nullopt;
+  if (file.metadata("kind") != kGeneratorKind) return std::nullopt;
   return Generator::open(open_device("cpu", 1), file.path(), /*with_teacher=*/false).spec();
 }
 

@@ -20,27 +20,6 @@ namespace {
 
 // ---- Reading --------------------------------------------------------------------------------------------------------
 
-float from_half(uint16_t bits) {
-  const int exponent = bits >> 10 & 31, fraction = bits & 1023;
-  const float magnitude = exponent == 31  ? std::numeric_limits<float>::infinity()  // or NaN: both are refused
-                          : exponent == 0 ? std::ldexp(static_cast<float>(fraction), -24)
-                                          : std::ldexp(static_cast<float>(1024 + fraction), exponent - 25);
-  return bits >> 15 ? -magnitude : magnitude;
-}
-
-/// Returns the tensor's values as float32, or nothing if they are integers.
-std::vector<float> floats_of(const SafeTensor& tensor) {
-  if (tensor.dtype == "F32") return tensor.values<float>();
-  std::vector<float> floats;
-  if (tensor.dtype == "F64")
-    for (const double value : tensor.values<double>()) floats.push_back(static_cast<float>(value));
-  if (tensor.dtype == "F16")
-    for (const uint16_t bits : tensor.values<uint16_t>()) floats.push_back(from_half(bits));
-  if (tensor.dtype == "BF16")
-    for (const uint16_t bits : tensor.values<uint16_t>()) floats.push_back(std::bit_cast<float>(uint32_t{bits} << 16));
-  return floats;
-}
-
 /// Returns the letters of `name`, in lowercase.
 std::string letters_of(std::string_view name) {
   std::string letters;
@@ -397,7 +376,7 @@ StateDict read_state_dict(const SafetensorsFile& file, const std::string& networ
   for (const SafeTensor& tensor : file.tensors()) {
     if (prefix.empty() ? owner_of(tensor.name) != owner : !tensor.name.starts_with(start)) continue;
     if (tensor.name.ends_with("num_batches_tracked")) continue;  // Unused, because BatchNorm's momentum is constant.
-    dict.tensors.push_back({tensor.name.substr(prefix.empty() ? 0 : start.size()), tensor.shape, floats_of(tensor)});
+    dict.tensors.push_back({tensor.name.substr(prefix.empty() ? 0 : start.size()), tensor.shape, tensor.floats()});
   }
   if (dict.tensors.empty())
     fail(ErrorCode::kData, "{} has no tensors {}{}", file.path(),

@@ -7,6 +7,7 @@
 
 #include "algorithms/generator/generator.h"
 #include "engine/io/safetensors.h"
+#include "engine/nn/graph/model_file.h"
 #include "engine/nn/graph/model_limits.h"
 #include "engine/nn/graph/onnx.h"
 #include "engine/nn/graph/torch_layout.h"
@@ -15,8 +16,6 @@
 
 namespace agon {
 namespace {
-
-constexpr const char* kFileKind = "agon generator";
 
 int64_t metadata_integer(const SafetensorsFile& file, const std::string& key, int64_t min, int64_t max) {
   const std::string text = file.metadata(key);
@@ -42,14 +41,16 @@ std::vector<double> read_relative_weights(const SafetensorsFile& file, const std
        key, text);
 }
 
-/// Returns the prefix of a mixture member's tensor names.
-std::string prefix_of(size_t member, size_t members) { return members == 1 ? "" : fmt::format("members.{}.", member); }
-
 }  // namespace
 
 Generator Generator::open(std::shared_ptr<Device> device, const std::string& path, bool with_teacher) {
   const SafetensorsFile file = SafetensorsFile::open(path);
-  if (file.metadata("kind") != kFileKind)
+  if (file.metadata("kind") == kModelKind)
+    fail(ErrorCode::kData,
+         "{} holds no generator; expected a network that takes a latent vector, an image of its output's size, or both "
+         "in this order, and classes only by a layer such as concatenate_class",
+         path);
+  if (file.metadata("kind") != kGeneratorKind)
     fail(ErrorCode::kData, "{} is not an agon generator file; expected the generator.safetensors of a run", path);
   file.verify();
   SamplingSpec spec;
@@ -74,8 +75,11 @@ Generator Generator::open(std::shared_ptr<Device> device, const std::string& pat
   }
   try {
     const auto layers = parse_layers(file.metadata_json("layers"), "generator", 1 + spec.classes);
+    std::vector<Network::Input> inputs = spec.inputs();
+    const std::vector<std::string> names = file.names("inputs");
+    for (size_t i = 0; i < std::min(inputs.size(), names.size()); ++i) inputs[i].name = printable(names[i]);
     spec.network = std::make_shared<Network>(
-        "generator", spec.inputs(), layers,
+        "generator", inputs, layers,
         NetworkOptions{.frozen_values = [file](const Network& network) { return frozen_from_torch(network, file); }});
     const int64_t floats = check_untrusted(*spec.network, file);
     // Commands keep many samples, and a name and a count for each class.
@@ -101,7 +105,7 @@ Generator Generator::open(std::shared_ptr<Device> device, const std::string& pat
   if (mixture_weights.empty()) mixture_weights = {1};
   for (size_t i = 0; i < mixture_weights.size(); ++i) {
     GeneratorWeights& generator = mixture.emplace_back(MixtureComponent{{}, mixture_weights[i]}).generator;
-    from_torch(*spec.network, file, generator.weights, generator.state, prefix_of(i, mixture_weights.size()));
+    from_torch(*spec.network, file, generator.weights, generator.state, member_prefix(i, mixture_weights.size()));
   }
   Generator generator(std::move(device), std::move(spec));
   generator.set(std::move(mixture));
@@ -122,36 +126,29 @@ Generator Generator::open(std::shared_ptr<Device> device, const std::string& pat
 }
 
 void Generator::save(const std::string& path) const {
-  SafetensorsWriter writer;
-  writer.metadata("kind", kFileKind);
-  writer.metadata("layers", spec_.layers);
-  writer.metadata("latent", std::to_string(spec_.latent));
-  writer.metadata("classes", std::to_string(spec_.classes));
-  writer.metadata("class_names", json_text(spec_.class_names));
-  if (const std::string text = spec_.annotations.to_json(); !text.empty()) writer.metadata("annotations", text);
-  if (spec_.has_teacher) writer.metadata("teacher", kTeacherFile);
-  if (!spec_.class_frequencies.empty()) writer.metadata("class_frequencies", json_text(spec_.class_frequencies));
-  if (spec_.condition_channels > 0) {
-    writer.metadata("condition_channels", std::to_string(spec_.condition_channels));
-    writer.metadata("height", std::to_string(spec_.sample.height));
-    writer.metadata("width", std::to_string(spec_.sample.width));
-  }
-  if (!spec_.units.empty()) writer.metadata("units", spec_.units.to_json());
-  if (!spec_.pixels.empty()) writer.metadata("pixels", spec_.pixels.to_json());
-  if (!spec_.provenance.empty()) writer.metadata("provenance", spec_.provenance);
+  ModelMetadata metadata{{"kind", kGeneratorKind},
+                         {"layers", spec_.layers},
+                         {"latent", std::to_string(spec_.latent)},
+                         {"classes", std::to_string(spec_.classes)},
+                         {"class_names", json_text(spec_.class_names)},
+                         {"annotations", spec_.annotations.to_json()},
+                         {"provenance", spec_.provenance}};
+  metadata.merge(describe_model(*spec_.network));
+  if (spec_.has_teacher) metadata["teacher"] = kTeacherFile;
+  if (!spec_.class_frequencies.empty()) metadata["class_frequencies"] = json_text(spec_.class_frequencies);
+  if (spec_.condition_channels > 0)  // also of points
+    metadata.insert(
+        {{"condition_channels", std::to_string(spec_.condition_channels)}, {"height", "1"}, {"width", "1"}});
+  if (!spec_.units.empty()) metadata["units"] = spec_.units.to_json();
+  if (!spec_.pixels.empty()) metadata["pixels"] = spec_.pixels.to_json();
   std::vector<double> mixture_weights;
-  std::vector<TorchArray> arrays = frozen_to_torch(*spec_.network);
-  for (size_t i = 0; i < mixture_.size(); ++i) {
-    const auto& [generator, weight] = mixture_[i];
+  std::vector<GeneratorWeights> members;
+  for (const auto& [generator, weight] : mixture_) {
+    members.push_back(generator);
     mixture_weights.push_back(weight);
-    for (TorchArray& array : to_torch(*spec_.network, generator.weights, generator.state)) {
-      array.name = prefix_of(i, mixture_.size()) + array.name;
-      arrays.push_back(std::move(array));
-    }
   }
-  if (mixture_weights.size() > 1) writer.metadata("mixture", json_text(nlohmann::json(mixture_weights)));
-  for (const TorchArray& array : arrays) writer.add(array.name, "F32", array.shape, array.values.data());
-  writer.write(path);
+  if (members.size() > 1) metadata["mixture"] = json_text(nlohmann::json(mixture_weights));
+  write_model_file(path, *spec_.network, members, metadata);
 }
 
 void Generator::save_onnx(const std::string& path) const {
@@ -178,7 +175,7 @@ void Generator::save_onnx(const std::string& path) const {
   std::string image;
   for (size_t i = 0; i < mixture_.size(); ++i) {
     const auto& [generator, weight] = mixture_[i];
-    const std::string prefix = prefix_of(i, mixture_.size());
+    const std::string prefix = member_prefix(i, mixture_.size());
     for (const auto& arrays :
          {to_torch(*spec_.network, generator.weights, generator.state), frozen_to_torch(*spec_.network)})
       for (const TorchArray& array : arrays) graph.constant(prefix + array.name, array.shape, array.values);

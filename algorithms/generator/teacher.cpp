@@ -7,6 +7,7 @@
 #include "datasets/annotations.h"
 #include "engine/diverged.h"
 #include "engine/io/untrusted_json.h"
+#include "engine/nn/graph/model_file.h"
 #include "engine/nn/graph/model_limits.h"
 #include "engine/nn/graph/onnx.h"
 #include "engine/nn/graph/torch_layout.h"
@@ -17,18 +18,13 @@ namespace {
 
 constexpr const char* kTeacherKind = "agon teacher";
 
-bool are_finite(const GeneratorWeights& model) {
-  const auto is_finite = [](float value) { return std::isfinite(value); };
-  return std::ranges::all_of(model.weights, is_finite) && std::ranges::all_of(model.state, is_finite);
-}
-
 }  // namespace
 
 Teacher::Teacher(std::shared_ptr<Device> device, const SupervisedTask& task, GeneratorWeights weights)
     : task_(task),
       weights_(std::move(weights)),
       model_(std::move(device), task.network("teacher"), {.intra_op = true, .trains = false}) {
-  if (!are_finite(weights_))
+  if (!weights_.is_finite())
     throw Diverged("training diverged: a weight of the teacher is NaN or infinite; start again with teacher.steps=0");
   model_.set_replica(0, weights_.weights, weights_.state);
 }
@@ -54,18 +50,13 @@ Teacher Teacher::open(std::shared_ptr<Device> device, const std::string& path) t
 }
 
 void Teacher::save(const std::string& path, const std::string& provenance) const {
-  SafetensorsWriter writer;
-  if (!provenance.empty()) writer.metadata("provenance", provenance);
-  writer.metadata("kind", kTeacherKind);
-  writer.metadata("task", json_text({{"height", task_.image.height},
-                                     {"width", task_.image.width},
-                                     {"channels", task_.image.channels},
-                                     {"classes", task_.classes},
-                                     {"mask_channels", task_.mask_channels}}));
-  std::vector<TorchArray> arrays = to_torch(model_.network(), weights_.weights, weights_.state);
-  std::ranges::copy(frozen_to_torch(model_.network()), std::back_inserter(arrays));
-  for (const TorchArray& array : arrays) writer.add(array.name, "F32", array.shape, array.values.data());
-  writer.write(path);
+  const std::string task = json_text({{"height", task_.image.height},
+                                      {"width", task_.image.width},
+                                      {"channels", task_.image.channels},
+                                      {"classes", task_.classes},
+                                      {"mask_channels", task_.mask_channels}});
+  write_model_file(path, model_.network(), {weights_},
+                   {{"kind", kTeacherKind}, {"task", task}, {"provenance", provenance}});
 }
 
 void Teacher::save_onnx(const std::string& path) const {

@@ -4,7 +4,10 @@
 #include <fmt/ranges.h>
 #include <algorithm>
 #include <array>
+#include <bit>
+#include <cmath>
 #include <cstring>
+#include <limits>
 #include <nlohmann/json.hpp>
 #include <set>
 
@@ -136,6 +139,30 @@ SafeTensor parse_tensor(const std::string& name, const json& entry, std::span<co
 }
 
 }  // namespace
+
+namespace {
+
+float from_half(uint16_t bits) {
+  const int exponent = bits >> 10 & 31, fraction = bits & 1023;
+  const float magnitude = exponent == 31  ? std::numeric_limits<float>::infinity()  // or NaN: both are refused
+                          : exponent == 0 ? std::ldexp(static_cast<float>(fraction), -24)
+                                          : std::ldexp(static_cast<float>(1024 + fraction), exponent - 25);
+  return bits >> 15 ? -magnitude : magnitude;
+}
+
+}  // namespace
+
+std::vector<float> SafeTensor::floats() const {
+  if (dtype == "F32") return values<float>();
+  std::vector<float> floats;
+  if (dtype == "F64")
+    for (const double value : values<double>()) floats.push_back(static_cast<float>(value));
+  if (dtype == "F16")
+    for (const uint16_t bits : values<uint16_t>()) floats.push_back(from_half(bits));
+  if (dtype == "BF16")
+    for (const uint16_t bits : values<uint16_t>()) floats.push_back(std::bit_cast<float>(uint32_t{bits} << 16));
+  return floats;
+}
 
 size_t dtype_bytes(const std::string& dtype) {
   const auto found = std::find_if(kDtypes.begin(), kDtypes.end(), [&](const auto& d) { return dtype == d.name; });

@@ -32,6 +32,8 @@ struct SafeTensor {
     if (!copy.empty()) std::memcpy(copy.data(), data, bytes);
     return copy;
   }
+  /// Returns the elements as float32, or nothing if they are integers.
+  std::vector<float> floats() const;
 };
 
 /// Returns the size of one element of a safetensors dtype in bytes, or 0 for an unknown dtype.

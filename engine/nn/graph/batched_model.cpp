@@ -1,11 +1,12 @@
 #include "engine/nn/graph/batched_model.h"
 
 #include <algorithm>
+#include <cmath>
 #include <utility>
 
 #include "engine/nn/graph/executor.h"
 #include "engine/nn/graph/init.h"
-#include "engine/nn/graph/torch_layout.h"
+#include "engine/nn/graph/model_file.h"
 #include "engine/sim/cost_trace.h"
 #include "kernels/runtime/counting_device.h"
 
@@ -23,6 +24,11 @@ void copy_arena_rows(Device& device, const ReplicaRows<float>& to, const Replica
 }
 
 }  // namespace
+
+bool GeneratorWeights::is_finite() const {
+  const auto finite = [](float value) { return std::isfinite(value); };
+  return std::ranges::all_of(weights, finite) && std::ranges::all_of(state, finite);
+}
 
 struct BatchedModel::Layout : PassLayout {
   std::shared_ptr<const Network> network;  // the model's, or a part of it
@@ -267,11 +273,7 @@ void BatchedModel::set_replica(int64_t replica, std::span<const float> weights, 
 }
 
 void BatchedModel::save(const std::string& path, int64_t replica) const {
-  std::vector<TorchArray> arrays = to_torch(*network_, replica_weights(replica), replica_state(replica));
-  std::ranges::move(frozen_to_torch(*network_), std::back_inserter(arrays));
-  SafetensorsWriter writer;
-  for (const TorchArray& array : arrays) writer.add(array.name, "F32", array.shape, array.values.data());
-  writer.write(path);
+  write_model_file(path, *network_, {{replica_weights(replica), replica_state(replica)}}, describe_model(*network_));
 }
 
 void BatchedModel::copy_from(const BatchedModel& other, int64_t first, int64_t count, int64_t to) {

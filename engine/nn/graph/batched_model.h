@@ -41,6 +41,9 @@ struct ModelOptions {
 struct GeneratorWeights {
   std::vector<float> weights;  ///< [Network::parameters()]
   std::vector<float> state;    ///< [Network::state()], buffers such as BatchNorm running statistics
+
+  /// Returns false if a value is NaN or infinite.
+  bool is_finite() const;
 };
 
 /// Holds the FLOPs of one replica's passes.

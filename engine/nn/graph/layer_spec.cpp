@@ -6,7 +6,6 @@
 #include <sstream>
 
 #include "engine/nn/graph/layer.h"
-#include "engine/parts.h"
 #include "engine/text.h"
 
 namespace agon {
@@ -221,7 +220,8 @@ const std::map<std::string, LayerKind>& layer_kinds() { return layer_registry();
 const LayerKind& layer_kind(const std::string& type, const std::string& where) {
   const auto found = layer_kinds().find(type);
   if (found == layer_kinds().end()) {
-    if (type == "pretrained") fail_without_part(Part::kPretrained, where);
+    if (type == "pretrained")
+      fail(ErrorCode::kUsage, "{} is not in agon::engine; it needs agon::agon, built with -DAGON_PRETRAINED=ON", where);
     std::vector<std::string> names;
     for (const auto& [name, kind] : layer_kinds()) names.push_back(name);
     fail(ErrorCode::kUsage, "{}: unknown layer \"{}\"; did you mean \"{}\"?", where, type, suggest_name(type, names));

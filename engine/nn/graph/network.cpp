@@ -11,6 +11,7 @@
 #include "engine/io/checksum.h"
 #include "engine/nn/graph/fusion.h"
 #include "engine/nn/graph/init.h"
+#include "engine/nn/graph/model_hub.h"
 #include "engine/nn/graph/model_limits.h"
 #include "engine/nn/graph/onnx.h"
 #include "engine/nn/graph/torch_layout.h"
@@ -27,6 +28,32 @@ bool exceeds_size_limit(const std::vector<int64_t>& factors) {
   return product > kLimit;
 }
 
+/// Converts a layer as make_network() takes it to an entry of a layer list.
+nlohmann::json entry_of(const std::string& text, const std::string& where) {
+  std::vector<std::string> words = split_list(text, ' ');
+  std::erase(words, "");
+  const std::vector<std::string>& keys = layer_kind(words.front(), where).numbers;
+  nlohmann::json table{{"layer", words.front()}};
+  for (size_t i = 1; i < words.size(); ++i) {
+    const size_t equals = words[i].find('=');
+    const std::string key = equals != std::string::npos ? words[i].substr(0, equals)
+                            : i == 1 && !keys.empty()   ? keys[0]
+                                                        : "";
+    if (key.empty() || table.contains(key))
+      fail(ErrorCode::kUsage,
+           "{}: expected a layer such as \"conv2d 64 kernel_size=3\", with each option once and without the input's "
+           "size, got \"{}\"",
+           where, text);
+    nlohmann::json values = nlohmann::json::array();
+    for (const std::string& item : split_list(words[i].substr(equals + 1))) {
+      const nlohmann::json value = try_parse_json(item);
+      values.push_back(value.is_discarded() ? nlohmann::json(item) : value);
+    }
+    table[key] = values.size() == 1 ? values.front() : values;
+  }
+  return table;
+}
+
 }  // namespace
 
 /// Flattens layer lists into the nodes of a network.
@@ -38,7 +65,10 @@ class Network::Builder final : public GraphBuilder {
       : network_(network), values_(network.values_), nodes_(network.nodes_) {
     for (const auto& [name, shape] : inputs) {
       names_[name] = values_.size();
-      values_.push_back({.name = name, .shape = shape, .storage = values_.size(), .depends_on_input = values_.empty()});
+      values_.push_back({.name = name,
+                         .shape = shape,
+                         .storage = values_.size(),
+                         .depends_on_input = values_.empty() || network.options_.differentiates_all_inputs});
     }
     declare(layers, nullptr);
     const Value last = add_layers(layers, 0, "", false);
@@ -364,14 +394,27 @@ std::string Network::fingerprint() const {
   return text;
 }
 
-std::shared_ptr<const Network> sequential(const std::string& name, const Shape& input,
-                                          const std::vector<std::string>& layers, NetworkOptions options) {
+std::shared_ptr<const Network> make_network(const std::string& name, const std::vector<Network::Input>& inputs,
+                                            const std::vector<std::string>& layers, NetworkOptions options) {
+  if (inputs.empty()) fail(ErrorCode::kUsage, "the {} has no inputs", name);
+  for (const auto& [input, shape] : inputs) {
+    const auto [H, W, C] = shape;
+    if (std::min({H, W, C}) < 1 || exceeds_size_limit({H, W, C}) || ((H == 1 || H == 3) && W == C && C > 4))
+      fail(ErrorCode::kUsage,
+           "expected {{height, width, channels}}, with the channels last, as the {} of the {}, got {{{}, {}, {}}}",
+           input, name, H, W, C);
+  }
   nlohmann::json list = nlohmann::json::array();
-  for (const std::string& layer : layers)
-    list.push_back(layer.starts_with('{')
-                       ? parse_toml("layer = " + layer, fmt::format("{}.layers[{}]", name, list.size())).at("layer")
-                       : nlohmann::json(layer));
-  return std::make_shared<Network>(name, input, parse_layers(list, name, /*heads=*/1), std::move(options));
+  const auto where = [&] { return fmt::format("{}.layers[{}]", name, list.size()); };
+  for (const std::string& text : layers)
+    for (const std::string& layer : split_list(text, ';'))
+      if (!layer.empty())
+        list.push_back(layer.starts_with('{') ? parse_toml("layer = " + layer, where()).at("layer")
+                                              : entry_of(layer, where()));
+  options.differentiates_all_inputs = true;
+  options.layer_list = json_text(list);
+  if (!options.find_model) options.find_model = find_model;
+  return std::make_shared<Network>(name, inputs, parse_layers(list, name, /*heads=*/1), std::move(options));
 }
 
 }  // namespace agon

@@ -31,7 +31,9 @@ struct NetworkOptions {
   /// Finds the models of `pretrained` layers. Empty: they are rejected, so that a layer list from a file or a peer
   /// cannot start a download or read a folder.
   std::function<ModelFiles(const std::string& name)> find_model = {};
-  bool fuses = true;  ///< false: each layer is a step of its own; see Network::steps()
+  bool fuses = true;                       ///< false: each layer is a step of its own; see Network::steps()
+  bool differentiates_all_inputs = false;  ///< false: only the first input gets a gradient
+  std::string layer_list = {};  ///< the JSON from which the layers were parsed, for model files; may be empty
 };
 
 /// Describes an architecture: a validated static graph of layers with named inputs and outputs, their shapes and their
@@ -126,6 +128,8 @@ class Network {
   /// Returns NetworkOptions::twice_differentiable.
   bool twice_differentiable() const { return options_.twice_differentiable; }
 
+  /// Returns NetworkOptions::layer_list.
+  const std::string& layer_list() const { return options_.layer_list; }
   /// Returns P, the number of trainable floats per replica.
   int64_t parameters() const { return parameters_; }
   /// Returns S, the number of floats per replica in buffers such as running statistics.
@@ -162,11 +166,19 @@ class Network {
   mutable std::map<const Device*, std::weak_ptr<const Buffer<float>>> frozen_copies_;
 };
 
-/// Builds a network from layers as the reference lists them, like torch.nn.Sequential. A layer with more than one
-/// option is a TOML table:
-///   sequential("critic", {28, 28, 1}, {R"({layer = "conv2d", out_channels = 8, kernel_size = 3})", "linear 1"})
-/// Throws Error(kUsage) like Network's constructor.
-std::shared_ptr<const Network> sequential(const std::string& name, const Shape& input,
-                                          const std::vector<std::string>& layers, NetworkOptions options = {});
+/// Builds a network with named inputs, all of which get gradients. A layer is written as its name in the reference, the
+/// value of its first option, and further options; semicolons separate layers:
+///   "conv2d 64 kernel_size=3,5 bias=false name=skip; relu"    "cat inputs=skip,mask"
+/// A layer with nested lists is a TOML table, as in the reference. Throws Error(kUsage) like Network's constructor, and
+/// for a shape such as {3, 64, 64}, which has its channels first.
+std::shared_ptr<const Network> make_network(const std::string& name, const std::vector<Network::Input>& inputs,
+                                            const std::vector<std::string>& layers, NetworkOptions options = {});
+
+/// Calls make_network() for one input, which is called "input", like torch.nn.Sequential:
+///   sequential("critic", {28, 28, 1}, {"conv2d 8 kernel_size=3", "relu", "flatten", "linear 1"})
+inline std::shared_ptr<const Network> sequential(const std::string& name, const Shape& input,
+                                                 const std::vector<std::string>& layers, NetworkOptions options = {}) {
+  return make_network(name, {{"input", input}}, layers, std::move(options));
+}
 
 }  // namespace agon

@@ -2,7 +2,6 @@
 
 #include <algorithm>
 #include <cmath>
-#include <cstring>
 
 namespace agon {
 namespace {
@@ -61,11 +60,11 @@ std::vector<TorchArray> export_arrays(const Network& network, bool frozen, std::
 void import_arrays(const Network& network, bool frozen, const SafetensorsFile& file, const std::string& prefix,
                    std::span<float> weights, std::span<float> state) {
   each_parameter(network, frozen, [&](const Network::Node& node, const Parameter& p, size_t offset) {
-    const SafeTensor& tensor = file.at(prefix + node.name_of(p), "F32", shape_in_file(p));
+    const SafeTensor& tensor = file.at(prefix + node.name_of(p));
+    const std::vector<float> values = tensor.floats();
+    file.at(tensor.name, values.empty() ? "F32" : tensor.dtype, shape_in_file(p));  // throws unless both fit
     float* to = (p.trained() ? weights : state).data() + offset;
-    each_element(p, [&](size_t torch, size_t arena) {
-      std::memcpy(to + arena, tensor.data + torch * sizeof(float), sizeof(float));
-    });
+    each_element(p, [&](size_t torch, size_t arena) { to[arena] = values[torch]; });
   });
 }
 

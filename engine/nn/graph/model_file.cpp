@@ -1,0 +1,85 @@
+#include "engine/nn/graph/model_file.h"
+
+#include <algorithm>
+#include <nlohmann/json.hpp>
+#include <set>
+
+#include "engine/nn/graph/torch_layout.h"
+#include "engine/text.h"
+
+namespace agon {
+
+ModelMetadata describe_model(const Network& network) {
+  std::vector<std::string> inputs;
+  for (size_t i = 0; i < network.inputs(); ++i) inputs.push_back(network.values()[i].name);
+  const Network::Node* const labeled = network.find([](const Network::Node& node) { return node.traits.classes > 0; });
+  const Shape &first = network.input(), &last = network.input(inputs.size() - 1), &out = network.output();
+  const bool has_condition = !last.flat() && last.height == out.height && last.width == out.width;
+  const bool generates =
+      std::ssize(inputs) == first.flat() + has_condition && out.size() > 1 && !network.layer_list().empty();
+  ModelMetadata metadata{{"kind", generates ? kGeneratorKind : kModelKind},
+                         {"layers", network.layer_list()},
+                         {"inputs", json_text(inputs)},
+                         {"latent", std::to_string(first.flat() ? first.channels : 0)},
+                         {"classes", std::to_string(labeled ? labeled->traits.classes : 0)}};
+  if (has_condition)
+    metadata.insert({{"condition_channels", std::to_string(last.channels)},
+                     {"height", std::to_string(last.height)},
+                     {"width", std::to_string(last.width)}});
+  return metadata;
+}
+
+std::string member_prefix(size_t member, size_t members) {
+  return members == 1 ? "" : fmt::format("members.{}.", member);
+}
+
+void write_model_file(const std::string& path, const Network& network, const std::vector<GeneratorWeights>& members,
+                      const ModelMetadata& metadata) {
+  std::vector<TorchArray> arrays = frozen_to_torch(network);
+  for (size_t i = 0; i < members.size(); ++i)
+    for (TorchArray& array : to_torch(network, members[i].weights, members[i].state))
+      arrays.emplace_back(std::move(array)).name.insert(0, member_prefix(i, members.size()));
+  SafetensorsWriter writer;
+  for (const auto& [key, value] : metadata)
+    if (!value.empty()) writer.metadata(key, value);
+  for (const TorchArray& array : arrays) writer.add(array.name, "F32", array.shape, array.values.data());
+  writer.write(path);
+}
+
+GeneratorWeights read_model_file(const std::string& path, const Network& network, std::string prefix) {
+  if (path.ends_with(".pt") || path.ends_with(".pth"))
+    fail(ErrorCode::kData,
+         "expected a safetensors file, got {}; write one with safetensors.torch.save_file(model.state_dict(), path)",
+         path);
+  const SafetensorsFile file = SafetensorsFile::open(path);
+  file.verify();
+  std::set<std::string> expected, found;
+  for (const Network::Node& node : network.nodes())
+    for (const Parameter& parameter : node.parameters)
+      if (!node.spec.values) expected.insert(node.name_of(parameter));
+  for (const SafeTensor& tensor : file.tensors())
+    if (tensor.name.starts_with(prefix) && !tensor.name.ends_with("num_batches_tracked")) found.insert(tensor.name);
+  if (!found.empty() && !expected.empty() && found.begin()->ends_with("." + *expected.begin()))
+    prefix = found.begin()->substr(0, found.begin()->size() - expected.begin()->size());
+  std::erase_if(expected, [&](const std::string& name) { return found.erase(prefix + name); });
+  const auto some = [](const std::set<std::string>& names) {
+    return names.empty() ? "none" : fmt::format("{}, such as \"{}\"", names.size(), printable(*names.begin()));
+  };
+  if (!expected.empty() || !found.empty())
+    fail(ErrorCode::kData,
+         "{} does not fit the {}. Missing tensors: {}. Unexpected ones: {}. Give each layer the name of its module, as "
+         "in \"linear 10 name=fc1\", and pass a prefix if the file holds several models",
+         path, network.name(), some(expected), some(found));
+  GeneratorWeights model;
+  from_torch(network, file, model.weights, model.state, prefix);
+  if (!model.is_finite()) fail(ErrorCode::kData, "{} has a weight that is NaN or infinite", path);
+  for (const TorchArray& array : frozen_to_torch(network))
+    if (file.at(prefix + array.name).floats() != array.values)
+      fail(ErrorCode::kData,
+           "cannot load \"{}\" of {} into a frozen layer; put such layers into a model of their own, with {{.trains = "
+           "false}}",
+           array.name, path);
+  return model;
+}
+
+}  // namespace agon
