@@ -5,6 +5,7 @@
 
 #include <algorithm>
 #include <array>
+#include <cstdio>
 
 namespace agon {
 namespace {
@@ -25,7 +26,10 @@ void raise_log_level(LogLevel level) { spdlog::set_level(std::max(spdlog::get_le
 
 void log_message(LogLevel level, fmt::string_view message, fmt::format_args args) {
   const std::string text = fmt::vformat(message, args);
-  spdlog::default_logger_raw()->log(to_spdlog(level), spdlog::string_view_t(text));
+  spdlog::logger& logger = *spdlog::default_logger_raw();
+  if (!logger.name().empty()) return logger.log(to_spdlog(level), spdlog::string_view_t(text));
+  // The program has set no logger, and spdlog's initial one would write into its standard output.
+  if (logger.should_log(to_spdlog(level))) std::fprintf(stderr, "agon: %s\n", text.c_str());
 }
 
 }  // namespace agon
