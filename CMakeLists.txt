@@ -200,6 +200,7 @@ if(AGON_FUZZ)  # the fuzzers need only the parsers
 else()
   agon_component(agon_runtime ENGINE FOLDERS kernels/runtime)
   agon_component(agon_nn ENGINE FOLDERS engine/nn)
+  agon_component(agon_autograd ENGINE FOLDERS engine/autograd)
   agon_component(agon_distributed ENGINE FOLDERS engine/checkpoint engine/comm engine/distributed engine/sim)
   add_subdirectory(kernels/cpu)
   target_link_libraries(agon_engine PRIVATE agon_cpu)

@@ -1015,11 +1015,11 @@ struct Advance {
 
 /// Runs a kernel that is not a part of agon; see LayerContext::launch().
 struct Custom {
-  int64_t replicas;                                                  ///< R
-  std::shared_ptr<const void> kernel;                                ///< its arguments
-  void (*cpu)(const void* kernel, int64_t replica);                  ///< computes one replica
-  void (*cuda)(const void* kernel, int64_t replicas, void* stream);  ///< queues all on a cudaStream_t; optional
-  bool (*equal)(const void* kernel, const void* other);              ///< compares the arguments
+  int64_t replicas;                                                 ///< R
+  std::shared_ptr<const void> kernel;                               ///< its arguments
+  void (*cpu)(const void* kernel, int64_t replica);                 ///< computes one replica
+  int (*cuda)(const void* kernel, int64_t replicas, void* stream);  ///< optional; returns a cudaError_t
+  bool (*equal)(const void* kernel, const void* other);             ///< compares the arguments
 
   bool operator==(const Custom& other) const {
     return replicas == other.replicas && cpu == other.cpu && cuda == other.cuda &&

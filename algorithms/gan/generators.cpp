@@ -7,17 +7,8 @@ namespace agon {
 void sample_latents(Device& device, const Batch& input, int64_t classes,
                     const std::function<RandomKey(RandomStream)>& key) {
   if (input.x.replicas == 0) return;
-  if (input.x.row_size() > 0)
-    device.run(ops::RandomFill{.replicas = input.x.replicas,
-                               .count = input.x.size_per_replica(),
-                               .y = input.x.block(),
-                               .key = key(RandomStream::kNoise)});
-  if (input.y)
-    device.run(ops::RandomLabels{.replicas = input.y.replicas,
-                                 .count = input.y.batch,
-                                 .classes = classes,
-                                 .y = input.y.block(),
-                                 .key = key(RandomStream::kLabels)});
+  if (input.x.row_size() > 0) randn(device, input.x, key(RandomStream::kNoise));
+  if (input.y) randint(device, input.y, classes, key(RandomStream::kLabels));
 }
 
 Generators::Generators(TrainContext& context, Place place, const Options& options)

@@ -119,6 +119,10 @@ std::shared_ptr<Communicator> local_communicator();
 /// out.
 std::shared_ptr<Communicator> open_communicator();
 
+/// Returns the result of one open_communicator() for the whole program, whose wait_for_root() runs at a successful
+/// exit.
+std::shared_ptr<Communicator> default_communicator();
+
 /// Holds the entry points of a communicator plugin (libagon_mpi.so), which is loaded only for multi-process runs.
 struct CommunicatorPlugin {
   const char* abi;  ///< AGON_PLUGIN_ABI of the plugin's build

@@ -45,4 +45,21 @@ std::shared_ptr<Communicator> open_communicator() {
   return grpc ? grpc : local_communicator();
 }
 
+std::shared_ptr<Communicator> default_communicator() {
+  static const auto* const processes = [] {  // never destroyed, so that a failing rank does not wait for the others
+    const auto* const opened = new std::shared_ptr(open_communicator());
+    const auto finish = [](int status, void* communicator) {
+      try {
+        if (status == 0) static_cast<Communicator*>(communicator)->wait_for_root();
+      } catch (const Error& error) {
+        fmt::print(stderr, "{}\n", error.what());
+        std::_Exit(error.exit_code());
+      }
+    };
+    on_exit(finish, opened->get());
+    return opened;
+  }();
+  return *processes;
+}
+
 }  // namespace agon

@@ -10,7 +10,7 @@
 #include "engine/comm/relay.h"
 #include "engine/distributed/router.h"
 #include "engine/distributed/screening.h"
-#include "engine/distributed/state_registry.h"
+#include "engine/distributed/training_loop.h"
 #include "kernels/common/mixing.h"
 
 namespace agon {
@@ -21,12 +21,22 @@ constexpr int kRoot = Membership::server_rank();
 /// Returns which of `batches` batches owners()[owner] gets. The paper's formula counts workers from 1.
 int64_t batch_of(int64_t owner, int64_t shift, int64_t batches) { return (owner + 1 + shift) % batches; }
 
+int64_t checked_workers(int64_t workers) {
+  if (workers < 1 || workers >= kServerRandomId)
+    fail(ErrorCode::kUsage, "expected 1 to {} workers, got {}", kServerRandomId - 1, workers);
+  return workers;
+}
+
 }  // namespace
 
 World::World(std::shared_ptr<Device> device, int64_t workers, uint64_t seed, std::shared_ptr<Communicator> processes)
-    : World(std::move(device), seed, processes, place_evenly(workers, processes->size(), ServerPlacement::kAuto),
-            std::make_shared<LinkSimulator>(LinkSimulator::Options{}, workers, seed)) {
-  set_transport(open_transport("auto", device_, processes_));
+    : World(std::move(device), seed, processes,
+            place_evenly(checked_workers(workers), processes->size(), ServerPlacement::kAuto),
+            std::make_shared<LinkSimulator>(LinkSimulator::Options{}, checked_workers(workers), seed)) {
+  loop_ = std::make_unique<TrainingLoop>(*this);
+  loop_->declare(fmt::format("a World with {} workers and the seed {}", workers, seed));
+  set_transport(open_transport("auto", device_, processes_),
+                device_->properties().deterministic ? AllReduceOrder::kOrdered : AllReduceOrder::kAuto);
 }
 
 World::World(std::shared_ptr<Device> device, uint64_t seed, std::shared_ptr<Communicator> processes,
@@ -42,7 +52,11 @@ World::World(std::shared_ptr<Device> device, uint64_t seed, std::shared_ptr<Comm
   set_alive(membership_.alive());
 }
 
-World::~World() = default;
+World::~World() noexcept(false) {
+  if (!loop_ || loop_->has_disagreed || std::uncaught_exceptions() > 0) return;
+  loop_->check_agreement("the end of the World");
+  device_->synchronize();
+}
 
 void World::set_alive(std::vector<int64_t> alive) {
   membership_.set_alive(std::move(alive));
@@ -55,9 +69,11 @@ void World::set_owners(std::vector<int64_t> owners) {
   trace().set_active_workers(membership_.owners());
 }
 
-void World::next_iteration() {
+int64_t World::next_iteration() {
+  if (loop_) loop_->begin_iteration(iteration() + 1);
   rng_.advance();
   accounting_.begin_iteration(iteration());
+  return iteration();
 }
 
 void World::enable_screening(std::vector<std::string> sites) {
@@ -65,14 +81,6 @@ void World::enable_screening(std::vector<std::string> sites) {
 }
 
 void World::record_drop(int64_t worker, const std::string& subject) const { screening_->record_drop(worker, subject); }
-
-void World::scatter(const Tensor& samples, const Tensor& to) {
-  const int64_t N = std::ssize(membership_.owners());
-  if (is_server() && (samples.replicas != 1 || samples.batch != N * to.batch))
-    fail(ErrorCode::kUsage, "scatter() expected [1, {}, ...], {} samples for each of {} workers, got [{}, {}, ...]",
-         N * to.batch, to.batch, N, samples.replicas, samples.batch);
-  scatter(Batch{samples, {}}.as_replicas(N), {{.shift = N - 1, .to = {to, {}}}});
-}
 
 void World::scatter(const Batch& batches, const std::vector<ScatterTarget>& targets, const Compression& compression) {
   for (const ScatterTarget& target : targets)

@@ -10,6 +10,7 @@
 #include <string>
 #include <vector>
 
+#include "engine/autograd/model.h"
 #include "engine/comm/communicator.h"
 #include "engine/distributed/accounting.h"
 #include "engine/distributed/batch.h"
@@ -17,7 +18,6 @@
 #include "engine/distributed/iteration_rng.h"
 #include "engine/distributed/membership.h"
 #include "engine/distributed/mixing.h"
-#include "engine/nn/graph/batched_model.h"
 
 namespace agon {
 
@@ -78,6 +78,7 @@ class Screening;
 class StateRegistry;
 class Transport;
 class World;
+struct TrainingLoop;
 
 /// Returns whether `flag` is true on any rank. With screening, only the server and the rank of `worker` count.
 /// Collective.
@@ -95,33 +96,88 @@ bool any_about(const World& world, int64_t worker, bool flag);
 /// workers' messages, such as a NaN. The messages that trace() records stay the same.
 class World {
  public:
-  /// Creates this rank's part of a world whose workers are spread evenly over `processes`. Tensors travel by NCCL if
-  /// every rank has its own GPU. Collective. Throws Error(kUsage) if there are more than `workers` + 1 ranks.
+  /// Creates this rank's part of a world for a loop of one's own. The workers are spread evenly over `processes`, by
+  /// default those that mpirun or another launcher has started. Tensors travel by NCCL if every rank has its own GPU.
+  /// Collective. Throws Error(kUsage) if there are more than `workers` + 1 ranks, or if they differ in the workers or
+  /// the seed.
   World(std::shared_ptr<Device> device, int64_t workers, uint64_t seed,
-        std::shared_ptr<Communicator> processes = local_communicator());
+        std::shared_ptr<Communicator> processes = default_communicator());
   /// Creates this rank's part of a world whose workers are spread over `processes` according to `placement`.
   World(std::shared_ptr<Device> device, uint64_t seed, std::shared_ptr<Communicator> processes, Placement placement,
         std::shared_ptr<const LinkSimulator> network);
-  ~World();
+  /// Waits for the device and the other ranks of a loop of one's own. Throws their errors, unless another is on its
+  /// way.
+  ~World() noexcept(false);
   World(const World&) = delete;
   World& operator=(const World&) = delete;
 
-  // Models. These functions set the options' replicas, seeds and trace. Every rank must call them in the same order.
+  // A loop of one's own. Its collectives throw Error(kUsage) on all ranks if these disagree on a call or its arguments.
 
-  /// Returns a new model with one replica on the server's rank, and none on the others.
-  BatchedModel server_model(std::shared_ptr<const Network> network, ModelOptions options = {});
-  /// Returns a new model with one replica for each of Membership::local_workers().
-  BatchedModel worker_model(std::shared_ptr<const Network> network, ModelOptions options = {});
+  /// Returns a new model on the server, with initial weights of its own. Collective.
+  Model server_model(std::shared_ptr<const Network> network, const ModelOptions& options = {});
+  /// Returns a new model on each worker, like server_model(). Collective.
+  Model worker_model(std::shared_ptr<const Network> network, const ModelOptions& options = {});
+  /// Returns a copy of `model` in evaluation mode. After each step of `model`, its weights become
+  /// decay * average + (1 - decay) * model, and its buffers those of `model`. Collective.
+  Model ema_model(const Model& model, double decay);
 
-  // Collectives on batches and feedback.
+  /// Returns standard normal numbers [batch, shape]. Each call and each worker gets new ones.
+  Value randn(int64_t batch, const Shape& shape, Place place = Place::kServer);
+  /// Returns uniform numbers in [0, 1), like randn().
+  Value rand(int64_t batch, const Shape& shape, Place place = Place::kServer);
+  /// Returns uniformly drawn one-hot labels [batch, classes], like randn().
+  Value random_labels(int64_t batch, int64_t classes, Place place = Place::kServer);
+  /// Returns a constant [batch, shape] with equal elements.
+  Value full(int64_t batch, const Shape& shape, double value, Place place = Place::kServer);
+  /// Returns rank 0's `values` as [batch, shape] on the server. Throws Error(kUsage) if their number differs.
+  Value from_host(int64_t batch, const Shape& shape, const std::vector<float>& values,
+                  std::optional<MemoryFormat> format = {});
+  /// Returns values(worker) on each worker, like from_host(). Only the worker's own process calls the function.
+  Value from_workers(int64_t batch, const Shape& shape, const std::function<std::vector<float>(int64_t worker)>& values,
+                     std::optional<MemoryFormat> format = {});
 
-  /// Splits the server's samples into equal parts, and sends one to each worker, in the order of gather().
-  ///   samples [1, workers * b, ...] on the server;  to [local workers, b, ...], overwritten
-  /// Throws Error(kUsage) if the shapes do not fit.
-  void scatter(const Tensor& samples, const Tensor& to);
+  /// Sends part n of the server's `x` [N b, ...] to worker n. Its backward pass is gather(). Collective.
+  Value scatter(const Value& x);
+  /// Concatenates the workers' `x` [b, ...] on the server. Its backward pass is scatter(). Collective.
+  Value gather(const Value& x);
+  /// Sends all of the server's `x` to each worker. Its backward pass is the sum. Collective.
+  Value broadcast(const Value& x);
+  /// Sends every worker's model to another worker, as MD-GAN's SWAP() does. The receivers depend only on the seed and
+  /// the iteration. Recorded as traffic of discriminators. Collective.
+  void exchange(const Model& model, SwapKind kind = SwapKind::kDerangement,
+                OptimizerState optimizer_state = OptimizerState::kKeep);
+  /// Replaces the workers' weights and buffers with their mean, as FedAvg does. Recorded as traffic of generators.
+  /// Collective.
+  ///   weights [N], relative; empty for equal ones
+  void average(const Model& model, const std::vector<double>& weights = {});
+  /// Replaces the workers' gradients from Model::backward() with their mean, as DistributedDataParallel does.
+  /// Collective.
+  void all_reduce(const Model& model);
+
+  /// Prints to the standard output of rank 0, like fmt::print().
+  template <class... Args>
+  void print(fmt::format_string<Args...> format, Args&&... args) const {
+    if (is_server()) fmt::print(format, std::forward<Args>(args)...);
+    std::fflush(stdout);
+  }
+  /// Makes checkpoints save and assign the variable `value`, which must outlive them and keep its shape and its place.
+  /// Collective.
+  void register_buffer(const std::string& name, Value& value);
+  /// Atomically writes the iteration, the models, their optimizers, the data loaders' positions and all registered
+  /// state to `folder`, where the newest `keep` checkpoints stay. Call it at the end of an iteration. Collective.
+  /// Throws Error(kUsage) if the folder belongs to a run that was not loaded, and Error(kRun) if a weight is not finite
+  /// or a file cannot be written.
+  void save_checkpoint(const std::string& folder, int64_t keep = 2);
+  /// Restores the newest intact checkpoint in `folder`, or returns false if there is none. Call it just before the
+  /// loop, with any number of processes. Collective. Throws Error(kData) if it is of another seed, network or dataset,
+  /// or if all are damaged.
+  bool load_checkpoint(const std::string& folder);
+
+  // Collectives on batches and feedback, below the tape.
+
   /// Sends batch (n + shift) mod k to worker n, counted from 1, for each target (Hardy et al. 2019, section IV.B.1).
   ///   batches [k, b, ...] on the server
-  /// Throws Error(kUsage) if a target has another batch shape.
+  /// Throws Error(kUsage) if a target has another batch shape. Batch::condition stays with its worker, and is not sent.
   void scatter(const Batch& batches, const std::vector<ScatterTarget>& targets, const Compression& compression = {});
   /// Gathers every worker's feedback on the server.
   ///   feedback [local workers, b, ...];  out [at least workers, b, ...], overwritten on the server
@@ -172,7 +228,7 @@ class World {
     return all;
   }
 
-  // Collectives on models.
+  // Collectives on models, below the tape.
 
   /// Copies the weights and running statistics of the server's model to every worker. `precision` is as in mix().
   void broadcast(const BatchedModel& server, BatchedModel& models, MessageKind kind,
@@ -191,10 +247,8 @@ class World {
   /// Throws Error(kUsage) if `models` is the server's or `matrix` has the wrong size.
   void mix(BatchedModel& models, const Mixing& matrix, MessageKind kind, Route route, OptimizerState optimizer_state,
            Precision precision = Precision::kFp32);
-  /// Sends every worker's model to another worker, as MD-GAN's SWAP() does. The receivers depend only on the seed and
-  /// the iteration. Recorded as traffic of discriminators.
-  void exchange(BatchedModel& models, SwapKind kind = SwapKind::kDerangement,
-                OptimizerState optimizer_state = OptimizerState::kKeep);
+  /// Performs exchange() on replicas.
+  void exchange(BatchedModel& models, SwapKind kind, OptimizerState optimizer_state);
   /// Performs a round of FedAvg with a `matrix` from Mixing::average(), and stores the result in the model `server`,
   /// too. If screening drops all models, the result is `server`, which must hold the previous average.
   /// Throws Error(kUsage) like mix().
@@ -227,8 +281,10 @@ class World {
   const IterationRng& rng() const { return rng_; }
   /// Returns the current iteration, counted from 1; 0 before the first.
   int64_t iteration() const { return rng_.iteration(); }
-  /// Starts the next iteration in rng() and accounting().
-  void next_iteration();
+  /// Starts the next iteration in rng() and accounting(), and returns its number. In a loop of one's own, it also
+  /// applies the
+  /// learning-rate schedules, and frees what the gradients of earlier values would need.
+  int64_t next_iteration();
 
   /// Returns the registry of everything that is checkpointed.
   StateRegistry& state() { return *state_; }
@@ -248,6 +304,8 @@ class World {
   }
   /// Returns the stages that the collectives consist of. Not a part of the public API.
   Router& router() { return *router_; }
+  /// Returns the state of a loop of one's own. Not a part of the public API.
+  TrainingLoop& loop() const;
   /// Returns the transport for device tensors.
   Transport& transport() const { return *transport_; }
   /// Returns this rank's device.
@@ -260,9 +318,6 @@ class World {
   Tensor upload_feedback(const Tensor& feedback, const Tensor& out, const ReduceOptions& options);
   /// Calls Screening::record_drop().
   void record_drop(int64_t worker, const std::string& subject) const;
-  /// Completes `options`, and returns a model with a replica for each of `ids`.
-  BatchedModel make_model(std::shared_ptr<const Network> network, ModelOptions options,
-                          const std::vector<int64_t>& ids);
   /// Performs all_gather() across ranks, with `bytes` per worker.
   void all_gather_bytes(const void* values, void* all, size_t bytes, bool to_server_only) const;
 
@@ -276,7 +331,7 @@ class World {
   std::unique_ptr<Screening> screening_;
   std::unique_ptr<Router> router_;
   std::unique_ptr<StateRegistry> state_;
-  uint32_t models_ = 0;  // made so far; each gets its own initial weights
+  std::unique_ptr<TrainingLoop> loop_;  // null for a built-in algorithm
 };
 
 }  // namespace agon

@@ -55,26 +55,6 @@ void reset_changed(BatchedModel& models, const ops::Mix::Rows& matrix, const Mem
 
 }  // namespace
 
-BatchedModel World::server_model(std::shared_ptr<const Network> network, ModelOptions options) {
-  options.on_server = true;
-  return make_model(std::move(network), options, std::vector<int64_t>(is_server() ? 1 : 0));
-}
-
-BatchedModel World::worker_model(std::shared_ptr<const Network> network, ModelOptions options) {
-  options.on_server = false;
-  return make_model(std::move(network), options, membership_.local_workers());
-}
-
-BatchedModel World::make_model(std::shared_ptr<const Network> network, ModelOptions options,
-                               const std::vector<int64_t>& ids) {
-  options.replicas = std::ssize(ids);
-  options.intra_op = options.on_server || membership_.workers() == 1;
-  options.seed = rng_.seed();
-  options.init_stream = models_++;
-  options.trace = &trace();
-  return {device_, std::move(network), options, ids};
-}
-
 void World::exchange(BatchedModel& models, SwapKind kind, OptimizerState optimizer_state) {
   HostRandom random = rng_.shared_random(RandomStream::kMixing);
   mix(models, Mixing::swap(swap_targets(kind, std::ssize(membership_.owners()), random)), MessageKind::kDiscriminators,

@@ -9,6 +9,7 @@
 
 #include "algorithms/presets/complete_settings.h"
 #include "algorithms/presets/presets.h"
+#include "datasets/data_loader.h"
 #include "kernels/cuda/mixing_plan.h"
 #include "kernels/error.h"
 #include "kernels/runtime/log.h"
@@ -787,6 +788,33 @@ TEST(MixingPlan, FollowsTheStructureOfTheMatrix) {
   EXPECT_EQ(make_mixing_plan(*matrix_of({mean, {{0, 1}}, mean}), true).route, Route::kViaWorkspace);
   EXPECT_EQ(make_mixing_plan(*matrix_of({{{1, 1}}, {{1, 1}}}), true).route, Route::kBroadcast)
       << "a copy, not a permutation";
+}
+
+TEST_F(CudaTest, AWarmIterationOnTheTapeIsOneGraph) {
+  World world(open_device(kEmulated), /*workers=*/2, /*seed=*/1);
+  const DataLoader data(world, "ring", {.batch_size = 4});
+  const Model G = world.server_model(sequential("G", {}, {"concatenate_class 3; linear 5; batch_norm; linear 2"}),
+                                     {.optimizer = {.weight_decay = 0.1, .schedule = {LrSchedule::Kind::kCosine, 20}}});
+  const Model D = world.worker_model(
+      sequential("D", data.shape(), {"linear 5; tanh; dropout; linear 1"}, {.twice_differentiable = true}));
+  world.ema_model(G, 0.9);
+  Value total = world.full(1, {}, 0, Place::kWorkers);
+  Control warm;
+  size_t memory = 0;
+  while (world.next_iteration() <= 20) {
+    if (world.iteration() == 11) std::tie(warm, memory) = std::pair(control(), world.device().memory_bytes());
+    const Value real = data.next().images, fake = world.scatter(G(world.randn(8, {}), world.random_labels(8, 3)));
+    const Value loss = bce_with_logits(D(real), 0.9) + bce_with_logits(D(fake), 0) + gradient_penalty(D(real), real, 0);
+    D.step(loss);
+    G.step(bce_with_logits(D(fake), 1));
+    total = total + loss;
+  }
+  EXPECT_EQ(control().graph_launches - warm.graph_launches, 10);
+  for (const auto counter : {&Control::launches, &Control::captures, &Control::allocations, &Control::waits})
+    EXPECT_EQ(control().*counter, warm.*counter);
+  EXPECT_EQ(world.device().memory_bytes(), memory);
+  EXPECT_GT(total.item(), 0);
+  EXPECT_GT(control().waits, warm.waits);
 }
 
 }  // namespace

@@ -35,7 +35,8 @@ from _torch import from_onnx  # noqa: E402
 
 def read(path):
     """Returns {name: tensor} and the metadata of a safetensors file."""
-    data = open(path, "rb").read()
+    with open(path, "rb") as file:
+        data = file.read()
     begin = 8 + int.from_bytes(data[:8], "little")
     arrays = json.loads(data[8:begin])
     metadata = arrays.pop("__metadata__", {})

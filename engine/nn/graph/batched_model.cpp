@@ -6,15 +6,11 @@
 
 #include "engine/nn/graph/executor.h"
 #include "engine/nn/graph/init.h"
-#include "engine/nn/graph/model_file.h"
 #include "engine/sim/cost_trace.h"
 #include "kernels/runtime/counting_device.h"
 
 namespace agon {
 namespace {
-
-/// Rounds a number of floats up to 128 bytes, a GPU's cache line, so that all replicas are aligned like the first.
-int64_t replica_stride(int64_t floats) { return (floats + 31) / 32 * 32; }
 
 /// Copies the replicas `from`, of `floats` values each, with the padding between them. `to` has as many.
 void copy_arena_rows(Device& device, const ReplicaRows<float>& to, const ReplicaRows<float>& from, int64_t floats) {
@@ -145,13 +141,15 @@ Executor BatchedModel::executor() const {
           .common = common,
           .inputs = latest_pass_.inputs,
           .weights = weights(),
-          .state = state(),
+          .state = latest_pass_.state ? latest_pass_.state : state(),
           .frozen = frozen(),
-          .activations = workspace,
-          .gradients = {workspace.data + latest_->activations, workspace.stride}};
+          .activations = latest_pass_.activations ? latest_pass_.activations : workspace,
+          .gradients = {workspace.data + (latest_pass_.activations ? 0 : latest_->activations), workspace.stride}};
 }
 
-Tensor BatchedModel::forward(const Tensor& x, const Pass& pass) {
+int64_t BatchedModel::activation_floats(int64_t batch) { return layout(network_, batch, 1).activations; }
+
+void BatchedModel::select(const Tensor& x, const Pass& pass) {
   const std::shared_ptr<const Network>& network = pass.part ? pass.part : network_;
   std::vector<Tensor> inputs{x};
   inputs.insert(inputs.end(), pass.inputs.begin(), pass.inputs.end());
@@ -176,16 +174,21 @@ Tensor BatchedModel::forward(const Tensor& x, const Pass& pass) {
     fail(ErrorCode::kUsage, "cannot split a batch of {} samples into {} equal groups in the {}", x.batch, pass.groups,
          network->name());
   latest_ = &layout(network, x.batch, pass.groups);
-  record_compute(latest_->flops.forward, 1);
-  if (replicas_ == 0) return {nullptr, 0, x.batch, network->output(), 0};
-  reserve(workspace_, latest_->activations + latest_->gradients, &Memory::activations);
+  if (replicas_ == 0) return;
+  reserve(workspace_, (pass.activations ? 0 : latest_->activations) + latest_->gradients, &Memory::activations);
   latest_pass_ = pass;
   latest_pass_.inputs = std::move(inputs);
+}
+
+Tensor BatchedModel::forward(const Tensor& x, const Pass& pass) {
+  select(x, pass);
+  record_compute(latest_->flops.forward, 1);
+  if (replicas_ == 0) return output();
   const Executor current = executor();
   current.forward();
   // An output that no loss reads has no gradient.
   for (size_t i = 1; i < latest_->output_gradients.size() && !pass.has_all_losses; ++i)
-    device_->run(ops::Fill{replicas_, x.batch * network->output(i).size(), current.output_gradient(i).block()});
+    device_->run(ops::Fill{replicas_, current.output(i).size_per_replica(), current.output_gradient(i).block()});
   return current.output();
 }
 
@@ -272,10 +275,6 @@ void BatchedModel::set_replica(int64_t replica, std::span<const float> weights, 
   if (!state.empty()) device_->upload(all_rows(state_).at(replica), state.data(), state.size_bytes());
 }
 
-void BatchedModel::save(const std::string& path, int64_t replica) const {
-  write_model_file(path, *network_, {{replica_weights(replica), replica_state(replica)}}, describe_model(*network_));
-}
-
 void BatchedModel::copy_from(const BatchedModel& other, int64_t first, int64_t count, int64_t to) {
   if (other.network().parameters() != network_->parameters() || other.network().state() != network_->state())
     fail(ErrorCode::kUsage, "cannot copy the {} into the {}: expected the same network", other.network().name(),
@@ -315,31 +314,6 @@ void BatchedModel::copy_replica(int64_t from, int64_t to) {
   for (const Arena& arena : arenas())
     copy_arena_rows(*device_, arena.rows.slice(to, 1), arena.rows.slice(from, 1), arena.count);
   if (options_.trains) optimizer_->copy_counters(from, to);
-}
-
-void gan_loss(BatchedModel& discriminator, const std::vector<ops::GanRole>& roles, ops::GanLossKind kind,
-              const Tensor& loss) {
-  const Tensor gradient = discriminator.output_gradient();
-  if (!gradient) return;
-  const Tensor logits = discriminator.output();
-  if (logits.row_size() != 1 || roles.empty() || logits.batch % std::ssize(roles) != 0)
-    fail(ErrorCode::kUsage,
-         "gan_loss() expected one logit per sample and a batch of {} equal parts, got [{}, {}, {}] from the {}",
-         roles.size(), logits.replicas, logits.batch, logits.shape.text(), discriminator.network().name());
-  if (loss && loss.replicas != logits.replicas)
-    fail(ErrorCode::kUsage, "gan_loss() expected a loss for each of {} replicas, got {}", logits.replicas,
-         loss.replicas);
-  const int64_t b = logits.batch / std::ssize(roles);
-  for (int64_t part = 0; part < std::ssize(roles); ++part)
-    discriminator.device().run(ops::GanLoss{.kind = kind,
-                                            .role = roles[part],
-                                            .replicas = logits.replicas,
-                                            .batch = b,
-                                            .classes = 0,
-                                            .logits = logits.rows(part * b, b).block(),
-                                            .dlogits = gradient.rows(part * b, b).block(),
-                                            .loss = loss.block(),
-                                            .scale = 1.f / static_cast<float>(b)});
 }
 
 ReplicaSlice::ReplicaSlice(BatchedModel& model, int64_t first, int64_t count)

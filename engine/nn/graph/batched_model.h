@@ -63,7 +63,8 @@ PassFlops count_flops(std::shared_ptr<const Network> network, int64_t batch = 1,
 ///   weights [R, P]   state [R, S] (PyTorch's buffers)   gradients [R, P] (allocated on demand)
 /// Frozen parameters [F] are shared by all replicas, and by all models of the network on the device.
 ///
-/// Training is done by separate parts: Optimizer, Ema and GradientPenalty.
+/// Training is done by separate parts: Optimizer, Ema and GradientPenalty. These are the passes below the tape, whose
+/// callers keep track of buffers and gradients; a loop of one's own uses Model.
 class BatchedModel {
  public:
   /// Allocates and initializes the replicas. Without options.shared_init, replica r is seeded by replica_ids[r]
@@ -108,7 +109,9 @@ class BatchedModel {
     std::vector<Tensor> inputs = {};  ///< [R or 1, B, ...] the network's inputs after the first; a surplus is ignored
     /// If set, this part of network() runs in its place. The backward pass leaves the other layers' gradients alone.
     std::shared_ptr<const Network> part = nullptr;
-    bool has_all_losses = false;  ///< the caller will write every output_gradient(), so they need not start at 0
+    bool has_all_losses = false;         ///< the caller will write every output_gradient(), so they need not start at 0
+    StridedPtr<float> activations = {};  ///< [R, activation_floats()]; if set, the pass keeps its activations there
+    StridedPtr<float> state = {};        ///< [R, S]; if set, it replaces state()
   };
   /// Runs a forward pass. A single input is broadcast to all replicas. The result is valid until the next forward pass.
   ///   x [R or 1, B, input] -> [R, B, output], the first output
@@ -160,8 +163,6 @@ class BatchedModel {
   std::vector<float> replica_state(int64_t replica) const;
   /// Uploads one replica's weights [P] and state [S]. Throws Error(kData) if the sizes are wrong.
   void set_replica(int64_t replica, std::span<const float> weights, std::span<const float> state);
-  /// Writes one replica as a safetensors file with the names and layouts of PyTorch's state_dict. Throws Error(kRun).
-  void save(const std::string& path, int64_t replica = 0) const;
   /// Copies the weights and state of replicas [first, first + count) of `other`, which has the same network, to
   /// replicas [to, to + count).
   void copy_from(const BatchedModel& other, int64_t first, int64_t count, int64_t to = 0);
@@ -198,6 +199,10 @@ class BatchedModel {
 
   // Building blocks for parts that run their own backward pass (see optimizer.cpp).
 
+  /// Makes a pass the latest without running it, for one whose Pass::activations are computed. Throws like forward().
+  void select(const Tensor& x, const Pass& pass);
+  /// Returns the size of Pass::activations for `batch` samples in one group, in floats per replica.
+  int64_t activation_floats(int64_t batch);
   /// Returns an executor for the latest forward pass. Requires at least one replica.
   Executor executor() const;
   /// Returns arithmetic on the active replicas, with temporary memory from `scratch`.
@@ -253,12 +258,6 @@ class BatchedModel {
   Pass latest_pass_;  // with all inputs
   std::vector<Tensor> input_gradients_;
 };
-
-/// Computes a GAN loss on the logits [R, B, 1] of the latest forward pass of `discriminator`, and writes its gradient
-/// to output_gradient(). The batch consists of one equal part for each of `roles`, and the loss is the sum of their
-/// means. It is added to `loss` [R, 1, 1], if given. Throws Error(kUsage) if the shapes do not fit.
-void gan_loss(BatchedModel& discriminator, const std::vector<ops::GanRole>& roles,
-              ops::GanLossKind kind = ops::GanLossKind::kNonSaturating, const Tensor& loss = {});
 
 /// Restricts a model's passes and optimizer steps to replicas [first, first + count) for the lifetime of this object.
 /// model.replicas() is then `count`; replica indices keep their meaning. Copies nothing, and each replica's results are

@@ -232,4 +232,37 @@ std::vector<Tensor> Executor::backward(const std::vector<Tensor>& dy, Grads want
   return dx;
 }
 
+Executor::WithGradients Executor::writing_to(const StridedPtr<float>& all) {
+  return [all](const Network::Node& node, LayerContext& c, const std::function<void()>& compute) {
+    c.gradients = node.gradient_views(all, {0, INT64_MAX});
+    compute();
+  };
+}
+
+Executor::Curvatures Executor::double_backward(const Math& math, Grads wanted,
+                                               const WithGradients& with_gradients) const {
+  Curvatures curvatures;
+  backward({}, wanted, [&](const Network::Node& node, LayerContext& c) {
+    if (node.traits.curvature == Curvature::kCurved) {
+      for (const Tensor& dx : c.dinputs) c.curvature.push_back(dx ? math.temporary_like(dx) : dx);
+      curvatures[&node] = c.curvature;
+    }
+    with_gradients(node, c, [&] {
+      for (size_t p = 0; p < c.gradients.size(); ++p)
+        if (node.parameters[p].is_additive()) c.gradients[p] = {};
+      node.layer->double_backward(c);
+    });
+  });
+  return curvatures;
+}
+
+std::vector<Tensor> Executor::backward_with(const Curvatures& curvatures, Grads wanted,
+                                            const WithGradients& with_gradients) const {
+  return backward({}, wanted, [&](const Network::Node& node, LayerContext& c) {
+    with_gradients(node, c, [&] { node.layer->backward(c); });
+    for (size_t i = 0; i < c.dinputs.size() && curvatures.contains(&node); ++i)
+      if (c.dinputs[i]) c.math().add(c.dinputs[i], curvatures.at(&node)[i]);
+  });
+}
+
 }  // namespace agon

@@ -1,6 +1,7 @@
 #pragma once
 
 #include <functional>
+#include <map>
 #include <vector>
 
 #include "engine/nn/graph/network.h"
@@ -64,6 +65,19 @@ struct Executor {
   /// outputs, and output_gradient() to each other one. Overwrites all of them.
   ///   dy [R, B, output] each -> dx [R, B, ...] of each input; null for Grads::kParams, and where no gradient arrives
   std::vector<Tensor> backward(const std::vector<Tensor>& dy, Grads wanted, const Backward& run) const;
+
+  /// Sets LayerContext::gradients of a step, and calls `compute`, which writes them.
+  using WithGradients = std::function<void(const Network::Node&, LayerContext&, const std::function<void()>& compute)>;
+  /// Returns the function that has the gradients written to `all` [R, P].
+  static WithGradients writing_to(const StridedPtr<float>& all);
+  /// Holds LayerContext::curvature of each step with Curvature::kCurved.
+  using Curvatures = std::map<const Network::Node*, std::vector<Tensor>>;
+  /// Backpropagates each output_gradient() through a Jacobian-vector product. Writes no gradients of biases. Returns
+  /// what reaches the values of `primal`, in temporaries of `math`.
+  Curvatures double_backward(const Math& math, Grads wanted, const WithGradients& with_gradients) const;
+  /// Backpropagates each output_gradient() together with `curvatures`. Returns dx like backward().
+  std::vector<Tensor> backward_with(const Curvatures& curvatures, Grads wanted,
+                                    const WithGradients& with_gradients) const;
 
  private:
   Tensor value(size_t index) const;

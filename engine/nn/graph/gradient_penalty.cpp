@@ -7,7 +7,7 @@
 
 namespace agon {
 
-Tensor GradientPenalty::select_outputs(const std::vector<size_t>& outputs) {
+void GradientPenalty::select_outputs(const std::vector<size_t>& outputs) {
   if (!one_) {
     one_ = Buffer<float>(model_.shared_device(), 1);
     one_.set(std::vector<float>{1.f});
@@ -22,7 +22,6 @@ Tensor GradientPenalty::select_outputs(const std::vector<size_t>& outputs) {
     if (is_selected && e.shape.channels > 1)
       model_.math(scratch_).assign(View(e).narrow(3, 0, 1), View({one_.data(), 0}, {1}));
   }
-  return model_.output_gradient();
 }
 
 // Let J be the network's Jacobian, e select the outputs, g = J^T e be the input gradient and r = d(penalty)/dg. The
@@ -33,8 +32,7 @@ void GradientPenalty::accumulate(const Tensor& x, const BatchedModel::Pass& pass
   const Network& network = pass.part ? *pass.part : model_.network();
   if (!network.twice_differentiable())
     fail(ErrorCode::kUsage, "a gradient penalty needs NetworkOptions::twice_differentiable for the {}", network.name());
-  const auto is_curved = [](const Network::Node& node) { return node.traits.curvature == Curvature::kCurved; };
-  const bool has_curvature = network.find(is_curved);
+  const bool has_curvature = network.is_curved();
   const int64_t R = model_.replicas(), P = network.parameters();
   model_.forward(x, pass);
   if (R > 0) select_outputs(outputs);
@@ -67,24 +65,12 @@ void GradientPenalty::accumulate(const Tensor& x, const BatchedModel::Pass& pass
 
   const StridedPtr<float> own = model_.reserve(gradients_, P, &BatchedModel::Memory::gradients);
   const ops::Axpby add_own{.replicas = R, .count = P, .x = own, .y = model_.gradients(), .intra_op = model_.intra_op()};
-  std::map<const Network::Node*, std::vector<Tensor>> curvature;
-  linearized.backward({select_outputs(outputs)}, Grads::kParams, [&](const Network::Node& node, LayerContext& c) {
-    c.gradients = node.gradient_views(own, {0, P});
-    for (size_t p = 0; p < c.gradients.size(); ++p)
-      if (node.parameters[p].is_additive()) c.gradients[p] = {};
-    if (is_curved(node))
-      for (const Tensor& dx : c.dinputs) c.curvature.push_back(dx ? math.temporary_like(dx) : dx);
-    curvature[&node] = c.curvature;
-    node.layer->double_backward(c);
-  });
+  select_outputs(outputs);
+  const Executor::Curvatures curvatures = linearized.double_backward(math, Grads::kParams, Executor::writing_to(own));
   device.run(add_own);
   if (has_curvature) {
-    primal.backward({select_outputs({})}, Grads::kParams, [&](const Network::Node& node, LayerContext& c) {
-      c.gradients = node.gradient_views(own, {0, P});
-      node.layer->backward(c);
-      for (size_t i = 0; i < curvature[&node].size(); ++i)
-        if (c.dinputs[i]) math.add(c.dinputs[i], curvature[&node][i]);
-    });
+    select_outputs({});
+    primal.backward_with(curvatures, Grads::kParams, Executor::writing_to(own));
     device.run(add_own);
   }
   if (has_curvature || pass.part) device.run(ops::Fill{R, P, own});

@@ -20,8 +20,8 @@ class GradientPenalty {
                   const StridedPtr<float>& value, const std::vector<size_t>& outputs = {0});
 
  private:
-  /// Sets the model's output gradients to 1 in the first channel of `outputs` and to 0 elsewhere. Returns the first.
-  Tensor select_outputs(const std::vector<size_t>& outputs);
+  /// Sets the model's output gradients to 1 in the first channel of `outputs` and to 0 elsewhere.
+  void select_outputs(const std::vector<size_t>& outputs);
 
   BatchedModel& model_;
   Scratch scratch_;          // tangents and curvature terms

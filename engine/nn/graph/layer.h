@@ -106,7 +106,7 @@ struct LayerContext {
   Math math() const { return {device, replicas, intra_op, scratch}; }
   /// Queues a kernel of one's own, which is a struct of its arguments with these members:
   ///   void cpu(int64_t replica) const;  may run for several replicas at once
-  ///   void cuda(int64_t replicas, void* stream) const;  optional; only launches on that cudaStream_t
+  ///   int cuda(int64_t replicas, void* stream) const;  optional; launches on a cudaStream_t, returns a cudaError_t
   ///   bool operator==(const Kernel&) const = default;  equal launches are replayed from a CUDA graph
   /// A dry run calls neither function. Throws Error(kUsage) on a GPU if there is no cuda().
   template <std::equality_comparable Kernel>
@@ -116,7 +116,7 @@ struct LayerContext {
     op.cpu = [](const void* self, int64_t replica) { Pointer(self)->cpu(replica); };
     op.equal = [](const void* self, const void* other) { return *Pointer(self) == *Pointer(other); };
     if constexpr (requires { &Kernel::cuda; })
-      op.cuda = [](const void* self, int64_t count, void* stream) { Pointer(self)->cuda(count, stream); };
+      op.cuda = [](const void* self, int64_t count, void* stream) -> int { return Pointer(self)->cuda(count, stream); };
     device.run(op);
   }
   /// Returns the arguments of an ordinary backward() at the primal inputs, from dy to `dinputs`.
@@ -159,6 +159,7 @@ struct LayerTraits {
   bool batch_statistics = false;  ///< normalizes over the batch in training, and keeps running statistics
   bool mixes_samples = false;     ///< in training, an output depends on other samples of the batch
   bool rearranges = false;        ///< every output value is an input value
+  bool sums_to_one = false;       ///< the channels of the output are probabilities
   bool input_embedding = false;   ///< when first in a list, it is the module "embedding", outside the numbered ones
   std::optional<std::pair<Activation, float>> activation = {};  ///< that the layer equals, with its slope
   std::optional<LayerGeometry> geometry = {};                   ///< of a linear or convolution layer

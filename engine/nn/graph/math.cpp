@@ -18,7 +18,7 @@ View View::narrow(size_t axis, int64_t begin, int64_t size) const {
     fail(ErrorCode::kRun, "cannot take {} elements from index {} of axis {} of an array [{}]", size, begin, axis,
          fmt::join(sizes, ", "));
   View part = *this;
-  part.data.data += begin * strides[axis];
+  if (data) part.data.data += begin * strides[axis];
   part.sizes[axis] = size;
   return part;
 }
@@ -46,8 +46,14 @@ Factor operator*(float alpha, Factor factor) {
 
 StridedPtr<float> Scratch::take(int64_t floats) {
   if (used_ == buffers_.size()) buffers_.emplace_back();
-  return model_->reserve(buffers_[used_++], floats, &BatchedModel::Memory::activations);
+  Buffer<float>& buffer = buffers_[used_++];
+  if (model_) return model_->reserve(buffer, floats, &BatchedModel::Memory::activations);
+  if (const int64_t size = replicas_ * replica_stride(floats); buffer.size() < size)
+    buffer = Buffer<float>(device_, size);
+  return {buffer.data(), buffer ? buffer.size() / replicas_ : 0};
 }
+
+int64_t Scratch::replicas() const { return model_ ? model_->replicas() : replicas_; }
 
 void Math::run(const View& y, const Product& value, bool accumulate) const {
   if (replicas == 0) return;

@@ -66,6 +66,10 @@ class Scratch {
  public:
   /// Binds to `model`, which must outlive this object and counts the memory.
   explicit Scratch(BatchedModel& model) : model_(&model) {}
+  /// Serves `replicas` replicas that belong to no model.
+  Scratch(std::shared_ptr<Device> device, int64_t replicas) : device_(std::move(device)), replicas_(replicas) {}
+  /// Returns the number of replicas.
+  int64_t replicas() const;
 
   /// Returns memory [R, floats] with unspecified contents, which is valid until release().
   StridedPtr<float> take(int64_t floats);
@@ -75,7 +79,9 @@ class Scratch {
  private:
   friend class BatchedModel;
 
-  BatchedModel* model_;
+  BatchedModel* model_ = nullptr;
+  std::shared_ptr<Device> device_;  // without a model
+  int64_t replicas_ = 0;            // likewise
   std::deque<Buffer<float>> buffers_;
   size_t used_ = 0;
 };

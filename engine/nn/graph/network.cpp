@@ -335,10 +335,19 @@ int64_t Network::table_parameters() const {
   return count;
 }
 
-Activation Network::final_activation(size_t output) const {
+LayerTraits Network::final_traits(size_t output) const {
   const Node* node = producer(outputs_[output]);
   while (node && node->traits.rearranges) node = producer(node->inputs.front());
-  return node && node->traits.activation ? node->traits.activation->first : Activation::kNone;
+  return node ? node->traits : LayerTraits();
+}
+
+Activation Network::final_activation(size_t output) const {
+  const auto activation = final_traits(output).activation;
+  return activation ? activation->first : Activation::kNone;
+}
+
+bool Network::outputs_probabilities(size_t output) const {
+  return final_activation(output) == Activation::kSigmoid || final_traits(output).sums_to_one;
 }
 
 const Network::Node* Network::find(const std::function<bool(const Node&)>& predicate) const {

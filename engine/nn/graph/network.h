@@ -121,6 +121,12 @@ class Network {
   const Node* producer(size_t value) const { return value < inputs() ? nullptr : &nodes_[value - inputs()]; }
   /// Returns the activation that produces an output, disregarding layers that only rearrange it.
   Activation final_activation(size_t output = 0) const;
+  /// Returns true if a sigmoid or a softmax produces an output, in the same way.
+  bool outputs_probabilities(size_t output) const;
+  /// Returns true if a layer has Curvature::kCurved.
+  bool is_curved() const {
+    return find([](const Node& node) { return node.traits.curvature == Curvature::kCurved; });
+  }
   /// Returns the first node that satisfies `predicate`, or null.
   const Node* find(const std::function<bool(const Node&)>& predicate) const;
   /// Returns true if a forward pass needs class labels.
@@ -152,6 +158,8 @@ class Network {
 
  private:
   class Builder;
+  /// Returns the traits of the last layer before an output that does more than rearrange it.
+  LayerTraits final_traits(size_t output) const;
 
   std::string name_;
   NetworkOptions options_;

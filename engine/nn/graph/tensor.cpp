@@ -32,4 +32,9 @@ Tensor randn(Device& device, const Tensor& x, const RandomKey& key) {
   return x;
 }
 
+Labels randint(Device& device, const Labels& y, int64_t classes, const RandomKey& key) {
+  if (y.replicas > 0) device.run(ops::RandomLabels{y.replicas, y.batch, classes, y.block(), key});
+  return y;
+}
+
 }  // namespace agon

@@ -25,6 +25,9 @@ struct Shape {
   }
 };
 
+/// Rounds a number of floats up to 128 bytes, a GPU's cache line, so that all replicas are aligned like the first.
+constexpr int64_t replica_stride(int64_t floats) { return (floats + 31) / 32 * 32; }
+
 /// Throws Error(kUsage) unless a batch of `batch` samples has the rows [begin, begin + count).
 void check_rows(int64_t begin, int64_t count, int64_t batch);
 
@@ -141,5 +144,7 @@ std::vector<float> to_host(Device& device, const Tensor& x);
 void from_host(Device& device, const Tensor& x, std::span<const float> values);
 /// Fills `x` with standard normal numbers, like torch.randn(out=x), and returns it. Equal keys give equal numbers.
 Tensor randn(Device& device, const Tensor& x, const RandomKey& key);
+/// Fills `y` with uniform labels in [0, classes), like torch.randint(classes, out=y), and returns it.
+Labels randint(Device& device, const Labels& y, int64_t classes, const RandomKey& key);
 
 }  // namespace agon

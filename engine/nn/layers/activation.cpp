@@ -104,7 +104,7 @@ class Softmax final : public Layer {
 
   Shape output(const Shape& in) const override { return in; }
   LayerTraits traits(const Shape&) const override {
-    return {.curvature = Curvature::kCurved, .in_place = true, .keeps_output = true};
+    return {.curvature = Curvature::kCurved, .sums_to_one = true, .in_place = true, .keeps_output = true};
   }
 
   void forward(const LayerContext& c) const override {

@@ -58,9 +58,7 @@ uint32_t* Context::counters(int64_t count) {
 }
 
 void launch(Context& context, const ops::Custom& op) {
-  (void)cudaGetLastError();
-  op.cuda(op.kernel.get(), op.replicas, context.stream());
-  check(cudaGetLastError(), "launching a custom kernel");
+  check(static_cast<cudaError_t>(op.cuda(op.kernel.get(), op.replicas, context.stream())), "launching a custom kernel");
 }
 
 }  // namespace agon::cuda

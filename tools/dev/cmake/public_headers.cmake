@@ -4,6 +4,9 @@ set(AGON_PUBLIC_HEADERS
     kernels/device.h
     kernels/error.h
     kernels/ops.h
+    engine/autograd/losses.h
+    engine/autograd/model.h
+    engine/autograd/value.h
     engine/comm/communicator.h
     engine/config/settings.h
     engine/distributed/accounting.h
@@ -14,8 +17,10 @@ set(AGON_PUBLIC_HEADERS
     engine/distributed/mixing.h
     engine/distributed/state_registry.h
     engine/distributed/world.h
+    engine/engine.h
     engine/io/untrusted_json.h
     engine/nn/graph/batched_model.h
+    engine/nn/graph/gradcheck.h
     engine/nn/graph/gradient_penalty.h
     engine/nn/graph/layer.h
     engine/nn/graph/layer_spec.h
@@ -30,6 +35,7 @@ set(AGON_PUBLIC_HEADERS
     engine/sim/link_simulator.h
     engine/sim/simulated_clock.h
     datasets/annotations.h
+    datasets/data_loader.h
     datasets/dataset.h
     datasets/finding.h
     datasets/partition/partition.h

@@ -1,0 +1,61 @@
+// Data and images for a training loop of one's own. They need agon::agon.
+#pragma once
+
+#include "datasets/partition/partition.h"
+#include "engine/engine.h"
+
+namespace agon {
+
+/// Configures a DataLoader.
+struct LoaderOptions {
+  int64_t batch_size = 64;          ///< b, samples for each worker
+  int64_t size = 0;                 ///< height and width in pixels, as --size; 0: those of the files
+  int64_t channels = 0;             ///< 1 or 3, as --channels; 0: those of the files
+  PartitionOptions partition = {};  ///< of one dataset over the workers; IID by default
+};
+
+/// Holds a batch on each worker. What the data lack is undefined.
+struct Samples {
+  Value images;      ///< [b, H, W, C] in [-1, 1]
+  Value labels;      ///< [b, classes], one-hot
+  Value masks;       ///< [b, H, W, classes but the background]: 1 inside, -1 outside, and about 0 if ignored
+  Value attributes;  ///< [b, A]: 0 or 1, or numbers in their own units
+};
+
+/// Draws batches from each worker's shard, like an endless torch.utils.data.DataLoader with shuffle=True. A batch may
+/// span two epochs. Checkpoints hold its position, which copies share. Creating one is collective, and throws
+/// Error(kData) like load_data().
+class DataLoader {
+ public:
+  /// Partitions the training split of what `--data` names over the workers. Every process reads it.
+  DataLoader(World& world, const std::string& path_or_name, const LoaderOptions& options = {});
+  /// Partitions `data`, which every process has, over the workers.
+  DataLoader(World& world, const Dataset& data, const LoaderOptions& options = {});
+  /// Gives worker n the dataset at paths[n], which only its process reads. The others learn its DatasetMetadata:
+  /// shapes, class names, counts and checksums.
+  static DataLoader of_sites(World& world, const std::vector<std::string>& paths, const LoaderOptions& options = {});
+
+  /// Returns the next batch of each worker.
+  Samples next() const;
+  /// Returns the shape of an image.
+  Shape shape() const;
+  /// Returns the number of classes; 0 without labels.
+  int64_t classes() const;
+  /// Returns the number of channels of a mask; 0 without masks.
+  int64_t mask_channels() const;
+  /// Returns the number of samples of a worker.
+  int64_t size(int64_t worker) const;
+
+ private:
+  struct Impl;
+  explicit DataLoader(std::shared_ptr<Impl> impl) : impl_(std::move(impl)) {}
+  std::shared_ptr<Impl> impl_;
+};
+
+/// Writes `images` [B, H, W, 1, 3 or 4] as a PNG grid on rank 0, like torchvision.utils.save_image with
+/// value_range=(-1, 1). Without `columns` it is about square. Images on the workers are gathered first, which is
+/// collective. Throws Error(kUsage) for another shape, and Error(kRun) if a pixel is not finite or the file cannot be
+/// written.
+void save_image(World& world, const Value& images, const std::string& path, int64_t columns = 0);
+
+}  // namespace agon

@@ -1,0 +1,70 @@
+// A network with its weights and its optimizer, as a function of Values.
+#pragma once
+
+#include "engine/autograd/value.h"
+#include "engine/nn/graph/batched_model.h"
+
+namespace agon {
+
+class Tape;
+struct ModelImpl;
+
+/// Refers to a model on the server, or to one on each worker, like a torch.nn.Module with its optimizer. Get one from
+/// World::server_model() or World::worker_model(). Copies refer to the same weights. Mistakes throw Error(kUsage).
+class Model {
+ public:
+  /// Puts `batched` on a tape. Not a part of the public API.
+  Model(std::shared_ptr<Tape> tape, BatchedModel& batched);
+  Model(const Model&) = default;
+  Model& operator=(const Model&) = default;
+  /// Returns the implementation. Not a part of the public API.
+  ModelImpl& impl() const;
+
+  /// Applies the network, and returns the output of its last layer. See outputs().
+  template <std::same_as<Value>... Values>
+  Value operator()(const Values&... inputs) const {
+    return outputs({inputs...}).front();
+  }
+  /// Applies the network to its `inputs` [B, ...], followed by one-hot labels [B, classes] if a layer takes classes.
+  /// Returns all Network::outputs(). Each call has its own batch statistics and random numbers.
+  std::vector<Value> outputs(std::vector<Value> inputs) const;
+  /// Selects training mode, which is the default for a model that trains, or evaluation mode.
+  void train(bool training = true) const;
+  /// Selects evaluation mode, in which dropout is off, batch norm uses its running statistics, and weights get no
+  /// gradients.
+  void eval() const { train(false); }
+
+  /// Calls agon::step() for this model alone.
+  void step(const Value& loss) const;
+  /// Calls agon::backward() for this model alone.
+  void backward(const Value& loss) const;
+  /// Takes an optimizer step with the gradients that backward() has accumulated, and clears them.
+  void step() const;
+  /// Sets the learning rate, for a schedule of one's own.
+  void set_learning_rate(double rate) const;
+
+  /// Writes the server's model, or that of `worker`, on rank 0. The file is a state_dict in the safetensors format,
+  /// which load(), PyTorch and, for a generator, agon's commands open. Collective for a model of the workers. Throws
+  /// Error(kRun) if a weight is not finite or the file cannot be written.
+  void save(const std::string& path, int64_t worker = 0) const;
+  /// Sets all replicas and their EMAs from a safetensors file on rank 0, like load_state_dict(strict=True). Only the
+  /// tensors under `prefix` count, and a prefix that they share is ignored. Collective. Throws Error(kData) if they do
+  /// not fit.
+  void load(const std::string& path, const std::string& prefix = "") const;
+  /// Returns the replicas in this process, for inspection.
+  const BatchedModel& batched() const;
+
+ private:
+  std::shared_ptr<ModelImpl> impl_;
+};
+
+/// Adds the gradient of `loss`, which has one element, to those of `models` and of no other. If the loss is on the
+/// workers, each worker's model gets the gradient of their sum, and the server's that of their mean. A loss can be used
+/// again until weights on its way change. Collective if that way has a collective. Throws Error(kUsage) if the loss
+/// does not depend on a model, or only through an earlier iteration or earlier weights.
+void backward(const std::vector<Model>& models, const Value& loss);
+
+/// Calls backward(), and then Model::step() for each of `models`.
+void step(const std::vector<Model>& models, const Value& loss);
+
+}  // namespace agon

@@ -1,0 +1,312 @@
+#include "engine/autograd/value.h"
+
+#include <algorithm>
+#include <cmath>
+#include <numeric>
+
+#include "engine/autograd/tape.h"
+
+namespace agon {
+namespace {
+
+constexpr Sizes kScalar{1, 1, 1, 1};
+
+size_t axis_of(Dim dim) { return static_cast<size_t>(dim); }
+
+Sizes broadcast_sizes(const Value& a, const Value& b) {
+  Sizes sizes = sizes_of(a);
+  for (size_t i = 0; const int64_t other : sizes_of(b)) {
+    if (sizes[i] != other && sizes[i] != 1 && other != 1)
+      fail(ErrorCode::kUsage, "cannot broadcast {} and {}; expected equal sizes or 1", shape_text(a), shape_text(b));
+    sizes[i] = std::max(sizes[i], other);
+    ++i;
+  }
+  return sizes;
+}
+
+/// Represents `alpha` times a derivative of a function.
+struct Pointwise {
+  Function function = Function::kIdentity;
+  int derivative = 0;
+  double alpha = 1;
+};
+
+/// Returns f(a) b, broadcast or summed to `sizes`. An undefined b is 1. This is ops::MapReduce, and so are its
+/// gradients.
+Value map_reduce(const Pointwise& f, const Value& a, const Value& b, const Sizes& sizes) {
+  const bool is_linear = f.function == Function::kIdentity;
+  if (is_linear && f.alpha == 1 && !b.defined() && sizes == sizes_of(a)) return a;
+  const std::vector<Value> inputs = b.defined() ? std::vector{a, b} : std::vector{a};
+  Tape& tape = tape_of("a product", inputs);
+  const Value y = tape.empty(sizes);
+  tape.note(f.alpha + static_cast<int>(f.function));
+  tape.math.assign(tensor_of(y), static_cast<float>(f.alpha) * apply(f.function, tensor_of(a), f.derivative) *
+                                     (b.defined() ? View(tensor_of(b)) : View()));
+  const auto rule = [=](const BackwardContext& c) {
+    const Value& dy = c.dy[0];
+    std::vector<Value> dx(2);
+    if (c.needs[0])
+      dx[0] = is_linear
+                  ? map_reduce(f, dy, b, sizes_of(a))
+                  : map_reduce({f.function, f.derivative + 1, f.alpha}, a, b.defined() ? dy * b : dy, sizes_of(a));
+    if (b.defined() && c.needs[1]) dx[1] = map_reduce(f, a, dy, sizes_of(b));
+    return dx;
+  };
+  return tape.record(
+      {y}, {.inputs = inputs, .rule = rule, .obstacle = f.derivative < 2 ? "" : "cannot compute a third derivative"});
+}
+
+Value map_elements(const Pointwise& f, const Value& x) { return map_reduce(f, x, {}, sizes_of(x)); }
+
+/// Returns a + alpha b.
+Value add_scaled(const Value& a, const Value& b, float alpha) {
+  Tape& tape = tape_of("a sum", {a, b});
+  const Value y = tape.empty(broadcast_sizes(a, b));
+  tape.note(alpha);
+  tape.math.assign(tensor_of(y), tensor_of(a));
+  tape.math.add(tensor_of(y), alpha * Factor(tensor_of(b)));
+  const auto rule = [alpha](const BackwardContext& c) {
+    std::vector<Value> dx(2);
+    for (const size_t i : {0, 1})
+      if (c.needs[i]) dx[i] = map_reduce({.alpha = i == 0 ? 1 : alpha}, c.dy[0], {}, sizes_of(c.inputs[i]));
+    return dx;
+  };
+  return tape.record({y}, {{a, b}, rule});
+}
+
+/// Records that y is a rearrangement of x, whose gradient `adjoint` returns.
+Value rearranged(const Value& x, const Value& y, std::function<Value(const Value& dy)> adjoint) {
+  y.impl().is_probability = x.impl().is_probability;
+  return x.impl().tape->record({y},
+                               {{x}, [adjoint](const BackwardContext& c) { return std::vector{adjoint(c.dy[0])}; }});
+}
+
+/// Returns the memory of x as [batch, shape].
+Value reinterpret(const Value& x, int64_t batch, const Shape& shape) {
+  const Value y = x.detach();
+  y.impl().tensor.batch = batch;
+  y.impl().tensor.shape = shape;
+  return rearranged(x, y, [x](const Value& dy) { return reinterpret(dy, x.batch(), x.shape()); });
+}
+
+Sizes reduced_sizes(const Value& x, const std::vector<Dim>& dims) {
+  Sizes sizes = dims.empty() ? kScalar : sizes_of(x);
+  for (const Dim dim : dims) sizes.at(axis_of(dim)) = 1;
+  return sizes;
+}
+
+/// Returns the number of terms in each sum over `dims`.
+double terms_of(const Value& x, const std::vector<Dim>& dims) {
+  const auto [B, H, W, C] = reduced_sizes(x, dims);
+  return static_cast<double>(tensor_of(x).size_per_replica() / (B * H * W * C));
+}
+
+Value as_probability(const Value& x) {
+  x.impl().is_probability = true;
+  return x;
+}
+
+}  // namespace
+
+ValueImpl& Value::impl() const {
+  if (!impl_)
+    fail(ErrorCode::kUsage,
+         "got an undefined value: one that was never assigned, or labels, masks or attributes that the data lack");
+  impl_->tape->check_open();
+  return *impl_;
+}
+
+int64_t Value::batch() const { return impl().tensor.batch; }
+Shape Value::shape() const { return impl().tensor.shape; }
+
+Value convert_format(const Value& x, std::optional<MemoryFormat> format, bool to_format) {
+  const auto [B, H, W, C] = sizes_of(x);
+  if (H * W == 1 || C == 1 || format == MemoryFormat::kChannelsLast) return x;
+  if (!format)
+    fail(ErrorCode::kUsage, "expected the order of {} on the host; pass MemoryFormat::kChannelsFirst or kChannelsLast",
+         shape_text(x));
+  const Value matrices = reinterpret(x, B, to_format ? Shape{1, H * W, C} : Shape{1, C, H * W});
+  return reinterpret(matrices.transpose(Dim::kWidth, Dim::kChannels), B, x.shape());
+}
+
+std::vector<float> Value::to_host(std::optional<MemoryFormat> format) const {
+  return impl().tape->read(tensor_of(convert_format(*this, format, /*to_format=*/true)));
+}
+
+double Value::item() const {
+  if (sizes_of(*this) != kScalar)
+    fail(ErrorCode::kUsage, "item() expected one element, got {}; use mean() or to_host()", shape_text(*this));
+  const std::vector<float> values = to_host();
+  return std::accumulate(values.begin(), values.end(), 0.0) / static_cast<double>(values.size());
+}
+
+Value Value::detach() const {
+  const auto constant = std::make_shared<ValueImpl>(impl());
+  constant->node = nullptr;
+  constant->iteration = constant->tape->iteration;
+  return Value(constant);
+}
+
+Value Value::narrow(Dim dim, int64_t start, int64_t length) const {
+  const int64_t size = sizes_of(*this).at(axis_of(dim));
+  if (start < 0 || length < 1 || start > size - length)
+    fail(ErrorCode::kUsage, "narrow() expected a part of {} elements, got {} from index {} in {}", size, length, start,
+         shape_text(*this));
+  const auto with_length = [dim, all = sizes_of(*this)](int64_t count) {
+    Sizes sizes = all;
+    sizes[axis_of(dim)] = count;
+    return sizes;
+  };
+  Tape* const tape = impl().tape.get();
+  const Value y = tape->empty(with_length(length));
+  tape->math.assign(tensor_of(y), View(tensor_of(*this)).narrow(axis_of(dim), start, length));
+  return rearranged(*this, y, [=](const Value& dy) {
+    const Value dx = tape->full(with_length(size), 0);
+    tape->math.assign(View(tensor_of(dx)).narrow(axis_of(dim), start, length), tensor_of(dy));
+    return rearranged(dy, dx, [=](const Value& ddx) { return ddx.narrow(dim, start, length); });
+  });
+}
+
+Value cat(const std::vector<Value>& values, Dim dim) {
+  Tape& tape = tape_of("cat()", values);
+  const size_t axis = axis_of(dim);
+  std::vector<int64_t> starts{0};
+  for (const Value& x : values) {
+    if (reduced_sizes(x, {dim}) != reduced_sizes(values[0], {dim}))
+      fail(ErrorCode::kUsage, "cat() expected equal sizes in the other dimensions, got {} and {}",
+           shape_text(values[0]), shape_text(x));
+    starts.push_back(starts.back() + sizes_of(x)[axis]);
+  }
+  Sizes sizes = sizes_of(values[0]);
+  sizes[axis] = starts.back();
+  const Value y = tape.empty(sizes);
+  for (size_t i = 0; i < values.size(); ++i)
+    tape.math.assign(View(tensor_of(y)).narrow(axis, starts[i], starts[i + 1] - starts[i]), tensor_of(values[i]));
+  const auto rule = [dim, starts](const BackwardContext& c) {
+    std::vector<Value> dx(c.needs.size());
+    for (size_t i = 0; i < dx.size(); ++i)
+      if (c.needs[i]) dx[i] = c.dy[0].narrow(dim, starts[i], starts[i + 1] - starts[i]);
+    return dx;
+  };
+  return tape.record({y}, {values, rule});
+}
+
+Value Value::expand(int64_t batch, const Shape& shape) const {
+  const Sizes sizes{batch, shape.height, shape.width, shape.channels};
+  if (!std::ranges::equal(sizes_of(*this), sizes, [](int64_t from, int64_t to) { return from == to || from == 1; }))
+    fail(ErrorCode::kUsage, "cannot expand {} to [{}, {}]; expected equal sizes or 1", shape_text(*this), batch,
+         shape.text());
+  return map_reduce({}, *this, {}, sizes);
+}
+
+Value Value::reshape(int64_t batch, const Shape& shape) const {
+  const auto [H, W, C] = shape;
+  if (std::min({batch, H, W, C}) < 1 || 1.0 * batch * H * W * C != terms_of(*this, {}))
+    fail(ErrorCode::kUsage, "cannot reshape {} to [{}, {}]", shape_text(*this), batch, shape.text());
+  constexpr MemoryFormat kTorch = MemoryFormat::kChannelsFirst;
+  return convert_format(reinterpret(convert_format(*this, kTorch, true), batch, shape), kTorch, false);
+}
+
+Value Value::transpose(Dim first, Dim second) const {
+  std::vector<int64_t> order{0, 1, 2, 3};
+  std::swap(order.at(axis_of(first)), order.at(axis_of(second)));
+  const View x = View(tensor_of(*this)).permute(order);
+  const Value y = impl().tape->empty({x.sizes[0], x.sizes[1], x.sizes[2], x.sizes[3]});
+  impl().tape->math.assign(tensor_of(y), x);
+  return rearranged(*this, y, [=](const Value& dy) { return dy.transpose(first, second); });
+}
+
+Value Value::sum(const std::vector<Dim>& dims) const { return map_reduce({}, *this, {}, reduced_sizes(*this, dims)); }
+
+Value Value::mean(const std::vector<Dim>& dims) const {
+  return map_reduce({.alpha = 1 / terms_of(*this, dims)}, *this, {}, reduced_sizes(*this, dims));
+}
+
+Value Value::var(const std::vector<Dim>& dims, int64_t correction) const {
+  const double divisor = terms_of(*this, dims) - static_cast<double>(correction);
+  if (divisor < 1)
+    fail(ErrorCode::kUsage, "var() expected more than {} elements in its dimensions of {}", correction,
+         shape_text(*this));
+  const Value centered = *this - mean(dims);
+  return map_reduce({.alpha = 1 / divisor}, centered, centered, reduced_sizes(*this, dims));
+}
+
+Value Value::norm(const std::vector<Dim>& dims) const {
+  const Value squares = map_reduce({}, *this, *this, reduced_sizes(*this, dims)), is_positive = squares > 0;
+  return (squares + (1 - is_positive)).sqrt() * is_positive;
+}
+
+Value Value::abs() const { return map_elements({Function::kAbs}, *this); }
+Value Value::exp() const { return map_elements({Function::kExp}, *this); }
+Value Value::log() const { return map_elements({Function::kLog}, *this); }
+Value Value::square() const { return *this * *this; }
+Value Value::sqrt() const { return map_elements({Function::kSqrt}, *this); }
+Value Value::relu() const { return map_elements({Function::kRelu}, *this); }
+Value Value::sigmoid() const { return as_probability(map_elements({Function::kSigmoid}, *this)); }
+Value Value::softplus() const { return map_elements({Function::kSoftplus}, *this); }
+Value Value::tanh() const { return map_elements({Function::kTanh}, *this); }
+Value Value::softmax() const { return as_probability(log_softmax().exp()); }
+
+Value Value::pow(double exponent) const {
+  if (exponent < 0) return 1 / pow(-exponent);
+  if (exponent == 0) return full_like(*this, 1);
+  if (exponent == 1) return *this;
+  if (std::fmod(exponent, 2) == 0) return square().pow(exponent / 2);
+  if (std::fmod(exponent, 2) == 1) return *this * pow(exponent - 1);
+  const Value is_nonzero = abs() > 0;
+  return ((*this + (1 - is_nonzero)).log() * exponent).exp() * is_nonzero;
+}
+
+Value Value::clamp(double min, double max) const {
+  if (!(min <= max)) fail(ErrorCode::kUsage, "clamp() expected min <= max, got {} and {}", min, max);
+  constexpr double kLargest = std::numeric_limits<float>::max();
+  const Value below = *this < min;
+  const Value above = *this > max;
+  return *this * (1 - below - above) + (below * std::max(min, -kLargest) + above * std::min(max, kLargest));
+}
+
+// The mean under the softmax is within log(C) of the maximum, so subtracting it avoids overflow as that would.
+Value Value::log_softmax() const {
+  Tape& tape = *impl().tape;
+  const auto [B, H, W, C] = sizes_of(*this);
+  const Value weights = tape.empty(B, shape());
+  tape.run(ops::Softmax{tape.math.replicas, B * H * W, C, tensor_of(*this).block(), tensor_of(weights).block()});
+  const Value shifted = *this - map_reduce({}, weights, *this, {B, H, W, 1}).detach();
+  return shifted - map_reduce({Function::kExp}, shifted, {}, {B, H, W, 1}).log();
+}
+
+Value operator+(const Value& a, const Value& b) { return add_scaled(a, b, 1); }
+Value operator+(const Value& a, double b) { return b == 0 ? a : a + a.impl().tape->full(kScalar, b); }
+Value operator-(const Value& a, const Value& b) { return add_scaled(a, b, -1); }
+Value operator-(double a, const Value& b) { return b.impl().tape->full(kScalar, a) - b; }
+Value operator*(const Value& a, const Value& b) { return map_reduce({}, a, b, broadcast_sizes(a, b)); }
+Value operator*(const Value& a, double b) { return map_elements({.alpha = b}, a); }
+Value operator/(const Value& a, const Value& b) {
+  return map_reduce({Function::kReciprocal}, b, a, broadcast_sizes(a, b));
+}
+Value operator/(double a, const Value& b) { return map_elements({Function::kReciprocal, 0, a}, b); }
+Value operator>(const Value& a, double b) { return map_elements({Function::kRelu, /*derivative=*/1}, a - b).detach(); }
+
+Value full_like(const Value& like, double value) { return like.impl().tape->full(sizes_of(like), value); }
+
+Value randn_like(const Value& like) {
+  Tape& tape = *like.impl().tape;
+  const Value y = tape.empty(sizes_of(like));
+  randn(tape.math.device, tensor_of(y), tape.next_key(RandomStream::kNoise));
+  return y;
+}
+
+Value rand_like(const Value& like) {
+  Tape& tape = *like.impl().tape;
+  const Value ones = full_like(like, 1), y = full_like(like, 0);
+  tape.run(ops::Blend{tape.math.replicas, tensor_of(y).size_per_replica(), 1, tensor_of(ones).block(),
+                      tensor_of(y).block(), tape.next_key(RandomStream::kBlend)});
+  return y;
+}
+
+Value grad(const Value& output, const Value& input) {
+  input.impl();  // throws if it is undefined
+  return backpropagate(output, input, {}, /*may_step=*/false);
+}
+
+}  // namespace agon

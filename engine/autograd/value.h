@@ -1,0 +1,138 @@
+// Tensors that remember how they were computed, and their operations. See docs/how-to/own-binary.md.
+#pragma once
+
+#include <memory>
+#include <optional>
+#include <vector>
+
+#include "engine/nn/graph/tensor.h"
+
+namespace agon {
+
+struct ValueImpl;
+
+/// Names a dimension of a Value. Features are channels.
+enum class Dim { kBatch, kHeight, kWidth, kChannels };
+
+/// Selects the order of values on the host. It must be given for images with several channels.
+enum class MemoryFormat {
+  kChannelsFirst,  ///< [B, C, H, W], as in PyTorch
+  kChannelsLast,   ///< [B, H, W, C], as in image files
+};
+
+/// Holds a float32 tensor [B, H, W, C] on the server, or one on each worker, like a torch.Tensor with autograd. It
+/// never changes, copies share its memory, and it is valid as long as its World. Until the end of its iteration, it
+/// also keeps alive what its gradient needs.
+///
+/// Operations act on each worker's tensor alone, and broadcast dimensions of size 1. They throw Error(kUsage) if shapes
+/// or places do not fit.
+class Value {
+ public:
+  /// Creates an undefined value, any use of which throws Error(kUsage).
+  Value() = default;
+  /// Wraps an implementation. Not a part of the public API.
+  explicit Value(std::shared_ptr<ValueImpl> impl) : impl_(std::move(impl)) {}
+  /// Returns the implementation. Not a part of the public API.
+  ValueImpl& impl() const;
+
+  /// Returns false for an undefined value.
+  bool defined() const { return impl_ != nullptr; }
+  /// Returns B, the number of samples.
+  int64_t batch() const;
+  /// Returns the shape of one sample.
+  Shape shape() const;
+  /// Returns the elements on every rank, those of the workers one after the other. Waits for the device. Collective.
+  std::vector<float> to_host(std::optional<MemoryFormat> format = {}) const;
+  /// Returns the only element, or its mean over the workers, like to_host(). Collective.
+  double item() const;
+
+  /// Returns the same elements as a constant, through which no gradient flows.
+  Value detach() const;
+  /// Returns the part [start, start + length) of a dimension.
+  Value narrow(Dim dim, int64_t start, int64_t length) const;
+  /// Repeats dimensions of size 1 to reach [batch, shape].
+  Value expand(int64_t batch, const Shape& shape) const;
+  /// Returns the elements as [batch, shape], keeping the order that they have in PyTorch.
+  Value reshape(int64_t batch, const Shape& shape) const;
+  /// Swaps two dimensions.
+  Value transpose(Dim first, Dim second) const;
+
+  /// Sums over `dims`, which keep the size 1, or else over all.
+  Value sum(const std::vector<Dim>& dims = {}) const;
+  /// Averages like sum().
+  Value mean(const std::vector<Dim>& dims = {}) const;
+  /// Returns the variance like sum(), with the divisor n - `correction`.
+  Value var(const std::vector<Dim>& dims = {}, int64_t correction = 1) const;
+  /// Returns the Euclidean norm like sum(). Its gradient at 0 is 0.
+  Value norm(const std::vector<Dim>& dims = {}) const;
+
+  /// Returns |x|.
+  Value abs() const;
+  /// Returns e^x.
+  Value exp() const;
+  /// Returns the natural logarithm.
+  Value log() const;
+  /// Returns x^2.
+  Value square() const;
+  /// Returns the square root.
+  Value sqrt() const;
+  /// Returns x^exponent.
+  Value pow(double exponent) const;
+  /// Returns max(x, 0).
+  Value relu() const;
+  /// Returns 1 / (1 + e^-x).
+  Value sigmoid() const;
+  /// Returns log(1 + e^x).
+  Value softplus() const;
+  /// Returns the hyperbolic tangent.
+  Value tanh() const;
+  /// Limits finite elements to [min, max].
+  Value clamp(double min, double max) const;
+  /// Returns the logarithm of the softmax over the channels.
+  Value log_softmax() const;
+  /// Returns the softmax over the channels.
+  Value softmax() const;
+
+ private:
+  std::shared_ptr<ValueImpl> impl_;
+};
+
+/// Lists the dimensions of one sample: x.norm(kPerSample) is PyTorch's x.flatten(1).norm(dim=1).
+inline const std::vector<Dim> kPerSample{Dim::kHeight, Dim::kWidth, Dim::kChannels};
+
+/// Adds element-wise.
+Value operator+(const Value& a, const Value& b);
+Value operator+(const Value& a, double b);
+inline Value operator+(double a, const Value& b) { return b + a; }
+/// Multiplies element-wise.
+Value operator*(const Value& a, const Value& b);
+Value operator*(const Value& a, double b);
+inline Value operator*(double a, const Value& b) { return b * a; }
+/// Subtracts or negates element-wise.
+Value operator-(const Value& a, const Value& b);
+Value operator-(double a, const Value& b);
+inline Value operator-(const Value& a, double b) { return a + -b; }
+inline Value operator-(const Value& a) { return a * -1; }
+/// Divides element-wise.
+Value operator/(const Value& a, const Value& b);
+Value operator/(double a, const Value& b);
+inline Value operator/(const Value& a, double b) { return a * (1 / b); }
+/// Returns a constant that is 1 where the comparison holds, and 0 elsewhere.
+Value operator>(const Value& a, double b);
+inline Value operator<(const Value& a, double b) { return -a > -b; }
+
+/// Concatenates `values` along `dim`. Their other dimensions must be equal.
+Value cat(const std::vector<Value>& values, Dim dim);
+/// Returns a constant with the shape and the place of `like`.
+Value full_like(const Value& like, double value);
+/// Returns new standard normal numbers with the shape and the place of `like`.
+Value randn_like(const Value& like);
+/// Returns new uniform numbers in [0, 1) with the shape and the place of `like`.
+Value rand_like(const Value& like);
+
+/// Returns the gradient of the sum of `output` with respect to `input`, like torch.autograd.grad(create_graph=True). A
+/// loss may use it if the networks in between are NetworkOptions::twice_differentiable. Throws Error(kUsage) unless
+/// `output` was computed from `input` in this iteration. Collective if the way between them has a collective.
+Value grad(const Value& output, const Value& input);
+
+}  // namespace agon

@@ -1,0 +1,94 @@
+// World's checkpoints, for a training loop of one's own.
+#include <filesystem>
+
+#include "engine/checkpoint/checkpoint.h"
+#include "engine/checkpoint/checkpoint_files.h"
+#include "engine/comm/transport.h"
+#include "engine/distributed/training_loop.h"
+#include "engine/text.h"
+#include "kernels/runtime/log.h"
+
+namespace agon {
+namespace {
+
+/// Returns the key of a folder in TrainingLoop::checkpoints.
+std::string folder_key(const std::string& folder) {
+  if (folder.empty()) fail(ErrorCode::kUsage, "expected a folder for the checkpoints, got \"\"");
+  return std::filesystem::absolute(folder + "/").lexically_normal();
+}
+
+}  // namespace
+
+void World::register_buffer(const std::string& name, Value& value) {
+  const bool on_server = value.impl().tape->on_server;
+  Tape& tape = tape_of("register_buffer()", {value}, &loop().tape(on_server ? Place::kServer : Place::kWorkers));
+  loop().declare(
+      fmt::format("the buffer \"{}\" of {} on the {}", name, shape_text(value), on_server ? "server" : "workers"));
+  loop().buffers.push_back(
+      {name, value, tape, {device_, on_server ? 1 : tape.math.replicas, value.batch(), value.shape()}});
+  TensorBuffer& copy = loop().buffers.back().copy;
+  on_server ? state_->add(name, copy) : state_->add(name, copy.view());
+}
+
+void World::save_checkpoint(const std::string& folder, int64_t keep) {
+  TrainingLoop& own = loop();
+  // At the top of the loop and after its end, the current iteration has not begun to train.
+  const Tape &server = own.tape(Place::kServer), &workers = own.tape(Place::kWorkers);
+  own.check_agreement("save_checkpoint()");
+  const int64_t completed =
+      processes_->broadcast(iteration() - (server.iteration > 0 && server.updates + workers.updates == 0));
+  if (keep < 1) fail(ErrorCode::kUsage, "save_checkpoint() expected to keep at least 1, got {}", keep);
+  for (const Model& model : own.models)
+    if (model.impl().has_gradients)
+      fail(ErrorCode::kUsage, "the {} has gradients from backward(), which a checkpoint does not hold; step() it first",
+           model.impl().name());
+  for (const auto& [name, value, tape, copy] : own.buffers) {
+    if (value.impl().tape.get() != &tape || value.batch() != copy.view().batch || value.shape() != copy.view().shape)
+      fail(ErrorCode::kUsage, "expected the buffer \"{}\" to keep its place and its shape [{}, {}], got {}", name,
+           copy.view().batch, copy.view().shape.text(), shape_text(value));
+    tape.math.assign(copy.view(), tensor_of(value));
+  }
+  if (!device_->holds_data()) return;
+  device_->synchronize();
+  transport_->check_failures();
+  own.on_root([&] {
+    if (!own.checkpoints.contains(folder_key(folder)) && !list_checkpoints(folder).empty())
+      fail(ErrorCode::kUsage,
+           "{} has checkpoints of an earlier run; continue it with load_checkpoint(), or remove the folder", folder);
+  });
+  std::string& latest = own.checkpoints[folder_key(folder)];
+  rng_.with_iteration(completed, [&] {
+    latest = write_checkpoint(folder, *this, {own.fingerprint, {}, latest}, keep);
+  });
+  own.changes_at_checkpoint = server.iteration > 0 ? own.changes() : 0;
+}
+
+bool World::load_checkpoint(const std::string& folder) {
+  TrainingLoop& own = loop();
+  own.check_agreement("load_checkpoint()");
+  if (own.tape(Place::kServer).iteration > 0)
+    fail(ErrorCode::kUsage, "expected load_checkpoint() before the first next_iteration()");
+  own.on_root([&] {
+    if (std::error_code ignored; std::filesystem::is_regular_file(folder, ignored))
+      fail(ErrorCode::kUsage, "load_checkpoint() expected a folder, got the file {}", folder);
+  });
+  const auto mismatch = [&](const std::string& stored) {
+    const std::vector<std::string> before = split_list(stored + "\nnothing more", '\n'),
+                                   now = split_list(own.fingerprint + "\nnothing more", '\n');
+    const auto [then, here] = std::ranges::mismatch(before, now);
+    return then == before.end() || here == now.end()
+               ? ""
+               : fmt::format("it has {:.200}, but this run has {}", printable(*then), *here);
+  };
+  std::vector<std::string> damaged;
+  const std::string path = read_newest_checkpoint(folder, {*this, mismatch, [](const UntrustedJson&) {}}, damaged);
+  for (const std::string& reason : damaged) log_warning("skipped a damaged checkpoint: {}", reason);
+  own.checkpoints[folder_key(folder)] = path;
+  if (path.empty()) return false;
+  for (const Model& model : own.models) model.impl().change_weights("load_checkpoint()");
+  for (const auto& [name, value, tape, copy] : own.buffers)
+    value = tape.copy(copy, copy.view().batch, copy.view().shape);
+  return true;
+}
+
+}  // namespace agon

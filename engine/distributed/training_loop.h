@@ -1,0 +1,56 @@
+// What a World keeps for a training loop of one's own.
+#pragma once
+
+#include <list>
+
+#include "engine/autograd/tape.h"
+#include "engine/distributed/state_registry.h"
+
+namespace agon {
+
+/// Holds the tapes and the models of a World, and checks that its ranks agree.
+struct TrainingLoop {
+  /// Keeps a reference to `world`, which owns this object.
+  explicit TrainingLoop(World& world);
+  /// Invalidates all values and models.
+  ~TrainingLoop();
+
+  /// Returns the tape of a place.
+  Tape& tape(Place place) const { return *tapes[place == Place::kWorkers]; }
+  /// Throws Error(kUsage) on every rank unless all are at the same `call` in the same iteration, and their workers have
+  /// computed the same since the last one. Every collective begins with it, so none can wait for a rank that is in
+  /// another. Waits for the other hosts, but not for the device.
+  void check_agreement(const std::string& call);
+  /// Runs `work` on rank 0, and throws its Error on every rank. Collective.
+  void on_root(const std::function<void()>& work) const;
+  /// Adds a model, a data loader or a buffer to `fingerprint`, and checks that the ranks agree on it and on its
+  /// `options`.
+  void declare(const std::string& description, const std::string& options = "");
+  /// Creates and registers a model.
+  Model add_model(std::shared_ptr<const Network> network, ModelOptions options, Place place);
+  /// Ends an iteration, and begins number `iteration`.
+  void begin_iteration(int64_t iteration);
+  /// Returns Tape::changes of both places.
+  int64_t changes() const { return tapes[0]->changes + tapes[1]->changes; }
+
+  /// Holds a variable of World::register_buffer(), and the copy that is checkpointed.
+  struct RegisteredValue {
+    std::string name;
+    Value& value;
+    Tape& tape;
+    TensorBuffer copy;
+  };
+
+  World& world;
+  std::array<Scratch, 2> memory;
+  std::array<std::shared_ptr<Tape>, 2> tapes;
+  std::vector<Model> models;
+  std::list<RegisteredValue> buffers;
+  std::string fingerprint;                         ///< one line for each declare()
+  std::map<std::string, std::string> checkpoints;  ///< the last that was read or written, by folder
+  int64_t changes_at_checkpoint = 0;               ///< in this iteration
+  int64_t loaders = 0;                             ///< data loaders so far
+  bool has_disagreed = false;
+};
+
+}  // namespace agon

@@ -1,0 +1,18 @@
+// Checks for layers of one's own.
+#pragma once
+
+#include "engine/nn/graph/network.h"
+
+namespace agon {
+
+/// Compares the gradients of a small `network` on `device` with finite differences, like torch.autograd.gradcheck. It
+/// takes two replicas, three standard normal samples, and up to 32 elements of each input and parameter. Throws
+/// Error(kUsage), naming the element, if one differs by more than `tolerance` times the largest of its tensor, beyond
+/// the rounding of float32.
+void gradcheck(const std::shared_ptr<Device>& device, const std::shared_ptr<const Network>& network,
+               double tolerance = 0.01);
+
+/// Throws Error(kUsage) if a layer writes to device memory while it is called, instead of queuing operations.
+void check_layers_queue(const std::shared_ptr<const Network>& network);
+
+}  // namespace agon
