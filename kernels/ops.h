@@ -654,19 +654,6 @@ struct Blend {
   bool operator==(const Blend&) const = default;
 };
 
-/// Computes softmax cross-entropy, -log softmax(logits)[label], and its gradient. Checks labels as GanLoss does.
-struct SoftmaxLoss {
-  int64_t replicas;                  ///< R
-  int64_t batch;                     ///< B
-  int64_t classes;                   ///< number of classes
-  StridedPtr<const float> logits;    ///< [R, B, classes]
-  StridedPtr<const int32_t> labels;  ///< [R, B]
-  StridedPtr<float> dlogits;         ///< [R, B, classes] output: scale times the per-sample gradient
-  StridedPtr<float> loss;            ///< [R], optional: the mean loss over B is added to it
-  float scale = 1.f;                 ///< 1 / B gives the gradient of the mean
-  bool operator==(const SoftmaxLoss&) const = default;
-};
-
 /// Encodes labels as one-hot vectors, or decodes these. A label out of range gives zeros, and a vector that is not
 /// one-hot gives the label -1.
 struct OneHot {
@@ -1035,7 +1022,7 @@ struct Custom {
   X(Gemm) X(Convolution) X(BiasActivation) X(BiasActivationGrad) X(BatchNorm) X(BatchNormGrad) \
   X(LayerNorm) X(LayerNormGrad) X(Dropout) X(Pool) X(PoolGrad) X(Upsample) X(UpsampleGrad) \
   X(Transpose) X(Embedding) X(EmbeddingGrad) X(Projection) X(MinibatchDiscrimination) \
-  X(MinibatchDiscriminationGrad) X(GanLoss) X(GradientPenalty) X(Blend) X(SoftmaxLoss) \
+  X(MinibatchDiscriminationGrad) X(GanLoss) X(GradientPenalty) X(Blend) \
   X(SpectralNorm) X(SpectralGrad) X(Augment) X(Step) X(DenseStep) X(Count) X(Fill) \
   X(RandomFill) X(RandomLabels) X(LoadBatch) X(Mix) X(Select) X(RobustMix) X(Compress) X(Decompress) \
   X(Axpby) X(Advance) X(BatchedGemm) X(MapReduce) X(Softmax) X(SoftmaxGrad) X(Resize) X(RandomAffine) \

@@ -5,6 +5,9 @@
 #include <nlohmann/json.hpp>
 #include <numbers>
 
+#include "engine/autograd/losses.h"
+#include "engine/autograd/tape.h"
+
 namespace agon {
 
 std::shared_ptr<const Network> SupervisedTask::network(const std::string& name) const {
@@ -70,64 +73,36 @@ double one_cycle(double peak_rate, int64_t step, int64_t steps) {
 void supervised_step(BatchedModel& model, Scratch& scratch, const SupervisedTask& task, const SupervisedBatch& batch,
                      const RandomKey& key, int64_t step, int64_t steps) {
   constexpr double kPeakRate = 1e-2;
-  const Math math = model.math(scratch);
-  const int64_t R = math.replicas, B = batch.images.batch, K = task.classes;
-  const auto augmented = [&](const Tensor& x, float curve) {
-    if (R == 0) return x;
-    const Tensor y = math.temporary_like(x);
-    math.device.run(ops::RandomAffine{R, B, x.shape.height, x.shape.width, x.shape.channels, batch.flips,
-                                      /*rotation=*/0.25f, /*zoom=*/0.1f, /*translation=*/0.05f, curve, x.block(),
-                                      y.block(), key});
+  const auto tape = std::make_shared<Tape>(model.math(scratch));
+  const Model network(tape, model);
+  network.set_learning_rate(one_cycle(kPeakRate, step, steps));
+  const int64_t B = batch.images.batch;
+  const auto augmented = [&](const Tensor& x, const Shape& shape, float curve) {
+    const Value y = tape->empty(B, shape);
+    tape->run(ops::RandomAffine{model.replicas(), B, shape.height, shape.width, shape.channels, batch.flips,
+                                /*rotation=*/0.25f, /*zoom=*/0.1f, /*translation=*/0.05f, curve, x.block(),
+                                tensor_of(y).block(), key});
     return y;
   };
-  model.forward(augmented(batch.images, task.mask_channels > 0 ? 0.14f : 0.f));
-  if (R > 0 && task.mask_channels > 0)
-    segmentation_loss_gradient(math, model.output(), augmented(batch.masks, 0), model.output_gradient());
-  if (R > 0 && K > 0) {
-    const Tensor logits = model.output(task.class_output()), gradient = model.output_gradient(task.class_output());
-    const float scale = 1.f / static_cast<float>(B);
-    if (batch.soft_labels) {
-      math.device.run(ops::Softmax{R, B, K, logits.block(), gradient.block()});
-      math.assign(gradient, scale * Factor(gradient));
-      math.add(gradient, -scale * Factor(batch.soft_labels));
-    } else {
-      math.device.run(ops::SoftmaxLoss{R, B, K, logits.block(), batch.labels.block(), gradient.block(), {}, scale});
-    }
+  const std::vector<Value> logits =
+      network.outputs({augmented(batch.images, task.image, task.mask_channels > 0 ? 0.14f : 0.f)});
+  Value loss;
+  if (task.mask_channels > 0) loss = segmentation_loss(logits[0], augmented(batch.masks, logits[0].shape(), 0));
+  if (task.classes > 0) {
+    const Value labels =
+        batch.soft_labels ? tape->borrow(batch.soft_labels) : tape->one_hot(batch.labels, B, task.classes);
+    const Value entropy = cross_entropy(logits[task.class_output()], labels);
+    loss = loss.defined() ? loss + entropy : entropy;
   }
-  model.optimizer().set_learning_rates(
-      std::vector(model.capacity(), static_cast<float>(one_cycle(kPeakRate, step, steps))));
-  model.optimizer().backward_and_step();
+  network.step(loss);
 }
 
-void segmentation_loss_gradient(const Math& math, const Tensor& logits, const Tensor& truth, const Tensor& gradient) {
-  const int64_t classes = logits.shape.channels, pixels = logits.size_per_replica() / classes;
-  const View signs(truth.block(), {pixels, classes}), g(gradient.block(), {pixels, classes});
-  const Factor t = apply(Function::kRelu, signs);
-  const View p = math.evaluate({pixels, classes}, View(logits.block(), {pixels, classes}));
-  math.device.run(
-      ops::BiasActivation{math.replicas, pixels, classes, p.data, {.activation = Activation::kSigmoid}, math.intra_op});
-  // With p = t = 0, an ignored pixel adds to no sum, and has no gradient.
-  math.assign(g, signs * signs);
-  math.assign(p, p * g);
-
-  // Dice = (1 + 2 sum(p t)) / (1 + sum(p) + sum(t))
-  const View overlap = math.temporary({classes}), inverse = math.temporary({classes});
-  for (const View& sum : {overlap, inverse}) math.device.run(ops::Fill{math.replicas, classes, sum.data, 1.f});
-  math.add(overlap, 2 * t * p);
-  math.add(inverse, p);
-  math.add(inverse, t);
-  math.assign(inverse, apply(Function::kRsqrt, inverse));
-  math.assign(inverse, inverse * inverse);
-
-  const float scale = 1.f / static_cast<float>(classes);
-  math.assign(g, math.evaluate({classes}, overlap * inverse));
-  math.add(g, -2 * t);
-  math.assign(g, scale * Factor(g) * inverse);  // the derivative of -Dice by p
-  const View slope = math.evaluate({pixels, classes}, p);
-  math.add(slope, -1 * Factor(p) * p);
-  math.assign(g, g * slope);
-  math.add(g, scale / static_cast<float>(pixels) * Factor(p));
-  math.add(g, -scale / static_cast<float>(pixels) * t);
+Value segmentation_loss(const Value& logits, const Value& truth) {
+  const std::vector<Dim> pixels{Dim::kBatch, Dim::kHeight, Dim::kWidth};
+  const Value inside = truth.relu(), counts = truth.square(), p = logits.sigmoid() * counts;
+  const Value overlap = (p * inside).sum(pixels), total = (p + inside).sum(pixels);
+  const Value entropy = bce_with_logits(logits * truth * counts, 1);
+  return entropy + 1 - ((1 + 2 * overlap) / (1 + total)).mean();
 }
 
 }  // namespace agon

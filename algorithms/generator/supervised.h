@@ -1,7 +1,7 @@
 // A small network that classifies or segments images, and its training step. The teacher and the audit share them.
 #pragma once
 
-#include "engine/nn/graph/batched_model.h"
+#include "engine/autograd/model.h"
 
 namespace agon {
 
@@ -35,14 +35,14 @@ double one_cycle(double peak_rate, int64_t step, int64_t steps);
 
 /// Takes step number `step`, from 0, of `steps` Adam steps with a one-cycle schedule. The images are shifted, rotated
 /// and scaled as `key` says, and with masks also get random tone curves. The loss is the cross-entropy of the class,
-/// plus that of segmentation_loss_gradient().
+/// plus segmentation_loss().
 ///   model: of task.network();  scratch: of `model`, and not released, so that it may hold `batch`
 void supervised_step(BatchedModel& model, Scratch& scratch, const SupervisedTask& task, const SupervisedBatch& batch,
                      const RandomKey& key, int64_t step, int64_t steps);
 
-/// Overwrites `gradient` with that of the binary cross-entropy plus the soft Dice loss over the batch (Milletari et al.
-/// 2016), as a mean over the classes.
-///   logits, truth (as SupervisedBatch::masks), gradient [R, B, H, W, classes]
-void segmentation_loss_gradient(const Math& math, const Tensor& logits, const Tensor& truth, const Tensor& gradient);
+/// Returns the binary cross-entropy plus the soft Dice loss over the batch (Milletari et al. 2016), as a mean over the
+/// classes. An ignored pixel adds a constant.
+///   logits, truth (as SupervisedBatch::masks) [B, H, W, classes]
+Value segmentation_loss(const Value& logits, const Value& truth);
 
 }  // namespace agon

@@ -5,6 +5,8 @@
 #include <numeric>
 
 #include "datasets/formats/reader.h"
+#include "engine/autograd/losses.h"
+#include "engine/autograd/tape.h"
 #include "engine/random.h"
 #include "kernels/error.h"
 
@@ -37,9 +39,12 @@ void train_classifier(BatchedModel& model, const Dataset& data, const Classifier
     return RandomKey{.seed = training.seed, .stream = static_cast<uint32_t>(stream), .iteration = iteration.data()};
   };
 
+  Scratch scratch(model);
+  const auto tape = std::make_shared<Tape>(model.math(scratch), key(RandomStream::kDropout));
+  const Model classifier(tape, model);
   int64_t reported = 0;
   for (int64_t step = 0; step < training.steps; ++step) {
-    model.optimizer().set_learning_rates(std::vector{static_cast<float>(training.learning_rate(step))});
+    classifier.set_learning_rate(training.learning_rate(step));
     device->run(ops::LoadBatch{.replicas = 1,
                                .batch = training.batch,
                                .channels = data.channels(),
@@ -54,16 +59,10 @@ void train_classifier(BatchedModel& model, const Dataset& data, const Classifier
                                .key = key(RandomStream::kSamples),
                                .x = x.view().block(),
                                .y = y.view().block()});
-    const Tensor logits = model.forward(x, {.key = key(RandomStream::kDropout)});
-    device->run(ops::SoftmaxLoss{.replicas = 1,
-                                 .batch = training.batch,
-                                 .classes = logits.shape.size(),
-                                 .logits = logits.block(),
-                                 .labels = y.view().block(),
-                                 .dlogits = model.output_gradient().block(),
-                                 .loss = {losses.data(), 1},
-                                 .scale = 1.f / static_cast<float>(training.batch)});
-    model.optimizer().backward_and_step();
+    const Value logits = classifier(tape->borrow(x));
+    const Value loss = cross_entropy(logits, tape->one_hot(y, training.batch, logits.shape().channels));
+    classifier.step(loss);
+    tape->math.add({{losses.data(), 1}, {1}}, tensor_of(loss));
     device->run(ops::Advance{iteration.data()});
     if (step + 1 - reported < kStepsPerReport && step + 1 < training.steps) continue;
     const double mean = losses.host().front() / static_cast<double>(step + 1 - reported);

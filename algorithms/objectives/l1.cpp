@@ -8,12 +8,7 @@ namespace {
 class L1 final : public Term {
  public:
   void generator_loss(const LossContext& c) const override {
-    const Tensor& difference = c.fake.gradient;
-    const float mean = 1 / static_cast<float>(difference.row_size());
-    c.math.assign(difference, c.fake.values);
-    c.math.add(difference, -1 * Factor(c.real.values));
-    c.math.add({c.loss, {1}}, mean / static_cast<float>(difference.batch) * apply(Function::kAbs, difference));
-    c.math.assign(c.fake.gradient, c.scale * mean * apply(Function::kAbs, difference, /*derivative=*/1));
+    c.minimize([](const Value& fake, const Value& real) { return l1_loss(fake, real); });
   }
 };
 

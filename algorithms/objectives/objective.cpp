@@ -5,6 +5,7 @@
 #include <nlohmann/json.hpp>
 #include <sstream>
 
+#include "engine/autograd/tape.h"
 #include "engine/nn/graph/executor.h"
 #include "engine/text.h"
 
@@ -66,6 +67,13 @@ void check_logits(const Network& discriminator, const std::vector<size_t>& outpu
 }
 
 }  // namespace
+
+void LossContext::minimize(const std::function<Value(const Value&, const Value&)>& function) const {
+  const auto tape = std::make_shared<Tape>(math);
+  const Value x = tape->borrow(fake.values), y = function(x, real ? tape->borrow(real.values) : Value());
+  math.add({loss, {1}}, weight * Factor(tensor_of(y)));
+  math.assign(fake.gradient, weight * scale * static_cast<float>(x.batch()) * Factor(tensor_of(grad(y, x))));
+}
 
 TermRegistration::TermRegistration(TermKind kind) {
   const auto [entry, is_new] = term_registry().emplace(kind.name, kind);

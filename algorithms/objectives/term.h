@@ -8,6 +8,7 @@
 #include <string>
 #include <vector>
 
+#include "engine/autograd/losses.h"
 #include "engine/distributed/batch.h"
 #include "engine/nn/graph/layer_spec.h"
 #include "engine/nn/graph/math.h"
@@ -33,6 +34,10 @@ struct LossContext {
   float scale;             ///< 1 / b gives the gradient of the mean loss, and 1 gives b times that
   StridedPtr<float> loss;  ///< [R], to which the mean loss is added
   float weight = 1;        ///< of the loss and its gradients; 1 unless TermKind::applies_weight
+
+  /// Adds function(fake.values, real.values), a mean over the samples, to `loss`, and writes fake.gradient by automatic
+  /// differentiation. The second argument is undefined if `real` is absent.
+  void minimize(const std::function<Value(const Value& fake, const Value& real)>& function) const;
 };
 
 /// Holds the arguments of a penalty, for all replicas at once.

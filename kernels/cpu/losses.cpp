@@ -54,19 +54,6 @@ void enqueue(Stream& stream, const ops::GradientPenalty& op) {
               }});
 }
 
-void enqueue(Stream& stream, const ops::SoftmaxLoss& op) {
-  stream.add({op.replicas, 1, false, [op](int64_t r, int64_t) {
-                double total = 0;
-                for (int64_t b = 0; b < op.batch; ++b) {
-                  const float* logits = op.logits.at(r) + b * op.classes;
-                  const int32_t label = checked(op.labels.at(r)[b], op.classes);
-                  total += formulas::softmax_cross_entropy(logits, op.classes, label, op.scale,
-                                                           op.dlogits.at(r) + b * op.classes);
-                }
-                add_mean(op.loss, r, total, op.batch);
-              }});
-}
-
 void enqueue(Stream& stream, const ops::OneHot& op) {
   stream.add({op.replicas, 1, false, [op](int64_t r, int64_t) {
                 for (int64_t b = 0; b < op.batch; ++b) formulas::one_hot(op, r, b);

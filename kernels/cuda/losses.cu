@@ -80,27 +80,13 @@ struct GradientPenalty {
   }
 };
 
-__global__ void __launch_bounds__(kThreads) softmax_loss(ops::SoftmaxLoss op, DeviceError* device_error) {
-  for (int64_t r = blockIdx.x; r < op.replicas; r += gridDim.x) {
-    double total = 0;
-    for (int64_t b = threadIdx.x; b < op.batch; b += blockDim.x) {
-      const float* logits = op.logits.at(r) + b * op.classes;
-      const int32_t label = op.labels.at(r)[b];
-      if (!is_class(label, op.classes, device_error)) continue;
-      total += formulas::softmax_cross_entropy(logits, op.classes, label, op.scale, op.dlogits.at(r) + b * op.classes);
-    }
-    add_mean(op.loss, r, block_sum(total), op.batch);
-  }
-}
-
 struct OneHot {
   ops::OneHot op;
   __device__ void operator()(int64_t r, uint32_t b) const { formulas::one_hot(op, r, b); }
 };
 
 /// Returns a block size for the batch: a power of two between 32 and kThreads.
-template <class Op>
-dim3 block_of(const Op& op) {
+dim3 block_of(const ops::GanLoss& op) {
   unsigned threads = 32;
   while (threads < kThreads && threads < op.batch) threads *= 2;
   return dim3(threads);
@@ -124,11 +110,6 @@ void launch(Context& context, const ops::GradientPenalty& op) {
       reinterpret_cast<formulas::ValueAndGrad*>(context.scratch_of<float>(partial + 2 * shape.replicas) + partial);
   sum_rows(context, shape, Penalties{op, Divisor(op.batch), penalties});
   launch_each_index(context, op.replicas, op.batch * op.cols, GradientPenalty{op, Divisor(op.cols), penalties});
-}
-
-void launch(Context& context, const ops::SoftmaxLoss& op) {
-  if (op.replicas > 0)
-    launch_kernel(context, softmax_loss, dim3(grid_rows(op.replicas)), block_of(op), op, context.device_error());
 }
 
 void launch(Context& context, const ops::OneHot& op) { launch_each_index(context, op.replicas, op.batch, OneHot{op}); }

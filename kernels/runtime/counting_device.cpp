@@ -127,7 +127,6 @@ Cost cost(const ops::MinibatchDiscriminationGrad& o) {
 Cost cost(const ops::GanLoss& o) { return memory_cost(o.replicas * o.batch * (2 * (1 + o.classes) + 1)); }
 Cost cost(const ops::GradientPenalty& o) { return memory_cost(3 * o.replicas * o.batch * o.cols); }
 Cost cost(const ops::Blend& o) { return memory_cost(3 * o.replicas * o.batch * o.cols); }
-Cost cost(const ops::SoftmaxLoss& o) { return memory_cost(o.replicas * o.batch * (2 * o.classes + 1)); }
 Cost cost(const ops::SpectralNorm& o) {
   const int64_t weights = o.replicas * o.rows * o.cols;
   return gemm_cost((1 + o.updates) * weights, 2 * weights);

@@ -173,60 +173,6 @@ TEST(GradientPenalty, EqualsItsDefinitionAndGradient) {
     }
 }
 
-TEST(SoftmaxLoss, EqualsItsDefinitionAndGradient) {
-  for (const int64_t classes : {1, 10, 37})
-    for (const int64_t batch : {1, 33}) {
-      constexpr int64_t R = 2;
-      const double scale = 1.5;
-      Operands make(R, 2);
-      run_check({.name = fmt::format("{} classes, batch {}", classes, batch),
-                 .replicas = R,
-                 .operands = {make.uniform(batch * classes, -5, 5), make.labels(batch, static_cast<int>(classes)),
-                              make.output(batch * classes, 1), make.uniform(1)},
-                 .run =
-                     [&](Device& device, const Blocks& b, bool) {
-                       device.run(
-                           ops::SoftmaxLoss{R, batch, classes, b[0], b.ints(1), b[2], b[3], static_cast<float>(scale)});
-                     },
-                 .reference =
-                     [&](Values& v, int64_t) {
-                       for (int64_t i = 0; i < batch; ++i) {
-                         double* l = &v[0][i * classes];
-                         const auto label = static_cast<int64_t>(v[1][i]);
-                         v[3][0] += cross_entropy(l, classes, label) / static_cast<double>(batch);
-                         for (int64_t c = 0; c < classes; ++c) {
-                           const double logit = l[c];
-                           v[2][i * classes + c] = scale * derivative(logit, [&](double moved) {
-                                                     l[c] = moved;
-                                                     return cross_entropy(l, classes, label);
-                                                   });
-                           l[c] = logit;
-                         }
-                       }
-                     }});
-    }
-}
-
-TEST(SoftmaxLoss, IsStableForHugeLogits) {
-  const auto device = test_device(1);
-  Buffer<float> logits(device, 3), gradient(device, 3), loss(device, 1);
-  Buffer<int32_t> label(device, 1);
-  logits.set(std::vector<float>{1e4f, -1e4f, 0.f});
-  label.set(std::vector<int32_t>{1});
-  device->run(ops::SoftmaxLoss{1, 1, 3, {logits.data(), 3}, {label.data(), 1}, {gradient.data(), 3}, {loss.data(), 1}});
-  EXPECT_EQ(loss.host().at(0), 2e4f);
-  EXPECT_EQ(gradient.host(), (std::vector<float>{1.f, -1.f, 0.f}));
-}
-
-TEST(SoftmaxLoss, RejectsAnOutOfRangeLabel) {
-  const auto device = test_device(2);
-  Buffer<float> logits(device, 6), gradient(device, 6);
-  Buffer<int32_t> label(device, 2);
-  label.set(std::vector<int32_t>{0, 3});
-  device->run(ops::SoftmaxLoss{2, 1, 3, {logits.data(), 3}, {label.data(), 1}, {gradient.data(), 3}});
-  expect_refused({{"label 3 of 3 classes", [&] { device->synchronize(); }, "label 3"}});
-}
-
 TEST(OneHot, EncodesAndDecodes) {
   const auto device = test_device(2);
   Buffer<float> x(device, 12);

@@ -155,14 +155,8 @@ void add_batches(const Bench& bench, int64_t R) {
                         a.floats(R, kLogits),
                         a.floats(R, 1)};
   });
-  add_operation(bench, with_replicas("softmax loss", R), 2 * R * kBatch * kClasses, [=](Arena& a) {
-    return ops::SoftmaxLoss{R,
-                            kBatch,
-                            kClasses,
-                            a.floats(R, kBatch * kClasses),
-                            a.ints(R, kBatch),
-                            a.floats(R, kBatch * kClasses),
-                            a.floats(R, 1)};
+  add_operation(bench, with_replicas("one hot", R), R * kLogits, [=](Arena& a) {
+    return ops::OneHot{R, kBatch, kClasses, a.ints(R, kBatch), a.floats(R, kBatch * kClasses)};
   });
   add_operation(bench, with_replicas("random labels", R), R * kBatch, [=](Arena& a) {
     return ops::RandomLabels{R, kBatch, kClasses, a.ints(R, kBatch), {}};

@@ -4,6 +4,7 @@
 
 #include <nlohmann/json.hpp>
 
+#include "engine/engine.h"
 #include "tests/support/devices.h"
 
 namespace agon {
@@ -41,17 +42,11 @@ TEST(Supervised, SegmentationGradientEqualsCentralDifferences) {
   std::vector<float> classes = normal_values(2 * shape.size(), 2);
   for (size_t i = 0; i < classes.size(); ++i)  // The last class is absent, and every fourth pixel is ignored.
     classes[i] = i / 3 % 4 == 0 ? 0.f : i % 3 < 2 && classes[i] > 0.5f ? 1.f : -1.f;
-  TensorBuffer logits(device, 1, 2, shape), truth(device, 1, 2, shape), gradient(device, 1, 2, shape);
-  logits.set(values);
-  truth.set(classes);
-  BatchedModel owner(
-      device,
-      std::make_shared<Network>("any", shape, parse_layers(nlohmann::json::array({"flatten", "linear 1"}), "any", 1)),
-      {});
-  Scratch scratch(owner);
-  segmentation_loss_gradient(owner.math(scratch), logits, truth, gradient);
-
-  const std::vector<float> found = to_host<float>(*device, gradient.view().data, std::ssize(values));
+  World world(device, 1, 1);
+  constexpr MemoryFormat kOrder = MemoryFormat::kChannelsLast;
+  const Value logits = world.from_host(2, shape, values, kOrder);
+  const std::vector<float> found =
+      grad(segmentation_loss(logits, world.from_host(2, shape, classes, kOrder)), logits).to_host(kOrder);
   for (size_t i = 0; i < values.size(); ++i) {
     std::vector<double> above(values.begin(), values.end()), below = above;
     above[i] += 1e-4, below[i] -= 1e-4;

@@ -7,19 +7,13 @@ namespace {
 class TotalVariation final : public Term {
  public:
   void generator_loss(const LossContext& c) const override {
-    const View x(c.fake.values), gradient(c.fake.gradient);  // [b, H, W, C]
-    const float mean = 1 / static_cast<float>(c.fake.values.row_size());
-    c.math.assign(gradient, 0 * Factor(x));
-    for (const size_t axis : {1, 2}) {
-      const int64_t n = x.sizes[axis] - 1;
-      if (n == 0) continue;
-      const View step = c.math.evaluate(x.narrow(axis, 1, n).sizes, x.narrow(axis, 1, n));
-      c.math.add(step, -1 * Factor(x.narrow(axis, 0, n)));
-      c.math.add({c.loss, {1}}, mean / static_cast<float>(x.sizes[0]) * apply(Function::kAbs, step));
-      const Factor slope = c.scale * mean * apply(Function::kAbs, step, /*derivative=*/1);
-      c.math.add(gradient.narrow(axis, 1, n), slope);
-      c.math.add(gradient.narrow(axis, 0, n), -1 * slope);
-    }
+    c.minimize([](const Value& x, const Value& /*real*/) {
+      const auto steps = [&](Dim dim, int64_t n) {
+        return (x.narrow(dim, 1, n - 1) - x.narrow(dim, 0, n - 1)).abs().sum();
+      };
+      const auto [H, W, C] = x.shape();
+      return (steps(Dim::kHeight, H) + steps(Dim::kWidth, W)) / static_cast<double>(x.batch() * H * W * C);
+    });
   }
 };
 
