@@ -436,13 +436,13 @@ class TrainingTest(Case):
             images[:, 4:, 4:] += offset
             np.savez(f"sites/{name}.npz", images=images.astype(np.uint8), attributes=values, attribute_names=["age", "edema"])
         self.agon(f"train {FAST} --set data.sites=sites --set gan.site_condition=true --set run.tflop=0.02 --out run")
-        for setting, expected in ("age=30,edema=1,site=a.npz", (85, 145, 25)), ("age=70,edema=0,site=b.npz", (165, 25, 105)):
+        for setting, expected in ("age=30,edema=1,site=site-1", (85, 145, 25)), ("age=70,edema=0,site=site-2", (165, 25, 105)):
             x = self.sample(f"--count 100 --attributes {setting}")["images"][:, 0]
             np.testing.assert_allclose([x[:, :4].mean(), x[:, 4:, :4].mean(), x[:, 4:, 4:].mean()], expected, atol=20)
         drawn = self.sample("--count 2000")
         np.testing.assert_allclose(drawn["attributes"].mean(0), [50, 0.3, 500 / 650, 150 / 650], rtol=0.15)
         self.assertFalse((drawn["attributes"] % 1).any())
-        self.agon("sample run --count 1 --out x.npz --attributes site=a.npz,site=b.npz", 2, "only one of them")
+        self.agon("sample run --count 1 --out x.npz --attributes site=site-1,site=site-2", 2, "only one of them")
         self.agon("sample run --count 1 --out x.npz --attributes edema=2", 2, "0 or 1")
         self.agon("sample run --count 1 --out x.npz --attributes weight=2", 2, "age, edema")
         self.agon(f"train {FAST} --set data.sites=sites --set algorithm.name=md-gan --out other", 2, "must stay at the sites")
