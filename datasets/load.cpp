@@ -95,10 +95,12 @@ bool changes_samples(const Dataset& data, const ReadOptions& options) {
   return changes_shape(data, options) || options.flip || !(options.masks + options.attributes + options.paired).empty();
 }
 
-/// Returns `data` with the class list `classes`. The samples are not copied.
-Dataset with_classes(const Dataset& data, const std::vector<std::string>& classes) {
+/// Returns `data` with the class list of `options`. The samples are not copied.
+Dataset with_classes(const Dataset& data, const ReadOptions& options) {
   DatasetContents contents = data.contents();
-  apply_classes(classes, data.name(), contents.labels, contents.class_names);
+  if (options.labels_are_indices && contents.class_names.empty() && data.classes() <= std::ssize(options.classes))
+    contents.class_names = options.classes;
+  apply_classes(options.classes, data.name(), contents.labels, contents.class_names);
   return Dataset(std::move(contents));
 }
 
@@ -107,8 +109,8 @@ DataSource with_options(DataSource source, const std::string& path, const ReadOp
   const Dataset& train = source.train;
   if (!options.classes.empty()) {
     if (train.classes() == 0) fail(ErrorCode::kData, "--classes lists classes, but {} has no labels; remove it", path);
-    source.train = with_classes(train, options.classes);
-    if (source.test) source.test = with_classes(*source.test, options.classes);
+    source.train = with_classes(train, options);
+    if (source.test) source.test = with_classes(*source.test, options);
   }
   if (options.window || !(options.labels + options.group_column + options.site_column).empty() ||
       options.mask_threshold || !options.mask_classes.empty())

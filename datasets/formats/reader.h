@@ -51,6 +51,7 @@ struct ReadOptions {
   bool keep_burned_in_text = false;  ///< read DICOM images that declare identifying text in their pixels
   std::string root;                  ///< folder or archive at which the paths of a table begin; empty: its own folder
   bool follow_links = false;         ///< symbolic links may lead out of the dataset's folder
+  bool labels_are_indices = false;   ///< an array's numeric labels are indices into `classes`, not names
 
   /// Returns the number of samples that are cut from an image of `height` x `from_width` pixels.
   int64_t crops_of(int64_t height, int64_t from_width) const {

@@ -296,6 +296,20 @@ class PrivateRunTest(Case):
         agon(f"train request.toml --data a.npz --attributes smoker --out run {FAST} 1")
         agon("audit run --samples 20 --steps 10 --extractor none")
 
+    def test_is_audited_with_labels_that_are_indices(self):
+        write_site("a", 0, labels=np.arange(400) % 2 * 2)
+        agon(f"train request.toml --data a.npz --classes cat,dog,owl --out run {FAST} 1")
+        agon("audit run --samples 20 --steps 10 --extractor none")
+        self.assertIn("expected only the classes", agon("data info a.npz --classes cat,dog,owl", 3).stderr)
+
+    def test_is_audited_with_attributes_at_sites(self):
+        os.mkdir("sites")
+        for seed, name in enumerate(["sites/a", "sites/b", "held"]):
+            write_site(name, seed, attributes=np.arange(400) % 3 == 0)
+        agon(f"train request.toml --classes cat,dog --attributes smoker --set data.sites=sites --out run {FAST} 1")
+        for flags in "", "--data held.npz":
+            agon(f"audit run --samples 20 --steps 10 --extractor none --max-workers 0 {flags}")
+
     def test_each_site_is_summarized_alone(self):
         os.mkdir("sites")
         for site in "abc":

@@ -7,6 +7,7 @@
 
 #include "algorithms/core/options.h"
 #include "algorithms/train/run_folder.h"
+#include "datasets/class_names.h"
 #include "datasets/float_samples.h"
 #include "datasets/formats/packed.h"
 #include "datasets/held_out.h"
@@ -68,6 +69,13 @@ std::vector<Provenance::Part> parts_of(const Sites& sites) {
   return parts;
 }
 
+/// Returns `options` for data that were summarized, where --classes and --attributes have another meaning.
+ReadOptions as_summarized(ReadOptions options) {
+  options.labels_are_indices = !std::ranges::all_of(options.classes, is_numeric_class);
+  options.attributes = "none";  // The flag names the columns of one array.
+  return options;
+}
+
 /// Opens the data of one site as `agon join` does.
 AuditSource site_data(const std::string& name, ReadOptions options) {
   options.data_dependent = false;
@@ -109,15 +117,16 @@ AuditSource data_without_run(const std::optional<Provenance>& provenance, const 
 }
 
 /// Opens the data of a run with data.sites. `path` or data.path supplies the held-out images, as in training.
-AuditSource all_sites_data(const Settings& settings, const std::string& path, const Frontend& frontend) {
+AuditSource all_sites_data(const Settings& settings, const std::string& path, bool was_summarized,
+                           const Frontend& frontend) {
+  const ReadOptions options = was_summarized ? as_summarized(data_options(settings)) : data_options(settings);
+  const uint64_t seed = config_of(settings).run.seed;
   const std::string folder = config_of(settings).data.sites;
   std::error_code ignored;
   const bool own = path.empty() || fs::equivalent(path, folder, ignored);
-  const std::optional<DataSource> eval_data =
-      own ? evaluation_data(settings, frontend)
-          : open_dataset(path, data_options(settings), config_of(settings).run.seed, frontend);
-  const DataSource all =
-      sites_data_source(open_sites(folder, data_options(settings), frontend), eval_data ? &*eval_data : nullptr);
+  const std::optional<DataSource> eval_data = own ? find_dataset(config_of(settings).data.path, options, seed, frontend)
+                                                  : open_dataset(path, options, seed, frontend);
+  const DataSource all = sites_data_source(open_sites(folder, options, frontend), eval_data ? &*eval_data : nullptr);
   AuditSource source{.data = pooled_data(*all.sites), .name = folder, .parts = parts_of(*all.sites)};
   if (all.test && !mostly_contained(*all.test, source.data.train)) source.data.test = all.test;
   if (!source.data.test) source.notes.push_back("With data.sites, the held-out images come from --data or data.path.");
@@ -185,13 +194,14 @@ AuditSource open_audit_data(const std::string& source, const std::optional<Prove
          was_served ? "this site" : "the generator was");
   ReadOptions options = data_options(read_like_run(source, path, reading));
   if (is_unrecorded) options.hold_out = options.hold_out.value_or(false);  // as for a summary
-  if (is_unrecorded) options.attributes = "none";  // For a summary, the flag names the columns of one array.
+  if (is_unrecorded) options = as_summarized(options);
   AuditSource real = [&] {
     if (run.empty() || was_served) return data_without_run(provenance, path, options, frontend);
     const Settings settings = settings_of_run(run, reading);
     const std::string sites = config_of(settings).data.sites;
     if (sites.empty()) return partitioned_data(settings, provenance.value_or(Provenance()), path, options, frontend);
-    return path.empty() || fs::exists(sites) ? all_sites_data(settings, path, frontend) : site_data(path, options);
+    return path.empty() || fs::exists(sites) ? all_sites_data(settings, path, is_unrecorded, frontend)
+                                             : site_data(path, options);
   }();
   if (fs::is_directory(real.name) && warning_kinds(real.data.train.findings()).contains(Finding::kOtherData))
     fail_mixed_folder(real.name, {"it holds two, and copies of what is left out would not be found"});
