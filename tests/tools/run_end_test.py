@@ -101,8 +101,8 @@ class RunEndTest(sites.SitesTest):
         server.wait_for("did not finish in time")
         relay.release(after=2)
         server.wait()
-        self.expect_exit(site, 4, ENDED)
-        self.expect_exit(waiting, 4, ENDED)
+        self.expect_exit(site, 2, ENDED)
+        self.expect_exit(waiting, 2, ENDED)
 
     def test_a_stop_abandons_the_iteration_before_the_first_checkpoint(self):
         server = self.serve(ENDLESS, sites=2)
@@ -110,7 +110,7 @@ class RunEndTest(sites.SitesTest):
         self.assertTrue(sites.wait_until(sites.logged_iteration))
         relay.holding.set()  # for ever, which must not keep the server from exiting
         server.child.terminate()
-        self.expect_exit(site, 4, ENDED)
+        self.expect_exit(site, 2, ENDED)
         self.assertEqual(server.child.wait(40), 4)
 
     def test_a_site_waits_to_be_readmitted(self):
@@ -120,7 +120,7 @@ class RunEndTest(sites.SitesTest):
         server.child.terminate()
         self.expect_exit(site, 0, "the server interrupted the run")
         relay.release(after=1)
-        self.expect_exit(waiting, 4, ENDED)
+        self.expect_exit(waiting, 2, ENDED)
         server.wait()
 
     def test_the_server_cannot_start(self):

@@ -371,6 +371,8 @@ auto with_session(JoinArguments arguments, const Frontend& frontend, bool only_c
     try {
       try {
         return work(session);
+      } catch (const RunEnded& error) {
+        throw Error(ErrorCode::kUsage, error.what());  // like a refusal, so that no service manager restarts the site
       } catch (const InvalidState& error) {
         fail(ErrorCode::kData,
              "{}; the server is faulty or has been modified, contact its operator before joining again", error.what());
