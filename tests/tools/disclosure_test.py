@@ -7,6 +7,7 @@ import concurrent.futures
 import contextlib
 import csv
 import gzip
+import hashlib
 import json
 import os
 import pty
@@ -63,6 +64,10 @@ def contents_of(path):
         with zipfile.ZipFile(path) as archive:
             data += b"".join(map(archive.read, archive.namelist()))
     return bytes(path) + data + (gzip.decompress(data) if path.suffix == ".gz" else b"")
+
+
+def hash_on_host(data):
+    return hashlib.sha256(json.dumps([socket.gethostname(), data], separators=(",", ":")).encode()).hexdigest()
 
 
 def recording_relay(listener, port, streams):
@@ -162,12 +167,14 @@ class Markers(Case):
         self.share("private")
         os.rename("private/summaries", "out/summaries")
         self.agon(f"summarize {flags} --max-epsilon 1 --out out/s.safetensors --set {keys}", 0, "20 patients", "classes: benign, malignant")
+        self.assertIn(hash_on_host(os.path.realpath(f"{MARKER}a.csv")).encode(), Path("out/s.safetensors").read_bytes())
         self.assert_unmarked()
 
     def test_messages(self):
         said, sent = self.federate([f"--data {self.wide_table(name)}" for name in "ab"])
         self.assertIn(b"malignant", sent)
         self.assertIn("classes: benign, malignant", said[1])
+        self.assertIn(f"site: {socket.gethostname()}-{hash_on_host(MARKER + 'a.csv')[:6]}", said[1])
         self.assertNotIn("contrasts", said[0])
         self.assert_unmarked(messages=sent, server=said[0].encode())
 
@@ -334,7 +341,7 @@ class Access(Case):
     def test_a_teacher_of_several_sites_is_released_only_on_request(self):
         for site in "ab":
             np.savez(site, images=RANDOM.integers(0, 256, (40, 32, 32), np.uint8), labels=np.arange(40) % 2)
-        self.federate(["--data a.npz", "--data b.npz"], "teacher.steps=2 algorithm.name=cyclic algorithm.local_steps=1")
+        self.federate(["--data a.npz --name a", "--data b.npz --name b"], "teacher.steps=2 algorithm.name=cyclic algorithm.local_steps=1")
         generator, = Path("site0").rglob("generator.safetensors")
         for n, command in enumerate([f"export {generator}", f"release {generator} --data a.npz {AUDIT}"]):
             for flag in "", "--with-teacher":

@@ -1,7 +1,6 @@
 #include "tools/app/sites/join.h"
 
 #include <sys/stat.h>
-#include <unistd.h>
 
 #include <algorithm>
 #include <chrono>
@@ -16,7 +15,6 @@
 #include "algorithms/presets/complete_settings.h"
 #include "engine/comm/rendezvous.h"
 #include "engine/config/toml.h"
-#include "engine/io/checksum.h"
 #include "engine/io/files.h"
 #include "engine/nn/graph/model_hub.h"
 #include "engine/text.h"
@@ -24,6 +22,7 @@
 #include "kernels/runtime/cache_folder.h"
 #include "tools/app/admin_policy.h"
 #include "tools/app/format.h"
+#include "tools/app/host.h"
 #include "tools/app/sample_files.h"
 #include "tools/app/shared_text.h"
 #include "tools/app/sites/audit_log.h"
@@ -50,13 +49,11 @@ constexpr const char* kTrustWarning =
 std::string default_site_name(const Address& address, const std::string& data) {
   if (const std::string& certificate = address.credentials.certificate; !certificate.empty())
     return utf8_text(std::filesystem::path(certificate).stem().string());
-  char host[65] = "";
-  gethostname(host, sizeof(host) - 1);
-  if (!is_localhost(address.host)) return utf8_text(host);
+  if (!is_localhost(address.host)) return utf8_text(host_name());
   // Workers are numbered in the order of the names, which must be that of data.sites for the shards of agon data split.
   const std::string stem = data.substr(0, data.find_last_not_of("0123456789") + 1);
   const bool is_shard = (stem == "worker-" || stem == "site-") && data.size() <= stem.size() + 3;
-  return utf8_text(host + ("-" + (is_shard ? data : checksum_text(checksum64(data.data(), data.size())).substr(0, 6))));
+  return utf8_text(host_name() + "-" + (is_shard ? data : hash_on_host(data).substr(0, 6)));
 }
 
 /// Replaces the arguments that are weaker than the administrator's policy, and says so. Throws Error(kUsage) for a

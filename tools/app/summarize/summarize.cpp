@@ -2,7 +2,6 @@
 
 #include <fmt/ranges.h>
 #include <sys/stat.h>
-#include <unistd.h>
 
 #include <algorithm>
 #include <cmath>
@@ -22,6 +21,7 @@
 #include "engine/text.h"
 #include "tools/app/admin_policy.h"
 #include "tools/app/format.h"
+#include "tools/app/host.h"
 #include "tools/app/shared_text.h"
 #include "tools/app/sources.h"
 #include "tools/app/summarize/confinement.h"
@@ -130,11 +130,7 @@ void show_public_text(const DataSummary& summary, const Frontend& frontend) {
 }
 
 /// Returns DataSummary::source for a site without a name.
-std::string source_of(const std::string& path) {
-  char host[65] = "";
-  gethostname(host, sizeof(host) - 1);
-  return sha256_of_json({host, std::filesystem::weakly_canonical(path)});
-}
+std::string source_of(const std::string& path) { return hash_on_host(std::filesystem::weakly_canonical(path)); }
 
 // ---- The site's policy ----------------------------------------------------------------------------------------------
 

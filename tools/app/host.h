@@ -1,0 +1,27 @@
+// Identifies a site that has no name. Header-only, like sha256.h.
+#pragma once
+
+#include <unistd.h>
+
+#include <nlohmann/json.hpp>
+#include <string>
+
+#include "engine/io/sha256.h"
+#include "engine/text.h"
+
+namespace agon::app {
+
+/// Returns the name of this machine.
+inline std::string host_name() {
+  char host[65] = "";
+  gethostname(host, sizeof(host) - 1);
+  return host;
+}
+
+/// Returns the SHA-256 hash of the host name and `data`, a dataset's name or path that must not leave this machine.
+inline std::string hash_on_host(const std::string& data) {
+  const std::string text = json_text(nlohmann::json::array({host_name(), data}));
+  return sha256_of(std::as_bytes(std::span(text)));
+}
+
+}  // namespace agon::app
