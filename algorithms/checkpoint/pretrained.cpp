@@ -179,7 +179,8 @@ StateDict read_checkpoint_weights(const SafetensorsFile& checkpoint, const Netwo
   fail(ErrorCode::kData, "{} or its run's config.toml is damaged ({})", checkpoint.path(), error.what());
 }
 
-StateDict read_weights(const Settings& settings, const Network& network) {
+/// Reads the initial weights of `network`. Logs the warnings that a generator's file records, and adds to `warnings`.
+StateDict read_weights(const Settings& settings, const Network& network, WarningKinds& warnings) {
   auto [file, prefix] = open_weights(settings, network.name());
   if (file.metadata("kind").starts_with("agon checkpoint")) return read_checkpoint_weights(file, network);
   file.verify();
@@ -192,8 +193,10 @@ StateDict read_weights(const Settings& settings, const Network& network) {
     dict.network = dict.spec.network;
     if (const auto provenance = UntrustedJson::parse(file.metadata("provenance", "{}"), file.path());
         provenance.contains("warnings"))
-      for (const Finding::Kind kind : parse_warning_kinds(provenance.at("warnings")))
+      for (const Finding::Kind kind : parse_warning_kinds(provenance.at("warnings"))) {
         log_warning("warning: the data of {}: {}", file.path(), warning_text(kind));
+        warnings.insert(kind);
+      }
   }
   return dict;
 }
@@ -241,8 +244,8 @@ const std::map<std::string, LoadedWeights>& PretrainedWeights::load() {
     if (!context_.world().is_server() || context_.config().model(name).init_from.empty() || loaded_.contains(name))
       continue;
     const Network& network = network_named(context_.gan(), name);
-    loaded_.emplace(name,
-                    load_state_dict(read_weights(context_.settings(), network), network, context_.gan().generator));
+    loaded_.emplace(name, load_state_dict(read_weights(context_.settings(), network, data_warnings_), network,
+                                          context_.gan().generator));
   }
   return loaded_;
 }

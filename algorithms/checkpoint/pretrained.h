@@ -7,6 +7,7 @@
 
 #include "algorithms/checkpoint/state_dict.h"
 #include "algorithms/core/context.h"
+#include "datasets/finding.h"
 
 namespace agon {
 
@@ -30,10 +31,13 @@ class PretrainedWeights {
   /// Copies the weights into every replica, and logs what was not loaded. Other ranks receive only the networks that
   /// workers have. Collective: every rank must call it.
   void apply();
+  /// Returns the warnings about the data of the initial generator. Rank 0 only, after load().
+  const WarningKinds& data_warnings() const { return data_warnings_; }
 
  private:
   TrainContext& context_;
   std::map<std::string, LoadedWeights> loaded_;
+  WarningKinds data_warnings_;
 };
 
 }  // namespace agon

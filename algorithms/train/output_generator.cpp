@@ -71,6 +71,8 @@ void OutputGenerator::broadcast(std::vector<MixtureComponent>& components) {
     processes.broadcast(&weight, sizeof(weight));
   }
   if (const auto& teacher = context_.gan().teacher) share(*teacher->network, received_teacher_ = algorithm_.teacher());
+  const std::string names = processes.broadcast(json_text(warning_names(inherited_warnings_)));
+  inherited_warnings_ = parse_warning_kinds(UntrustedJson::parse(names, "the warnings of the initial generator"));
 }
 
 Generator& OutputGenerator::load(std::vector<MixtureComponent> components) {
@@ -87,6 +89,10 @@ std::shared_ptr<Teacher> OutputGenerator::teacher() const {
                                    context_.world().is_server() ? algorithm_.teacher() : received_teacher_);
 }
 
-std::string OutputGenerator::provenance() const { return json_text(Provenance::of(context_, data_).to_json()); }
+std::string OutputGenerator::provenance() const {
+  Provenance all = Provenance::of(context_, data_);
+  all.warnings.insert(inherited_warnings_.begin(), inherited_warnings_.end());
+  return json_text(all.to_json());
+}
 
 }  // namespace agon

@@ -27,8 +27,8 @@ class OutputGenerator {
   /// mixtures, rank 0 also passes the generator of each worker to `visit`.
   std::vector<MixtureComponent> gather(const std::function<void(int64_t worker, Generator&)>& visit = {});
 
-  /// Sends rank 0's `components`, and its teacher, to the other ranks, which may then call load(). Collective: every
-  /// rank must call it. Throws Error(kData) if they do not fit the generator.
+  /// Sends rank 0's `components`, its teacher and its inherited warnings to the other ranks, which may then call
+  /// load(). Collective: every rank must call it. Throws Error(kData) if they do not fit the generator.
   void broadcast(std::vector<MixtureComponent>& components);
 
   /// Loads `components` and teacher() into the inference model and returns it. Rank 0 only, or after broadcast().
@@ -45,12 +45,18 @@ class OutputGenerator {
   /// Makes the mixture that `holder` holds the output.
   void set_top_mixture(int64_t holder) { top_mixture_ = holder; }
 
+  /// Returns the warnings about the data of generator.init_from, which provenance() includes.
+  const WarningKinds& inherited_warnings() const { return inherited_warnings_; }
+  /// Replaces inherited_warnings().
+  void set_inherited_warnings(const WarningKinds& kinds) { inherited_warnings_ = kinds; }
+
  private:
   TrainContext& context_;
   const Algorithm& algorithm_;
   const DataSource& data_;
   std::optional<Generator> model_;  ///< On rank 0.
   GeneratorWeights received_teacher_;
+  WarningKinds inherited_warnings_;
   int64_t top_mixture_ = -1;
 };
 

@@ -119,7 +119,10 @@ struct Trainer::Impl {
   /// Prepares the first iteration of a new, resumed or rejoined run.
   void begin() {
     progress.publish_iteration();
-    if (!resumed && iteration() == 0) pretrained.apply();
+    if (!resumed && iteration() == 0) {
+      pretrained.apply();
+      output.set_inherited_warnings(pretrained.data_warnings());
+    }
     if (rolled_back)
       membership.roll_back(workers_without_state);
     else if (resumed)
@@ -227,6 +230,7 @@ struct Trainer::Impl {
     nlohmann::json state = {{"seconds_training", training_time.seconds()}, {"events", to_json(membership.events())}};
     evaluator.save_state(state);
     state["provenance"] = output.provenance();
+    if (!output.inherited_warnings().empty()) state["inherited_warnings"] = warning_names(output.inherited_warnings());
     checkpointer.save(state, [&] {
       Result result = gather_result();
       result.summary.interrupted = true;  // This is the result if the run never continues.
@@ -239,6 +243,8 @@ struct Trainer::Impl {
     const auto load_state = [this](const UntrustedJson& state) {
       training_time.set_seconds(state.at("seconds_training").number(0, 1e12));
       evaluator.load_state(state);
+      if (state.contains("inherited_warnings"))
+        output.set_inherited_warnings(parse_warning_kinds(state.at("inherited_warnings")));
       membership.set_events(events_from_json(state.at("events"), context.gan().workers));
     };
     const auto mismatch = [this](const std::string& stored) -> std::string {

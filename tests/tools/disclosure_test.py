@@ -281,6 +281,26 @@ class Warnings(Case):
         for file in "run/config.toml", "model/README.md", "release/README.md", "release/audit.html":
             self.assertIn("burned", Path(file).read_text(), file)
 
+    def test_fine_tuning_inherits_a_warning(self):
+        self.study("d")
+        data = "--data d --labels none"
+        self.agon(f"train {data} --keep-burned-in-text --workers 1 --out run {FAST}")
+        self.agon(f"train {data} --workers 1 --out tuned {FAST} generator.init_from=run")
+        os.rename("run", "gone")
+        self.agon("train --resume --out tuned --iterations 3")
+        self.federate([data], "generator.init_from=tuned")
+        generator, = Path("site0").rglob("generator.safetensors")
+        for n, source in enumerate(["tuned", "out/served", generator]):
+            self.agon(f"export {source} --out model{n}/")
+            self.assertIn("burned", Path(f"model{n}/README.md").read_text(), source)
+
+    def test_a_private_generator_records_no_warning(self):
+        self.study("d")
+        self.agon("data convert d d.safetensors --keep-burned-in-text")
+        self.agon(f"train --data d.safetensors --keep-burned-in-text --size 8 --channels 1 --labels none --out run {FAST} "
+                  "privacy.epsilon=1 privacy.unit=image", 0, "burned")
+        self.assertNotIn(b"warnings", Path("run/generator.safetensors").read_bytes())
+
     def test_a_warning_of_another_site_reaches_the_verdict(self):
         self.study("a"), self.study("b")
         said, _ = self.federate(["--data a --labels none", "--data b --labels none --keep-burned-in-text"])

@@ -373,7 +373,8 @@ def text_messages(value, generation=0):
 
 
 def json_indices(items):
-    return [i for i, item in enumerate(items) if isinstance(item, Message) and parse_json(item.data) is not None
+    """Returns the positions of the JSON messages, without the empty list of inherited warnings that ends a run."""
+    return [i for i, item in enumerate(items) if isinstance(item, Message) and parse_json(item.data) not in (None, [])
             and isinstance(items[i - 1], Message) and items[i - 1].data == struct.pack("<q", len(item.data))]
 
 
