@@ -16,7 +16,8 @@ namespace {
 struct ModelCall : std::enable_shared_from_this<ModelCall> {
   explicit ModelCall(std::shared_ptr<ModelImpl> impl) : model(std::move(impl)) {}
 
-  std::vector<Value> forward(const std::vector<Value>& inputs, const Value& labels) {
+  std::vector<Value> forward(const std::vector<Value>& inputs, const Value& labels, int64_t groups) {
+    pass.groups = groups;
     x = tensor_of(inputs[0]);
     for (size_t i = 1; i < inputs.size(); ++i) pass.inputs.push_back(tensor_of(inputs[i]));
     if (network.find([](const Network::Node& node) { return node.traits.random; }))
@@ -26,7 +27,8 @@ struct ModelCall : std::enable_shared_from_this<ModelCall> {
       tape.run(ops::OneHot{x.replicas, x.batch, labels.shape().channels, pass.labels.block(), tensor_of(labels).block(),
                            /*decodes=*/true});
     }
-    pass.activations = tensor_of(saved.emplace_back(workspace(batched.activation_floats(x.batch)))).block();
+    pass.activations =
+        tensor_of(saved.emplace_back(workspace(batched.activation_floats(x.batch, pass.groups)))).block();
     batched.forward(x, pass);
     std::vector<Value> y;
     for (size_t i = 0; i < network.outputs().size(); ++i) {
@@ -81,7 +83,7 @@ struct ModelCall : std::enable_shared_from_this<ModelCall> {
     batched.record_compute(flops.forward + (1 + is_curved) * flops.backward[static_cast<int>(wanted)], 2 + is_curved);
     std::vector<Value> tangents, dx;
     for (size_t i = 0; i < inputs; ++i) tangents.push_back(c.dy[i].defined() ? c.dy[i] : full_like(c.inputs[i], 0));
-    const Value activations = workspace(batched.activation_floats(x.batch));
+    const Value activations = workspace(batched.activation_floats(x.batch, pass.groups));
     const Executor::WithGradients with_gradients = accumulator(c.weight_scale, /*is_complete=*/false);
     std::vector<Tensor> found(c.inputs.size());
     if (x.replicas > 0) {
@@ -170,7 +172,7 @@ struct ModelCall : std::enable_shared_from_this<ModelCall> {
   std::vector<Value> saved;  // the memory that `pass` refers to
 };
 
-void check_inputs(const ModelImpl& model, const std::vector<Value>& inputs) {
+void check_inputs(const ModelImpl& model, const std::vector<Value>& inputs, int64_t groups) {
   const Network& network = model.batched.network();
   if (inputs.size() != network.inputs() + network.takes_labels())
     fail(ErrorCode::kUsage, "the {} expected {} input(s){}, got {} value(s)", model.name(), network.inputs(),
@@ -187,7 +189,7 @@ void check_inputs(const ModelImpl& model, const std::vector<Value>& inputs) {
   for (size_t i = 0; i < network.inputs(); ++i) check(inputs[i], network.input(i), network.values()[i].name);
   for (const Network::Node& node : network.nodes()) {
     if (node.traits.classes > 0) check(inputs.back(), {.channels = node.traits.classes}, "one-hot labels");
-    if (node.traits.batch_statistics && model.training && node.in.flat() && inputs[0].batch() == 1)
+    if (node.traits.batch_statistics && model.training && node.in.flat() && inputs[0].batch() == groups)
       fail(ErrorCode::kUsage, "{} expected more than one value per channel in training; use a larger batch, or eval()",
            node.spec.where);
   }
@@ -260,12 +262,22 @@ ModelImpl& Model::impl() const {
 
 const BatchedModel& Model::batched() const { return impl().batched; }
 
-std::vector<Value> Model::outputs(std::vector<Value> inputs) const {
-  check_inputs(impl(), inputs);
+std::vector<Value> Model::outputs(std::vector<Value> inputs, int64_t groups) const {
+  check_inputs(impl(), inputs, groups);
   const Value labels = batched().network().takes_labels() ? inputs.back() : Value();
   inputs.resize(batched().network().inputs());
   impl_->tape->note(impl_->training);
-  return std::make_shared<ModelCall>(impl_)->forward(inputs, labels);
+  return std::make_shared<ModelCall>(impl_)->forward(inputs, labels, groups);
+}
+
+std::vector<Value> Model::each(const std::vector<Value>& batches) const {
+  for (const Value& x : batches)
+    if (sizes_of(x) != sizes_of(batches[0]))
+      fail(ErrorCode::kUsage, "each() expected equal sizes, got {} and {}", shape_text(batches[0]), shape_text(x));
+  const Value all = outputs({cat(batches, Dim::kBatch)}, std::ssize(batches)).front();
+  std::vector<Value> parts;
+  for (const Value& x : batches) parts.push_back(all.narrow(Dim::kBatch, std::ssize(parts) * x.batch(), x.batch()));
+  return parts;
 }
 
 void Model::train(bool training) const { impl().training = training; }

@@ -27,7 +27,11 @@ class Model {
   }
   /// Applies the network to its `inputs` [B, ...], followed by one-hot labels [B, classes] if a layer takes classes.
   /// Returns all Network::outputs(). Each call has its own batch statistics and random numbers.
-  std::vector<Value> outputs(std::vector<Value> inputs) const;
+  /// So have `groups` equal parts of its batch.
+  std::vector<Value> outputs(std::vector<Value> inputs, int64_t groups = 1) const;
+  /// Applies a network with one input to each of several `batches` of equal size, with separate batch statistics. This
+  /// is one pass, which saves time and memory if the batches are small.
+  std::vector<Value> each(const std::vector<Value>& batches) const;
   /// Selects training mode, which is the default for a model that trains, or evaluation mode.
   void train(bool training = true) const;
   /// Selects evaluation mode, in which dropout is off, batch norm uses its running statistics, and weights get no

@@ -6,6 +6,7 @@
 import statistics
 import tempfile
 import time
+from operator import truediv
 
 from common import ROOT, install_pytorch, interpreter, json_of, output_of, row, table
 
@@ -43,7 +44,9 @@ def dcgan_seconds(launcher, iterations):
 
 
 def cells(pairs, unit, factor=1):
-    return [*(f"{factor * statistics.median(side):.0f} {unit}" for side in zip(*pairs)), f"{statistics.median(a / b for a, b in pairs):.2f}"]
+    """Returns the median of the first side, and the ratios of the others to it."""
+    first, *others = zip(*pairs)
+    return [f"{factor * statistics.median(first):.0f} {unit}", *(f"{statistics.median(map(truediv, side, first)):.2f} x" for side in others)]
 
 
 def add_arguments(parser):
@@ -56,14 +59,14 @@ def run(options):
     if not options.python:
         install_pytorch()
     python = options.python or interpreter.PYTORCH
-    print(*table(["Threads", "PyTorch " + output_of(python, "-c", "import torch; print(torch.__version__)").strip(), "agon", "Ratio"]), sep="\n")
+    print(*table(["Threads", "agon", "PyTorch " + output_of(python, "-c", "import torch; print(torch.__version__)").strip()]), sep="\n")
     for threads in 1, 2:
         launcher = ["taskset", "-c", f"0-{threads - 1}", "env", f"OMP_NUM_THREADS={threads}"]
-        pairs = [(json_of(*launcher, python, "-c", DCGAN), (dcgan_seconds(launcher, 3 + ITERATIONS) - dcgan_seconds(launcher, 3)) / ITERATIONS)
+        pairs = [((dcgan_seconds(launcher, 3 + ITERATIONS) - dcgan_seconds(launcher, 3)) / ITERATIONS, json_of(*launcher, python, "-c", DCGAN))
                  for _ in range(options.pairs)]
         print(row([threads, *cells(pairs, "ms", 1e3)]), flush=True)
-    print("", *table(["CNNs", "κ", "Time, tape", "Built-in", "Ratio", "Memory, tape", "Built-in", "Ratio"]), sep="\n")
+    print("", *table(["CNNs", "κ", "Built-in", "Two calls", "`each()`", "Built-in", "Two calls", "`each()`"]), sep="\n")
     for name, kappa in ("mnist", 1), ("mnist", 10), ("cifar10", 1), ("cifar10", 10):
-        runs = [[json_of(ROOT / "build/bin/md_gan_tape", mode, name, kappa, 8) for mode in ("tape", "built-in")] for _ in range(options.pairs)]
+        runs = [[json_of(ROOT / "build/bin/md_gan_tape", mode, name, kappa, 8) for mode in ("built-in", "calls", "each")] for _ in range(options.pairs)]
         seconds, memory = ([[side[key] for side in pair] for pair in runs] for key in ("seconds", "mib"))
         print(row([name, kappa, *cells(seconds, "ms", 1e3), *cells(memory, "MiB")]), flush=True)

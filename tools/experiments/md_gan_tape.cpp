@@ -1,5 +1,5 @@
 // Times the MD-GAN of a paper's preset on noise, built in or written on the tape, for `tools/reproduce loops`.
-//   md_gan_tape built-in|tape mnist|cifar10 KAPPA ITERATIONS      KAPPA is 1 or 10
+//   md_gan_tape built-in|calls|each mnist|cifar10 KAPPA ITERATIONS      KAPPA is 1 or 10
 #include <sys/resource.h>
 
 #include <chrono>
@@ -22,7 +22,7 @@ void measure(int iterations, const std::function<void()>& iterate) {
   fmt::print("{{\"seconds\": {}, \"mib\": {}}}\n", time.count() / iterations, usage.ru_maxrss >> 10);
 }
 
-void on_the_tape(const Dataset& images, int64_t kappa, int iterations) {
+void on_the_tape(const Dataset& images, bool in_one_pass, int64_t kappa, int iterations) {
   World world(open_device("cpu"), N, /*seed=*/1);
   DataLoader data(world, images, {.batch_size = b});
   const bool is_gray = images.channels() == 1;
@@ -46,7 +46,8 @@ void on_the_tape(const Dataset& images, int64_t kappa, int iterations) {
     const Value drawn = world.random_labels(kappa * b, K), labels = send(drawn);
     const Value fake = send(G(world.randn(kappa * b, {.channels = 100}), drawn));
     const Samples real = data.next();
-    D.step(acgan(D(real.images), 1, real.labels) + acgan(D(fake.detach()), 0, labels));
+    const auto loss = [&](const std::vector<Value>& y) { return acgan(y[0], 1, real.labels) + acgan(y[1], 0, labels); };
+    D.step(loss(in_one_pass ? D.each({real.images, fake}) : std::vector{D(real.images), D(fake)}));
     G.step(acgan(D(fake), 1, labels));
   });
 }
@@ -59,8 +60,8 @@ int main(int, char** argv) {
   for (uint8_t& pixel : pixels) pixel = random.bits();
   DatasetContents noise{"noise", count, channels, side, side, pixels.data()};
   for (int i = 0; i < count; ++i) noise.labels.push_back(i % K);
-  if (mode == "tape") {
-    on_the_tape(Dataset(noise), std::atoi(argv[3]), std::atoi(argv[4]));
+  if (mode != "built-in") {
+    on_the_tape(Dataset(noise), mode == "each", std::atoi(argv[3]), std::atoi(argv[4]));
     return 0;
   }
   const std::string toml = fmt::format(

@@ -114,6 +114,9 @@ void BatchedModel::record_compute(double flops, int64_t floats_per_weight) const
 
 const BatchedModel::Layout& BatchedModel::layout(const std::shared_ptr<const Network>& network, int64_t batch,
                                                  int64_t groups) {
+  if (groups < 1 || batch % groups != 0)
+    fail(ErrorCode::kUsage, "cannot split a batch of {} samples into {} equal groups in the {}", batch, groups,
+         network->name());
   for (const auto& cached : layouts_)
     if (cached->network == network && cached->batch == batch && cached->groups == groups) return *cached;
   layouts_.push_back(
@@ -147,7 +150,9 @@ Executor BatchedModel::executor() const {
           .gradients = {workspace.data + (latest_pass_.activations ? 0 : latest_->activations), workspace.stride}};
 }
 
-int64_t BatchedModel::activation_floats(int64_t batch) { return layout(network_, batch, 1).activations; }
+int64_t BatchedModel::activation_floats(int64_t batch, int64_t groups) {
+  return layout(network_, batch, groups).activations;
+}
 
 void BatchedModel::select(const Tensor& x, const Pass& pass) {
   const std::shared_ptr<const Network>& network = pass.part ? pass.part : network_;
@@ -170,9 +175,6 @@ void BatchedModel::select(const Tensor& x, const Pass& pass) {
       network->find([](const Network::Node& node) { return node.traits.random && !node.spec.frozen; }))
     fail(ErrorCode::kUsage, "the {} has a random layer, but was given no key; set Pass::key", network->name());
   if (x.batch < 1 && replicas_ > 0) fail(ErrorCode::kUsage, "expected samples for the {}, got none", network->name());
-  if (pass.groups < 1 || x.batch % pass.groups != 0)
-    fail(ErrorCode::kUsage, "cannot split a batch of {} samples into {} equal groups in the {}", x.batch, pass.groups,
-         network->name());
   latest_ = &layout(network, x.batch, pass.groups);
   if (replicas_ == 0) return;
   reserve(workspace_, (pass.activations ? 0 : latest_->activations) + latest_->gradients, &Memory::activations);

@@ -201,8 +201,8 @@ class BatchedModel {
 
   /// Makes a pass the latest without running it, for one whose Pass::activations are computed. Throws like forward().
   void select(const Tensor& x, const Pass& pass);
-  /// Returns the size of Pass::activations for `batch` samples in one group, in floats per replica.
-  int64_t activation_floats(int64_t batch);
+  /// Returns the size of Pass::activations for `batch` samples, in floats per replica.
+  int64_t activation_floats(int64_t batch, int64_t groups);
   /// Returns an executor for the latest forward pass. Requires at least one replica.
   Executor executor() const;
   /// Returns arithmetic on the active replicas, with temporary memory from `scratch`.

@@ -30,6 +30,7 @@ def models():
                                nn.Tanh(), nn.Conv2d(3, 2, 1)),
             "g": nn.Sequential(nn.ReflectionPad2d(1), nn.Conv2d(2, 2, 3, bias=False), nn.InstanceNorm2d(2), nn.PReLU()),
             "h": nn.Sequential(nn.Conv2d(2, 3, 1), nn.LeakyReLU(0.2), nn.Conv2d(3, 1, 2)),
+            "n": nn.Sequential(nn.Conv2d(2, 2, 2, bias=False), nn.BatchNorm2d(2), nn.ELU()),
             "d": Critic()}
 
 

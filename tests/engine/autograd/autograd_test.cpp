@@ -39,6 +39,7 @@ TEST(Autograd, EqualsPyTorch) {
   const Model g =
       add('g', {{"a", kImage}}, "reflection_pad2d 1; conv2d 2 kernel_size=3 bias=false; instance_norm; prelu");
   const Model h = add('h', {{"a", kImage}}, "conv2d 3 kernel_size=1; leaky_relu 0.2; conv2d 1 kernel_size=2");
+  const Model n = add('n', {{"a", kImage}}, "conv2d 2 kernel_size=2 bias=false; batch_norm; elu");
   const Model d = add('d', {{"a", kImage}, {"b", kImage}},
                       "cat inputs=a,b; conv2d 2 kernel_size=3 name=conv; silu output=true; flatten; class_embedding 3 "
                       "name=table; linear 1 name=head");
@@ -106,6 +107,8 @@ TEST(Autograd, EqualsPyTorch) {
   row("h(x) * h(x + y)", h(x) * h(x + y), "h");
   row("d(y, g(x), labels)[0]", d(y, g(x), labels), "dg");
   row("d(x, x * y, labels)[1]", d.outputs({x, x * y, labels})[1], "d");
+  const std::vector<Value> both = n.each({x, y});
+  row("n(x) * n(y).exp()", both[0] * both[1].exp(), "n");
   f.eval();
   const Value before = f(g(x));
   f.train();
