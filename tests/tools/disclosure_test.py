@@ -66,8 +66,8 @@ def contents_of(path):
     return bytes(path) + data + (gzip.decompress(data) if path.suffix == ".gz" else b"")
 
 
-def hash_on_host(data):
-    return hashlib.sha256(json.dumps([socket.gethostname(), data], separators=(",", ":")).encode()).hexdigest()
+def hash_of(*names):
+    return hashlib.sha256(json.dumps(names, separators=(",", ":")).encode()).hexdigest()
 
 
 def recording_relay(listener, port, streams):
@@ -167,14 +167,14 @@ class Markers(Case):
         self.share("private")
         os.rename("private/summaries", "out/summaries")
         self.agon(f"summarize {flags} --max-epsilon 1 --out out/s.safetensors --set {keys}", 0, "20 patients", "classes: benign, malignant")
-        self.assertIn(hash_on_host(os.path.realpath(f"{MARKER}a.csv")).encode(), Path("out/s.safetensors").read_bytes())
+        self.assertIn(hash_of(socket.gethostname(), os.path.realpath(f"{MARKER}a.csv")).encode(), Path("out/s.safetensors").read_bytes())
         self.assert_unmarked()
 
     def test_messages(self):
         said, sent = self.federate([f"--data {self.wide_table(name)}" for name in "ab"])
         self.assertIn(b"malignant", sent)
         self.assertIn("classes: benign, malignant", said[1])
-        self.assertIn(f"site: {socket.gethostname()}-{hash_on_host(MARKER + 'a.csv')[:6]}", said[1])
+        self.assertIn(f"site: {socket.gethostname()}-{hash_of(MARKER + 'a.csv')[:6]}", said[1])
         self.assertNotIn("contrasts", said[0])
         self.assert_unmarked(messages=sent, server=said[0].encode())
 

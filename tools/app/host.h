@@ -5,6 +5,7 @@
 
 #include <nlohmann/json.hpp>
 #include <string>
+#include <vector>
 
 #include "engine/io/sha256.h"
 #include "engine/text.h"
@@ -18,9 +19,9 @@ inline std::string host_name() {
   return host;
 }
 
-/// Returns the SHA-256 hash of the host name and `data`, a dataset's name or path that must not leave this machine.
-inline std::string hash_on_host(const std::string& data) {
-  const std::string text = json_text(nlohmann::json::array({host_name(), data}));
+/// Returns the SHA-256 hash of a list of `names`, such as a dataset's, that must not leave this machine.
+inline std::string hash_of_names(const std::vector<std::string>& names) {
+  const std::string text = json_text(names);
   return sha256_of(std::as_bytes(std::span(text)));
 }
 

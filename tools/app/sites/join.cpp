@@ -53,7 +53,7 @@ std::string default_site_name(const Address& address, const std::string& data) {
   // Workers are numbered in the order of the names, which must be that of data.sites for the shards of agon data split.
   const std::string stem = data.substr(0, data.find_last_not_of("0123456789") + 1);
   const bool is_shard = (stem == "worker-" || stem == "site-") && data.size() <= stem.size() + 3;
-  return utf8_text(host_name() + "-" + (is_shard ? data : hash_on_host(data).substr(0, 6)));
+  return utf8_text(host_name() + "-" + (is_shard ? data : hash_of_names({data}).substr(0, 6)));
 }
 
 /// Replaces the arguments that are weaker than the administrator's policy, and says so. Throws Error(kUsage) for a

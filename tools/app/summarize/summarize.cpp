@@ -130,7 +130,9 @@ void show_public_text(const DataSummary& summary, const Frontend& frontend) {
 }
 
 /// Returns DataSummary::source for a site without a name.
-std::string source_of(const std::string& path) { return hash_on_host(std::filesystem::weakly_canonical(path)); }
+std::string source_of(const std::string& path) {
+  return hash_of_names({host_name(), std::filesystem::weakly_canonical(path)});
+}
 
 // ---- The site's policy ----------------------------------------------------------------------------------------------
 
