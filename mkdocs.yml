@@ -53,9 +53,11 @@ nav:
       - how-to/summaries.md
       - how-to/own-algorithm.md
       - how-to/own-binary.md
+      - how-to/trainer.md
       - how-to/microbenchmarks.md
   - Concepts:
       - concepts/architecture.md
+      - concepts/autograd.md
       - concepts/algorithms.md
       - concepts/auto.md
       - concepts/r3gan.md
@@ -76,6 +78,7 @@ nav:
       - results/r3gan.md
       - results/sites.md
       - results/privacy.md
+      - results/own-loops.md
       - results/comparison.md
       - results/md-gan.md
       - results/gossip.md
