@@ -142,7 +142,6 @@ Samples DataLoader::next() const {
   }
   tape.run(ops::Advance{own.device_position.data()});
   ++own.position;
-  ++tape.changes;
   return samples;
 }
 

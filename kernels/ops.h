@@ -82,6 +82,7 @@ enum class Function {
   kReciprocal,
   kSigmoid,
   kSoftplus,
+  kSaturate,  ///< replaces infinities with the largest finite numbers
   kTanh
 };
 

@@ -29,7 +29,10 @@ std::string generator_file(const std::string& path) {
   if (std::string best = fallback_generator(path); !best.empty()) return best;
   for (const char* name : {"/generator.safetensors", "/model.safetensors"})  // of a run, and of a model folder
     if (fs::exists(path + name)) return path + name;
-  fail(ErrorCode::kData, "{} holds no generator.safetensors; a run writes it at its first checkpoint", path);
+  fail(ErrorCode::kData,
+       "{} holds no generator.safetensors; a run writes it at its first checkpoint, and a loop of one's own with "
+       "Model::save()",
+       path);
 }
 
 }  // namespace agon

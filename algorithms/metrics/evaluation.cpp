@@ -183,8 +183,9 @@ void check_comparable(const Dataset& real, const GeneratorSpec& generator) {
   if (generator.sample != shape_of(real))
     fail(ErrorCode::kUsage,
          "the generator produces samples of shape {}, but those of {} have shape {}; pass the dataset that it was "
-         "trained on",
-         generator.sample.text(), real.name(), shape_of(real).text());
+         "trained on{}",
+         generator.sample.text(), real.name(), shape_of(real).text(),
+         generator.sample.size() == shape_of(real).size() ? ", and end the generator with a reshape layer" : "");
 }
 
 FeatureExtractor open_extractor(std::shared_ptr<Device> device, const EvaluationOptions& options, const Shape& shape) {

@@ -58,6 +58,9 @@ Value bce_with_logits(const Value& logits, const Value& target) {
 Value cross_entropy(const Value& logits, const Value& target) {
   check_are_logits("cross_entropy()", logits);
   const auto [B, H, W, C] = sizes_of(checked_target("cross_entropy()", logits, target));
+  if (C < 2)
+    fail(ErrorCode::kUsage, "cross_entropy() expected a channel for each class, got {}; use bce_with_logits()",
+         shape_text(logits));
   return (logits.log_softmax() * target).sum() / static_cast<double>(-B * H * W);
 }
 

@@ -1,6 +1,7 @@
 #include "engine/autograd/model.h"
 
 #include <algorithm>
+#include <cmath>
 #include <filesystem>
 
 #include "engine/autograd/tape.h"
@@ -16,7 +17,7 @@ namespace {
 struct ModelCall : std::enable_shared_from_this<ModelCall> {
   explicit ModelCall(std::shared_ptr<ModelImpl> impl) : model(std::move(impl)) {}
 
-  std::vector<Value> forward(const std::vector<Value>& inputs, const Value& labels, int64_t groups) {
+  std::vector<Value> forward(std::vector<Value> inputs, const Value& labels, int64_t groups) {
     pass.groups = groups;
     x = tensor_of(inputs[0]);
     for (size_t i = 1; i < inputs.size(); ++i) pass.inputs.push_back(tensor_of(inputs[i]));
@@ -26,6 +27,10 @@ struct ModelCall : std::enable_shared_from_this<ModelCall> {
       pass.labels = as_labels(saved.emplace_back(tape.empty(x.batch, {})));
       tape.run(ops::OneHot{x.replicas, x.batch, labels.shape().channels, pass.labels.block(), tensor_of(labels).block(),
                            /*decodes=*/true});
+      inputs.push_back(
+          tape.record({labels.detach()}, {.inputs = {labels},
+                                          .obstacle = "cannot backpropagate through labels; detach() them, or pass "
+                                                      "them as a further input of make_network()"}));
     }
     pass.activations =
         tensor_of(saved.emplace_back(workspace(batched.activation_floats(x.batch, pass.groups)))).block();
@@ -60,7 +65,7 @@ struct ModelCall : std::enable_shared_from_this<ModelCall> {
     if (batched.begin_backward(wanted)) found = batched.executor().backward_with({}, wanted, with_gradients);
     const std::vector<Value> dx = input_gradients(c, found);
 
-    std::vector<Value> arguments = c.inputs;
+    std::vector<Value> arguments(c.inputs.begin(), c.inputs.begin() + std::ssize(dx));
     for (const Value& dy : c.dy) arguments.push_back(dy.defined() ? dy : tape.borrow({}));
     const std::string obstacle = !network.twice_differentiable() ? "pass {.twice_differentiable = true} to sequential()"
                                  : !pass.training && network.state() > 0 ? "call train() first"
@@ -235,11 +240,16 @@ void backpropagate_loss(const std::vector<Model>& models, const Value& loss, boo
   for (const Model& model : models) {
     check_trains(model.impl());
     if (steps) check_can_step(model.impl());
+    if (model.impl().has_gradients && loss.impl().node && model.impl().last_loss.lock() == loss.impl().node)
+      fail(ErrorCode::kUsage,
+           "the {} already has the gradients of this loss; after backward(loss), call step() without it",
+           model.impl().name());
     distinct.insert(&model.impl());
   }
   if (models.empty() || distinct.size() < models.size())
     fail(ErrorCode::kUsage, "expected one or more models, each once; a copy of a Model is the same model");
   backpropagate(loss, {}, distinct, steps);
+  for (const Model& model : models) model.impl().last_loss = loss.impl().node;
 }
 
 }  // namespace
@@ -248,7 +258,6 @@ void ModelImpl::change_weights(const char* call) {
   if (has_gradients) fail(ErrorCode::kUsage, "the {} has gradients from backward(); step() it before {}", name(), call);
   changed_by = call;
   tape->note(static_cast<double>(++version));
-  ++tape->updates;
   ++tape->changes;
 }
 
@@ -266,7 +275,7 @@ std::vector<Value> Model::outputs(std::vector<Value> inputs, int64_t groups) con
   check_inputs(impl(), inputs, groups);
   const Value labels = batched().network().takes_labels() ? inputs.back() : Value();
   inputs.resize(batched().network().inputs());
-  impl_->tape->note(impl_->training);
+  impl_->tape->note(static_cast<double>(2 * impl_->number + impl_->training));
   return std::make_shared<ModelCall>(impl_)->forward(inputs, labels, groups);
 }
 
@@ -297,14 +306,17 @@ void Model::set_learning_rate(double rate) const {
   if (optimizer.options().schedule.varies())
     fail(ErrorCode::kUsage, "the {} has a schedule, which set_learning_rate() would override; use one of them",
          impl_->name());
-  if (!(rate >= 0))
-    fail(ErrorCode::kUsage, "expected a learning rate of at least 0 for the {}, got {}", impl_->name(), rate);
+  if (!(rate >= 0 && std::isfinite(rate)))
+    fail(ErrorCode::kUsage, "expected a finite learning rate of at least 0 for the {}, got {}", impl_->name(), rate);
   impl_->tape->note(rate);
   ++impl_->tape->changes;
   optimizer.set_learning_rates(std::vector(batched().capacity(), static_cast<float>(rate)));
 }
 
 void Model::save(const std::string& path, int64_t worker) const {
+  if (path.ends_with(".pt") || path.ends_with(".pth"))
+    fail(ErrorCode::kUsage, "save() expected a name that ends in .safetensors, the format that it writes, got {}",
+         path);
   const std::optional<GeneratorWeights> values = impl().tape->fetch(batched(), worker);
   if (!values || !batched().device().holds_data()) return;
   if (!values->is_finite())

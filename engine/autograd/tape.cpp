@@ -67,8 +67,10 @@ Value Tape::empty(int64_t batch, const Shape& shape) {
   note(static_cast<double>(floats));
   auto best = free_.lower_bound({floats, 0});
   if (best == free_.end() || best->first > 2 * floats) {
-    blocks_.push_back(math.replicas > 0 ? math.scratch.take(floats) : StridedPtr<float>());
-    best = free_.emplace(floats, blocks_.size() - 1).first;
+    const bool grows = best != free_.begin() && 10 * std::prev(best)->first > 9 * floats;  // as by repeated cat()
+    const int64_t capacity = grows ? floats + floats / 2 : floats;
+    blocks_.push_back(math.replicas > 0 ? math.scratch.take(capacity) : StridedPtr<float>());
+    best = free_.emplace(capacity, blocks_.size() - 1).first;
   }
   const auto block = free_.extract(best).value();
   const auto [data, stride] = blocks_[block.second];
@@ -78,7 +80,7 @@ Value Tape::empty(int64_t batch, const Shape& shape) {
 }
 
 Value Tape::borrow(const Tensor& tensor) {
-  return Value(std::make_shared<ValueImpl>(ValueImpl{shared_from_this(), tensor, nullptr, iteration}));
+  return Value(std::make_shared<ValueImpl>(ValueImpl{shared_from_this(), tensor, nullptr, iteration, ++values_}));
 }
 
 Value Tape::full(const Sizes& sizes, double value) {
@@ -124,7 +126,7 @@ Value Tape::record(const std::vector<Value>& outputs, TapeEntry entry) {
 void Tape::begin_iteration(int64_t number) {
   while (!nodes_.empty()) (*nodes_.begin())->cut();
   iteration = number;
-  draws = updates = changes = 0;
+  draws = changes = 0;
 }
 
 void Tape::check_open() const {

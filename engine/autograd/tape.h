@@ -50,6 +50,7 @@ struct ValueImpl {
   Tensor tensor;
   std::shared_ptr<void> memory;         ///< returns to the tape's pool
   int64_t iteration;                    ///< in which it was made
+  int64_t serial;                       ///< distinguishes it from values with other elements
   std::shared_ptr<TapeNode> node = {};  ///< null for a constant
   size_t index = 0;                     ///< among the node's outputs
   bool is_probability = false;          ///< comes from a sigmoid or a softmax
@@ -68,6 +69,8 @@ struct ModelImpl {
   bool has_gradients = false;
   int64_t version = 0;
   const char* changed_by = "";
+  int64_t number = 0;  ///< among the models of its World
+  std::weak_ptr<TapeNode> last_loss = {};
   std::vector<std::pair<Model, double>> averages = {};  ///< EMAs, with their decays
   Scratch scratch{batched};                             ///< of second derivatives
 };
@@ -121,13 +124,13 @@ class Tape : public std::enable_shared_from_this<Tape> {
   bool is_open = true;
   int64_t iteration = 1;  ///< 0 before a World's loop begins
   int64_t draws = 0;      ///< of random numbers in this iteration
-  int64_t updates = 0;    ///< of weights in this iteration
-  int64_t changes = 0;    ///< of anything that a checkpoint holds, in this iteration
+  int64_t changes = 0;    ///< of models in this iteration
   uint64_t history = 0;   ///< hash of what was computed, by which ranks are compared
 
  private:
   friend struct TapeNode;
   RandomKey key_;
+  int64_t values_ = 0;
   std::vector<StridedPtr<float>> blocks_;
   std::set<std::pair<int64_t, size_t>> free_;  // floats, and index into blocks_
   std::set<TapeNode*> nodes_;                  // that are not cut

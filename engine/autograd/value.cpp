@@ -24,6 +24,21 @@ Sizes broadcast_sizes(const Value& a, const Value& b) {
   return sizes;
 }
 
+/// Records that y is a rearrangement of x, whose gradient `adjoint` returns.
+Value rearranged(const Value& x, const Value& y, std::function<Value(const Value& dy)> adjoint) {
+  y.impl().is_probability = x.impl().is_probability;
+  return x.impl().tape->record({y},
+                               {{x}, [adjoint](const BackwardContext& c) { return std::vector{adjoint(c.dy[0])}; }});
+}
+
+/// Returns the memory of x as [batch, shape].
+Value reinterpret(const Value& x, int64_t batch, const Shape& shape) {
+  const Value y = x.detach();
+  y.impl().tensor.batch = batch;
+  y.impl().tensor.shape = shape;
+  return rearranged(x, y, [x](const Value& dy) { return reinterpret(dy, x.batch(), x.shape()); });
+}
+
 /// Represents `alpha` times a derivative of a function.
 struct Pointwise {
   Function function = Function::kIdentity;
@@ -35,7 +50,7 @@ struct Pointwise {
 /// gradients.
 Value map_reduce(const Pointwise& f, const Value& a, const Value& b, const Sizes& sizes) {
   const bool is_linear = f.function == Function::kIdentity;
-  if (is_linear && f.alpha == 1 && !b.defined() && sizes == sizes_of(a)) return a;
+  if (is_linear && f.alpha == 1 && !b.defined() && sizes == sizes_of(a)) return reinterpret(a, a.batch(), a.shape());
   const std::vector<Value> inputs = b.defined() ? std::vector{a, b} : std::vector{a};
   Tape& tape = tape_of("a product", inputs);
   const Value y = tape.empty(sizes);
@@ -72,21 +87,6 @@ Value add_scaled(const Value& a, const Value& b, float alpha) {
     return dx;
   };
   return tape.record({y}, {{a, b}, rule});
-}
-
-/// Records that y is a rearrangement of x, whose gradient `adjoint` returns.
-Value rearranged(const Value& x, const Value& y, std::function<Value(const Value& dy)> adjoint) {
-  y.impl().is_probability = x.impl().is_probability;
-  return x.impl().tape->record({y},
-                               {{x}, [adjoint](const BackwardContext& c) { return std::vector{adjoint(c.dy[0])}; }});
-}
-
-/// Returns the memory of x as [batch, shape].
-Value reinterpret(const Value& x, int64_t batch, const Shape& shape) {
-  const Value y = x.detach();
-  y.impl().tensor.batch = batch;
-  y.impl().tensor.shape = shape;
-  return rearranged(x, y, [x](const Value& dy) { return reinterpret(dy, x.batch(), x.shape()); });
 }
 
 Sizes reduced_sizes(const Value& x, const std::vector<Dim>& dims) {
@@ -159,6 +159,7 @@ Value Value::narrow(Dim dim, int64_t start, int64_t length) const {
   };
   Tape* const tape = impl().tape.get();
   const Value y = tape->empty(with_length(length));
+  tape->note(static_cast<double>(4 * start + axis_of(dim)));
   tape->math.assign(tensor_of(y), View(tensor_of(*this)).narrow(axis_of(dim), start, length));
   return rearranged(*this, y, [=](const Value& dy) {
     const Value dx = tape->full(with_length(size), 0);
@@ -179,6 +180,7 @@ Value cat(const std::vector<Value>& values, Dim dim) {
   }
   Sizes sizes = sizes_of(values[0]);
   sizes[axis] = starts.back();
+  tape.note(static_cast<double>(axis));
   const Value y = tape.empty(sizes);
   for (size_t i = 0; i < values.size(); ++i)
     tape.math.assign(View(tensor_of(y)).narrow(axis, starts[i], starts[i + 1] - starts[i]), tensor_of(values[i]));
@@ -212,6 +214,7 @@ Value Value::transpose(Dim first, Dim second) const {
   std::swap(order.at(axis_of(first)), order.at(axis_of(second)));
   const View x = View(tensor_of(*this)).permute(order);
   const Value y = impl().tape->empty({x.sizes[0], x.sizes[1], x.sizes[2], x.sizes[3]});
+  impl().tape->note(static_cast<double>(4 * axis_of(first) + axis_of(second)));
   impl().tape->math.assign(tensor_of(y), x);
   return rearranged(*this, y, [=](const Value& dy) { return dy.transpose(first, second); });
 }
@@ -250,7 +253,7 @@ Value Value::softmax() const { return as_probability(log_softmax().exp()); }
 Value Value::pow(double exponent) const {
   if (exponent < 0) return 1 / pow(-exponent);
   if (exponent == 0) return full_like(*this, 1);
-  if (exponent == 1) return *this;
+  if (exponent == 1) return *this * 1;
   if (std::fmod(exponent, 2) == 0) return square().pow(exponent / 2);
   if (std::fmod(exponent, 2) == 1) return *this * pow(exponent - 1);
   const Value is_nonzero = abs() > 0;
@@ -262,7 +265,8 @@ Value Value::clamp(double min, double max) const {
   constexpr double kLargest = std::numeric_limits<float>::max();
   const Value below = *this < min;
   const Value above = *this > max;
-  return *this * (1 - below - above) + (below * std::max(min, -kLargest) + above * std::min(max, kLargest));
+  return map_elements({Function::kSaturate}, *this) * (1 - below - above) +
+         (below * std::max(min, -kLargest) + above * std::min(max, kLargest));
 }
 
 // The mean under the softmax is within log(C) of the maximum, so subtracting it avoids overflow as that would.
@@ -271,12 +275,13 @@ Value Value::log_softmax() const {
   const auto [B, H, W, C] = sizes_of(*this);
   const Value weights = tape.empty(B, shape());
   tape.run(ops::Softmax{tape.math.replicas, B * H * W, C, tensor_of(*this).block(), tensor_of(weights).block()});
-  const Value shifted = *this - map_reduce({}, weights, *this, {B, H, W, 1}).detach();
+  const Value shifted =
+      *this - map_reduce({}, weights, map_elements({Function::kSaturate}, *this), {B, H, W, 1}).detach();
   return shifted - map_reduce({Function::kExp}, shifted, {}, {B, H, W, 1}).log();
 }
 
 Value operator+(const Value& a, const Value& b) { return add_scaled(a, b, 1); }
-Value operator+(const Value& a, double b) { return b == 0 ? a : a + a.impl().tape->full(kScalar, b); }
+Value operator+(const Value& a, double b) { return b == 0 ? a * 1 : a + a.impl().tape->full(kScalar, b); }
 Value operator-(const Value& a, const Value& b) { return add_scaled(a, b, -1); }
 Value operator-(double a, const Value& b) { return b.impl().tape->full(kScalar, a) - b; }
 Value operator*(const Value& a, const Value& b) { return map_reduce({}, a, b, broadcast_sizes(a, b)); }

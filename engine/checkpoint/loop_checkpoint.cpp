@@ -32,11 +32,7 @@ void World::register_buffer(const std::string& name, Value& value) {
 
 void World::save_checkpoint(const std::string& folder, int64_t keep) {
   TrainingLoop& own = loop();
-  // At the top of the loop and after its end, the current iteration has not begun to train.
-  const Tape &server = own.tape(Place::kServer), &workers = own.tape(Place::kWorkers);
   own.check_agreement("save_checkpoint()");
-  const int64_t completed =
-      processes_->broadcast(iteration() - (server.iteration > 0 && server.updates + workers.updates == 0));
   if (keep < 1) fail(ErrorCode::kUsage, "save_checkpoint() expected to keep at least 1, got {}", keep);
   for (const Model& model : own.models)
     if (model.impl().has_gradients)
@@ -57,10 +53,8 @@ void World::save_checkpoint(const std::string& folder, int64_t keep) {
            "{} has checkpoints of an earlier run; continue it with load_checkpoint(), or remove the folder", folder);
   });
   std::string& latest = own.checkpoints[folder_key(folder)];
-  rng_.with_iteration(completed, [&] {
-    latest = write_checkpoint(folder, *this, {own.fingerprint, {}, latest}, keep);
-  });
-  own.changes_at_checkpoint = server.iteration > 0 ? own.changes() : 0;
+  latest = write_checkpoint(folder, *this, {own.fingerprint, {}, latest}, keep);
+  if (own.tape(Place::kServer).iteration > 0) own.checkpoint_version = own.state_version();
 }
 
 bool World::load_checkpoint(const std::string& folder) {
@@ -84,10 +78,12 @@ bool World::load_checkpoint(const std::string& folder) {
   const std::string path = read_newest_checkpoint(folder, {*this, mismatch, [](const UntrustedJson&) {}}, damaged);
   for (const std::string& reason : damaged) log_warning("skipped a damaged checkpoint: {}", reason);
   own.checkpoints[folder_key(folder)] = path;
+  own.may_resume = true;
   if (path.empty()) return false;
   for (const Model& model : own.models) model.impl().change_weights("load_checkpoint()");
   for (const auto& [name, value, tape, copy] : own.buffers)
     value = tape.copy(copy, copy.view().batch, copy.view().shape);
+  own.checkpoint_version = own.state_version();
   return true;
 }
 

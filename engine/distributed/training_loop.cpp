@@ -68,10 +68,18 @@ class WorldTape final : public Tape {
   World& world_;
 };
 
+/// Returns `shape`. Throws Error(kUsage) for {n}, which is a column of pixels, but looks like a vector.
+const Shape& unambiguous(const Shape& shape) {
+  if (shape.height > 1 && shape.height == shape.size())
+    fail(ErrorCode::kUsage, "got the shape {{{0}}}; write {{.channels = {0}}}, and reshape() that if you mean a height",
+         shape.height);
+  return shape;
+}
+
 /// Returns a constant [batch, shape] whose replica r has the elements values_of(r).
 Value upload(Tape& tape, int64_t batch, const Shape& shape, std::optional<MemoryFormat> format,
              const std::function<std::vector<float>(int64_t)>& values_of) {
-  const Value x = tape.empty(batch, shape);
+  const Value x = tape.empty(batch, unambiguous(shape));
   for (int64_t r = 0; r < tape.math.replicas; ++r)
     from_host(tape.math.device, {tensor_of(x).block().at(r), 1, batch, shape}, values_of(r));
   return convert_format(x, format, /*to_format=*/false).detach();
@@ -82,9 +90,7 @@ ModelImpl& begin_collective(TrainingLoop& loop, const std::string& call, const M
   ModelImpl& impl = model.impl();
   if (impl.tape.get() != &loop.tape(Place::kWorkers))
     fail(ErrorCode::kUsage, "{} expected a worker_model() of this World, got the {}", call, impl.name());
-  const auto number =
-      std::ranges::find(loop.models, &impl, [](const Model& m) { return &m.impl(); }) - loop.models.begin();
-  loop.check_agreement(fmt::format("{} of the {} (model {})", call, impl.name(), number));
+  loop.check_agreement(fmt::format("{} of the {} (model {})", call, impl.name(), impl.number));
   loop.world.device().flush();  // What comes before is then the same CUDA graph, whoever gets which model.
   return impl;
 }
@@ -178,17 +184,27 @@ Model TrainingLoop::add_model(std::shared_ptr<const Network> network, ModelOptio
   options.init_stream = static_cast<uint32_t>(models.size());
   options.differentiable = true;
   const std::string name = fmt::format("{} (model {})", network->name(), models.size());
-  return models.emplace_back(
-      tape(place).shared_from_this(),
-      world.state().add_model(name, network, options, place, world.membership().local_workers()));
+  const Model& model =
+      models.emplace_back(tape(place).shared_from_this(),
+                          world.state().add_model(name, network, options, place, world.membership().local_workers()));
+  model.impl().number = std::ssize(models) - 1;
+  world.state().add("mode of the " + name, model.impl().training);
+  return model;
+}
+
+std::string TrainingLoop::state_version() const {
+  std::string text = fmt::format("{} {}", tapes[0]->changes + tapes[1]->changes, json_text(world.state().values()));
+  for (const RegisteredValue& buffer : buffers) text += fmt::format(" {}", buffer.value.impl().serial);
+  return text;
 }
 
 void TrainingLoop::begin_iteration(int64_t iteration) {
-  if (const int64_t saved = std::exchange(changes_at_checkpoint, 0); saved > 0 && changes() > saved)
-    fail(ErrorCode::kUsage,
-         "a model or a data loader changed after save_checkpoint() in iteration {}, which a resumed run would skip; "
-         "save at the end of an iteration",
-         world.iteration());
+  if (const std::string saved = std::exchange(checkpoint_version, ""); !saved.empty() && saved != state_version())
+    fail(ErrorCode::kUsage, "a model, its mode, a data loader or registered state changed after {}",
+         tapes[0]->iteration > 0
+             ? "save_checkpoint(), which a resumed run would skip; save at the end of an iteration"
+             : "load_checkpoint(), so the run would not continue as it was saved; do that before loading, or in an "
+               "iteration. In training mode, a call changes a model's batch statistics");
   world.device().flush();
   for (const auto& tape : tapes) tape->begin_iteration(iteration);
   for (const Model& model : models) model.impl().batched.optimizer().follow_schedule(iteration);
@@ -222,15 +238,15 @@ Model World::ema_model(const Model& model, double decay) {
 }
 
 Value World::randn(int64_t batch, const Shape& shape, Place place) {
-  return randn_like(loop().tape(place).borrow({.batch = batch, .shape = shape}));
+  return randn_like(loop().tape(place).borrow({.batch = batch, .shape = unambiguous(shape)}));
 }
 
 Value World::rand(int64_t batch, const Shape& shape, Place place) {
-  return rand_like(loop().tape(place).borrow({.batch = batch, .shape = shape}));
+  return rand_like(loop().tape(place).borrow({.batch = batch, .shape = unambiguous(shape)}));
 }
 
 Value World::full(int64_t batch, const Shape& shape, double value, Place place) {
-  return full_like(loop().tape(place).borrow({.batch = batch, .shape = shape}), value);
+  return full_like(loop().tape(place).borrow({.batch = batch, .shape = unambiguous(shape)}), value);
 }
 
 Value World::random_labels(int64_t batch, int64_t classes, Place place) {

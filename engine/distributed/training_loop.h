@@ -30,8 +30,8 @@ struct TrainingLoop {
   Model add_model(std::shared_ptr<const Network> network, ModelOptions options, Place place);
   /// Ends an iteration, and begins number `iteration`.
   void begin_iteration(int64_t iteration);
-  /// Returns Tape::changes of both places.
-  int64_t changes() const { return tapes[0]->changes + tapes[1]->changes; }
+  /// Returns a text that changes whenever something does that a checkpoint holds.
+  std::string state_version() const;
 
   /// Holds a variable of World::register_buffer(), and the copy that is checkpointed.
   struct RegisteredValue {
@@ -48,8 +48,9 @@ struct TrainingLoop {
   std::list<RegisteredValue> buffers;
   std::string fingerprint;                         ///< one line for each declare()
   std::map<std::string, std::string> checkpoints;  ///< the last that was read or written, by folder
-  int64_t changes_at_checkpoint = 0;               ///< in this iteration
+  std::string checkpoint_version;                  ///< state_version() at the last save or load in this iteration
   int64_t loaders = 0;                             ///< data loaders so far
+  bool may_resume = false;                         ///< load_checkpoint() was called
   bool has_disagreed = false;
 };
 

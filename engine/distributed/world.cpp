@@ -69,11 +69,19 @@ void World::set_owners(std::vector<int64_t> owners) {
   trace().set_active_workers(membership_.owners());
 }
 
-int64_t World::next_iteration() {
+void World::next_iteration() {
+  if (loop_ && loop_->may_resume)
+    fail(ErrorCode::kUsage,
+         "a loop that can resume must not count for itself; write while (world.next_iteration(last))");
+  std::ignore = next_iteration(iteration() + 1);
+}
+
+bool World::next_iteration(int64_t last) {
+  if (iteration() >= last) return false;
   if (loop_) loop_->begin_iteration(iteration() + 1);
   rng_.advance();
   accounting_.begin_iteration(iteration());
-  return iteration();
+  return true;
 }
 
 void World::enable_screening(std::vector<std::string> sites) {

@@ -133,6 +133,7 @@ class World {
   Value from_host(int64_t batch, const Shape& shape, const std::vector<float>& values,
                   std::optional<MemoryFormat> format = {});
   /// Returns values(worker) on each worker, like from_host(). Only the worker's own process calls the function.
+  /// Its result must depend only on the worker and the iteration, so do not share a random engine between calls.
   Value from_workers(int64_t batch, const Shape& shape, const std::function<std::vector<float>(int64_t worker)>& values,
                      std::optional<MemoryFormat> format = {});
 
@@ -281,10 +282,12 @@ class World {
   const IterationRng& rng() const { return rng_; }
   /// Returns the current iteration, counted from 1; 0 before the first.
   int64_t iteration() const { return rng_.iteration(); }
-  /// Starts the next iteration in rng() and accounting(), and returns its number. In a loop of one's own, it also
-  /// applies the
-  /// learning-rate schedules, and frees what the gradients of earlier values would need.
-  int64_t next_iteration();
+  /// Starts the next iteration in rng() and accounting(). In a loop of one's own, it also applies the learning-rate
+  /// schedules, and frees what the gradients of earlier values would need. Throws Error(kUsage) after
+  /// load_checkpoint().
+  void next_iteration();
+  /// Starts the next iteration likewise, or returns false if number `last` is done, also by a run that was resumed.
+  [[nodiscard]] bool next_iteration(int64_t last);
 
   /// Returns the registry of everything that is checkpointed.
   StateRegistry& state() { return *state_; }

@@ -35,6 +35,10 @@ AGON_DEVICE_INLINE float normal_cdf(float x) {
       return select(Relu{}(x), Relu{}.derivative(x), 0.f);
     case Function::kAbs:
       return select(absolute(x), sign(x), 0.f);
+    case Function::kSaturate: {
+      constexpr float kMax = 0x1.fffffep127f;
+      return select(x > kMax ? kMax : x < -kMax ? -kMax : x, 1.f, 0.f);
+    }
     case Function::kExp:
       return exp(x);
     case Function::kRsqrt: {

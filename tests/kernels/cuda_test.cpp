@@ -801,7 +801,7 @@ TEST_F(CudaTest, AWarmIterationOnTheTapeIsOneGraph) {
   Value total = world.full(1, {}, 0, Place::kWorkers);
   Control warm;
   size_t memory = 0;
-  while (world.next_iteration() <= 20) {
+  while (world.next_iteration(20)) {
     if (world.iteration() == 11) std::tie(warm, memory) = std::pair(control(), world.device().memory_bytes());
     const Value real = data.next().images, fake = world.scatter(G(world.randn(8, {}), world.random_labels(8, 3)));
     const Value loss = bce_with_logits(D(real), 0.9) + bce_with_logits(D(fake), 0) + gradient_penalty(D(real), real, 0);

@@ -16,6 +16,7 @@ using Axes = ops::MapReduce::Axes;
 double value_of(Function function, double x) {
   switch (function) {
     case Function::kIdentity:
+    case Function::kSaturate:
       return x;
     case Function::kRelu:
       return std::max(x, 0.);

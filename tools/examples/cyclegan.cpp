@@ -49,7 +49,7 @@ int main(int argc, char** argv) try {
   Model D_X = world.worker_model(patch_discriminator("D_X", w), options);
   Model D_Y = world.worker_model(patch_discriminator("D_Y", w), options);
 
-  while (world.next_iteration() <= iterations) {
+  while (world.next_iteration(iterations)) {
     const Value x = X.next().images, y = Y.next().images, fake_y = G(x), fake_x = F(y);
     const Value adversarial = mse_loss(D_Y(fake_y), 1) + mse_loss(D_X(fake_x), 1);
     const Value cycle = l1_loss(F(fake_y), x) + l1_loss(G(fake_x), y);

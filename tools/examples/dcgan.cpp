@@ -28,7 +28,7 @@ int main(int argc, char** argv) try {
   const Value fixed = world.randn(32, kLatent);
 
   world.load_checkpoint("checkpoints");
-  while (world.next_iteration() <= iterations) {
+  while (world.next_iteration(iterations)) {
     const Value real = D(data.next().images), fake = world.scatter(G(world.randn(b, kLatent)));
     const Value d_loss = bce_with_logits(real, 0.8 + 0.2 * rand_like(real)) + bce_with_logits(D(fake.detach()), 0);
     D.step(d_loss);

@@ -27,7 +27,7 @@ int main(int argc, char** argv) try {
   Model D = world.worker_model(sequential("discriminator", kPoint, {hidden, hidden, "linear 1"}), adam);
   const Value centers = world.from_workers(b, kPoint, corners);
 
-  while (world.next_iteration() <= iterations) {
+  while (world.next_iteration(iterations)) {
     const Value real = centers + 0.05 * randn_like(centers);
     const Value fake = world.scatter(G(world.randn(N * b, kLatent)));
     D.step(bce_with_logits(D(real), 1) + bce_with_logits(D(fake.detach()), 0));

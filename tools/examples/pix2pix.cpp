@@ -49,7 +49,7 @@ int main(int argc, char** argv) try {
   Model G = world.server_model(unet(mask, image.channels, w), options);
   Model D = world.worker_model(patch_discriminator(image, mask, w), options);
 
-  while (world.next_iteration() <= iterations) {
+  while (world.next_iteration(iterations)) {
     const Samples real = data.next();
     const Value fake = world.scatter(G(world.gather(real.masks)));
     D.step((bce_with_logits(D(real.images, real.masks), 1) + bce_with_logits(D(fake.detach(), real.masks), 0)) / 2);

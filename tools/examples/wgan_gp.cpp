@@ -41,7 +41,7 @@ int main(int argc, char** argv) try {
   };
   const auto noise = [&] { return world.randn(b, kLatent, Place::kWorkers); };
 
-  while (world.next_iteration() <= iterations) {
+  while (world.next_iteration(iterations)) {
     Value distance;
     for (int i = 0; i < kCriticSteps; ++i) {
       const Value real = data.next().images, fake = G(noise()).detach();

@@ -65,6 +65,11 @@ GeneratorWeights read_model_file(const std::string& path, const Network& network
   const auto some = [](const std::set<std::string>& names) {
     return names.empty() ? "none" : fmt::format("{}, such as \"{}\"", names.size(), printable(*names.begin()));
   };
+  if (std::ranges::any_of(found, [](const std::string& name) { return name.ends_with(".weight_orig"); }))
+    fail(ErrorCode::kData,
+         "{} is from PyTorch's older spectral_norm; rename weight_orig, weight_u and weight_v to "
+         "parametrizations.weight.original, .0._u and .0._v",
+         path);
   if (!expected.empty() || !found.empty())
     fail(ErrorCode::kData,
          "{} does not fit the {}. Missing tensors: {}. Unexpected ones: {}. Give each layer the name of its module, as "

@@ -41,12 +41,13 @@ nlohmann::json entry_of(const std::string& text, const std::string& where) {
                                                         : "";
     if (key.empty() || table.contains(key))
       fail(ErrorCode::kUsage,
-           "{}: expected a layer such as \"conv2d 64 kernel_size=3\", with each option once and without the input's "
+           "{}: expected a layer such as \"conv2d 64 kernel_size=3\", with each option once, lists as in 1,3, and "
+           "without the input's "
            "size, got \"{}\"",
            where, text);
     nlohmann::json values = nlohmann::json::array();
     for (const std::string& item : split_list(words[i].substr(equals + 1))) {
-      const nlohmann::json value = try_parse_json(item);
+      const nlohmann::json value = try_parse_json(item == "True" ? "true" : item == "False" ? "false" : item);
       values.push_back(value.is_discarded() ? nlohmann::json(item) : value);
     }
     table[key] = values.size() == 1 ? values.front() : values;

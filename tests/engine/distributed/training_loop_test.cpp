@@ -7,6 +7,7 @@
 
 #include "algorithms/generator/generator.h"
 #include "datasets/data_loader.h"
+#include "engine/autograd/tape.h"
 #include "engine/comm/threads.h"
 #include "engine/io/safetensors.h"
 #include "tests/support/data_files.h"
@@ -241,11 +242,16 @@ TEST(TrainingLoop, DisagreementStopsAll_processes) {
     if (odd) w.randn(1, {}).item();
   });
   expect_stop("in iteration 2", [](World& w, int odd) {
-    while (w.next_iteration() <= 2)
+    while (w.next_iteration(2))
       if (odd || w.iteration() == 2) w.scatter(w.randn(2, {}));
   });
   expect_stop("different operations", [](World& w, int odd) { w.randn(1 + odd, {}, kWorkers).mean().item(); });
   expect_stop("different operations", [](World& w, int odd) { (w.randn(1, {}, kWorkers) * (2 + odd)).item(); });
+  expect_stop("different operations",
+              [](World& w, int odd) { w.randn(2, {}, kWorkers).narrow(Dim::kBatch, odd, 1).item(); });
+  expect_stop("different operations", [](World& w, int odd) {
+    std::array{w.worker_model(gain()), w.worker_model(gain())}[odd](w.randn(1, {}, kWorkers)).item();
+  });
   expect_stop("(model 1)", [](World& w, int odd) {
     w.exchange(std::array{w.worker_model(gain()), w.worker_model(gain())}[odd]);
   });
@@ -269,7 +275,11 @@ Floats train(const std::string& folder, int64_t iterations, int ranks, uint64_t 
     world.state().add("total", total);
     world.load_checkpoint(folder);
     const Value fixed = world.randn(12, kPair) + world.gather(data.next().images);
-    while (world.next_iteration() <= iterations) {
+    while (world.next_iteration(1)) {  // a first phase
+      G.step(G(fixed).square().mean());
+      average.train();
+    }
+    while (world.next_iteration(iterations)) {
       for (int64_t i = 0; i < world.iteration(); ++i) {
         const Value real = data.next().images, scores = D(real);
         D.step(hinge_loss(scores, 1) + hinge_loss(D(replay), -1) + gradient_penalty(scores, real, 0));
@@ -317,6 +327,54 @@ TEST(TrainingLoop, ACheckpointThatCouldNotResumeIsAnError) {
   EXPECT_BAD_FILE("it has the gain on the server", fresh.load_checkpoint(folder / "a"));
   G.step(loss() / 0);
   expect_refused({{"NaN", [&] { G.save(folder / "nan"); }, "diverged", ErrorCode::kRun}});
+}
+
+TEST(TrainingLoop, NothingChangesBetweenACheckpointAndTheNextIteration) {
+  for (int change = 0; change < 5; ++change) {
+    const ScratchFolder folder;
+    for (const bool resumes : {false, true}) {
+      World world(test_device(), 1, 1);
+      const Model G = world.server_model(sequential("G", kPair, {"batch_norm"}));
+      Value k = world.full(2, kPair, 1);
+      int count = 0;
+      world.register_buffer("k", k);
+      world.state().add("count", count);
+      ASSERT_EQ(world.load_checkpoint(folder / "a"), resumes);
+      EXPECT_MISTAKE("must not count for itself", world.next_iteration());
+      while (world.next_iteration(1)) world.save_checkpoint(folder / "a");
+      const std::function<void()> changes[] = {[&] { G(k); }, [&] { G.eval(); }, [&] { k = k * 2; }, [&] { ++count; },
+                                               [&] { world.state().add("late", count); }};
+      changes[change]();
+      EXPECT_MISTAKE(resumes ? "after load_checkpoint()" : "after save_checkpoint()", (void)world.next_iteration(2));
+    }
+  }
+}
+
+TEST(TrainingLoop, EdgeCasesAreAsInPyTorchOrErrors) {
+  World world(test_device(), 1, 1);
+  const Value x = world.from_host(1, kPair, {0, 1}), y = x * 1;
+  EXPECT_EQ(x.log().clamp(-100, 0).to_host(), (Floats{-100, 0}));
+  EXPECT_EQ((100 * x).exp().clamp(0, 10).to_host(), (Floats{1, 10}));
+  EXPECT_NEAR(x.log().softmax().to_host()[1], 1, 1e-6);
+  EXPECT_EQ(grad(y * x, y).to_host(), (Floats{0, 1}));
+  const Model G = world.server_model(sequential("G", kPair, {"concatenate_class 2; linear 1"}));
+  world.next_iteration();
+  EXPECT_MISTAKE("through labels", grad(G(x.detach(), x) + x.sum(), x));
+  EXPECT_MISTAKE("call step() without it", const Value loss = G(x, y); G.backward(loss); G.step(loss));
+  EXPECT_MISTAKE("{.channels = 2}", world.randn(4, {2}));
+  EXPECT_MISTAKE("a channel for each class", cross_entropy(x.sum(), x.sum()));
+  EXPECT_MISTAKE(".safetensors", G.save("g.pth"));
+}
+
+TEST(TrainingLoop, AGrowingValueNeedsFewBlocks) {
+  World world(test_device(), 1, 1);
+  Value pool = world.full(1, kPair, 0);
+  std::set<const float*> blocks;
+  while (world.next_iteration(300)) {
+    pool = cat({pool, world.full(1, kPair, 0)}, Dim::kBatch);
+    blocks.insert(tensor_of(pool).data);
+  }
+  EXPECT_LT(blocks.size(), 50);
 }
 
 TEST(TrainingLoop, ModelFilesLoadStrictlyAndSample) {

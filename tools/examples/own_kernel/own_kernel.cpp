@@ -32,7 +32,7 @@ int main(int argc, char** argv) try {
     World world(where, /*workers=*/2, /*seed=*/1);
     Model f = world.worker_model(siren, {.optimizer = {.learning_rate = 0.01}, .init = Init::kTorch});
     Value loss;
-    while (world.next_iteration() <= 200) {
+    while (world.next_iteration(200)) {
       const Value x = 2 * world.rand(16, {}, Place::kWorkers) - 1;
       f.step(loss = mse_loss(f(x), x.square()));
     }
