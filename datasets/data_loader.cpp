@@ -27,8 +27,10 @@ ReadOptions read_options_of(const LoaderOptions& options) {
 
 struct DataLoader::Impl {
   /// Takes the `local` samples of this process, and the metadata of `all`.
-  static std::shared_ptr<Impl> make(World& world, const Dataset& local, const Partition& partition,
-                                    const DatasetMetadata& all, const LoaderOptions& options) {
+  static std::shared_ptr<Impl> make(World& world, const Dataset& local, Partition partition, const DatasetMetadata& all,
+                                    const LoaderOptions& options) {
+    for (int64_t worker = 0; worker < std::ssize(partition.shards); ++worker)
+      if (world.membership().rank_of(worker) != world.processes().rank()) partition.shards[worker].clear();
     TrainingLoop& loop = world.loop();
     const std::vector<int64_t> sizes = sizes_of(all.workers);
     if (options.batch_size < 1 || std::ranges::min(sizes) < 1)

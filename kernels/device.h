@@ -23,6 +23,8 @@ struct DeviceProperties {
 
   /// Returns true for a GPU.
   bool is_gpu() const { return multiprocessors > 0; }
+  /// Returns true if a GPU keeps a dataset of this size in its own memory. It reads a larger one from the host.
+  bool keeps_dataset(double bytes) const { return bytes <= static_cast<double>(memory) / 4; }
 };
 
 /// Executes operations (kernels/ops.h) on the CPU or on a GPU. Operations are queued and run in order, possibly later;
@@ -46,6 +48,10 @@ class Device {
   virtual void* allocate(size_t bytes) = 0;
   /// Frees memory from allocate(). Queued operations that use it still run correctly.
   virtual void release(void* memory) noexcept = 0;
+
+  /// Allocates uninitialized host memory that operations can read, on a GPU over its bus. It must not outlive the
+  /// device. Throws Error(kRun) if memory is exhausted.
+  virtual std::shared_ptr<void> allocate_pinned(size_t bytes) { return std::make_shared<char[]>(bytes); }
 
   /// Copies from the host to the device, after the queued operations. The source can be reused on return.
   virtual void upload(void* to, const void* from_host, size_t bytes) = 0;

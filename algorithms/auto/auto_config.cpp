@@ -342,8 +342,10 @@ void consider_r3gan(const Settings& open, Problem& problem, const DataShape& dat
     const Settings settings = with_networks(open, problem, data);
     const json bytes = plan_memory(first_iterations(settings), data, hardware.gpu);
     const int64_t sharing = settings.raw("algorithm.data_parallel") == true ? std::max<int64_t>(1, hardware.gpus) : 1;
+    const double shard = bytes["data"].get<double>() / static_cast<double>(std::max<int64_t>(1, hardware.gpus));
+    const double left = memory - (hardware.gpu.keeps_dataset(shard) ? shard : 0);
     if (config_of(settings).algorithm.batch_size == 1 ||
-        bytes["total"].get<double>() - bytes["data"].get<double>() <= memory * static_cast<double>(sharing))
+        bytes["total"].get<double>() - bytes["data"].get<double>() <= left * static_cast<double>(sharing))
       return;
   }
 }

@@ -252,23 +252,22 @@ json plan_memory(const Settings& settings, const DataShape& data, const DevicePr
   return memory;
 }
 
-std::string memory_warning(const Settings& settings, const json& memory, const DeviceProperties& device) {
-  const auto bytes = [&](const char* name) { return memory.value(name, 0.0); };
-  // The host can map a dataset that does not fit.
-  const double needed = bytes("total") - (device.is_gpu() ? 0 : bytes("data")),
+std::string memory_warning(const Settings& settings, const json& memory, const DeviceProperties& device, int ranks) {
+  const auto bytes = [&](const char* name) { return memory.value(name, 0.0) / ranks; };
+  // The host can map a dataset that does not fit, and a GPU streams it.
+  const double needed = bytes("total") - (device.keeps_dataset(bytes("data")) ? 0 : bytes("data")),
                available = static_cast<double>(device.is_gpu() ? device.memory : host_memory());
   if (needed <= available) return "";
   std::string advice = "reduce algorithm.batch_size, or the images with --size";
-  if (const int64_t workers = config_of(settings).world.workers; device.is_gpu() && bytes("data") > needed / 2)
-    advice = "the dataset takes most of it; shrink it with --size, or use --device cpu, which reads it from its file";
-  else if (workers > 1 && settings.has("algorithm.discriminators"))
+  if (const int64_t workers = config_of(settings).world.workers;
+      workers > 1 && settings.has("algorithm.discriminators"))
     advice = "set algorithm.discriminators to a fraction of the workers, or " + advice;
   else if (workers > 1 && settings.has("algorithm.workers_per_chunk"))
     advice = "set algorithm.workers_per_chunk to a fraction of the workers, or " + advice;
   else if (workers > 1)
     advice = "reduce world.workers, or " + advice;
-  return fmt::format("in one process the run needs {:.1f} GiB, but {} has {:.1f} GiB; {}", needed / (1 << 30),
-                     device.is_gpu() ? "the GPU" : "this machine", available / (1 << 30), advice);
+  return fmt::format("in {} process the run needs {:.1f} GiB, but {} has {:.1f} GiB; {}", ranks == 1 ? "one" : "each",
+                     needed / (1 << 30), device.is_gpu() ? "the GPU" : "this machine", available / (1 << 30), advice);
 }
 
 json memory_json(const TrainContext& context, const DataShape& data) {

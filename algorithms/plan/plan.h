@@ -63,6 +63,8 @@ nlohmann::json memory_json(const TrainContext& context, const DataShape& data);
 nlohmann::json plan_memory(const Settings& settings, const DataShape& data, const DeviceProperties& device);
 
 /// Returns which settings to change if the `memory` from plan_memory() exceeds that of the GPU or the host, or else "".
-std::string memory_warning(const Settings& settings, const nlohmann::json& memory, const DeviceProperties& device);
+/// Assumes that the `ranks` need equal shares of it.
+std::string memory_warning(const Settings& settings, const nlohmann::json& memory, const DeviceProperties& device,
+                           int ranks = 1);
 
 }  // namespace agon

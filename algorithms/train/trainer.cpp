@@ -29,13 +29,14 @@ namespace agon {
 
 namespace {
 
-/// Returns complete_settings(). Warns if what it chooses for one process does not fit in memory.
+/// Returns complete_settings(). Warns if what it chooses  does not fit in memory.
 Settings choose_settings(const Settings& open, const DataSource& data, Communicator& processes) {
   const DataShape shape = shape_of(data);
   const Settings settings = complete_settings(open, shape, processes);
-  if (!needs_auto_config(open) || processes.size() > 1) return settings;
+  if (!needs_auto_config(open) || processes.rank() > 0) return settings;
   const DeviceProperties device = open_device(config_of(settings).run.device, 1)->properties();
-  if (const std::string warning = memory_warning(settings, plan_memory(settings, shape, device), device);
+  if (const std::string warning =
+          memory_warning(settings, plan_memory(settings, shape, device), device, processes.size());
       !warning.empty())
     log_warning("warning: {}", warning);
   return settings;

@@ -31,6 +31,18 @@ void check_partition(const Dataset& data, const Partition& partition,
   }
 }
 
+/// Uploads some `rows` of `values` [N, count], which may be empty.
+template <class T>
+Buffer<T> upload_rows(const std::shared_ptr<Device>& device, const std::vector<T>& values, int64_t count,
+                      const std::vector<int32_t>& rows) {
+  if (values.empty()) return {};
+  std::vector<T> selected;
+  for (const int32_t row : rows) std::copy_n(values.begin() + row * count, count, std::back_inserter(selected));
+  Buffer<T> buffer(device, std::ssize(selected));
+  buffer.set(selected);
+  return buffer;
+}
+
 }  // namespace
 
 std::vector<int64_t> sizes_of(const std::vector<std::vector<int64_t>>& class_counts) {
@@ -48,12 +60,17 @@ Shards::Shards(std::shared_ptr<Device> device, const Dataset& data, const Partit
       sizes_(sizes_of(class_counts)),
       class_counts_(std::move(class_counts)) {
   check_partition(data, partition, class_counts_);
+  std::vector<bool> is_kept(data.count(), device_->reads_host_memory());
+  for (const std::vector<int32_t>& shard : partition.shards)
+    for (const int32_t index : shard) is_kept[index] = true;
+  for (int32_t index = 0; index < data.count(); ++index)
+    if (is_kept[index]) kept_.push_back(index);
   samples_ = resident(data_, 0, sample_.channels);
-  if (!data.labels().empty()) {
-    labels_ = Buffer<int32_t>(device_, data.count());
-    labels_.set(data.labels());
-  }
-  upload_indices(partition);
+  labels_ = upload_rows(device_, data.labels(), 1, kept_);
+  Partition renumbered = partition;
+  for (std::vector<int32_t>& shard : renumbered.shards)
+    for (int32_t& index : shard) index = static_cast<int32_t>(std::ranges::lower_bound(kept_, index) - kept_.begin());
+  upload_indices(renumbered);
 }
 
 Shards::Resident Shards::resident(const Dataset& data, int64_t first_channel, int64_t channels) const {
@@ -61,15 +78,27 @@ Shards::Resident Shards::resident(const Dataset& data, int64_t first_channel, in
   Resident result{.shape = {sample_.height, sample_.width, channels}, .storage = std::make_shared<Dataset>(data)};
   const auto place = [&]<class T>(const T* values, Buffer<T>& buffer) -> const T* {
     if (!values) return nullptr;
-    if (channels != data.channels()) {
-      const auto part = std::make_shared<SampleBuffer>(data.count() * size * sizeof(T));
-      for (int64_t i = 0; i < data.count(); ++i)
-        std::copy_n(values + i * data.values_per_item() + first_channel * pixels, size, part->as<T>() + i * size);
-      values = part->as<T>();
+    const auto copy_to = [&](T* to) {
+      for (size_t i = 0; i < kept_.size(); ++i)
+        std::copy_n(values + kept_[i] * data.values_per_item() + first_channel * pixels, size, to + i * size);
+      return to;
+    };
+    const size_t bytes = kept_.size() * size * sizeof(T);
+    if (const DeviceProperties gpu = device_->properties();
+        gpu.is_gpu() && !gpu.keeps_dataset(1.0 * kept_.size() * data_.values_per_item() * sizeof(T))) {
+      log_info("{} reads {} MiB of data from the host, because they would take over a quarter of its memory",
+               device_->name(), bytes >> 20);
+      const std::shared_ptr<void> pinned = device_->allocate_pinned(bytes);
+      result.storage = pinned;
+      return copy_to(static_cast<T*>(pinned.get()));
+    }
+    if (channels != data.channels() || std::ssize(kept_) < data.count()) {
+      const auto part = std::make_shared<SampleBuffer>(bytes);
+      values = copy_to(part->as<T>());
       result.storage = part;
     }
     if (device_->reads_host_memory()) return values;
-    buffer = Buffer<T>(device_, data.count() * size);
+    buffer = Buffer<T>(device_, std::ssize(kept_) * size);
     buffer.set(std::span(values, static_cast<size_t>(buffer.size())));
     result.storage.reset();
     return buffer.data();
@@ -82,13 +111,13 @@ Shards::Resident Shards::resident(const Dataset& data, int64_t first_channel, in
 void Shards::split_off(int64_t channels, Resident& to) {
   if (channels == 0) return;
   sample_.channels -= channels;
+  samples_ = {};
   samples_ = resident(data_, 0, sample_.channels);
   to = resident(data_, sample_.channels, channels);
 }
 
 void Shards::set_conditions(int64_t count, const std::vector<float>& values) {
-  conditions_ = {.shape = {1, 1, count}, .point_buffer = Buffer<float>(device_, std::ssize(values))};
-  conditions_.point_buffer.set(values);
+  conditions_ = {.shape = {1, 1, count}, .point_buffer = upload_rows(device_, values, count, kept_)};
   conditions_.points = conditions_.point_buffer.data();
 }
 
@@ -164,7 +193,7 @@ void Shards::sample_features(const RandomKey& key, uint32_t draws, const std::ve
 }
 
 void Shards::sort_by_class(const std::vector<int64_t>& repeats) {
-  const std::vector<int32_t>& labels = data_.labels();
+  const std::vector<int32_t> labels = labels_.host();
   if (labels.empty()) return;  // a dry run, or a server without data
   const std::vector<int32_t> indices = indices_.host();
   const std::vector<int64_t> begin = begin_.host();

@@ -14,7 +14,7 @@ namespace agon {
 std::vector<int64_t> sizes_of(const std::vector<std::vector<int64_t>>& class_counts);
 
 /// Holds a partitioned dataset on a device and samples batches from it. Images are stored as uint8 and converted to
-/// floats in [-1, 1] when sampled.
+/// floats in [-1, 1] when sampled. A GPU gets only the local shards, and streams large ones from pinned host memory.
 class Shards {
  public:
   /// Uploads `data`. `partition` may have empty shards for remote workers; `class_counts` [workers][classes] covers
@@ -79,7 +79,7 @@ class Shards {
     const float* points = nullptr;
     Buffer<uint8_t> image_buffer;
     Buffer<float> point_buffer;
-    std::shared_ptr<const void> storage;  // for devices that read host memory
+    std::shared_ptr<const void> storage;  // host memory that the device reads
   };
   Resident resident(const Dataset& data, int64_t first_channel, int64_t channels) const;
   void split_off(int64_t channels, Resident& to);
@@ -96,6 +96,7 @@ class Shards {
   Shape sample_;
   std::vector<int64_t> sizes_;
   std::vector<std::vector<int64_t>> class_counts_;  // [workers][classes]
+  std::vector<int32_t> kept_;  // the samples of data_ that the device has, ascending; indices_ index these
   Resident samples_, conditions_, masks_;
   Buffer<int32_t> labels_, indices_;
   Buffer<int64_t> begin_;

@@ -269,6 +269,41 @@ class Iterations {
   std::unique_ptr<Algorithm> algorithm_;
 };
 
+TEST_F(MemoryTest, AGpuHoldsOnlyItsShardsAndStreamsLargeOnes) {
+  constexpr int64_t kCount = 1000, kSide = 512, kBytes = kCount * kSide * kSide;
+  const auto pixels = std::make_shared<std::vector<uint8_t>>(kBytes);
+  DatasetContents contents{.name = "large",
+                           .count = kCount,
+                           .channels = 1,
+                           .height = kSide,
+                           .width = kSide,
+                           .images = pixels->data(),
+                           .storage = pixels};
+  for (int32_t i = 0; i < kCount; ++i) contents.labels.push_back((*pixels)[i * kSide * kSide] = i % 251);
+  const Dataset data(std::move(contents));
+  control().memory = 600 << 20;
+  for (const int32_t own : {100, 900}) {
+    Partition partition;
+    partition.shards.resize(2);
+    for (int32_t i = 0; i < kCount; ++i) partition.shards[i >= own].push_back(i * 7 % kCount);
+    const auto counts = partition.class_counts(data.labels(), data.classes());
+    partition.shards[1].clear();
+    size_t held = 0;
+    const auto batch_on = [&](const std::shared_ptr<Device>& device) {
+      const size_t before = device->memory_bytes();
+      const Shards shards(device, data, partition, counts);
+      held = device->memory_bytes() - before;
+      const TensorBuffer x(device, 1, 3, shards.shape());
+      const LabelBuffer y(device, 1, 3);
+      shards.sample({.seed = 1}, 1, {x, y});
+      return std::pair(to_host(*device, x), to_host<int32_t>(*device, y.view().data, 3));
+    };
+    const auto expected = batch_on(open_device("cpu"));
+    EXPECT_TRUE(batch_on(open_device(kEmulated)) == expected) << own;
+    EXPECT_NEAR(held, own == 100 ? kBytes / 10 : 0, kBytes / 30);
+  }
+}
+
 TEST_F(GraphTest, AnIterationIsOneLaunchWithoutWaitsOrAllocations) {
   struct Row {
     const std::string& base;

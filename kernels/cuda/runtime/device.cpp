@@ -70,6 +70,25 @@ class CudaDevice final : public Device {
     context_.memory().release(memory);
   }
 
+  std::shared_ptr<void> allocate_pinned(size_t bytes) override {
+    flush();
+    void* memory = nullptr;
+    if (cudaHostAlloc(&memory, bytes, cudaHostAllocMapped) != cudaSuccess) {
+      (void)cudaGetLastError();
+      fail(ErrorCode::kRun,
+           "out of memory: cannot pin {} MiB on the host for data that do not fit on {}; shrink them with --size, or "
+           "use more machines",
+           bytes >> 20, name_);
+    }
+    return {memory, [this](void* pinned) {
+              try {
+                synchronize();  // queued operations may still read it
+              } catch (...) {   // as in release()
+              }
+              (void)cudaFreeHost(pinned);
+            }};
+  }
+
   void upload(void* to, const void* from_host, size_t bytes) override {
     flush();
     if (bytes == 0) return;
