@@ -7,12 +7,17 @@
 namespace agon::workspace {
 
 inline constexpr int64_t kBlasBytes = int64_t{32} << 20;  ///< NVIDIA's size for Hopper
-inline constexpr int64_t kMaxBytes = int64_t{256} << 20;  ///< an algorithm that needs more is no candidate
+inline constexpr int64_t kMaxBytes = int64_t{256} << 20;  ///< the limit for copies of operands
 
-/// Returns the bytes of the patches [R, B H' W', Kh Kw Cin] of im2col, or 0 if it cannot compute the convolution.
+/// Returns true if x is its own matrix of patches, so that the convolution is a GEMM.
+inline bool is_pointwise(const ops::Convolution& op) {
+  return op.kernel.area() == 1 && op.stride == 1 && op.pad.height == 0 && op.pad.width == 0 && op.groups == 1;
+}
+
+/// Returns the bytes of the patches [R, B H' W', Kh Kw Cin] of im2col, or 0 if it needs or allows none.
 inline int64_t im2col_bytes(const ops::Convolution& op) {
   const int64_t bytes = 4 * op.replicas * op.batch * op.out_height * op.out_width * op.kernel.area() * op.in_channels;
-  return op.groups == 1 && bytes <= kMaxBytes ? bytes : 0;
+  return op.groups == 1 && !is_pointwise(op) && bytes <= kMaxBytes ? bytes : 0;
 }
 
 /// Returns the bytes of x and y with the replicas as groups of channels, or 0 if they cannot be computed that way.

@@ -464,6 +464,22 @@ TEST_F(GraphTest, PerWorkerGraphsStayCached) {
   EXPECT_EQ(after.graph_launches - before.graph_launches, 4 * 40);
 }
 
+TEST_F(GraphTest, ChangingScalarsDoNotHoardGraphs) {
+  const auto device = open_device(kEmulated);
+  const Buffer<float> x(device, 1);
+  const auto run_twice = [&](int value) {
+    for (int pass = 0; pass < 2; ++pass, device->flush())
+      for (int node = 0; node < 1000; ++node) device->run(ops::Fill{1, 1, {x.data(), 0}, static_cast<float>(value)});
+  };
+  control().computes = false;
+  for (int value = 0; value < 100; ++value) run_twice(value);
+  EXPECT_EQ(control().graph_launches, 100);
+  EXPECT_NEAR(control().peak_memory, 360e6, 30e6) << "all graphs would take 1 GB";
+  control().used_by_others = control().memory - 1;
+  run_twice(-1);
+  EXPECT_EQ(control().graph_launches, 100) << "without memory for a graph, launches are eager";
+}
+
 TEST_F(GraphTest, FallsBackToEagerLaunches) {
   const Settings settings = emulated(kRing, {});
   Iterations captured(settings);
@@ -664,6 +680,47 @@ void gemm_once(const ScratchFolder& folder) {
   device->run(
       ops::Gemm{.replicas = 1, .m = 40, .n = 20, .k = 30, .a = {a.data(), 0}, .b = {b.data(), 0}, .c = {c.data(), 0}});
   device->synchronize();
+}
+
+/// Returns an output of a convolution of ones, which should be 4 kernel^2.
+float convolve_ones(int64_t kernel) {
+  const auto device = open_device(kEmulated);
+  Buffer<float> x(device, 256), y(device, 256);
+  x.set(std::vector(256, 1.f));
+  device->run(ops::Convolution{ops::Convolution::Direction::kForward,
+                               1,
+                               1,
+                               5,
+                               5,
+                               4,
+                               6 - kernel,
+                               6 - kernel,
+                               4,
+                               {kernel, kernel},
+                               1,
+                               {0, 0},
+                               {x.data(), 0},
+                               {x.data(), 0},
+                               {y.data(), 0}});
+  return y.host()[0];
+}
+
+TEST_F(AutotunerTest, APointwiseConvolutionCopiesNothing) {
+  setenv("AGON_CUDA_ALGO", "im2col!", 1);
+  EXPECT_EQ(convolve_ones(1), 4);
+  const int64_t nodes = std::exchange(control().nodes, 0);
+  EXPECT_EQ(convolve_ones(3), 36);
+  EXPECT_EQ(control().nodes, nodes + 1);
+}
+
+TEST_F(AutotunerTest, CudnnsWorkspaceGrowsWithTheGpu) {
+  setenv("AGON_CUDA_ALGO", "cudnn!", 1);
+  control() = {.memory = size_t{24} << 30, .cudnn_workspace = 1 << 30, .computes = false};
+  EXPECT_NO_THROW(convolve_ones(3));
+  control().used_by_others = size_t{23} << 30;
+  expect_error([] { convolve_ones(3); }, ErrorCode::kRun, {"memory"});
+  control() = {.cudnn_workspace = 1 << 30};
+  expect_error([] { convolve_ones(3); }, ErrorCode::kUsage, {"cannot compute"});
 }
 
 TEST_F(AutotunerTest, TimesOnceAndCachesTheResult) {

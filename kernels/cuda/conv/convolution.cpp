@@ -15,7 +15,7 @@ void launch(Context& context, const ops::Convolution& op) {
   const auto apply_epilogue = [&] { launch(context, epilogue_of(op)); };  // for algorithms without a fused one
   const auto own_kernel = is_depthwise(op) ? convolve_depthwise : convolve_implicit_gemm;
   std::vector<Algo> algos{{"implicit", [&] { own_kernel(context, op); }}};
-  if (workspace::im2col_bytes(op) > 0)
+  if (workspace::is_pointwise(op) || workspace::im2col_bytes(op) > 0)
     algos.push_back({"im2col", [&] {
                        convolve_im2col(context, op);
                        if (op.direction != ops::Convolution::Direction::kInputGrad) apply_epilogue();

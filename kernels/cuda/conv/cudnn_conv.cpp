@@ -260,6 +260,7 @@ cudnnHandle_t create_handle(cudaStream_t stream) {
 
 struct Cudnn::State {
   cudnnHandle_t handle = nullptr;  ///< null if cuDNN is unusable
+  size_t max_workspace = 0;        ///< bytes
   std::map<std::string, std::unique_ptr<CudnnPlan>> plans;
 
   ~State() {
@@ -282,13 +283,16 @@ std::function<void()> Cudnn::prepare(Context& context, const ops::Convolution& o
   if (!state_ && !context.capturing) {
     state_ = std::make_shared<State>();
     state_->handle = create_handle(context.stream());
+    size_t available = 0, total = 0;
+    check(cudaMemGetInfo(&available, &total), "initializing cuDNN");
+    state_->max_workspace = total / 12;  // Deterministic engines for tensor cores need copies of their operands.
   }
   if (!state_ || !state_->handle) return nullptr;
   const ops::Convolution call = grouped ? as_groups(op) : op;
   const std::string shape = shape_of(call);
   auto known = state_->plans.find(shape);
   if (known == state_->plans.end() && !context.capturing)
-    known = state_->plans.emplace(shape, CudnnPlan::make(state_->handle, call, workspace::kMaxBytes)).first;
+    known = state_->plans.emplace(shape, CudnnPlan::make(state_->handle, call, state_->max_workspace)).first;
   if (known == state_->plans.end() || !known->second) return nullptr;
   return [&context, &op, grouped, handle = state_->handle, plan = known->second.get()] {
     (grouped ? convolve_grouped : convolve_cudnn)(context, handle, *plan, op);

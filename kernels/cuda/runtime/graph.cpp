@@ -41,6 +41,7 @@ Graph::Graph(Context& context, const std::function<void()>& queue) : stream_(con
   Capture capture(context);
   queue();
   const cudaGraph_t graph = capture.end();
+  (void)cudaGraphGetNodes(graph, nullptr, &nodes_);
   const cudaError_t error = cudaGraphInstantiate(&executable_, graph, 0);
   (void)cudaGraphDestroy(graph);
   check(error, "instantiating a graph");

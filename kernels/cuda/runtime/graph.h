@@ -23,9 +23,12 @@ class Graph {
 
   /// Queues one replay.
   void launch() const;
+  /// Returns the number of nodes, each of which takes device memory.
+  size_t nodes() const { return nodes_; }
 
  private:
   cudaStream_t stream_;
+  size_t nodes_ = 0;
   cudaGraphExec_t executable_ = nullptr;
 };
 

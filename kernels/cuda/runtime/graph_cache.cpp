@@ -14,8 +14,9 @@
 namespace agon::cuda {
 namespace {
 
-constexpr size_t kMaxEntries = 512;  // asynchronous MD-GAN needs three lists per worker
-constexpr size_t kMinPrefix = 8;     // shortest common prefix worth its own graph launch
+constexpr size_t kMaxEntries = 512;    // asynchronous MD-GAN needs three lists per worker
+constexpr size_t kMaxNodes = 1 << 15;  // beside the latest graph; NVIDIA estimates 10 KB for each
+constexpr size_t kMinPrefix = 8;       // shortest common prefix worth its own graph launch
 
 bool mixes(const Operation& operation) {
   return std::holds_alternative<ops::Mix>(operation) || std::holds_alternative<ops::Select>(operation) ||
@@ -126,6 +127,9 @@ void GraphCache::launch(const std::vector<Operation>& operations) {
 }
 
 void GraphCache::capture(Entry& entry) {
+  size_t nodes = 0;
+  for (auto next = entries_.begin(); next != entries_.end();)
+    if (const Iterator old = next++; old->graph && (nodes += old->graph->nodes()) > kMaxNodes) evict(old);
   const std::vector<DeviceMixing> matrices = upload_matrices(entry.operations, entry.matrices);
   try {
     entry.graph.emplace(context_, [&] { launch_all(context_, entry.operations, matrices); });

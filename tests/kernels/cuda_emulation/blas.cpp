@@ -1,6 +1,7 @@
 // Emulates cuBLAS with loops over column-major matrices.
 #include <vector>
 
+#include "control.h"
 #include "cublas_v2.h"
 #include "tf32.h"
 
@@ -59,7 +60,8 @@ cublasStatus_t cublasGemmStridedBatchedEx(cublasHandle_t handle, cublasOperation
       c_type != CUDA_R_32F)
     return CUBLAS_STATUS_INVALID_VALUE;
   const bool tf32 = compute == CUBLAS_COMPUTE_32F_FAST_TF32;
-  const float scale = *static_cast<const float*>(alpha), keep = *static_cast<const float*>(beta);
+  const float scale = *static_cast<const float*>(alpha) * cuda_emulation_control()->blas_factor,
+              keep = *static_cast<const float*>(beta);
   const cudaError_t error = cuda_emulation::enqueue(handle->stream, [=] {
     std::vector<float> left(static_cast<size_t>(m) * static_cast<size_t>(k)), column(static_cast<size_t>(m));
     for (int64_t r = 0; r < batch; ++r) {

@@ -25,6 +25,10 @@ struct Control {
   int nccl_version = 22809;           ///< calls that this version lacks abort the process
   int cudnn_cuda_version = 13000;     ///< CUDA version that cuDNN was built for
   bool cudnn_accepts_tensors = true;  ///< false makes cuDNN reject every tensor descriptor
+  size_t cudnn_workspace = 0;         ///< bytes that cuDNN needs; 0: those of x, and at least 4 KiB
+  float cudnn_factor = 1;             ///< multiplies cuDNN's results
+  float blas_factor = 1;              ///< multiplies cuBLAS's results
+  int64_t nccl_corrupts_after = -1;   ///< messages until one arrives with a wrong byte; -1 means never
   bool captures_succeed = true;       ///< false invalidates every graph capture
   bool event_queries_return = true;   ///< false: cudaEventQuery() hangs
   bool nccl_connects = true;          ///< false: ncclCommInitRankConfig() never completes

@@ -1,5 +1,7 @@
 // Emulates cuDNN's channels-last convolutions with loops. Overwrites the workspace with NaN, as a real call may.
+#include <array>
 #include <cstring>
+#include <vector>
 
 #include "control.h"
 #include "cudnn.h"
@@ -23,8 +25,6 @@ struct cudnnConvolutionStruct {
 
 namespace {
 
-constexpr size_t kSpace = 4096;  // every algorithm needs this much, although the heuristics report 0
-
 /// Calls use(x index, w index, y index) for every multiplication of a convolution.
 template <class Use>
 void each_product(const cudnnTensorStruct& x, const cudnnFilterStruct& w, const cudnnTensorStruct& y,
@@ -44,6 +44,12 @@ void each_product(const cudnnTensorStruct& x, const cudnnFilterStruct& w, const 
 }
 
 int64_t size(const cudnnTensorStruct& t) { return int64_t{t.n} * t.c * t.h * t.w; }
+
+/// Returns the workspace that every algorithm needs, although the heuristics report 0.
+size_t workspace_of(const cudnnTensorStruct& x) {
+  const size_t bytes = cuda_emulation_control()->cudnn_workspace;
+  return bytes > 0 ? bytes : std::max<size_t>(4096, size(x) * sizeof(float));
+}
 
 bool fits(const cudnnTensorStruct& x, const cudnnFilterStruct& w, const cudnnTensorStruct& y,
           const cudnnConvolutionStruct& s) {
@@ -65,15 +71,27 @@ cudnnStatus_t offer(bool fitting, cudnnMathType_t math, int asked, int* count, P
   return CUDNN_STATUS_SUCCESS;
 }
 
-template <class Work>
-cudnnStatus_t enqueue(cudnnHandle_t handle, const cudnnConvolutionStruct& s, bool deterministic, void* space,
-                      size_t bytes, Work work) {
-  if (!deterministic || s.math == CUDNN_TENSOR_OP_MATH_ALLOW_CONVERSION || !space || bytes < kSpace)
+/// Queues operands[output] = alpha (the convolution of the other two) + beta operands[output]. They are x, w and y.
+cudnnStatus_t enqueue(cudnnHandle_t handle, cudnnTensorStruct x, cudnnFilterStruct w, cudnnTensorStruct y,
+                      cudnnConvolutionStruct s, std::array<const void*, 3> operands, int output, const void* alpha,
+                      const void* beta, void* space, size_t bytes) {
+  if (s.math == CUDNN_TENSOR_OP_MATH_ALLOW_CONVERSION || !space || bytes < workspace_of(x))
     return CUDNN_STATUS_BAD_PARAM;
+  for (const void* address : {operands[0], operands[1], operands[2], static_cast<const void*>(space)})
+    if (reinterpret_cast<uintptr_t>(address) % 16 != 0) return CUDNN_STATUS_BAD_PARAM;
   ++cuda_emulation_control()->cudnn_calls;
+  const float scale = *static_cast<const float*>(alpha) * cuda_emulation_control()->cudnn_factor,
+              keep = *static_cast<const float*>(beta);
   const cudaError_t error = cuda_emulation::enqueue(handle->stream, [=] {
-    std::memset(space, 0xff, kSpace);
-    work();
+    std::memset(space, 0xff, bytes);
+    const auto at = [&](int i) { return static_cast<float*>(const_cast<void*>(operands[i])); };
+    std::vector<float> sums(std::array{size(x), int64_t{w.k} * w.c * w.h * w.w, size(y)}[output]);
+    each_product(x, w, y, s, [&](int64_t i, int64_t j, int64_t k) {
+      if (output == 0) sums[i] += s(at(2)[k]) * s(at(1)[j]);
+      if (output == 1) sums[j] += s(at(0)[i]) * s(at(2)[k]);
+      if (output == 2) sums[k] += s(at(0)[i]) * s(at(1)[j]);
+    });
+    for (size_t i = 0; i < sums.size(); ++i) at(output)[i] = scale * sums[i] + (keep == 0 ? 0 : keep * at(output)[i]);
   });
   return error == cudaSuccess ? CUDNN_STATUS_SUCCESS : CUDNN_STATUS_BAD_PARAM;
 }
@@ -165,60 +183,45 @@ cudnnStatus_t cudnnGetConvolutionBackwardFilterAlgorithm_v7(cudnnHandle_t, cudnn
                CUDNN_CONVOLUTION_BWD_FILTER_ALGO_1);
 }
 
-cudnnStatus_t cudnnGetConvolutionForwardWorkspaceSize(cudnnHandle_t, cudnnTensorDescriptor_t, cudnnFilterDescriptor_t,
+cudnnStatus_t cudnnGetConvolutionForwardWorkspaceSize(cudnnHandle_t, cudnnTensorDescriptor_t x, cudnnFilterDescriptor_t,
                                                       cudnnConvolutionDescriptor_t, cudnnTensorDescriptor_t,
                                                       cudnnConvolutionFwdAlgo_t, size_t* bytes) {
-  return *bytes = kSpace, CUDNN_STATUS_SUCCESS;
+  return *bytes = workspace_of(*x), CUDNN_STATUS_SUCCESS;
 }
 cudnnStatus_t cudnnGetConvolutionBackwardDataWorkspaceSize(cudnnHandle_t, cudnnFilterDescriptor_t,
                                                            cudnnTensorDescriptor_t, cudnnConvolutionDescriptor_t,
-                                                           cudnnTensorDescriptor_t, cudnnConvolutionBwdDataAlgo_t,
+                                                           cudnnTensorDescriptor_t x, cudnnConvolutionBwdDataAlgo_t,
                                                            size_t* bytes) {
-  return *bytes = kSpace, CUDNN_STATUS_SUCCESS;
+  return *bytes = workspace_of(*x), CUDNN_STATUS_SUCCESS;
 }
-cudnnStatus_t cudnnGetConvolutionBackwardFilterWorkspaceSize(cudnnHandle_t, cudnnTensorDescriptor_t,
+cudnnStatus_t cudnnGetConvolutionBackwardFilterWorkspaceSize(cudnnHandle_t, cudnnTensorDescriptor_t x,
                                                              cudnnTensorDescriptor_t, cudnnConvolutionDescriptor_t,
                                                              cudnnFilterDescriptor_t, cudnnConvolutionBwdFilterAlgo_t,
                                                              size_t* bytes) {
-  return *bytes = kSpace, CUDNN_STATUS_SUCCESS;
+  return *bytes = workspace_of(*x), CUDNN_STATUS_SUCCESS;
 }
 
-cudnnStatus_t cudnnConvolutionForward(cudnnHandle_t handle, const void*, cudnnTensorDescriptor_t x_shape, const void* x,
-                                      cudnnFilterDescriptor_t w_shape, const void* w, cudnnConvolutionDescriptor_t s,
-                                      cudnnConvolutionFwdAlgo_t, void* space, size_t bytes, const void*,
-                                      cudnnTensorDescriptor_t y_shape, void* y) {
-  return enqueue(handle, *s, true, space, bytes, [=, xs = *x_shape, ws = *w_shape, ys = *y_shape, s = *s] {
-    auto *px = static_cast<const float*>(x), *pw = static_cast<const float*>(w);
-    auto* to = static_cast<float*>(y);
-    std::fill_n(to, size(ys), 0.f);
-    each_product(xs, ws, ys, s, [=](int64_t i, int64_t j, int64_t k) { to[k] += s(px[i]) * s(pw[j]); });
-  });
+cudnnStatus_t cudnnConvolutionForward(cudnnHandle_t handle, const void* alpha, cudnnTensorDescriptor_t x_shape,
+                                      const void* x, cudnnFilterDescriptor_t w_shape, const void* w,
+                                      cudnnConvolutionDescriptor_t s, cudnnConvolutionFwdAlgo_t, void* space,
+                                      size_t bytes, const void* beta, cudnnTensorDescriptor_t y_shape, void* y) {
+  return enqueue(handle, *x_shape, *w_shape, *y_shape, *s, {x, w, y}, 2, alpha, beta, space, bytes);
 }
-cudnnStatus_t cudnnConvolutionBackwardData(cudnnHandle_t handle, const void*, cudnnFilterDescriptor_t w_shape,
+cudnnStatus_t cudnnConvolutionBackwardData(cudnnHandle_t handle, const void* alpha, cudnnFilterDescriptor_t w_shape,
                                            const void* w, cudnnTensorDescriptor_t dy_shape, const void* dy,
                                            cudnnConvolutionDescriptor_t s, cudnnConvolutionBwdDataAlgo_t algorithm,
-                                           void* space, size_t bytes, const void*, cudnnTensorDescriptor_t dx_shape,
-                                           void* dx) {
-  const bool deterministic = algorithm == CUDNN_CONVOLUTION_BWD_DATA_ALGO_1;
-  return enqueue(handle, *s, deterministic, space, bytes, [=, xs = *dx_shape, ws = *w_shape, ys = *dy_shape, s = *s] {
-    auto *py = static_cast<const float*>(dy), *pw = static_cast<const float*>(w);
-    auto* to = static_cast<float*>(dx);
-    std::fill_n(to, size(xs), 0.f);
-    each_product(xs, ws, ys, s, [=](int64_t i, int64_t j, int64_t k) { to[i] += s(py[k]) * s(pw[j]); });
-  });
+                                           void* space, size_t bytes, const void* beta,
+                                           cudnnTensorDescriptor_t dx_shape, void* dx) {
+  if (algorithm != CUDNN_CONVOLUTION_BWD_DATA_ALGO_1) return CUDNN_STATUS_BAD_PARAM;
+  return enqueue(handle, *dx_shape, *w_shape, *dy_shape, *s, {dx, w, dy}, 0, alpha, beta, space, bytes);
 }
-cudnnStatus_t cudnnConvolutionBackwardFilter(cudnnHandle_t handle, const void*, cudnnTensorDescriptor_t x_shape,
+cudnnStatus_t cudnnConvolutionBackwardFilter(cudnnHandle_t handle, const void* alpha, cudnnTensorDescriptor_t x_shape,
                                              const void* x, cudnnTensorDescriptor_t dy_shape, const void* dy,
                                              cudnnConvolutionDescriptor_t s, cudnnConvolutionBwdFilterAlgo_t algorithm,
-                                             void* space, size_t bytes, const void*, cudnnFilterDescriptor_t dw_shape,
-                                             void* dw) {
-  const bool deterministic = algorithm == CUDNN_CONVOLUTION_BWD_FILTER_ALGO_1;
-  return enqueue(handle, *s, deterministic, space, bytes, [=, xs = *x_shape, ws = *dw_shape, ys = *dy_shape, s = *s] {
-    auto *px = static_cast<const float*>(x), *py = static_cast<const float*>(dy);
-    auto* to = static_cast<float*>(dw);
-    std::fill_n(to, int64_t{ws.k} * ws.c * ws.h * ws.w, 0.f);
-    each_product(xs, ws, ys, s, [=](int64_t i, int64_t j, int64_t k) { to[j] += s(px[i]) * s(py[k]); });
-  });
+                                             void* space, size_t bytes, const void* beta,
+                                             cudnnFilterDescriptor_t dw_shape, void* dw) {
+  if (algorithm != CUDNN_CONVOLUTION_BWD_FILTER_ALGO_1) return CUDNN_STATUS_BAD_PARAM;
+  return enqueue(handle, *x_shape, *dw_shape, *dy_shape, *s, {x, dw, dy}, 1, alpha, beta, space, bytes);
 }
 
 }  // extern "C"

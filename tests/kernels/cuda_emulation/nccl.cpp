@@ -100,6 +100,7 @@ bool poll(Link& link, Transfer& transfer) {
     return false;
   }
   file.read(data, bytes);
+  if (bytes > 0 && cuda_emulation_control()->nccl_corrupts_after-- == 0) data[bytes - 1] ^= 1;
   fs::remove(transfer.file);
   return true;
 }

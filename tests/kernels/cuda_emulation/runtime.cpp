@@ -34,6 +34,7 @@ struct CUgraph_st {
 };
 struct CUgraphExec_st {
   std::shared_ptr<const std::vector<Work>> nodes;
+  int device;
 };
 struct CUstream_st {
   struct Item {
@@ -88,6 +89,7 @@ Control& control() {
 }
 
 constexpr size_t kMaxSmall = 1 << 20;  // bytes that are copied or cleared even if kernels do not compute
+constexpr size_t kNodeBytes = 10'000;  // of a graph; NVIDIA's estimate in CCCL #3768
 constexpr size_t kGuard = 256;
 constexpr unsigned char kGuardByte = 0xA5;
 
@@ -108,8 +110,15 @@ class Memory {
     if (key_ < 0 && is_mapped != std::exchange(is_mapped_, is_mapped))
       mprotect(base_, mapped_, is_mapped ? PROT_READ | PROT_WRITE : PROT_NONE);
   }
+  /// Counts `bytes` as used, or returns false if they do not fit.
+  bool reserve(size_t bytes) {
+    if (used_ + control().used_by_others + bytes > control().memory) return false;
+    control().peak_memory = std::max(control().peak_memory, used_ += bytes);
+    return true;
+  }
+  void unreserve(size_t bytes) { used_ -= bytes; }
   void* allocate(size_t bytes) {
-    if (used_ + control().used_by_others + bytes > control().memory) return nullptr;
+    if (!reserve(bytes)) return nullptr;
     const size_t size = (bytes + kGuard - 1) / kGuard * kGuard + kGuard;
     const bool was = accessible_;
     open(true);
@@ -127,8 +136,6 @@ class Memory {
     if (bytes <= kLarge && control().computes) std::memset(base_ + offset, 0xff, bytes);  // NaN as a float
     std::memset(base_ + offset + bytes, kGuardByte, size - bytes);
     blocks_[offset] = {bytes, size};
-    used_ += bytes;
-    control().peak_memory = std::max(control().peak_memory, used_);
     open(was);
     return base_ + offset;
   }
@@ -551,7 +558,8 @@ cudaError_t cudaEventElapsedTime(float* milliseconds, cudaEvent_t start, cudaEve
 cudaError_t cudaGraphInstantiate(cudaGraphExec_t* executable, cudaGraph_t graph, unsigned long long) {
   ENTER();
   control().largest_graph = std::max(control().largest_graph, graph->nodes.size());
-  *executable = new CUgraphExec_st{std::make_shared<const std::vector<Work>>(graph->nodes)};
+  if (!memory(current_device).reserve(kNodeBytes * graph->nodes.size())) return cudaErrorMemoryAllocation;
+  *executable = new CUgraphExec_st{std::make_shared<const std::vector<Work>>(graph->nodes), current_device};
   return cudaSuccess;
 }
 cudaError_t cudaGraphLaunch(cudaGraphExec_t executable, cudaStream_t stream) {
@@ -563,11 +571,17 @@ cudaError_t cudaGraphLaunch(cudaGraphExec_t executable, cudaStream_t stream) {
     for (const Work& node : *nodes) node();
   });
 }
+cudaError_t cudaGraphGetNodes(cudaGraph_t graph, void*, size_t* count) {
+  *count = graph->nodes.size();
+  return cudaSuccess;
+}
 cudaError_t cudaGraphDestroy(cudaGraph_t graph) {
   delete graph;
   return cudaSuccess;
 }
 cudaError_t cudaGraphExecDestroy(cudaGraphExec_t executable) {
+  LOCK();
+  memory(executable->device).unreserve(kNodeBytes * executable->nodes->size());
   delete executable;
   return cudaSuccess;
 }
