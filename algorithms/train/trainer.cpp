@@ -4,6 +4,7 @@
 #include <cmath>
 #include <nlohmann/json.hpp>
 #include <optional>
+#include <set>
 #include <utility>
 #include <vector>
 
@@ -23,6 +24,7 @@
 #include "datasets/held_out.h"
 #include "engine/comm/transport.h"
 #include "engine/diverged.h"
+#include "engine/nn/graph/self_check.h"
 #include "kernels/runtime/log.h"
 
 namespace agon {
@@ -83,6 +85,9 @@ struct Trainer::Impl {
         progress(context, *algorithm, observers, iterations),
         pretrained(context) {
     if (data.test && !data.sites) check_alike(data.train, data.train.name(), *data.test, data.test->name());
+    std::set<const Network*> checked;
+    for (const auto& [name, model] : context.state().models())
+      if (!rolls_back && model->capacity() > 0 && checked.insert(&model->network()).second) self_check(*model);
     check_fingerprints_agree(processes(), fingerprint);
     // Sites in other processes have their settings from the server, which keeps its own keys to itself.
     if (!data.sites || !context.config().data.sites.empty()) check_settings_agree(processes(), settings);

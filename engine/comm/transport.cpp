@@ -4,6 +4,7 @@
 #include <algorithm>
 
 #include "engine/comm/relay.h"
+#include "kernels/runtime/cache_folder.h"
 #include "kernels/runtime/log.h"
 #include "kernels/runtime/plugin.h"
 
@@ -90,6 +91,53 @@ std::map<int, NcclStatus> all_gather_statuses(Communicator& processes, const Ncc
   return statuses;
 }
 
+/// Passes a pattern through each collective, and between all pairs of ranks. Throws Error(kRun) on all if one changes
+/// it.
+void check_collectives(Transport& transport) {
+  constexpr int64_t kPart = 1 << 14;
+  Communicator& processes = transport.processes();
+  const std::vector<int> ranks = connected_ranks(processes);
+  const int64_t n = std::ssize(ranks), own = std::ranges::find(ranks, processes.rank()) - ranks.begin();
+  Buffer<float> buffer(transport.device(), n * kPart);
+  const auto part = [&](int64_t p) { return reinterpret_cast<std::byte*>(buffer.data() + p * kPart); };
+  const auto pattern = [](int64_t rank, int64_t i) { return static_cast<float>(rank * 17 + i % 1021); };
+  const auto check = [&](const char* name, const auto& transfer, const auto& expected) {
+    std::vector<float> values(buffer.size());
+    for (int64_t i = 0; i < buffer.size(); ++i) values[i] = pattern(own, i);
+    buffer.set(values);
+    transfer();
+    for (int64_t i = 0; i < buffer.size(); ++i) values[i] = expected(i);
+    const bool is_wrong = buffer.host() != values;
+    transport.check_failures();
+    if (processes.all_reduce_max(is_wrong))
+      fail(ErrorCode::kRun,
+           "self-check failed: NCCL's {} delivered wrong data to {} rank. Try NCCL_P2P_DISABLE=1, or --set "
+           "world.transport=host, and check the machine with nccl-tests",
+           name, is_wrong ? "this" : "another");
+  };
+  std::vector<size_t> bytes(processes.size());
+  std::vector<P2POp> pairs;
+  for (int64_t from = 0; from < n; ++from) {
+    bytes[ranks[from]] = kPart * sizeof(float);
+    for (const int to : ranks)
+      if (to != ranks[from]) pairs.push_back({ranks[from], part(from), to, part(from), kPart * sizeof(float)});
+  }
+  check(
+      "scatter", [&] { transport.scatter(part(0), bytes); },
+      [&](int64_t i) { return i < kPart ? pattern(0, own * kPart + i) : pattern(own, i); });
+  check(
+      "gather", [&] { transport.gather(part(0), bytes); },
+      [&](int64_t i) { return own == 0 ? pattern(i / kPart, i % kPart) : pattern(own, i); });
+  check(
+      "exchange", [&] { transport.batch_send_recv(pairs); }, [&](int64_t i) { return pattern(i / kPart, i); });
+  check(
+      "broadcast", [&] { transport.broadcast(part(0), buffer.size() * sizeof(float)); },
+      [&](int64_t i) { return pattern(0, i); });
+  check(
+      "all-reduce", [&] { transport.all_reduce(buffer.data(), buffer.size()); },
+      [&](int64_t i) { return (pattern(0, i) + pattern(n - 1, i)) / 2 * static_cast<float>(n); });
+}
+
 }  // namespace
 
 void Transport::scatter(std::byte* buffer, std::span<const size_t> bytes) {
@@ -134,7 +182,11 @@ std::shared_ptr<Transport> open_transport(const std::string& kind, std::shared_p
     }
   }
   const std::string obstacle = nccl_obstacle(all_gather_statuses(*processes, own));
-  if (obstacle.empty() && processes->size() > 1) return plugin->open(device, processes, *queue, timeout);
+  if (obstacle.empty() && processes->size() > 1) {
+    const std::shared_ptr<Transport> nccl = plugin->open(device, processes, *queue, timeout);
+    if (processes->all_reduce_max(is_self_check_enabled())) check_collectives(*nccl);
+    return nccl;
+  }
   if (!obstacle.empty() && kind == "nccl")
     fail(ErrorCode::kUsage, "world.transport is \"nccl\", but {}; to do without NCCL, set it to \"host\"", obstacle);
   if (!obstacle.empty() && queue && processes->rank() == 0)

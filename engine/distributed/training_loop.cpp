@@ -5,6 +5,7 @@
 #include "engine/distributed/replicas.h"
 #include "engine/io/checksum.h"
 #include "engine/nn/graph/gradcheck.h"
+#include "engine/nn/graph/self_check.h"
 #include "engine/nn/optim/ema.h"
 #include "engine/text.h"
 
@@ -187,6 +188,7 @@ Model TrainingLoop::add_model(std::shared_ptr<const Network> network, ModelOptio
   const Model& model =
       models.emplace_back(tape(place).shared_from_this(),
                           world.state().add_model(name, network, options, place, world.membership().local_workers()));
+  self_check(model.batched());
   model.impl().number = std::ssize(models) - 1;
   world.state().add("mode of the " + name, model.impl().training);
   return model;

@@ -53,19 +53,18 @@ std::string shape_of(const ops::Gemm& op) {
          (op.precision == Precision::kTf32 ? "tf32" : "fp32") + (op.accumulate ? " added" : "");
 }
 
+std::vector<Algo> gemm_algos(Context& context, const ops::Gemm& op) {
+  return {{"cublas",
+           [&] {
+             blas_gemm(context, op);
+             launch(context, ops::BiasActivation{op.replicas, op.m, op.n, op.c, op.epilogue});
+           }},
+          {"tiles", [&] { gemm_tiles(context, op); }}};
+}
+
 }  // namespace
 
-void launch(Context& context, const ops::Gemm& op) {
-  const bool may_autotune = !context.capturing && !op.accumulate;  // timing would accumulate repeatedly
-  context.autotuner().run(shape_of(op),
-                          {{"cublas",
-                            [&] {
-                              blas_gemm(context, op);
-                              launch(context, ops::BiasActivation{op.replicas, op.m, op.n, op.c, op.epilogue});
-                            }},
-                           {"tiles", [&] { gemm_tiles(context, op); }}},
-                          context, may_autotune);
-}
+void launch(Context& context, const ops::Gemm& op) { context.autotuner().run(shape_of(op), op, gemm_algos, context); }
 
 void launch(Context& context, const ops::BatchedGemm& op) {
   if (op.batch == 0) return;

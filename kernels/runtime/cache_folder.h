@@ -13,6 +13,9 @@ inline std::string env_var(const char* name) {
   return value ? value : "";
 }
 
+/// Returns false if AGON_SELF_CHECK=0 turns off the checks of a GPU's results.
+inline bool is_self_check_enabled() { return env_var("AGON_SELF_CHECK") != "0"; }
+
 /// Returns the cache folder: $AGON_CACHE, $XDG_CACHE_HOME/agon or ~/.cache/agon. Returns "" if none is defined.
 inline std::string cache_folder() {
   if (const std::string configured = env_var("AGON_CACHE"); !configured.empty()) return configured;

@@ -46,6 +46,7 @@ class CudaTest : public testing::Test {
     if (control_) *control_ = {};
     unsetenv("AGON_CUDA_GRAPHS");
     unsetenv("AGON_CUDA_ALGO");
+    unsetenv("AGON_SELF_CHECK");
     unsetenv("AGON_CACHE");
   }
 
@@ -732,9 +733,9 @@ TEST_F(AutotunerTest, TimesOnceAndCachesTheResult) {
   const std::string text = read_file(files[0].string());
   EXPECT_EQ(text.rfind("gemm R1 40x20x30 nn fp32 by cublas, tiles\t", 0), 0u) << text;
   EXPECT_EQ(std::count(text.begin(), text.end(), '\n'), 1);
-  const int64_t waits = control().waits;
+  const int64_t captures = control().captures;
   gemm_once(folder);
-  EXPECT_EQ(control().waits, waits + 1) << "nothing was timed again";
+  EXPECT_EQ(control().captures, captures) << "nothing was timed again";
   EXPECT_EQ(read_file(files[0].string()), text);
 }
 
@@ -749,6 +750,38 @@ TEST_F(AutotunerTest, ReportsAlgosThatFailAndKeepsItsChoice) {
   const std::string before = read_file(path);
   gemm_once(folder);
   EXPECT_EQ(read_file(path), before) << "a resumed run must compute as the first did";
+}
+
+TEST_F(AutotunerTest, DropsAWrongAlgoEvenIfItIsCachedOrInTheMajority) {
+  const ScratchFolder folder;
+  gemm_once(folder);  // of zeros
+  control().blas_factor = control().cudnn_factor = 1.02f;
+  gemm_once(folder);
+  EXPECT_EQ(convolve_ones(3), 36);
+  const std::string cache = read_file(std::filesystem::directory_iterator(folder.path())->path().string());
+  for (const char* line : {" by tiles\t", " by implicit\t"}) EXPECT_NE(cache.find(line), std::string::npos) << cache;
+}
+
+TEST_F(CudaTest, TheSelfCheckNamesAWrongLayerAndChangesNothing) {
+  setenv("AGON_CUDA_ALGO", "cublas", 1);
+  const Settings settings = emulated(
+      preset("ring").toml, {"run.iterations=2", "run.evaluate_every=0", "world.workers=2", "algorithm.batch_size=4"});
+  const auto train = [&] {
+    Trainer trainer(settings, data_of(settings));
+    while (trainer.step()) continue;
+    return everything(trainer.context());
+  };
+  const std::vector<float> checked = train();
+  for (const float factor : {1.05f, NAN}) {
+    control().blas_factor = factor;
+    expect_error(train, ErrorCode::kRun,
+                 {"self-check failed", "the output of discriminator.layers[0] (linear)", "AGON_CUDA_ALGO=tiles"});
+    expect_error([] { World(open_device(kEmulated), 1, 1).server_model(sequential("G", {}, {"tanh; linear 2"})); },
+                 ErrorCode::kRun, {"G.layers[1]"});
+  }
+  control().blas_factor = 1;
+  setenv("AGON_SELF_CHECK", "0", 1);
+  EXPECT_EQ(train(), checked);
 }
 
 TEST_F(AutotunerTest, IgnoresCorruptCacheLines) {

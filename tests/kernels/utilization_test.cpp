@@ -75,8 +75,10 @@ class EmulatedGpu : public testing::Test {
     setenv("AGON_CACHE", cache_.path().c_str(), 1);
     unsetenv("AGON_CUDA_ALGO");
     unsetenv("AGON_CUDA_GRAPHS");
+    setenv("AGON_SELF_CHECK", "0", 1);  // This GPU computes nothing.
     play(kH100);
   }
+  void TearDown() override { unsetenv("AGON_SELF_CHECK"); }
   Control& control() { return *control_; }
   void play(const Gpu& gpu) {
     control() = {.multiprocessors = gpu.multiprocessors,

@@ -166,7 +166,7 @@ LayerContext Executor::context(const Network::Node& step) const {
   return c;
 }
 
-void Executor::forward() const {
+void Executor::forward(const std::function<void(const Network::Node&, LayerContext&)>& run) const {
   for (const Network::Node& step : network.steps()) {
     LayerContext c = context(step);
     if (primal) {
@@ -174,7 +174,7 @@ void Executor::forward() const {
       c.primal = &original;
       step.layer->jvp(c);
     } else {
-      step.layer->forward(c);
+      run ? run(step, c) : step.layer->forward(c);
     }
   }
   common.device.annotate({});

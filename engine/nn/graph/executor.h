@@ -52,8 +52,8 @@ struct Executor {
   /// If set, forward() computes a Jacobian-vector product at the inputs of `primal`, which has the same layout.
   const Executor* primal = nullptr;
 
-  /// Runs the forward pass.
-  void forward() const;
+  /// Runs the forward pass. If `run` is given, it must call each step's Layer::forward().
+  void forward(const std::function<void(const Network::Node&, LayerContext&)>& run = {}) const;
   /// Returns an output [R, B, ...] of the network.
   Tensor output(size_t index = 0) const { return value(network.outputs()[index]); }
   /// Returns the buffer [R, B, ...] into which a loss writes d(loss)/d(output).

@@ -8,26 +8,32 @@
 #include "kernels/cuda/conv/implicit_gemm.h"
 
 namespace agon::cuda {
+namespace {
 
-void launch(Context& context, const ops::Convolution& op) {
-  check_output_size(op);
-  if (op.replicas == 0 || op.batch == 0) return;
-  const auto apply_epilogue = [&] { launch(context, epilogue_of(op)); };  // for algorithms without a fused one
+std::vector<Algo> convolution_algos(Context& context, const ops::Convolution& op) {
   const auto own_kernel = is_depthwise(op) ? convolve_depthwise : convolve_implicit_gemm;
-  std::vector<Algo> algos{{"implicit", [&] { own_kernel(context, op); }}};
+  std::vector<Algo> algos{{"implicit", [&, own_kernel] { own_kernel(context, op); }}};
   if (workspace::is_pointwise(op) || workspace::im2col_bytes(op) > 0)
     algos.push_back({"im2col", [&] {
                        convolve_im2col(context, op);
-                       if (op.direction != ops::Convolution::Direction::kInputGrad) apply_epilogue();
+                       if (op.direction != ops::Convolution::Direction::kInputGrad) launch(context, epilogue_of(op));
                      }});
   for (const auto& [name, grouped] : {std::pair{"cudnn", false}, {"cudnn-grouped", true}})
     if (context.autotuner().may_use(name))
       if (const std::function<void()> convolve = context.cudnn().prepare(context, op, grouped))
         algos.push_back({name, [&, convolve] {
                            convolve();
-                           apply_epilogue();
+                           launch(context, epilogue_of(op));
                          }});
-  context.autotuner().run(fmt::format("R{} {}", op.replicas, shape_of(op)), algos, context, !context.capturing);
+  return algos;
+}
+
+}  // namespace
+
+void launch(Context& context, const ops::Convolution& op) {
+  check_output_size(op);
+  if (op.replicas == 0 || op.batch == 0) return;
+  context.autotuner().run(fmt::format("R{} {}", op.replicas, shape_of(op)), op, convolution_algos, context);
 }
 
 }  // namespace agon::cuda

@@ -1,10 +1,10 @@
 // Convolution as im2col followed by a batched cuBLAS GEMM.
 #include "kernels/cuda/conv/im2col.h"
 
+#include "kernels/common/composite.h"
 #include "kernels/common/workspace.h"
 #include "kernels/cuda/blas.h"
 #include "kernels/cuda/epilogue.cuh"
-#include "kernels/common/composite.h"
 
 namespace agon::cuda {
 namespace {
@@ -67,17 +67,19 @@ struct Col2im {
 void convolve_im2col(Context& context, const ops::Convolution& op) {
   const int64_t R = op.replicas, pixels = map_pixels(op), size = pixels * taps(op);
   const bool copies = !workspace::is_pointwise(op);
-  const StridedPtr<float> patches = copies ? StridedPtr<float>{static_cast<float*>(context.scratch(workspace::im2col_bytes(op))), size} : op.x;
+  const StridedPtr<float> patches =
+      copies ? StridedPtr<float>{static_cast<float*>(context.scratch(workspace::im2col_bytes(op))), size} : op.x;
   if (op.direction == Direction::kInputGrad) {
     blas_gemm(context, {R, pixels, taps(op), op.out_channels, false, true, op.y, op.w, patches, false, op.precision});
     if (!copies) return launch(context, epilogue_of(op));
-return launch_each_index(context, R, op.batch * op.height * op.width * op.in_channels,
+    return launch_each_index(context, R, op.batch * op.height * op.width * op.in_channels,
                              Col2im{op, Divisor(op.in_channels), Divisor(op.width), Divisor(op.height),
                                     Divisor(op.stride), patches.data, size, output_of(op)});
   }
-  if (copies) launch_each_index(context, R, size,
-                    Im2col{op, Divisor(op.in_channels), Divisor(op.kernel.width), Divisor(op.kernel.height),
-                           Divisor(op.out_width), Divisor(op.out_height), patches.data, size});
+  if (copies)
+    launch_each_index(context, R, size,
+                      Im2col{op, Divisor(op.in_channels), Divisor(op.kernel.width), Divisor(op.kernel.height),
+                             Divisor(op.out_width), Divisor(op.out_height), patches.data, size});
   if (op.direction == Direction::kForward)
     blas_gemm(context, {R, pixels, op.out_channels, taps(op), false, false, patches, op.w, op.y, false, op.precision});
   else

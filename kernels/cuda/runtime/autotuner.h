@@ -31,10 +31,12 @@ class Autotuner {
   /// Loads the cache file for `device`, a string that identifies the GPU model and cuDNN version.
   explicit Autotuner(const std::string& device);
 
-  /// Runs the best of `algos` for a shape, timing them on first use. There must be at least one, and none may modify
-  /// its inputs. The first is the default and loses only to one that is at least 10% faster. If `may_autotune` is
-  /// false, as it must be during a capture, an unknown shape uses the default.
-  void run(const std::string& shape, const std::vector<Algo>& algos, Context& context, bool may_autotune);
+  /// Runs the best of algos_of(op), for an ops::Gemm or an ops::Convolution. On the first use of a `shape` outside a
+  /// capture, drops those whose results are wrong, with a warning, and times the others. The first is the default, and
+  /// loses only to one that is at least 10% faster. Throws Error(kRun) if all are wrong.
+  template <class Op>
+  void run(const std::string& shape, const Op& op, std::vector<Algo> (*algos_of)(Context&, const Op&),
+           Context& context);
 
   /// Returns false if AGON_CUDA_ALGO rules out this algorithm, so that it need not be prepared.
   bool may_use(const std::string& name) const {
@@ -50,7 +52,8 @@ class Autotuner {
 
   std::string preferred_, path_;
   std::map<std::string, std::string> known_;
-  std::set<std::string> failed_;  // algorithms that have been warned of
+  std::map<std::string, std::set<std::string>> wrong_;  // algorithms, by each shape that was checked
+  std::set<std::string> failed_;                        // algorithms that have been warned of
 };
 
 /// Throws Error(kUsage) if AGON_CUDA_ALGO names no algorithm.
