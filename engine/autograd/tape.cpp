@@ -126,6 +126,7 @@ Value Tape::record(const std::vector<Value>& outputs, TapeEntry entry) {
 void Tape::begin_iteration(int64_t number) {
   while (!nodes_.empty()) (*nodes_.begin())->cut();
   iteration = number;
+  is_in_loop = true;
   draws = changes = 0;
 }
 

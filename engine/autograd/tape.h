@@ -122,10 +122,11 @@ class Tape : public std::enable_shared_from_this<Tape> {
   int64_t participants = 1;  ///< replicas on all ranks
   bool on_server = false;
   bool is_open = true;
-  int64_t iteration = 1;  ///< 0 before a World's loop begins
-  int64_t draws = 0;      ///< of random numbers in this iteration
-  int64_t changes = 0;    ///< of models in this iteration
-  uint64_t history = 0;   ///< hash of what was computed, by which ranks are compared
+  bool is_in_loop = false;  ///< of a World
+  int64_t iteration = 1;    ///< 0 before a World's loop begins
+  int64_t draws = 0;        ///< of random numbers in this iteration
+  int64_t changes = 0;      ///< of models in this iteration
+  uint64_t history = 0;     ///< hash of what was computed, by which ranks are compared
 
  private:
   friend struct TapeNode;

@@ -28,7 +28,7 @@ class WorldTape final : public Tape {
   RandomKey next_key(RandomStream stream) override {
     RandomKey key = on_server ? world_.rng().server_key(stream) : world_.rng().worker_key(stream);
     key.seed += 0x9e3779b97f4a7c15 * static_cast<uint64_t>(draws++);  // RandomKey::draw would allow only 255 passes
-    if (iteration == 0) key.iteration = nullptr;  // Draws before the loop do not depend on a loaded checkpoint.
+    if (!is_in_loop) key.iteration = nullptr;  // Draws outside a loop do not depend on a loaded checkpoint.
     return key;
   }
 
@@ -202,14 +202,23 @@ std::string TrainingLoop::state_version() const {
 
 void TrainingLoop::begin_iteration(int64_t iteration) {
   if (const std::string saved = std::exchange(checkpoint_version, ""); !saved.empty() && saved != state_version())
-    fail(ErrorCode::kUsage, "a model, its mode, a data loader or registered state changed after {}",
-         tapes[0]->iteration > 0
-             ? "save_checkpoint(), which a resumed run would skip; save at the end of an iteration"
-             : "load_checkpoint(), so the run would not continue as it was saved; do that before loading, or in an "
-               "iteration. In training mode, a call changes a model's batch statistics");
+    fail(ErrorCode::kUsage,
+         "a model, its mode, a data loader or registered state changed after save_checkpoint() or after "
+         "load_checkpoint(), so a resumed run would differ; save at the end of an iteration, and change them only "
+         "before loading or within an iteration. In training mode, a call changes a model's batch statistics");
   world.device().flush();
   for (const auto& tape : tapes) tape->begin_iteration(iteration);
   for (const Model& model : models) model.impl().batched.optimizer().follow_schedule(iteration);
+}
+
+void TrainingLoop::end_loop() {
+  world.device().flush();
+  ++loops;
+  for (const auto& tape : tapes) {
+    tape->iteration = world.iteration();
+    tape->is_in_loop = false;
+    tape->draws = loops << 32;
+  }
 }
 
 TrainingLoop& World::loop() const {

@@ -30,6 +30,8 @@ struct TrainingLoop {
   Model add_model(std::shared_ptr<const Network> network, ModelOptions options, Place place);
   /// Ends an iteration, and begins number `iteration`.
   void begin_iteration(int64_t iteration);
+  /// Ends a loop. What is drawn until the next one depends only on the number of loops so far.
+  void end_loop();
   /// Returns a text that changes whenever something does that a checkpoint holds.
   std::string state_version() const;
 
@@ -50,6 +52,7 @@ struct TrainingLoop {
   std::map<std::string, std::string> checkpoints;  ///< the last that was read or written, by folder
   std::string checkpoint_version;                  ///< state_version() at the last save or load in this iteration
   int64_t loaders = 0;                             ///< data loaders so far
+  int64_t loops = 0;                               ///< that have ended
   bool may_resume = false;                         ///< load_checkpoint() was called
   bool has_disagreed = false;
 };

@@ -77,7 +77,10 @@ void World::next_iteration() {
 }
 
 bool World::next_iteration(int64_t last) {
-  if (iteration() >= last) return false;
+  if (iteration() >= last) {
+    if (loop_) loop_->end_loop();
+    return false;
+  }
   if (loop_) loop_->begin_iteration(iteration() + 1);
   rng_.advance();
   accounting_.begin_iteration(iteration());

@@ -173,7 +173,7 @@ TEST(TrainingLoop, MistakesAreErrors) {
   EXPECT_MISTAKE("another World", G(other.randn(4, kPair)));
   EXPECT_MISTAKE("expected a worker_model()", world.exchange(G));
   EXPECT_MISTAKE("equal parts", world.scatter(world.randn(3, kPair)));
-  EXPECT_MISTAKE("{height, width, channels}", G(world.randn(4, {2})));
+  EXPECT_MISTAKE("{height, width, channels}", G(world.randn(4, {1, 2, 1})));
   EXPECT_MISTAKE("expected 1 input(s), got 2", G(z, z));
   EXPECT_MISTAKE("and one-hot labels", C(z));
   EXPECT_MISTAKE("one-hot labels of the C", C(z, world.random_labels(4, 3)));
@@ -345,7 +345,7 @@ TEST(TrainingLoop, NothingChangesBetweenACheckpointAndTheNextIteration) {
       const std::function<void()> changes[] = {[&] { G(k); }, [&] { G.eval(); }, [&] { k = k * 2; }, [&] { ++count; },
                                                [&] { world.state().add("late", count); }};
       changes[change]();
-      EXPECT_MISTAKE(resumes ? "after load_checkpoint()" : "after save_checkpoint()", (void)world.next_iteration(2));
+      EXPECT_MISTAKE("a resumed run would differ", (void)world.next_iteration(2));
     }
   }
 }
