@@ -3,11 +3,69 @@
 #include "algorithms/metrics/extractor.h"
 #include "algorithms/presets/complete_settings.h"
 #include "algorithms/presets/presets.h"
+#include "engine/nn/graph/executor.h"
 #include "engine/nn/graph/model_hub.h"
+#include "engine/nn/graph/self_check.h"
 #include "tests/support/training.h"
 
 namespace agon {
 namespace auto_on_gpu_test {
+
+/// Runs `pass` with each tensor of a layer in memory of its own, between NaNs, and with NaN in what it should
+/// overwrite. Returns false if it has read or written one of those. Within an arena, nothing would notice that.
+bool stays_in_bounds(const BatchedModel& model, const Network::Node& node, LayerContext c,
+                     const std::function<void(LayerContext&)>& pass) {
+  constexpr int64_t kGuard = 256;
+  std::map<float*, Buffer<float>> copies;
+  const auto isolate = [&](float*& data, int64_t count, bool is_input) {
+    if (!data) return;
+    Buffer<float>& copy = copies[data];
+    if (!copy) {
+      copy = Buffer<float>(model.shared_device(), count + 2 * kGuard);
+      copy.set(std::vector<float>(copy.size(), NAN));
+      if (is_input) c.device.copy(copy.data() + kGuard, data, count * sizeof(float));
+    }
+    data = copy.data() + kGuard;
+  };
+  for (Tensor& x : c.inputs) isolate(x.data, x.size_per_replica(), true);
+  for (size_t p = 0; p < c.parameters.size(); ++p) isolate(c.parameters[p].data, node.parameters[p].size(), true);
+  c.x = c.inputs.front();
+  if (c.dy)
+    isolate(c.dy.data, c.dy.size_per_replica(), true);
+  else
+    isolate(c.y.data, c.y.size_per_replica(), false);
+  for (Tensor& dx : c.dinputs) isolate(dx.data, dx.size_per_replica(), false);
+  if (c.dy) c.dx = c.dinputs.front();
+  for (size_t p = 0; p < c.gradients.size(); ++p) isolate(c.gradients[p].data, node.parameters[p].size(), false);
+  pass(c);
+  bool is_clean = true;
+  for (const auto& [data, copy] : copies) {
+    for (int64_t i = 0; const float value : copy.host())
+      is_clean &= std::isnan(value) == (i < kGuard || i >= copy.size() - kGuard), ++i;
+    c.device.copy(data, copy.data() + kGuard, (copy.size() - 2 * kGuard) * sizeof(float));
+  }
+  return is_clean;
+}
+
+/// Returns the layers that do not stay in bounds. `fault` replaces their forward pass.
+std::string layers_out_of_bounds(const BatchedModel& like, const std::function<void(LayerContext&)>& fault = {}) {
+  BatchedModel model(like.shared_device(), like.shared_network(), {});
+  const TensorBuffer x(like.shared_device(), 1, 2, like.network().input());
+  const LabelBuffer labels(like.shared_device(), 1, 2);
+  model.select(randn(model.device(), x, {.seed = 1}), {.labels = labels, .key = {.seed = 1}});
+  std::string layers;
+  model.executor().forward([&](const Network::Node& node, LayerContext& c) {
+    if (!stays_in_bounds(model, node, c, [&](LayerContext& own) { fault ? fault(own) : node.layer->forward(own); }))
+      layers += node.spec.where;
+  });
+  if (fault) return layers;
+  model.executor().backward({}, Grads::kBoth, [&](const Network::Node& node, LayerContext& c) {
+    c.gradients = node.gradient_views(model.gradients(), {0, INT64_MAX});
+    if (!stays_in_bounds(model, node, c, [&](LayerContext& own) { node.layer->backward(own); }))
+      layers += " backward of " + node.spec.where;
+  });
+  return layers;
+}
 
 /// Returns the gradients of the last iteration, by layer and replica.
 std::map<std::string, std::vector<float>> gradients_on(const std::string& device, Settings settings,
@@ -20,6 +78,11 @@ std::map<std::string, std::vector<float>> gradients_on(const std::string& device
     algorithm->run_iteration();
     context.device()->flush();
   }
+  for (const auto& [name, model] : context.state().models())
+    if (device != "cpu" && model->trains()) {
+      self_check(*model);
+      EXPECT_EQ(layers_out_of_bounds(*model), "");
+    }
   std::map<std::string, std::vector<float>> gradients;
   for (const auto& [name, model] : context.state().models())
     for (const BatchedModel::Arena& arena : model->arenas())
@@ -70,6 +133,7 @@ void expect_equal_gradients(const DataSource& data, const std::string& precision
   const Settings settings = auto_config(training::settings_of(preset("auto").toml, overrides), shape_of(data));
   const auto expected = gradients_on("cpu", settings, data), found = gradients_on(gpu(), settings, data);
   ASSERT_GT(expected.size(), 10u);
+  ASSERT_EQ(settings.text("gan.loss") == "relativistic", part == " with R3GAN");
   const std::string shape = shape_of(data).sample.text();
   double worst = 0;
   for (const auto& [layer, values] : expected) {
@@ -102,6 +166,29 @@ TEST(AutoOnGpu, GradientsMatchTheCpu) {
     setenv("AGON_CUDA_ALGO", algo, 1);
     expect_equal_gradients(noise(shape, 200, false), precision, "", {});
   }
+}
+
+TEST(AutoOnGpu, StaleAndNeighboringDataInAnArenaAreNoticed) {
+  const BatchedModel model(open_device(gpu()), sequential("G", {.channels = 4}, {"linear 4"}), {});
+  const auto copy = [&](int64_t shift, int64_t count, float keep) {
+    return layers_out_of_bounds(model, [=](LayerContext& c) {
+      c.device.run(ops::Axpby{1, count, {c.x.data + shift, 0}, c.y.block(), keep});
+    });
+  };
+  EXPECT_EQ(copy(0, 8, 0), "");
+  EXPECT_NE(copy(1, 8, 0), "") << "reads its neighbor";
+  EXPECT_NE(copy(0, 8, 1), "") << "adds to stale data";
+  EXPECT_NE(copy(0, 7, 0), "") << "leaves stale data";
+}
+
+TEST(AutoOnGpu, R3gansGradientsMatchTheCpu) {
+  setenv("AGON_CUDA_ALGO", is_emulated() ? "im2col" : "", 1);
+  // Residual branches start at zero, where a small epsilon would turn rounding errors into whole steps.
+  std::vector<std::string> more{is_emulated() ? "run.tflop=2e4" : "run.tflop=3e4", "gan.burn_in=2",
+                                "generator.epsilon=1", "discriminator.epsilon=1"};
+  if (is_emulated()) more.insert(more.end(), {"run.iterations=2", "world.workers=1", "algorithm.batch_size=1"});
+  expect_equal_gradients(noise(is_emulated() ? Shape{32, 32, 3} : Shape{64, 64, 3}, 200, false), "fp32", " with R3GAN",
+                         more);
 }
 
 TEST(AutoOnGpu, TheTeachersGradientsMatchTheCpu) {

@@ -624,6 +624,7 @@ TEST_F(FusionTest, APairEqualsItsOperationsAndSavesANode) {
 using FaultTest = CudaTest;
 
 TEST_F(FaultTest, ALostDeviceEndsTheRunAndTheCheckpointIsGood) {
+  setenv("AGON_SELF_CHECK", "0", 1);  // Its launches would count.
   const ScratchFolder folder;
   const std::vector<std::string> settings = {"run.checkpoint_every=4", "run.iterations=30", "run.log_every=1"};
   const auto launches = [&] { return control().launches + control().graph_launches; };
@@ -764,8 +765,8 @@ TEST_F(AutotunerTest, DropsAWrongAlgoEvenIfItIsCachedOrInTheMajority) {
 
 TEST_F(CudaTest, TheSelfCheckNamesAWrongLayerAndChangesNothing) {
   setenv("AGON_CUDA_ALGO", "cublas", 1);
-  const Settings settings = emulated(
-      preset("ring").toml, {"run.iterations=2", "run.evaluate_every=0", "world.workers=2", "algorithm.batch_size=4"});
+  const Settings settings =
+      emulated(kRing, {"run.iterations=2", "run.evaluate_every=0", "world.workers=2", "algorithm.batch_size=4"});
   const auto train = [&] {
     Trainer trainer(settings, data_of(settings));
     while (trainer.step()) continue;
@@ -775,7 +776,7 @@ TEST_F(CudaTest, TheSelfCheckNamesAWrongLayerAndChangesNothing) {
   for (const float factor : {1.05f, NAN}) {
     control().blas_factor = factor;
     expect_error(train, ErrorCode::kRun,
-                 {"self-check failed", "the output of discriminator.layers[0] (linear)", "AGON_CUDA_ALGO=tiles"});
+                 {"self-check failed", "the output of", "discriminator.layers[0]", "AGON_CUDA_ALGO=tiles"});
     expect_error([] { World(open_device(kEmulated), 1, 1).server_model(sequential("G", {}, {"tanh; linear 2"})); },
                  ErrorCode::kRun, {"G.layers[1]"});
   }

@@ -272,6 +272,26 @@ TEST_F(EmulatedGpu, TheDefaultBudgetIsInMinutesUnlessResultsMustBeDeterministic)
   EXPECT_EQ(resolve().to_toml(), auto_config(open_settings({}), data).to_toml());
 }
 
+TEST_F(EmulatedGpu, R3ganFitsBesideItsDataThroughTheBurnIn) {
+  play(kT4);
+  control().memory = size_t{15} << 30;
+  setenv("AGON_CUDA_ALGO", "cudnn", 1);
+  const DataSource data = data_of({"", {256, 256, 3}, 2'000});
+  const DataShape shape{.sample = {256, 256, 3}, .classes = 10, .count = 20'000};  // almost a quarter of the memory
+  const Settings settings = complete_settings(open_settings({"run.tflop=1e7", "gan.burn_in=512", "teacher.steps=0"}),
+                                              shape, *local_communicator());
+  ASSERT_EQ(settings.text("gan.loss"), "relativistic");
+  control().used_by_others = 18'000 * shape.sample.size();
+  TrainContext context(settings, data);
+  const std::unique_ptr<Algorithm> algorithm = make_algorithm(context);
+  while (context.world().next_iteration(200)) {
+    algorithm->run_iteration();
+    context.device()->flush();
+  }
+  EXPECT_GT(control().captures, 90);
+  EXPECT_GE(control().graph_launches, control().captures) << "none lacked memory";
+}
+
 TEST_F(EmulatedGpu, ThePlanNamesWhatToChangeIfTheMemoryDoesNotSuffice) {
   const DeviceProperties t4{40, 75, int64_t{15} << 30};
   const auto warning = [&](int64_t count, const std::vector<std::string>& overrides) {
@@ -280,7 +300,7 @@ TEST_F(EmulatedGpu, ThePlanNamesWhatToChangeIfTheMemoryDoesNotSuffice) {
     return memory_warning(settings, plan_memory(settings, data, t4), t4);
   };
   EXPECT_EQ(warning(2'000, {kNoHeads}), "");
-  EXPECT_NE(warning(100'000, {kNoHeads}).find("the GPU has 15.0 GiB; the dataset takes most"), std::string::npos);
+  EXPECT_EQ(warning(100'000, {kNoHeads}), "") << "the data are streamed";
   EXPECT_NE(warning(2'000, {kNoHeads, "world.workers=500"}).find("set algorithm.discriminators"), std::string::npos);
 }
 

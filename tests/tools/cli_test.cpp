@@ -960,7 +960,7 @@ int64_t last_checkpoint(const fs::path& folder) {
 
 TEST_F(Cli, ALostGpuIsExitCodeFourAndTheCheckpointIsGood) {
   const std::string emulated = "export AGON_CUDA_ALGO=tiles && ",
-                    lost_later = "export CUDA_EMULATION_LOSE_AFTER=150 && ";
+                    lost_later = "export CUDA_EMULATION_LOSE_AFTER=150 AGON_SELF_CHECK=0 && ";
   const std::string arguments =
       kSmall + "--device cuda-emulated --quiet --json --set run.checkpoint_every=10 --set run.log_every=1 ";
   const Outcome whole = run(emulated + "agon train " + arguments + "--iterations 200 --out whole");

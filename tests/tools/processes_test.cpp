@@ -297,7 +297,8 @@ class OverNccl : public WithoutMpi {
     setenv("AGON_CUDA_ALGO", "tiles", 1);  // bitwise identical for any number of replicas
   }
   void TearDown() override {
-    for (const char* name : {"TMPDIR", "AGON_CUDA_ALGO", "AGON_EMULATED_SHARED_GPU", "CUDA_EMULATION_NCCL_KILL"})
+    for (const char* name :
+         {"TMPDIR", "AGON_CUDA_ALGO", "AGON_EMULATED_SHARED_GPU", "CUDA_EMULATION_NCCL_KILL", "AGON_SELF_CHECK"})
       unsetenv(name);
     Cli::TearDown();
   }
@@ -383,6 +384,7 @@ TEST_F(OverNccl, NoWeightDependsOnAnUndeliveredBuffer) {
                                  "--set run.evaluate_every=0 --set world.timeout=60 " +
                                  kTiny;
     const int64_t before = connections("poisoned-0");
+    setenv("AGON_SELF_CHECK", "0", 1);  // Its groups would count.
     setenv("CUDA_EMULATION_NCCL_KILL", ("1:" + std::to_string(row.groups)).c_str(), 1);
     const json survived = trained(3, settings + "--out survived", "grpc");
     EXPECT_EQ(connections("poisoned-0"), before + 1);

@@ -38,7 +38,7 @@ void visit_step(BatchedModel& model,
   model.select(noise(kBatch, network.input()), pass);
   const Executor executor = model.executor();
   const auto name = [](const char* what, const Network::Node& node) {
-    return fmt::format("the {} of {} ({})", what, node.spec.where, node.spec.kind);
+    return fmt::format("the {} of {}", what, node.spec.where);
   };
   executor.forward([&](const Network::Node& node, LayerContext& c) {
     node.layer->forward(c);
@@ -107,7 +107,7 @@ void self_check(const BatchedModel& model) {
       fail(ErrorCode::kRun,
            "self-check failed: {} differs from the CPU in {} by {:.3g}%, expected at most {:g}%. Try "
            "AGON_CUDA_ALGO=tiles, which avoids cuBLAS and cuDNN, another GPU or driver, or --device cpu; please report "
-           "this with the output of `agon doctor`. AGON_SELF_CHECK=0 trains all the same",
+           "this with the output of `agon info`. AGON_SELF_CHECK=0 trains all the same",
            gpu.name(), name, 100 * std::sqrt(error / size), 100 * kTolerance);
     gpu.upload(data, expected.data(), expected.size() * sizeof(float));
     results.pop_front();

@@ -218,7 +218,7 @@ void Autotuner::run(const std::string& shape, const Op& op, std::vector<Algo> (*
     for (const std::string& name : wrong_[shape] = find_wrong(op, algos_of, context))
       log_warning(
           "warning: the autotuner drops {} for {}, because its result differs from the CPU's; please report this with "
-          "the output of `agon doctor`",
+          "the output of `agon info`",
           name, shape);
   if (const auto wrong = wrong_.find(shape); wrong != wrong_.end())
     std::erase_if(algos, [&](const Algo& algo) { return wrong->second.contains(algo.name); });

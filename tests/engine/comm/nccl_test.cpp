@@ -9,6 +9,7 @@
 #include "engine/comm/transport.h"
 #include "tests/kernels/cuda_emulation/control.h"
 #include "tests/kernels/cuda_emulation/cuda_runtime.h"
+#include "tests/kernels/cuda_emulation/cudnn.h"
 #include "tests/support/refused.h"
 #include "tests/support/training.h"
 
@@ -29,6 +30,7 @@ class Emulation : public testing::Test {
     control() = {.devices = 3};
     setenv("TMPDIR", folder_.path().c_str(), 1);  // holds the emulated messages
     setenv("AGON_CUDA_ALGO", "tiles", 1);         // bitwise identical for any number of replicas
+    setenv("AGON_SELF_CHECK", "0", 1);            // tests count calls
     alarm(300);
   }
   void TearDown() override {
@@ -70,6 +72,31 @@ TEST_F(Emulation, DevicesHaveTheirOwnMemoryAndStreams) {
   };
   fill(*first);
   EXPECT_DEATH(fill(*second), "");
+}
+
+TEST_F(Emulation, CudnnHeedsAlphaBetaAndAlignment) {
+  const auto device = open_device(gpu(0));
+  Buffer<float> memory(device, 2048);
+  memory.set(std::vector(12, 2.f));
+  cudnnHandle_t handle;
+  cudnnTensorDescriptor_t pixel;
+  cudnnFilterDescriptor_t filter;
+  cudnnConvolutionDescriptor_t convolution;
+  cudnnCreate(&handle), cudnnCreateTensorDescriptor(&pixel), cudnnCreateFilterDescriptor(&filter),
+      cudnnCreateConvolutionDescriptor(&convolution);
+  cudnnSetStream(handle, static_cast<cudaStream_t>(native_queue(*device)->stream));
+  cudnnSetTensor4dDescriptor(pixel, CUDNN_TENSOR_NHWC, CUDNN_DATA_FLOAT, 1, 1, 1, 1);
+  cudnnSetFilter4dDescriptor(filter, CUDNN_DATA_FLOAT, CUDNN_TENSOR_NHWC, 1, 1, 1, 1);
+  cudnnSetConvolution2dDescriptor(convolution, 0, 0, 1, 1, 1, 1, CUDNN_CROSS_CORRELATION, CUDNN_DATA_FLOAT);
+  const float alpha = 3, beta = 10;
+  float* const p = memory.data();
+  for (const int offset : {0, 1})
+    EXPECT_EQ(cudnnConvolutionForward(handle, &alpha, pixel, p + offset, filter, p + 4, convolution,
+                                      CUDNN_CONVOLUTION_FWD_ALGO_IMPLICIT_GEMM, p + 16, 4096, &beta, pixel, p + 8),
+              offset ? CUDNN_STATUS_BAD_PARAM : CUDNN_STATUS_SUCCESS);
+  EXPECT_EQ(memory.host()[8], alpha * 2 * 2 + beta * 2);
+  cudnnDestroy(handle), cudnnDestroyTensorDescriptor(pixel), cudnnDestroyFilterDescriptor(filter),
+      cudnnDestroyConvolutionDescriptor(convolution);
 }
 
 TEST_F(Emulation, AnIllegalCallInvalidatesACapture) {
@@ -120,6 +147,22 @@ TEST_F(Emulation, RanksThatDisagreeFail) {
 }
 
 using Nccl = Emulation;
+
+TEST_F(Nccl, TheSelfCheckFindsOneWrongByteInAnyCollective) {
+  unsetenv("AGON_SELF_CHECK");
+  const auto connect = [] { on_ranks(3, [](int, Transport&, std::byte*) {}); };
+  std::string errors;
+  for (int64_t message = 0; message < 30; ++message) try {
+      control().nccl_corrupts_after = message;
+      connect();
+    } catch (const Error& error) {
+      errors += error.what();
+    }
+  for (const std::string name : {"scatter", "gather", "exchange", "broadcast", "all-reduce"})
+    EXPECT_NE(errors.find("NCCL's " + name + " delivered wrong data"), std::string::npos) << name;
+  control().nccl_corrupts_after = -1;
+  EXPECT_NO_THROW(connect());
+}
 
 Settings settings_on(int rank, const std::string& base, std::vector<std::string> overrides) {
   overrides.insert(overrides.begin(), {"run.device=" + gpu(rank), "world.workers=6", "algorithm.batch_size=2",
