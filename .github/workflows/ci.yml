@@ -34,3 +34,17 @@ jobs:
         timeout-minutes: 90
       - run: tools/release-check
         if: github.event_name == 'schedule' || github.ref_type == 'tag'
+
+  cuda:  # The job above has no nvcc, and so skips the plugins.
+    runs-on: ubuntu-latest
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v4
+      - name: Compile the CUDA and NCCL plugins
+        env:
+          AGON_CONDA: "1"
+        run: |
+          source tools/dev/lib/setup.sh
+          set_up_dependencies
+          configure_build
+          cmake --build build --target agon_cuda agon_nccl  # fails if a plugin was skipped
