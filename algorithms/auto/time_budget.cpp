@@ -100,13 +100,11 @@ double backbone_seconds(const TrainContext& context) {
 double training_flops(Settings settings, const DataShape& data, int64_t gpus) {
   const auto iterations = static_cast<double>(iterations_of(settings));
   const double flops = auto_rules::run_flops(settings, data).total(iterations_of(settings));
-  double speedup = 1;  // of all GPUs over one; see docs/how-to/multi-gpu.md
+  // Only data parallelism counts as faster on several GPUs: small networks are bound by latency.
+  double efficiency = 1;
   if (const char* key = "algorithm.data_parallel"; gpus > 1 && settings.has(key) && settings.raw(key) == true) {
-    const int64_t workers = config_of(settings).world.workers, share = (workers + gpus - 1) / gpus;
-    settings.set_integer("world.workers", share);
-    speedup = 0.8 * static_cast<double>(workers) / static_cast<double>(share);
-  } else if (gpus > 1 && !algorithm_of(settings).takes_turns) {  // A quarter of the FLOPs may stay on rank 0.
-    speedup = 4 / (1 + 3 / static_cast<double>(std::min(gpus, config_of(settings).world.workers)));
+    settings.set_integer("world.workers", (config_of(settings).world.workers + gpus - 1) / gpus);
+    efficiency = 0.8;  // for communication
   }
   for (const char* assignment :
        {"privacy.epsilon=0", "data.partition=iid", "world.ranks=[]", "world.server=auto", "world.transport=host"})
@@ -136,7 +134,7 @@ double training_flops(Settings settings, const DataShape& data, int64_t gpus) {
     if ((share -= own) <= 0) break;
     settings.set("discriminator.backbone_start=0");
   }
-  return speedup * flops / seconds;
+  return efficiency * flops / seconds;
 }
 
 /// Works like convert_minutes() for `hardware`. Times all workers, or one GPU's share of them, in this process.

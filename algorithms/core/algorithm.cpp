@@ -65,9 +65,10 @@ void Algorithm::run_iteration() {
          reason);
   };
   try {
-    for (const auto& [name, model] : context_.state().models()) model->optimizer().follow_schedule(world().iteration());
+    const int64_t position = context_.schedule().position(world().iteration());
+    for (const auto& [name, model] : context_.state().models()) model->optimizer().follow_schedule(position);
     iterate();
-    if (ema_) ema_->update(eval_generators(), world().iteration());
+    if (ema_) ema_->update(eval_generators(), gan().burn_in().iterations > 0 ? position : world().iteration());
     if (teacher_) teacher_->iterate();
   } catch (const Evicted&) {
     throw;

@@ -58,7 +58,10 @@ const RunConfig& TrainContext::config() const { return config_of(settings_); }
 
 TrainContext::TrainContext(const Settings& settings, const DataShape& data, std::shared_ptr<Communicator> processes,
                            std::shared_ptr<Device> device)
-    : settings_(settings), device_(std::move(device)), gan_(make_gan_config(settings_, data)) {
+    : settings_(settings),
+      device_(std::move(device)),
+      gan_(make_gan_config(settings_, data)),
+      schedule_(iterations_of(settings_)) {
   if (!data.workers.empty() && std::ssize(data.workers) != gan_.workers)
     fail(ErrorCode::kUsage, "world.workers is {}, expected the {} workers of the sites; set it, as Trainer does",
          gan_.workers, data.workers.size());

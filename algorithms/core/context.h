@@ -3,6 +3,7 @@
 #include <memory>
 
 #include "algorithms/core/gan_config.h"
+#include "algorithms/core/run_schedule.h"
 #include "datasets/dataset.h"
 #include "datasets/partition/shards.h"
 #include "engine/config/settings.h"
@@ -32,6 +33,9 @@ class TrainContext {
   const RunConfig& config() const;
   /// Returns the networks, the loss and the shared hyperparameters.
   const GanConfig& gan() const { return gan_; }
+  /// Returns the run's length, and where its iterations are in the schedules. A dry run has the planned ones.
+  RunSchedule& schedule() { return schedule_; }
+  const RunSchedule& schedule() const { return schedule_; }
   /// Returns the collectives.
   World& world() { return *world_; }
   const World& world() const { return *world_; }
@@ -74,6 +78,7 @@ class TrainContext {
   Settings settings_;
   std::shared_ptr<Device> device_;
   GanConfig gan_;
+  RunSchedule schedule_;
   std::unique_ptr<World> world_;
   std::unique_ptr<Shards> shards_;
   std::vector<std::shared_ptr<const DataSummary>> summaries_;

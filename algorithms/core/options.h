@@ -67,9 +67,13 @@ struct RunConfig {
     double tflop = keys.number("run.tflop", 0, {0, 1e9},
                                "Training budget in 10^12 FLOPs of all participants together, as `agon plan` counts "
                                "them, for run.iterations = \"auto\"; 0 means a default that depends on the data.");
-    double minutes = keys.number(
-        "run.minutes", 0, {0, 1e7},
-        "Training budget in minutes, which a short timing on this machine converts to run.tflop if that is 0.");
+    double minutes =
+        keys.number("run.minutes", 0, {0, 1e7},
+                    "Training budget in minutes, which a short timing on this machine converts to run.tflop if that is "
+                    "0. It is also a deadline: a run that falls behind shortens its schedule.");
+    std::string rescheduled = keys.text("run.rescheduled", "",
+                                        "Record of how run.minutes has moved the run's end, as pairs of an iteration "
+                                        "and the new last one. A run writes it, and follows it when it is repeated.");
     uint64_t seed =
         keys.integer("run.seed", 1, {0}, "Seed of all random numbers, except the noise of differential privacy.");
     std::string device = keys.text(

@@ -40,7 +40,10 @@ void TeacherTrainer::iterate() {
   const int64_t rounds = (config_.steps + kRoundSteps - 1) / kRoundSteps;
   const int64_t iterations = iterations_of(context_.settings()), now = context_.world().iteration();
   const auto done_after = [&](int64_t iteration) { return std::min(iteration, iterations) * rounds / iterations; };
-  for (int64_t round = done_after(now - 1); round < done_after(now); ++round)
+  // A shortened run skips rounds, so that its iterations cost no more, but never the last.
+  const int64_t end = done_after(context_.schedule().position(now)),
+                count = std::max<int64_t>(done_after(now) - done_after(now - 1), now == context_.schedule().last());
+  for (int64_t round = end - count; round < end; ++round)
     context_.rng().with_iteration(round + 1, [&] { run_round(round); });
   const int64_t next = ((done_after(now) + 1) * iterations + rounds - 1) / rounds;
   context_.trace().mark_change_at(done_after(now - 1) < done_after(now) ? now + 1 : std::max(next, now + 1));

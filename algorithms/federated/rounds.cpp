@@ -40,7 +40,6 @@ RoundGans::RoundGans(TrainContext& context, Route route, bool restarts)
       model_precision_(read_model_bits(context.settings())),
       round_length_(read_round_length(context)),
       chunk_size_(read_chunk_size(context)),
-      last_iteration_(iterations_of(context.settings())),
       gans_(context, std::min(chunk_size_, std::ssize(context.membership().local_workers())),
             chunk_size_ > 0 ? StateRegistry::Lifetime::kIteration : StateRegistry::Lifetime::kRun) {
   const auto add_stored = [&](const char* name, std::shared_ptr<const Network> network, ModelOptions options,
@@ -64,12 +63,12 @@ RoundGans::RoundGans(TrainContext& context, Route route, bool restarts)
 
 bool RoundGans::train_step() {
   World& world = context_.world();
-  const bool due = world.trace().due(round_length_), last = world.iteration() == last_iteration_;
+  const bool due = world.trace().due(round_length_), last = world.iteration() == context_.schedule().last();
   if (!stored_) {
     gans_.train_step();
   } else {
     if (due || last) train_in_chunks();
-    if (!last) world.trace().mark_change_at(last_iteration_);
+    if (!last) world.trace().mark_change_at(context_.schedule().last());
   }
   return due;
 }
@@ -89,8 +88,8 @@ void RoundGans::train_in_chunks() {
     world.trace().pause(first > 0);  // the first chunk's trace stands for all
     for (int64_t i = trained_until_ + 1; i <= now; ++i) {
       world.rng().set_iteration(i);
-      G.optimizer().follow_schedule(i);
-      D.optimizer().follow_schedule(i);
+      G.optimizer().follow_schedule(context_.schedule().position(i));
+      D.optimizer().follow_schedule(context_.schedule().position(i));
       gans_.train_step();
     }
     stored_->generators.copy_from(G, 0, count, first);

@@ -83,8 +83,7 @@ class RoundGans {
   const Precision model_precision_;
   const int64_t round_length_;  // K; 0: no rounds
   const int64_t chunk_size_;    // W; 0: all workers at once
-  const int64_t last_iteration_;
-  LocalGans gans_;  // of all local workers, or of one chunk
+  LocalGans gans_;              // of all local workers, or of one chunk
   /// Holds the weights of all local workers between rounds, in chunked training.
   struct Stored {
     BatchedModel& generators;

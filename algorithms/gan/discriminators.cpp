@@ -45,7 +45,7 @@ Discriminators::~Discriminators() = default;
 bool Discriminators::uses_backbone() const { return frozen_ && frozen_->has_started(); }
 
 double Discriminators::burn_in_factor(double first, double last) const {
-  return context_.gan().burn_in().factor(context_.trace().iteration(), first, last);
+  return context_.gan().burn_in().factor(context_.schedule().position(context_.trace().iteration()), first, last);
 }
 
 RandomKey Discriminators::key(RandomStream stream, int64_t draw) const {

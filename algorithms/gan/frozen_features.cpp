@@ -16,7 +16,7 @@ FrozenFeatures::FrozenFeatures(TrainContext& context, BatchedModel& model, bool 
 bool FrozenFeatures::has_started() const {
   CostTrace& trace = context_.trace();  // It has the run's iteration, also in md-gan-async.
   const int64_t start = context_.gan().backbone_start;
-  if (start == 1 || trace.iteration() >= start) return true;
+  if (start == 1 || context_.schedule().position(trace.iteration()) >= start) return true;
   trace.mark_change_at(start);
   return false;
 }
@@ -55,7 +55,8 @@ void FrozenFeatures::load(const Math& math, const Tensor& input, const RandomKey
     compute(0);
   } else {
     fill_cache();
-    if (context_.trace().iteration() == gan.backbone_start && l == 0) {          // not counted again after a resume
+    if (context_.schedule().position(context_.trace().iteration() - 1) < gan.backbone_start &&
+        l == 0) {                                                                // not counted again after a resume
       const double turns = takes_turns_ ? static_cast<double>(gan.workers) : 1;  // One worker is charged for all.
       model_.record_compute(turns * gan.mean_shard_size() * count_flops(gan.split->backbone).forward, 0);
     }

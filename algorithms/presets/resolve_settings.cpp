@@ -65,6 +65,11 @@ Settings resolve_settings(const std::string& toml, const std::string& origin, co
   if (changed("run.minutes")) settings.set("run.tflop=0");
   const bool has_new_budget = changed("run.minutes") || (overridden("run.tflop") && config_of(settings).run.tflop > 0);
   if (has_new_budget && !overridden("run.iterations")) settings.set("run.iterations=auto");
+  if (has_new_budget || overridden("run.iterations")) {
+    if (!overridden("run.minutes") && config_of(settings).run.minutes > 0) settings.set("run.minutes=0");
+    if (!overridden("run.rescheduled") && !config_of(settings).run.rescheduled.empty())
+      settings.set("run.rescheduled=\"\"");
+  }
   if (!loaded_plugins().empty()) settings.set("run.plugins=" + to_toml(loaded_plugins()));
   return settings;
 }

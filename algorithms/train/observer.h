@@ -14,6 +14,7 @@
 namespace agon {
 
 class Generator;
+class Settings;
 class Trainer;
 struct Image;
 
@@ -77,6 +78,8 @@ class Observer {
   virtual void on_train_begin(const Trainer& /*trainer*/) {}
   /// Runs every run.log_every iterations and after the last iteration.
   virtual void on_log(const LogRecord& /*record*/) {}
+  /// Receives the settings that repeat the run, whenever run.rescheduled changes.
+  virtual void on_reschedule(const Settings& /*settings*/) {}
   /// Runs after each evaluation: every run.evaluate_every iterations and at the end.
   virtual void on_evaluate(int64_t /*iteration*/, double /*seconds_training*/, const Scores& /*scores*/) {}
   /// Runs when an evaluation finds the best generator (or mixture) so far, selected on the training data.

@@ -15,7 +15,7 @@ void ProgressLogger::begin_interval(double seconds_training) {
 void ProgressLogger::log(double seconds_training, const std::string& last_checkpoint) {
   const int64_t iteration = context_.world().iteration();
   LogRecord record{.iteration = iteration,
-                   .iterations = iterations_,
+                   .iterations = context_.schedule().last(),
                    .seconds_training = seconds_training,
                    .seconds_simulated = context_.trace().clock().seconds(),
                    .losses = context_.state().take_losses()};
@@ -30,7 +30,7 @@ void ProgressLogger::log(double seconds_training, const std::string& last_checkp
   if (const double elapsed = seconds_training - begin_seconds_; elapsed > 0)
     record.iterations_per_second = static_cast<double>(iteration - begin_iteration_) / elapsed;
   if (record.iterations_per_second > 0)
-    record.seconds_left = static_cast<double>(iterations_ - iteration) / record.iterations_per_second;
+    record.seconds_left = static_cast<double>(record.iterations - iteration) / record.iterations_per_second;
   begin_interval(seconds_training);
   for (const auto& observer : observers_) observer->on_log(record);
 }

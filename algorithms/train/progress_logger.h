@@ -13,9 +13,9 @@ namespace agon {
 /// thread may poll.
 class ProgressLogger {
  public:
-  /// Creates the logger of a run of `iterations` iterations. The arguments must outlive it.
-  ProgressLogger(TrainContext& context, const Algorithm& algorithm, const Observers& observers, int64_t iterations)
-      : context_(context), algorithm_(algorithm), observers_(observers), iterations_(iterations) {}
+  /// Creates the logger  of a run. The arguments must outlive it.
+  ProgressLogger(TrainContext& context, const Algorithm& algorithm, const Observers& observers)
+      : context_(context), algorithm_(algorithm), observers_(observers) {}
 
   /// Begins a logging interval at the current iteration.
   void begin_interval(double seconds_training);
@@ -38,7 +38,6 @@ class ProgressLogger {
   TrainContext& context_;
   const Algorithm& algorithm_;
   const Observers& observers_;
-  const int64_t iterations_;
   std::atomic<int64_t>* counter_ = nullptr;
   int64_t begin_iteration_ = 0;  ///< Iteration at which the current interval began.
   double begin_seconds_ = 0;     ///< Training time at that point.

@@ -253,7 +253,8 @@ void RunFolder::on_train_begin(const Trainer& trainer) {
   }
   // The new files are written before the summary changes, so that a full disk leaves a finished run finished.
   AtomicFile config(path_ + "/config.toml"), metrics(file);
-  const std::string settings = data_comments(trainer.data()) + trainer.settings().to_toml(/*with_descriptions=*/true);
+  data_comments_ = data_comments(trainer.data());
+  const std::string settings = data_comments_ + trainer.settings().to_toml(/*with_descriptions=*/true);
   if (trainer.iteration() > 0)
     for (const std::string& change : changed_settings(read_text(path_ + "/config.toml"), settings))
       kept += json_text(json{{"kind", "settings"}, {"iteration", trainer.iteration()}, {"event", change}}) + "\n";
@@ -370,6 +371,10 @@ void RunFolder::on_checkpoint(const Summary& summary, const Generator& generator
   save(summary, generator);
   prune_best_snapshots(checkpoint_folder(path_));
 }
+void RunFolder::on_reschedule(const Settings& settings) {
+  write_atomically(path_ + "/config.toml", data_comments_ + settings.to_toml(/*with_descriptions=*/true));
+}
+
 void RunFolder::on_train_end(const Summary& summary, const Generator& generator) {
   metrics_->sync();
   save(summary, generator);

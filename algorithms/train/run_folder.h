@@ -66,6 +66,7 @@ class RunFolder : public Observer {
   void on_train_begin(const Trainer& trainer) override;
   /// Appends a "log" line to metrics.jsonl.
   void on_log(const LogRecord& record) override;
+  void on_reschedule(const Settings& settings) override;
   /// Appends an "evaluation" line to metrics.jsonl.
   void on_evaluate(int64_t iteration, double seconds_training, const Scores& scores) override;
   /// Writes generator-best.safetensors.
@@ -97,6 +98,7 @@ class RunFolder : public Observer {
   std::string sample_path(int64_t iteration) const;
 
   std::string path_;
+  std::string data_comments_;  // the first lines of config.toml
   const Trainer* trainer_ = nullptr;
   std::unique_ptr<FileLock> lock_;
   std::unique_ptr<LineFile> metrics_;

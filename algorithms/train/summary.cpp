@@ -41,7 +41,7 @@ Summary summarize(TrainContext& context, const GeneratorWeights& generator) {
   const GanConfig& gan = context.gan();
   Summary summary;
   summary.iterations = context.world().iteration();
-  summary.planned_iterations = iterations_of(context.settings());
+  summary.planned_iterations = context.schedule().last();
   summary.seconds_simulated = context.trace().clock().seconds();
   summary.workers = gan.workers;
   summary.embedding_parameters = gan.generator.network->table_parameters();

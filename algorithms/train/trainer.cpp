@@ -14,6 +14,7 @@
 #include "algorithms/plan/plan.h"
 #include "algorithms/presets/complete_settings.h"
 #include "algorithms/train/checkpointer.h"
+#include "algorithms/train/deadline.h"
 #include "algorithms/train/membership_manager.h"
 #include "algorithms/train/output_generator.h"
 #include "algorithms/train/progress_logger.h"
@@ -77,20 +78,21 @@ struct Trainer::Impl {
         algorithm(make_algorithm(context)),
         output(context, *algorithm, data),
         membership(settings, context, *algorithm, observers, rolls_back),
-        iterations(iterations_of(settings)),
         run(context.config().run),
         checkpointer(context, observers, fingerprint, run.keep_checkpoints),
         evaluator(settings, data, context, *algorithm, output, observers),
         samples(context, data, output, observers),
-        progress(context, *algorithm, observers, iterations),
+        progress(context, *algorithm, observers),
         pretrained(context) {
+    context.schedule() = RunSchedule(iterations_of(settings), run.rescheduled);
     if (data.test && !data.sites) check_alike(data.train, data.train.name(), *data.test, data.test->name());
     std::set<const Network*> checked;
     for (const auto& [name, model] : context.state().models())
       if (!rolls_back && model->capacity() > 0 && checked.insert(&model->network()).second) self_check(*model);
     check_fingerprints_agree(processes(), fingerprint);
     // Sites in other processes have their settings from the server, which keeps its own keys to itself.
-    if (!data.sites || !context.config().data.sites.empty()) check_settings_agree(processes(), settings);
+    if (!rolls_back && (!data.sites || !context.config().data.sites.empty()))
+      check_settings_agree(processes(), settings);
     if (!data.guarantee.empty() && Provenance::of(context, data).pretrained)
       log_warning(
           "warning: epsilon does not cover the data on which the initial weights were trained, so the generator "
@@ -101,6 +103,7 @@ struct Trainer::Impl {
 
   /// Runs the next iteration and the actions that follow it. Returns false if there is none, or if a rank stops.
   bool step(bool stop) {
+    if (iteration() >= deadline_check) keep_deadline();
     if (!unfinished() || !handle_requests(stop)) return false;
     run_iteration();
     run_periodic_actions();
@@ -136,6 +139,8 @@ struct Trainer::Impl {
     progress.begin_interval(training_time.seconds());
     saved = iteration() > 0;  // A resumed run already has this checkpoint.
     evaluator.attach_to_algorithm();
+    elapsed_time.set_seconds(training_time.seconds());
+    elapsed_time.start();
     training_time.start();
   }
 
@@ -147,10 +152,42 @@ struct Trainer::Impl {
       untimed([&] {
         membership.readmit(ranks);
         request = static_cast<uint8_t>(processes().broadcast(request));
+        keep_deadline();
         saved = sampled = false;
       });
     if (request == kSave) untimed([&] { save_checkpoint(); });
     return request != kStop;
+  }
+
+  /// Adapts the schedule to run.minutes by the clock of rank 0, and tells the other ranks.
+  void keep_deadline() {
+    if (run.minutes == 0) return;
+    synchronize();
+    RunSchedule& schedule = context.schedule();
+    if (context.world().is_server()) {
+      const std::string before = schedule.text();
+      for (Stopwatch* watch : {&elapsed_time, &training_time}) watch->start();  // Brings seconds() up to date.
+      deadline_check = deadline.update(schedule, iteration(), elapsed_time.seconds(), training_time.seconds());
+      deadline_check = std::min(deadline_check, schedule.last());
+      if (iteration() == schedule.last() && schedule.longest_after(iteration()) > 0)
+        schedule.end_at(iteration(), iteration());
+      if (before.empty() && schedule.last() < iterations_of(settings))
+        log_info("the run would overrun its {:g} minutes; shortening it from {} to about {} iterations", run.minutes,
+                 iterations_of(settings), schedule.last());
+      if (schedule.text() != before)
+        for (const auto& observer : observers) observer->on_reschedule(rescheduled_settings());
+    }
+    const int64_t reached = deadline_check > 0 ? schedule.position(iteration()) : 0;  // A failure can lose a change.
+    schedule = RunSchedule(iterations_of(settings), processes().broadcast(schedule.text()));
+    if (schedule.position(iteration()) < reached)
+      throw InvalidState(fmt::format("the server has turned the schedule back in iteration {}", iteration()));
+    deadline_check = std::max<int64_t>(1, processes().broadcast(deadline_check));
+  }
+
+  Settings rescheduled_settings() const {
+    Settings result = settings;
+    result.set(fmt::format("run.rescheduled=\"{}\"", context.schedule().text()));
+    return result;
   }
 
   void run_iteration() {
@@ -165,7 +202,7 @@ struct Trainer::Impl {
   }
 
   void run_periodic_actions() {
-    const bool logs = due(run.log_every) || iteration() == iterations;
+    const bool logs = due(run.log_every) || iteration() == context.schedule().last();
     if (!logs && !due(run.evaluate_every) && !due(run.sample_every) && !due(run.checkpoint_every)) return;
     // A server without workers runs ahead. Waiting for them counts as training time. Behind the barrier, every rank
     // has received all its messages, so nothing that is logged or saved depends on an undelivered one.
@@ -210,6 +247,7 @@ struct Trainer::Impl {
     membership.remove_failed_workers(checkpointer.latest());
     // The ranks were interrupted at different points, so all of them must repeat these actions.
     saved = sampled = false;
+    deadline_check = 0;
     evaluated_at = -1;
     // If the remaining sites fail too, the next checkpoint tells which sites a resumed run can do without.
     if (data.sites) checkpointer.make_overdue();
@@ -293,7 +331,7 @@ struct Trainer::Impl {
   Communicator& processes() const { return context.world().processes(); }
   Transport& transport() const { return context.world().transport(); }
   int64_t iteration() const { return context.world().iteration(); }
-  bool unfinished() const { return iteration() < iterations && membership.can_continue(); }
+  bool unfinished() const { return iteration() < context.schedule().last() && membership.can_continue(); }
   bool due(int64_t interval) const { return interval > 0 && iteration() % interval == 0; }
   /// Returns whether a site that has lost its models can continue with copies of another site's.
   bool sites_can_rejoin() const {
@@ -328,7 +366,6 @@ struct Trainer::Impl {
   Observers observers;
   OutputGenerator output;
   MembershipManager membership;
-  const int64_t iterations;
   const RunConfig::Run& run;
 
   // The actions around the algorithm.
@@ -338,6 +375,9 @@ struct Trainer::Impl {
   ProgressLogger progress;
   PretrainedWeights pretrained;
   Stopwatch training_time;
+  Stopwatch elapsed_time;  // Includes the actions between iterations.
+  Deadline deadline{60 * run.minutes};
+  int64_t deadline_check = 0;       // Iteration after which keep_deadline() is due.
   std::optional<Result> unchecked;  // The result of a finished run, in case no site survives the final check.
 
   // How this rank entered the run.
@@ -395,6 +435,7 @@ void Trainer::resume_from(const std::string& checkpoint) {
 void Trainer::rejoin_at(int64_t iteration) {
   impl_->context.rng().set_iteration(iteration);
   impl_->rejoined_at = iteration;
+  impl_->deadline_check = INT64_MAX;  // until the others readmit this rank
 }
 
 bool Trainer::step() {
@@ -439,7 +480,7 @@ void Trainer::run_despite_failures(const std::function<void()>& action) {
 
 // The device may have computed with buffers that were never delivered, so nothing that it holds is kept.
 void Trainer::roll_back() {
-  const Settings settings = impl_->settings;
+  const Settings settings = impl_->rescheduled_settings();
   const DataSource data = impl_->data;
   const Impl::Inputs inputs = impl_->inputs;
   const Observers observers = impl_->observers;

@@ -48,6 +48,7 @@ TEST_F(AutoCommand, ResumingKeepsTheBudgetInMinutes) {
   const std::string config = contents(folder_ / "runs/auto-1/config.toml");
   EXPECT_EQ(result(kTrain + "--minutes 0.005 --resume")["weights_hash"], first["weights_hash"]);
   EXPECT_EQ(contents(folder_ / "runs/auto-1/config.toml"), config);
+  EXPECT_EQ(result("train runs/auto-1/config.toml --out again")["weights_hash"], first["weights_hash"]);
 }
 
 TEST_F(AutoCommand, ServerEqualsOneProcess) {

@@ -222,6 +222,7 @@ void StatusMonitor::on_train_begin(const Trainer& trainer) {
 void StatusMonitor::on_log(const LogRecord& record) {
   update([&](RunStatus& status) {
     status.iteration = record.iteration;
+    status.iterations = record.iterations;
     status.iterations_per_second = record.iterations_per_second;
     status.seconds_left = record.seconds_left;
     read_trainer(status);

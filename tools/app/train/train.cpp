@@ -81,7 +81,10 @@ bool keep_backbone_start(Settings& settings, const Settings& before) {
   const double growth = has_iterations
                             ? static_cast<double>(now.run.iterations.value) / static_cast<double>(iterations_of(before))
                             : now.run.tflop / then.run.tflop;
-  if (growth > 1) settings.set(fmt::format("discriminator.backbone_start={}", start / growth));
+  const int64_t planned = iterations_of(before),
+                last = RunSchedule(planned, now.run.rescheduled.empty() ? then.run.rescheduled : "").last();
+  if (const double factor = growth * static_cast<double>(planned) / static_cast<double>(last); factor > 1)
+    settings.set(fmt::format("discriminator.backbone_start={}", start / factor));
   return true;
 }
 
