@@ -33,7 +33,9 @@ Partition make_partition(const ConvShape& s, bool intra_op) {
   const bool by_columns = weight_grad ? !intra_op || s.batch == 1 || kMaxChunks * s.w_count() > activations
                                       : has_tiles() && vectors >= 4 && s.w_count() > activations;
   const int64_t size = by_columns ? vectors : s.batch;
-  if (!intra_op) return {by_columns, size, size};
+  constexpr int64_t kMinWork = 1 << 17;  // multiply-adds that repay waking another thread
+  const bool tiny = has_tiles() && s.height * s.width == 1 && s.batch * s.w_count() < kMinWork;
+  if (!intra_op || (tiny && (by_columns || !weight_grad))) return {by_columns, size, size};
   if (by_columns) {
     const int64_t narrowest = size >= 4 ? 2 : 1;  // narrow chunks are less efficient
     return {true, size, std::max(narrowest, (size + kMaxChunks - 1) / kMaxChunks)};

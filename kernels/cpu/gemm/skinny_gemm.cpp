@@ -3,6 +3,7 @@
 #include "kernels/cpu/gemm/skinny_gemm.h"
 
 #include <algorithm>
+#include <cmath>
 #include <utility>
 
 #include "kernels/cpu/conv/conv_shape.h"
@@ -244,6 +245,26 @@ void weight_grad(const GemmArgs& p) {
   }
 }
 
+/// Computes c = a b or a^T b for a single column, which would fill only one lane of a tile. Sums in the tiles' order.
+void single_column(const GemmArgs& p) {
+  if (!p.accumulate) std::fill_n(p.c, p.m, 0.f);
+  if (p.transpose_a) {
+    for (int64_t t = 0; t < p.k; ++t) {
+      const float factor = p.b[t];
+      for (int64_t i = 0; i < p.m; ++i) p.c[i] = std::fma(p.a[t * p.lda + i], factor, p.c[i]);
+    }
+    return;
+  }
+  each_tile(p.m, [&]<int M>(int64_t i) {
+    float sum[M];
+    std::copy_n(p.c + i, M, sum);
+    for (int64_t t = 0; t < p.k; ++t) {
+      AGON_UNROLL for (unsigned l = 0; l < M; ++l) sum[l] = std::fma(p.a[(i + l) * p.lda + t], p.b[t], sum[l]);
+    }
+    std::copy_n(sum, M, p.c + i);
+  });
+}
+
 /// Loads the first `count` elements as a vector of words, padded with zeros.
 template <class T>
 Vector load_some_words(const float* from, int64_t count) {
@@ -399,6 +420,7 @@ void skinny_gemm_step([[maybe_unused]] const GemmArgs& p, [[maybe_unused]] int64
 void skinny_gemm([[maybe_unused]] const ops::Gemm& whole, [[maybe_unused]] const GemmArgs& p) {
 #if AGON_TILES
   if (whole.precision == Precision::kBf16 && has_amx()) return gemm_as_convolution(p);
+  if (whole.n == 1 && !p.transpose_b) return single_column(p);
   if (p.transpose_a) return weight_grad(p);
   if (fills_lanes(whole)) return p.transpose_b ? gemm_batch_in_lanes<true>(p) : gemm_batch_in_lanes<false>(p);
   if (!p.transpose_b) return forward(p);
