@@ -13,6 +13,7 @@
 
 #include "engine/comm/communicator.h"
 #include "engine/comm/environment.h"
+#include "engine/comm/plain_collectives.h"
 #include "kernels/error.h"
 
 namespace agon {
@@ -31,7 +32,7 @@ void check_mpi(int code, const char* what) {
 }
 
 /// Sends messages over MPI. Delegates failure detection, control requests and shutdown to `control`, if there is one.
-class MpiCommunicator final : public Communicator {
+class MpiCommunicator final : public Communicator, public PlainCollectives {
  public:
   explicit MpiCommunicator(std::shared_ptr<Communicator> control) : control_(std::move(control)) {
     // MPI's startup collectives would hang forever if a rank fails, so a watchdog exits the process instead.
@@ -55,15 +56,16 @@ class MpiCommunicator final : public Communicator {
 
   std::string name() const override { return "mpi"; }
 
-  // MPI sees only copies. It can cancel neither a send nor a receive that has begun, so after a failure it may use
-  // their memory when the caller has long reused or freed its own.
+  // If the run can survive a failure, MPI sees only copies. It can cancel neither a send nor a receive that has begun,
+  // so it may use their memory when the caller has long reused or freed its own.
   void exchange(std::span<const Outgoing> out, std::span<const Incoming> in) override {
     std::map<std::pair<const void*, size_t>, const char*> copies;  // one for all receivers of a buffer
     size_t bytes = 0;
     for (const Incoming& message : in) bytes += message.bytes;
     for (const Outgoing& message : out)
-      if (copies.try_emplace({message.data, message.bytes}).second) bytes += message.bytes;
-    if (!staging_ || bytes > capacity_) staging_ = std::make_unique_for_overwrite<char[]>(capacity_ = bytes);
+      if (!control_ || copies.try_emplace({message.data, message.bytes}).second) bytes += message.bytes;
+    if (control_ && (!staging_ || bytes > capacity_))
+      staging_ = std::make_unique_for_overwrite<char[]>(capacity_ = bytes);
     requests_.clear();
     // The tag changes with every reconfigure(), so messages from before a failure never match later ones.
     const int tag = reconfigurations() % kTags;
@@ -72,27 +74,41 @@ class MpiCommunicator final : public Communicator {
     // Large messages are split into chunks. MPI preserves their order between two ranks.
     char* next = staging_.get();
     for (const Incoming& message : in) {
+      char* const target = control_ ? std::exchange(next, next + message.bytes) : static_cast<char*>(message.data);
       for (size_t begin = 0; begin < message.bytes; begin += kMaxBytes)
-        keep_first_error(MPI_Irecv(next + begin, chunk_bytes(message.bytes, begin), MPI_BYTE, message.from, tag, comm_,
-                                   &requests_.emplace_back(MPI_REQUEST_NULL)));
-      next += message.bytes;
+        keep_first_error(MPI_Irecv(target + begin, chunk_bytes(message.bytes, begin), MPI_BYTE, message.from, tag,
+                                   comm_, &requests_.emplace_back(MPI_REQUEST_NULL)));
     }
     const size_t receives = requests_.size();
     for (const Outgoing& message : out) {
-      const char*& copy = copies[{message.data, message.bytes}];
-      if (!copy) {
-        copy = next;
-        next = std::copy_n(static_cast<const char*>(message.data), message.bytes, next);
+      const char* source = static_cast<const char*>(message.data);
+      if (control_) {
+        const char*& copy = copies[{message.data, message.bytes}];
+        if (!copy) copy = std::exchange(next, std::copy_n(source, message.bytes, next));
+        source = copy;
       }
       for (size_t begin = 0; begin < message.bytes; begin += kMaxBytes)
-        keep_first_error(MPI_Isend(copy + begin, chunk_bytes(message.bytes, begin), MPI_BYTE, message.to, tag, comm_,
+        keep_first_error(MPI_Isend(source + begin, chunk_bytes(message.bytes, begin), MPI_BYTE, message.to, tag, comm_,
                                    &requests_.emplace_back(MPI_REQUEST_NULL)));
     }
-    wait(receives, code);
+    wait(receives, bytes, code);
+    if (!control_) return;
     next = staging_.get();
     for (const Incoming& message : in)
       std::copy_n(std::exchange(next, next + message.bytes), message.bytes, static_cast<char*>(message.data));
     if (capacity_ > kMaxKeptBytes) staging_.reset();
+  }
+
+  void run_plain(Kind kind, std::byte* buffer, int bytes) override {
+    const MPI_Comm world = MPI_COMM_WORLD;  // its errors are fatal
+    void* const own = rank_ == 0 ? MPI_IN_PLACE : buffer;
+    if (kind == Kind::kScatter) MPI_Scatter(buffer, bytes, MPI_BYTE, own, bytes, MPI_BYTE, 0, world);
+    if (kind == Kind::kGather) MPI_Gather(own, bytes, MPI_BYTE, buffer, bytes, MPI_BYTE, 0, world);
+    if (kind == Kind::kBroadcast) MPI_Bcast(buffer, bytes, MPI_BYTE, 0, world);
+    if (kind == Kind::kAllReduce) MPI_Allreduce(MPI_IN_PLACE, buffer, bytes / 4, MPI_FLOAT, MPI_SUM, world);
+    if (kind == Kind::kExchange)
+      MPI_Sendrecv(buffer, bytes, MPI_BYTE, (rank_ + 1) % size_, 0, buffer + bytes, bytes, MPI_BYTE,
+                   (rank_ + size_ - 1) % size_, 0, world, MPI_STATUS_IGNORE);
   }
 
   int rank() const override { return rank_; }
@@ -138,18 +154,18 @@ class MpiCommunicator final : public Communicator {
 
   /// Polls until all requests complete or a rank fails. An MPI error suggests a failure, which `control_` then
   /// confirms.
-  void wait(size_t receives, int code) {
-    // Spin for less than a millisecond, then sleep: the peer may be running on the same core.
-    constexpr int kSpinPolls = 2'000, kYieldEvery = 64;
+  void wait(size_t receives, size_t bytes, int code) {
+    // Spin for about as long as copying `bytes` takes, then sleep: the peer may be running on the same core.
+    constexpr size_t kSpinPolls = 2'000, kBytesPerPoll = 256, kYieldEvery = 64;
     try {
-      for (int polls = 0;; ++polls) {
+      for (size_t polls = 1;; ++polls) {
         int done = 0;
         if (code == MPI_SUCCESS)
           code = MPI_Testall(static_cast<int>(requests_.size()), requests_.data(), &done, MPI_STATUSES_IGNORE);
         check_failures(/*suspect_failure=*/code != MPI_SUCCESS);
         check_mpi(code, "exchange messages");
         if (done) return;
-        if (polls > kSpinPolls)
+        if (polls > kSpinPolls + bytes / kBytesPerPoll)
           std::this_thread::sleep_for(std::chrono::microseconds(20));
         else if (polls % kYieldEvery == 0)
           std::this_thread::yield();
