@@ -1,6 +1,6 @@
 #pragma once
 
-// Plain oneDNN implementations, the baseline of the microbenchmarks.
+// oneDNN at its best, the baseline of the microbenchmarks.
 
 #include <functional>
 
@@ -8,10 +8,17 @@
 
 namespace agon::cpu {
 
-/// Returns a function that runs replica 0 of a convolution with oneDNN alone, on one thread. The function is empty if
-/// oneDNN has only its reference implementation for the shape.
-std::function<void()> plain_dnnl(const ops::Convolution& operation);
-/// Returns the same for a GEMM. The function is empty if oneDNN has no bf16 kernel for this processor.
-std::function<void()> plain_dnnl(const ops::Gemm& operation);
+/// Holds an operation whose operands are already in oneDNN's preferred layouts and types.
+struct Baseline {
+  static constexpr int kVariants = 6;
+
+  std::function<void()> run;              ///< computes all replicas; empty if there is no optimized kernel
+  std::function<void()> reorder_weights;  ///< converts the weights to oneDNN's layout, or their gradient from it
+  std::function<void()> finish;           ///< stores the output in agon's layout, and stops OpenMP's spinning threads
+};
+
+/// Prepares one of the Baseline::kVariants ways to run `op` on `threads` threads, which share each replica or take one
+/// each. A convolution has blocked or NHWC activations. One of single pixels is an inner product, a matmul or an sgemm.
+Baseline dnnl_baseline(const ops::Convolution& op, int threads, int variant);
 
 }  // namespace agon::cpu

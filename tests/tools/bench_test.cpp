@@ -2,12 +2,15 @@
 #include <regex>
 #include <set>
 
+#include "kernels/error.h"
 #include "tests/support/command_line.h"
 
 namespace agon::command_line {
 namespace bench_test {
 
-const std::string kBench = "'" + build_folder() + "/bin/agon-bench' ";
+const std::string kWrongLibraries = "LD_PRELOAD='" + build_folder() + "/lib/libwrong_libraries.so' ";
+const std::string kOnce = " --benchmark_min_time=0 --benchmark_repetitions=1 --benchmark_format=json";
+const std::string kBench = "timeout 120 '" + build_folder() + "/bin/agon-bench' ";
 
 class BenchTest : public Cli {
  protected:
@@ -17,6 +20,17 @@ class BenchTest : public Cli {
     EXPECT_EQ(outcome.code, 0) << outcome.err;
     EXPECT_EQ(std::count(outcome.out.begin(), outcome.out.end(), '\n'), 3) << outcome.out;
     return json::parse(outcome.last_line());
+  }
+  /// Returns the rows of a command that must succeed.
+  json rows_of(const std::string& command) {
+    const Outcome outcome = run(command + kOnce);
+    EXPECT_EQ(outcome.code, 0) << command << outcome.err;
+    return json::parse(outcome.out)["benchmarks"];
+  }
+  void expect_failure(const std::string& command, ErrorCode code, const std::string& message) {
+    const Outcome outcome = run(command + kOnce);
+    EXPECT_EQ(outcome.code, static_cast<int>(code)) << command;
+    EXPECT_NE(outcome.err.find(message), std::string::npos) << command << "\n" << outcome.err;
   }
   json plan(const std::string& arguments) {
     const Outcome outcome = run("agon plan " + arguments + " --json");
@@ -59,13 +73,13 @@ TEST_F(BenchTest, UsageErrorsAreOneMessageWithCodeTwo) {
 }
 
 TEST_F(BenchTest, TimesCollectivesOverRanks) {
-  const std::string command = "CUDA_EMULATION_DEVICES=3 TMPDIR=. timeout 120 " + kBench +
-                              "collectives --device cuda-emulated --benchmark_filter=/4KiB/ --benchmark_format=json ";
+  const std::string command =
+      "CUDA_EMULATION_DEVICES=3 TMPDIR=. " + kBench + "collectives --device cuda-emulated --bytes 4K" + kOnce + " ";
   const Outcome outcome = run(command + "--ranks 2,3");
   ASSERT_EQ(outcome.code, 0) << outcome.err;
   const json rows = json::parse(outcome.out)["benchmarks"];
   EXPECT_EQ(rows.size(), 2u * (5 + 4)) << "all-reduce only over NCCL";
-  for (const json& row : rows) EXPECT_GT(row.value("GB/s", 0.), 0) << row;
+  for (const json& row : rows) EXPECT_GT(row.value("busbw GB/s", 0.), 0) << row;
   const Outcome too_many = run(command + "--ranks 4");
   EXPECT_EQ(too_many.code, 2);
   EXPECT_NE(too_many.err.find("there are only 3"), std::string::npos) << too_many.err;
@@ -161,19 +175,92 @@ TEST_F(BenchTest, TheNetworksOfThePapersHaveTheirRows) {
   std::istringstream lines(all);
   std::set<std::string> names;
   for (std::string line; std::getline(lines, line);) EXPECT_TRUE(names.insert(line).second) << line << " twice";
-  for (const char* row :
-       {"gemm/mlp D1 forward/fp32/R10", "gemm/mlp G1 weight grad/fp32/R1", "gemm/mnist D1 input grad/bf16/R100",
-        "gemm/celeba D1 forward/fp32/R10", "gemm/lipizzaner D1 forward/fp32/R100", "gemm/tfgan G2 forward/fp32/R1",
-        "conv/mnist D6/forward/fp32/R10", "conv/cifar G3/weight grad/bf16/R1", "conv/celeba D6/input grad/fp32/R10",
-        "conv/tfgan D2/forward/fp32/R1", "conv/mnist-dcgan G1/forward/fp32/R10", "conv/dcgan-64 G1/forward/fp32/R10",
-        "conv/dcgan-64 D4/weight grad/fp32/plain oneDNN/R1"})
-    EXPECT_TRUE(names.count(row + std::string("/cpu/real_time"))) << row;
-  const Outcome one = run(kBench +
-                          "--device cpu --threads 1 --benchmark_filter='conv/mnist-dcgan G1/forward/fp32/R1/' "
-                          "--benchmark_min_time=0.01 --benchmark_format=json");
-  const json row = json::parse(one.out)["benchmarks"].at(0);
-  EXPECT_FALSE(row.contains("error_occurred")) << one.out;
-  EXPECT_GT(row["GFLOP/s"], 0);
+  for (const std::string& name : names)
+    EXPECT_TRUE(std::regex_search(name, std::regex(R"(\dx\d|=\d)"))) << name << " has no shape";
+  for (const char* row : {"linear/mlp D1/20x784 to 512/forward/fp32/R1/", "conv2d/mnist D6/",
+                          "conv_transpose2d/dcgan-64 G2/", "conv2d/auto-celeba "})
+    EXPECT_NE(all.find(row), std::string::npos) << row;
+  EXPECT_GT(rows_of(kBench + "--device cpu --benchmark_filter='^[^/]*/R1/|jpeg|auto-mnist'").size(), 40u);
+}
+
+TEST_F(BenchTest, SweepsShapesBesideTheLibrary) {
+  const std::pair<std::string, size_t> cases[] = {
+      {"conv2d --size 9x6 --in 4,16 --out 8 --kernel 3x2 --stride 2 --pad 1x0 --groups 1,4", 12},
+      {"conv_transpose2d --size 3 --in 8 --out 3 --kernel 3 --stride 2 --output-pad 1", 3},
+      {"linear --in 33 --out 1,17", 6}};
+  for (const auto& [layer, count] : cases)
+    for (const std::string device : {"cpu --precision fp32,bf16", "cuda-emulated --precision fp32,tf32"}) {
+      const json rows = rows_of(kBench + layer + " --batch 2 --replicas 1,2 --threads 2 --device " + device);
+      ASSERT_EQ(rows.size(), 4 * count);
+      for (const char* column : {"speedup", "roofline%"}) EXPECT_GT(rows[0].value(column, 0.), 0) << rows[0];
+    }
+  EXPECT_EQ(rows_of(kBench + "adam --count 1,1001 --cold --device cpu").size(), 2u);
+}
+
+TEST_F(BenchTest, RefusesBadShapes) {
+  for (const auto& [arguments, message] :
+       {std::pair{"linear --in 0 --out 1", "for --in, found \"0\""},
+        {"conv2d --size 2 --in 1 --out 1 --kernel 3 --stride 2", "at least one pixel"},
+        {"conv2d --size 4 --in 3 --out 4 --kernel 3 --groups 2", "divide the channels"},
+        {"conv2d --size 999999999 --in 999999999 --out 4 --kernel 3", "GB of memory"},
+        {"adam --count 99999999999999", "GB of memory"},
+        {"collectives", "agon launch"}})
+    expect_failure(kBench + arguments + " --device cpu", ErrorCode::kUsage, message);
+}
+
+TEST_F(BenchTest, AWrongOutputFailsTheCommand) {
+  expect_failure(kWrongLibraries + kBench + "linear --batch 600 --in 40 --out 40 --device cpu", ErrorCode::kRun,
+                 "as in double precision");
+  for (const char* rows :
+       {"conv2d --size 4 --in 2 --out 2 --kernel 3", "adam --count 9", "--benchmark_filter=^blend/R1/"})
+    expect_failure("CUDA_EMULATION_COMPUTES=0 " + kBench + rows + " --device cuda-emulated", ErrorCode::kRun,
+                   "wrong output");
+}
+
+TEST_F(BenchTest, ChecksCollectivesBetweenProcesses) {
+  for (const std::string over : {"grpc", "mpi"}) {
+    if (!fs::exists(build_folder() + "/lib/libagon_" + over + ".so")) GTEST_SKIP() << "no plugin for " << over;
+    const std::string launch = "timeout 120 '" + build_folder() + "/bin/agon' launch --ranks 3 --over " + over +
+                               " -- bench collectives --bytes 4,600K --device ";
+    const json rows = rows_of(launch + "cpu");
+    ASSERT_EQ(rows.size(), 8u);
+    EXPECT_NEAR(rows[1]["busbw GB/s"].get<double>() * rows[1]["real_time"].get<double>(), 2 * 614.4, 0.01)
+        << "kB that leave the root";
+    EXPECT_EQ(rows[1].contains("MPI us"), over == "mpi");
+    if (over == "grpc")
+      EXPECT_EQ(rows_of("CUDA_EMULATION_DEVICES=3 TMPDIR=. " + launch + "cuda-emulated").size(), 18u);
+    else
+      expect_failure(kWrongLibraries + launch + "cpu", ErrorCode::kRun, "wrong output");
+  }
+  const std::string mpirun = "mpirun --allow-run-as-root --oversubscribe -n 3 ";  // without fault tolerance or staging
+  EXPECT_EQ(rows_of(mpirun + kBench + "collectives --bytes 600K --device cpu").size(), 4u);
+}
+
+TEST_F(BenchTest, CompareFailsOnSlowerBrokenAndMissingRows) {
+  const auto write = [&](const char* file, const std::vector<double>& times, double waiting = 0) {
+    json rows(5, {{"run_name", "steady"}, {"real_time", 1}});
+    for (const double time : times)
+      rows.push_back({{"run_name", "row"}, {"real_time", time}, {"waiting%", waiting}, {"error_occurred", time == 0}});
+    std::ofstream(folder_ / file) << json{{"benchmarks", rows}}.dump(2);
+  };
+  write("old.json", {100, 101, 102, 103, 160});
+  const std::tuple<std::vector<double>, int, const char*> cases[] = {
+      {{115, 116, 117, 118, 119}, 1, "1 slower"},
+      {{101, 130, 150, 170, 200}, 0, "1 too noisy"},
+      {{80, 81, 82, 83, 84}, 0, "1 faster"},
+      {{100, 100, 100, 100, 0}, 1, "1 broken"},
+      {{}, 1, "1 missing"},
+      {{100}, static_cast<int>(ErrorCode::kData), "at least 5 repetitions"}};
+  for (const auto& [times, code, message] : cases) {
+    write("new.json", times);
+    const Outcome outcome = run(kBench + "--compare old.json new.json");
+    EXPECT_EQ(outcome.code, code) << message;
+    EXPECT_NE((outcome.out + outcome.err).find(message), std::string::npos) << outcome.out << outcome.err;
+  }
+  write("new.json", {200, 200, 200, 200, 200}, /*waiting=*/100);
+  EXPECT_EQ(run(kBench + "--compare old.json new.json").code, 0) << "one of two threads had no core";
+  std::ofstream(folder_ / "old.json") << run(kBench + "iteration md-gan-ring-mlp --iterations 5 --json").out;
+  EXPECT_NE(run(kBench + "--compare old.json old.json").out.find("1 the same"), std::string::npos);
 }
 
 }  // namespace bench_test

@@ -3,13 +3,19 @@
 
 #include <benchmark/benchmark.h>
 
+#include <chrono>
 #include <functional>
+#include <map>
 #include <memory>
+#include <optional>
+#include <random>
 #include <string>
 #include <vector>
 
 #include "algorithms/train/speed.h"
+#include "engine/comm/communicator.h"
 #include "kernels/device.h"
+#include "tools/bench/shapes.h"
 
 namespace agon::bench {
 
@@ -35,21 +41,45 @@ struct Roofline {
 /// Measures the peak rates of `device`. Allocates up to 768 MiB on it.
 Roofline measure_roofline(Device& device);
 
+/// Returns the seconds on a monotonic clock.
+inline double now() {
+  return std::chrono::duration<double>(std::chrono::steady_clock::now().time_since_epoch()).count();
+}
+/// Returns the seconds for which the threads of this process have waited for a core; 0 if Linux does not record them.
+double seconds_waiting();
+/// Returns a quantile of at least one value; by default, the median.
+double quantile(std::vector<double> values, double q = 0.5);
+/// Returns the interquartile range divided by the median.
+double noise(const std::vector<double>& times);
+/// Returns the error that a check allows, relative to the magnitude of the output.
+inline double tolerance(Precision precision) { return precision == Precision::kFp32 ? 2e-4 : 2e-2; }
+/// Throws Error(kUsage) if `what` needs more memory than the device or the machine has.
+void require_memory(const Device& device, const std::string& what, double device_bytes, double host_bytes);
+
+/// Holds the flags that all rows share, and their failures.
+struct RowOptions {
+  int threads = 0;        ///< CPU threads of both agon and oneDNN.
+  double seconds = 0.02;  ///< Duration of a repetition.
+  bool cold = false;      ///< Evict the caches before each call.
+  bool check = true;      ///< Check the outputs.
+  bool library = true;    ///< Also time the vendor's library.
+  std::shared_ptr<Communicator> processes = local_communicator();
+  std::map<std::string, std::string> failures;  ///< Error messages by row.
+};
+
 /// Holds a device under test and its roofline.
 struct Bench {
   std::shared_ptr<Device> device;
   Roofline roofline;
+  RowOptions* options = nullptr;
+  std::shared_ptr<Device> cublas, cudnn;    ///< The same GPU, restricted to one library.
+  std::shared_ptr<Buffer<float>> eviction;  ///< Exceeds the caches; null unless they are to be cold.
 
   /// Returns true if the device is the CPU.
   bool is_cpu() const { return device->name() == "cpu"; }
+  /// Returns the median seconds of `run`, which queues work `on` a device, over a `share` of a repetition's duration.
+  double time(Device& on, const std::function<void()>& run, double share = 1) const;
 };
-
-/// Allocates a row's operands and returns the function to time, which enqueues the work without synchronizing. Returns
-/// null if the device does not support the row.
-using RowFactory = std::function<std::function<void()>(const std::shared_ptr<Device>&)>;
-
-/// Registers the row NAME/DEVICE with Google Benchmark. `make` is called only if the row is selected.
-void add_row(const Bench& bench, const std::string& name, Work work, RowFactory make);
 
 /// Owns the device buffers of one row.
 class Arena {
@@ -59,13 +89,18 @@ class Arena {
   /// Returns the device that holds the buffers.
   Device& device() const { return *device_; }
 
-  /// Allocates [replicas, count] floats. The default is neither zero nor denormal, which could distort timings.
-  StridedPtr<float> floats(int64_t replicas, int64_t count, float value = 0.5f) {
-    floats_.emplace_back(device_, replicas * count);
-    const StridedPtr<float> block{floats_.back().data(), count};
-    device_->run(ops::Fill{replicas, count, block, value});
-    return block;
+  /// Allocates [replicas, count] uniform random floats. All arenas draw the same sequence.
+  StridedPtr<float> floats(int64_t replicas, int64_t count, float low = -1, float high = 1);
+  /// Works like floats(), for an operand that repeated calls would shrink to denormals, which distort timings.
+  StridedPtr<float> decaying(int64_t replicas, int64_t count) {
+    return decaying_.emplace_back(ops::Fill{replicas, count, floats(replicas, count), 0.f}).y;
   }
+  /// Zeroes the operands from decaying().
+  void zero_decaying() {
+    for (const ops::Fill& fill : decaying_) device_->run(fill);
+  }
+  /// Throws Error(kRun), naming `who`, unless all floats() and ints() match the reference's within tolerance().
+  void expect_equal(const Arena& reference, Precision precision, const std::string& who) const;
   /// Allocates [replicas, count] zeros, for labels, step counts or indices.
   StridedPtr<int32_t> ints(int64_t replicas, int64_t count = 1) {
     ints_.emplace_back(device_, replicas * count);
@@ -85,7 +120,28 @@ class Arena {
   std::vector<Buffer<float>> floats_;
   std::vector<Buffer<int32_t>> ints_;
   std::vector<std::shared_ptr<void>> others_;
+  std::vector<ops::Fill> decaying_;
+  std::linear_congruential_engine<uint64_t, 6364136223846793005u, 1442695040888963407u, 0> random_;  // Knuth's MMIX
 };
+
+/// Holds the functions of a row whose operands are allocated.
+struct Kernel {
+  std::function<void()> run;            ///< Queues the work.
+  std::function<void()> run_and_check;  ///< Runs once, and throws unless the output fits its definition. Optional.
+};
+/// Allocates a row's operands. It is called only if the row is selected.
+using RowFactory = std::function<Kernel(Arena&)>;
+/// Holds the columns of a row, by name.
+using Counters = benchmark::UserCounters;
+/// Returns the seconds of the vendor's library, or 0 if it has no kernel. Checks its output if there is a reference.
+using LibraryTimer = std::function<double(const std::optional<Arena>& reference, Counters&)>;
+
+/// Registers a row with Google Benchmark. `measure` returns the seconds of one repetition, or throws.
+void register_row(RowOptions& options, const std::string& name, std::function<double(Counters&)> measure);
+/// Registers the row NAME/DEVICE. Before it is timed, all its operands are compared with those on another CPU device.
+void add_row(const Bench& bench, const std::string& name, Work work, RowFactory make, LibraryTimer library = {});
+/// Runs the selected rows, and prints them as a table or in --benchmark_format. Throws Error(kRun) if any failed.
+void run_rows(const RowOptions& options, bool as_table);
 
 /// Allocates the state of an optimizer at its first step, for [replicas, count] weights.
 inline ops::Optimizer optimizer(Arena& arena, ops::Optimizer::Kind kind, int64_t replicas, int64_t count) {
@@ -93,19 +149,36 @@ inline ops::Optimizer optimizer(Arena& arena, ops::Optimizer::Kind kind, int64_t
   return {.kind = kind,
           .w = arena.floats(replicas, count),
           .m = kind == Kind::kRmsProp ? StridedPtr<float>{} : arena.floats(replicas, count),
-          .v = kind == Kind::kSgd ? StridedPtr<float>{} : arena.floats(replicas, count),
-          .learning_rate = arena.floats(replicas, 1, 1e-3f),
+          .v = kind == Kind::kSgd ? StridedPtr<float>{} : arena.floats(replicas, count, 0.1f, 1),
+          .learning_rate = arena.floats(replicas, 1, 0.1f, 0.1f),
           .steps = {arena.values(std::vector<int32_t>(replicas, 1)), 1}};
 }
 
-/// Registers a memory-bound row that reads or writes at least `floats` floats. make(arena) returns the operation.
+/// Registers a row that moves at least `floats` floats. make(arena) returns the operation, whose sizes end the name.
 template <class MakeOp>
-void add_operation(const Bench& bench, const std::string& name, int64_t floats, MakeOp make) {
-  add_row(bench, name, {.bytes = 4. * static_cast<double>(floats)},
-          [make](const std::shared_ptr<Device>& device) -> std::function<void()> {
-            const auto arena = std::make_shared<Arena>(device);
-            return [arena, op = make(*arena)] { arena->device().run(op); };
-          });
+void add_operation(const Bench& bench, const std::string& name, int64_t floats, MakeOp make, double flops = 0) {
+  Arena dry(meta_device());
+  [[maybe_unused]] const auto sizes = make(dry);
+  std::string shape;
+#define AGON_AXIS(axis) \
+  if constexpr (requires { int64_t{sizes.axis}; }) shape += " " #axis "=" + std::to_string(sizes.axis)
+  AGON_AXIS(batch);
+  AGON_AXIS(rows);
+  AGON_AXIS(cols);
+  AGON_AXIS(height);
+  AGON_AXIS(width);
+  AGON_AXIS(pixels);
+  AGON_AXIS(channels);
+  AGON_AXIS(features);
+  AGON_AXIS(classes);
+  AGON_AXIS(count);
+  AGON_AXIS(size);
+  AGON_AXIS(in);
+  AGON_AXIS(out);
+#undef AGON_AXIS
+  if (!shape.empty()) shape[0] = '/';
+  add_row(bench, name + shape, {flops, 4. * static_cast<double>(floats)},
+          [make](Arena& arena) { return Kernel{[&arena, op = make(arena)] { arena.device().run(op); }}; });
 }
 
 /// Appends the replica count to a row's name: "adam/R10".
@@ -113,17 +186,23 @@ inline std::string with_replicas(const std::string& name, int64_t replicas) {
   return name + "/R" + std::to_string(replicas);
 }
 
-/// Registers the GEMM and convolution rows, and their oneDNN, cuBLAS and cuDNN baselines.
-void add_matrix_rows(const Bench& bench);
+/// Registers the three passes of a layer. Throws Error(kUsage) if its shape is invalid or too large.
+void add_layer(const Bench& bench, const NamedLayer& layer, int64_t replicas, const std::string& precision);
+/// Registers an Adam step on [replicas, count] weights.
+void add_adam(const Bench& bench, int64_t replicas, int64_t count);
+/// Registers the rows of preset_layers().
+void add_matrix_rows(const Bench& bench, const std::vector<int64_t>& replicas,
+                     const std::vector<std::string>& precisions);
 /// Registers the rows of optimizers, activations, batch normalization, mixing and random numbers.
 void add_elementwise_rows(const Bench& bench);
 /// Registers the rows of the remaining layers, losses and batch sampling.
 void add_layer_rows(const Bench& bench);
 /// Registers the row of dataset conversion, which runs on all CPU cores.
 void add_data_rows(const Bench& bench);
-/// Registers the rows of the collectives on `device` ("auto", "cpu" or "cuda") for each number of `ranks`; by default,
-/// the powers of two up to the number of GPUs. Throws Error(kUsage) if there are more ranks than GPUs.
-void add_collective_rows(const std::string& device, std::vector<int> ranks);
+/// Registers the collectives for messages of `sizes` bytes, between the launched processes or else between each number
+/// of `ranks` threads. Collective. Throws Error(kUsage) if there are more threads than GPUs.
+void add_collective_rows(RowOptions& options, const std::string& device, std::vector<int> ranks,
+                         const std::vector<size_t>& sizes);
 
 /// Holds the time that an iteration spends in one layer, or in one operation at one shape.
 struct OpTiming {
@@ -156,8 +235,8 @@ struct IterationOptions {
 /// Times training iterations on random data. Prints the time beside the roofline, and the memory beside the plan.
 void run_iterations(const IterationOptions& run);
 
-/// Prints the rows that differ by more than `percent` between two JSON files of Google Benchmark, worst regression
-/// first. Returns the number of regressions. Throws Error(kData) for an invalid file.
+/// Prints the rows that differ by more than `percent` between two result files. Returns the number that are broken,
+/// missing, or slower beyond the spread of their repetitions. Throws Error(kData) for an invalid file.
 int compare(const std::string& before, const std::string& after, double percent);
 
 }  // namespace agon::bench

@@ -1,9 +1,7 @@
-// agon-bench collectives: times the transport between ranks. The ranks are threads, each with its own device.
-#include <fmt/format.h>
-
+// agon-bench collectives: checks and times the transport between ranks, with the bandwidths of nccl-tests.
 #include <algorithm>
-#include <chrono>
 
+#include "engine/comm/plain_collectives.h"
 #include "engine/comm/threads.h"
 #include "engine/comm/transport.h"
 #include "tools/bench/bench.h"
@@ -11,82 +9,121 @@
 namespace agon::bench {
 namespace {
 
-/// Queues one collective. `parts` [ranks] are the equal sizes of the messages, and `buffer` holds one for each rank.
-using Collective = void (*)(Transport& transport, std::byte* buffer, std::span<const size_t> parts);
+using Collective = PlainCollectives::Kind;
 
-/// Passes a message around a ring, as a swap of discriminators does.
-void ring_exchange(Transport& transport, std::byte* buffer, std::span<const size_t> parts) {
-  const int ranks = transport.processes().size();
-  std::vector<P2POp> ops;
-  for (int rank = 0; rank < ranks; ++rank)
-    ops.push_back({rank, buffer, (rank + 1) % ranks, buffer + parts[0], parts[0]});
-  transport.batch_send_recv(ops);
+/// Returns element i of a rank's buffer before a collective. Sums of these small integers are exact.
+float pattern(int64_t rank, int64_t i) { return static_cast<float>((i + 1009 * rank) % 8191); }
+
+/// Returns the same element after a collective with messages of `count` elements.
+float expected_after(Collective kind, int rank, int ranks, int64_t count, int64_t i) {
+  if (kind == Collective::kGather && rank == 0) return pattern(i / count, i % count);
+  if (kind == Collective::kExchange && i / count == 1) return pattern((rank + ranks - 1) % ranks, i - count);
+  if (kind == Collective::kScatter && i < count) return pattern(0, rank * count + i);
+  if (kind == Collective::kBroadcast && i < count) return pattern(0, i);
+  if (kind != Collective::kAllReduce || i >= count) return pattern(rank, i);
+  float sum = 0;
+  for (int other = 0; other < ranks; ++other) sum += pattern(other, i);
+  return sum;
 }
 
-const std::pair<const char*, Collective> kCollectives[] = {
-    {"scatter", [](Transport& t, std::byte* buffer, std::span<const size_t> parts) { t.scatter(buffer, parts); }},
-    {"gather", [](Transport& t, std::byte* buffer, std::span<const size_t> parts) { t.gather(buffer, parts); }},
-    {"exchange", ring_exchange},
-    {"broadcast",
-     [](Transport& t, std::byte* buffer, std::span<const size_t> parts) { t.broadcast(buffer, parts[0]); }},
-    {"all_reduce", [](Transport& t, std::byte* buffer, std::span<const size_t> parts) {
-       t.all_reduce(reinterpret_cast<float*>(buffer), static_cast<int64_t>(parts[0] / sizeof(float)));
-     }}};
-
-/// Returns the mean seconds of one collective, until the last rank has completed it.
-double time_collective(const std::string& kind, const std::string& transport_kind, int ranks, Collective collective,
-                       size_t bytes) {
-  using Clock = std::chrono::steady_clock;
-  const size_t repeats = std::clamp<size_t>((size_t{256} << 20) / bytes, 5, 50);
-  const std::vector<size_t> parts(ranks, bytes);
-  double seconds = 0;
-  run_as_processes(ranks, [&](std::shared_ptr<Communicator> processes) {
-    const auto device = open_device(kind == "cpu" ? kind : fmt::format("{}:{}", kind, processes->rank()), 1);
-    const Buffer<std::byte> buffer(device, ranks * static_cast<int64_t>(bytes));
-    const auto transport = open_transport(transport_kind, device, processes);
-    const auto run = [&](size_t count) {
-      for (size_t i = 0; i < count; ++i) collective(*transport, buffer.data(), parts);
-      device->synchronize();
-      transport->check_failures();
-      processes->barrier();
+/// Returns the mean seconds of one collective, until the last rank has completed it. Collective.
+double time_collective(Transport& transport, Collective kind, size_t bytes, const RowOptions& options,
+                       Counters& counters) {
+  Communicator& processes = transport.processes();
+  const int ranks = processes.size(), rank = processes.rank();
+  const int64_t count = bytes / sizeof(float);
+  Buffer<float> buffer(transport.device(), ranks * count);
+  const auto data = reinterpret_cast<std::byte*>(buffer.data());
+  const auto measure = [&](const std::function<void()>& collective) {
+    const auto run = [&](int64_t repeats) {
+      processes.barrier();
+      const double start = now();
+      for (int64_t i = 0; i < repeats; ++i) collective();
+      transport.device()->synchronize();
+      transport.check_failures();
+      processes.barrier();
+      return (now() - start) / static_cast<double>(repeats);
     };
-    run(2);  // NCCL connects on first use
-    const auto start = Clock::now();
-    run(repeats);
-    if (processes->rank() == 0) seconds = std::chrono::duration<double>(Clock::now() - start).count();
+    std::vector<float> host(buffer.size());
+    for (int64_t i = 0; i < buffer.size(); ++i) host[i] = pattern(rank, i);
+    buffer.set(host);
+    run(1);
+    host = buffer.host();
+    for (int64_t i = 0; options.check && i < buffer.size(); ++i)
+      if (const float expected = expected_after(kind, rank, ranks, count, i); host[i] != expected)
+        fail(ErrorCode::kRun, "wrong output: expected {}, found {}, in element {} on rank {}; try another transport",
+             expected, host[i], i, rank);
+    return run(processes.broadcast(static_cast<int64_t>(std::clamp(options.seconds / run(3), 5., 1000.))));
+  };
+  const std::vector<size_t> parts(ranks, bytes);
+  std::vector<P2POp> ring;  // as in a swap of discriminators
+  for (int from = 0; from < ranks; ++from) ring.push_back({from, data, (from + 1) % ranks, data + bytes, bytes});
+  const double seconds = measure([&] {
+    if (kind == Collective::kScatter) transport.scatter(data, parts);
+    if (kind == Collective::kGather) transport.gather(data, parts);
+    if (kind == Collective::kExchange) transport.batch_send_recv(ring);
+    if (kind == Collective::kBroadcast) transport.broadcast(data, bytes);
+    if (kind == Collective::kAllReduce) transport.all_reduce(buffer.data(), count);
   });
-  return seconds / static_cast<double>(repeats);
+  const bool in_parts = kind == Collective::kScatter || kind == Collective::kGather;
+  const double bandwidth = 1e-9 * double(bytes) * (in_parts ? ranks : 1) / seconds, remote = (ranks - 1.) / ranks;
+  counters["algbw GB/s"] = bandwidth;
+  counters["busbw GB/s"] = bandwidth * (in_parts ? remote : kind == Collective::kAllReduce ? 2 * remote : 1);
+  auto* const plain = dynamic_cast<PlainCollectives*>(&processes);
+  if (plain && options.library && transport.device()->reads_host_memory()) {
+    const double theirs = measure([&] { plain->run_plain(kind, data, static_cast<int>(bytes)); });
+    counters["MPI us"] = 1e6 * theirs;
+    counters["speedup"] = theirs / seconds;
+  }
+  return seconds;
 }
 
 }  // namespace
 
-void add_collective_rows(const std::string& device, std::vector<int> ranks) {
-  const auto gpus = std::ranges::count_if(list_devices(), &DeviceInfo::usable) - 1;
-  const std::string kind = device != "auto" ? device : gpus >= 2 ? "cuda" : "cpu";
-  if (ranks.empty())
-    for (int count = 2; count <= std::max<int64_t>(2, gpus); count *= 2) ranks.push_back(count);
-  // An unusable device is one error, not one in every row.
-  open_device(kind == "cpu" ? kind : fmt::format("{}:{}", kind, std::ranges::max(ranks) - 1), 1);
-  for (const std::string transport : {"nccl", "host"})
-    for (const auto& [name, collective] : kCollectives) {
-      if (transport == "nccl" ? kind == "cpu" : name == std::string("all_reduce")) continue;
+void add_collective_rows(RowOptions& options, const std::string& device, std::vector<int> ranks,
+                         const std::vector<size_t>& sizes) {
+  const auto processes = options.processes;
+  const bool launched = processes->size() > 1;
+  if (launched == !ranks.empty())
+    fail(ErrorCode::kUsage,
+         "expected either several processes or --ranks for threads, found {}; try agon launch --ranks 2 -- bench "
+         "collectives",
+         launched ? "both" : "neither");
+  if (launched) ranks = {processes->size()};
+  const auto own = open_device(device, 1);
+  const std::string kind = own->name().substr(0, own->name().find(':'));
+  const auto device_of = [=](int rank) {
+    return open_device(kind == "cpu" ? kind : fmt::format("{}:{}", kind, rank), 1);
+  };
+  const int most = std::ranges::max(ranks);
+  if (!launched) device_of(most - 1);  // An unusable device is one error, not one in every row.
+  for (const size_t bytes : sizes) {
+    if (bytes % sizeof(float)) fail(ErrorCode::kUsage, "expected a multiple of 4 for --bytes, found {}", bytes);
+    require_memory(*own, fmt::format("--bytes {}", bytes), 1. * most * bytes,
+                   3. * most * bytes * (launched ? 1 : most));
+  }
+  const char* const names[] = {"scatter", "gather", "exchange", "broadcast", "all_reduce"};
+  for (const bool nccl : {true, false}) {
+    const auto transport = launched ? open_transport(nccl ? "auto" : "host", own, processes) : nullptr;
+    if (nccl && (launched ? transport->name() != "nccl" : kind == "cpu")) continue;
+    const std::string over = nccl ? "nccl" : launched ? processes->name() : "threads";
+    for (int index = 0; index < (nccl ? 5 : 4); ++index)
       for (const int count : ranks)
-        for (const size_t kibibytes : {4, 256, 16384})
-          benchmark::RegisterBenchmark(
-              fmt::format("{}/{}KiB/ranks{}/{}/{}", name, kibibytes, count, transport, kind).c_str(),
-              [=, collective = collective](benchmark::State& state) {
-                try {
-                  const double seconds = time_collective(kind, transport, count, collective, kibibytes << 10);
-                  while (state.KeepRunning()) state.SetIterationTime(seconds);
-                  state.counters["GB/s"] = 1e-9 * static_cast<double>(kibibytes << 10) / seconds;
-                } catch (const Error& error) {
-                  state.SkipWithError(error.what());
-                }
-              })
-              ->Iterations(1)
-              ->UseManualTime()
-              ->Unit(benchmark::kMicrosecond);
-    }
+        for (const size_t bytes : sizes)
+          register_row(options, fmt::format("{}/{} bytes/ranks{}/{}/{}", names[index], bytes, count, over, kind),
+                       [=, &options](Counters& counters) {
+                         if (launched) return time_collective(*transport, Collective(index), bytes, options, counters);
+                         double seconds = 0;
+                         run_as_processes(count, [&](std::shared_ptr<Communicator> thread) {
+                           Counters ignored;
+                           const auto link = open_transport(nccl ? "nccl" : "host", device_of(thread->rank()), thread);
+                           const double time = time_collective(*link, Collective(index), bytes, options,
+                                                               thread->rank() ? ignored : counters);
+                           if (thread->rank() == 0) seconds = time;
+                         });
+                         return seconds;
+                       });
+  }
 }
 
 }  // namespace agon::bench

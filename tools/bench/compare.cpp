@@ -12,53 +12,80 @@
 namespace agon::bench {
 namespace {
 
-/// Returns the fastest repetition of each row, in microseconds.
-std::map<std::string, double> read_times(const std::string& path) {
+/// Holds the repetitions of a row; none if it failed.
+struct Repetitions {
+  std::vector<double> times;    ///< Microseconds.
+  std::vector<double> waiting;  ///< Time that the threads waited for a core, relative to the wall-clock time.
+};
+
+/// Returns true if even the fastest of `a` takes `limit` times as long as the upper quartile of `b`. A steady load
+/// slows all repetitions alike, so the limit grows with the waiting, doubled for the caches that are lost meanwhile.
+bool exceeds(const Repetitions& a, const Repetitions& b, double limit) {
+  return quantile(a.times, 0) > (limit + 2 * quantile(a.waiting)) * quantile(b.times, 0.75);
+}
+
+std::map<std::string, Repetitions> read_times(const std::string& path) {
   std::ifstream file(path);
   if (!file) fail(ErrorCode::kData, "cannot open {}; create it with agon-bench --benchmark_out={}", path, path);
-  std::map<std::string, double> rows;
+  std::map<std::string, Repetitions> rows;
+  std::vector<std::string> failed;
   try {
-    const nlohmann::json json = nlohmann::json::parse(file);
-    for (const auto& row : json.at("benchmarks")) {
-      if (row.contains("error_occurred") || row.value("run_type", "iteration") != "iteration") continue;
-      const std::string name = row.at("run_name");
-      const double time = row.at("real_time");
-      const auto [entry, inserted] = rows.emplace(name, time);
-      if (!inserted) entry->second = std::min(entry->second, time);
+    for (std::string text; file; std::getline(file, text)) {  // `iteration` prints text before its JSON
+      if (file.peek() != '{') continue;
+      nlohmann::json json;
+      file >> json;
+      for (const auto& row : json.at("benchmarks")) {
+        std::string name = row.at("run_name");
+        name = name.substr(0, name.find("/iterations:"));
+        if (row.value("error_occurred", false)) failed.push_back(name);
+        if (row.value("run_type", "iteration") != "iteration") continue;
+        rows[name].times.push_back(row.value("real_time", 0.));
+        rows[name].waiting.push_back(row.value("waiting%", 0.) / 100);
+      }
     }
+    for (const std::string& name : failed) rows[name] = {};
   } catch (const nlohmann::json::exception&) {
-    fail(ErrorCode::kData, "{} is not a result file; expected the JSON output of agon-bench --benchmark_out", path);
+    rows.clear();
   }
+  if (rows.empty())
+    fail(ErrorCode::kData, "{} is not a result file; expected the output of --benchmark_out or iteration --json", path);
   return rows;
 }
 
 }  // namespace
 
 int compare(const std::string& before, const std::string& after, double percent) {
-  const auto old_times = read_times(before), new_times = read_times(after);
-  struct Change {
-    double factor;
-    std::string name;
+  constexpr size_t kMinRepetitions = 5;
+  auto old_rows = read_times(before), new_rows = read_times(after);
+  std::map<std::string, int> counts;
+  const auto report = [&](const std::string& verdict, const std::string& text) {
+    ++counts[verdict];
+    if (verdict != "same") fmt::print("{:<8} {}\n", verdict, text);
   };
-  std::vector<Change> changes;
-  int common = 0;
-  for (const auto& [name, time] : new_times)
-    if (const auto old = old_times.find(name); old != old_times.end()) {
-      ++common;
-      const double factor = time / old->second;
-      if (factor > 1 + percent / 100 || factor < 1 / (1 + percent / 100)) changes.push_back({factor, name});
+  for (const auto& [name, row] : old_rows)
+    if (!new_rows.contains(name)) report("missing", name);
+  for (const auto& [name, row] : new_rows) {
+    const std::vector<double>&times = row.times, &old = old_rows[name].times;
+    if (times.empty() || old.empty()) {
+      report(times.empty() ? "broken" : "new", name);
+      continue;
     }
-  if (common == 0) fail(ErrorCode::kData, "{} and {} have no row in common", before, after);
-  std::sort(changes.begin(), changes.end(), [](const Change& a, const Change& b) { return a.factor > b.factor; });
-  int slower = 0;
-  for (const auto& [factor, name] : changes) {
-    slower += factor > 1;
-    fmt::print("{:>7.2f} x {}  {:.1f} us, was {:.1f}  {}\n", factor > 1 ? factor : 1 / factor,
-               factor > 1 ? "slower" : "faster", new_times.at(name), old_times.at(name), name);
+    if (const size_t count = std::min(times.size(), old.size()); count < kMinRepetitions)
+      fail(ErrorCode::kData,
+           "expected at least {} repetitions of {}, found {}; raise --benchmark_repetitions or --iterations",
+           kMinRepetitions, name, count);
+    const double limit = 1 + percent / 100, factor = quantile(times) / quantile(old);
+    report(std::max(factor, 1 / factor) <= limit ? "same"
+           : exceeds(row, old_rows[name], limit) ? "slower"
+           : exceeds(old_rows[name], row, limit) ? "faster"
+                                                 : "noisy",
+           fmt::format("{:.2f} x: {:.1f} us (noise {:.0f}%), was {:.1f} ({:.0f}%)  {}", factor, quantile(times),
+                       100 * noise(times), quantile(old), 100 * noise(old), name));
   }
-  fmt::print("{} rows in common: {} slower by more than {}%, {} faster\n", common, slower, percent,
-             static_cast<int>(changes.size()) - slower);
-  return slower;
+  fmt::print("{} slower by more than {}%, {} broken, {} missing; {} faster, {} the same, {} too noisy to tell\n",
+             counts["slower"], percent, counts["broken"], counts["missing"], counts["faster"], counts["same"],
+             counts["noisy"]);
+  return counts["slower"] + counts["broken"] + counts["missing"];
 }
 
 }  // namespace agon::bench

@@ -13,6 +13,19 @@
 namespace agon::bench {
 namespace {
 
+constexpr int kFiles = 100, kHeight = 218, kWidth = 178;  // the size of CelebA's images
+
+/// Checks that `images` [count, 3, 64, 64] show the central square of synthetic_jpeg(), up to its noise.
+void check_waves(const uint8_t* images, int64_t count) {
+  for (int64_t i = 0; i < count * 3 * 64 * 64; ++i) {
+    const auto source = [](int64_t pixel) { return (double(pixel % 64) + 0.5) * kWidth / 64 - 0.5; };
+    const double x = source(i), y = source(i / 64) + (kHeight - kWidth) / 2, channel = double(i / (64 * 64) % 3);
+    if (const double expected = 126 + 100 * std::sin(0.06 * x + 0.05 * y + 1.02 * channel);
+        std::abs(images[i] - expected) > 32)
+      fail(ErrorCode::kRun, "wrong output: expected about {:.0f}, found {}, in byte {}", expected, images[i], i);
+  }
+}
+
 /// Returns a JPEG file of noisy color waves, which takes about as long to decode as a photograph.
 FileBytes synthetic_jpeg(int height, int width) {
   jpeg_compress_struct jpeg;
@@ -45,15 +58,13 @@ FileBytes synthetic_jpeg(int height, int width) {
 
 void add_data_rows(const Bench& bench) {
   if (!bench.is_cpu()) return;
-  constexpr int kFiles = 100, kHeight = 218, kWidth = 178;  // the size of CelebA's images
-  add_row(
-      bench, "convert_jpeg/100x218x178_to_64", {.bytes = 3. * kFiles * kHeight * kWidth},
-      [](const std::shared_ptr<Device>&) -> std::function<void()> {
-        const ImageFiles files{.name = "JPEG files",
-                               .train = std::vector<ImageFiles::Entry>(kFiles),
-                               .read = [file = synthetic_jpeg(kHeight, kWidth)](const std::string&) { return file; }};
-        return [files] { for_each_block(read_image_files(files, {.size = 64}).train, [](const uint8_t*, int64_t) {}); };
-      });
+  add_row(bench, "convert_jpeg/100x218x178_to_64", {.bytes = 3. * kFiles * kHeight * kWidth}, [](Arena&) {
+    const ImageFiles files{.name = "JPEG files",
+                           .train = std::vector<ImageFiles::Entry>(kFiles),
+                           .read = [file = synthetic_jpeg(kHeight, kWidth)](const std::string&) { return file; }};
+    const auto convert = [files](auto use) { for_each_block(read_image_files(files, {.size = 64}).train, use); };
+    return Kernel{[=] { convert([](const uint8_t*, int64_t) {}); }, [=] { convert(check_waves); }};
+  });
 }
 
 }  // namespace agon::bench

@@ -1,5 +1,7 @@
 // Memory-bound operations: optimizers, activations, normalization, mixing, random numbers. GB/s counts each operand as
 // often as it must be read or written. The row "copy" shows the attainable bandwidth.
+#include <cmath>
+
 #include "tools/bench/bench.h"
 
 namespace agon::bench {
@@ -11,9 +13,10 @@ void add_optimizers(const Bench& bench, int64_t R) {
   constexpr int64_t P = kDiscriminator;
   add_operation(bench, with_replicas("copy", R), 2 * R * P,
                 [=](Arena& a) { return ops::Axpby{R, P, a.floats(R, P), a.floats(R, P), 0.f, 1.f}; });
+  add_adam(bench, R, P);
   using Kind = ops::Optimizer::Kind;
-  for (const auto& [name, kind] : {std::pair{"adam", Kind::kAdam}, {"sgd", Kind::kSgd}, {"rmsprop", Kind::kRmsProp}})
-    add_operation(bench, with_replicas(name, R), (kind == Kind::kAdam ? 7 : 5) * R * P, [=, kind = kind](Arena& a) {
+  for (const auto& [name, kind] : {std::pair{"sgd", Kind::kSgd}, {"rmsprop", Kind::kRmsProp}})
+    add_operation(bench, with_replicas(name, R), 5 * R * P, [=, kind = kind](Arena& a) {
       return ops::Step{R, P, a.floats(R, P), optimizer(a, kind, R, P), /*intra_op=*/R == 1};
     });
   add_operation(bench, with_replicas("fill", R), R * P, [=](Arena& a) {
@@ -51,10 +54,6 @@ void add_mixing(const Bench& bench, int64_t R) {
   });
 }
 
-void add_counter(const Bench& bench) {
-  add_operation(bench, "advance", 4, [](Arena& a) { return ops::Advance{a.values(std::vector<uint64_t>{0})}; });
-}
-
 /// Adds Byzantine-robust aggregation and compression of the feedback of R workers, on ten images each.
 void add_feedback(const Bench& bench, int64_t R) {
   constexpr int64_t kRows = 10, kPixels = 784;
@@ -85,12 +84,8 @@ struct MatrixRow {
   int64_t max_replicas = 100;
 };
 const MatrixRow kMatrices[] = {
-    {"mlp D 20x512", 20, 512},
-    {"cnn D 20x14x14x16", 20 * 14 * 14, 16},
-    {"cnn D 20x7x7x64", 20 * 7 * 7, 64},
-    {"mnist G 20x28x28x1", 20 * 28 * 28, 1},
-    {"cifar G 20x16x16x96", 20 * 16 * 16, 96},
-    {"64 MB 32768x512", 32768, 512, 1},  // Exceeds the caches.
+    {"mlp D", 20, 512},           {"cnn D1", 20 * 14 * 14, 16},  {"cnn D3", 20 * 7 * 7, 64},
+    {"mnist G", 20 * 28 * 28, 1}, {"cifar G", 20 * 16 * 16, 96}, {"64 MB", 32768, 512, 1},  // Exceeds the caches.
 };
 
 void add_activations_and_norms(const Bench& bench, int64_t R) {
@@ -102,12 +97,12 @@ void add_activations_and_norms(const Bench& bench, int64_t R) {
     for (const auto& [name, activation] :
          {std::pair{"leaky relu/", Activation::kLeakyRelu}, std::pair{"tanh/", Activation::kTanh}}) {
       add_operation(bench, "bias + " + (name + shape), 2 * R * n, [=, activation = activation](Arena& a) {
-        return ops::BiasActivation{
-            R, m.rows, m.cols, a.floats(R, n), {a.floats(R, m.cols, 0.01f), activation, 0.2f}, intra_op};
+        return ops::BiasActivation{R,       m.rows, m.cols, a.floats(R, n), {a.floats(R, m.cols), activation, 0.2f},
+                                   intra_op};
       });
       add_operation(bench, "bias grad + " + (name + shape), 3 * R * n, [=, activation = activation](Arena& a) {
         return ops::BiasActivationGrad{
-            R, m.rows, m.cols, a.floats(R, n, 0.f), a.floats(R, n), a.floats(R, m.cols), activation, 0.2f, intra_op};
+            R, m.rows, m.cols, a.decaying(R, n), a.floats(R, n), a.floats(R, m.cols), activation, 0.2f, intra_op};
       });
     }
     add_operation(bench, "batch norm/" + shape, 4 * R * n, [=](Arena& a) {
@@ -143,6 +138,30 @@ void add_random(const Bench& bench) {
 
 }  // namespace
 
+void add_adam(const Bench& bench, int64_t R, int64_t count) {
+  const std::string name = fmt::format("adam/R{}/count={}", R, count);
+  const double bytes = 4. * double(R) * double(count);
+  add_row(bench, name, {.bytes = 7 * bytes}, [=](Arena& a) {
+    const ops::Step op{R, count, a.floats(R, count), optimizer(a, ops::Optimizer::Kind::kAdam, R, count), R == 1};
+    const auto run_and_check = [=, &a, o = op.optimizer] {
+      const auto host = [&](const float* data) { return to_host(a.device(), data, R * count); };
+      const auto g = host(op.g.data), w = host(o.w.data), m = host(o.m.data), v = host(o.v.data);
+      const double rate = to_host(a.device(), o.learning_rate.data, 1)[0];
+      a.device().run(op);
+      const auto found = host(o.w.data);
+      for (size_t i = 0; i < found.size(); ++i) {  // with the bias correction of the first step
+        const double mean = m[i] * o.beta1 / (1. - o.beta1) + g[i],
+                     square = v[i] * o.beta2 / (1. - o.beta2) + g[i] * g[i];
+        if (const double expected = w[i] - rate * mean / (std::sqrt(square) + o.epsilon);
+            !(std::abs(found[i] - expected) < 2e-5))
+          fail(ErrorCode::kRun, "wrong output: expected {} as in double precision, found {}, in weight {}", expected,
+               found[i], i);
+      }
+    };
+    return Kernel{[&a, op] { a.device().run(op); }, run_and_check};
+  });
+}
+
 void add_elementwise_rows(const Bench& bench) {
   for (const int64_t replicas : {1, 10, 100}) {
     add_optimizers(bench, replicas);
@@ -153,7 +172,6 @@ void add_elementwise_rows(const Bench& bench) {
     add_activations_and_norms(bench, replicas);
   }
   add_random(bench);
-  add_counter(bench);
 }
 
 }  // namespace agon::bench

@@ -74,6 +74,8 @@ struct IterationTiming {
   double seconds, seconds_queueing;  ///< Per iteration: wall-clock time, and the host's time to enqueue it.
   int64_t memory, memory_planned;    ///< Bytes.
   Work min;
+  std::vector<double> repetitions;  ///< Seconds per iteration in consecutive parts of the run.
+  double waiting;                   ///< seconds_waiting() per second.
 };
 
 DataShape capped_data_shape(const Settings& settings) {
@@ -136,8 +138,18 @@ IterationTiming iterate(Settings settings, int iterations) {
   timed(context.device()->properties().is_gpu() ? 8 : 5);  // Warmup: plans, workspaces, and graphs with lazy penalties.
   constexpr double kSeconds = 3;
   const int64_t count =
-      iterations ? iterations : std::clamp<int64_t>(static_cast<int64_t>(kSeconds / timed(3).first), 3, 100000);
-  const auto [seconds, queueing] = timed(count);
+      iterations ? iterations : std::clamp<int64_t>(static_cast<int64_t>(kSeconds / timed(3).first), 5, 100000);
+  const double waited = seconds_waiting();
+  double seconds = 0, queueing = 0;
+  std::vector<double> repetitions;
+  for (int64_t i = 0, parts = std::min<int64_t>(count, 10); i < parts; ++i) {
+    const int64_t length = (count + i) / parts;
+    const auto [wall, host] = timed(length);
+    repetitions.push_back(wall);
+    seconds += wall * double(length) / double(count);
+    queueing += host * double(length) / double(count);
+  }
+  const double waiting = std::max(0., seconds_waiting() - waited) / (seconds * double(count));
   const GanConfig& gan = context.gan();
   const auto device_bytes = static_cast<int64_t>(context.device()->memory_bytes());
   const int64_t memory = device_bytes ? device_bytes : memory_of_process("VmHWM") - resident;
@@ -151,7 +163,9 @@ IterationTiming iterate(Settings settings, int iterations) {
           .seconds_queueing = queueing,
           .memory = memory,
           .memory_planned = planned["total"].get<int64_t>() - planned["evaluation"].get<int64_t>(),
-          .min = minimum_work(context)};
+          .min = minimum_work(context),
+          .repetitions = repetitions,
+          .waiting = waiting};
 }
 
 }  // namespace
@@ -179,7 +193,11 @@ void run_iterations(const IterationOptions& run) {
       measured.seconds / min, min * 1e6, measured.min.bytes * 1e-6, roofline.bytes_per_second * 1e-9,
       roofline.launch_seconds * 1e6, measured.min.flops * 1e-9, flops_per_second * 1e-9,
       static_cast<double>(measured.memory) / kMebibyte, static_cast<double>(measured.memory_planned) / kMebibyte);
-  nlohmann::json parts;
+  nlohmann::json parts, rows;
+  const std::string name =
+      fmt::format("iteration/{}/N{} b{}/{}", source.name, measured.workers, measured.batch, measured.device);
+  for (const double seconds : measured.repetitions)
+    rows.push_back({{"run_name", name}, {"real_time", seconds * 1e6}, {"waiting%", 100 * measured.waiting}});
   if (run.parts || run.layers)
     parts = print_op_timings(
         time_operations({open_device(run.device, run.threads), roofline}, few_iterations(settings), run.layers),
@@ -190,6 +208,7 @@ void run_iterations(const IterationOptions& run) {
         json_text(nlohmann::json({{"preset", source.name},
                                   {"device", measured.device},
                                   {"parts", parts},
+                                  {"benchmarks", rows},
                                   {"microseconds", measured.seconds * 1e6},
                                   {"microseconds_queueing", measured.seconds_queueing * 1e6},
                                   {"iterations_per_second", 1 / measured.seconds},

@@ -1,6 +1,4 @@
 // The remaining layers, losses and batch sampling. These operations are small or memory-bound.
-#include <fmt/format.h>
-
 #include <numeric>
 
 #include "tools/bench/bench.h"
@@ -162,7 +160,7 @@ void add_batches(const Bench& bench, int64_t R) {
     return ops::RandomLabels{R, kBatch, kClasses, a.ints(R, kBatch), {}};
   });
   constexpr int64_t kItems = 6000, kSide = 28;
-  add_operation(bench, with_replicas("gather 20x28x28", R), R * kBatch * kSide * kSide * 5 / 4, [=](Arena& a) {
+  add_operation(bench, with_replicas("gather", R), R * kBatch * kSide * kSide * 5 / 4, [=](Arena& a) {
     std::vector<int32_t> indices(kItems);
     std::iota(indices.begin(), indices.end(), 0);
     std::vector<int64_t> begin;
@@ -212,7 +210,7 @@ void add_regularizers(const Bench& bench, int64_t R) {
                              a.floats(R, 1)};
   });
   constexpr int64_t kSide = 32, kImage = kBatch * kSide * kSide * 3;
-  add_operation(bench, with_replicas("augment 20x32x32x3", R), 2 * R * kImage, [=](Arena& a) {
+  add_operation(bench, with_replicas("augment", R), 2 * R * kImage, [=](Arena& a) {
     return ops::Augment{.direction = ops::Augment::Direction::kForward,
                         .replicas = R,
                         .batch = kBatch,
@@ -226,7 +224,7 @@ void add_regularizers(const Bench& bench, int64_t R) {
                         .y = a.floats(R, kImage),
                         .key = {}};
   });
-  add_operation(bench, with_replicas("augment pipe 20x32x32x3", R), 2 * R * kImage, [=](Arena& a) {
+  add_operation(bench, with_replicas("augment pipe", R), 2 * R * kImage, [=](Arena& a) {
     return ops::AugmentPipe{ops::Augment::Direction::kForward,
                             R,
                             kBatch,
@@ -238,24 +236,24 @@ void add_regularizers(const Bench& bench, int64_t R) {
                             a.floats(R, kImage),
                             {}};
   });
-  add_operation(bench, with_replicas("random affine 20x32x32x3", R), 2 * R * kImage, [=](Arena& a) {
+  add_operation(bench, with_replicas("random affine", R), 2 * R * kImage, [=](Arena& a) {
     return ops::RandomAffine{
         R, kBatch, kSide, kSide, 3, true, 0.25f, 0.1f, 0.05f, 0.14f, a.floats(R, kImage), a.floats(R, kImage), {}};
   });
 }
 
-/// Adds operations of DINOv2-S on one image, and the depthwise convolutions of MobileNet and EfficientNet on eight.
+/// Adds operations of DINOv2-S on one image.
 void add_pretrained(const Bench& bench) {
   constexpr int64_t kHeads = 6, kTokens = 257, kHead = 64, kScores = kHeads * kTokens * kTokens;
   constexpr int64_t kKeys = kHeads * kTokens * kHead, kHidden = 4 * kKeys;
-  add_operation(bench, "attention scores", 2 * kKeys + kScores, [](Arena& a) {
+  add_operation(bench, "attention scores/257x257x64", 2 * kKeys + kScores, [](Arena& a) {
     const auto keys = a.floats(1, kKeys);
     return ops::BatchedGemm{1, kHeads, kTokens, kTokens, kHead, false, true, keys, keys, a.floats(1, kScores)};
   });
   add_operation(bench, "softmax", 2 * kScores, [](Arena& a) {
     return ops::Softmax{1, kHeads * kTokens, kTokens, a.floats(1, kScores), a.floats(1, kScores)};
   });
-  add_operation(bench, "gelu", 2 * kHidden, [](Arena& a) {
+  add_operation(bench, "gelu/257x1536", 2 * kHidden, [](Arena& a) {
     const ops::MapReduce::Axes sizes{1, 1, 1, 1, kHidden}, dense{0, 0, 0, 0, 1};
     return ops::MapReduce{1, sizes, a.floats(1, kHidden), dense, {}, {}, a.floats(1, kHidden), dense, Function::kGelu};
   });
@@ -263,31 +261,6 @@ void add_pretrained(const Bench& bench) {
     const auto x = a.floats(1, 3 * 32 * 32), y = a.floats(1, 3 * 224 * 224);
     return ops::Resize{ops::Resize::Mode::kBicubic, true, 1, 1, 32, 32, 3, 224, 224, x, y};
   });
-  struct Depthwise {
-    int64_t side, channels, kernel, stride;
-  };
-  const char* const directions[] = {"forward", "input grad", "weight grad"};
-  for (const Depthwise s : {Depthwise{112, 32, 3, 1},
-                            {112, 96, 3, 2},
-                            {56, 144, 3, 1},
-                            {28, 88, 3, 1},
-                            {14, 480, 3, 1},
-                            {14, 672, 5, 1},
-                            {7, 1152, 3, 1}})
-    for (const int direction : {0, 1, 2}) {
-      const int64_t B = 8, C = s.channels, out = s.side / s.stride, x = B * s.side * s.side * C, y = B * out * out * C;
-      const std::string shape = fmt::format("{0}x{0}x{1} k{2} s{3}", s.side, C, s.kernel, s.stride);
-      add_operation(bench, "depthwise/" + shape + "/" + directions[direction], x + y, [=](Arena& a) {
-        const auto pass = static_cast<ops::Convolution::Direction>(direction);
-        ops::Convolution op{pass, 1, B, s.side, s.side, C, out, out, C, s.kernel, s.stride, s.kernel / 2};
-        op.x = a.floats(1, x);
-        op.w = a.floats(1, s.kernel * s.kernel * C);
-        op.y = a.floats(1, y);
-        op.intra_op = true;
-        op.groups = C;
-        return op;
-      });
-    }
 }
 
 }  // namespace

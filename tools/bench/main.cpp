@@ -1,60 +1,45 @@
-// agon-bench: microbenchmarks of the device operations, at the shapes of the papers' networks, on every device found.
+// agon-bench: microbenchmarks of the device operations, collectives and training iterations.
 #include <fmt/format.h>
 
 #include <CLI/CLI.hpp>
 #include <algorithm>
-#include <chrono>
 #include <cstdlib>
-#include <string_view>
+#include <regex>
 
+#include "engine/comm/environment.h"
+#include "kernels/available_cores.h"
+#include "kernels/cpu/open.h"
 #include "kernels/error.h"
 #include "kernels/runtime/log.h"
 #include "tools/bench/bench.h"
 
 namespace agon::bench {
-
-void add_row(const Bench& bench, const std::string& name, Work work, RowFactory make) {
-  const double min = bench.roofline.seconds(work);
-  // Enqueue many operations per synchronization on a GPU, as training does. Otherwise synchronization would dominate.
-  const int queued = bench.is_cpu() ? 1 : 20;
-  benchmark::RegisterBenchmark((name + "/" + bench.device->name()).c_str(),
-                               [=, device = bench.device](benchmark::State& state) {
-                                 std::function<void()> run;
-                                 try {
-                                   run = make(device);
-                                   if (!run) return state.SkipWithError("not available");
-                                   for (int i = 0; i < 3; ++i) {  // Warmup: plans, workspaces, graphs.
-                                     for (int n = 0; n < queued; ++n) run();
-                                     device->synchronize();
-                                   }
-                                 } catch (const Error& error) {
-                                   return state.SkipWithError(error.what());
-                                 }
-                                 using Clock = std::chrono::steady_clock;
-                                 const auto start = Clock::now();
-                                 while (state.KeepRunningBatch(queued)) {
-                                   for (int n = 0; n < queued; ++n) run();
-                                   device->synchronize();
-                                 }
-                                 const double seconds = std::chrono::duration<double>(Clock::now() - start).count();
-                                 const auto rate = benchmark::Counter::kIsIterationInvariantRate;
-                                 if (work.flops > 0)
-                                   state.counters["GFLOP/s"] = benchmark::Counter(work.flops * 1e-9, rate);
-                                 if (work.bytes > 0)
-                                   state.counters["GB/s"] = benchmark::Counter(work.bytes * 1e-9, rate);
-                                 // Not a rate counter, which would be printed with "/s".
-                                 state.counters["roofline%"] =
-                                     100. * min * static_cast<double>(state.iterations()) / seconds;
-                               })
-      ->UseRealTime()
-      ->Unit(benchmark::kMicrosecond);
-}
-
 namespace {
 
-Bench open_bench(const std::string& name, int threads) {
-  Bench bench{open_device(name, threads), {}};
-  bench.roofline = measure_roofline(*bench.device);
+/// Opens a GPU that uses only `library`, and throws for unsupported operations.
+std::shared_ptr<Device> open_restricted(const std::string& name, const std::string& library) {
+  constexpr const char* kVariable = "AGON_CUDA_ALGO";
+  const std::string before = std::getenv(kVariable) ? std::getenv(kVariable) : "";
+  setenv(kVariable, (library + "!").c_str(), 1);
+  const auto device = open_device(name);
+  before.empty() ? unsetenv(kVariable) : setenv(kVariable, before.c_str(), 1);
+  return device;
+}
+
+Bench open_bench(const std::string& name, RowOptions& options) {
+  const auto device = open_device(name, options.threads);
+  Bench bench{device, measure_roofline(*device), &options};
+  if (bench.is_cpu()) {
+    benchmark::AddCustomContext("cpu library", cpu::libraries());
+  } else if (options.library) {
+    bench.cublas = open_restricted(device->name(), "cublas");
+    bench.cudnn = open_restricted(device->name(), "cudnn");
+  }
+  if (options.cold) {
+    int64_t bytes = 256 << 20;
+    for (const auto& cache : benchmark::CPUInfo::Get().caches) bytes = std::max(bytes, int64_t{2} * cache.size);
+    bench.eviction = std::make_shared<Buffer<float>>(device, bytes / 4);
+  }
   const Roofline& r = bench.roofline;
   benchmark::AddCustomContext(bench.device->name(), bench.device->description());
   benchmark::AddCustomContext(
@@ -64,51 +49,98 @@ Bench open_bench(const std::string& name, int threads) {
   return bench;
 }
 
-void run_selected_rows() {
-  if (benchmark::RunSpecifiedBenchmarks() == 0)
-    fail(ErrorCode::kUsage, "no benchmark matches --benchmark_filter; --benchmark_list_tests lists their names");
+/// Adds the command for a kind of layer. Each flag takes a list, and multiplies `shapes` by its values.
+void add_layer_command(CLI::App& app, const std::string& kind, std::vector<LayerShape>& shapes) {
+  CLI::App* command =
+      app.add_subcommand(kind, "Check and time the three passes of this layer; flags take lists: 16,32");
+  command->preparse_callback([&shapes, kind](size_t) { shapes = {{kind, 20}}; });
+  const auto axis = [&]<class T>(const std::string& flag, T LayerShape::*member, int min, const std::string& help) {
+    const auto sweep = [=, &shapes](const std::vector<std::string>& values) {
+      constexpr bool kPair = std::is_same_v<T, Size2d>;
+      for (LayerShape shape : std::exchange(shapes, {}))
+        for (const std::string& value : values) {
+          std::smatch match;
+          const bool valid =
+              std::regex_match(value, match, std::regex(kPair ? R"((\d{1,9})(?:x(\d{1,9}))?)" : R"((\d{1,9}))"));
+          const int64_t first = valid ? std::stoi(match[1]) : -1,
+                        second = match[2].matched ? std::stoi(match[2]) : first;
+          if (std::min(first, second) < min)
+            fail(ErrorCode::kUsage, "expected {} from {} to 999999999 for {}, found \"{}\"",
+                 kPair ? "N or HxW" : "an integer", min, flag, value);
+          shape.*member = first;
+          if constexpr (kPair) (shape.*member).width = second;
+          shapes.push_back(shape);
+        }
+    };
+    return command->add_option_function<std::vector<std::string>>(flag, sweep, help)->delimiter(',');
+  };
+  axis("--batch", &LayerShape::batch, 1, "Samples per replica (default: 20)");
+  axis("--in", &LayerShape::in, 1, "Input channels or features")->required();
+  axis("--out", &LayerShape::out, 1, "Output channels or features")->required();
+  if (kind == "linear") return;
+  axis("--size", &LayerShape::size, 1, "Size of the input: N or HxW")->required();
+  axis("--kernel", &LayerShape::kernel, 1, "Size of the kernel: N or HxW")->required();
+  axis("--stride", &LayerShape::stride, 1, "Stride (default: 1)");
+  axis("--pad", &LayerShape::pad, 0, "Padding: N or HxW (default: 0)");
+  axis("--groups", &LayerShape::groups, 1, "Groups of channels (default: 1)");
+  if (kind != "conv2d") axis("--output-pad", &LayerShape::output_pad, 0, "Output padding (default: 0)");
 }
 
-void run_rows(const std::string& device_name, int threads) {
-  struct AtEnd {  // Releases the rows' devices before main() returns and CUDA shuts down.
-    ~AtEnd() { benchmark::ClearRegisteredBenchmarks(); }
-  } at_end;
-  std::vector<std::string> names{device_name};
-  if (device_name == "all") {
-    names.clear();
-    for (const DeviceInfo& device : list_devices())
-      if (device.usable) names.push_back(device.name);
-  }
-  for (const std::string& name : names) {
-    const Bench bench = open_bench(name, threads);
-    add_elementwise_rows(bench);
-    add_layer_rows(bench);
-    add_data_rows(bench);
-    add_matrix_rows(bench);  // Last, because there are many.
-  }
-  run_selected_rows();
+/// Passes `flags` to Google Benchmark, after our defaults. Throws Error(kUsage) for one that it does not know.
+void initialize(char* program, std::vector<std::string> flags, const Communicator& processes) {
+  // Saved rows are interleaved, so that their spread includes the machine's drift. Ranks must keep the same order.
+  const std::string interleave = "--benchmark_enable_random_interleaving=";
+  const bool saves = std::ranges::any_of(flags, [](auto& flag) { return flag.starts_with("--benchmark_out="); });
+  flags.insert(flags.begin(), {saves ? "--benchmark_repetitions=10" : "--benchmark_repetitions=3",
+                               interleave + (saves ? "true" : "false")});
+  if (processes.size() > 1) flags.push_back(interleave + "false");
+  if (processes.rank() > 0) flags.push_back("--benchmark_out=");
+  std::vector<char*> words{program};
+  for (std::string& flag : flags) words.push_back(flag.data());
+  int count = static_cast<int>(words.size());
+  benchmark::Initialize(&count, words.data());
+  if (count > 1) fail(ErrorCode::kUsage, "unexpected argument {}; see agon-bench --help", words[1]);
 }
 
-int run(int argc, char** argv) {
-  // Google Benchmark removes its --benchmark_* flags from argv. Hide --help from it, or it would print only its own.
-  const auto is_help = [](std::string_view argument) { return argument == "--help" || argument == "-h"; };
-  if (std::none_of(argv, argv + argc, is_help)) benchmark::Initialize(&argc, argv);
+int run(int argc, char** argv, RowOptions& options) {
   CLI::App app{
-      "Run microbenchmarks of agon's kernels.\n"
+      "Check and time agon's kernels; without a command, at the shapes of the presets.\n"
       "Google Benchmark's flags also work: --benchmark_filter=REGEX selects rows, --benchmark_out=FILE saves JSON.\n"
       "roofline% is the speed relative to the device's measured memory bandwidth and GEMM rate.\n"
-      "Rows marked \"by cuBLAS\" or \"by cuDNN\" use only that library, including the conversions that it needs.\n"
-      "They report an error instead of falling back if the library does not support the operation."};
+      "speedup is the speed relative to oneDNN, cuBLAS, cuDNN or MPI."};
+  app.fallthrough()->allow_extras()->require_subcommand(0, 1);
+  app.footer("The options of agon-bench --help, such as --replicas and --precision, may also follow a command.");
   std::string device_name = "all";
-  int threads = 0;
-  std::vector<std::string> files;
+  std::vector<std::string> files, precisions{"fp32"};
+  std::vector<int64_t> replicas{1}, counts;
   double percent = 5;
   app.add_option("--device", device_name, "Device: all (default), auto, cpu, cuda or cuda:K");
-  app.add_option("--threads", threads, "Number of CPU threads (default: all cores)");
-  app.add_option("--compare", files, "Compare OLD.json with NEW.json; exit with 1 if a row got slower")->expected(2);
-  app.add_option("--percent", percent, "Threshold of --compare, in percent (default: 5)");
+  app.add_option("--threads", options.threads, "Number of CPU threads (default: all cores)")
+      ->check(CLI::Range(0, 4096));
+  app.add_option("--replicas", replicas, "Replicas of a linear layer, a convolution or adam (default: 1)")
+      ->delimiter(',')
+      ->check(CLI::Range(1, 1 << 20));
+  app.add_option("--precision", precisions, "Precisions of these layers (default: fp32)")
+      ->delimiter(',')
+      ->check(CLI::IsMember({"fp32", "tf32", "bf16"}));
+  app.add_option("--benchmark_min_time", options.seconds, "Seconds per repetition (default: 0.02)");
+  app.add_flag("--cold", options.cold, "Evict the caches before each call of a kernel");
+  app.add_flag("!--no-check", options.check, "Do not check the outputs");
+  app.add_flag("!--no-library", options.library, "Do not time the vendor's library");
+  app.add_option("--compare", files,
+                 "Compare OLD.json with NEW.json; exit with 1 if a row is slower, broken or missing")
+      ->expected(2);
+  app.add_option("--percent", percent, "Threshold of --compare, in percent (default: 5)")->check(CLI::Range(0., 1e6));
+  std::vector<LayerShape> shapes;
+  for (const char* kind : {"conv2d", "conv_transpose2d", "linear"}) add_layer_command(app, kind, shapes);
+  app.add_subcommand("adam", "Check and time an Adam step")
+      ->add_option("--count", counts, "Numbers of weights per replica")
+      ->required()
+      ->delimiter(',')
+      ->check(CLI::Range(int64_t{1}, int64_t{1} << 50));
   IterationOptions iteration;
   CLI::App* command = app.add_subcommand("iteration", "Time complete training iterations on random data");
+  command->fallthrough(false)->allow_extras(false)->footer("");
   command->add_option("PRESET|FILE.toml", iteration.source, "Preset or settings file")->required();
   command->add_option("--set", iteration.assignments, "Override a key (repeatable)")->allow_extra_args(false);
   command->add_option("--device", iteration.device, "Device: auto (default), cpu, cuda or cuda:K");
@@ -118,14 +150,17 @@ int run(int argc, char** argv) {
   command->add_flag("--json", iteration.json, "Print the result as JSON on the last line of stdout");
   command->add_flag("--parts", iteration.parts, "Also time each operation in isolation");
   command->add_flag("--layers", iteration.layers, "Also time each layer, beside its roofline")->excludes("--parts");
-  std::string kind = "auto";
   std::vector<int> ranks;
-  CLI::App* collectives = app.add_subcommand("collectives", "Time the collectives over message sizes and ranks");
-  collectives->add_option("--device", kind, "Device: auto (default), cpu or cuda; rank K uses cuda:K");
-  collectives->add_option("--ranks", ranks, "Numbers of ranks (default: 2, 4, ... up to the number of GPUs)")
+  std::vector<size_t> sizes;
+  for (size_t bytes = 4; bytes <= 16 << 20; bytes *= 4) sizes.push_back(bytes);
+  CLI::App* collectives = app.add_subcommand("collectives", "Check and time collectives, under agon launch or mpirun");
+  collectives->add_option("--bytes", sizes, "Sizes of a message, such as 64K,1M (default: 4, 16, ... 16M)")
+      ->delimiter(',')
+      ->transform(CLI::AsSizeValue(false))
+      ->check(CLI::Range(4, 1 << 30));
+  collectives->add_option("--ranks", ranks, "Numbers of threads to use instead of processes; rank K uses cuda:K")
       ->delimiter(',')
       ->check(CLI::Range(2, 64));
-  collectives->callback([&] { add_collective_rows(kind, ranks); });
   app.name("agon-bench");
   try {
     app.parse(argc, argv);
@@ -133,14 +168,44 @@ int run(int argc, char** argv) {
     if (error.get_exit_code() == 0) return app.exit(error);  // --help
     fail(ErrorCode::kUsage, "{}; see agon-bench --help", error.what());
   }
-  if (command->parsed())
+  if (collectives->parsed()) options.processes = open_communicator();
+  const std::vector<std::string> flags = app.remaining(true);
+  initialize(argv[0], flags, *options.processes);
+  if (!files.empty()) return compare(files[0], files[1], percent) > 0 ? 1 : 0;
+  if (command->parsed()) {
     run_iterations(iteration);
-  else if (collectives->parsed())
-    run_selected_rows();
-  else if (!files.empty())
-    return compare(files[0], files[1], percent) > 0 ? 1 : 0;
+    return 0;
+  }
+  if (!counts.empty() && precisions != std::vector<std::string>{"fp32"})
+    fail(ErrorCode::kUsage, "adam always computes in fp32; leave out --precision");
+  if (options.threads == 0) options.threads = available_cores();
+  struct AtEnd {  // Releases the rows' devices before main() returns and CUDA shuts down.
+    ~AtEnd() { benchmark::ClearRegisteredBenchmarks(); }
+  } at_end;
+  if (collectives->parsed())
+    add_collective_rows(options, device_name == "all" ? "auto" : device_name, ranks, sizes);
   else
-    run_rows(device_name, threads);
+    for (const DeviceInfo& device :
+         device_name == "all" ? list_devices() : std::vector<DeviceInfo>{{device_name, "", true}}) {
+      if (!device.usable) continue;
+      const Bench bench = open_bench(device.name, options);
+      for (const int64_t R : replicas) {
+        for (const int64_t count : counts) {
+          require_memory(*bench.device, fmt::format("adam on {} x {} weights", R, count), 16. * R * count,
+                         24. * R * count);
+          add_adam(bench, R, count);
+        }
+        for (const LayerShape& shape : shapes)
+          for (const std::string& precision : precisions) add_layer(bench, {"", shape}, R, precision);
+      }
+      if (!app.get_subcommands().empty()) continue;
+      add_elementwise_rows(bench);
+      add_layer_rows(bench);
+      add_data_rows(bench);
+      add_matrix_rows(bench, replicas, precisions);  // Last, because there are many.
+    }
+  run_rows(options, std::ranges::none_of(flags, [](auto& flag) { return flag.starts_with("--benchmark_format"); }));
+  options.processes->final_barrier();
   return 0;
 }
 
@@ -150,13 +215,17 @@ int run(int argc, char** argv) {
 int main(int argc, char** argv) {
   // Warnings go to stderr, because stdout is for results.
   agon::log_to_stderr("agon-bench");
+  agon::bench::RowOptions options;
   try {
-    return agon::bench::run(argc, argv);
-  } catch (const agon::Error& error) {
-    fmt::print(stderr, "agon-bench: {}\n", error.what());
-    return error.exit_code();
+    const int code = agon::bench::run(argc, argv, options);
+    if (options.processes->rank() == 0) agon::report_exit_code(code);
+    options.processes->wait_for_root();
+    return code;
   } catch (const std::exception& error) {
-    fmt::print(stderr, "agon-bench: {}\n", error.what());
-    return static_cast<int>(agon::ErrorCode::kRun);
+    const auto* const ours = dynamic_cast<const agon::Error*>(&error);
+    const int code = ours ? ours->exit_code() : static_cast<int>(agon::ErrorCode::kRun);
+    if (agon::report_exit_code(code)) fmt::print(stderr, "agon-bench: {}\n", error.what());
+    if (options.processes->size() > 1) options.processes->abort(code);
+    return code;
   }
 }

@@ -1,166 +1,210 @@
-// GEMMs and convolutions, with library baselines: a plain oneDNN call on the CPU, and cuBLAS or cuDNN alone on a GPU.
-// The GPU baselines include permuting weights to cuDNN's layout.
-#include <cstdlib>
+// Linear layers and convolutions, beside oneDNN on the CPU, and beside cuBLAS or cuDNN on a GPU.
+#include <array>
+#include <cmath>
 
 #include "kernels/cpu/baseline.h"
+#include "kernels/runtime/log.h"
 #include "tools/bench/bench.h"
-#include "tools/bench/shapes.h"
 
 namespace agon::bench {
 namespace {
 
 using Direction = ops::Convolution::Direction;
 
-struct GemmRow {
-  std::string name;
-  int64_t m, n, k;
-  bool transpose_a, transpose_b;
-};
-
-constexpr int64_t kMatrixBatch = 20;
-
-/// Returns the forward, input-gradient and weight-gradient GEMMs of a dense layer.
-std::vector<GemmRow> gemms(const DenseShape& layer) {
-  return {{layer.name + " forward", kMatrixBatch, layer.out, layer.in, false, false},
-          {layer.name + " input grad", kMatrixBatch, layer.in, layer.out, false, true},
-          {layer.name + " weight grad", layer.in, layer.out, kMatrixBatch, true, false}};
+/// Returns the sizes of x, w and y in one replica, as doubles, which do not overflow.
+std::array<double, 3> operand_sizes(const ops::Convolution& op) {
+  return {1. * op.batch * op.height * op.width * op.in_channels,
+          1. * op.kernel.area() * (op.in_channels / op.groups) * op.out_channels,
+          1. * op.batch * op.out_height * op.out_width * op.out_channels};
 }
 
-/// Returns false for CPU rows above 2 GB, such as 100 replicas of the largest images, which may not fit in memory.
-bool fits(const Bench& bench, const Work& work) { return !bench.is_cpu() || work.bytes < 2e9; }
-
-std::string label(Precision precision) {
-  const char* const names[] = {"/fp32", "/tf32", "/bf16"};
-  return names[static_cast<int>(precision)];
+ops::Convolution with_operands(ops::Convolution op, Arena& arena) {
+  const auto [x, w, y] = operand_sizes(op);
+  op.x = arena.floats(op.replicas, int64_t(x));
+  op.w = arena.floats(op.replicas, int64_t(w));
+  op.y = arena.floats(op.replicas, int64_t(y));
+  return op;
 }
 
-/// Reopens the device so that it uses only `library`, and throws for unsupported operations. Returns null on the CPU.
-std::shared_ptr<Device> by_library(const Bench& bench, const std::string& library) {
-  if (bench.is_cpu()) return nullptr;
-  setenv("AGON_CUDA_ALGO", (library + "!").c_str(), 1);  // Read by open_device().
-  std::shared_ptr<Device> device = open_device(bench.device->name());
-  unsetenv("AGON_CUDA_ALGO");
-  return device;
+ops::Gemm as_gemm(const ops::Convolution& op) {
+  const int64_t R = op.replicas, B = op.batch, in = op.in_channels, out = op.out_channels;
+  const ops::Gemm passes[] = {{R, B, out, in, false, false, op.x, op.w, op.y, false, op.precision, op.intra_op},
+                              {R, B, in, out, false, true, op.y, op.w, op.x, false, op.precision, op.intra_op},
+                              {R, in, out, B, true, false, op.x, op.y, op.w, false, op.precision, op.intra_op}};
+  return passes[static_cast<int>(op.direction)];
 }
 
-/// Adds a GEMM row. With `plain_dnnl`, times a direct oneDNN call on replica 0.
-void add_gemm(const Bench& bench, const GemmRow& row, Precision precision, int64_t replicas,
-              const std::string& suffix = "", bool plain_dnnl = false) {
-  const double r = static_cast<double>(replicas);
-  const Work work{2. * r * double(row.m) * double(row.n) * double(row.k),
-                  4. * r * double(row.m * row.k + row.k * row.n + row.m * row.n), precision};
-  if (!fits(bench, work)) return;
-  const auto make = [=](const std::shared_ptr<Device>& device) -> std::function<void()> {
-    const auto arena = std::make_shared<Arena>(device);
-    const ops::Gemm op{.replicas = replicas,
-                       .m = row.m,
-                       .n = row.n,
-                       .k = row.k,
-                       .transpose_a = row.transpose_a,
-                       .transpose_b = row.transpose_b,
-                       .a = arena->floats(replicas, row.m * row.k),
-                       .b = arena->floats(replicas, row.k * row.n),
-                       .c = arena->floats(replicas, row.m * row.n),
-                       .precision = precision,
-                       .intra_op = replicas == 1};
-    if (plain_dnnl) {
-      device->synchronize();
-      const auto run = cpu::plain_dnnl(op);
-      if (!run) return nullptr;
-      return [arena, run] { run(); };
-    }
-    return [arena, op] { arena->device().run(op); };
+/// Checks the output against the definition in double precision, by a random projection (Freivalds 1977): its channels
+/// are summed with random signs, which covers every element at the cost of one channel per group.
+void check_definition(Device& device, const ops::Convolution& op) {
+  const int64_t G = op.groups, in = op.in_channels / G, out = op.out_channels / G, taps = op.kernel.area();
+  const bool forward = op.direction == Direction::kForward, input_grad = op.direction == Direction::kInputGrad;
+  std::vector<double> signs(input_grad ? in : out);
+  std::mt19937 random;
+  for (double& sign : signs) sign = random() % 2 ? 1 : -1;
+  // Sums [outer, signs, inner] over its middle axis.
+  const auto project = [&](const std::vector<float>& values, size_t inner = 1) {
+    std::vector<double> sums(values.size() / signs.size());
+    const float* value = values.data();
+    for (size_t first = 0; first < sums.size(); first += inner)
+      for (const double sign : signs)
+        for (size_t i = 0; i < inner; ++i) sums[first + i] += sign * *value++;
+    return sums;
   };
-  add_row(bench, "gemm/" + row.name + label(precision) + suffix + "/R" + std::to_string(replicas), work, make);
+  for (int64_t r = 0; r < op.replicas; ++r) {
+    const auto host = [&](StridedPtr<float> operand) { return to_host(device, operand.at(r), operand.stride); };
+    const std::vector<float> x = host(op.x), w = host(op.w), y = host(op.y);
+    const auto found = project(forward      ? y
+                               : input_grad ? x
+                                            : w),
+               factor = input_grad ? project(w, G * out) : project(forward ? w : y);
+    std::vector<double> expected(found.size());
+    for (int64_t q = 0; q < op.batch * op.out_height * op.out_width; ++q)  // q is a pixel of y, and p one of x
+      for (int64_t t = 0; t < taps; ++t) {
+        const int64_t row = q / op.out_width % op.out_height * op.stride + t / op.kernel.width - op.pad.height;
+        const int64_t col = q % op.out_width * op.stride + t % op.kernel.width - op.pad.width;
+        if (row < 0 || row >= op.height || col < 0 || col >= op.width) continue;
+        const int64_t p = (q / op.out_width / op.out_height * op.height + row) * op.width + col;
+        for (int64_t g = 0; g < G; ++g)
+          for (int64_t c = 0; c < (input_grad ? out : in); ++c)
+            if (forward)
+              expected[q * G + g] += x[(p * G + g) * in + c] * factor[(t * in + c) * G + g];
+            else if (input_grad)
+              expected[p * G + g] += y[(q * G + g) * out + c] * factor[(t * G + g) * out + c];
+            else
+              expected[(t * in + c) * G + g] += x[(p * G + g) * in + c] * factor[q * G + g];
+      }
+    // Rounding errors grow with the root of the number of products, each of which is at most 1.
+    const double products = double(y.size()) * double(taps * in) / double(found.size());
+    for (size_t i = 0; i < found.size(); ++i)
+      if (!(std::abs(found[i] - expected[i]) <= tolerance(op.precision) * std::sqrt(products)))
+        fail(ErrorCode::kRun,
+             "wrong output: expected {} as in double precision, found {}, in checksum {} of replica {}", expected[i],
+             found[i], i, r);
+  }
 }
 
-/// Adds the fused weight gradient and Adam step of a dense layer.
-void add_dense_step(const Bench& bench, const DenseShape& layer, int64_t R) {
-  const int64_t weights = layer.in * layer.out, rows = kMatrixBatch * (layer.in + layer.out);
-  const Work work{2. * double(R * kMatrixBatch * weights), 4. * double(R * (rows + 6 * weights))};
-  add_row(bench, "dense step/" + layer.name + "/R" + std::to_string(R), work,
-          [=](const std::shared_ptr<Device>& device) -> std::function<void()> {
-            const auto arena = std::make_shared<Arena>(device);
-            const ops::DenseStep op{.replicas = R,
-                                    .rows = kMatrixBatch,
-                                    .in = layer.in,
-                                    .out = layer.out,
-                                    .x = arena->floats(R, kMatrixBatch * layer.in),
-                                    .dy = arena->floats(R, kMatrixBatch * layer.out),
-                                    .optimizer = optimizer(*arena, ops::Optimizer::Kind::kAdam, R, weights),
-                                    .intra_op = R == 1};
-            return [arena, op] { arena->device().run(op); };
-          });
-}
-
-void add_convolution(const Bench& bench, const ConvolutionShape& row, Direction direction, Precision precision,
-                     int64_t replicas, const std::string& suffix = "", bool plain_dnnl = false) {
-  const int64_t out_size = (row.size + 2 * row.pad - row.kernel) / row.stride + 1;
-  const int64_t x = kMatrixBatch * row.size * row.size * row.in, y = kMatrixBatch * out_size * out_size * row.out,
-                w = row.kernel * row.kernel * row.in * row.out;
-  const double r = static_cast<double>(replicas);
-  const Work work{2. * r * double(kMatrixBatch * out_size * out_size) * double(w), 4. * r * double(x + w + y),
-                  precision};
-  if (!fits(bench, work)) return;
-  const auto make = [=](const std::shared_ptr<Device>& device) -> std::function<void()> {
-    const auto arena = std::make_shared<Arena>(device);
-    const ops::Convolution op{.direction = direction,
-                              .replicas = replicas,
-                              .batch = kMatrixBatch,
-                              .height = row.size,
-                              .width = row.size,
-                              .in_channels = row.in,
-                              .out_height = out_size,
-                              .out_width = out_size,
-                              .out_channels = row.out,
-                              .kernel = row.kernel,
-                              .stride = row.stride,
-                              .pad = row.pad,
-                              .x = arena->floats(replicas, x),
-                              .w = arena->floats(replicas, w),
-                              .y = arena->floats(replicas, y),
-                              .precision = precision,
-                              .intra_op = replicas == 1};
-    device->synchronize();
-    if (plain_dnnl) {
-      const auto run = cpu::plain_dnnl(op);
-      if (!run) return nullptr;
-      return [arena, run] { run(); };
+/// Times the fastest of oneDNN's variants, which the first repetition selects.
+LibraryTimer dnnl_timer(const Bench& bench, const ops::Convolution& shape) {
+  return [=, best = std::make_shared<int>(-1)](const std::optional<Arena>& reference, Counters& counters) {
+    double fastest = 0;
+    for (int variant = 0, known = *best; variant < cpu::Baseline::kVariants; ++variant) {
+      if (known >= 0 && variant != known) continue;
+      Arena arena(bench.device);
+      const cpu::Baseline baseline = cpu::dnnl_baseline(with_operands(shape, arena), bench.options->threads, variant);
+      if (!baseline.run) continue;
+      if (const double seconds = bench.time(*bench.device, baseline.run); fastest == 0 || seconds < fastest) {
+        fastest = seconds;
+        *best = variant;
+        counters["oneDNN us"] = 1e6 * seconds;
+        counters["reorder us"] = 1e6 * bench.time(*bench.device, baseline.reorder_weights, /*share=*/0.1);
+      }
+      baseline.finish();
+      if (reference) arena.expect_equal(*reference, shape.precision, "oneDNN");
     }
-    return [arena, op] { arena->device().run(op); };
+    return fastest;
   };
-  const char* const directions[] = {"/forward", "/input grad", "/weight grad"};
-  add_row(bench,
-          "conv/" + row.name + directions[static_cast<int>(direction)] + label(precision) + suffix + "/R" +
-              std::to_string(replicas),
-          work, make);
+}
+
+/// Times a row on a device that uses only cuBLAS or cuDNN. That includes permuting the weights to cuDNN's layout.
+LibraryTimer cuda_timer(const Bench& bench, bool linear, Precision precision, RowFactory make) {
+  return [=](const std::optional<Arena>& reference, Counters& counters) {
+    const std::string library = linear ? "cuBLAS" : "cuDNN";
+    Arena arena(linear ? bench.cublas : bench.cudnn);
+    const Kernel kernel = make(arena);
+    try {
+      kernel.run();
+      arena.device().synchronize();
+    } catch (const Error& error) {
+      if (reference) log_warning("no baseline by {}: {}", library, error.what());
+      return 0.;
+    }
+    if (reference) arena.expect_equal(*reference, precision, library);
+    const double seconds = bench.time(arena.device(), kernel.run);
+    counters[library + " us"] = 1e6 * seconds;
+    return seconds;
+  };
+}
+
+/// Adds the fused weight gradient and Adam step of a linear layer.
+void add_dense_step(const Bench& bench, const NamedLayer& layer, int64_t R) {
+  const int64_t B = layer.shape.batch, in = layer.shape.in, out = layer.shape.out;
+  add_operation(
+      bench, with_replicas("dense step/" + layer.name, R), R * (B * (in + out) + 6 * in * out),
+      [=](Arena& a) {
+        return ops::DenseStep{.replicas = R,
+                              .rows = B,
+                              .in = in,
+                              .out = out,
+                              .x = a.floats(R, B * in),
+                              .dy = a.floats(R, B * out),
+                              .optimizer = optimizer(a, ops::Optimizer::Kind::kAdam, R, in * out),
+                              .intra_op = R == 1};
+      },
+      2. * double(R * B * in * out));
 }
 
 }  // namespace
 
-void add_matrix_rows(const Bench& bench) {
-  std::vector<Precision> precisions{Precision::kFp32, bench.is_cpu() ? Precision::kBf16 : Precision::kTf32};
-  Bench cublas = bench, cudnn = bench;
-  cublas.device = by_library(bench, "cublas");
-  cudnn.device = by_library(bench, "cudnn");
-  for (const DenseShape& layer : paper_shapes().dense)
-    for (const int64_t replicas : {1, 10}) add_dense_step(bench, layer, replicas);
-  for (const Precision precision : precisions) {
-    for (const DenseShape& layer : paper_shapes().dense)
-      for (const GemmRow& row : gemms(layer)) {
-        if (bench.is_cpu()) add_gemm(bench, row, precision, 1, "/plain oneDNN", true);
-        for (const int64_t replicas : {1, 10, 100}) {
-          add_gemm(bench, row, precision, replicas);
-          if (cublas.device) add_gemm(cublas, row, precision, replicas, "/by cuBLAS");
-        }
-      }
-    for (const ConvolutionShape& row : paper_shapes().convolutions)
-      for (const Direction direction : {Direction::kForward, Direction::kInputGrad, Direction::kWeightGrad}) {
-        for (const int64_t replicas : {1, 10, 100}) add_convolution(bench, row, direction, precision, replicas);
-        if (bench.is_cpu()) add_convolution(bench, row, direction, precision, 1, "/plain oneDNN", true);
-        if (cudnn.device) add_convolution(cudnn, row, direction, precision, 1, "/by cuDNN, with weight permutation");
-      }
+void add_layer(const Bench& bench, const NamedLayer& layer, int64_t R, const std::string& precision) {
+  const LayerShape& s = layer.shape;
+  const bool linear = s.kind == "linear", transposed = s.kind == "conv_transpose2d";
+  const auto side = [&](int64_t size, int64_t kernel, int64_t pad) {
+    return transposed ? (size - 1) * s.stride + kernel - 2 * pad + s.output_pad
+                      : (size + 2 * pad - kernel + s.stride) / s.stride;
+  };
+  const Size2d result(side(s.size.height, s.kernel.height, s.pad.height),
+                      side(s.size.width, s.kernel.width, s.pad.width));
+  const std::string name =
+      s.kind + "/" + (layer.name.empty() ? "" : layer.name + "/") +
+      (linear ? fmt::format("{}x{} to {}", s.batch, s.in, s.out)
+              : fmt::format("{}x{}x{}x{} to {}x{}x{} k{}x{} s{} p{}x{} g{}", s.batch, s.size.height, s.size.width, s.in,
+                            result.height, result.width, s.out, s.kernel.height, s.kernel.width, s.stride, s.pad.height,
+                            s.pad.width, s.groups));
+  const auto expect = [&](bool valid, const char* what, const char* flags) {
+    if (!valid) fail(ErrorCode::kUsage, "expected {}, found {}; change {}", what, name, flags);
+  };
+  expect(result.height > 0 && result.width > 0, "an output of at least one pixel", "--size, --kernel or --pad");
+  expect(s.pad.height < s.kernel.height && s.pad.width < s.kernel.width, "padding smaller than the kernel", "--pad");
+  expect(s.in % s.groups == 0 && s.out % s.groups == 0, "groups that divide the channels", "--groups");
+  expect(s.output_pad < s.stride, "output padding smaller than the stride", "--output-pad");
+
+  // A transposed convolution is the input gradient of the convolution from its output to its input.
+  const Size2d image = transposed ? result : s.size, map = transposed ? s.size : result;
+  ops::Convolution shape{{},           R,           s.batch,
+                         image.height, image.width, transposed ? s.out : s.in,
+                         map.height,   map.width,   transposed ? s.in : s.out,
+                         s.kernel,     s.stride,    s.pad};
+  shape.precision = precision == "bf16" ? Precision::kBf16 : precision == "tf32" ? Precision::kTf32 : Precision::kFp32;
+  shape.intra_op = R == 1;
+  shape.groups = s.groups;
+  const auto [x, w, y] = operand_sizes(shape);
+  const Work work{2. * R * w * y / shape.out_channels, 4. * R * (x + w + y), shape.precision};
+  if (layer.name.empty() || R > 1)
+    require_memory(*bench.device, with_replicas(name, R), 3 * work.bytes, 3 * work.bytes);
+  const char* const passes[] = {"forward", "input grad", "weight grad"};
+  for (const int pass : {0, 1, 2}) {
+    shape.direction = static_cast<Direction>(transposed && pass < 2 ? 1 - pass : pass);
+    const auto make = [=](Arena& arena) {
+      const ops::Convolution op = with_operands(shape, arena);
+      const auto run = [=, &arena, gemm = as_gemm(op)] { linear ? arena.device().run(gemm) : arena.device().run(op); };
+      return Kernel{run, [=, &arena] {
+                      run();
+                      check_definition(arena.device(), op);
+                    }};
+    };
+    add_row(bench, fmt::format("{}/{}/{}/R{}", name, passes[pass], precision, R), work, make,
+            bench.is_cpu() ? dnnl_timer(bench, shape) : cuda_timer(bench, linear, shape.precision, make));
   }
+}
+
+void add_matrix_rows(const Bench& bench, const std::vector<int64_t>& replicas,
+                     const std::vector<std::string>& precisions) {
+  for (const NamedLayer& layer : preset_layers())
+    for (const int64_t R : replicas) {
+      for (const std::string& precision : precisions) add_layer(bench, layer, R, precision);
+      if (layer.shape.kind == "linear") add_dense_step(bench, layer, R);
+    }
 }
 
 }  // namespace agon::bench

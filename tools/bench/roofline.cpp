@@ -35,8 +35,9 @@ Roofline measure_roofline(Device& device) {
   if (!cpu) roofline.launch_seconds = launch_seconds(device, borrowed);
   {
     const int64_t count = emulated ? 1 << 16 : int64_t{1} << 26;  // 256 MB
-    Arena arena(borrowed);
-    const StridedPtr<float> values = arena.floats(1, count);
+    const Buffer<float> buffer(borrowed, count);
+    const StridedPtr<float> values{buffer.data(), count};
+    device.run(ops::Fill{1, count, values, 0.5f});
     // In place, because a CPU also reads a separate destination (write-allocate), which would not be counted.
     const ops::Axpby in_place{1, count, values, values, 0.f, 1.f, true};
     const double seconds = best_seconds(

@@ -4,33 +4,32 @@
 #include <string>
 #include <vector>
 
+#include "kernels/ops.h"
+
 namespace agon::bench {
 
-/// Describes a dense layer.
-struct DenseShape {
-  std::string name;  ///< "mlp D1" is the first dense layer of the discriminator of the network "mlp".
-  int64_t in;        ///< Input features.
-  int64_t out;       ///< Output features.
+/// Describes a layer with the arguments of its PyTorch namesake. A linear layer is a convolution of single pixels.
+struct LayerShape {
+  std::string kind;  ///< "linear", "conv2d" or "conv_transpose2d"
+  int64_t batch;
+  int64_t in;       ///< Input channels or features.
+  int64_t out;      ///< Output channels or features.
+  Size2d size = 1;  ///< Height and width of the input.
+  Size2d kernel = 1;
+  int64_t stride = 1;
+  Size2d pad = 0;
+  int64_t groups = 1;
+  int64_t output_pad = 0;
+  bool operator==(const LayerShape&) const = default;
 };
 
-/// Describes a convolution of square images. A transposed convolution appears as the convolution that it transposes.
-struct ConvolutionShape {
-  std::string name;
-  int64_t size;  ///< Height and width of the input.
-  int64_t in;    ///< Input channels.
-  int64_t out;   ///< Output channels.
-  int64_t kernel;
-  int64_t stride;
-  int64_t pad;
+/// Holds a layer of a network.
+struct NamedLayer {
+  std::string name;  ///< "mlp D1" is the first layer with weights in the discriminator of the network "mlp".
+  LayerShape shape;
 };
 
-/// Holds distinct layer shapes. Each is named after the first network that has it.
-struct Shapes {
-  std::vector<DenseShape> dense;
-  std::vector<ConvolutionShape> convolutions;
-};
-
-/// Returns the layer shapes of the papers' networks, taken from the presets, and those of narrow networks.
-const Shapes& paper_shapes();
+/// Returns the distinct layers of the papers' networks and of `auto`, each named after the first network that has it.
+std::vector<NamedLayer> preset_layers();
 
 }  // namespace agon::bench

@@ -1,11 +1,8 @@
-// Convolutions with oneDNN's direct kernels, for processors without AVX2 and as the benchmarks' baseline.
+// Convolutions with oneDNN's direct kernels, for processors without AVX2.
 #include "kernels/cpu/conv/dnnl_conv.h"
-
-#include <omp.h>
 
 #include <string>
 
-#include "kernels/cpu/baseline.h"
 #include "kernels/cpu/bfloat16.h"
 #include "kernels/cpu/open.h"
 #include "kernels/error.h"
@@ -142,15 +139,6 @@ void DnnlConv::run(float* x, float* w, float* y) const {
                                      {map, activations(kScratchC, y_, Direction::kForward, y)},
                                      {DNNL_ARG_SCRATCHPAD, dnnl_scratchpad(scratchpad_)}});
   if (weight_grad && !as_is) unpack_.execute(dnnl_stream(), packed, plain);
-}
-
-std::function<void()> plain_dnnl(const ops::Convolution& op) {
-  const auto conv = op.groups == 1 ? DnnlConv::get(ConvShape::of(op)) : nullptr;
-  if (!conv || !conv->is_optimized()) return nullptr;
-  return [=] {
-    omp_set_num_threads(1);
-    conv->run(op.x.at(0), op.w.at(0), op.y.at(0));
-  };
 }
 
 }  // namespace agon::cpu

@@ -1,12 +1,9 @@
 // GEMM and the fused dense-layer step. Dispatches to oneDNN's sgemm (fp32), its matmul (bf16) or agon's skinny GEMM.
-#include <omp.h>
-
 #include <algorithm>
 #include <compare>
 #include <functional>
 #include <vector>
 
-#include "kernels/cpu/baseline.h"
 #include "kernels/cpu/bfloat16.h"
 #include "kernels/cpu/dnnl_plan.h"
 #include "kernels/cpu/epilogue.h"
@@ -246,23 +243,6 @@ void enqueue(Stream& stream, const ops::DenseStep& op) {
                 plan.run(chunk, gemm);
                 for (int64_t l = 0; l < block.m; ++l) stepper.step(first + l * op.out, block.n, gemm.c + l * op.out);
               }});
-}
-
-std::function<void()> plain_dnnl(const ops::Gemm& op) {
-  const GemmArgs gemm = gemm_args(op, {0, 0, op.m, op.n}, 0);
-  std::shared_ptr<const Bf16Matmul> bf16;
-  if (op.precision == Precision::kBf16) {
-    bf16 = Bf16Matmul::get({op.m, op.n, op.k, op.transpose_a ? op.m : op.k, op.transpose_b ? op.k : op.n, op.n,
-                            op.transpose_a, op.transpose_b, op.accumulate});
-    if (!bf16) return nullptr;
-  }
-  return [=] {
-    omp_set_num_threads(1);
-    if (bf16)
-      multiply_bf16(gemm, bf16.get());
-    else
-      multiply_fp32(gemm);
-  };
 }
 
 }  // namespace agon::cpu

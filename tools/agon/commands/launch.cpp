@@ -224,15 +224,21 @@ Environment rendezvous_environment() {
 void launch(const LaunchArguments& arguments) {
   if (arguments.ranks < 1 || arguments.ranks > kMaxRanks)
     fail(ErrorCode::kUsage, "--ranks is {}, expected the number of processes, 1 to {}", arguments.ranks, kMaxRanks);
-  if (arguments.words.front() != "train")
-    fail(ErrorCode::kUsage, "expected \"train\" after --, got \"{}\"; only agon train can run in several processes",
+  const bool bench = arguments.words.size() > 1 && arguments.words[0] == "bench" && arguments.words[1] == "collectives";
+  if (arguments.words.front() != "train" && !bench)
+    fail(ErrorCode::kUsage,
+         "expected \"train\" after --, got \"{}\"; only agon train and \"bench collectives\" can run in several "
+         "processes",
          arguments.words.front());
   const bool by_mpirun = arguments.over == "mpi";
   if (!by_mpirun && arguments.over != "grpc")
     fail(ErrorCode::kUsage, "--over is \"{}\", expected mpi or grpc", arguments.over);
   std::error_code error;
   std::vector<std::string> line = {std::filesystem::read_symlink("/proc/self/exe", error).string()};
-  line.insert(line.end(), arguments.words.begin(), arguments.words.end());
+  if (bench) line[0] = std::filesystem::path(line[0]).replace_filename("agon-bench");
+  if (bench && !std::filesystem::exists(line[0]))
+    fail(ErrorCode::kUsage, "there is no {}; build it: cmake --build build --target agon_bench", line[0]);
+  line.insert(line.end(), arguments.words.begin() + bench, arguments.words.end());
   const Environment rendezvous = rendezvous_environment();
   std::vector<Environment> variables;  // one entry per child
   if (by_mpirun) {
@@ -295,7 +301,8 @@ void add_launch(CLI::App& program) {
       ->add_option("--ranks", arguments->ranks,
                    "Number of processes; at most the number of workers plus one for the server")
       ->required();
-  command->add_option("COMMAND", arguments->words, "The train command and its arguments, after --")->required();
+  command->add_option("COMMAND", arguments->words, "train or bench collectives, with its arguments, after --")
+      ->required();
   command->add_option("--over", arguments->over, "Communication backend: mpi (started through mpirun) or grpc")
       ->capture_default_str();
   command->footer(

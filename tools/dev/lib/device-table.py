@@ -107,7 +107,7 @@ if text:
             print(f"{key}: {value}\n")
     chosen = ("adam/", "copy/", "mix/", "bias + ")
     table(["row", "us", "GB/s", "GFLOP/s", "% of the roofline"],
-          [[b["name"].rsplit("/real_time", 1)[0], f"{b['real_time']:.1f}", f"{b.get('GB/s', 0):.0f}", f"{b.get('GFLOP/s', 0):.0f}",
+          [[b["name"].rsplit("/iterations:", 1)[0], f"{b['real_time']:.1f}", f"{b.get('GB/s', 0):.0f}", f"{b.get('GFLOP/s', 0):.0f}",
             f"{b.get('roofline%', 0):.0f}"] for b in found["benchmarks"] if b["name"].startswith(chosen) and "error_occurred" not in b])
 
 for step in ("auto", "tests", "train", "nccl", "sanitizer"):

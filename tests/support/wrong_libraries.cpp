@@ -1,0 +1,17 @@
+// Corrupts one value in each call of oneDNN's sgemm and in each large MPI message, through LD_PRELOAD.
+#include <dlfcn.h>
+
+#include <cstdint>
+
+extern "C" int dnnl_sgemm(char ta, char tb, int64_t m, int64_t n, int64_t k, float alpha, const float* a, int64_t lda,
+                          const float* b, int64_t ldb, float beta, float* c, int64_t ldc) {
+  const auto real = reinterpret_cast<decltype(&dnnl_sgemm)>(dlsym(RTLD_NEXT, "dnnl_sgemm"));
+  const int status = real(ta, tb, m, n, k, alpha, a, lda, b, ldb, beta, c, ldc);
+  c[(m - 1) * ldc + n - 1] += 0.5f;
+  return status;
+}
+
+extern "C" int MPI_Isend(const void* data, int bytes, void* type, int to, int tag, void* comm, void* request) {
+  const auto real = reinterpret_cast<decltype(&MPI_Isend)>(dlsym(RTLD_DEFAULT, "PMPI_Isend"));
+  return real(data, bytes > 1024 ? bytes - 4 : bytes, type, to, tag, comm, request);
+}
