@@ -79,6 +79,7 @@ nav:
       - results/sites.md
       - results/privacy.md
       - results/own-loops.md
+      - results/kernels.md
       - results/comparison.md
       - results/md-gan.md
       - results/gossip.md
