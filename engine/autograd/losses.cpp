@@ -19,6 +19,10 @@ Value fused_loss(const Value& x, MakeOperation operation) {
 }
 
 Value adversarial_loss(const Value& logits, ops::GanLossKind kind, bool is_real) {
+  if (constexpr int64_t kMaxFused = 1 << 14; tensor_of(logits).size_per_replica() > kMaxFused) {  // one block on a GPU
+    const Value errors = logits * (is_real ? -1 : 1);
+    return (kind == ops::GanLossKind::kHinge ? (errors + 1).relu() : errors.softplus()).mean();
+  }
   return fused_loss(logits, [&](const Tensor& x, StridedPtr<float> loss, StridedPtr<float> gradient) {
     const int64_t count = x.size_per_replica();
     const ops::GanRole role = is_real ? ops::GanRole::kReal : ops::GanRole::kFake;

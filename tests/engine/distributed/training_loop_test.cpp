@@ -366,6 +366,15 @@ TEST(TrainingLoop, EdgeCasesAreAsInPyTorchOrErrors) {
   EXPECT_MISTAKE(".safetensors", G.save("g.pth"));
 }
 
+TEST(TrainingLoop, LossesOfManyLogitsEqualThoseOfFew) {
+  World world(test_device(), 1, 1);
+  const Value few = world.randn(1, {.channels = 8}), many = few.expand(4096, few.shape());
+  for (const int real : {0, 1}) {
+    EXPECT_NEAR(bce_with_logits(many, real).item(), bce_with_logits(few, real).item(), 1e-4);
+    EXPECT_NEAR(hinge_loss(many, 2 * real - 1).item(), hinge_loss(few, 2 * real - 1).item(), 1e-4);
+  }
+}
+
 TEST(TrainingLoop, AGrowingValueNeedsFewBlocks) {
   World world(test_device(), 1, 1);
   Value pool = world.full(1, kPair, 0);
