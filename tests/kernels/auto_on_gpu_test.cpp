@@ -73,6 +73,13 @@ std::map<std::string, std::vector<float>> gradients_on(const std::string& device
   settings.set("run.device=" + device);
   TrainContext context(settings, data);
   const std::unique_ptr<Algorithm> algorithm = make_algorithm(context);
+  // R3GAN's branches and biases start at zero, which hides layers, and leaves ReLUs in a cutout to rounding errors.
+  for (const auto& [name, model] : context.state().models())
+    if (const int64_t P = model->network().parameters(); context.gan().burn_in().iterations > 0) {
+      const TensorBuffer noise(context.device(), model->replicas(), P, {});
+      model->device().run(ops::Axpby{model->replicas(), P, randn(model->device(), noise, {.seed = 1}).block(),
+                                     model->weights(), 1, 0.01f});
+    }
   for (int64_t i = 0; i < settings.integer("run.iterations"); ++i) {
     context.world().next_iteration();
     algorithm->run_iteration();
@@ -183,9 +190,7 @@ TEST(AutoOnGpu, StaleAndNeighboringDataInAnArenaAreNoticed) {
 
 TEST(AutoOnGpu, R3gansGradientsMatchTheCpu) {
   setenv("AGON_CUDA_ALGO", is_emulated() ? "im2col" : "", 1);
-  // Residual branches start at zero, where a small epsilon would turn rounding errors into whole steps.
-  std::vector<std::string> more{is_emulated() ? "run.tflop=2e4" : "run.tflop=3e4", "gan.burn_in=2",
-                                "generator.epsilon=1", "discriminator.epsilon=1"};
+  std::vector<std::string> more{is_emulated() ? "run.tflop=2e4" : "run.tflop=3e4", "gan.burn_in=2"};
   if (is_emulated()) more.insert(more.end(), {"run.iterations=2", "world.workers=1", "algorithm.batch_size=1"});
   expect_equal_gradients(noise(is_emulated() ? Shape{32, 32, 3} : Shape{64, 64, 3}, 200, false), "fp32", " with R3GAN",
                          more);

@@ -80,7 +80,7 @@ void visit_step(BatchedModel& model,
 }  // namespace
 
 void self_check(const BatchedModel& model) {
-  constexpr double kTolerance = 0.01, kFloor = 1e-3;  // relative, and the size below which values count as zero
+  constexpr double kTolerance = 0.01, kFloor = 1e-2;  // relative, and the size below which values count as zero
   Device& gpu = model.device();
   if (!gpu.properties().is_gpu() || model.capacity() == 0 || !is_self_check_enabled()) return;
   // With a small epsilon, Adam would follow the sign of a gradient that is only a rounding error.

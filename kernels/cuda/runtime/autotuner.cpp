@@ -129,7 +129,7 @@ std::set<std::string> find_wrong(Op op, std::vector<Algo> (*algos_of)(Context&, 
         names.insert(name);
     return names;
   };
-  if (results.empty() || differing(results.begin()->second).empty()) return {};
+  if (results.empty() || (results.size() > 1 && differing(results.begin()->second).empty())) return {};
   const std::shared_ptr<Device> cpu = open_device("cpu");
   const Buffer<float> on_cpu(cpu, inputs + outputs);
   cpu->run(bind(on_cpu.data()));
