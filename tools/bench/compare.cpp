@@ -39,6 +39,7 @@ std::map<std::string, Repetitions> read_times(const std::string& path) {
         name = name.substr(0, name.find("/iterations:"));
         if (row.value("error_occurred", false)) failed.push_back(name);
         if (row.value("run_type", "iteration") != "iteration") continue;
+        if (!(row.value("real_time", 0.) > 0)) failed.push_back(name);
         rows[name].times.push_back(row.value("real_time", 0.));
         rows[name].waiting.push_back(row.value("waiting%", 0.) / 100);
       }

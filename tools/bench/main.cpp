@@ -57,6 +57,9 @@ void add_layer_command(CLI::App& app, const std::string& kind, std::vector<Layer
   const auto axis = [&]<class T>(const std::string& flag, T LayerShape::*member, int min, const std::string& help) {
     const auto sweep = [=, &shapes](const std::vector<std::string>& values) {
       constexpr bool kPair = std::is_same_v<T, Size2d>;
+      if (shapes.size() * values.size() > 10'000)
+        fail(ErrorCode::kUsage, "expected at most 10000 shapes, got {} with {}; shorten the lists",
+             shapes.size() * values.size(), flag);
       for (LayerShape shape : std::exchange(shapes, {}))
         for (const std::string& value : values) {
           std::smatch match;

@@ -151,7 +151,8 @@ void add_row(const Bench& bench, const std::string& name, Work work, RowFactory 
                  arena.zero_decaying();
                  const double start = now(), waited = seconds_waiting(),
                               seconds = bench.time(*bench.device, kernel.run);
-                 counters["waiting%"] = 100 * std::max(0., seconds_waiting() - waited) / (now() - start);
+                 // For a counter that is always 0, Google Benchmark would write a NaN, which is not JSON.
+                 counters["waiting%"] = 100 * std::max(1e-12, seconds_waiting() - waited) / (now() - start);
                  if (work.flops > 0) counters["GFLOP/s"] = 1e-9 * work.flops / seconds;
                  counters["GB/s"] = 1e-9 * work.bytes / seconds;
                  counters["roofline%"] = 100 * bench.roofline.seconds(work) / seconds;
