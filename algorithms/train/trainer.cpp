@@ -139,7 +139,11 @@ struct Trainer::Impl {
     progress.begin_interval(training_time.seconds());
     saved = iteration() > 0;  // A resumed run already has this checkpoint.
     evaluator.attach_to_algorithm();
-    elapsed_time.set_seconds(training_time.seconds());
+    if (const RunSchedule& schedule = context.schedule();
+        iteration() == 0 && context.world().is_server() && schedule.longest_after(schedule.last()) == 0)
+      log_info("repeating the {} iterations in run.rescheduled, without a deadline; remove that key to get one",
+               schedule.last());
+
     elapsed_time.start();
     training_time.start();
   }
@@ -287,6 +291,7 @@ struct Trainer::Impl {
     const auto load_state = [this](const UntrustedJson& state) {
       training_time.set_seconds(state.at("seconds_training").number(0, 1e12));
       evaluator.load_state(state);
+      elapsed_time.set_seconds(training_time.seconds() + state.at("seconds_evaluating").number(0, 1e12));
       if (state.contains("inherited_warnings"))
         output.set_inherited_warnings(parse_warning_kinds(state.at("inherited_warnings")));
       membership.set_events(events_from_json(state.at("events"), context.gan().workers));

@@ -62,6 +62,23 @@ TEST_F(AutoCommand, ServerEqualsOneProcess) {
   EXPECT_EQ(served["weights_hash"], result("agon train --set data.sites=sites" + budget)["weights_hash"]);
 }
 
+TEST_F(AutoCommand, AShortenedRunOfSitesResumesAndRepeats) {
+  if (!fs::exists(build_folder() + "/lib/libagon_grpc.so")) GTEST_SKIP() << "no gRPC plugin";
+  detect_leaks_ = false;
+  succeed("agon data split small.safetensors sites --workers 2");
+  folder_.put("late.toml", "extends = \"auto\"\nrun = {minutes = 0.02, tflop = 0.001, iterations = 20000}\n");
+  const auto serve = [&](const std::string& arguments) {
+    const std::string address = "127.0.0.1:" + std::to_string(reserve_port());
+    return result("for site in sites/*.safetensors; do (agon join " + address +
+                  " --data $site --trust-server >&2) & done; agon serve " + arguments + " --sites 2 --json --listen " +
+                  address + " && wait");
+  };
+  const json first = serve("late.toml --out served");
+  EXPECT_LT(first["iterations"], 20000);
+  EXPECT_EQ(serve("--resume --out served")["weights_hash"], first["weights_hash"]);
+  EXPECT_EQ(serve("served/config.toml --out again")["weights_hash"], first["weights_hash"]);
+}
+
 TEST_F(AutoCommand, CollapsedOrDivergedRunKeepsItsBestGenerator) {
   const std::string train = kTrain + "--set algorithm.batch_size=8 generator.schedule=constant --resume --out ";
   EXPECT_FALSE(result(train + "collapsed --iterations 200").contains("collapse"));
