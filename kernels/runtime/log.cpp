@@ -30,6 +30,7 @@ void log_message(LogLevel level, fmt::string_view message, fmt::format_args args
   if (!logger.name().empty()) return logger.log(to_spdlog(level), spdlog::string_view_t(text));
   // The program has set no logger, and spdlog's initial one would write into its standard output.
   if (logger.should_log(to_spdlog(level))) std::fprintf(stderr, "agon: %s\n", text.c_str());
+  std::fflush(stderr);
 }
 
 }  // namespace agon

@@ -173,6 +173,18 @@ TEST(GradientPenalty, EqualsItsDefinitionAndGradient) {
     }
 }
 
+TEST(OneHot, ManyLabelsSurviveARoundTrip) {
+  const auto device = test_device(2);
+  std::vector<int32_t> values(2 * 700);
+  for (size_t i = 0; i < values.size(); ++i) values[i] = static_cast<int32_t>(i % 3);
+  Buffer<float> x(device, 2 * 700 * 3);
+  Buffer<int32_t> labels(device, 2 * 700), decoded(device, 2 * 700);
+  labels.set(values);
+  device->run(ops::OneHot{2, 700, 3, {labels.data(), 700}, {x.data(), 2100}});
+  device->run(ops::OneHot{2, 700, 3, {decoded.data(), 700}, {x.data(), 2100}, /*decodes=*/true});
+  EXPECT_EQ(decoded.host(), values);
+}
+
 TEST(OneHot, EncodesAndDecodes) {
   const auto device = test_device(2);
   Buffer<float> x(device, 12);

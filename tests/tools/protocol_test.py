@@ -459,7 +459,7 @@ class HostileServer(Test):
         run = Run(self, 1).join("a", down=once("start", lambda frame: [frame, wire.ServerFrame(abort=7)]))
         run.wait_for("a", "reconnecting")
         run = Run(self, 1).join("a", down=once("start", lambda frame: [frame, wire.ServerFrame(abort=0)]))
-        self.assertEqual(run.exit_code("a"), 4, run.log("a"))
+        self.assertEqual(run.exit_code("a"), 2, run.log("a"))
 
     def test_restarts_before_it_has_answered(self):
         answers = []

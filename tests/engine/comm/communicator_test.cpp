@@ -315,7 +315,7 @@ TEST_F(GrpcCommunicator, RejectsUnauthenticatedPeers) {
   };
   const auto children = fork_all(5, [&](int number) {
     if (number == 0) {
-      if (!std::freopen(log.c_str(), "w", stdout)) return false;
+      if (!std::freopen(log.c_str(), "w", stderr)) return false;
       std::setvbuf(stdout, nullptr, _IONBF, 0);
       const auto processes = open_server({"127.0.0.1", port}, 2, [](const JoinRequest&) { return std::string(); });
       processes->enable_fault_tolerance(kLongTimeout);
