@@ -48,7 +48,7 @@ TEST_F(AutoCommand, ResumingKeepsTheBudgetInMinutes) {
   const std::string config = contents(folder_ / "runs/auto-1/config.toml");
   EXPECT_EQ(result(kTrain + "--minutes 0.005 --resume")["weights_hash"], first["weights_hash"]);
   EXPECT_EQ(contents(folder_ / "runs/auto-1/config.toml"), config);
-  EXPECT_EQ(result("train runs/auto-1/config.toml --out again")["weights_hash"], first["weights_hash"]);
+  EXPECT_EQ(result("agon train runs/auto-1/config.toml --out again --json")["weights_hash"], first["weights_hash"]);
 }
 
 TEST_F(AutoCommand, ServerEqualsOneProcess) {
@@ -66,7 +66,8 @@ TEST_F(AutoCommand, AShortenedRunOfSitesResumesAndRepeats) {
   if (!fs::exists(build_folder() + "/lib/libagon_grpc.so")) GTEST_SKIP() << "no gRPC plugin";
   detect_leaks_ = false;
   succeed("agon data split small.safetensors sites --workers 2");
-  folder_.put("late.toml", "extends = \"auto\"\nrun = {minutes = 0.02, tflop = 0.001, iterations = 20000}\n");
+  std::ofstream(folder_ / "late.toml")
+      << "extends = \"auto\"\nrun = {minutes = 0.02, tflop = 0.001, iterations = 20000}\n";
   const auto serve = [&](const std::string& arguments) {
     const std::string address = "127.0.0.1:" + std::to_string(reserve_port());
     return result("for site in sites/*.safetensors; do (agon join " + address +

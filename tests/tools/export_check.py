@@ -182,6 +182,14 @@ class MultiheadAttention(nn.MultiheadAttention):
         return super().forward(tokens, tokens, tokens)[0].permute(1, 2, 0).reshape(x.shape)
 
 
+class InstanceNorm(nn.InstanceNorm2d):
+    """Gives the backward pass a contiguous gradient. With that of attention, PyTorch's fails its own gradcheck."""
+
+    def forward(self, x):
+        y = super().forward(x)
+        return y.flatten().clone().view(y.shape)
+
+
 class Hardsigmoid(nn.Module):
     """Equals nn.Hardsigmoid, which has no double backward."""
 
@@ -276,7 +284,7 @@ def layer(spec, shape):
         "batch_norm": lambda: BatchNorm(shape[0], **options),
         "conditional_batch_norm": lambda: ConditionalBatchNorm(channels=shape[0], **options),
         "domain_batch_norm": lambda: DomainBatchNorm(shape[0]),
-        "instance_norm": lambda: nn.InstanceNorm2d(shape[0], **options),
+        "instance_norm": lambda: InstanceNorm(shape[0], **options),
         "dropout2d": lambda: nn.Dropout2d(**options),
         "prelu": lambda: nn.PReLU(**options),
         "reflection_pad2d": lambda: nn.ReflectionPad2d(sides(**options)),
@@ -354,7 +362,10 @@ def check_training(folder):
     errors = {name: (state[name] - after[name]).abs().max().item() for name in before}
     worst = max(errors, key=errors.get)
     print(f"{os.path.basename(folder)}: weights move by up to {moved:.1e}, and differ by up to {errors[worst]:.1e} ({worst})")
-    return moved > 0.1 * about["learning_rate"] and all(error < about["tolerance"] * about["learning_rate"] for error in errors.values())
+    agrees = moved > 0.1 * about["learning_rate"] and all(error < about["tolerance"] * about["learning_rate"] for error in errors.values())
+    if not agrees:
+        print("FAILED:", tuple(real.shape), about)
+    return agrees
 
 
 def check(folder):

@@ -335,7 +335,8 @@ class Automatic(Case):
     def test_keeps_the_heads_when_a_run_is_extended_by_minutes(self):
         self.agon(f"train --data real.npz --iterations 2 {self.FAST} discriminator.backbone=lab/tiny discriminator.backbone_start=0.5 --out run")
         self.assertIn("with --iterations", self.agon("serve --resume --out run --minutes 0.1 --sites 1 --listen 127.0.0.1:1", 2))
-        iterations = self.agon("train --resume --out run --minutes 0.1 --json")["iterations"]
+        self.agon("train --resume --out run --minutes 0.1")
+        iterations = int(re.search(r"^iterations = (\d+)", Path("run/config.toml").read_text(), re.MULTILINE)[1])  # as planned
         start = re.search(r"^backbone_start = (\S+)", Path("run/config.toml").read_text(), re.MULTILINE)[1]
         self.assertAlmostEqual(float(start) * iterations, 1)
 

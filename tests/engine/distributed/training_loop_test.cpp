@@ -449,6 +449,7 @@ struct Faulty final : Layer {
   };
   explicit Faulty(const LayerSpec& spec) : fault(spec.integer("fault", 0, 0)) {}
   Shape output(const Shape& in) const override { return in; }
+  LayerTraits traits(const Shape&) const override { return {.curvature = Curvature::kNone}; }
   std::vector<Parameter> parameters(const Shape&) const override { return {{"weight", Parameter::Role::kGain, {1}}}; }
   void forward(const LayerContext& c) const override {
     if (fault == 1) *c.y.data = 2 * *c.x.data;

@@ -47,6 +47,7 @@ set(AGON_PUBLIC_HEADERS
     algorithms/core/context.h
     algorithms/core/gan_config.h
     algorithms/core/options.h
+    algorithms/core/run_schedule.h
     algorithms/gan/gan.h
     algorithms/generator/generator.h
     algorithms/generator/generator_spec.h
