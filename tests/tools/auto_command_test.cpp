@@ -68,8 +68,8 @@ TEST_F(AutoCommand, AShortenedRunOfSitesResumesAndRepeats) {
   succeed("agon data split small.safetensors sites --workers 2");
   std::ofstream(folder_ / "late.toml")
       << "extends = \"auto\"\nrun = {minutes = 0.02, tflop = 0.001, iterations = 20000}\n";
+  const std::string address = "127.0.0.1:" + std::to_string(reserve_port());
   const auto serve = [&](const std::string& arguments) {
-    const std::string address = "127.0.0.1:" + std::to_string(reserve_port());
     return result("for site in sites/*.safetensors; do (agon join " + address +
                   " --data $site --trust-server >&2) & done; agon serve " + arguments + " --sites 2 --json --listen " +
                   address + " && wait");
