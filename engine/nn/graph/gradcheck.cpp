@@ -115,16 +115,17 @@ void gradcheck(const std::shared_ptr<Device>& device, const std::shared_ptr<cons
       const int64_t i = R * size <= kElements ? k : k == 0 ? R * size - 1 : random.randint(R * size);
       float* const element = values.block().at(i / size) + i % size;
       const float x = to_host<float>(*device, element, 1)[0];
+      const double found = gradient[i];
       std::vector<double> slopes;
       const auto agrees = [&](float h) {  // A smaller step may avoid a kink.
         slopes.push_back((loss_with(element, x + h) - loss_with(element, x - h)) / (double{x + h} - (x - h)));
-        return std::abs(slopes.back() - gradient[i]) <= tolerance * largest + 1e-7 * std::sqrt(squares) / h;
+        return std::abs(slopes.back() - found) <= tolerance * largest + 1e-7 * std::sqrt(squares) / h;
       };
       if (std::ranges::none_of(std::array{1e-2f, 1e-3f, 1e-4f}, agrees))
         fail(ErrorCode::kUsage,
              "gradcheck() expected the gradient {:.4g} for element {} of \"{}\" in replica {} of the {}, got {:.4g} "
              "from backward()",
-             slopes[1], i % size, name, i / size, network->name(), gradient[i]);
+             slopes[1], i % size, name, i / size, network->name(), found);
       device->upload(element, &x, sizeof(x));
     }
   }
