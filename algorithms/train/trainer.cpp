@@ -32,7 +32,7 @@ namespace agon {
 
 namespace {
 
-/// Returns complete_settings(). Warns if what it chooses  does not fit in memory.
+/// Returns complete_settings(). Warns if what it chooses does not fit in memory.
 Settings choose_settings(const Settings& open, const DataSource& data, Communicator& processes) {
   const DataShape shape = shape_of(data);
   const Settings settings = complete_settings(open, shape, processes);

@@ -111,7 +111,7 @@ Shards::Resident Shards::resident(const Dataset& data, int64_t first_channel, in
 void Shards::split_off(int64_t channels, Resident& to) {
   if (channels == 0) return;
   sample_.channels -= channels;
-  samples_ = {};
+  samples_ = {};  // frees the old copy first
   samples_ = resident(data_, 0, sample_.channels);
   to = resident(data_, sample_.channels, channels);
 }
