@@ -97,7 +97,8 @@ foreach(source ${AGON_TESTS_SOURCES})
   endif()
 endforeach()
 # Their double-precision references take longer to run than to optimize.
-set_source_files_properties(kernels/matrix_kernels_test.cpp engine/nn/layers_test.cpp PROPERTIES SKIP_PRECOMPILE_HEADERS ON COMPILE_OPTIONS -O2)
+set_source_files_properties(kernels/matrix_kernels_test.cpp engine/nn/layers_test.cpp PROPERTIES SKIP_PRECOMPILE_HEADERS ON
+                            COMPILE_OPTIONS "-O2;-fopenmp-simd")
 target_sources(cuda_test PRIVATE ${PROJECT_SOURCE_DIR}/kernels/cuda/mixing_plan.cpp)
 target_link_libraries(stream_test PRIVATE agon_cpu)
 target_link_libraries(nccl_test PRIVATE agon_cuda_emulated)

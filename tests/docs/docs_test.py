@@ -38,6 +38,11 @@ def run_shortened(arguments):
         arguments += ["--iterations", str(2 * ITERATIONS if "--resume" in arguments else ITERATIONS)]
         if any(argument.startswith("tools/examples/networks/") for argument in arguments):
             arguments += ["--set", "eval.extractor=random", "eval.samples=20"]
+        if "lipizzaner-ring-mlp" in arguments:  # Its iterations are epochs.
+            arguments += ["--set", "data.fraction=0.01"]
+    elif command == "sample" and "--count" in arguments:
+        at = arguments.index("--count") + 1
+        arguments[at] = str(min(int(arguments[at]), 200))
     elif command == "sweep" and "--help" not in arguments:
         arguments += ["--set", f"run.iterations={ITERATIONS}"]
     elif command in ("audit", "release") and "--help" not in arguments:
@@ -50,7 +55,7 @@ def run_shortened(arguments):
 def make_data(folder, agon):
     """Writes my-images/, sites/hospital-{a,b,c}/ and data/mnist/ with images of the built-in dataset `strokes`."""
     packed = folder / "strokes.safetensors"
-    subprocess.run([agon, "data", "synth", "strokes", packed, "--count", "3000"], check=True, stdout=subprocess.DEVNULL, timeout=60)
+    subprocess.run([agon, "data", "synth", "strokes", packed, "--count", "1200"], check=True, stdout=subprocess.DEVNULL, timeout=60)
     content = packed.read_bytes()
     start = 8 + struct.unpack("<Q", content[:8])[0]
     header = json.loads(content[8:start])
@@ -58,16 +63,16 @@ def make_data(folder, agon):
     labels = labels[::4]  # int32, little-endian
 
     def png(i):
-        rows = b"".join(b"\0" + images[784 * i + 28 * y:][:28] for y in range(28))
+        rows = b"".join(b"\0" + images[at:at + 28] for at in range(784 * i, 784 * (i + 1), 28))
         chunks = [b"IHDR" + struct.pack(">2I5B", 28, 28, 8, 0, 0, 0, 0), b"IDAT" + zlib.compress(rows), b"IEND"]
         return b"\x89PNG\r\n\x1a\n" + b"".join(struct.pack(">I", len(c) - 4) + c + struct.pack(">I", zlib.crc32(c)) for c in chunks)
 
-    for name, indices in {"my-images": range(1500), **{f"sites/hospital-{s}": range(1500 + n, 3000, 3) for n, s in enumerate("abc")}}.items():
+    for name, indices in {"my-images": range(600), **{f"sites/hospital-{s}": range(600 + n, 1200, 3) for n, s in enumerate("abc")}}.items():
         for i in indices:
             (folder / name / str(labels[i])).mkdir(parents=True, exist_ok=True)
             (folder / name / str(labels[i]) / f"{i}.png").write_bytes(png(i))
     (folder / "data/mnist").mkdir(parents=True)
-    for split, begin, end in (("train", 0, 2500), ("t10k", 2500, 3000)):
+    for split, begin, end in (("train", 0, 1000), ("t10k", 1000, 1200)):
         (folder / f"data/mnist/{split}-images-idx3-ubyte").write_bytes(struct.pack(">4I", 0x803, end - begin, 28, 28) + images[784 * begin:784 * end])
         (folder / f"data/mnist/{split}-labels-idx1-ubyte").write_bytes(struct.pack(">2I", 0x801, end - begin) + labels[begin:end])
 

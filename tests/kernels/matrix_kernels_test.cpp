@@ -50,7 +50,19 @@ struct Reference {
   }
   /// Adds a * b[j] to element i + j, for j < count.
   void add(int64_t i, double a, const double* b, int64_t count) {
+#pragma omp simd
     for (int64_t j = 0; j < count; ++j) add(i + j, a, b[j]);
+  }
+  /// Adds a[j] * b[j] to element i, for j < count.
+  void add_dot(int64_t i, const double* a, const double* b, int64_t count) {
+    double sum = 0, magnitudes = 0;
+#pragma omp simd reduction(+ : sum, magnitudes)
+    for (int64_t j = 0; j < count; ++j) {
+      sum += a[j] * b[j];
+      magnitudes += std::abs(a[j] * b[j]);
+    }
+    value[i] += sum;
+    magnitude[i] += magnitudes;
   }
 };
 
@@ -84,6 +96,16 @@ double operand_value(float value, Precision precision) {
   bits = (bits + 0x7fff + (bits >> 16 & 1)) & 0xffff0000;
   std::memcpy(&value, &bits, sizeof value);
   return value;
+}
+
+/// Returns the rounded values [rows, columns] of a matrix, which is stored as [columns, rows] if `transposed`.
+std::vector<double> matrix_values(const float* from, int64_t rows, int64_t columns, bool transposed,
+                                  Precision precision) {
+  std::vector<double> to(rows * columns);
+  for (int64_t i = 0; i < rows; ++i)
+    for (int64_t j = 0; j < columns; ++j)
+      to[i * columns + j] = operand_value(from[transposed ? j * rows + i : i * columns + j], precision);
+  return to;
 }
 
 /// Runs an operation on three operands. With GPU libraries it runs twice, so that the second run is a captured graph,
@@ -199,13 +221,12 @@ void expect_gemm(const GemmRow& row, bool shared = false) {
   const bool ta = kind == Kind::kTN || kind == Kind::kTT, tb = kind == Kind::kNT || kind == Kind::kTT;
   for (int64_t r = 0; r < x.R; ++r) {
     Reference expected(x.m * x.n);
-    const float *const a = before.a.at(r), *const b = before.b.at(shared ? 0 : r);
-    for (int64_t i = 0; i < x.m; ++i)
-      for (int64_t j = 0; j < x.n; ++j) {
+    const std::vector<double> a = matrix_values(before.a.at(r), x.m, x.k, ta, precision);
+    const std::vector<double> b = matrix_values(before.b.at(shared ? 0 : r), x.n, x.k, !tb, precision);
+    for (int64_t j = 0; j < x.n; ++j)
+      for (int64_t i = 0; i < x.m; ++i) {
         if (x.accumulate) expected.add(i * x.n + j, before.c.at(r)[i * x.n + j], 1);
-        for (int64_t l = 0; l < x.k; ++l)
-          expected.add(i * x.n + j, operand_value(a[ta ? l * x.m + i : i * x.k + l], precision),
-                       operand_value(b[tb ? j * x.k + l : l * x.n + j], precision));
+        expected.add_dot(i * x.n + j, &a[i * x.k], &b[j * x.k], x.k);
       }
     expect_close(run.c.at(r), expected, precision);
   }
@@ -228,20 +249,21 @@ TEST_P(GemmTest, FusedEpilogueEqualsSeparateOperation) {
 
 TEST_P(GemmTest, DoesNotDependOnThreadsOrNeighbors) {
   const GemmCase& x = std::get<0>(GetParam());
-  GemmRun one(x), three(x);
+  const GemmRun all(x);
+  GemmRun one = all, three = all;
   one.execute(GetParam(), 1);
   three.execute(GetParam(), 3);
   expect_bitwise_equal(one.c, three.c);
 
-  GemmRun poisoned(x);
+  GemmRun poisoned = all;
   std::fill_n(poisoned.a.at(0), poisoned.a.count, std::nanf(""));
   poisoned.execute(GetParam(), 2);
   GemmCase last_case = x;
   last_case.R = 1;
   GemmRun last(last_case);
-  std::copy_n(GemmRun(x).a.at(x.R - 1), last.a.count, last.a.at(0));
-  std::copy_n(GemmRun(x).b.at(x.R - 1), last.b.count, last.b.at(0));
-  std::copy_n(GemmRun(x).c.at(x.R - 1), last.c.count, last.c.at(0));
+  std::copy_n(all.a.at(x.R - 1), last.a.count, last.a.at(0));
+  std::copy_n(all.b.at(x.R - 1), last.b.count, last.b.at(0));
+  std::copy_n(all.c.at(x.R - 1), last.c.count, last.c.at(0));
   last.execute(GetParam(), 2);
   for (int64_t r = 1; r < x.R; ++r)
     ASSERT_EQ(std::memcmp(poisoned.c.at(r), one.c.at(r), static_cast<size_t>(one.c.count) * sizeof(float)), 0);
@@ -426,11 +448,7 @@ Reference loops(const ConvCase& c, Direction direction, Precision precision, con
   Reference result(direction == Direction::kForward     ? c.B * OH * OW * c.out
                    : direction == Direction::kInputGrad ? x_count
                                                         : w_count);
-  const auto round = [&](const float* from, int64_t count) {
-    std::vector<double> to(count);
-    for (size_t i = 0; i < to.size(); ++i) to[i] = operand_value(from[i], precision);
-    return to;
-  };
+  const auto round = [&](const float* from, int64_t count) { return matrix_values(from, 1, count, false, precision); };
   const std::vector<double> xs = round(x, x_count), ws = round(w, w_count), ys = round(y, c.B * OH * OW * c.out);
   for (int64_t b = 0; b < c.B; ++b)
     for (int64_t i = 0; i < OH; ++i)
@@ -448,7 +466,7 @@ Reference loops(const ConvCase& c, Direction direction, Precision precision, con
               else if (direction == Direction::kWeightGrad)
                 result.add(wi, xs[xi], &ys[yi], out);
               else
-                for (int64_t co = 0; co < out; ++co) result.add(xi, ys[yi + co], ws[wi + co]);
+                result.add_dot(xi, &ys[yi], &ws[wi], out);
             }
           }
   return result;
@@ -521,19 +539,19 @@ TEST_P(ConvolutionTest, FusedEpilogueEqualsSeparateOperation) {
 
 TEST_P(ConvolutionTest, DoesNotDependOnThreadsOrNeighbors) {
   const auto& [c, direction, precision, intra_op] = GetParam();
-  ConvRun one(c), three(c);
+  const ConvRun all(c);
+  ConvRun one = all, three = all;
   one.execute(GetParam(), 1);
   three.execute(GetParam(), 3);
   expect_bitwise_equal(one.output(direction), three.output(direction));
 
-  ConvRun poisoned(c);
+  ConvRun poisoned = all;
   std::fill_n(poisoned.input(direction).at(0), poisoned.input(direction).count, std::nanf(""));
   poisoned.execute(GetParam(), 2);
   const size_t bytes = static_cast<size_t>(one.output(direction).count) * sizeof(float);
   for (int64_t r = 1; r < c.R; ++r)
     ASSERT_EQ(std::memcmp(poisoned.output(direction).at(r), one.output(direction).at(r), bytes), 0) << "replica " << r;
 
-  const ConvRun all(c);
   ConvCase single = c;
   single.R = 1;
   ConvRun last(single);

@@ -86,13 +86,13 @@ TEST_F(Cli, ErrorsAreOneMessageWithTheExitCodeOfTheirKind) {
       {"agon data convert celeba foreign b.safetensors --size -5", 2, {"--size is -5, expected N or HxW"}},
       {"agon data synth ring b.safetensors --count 0", 2, {"--count is 0, expected at least 1"}},
       {"agon data synth ring b.safetensors --seed 99999999999999999999", 2, {"--seed is 9999", "expected 0 to"}},
-      {"agon data split strokes --preview --workers 3 --skew 50", 2, {"the skew is 50", "expected \"skew\""}},
+      {"agon data split ring --preview --workers 3 --skew 50", 2, {"the skew is 50", "expected \"skew\""}},
       {"agon data synth ring nowhere/b.safetensors --count 9", 2, {"the folder", "/nowhere does not exist; create it"}},
       {"agon sample file --count 60000 --out nowhere/x.npz", 2, {"cannot write nowhere/x.npz"}},
       {"agon report foreign --out nowhere/x.html", 2, {"cannot write nowhere/x.html"}},
       {"agon launch --ranks 5000 --over grpc -- train quickstart", 2, {"--ranks is 5000", "1 to 4096"}},
       {"agon data info corrupt.safetensors", 3, {"corrupt.safetensors"}},
-      {"agon data split strokes", 2, {"a folder", "--preview"}},
+      {"agon data split ring", 2, {"a folder", "--preview"}},
       {"agon data split ring --preview --partition dirichet", 2, {"dirichet", "\"dirichlet\""}},
       {"agon data split ring --preview --workers 7 --partition one-class", 2, {"at least 8 workers"}},
       {"agon train md-gan-ring-mlp --set data.partition=iit", 2, {"data.partition", "did you mean \"iid\"?"}},
@@ -757,7 +757,7 @@ TEST_F(Cli, MeanOfGeneratorsEqualsOneFedAvgRound) {
   EXPECT_EQ(mean.out, run(eval + "averaged").out);
   EXPECT_NE(mean.out, run(eval + checkpoint).out);
   expect_message(run(eval + "local --mean"), 2, "pass a checkpoint");
-  ASSERT_EQ(run("agon train lipizzaner-ring-mlp --iterations 1 --quiet --out cells").code, 0);
+  ASSERT_EQ(run("agon train " + kEpochs + "--iterations 1 --quiet --out cells").code, 0);
   expect_message(run(eval + "cells/checkpoints/iteration-000000001.safetensors --mean"), 2, "a mixture");
 }
 
@@ -888,8 +888,13 @@ TEST_F(Cli, BestGeneratorRollsBackWithTheCheckpoint) {
   EXPECT_EQ(contents(folder_ / "a/generator-best.safetensors"), best);
 }
 
+/// Writes a run with one iteration to a/. Drawing all of the built-in dataset would take seconds.
+const std::string kTrainOnImages =
+    "(agon data synth strokes few.safetensors --count 300) && "
+    "agon train md-gan-strokes-mlp --data few.safetensors --quiet --iterations 1 --set run.evaluate_every=0 --out a";
+
 TEST_F(Cli, SamplesOfTwoGeneratorsAreNotMixed) {
-  ASSERT_EQ(run("agon train md-gan-strokes-mlp --quiet --iterations 1 --set run.evaluate_every=0 --out a").code, 0);
+  ASSERT_EQ(run(kTrainOnImages).code, 0);
   ASSERT_EQ(run("agon sample a --count 5 --out fake/").code, 0);
   const Outcome again = run("agon sample a --seed 2 --count 3 --out fake/");
   EXPECT_EQ(again.code, 2);
@@ -899,7 +904,7 @@ TEST_F(Cli, SamplesOfTwoGeneratorsAreNotMixed) {
 TEST_F(Cli, NpzFilesAreReproducibleAndReadByPython) {
   const std::string python = "env -u LD_PRELOAD python3 ";  // A preloaded sanitizer would report Python's own leaks.
   if (run(python + "--version").code != 0) GTEST_SKIP() << "python3 is not installed";
-  ASSERT_EQ(run("agon train md-gan-strokes-mlp --quiet --iterations 1 --set run.evaluate_every=0 --out a").code, 0);
+  ASSERT_EQ(run(kTrainOnImages).code, 0);
   for (const std::string name : {"x.npz", "y.npz"}) ASSERT_EQ(run("agon sample a --count 5 --out " + name).code, 0);
   EXPECT_EQ(run("cmp x.npz y.npz").code, 0);
   const Outcome extracted = run(python + "-m zipfile --extract x.npz .");  // Also verifies the CRC.

@@ -36,10 +36,13 @@ KINDS = 64  # The images repeat, which makes them cheap to write.
 COUNT = -(-DATA // (3 * SIDE * SIDE * KINDS)) * KINDS
 TRAIN = "train --iterations 2 --workers 1 --device cpu --out run --set run.evaluate_every=0 run.threads=1 run.tflop=0.1"
 
-IMAGES = np.zeros((KINDS, 3, SIDE, SIDE), np.uint8)
+# Some STRIPES are near duplicates of others, which starts a slow search of all images. IMAGES add gray blocks, and so have none.
+STRIPES, IMAGES = np.zeros((2, KINDS, 3, SIDE, SIDE), np.uint8)
 MASKS = np.zeros((KINDS, SIDE, SIDE), np.uint8)
 for i in range(KINDS):
-    IMAGES[i] = np.random.default_rng(i).integers(0, 256, (3, 8, 1)).repeat(SIDE // 8, 1)
+    random = np.random.default_rng(i)
+    STRIPES[i] = random.integers(0, 256, (3, 8, 1)).repeat(SIDE // 8, 1)
+    IMAGES[i] = STRIPES[i] // 2 + random.integers(0, 128, (8, 8)).repeat(SIDE // 8, 0).repeat(SIDE // 8, 1)
     MASKS[i, i // 2:i // 2 + 20] = 1
 
 
@@ -106,10 +109,10 @@ class LargeDataTest(unittest.TestCase):
                 np.testing.assert_array_equal(tensor("out.safetensors", "masks")[i], MASKS[kind])
         self.agon(f"{TRAIN} --data {source}")
 
-    def write_hdf5(self):
+    def write_hdf5(self, kinds=IMAGES):
         with h5py.File("in.h5", "w") as file:
             images = file.create_dataset("images", (COUNT, *IMAGES.shape[1:]), np.uint8, chunks=(KINDS, *IMAGES.shape[1:]), compression="gzip")
-            images[:KINDS] = IMAGES
+            images[:KINDS] = kinds
             chunk = images.id.read_direct_chunk((0, 0, 0, 0))[1]
             for first in range(KINDS, COUNT, KINDS):
                 images.id.write_direct_chunk((first, 0, 0, 0), chunk)
@@ -137,6 +140,10 @@ class LargeDataTest(unittest.TestCase):
         self.write_hdf5()
         self.convert_and_train("in.h5")
 
+    def test_near_duplicates(self):
+        self.write_hdf5(STRIPES)
+        self.assertIn("Near duplicates stay on one side", self.agon(f"{TRAIN} --data in.h5"))
+
     def test_sites_that_each_would_fit(self):
         os.mkdir("sites")
         for site in range(5):
@@ -153,7 +160,7 @@ class LargeDataTest(unittest.TestCase):
         self.assertEqual(sorted(set(os.listdir()) - {"cache"}), ["in", "in.h5", "tmp"])
 
     def test_temporary_files_have_no_name_and_a_killed_process_leaves_none(self):
-        self.write_hdf5()
+        self.write_hdf5(STRIPES)  # The search keeps the process alive until it is killed.
         process, deadline = self.start("data convert in.h5 out.safetensors"), time.monotonic() + SECONDS
         proc, seen = pathlib.Path(f"/proc/{process.pid}"), {}
         while len(seen) < 2:  # The array, which is decompressed, and then the output.

@@ -296,7 +296,8 @@ class Automatic(Case):
         self.assertIn("SHA-256", self.agon(f"plan {data}"), "expected the imitation to be told from the pinned model")
         for quiet in f"{data} --set discriminator.backbone=none", f"{data} --iterations 20", "--data real.npz":
             self.assertNotIn("backbone", self.agon(f"plan {quiet}", HF_HUB_OFFLINE="1"))
-        self.assertIn("scoring with a small network", self.agon(f"eval color.npz {data}", HF_HUB_OFFLINE="1", AGON_CACHE="extractors"))
+        data = self.images("few.npz", 32, count=6)  # The network's batches are then as small.
+        self.assertIn("scoring with a small network", self.agon(f"eval few.npz {data}", HF_HUB_OFFLINE="1", AGON_CACHE="extractors"))
 
     def test_takes_a_backbone_by_name(self):
         train = f"--iterations 4 {self.FAST} discriminator.backbone=lab/tiny"

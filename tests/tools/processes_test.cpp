@@ -83,7 +83,7 @@ struct Row {
 TEST_F(Processes, MatchSingleProcessBitwise) {
   ASSERT_EQ(run("agon data synth strokes small.safetensors --count 600 --test-count 20").code, 0);
   const std::string images = "--data small.safetensors --set run.evaluate_every=0 ";
-  const std::string grid = "--set algorithm.fitness_batches=2 --set data.fraction=0.02 ";
+  const std::string grid = "--set algorithm.fitness_batches=2 --set data.fraction=0.004 ";
   for (const Row& row :
        {Row{"md-gan-ring-mlp", "--set algorithm.swap_epochs=0.04 --set algorithm.swap_optimizer_state=transfer", kMany},
         Row{"md-gan-ring-mlp", "--set world.workers=10 --set algorithm.swap_epochs=0.04", {11}},
@@ -162,7 +162,7 @@ TEST_F(Processes, ResumeWithDifferentWorldSize) {
                              "md-gan-ring-mlp --set algorithm.compress_feedback=int8",
                              "md-gan-ring-mlp --set algorithm.discriminators=2 --set "
                              "algorithm.swap_optimizer_state=transfer --set algorithm.swap_epochs=0.02",
-                             "lipizzaner-ring-mlp --set algorithm.fitness_batches=2 --set data.fraction=0.02"}) {
+                             "lipizzaner-ring-mlp --set algorithm.fitness_batches=2 --set data.fraction=0.004"}) {
     SCOPED_TRACE(preset);
     const std::string start = preset + std::string(" --set world.workers=5 ") + kSmall;
     const json whole = trained(1, start + "--iterations 12 --out whole");
@@ -269,7 +269,7 @@ TEST_F(WithoutMpi, ShardedCheckpointsAreAtomic) {
 TEST_F(WithoutMpi, SamplesFromShardedCheckpoint) {
   for (const std::string preset :
        {"md-gan-ring-mlp", "local-ring-mlp",
-        "lipizzaner-ring-mlp --set data.fraction=0.02"}) {  // server generator, worker generator, mixture
+        "lipizzaner-ring-mlp --set data.fraction=0.004"}) {  // server generator, worker generator, mixture
     SCOPED_TRACE(preset);
     trained(3, preset + " --set world.workers=5 --iterations 8 --out run " + kSmall, "grpc");
     const std::string stem = "run/checkpoints/iteration-000000008.";

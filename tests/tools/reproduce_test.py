@@ -165,7 +165,9 @@ def test_baseline(folder):
     python, agon, run = interpreter.with_modules("torch"), os.path.join(folder, "build", "bin", "agon"), os.path.join(folder, "auto")
     if not python:
         return print("partly skipped: no Python here has torch")
-    subprocess.run([agon, "train", "--data", "strokes", "--workers", "2", "--iterations", "1", "--out", run, "--quiet", "--set", "run.threads=1",
+    data = os.path.join(folder, "strokes.safetensors")
+    subprocess.run([agon, "data", "synth", "strokes", data, "--count", "6000"], check=True, timeout=300, stdout=subprocess.DEVNULL)
+    subprocess.run([agon, "train", "--data", data, "--workers", "2", "--iterations", "1", "--out", run, "--quiet", "--set", "run.threads=1",
                     "run.evaluate_every=0", "generator.ema_decay=0"], check=True, timeout=300, stdout=subprocess.DEVNULL)
     for subject in (run, "md-gan-mnist-mlp"):
         subprocess.run([python, os.path.join(ROOT, "tools", "dev", "lib", "torch_baseline.py"), subject, "--agon", agon, "--mode", "eager",

@@ -41,8 +41,14 @@ double pixel(const Dataset& data, int64_t image, int64_t p) { return data.images
 Dataset make_images(int64_t count, const std::function<double(int64_t i, int64_t p)>& value,
                     std::vector<int32_t> labels = {}, std::vector<std::string> names = {},
                     Shape shape = {kSide, kSide, 1}) {
-  return in_memory(RawSplit{"images", count, shape.channels, shape.height, shape.width, std::move(labels),
-                            std::move(names), [&](int64_t i, uint8_t* to) {
+  return in_memory(RawSplit{.name = "images",
+                            .count = count,
+                            .channels = shape.channels,
+                            .height = shape.height,
+                            .width = shape.width,
+                            .labels = std::move(labels),
+                            .class_names = std::move(names),
+                            .image = [&](int64_t i, uint8_t* to) {
                               for (int64_t p = 0; p < shape.size(); ++p)
                                 to[p] = static_cast<uint8_t>(std::clamp(value(i, p), 0., 255.));
                             }});
@@ -54,8 +60,9 @@ Dataset relabeled(const Dataset& data, std::vector<int32_t> labels, std::vector<
 double noise(int64_t i, int64_t p) { return HostRandom(i, RandomStream::kNoise, 0, p).normal(); }
 double noisy_copy(int64_t i, int64_t p) { return pixel(train(), i, p) + 10 * noise(i, p); }
 
-Memorization check(const Dataset& samples, const Dataset& real = train(),
-                   const std::optional<Dataset>& test = held_out()) {
+/// Compares `samples` with the start of train() and held_out() by default, since every real image costs a search.
+Memorization check(const Dataset& samples, const Dataset& real = strokes(0, 600),
+                   const std::optional<Dataset>& test = strokes(1500, 200)) {
   return measure_memorization(cpu(), samples, samples.count(), real, test);
 }
 
@@ -124,13 +131,15 @@ TEST(Downscaler, AveragesBlocksAndReplicatesEdges) {
 }
 
 TEST(Memorization, FlagsAlteredCopiesAndFindsTheirOriginals) {
+  // Uses all of train(), so that the search skips some cells of its index.
   const std::pair<const char*, std::function<double(int64_t, int64_t)>> cases[] = {
       {"noise", noisy_copy},
       {"brightness", [](int64_t i, int64_t p) { return 30 + 0.8 * pixel(train(), i, p); }},
       {"shift", [](int64_t i, int64_t p) { return pixel(train(), i, (p + 1) % kArea); }}};
   for (const auto& [name, value] : cases) {
     SCOPED_TRACE(name);
-    const Memorization found = check(make_images(1500, value));
+    const auto every_fifth = [&alter = value](int64_t i, int64_t p) { return alter(i * 1499 / 299, p); };
+    const Memorization found = check(make_images(300, every_fifth), train());
     EXPECT_EQ(found.verdict(), Verdict::kFail);
     EXPECT_GT(found.copies.value, 0.97);
     EXPECT_EQ(found.matches.front().index, 0);
@@ -144,7 +153,7 @@ TEST(Memorization, FlagsFivePercentOfCopies) {
   const Memorization found = check(samples);
   EXPECT_EQ(found.verdict(), Verdict::kFail);
   EXPECT_NEAR(found.copies.value, 0.06, 0.02);
-  EXPECT_EQ(check(samples, train(), std::nullopt).verdict(), Verdict::kFail) << "without held-out images";
+  EXPECT_EQ(check(samples, strokes(0, 600), std::nullopt).verdict(), Verdict::kFail) << "without held-out images";
 }
 
 TEST(Memorization, PassesRealImagesAndBlurryOnes) {
@@ -158,7 +167,7 @@ TEST(Memorization, PassesRealImagesAndBlurryOnes) {
     return sum / 8;
   });
   for (const Dataset* samples : {&held_out(), &fresh(), &blurry}) {
-    const Memorization found = check(*samples);
+    const Memorization found = check(*samples, strokes(0, 600), held_out());
     EXPECT_EQ(found.verdict(), Verdict::kPass);
     EXPECT_LT(found.copies.value, 0.03);
     EXPECT_NEAR(found.expected.value, 0.01, 0.002);
@@ -268,7 +277,8 @@ TEST(Audit, PrefersSoftLabelsAndMatchesThemByName) {
   samples.labels.assign(samples.count, 1);
   for (const int32_t label : fresh().labels())
     for (int32_t k = 0; k <= 10; ++k) samples.annotations.soft_labels.push_back(k == 0 || k == 10 - label ? 0.5f : 0);
-  const Audit audit = audit_samples(cpu(), Dataset(samples), {train(), held_out()}, {.utility = {.steps = 120}});
+  const Audit audit =
+      audit_samples(cpu(), Dataset(samples), {strokes(0, 800), held_out()}, {.utility = {.steps = 120}});
   EXPECT_GT(audit.utility->synthetic->overall.value, 0.7);
   EXPECT_FALSE(audit.soft_label_attack.value().flagged()) << "the samples are other images";
   const std::vector<Benefit::CurvePoint>& curve = audit.utility->benefit->learning_curve;
@@ -283,8 +293,8 @@ TEST(Audit, MatchesClassesByName) {
   for (const int32_t label : fresh().labels()) labels.push_back(10 - label);
   for (int64_t c = 9; c >= 0; --c) names.push_back(train().class_name(c));
   labels[0] = 0;
-  const Audit audit =
-      audit_samples(cpu(), relabeled(fresh(), labels, names), {train(), held_out()}, {.utility = {.steps = 120}});
+  const Audit audit = audit_samples(cpu(), relabeled(fresh(), labels, names), {strokes(0, 800), held_out()},
+                                    {.utility = {.steps = 120}});
   EXPECT_GT(audit.utility->synthetic->overall.value, 0.7);
   ASSERT_EQ(audit.notes.size(), 1u);
   EXPECT_EQ(audit.notes[0].rfind("1 samples of classes that the real data lack", 0), 0u);

@@ -18,6 +18,9 @@
 namespace agon {
 namespace evaluation_test {
 
+/// Leaves out KID, precision, recall, density and coverage, which take most of the time of an evaluation.
+const std::vector<std::string> kBasicScores = {"eval.extended=false"};
+
 Settings settings(const std::vector<std::string>& assignments) {
   Settings s;
   s.declare(evaluation_options());
@@ -44,7 +47,7 @@ Dataset blended(const Dataset& data, int64_t count, int own, int others) {
 }
 
 Evaluator evaluator_with(FeatureExtractor& extractor, const DataSource& data,
-                         const std::vector<std::string>& assignments = {}) {
+                         const std::vector<std::string>& assignments = kBasicScores) {
   const ScratchFolder folder;
   extractor.save(folder / "extractor.safetensors");
   Settings s = settings(assignments);
@@ -102,12 +105,13 @@ void expect_real_first(FeatureExtractor& extractor, const DataSource& data, Gene
 }
 
 /// Returns an evaluator that uses the shared feature extractor of strokes.
-Evaluator evaluator(const std::vector<std::string>& assignments = {}, const DataSource& data = strokes()) {
+Evaluator evaluator(const std::vector<std::string>& assignments = kBasicScores, const DataSource& data = strokes()) {
   return evaluator_with(strokes_extractor(), data, assignments);
 }
 
 TEST(Evaluation, GivesRealImagesGoodScores) {
-  const Scores s = evaluator().evaluate(part(strokes().train, index_range(0, 2000)));
+  Evaluator e = evaluator(/*assignments=*/{});
+  const Scores s = e.evaluate(part(strokes().train, index_range(0, 2000)));
   EXPECT_EQ(s.score_name, "ms");
   EXPECT_GT(*s.score, 9.0);
   EXPECT_LT(*s.score, 10.0);
@@ -116,7 +120,7 @@ TEST(Evaluation, GivesRealImagesGoodScores) {
   EXPECT_EQ(s.real_samples, 500);
   EXPECT_EQ(s.split, "test");
   EXPECT_EQ(s.extractor_hash, strokes_extractor().hash());
-  const Scores bad = evaluator().evaluate(noise({28, 28, 1}, 500));
+  const Scores bad = e.evaluate(noise({28, 28, 1}, 500));
   EXPECT_LT(*bad.score, 4.0);
   EXPECT_GT(*bad.fd, 20 * *s.fd);
   EXPECT_GT(*bad.fd_logits, 20 * *s.fd_logits);
@@ -220,7 +224,7 @@ TEST(Evaluation, AveragesOverGenerators) {
 TEST(Evaluation, RanksRealImagesFirstWithAndWithoutLabels) {
   expect_real_first(strokes_extractor(), strokes());
   expect_real_first(unlabeled_extractor(), strokes());
-  const Scores s = evaluator_with(unlabeled_extractor(), strokes()).evaluate(strokes().train);
+  const Scores s = evaluator_with(unlabeled_extractor(), strokes(), /*assignments=*/{}).evaluate(strokes().train);
   EXPECT_FALSE(s.score || s.fd_logits || s.tvd) << "these scores need labels";
 }
 
@@ -279,7 +283,7 @@ TEST(Evaluation, StandardErrorsMatchResampling) {
 TEST(Evaluation, SelectsOnTrainingDataOnly) {
   DataSource other = strokes();
   other.test = part(strokes().train, index_range(0, 600));
-  Evaluator a = evaluator(), b = evaluator({}, other);
+  Evaluator a = evaluator(), b = evaluator(kBasicScores, other);
   Generator g = small_generator(1);
   const Scores scores_a = a.evaluate(g, 5, 100), scores_b = b.evaluate(g, 5, 100);
   EXPECT_NE(*scores_a.fd, *scores_b.fd);

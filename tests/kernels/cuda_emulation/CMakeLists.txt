@@ -5,6 +5,7 @@ add_library(agon_cuda_emulated SHARED ${sources})  # shared, because the NCCL pl
 agon_cuda_sources(agon_cuda_emulated kernel_sources)
 # Sanitizers instrument only the backend's host code; guard bytes around each allocation check the kernels.
 set_source_files_properties(${kernel_sources} PROPERTIES LANGUAGE CXX COMPILE_OPTIONS "-x;c++;-fno-sanitize=all")
+set_source_files_properties(blas.cpp cudnn.cpp PROPERTIES COMPILE_OPTIONS -fopenmp-simd)
 target_include_directories(agon_cuda_emulated PRIVATE ${CMAKE_CURRENT_SOURCE_DIR} ${PROJECT_SOURCE_DIR})
 target_compile_definitions(agon_cuda_emulated PRIVATE AGON_CUDA_KIND="cuda-emulated")
 target_compile_options(agon_cuda_emulated PRIVATE -O2 -ffp-contract=off -fno-math-errno -Wno-unknown-pragmas

@@ -73,6 +73,7 @@ cublasStatus_t cublasGemmStridedBatchedEx(cublasHandle_t handle, cublasOperation
         for (int64_t l = 0; l < k; ++l) {
           const float value = mb(l, j);
           const float* from = left.data() + l * m;
+#pragma omp simd
           for (int i = 0; i < m; ++i) column[i] += from[i] * value;
         }
         float* to = static_cast<float*>(c) + r * stride_c + j * ldc;

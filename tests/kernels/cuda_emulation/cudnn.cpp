@@ -1,4 +1,5 @@
 // Emulates cuDNN's channels-last convolutions with loops. Overwrites the workspace with NaN, as a real call may.
+#include <algorithm>
 #include <array>
 #include <cstring>
 #include <vector>
@@ -25,10 +26,10 @@ struct cudnnConvolutionStruct {
 
 namespace {
 
-/// Calls use(x index, w index, y index) for every multiplication of a convolution.
+/// Calls use(x index, w index, y index) for every run of w.c multiplications, which is contiguous in x and w.
 template <class Use>
-void each_product(const cudnnTensorStruct& x, const cudnnFilterStruct& w, const cudnnTensorStruct& y,
-                  const cudnnConvolutionStruct& s, Use use) {
+void each_run(const cudnnTensorStruct& x, const cudnnFilterStruct& w, const cudnnTensorStruct& y,
+              const cudnnConvolutionStruct& s, Use use) {
   for (int64_t n = 0; n < y.n; ++n)
     for (int64_t i = 0; i < y.h; ++i)
       for (int64_t j = 0; j < y.w; ++j)
@@ -36,11 +37,23 @@ void each_product(const cudnnTensorStruct& x, const cudnnFilterStruct& w, const 
           for (int64_t v = 0; v < w.w; ++v) {
             const int64_t row = i * s.stride - s.pad_h + u, col = j * s.stride - s.pad_w + v;
             if (row < 0 || row >= x.h || col < 0 || col >= x.w) continue;
-            for (int64_t k = 0; k < w.k; ++k)
-              for (int64_t c = 0; c < w.c; ++c)
-                use(((n * x.h + row) * x.w + col) * x.c + k / (w.k / s.groups) * w.c + c,
-                    ((k * w.h + u) * w.w + v) * w.c + c, ((n * y.h + i) * y.w + j) * y.c + k);
+            for (int64_t group = 0, k = 0; group < s.groups; ++group)
+              for (const int64_t end = k + w.k / s.groups; k < end; ++k)
+                use(((n * x.h + row) * x.w + col) * x.c + group * w.c, ((k * w.h + u) * w.w + v) * w.c,
+                    ((n * y.h + i) * y.w + j) * y.c + k);
           }
+}
+
+void axpy(float a, const float* x, float* y, int count) {
+#pragma omp simd
+  for (int i = 0; i < count; ++i) y[i] += a * x[i];
+}
+
+float dot(const float* x, const float* y, int count) {
+  float sum = 0;
+#pragma omp simd reduction(+ : sum)
+  for (int i = 0; i < count; ++i) sum += x[i] * y[i];
+  return sum;
 }
 
 int64_t size(const cudnnTensorStruct& t) { return int64_t{t.n} * t.c * t.h * t.w; }
@@ -85,12 +98,19 @@ cudnnStatus_t enqueue(cudnnHandle_t handle, cudnnTensorStruct x, cudnnFilterStru
   const cudaError_t error = cuda_emulation::enqueue(handle->stream, [=] {
     std::memset(space, 0xff, bytes);
     const auto at = [&](int i) { return static_cast<float*>(const_cast<void*>(operands[i])); };
-    std::vector<float> sums(std::array{size(x), int64_t{w.k} * w.c * w.h * w.w, size(y)}[output]);
-    each_product(x, w, y, s, [&](int64_t i, int64_t j, int64_t k) {
-      if (output == 0) sums[i] += s(at(2)[k]) * s(at(1)[j]);
-      if (output == 1) sums[j] += s(at(0)[i]) * s(at(2)[k]);
-      if (output == 2) sums[k] += s(at(0)[i]) * s(at(1)[j]);
+    const auto rounded = [&](int i, int64_t count) {  // zeros for the output
+      std::vector<float> values(count);
+      if (i != output) std::transform(at(i), at(i) + count, values.begin(), s);
+      return values;
+    };
+    std::vector<float> xs = rounded(0, size(x)), ws = rounded(1, int64_t{w.k} * w.c * w.h * w.w),
+                       ys = rounded(2, size(y));
+    each_run(x, w, y, s, [&](int64_t i, int64_t j, int64_t k) {
+      if (output == 0) axpy(ys[k], &ws[j], &xs[i], w.c);
+      if (output == 1) axpy(ys[k], &xs[i], &ws[j], w.c);
+      if (output == 2) ys[k] += dot(&xs[i], &ws[j], w.c);
     });
+    const std::vector<float>& sums = output == 0 ? xs : output == 1 ? ws : ys;
     for (size_t i = 0; i < sums.size(); ++i) at(output)[i] = scale * sums[i] + (keep == 0 ? 0 : keep * at(output)[i]);
   });
   return error == cudaSuccess ? CUDNN_STATUS_SUCCESS : CUDNN_STATUS_BAD_PARAM;
