@@ -119,7 +119,7 @@ void check_arguments(const AuditArguments& arguments) {
     fail(ErrorCode::kUsage, "--fail-on is {}, expected review or fail", arguments.fail_on);
 }
 
-AuditResult audit(const AuditArguments& arguments, const Frontend& frontend) {
+AuditResult audit(const AuditArguments& arguments, const Frontend& frontend, Generator* generator) {
   check_arguments(arguments);
   if (!std::filesystem::exists(arguments.source)) generator_file(arguments.source);  // Throws "not found".
   const std::string out = audit_page_path(arguments);
@@ -157,8 +157,8 @@ AuditResult audit(const AuditArguments& arguments, const Frontend& frontend) {
   if (samples && options.samples > 0)
     fail(ErrorCode::kUsage, "--samples applies to a generator, but {} contains samples; remove --samples",
          arguments.source);
-  std::optional<Generator> generator;
-  if (!samples) generator.emplace(open_generator(device, arguments.source, frontend));
+  std::optional<Generator> opened;
+  if (!samples && !generator) generator = &opened.emplace(open_generator(device, arguments.source, frontend));
   SamplingSpec spec = generator ? generator->spec() : spec_of(*samples, recorded);
   const SampleOutput output{arguments.without_copies, arguments.layout};
   if (!output.path.empty() && options.run.privacy) {
@@ -176,7 +176,7 @@ AuditResult audit(const AuditArguments& arguments, const Frontend& frontend) {
       samples = generate_samples(*generator,
                                  audit_labels(spec, train, arguments.samples.value_or(kDefaultCount), options.seed),
                                  options.seed, /*eight_bit=*/false);
-      options.run.generator = &*generator;
+      options.run.generator = generator;
     }
     result = audit_samples(device, source_window(spec) ? quantize(*samples) : *samples, real.data, options);
   }
@@ -185,7 +185,7 @@ AuditResult audit(const AuditArguments& arguments, const Frontend& frontend) {
   if (const std::string text = unfinished_text(spec); !text.empty())
     result.add_reason(Verdict::kPass, text + " Audit it again if the run goes on.");
   add_data_warnings(result, train, provenance, !arguments.unseen.empty());
-  add_coverage_reasons(result, real, provenance, generator.has_value());
+  add_coverage_reasons(result, real, provenance, generator != nullptr);
   std::optional<AuditResult::Filtered> filtered;
   if (!output.path.empty())
     filtered = {output.path, write_without_copies(output, *samples, result.memorization, spec, frontend),

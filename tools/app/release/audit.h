@@ -48,8 +48,9 @@ struct AuditResult {
 /// Throws Error(kUsage) if a number or `fail_on` is invalid. Opens no file.
 void check_arguments(const AuditArguments& arguments);
 
-/// Audits `source`. Throws Error(kUsage) for bad arguments, and Error(kData) for bad or missing data.
-AuditResult audit(const AuditArguments& arguments, const Frontend& frontend);
+/// Audits `source`, or its `generator` if the caller has opened that. Throws Error(kUsage) for bad arguments, and
+/// Error(kData) for bad or missing data.
+AuditResult audit(const AuditArguments& arguments, const Frontend& frontend, Generator* generator = nullptr);
 
 /// Throws Error(kVerdict) if the verdict is AuditArguments::fail_on or worse.
 void check_verdict(const AuditArguments& arguments, const AuditResult& result);

@@ -301,7 +301,7 @@ AuditResult write_audited_release(Generator& generator, AuditArguments arguments
   arguments.without_copies = output.path;
   arguments.layout = output.layout;
   arguments.out = draft.path() / "audit.html";
-  AuditResult result = audit(arguments, frontend);
+  AuditResult result = audit(arguments, frontend, &generator);
   if (!run_failure(arguments.source).is_null())
     result.audit.add_reason(Verdict::kReview,
                             "The check at the end of training found the generator or its teacher unusable.");
@@ -310,11 +310,6 @@ AuditResult write_audited_release(Generator& generator, AuditArguments arguments
       result.filtered->kept == 0)
     fail(ErrorCode::kVerdict, "nothing was released, because the audit's verdict is {}: {} agon audit shows the images",
          name(found.verdict), found.reasons.empty() ? "All samples are copies." : found.reasons.front().text);
-  if (const Generator now = open_generator(open_device("cpu"), arguments.source, {});
-      weights_hash(now.weights()) != weights_hash(generator.weights()) || teacher_hash(now) != teacher_hash(generator))
-    fail(ErrorCode::kData,
-         "the generator or the teacher of {} changed during the audit; release it when its run has ended",
-         arguments.source);
 
   const std::optional<MembershipAttack>& attack = found.teacher_attack;
   const bool had_teacher = generator.teacher() != nullptr;
