@@ -22,7 +22,8 @@ bool has_signature(std::span<const std::byte> file, std::string_view signature);
 /// Returns true if `text`, the contents of a dataset.json, describes a folder of `agon sample`.
 bool describes_samples(std::span<const std::byte> text);
 
-/// Returns true if `path` is a file or folder of generated samples. Returns false if it cannot be read.
+/// Returns true if `path` is a file or folder of generated samples. Returns false if it cannot be read, but throws
+/// UnsupportedFormat for a file of a newer build.
 bool is_generated(const std::string& path);
 
 /// Removes generated samples from the `paths` that make up a dataset, with a warning, unless all are generated.

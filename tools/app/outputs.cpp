@@ -35,7 +35,6 @@ bool is_earlier_output(const std::string& path, Packed purpose) try {
   }
   for (const auto& [suffix, signature] : kSignatures)
     if (path.ends_with(suffix) && has_signature(MappedFile(path).bytes(), signature)) return true;
-  if (path.ends_with(".safetensors")) SafetensorsFile::open(path);
   return is_generated(path);
 } catch (const UnsupportedFormat&) {
   throw;

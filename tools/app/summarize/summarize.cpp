@@ -172,6 +172,8 @@ void check_summarize_arguments(const SummarizeArguments& arguments, bool force) 
     fail(ErrorCode::kUsage, "--out is {}, expected a name that ends in .safetensors", arguments.out);
   if (!force && std::filesystem::exists(arguments.out)) try {
       DataSummary::load(arguments.out);
+    } catch (const UnsupportedFormat&) {
+      throw;
     } catch (const Error&) {
       fail(ErrorCode::kUsage, "{} exists and is not a summary; choose another --out, or pass --force", arguments.out);
     }
