@@ -168,6 +168,7 @@ struct LayerTraits {
   Curvature curvature = Curvature::kUnknown;
   Computes computes = Computes::kOther;
   float factor = 1;               ///< for Computes::kMultiple
+  int64_t window = 0;             ///< side of a pooling layer's window, in pixels
   int64_t classes = 0;            ///< number of classes if the layer takes labels
   bool random = false;            ///< uses LayerContext::key
   bool stateful = false;          ///< in training, the output depends on buffers that each pass updates

@@ -15,8 +15,7 @@ double workspace_floats(const Network::Node& node) {
   const Shape &in = node.in, &out = node.out;
   const std::optional<LayerGeometry>& geometry = node.traits.geometry;
   // Pooling keeps no patches, but counting them bounds its time as that of a convolution.
-  if (const auto window = node.spec.numbers.find("kernel_size"); !geometry && window != node.spec.numbers.end())
-    return floats(out.size(), window->second, window->second);
+  if (const int64_t window = node.traits.window; window > 0) return floats(out.size(), window, window);
   if (!geometry)  // resizing, one axis at a time
     return in.channels == out.channels
                ? std::max(floats(out.height, in.width, in.channels), floats(in.height, out.width, in.channels))

@@ -30,6 +30,7 @@ class Pooling final : public Layer {
     const bool is_blur = kind_ == Kind::kAverage && kernel_ == 2 && stride_ == 1 && pad_ == 0;
     return {.curvature = Curvature::kNone,
             .computes = is_blur ? Computes::kBoxBlur : Computes::kOther,
+            .window = kernel_,
             .keeps_output = kind_ == Kind::kMax,
             .discards_inputs = kind_ != Kind::kMax};
   }
