@@ -81,6 +81,7 @@ struct RawSplit {
   int64_t channels = 0;
   int64_t height = 0;           ///< pixels
   int64_t width = 0;            ///< pixels
+  int64_t median_side = 0;      ///< shorter side in pixels, if images of mixed sizes were shrunk by default; else 0
   std::vector<int32_t> labels;  ///< [count], or empty for unlabeled data
   std::vector<std::string> class_names;
   std::function<void(int64_t index, uint8_t* pixels)> image;  ///< writes [channels, height, width]; thread-safe

@@ -29,7 +29,7 @@ namespace {
 
 constexpr int64_t kDefaultSide = 64;  // pixels, for images of mixed sizes
 constexpr int64_t kMaxStackValues = 1 << 28;
-constexpr int64_t kMaxCommonSide = 256;  // pixels; the largest that the preset `auto` trains on
+constexpr int64_t kMaxCommonSide = 256;  // pixels; up to this, images of mixed sizes get the majority's
 
 bool has_alpha(int64_t channels) { return channels % 2 == 0; }
 bool has_alpha(const ImageHeader& header) { return !header.has_bands && has_alpha(header.channels); }
@@ -531,6 +531,7 @@ class ImageSet {
     } else if (2 * same <= count || std::max(height_, width_) > kMaxCommonSide) {
       std::ranges::sort(sides);
       height_ = width_ = std::min(kDefaultSide, sides[count / 2]);
+      if (sides[count / 2] > kDefaultSide) median_side_ = sides[count / 2];
     }
     findings_.push_back(
         {Finding::kPixels,
@@ -544,7 +545,8 @@ class ImageSet {
   }
 
   RawSplit make_split(const std::shared_ptr<ImageSet>& self, bool is_test) {
-    RawSplit split{.name = listing_.name, .channels = channels_, .height = height_, .width = width_};
+    RawSplit split{
+        .name = listing_.name, .channels = channels_, .height = height_, .width = width_, .median_side = median_side_};
     const auto boundary = std::ranges::find_if(files_, &File::is_test);
     const std::span<File> files = is_test ? std::span(boundary, files_.end()) : std::span(files_.begin(), boundary);
     std::vector<ImageFiles::Entry> entries;
@@ -866,7 +868,7 @@ class ImageSet {
   const ReadOptions options_;
   std::vector<File> files_;  // training files first
   std::once_flag checked_, hashed_;
-  int64_t channels_ = 0, height_ = 0, width_ = 0;
+  int64_t channels_ = 0, height_ = 0, width_ = 0, median_side_ = 0;
   Window window_;  // of the deep frames that have none of their own; {0, 0} if there are none
   std::map<std::string, int64_t> own_windows_;  // numbers of frames, by window_text()
   Findings findings_ = listing_.findings;

@@ -144,6 +144,14 @@ class ImageDatasetTest(unittest.TestCase):
         self.assertNotIn("not exactly", self.agon("audit run --samples 20 --extractor none"))
         self.assertIn("128 x 128 pixels need about 17 TFLOP", self.agon(f"plan {flags} --size 128"))
 
+    def test_mixed_sizes_follow_the_budget_up_to_their_median(self):
+        for i in range(31):
+            put(f"in/{i}.png", self.noise(135 + i, 200))
+        for tflop, side in (5, 64), (20, 128), (100, 150):
+            log = self.agon(f"plan --data in --device cpu --json --set run.tflop={tflop} discriminator.backbone=none")
+            self.assertIn("median shorter side has 150 pixels", log)
+            self.assertIn(f'"feedback":{8 * side * side * 4}', log)  # bytes of eight gray images
+
     def test_windows(self):
         ramp = np.linspace(0, 1, 4096).reshape(64, 64)
         for name, values in ("xray", ramp * 4095), ("ct", 31768 + ramp * 2000):

@@ -338,7 +338,7 @@ std::optional<DataShape> known_shape(const Settings& settings) {
   return shape;
 }
 
-DataShape data_shape(const Settings& settings, const Frontend& frontend) {
+DataShape data_shape(const Settings& settings, const Frontend& frontend, int64_t* median_side) {
   if (!(config_of(settings).data.sites + read_options(settings).site_column).empty())
     return shape_of(open_data(settings, frontend));
   const std::string name = config_of(settings).data.path;
@@ -357,6 +357,7 @@ DataShape data_shape(const Settings& settings, const Frontend& frontend) {
   if (const std::optional<DataShape> known = known_shape(settings); known && find_data(name).empty()) return *known;
   const std::optional<RawSplit> split = training_split(require_data_path(name), options);
   if (!split) return shape_of(open_data(settings, frontend));
+  if (median_side) *median_side = split->median_side;
   return {.sample = {split->height, split->width, split->channels},
           .classes = classes_of(split->name, split->count, split->labels, split->class_names),
           .count = split->count,
@@ -369,8 +370,7 @@ DataShape data_shape(const Settings& settings, const Frontend& frontend) {
 namespace {
 
 /// Warns if the workers' generators differ, as after gossip: the run's scores are then means over all of them.
-void warn_of_other_generators(const std::string& run, const Frontend& frontend) {
-  const nlohmann::json summary = read_json_file(run + "/summary.json");
+void warn_of_other_generators(const json& summary, const Frontend& frontend) {
   const auto scores = summary.find("scores");
   if (scores == summary.end() || !scores->contains("generators") || scores->contains("ranking") ||
       (*scores)["generators"] == 1 || (scores->contains("fd_deviation") && (*scores)["fd_deviation"] == 0))
@@ -379,16 +379,19 @@ void warn_of_other_generators(const std::string& run, const Frontend& frontend) 
                  json_text((*scores)["generators"]));
 }
 
+/// Returns the summary of the run whose latest or best generator is `file`, and null for any other file.
+json summary_beside(fs::path file) {
+  if (file.filename() != kBestGeneratorFile && file.filename() != "generator.safetensors") return {};
+  return read_json_file(file.replace_filename("summary.json"));
+}
+
 /// Marks a `generator` whose `file` cannot know that its run is unfinished: the best one, or one before an extension.
-void update_progress(Generator& generator, const fs::path& file) {
-  const std::string run = fs::absolute(file).parent_path();
+void update_progress(Generator& generator, const fs::path& file, const json& summary) {
   const bool is_best = file.filename() == kBestGeneratorFile;
-  if (!is_best && file.filename() != "generator.safetensors") return;
-  const json summary = read_json_file(run + "/summary.json");
   if (!summary.contains("interrupted") || summary["interrupted"] != true || generator.spec().iterations_planned > 0)
     return;
   try {
-    const std::string config = run + "/config.toml";
+    const std::string config = file.parent_path() / "config.toml";
     generator.set_progress(summary.at(json::json_pointer(is_best ? "/best/iteration" : "/iterations")),
                            parse_toml(read_text(config), config).at("/run/iterations"_json_pointer));
   } catch (const std::exception&) {  // The generator is usable without its run's settings.
@@ -426,10 +429,11 @@ Generator open_generator(std::shared_ptr<Device> device, const std::string& path
                          bool with_teacher) {
   constexpr int64_t kAttempts = 8;
   const std::string file = generator_file(path);
+  const json summary = summary_beside(file);
   const auto for_sampling = [&](Generator generator) {
     if (!with_teacher) generator.set_teacher(nullptr);
     generator.set_attempts(kAttempts);
-    update_progress(generator, file);
+    update_progress(generator, file, summary);
     if (const std::string text = unfinished_text(generator.spec()); !text.empty())
       frontend.print("agon: warning: {}\n", text);
     return generator;
@@ -440,10 +444,10 @@ Generator open_generator(std::shared_ptr<Device> device, const std::string& path
            "--mean needs all workers' generators, which {} does not contain; pass a checkpoint, "
            "RUN/checkpoints/iteration-N.safetensors",
            file);
-    if (!fallback_generator(path).empty())
+    if (file != path && file.ends_with(kBestGeneratorFile))
       frontend.print("agon: the run collapsed or diverged; using its best generator, {}\n", file);
-    else
-      warn_of_other_generators(path, frontend);
+    else if (file != path)
+      warn_of_other_generators(summary, frontend);
     return for_sampling(Generator::open(std::move(device), file, with_teacher));
   }
 

@@ -96,7 +96,8 @@ void locate_data(Settings& settings);
 std::optional<DataShape> known_shape(const Settings& settings);
 
 /// Returns the shape of a run's data, for plan(). Uses known_shape() if the dataset is not on this machine.
-DataShape data_shape(const Settings& settings, const Frontend& frontend = {});
+/// For image files, also sets RawSplit's `median_side`.
+DataShape data_shape(const Settings& settings, const Frontend& frontend = {}, int64_t* median_side = nullptr);
 
 /// Loads a generator from a run folder, a checkpoint inside one, or a generator file. With `mean`, averages all
 /// generators of a checkpoint (FedAvg). Loading a checkpoint needs the run's data.

@@ -267,7 +267,16 @@ void choose_size(Settings& settings, const Frontend& frontend, Communicator& pro
     const ReadingReport silent({.on_read = [](const RawSource&) {}});  // The data are read again.
     Settings headers = settings;
     headers.set("data.hold_out=no");  // which would need the pixels
-    choice = size_for_budget(settings, data_shape(headers, frontend));
+    int64_t side = 0;
+    DataShape shape = data_shape(headers, frontend, &side);
+    if (side > 0) shape.sample.height = shape.sample.width = side;
+    choice = size_for_budget(settings, shape);
+    if (side > 0) {
+      const std::string mixed =
+          fmt::format("the images have mixed sizes, and become squares; their median shorter side has {} pixels", side);
+      choice = {choice ? choice->size : std::to_string(side),
+                mixed + "; " + (choice ? choice->reason : "--size chooses another size")};
+    }
     if (choice) frontend.print("agon: {}\n", choice->reason);
   }
   if (const std::string size = processes.broadcast(choice ? choice->size : std::string()); !size.empty())
