@@ -90,6 +90,18 @@ int64_t steps_per_turn(const Settings& settings) {
   return algorithm_of(settings).takes_turns ? config_of(settings).algorithm.local_steps : 1;
 }
 
+/// Limits the epochs that a budget buys. Up to here, 300 images were not copied (docs/results/budgets.md).
+constexpr double kMaxEpochs = 2000;
+
+/// Returns the iterations of kMaxEpochs for the recipes that were measured so, and else infinity.
+double iteration_limit(Settings settings, const DataShape& data) {
+  if (const RunConfig& config = config_of(settings); config.generator.net != "auto" || data.sample.flat() ||
+                                                     (config.run.recipe != "small" && config.run.recipe != "images"))
+    return INFINITY;
+  settings.set_integer("run.iterations", 1);
+  return std::ceil(kMaxEpochs / planned_epochs(settings, data));
+}
+
 /// Returns the fraction of the budget that a teacher gets, or 0 if the run needs none. FedAvg cannot teach classes that
 /// no worker sees side by side.
 double teacher_share(const Settings& settings, const DataShape& data) {
@@ -181,7 +193,7 @@ void auto_rules::spend_budget(Settings& settings, const Problem& problem) {
          problem.tflop, once + each, enough, std::ceil(enough * (minutes > 0 ? minutes / problem.tflop : 0.3)),
          minutes > 0 ? "on this machine" : "on two CPU cores");
   }
-  const double max = algorithm_of(settings).has_discriminators ? 999'999'999
+  const double max = algorithm_of(settings).has_discriminators ? std::min(999'999'999., iteration_limit(settings, data))
                      : problem.is_gaussian && config_of(settings).run.tflop == 0
                          ? 2'000
                          : 10'000;  // By then dp-merf has converged.
@@ -269,8 +281,8 @@ std::vector<std::string> budget_warnings(const Settings& settings, const DataSha
         "discriminator.penalty_weight if they collapse");
   else if (const double tflop = config_of(settings).run.tflop; tflop > measured_tflop(data))
     warnings.push_back(fmt::format(
-        "the budget is {:g} TFLOP, but the automatic settings were measured only up to {:.0f} for such images; the "
-        "networks stay as they are and train for longer, so look at the samples during the run",
+        "the budget is {:g} TFLOP, but the automatic settings were measured only up to {:.0f} for such images, "
+        "so look at the samples during the run",
         tflop, measured_tflop(data)));
   if (const int64_t iterations = iterations_of(settings);
       iterations * steps < kMinIterations && !algorithm_of(settings).iterates_over_epochs)
@@ -286,6 +298,12 @@ std::vector<std::string> budget_warnings(const Settings& settings, const DataSha
         fmt::format("images of {} x {} pixels need about {:.0f} TFLOP, but the budget is {:g}, so expect blurs or "
                     "streaks; raise --minutes or run.tflop, or lower --size",
                     data.sample.height, data.sample.width, enough, tflop));
+  if (const double limit = iteration_limit(settings, data); iterations_of(settings) >= limit)
+    warnings.push_back(
+        fmt::format("the run {} {:.0f} epochs, because {} images may be copied after that; add images, and run `agon "
+                    "audit` before releasing samples",
+                    iterations_of(settings) > limit ? "should not exceed" : "leaves the rest of its budget unspent at",
+                    kMaxEpochs, data.count));
   if (data.count < kMinImages)
     warnings.push_back(fmt::format(
         "with only {} training images, the generator is likely to copy them; run `agon audit` before releasing samples",

@@ -1,5 +1,6 @@
 // The networks of the preset `auto`. recipes.cpp says how the accuracies beside the rules were measured.
 #include <bit>
+#include <cmath>
 #include <nlohmann/json.hpp>
 
 #include "algorithms/auto/auto_rules.h"
@@ -10,10 +11,12 @@ namespace {
 
 using nlohmann::json;
 
+/// Returns the nearest number of channels that fills whole vectors of 16 floats, or else 8.
+int64_t rounded_channels(double channels) { return channels < 12 ? 8 : 16 * std::llround(channels / 16); }
+
 int64_t discriminator_channels(const Problem& problem, const ConvNets& nets, int64_t level) {
-  const int64_t channels = nets.channels_at(problem, level);
-  return nets.channels_at(problem, problem.levels()) > 32 ? std::max<int64_t>(8, channels / nets.discriminator_divisor)
-                                                          : channels;
+  const int64_t divisor = nets.channels_at(problem, problem.levels()) > 32 ? nets.discriminator_divisor : 1;
+  return rounded_channels(nets.channels_at(problem, level) / divisor);
 }
 
 /// Appends a linear layer whose output is an image.
@@ -51,8 +54,8 @@ void add_attribute_projection(json& layers, int64_t features) {
 int64_t ConvNets::channels_at(const Problem& problem, int64_t level) const {
   if (const int64_t depth = problem.levels() - level, known = std::ssize(inherited); known > 0)
     return depth < known ? inherited[depth].channels
-                         : std::max<int64_t>(8, inherited.back().channels >> (depth - known + 1));
-  return width << std::min<int64_t>(level - 1, 2);
+                         : rounded_channels(inherited.back().channels >> (depth - known + 1));
+  return rounded_channels(channels / (1 << std::max<int64_t>(0, 3 - level)));
 }
 
 std::vector<Level> inherited_levels(const Settings& settings, const Problem& problem) {

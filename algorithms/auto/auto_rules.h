@@ -78,7 +78,7 @@ struct Level {
 
 /// Describes the strided convolutional networks of a recipe.
 struct ConvNets {
-  int64_t width;                      ///< channels at the highest resolution
+  double channels;                    ///< of the coarsest feature maps, before rounding
   std::vector<Level> inherited;       ///< see inherited_levels()
   int64_t embedding;                  ///< see embedding_size()
   int64_t discriminator_divisor = 1;  ///< of the generator's channels

@@ -45,9 +45,9 @@ void choose_workers(Settings& settings, const Problem& problem, int64_t max) {
     set_default(settings, "algorithm.discriminators", kSharedDiscriminators);
 }
 
-/// Gives each worker a batch of `images`, or with `splits` its part of them.
-void choose_batch(Settings& settings, const Problem& problem, double images, bool splits) {
-  const int64_t each = std::clamp<int64_t>(std::lround(images / (splits ? active_discriminators(settings) : 1)), 2, 32);
+/// Gives each discriminator its part of the `images` of a step.
+void choose_batch(Settings& settings, const Problem& problem, double images) {
+  const int64_t each = std::clamp<int64_t>(std::lround(images / active_discriminators(settings)), 2, 32);
   const int64_t shards = algorithm_of(settings).takes_turns ? 1 : config_of(settings).world.workers;
   set_default(settings, "algorithm.batch_size", std::clamp<int64_t>(problem.data.count / shards, 1, each));
 }
@@ -58,10 +58,24 @@ double large_batch(const Problem& problem) {
   return std::clamp(100 * std::sqrt(kMnistPixels / problem.pixels()), 16., 100.);
 }
 
-/// Returns the channels at the highest resolution. Iterations count for more than width: 16 channels with five times
-/// the budget of 8 gain under 2 points on MNIST. Color images were measured up to 32 (docs/results/color.md).
-int64_t width_for_budget(const Problem& problem) {
-  return problem.relative_tflop() < 2 ? 8 : problem.relative_tflop() < 12 ? 16 : 32;
+/// Holds the result of the scaling rule.
+struct Scale {
+  double channels;  ///< see ConvNets
+  double batch;     ///< images
+};
+
+/// Applies the scaling rule of docs/results/budgets.md: the channels grow with the cube root of the budget per pixel,
+/// and so do the images seen. Few images limit the channels, so that the generator cannot store them.
+Scale scale_for_budget(const Problem& problem) {
+  constexpr double kUnitTflop = 17, kUnitPixels = 64 * 64, kUnitImages = 256;  // for 64 channels
+  const double budget = problem.tflop * (1 - problem.teacher_share) / kUnitTflop * kUnitPixels / problem.pixels();
+  const double affordable = budget < 0.5 ? 0.5 : std::max(1., std::cbrt(budget));
+  const double width = std::clamp(std::min(affordable, std::sqrt(problem.data.count / kUnitImages)), 0.5, 8.);
+  // Eight images are the fewest that batch norm tolerates. More cost no quality while about 6,000 iterations remain,
+  // and a GPU needs them to be busy.
+  const double eights =
+      problem.hardware.gpus > 0 ? 4 * std::min({width, budget, 4.}) : std::min(std::pow(width, 3), 4.);
+  return {64 * width, 8 * std::max(1., std::floor(eights))};
 }
 
 /// Sets what all GANs have in common: Adam, EMA, swaps, the scatter and the gradient penalty.
@@ -217,11 +231,12 @@ void choose_turn_length(Settings& settings, const Problem& problem) {
 /// Has 93.2% on MNIST, and loses about a point with 50 images an iteration, if either rate is halved, or if both are
 /// raised two- to threefold (docs/results/auto.md).
 void small_recipe(Settings& settings, const Problem& problem) {
-  const ConvNets nets{.width = std::min<int64_t>(16, width_for_budget(problem)),
+  // Iterations count for more than width: twice the channels with five times the budget gain under 2 points on MNIST.
+  const ConvNets nets{.channels = problem.relative_tflop() < 2 ? 32. : 64.,
                       .inherited = inherited_levels(settings, problem),
                       .embedding = embedding_size(settings, problem, 32)};
   choose_workers(settings, problem, 10);
-  choose_batch(settings, problem, large_batch(problem), /*splits=*/true);
+  choose_batch(settings, problem, large_batch(problem));
   choose_gan_defaults(settings, problem);
   // With four levels, the discriminators' loss explodes at 5e-3, and not at 2.5e-3.
   const double slowdown = std::max(1., problem.levels() / 2.);
@@ -250,21 +265,25 @@ void images_recipe(Settings& settings, const Problem& problem) {
   const AlgorithmKind& algorithm = algorithm_of(settings);
   const int64_t sites = std::ssize(problem.data.workers);
   const bool has_looks = algorithm.takes_turns && sites > 1 && sites <= kMaxSiteLooks;
-  const ConvNets nets{.width = width_for_budget(problem),
+  const Scale scale = scale_for_budget(problem);
+  const ConvNets nets{.channels = scale.channels,
                       .inherited = inherited_levels(settings, problem),
                       .embedding = embedding_size(settings, problem, 4),
                       .discriminator_divisor = 2,
                       .output = "scale 0.3",
                       .site_looks = has_looks ? sites : 0};
   choose_workers(settings, problem, 4);
-  // Eight images are the fewest that batch norm tolerates. Workers can split them only if the server generates their
-  // batches in one pass. At sites, that makes each iteration a round trip, which calls for more.
-  choose_batch(settings, problem, algorithm.scatters_by_class && sites > 0 ? large_batch(problem) : 8,
-               algorithm.scatters_by_class);
+  // Workers can split eight images only if the server generates their batches in one pass. At sites, that makes each
+  // iteration a round trip, which calls for more.
+  const bool splits = algorithm.scatters_by_class;
+  const int64_t discriminators = active_discriminators(settings);
+  const double fewest = !splits ? 8. * discriminators : sites > 0 ? large_batch(problem) : 8;
+  choose_batch(settings, problem, std::max(fewest, scale.batch));
   choose_gan_defaults(settings, problem);
-  // Deep networks need lower rates, and wide ones get them as a precaution against collapse.
-  const double slowdown =
-      std::max(1., problem.levels() / 4.) * std::max(1., nets.channels_at(problem, problem.levels()) / 64.);
+  // Deep networks need lower rates. So do wide ones, unless their batch is larger too.
+  const double batch = std::max<int64_t>(8, config_of(settings).algorithm.batch_size * (splits ? discriminators : 1));
+  const double slowdown = std::max(1., problem.levels() / 4.) *
+                          std::max(1., nets.channels_at(problem, problem.levels()) / 64. / std::sqrt(batch / 8));
   set_default(settings, "generator.learning_rate", 2e-3 / slowdown);
   set_default(settings, "discriminator.learning_rate", 4e-3 / slowdown);
   set_default(settings, "discriminator.penalty_weight", 2.);
@@ -282,7 +301,7 @@ void images_recipe(Settings& settings, const Problem& problem) {
 /// Fits a generator to summaries by dp-merf. A hidden layer lets each class have its own linear map from z, which is
 /// what quadratic features describe.
 void summaries_recipe(Settings& settings, const Problem& problem) {
-  const ConvNets nets{.width = 16,
+  const ConvNets nets{.channels = 64,
                       .inherited = inherited_levels(settings, problem),
                       .embedding = embedding_size(settings, problem, 32),
                       .mask_channels = problem.data.annotations.mask_channels(),

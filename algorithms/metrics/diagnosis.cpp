@@ -185,8 +185,10 @@ std::string missing_content(const std::vector<DiagnosedSite>& sites) {
   }
   std::vector<std::string> lacks;
   if (uncovered > kMaxUncovered)
-    lacks.push_back(fmt::format(
-        "{:.0f}% of the real images are of kinds, by color and layout, that hardly any sample has", uncovered));
+    lacks.push_back(
+        fmt::format("{:.0f}% of the real images are of kinds, by color and layout, that hardly any sample has (as "
+                    "classes, they would get their share)",
+                    uncovered));
   if (area < kMinMaskArea * with_masks)
     lacks.push_back(
         fmt::format("the foreground in the samples' masks has only {:.0f}% of its real area", area / with_masks));

@@ -63,13 +63,11 @@ int64_t images_per_iteration(const Settings& settings) {
   return settings.integer("world.workers") * settings.integer("algorithm.batch_size");
 }
 
-TEST(AutoConfig, NetworksStopGrowingAtTheMeasuredBudgetsWithAWarning) {
+TEST(AutoConfig, WarnsBeyondTheMeasuredBudgets) {
   const DataShape photos{.sample = {64, 64, 3}, .count = 20'000};
   for (const auto& [data, large] : {std::pair{kMnist, 1e5}, {photos, 1e4}}) {
     const Settings measured = for_budget(std::floor(measured_tflop(data)), data, kH100),
                    longer = for_budget(large, data, kH100);
-    EXPECT_EQ(longer.raw("generator.layers"), measured.raw("generator.layers"));
-    EXPECT_EQ(images_per_iteration(longer), images_per_iteration(measured));
     EXPECT_TRUE(auto_config_warnings(measured, data).empty());
     EXPECT_NE(auto_config_warnings(longer, data).at(0).find("measured only up to"), std::string::npos);
   }
@@ -82,16 +80,55 @@ Settings r3gan_for(double tflop, const DataShape& data, const Hardware& hardware
   return for_budget(tflop, data, hardware, more);
 }
 
-TEST(AutoConfig, MoreBudgetNeverShrinksTheGenerator) {
-  for (const DataShape& data : {kMnist, {{64, 64, 3}, 8, 4000}, {{256, 256, 3}, 0, 4000}}) {
-    int64_t parameters = 0;
-    for (double tflop = 1; tflop < 1e8; tflop *= 3) {
-      const Settings settings = for_budget(tflop, data, kHugeGpu);
-      const int64_t now = make_gan_config(settings, data).generator.network->parameters();
-      EXPECT_GE(now, std::exchange(parameters, now)) << tflop;
-      EXPECT_EQ(settings.text("run.recipe"), data.sample.height < 32 ? "small" : "images");
+TEST(AutoConfig, MoreBudgetMeansNoSmallerGeneratorAndNoFewerImages) {
+  for (const DataShape& data : {kMnist, {{32, 32, 3}, 0, 50'000}, {{64, 64, 3}, 8, 4000}, {{256, 256, 3}, 0, 4000}})
+    for (const Hardware& hardware : {Hardware(), kHugeGpu}) {
+      int64_t parameters = 0;
+      std::vector<double> epochs(3);
+      for (double tflop = 1; tflop < 1e5; tflop *= std::cbrt(3)) {
+        SCOPED_TRACE(fmt::format("{} with {} TFLOP on {} GPUs", data.sample.text(), tflop, hardware.gpus));
+        const Settings settings = for_budget(tflop, data, hardware);
+        const int64_t now = make_gan_config(settings, data).generator.network->parameters();
+        EXPECT_GE(now, std::exchange(parameters, now));
+        // Channels come in steps, so this compares with a third of the budget.
+        epochs.push_back(std::floor(planned_epochs(settings, data)));
+        EXPECT_GE(epochs.back(), epochs.end()[-4]);
+        EXPECT_EQ(settings.text("run.recipe"), data.sample.height < 32 ? "small" : "images");
+      }
     }
+}
+
+TEST(AutoConfig, FollowsTheScalingRule) {
+  const struct {
+    double tflop;
+    int64_t side, count, channels, cpu_batch, gpu_batch;
+  } rows[] = {{5, 64, 4000, 32, 8, 8},     {10, 64, 4000, 64, 8, 16},    {20, 64, 4000, 64, 8, 32},
+              {80, 64, 4000, 112, 32, 48}, {320, 64, 4000, 176, 32, 80}, {1280, 64, 4000, 256, 32, 120},
+              {1280, 64, 300, 64, 8, 32},  {90, 256, 4000, 32, 8, 8},    {1e6, 64, 200'000, 512, 32, 128}};
+  for (const auto& row : rows) {
+    SCOPED_TRACE(fmt::format("{} TFLOP, {} images", row.tflop, row.count));
+    const DataShape data{{row.side, row.side, 3}, 0, row.count};
+    const Settings settings = for_budget(row.tflop, data, {});
+    EXPECT_EQ(settings.raw("generator.layers").at(1).at("channels"), row.channels);
+    EXPECT_EQ(images_per_iteration(settings), row.cpu_batch);
+    EXPECT_EQ(images_per_iteration(for_budget(row.tflop, data, kH100)), row.gpu_batch);
   }
+}
+
+TEST(AutoConfig, ABudgetBuysAtMost2000EpochsAndSaysSo) {
+  const auto warnings = [](const Settings& settings, const DataShape& data) {
+    return fmt::format("{}", auto_config_warnings(settings, data));
+  };
+  for (const DataShape& data : {DataShape{{28, 28, 1}, 0, 300}, {{64, 64, 3}, 0, 300}})
+    for (const std::string algorithm : {"md-gan", "cyclic", "fl-gan"}) {
+      const std::string name = "algorithm.name=" + algorithm;
+      Settings settings = for_budget(300, data, {}, {name, "world.workers=2"});
+      EXPECT_NEAR(planned_epochs(settings, data), 2000, 40) << algorithm;
+      EXPECT_NE(warnings(settings, data).find("unspent at 2000 epochs"), std::string::npos);
+      EXPECT_EQ(warnings(for_budget(1, data, {}, {name}), data).find("epochs"), std::string::npos);
+      settings.set("run.iterations=1000000");
+      EXPECT_NE(warnings(auto_config(settings, data), data).find("should not exceed"), std::string::npos);
+    }
 }
 
 TEST(AutoConfig, OtherChoicesHaveAnotherRecipeVersion) {
@@ -100,7 +137,7 @@ TEST(AutoConfig, OtherChoicesHaveAnotherRecipeVersion) {
   for (const DataShape& data : {kMnist, sites, {{64, 64, 3}, 8, 4000}, {{256, 256, 1}, 0, 700}})
     for (const double tflop : {5, 20, 80, 1280})
       all += for_budget(tflop, data, {}, {"discriminator.backbone=none", "world.workers=2"}).to_toml();
-  EXPECT_EQ(fmt::format("{} {:016x}", kRecipeVersion, checksum64(all.data(), all.size())), "1 5611d36c309747ef")
+  EXPECT_EQ(fmt::format("{} {:016x}", kRecipeVersion, checksum64(all.data(), all.size())), "2 4779611a35f6e3ed")
       << "raise kRecipeVersion, so that sites are told to upgrade, and record both here";
 }
 
@@ -225,8 +262,8 @@ TEST(AutoConfig, EightGpusPayOnlyForLargeBudgetsByTheCostModel) {
     const nlohmann::json planned = plan(settings, photos);
     return 100 * planned["flops"]["per_iteration"].get<double>() / planned["seconds_simulated"].get<double>() / 2e13;
   };
-  fmt::print("{:.1f} and {:.1f}\n", speedup(1'000), speedup(100'000));
-  EXPECT_LT(speedup(1'000), 3);
+  fmt::print("{:.1f}, {:.1f} and {:.1f}\n", speedup(100), speedup(1'000), speedup(100'000));
+  EXPECT_LT(speedup(100), 3);
   EXPECT_GT(speedup(100'000), 5);
 }
 
