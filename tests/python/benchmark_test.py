@@ -16,8 +16,8 @@ import numpy as np
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 sys.dont_write_bytecode = True
-sys.path.insert(0, str(ROOT / "tools/experiments"))
-import benchmark_report as report  # noqa: E402
+sys.path.insert(0, str(ROOT / "tools"))
+from experiments import benchmark_report as report  # noqa: E402
 
 
 def result(name, iid, dirichlet, traffic):

@@ -12,8 +12,8 @@ import zipfile
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 sys.dont_write_bytecode = True
-sys.path.insert(0, str(ROOT / "tools/experiments"))
-from common import interpreter, read_arrays  # noqa: E402
+sys.path.insert(0, str(ROOT / "tools"))
+from experiments.common import interpreter, read_arrays  # noqa: E402
 
 if not interpreter.with_modules("numpy", "PIL", "tifffile"):
     print("skipped: no Python here has Pillow and tifffile: bash tools/dev/lib/setup.sh images")

@@ -21,8 +21,8 @@ from unittest import mock
 
 ROOT = os.path.abspath(os.path.join(os.path.dirname(__file__), "../.."))
 sys.dont_write_bytecode = True
-sys.path.insert(0, os.path.join(ROOT, "tools", "experiments"))
-from common import BEGIN, END, PAGES, build_commit, interpreter, write_generated  # noqa: E402
+sys.path.insert(0, os.path.join(ROOT, "tools"))
+from experiments.common import BEGIN, END, PAGES, build_commit, interpreter, write_generated  # noqa: E402
 
 FIGURE = """
 about = "A ring, with and without learning"
@@ -44,7 +44,7 @@ better = [{}]
 
 def reproduce(folder):
     """Returns the module of the figures, which then uses the build, experiments and pages in `folder`."""
-    import figures
+    from experiments import figures
     figures.BUILD, figures.EXPERIMENTS, figures.PAGES = (pathlib.Path(folder, name) for name in ("build", "experiments", "results"))
     return figures
 
@@ -137,7 +137,7 @@ def test_handwritten_text_is_kept(folder):
 def test_commits(folder):
     """The project's records take only a clean commit, and other records any."""
     for commit, is_clean in ("0123456789ab", True), ("0123456789ab-dirty", False), ("unknown", False):
-        with mock.patch("common.output_of", return_value=f"agon 0.1.0 ({commit})\n"), mock.patch("common.fail") as fail:
+        with mock.patch.multiple("experiments.common", output_of=lambda *_: f"agon 0.1.0 ({commit})\n", fail=(fail := mock.Mock())):
             assert build_commit("agon", pathlib.Path(folder)) == commit and not fail.called
             assert build_commit("agon", PAGES) == commit and fail.called != is_clean
 
@@ -246,8 +246,8 @@ def write_suite_data(folder):
 def test_suite(folder):
     """Runs the suite with few steps, and with mean colors in place of DINOv2's features."""
     import numpy as np
-    import suite
-    import suite_scores as scores
+    from experiments import suite
+    from experiments import suite_scores as scores
     import torch
     folder = pathlib.Path(folder)
     write_suite_data(folder)
@@ -291,7 +291,7 @@ def test_suite(folder):
 
 def test_ranking(folder):
     """Tunes one key on the groceries and ranks on the polyps, with the data and the changes of test_suite()."""
-    import ranking
+    from experiments import ranking
     distances = {(1, 8): 100, (2, 8): 97, (0.5, 8): 90, (0.5, 4): 80}  # A gain of 3% is too small, and one that suffices ends a key's search.
     assert ranking.search({"a": (1.0, 2), "b": (8, 0.5)}, lambda settings: distances[tuple(settings.values())]) == {"a": 0.5, "b": 4}
 

@@ -27,8 +27,8 @@ import sys
 import tempfile
 import threading
 
-import benchmark_report
-from common import PAGES, ROOT, build_commit, fail, log, require, set_up
+from . import benchmark_report
+from .common import PAGES, ROOT, build_commit, fail, log, require, set_up
 
 if (ROOT / f"build/python/agon/_core{importlib.machinery.EXTENSION_SUFFIXES[0]}").exists():  # Else an installed agon is used.
     sys.path.insert(0, str(ROOT / "build/python"))
@@ -80,14 +80,14 @@ def arguments_of(algorithm, settings, partition, tflop, seed, options):
 
 
 def accuracy_of(generator, test, options):
-    import downstream
+    from . import downstream
     return downstream.accuracy(generator.sample(options.samples, seed=1), test, options.steps)
 
 
 def run_trial(algorithm, settings, options):
     """Returns the validation accuracy by partition. The partitions share the budget of one run."""
     import agon
-    import downstream
+    from . import downstream
     images, labels = downstream.read_split(options.data, "train")
     count = len(images) - min(VALIDATION_IMAGES, len(images) // 6)
     validation, accuracies = (images[count:], labels[count:]), {}
@@ -107,7 +107,7 @@ def run_trial(algorithm, settings, options):
 def run_seed(algorithm, settings, partition, seed, options):
     """Returns the test scores and the costs after a quarter, half and all of a run."""
     import agon
-    import downstream
+    from . import downstream
     arguments = arguments_of(algorithm, settings, partition, options.tflop, seed, options)
     quarter = math.ceil(agon.plan(options.data, **arguments)["iterations"] / 4)
     with tempfile.TemporaryDirectory() as folder:

@@ -3,7 +3,7 @@ import dataclasses
 import json
 import statistics
 
-from common import charts, number, plain_ticks, table, write_generated
+from .common import charts, number, plain_ticks, table, write_generated
 
 DEFAULT = "md-gan"
 POOLED = "standalone"  # Needs all data in one place, so it is only a reference.

@@ -16,7 +16,7 @@ import sys
 import tempfile
 import time
 
-from common import AGON, fail, interpreter, output_of, row, table
+from .common import AGON, fail, interpreter, output_of, row, table
 
 FOLDERS = [(218, 178, 2000), (375, 500, 600), (1200, 1600, 60)]  # height, width and number of files; CelebA's and ImageNet's sizes
 SCRIPT = """

@@ -6,7 +6,7 @@ import pathlib
 import statistics
 import tempfile
 
-from common import AGON, json_of, log, output_of, read_arrays, require, table
+from .common import AGON, json_of, log, output_of, read_arrays, require, table
 
 SAMPLES = 500
 SETTINGS = ["world.workers=10", "algorithm.batch_size=32", "gan.latent_dim=32", "gan.conditional=no", "run.threads=1", "run.evaluate_every=0",
@@ -18,7 +18,7 @@ CASES = {"fedavg": ["fl-gan-mnist-mlp", "algorithm.round_iterations=200"], "goss
 
 def distances(case, seed, data, options):
     """Returns the distances of agon's and of PyTorch's final generator. For gossip, that is the first worker's."""
-    import crosscheck_torch
+    from . import crosscheck_torch
     import numpy as np
     (preset, *settings), run = CASES[case], data.with_name(f"{case}-{seed}")
     output_of(options.agon, "train", preset, "--data", data, "--iterations", options.iterations, "--seed", seed, "--out", run, "--set", *SETTINGS, *settings)

@@ -15,7 +15,7 @@ import tempfile
 import zipfile
 from xml.etree import ElementTree
 
-from common import AGON, ROOT, fail, log, output_of, require
+from .common import AGON, ROOT, fail, log, output_of, require
 
 SIDE, JPEG = 64, {"format": "jpeg", "quality": 95, "subsampling": 0}
 

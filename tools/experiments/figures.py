@@ -19,7 +19,7 @@ import subprocess
 import time
 import tomllib
 
-from common import PAGES, ROOT, build_commit, charts, fail, log, number, plain_ticks, require, table, write_generated
+from .common import PAGES, ROOT, build_commit, charts, fail, log, number, plain_ticks, require, table, write_generated
 
 BUILD = ROOT / "build"
 EXPERIMENTS = ROOT / "algorithms/experiments"

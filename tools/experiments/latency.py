@@ -17,7 +17,7 @@ import tempfile
 import threading
 import time
 
-from common import AGON, fail, json_of, output_of, row, table
+from .common import AGON, fail, json_of, output_of, row, table
 
 SITES = 3
 

@@ -8,7 +8,7 @@ import tempfile
 import time
 from operator import truediv
 
-from common import ROOT, install_pytorch, interpreter, json_of, output_of, row, table
+from .common import ROOT, install_pytorch, interpreter, json_of, output_of, row, table
 
 ITERATIONS = 40
 # The loop of pytorch/examples, cpp/dcgan, without its data loader.

@@ -13,8 +13,8 @@ import time
 import types
 import zipfile
 
-from common import AGON, ROOT, add_folder_arguments, build_commit, log, output_of, read_arrays, require, resolve_folders
-from suite import DATASETS, SCORED, draw, load
+from .common import AGON, ROOT, add_folder_arguments, build_commit, log, output_of, read_arrays, require, resolve_folders
+from .suite import DATASETS, SCORED, draw, load
 
 # Its defaults are for GPUs: on a CPU core, their first step takes six minutes.
 PEER_OPTIONS = {"image_size": 64, "fmap_max": 64, "batch_size": 4, "gradient_accumulate_every": 1, "attn_res_layers": [],
@@ -71,7 +71,7 @@ def run(options):
     require("torch", "transformers", "PIL")
     if not importlib.util.find_spec("lightweight_gan"):
         output_of(sys.executable, "-m", "pip", "install", "lightweight-gan==1.2.1")
-    from suite_scores import distance
+    from .suite_scores import distance
     options.runs.mkdir(parents=True, exist_ok=True)
     record = options.out / "peer.jsonl"
     done = [json.loads(line)["run"] for line in record.read_text().splitlines()] if record.exists() else []

@@ -14,7 +14,7 @@ import pathlib
 import shutil
 import statistics
 
-from common import AGON, add_folder_arguments, build_commit, charts, log, output_of, read_arrays, require, resolve_folders, table, write_generated
+from .common import AGON, add_folder_arguments, build_commit, charts, log, output_of, read_arrays, require, resolve_folders, table, write_generated
 
 RECORD, FIGURE = "privacy.jsonl", "figures/privacy.png"
 DATASETS, SITES = ["Blood cells", "Part of CIFAR-10", "MNIST", "Fashion-MNIST"], 3
@@ -56,7 +56,7 @@ def summarize(options, data, folder, epsilon, is_secure):
 
 
 def measure(run, options):
-    from downstream import accuracy
+    from .downstream import accuracy
     dataset, epsilon, variant, seed = run
     data, folder = folder_of(options, dataset), folder_of(options, *run)
     shutil.rmtree(folder, ignore_errors=True)

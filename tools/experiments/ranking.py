@@ -11,8 +11,8 @@ import statistics
 import tempfile
 import typing
 
-import suite
-from common import AGON, ROOT, add_folder_arguments, build_commit, charts, fail, log, plain_ticks, require, resolve_folders, table, write_generated
+from . import suite
+from .common import AGON, ROOT, add_folder_arguments, build_commit, charts, fail, log, plain_ticks, require, resolve_folders, table, write_generated
 
 
 class Task(typing.NamedTuple):
@@ -66,7 +66,7 @@ def with_masks_as_channel(sites, folder):
 
 def measure(algorithm, name, seed, settings, options):
     """Trains without a teacher, and returns the scores and costs of the run."""
-    from suite_scores import distance, utility
+    from .suite_scores import distance, utility
     with tempfile.TemporaryDirectory() as folder:
         folder, task = pathlib.Path(folder), TASKS[name]
         test, sites, _, data = suite.load(task.data, seed, options, folder)

@@ -18,7 +18,7 @@ import pathlib
 import statistics
 import tempfile
 
-from common import AGON, ROOT, fail, install_pytorch, interpreter, json_of, log, output_of, row, table
+from .common import AGON, ROOT, fail, install_pytorch, interpreter, json_of, log, output_of, row, table
 
 PRESETS = ["md-gan-mnist-mlp", "md-gan-mnist-cnn", "md-gan-cifar10-cnn"]
 PRECISIONS = ("fp32", "bf16")

@@ -17,7 +17,7 @@ import statistics
 import tempfile
 import zipfile
 
-from common import AGON, ROOT, add_folder_arguments, build_commit, fail, log, output_of, read_arrays, require, resolve_folders, table, write_generated
+from .common import AGON, ROOT, add_folder_arguments, build_commit, fail, log, output_of, read_arrays, require, resolve_folders, table, write_generated
 
 DATASETS = {"faces": "faces-64.zip", "blood": "blood-cells-64.zip", "groceries": "groceries-64.zip", "xray": "chest-xray-64",
             "brains": "brain-mri-64", "polyps": "polyps-64", "nuclei": "nuclei-64", "ultrasound": "ultrasound-256.zip", "celeba": "celeba-part"}
@@ -121,7 +121,7 @@ def draw(path, data, spread):
 def measure(result, options):
     """Appends to the record what `result` lacks."""
     import numpy as np
-    from suite_scores import distance, fedavg_bytes, probe, site_shares, utility
+    from .suite_scores import distance, fedavg_bytes, probe, site_shares, utility
 
     def record(**values):
         log(line := json.dumps({"run": result["run"], "commit": commit, **values}))

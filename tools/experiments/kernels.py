@@ -3,7 +3,7 @@ import json
 import pathlib
 from statistics import geometric_mean
 
-from common import PAGES, ROOT, charts, fail, output_of, plain_ticks, require, table, write_generated
+from .common import PAGES, ROOT, charts, fail, output_of, plain_ticks, require, table, write_generated
 
 PASSES = "forward", "input grad", "weight grad"
 
