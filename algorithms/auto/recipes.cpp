@@ -294,8 +294,9 @@ void images_recipe(Settings& settings, const Problem& problem) {
       set_discriminator(settings, problem, conv_discriminator(problem, nets), /*has_heads_by_default=*/true);
   choose_turn_length(settings, problem);
   spend_budget(settings, problem);
-  // Without it, X-rays have stripes and lack ribs.
-  if (pixel && planned_epochs(settings, problem.data) > 100) add_augmentation(settings, *pixel, /*translation=*/0);
+  // Augmentation erases faint lesions, so it is only for runs that might copy their images.
+  if (pixel && planned_epochs(settings, problem.data) > kManyEpochs)
+    add_augmentation(settings, *pixel, /*translation=*/0);
 }
 
 /// Fits a generator to summaries by dp-merf. A hidden layer lets each class have its own linear map from z, which is

@@ -421,8 +421,8 @@ TEST(AutoConfig, AugmentsOnlyInRunsOfManyEpochs) {
   };
   EXPECT_TRUE(augments(28, 200, 4));
   EXPECT_FALSE(augments(28, 1000, 4));
-  EXPECT_TRUE(augments(64, 1000, 30));
-  EXPECT_FALSE(augments(64, 60'000, 30));
+  EXPECT_TRUE(augments(64, 200, 30));
+  EXPECT_FALSE(augments(64, 1000, 30));
 }
 
 TEST(AutoConfig, NeverTranslatesColorImages) {
