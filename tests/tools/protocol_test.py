@@ -317,13 +317,14 @@ class HostileSite(Test):
             return after_the_start(lambda frame: [] if frame.HasField(kind) else [frame])
 
         stall = "world.stall_timeout=10"  # also the time that an honest site has on a busy machine
-        endless = [Run(self, 2, stall).join("a").join("b", up=without("data")),
-                   Run(self, 2, stall).join("a").join("b", up=without("progress"))]
+        no_rejoin = ["--rejoin-delay", "3600"]  # Else "b" may stall again when the server stops, which abandons the iteration.
+        endless = [Run(self, 2, stall, flags=no_rejoin).join("a").join("b", up=without("data")),
+                   Run(self, 2, stall, flags=no_rejoin).join("a").join("b", up=without("progress"))]
         starves_a = Run(self, 2, stall, SITE_TO_SITE).join("a")
         starves_a.join("b", up=each(lambda frame: [] if frame.data.peer == HONEST_RANK else [frame]))
         alone = Run(self, 1, stall).join("b", up=without("data"))
         never_ready = Run(self, 2, stall, "run.iterations=5").join("a").join("b", up=without("ready"))
-        never_answers = Run(self, 3, stall, "run.log_every=10").join("a").join("b", up=without("iteration")).join("c")
+        never_answers = Run(self, 3, stall, "run.log_every=10", flags=no_rejoin).join("a").join("b", up=without("iteration")).join("c")
         never_answers.wait_for("server", "10/")
         never_answers.processes["c"].kill()  # the checkpoint after a failure needs every rank's answer
         endless.append(never_answers)
