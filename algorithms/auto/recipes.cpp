@@ -280,12 +280,12 @@ void images_recipe(Settings& settings, const Problem& problem) {
   const double fewest = !splits ? 8. * discriminators : sites > 0 ? large_batch(problem) : 8;
   choose_batch(settings, problem, std::max(fewest, scale.batch));
   choose_gan_defaults(settings, problem);
-  // Deep networks need lower rates. So do wide ones, unless their batch is larger too.
+  // Deep or wide networks need lower rates. A larger batch makes up for the width only in the generator: the
+  // discriminator has no normalization, and its loss would explode.
   const double batch = std::max<int64_t>(8, config_of(settings).algorithm.batch_size * (splits ? discriminators : 1));
-  const double slowdown = std::max(1., problem.levels() / 4.) *
-                          std::max(1., nets.channels_at(problem, problem.levels()) / 64. / std::sqrt(batch / 8));
-  set_default(settings, "generator.learning_rate", 2e-3 / slowdown);
-  set_default(settings, "discriminator.learning_rate", 4e-3 / slowdown);
+  const double depth = std::max(1., problem.levels() / 4.), width = nets.channels_at(problem, problem.levels()) / 64.;
+  set_default(settings, "generator.learning_rate", 2e-3 / depth / std::max(1., width / std::sqrt(batch / 8)));
+  set_default(settings, "discriminator.learning_rate", 4e-3 / depth / std::max(1., width));
   set_default(settings, "discriminator.penalty_weight", 2.);
   apply_tuned_settings(settings, problem, /*with_factors=*/false);
   choose_data_parallel(settings, problem, /*has_batch_norm=*/true);

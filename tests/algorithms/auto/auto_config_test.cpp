@@ -111,6 +111,7 @@ TEST(AutoConfig, FollowsTheScalingRule) {
     const Settings settings = for_budget(row.tflop, data, {});
     EXPECT_EQ(settings.raw("generator.layers").at(1).at("channels"), row.channels);
     EXPECT_EQ(images_per_iteration(settings), row.cpu_batch);
+    EXPECT_LE(settings.number("discriminator.learning_rate") * row.channels, 0.26);  // It explodes at 0.45.
     EXPECT_EQ(images_per_iteration(for_budget(row.tflop, data, kH100)), row.gpu_batch);
   }
 }
