@@ -76,7 +76,6 @@ nav:
       - results/ranking.md
       - results/benchmark.md
       - results/auto.md
-      - results/color.md
       - results/r3gan.md
       - results/privacy.md
       - results/own-loops.md
