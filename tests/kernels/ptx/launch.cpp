@@ -3,6 +3,7 @@
 #include <cstdlib>
 #include <deque>
 #include <fstream>
+#include <mutex>
 #include <optional>
 
 #include "tests/kernels/ptx/error.h"
@@ -60,6 +61,7 @@ struct Entry {
 struct Registry {
   std::deque<Module> modules;
   std::map<const void*, Entry> entries;  // by the address of the kernel's host stub
+  std::mutex decoding;                   // ranks that are threads launch the same kernels
   Interpreter interpreter;
 };
 
@@ -69,7 +71,8 @@ Registry& registry() {
 }
 
 cudaError_t launch(const cudaLaunchConfig_t& config, Entry& entry, void** values) {
-  if (!entry.kernel) entry.kernel = load_kernel(*entry.module, entry.symbol);
+  if (const std::lock_guard lock(registry().decoding); !entry.kernel)
+    entry.kernel = load_kernel(*entry.module, entry.symbol);
   Arguments arguments;
   for (size_t i = 0; i < entry.kernel->parameters; ++i) {
     const auto* const value = static_cast<const std::byte*>(values[i]);
