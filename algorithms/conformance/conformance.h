@@ -19,14 +19,14 @@ inline const std::string kSmallRing = R"(
 )";
 
 /// Holds the settings (TOML) of a small run on the built-in strokes dataset: labeled images and an ACGAN with
-/// convolutions, BatchNorm, dropout and minibatch discrimination.
+/// convolutions, BatchNorm, dropout and minibatch discrimination. It upsamples last, so that emulated GPUs are quick.
 inline const std::string kSmallStrokes = R"(
   run       = {iterations = 6, evaluate_every = 0, sample_every = 0, checkpoint_every = 0, threads = 1, seed = 3}
   world     = {workers = 3}
   data      = {path = "strokes"}
   gan       = {latent_dim = 6}
-  generator.layers = ["linear 49", {layer = "reshape", height = 7, width = 7, channels = 1}, "batch_norm", "relu",
-    {layer = "upsample", scale_factor = 2}, {layer = "conv_transpose2d", out_channels = 1, kernel_size = 4, stride = 2, padding = 1}, "tanh"]
+  generator.layers = ["linear 16", {layer = "reshape", height = 4, width = 4, channels = 1}, "batch_norm", "relu",
+    {layer = "conv_transpose2d", out_channels = 1, kernel_size = 3, stride = 2, padding = 1}, "tanh", "upsample 4"]
   discriminator.layers = [{layer = "conv2d", out_channels = 4, kernel_size = 3, stride = 4}, "leaky_relu 0.2", "dropout 0.3",
     "flatten", {layer = "minibatch_discrimination", kernels = 3, dims = 2}, "linear heads"]
   eval      = {extractor = "none"}

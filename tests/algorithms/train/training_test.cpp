@@ -33,16 +33,6 @@ std::vector<std::string> plus(std::vector<std::string> list, const std::vector<s
   return list;
 }
 
-/// Resolves settings like settings_of(). In emulation, the generator of kStrokes convolves before it upsamples, because
-/// calibrating its BatchNorm on 512 samples would take much longer than the training.
-Settings quick_settings(const std::string& base, const std::vector<std::string>& overrides) {
-  if (base != kStrokes || test_device_name() != "cuda-emulated") return settings_of(base, overrides);
-  const std::string layers = R"(generator.layers=["linear 16", {layer = "reshape", height = 4, width = 4, channels = 1},
-      "batch_norm", "relu", {layer = "conv_transpose2d", out_channels = 1, kernel_size = 3, stride = 2, padding = 1},
-      "tanh", "upsample 4"])";
-  return settings_of(base, plus({layers}, overrides));
-}
-
 const std::vector<Run>& runs() {
   static const std::vector<Run> list = {
       {"md_gan", kRing, {"algorithm.kappa=2"}},
@@ -194,7 +184,7 @@ class TrainingRun : public testing::TestWithParam<Run> {
   Settings settings(std::vector<std::string> more = {}) const {
     std::vector<std::string> overrides = GetParam().overrides;
     overrides.insert(overrides.end(), more.begin(), more.end());
-    return quick_settings(GetParam().base, overrides);
+    return settings_of(GetParam().base, overrides);
   }
 };
 INSTANTIATE_TEST_SUITE_P(All, TrainingRun, testing::ValuesIn(runs()), [](const auto& info) { return info.param.name; });
@@ -348,8 +338,8 @@ TEST(Graphs, ReplayEqualsEagerLaunches) {
       SCOPED_TRACE(name);
       // An operation is launched, then captured, then replayed. Lipizzaner's iterations are epochs.
       const std::string iterations = name == "lipizzaner" ? "run.iterations=3" : "run.iterations=5";
-      const Settings settings = quick_settings(
-          base, plus(kind.check_overrides, {"algorithm.name=" + name, iterations, "run.evaluate_every=0"}));
+      const Settings settings =
+          settings_of(base, plus(kind.check_overrides, {"algorithm.name=" + name, iterations, "run.evaluate_every=0"}));
       std::string hashes[2];
       for (const int graphs : {0, 1}) {
         setenv("AGON_CUDA_GRAPHS", std::to_string(graphs).c_str(), 1);  // read when a device is opened
