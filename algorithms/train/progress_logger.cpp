@@ -1,15 +1,28 @@
 #include "algorithms/train/progress_logger.h"
 
+#include <algorithm>
 #include <cmath>
+#include <utility>
 
 #include "engine/diverged.h"
 #include "kernels/error.h"
+#include "kernels/runtime/log.h"
 
 namespace agon {
 
 void ProgressLogger::begin_interval(double seconds_training) {
   begin_iteration_ = context_.world().iteration();
   begin_seconds_ = seconds_training;
+}
+
+void ProgressLogger::warn_if_exploded(double loss, int64_t iteration) {
+  lowest_loss_ = std::min(loss, lowest_loss_.value_or(loss));
+  // A loss of about 1 is that of guessing, so a return to it from near 0 is no explosion.
+  if (loss > 10 * std::max(1., std::abs(*lowest_loss_)) && !std::exchange(has_warned_, true))
+    log_warning(
+        "warning: the discriminator loss has exploded from {:.3g} to {:.3g} by iteration {}. Training goes on, but may "
+        "give worse samples; try a lower discriminator.learning_rate",
+        *lowest_loss_, loss, iteration);
 }
 
 void ProgressLogger::log(double seconds_training, const std::string& last_checkpoint) {
@@ -25,6 +38,7 @@ void ProgressLogger::log(double seconds_training, const std::string& last_checkp
     throw Diverged("training diverged: the {} loss is NaN or infinite at iteration {}; try a lower learning rate{}",
                    discriminator_is_finite ? "generator" : "discriminator", iteration,
                    last_checkpoint.empty() ? "" : " (the last good checkpoint is " + last_checkpoint + ")");
+  if (record.losses.discriminator) warn_if_exploded(*record.losses.discriminator, iteration);
 
   record.cells = algorithm_.cell_metrics();
   if (const double elapsed = seconds_training - begin_seconds_; elapsed > 0)

@@ -2,6 +2,7 @@
 
 #include <atomic>
 #include <cstdint>
+#include <optional>
 #include <string>
 
 #include "algorithms/core/algorithm.h"
@@ -13,7 +14,7 @@ namespace agon {
 /// thread may poll.
 class ProgressLogger {
  public:
-  /// Creates the logger  of a run. The arguments must outlive it.
+  /// Creates the logger of a run. The arguments must outlive it.
   ProgressLogger(TrainContext& context, const Algorithm& algorithm, const Observers& observers)
       : context_(context), algorithm_(algorithm), observers_(observers) {}
 
@@ -21,6 +22,7 @@ class ProgressLogger {
   void begin_interval(double seconds_training);
   /// Passes the current interval to Observer::on_log() and begins the next. Collective: every rank must call it.
   /// Throws Error(kRun) if a loss is NaN or infinite; the message names `last_checkpoint` unless it is empty.
+  /// Warns once if the discriminator loss explodes but stays finite.
   void log(double seconds_training, const std::string& last_checkpoint);
 
   /// Sets the counter, which must outlive the run. See Trainer::set_progress_counter().
@@ -31,6 +33,7 @@ class ProgressLogger {
   void publish_saving() { publish(-1); }
 
  private:
+  void warn_if_exploded(double loss, int64_t iteration);
   void publish(int64_t value) {
     if (counter_) *counter_ = value;
   }
@@ -39,8 +42,10 @@ class ProgressLogger {
   const Algorithm& algorithm_;
   const Observers& observers_;
   std::atomic<int64_t>* counter_ = nullptr;
-  int64_t begin_iteration_ = 0;  ///< Iteration at which the current interval began.
-  double begin_seconds_ = 0;     ///< Training time at that point.
+  int64_t begin_iteration_ = 0;        ///< Iteration at which the current interval began.
+  double begin_seconds_ = 0;           ///< Training time at that point.
+  std::optional<double> lowest_loss_;  ///< Lowest mean discriminator loss of an interval.
+  bool has_warned_ = false;
 };
 
 }  // namespace agon

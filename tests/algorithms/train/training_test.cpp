@@ -876,6 +876,17 @@ TEST(Training, DivergenceIsAnErrorAndLeavesNoCheckpoint) {
   }
 }
 
+TEST(Training, WarnsOnceIfTheDiscriminatorLossExplodesButStaysFinite) {
+  const auto warnings = [](const std::string& rate) {
+    testing::internal::CaptureStderr();
+    train(settings_of(kRing, {"discriminator.learning_rate=" + rate, "run.log_every=1"}));
+    const std::string log = testing::internal::GetCapturedStderr();
+    return std::ranges::count(log, '\n') * (log.find("loss has exploded from 1.") != std::string::npos);
+  };
+  EXPECT_EQ(warnings("1e-3"), 0);
+  EXPECT_EQ(warnings("10"), 1);
+}
+
 TEST(Training, RejectsTestSamplesOfAnotherSize) {
   const Settings s = settings_of(kStrokes, {});
   DataSource data = data_of(s);
