@@ -354,6 +354,19 @@ class HostileSite(Test):
             time.sleep(0.1)
         self.assertIn('"b" has repeatedly held up the run', run.log("server"))
 
+    def test_rejoins_and_stalls_while_the_server_stops(self):
+        run = Run(self, 2, "world.stall_timeout=3600", "run.log_every=10").join("a").join("b")
+        run.wait_for("server", "10/")
+        run.processes["b"].kill()
+        run.wait_for("server", "worker 1 lost")
+        responses = call(run.port, heartbeats(run.join_request("b")))
+        self.addCleanup(responses.cancel)
+        next(frame for frame in responses if frame.HasField("start"))
+        run.processes["server"].terminate()
+        self.assertEqual((run.exit_code("server"), run.exit_code("a")), (143, 2), run.log("server") + run.log("a"))
+        self.assertIn("the last checkpoint is intact", run.log("server"))
+        self.assertNotIn('"a" because', run.log("server"))
+
     def test_speaks_another_protocol(self):
         run = Run(self, 1)
         join = wire.Join(version=wire.VERSION_CURRENT, name=b"\x1b[2J")
