@@ -252,8 +252,7 @@ void small_recipe(Settings& settings, const Problem& problem) {
   spend_budget(settings, problem);
   // Augmentation costs accuracy (Fashion-MNIST, 290 epochs: 73.7 against 80.0), but prevents copies in very long runs
   // (1,450 epochs: 0.5% against 10%).
-  if (pixel && !problem.is_float && problem.levels() > 0 &&
-      planned_epochs(settings, problem.data) > (problem.levels() > 3 ? 100 : kManyEpochs))
+  if (pixel && !problem.is_float && problem.levels() > 0 && planned_epochs(settings, problem.data) > kManyEpochs)
     add_augmentation(settings, *pixel, /*translation=*/0.06);
 }
 

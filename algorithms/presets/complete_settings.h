@@ -13,7 +13,7 @@
 namespace agon {
 
 /// Rises whenever the rules choose other settings. Sites apply them too, so they need the version of their server.
-inline constexpr int64_t kRecipeVersion = 3;
+inline constexpr int64_t kRecipeVersion = 4;
 
 /// Returns whether `settings` leave the choice of `network`, "generator" or "discriminator", to the rules.
 bool is_open(const Settings& settings, const std::string& network);

@@ -138,7 +138,7 @@ TEST(AutoConfig, OtherChoicesHaveAnotherRecipeVersion) {
   for (const DataShape& data : {kMnist, sites, {{64, 64, 3}, 8, 4000}, {{256, 256, 1}, 0, 700}})
     for (const double tflop : {5, 20, 80, 1280})
       all += for_budget(tflop, data, {}, {"discriminator.backbone=none", "world.workers=2"}).to_toml();
-  EXPECT_EQ(fmt::format("{} {:016x}", kRecipeVersion, checksum64(all.data(), all.size())), "3 ce6efc2713ac4005")
+  EXPECT_EQ(fmt::format("{} {:016x}", kRecipeVersion, checksum64(all.data(), all.size())), "4 ce6efc2713ac4005")
       << "raise kRecipeVersion, so that sites are told to upgrade, and record both here";
 }
 
@@ -415,15 +415,17 @@ TEST(AutoConfig, ABudgetOnTheCommandLineOverridesTheIterationsOfAFile) {
 }
 
 TEST(AutoConfig, AugmentsOnlyInRunsOfManyEpochs) {
-  const auto augments = [](int64_t side, int64_t count, int tflop) {
-    const Settings settings =
-        auto_config(unresolved({fmt::format("run.tflop={}", tflop)}), {{side, side, 1}, 10, count});
+  const auto augments = [](int64_t side, int64_t count, int tflop, const std::string& recipe = "auto") {
+    const Settings settings = auto_config(unresolved({fmt::format("run.tflop={}", tflop), "run.recipe=" + recipe}),
+                                          {{side, side, 1}, 10, count});
     return settings.raw("discriminator.layers").dump().find("augment") != std::string::npos;
   };
   EXPECT_TRUE(augments(28, 200, 4));
   EXPECT_FALSE(augments(28, 1000, 4));
-  EXPECT_TRUE(augments(64, 200, 30));
-  EXPECT_FALSE(augments(64, 1000, 30));
+  for (const char* recipe : {"auto", "small"}) {
+    EXPECT_TRUE(augments(64, 200, 30, recipe));
+    EXPECT_FALSE(augments(64, 1000, 30, recipe));
+  }
 }
 
 TEST(AutoConfig, NeverTranslatesColorImages) {
