@@ -91,7 +91,7 @@ class Cyclic final : public Algorithm {
 const AlgorithmRegistration cyclic_registration{
     {.name = "cyclic",
      .description = "cyclic weight transfer: one GAN trains at each worker in turn, for few bytes (Chang et al. 2018)",
-     .options = keys_of<CyclicOptions>({{"algorithm.local_steps", "4"}}),
+     .options = keys_of<CyclicOptions>({{"algorithm.local_steps", "4", "Number of steps of both networks in a turn."}}),
      .make = make<Cyclic>,
      .takes_turns = true}};
 

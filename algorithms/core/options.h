@@ -69,7 +69,7 @@ struct RunConfig {
                                "them, for run.iterations = \"auto\"; 0 means a default that depends on the data.");
     std::string recipe = keys.choice(
         "run.recipe", "auto", {"auto", "small", "images", "r3gan", "summaries"},
-        "Recipe of the automatic networks and their hyperparameters; auto selects by the data, and never r3gan.");
+        "Recipe of the automatic networks and their hyperparameters; auto selects by the data or by init_from.");
     double minutes =
         keys.number("run.minutes", 0, {0, 1e7},
                     "Training budget in minutes, which a short timing on this machine converts to run.tflop if that is "
