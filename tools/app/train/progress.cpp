@@ -75,8 +75,6 @@ void Progress::on_train_begin(const Trainer& trainer) {
     frontend_.print("budget: {} iterations, {}; change it with --minutes or --set run.tflop\n",
                     format_count(iterations), format_flops(estimate_flops(settings, shape).total(iterations)));
   }
-  if (!is_site_)
-    for (const std::string& warning : auto_config_warnings(settings, shape)) frontend_.print("warning: {}\n", warning);
   if (trainer.iteration() > 0) frontend_.print("resuming from iteration {}\n", format_count(trainer.iteration()));
 }
 

@@ -242,10 +242,10 @@ void print_outcome(const PreparedRun& run, const Summary& summary, const Fronten
     if (!summary.interrupted && summary.iterations < summary.planned_iterations)
       frontend.print("stopped after iteration {} of {}, because no worker was left\n", summary.iterations,
                      summary.planned_iterations);
-    if (summary.first_exchange > summary.iterations)
-      frontend.print("warning: the workers never exchanged models; the first exchange is at iteration {}\n",
-                     summary.first_exchange);
   }
+  if (summary.first_exchange > summary.iterations)
+    frontend.print("warning: the workers never exchanged models; the first exchange is at iteration {}\n",
+                   summary.first_exchange);
   if (!summary.collapse.empty()) {
     const std::string best = fallback_generator(run.folder);
     frontend.print("warning: {}{}\n", summary.collapse,
@@ -407,6 +407,9 @@ Summary train_into(const PreparedRun& run, const DataSource& data, Frontend& fro
   trainer.set_checkpoint_folder(checkpoint_folder(run.folder));
   trainer.set_progress_counter(frontend.progress);
   if (run.resumes) resume(trainer, run.folder, prints, frontend);
+  if (is_root)
+    for (const std::string& warning : auto_config_warnings(trainer.settings(), shape_of(data)))
+      frontend.print("warning: {}\n", warning);
   if (prints && frontend.processes->name() == "mpi" && std::getenv("OMPI_COMM_WORLD_SIZE") &&
       !std::getenv("OMPI_MCA_orte_enable_recovery"))
     frontend.print(
