@@ -50,7 +50,7 @@ constexpr double kClassTeacherShare = 1. / 8, kMaskTeacherShare = 1. / 4;
 
 /// Returns true for 8-bit images of at least 32 x 32 pixels.
 bool is_large_image(const DataShape& data) {
-  return data.value_bytes == 1 && std::min(data.sample.height, data.sample.width) >= 32;
+  return data.value_bytes == 1 && std::min(data.sample.height, data.sample.width) >= kMinLargeSide;
 }
 
 /// Returns true if cyclic should replace md-gan, which over sites sends 24 times the bytes for images of 64 x 64
@@ -100,6 +100,33 @@ double iteration_limit(Settings settings, const DataShape& data) {
     return INFINITY;
   settings.set_integer("run.iterations", 1);
   return std::ceil(kMaxEpochs / planned_epochs(settings, data));
+}
+
+/// Appends to `warnings` if the run is too short for the size of its images, or so long that it may copy them.
+void warn_of_length(const Settings& settings, const DataShape& data, std::vector<std::string>& warnings) {
+  const double limit = iteration_limit(settings, data);
+  if (std::isinf(limit)) return;
+  const int64_t iterations = iterations_of(settings);
+  if (iterations >= limit) {
+    warnings.push_back(fmt::format(
+        "the run {} {:.0f} epochs, because {} images may be copied after that; add images, and run `agon "
+        "audit` before releasing samples",
+        iterations > limit ? "should not exceed" : "leaves the rest of its budget unspent at", kMaxEpochs, data.count));
+  } else if (is_large_image(data) && config_of(settings).generator.init_from.empty()) {
+    const double tflop = run_flops(settings, data).total(iterations) / 1e12, enough = sufficient_tflop(data.sample);
+    if (tflop < 0.6 * enough)  // The margin allows for the noise in two timings of --minutes.
+      warnings.push_back(
+          fmt::format("images of {} x {} pixels need about {:.0f} TFLOP, but the run has {:.3g}, so expect blurs or "
+                      "streaks; lengthen it, or lower --size",
+                      data.sample.height, data.sample.width, std::ceil(enough), tflop));
+  }
+  // A run that --resume extends keeps the discriminator that was chosen for its first length.
+  if (const double epochs = planned_epochs(settings, data);
+      epochs > kManyEpochs && data.value_bytes == 1 && !has_augmentation(settings))
+    warnings.push_back(
+        fmt::format("the run has {:.0f} epochs without augmentation, and may copy its images after {}; start a new "
+                    "one with the automatic discriminator, or run `agon audit` before releasing samples",
+                    epochs, kManyEpochs));
 }
 
 /// Returns the fraction of the budget that a teacher gets, or 0 if the run needs none. FedAvg cannot teach classes that
@@ -290,20 +317,7 @@ std::vector<std::string> budget_warnings(const Settings& settings, const DataSha
         "{} iterations are too few for recognizable samples, which take at least {}; raise --minutes or run.tflop",
         iterations, (kMinIterations + steps - 1) / steps));
   if (data.summaries > 0) return warnings;
-  // The margin allows for the noise in two timings of --minutes.
-  if (const double tflop = config_of(settings).run.tflop, enough = sufficient_tflop(data.sample);
-      config_of(settings).run.recipe == "images" && config_of(settings).generator.init_from.empty() && tflop > 0 &&
-      tflop < 0.6 * enough)
-    warnings.push_back(
-        fmt::format("images of {} x {} pixels need about {:.0f} TFLOP, but the budget is {:g}, so expect blurs or "
-                    "streaks; raise --minutes or run.tflop, or lower --size",
-                    data.sample.height, data.sample.width, enough, tflop));
-  if (const double limit = iteration_limit(settings, data); iterations_of(settings) >= limit)
-    warnings.push_back(
-        fmt::format("the run {} {:.0f} epochs, because {} images may be copied after that; add images, and run `agon "
-                    "audit` before releasing samples",
-                    iterations_of(settings) > limit ? "should not exceed" : "leaves the rest of its budget unspent at",
-                    kMaxEpochs, data.count));
+  warn_of_length(settings, data, warnings);
   if (data.count < kMinImages)
     warnings.push_back(fmt::format(
         "with only {} training images, the generator is likely to copy them; run `agon audit` before releasing samples",

@@ -13,6 +13,8 @@ namespace agon::auto_rules {
 constexpr double kMnistPixels = 28 * 28;
 /// Limits the sides of images, and says how far a small budget shrinks them, in pixels.
 constexpr int64_t kMaxAutoSide = 512, kMinShrunkSide = 64;
+/// Gives the shorter side from which `auto` selects the recipe images, in pixels.
+constexpr int64_t kMinLargeSide = 32;
 /// Bounds the Problem::relative_tflop() for which the rules were measured.
 constexpr double kMeasuredTflop = 64;
 
@@ -67,6 +69,9 @@ constexpr int64_t kMaxDiscriminators = 2048, kSharedDiscriminators = 50;
 /// Applies the recipe that run.recipe names: sets the networks that are open and the defaults of their hyperparameters,
 /// and spends the budget. Throws Error(kUsage) if it does not suit the algorithm or the data.
 void apply_recipe(Settings& settings, const Problem& problem);
+
+/// Returns true if the discriminator has the augmentation that the recipes small and images add to long runs.
+bool has_augmentation(const Settings& settings);
 
 // ---- Networks -------------------------------------------------------------------------------------------------------
 

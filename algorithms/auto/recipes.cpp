@@ -428,7 +428,7 @@ struct Recipe {
 constexpr Recipe kRecipes[] = {
     {"small", small_recipe, true, 0},
     {"images", images_recipe, true, 8},
-    {"r3gan", r3gan_recipe, true, 32},
+    {"r3gan", r3gan_recipe, true, kMinLargeSide},
     {"summaries", summaries_recipe, false, 0},
 };
 
@@ -444,6 +444,12 @@ void apply_recipe(Settings& settings, const Problem& problem) {
          "run.recipe is {}, which needs 8-bit images of at least {} pixels a side, got {}; set it to auto", recipe.name,
          recipe.min_side, problem.image.text());
   recipe.apply(settings, problem);
+}
+
+bool has_augmentation(const Settings& settings) {
+  return std::ranges::any_of(settings.raw("discriminator.layers"), [](const json& layer) {
+    return layer == "augment" || (layer.is_object() && layer.value("layer", "") == "augment");
+  });
 }
 
 }  // namespace agon::auto_rules

@@ -4,6 +4,7 @@
 #include <cmath>
 
 #include "algorithms/auto/auto_rules.h"
+#include "algorithms/checkpoint/pretrained.h"
 #include "algorithms/core/algorithm.h"
 #include "algorithms/core/options.h"
 #include "algorithms/train/stopwatch.h"
@@ -170,10 +171,13 @@ Settings with_gpu_budget(Settings settings, const DataShape& data, const Hardwar
   }
 }
 
-/// Returns `data` with at most as many pixels as a square of `side`, and with its aspect ratio.
-DataShape shrunk(DataShape data, int64_t side) {
+/// Returns `data` with its aspect ratio, and with at most as many pixels as a square of `side` unless its shorter side
+/// would then call for another recipe.
+DataShape shrunk(DataShape data, double side) {
+  using namespace auto_rules;
   auto& [H, W, C] = data.sample;
-  const double factor = std::min({1., side / std::sqrt(1. * H * W), 1. * auto_rules::kMaxAutoSide / std::max(H, W)});
+  const double wanted = std::max(side / std::sqrt(1. * H * W), 1. * kMinLargeSide / std::min(H, W));
+  const double factor = std::min({1., wanted, 1. * kMaxAutoSide / std::max(H, W)});
   for (int64_t* pixels : {&H, &W}) *pixels = std::max<int64_t>(1, std::llround(*pixels * factor));
   return data;
 }
@@ -181,19 +185,25 @@ DataShape shrunk(DataShape data, int64_t side) {
 /// Implements size_for_budget().
 std::optional<SizeChoice> largest_size(const Settings& settings, const DataShape& data) {
   using namespace auto_rules;
-  if (data.value_bytes > 1 || !algorithm_of(settings).has_discriminators ||
-      shrunk(data, kMinShrunkSide).sample == data.sample)
-    return {};
-  const double minutes = config_of(settings).run.minutes,
-               given = config_of(minutes_to_tflop(settings, shrunk(data, 2 * kMinShrunkSide), {})).run.tflop;
+  const RunConfig& config = config_of(settings);
+  if (data.value_bytes > 1 || !algorithm_of(settings).has_discriminators) return {};
+  // The limits were not measured for R3GAN, and inherited networks would lose their outer levels.
+  double smallest = config.run.recipe == "r3gan" ? kMaxAutoSide : kMinShrunkSide;
+  if (const std::optional<GeneratorSpec> source = initial_generator(settings))
+    smallest = std::max(smallest, std::sqrt(1. * source->sample.height * source->sample.width));
+  else if (!(config.generator.init_from + config.discriminator.init_from).empty())
+    return {};  // Their size is unknown.
+  if (shrunk(data, smallest).sample == data.sample) return {};
+  const Settings timed = minutes_to_tflop(settings, shrunk(data, std::max(smallest, 2. * kMinShrunkSide)), {});
+  const double minutes = config.run.minutes, given = config_of(timed).run.tflop;
   const auto budget = [&](const DataShape& one) { return given > 0 ? given : default_tflop(settings, one); };
-  int64_t side = kMaxAutoSide;
-  while (side > kMinShrunkSide && budget(shrunk(data, side)) < sufficient_tflop(shrunk(data, side).sample)) side /= 2;
-  const Shape chosen = shrunk(data, side).sample, largest = shrunk(data, kMaxAutoSide).sample;
+  double side = kMaxAutoSide;
+  while (side > smallest && budget(shrunk(data, side)) < sufficient_tflop(shrunk(data, side).sample)) side /= 2;
+  const Shape chosen = shrunk(data, std::max(side, smallest)).sample, largest = shrunk(data, kMaxAutoSide).sample;
   if (chosen == data.sample) return {};
   const auto text = [](const Shape& one) { return fmt::format("{} x {}", one.height, one.width); };
   const double needed = sufficient_tflop(largest);
-  const std::string more = minutes > 0 ? fmt::format("--minutes {:.0f}", std::ceil(minutes * needed / given))
+  const std::string more = minutes > 0 ? fmt::format("about --minutes {:.0f}", std::ceil(minutes * needed / given))
                                        : fmt::format("--set run.tflop={:.0f}", std::ceil(needed));
   return SizeChoice{
       chosen.height == chosen.width ? std::to_string(chosen.height) : fmt::format("{}x{}", chosen.height, chosen.width),

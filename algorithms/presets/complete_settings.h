@@ -38,7 +38,8 @@ struct SizeChoice {
 };
 
 /// Returns the largest of 512, 256, 128 and 64 pixels that the budget trains well, or nothing if the images of `data`
-/// can keep their size. Expects automatic networks and iterations. May time a few iterations, like convert_minutes().
+/// can keep their size. It is at least that of generator.init_from. Expects automatic networks and iterations. May time
+/// a few iterations, like convert_minutes().
 std::optional<SizeChoice> size_for_budget(const Settings& settings, const DataShape& data);
 
 /// Returns what to do if the data or the budget are too small for a useful result, one message each. Takes complete

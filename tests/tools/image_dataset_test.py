@@ -142,7 +142,9 @@ class ImageDatasetTest(unittest.TestCase):
             self.assertIn("to 64 x 64 pixels, to suit the budget; 128 x 128 would take --set run.tflop=17", self.agon(f"{command} {flags}"))
         self.assertIn("64x64x1", self.agon("train --resume --out run --set run.tflop=0.007"))
         self.assertNotIn("not exactly", self.agon("audit run --samples 20 --extractor none"))
-        self.assertIn("128 x 128 pixels need about 17 TFLOP", self.agon(f"plan {flags} --size 128"))
+        self.assertIn("128 x 128 pixels need about 17 TFLOP", self.agon(f"train {flags} --size 128 --quiet --out large"))
+        self.assertIn("to 64 x 64 pixels", self.agon(f"plan {flags} generator.init_from=run"))
+        self.assertNotIn("shrink", self.agon(f"plan {flags} generator.init_from=large"))
 
     def test_mixed_sizes_follow_the_budget_up_to_their_median(self):
         for i in range(31):

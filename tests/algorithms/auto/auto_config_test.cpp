@@ -147,14 +147,44 @@ TEST(AutoConfig, TheSizeFollowsTheBudget) {
     Shape image;
     double tflop;
     const char* size;
-  } cases[] = {{{256, 256, 1}, 0.1, "64"},     {{256, 256, 1}, 15, "64"},        {{256, 256, 1}, 20, "128"},
-               {{256, 256, 1}, 90, ""},        {{256, 256, 1}, 0, ""},           {{64, 64, 3}, 0.1, ""},
-               {{300, 1200, 3}, 20, "64x256"}, {{3000, 4000, 3}, 1e5, "384x512"}};
+  } cases[] = {{{256, 256, 1}, 0.1, "64"},     {{256, 256, 1}, 15, "64"},
+               {{256, 256, 1}, 20, "128"},     {{256, 256, 1}, 90, ""},
+               {{256, 256, 1}, 0, ""},         {{64, 64, 3}, 0.1, ""},
+               {{300, 1200, 3}, 20, "64x256"}, {{3000, 4000, 3}, 1e5, "384x512"},
+               {{40, 400, 3}, 1, "32x320"}};
   for (const auto& [image, tflop, size] : cases)
     EXPECT_EQ(
         size_for_budget(unresolved({fmt::format("run.tflop={}", tflop)}), {image, 0, 1000}).value_or(SizeChoice()).size,
         size)
         << image.text() << " with " << tflop;
+  EXPECT_FALSE(size_for_budget(unresolved({"run.tflop=15", "run.recipe=r3gan"}), {{256, 256, 1}, 0, 1000}));
+}
+
+TEST(AutoConfig, WarnsIfARunIsTooShortForItsSizeUnlessItCannotBeLonger) {
+  const auto warns = [](int64_t count, std::vector<std::string> overrides) {
+    const DataShape data{{256, 256, 1}, 0, count};
+    overrides.push_back("discriminator.backbone=none");
+    return fmt::format("{}", auto_config_warnings(auto_config(unresolved(overrides), data), data)).find("streaks") !=
+           std::string::npos;
+  };
+  EXPECT_TRUE(warns(700, {"run.tflop=15"}));
+  EXPECT_TRUE(warns(700, {"run.tflop=15", "run.recipe=small"}));
+  EXPECT_TRUE(warns(700, {"run.iterations=2200"}));
+  EXPECT_FALSE(warns(700, {"run.tflop=90"}));
+  EXPECT_FALSE(warns(8, {"run.tflop=30"}));
+}
+
+TEST(AutoConfig, WarnsIfARunIsExtendedWithoutAugmentation) {
+  const DataShape data{{64, 64, 3}, 0, 300};
+  const auto warns = [&](const Settings& settings) {
+    return fmt::format("{}", auto_config_warnings(settings, data)).find("without augmentation") != std::string::npos;
+  };
+  Settings extended = for_budget(1, data, {});
+  const Settings fresh = for_budget(30, data, {});
+  EXPECT_FALSE(warns(extended));
+  EXPECT_FALSE(warns(fresh));
+  extended.set_integer("run.iterations", iterations_of(fresh));
+  EXPECT_TRUE(warns(extended));
 }
 
 TEST(AutoConfig, ANamedRecipeIsUsedOrRefused) {

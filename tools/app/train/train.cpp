@@ -253,14 +253,13 @@ void print_outcome(const PreparedRun& run, const Summary& summary, const Fronten
   }
 }
 
-/// Sets data.size of a new automatic run to size_for_budget(), and says so. Sites, arrays in Python, and runs that
-/// continue another keep their size. Collective.
+/// Sets data.size of a new automatic run to size_for_budget(), and says so. Sites and arrays in Python keep their size.
+/// Collective.
 void choose_size(Settings& settings, const Frontend& frontend, Communicator& processes) {
   const RunConfig& config = config_of(settings);
   const ReadOptions reading = data_options(settings);
   if (!is_open(settings, "generator") || !is_open(settings, "discriminator") || config.run.iterations.word.empty() ||
-      reading.size > 0 || !reading.data_dependent || config.data.path == kInMemory || is_synthetic(config.data.path) ||
-      !(config.generator.init_from + config.discriminator.init_from).empty())
+      reading.size > 0 || !reading.data_dependent || config.data.path == kInMemory || is_synthetic(config.data.path))
     return;
   std::optional<SizeChoice> choice;
   if (processes.rank() == 0) {
