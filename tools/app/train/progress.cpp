@@ -7,7 +7,6 @@
 #include "algorithms/core/context.h"
 #include "algorithms/core/options.h"
 #include "algorithms/plan/plan.h"
-#include "algorithms/presets/complete_settings.h"
 #include "datasets/commands.h"
 #include "engine/comm/transport.h"
 #include "tools/app/format.h"
@@ -69,8 +68,8 @@ void Progress::on_train_begin(const Trainer& trainer) {
                   gan.generator.sample.text());
   if (!data.sites && data.summaries.empty()) frontend_.print("data: {}\n", overview(data));
   const DataShape shape = shape_of(data);
-  is_site_ = !trainer.context().world().is_server();
-  if (!is_site_ && (config_of(settings).run.tflop > 0 || config_of(settings).generator.net == "auto")) {
+  const bool is_site = !trainer.context().world().is_server();  // A site cannot change the settings.
+  if (!is_site && (config_of(settings).run.tflop > 0 || config_of(settings).generator.net == "auto")) {
     const int64_t iterations = iterations_of(settings);
     frontend_.print("budget: {} iterations, {}; change it with --minutes or --set run.tflop\n",
                     format_count(iterations), format_flops(estimate_flops(settings, shape).total(iterations)));

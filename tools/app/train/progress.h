@@ -37,7 +37,6 @@ class Progress : public Observer {
   const Frontend& frontend_;
   bool bar_shown_ = false;
   bool remark_shown_ = false;
-  bool is_site_ = false;  // A site cannot change the settings.
   std::chrono::steady_clock::time_point last_shown_;
   std::string scores_;
   std::shared_ptr<const Sites> sites_;  // Null unless the data is split over sites.
