@@ -90,6 +90,13 @@ int64_t steps_per_turn(const Settings& settings) {
   return algorithm_of(settings).takes_turns ? config_of(settings).algorithm.local_steps : 1;
 }
 
+/// Returns the fewest iterations that give recognizable samples.
+int64_t min_iterations(const Settings& settings) {
+  constexpr int64_t kMinSteps = 500;
+  const int64_t steps = steps_per_turn(settings);
+  return algorithm_of(settings).iterates_over_epochs ? 1 : (kMinSteps + steps - 1) / steps;
+}
+
 /// Limits the epochs that a budget buys. Up to here, 300 images were not copied (docs/results/budgets.md).
 constexpr double kMaxEpochs = 2000;
 
@@ -175,13 +182,6 @@ void check_supported(const Settings& settings, const Problem& problem) {
          problem.image.text(), kMaxAutoSide);
 }
 
-/// Returns the recipe for a run that names none. R3GAN only continues a generator of its own.
-const char* select_recipe(const Settings& settings, const DataShape& data) {
-  if (!algorithm_of(settings).has_discriminators) return "summaries";
-  if (!is_large_image(data)) return "small";
-  return is_open(settings, "generator") && inherited_r3gan_width(settings) > 0 ? "r3gan" : "images";
-}
-
 /// Sets how often a run reports. An evaluation costs as much as a few iterations.
 void choose_intervals(Settings& settings, const Problem& problem) {
   const int64_t unit = algorithm_of(settings).iterates_over_epochs ? 1 : algorithm_of(settings).takes_turns ? 10 : 100;
@@ -195,6 +195,13 @@ void choose_intervals(Settings& settings, const Problem& problem) {
 }
 
 }  // namespace
+
+std::string auto_rules::select_recipe(const Settings& settings, const DataShape& data) {
+  if (const std::string& named = config_of(settings).run.recipe; named != "auto") return named;
+  if (!algorithm_of(settings).has_discriminators) return "summaries";
+  if (!is_large_image(data)) return "small";
+  return is_open(settings, "generator") && inherited_r3gan_width(settings) > 0 ? "r3gan" : "images";
+}
 
 // dp-merf fits its generator in a few thousand steps, however many samples there are.
 double auto_rules::default_tflop(const Settings& settings, const DataShape& data) {
@@ -213,9 +220,10 @@ void auto_rules::spend_budget(Settings& settings, const Problem& problem) {
   const double once = flops.once / 1e12, each = flops.per_iteration / 1e12;
   if (once + each > problem.tflop) {
     const double minutes = config_of(settings).run.minutes,
-                 enough = std::max(once + each, default_tflop(settings, data));
+                 enough = std::max(std::ceil(10 * (once + each * min_iterations(settings))) / 10,
+                                   default_tflop(settings, data));
     fail(ErrorCode::kUsage,
-         "the budget is {:g} TFLOP, but one iteration takes {:.3g}; raise run.tflop to about {:.3g}, or --minutes to "
+         "the budget is {:g} TFLOP, but one iteration takes {:.3g}; raise run.tflop to about {:g}, or --minutes to "
          "about {:g} ({})",
          problem.tflop, once + each, enough, std::ceil(enough * (minutes > 0 ? minutes / problem.tflop : 0.3)),
          minutes > 0 ? "on this machine" : "on two CPU cores");
@@ -275,7 +283,7 @@ Settings auto_config(Settings settings, const DataShape& data, const Hardware& h
 }
 
 std::vector<std::string> budget_warnings(const Settings& settings, const DataShape& data) {
-  constexpr int64_t kMinIterations = 500, kMinImages = 200, kMinPerClass = 10;
+  constexpr int64_t kMinImages = 200, kMinPerClass = 10;
   std::vector<std::string> warnings;
   if (const AlgorithmKind& algorithm = algorithm_of(settings); algorithm.fits_summaries && data.summaries == 0)
     warnings.push_back(algorithm.name +
@@ -295,7 +303,7 @@ std::vector<std::string> budget_warnings(const Settings& settings, const DataSha
       config_of(settings).run.recipe != "auto")
     warnings.push_back("run.recipe has no effect, because the networks are not automatic");
   if (config_of(settings).generator.net != "auto") return warnings;
-  const int64_t steps = steps_per_turn(settings), workers = config_of(settings).world.workers;
+  const int64_t workers = config_of(settings).world.workers;
   if (workers > kMaxDiscriminators && active_discriminators(settings) == kSharedDiscriminators)
     warnings.push_back(
         fmt::format("to save memory, the {} workers take turns with {} discriminators; algorithm.discriminators = 0 "
@@ -311,11 +319,10 @@ std::vector<std::string> budget_warnings(const Settings& settings, const DataSha
         "the budget is {:g} TFLOP, but the automatic settings were measured only up to {:.0f} for such images, "
         "so look at the samples during the run",
         tflop, measured_tflop(data)));
-  if (const int64_t iterations = iterations_of(settings);
-      iterations * steps < kMinIterations && !algorithm_of(settings).iterates_over_epochs)
+  if (const int64_t iterations = iterations_of(settings); iterations < min_iterations(settings))
     warnings.push_back(fmt::format(
         "{} iterations are too few for recognizable samples, which take at least {}; raise --minutes or run.tflop",
-        iterations, (kMinIterations + steps - 1) / steps));
+        iterations, min_iterations(settings)));
   if (data.summaries > 0) return warnings;
   warn_of_length(settings, data, warnings);
   if (data.count < kMinImages)

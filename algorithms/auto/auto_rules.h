@@ -66,6 +66,9 @@ void spend_budget(Settings& settings, const Problem& problem);
 /// Limits the workers that each get a discriminator, which takes 2.7 MB for images of 28 x 28. More share a few.
 constexpr int64_t kMaxDiscriminators = 2048, kSharedDiscriminators = 50;
 
+/// Returns the recipe that run.recipe names, or else the one for `data`. R3GAN only continues a generator of its own.
+std::string select_recipe(const Settings& settings, const DataShape& data);
+
 /// Applies the recipe that run.recipe names: sets the networks that are open and the defaults of their hyperparameters,
 /// and spends the budget. Throws Error(kUsage) if it does not suit the algorithm or the data.
 void apply_recipe(Settings& settings, const Problem& problem);

@@ -188,7 +188,7 @@ std::optional<SizeChoice> largest_size(const Settings& settings, const DataShape
   const RunConfig& config = config_of(settings);
   if (data.value_bytes > 1 || !algorithm_of(settings).has_discriminators) return {};
   // The limits were not measured for R3GAN, and inherited networks would lose their outer levels.
-  double smallest = config.run.recipe == "r3gan" ? kMaxAutoSide : kMinShrunkSide;
+  double smallest = select_recipe(settings, data) == "r3gan" ? kMaxAutoSide : kMinShrunkSide;
   if (const std::optional<GeneratorSpec> source = initial_generator(settings))
     smallest = std::max(smallest, std::sqrt(1. * source->sample.height * source->sample.width));
   else if (!(config.generator.init_from + config.discriminator.init_from).empty())
@@ -203,8 +203,9 @@ std::optional<SizeChoice> largest_size(const Settings& settings, const DataShape
   if (chosen == data.sample) return {};
   const auto text = [](const Shape& one) { return fmt::format("{} x {}", one.height, one.width); };
   const double needed = sufficient_tflop(largest);
-  const std::string more = minutes > 0 ? fmt::format("about --minutes {:.0f}", std::ceil(minutes * needed / given))
-                                       : fmt::format("--set run.tflop={:.0f}", std::ceil(needed));
+  std::string more = fmt::format("--set run.tflop={:.0f}", std::ceil(needed));
+  if (minutes > 0)  // Larger images than the timed ones have fewer FLOP/s.
+    more += fmt::format(" in place of --minutes, for {:.0f} minutes or more", std::ceil(minutes * needed / given));
   return SizeChoice{
       chosen.height == chosen.width ? std::to_string(chosen.height) : fmt::format("{}x{}", chosen.height, chosen.width),
       fmt::format("the images shrink from {} to {} pixels, {}; --size chooses another size", text(data.sample),

@@ -145,6 +145,8 @@ class ImageDatasetTest(unittest.TestCase):
         self.assertIn("128 x 128 pixels need about 17 TFLOP", self.agon(f"train {flags} --size 128 --quiet --out large"))
         self.assertIn("to 64 x 64 pixels", self.agon(f"plan {flags} generator.init_from=run"))
         self.assertNotIn("shrink", self.agon(f"plan {flags} generator.init_from=large"))
+        self.agon("train --data in --size 32 --iterations 1 --out r3gan --set run.recipe=r3gan run.tflop=1 algorithm.batch_size=2 run.evaluate_every=0")
+        self.assertNotIn("shrink", self.agon("plan --data in --device cpu --set run.tflop=5 generator.init_from=r3gan"))
 
     def test_mixed_sizes_follow_the_budget_up_to_their_median(self):
         for i in range(31):

@@ -160,6 +160,20 @@ TEST(AutoConfig, TheSizeFollowsTheBudget) {
   EXPECT_FALSE(size_for_budget(unresolved({"run.tflop=15", "run.recipe=r3gan"}), {{256, 256, 1}, 0, 1000}));
 }
 
+TEST(AutoConfig, TheBudgetThatAnErrorAdvisesBuysEnoughIterations) {
+  const DataShape data{{64, 64, 3}, 0, 4000};
+  for (const char* recipe : {"run.recipe=images", "run.recipe=r3gan"}) {
+    std::string advice;
+    try {
+      for_budget(1e-6, data, {}, {recipe});
+    } catch (const Error& error) {
+      advice = error.what();
+    }
+    const double tflop = std::stod(advice.substr(advice.find("about ") + 6));
+    EXPECT_GE(for_budget(tflop, data, {}, {recipe}).integer("run.iterations"), 500) << advice;
+  }
+}
+
 TEST(AutoConfig, WarnsIfARunIsTooShortForItsSizeUnlessItCannotBeLonger) {
   const auto warns = [](int64_t count, std::vector<std::string> overrides) {
     const DataShape data{{256, 256, 1}, 0, count};
