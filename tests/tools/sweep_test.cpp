@@ -161,6 +161,13 @@ TEST_F(SweepCli, SeveralPresetsAreAnAxis) {
   EXPECT_EQ(points[1]["bytes"]["mean"], 0);
 }
 
+TEST_F(SweepCli, WarnsOnceOfWhatRunsShare) {
+  put_small();
+  put("recipe.toml", "base = \"small.toml\"\nseeds = [1, 2]\nset = {run.recipe = \"small\"}");
+  const Outcome outcome = run("agon sweep recipe.toml --quiet");
+  EXPECT_EQ(outcome.err, "warning: run.recipe has no effect, because the networks are not automatic\n");
+}
+
 TEST_F(SweepCli, BadInputIsOneMessage) {
   put_small();
   put("no-base.toml", "seeds = [1]");

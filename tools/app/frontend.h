@@ -7,6 +7,7 @@
 #include <functional>
 #include <map>
 #include <memory>
+#include <set>
 #include <string>
 #include <vector>
 
@@ -53,6 +54,8 @@ struct Frontend {
   std::function<std::map<std::string, std::vector<NamedArray>>()> load_arrays;
 
   bool force = false;  ///< Lets outputs replace any file; see check_may_replace().
+
+  std::set<std::string> warned;  ///< The budget's warnings so far, which the runs of a sweep do not repeat.
 
   std::atomic<bool> stop = false;     ///< Stops train() and serve() after the current iteration, with a checkpoint.
   std::atomic<bool> cancel = false;   ///< Makes any call throw when it next reports progress.

@@ -408,7 +408,7 @@ Summary train_into(const PreparedRun& run, const DataSource& data, Frontend& fro
   if (run.resumes) resume(trainer, run.folder, prints, frontend);
   if (is_root)
     for (const std::string& warning : auto_config_warnings(trainer.settings(), shape_of(data)))
-      frontend.print("warning: {}\n", warning);
+      if (frontend.warned.insert(warning).second) frontend.print("warning: {}\n", warning);
   if (prints && frontend.processes->name() == "mpi" && std::getenv("OMPI_COMM_WORLD_SIZE") &&
       !std::getenv("OMPI_MCA_orte_enable_recovery"))
     frontend.print(
