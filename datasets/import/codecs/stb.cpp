@@ -37,7 +37,8 @@ std::vector<uint8_t> decode_with_stb(std::string_view file, const DecodeJob& job
 std::optional<std::string> stb_library() { return {}; }
 
 std::vector<uint8_t> decode_with_stb(std::string_view, const DecodeJob& job) {
-  job.unsupported("true color", "install stb_image (libstb-dev) and run tools/quickstart, or convert it to PNG");
+  job.unsupported("an encoding that needs stb_image",
+                  "use the bundle or a build with libstb-dev, or convert it to PNG");
 }
 
 #endif
