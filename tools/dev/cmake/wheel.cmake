@@ -5,7 +5,7 @@ install(TARGETS agon_python LIBRARY DESTINATION . COMPONENT wheel)
 
 list(TRANSFORM AGON_CPU_LEVELS PREPEND agon_cpu_ OUTPUT_VARIABLE other_levels)
 get_target_property(data_plugins agon_data_plugins MANUALLY_ADDED_DEPENDENCIES)
-foreach(target agon_engine agon agon_cli agon_cpu ${other_levels} agon_cuda agon_nccl agon_grpc agon_mpi ${data_plugins} agon-dicom-decoder)
+foreach(target agon_engine agon agon_cli agon_bench agon_cpu ${other_levels} agon_cuda agon_nccl agon_grpc agon_mpi ${data_plugins} agon-dicom-decoder)
   if(NOT TARGET ${target})
     continue()
   endif()
