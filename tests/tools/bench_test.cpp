@@ -198,6 +198,18 @@ TEST_F(BenchTest, SweepsShapesBesideTheLibrary) {
   EXPECT_EQ(rows_of(kBench + "adam --count 1,1001 --cold --device cpu").size(), 2u);
 }
 
+TEST_F(BenchTest, WarnsOfSpeedupsOnABusyCore) {
+  const std::string core = fmt::format("taskset -c {} ", sched_getcpu());
+  for (const std::string& load : {std::string("true"), core + "timeout 60 sh -c 'while :; do :; done'"}) {
+    const Outcome outcome =
+        run(fmt::format("sh -c \"{} & {}linear --in 64 --out 64 --threads 1 --device cpu --benchmark_filter=forward "
+                        "--benchmark_min_time=0.1 --benchmark_repetitions=1 --benchmark_format=json; kill \\$!\"",
+                        load, core + kBench));
+    const double waiting = json::parse(outcome.out)["benchmarks"][0]["waiting%"];
+    EXPECT_EQ(outcome.err.find("warning: threads waited") != std::string::npos, waiting > 20) << outcome.err;
+  }
+}
+
 TEST_F(BenchTest, RefusesBadShapes) {
   for (const auto& [arguments, message] :
        {std::pair{"linear --in 0 --out 1", "for --in, found \"0\""},

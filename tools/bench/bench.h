@@ -56,7 +56,7 @@ inline double tolerance(Precision precision) { return precision == Precision::kF
 /// Throws Error(kUsage) if `what` needs more memory than the device or the machine has.
 void require_memory(const Device& device, const std::string& what, double device_bytes, double host_bytes);
 
-/// Holds the flags that all rows share, and their failures.
+/// Holds the flags that all rows share, and what went wrong in them.
 struct RowOptions {
   int threads = 0;        ///< CPU threads of both agon and oneDNN.
   double seconds = 0.02;  ///< Duration of a repetition.
@@ -65,6 +65,7 @@ struct RowOptions {
   bool library = true;    ///< Also time the vendor's library.
   std::shared_ptr<Communicator> processes = local_communicator();
   std::map<std::string, std::string> failures;  ///< Error messages by row.
+  std::vector<double> waiting;                  ///< The `waiting%` of each repetition that has a speedup.
 };
 
 /// Holds a device under test and its roofline.

@@ -125,6 +125,7 @@ void register_row(RowOptions& options, const std::string& name, std::function<do
         const double seconds = measure(counters);
         while (state.KeepRunning()) state.SetIterationTime(seconds);
         state.counters = counters;
+        if (counters.contains("speedup")) options.waiting.push_back(counters["waiting%"]);
         return;
       } catch (const Error& error) {
         fmt::print(stderr, "FAILED {}: {}\n", name, error.what());
@@ -171,6 +172,10 @@ void run_rows(const RowOptions& options, bool as_table) {
   }
   if (benchmark::RunSpecifiedBenchmarks(as_table || silent ? &table : nullptr) == 0)
     fail(ErrorCode::kUsage, "no benchmark matches --benchmark_filter; --benchmark_list_tests lists their names");
+  if (!silent && !options.waiting.empty() && quantile(options.waiting) > 20)
+    fmt::print(stderr,
+               "warning: threads waited for a core, which can inflate the speedups many times over; stop other "
+               "programs, or lower --threads\n");
   if (!options.failures.empty())
     fail(ErrorCode::kRun, "{} of the rows failed; please report a wrong output as a bug", options.failures.size());
 }
