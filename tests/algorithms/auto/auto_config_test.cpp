@@ -158,6 +158,9 @@ TEST(AutoConfig, TheSizeFollowsTheBudget) {
         size)
         << image.text() << " with " << tflop;
   EXPECT_FALSE(size_for_budget(unresolved({"run.tflop=15", "run.recipe=r3gan"}), {{256, 256, 1}, 0, 1000}));
+  const Settings timed = unresolved({"run.minutes=0.3", "run.device=cpu", "run.threads=1", "world.workers=1"});
+  const std::string advice = size_for_budget(timed, {{512, 512, 1}, 0, 100}).value().reason;
+  EXPECT_NE(advice.find(" in place of --minutes, for "), std::string::npos) << advice;
 }
 
 TEST(AutoConfig, TheBudgetThatAnErrorAdvisesBuysEnoughIterations) {
