@@ -86,7 +86,7 @@ foreach(source ${AGON_TESTS_SOURCES})
     set(left_out "*AnyNumberOfThreads*:*_threads:*_processes")
     add_device_test(${name}.cuda ${name} cuda tiles -${left_out})
     string(APPEND left_out ":Learning.*:*_learning:*_faults:*_checkpoints:*_recipe:*DoesNotDepend*/many_images*:Lipizzaner.EqualsCells*:Plan.*")  # too slow in emulation, or independent of the device
-    if(TARGET agon_cuda_ptx AND NOT name MATCHES "^(class_aware|conformance|training)_test$")
+    if(TARGET agon_cuda_ptx AND NOT name MATCHES "^(class_aware|conformance|deadline|lipizzaner|training)_test$")
       add_device_test(${name}.cuda-ptx ${name} cuda-ptx tiles -${left_out}:*_large)
       if(name STREQUAL matrix_kernels_test)
         add_device_test(${name}.cuda-emulated ${name} cuda-emulated tiles *_large-${left_out})
