@@ -76,7 +76,9 @@ TEST_F(AuditCommand, CopiesFailAScriptAndThePageCanBeShared) {
 }
 
 TEST_F(AuditCommand, SamplesRecordEpsilonButNoChecksum) {
-  succeed("agon train --data strokes --set privacy.epsilon=8 --iterations 2 --quiet --out run");
+  succeed(
+      "agon train --data real.safetensors --size 28 --channels 1 --classes 0,1,2,3,4,5,6,7,8,9 --iterations 2 --quiet "
+      "--out run --set privacy.epsilon=8 privacy.unit=image");
   succeed("agon sample run --count 50 --out fake.safetensors");
   const json result = audit("fake.safetensors --data real.safetensors");
   EXPECT_GT(result.at("privacy").at("epsilon"), 0);

@@ -374,7 +374,7 @@ std::vector<Epoch> run_epochs(Algorithm& algorithm, TrainContext& context) {
 TEST(Lipizzaner, AsynchronousCellsEqualAnEventSimulation) {
   const Settings s = grid(kRing, {"world.workers=9", "algorithm.asynchronous=true", "run.iterations=8",
                                   "sim.worker_flops=1e7", "sim.spread=0.8"});
-  const DataSource data = data_of(s);
+  const DataSource data = data_of(s, 90);  // two batches for each cell
   TrainContext context(s, data);
   const auto algorithm = make_algorithm(context);
   const std::vector<Epoch> epochs = run_epochs(*algorithm, context);
@@ -392,7 +392,7 @@ TEST(Lipizzaner, OnlySynchronousCellsWaitForSlowNeighbors) {
   for (const bool asynchronous : {false, true}) {
     const Settings s = grid(kRing, {"world.workers=4", fmt::format("algorithm.asynchronous={}", asynchronous),
                                     "run.iterations=6", "sim.worker_flops=1e3", "sim.spread=0.8"});
-    const DataSource data = data_of(s);
+    const DataSource data = data_of(s, 40);
     TrainContext context(s, data);
     const auto algorithm = make_algorithm(context);
     std::vector<double> flops;  // that a cell could compute in the time of each epoch
@@ -406,7 +406,7 @@ TEST(Lipizzaner, MixturesChangeOnlyOnImprovement) {
   // With identical generators, all mixtures produce the same samples, so no child is strictly better.
   const Settings s = grid(kRing, {"world.workers=9", "generator.learning_rate=0", "gan.shared_init=true",
                                   "algorithm.mixture_sigma=0.5", "algorithm.rate_mutation=0"});
-  Trainer trainer(s, data_of(s));
+  Trainer trainer(s, data_of(s, 45));
   trainer.fit();
   for (const GeneratorMixture& mixture : trainer.algorithm().mixtures())
     for (double w : mixture.weights) EXPECT_DOUBLE_EQ(w, 0.2);

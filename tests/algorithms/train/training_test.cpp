@@ -462,7 +462,7 @@ TEST(Plan, ExtrapolatesLongRuns) {
   EXPECT_EQ(crowd["traffic"]["total"]["discriminators"]["messages"], 6000 * 50000);
   const Settings s = settings_of(kStrokes, {"run.iterations=999999999", "algorithm.batch_size=1048576"});
   DataShape many = shape_of(data_of(s));
-  many.count = int64_t{1} << 24, many.labels.clear();
+  many.count = int64_t{3} << 20, many.labels.clear();
   expect_refused({{"many bytes", [&] { plan(s, many); }, "would overflow a 64-bit byte counter", ErrorCode::kUsage}});
 }
 
