@@ -131,6 +131,7 @@ TEST(Autograd, EqualsPyTorch) {
   once("grad(g(x) * y, x).flatten(1).norm(dim=1)", grad(g(x) * y, x).norm(kPerSample), "g");  // StyleGAN2's path length
 
   std::ofstream(folder / "rows.json") << rows;
+  unsetenv("LD_PRELOAD");  // Python would leak under the sanitizers.
   const int status = std::system(
       fmt::format("'{}/tests/engine/autograd/autograd_check.py' '{}'", source_folder(), folder / "").c_str());
   if (WEXITSTATUS(status) == 77) GTEST_SKIP() << "no PyTorch here";
