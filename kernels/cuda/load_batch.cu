@@ -106,7 +106,7 @@ void stream_batches(Context& context, const ops::LoadBatch& op, const MappedData
 
 void launch(Context& context, const ops::LoadBatch& op) {
   if (op.replicas == 0 || op.batch == 0) return;
-  const MappedDataset* dataset = context.datasets().find(op.points ? static_cast<const void*>(op.points) : op.images);
+  const MappedDataset* dataset = context.datasets().find(op);
   if (dataset && !dataset->resident) return stream_batches(context, op, *dataset);
   load(context, dataset ? reading(op, dataset->resident) : op);
 }

@@ -333,10 +333,12 @@ TEST_F(MemoryTest, AGpuHoldsOnlyItsShardsAndStreamsThemWithoutRoom) {
     const auto batch_on = [&](const std::shared_ptr<Device>& device) {
       const size_t before = device->memory_bytes();
       const Shards shards(device, data, partition, counts);
-      held = device->memory_bytes() - before;
+      // Temporary memory before the first batch, as of the self-check, does not cost the data their place.
+      device->release(device->allocate((free - 10) * kMiB));
       const TensorBuffer x(device, 1, 3, shards.shape());
       const LabelBuffer y(device, 1, 3);
       shards.sample({.seed = 1}, 1, {x, y});
+      held = device->memory_bytes() - before;
       return std::pair(x.host(), y.host());
     };
     const auto on_cpu = batch_on(open_device("cpu"));

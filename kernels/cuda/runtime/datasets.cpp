@@ -34,14 +34,13 @@ Datasets::Datasets(CachingAllocator& memory, std::string device) : memory_(memor
   memory.before_growth = [this](size_t bytes) { make_room(bytes); };
 }
 
-const MappedDataset* Datasets::add(MappedDataset dataset, cudaStream_t stream) {
+void Datasets::place(MappedDataset& dataset, cudaStream_t stream) {
   if (const size_t bytes = dataset.bytes(); has_room(bytes + workspace::headroom(bytes))) {
     dataset.resident = memory_.allocate(bytes);
     upload_async(dataset.resident, dataset.host.get(), bytes, stream);
   } else {
     start_streaming(dataset);
   }
-  return &datasets_.emplace_back(std::move(dataset));
 }
 
 void Datasets::remove(const MappedDataset* dataset) noexcept {
@@ -50,7 +49,8 @@ void Datasets::remove(const MappedDataset* dataset) noexcept {
   ++removals_;
 }
 
-const MappedDataset* Datasets::find(const void* address) const {
+MappedDataset* Datasets::find(const ops::LoadBatch& op) {
+  const void* address = op.points ? static_cast<const void*>(op.points) : op.images;
   const auto found = std::ranges::find_if(datasets_, [&](const MappedDataset& dataset) { return &dataset == address; });
   return found == datasets_.end() ? nullptr : &*found;
 }

@@ -8,6 +8,7 @@
 #include <string>
 
 #include "kernels/cuda/runtime/memory.h"
+#include "kernels/ops.h"
 
 namespace agon::cuda {
 
@@ -16,7 +17,7 @@ struct MappedDataset {
   std::shared_ptr<const void> host;  ///< [count, sample_bytes], pageable
   int64_t count;
   size_t sample_bytes;
-  void* resident = nullptr;  ///< the copy in device memory; null if the dataset is streamed
+  void* resident = nullptr;  ///< the copy in device memory; null before the first batch, and if it is streamed
 
   // The pinned staging buffer of a streamed dataset.
   int64_t capacity = 0;  ///< samples
@@ -26,6 +27,8 @@ struct MappedDataset {
 
   /// Returns the size of all samples.
   size_t bytes() const { return count * sample_bytes; }
+  /// Returns true once the dataset is resident or streamed.
+  bool is_placed() const { return resident || pinned; }
 };
 
 /// Keeps datasets in device memory until an allocation needs their room.
@@ -36,12 +39,14 @@ class Datasets {
   Datasets(const Datasets&) = delete;
   Datasets& operator=(const Datasets&) = delete;
 
+  /// Registers a dataset. It takes no room before place(), so temporary allocations until then cannot evict it.
+  const MappedDataset* add(MappedDataset dataset) { return &datasets_.emplace_back(std::move(dataset)); }
   /// Uploads a dataset if there is room. Throws Error(kRun) if there is none, and no pinned memory either.
-  const MappedDataset* add(MappedDataset dataset, cudaStream_t stream);
+  void place(MappedDataset& dataset, cudaStream_t stream);
   /// Frees a dataset, which no queued work may use.
   void remove(const MappedDataset* dataset) noexcept;
-  /// Returns the dataset at `address`, or null if that is ordinary device memory.
-  const MappedDataset* find(const void* address) const;
+  /// Returns the dataset that `op` reads, or null if it reads ordinary device memory.
+  MappedDataset* find(const ops::LoadBatch& op);
   /// Returns how many datasets were removed. Each time invalidates the addresses in captured graphs.
   int removals() const { return removals_; }
 

@@ -73,10 +73,8 @@ class CudaDevice final : public Device {
 
   std::shared_ptr<const void> map_dataset(std::shared_ptr<const void> samples, int64_t count,
                                           size_t sample_bytes) override {
-    flush();
     if (count * sample_bytes == 0) return nullptr;
-    return {context_.datasets().add({std::move(samples), count, sample_bytes}, context_.stream()),
-            [this](const MappedDataset* dataset) {
+    return {context_.datasets().add({std::move(samples), count, sample_bytes}), [this](const MappedDataset* dataset) {
               release(nullptr);                                // submits the operations that still read it
               (void)cudaStreamSynchronize(context_.stream());  // Its errors are sticky.
               context_.datasets().remove(dataset);
@@ -131,7 +129,15 @@ class CudaDevice final : public Device {
              name_);
     if constexpr (requires { op.precision; })
       if (op.precision == Precision::kBf16) op.precision = instead_of_bf16();
+    if constexpr (std::is_same_v<Op, ops::LoadBatch>) place_dataset(op);
     queue_.emplace_back(std::move(op));
+  }
+
+  void place_dataset(const ops::LoadBatch& op) {
+    MappedDataset* dataset = context_.datasets().find(op);
+    if (!dataset || dataset->is_placed()) return;
+    flush();
+    context_.datasets().place(*dataset, context_.stream());
   }
 
   /// Keeps the host at most a few lists ahead of the GPU, so that a request to stop takes effect promptly.
