@@ -10,6 +10,7 @@
 #include "engine/comm/threads.h"
 #include "engine/nn/graph/model_hub.h"
 #include "kernels/runtime/counting_device.h"
+#include "kernels/runtime/forwarding_device.h"
 #include "tests/kernels/cuda_emulation/control.h"
 #include "tests/support/training.h"
 
@@ -166,35 +167,21 @@ TEST_P(Utilization, NoGraphIsLarge) {
 
 /// Launches each operation alone, and notes those that leave more than half of the multiprocessors idle although each
 /// of their blocks has about 20 microseconds of work.
-struct GridChecker final : Device {
-  explicit GridChecker(Control& control) : control(control) {}
-  std::string name() const override { return gpu->name(); }
-  std::string description() const override { return gpu->description(); }
-  DeviceProperties properties() const override { return gpu->properties(); }
-  void* allocate(size_t bytes) override { return gpu->allocate(bytes); }
-  void release(void* memory) noexcept override { gpu->release(memory); }
-  std::shared_ptr<const void> map_dataset(std::shared_ptr<const void> samples, int64_t count, size_t bytes) override {
-    return gpu->map_dataset(std::move(samples), count, bytes);
+struct GridChecker final : ForwardingDevice<GridChecker> {
+  explicit GridChecker(Control& control) : ForwardingDevice(open_device("cuda-emulated")), control(control) {}
+
+  template <class Op>
+  void intercept(const char* name, const Op& op) {
+    check(name, cost(op), [&] { inner().run(op); });
   }
-  void upload(void* to, const void* from, size_t bytes) override { gpu->upload(to, from, bytes); }
-  void download(void* to, const void* from, size_t bytes) override { gpu->download(to, from, bytes); }
-  void copy(void* to, const void* from, size_t bytes) override { gpu->copy(to, from, bytes); }
-  void flush() override { gpu->flush(); }
-  void synchronize() override { gpu->synchronize(); }
-#define AGON_CHECK(Operation)                                         \
-  void run(const ops::Operation& operation) override {                \
-    check(#Operation, cost(operation), [&] { gpu->run(operation); }); \
-  }
-  AGON_OPERATIONS(AGON_CHECK)
-#undef AGON_CHECK
 
   void check(const char* name, const Cost& work, const std::function<void()>& run) {
     constexpr double kBytesPerBlock = 512e3, kFlopsPerBlock = 4e6;
-    gpu->flush();
+    flush();
     control.fewest_blocks = INT64_MAX;
     control.most_blocks = 0;
     run();
-    gpu->flush();
+    flush();
     // Each kernel of an operation is charged with all of its work, except those for a table of weights, biases or
     // gates.
     const bool has_helper = std::set<std::string>{"Resize", "DenseStep", "SqueezeExcitation"}.contains(name);
@@ -207,7 +194,6 @@ struct GridChecker final : Device {
   }
 
   Control& control;
-  const std::shared_ptr<Device> gpu = open_device("cuda-emulated");
   int64_t operations = 0;
   std::set<std::string> idle;
 };

@@ -6,6 +6,7 @@
 #include <utility>
 
 #include "kernels/common/input_checks.h"
+#include "kernels/runtime/forwarding_device.h"
 #include "tools/bench/bench.h"
 
 namespace agon::bench {
@@ -80,36 +81,21 @@ struct RecordedOp {
 };
 
 /// Wraps a device and records its operations.
-class Recorder final : public Device {
+class Recorder final : public ForwardingDevice<Recorder> {
  public:
-  explicit Recorder(std::shared_ptr<Device> device) : device_(std::move(device)) {}
+  using ForwardingDevice::ForwardingDevice;
   std::vector<RecordedOp> take() { return std::exchange(list_, {}); }
 
-  std::string name() const override { return device_->name(); }
-  std::string description() const override { return device_->description(); }
-  DeviceProperties properties() const override { return device_->properties(); }
   void annotate(std::string_view layer) override { layer_ = layer; }
-  void* allocate(size_t bytes) override { return device_->allocate(bytes); }
-  void release(void* memory) noexcept override { device_->release(memory); }
-  std::shared_ptr<const void> map_dataset(std::shared_ptr<const void> samples, int64_t count, size_t bytes) override {
-    return device_->map_dataset(std::move(samples), count, bytes);
-  }
-  void upload(void* to, const void* from, size_t bytes) override { device_->upload(to, from, bytes); }
-  void download(void* to, const void* from, size_t bytes) override { device_->download(to, from, bytes); }
-  bool reads_host_memory() const override { return device_->reads_host_memory(); }
-  void flush() override { device_->flush(); }
-  void synchronize() override { device_->synchronize(); }
   void copy(void* to, const void* from, size_t bytes) override {
     record({fmt::format("Copy {}", bytes),
-            [=, this] { device_->copy(to, from, bytes); },
+            [=, this] { inner().copy(to, from, bytes); },
             {.bytes = 2. * static_cast<double>(bytes)}});
   }
-#define AGON_RECORD(Name)                                                                            \
-  void run(const ops::Name& op) override {                                                           \
-    record({describe_op(#Name, op), [op, this] { device_->run(op); }, work_of(op), product_of(op)}); \
+  template <class Op>
+  void intercept(const char* name, const Op& op) {
+    record({describe_op(name, op), [op, this] { inner().run(op); }, work_of(op), product_of(op)});
   }
-  AGON_OPERATIONS(AGON_RECORD)
-#undef AGON_RECORD
 
  private:
   template <class Op>
@@ -126,11 +112,10 @@ class Recorder final : public Device {
   void record(RecordedOp recorded) {
     recorded.layer = layer_.empty() ? "outside the layers" : layer_;
     recorded.replay();
-    device_->flush();
+    flush();
     list_.push_back(std::move(recorded));
   }
 
-  std::shared_ptr<Device> device_;
   std::string layer_;
   std::vector<RecordedOp> list_;
 };
