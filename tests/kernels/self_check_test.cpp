@@ -9,6 +9,7 @@
 #include "engine/engine.h"
 #include "engine/nn/graph/self_check.h"
 #include "kernels/cuda/runtime/algo_check.h"
+#include "kernels/runtime/forwarding_device.h"
 #include "tests/kernels/cuda_emulation/control.h"
 #include "tools/examples/own_kernel/sine.h"
 
@@ -202,6 +203,7 @@ struct FaultySine : SineKernel {
     if (fault == kMissingFromReplays && status == cudaStreamCaptureStatusActive) return cudaSuccess;
     if (fault == kDefaultStream || fault == kUncheckedDefaultStream) config.stream = nullptr;
     const cudaError_t error = cudaLaunchKernelEx(&config, sine, SineKernel(*this));
+    (void)cudaGetLastError();  // A user's program has a CUDA runtime of its own, so agon cannot see its last error.
     return fault == kUncheckedDefaultStream || fault == kUncheckedLaunch ? cudaSuccess : error;
   }
   bool operator==(const FaultySine&) const = default;
@@ -251,40 +253,32 @@ TEST(OwnKernel, IsRightOnTheDefaultStream) {
 TEST(OwnKernel, FaultsAreErrors) {
   EXPECT_CONTAINS(outcome_with(kMissingFromReplays), "in a graph's replay of the output of siren.layers[1]");
   EXPECT_CONTAINS(outcome_with(kOneReplica), "from the CPU in the output of siren.layers[1] \"sine\", replica 1");
-  EXPECT_CONTAINS(outcome_with(kUncheckedLaunch), "launching a custom kernel: cudaErrorInvalidConfiguration");
+  EXPECT_CONTAINS(outcome_with(kUncheckedLaunch), "from the CPU in the output of siren.layers[1] \"sine\", replica 0");
 }
 
 /// Drops all operations of one type.
 template <class Dropped>
-struct Without final : Device {
-  std::string name() const override { return gpu->name(); }
-  std::string description() const override { return gpu->description(); }
-  DeviceProperties properties() const override { return gpu->properties(); }
-  void* allocate(size_t bytes) override { return gpu->allocate(bytes); }
-  void release(void* memory) noexcept override { gpu->release(memory); }
-  void upload(void* to, const void* from, size_t bytes) override { gpu->upload(to, from, bytes); }
-  void download(void* to, const void* from, size_t bytes) override { gpu->download(to, from, bytes); }
-  void copy(void* to, const void* from, size_t bytes) override { gpu->copy(to, from, bytes); }
-  void flush() override { gpu->flush(); }
-  void synchronize() override { gpu->synchronize(); }
-#define AGON_FORWARD(Operation)                                        \
-  void run(const ops::Operation& operation) override {                 \
-    if (!std::is_same_v<ops::Operation, Dropped>) gpu->run(operation); \
-  }
-  AGON_OPERATIONS(AGON_FORWARD)
-#undef AGON_FORWARD
+struct Without final : ForwardingDevice<Without<Dropped>> {
+  Without() : Without::ForwardingDevice(open_device("cuda-emulated")) {}
 
-  const std::shared_ptr<Device> gpu = open_device("cuda-emulated");
+  template <class Op>
+  void intercept(const char* /*name*/, const Op& op) {
+    if (!std::is_same_v<Op, Dropped>) this->inner().run(op);
+  }
 };
 
-template <class Dropped>
-std::string self_check_without(const std::string& layers, OptimizerKind kind) try {
+std::string error_of_self_check(const BatchedModel& model) try {
   setenv("AGON_CUDA_ALGO", "tiles", 1);
-  self_check(BatchedModel(std::make_shared<Without<Dropped>>(), sequential("G", {4, 4, 4}, {layers}),
-                          {.optimizer = {.kind = kind}}));
+  self_check(model);
   return "";
 } catch (const Error& error) {
   return error.what();
+}
+
+template <class Dropped>
+std::string self_check_without(const std::string& layers, OptimizerKind kind) {
+  return error_of_self_check(BatchedModel(std::make_shared<Without<Dropped>>(), sequential("G", {4, 4, 4}, {layers}),
+                                          {.optimizer = {.kind = kind}}));
 }
 
 TEST(SelfCheck, NoticesAMissingStepOfTheOptimizer) {
@@ -295,6 +289,17 @@ TEST(SelfCheck, NoticesAMissingStepOfTheOptimizer) {
     EXPECT_CONTAINS(self_check_without<ops::DenseStep>(dense, kind), "the optimizer's step of G.layers[1]");
     EXPECT_CONTAINS(self_check_without<ops::Step>(conv, kind), "the optimizer's step of G.layers[0]");
   }
+}
+
+TEST(SelfCheck, SaysHowToTrainIfItHasNoRoom) {
+  const BatchedModel model(open_device("cuda-emulated"), sequential("G", {512}, {"linear 512"}), {});
+  control().used_by_others = control().memory - 1;
+  EXPECT_CONTAINS(error_of_self_check(model), "self-check failed: out of memory");
+  EXPECT_CONTAINS(error_of_self_check(model), "AGON_SELF_CHECK=0");
+  setenv("AGON_SELF_CHECK", "0", 1);
+  EXPECT_EQ(error_of_self_check(model), "");
+  unsetenv("AGON_SELF_CHECK");
+  control() = {};
 }
 
 }  // namespace

@@ -144,9 +144,9 @@ void compare(std::span<const float> found, std::span<const float> expected, cons
   }
   if (std::isfinite(size) && !(error <= kTolerance * kTolerance * size))  // A layer need not be defined on noise.
     fail(ErrorCode::kRun,
-         "self-check failed: {} differs from {} in {} by {:.3g}%, expected at most {:g}%. A kernel of your own must "
-         "compute every replica, on the stream that it is given. Otherwise try {}, another GPU or driver, or --device "
-         "cpu, and please report this with the output of `agon info`. AGON_SELF_CHECK=0 trains all the same",
+         "{} differs from {} in {} by {:.3g}%, expected at most {:g}%. A kernel of your own must compute every "
+         "replica, on the stream that it is given, and return the error of its launch. Otherwise try {}, another GPU "
+         "or driver, or --device cpu, and please report this with the output of `agon info`",
          gpu.name(), reference, name, 100 * std::sqrt(error / size), 100 * kTolerance, advice);
 }
 
@@ -202,11 +202,14 @@ void compare_with_replay(TrialStep& tested, const std::vector<std::string>& name
 
 }  // namespace
 
-void self_check(const BatchedModel& model) {
+void self_check(const BatchedModel& model) try {
   if (!model.device().properties().is_gpu() || model.capacity() == 0 || !is_self_check_enabled()) return;
   TrialStep tested(model.shared_device(), model, model.intra_op());
   const std::vector<std::string> names = compare_with_cpu(tested);
   if (env_var("AGON_CUDA_GRAPHS") != "0") compare_with_replay(tested, names);
+} catch (const Error& error) {
+  if (error.code() != ErrorCode::kRun) throw;
+  fail(ErrorCode::kRun, "self-check failed: {}. AGON_SELF_CHECK=0 trains all the same", error.what());
 }
 
 }  // namespace agon

@@ -60,10 +60,7 @@ uint32_t* Context::counters(int64_t count) {
 }
 
 void launch(Context& context, const ops::Custom& op) {
-  constexpr const char* kAction = "launching a custom kernel";
-  (void)cudaGetLastError();  // of a failed capture, for example
-  check(static_cast<cudaError_t>(op.cuda(op.kernel.get(), op.replicas, context.stream())), kAction);
-  check(cudaGetLastError(), kAction);  // of a launch with <<<...>>> that the function has not checked
+  check(static_cast<cudaError_t>(op.cuda(op.kernel.get(), op.replicas, context.stream())), "launching a custom kernel");
 }
 
 }  // namespace agon::cuda
