@@ -19,8 +19,7 @@ from export_check import F, nn, np, read, torch  # noqa: E402
 BUILD = Path(sys.argv.pop(1)).resolve()
 DATA = Path(tempfile.mkdtemp())
 EXTRACTOR = BUILD / "source/algorithms/metrics/mnist.safetensors"
-MPI = {"OMPI_ALLOW_RUN_AS_ROOT": "1", "OMPI_ALLOW_RUN_AS_ROOT_CONFIRM": "1", "OMPI_MCA_rmaps_base_oversubscribe": "1",
-       "OMPI_MCA_mpi_yield_when_idle": "1", "PRTE_MCA_rmaps_default_mapping_policy": ":oversubscribe"}
+MPI = {"OMPI_ALLOW_RUN_AS_ROOT": "1", "OMPI_ALLOW_RUN_AS_ROOT_CONFIRM": "1", "OMPI_MCA_mpi_yield_when_idle": "1"}
 needs_mpi = unittest.skipUnless(shutil.which("mpirun") and (BUILD / "lib/libagon_mpi.so").exists(), "this build has no MPI")
 STEPS, W = 10, 2  # iterations, and the width of the networks
 torch.set_default_dtype(torch.float64)
@@ -82,7 +81,7 @@ class Program:
     def train(self, device="cpu", iterations=STEPS, ranks=1, folder=None):
         """Returns the bytes of the saved models by name, and sets self.folder and self.output."""
         self.folder = folder or self.new_folder()
-        launcher = ["mpirun", "-n", ranks] if ranks > 1 else []
+        launcher = ["mpirun", "--oversubscribe", "-n", ranks] if ranks > 1 else []
         self.output = self.execute(self.folder, *launcher, BUILD / "bin" / self.name, *self.data, device, iterations, W)
         return {path.stem: path.read_bytes() for path in self.folder.glob("*.safetensors")}
 
@@ -190,7 +189,7 @@ class OwnLoopTest(Example, unittest.TestCase):
     def test_a_rank_that_ends_early_stops_the_others(self):
         program = ["sh", "-c", 'exec "$0" cpu $((3 - OMPI_COMM_WORLD_RANK))', BUILD / "bin/own_loop"]
         folder = self.new_folder()
-        subprocess.run(["mpirun", "-n", "2", BUILD / "source/tests/support/record-exit", *program], cwd=folder, env={**os.environ, **MPI},
+        subprocess.run(["mpirun", "--oversubscribe", "-n", "2", BUILD / "source/tests/support/record-exit", *program], cwd=folder, env={**os.environ, **MPI},
                        capture_output=True, timeout=120)
         self.assertEqual((folder / "exit-codes").read_text().split()[0], "2")  # Then mpirun kills the other.
         self.assertIn("rank 0 is at scatter() of [128, 2 features] in iteration 3, but rank 1 is at save()", (folder / "errors").read_text())

@@ -16,17 +16,15 @@ class Processes : public Cli {
     if (!needs_mpi()) return;
     if (!fs::exists(build_folder() + "/lib/libagon_mpi.so")) GTEST_SKIP() << "this build has no MPI plugin";
     if (std::system("command -v mpirun >/dev/null") != 0) GTEST_SKIP() << "there is no mpirun here";
-    for (const char* name :
-         {"OMPI_ALLOW_RUN_AS_ROOT", "OMPI_ALLOW_RUN_AS_ROOT_CONFIRM", "OMPI_MCA_rmaps_base_oversubscribe",
-          "OMPI_MCA_orte_execute_quiet", "OMPI_MCA_mpi_yield_when_idle"})
+    for (const char* name : {"OMPI_ALLOW_RUN_AS_ROOT", "OMPI_ALLOW_RUN_AS_ROOT_CONFIRM", "OMPI_MCA_orte_execute_quiet",
+                             "OMPI_MCA_mpi_yield_when_idle"})
       setenv(name, "1", 1);
-    setenv("PRTE_MCA_rmaps_default_mapping_policy", ":oversubscribe", 1);
   }
   virtual bool needs_mpi() const { return true; }
   /// Runs `agon ARGUMENTS` directly, or in several processes over MPI or gRPC with a time limit.
   Outcome agon(int processes, const std::string& arguments, const std::string& over = "mpi") {
     const std::string program = "'" + build_folder() + "/bin/agon' ", many = std::to_string(processes);
-    const std::string by = over == "mpi" ? "mpirun --bind-to none -n " + many + " " + program
+    const std::string by = over == "mpi" ? "mpirun --oversubscribe --bind-to none -n " + many + " " + program
                                          : program + "launch --over grpc --ranks " + many + " -- ";
     return run(processes == 1 ? program + arguments : "timeout -s KILL 120 " + by + arguments);
   }
@@ -742,10 +740,10 @@ TEST_F(Processes, LogBadInputOnce) {
                 "gan.loss=wasserstein --iterations 60 --set run.log_every=5",
                 4, "NaN or infinite"}}) {
     SCOPED_TRACE(row.command);
-    run(
-        fmt::format("timeout -s KILL 120 mpirun --bind-to none -n {0} '{1}/source/tests/support/record-exit' "
-                    "'{1}/bin/agon' {2} --quiet --out bad",
-                    row.processes, build_folder(), row.command));
+    run(fmt::format(
+        "timeout -s KILL 120 mpirun --oversubscribe --bind-to none -n {0} '{1}/source/tests/support/record-exit' "
+        "'{1}/bin/agon' {2} --quiet --out bad",
+        row.processes, build_folder(), row.command));
     const std::string errors = contents(folder_ / "errors");
     EXPECT_EQ(std::atoi(contents(folder_ / "exit-codes").c_str()), row.code) << errors;
     EXPECT_NE(errors.find(row.message), std::string::npos) << errors;

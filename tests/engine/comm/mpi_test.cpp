@@ -88,9 +88,8 @@ TEST_F(Mpi, AbandonedTransfersLeaveReusedMemoryAlone) {
   // Without single-copy transfers, a message needs both ranks to advance, as it does between machines.
   const Outcome outcome =
       run("AGON_TEST_MPI_RANK=1 OMPI_ALLOW_RUN_AS_ROOT=1 OMPI_ALLOW_RUN_AS_ROOT_CONFIRM=1 "
-          "OMPI_MCA_rmaps_base_oversubscribe=1 PRTE_MCA_rmaps_default_mapping_policy=:oversubscribe "
           "OMPI_MCA_btl_vader_single_copy_mechanism=none OMPI_MCA_smsc=^cma,knem,xpmem "
-          "timeout -s KILL 120 mpirun --bind-to none -n 2 '" +
+          "timeout -s KILL 120 mpirun --oversubscribe --bind-to none -n 2 '" +
           fs::read_symlink("/proc/self/exe").string() + "'");
   for (const char* rank : {"rank-0", "rank-1"})
     EXPECT_EQ(contents(folder_ / rank), "passed") << outcome.out << outcome.err;

@@ -49,8 +49,6 @@ Environment mpirun_environment(int ranks) {
   Environment list;
   if (geteuid() == 0)  // common in containers
     list = {{"OMPI_ALLOW_RUN_AS_ROOT", "1"}, {"OMPI_ALLOW_RUN_AS_ROOT_CONFIRM", "1"}};
-  list.emplace_back("OMPI_MCA_rmaps_base_oversubscribe", "1");
-  list.emplace_back("PRTE_MCA_rmaps_default_mapping_policy", ":oversubscribe");  // the same for Open MPI 5
   list.emplace_back("OMPI_MCA_orte_execute_quiet", "1");
   if (ranks > available_cores()) {  // oversubscribed: idle ranks must yield their core
     list.emplace_back("OMPI_MCA_mpi_yield_when_idle", "1");
@@ -249,7 +247,7 @@ void launch(const LaunchArguments& arguments) {
            "with --over grpc",
            missing);
     const std::string ranks = std::to_string(arguments.ranks);
-    std::vector<std::string> mpirun = {"mpirun", "--bind-to", "none", "-n", ranks};
+    std::vector<std::string> mpirun = {"mpirun", "--oversubscribe", "--bind-to", "none", "-n", ranks};
     variables = {mpirun_environment(arguments.ranks)};
     for (auto& [name, value] : variables.front())  // the user's values take precedence
       if (const char* set = std::getenv(name.c_str())) value = set;
