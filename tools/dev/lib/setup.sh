@@ -132,16 +132,23 @@ install_packages() {
   rm -f "$log"
 }
 
-# unpack_package PACKAGE FOLDER: unpacks a package of data into a new folder, which needs no root. Fails without apt.
-unpack_package() (
+# unpack_packages FOLDER ARCHITECTURE PACKAGE...: unpacks packages and their dependencies into a new folder. apt gets a
+# state of its own, so this needs no root, and the system stays as it is. Fails without apt.
+unpack_packages() (
   command -v apt-get >/dev/null || return
-  echo "setup: unpacking $1 into $2"
-  mkdir -p "$(dirname "$2")" && stage=$(mktemp -d "$2.XXXXXX") && cd "$stage" || return
+  echo "setup: unpacking ${*:3} into $1"
+  mkdir -p "$(dirname "$1")" && stage=$(mktemp -d "$1.XXXXXX") && cd "$stage" || return
   trap 'rm -rf "$stage"' EXIT
-  mkdir -p lists/partial
-  local apt=(apt-get -qq -o "Dir::State::Lists=$stage/lists" -o "Dir::Cache=$stage")  # the system's lists may be outdated
+  mkdir -p {lists,archives}/partial files/usr/lib && ln -s usr/lib files/lib && touch status || return
+  local file apt=(apt-get -qq -o "APT::Architecture=$2" -o "APT::Architectures=$2" -o "APT::Sandbox::User=$(id -un)"
+    -o "Dir::State=$stage" -o "Dir::State::status=$stage/status" -o "Dir::Cache=$stage")
   "${apt[@]}" update >/dev/null 2>&1
-  "${apt[@]}" download "$1" && dpkg-deb --extract ./*.deb files && mv files "$2"
+  "${apt[@]}" install --download-only --no-install-recommends "${@:3}" || return
+  for file in archives/*.deb; do
+    dpkg-deb --fsys-tarfile "$file" | tar -x --keep-directory-symlink -C files || return
+  done
+  find files -lname '/*' | while read -r file; do ln -sfn "$1$(readlink "$file")" "$file"; done
+  mv files "$1"
 )
 
 # create_conda_environment FILE PREFIX: creates an environment with the first client that is installed, or else with
