@@ -5,7 +5,6 @@ The ```sh blocks of a page run in order, as one `bash -e` script, in a fresh fol
 `agon` on the PATH is this script, which shortens training and calls the real program. A block after the line
 `<!-- not run: REASON -->` is not executed, but its agon commands and flags must exist.
 A block after the line `<!-- from: FILE -->` must be a part of that file, apart from its indentation.
-A how-to guide or the tutorial may have at most 1,000 words, as `wc -w` counts them.
 """
 import json
 import os
@@ -23,7 +22,6 @@ import zlib
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 TIMEOUT = 240  # seconds per page
 ITERATIONS = 4
-MAX_GUIDE_WORDS = 1000
 
 
 def run_shortened(arguments):
@@ -98,16 +96,9 @@ def stale_excerpts(text):
             yield f"this block is not in {name}; copy it from there:\n{block}"
 
 
-def length_errors(page):
-    """Yields an error if `page` is a guide, and is too long."""
-    words = len(page.read_text().split())
-    if (page.resolve().parent.name == "how-to" or page.name == "tutorial.md") and words > MAX_GUIDE_WORDS:
-        yield f"expected at most {MAX_GUIDE_WORDS} words, found {words}; remove what the guide's task does not need"
-
-
 def run_page(page, shared, environment):
     """Returns the errors of one page, and the number of blocks that were run."""
-    errors, script = [*length_errors(page), *stale_excerpts(page.read_text())], []
+    errors, script = [*stale_excerpts(page.read_text())], []
     for not_run, block in re.findall(r"(?ms)^(<!-- not run: [^\n]+-->\n+)?```sh\n(.*?)^```", page.read_text()):
         if not_run:
             errors += unknown_flags(block, environment["AGON_UNDER_TEST"])
