@@ -292,7 +292,7 @@ TEST(SelfCheck, NoticesAMissingStepOfTheOptimizer) {
 }
 
 TEST(SelfCheck, SaysHowToTrainIfItHasNoRoom) {
-  const BatchedModel model(open_device("cuda-emulated"), sequential("G", {512}, {"linear 512"}), {});
+  const BatchedModel model(open_device("cuda-emulated"), sequential("G", {1, 1, 512}, {"linear 512"}), {});
   control().used_by_others = control().memory - 1;
   EXPECT_CONTAINS(error_of_self_check(model), "self-check failed: out of memory");
   EXPECT_CONTAINS(error_of_self_check(model), "AGON_SELF_CHECK=0");
