@@ -72,7 +72,7 @@ def pydicom_frames(path):
     pixels, colors = data.pixel_array, data.PhotometricInterpretation
     if colors == "PALETTE COLOR":
         pixels = apply_color_lut(pixels, data) >> 8
-    elif colors.startswith("YBR_FULL"):
+    elif colors.startswith("YBR_FULL") and pydicom.__version__.startswith("2."):  # Later versions give RGB.
         pixels = convert_color_space(pixels, colors, "RGB")
     else:
         pixels = pixels * 255 if data.BitsAllocated == 1 else apply_modality_lut(pixels, data)
@@ -279,7 +279,8 @@ class ImageFormats(unittest.TestCase):
     @needs("tiff", "webp")
     def test_further_frames_are_read_or_reported(self):
         first, second = random_image("RGB"), random_image("RGB")
-        files = [pillow_file(first, form, save_all=True, append_images=[second]) for form in ("TIFF", "WEBP", "PNG", "MPO")]
+        # Pillow 12 leaves one format's options in an appended image, so each gets a copy.
+        files = [pillow_file(first, form, save_all=True, append_images=[second.copy()]) for form in ("TIFF", "WEBP", "PNG", "MPO")]
         files.append(pillow_file(first, "TIFF", save_all=True, append_images=[second.resize((4, 4)), second]))
         self.assert_equal_to_reference(files)
         results = decode([self.put(file) for file in files])
