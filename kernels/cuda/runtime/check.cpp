@@ -44,10 +44,6 @@ void check(cudaError_t error, const char* action) {
     fail(ErrorCode::kUsage, "{}", cudaGetErrorString(error));  // open() adds what to do
   if (error == cudaErrorStreamCaptureImplicit)
     fail(ErrorCode::kRun, "the default stream was used while {}; launch on the stream that cuda() is given", action);
-  if (error == cudaErrorStreamCaptureInvalidated)
-    fail(ErrorCode::kRun,
-         "an earlier call has broken it; a kernel of your own must use the stream that cuda() is given, and return its "
-         "error. If you have none, please report it");
   if (is_device_lost(error))
     fail(ErrorCode::kRun, "the GPU was lost while {}: {} ({}); continue with --resume", action,
          cudaGetErrorString(error), cudaGetErrorName(error));
