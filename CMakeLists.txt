@@ -40,7 +40,7 @@ list(REMOVE_DUPLICATES CMAKE_INSTALL_RPATH)
 add_compile_options("$<$<COMPILE_LANGUAGE:CXX>:-Wall;-Wextra;-Wno-missing-field-initializers;-Wno-psabi>")
 add_compile_options($<$<COMPILE_LANG_AND_ID:CXX,GNU>:-Wno-subobject-linkage>)  # a source in a unity build looks like a header
 if(CMAKE_CXX_COMPILER_ID STREQUAL Clang)  # It does not know GCC's pragmas, and warns about harmless generic code.
-  add_compile_options("$<$<COMPILE_LANGUAGE:CXX>:-Wno-unknown-pragmas;-Wno-unknown-warning-option;-Wno-unused-lambda-capture;-Wno-missing-braces>")
+  add_compile_options("$<$<COMPILE_LANGUAGE:CXX>:-Wno-unknown-pragmas;-Wno-pass-failed;-Wno-unknown-warning-option;-Wno-unused-lambda-capture;-Wno-missing-braces>")
 endif()
 if(CMAKE_CXX_COMPILER_ID STREQUAL GNU AND CMAKE_CXX_COMPILER_VERSION VERSION_GREATER_EQUAL 13)
   add_compile_options($<$<COMPILE_LANGUAGE:CXX>:-Wno-dangling-reference>)  # it flags every lookup by a temporary name
