@@ -152,7 +152,7 @@ unpack_packages() (
 )
 
 # create_conda_environment FILE PREFIX: creates an environment with the first client that is installed, or else with
-# py-rattler, the conda project's client on PyPI.
+# py-rattler, the conda project's client on PyPI. Python 3.8 and 3.9 get an older version of it.
 create_conda_environment() {
   if command -v micromamba >/dev/null; then
     micromamba create --quiet --yes --prefix "$2" --file "$1"
@@ -160,7 +160,7 @@ create_conda_environment() {
     conda env create --quiet --prefix "$2" --file "$1"
   else
     python3 -m pip --version >/dev/null 2>&1 || install_packages pip
-    python3 -m pip install --quiet --disable-pip-version-check --upgrade --target "$2-client" py-rattler==0.30.0 pyyaml==6.0.5 &&
+    python3 -m pip install --quiet --disable-pip-version-check --upgrade --target "$2-client" 'py-rattler<=0.30.0' 'pyyaml<=6.0.5' &&
       PYTHONPATH=$2-client python3 "$(dirname "${BASH_SOURCE[0]}")/create-environment.py" "$1" "$2"
   fi
 }
@@ -197,8 +197,8 @@ activate_conda() {
     echo "setup: installing environment.yml from conda-forge into $prefix; this downloads 2 GB"
     rm -rf "$prefix"
     create_conda_environment environment.yml "$prefix" || {
-      echo "setup: could not create the environment; it needs the network, and micromamba, conda or pip on the PATH." \
-        "Miniforge provides conda without root" >&2
+      echo "setup: could not create the environment; it needs the network, and micromamba, conda, or python3 (3.8 or" \
+        "newer) with pip. Miniforge provides conda without root" >&2
       return 1
     }
     echo "$specs" >"$prefix/agon-specs"
