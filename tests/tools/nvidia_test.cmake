@@ -56,6 +56,20 @@ expect_host_compiler(none "" "math.h(7): error: rsqrt is incompatible")
 set(ENV{CUDAHOSTCXX} ${root}/bin/g++-14)  # The user's choice is not replaced.
 expect_host_compiler("*g++-13" "" "error: #error -- unsupported GNU version!")
 
+function(expect_nvcc expected)
+  agon_find_nvcc(found)
+  expect("${found}" "${expected}")
+endfunction()
+file(COPY ${root}/bin/nvcc DESTINATION ${root}/newer/bin)
+unset(ENV{CUDACXX})
+unset(ENV{CUDA_PATH})
+set(ENV{CUDA_HOME} ${root}/without-nvcc)
+expect_nvcc(${root}/bin/nvcc)
+set(ENV{CUDA_HOME} ${root}/newer)  # as the message about a refused compiler advises
+expect_nvcc(${root}/newer/bin/nvcc)
+set(ENV{CUDACXX} ${root}/bin/nvcc)
+expect_nvcc(${root}/bin/nvcc)
+
 function(install_cudnn prefix include lib major minor)
   file(WRITE ${prefix}/${include}/cudnn.h "")
   file(WRITE ${prefix}/${include}/fmt.h "")

@@ -1,5 +1,13 @@
-# Functions that choose GPU architectures and nvcc's host compiler, and find NVIDIA's libraries.
+# Functions that choose nvcc, its host compiler and GPU architectures, and find NVIDIA's libraries.
 # Tested by tests/tools/nvidia_test.cmake.
+
+# Sets `result` to the first nvcc out of $CUDACXX, $CUDA_HOME, $CUDA_PATH, the PATH and /usr/local/cuda.
+function(agon_find_nvcc result)
+  set(toolkits $ENV{CUDA_HOME} $ENV{CUDA_PATH})
+  list(TRANSFORM toolkits APPEND /bin)
+  find_program(found_nvcc NAMES $ENV{CUDACXX} nvcc PATHS ${toolkits} ENV PATH /usr/local/cuda/bin NO_DEFAULT_PATH NO_CACHE)
+  set(${result} ${found_nvcc} PARENT_SCOPE)
+endfunction()
 
 # Sets `result` to this machine's compute capabilities, such as 75 for a T4; empty without a GPU or nvidia-smi.
 function(agon_local_gpus result)

@@ -77,7 +77,8 @@ package_offered() { [ -n "$(apt-cache show "$1" 2>/dev/null)" ] || [ -z "$(apt-g
 # Prints the package of the newest GCC that the system's nvcc accepts, if it refuses the default one.
 compiler_for_nvcc() {
   local refusal version
-  refusal=$(PATH=$PATH:${CUDA_HOME:-/usr/local/cuda}/bin "${CUDACXX:-nvcc}" -E -x cu /dev/null 2>&1 >/dev/null) || true
+  refusal=$(PATH=${CUDA_HOME:+$CUDA_HOME/bin:}${CUDA_PATH:+$CUDA_PATH/bin:}$PATH:/usr/local/cuda/bin \
+    "${CUDACXX:-nvcc}" -E -x cu /dev/null 2>&1 >/dev/null) || true
   [[ $refusal =~ "gcc versions later than "([0-9]+) ]] || return 0
   for version in $(seq "${BASH_REMATCH[1]}" -1 11); do
     if package_offered "g++-$version"; then echo "g++-$version"; return; fi
@@ -204,7 +205,7 @@ activate_conda() {
     echo "$specs" >"$prefix/agon-specs"
   fi
   export CONDA_PREFIX=$prefix PATH=$prefix/bin:$PATH
-  unset CUDACXX CUDAHOSTCXX  # they name the system's
+  unset CUDACXX CUDAHOSTCXX CUDA_HOME CUDA_PATH  # they name the system's
   set +u  # the packages' scripts read unset variables
   # shellcheck source=/dev/null
   for script in "$prefix"/etc/conda/activate.d/*.sh; do source "$script" >/dev/null; done
