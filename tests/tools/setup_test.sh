@@ -4,12 +4,13 @@ set -euo pipefail
 sources=$(cd "$(dirname "$0")/../.." && pwd)
 scratch=$(mktemp -d)
 trap 'rm -rf "$scratch"' EXIT
-cd "$scratch"
+mkdir "$scratch/my project"
+cd "$scratch/my project"
 compiler=$(command -v "${CXX:-g++}")
 unset AGON_CONDA CONDA_PREFIX CXX CMAKE_CXX_COMPILER_LAUNCHER
 export XDG_CACHE_HOME=$scratch/cache PATH=$scratch/bin:$PATH CMAKE_BUILD_PARALLEL_LEVEL=2
 
-mkdir bin
+mkdir ../bin
 cp "$sources"/{CMakePresets.json,environment.yml} .
 cat >train <<END
 #!/usr/bin/env bash
@@ -22,12 +23,12 @@ build_preset default
 echo "trained on \$2"
 END
 # The system's compiler has a fault, which that of the imitated conda environment lacks.
-cat >bin/c++ <<END
+cat >../bin/c++ <<END
 #!/bin/sh
 case "\$* \$CMAKE_BUILD_PARALLEL_LEVEL" in *large.cpp*2) echo 'c++: fatal error: Killed signal terminated program cc1plus'; exit 1 ;; esac
 exec '$compiler' -DFAULT "\$@"
 END
-cat >bin/micromamba <<END
+cat >../bin/micromamba <<END
 #!/bin/sh
 prefix=\$5
 mkdir -p "\$prefix/bin" "\$prefix/include" "\$prefix/etc/conda/activate.d"
@@ -35,9 +36,11 @@ touch "\$prefix/include/dnnl.hpp"
 printf '#!/bin/sh\nexec "%s" "\$@"\n' '$compiler' | install /dev/stdin "\$prefix/bin/x86_64-conda-linux-gnu-g++"
 echo "GXX='\$prefix/bin/x86_64-conda-linux-gnu-g++'" >"\$prefix/etc/conda/activate.d/gxx.sh"
 END
-chmod +x train bin/*
+printf '#!/bin/sh\nexec "$@"\n' >../bin/sudo
+chmod +x train ../bin/*
 printf '#ifdef FAULT\nint a = first_fault;\nint b = second_fault;\n#endif\nint main() {}\n' >errors.cpp
 echo 'int main() {}' >large.cpp
+echo 'ptxas fatal   : Unresolved extern function' >ptxas.txt
 
 expect() { grep -qF -- "$1" output || { cat output; echo "expected the output above to have: $1"; exit 1; }; }
 
@@ -46,7 +49,7 @@ fails_with() {
   printf 'cmake_minimum_required(VERSION 3.22)\nproject(tiny CXX)\n%s\n' "$1" >CMakeLists.txt
   if ./train --data 'my images' >/dev/null 2>output; then echo "expected a failure of: $1"; exit 1; fi
   expect "$2"
-  expect "$scratch/build/build.log"
+  expect "$PWD/build/build.log"
   grep -qF -- "$2" build/build.log
 }
 
@@ -58,6 +61,23 @@ follow_advice() {
 fails_with 'find_library(LIBRARY no_such_library REQUIRED)' no_such_library
 fails_with 'add_executable(tiny large.cpp)' Killed
 follow_advice
+export CMAKE_BUILD_PARALLEL_LEVEL=1
+
+# A moved checkout builds, and so does one whose build belongs to another user, after the advice.
+cd .. && mv 'my project' 'moved project' && cd 'moved project'
+./train --data 'my images' >output 2>&1 || true
+expect 'trained on my images'
+if [ "$(id -u)" -eq 0 ]; then
+  chown -R nobody build
+  setpriv --bounding-set=-dac_override ./train --data 'my images' >output 2>&1 || true
+  expect "cannot write to $PWD/build"
+  follow_advice
+  [ -O build ]
+fi
+AGON_CONDA=no ./train --data 'my images' >output 2>&1 || true
+expect 'expected 0 or 1 as AGON_CONDA'
+
+fails_with 'add_custom_target(kernels ALL cat ../ptxas.txt COMMAND seq 5 COMMAND false)' 'Unresolved extern'
 echo 'CMAKE_CUDA_COMPILER:FILEPATH=/removed/nvcc' >>build/CMakeCache.txt  # to be forgotten
 fails_with 'add_executable(tiny errors.cpp)' first_fault
 if grep /removed/nvcc build/CMakeCache.txt; then exit 1; fi

@@ -216,7 +216,11 @@ activate_conda() {
 # Succeeds if the dependencies should come from conda-forge: if AGON_CONDA is 1, or if it is unset and conda is already
 # in use, or the system's packages are too old or cannot be installed.
 needs_conda() {
-  [ -z "${AGON_CONDA:-}" ] || { [ "$AGON_CONDA" != 0 ]; return; }
+  case "${AGON_CONDA:-}" in
+    1) return 0 ;;
+    0) return 1 ;;
+    ?*) echo "setup: expected 0 or 1 as AGON_CONDA, got $AGON_CONDA" >&2; exit 2 ;;
+  esac
   if is_conda_active || is_conda_build; then return 0; fi
   [ ! -e build/build.ninja ] || return 1
   local glibc package
@@ -246,14 +250,15 @@ explain_failed_build() {
   local error
   error=$(awk '/^-- / { next }
                /^CMake Error/ { lines = 4 }
-               !lines && /error:|undefined reference to|ld: cannot/ { lines = 1 }
+               !lines && /error:|(error|fatal) +:|undefined reference to|ld: cannot/ { lines = 1 }
                lines && NF { print; if (--lines == 0) exit }' $build_log)
   printf '\nsetup: the build failed. The first error is:\n\n%s\n\n' "${error:-$(tail -n 3 $build_log)}"
   echo "The whole log is in $PWD/$build_log."
   if grep -q 'No space left on device' $build_log; then
     printf 'A disk is full. Make room here and in %s, and run:\n\n    %s\n' "${TMPDIR:-/tmp}" "${user_command% }"
-  elif grep -qE 'Killed|out of memory|memory exhausted' $build_log && [ "$CMAKE_BUILD_PARALLEL_LEVEL" -gt 1 ]; then
-    printf 'The compiler ran out of memory. Compile one file at a time:\n\n    CMAKE_BUILD_PARALLEL_LEVEL=1 %s\n' "${user_command% }"
+  elif grep -qE 'Killed|out of memory|memory exhausted' $build_log; then
+    printf 'The compiler ran out of memory. Make sure that 2 GB of memory or swap are free, and compile one file at a time:\n\n    %s\n' \
+      "CMAKE_BUILD_PARALLEL_LEVEL=1 ${user_command% }"
   elif is_conda_active || [ "$(uname -m)" != x86_64 ]; then
     echo "Please report this to agon's maintainers, with that log."
   else
@@ -269,19 +274,26 @@ run_cmake() {
   return 1
 }
 
-# Succeeds if CMake's cache names a compiler that has been removed, as by an upgrade of the CUDA toolkit.
-has_lost_compiler() {
+# Succeeds if CMake's cache is from before the sources were moved, or names a compiler that has been removed, as by an
+# upgrade of the CUDA toolkit.
+is_cache_outdated() {
   local compiler
+  [ -e build/CMakeCache.txt ] || return 1
+  [ "$(sed -n 's/^CMAKE_HOME_DIRECTORY:INTERNAL=//p' build/CMakeCache.txt)" -ef . ] || return 0
   while read -r compiler; do
     [ -x "$compiler" ] || return 0
-  done < <(sed -n 's|^CMAKE_[A-Z_]*_COMPILER:[A-Z]*=/|/|p' build/CMakeCache.txt 2>/dev/null)
+  done < <(sed -n 's|^CMAKE_[A-Z_]*_COMPILER:[A-Z]*=/|/|p' build/CMakeCache.txt)
   return 1
 }
 
-# Configures build/, and starts a new log. Starts afresh if the compiler has changed.
+# Configures build/, and starts a new log. Starts afresh if the compiler or the folder has changed.
 configure_build() {
-  mkdir -p build/bin
-  if [ "$(is_conda_active && echo yes)" != "$(is_conda_build && echo yes)" ] || has_lost_compiler; then
+  if ! mkdir -p build/bin 2>/dev/null || [ ! -w build ]; then
+    printf 'setup: cannot write to %s. If an earlier build ran as root, take its files over:\n\n    sudo chown -R %q %q && %s\n' \
+      "$PWD/build" "$(id -un)" "$PWD" "${user_command% }" >&2
+    return 1
+  fi
+  if [ "$(is_conda_active && echo yes)" != "$(is_conda_build && echo yes)" ] || is_cache_outdated; then
     rm -rf build/CMakeCache.txt build/CMakeFiles build/bin/mpirun build/references
   fi
   if is_conda_active; then ln -sf "$CONDA_PREFIX/bin/mpirun" build/bin/; fi  # for agon launch outside the environment
