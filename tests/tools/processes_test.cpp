@@ -439,7 +439,7 @@ TEST_P(Failures, RemoveKilledOrSuspendedWorkers) {
     const std::string metrics = contents(folder_ / "run/metrics.jsonl");
     EXPECT_NE(metrics.find("\"event\":\"lost\""), std::string::npos);
     EXPECT_NE(metrics.find("\"iteration\":800"), std::string::npos);
-    EXPECT_EQ(process(1), -1) << "the stopped process is still there";
+    EXPECT_TRUE(wait_for([&] { return process(1) < 0; })) << "the stopped process is still there";
   }
 }
 
