@@ -464,7 +464,10 @@ class HostileServer(unittest.TestCase):
         return recordings
 
     def expect_no_more_than(self, sent, recording, items, failures=0):
-        """Checks that a site has `sent` no more than it does after `items`. What it sends just before `failures` is a race."""
+        """Checks that a site has `sent` no more than it does after `items`. What it sends just before `failures` is a race.
+
+        The site must accept `items`: if it hangs up, it drops the messages that are still queued.
+        """
         def count(generations):
             return sum(generation >= failures for generation in generations)
         self.assertLessEqual(count(sent), count(self.replay(recording, items, until=lambda more: count(more) >= count(sent))[2]))
@@ -519,7 +522,8 @@ class HostileServer(unittest.TestCase):
                 code, log, sent = self.replay(recording, items, until=lambda _: False)
                 self.assertEqual(code, 3, log)
                 self.assertIn("expected no site to rejoin", log)
-                self.expect_no_more_than(sent, recording, items[:json_indices(items)[-1] - 1], failures=1)
+                rejoin = next(i for i, item in enumerate(items) if isinstance(item, wire.ServerFrame) and item.decision.rejoined)
+                self.expect_no_more_than(sent, recording, items[:rejoin], failures=1)
 
             resume = recordings["resume"]
             index = json_indices(resume.items)[-1]
