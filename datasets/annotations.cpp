@@ -177,27 +177,6 @@ AnnotationInfo AnnotationInfo::from_json(const std::string& text, const std::str
   return info;
 }
 
-AnnotationInfo AnnotationInfo::without_statistics(const std::string& ranges) const {
-  AnnotationInfo info{.mask_values = mask_values};
-  for (const Attribute& attribute : attributes)
-    info.attributes.push_back({.name = attribute.name, .mean = 0.5, .deviation = 0.5, .high = 1});
-  for (const std::string& item : split_list(ranges)) {
-    const size_t equals = item.rfind('='), colon = item.rfind(':');
-    const auto found = std::ranges::find(info.attributes, item.substr(0, equals), &Attribute::name);
-    const bool is_complete = found != info.attributes.end() && equals < colon && colon != item.npos;
-    const double low = is_complete ? parse_double(item.substr(equals + 1, colon - equals - 1)) : NAN,
-                 high = is_complete ? parse_double(item.substr(colon + 1)) : NAN;
-    if (!(-1e30 < low && low < high && high < 1e30))
-      fail(ErrorCode::kUsage, "privacy.attribute_ranges has \"{:.100}\", expected NAME=LOW:HIGH for {:.300}",
-           printable(item),
-           attributes.empty() ? "an attribute, but there is none" : format_list(attribute_names(), "or"));
-    *found = {found->name, /*is_number=*/true, (low + high) / 2, (high - low) / 2, low, high};
-  }
-  if (!attributes.empty()) info.components.push_back({.count = 1});
-  for (const Attribute& attribute : info.attributes) info.components.front().means.push_back(attribute.mean);
-  return info;
-}
-
 int64_t AnnotationInfo::mask_channels() const {
   return mask_values.empty() ? 0 : std::max<int64_t>(1, std::ssize(mask_values) - 1);
 }

@@ -30,8 +30,7 @@ struct Annotations {
   std::vector<std::string> attribute_names;  ///< [A]
   std::vector<int32_t> groups;               ///< [count], such as patients, numbered as they first occur
   /// Is true if `groups` follow from paths, volumes, flips or crops, and not for all samples from a column or an array
-  /// of patients, or from DICOM's PatientID. Such groups are good enough only for splits, and are never the unit of
-  /// differential privacy.
+  /// of patients, or from DICOM's PatientID. Such groups are good enough only for splits.
   bool groups_are_guessed = false;
   std::vector<float> soft_labels = {};  ///< [count, K]: a teacher's probabilities of the classes
 
@@ -84,10 +83,6 @@ struct AnnotationInfo {
   static AnnotationInfo from_json(const std::string& text, const std::string& source);
   /// Returns JSON, or "" if there are neither masks nor attributes.
   std::string to_json() const;
-
-  /// Returns the description without any statistic of the data, for differential privacy. Attributes are binary, except
-  /// for those in `ranges`, "NAME=LOW:HIGH,...". Throws Error(kUsage) if `ranges` is malformed or has other names.
-  AnnotationInfo without_statistics(const std::string& ranges) const;
 
   /// Returns the number of channels that stand for a mask in a network: one for each class but the background.
   int64_t mask_channels() const;

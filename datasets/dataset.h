@@ -116,8 +116,7 @@ class Dataset {
   uint64_t checksum_ = 0;
 };
 
-class Sites;         // datasets/sites.h
-struct DataSummary;  // algorithms/privacy/data_summary.h
+class Sites;  // datasets/sites.h
 
 /// Holds the data of a run. If `sites` is set, workers train on their sites' data, and `train` and `test`, which may
 /// then be empty, are used only for evaluation.
@@ -125,10 +124,6 @@ struct DataSource {
   Dataset train;
   std::optional<Dataset> test;
   std::shared_ptr<const Sites> sites = nullptr;
-  /// Holds the summaries that stand in for the samples of `sites`, which no process has; usually empty.
-  std::vector<std::shared_ptr<const DataSummary>> summaries = {};
-  /// Holds the privacy guarantee of `summaries` as a JSON object {epsilon, delta, unit}, or "" if there is none.
-  std::string guarantee = {};
 };
 
 /// Loads the dataset that `--data` names: a packed .safetensors file (with its "-test" sibling), MNIST or other IDX

@@ -40,8 +40,6 @@ constexpr FindingTraits kFindingTraits[] = {
      "A table beside the real images was not read, or does not match them."},
     {Finding::kOtherData, "other_data", Severity::kWarning,
      "The folder of the real images holds data in another format, which were not read."},
-    {Finding::kEarlierVersion, "earlier_version", Severity::kWarning,
-     "The real images were converted by an earlier version of agon, which did not record warnings as such."},
 };
 
 const FindingTraits& traits_of(Finding::Kind kind) {

@@ -34,7 +34,6 @@ struct Finding {
     kDoubtfulMasks,
     kUnreadTable,
     kOtherData,
-    kEarlierVersion,
   };
 
   Kind kind;

@@ -150,8 +150,6 @@ bool changes_samples(const Dataset& data, const ReadOptions& options) {
 /// Returns `data` with the class list of `options`. The samples are not copied.
 Dataset with_classes(const Dataset& data, const ReadOptions& options) {
   DatasetContents contents = data.contents();
-  if (options.labels_are_indices && contents.class_names.empty() && data.classes() <= std::ssize(options.classes))
-    contents.class_names = options.classes;
   apply_classes(options.classes, data.name(), contents.labels, contents.class_names);
   return Dataset(std::move(contents));
 }

@@ -169,7 +169,7 @@ ReadOptions read_options(const Keys& keys) {
   const std::string hold_out =
       keys.choice("data.hold_out", "auto", {"auto", "yes", "no"},
                   "Whether about a tenth of data without a test split is held out for scores and audits: yes, no, or "
-                  "auto, which means no in a private run and at a site, and else yes.");
+                  "auto, which means no at a site, and else yes.");
 
   if (options.channels < 0 || options.channels == 2 || options.channels > 4)
     fail(ErrorCode::kUsage, "--channels is {}, expected 1, 3 or 4", options.channels);

@@ -857,23 +857,22 @@ struct RandomLabels {
 /// by (seed, stream, worker, epoch), so it visits every sample once.
 /// An empty shard raises Error(kData), at the latest on the next synchronization.
 struct LoadBatch {
-  int64_t replicas;                          ///< R
-  int64_t batch;                             ///< B
-  int64_t channels;                          ///< C
-  int64_t height;                            ///< H
-  int64_t width;                             ///< W
-  const uint8_t* images = nullptr;           ///< [N, C, H, W], converted as image * scale + shift
-  const float* points = nullptr;             ///< [N, C, H, W], copied unchanged; replaces `images`
-  const int32_t* labels = nullptr;           ///< [N], optional (default 0)
-  const int32_t* indices = nullptr;          ///< sample indices of all shards, concatenated
-  const int64_t* begin = nullptr;            ///< [workers + 1] offsets into `indices`
-  float scale = 1.f;                         ///< multiplies 8-bit pixels
-  float shift = 0.f;                         ///< added after scaling
-  uint32_t draws = 1;                        ///< batches per iteration
-  RandomKey key;                             ///< determines the workers, positions and shuffles
-  StridedPtr<float> x;                       ///< [R, B, H, W, C] output
-  StridedPtr<int32_t> y;                     ///< [R, B] output labels, optional
-  StridedPtr<const int32_t> positions = {};  ///< [R, B], optional: reads these positions of the shard, unshuffled
+  int64_t replicas;                  ///< R
+  int64_t batch;                     ///< B
+  int64_t channels;                  ///< C
+  int64_t height;                    ///< H
+  int64_t width;                     ///< W
+  const uint8_t* images = nullptr;   ///< [N, C, H, W], converted as image * scale + shift
+  const float* points = nullptr;     ///< [N, C, H, W], copied unchanged; replaces `images`
+  const int32_t* labels = nullptr;   ///< [N], optional (default 0)
+  const int32_t* indices = nullptr;  ///< sample indices of all shards, concatenated
+  const int64_t* begin = nullptr;    ///< [workers + 1] offsets into `indices`
+  float scale = 1.f;                 ///< multiplies 8-bit pixels
+  float shift = 0.f;                 ///< added after scaling
+  uint32_t draws = 1;                ///< batches per iteration
+  RandomKey key;                     ///< determines the workers and the shuffles
+  StridedPtr<float> x;               ///< [R, B, H, W, C] output
+  StridedPtr<int32_t> y;             ///< [R, B] output labels, optional
   bool operator==(const LoadBatch&) const = default;
 };
 

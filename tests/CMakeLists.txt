@@ -82,7 +82,7 @@ foreach(source ${AGON_TESTS_SOURCES})
   add_test(NAME ${name} COMMAND ${bin}/${name})
   set_tests_properties(${name} PROPERTIES TIMEOUT 1800)  # cli_test takes over ten minutes under the sanitizers on a busy machine
   file(STRINGS ${source} on_devices REGEX "#include \"tests/.*/(devices|guarded|model_case|training).h\"")
-  if(on_devices AND NOT name MATCHES "^(auto_on_gpu|cuda|mean_embedding|nccl|sites|utilization)_test$")
+  if(on_devices AND NOT name MATCHES "^(auto_on_gpu|cuda|nccl|sites|utilization)_test$")
     # Use agon's own kernels, whose results do not depend on the number of replicas. Tests of threads, and of ranks
     # that are simulated by threads, apply to the CPU only.
     set(left_out "*AnyNumberOfThreads*:*_threads:*_processes")

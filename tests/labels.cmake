@@ -3,17 +3,17 @@
 
 # Each takes at most about three seconds and needs no further packages. Together they must stay well under a minute.
 set(fast
-    accountant_test algorithm_test annotations_test available_cores_test batched_model_test check_includes class_aware_test
+    algorithm_test annotations_test available_cores_test batched_model_test check_includes class_aware_test
     coevolution_test counting_device_test datasets_test elementwise_test fusion_test image_test layer_kernels_test
-    layers_test ledger_test link_simulator_test lipizzaner_test loss_test mean_embedding_test mechanism_test metrics_test network_test
+    layers_test link_simulator_test lipizzaner_test loss_test metrics_test network_test
     normalization_test optimizers_test packed_test partition_test placement_test presets_test random_test rivals_test
-    robust_test safetensors_test secure_random_test settings_test stream_test supervised_test synthetic_test
+    robust_test safetensors_test settings_test stream_test supervised_test synthetic_test
     tensor_kernels_test training_loop_test world_test)
 
 # Tests of damaged files and of hostile peers, which CI repeats under the sanitizers.
 set(hostile
     annotations_test arrays_test datasets_test image_dataset_test image_formats_test image_test index_test layout_test
-    masks_test.reading neighbors_test packed_test peer_fuzz_test protocol_test safetensors_test settings_test site_policy_test tls_test)
+    masks_test.reading packed_test peer_fuzz_test protocol_test safetensors_test settings_test site_policy_test tls_test)
 
 # Tests whose processes depend on each other. They mostly wait, so each takes one of ctest's slots, and other tests
 # take two; tools/test has two slots a core, and one more.

@@ -327,11 +327,8 @@ void audit_membership(const std::shared_ptr<Device>& device, Audit& audit, const
                       const AuditOptions& options) {
   const AuditRun& run = options.run;
   const auto report = stage_progress(options, "inferring membership");
-  audit.privacy = run.privacy;
   audit.membership_note = data.unknown;
-  // An incomplete audit cannot pass, so an attack can then refute a claim, but gain nothing for it.
-  const bool tests_claim = run.privacy && !data.incomplete.empty();
-  if (!data.unknown.empty() && !tests_claim) return;
+  if (!data.unknown.empty()) return;
   if (audit.memorization.held_out_are_copies) {  // Attacks would miss leaks, and find some where there are none.
     audit.membership_note =
         "The held-out images are near copies of training images. Add images that were not trained on, with --unseen.";
@@ -457,12 +454,7 @@ void judge_membership(Audit& audit, const AuditRun& run) {
   const std::string question = "whether the samples reveal who was in the training data";
   if (!audit.sample_attack)
     return audit.add_reason(unmeasured, fmt::format("It was not measured {}. {}", question, audit.membership_note));
-  const auto exceeds = [&](const MembershipAttack& attack) { return run.privacy && !run.privacy->allows(attack.roc); };
   const MembershipAttack& attack = *audit.sample_attack;
-  if (exceeds(attack) || exceeds(audit.soft_label_attack.value_or(attack)) ||
-      exceeds(audit.teacher_attack.value_or(attack)) ||
-      std::ranges::any_of(audit.discriminator_attacks, exceeds, &Audit::DiscriminatorAttack::attack))
-    audit.add_reason(Verdict::kFail, "An attack succeeds more often than the claimed privacy guarantee allows.");
   if (const bool strong = attack.roc.auc.value >= kStrongAttackAuc; attack.flagged())
     audit.add_reason(strong ? Verdict::kFail : Verdict::kReview,
                      fmt::format("Somebody who has a real image and the samples can tell {}better than by guessing "

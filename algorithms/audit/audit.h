@@ -34,7 +34,7 @@ struct AuditData {
   Partition workers;                      ///< each worker's indices into `train`; no shards if unknown
   std::vector<std::string> worker_names;  ///< [workers], or empty
   /// Says why `train` and `test` may not be the members and the non-members; empty if they are. If it is set, both are
-  /// searched for copies, and membership inference is measured at most to test a claim of privacy.
+  /// searched for copies, and membership inference is not measured.
   std::string unknown = {};
   /// Says why samples may copy images that the audit does not have; empty if they cannot. Rules out Verdict::kPass.
   std::string incomplete = {};
@@ -55,7 +55,6 @@ struct AuditRun {
 
   bool known = false;                         ///< the samples are known to come from a generator
   Generator* generator = nullptr;             ///< for its teacher; set by audit_generator()
-  std::optional<PrivacyBound> privacy;        ///< what the generator claims; it can only make the verdict worse
   std::vector<Discriminator> discriminators;  ///< those to attack
   std::string note;                           ///< why there are none, or not all
   bool own_shards = false;                 ///< a worker's discriminator has seen only its shard of AuditData::workers
@@ -119,7 +118,6 @@ struct Audit {
   std::optional<MembershipAttack> teacher_attack;          ///< on the generator's teacher, if it has one
   std::optional<MembershipAttack> soft_label_attack;       ///< on the samples' soft labels and masks, if they have any
   std::vector<DiscriminatorAttack> discriminator_attacks;  ///< strongest first
-  std::optional<PrivacyBound> privacy;                     ///< AuditRun::privacy
   std::string membership_note;                             ///< why attacks are missing; empty if none is
 
   std::vector<std::string> notes;  ///< caveats for the reader, as sentences without names or paths

@@ -93,31 +93,24 @@ nlohmann::json memorization_json(const Audit& audit) {
   return json;
 }
 
-nlohmann::json attack_json(const MembershipAttack& attack, const std::optional<PrivacyBound>& privacy) {
+nlohmann::json attack_json(const MembershipAttack& attack) {
   nlohmann::json json = {{"flagged", attack.flagged()},
                          {"inconclusive", attack.inconclusive()},
                          {"members", attack.members},
-                         {"non_members", attack.non_members},
-                         {"bound", nullptr}};
+                         {"non_members", attack.non_members}};
   put_proportion(json, "auc", attack.roc.auc);
   put_proportion(json, "tpr_at_1pct_fpr", attack.roc.tpr);
   put_proportion(json, "blind_auc", attack.blind.auc);
-  if (privacy)
-    json["bound"] = {{"epsilon", privacy->epsilon},
-                     {"delta", privacy->delta},
-                     {"auc", privacy->auc()},
-                     {"tpr_at_1pct_fpr", privacy->tpr()},
-                     {"exceeded", !privacy->allows(attack.roc)}};
   return json;
 }
 
 nlohmann::json membership_json(const Audit& audit) {
   nlohmann::json json = nlohmann::json::object(), each;
-  if (audit.sample_attack) json["nearest_neighbor"] = attack_json(*audit.sample_attack, audit.privacy);
-  if (audit.soft_label_attack) json["soft_labels"] = attack_json(*audit.soft_label_attack, audit.privacy);
-  if (audit.teacher_attack) json["teacher"] = attack_json(*audit.teacher_attack, audit.privacy);
+  if (audit.sample_attack) json["nearest_neighbor"] = attack_json(*audit.sample_attack);
+  if (audit.soft_label_attack) json["soft_labels"] = attack_json(*audit.soft_label_attack);
+  if (audit.teacher_attack) json["teacher"] = attack_json(*audit.teacher_attack);
   for (const Audit::DiscriminatorAttack& one : audit.discriminator_attacks) {
-    each.push_back(attack_json(one.attack, audit.privacy));
+    each.push_back(attack_json(one.attack));
     each.back().update({{"name", one.name}, {"own_shard", one.own_shard}});
   }
   if (each.empty()) return json;

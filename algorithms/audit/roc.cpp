@@ -82,10 +82,4 @@ Roc compute_roc(std::span<const float> positives, std::span<const float> negativ
                   tpr_at(kLowFpr + margin).high}};
 }
 
-double PrivacyBound::auc() const { return 1 - (1 - delta) * (1 - delta) / (1 + std::exp(epsilon)); }
-
-double PrivacyBound::tpr() const {
-  return std::min(std::exp(epsilon) * kLowFpr + delta, 1 - std::exp(-epsilon) * std::max(0., 1 - delta - kLowFpr));
-}
-
 }  // namespace agon

@@ -25,18 +25,4 @@ struct Roc {
 Roc compute_roc(std::span<const float> positives, std::span<const float> negatives, std::span<const double> weights,
                 int64_t comparisons = 1);
 
-/// Holds a differential privacy guarantee, and gives the limits that it sets on any membership inference attack
-/// (Kairouz et al. 2015, theorem 2.1).
-struct PrivacyBound {
-  double epsilon = 0;
-  double delta = 0;
-
-  /// Returns the highest possible Roc::auc.
-  double auc() const;
-  /// Returns the highest possible Roc::tpr.
-  double tpr() const;
-  /// Returns false if an interval of `roc` lies above its limit.
-  bool allows(const Roc& roc) const { return roc.auc.low <= auc() && roc.tpr.low <= tpr(); }
-};
-
 }  // namespace agon

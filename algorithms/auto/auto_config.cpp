@@ -67,24 +67,6 @@ bool prefers_cyclic(const Settings& settings, const DataShape& data) {
 
 // ---- The budget -----------------------------------------------------------------------------------------------------
 
-/// 10 TFLOP take about three minutes on two cores. Larger images get more: 23 for 64 x 64, and 91 for 256 x 256. Very
-/// small datasets get less, because longer training would only memorize them.
-double default_gan_tflop(const DataShape& data) {
-  if (data.sample.flat()) return 0.1;
-  const double pixels = std::max(kMnistPixels, static_cast<double>(data.sample.height * data.sample.width));
-  const double share = data.annotations.mask_channels() > 0 ? 1 - kMaskTeacherShare : 1;  // Masks cost the GAN nothing.
-  return std::round(10 * std::sqrt(pixels / kMnistPixels) / share *
-                    std::clamp(static_cast<double>(data.count) / 500, 0.2, 1.0));
-}
-
-/// Returns Problem::is_gaussian.
-bool is_gaussian(const Settings& settings, const DataShape& data) {
-  if (algorithm_of(settings).has_discriminators || data.value_bytes > 1 || !is_open(settings, "generator"))
-    return false;
-  const std::string features = settings.has("algorithm.features") ? settings.text("algorithm.features") : "auto";
-  return features == "quadratic" || (features == "auto" && !data.sample.flat());
-}
-
 /// Returns the generator's steps in an iteration.
 int64_t steps_per_turn(const Settings& settings) {
   return algorithm_of(settings).takes_turns ? config_of(settings).algorithm.local_steps : 1;
@@ -139,7 +121,7 @@ void warn_of_length(const Settings& settings, const DataShape& data, std::vector
 /// Returns the fraction of the budget that a teacher gets, or 0 if the run needs none. FedAvg cannot teach classes that
 /// no worker sees side by side.
 double teacher_share(const Settings& settings, const DataShape& data) {
-  if (!algorithm_of(settings).has_discriminators || data.sample.flat()) return 0;
+  if (data.sample.flat()) return 0;
   if (data.annotations.mask_channels() > 0) return kMaskTeacherShare;
   const RunConfig::Gan& gan = config_of(settings).gan;
   const auto has_two_classes = [](const std::vector<int64_t>& counts) {
@@ -186,7 +168,7 @@ void check_supported(const Settings& settings, const Problem& problem) {
 void choose_intervals(Settings& settings, const Problem& problem) {
   const int64_t unit = algorithm_of(settings).iterates_over_epochs ? 1 : algorithm_of(settings).takes_turns ? 10 : 100;
   const int64_t tenth = (iterations_of(settings) + 10 * unit - 1) / (10 * unit) * unit;
-  set_default(settings, "run.evaluate_every", problem.data.summaries > 0 ? 0 : tenth);  // Scores need real samples.
+  set_default(settings, "run.evaluate_every", tenth);
   set_default(settings, "run.sample_every", tenth);
   set_default(settings, "run.log_every", problem.pixels() > 64 * 64 ? (unit + 4) / 5 : unit);
   set_default(settings, "eval.samples", problem.pixels() > 64 * 64 ? 200 : 500);
@@ -198,18 +180,18 @@ void choose_intervals(Settings& settings, const Problem& problem) {
 
 std::string auto_rules::select_recipe(const Settings& settings, const DataShape& data) {
   if (const std::string& named = config_of(settings).run.recipe; named != "auto") return named;
-  if (!algorithm_of(settings).has_discriminators) return "summaries";
   if (!is_large_image(data)) return "small";
   return is_open(settings, "generator") && inherited_r3gan_width(settings) > 0 ? "r3gan" : "images";
 }
 
-// dp-merf fits its generator in a few thousand steps, however many samples there are.
-double auto_rules::default_tflop(const Settings& settings, const DataShape& data) {
-  if (algorithm_of(settings).has_discriminators) return default_gan_tflop(data);
-  if (is_gaussian(settings, data))
-    return 0.75 * std::ceil(static_cast<double>(data.sample.height * data.sample.width) / (128 * 128));
-  return data.sample.flat() ? 0.1
-                            : std::ceil(static_cast<double>(data.sample.height * data.sample.width) / kMnistPixels);
+// 10 TFLOP take about three minutes on two cores. Larger images get more: 23 for 64 x 64, and 91 for 256 x 256. Very
+// small datasets get less, because longer training would only memorize them.
+double auto_rules::default_tflop(const DataShape& data) {
+  if (data.sample.flat()) return 0.1;
+  const double pixels = std::max(kMnistPixels, static_cast<double>(data.sample.height * data.sample.width));
+  const double share = data.annotations.mask_channels() > 0 ? 1 - kMaskTeacherShare : 1;  // Masks cost the GAN nothing.
+  return std::round(10 * std::sqrt(pixels / kMnistPixels) / share *
+                    std::clamp(static_cast<double>(data.count) / 500, 0.2, 1.0));
 }
 
 void auto_rules::spend_budget(Settings& settings, const Problem& problem) {
@@ -220,18 +202,14 @@ void auto_rules::spend_budget(Settings& settings, const Problem& problem) {
   const double once = flops.once / 1e12, each = flops.per_iteration / 1e12;
   if (once + each > problem.tflop) {
     const double minutes = config_of(settings).run.minutes,
-                 enough = std::max(std::ceil(10 * (once + each * min_iterations(settings))) / 10,
-                                   default_tflop(settings, data));
+                 enough = std::max(std::ceil(10 * (once + each * min_iterations(settings))) / 10, default_tflop(data));
     fail(ErrorCode::kUsage,
          "the budget is {:g} TFLOP, but one iteration takes {:.3g}; raise run.tflop to about {:g}, or --minutes to "
          "about {:g} ({})",
          problem.tflop, once + each, enough, std::ceil(enough * (minutes > 0 ? minutes / problem.tflop : 0.3)),
          minutes > 0 ? "on this machine" : "on two CPU cores");
   }
-  const double max = algorithm_of(settings).has_discriminators ? std::min(999'999'999., iteration_limit(settings, data))
-                     : problem.is_gaussian && config_of(settings).run.tflop == 0
-                         ? 2'000
-                         : 10'000;  // By then dp-merf has converged.
+  const double max = std::min(999'999'999., iteration_limit(settings, data));
   settings.set_integer("run.iterations", std::llround(std::min(max, std::floor((problem.tflop - once) / each))));
   settings.set(fmt::format("run.tflop={}", problem.tflop));
 }
@@ -251,22 +229,17 @@ double planned_epochs(const Settings& settings, const DataShape& data) {
 
 Settings auto_config(Settings settings, const DataShape& data, const Hardware& hardware) {
   if (!needs_auto_config(settings)) return settings;
-  if (!settings.is_set("algorithm.name")) {
-    if (data.summaries > 0)
-      settings = with_algorithm(settings, "dp-merf");
-    else if (is_open(settings, "discriminator") && prefers_cyclic(settings, data))
-      settings = with_algorithm(settings, "cyclic");
-  }
+  if (!settings.is_set("algorithm.name") && is_open(settings, "discriminator") && prefers_cyclic(settings, data))
+    settings = with_algorithm(settings, "cyclic");
   const RunConfig& given = config_of(settings);
   const bool chooses_teacher = given.teacher.steps.word == "auto";
   const Problem problem{.data = data,
                         .hardware = hardware,
                         .image = data.sample,
                         .classes = given.gan.conditional == "no" ? 0 : data.classes,
-                        .tflop = given.run.tflop > 0 ? given.run.tflop : default_tflop(settings, data),
+                        .tflop = given.run.tflop > 0 ? given.run.tflop : default_tflop(data),
                         .is_iid = data.workers.empty() && given.data.partition.kind == "iid",
                         .is_float = data.value_bytes > 1,
-                        .is_gaussian = is_gaussian(settings, data),
                         .has_attributes = !data.annotations.attributes.empty(),
                         .teacher_share = chooses_teacher ? teacher_share(settings, data) : 0};
   if (chooses_teacher) settings.set_integer("teacher.steps", 0);
@@ -285,14 +258,7 @@ Settings auto_config(Settings settings, const DataShape& data, const Hardware& h
 std::vector<std::string> budget_warnings(const Settings& settings, const DataShape& data) {
   constexpr int64_t kMinImages = 200, kMinPerClass = 10;
   std::vector<std::string> warnings;
-  if (const AlgorithmKind& algorithm = algorithm_of(settings); algorithm.fits_summaries && data.summaries == 0)
-    warnings.push_back(algorithm.name +
-                       " adds no noise without privacy.epsilon, so this run is not differentially private");
-  if (!algorithm_of(settings).has_discriminators && !data.annotations.mask_values.empty())
-    warnings.push_back(algorithm_of(settings).name +
-                       " draws only smooth images, and masks that are blobs of about the right area; look at them");
-  if (algorithm_of(settings).has_discriminators && !data.annotations.mask_values.empty() &&
-      settings.raw("teacher.steps") == 0)
+  if (!data.annotations.mask_values.empty() && settings.raw("teacher.steps") == 0)
     warnings.push_back("teacher.steps is 0, so the data's masks are not used, and samples get none");
   if (const int64_t steps = config_of(settings).teacher.steps.value; steps > 0 && steps < TeacherConfig::kMinSteps)
     warnings.push_back(
@@ -323,7 +289,6 @@ std::vector<std::string> budget_warnings(const Settings& settings, const DataSha
     warnings.push_back(fmt::format(
         "{} iterations are too few for recognizable samples, which take at least {}; raise --minutes or run.tflop",
         iterations, min_iterations(settings)));
-  if (data.summaries > 0) return warnings;
   warn_of_length(settings, data, warnings);
   if (data.count < kMinImages)
     warnings.push_back(fmt::format(

@@ -18,7 +18,6 @@ struct Hardware {
 ///   generator.net or discriminator.net = "auto"  chooses that network, and the defaults of the batch size, the number
 ///                                                of workers, the optimizers, EMA, evaluation and MD-GAN's keys
 ///   run.iterations = "auto"                      spends run.tflop, or a default budget if that is 0
-/// On summaries, the default algorithm is dp-merf.
 /// run.recipe selects the networks and hyperparameters, and records the choice.
 /// With GPUs, automatic networks get tf32 and at least one worker for each GPU.
 /// Expects world.workers to be that of the sites, if any. Ignores run.minutes; see complete_settings().

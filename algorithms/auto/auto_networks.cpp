@@ -113,25 +113,11 @@ json generator_inputs(const Problem& problem, int64_t embedding, bool with_site)
   return layers;
 }
 
-// At the resolution that a summary has, it fits the Gaussians more closely than convolutions, with fewer FLOPs.
-// Sampling clamps the pixels.
-json linear_generator(const Problem& problem, const ConvNets& nets) {
-  json layers = generator_inputs(problem, nets.embedding);
-  const auto [H, W, C] = problem.image;
-  const int64_t side = std::max(H, W), reduced = side > 32 ? 24 : side;
-  layers.push_back("linear 768");
-  if (problem.classes > 0) layers.push_back({{"layer", "class_embedding"}, {"classes", problem.classes}});
-  start_image(layers, {(H * reduced + side - 1) / side, (W * reduced + side - 1) / side}, C + nets.mask_channels);
-  if (reduced < side) layers.push_back({{"layer", "interpolate"}, {"size", {H, W}}, {"mode", "bilinear"}});
-  return layers;
-}
-
 json conv_generator(const Problem& problem, const ConvNets& nets) {
   json layers = generator_inputs(problem, nets.embedding, nets.site_looks > 0);
   const auto add = [&](std::initializer_list<json> more) { std::ranges::copy(more, std::back_inserter(layers)); };
-  const int64_t levels = problem.levels(), channels = problem.image.channels + nets.mask_channels;
+  const int64_t levels = problem.levels(), channels = problem.image.channels;
   if (levels == 0) add({"linear 128", "relu", "linear 128", "relu"});  // points, or images too small for convolutions
-  if (levels > 0 && nets.has_hidden_layer) add({"linear 128", "batch_norm", "relu"});
   start_image(layers, problem.at(levels), levels > 0 ? nets.channels_at(problem, levels) : channels);
   for (int64_t level = levels - 1; level >= 0; --level) {
     const int64_t filters = level > 0 ? nets.channels_at(problem, level) : channels;

@@ -23,11 +23,10 @@ struct Problem {
   const DataShape& data;
   Hardware hardware;
   Shape image;
-  int64_t classes;   ///< 0: unconditional
-  double tflop;      ///< budget
-  bool is_iid;       ///< the workers' shards are known to be alike
-  bool is_float;     ///< the samples are floats, not pixels
-  bool is_gaussian;  ///< the generator is fitted to one Gaussian for each class: dp-merf on 8-bit images
+  int64_t classes;  ///< 0: unconditional
+  double tflop;     ///< budget
+  bool is_iid;      ///< the workers' shards are known to be alike
+  bool is_float;    ///< the samples are floats, not pixels
   bool has_attributes;
   double teacher_share;  ///< fraction of the budget from which spend_budget() takes teacher.steps; 0 leaves them
 
@@ -50,7 +49,7 @@ void set_default(Settings& settings, const std::string& key, const nlohmann::jso
 FlopEstimate run_flops(Settings settings, const DataShape& data);
 
 /// Returns the budget of a run that has none, in TFLOP.
-double default_tflop(const Settings& settings, const DataShape& data);
+double default_tflop(const DataShape& data);
 /// Returns the TFLOP below which smaller images give better samples (docs/results/budgets.md).
 inline double sufficient_tflop(const Shape& image) {
   return 0.8 * static_cast<double>(image.height * image.width) / kMnistPixels;
@@ -92,8 +91,6 @@ struct ConvNets {
   int64_t discriminator_divisor = 1;  ///< of the generator's channels
   const char* output = "tanh";        ///< the generator's last layer
   int64_t site_looks = 0;             ///< number of workers with a look of their own in the generator
-  int64_t mask_channels = 0;          ///< that the generator draws itself, after those of the image
-  bool has_hidden_layer = false;      ///< before the generator's first feature maps
 
   /// Returns the channels of the feature maps after `level` >= 1 halvings.
   int64_t channels_at(const Problem& problem, int64_t level) const;
@@ -112,8 +109,6 @@ int64_t inherited_r3gan_width(const Settings& settings);
 nlohmann::json generator_inputs(const Problem& problem, int64_t embedding, bool with_site = false);
 /// Returns the layers of a convolutional generator.
 nlohmann::json conv_generator(const Problem& problem, const ConvNets& nets);
-/// Returns the layers of a generator that is one linear map for each class.
-nlohmann::json linear_generator(const Problem& problem, const ConvNets& nets);
 /// Returns the layers of a discriminator on pixels.
 nlohmann::json conv_discriminator(const Problem& problem, const ConvNets& nets);
 /// Appends to the discriminator's `features` their product with an embedding of the attributes, as a projection does

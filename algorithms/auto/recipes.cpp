@@ -38,7 +38,7 @@ void choose_workers(Settings& settings, const Problem& problem, int64_t max) {
   const int64_t gpus = std::max<int64_t>(1, problem.hardware.gpus);
   int64_t workers = std::max<int64_t>(1, std::min(problem.data.count / 500, max) / gpus) * gpus;
   if (algorithm_of(settings).takes_turns) workers = gpus;
-  if (algorithm_of(settings).single_worker || problem.data.summaries > 0) workers = 1;
+  if (algorithm_of(settings).single_worker) workers = 1;
   if (config_of(settings).data.partition.kind == "one-class") workers = std::max<int64_t>(1, problem.data.classes);
   set_default(settings, "world.workers", workers);
   if (config_of(settings).world.workers > kMaxDiscriminators && settings.has("algorithm.data_parallel") &&
@@ -217,7 +217,7 @@ void choose_turn_length(Settings& settings, const Problem& problem) {
   if (settings.is_set("algorithm.local_steps")) return;
   const GanConfig gan = make_gan_config(first_iterations(settings), problem.data);
   const double step = run_flops(settings, problem.data).per_iteration;
-  const auto bytes = static_cast<double>(2 * (gan.generator.network->parameters() + gan.discriminator_parameters()) *
+  const auto bytes = static_cast<double>(2 * (gan.generator.network->parameters() + gan.discriminator->parameters()) *
                                          settings.integer("algorithm.model_bits") / 8);
   const double steps = std::min(bytes / (kBytesPerFlop * step), problem.tflop * 1e12 / step / kMinTurns);
   set_default(settings, "algorithm.local_steps", std::clamp<int64_t>(std::llround(steps), 1, kMaxSteps));
@@ -297,29 +297,6 @@ void images_recipe(Settings& settings, const Problem& problem) {
   // Augmentation erases faint lesions, so it is only for runs that might copy their images.
   if (pixel && planned_epochs(settings, problem.data) > kManyEpochs)
     add_augmentation(settings, *pixel, /*translation=*/0);
-}
-
-/// Fits a generator to summaries by dp-merf. A hidden layer lets each class have its own linear map from z, which is
-/// what quadratic features describe.
-void summaries_recipe(Settings& settings, const Problem& problem) {
-  const ConvNets nets{.channels = 64,
-                      .inherited = inherited_levels(settings, problem),
-                      .embedding = embedding_size(settings, problem, 32),
-                      .mask_channels = problem.data.annotations.mask_channels(),
-                      .has_hidden_layer = true};
-  choose_workers(settings, problem, 10);
-  // With fewer latent variables than coefficients, a classifier tells the classes apart by the noise in their means.
-  set_default(settings, "gan.latent_dim", problem.is_gaussian ? std::min<int64_t>(256, problem.image.size()) : 32);
-  set_default(settings, "generator.learning_rate", problem.is_gaussian ? 3e-3 : 1e-2);
-  set_default(settings, "generator.beta1", 0.9);
-  set_default(settings, "generator.beta2", 0.99);
-  set_default(settings, "generator.schedule", "linear");
-  if (problem.data.summaries == 0)
-    apply_tuned_settings(settings, problem, /*with_factors=*/true);  // The benchmark adds no noise.
-  set_layers(settings, "generator",
-             problem.is_gaussian ? linear_generator(problem, nets) : conv_generator(problem, nets));
-  set_layers(settings, "discriminator", conv_discriminator(problem, nets));
-  spend_budget(settings, problem);
 }
 
 /// Holds the settings of Huang et al. (2024) for an image size, at their full width.
@@ -424,24 +401,19 @@ void r3gan_recipe(Settings& settings, const Problem& problem) {
 struct Recipe {
   std::string_view name;  ///< in run.recipe
   void (*apply)(Settings& settings, const Problem& problem);
-  bool is_gan;
   int64_t min_side;  ///< of its 8-bit images, in pixels; 0: it takes any samples
 };
 
 constexpr Recipe kRecipes[] = {
-    {"small", small_recipe, true, 0},
-    {"images", images_recipe, true, 8},
-    {"r3gan", r3gan_recipe, true, kMinLargeSide},
-    {"summaries", summaries_recipe, false, 0},
+    {"small", small_recipe, 0},
+    {"images", images_recipe, 8},
+    {"r3gan", r3gan_recipe, kMinLargeSide},
 };
 
 }  // namespace
 
 void apply_recipe(Settings& settings, const Problem& problem) {
   const Recipe& recipe = *std::ranges::find(kRecipes, config_of(settings).run.recipe, &Recipe::name);
-  if (recipe.is_gan != algorithm_of(settings).has_discriminators)
-    fail(ErrorCode::kUsage, "run.recipe is {}, which is not for {}; set it to auto", recipe.name,
-         algorithm_of(settings).name);
   if ((problem.is_float ? 0 : std::min(problem.image.height, problem.image.width)) < recipe.min_side)
     fail(ErrorCode::kUsage,
          "run.recipe is {}, which needs 8-bit images of at least {} pixels a side, got {}; set it to auto", recipe.name,

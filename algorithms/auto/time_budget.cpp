@@ -105,8 +105,7 @@ double training_flops(Settings settings, const DataShape& data, int64_t gpus) {
     settings.set_integer("world.workers", (config_of(settings).world.workers + gpus - 1) / gpus);
     efficiency = 0.8;  // for communication
   }
-  for (const char* assignment :
-       {"privacy.epsilon=0", "data.partition=iid", "world.ranks=[]", "world.server=auto", "world.transport=host"})
+  for (const char* assignment : {"data.partition=iid", "world.ranks=[]", "world.server=auto", "world.transport=host"})
     settings.set(assignment);
   const int64_t count = config_of(settings).world.workers * config_of(settings).algorithm.batch_size;
   const DataSource blank{.train = blank_dataset(data, count)};
@@ -157,8 +156,7 @@ Settings with_gpu_budget(Settings settings, const DataShape& data, const Hardwar
   constexpr double kMinutesPerTflop = 0.3;  // on two cores
   const RunConfig& config = config_of(settings);
   if (config.run.iterations.word.empty() || config.run.tflop > 0 || config.run.minutes > 0 ||
-      config.generator.net != "auto" || data.summaries > 0 || !algorithm_of(settings).has_discriminators ||
-      data.sample.flat())
+      config.generator.net != "auto" || data.sample.flat())
     return settings;
   const double on_cpus = config_of(auto_config(settings, data)).run.tflop;
   settings.set(fmt::format("run.minutes={}", std::ceil(kMinutesPerTflop * on_cpus)));
@@ -186,7 +184,7 @@ DataShape shrunk(DataShape data, double side) {
 std::optional<SizeChoice> largest_size(const Settings& settings, const DataShape& data) {
   using namespace auto_rules;
   const RunConfig& config = config_of(settings);
-  if (data.value_bytes > 1 || !algorithm_of(settings).has_discriminators) return {};
+  if (data.value_bytes > 1) return {};
   // The limits were not measured for R3GAN, and inherited networks would lose their outer levels.
   double smallest = select_recipe(settings, data) == "r3gan" ? kMaxAutoSide : kMinShrunkSide;
   if (const std::optional<GeneratorSpec> source = initial_generator(settings))
@@ -196,7 +194,7 @@ std::optional<SizeChoice> largest_size(const Settings& settings, const DataShape
   if (shrunk(data, smallest).sample == data.sample) return {};
   const Settings timed = minutes_to_tflop(settings, shrunk(data, std::max(smallest, 2. * kMinShrunkSide)), {});
   const double minutes = config.run.minutes, given = config_of(timed).run.tflop;
-  const auto budget = [&](const DataShape& one) { return given > 0 ? given : default_tflop(settings, one); };
+  const auto budget = [&](const DataShape& one) { return given > 0 ? given : default_tflop(one); };
   double side = kMaxAutoSide;
   while (side > smallest && budget(shrunk(data, side)) < sufficient_tflop(shrunk(data, side).sample)) side /= 2;
   const Shape chosen = shrunk(data, std::max(side, smallest)).sample, largest = shrunk(data, kMaxAutoSide).sample;

@@ -61,8 +61,7 @@ std::string run_fingerprint(const Settings& settings, const TrainContext& contex
   return fmt::format("{} with {} workers, batch {}, seed {}; generator {}; discriminator {}; data {:016x}",
                      config_of(settings).algorithm.name, gan.workers, gan.batch, gan.seed,
                      gan.generator.network->fingerprint() + (gan.teacher ? "; teacher" : ""),
-                     gan.discriminator ? gan.discriminator->fingerprint() : "none",
-                     data.sites ? data.sites->all().checksum : data.train.checksum());
+                     gan.discriminator->fingerprint(), data.sites ? data.sites->all().checksum : data.train.checksum());
 }
 
 bool is_resumable(const std::string& stored, const std::string& current) {

@@ -28,10 +28,7 @@ namespace fs = std::filesystem;
 const std::string kNetworkNames[] = {"generator", "discriminator"};
 
 const Network& network_named(const GanConfig& gan, const std::string& name) {
-  if (name == "generator") return *gan.generator.network;
-  if (!gan.discriminator)
-    fail(ErrorCode::kUsage, "discriminator.init_from is set, but the algorithm has no discriminator; remove it");
-  return *gan.discriminator;
+  return name == "generator" ? *gan.generator.network : *gan.discriminator;
 }
 
 /// Throws Error(kData) with a remedy if `path` is in a format for weights other than safetensors.

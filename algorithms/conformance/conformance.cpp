@@ -321,7 +321,6 @@ std::string check_faults(const Assignments& overrides) {
 std::string check_recipe(const Assignments& overrides) {
   Assignments recipe = short_periods(small_run(kSmallStrokes, overrides));
   const Settings plain = small_run(kSmallStrokes, overrides, recipe);
-  if (!algorithm_of(plain).has_discriminators) return "";
   const auto head = [](double weight) {
     return fmt::format(R"(gan.terms=[{{term = "hinge", output = "head", weight = {}}}])", weight);
   };

@@ -6,6 +6,7 @@
 #include "engine/comm/communicator.h"
 #include "engine/distributed/replicas.h"
 #include "engine/nn/optim/ema.h"
+#include "engine/parts.h"
 #include "engine/text.h"
 
 namespace agon {
@@ -101,6 +102,7 @@ const AlgorithmKind& algorithm_kind(const std::string& name) {
     if (!found->second.make) fail(ErrorCode::kUsage, "two algorithms are named \"{}\"; rename yours", name);
     return found->second;
   }
+  if (name == "dp-merf") fail_without_privacy("the algorithm dp-merf");
   std::vector<std::string> names;
   for (const auto& [known, kind] : registry()) names.push_back(known);
   fail(ErrorCode::kUsage, "unknown algorithm \"{}\"; did you mean \"{}\"? Available: {}", name, nearest(name, names),

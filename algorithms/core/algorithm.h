@@ -77,8 +77,6 @@ class Algorithm {
   /// Receives the run's evaluator, which outlives the training loop.
   virtual void set_evaluator(Evaluator& evaluator) { (void)evaluator; }
 
-  /// Returns whether the remaining iterations need a worker. If not, a run across sites continues when all have left.
-  virtual bool needs_workers() const { return true; }
   /// Removes a failed worker, with its models and data.
   void remove_worker(int64_t worker) { context_.state().remove_worker(worker); }
   /// Adds a joining worker, with a copy of the models of worker `source`.
@@ -122,14 +120,12 @@ struct AlgorithmKind {
   std::vector<std::string> check_overrides = {};  ///< key=value overrides for the short runs of `agon check`
 
   // Traits: what automatic settings and estimates must know before the algorithm is constructed.
-  bool has_discriminators = true;     ///< false: the discriminator.* keys have no effect
   bool single_worker = false;         ///< trains on all data in one place
   bool swaps_discriminators = false;  ///< uses Swaps
   bool scatters_by_class = false;     ///< can use ClassAwareScatter
   bool keeps_own_ema = false;         ///< eval_generators() already follow generator.ema_decay
   bool iterates_over_epochs = false;  ///< an iteration is an epoch, not a batch
   bool takes_turns = false;           ///< an iteration is algorithm.local_steps steps of one worker
-  bool fits_summaries = false;        ///< trains on DataSource::summaries, or makes exact ones in its first iteration
 };
 /// Constructs a `Kind` from the context and `arguments`; use `make<MyAlgorithm>` as AlgorithmKind::make.
 template <class Kind, auto... arguments>

@@ -45,7 +45,7 @@ void check_batches(const GanConfig& gan) {
   if (std::ranges::min(gan.shard_sizes) == 0)
     fail(ErrorCode::kUsage, "the smallest of the {} shards has 0 samples, expected at least 1; use fewer workers",
          gan.workers);
-  if (const int64_t largest = std::ranges::max(gan.shard_sizes); gan.discriminator && largest < gan.batch)
+  if (const int64_t largest = std::ranges::max(gan.shard_sizes); largest < gan.batch)
     fail(ErrorCode::kUsage,
          "algorithm.batch_size is {}, but even the largest of the {} shards has {} samples; use fewer workers or a "
          "smaller batch",
@@ -75,8 +75,7 @@ TrainContext::TrainContext(const Settings& settings, const DataShape& data, std:
 TrainContext::TrainContext(const Settings& settings, const DataSource& data, std::shared_ptr<Communicator> processes,
                            std::shared_ptr<Device> device)
     : TrainContext(settings, shape_of(data), processes, device ? device : open_run_device(settings)) {
-  check_training_data(settings_, data, processes->rank());
-  summaries_ = data.summaries;
+  if (data.sites) check_sites(*data.sites, processes->rank());
   processes->enable_fault_tolerance(config().world.timeout);
   world_->set_transport(open_transport(config().world.transport, device_, processes, config().world.stall_timeout),
                         config().world.all_reduce == "ordered" ? AllReduceOrder::kOrdered : AllReduceOrder::kAuto);

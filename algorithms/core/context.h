@@ -19,7 +19,7 @@ struct RunConfig;
 class TrainContext {
  public:
   /// Partitions `data` and sets up the World over `processes`, on `device` (null: run.device). Throws Error(kUsage) for
-  /// invalid settings, and if they ask for differential privacy but the data are not summaries.
+  /// invalid settings.
   TrainContext(const Settings& settings, const DataSource& data,
                std::shared_ptr<Communicator> processes = local_communicator(),
                std::shared_ptr<Device> device = nullptr);
@@ -58,12 +58,6 @@ class TrainContext {
   const StateRegistry& state() const { return world_->state(); }
   /// Declares that the generator's labels are not uniform, see GeneratorSpec::label_weights.
   void set_label_weights(std::vector<double> weights) { gan_.generator.label_weights = std::move(weights); }
-  /// Replaces the distribution from which the generator draws attributes, see AnnotationInfo::components.
-  void set_attribute_components(std::vector<AnnotationInfo::Component> components) {
-    gan_.generator.annotations.components = std::move(components);
-  }
-  /// Returns DataSource::summaries.
-  const std::vector<std::shared_ptr<const DataSummary>>& summaries() const { return summaries_; }
 
   /// Calls StateRegistry::add_model(), with intra-op parallelism if the workers take turns.
   BatchedModel& add_model(const std::string& name, std::shared_ptr<const Network> network, ModelOptions options,
@@ -81,7 +75,6 @@ class TrainContext {
   RunSchedule schedule_;
   std::unique_ptr<World> world_;
   std::unique_ptr<Shards> shards_;
-  std::vector<std::shared_ptr<const DataSummary>> summaries_;
 };
 
 }  // namespace agon

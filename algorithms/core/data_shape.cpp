@@ -20,7 +20,6 @@ DataShape shape_of(const DataSource& data) {
                                             : AnnotationInfo::of(train.annotations(), train.labels())};
   if (!data.sites) return shape;
   const DatasetMetadata& all = data.sites->all();
-  shape.summaries = std::ssize(data.summaries);
   const std::vector<int64_t> sizes = sizes_of(all.workers);
   shape.classes = std::ssize(all.classes);
   shape.class_names = all.classes;

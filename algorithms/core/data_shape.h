@@ -21,7 +21,6 @@ struct DataShape {
   std::vector<std::vector<int64_t>> workers = {};
   std::vector<double> count_scales = {};  ///< [worker], see Sites::count_scales(); empty without sites
   AnnotationInfo annotations = {};
-  int64_t summaries = 0;  ///< the number of DataSource::summaries
 };
 
 /// Returns the shape of the training data, over all sites if there are any.

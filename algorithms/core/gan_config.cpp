@@ -32,10 +32,8 @@ std::vector<TermSpec> terms_of(const RunConfig& config) {
 void check_backbone(const Settings& settings, int64_t classes) {
   const std::string& backbone = config_of(settings).discriminator.backbone;
   if (backbone == "auto") return;
-  std::vector<LayerSpec> found;
-  if (algorithm_of(settings).has_discriminators)
-    found = layers_with_models(parse_layers(layer_list(settings, "discriminator"), "discriminator", 1 + classes,
-                                            settings.places("discriminator.layers")));
+  const std::vector<LayerSpec> found = layers_with_models(parse_layers(
+      layer_list(settings, "discriminator"), "discriminator", 1 + classes, settings.places("discriminator.layers")));
   const auto is_backbone = [&](const LayerSpec& spec) { return spec.texts.at("model") == backbone; };
   if (backbone == "none" ? !found.empty() : std::ranges::none_of(found, is_backbone))
     fail(ErrorCode::kUsage,
@@ -110,15 +108,13 @@ bool is_conditional(const Settings& settings, int64_t classes) {
 }
 
 /// Throws Error(kUsage) unless the generator has one output, and the discriminators would get samples of `shape`.
-void check_generator_output(const GeneratorSpec& spec, const Shape& shape, bool has_mask_channels) {
+void check_generator_output(const GeneratorSpec& spec, const Shape& shape) {
   if (spec.network->outputs().size() > 1)
     fail(ErrorCode::kUsage, "{}: expected one output of the generator, its last layer; remove `output = true`",
          spec.network->producer(spec.network->outputs()[1])->spec.where);
   if (const Shape& output = spec.network->output(); output != shape)
     fail(ErrorCode::kUsage, "the generator outputs {}, but the data are {}{}; {}", output.text(), shape.text(),
-         has_mask_channels             ? " with the channels of their masks"
-         : spec.condition_channels > 0 ? " without their condition"
-                                       : "",
+         spec.condition_channels > 0 ? " without their condition" : "",
          output.size() == shape.size()
              ? fmt::format("end its layers with {{layer = \"reshape\", height = {}, width = {}, channels = {}}}",
                            shape.height, shape.width, shape.channels)
@@ -128,18 +124,14 @@ void check_generator_output(const GeneratorSpec& spec, const Shape& shape, bool 
 
 std::optional<TeacherConfig> teacher_config(const Settings& settings, const DataShape& data) {
   const RunConfig& config = config_of(settings);
-  const bool is_gan = algorithm_of(settings).has_discriminators;
   GeneratorSpec labeled{.class_names = data.class_names, .annotations = data.annotations};
   const bool has_classes = is_conditional(settings, data.classes) && data.classes > 1;
   const SupervisedTask task{data.sample, has_classes && !labeled.has_foreground_classes() ? data.classes : 0,
                             data.annotations.mask_channels()};
-  const int64_t steps = config.teacher.steps.word.empty()  ? config.teacher.steps.value
-                        : is_gan && task.mask_channels > 0 ? std::min<int64_t>(iterations_of(settings), 1000)
-                                                           : 0;
+  const int64_t steps = config.teacher.steps.word.empty() ? config.teacher.steps.value
+                        : task.mask_channels > 0          ? std::min<int64_t>(iterations_of(settings), 1000)
+                                                          : 0;
   if (steps == 0) return std::nullopt;
-  if (!is_gan)
-    fail(ErrorCode::kUsage, "teacher.steps is set, but {} learns from summaries alone and has no teacher; remove it",
-         config.algorithm.name);
   if (data.sample.flat() || task.classes + task.mask_channels == 0)
     fail(ErrorCode::kUsage,
          "teacher.steps is set, but a teacher needs images with masks, or with several classes that the generator "
@@ -188,15 +180,13 @@ GeneratorSpec make_generator_spec(const Settings& settings, const DataShape& dat
   GeneratorSpec spec{.latent = gan.latent_dim, .classes = classes, .sample = data.sample};
   spec.condition_channels = at_most(data.sample.channels - 1, "gan.condition_channels", gan.condition_channels);
   if (classes > 0) spec.class_names = data.class_names;
-  if (classes > 0 && data.summaries == 0) spec.class_frequencies = class_frequencies(data);
+  if (classes > 0) spec.class_frequencies = class_frequencies(data);
   spec.annotations = data.annotations;
   if (spec.annotations != AnnotationInfo() && gan.condition_channels > 0)
     fail(ErrorCode::kUsage,
          "gan.condition_channels cannot be combined with masks or attributes; pass --masks none and --attributes none");
   spec.has_teacher = has_teacher;
-  // A generator that is fitted to summaries draws masks as further channels. A GAN has them only from its teacher.
-  if (!spec.has_teacher && algorithm_of(settings).has_discriminators) spec.annotations.mask_values.clear();
-  const int64_t drawn_masks = spec.generated_mask_channels();
+  if (!spec.has_teacher) spec.annotations.mask_values.clear();  // Masks come from the teacher.
   nlohmann::json layers = layer_list(settings, "generator");
   for (nlohmann::json& layer : layers)  // The settings thus also fit a federation that has changed.
     if (has_option(layer, "workers") && !layer.contains("workers"))
@@ -220,8 +210,8 @@ GeneratorSpec make_generator_spec(const Settings& settings, const DataShape& dat
     fail(ErrorCode::kUsage, "{} is for {} workers, but the run has {}; remove its \"workers\"", node->spec.where,
          node->out.channels, config_of(settings).world.workers);
   Shape generated = data.sample;
-  generated.channels += drawn_masks - spec.condition_channels;
-  check_generator_output(spec, generated, drawn_masks > 0);
+  generated.channels -= spec.condition_channels;
+  check_generator_output(spec, generated);
   return spec;
 }
 
@@ -263,17 +253,12 @@ GanConfig make_gan_config(const Settings& settings, const DataShape& data) {
       make_generator_spec(settings, data, classes, gan.teacher.has_value(), gan.generator_options);
   check_backbone(settings, classes);
   const std::vector<TermSpec> terms = terms_of(config);
-  if (algorithm_of(settings).has_discriminators) {
-    std::vector<Network::Input> inputs{{"input", gan.sample()}};
-    if (spec.condition()) inputs.push_back({"condition", *spec.condition()});
-    check_reads_condition(layer_list(settings, "discriminator"), "discriminator", spec);
-    gan.discriminator = build_network(settings, "discriminator", layer_list(settings, "discriminator"), inputs, classes,
-                                      gan.discriminator_options, has_penalty(terms));
-  } else if (!config.gan.terms.empty()) {
-    fail(ErrorCode::kUsage, "gan.terms is set, but {} has an objective of its own; remove it", config.algorithm.name);
-  }
+  std::vector<Network::Input> inputs{{"input", gan.sample()}};
+  if (spec.condition()) inputs.push_back({"condition", *spec.condition()});
+  check_reads_condition(layer_list(settings, "discriminator"), "discriminator", spec);
+  gan.discriminator = build_network(settings, "discriminator", layer_list(settings, "discriminator"), inputs, classes,
+                                    gan.discriminator_options, has_penalty(terms));
   for (const Network* network : {spec.network.get(), gan.discriminator.get()}) {
-    if (!network) continue;
     const Network::Node* const flat_batch_norm =
         network->find([](const Network::Node& node) { return node.in.flat() && node.traits.batch_statistics; });
     if (flat_batch_norm && gan.batch == 1)
@@ -291,9 +276,9 @@ GanConfig make_gan_config(const Settings& settings, const DataShape& data) {
            : data.classes > 0          ? "gan.conditional is \"no\""
                                        : "the data have none");
   }
-  if (gan.discriminator) gan.objective = Objective(terms, gan.discriminator, classes);
-  if (gan.discriminator) gan.split = split_discriminator(gan);
-  if (const double start = config.discriminator.backbone_start; start > 0 && gan.discriminator) {
+  gan.objective = Objective(terms, gan.discriminator, classes);
+  gan.split = split_discriminator(gan);
+  if (const double start = config.discriminator.backbone_start; start > 0) {
     if (!gan.split || !gan.split->beside)
       fail(ErrorCode::kUsage,
            "discriminator.backbone_start is {:g}, which needs frozen layers on the input, and a last layer and "

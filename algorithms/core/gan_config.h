@@ -30,8 +30,8 @@ struct TeacherConfig {
 /// Holds the networks, the loss and the hyperparameters that all algorithms share.
 struct GanConfig {
   GeneratorSpec generator;
-  std::shared_ptr<const Network> discriminator;  ///< null unless AlgorithmKind::has_discriminators
-  Objective objective;                           ///< without terms if there is no discriminator
+  std::shared_ptr<const Network> discriminator;
+  Objective objective;
   /// Holds the discriminator's parts if its passes can share frozen features, because no penalty depends on them.
   std::shared_ptr<const BackboneSplit> split;
   int64_t backbone_start = 1;  ///< first iteration that computes more than BackboneSplit::beside
@@ -64,8 +64,6 @@ struct GanConfig {
   double mean_shard_size() const;
   /// Returns the samples that count of each of `workers`, for use as unnormalized FedAvg weights.
   std::vector<double> sample_counts(const std::vector<int64_t>& workers) const;
-  /// Returns the number of parameters of one discriminator, or 0 if there is none.
-  int64_t discriminator_parameters() const { return discriminator ? discriminator->parameters() : 0; }
   /// Returns the bytes of frozen features that are kept for each real sample, or 0 if they do not fit.
   int64_t cached_bytes_per_sample() const;
 };

@@ -68,7 +68,7 @@ struct RunConfig {
                                "Training budget in 10^12 FLOPs of all participants together, as `agon plan` counts "
                                "them, for run.iterations = \"auto\"; 0 means a default that depends on the data.");
     std::string recipe = keys.choice(
-        "run.recipe", "auto", {"auto", "small", "images", "r3gan", "summaries"},
+        "run.recipe", "auto", {"auto", "small", "images", "r3gan"},
         "Recipe of the automatic networks and their hyperparameters; auto selects by the data or by init_from.");
     double minutes =
         keys.number("run.minutes", 0, {0, 1e7},
@@ -77,8 +77,7 @@ struct RunConfig {
     std::string rescheduled = keys.text("run.rescheduled", "",
                                         "Record of how run.minutes has moved the run's end, as pairs of an iteration "
                                         "and the new last one. A run writes it, and follows it when it is repeated.");
-    uint64_t seed =
-        keys.integer("run.seed", 1, {0}, "Seed of all random numbers, except the noise of differential privacy.");
+    uint64_t seed = keys.integer("run.seed", 1, {0}, "Seed of all random numbers.");
     std::string device = keys.text(
         "run.device", "auto",
         "Device to train on: auto, cpu, cuda or cuda:K; with cuda, each process on a machine takes a GPU of its own.");
@@ -248,23 +247,6 @@ struct RunConfig {
         "images from 32 x 32 pixels on; with a paper's preset and masks, one step an iteration, up to 1,000.");
   };
 
-  /// Says how the data are to be summarized before training (docs/how-to/differential-privacy.md).
-  struct Privacy {
-    Keys keys;
-    double epsilon = keys.number("privacy.epsilon", 0, {0, 1e6},
-                                 "Epsilon of the noisy summary on which the generator trains instead of the data: 1 "
-                                 "is strict, 10 is weak, and 0 means no differential privacy, which is experimental "
-                                 "and not independently audited.");
-    double delta = keys.number("privacy.delta", 1e-5, {1e-30, 1e-3},
-                               "Delta of the (epsilon, delta) guarantee, which should be less than 1 / records.");
-    std::string unit = keys.choice("privacy.unit", "", {"", "image", "group"},
-                                   "What epsilon protects: an image, or a group, such as all images of a patient.");
-    std::string attribute_ranges =
-        keys.text("privacy.attribute_ranges", "",
-                  "Public ranges of the attributes that are numbers, as NAME=LOW:HIGH,...; values outside are clipped. "
-                  "In a summary, all other attributes must be 0 or 1.");
-  };
-
   struct Algorithm {
     Keys keys;
     std::string name = keys.text(
@@ -286,7 +268,6 @@ struct RunConfig {
   Discriminator discriminator{{keys.section("discriminator")}};
   Teacher teacher{keys};
   LinkSimulator::Options sim = sim_options(keys);
-  Privacy privacy{keys};
   Algorithm algorithm{keys};
 
   /// Returns the section `name`, which is "generator" or "discriminator".
@@ -297,9 +278,6 @@ struct RunConfig {
 
 /// Returns settings.get<RunConfig>().
 const RunConfig& config_of(const Settings& settings);
-
-/// Returns whether `settings` ask for differential privacy.
-inline bool is_private(const Settings& settings) { return config_of(settings).privacy.epsilon > 0; }
 
 /// Returns the declarations of RunConfig and of read_keys().
 std::vector<Settings::Option> run_options();

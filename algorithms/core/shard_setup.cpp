@@ -52,19 +52,9 @@ std::unique_ptr<Shards> upload_shards(const TrainContext& context, const Dataset
 
 }  // namespace
 
-void check_training_data(const Settings& settings, const DataSource& data, int rank) {
-  const RunConfig& config = config_of(settings);
-  if (is_private(settings) && data.summaries.empty())
-    fail(ErrorCode::kUsage,
-         "privacy.epsilon is {:g}, but the data are not summaries, and training adds no noise; use agon train or agon "
-         "summarize, which summarize them, or remove the key",
-         config.privacy.epsilon);
-  if (!data.summaries.empty() && !algorithm_of(settings).fits_summaries)
-    fail(ErrorCode::kUsage, "algorithm.name is {}, but only dp-merf trains on summaries; remove the key",
-         config.algorithm.name);
-  if (!data.sites) return;
-  check_site_shards(*data.sites);
-  if (rank == 0) warn_about_capped_counts(*data.sites);
+void check_sites(const Sites& sites, int rank) {
+  check_site_shards(sites);
+  if (rank == 0) warn_about_capped_counts(sites);
 }
 
 std::unique_ptr<Shards> make_shards(const TrainContext& context, const DataSource& data) {

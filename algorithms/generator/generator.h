@@ -23,7 +23,7 @@ using ConditionSource = std::function<void(int64_t index, float* condition)>;
 struct SamplingSpec : GeneratorSpec {
   SampleUnits units = {};           ///< of the float arrays that it was trained on; empty for images
   PixelInfo pixels = {};            ///< what the pixels of the training images meant, such as their window
-  std::string provenance = {};      ///< JSON: its privacy guarantee and its training data; empty if unknown
+  std::string provenance = {};      ///< JSON: its training data; empty if unknown
   ConditionSource conditions = {};  ///< for sampling with `condition_channels`; not saved
   int64_t iterations_done = 0;      ///< of an unfinished run
   int64_t iterations_planned = 0;   ///< of an unfinished run; otherwise 0

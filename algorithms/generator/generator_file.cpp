@@ -50,6 +50,12 @@ SamplingSpec read_sampling_spec(const SafetensorsFile& file, int64_t chunk_value
   spec.classes = metadata_integer(file, "classes", 0, 1 << 24);
   spec.class_names = file.names("class_names");
   spec.provenance = file.metadata("provenance");
+  if (const nlohmann::json recorded = try_parse_json(spec.provenance);
+      recorded.contains("/privacy/epsilon"_json_pointer)) {
+    log_warning("warning: {} claims differential privacy, which agon no longer has; nothing made from it claims any",
+                path);
+    spec.provenance.clear();
+  }
   spec.pixels = PixelInfo::from_json(file.metadata("pixels"), path);
   spec.annotations = AnnotationInfo::from_json(file.metadata("annotations"), path);
   spec.has_teacher = !file.metadata("teacher").empty();

@@ -43,15 +43,11 @@ Teacher Teacher::open(std::shared_ptr<Device> device, const std::string& path) t
   const SupervisedTask task{{size("height"), size("width"), size("channels")},
                             json.at("classes").integer(0, 1 << 24),
                             json.at("mask_channels").integer(0, kMaxMaskClasses)};
-  std::shared_ptr<const Network> network = task.network("teacher");
-  if (const std::string layers = file.metadata("layers"); !layers.empty()) {  // Version 1 has none.
-    const std::vector<Shape> expected = output_shapes(*network);
-    network = std::make_shared<Network>(
-        "teacher", task.image, parse_layers(parse_untrusted_json(layers), "teacher", 1),
-        NetworkOptions{.frozen_values = [file](const Network& own) { return frozen_from_torch(own, file); }});
-    if (output_shapes(*network) != expected || network->takes_labels())
-      fail(ErrorCode::kData, "its layers do not fit its task");
-  }
+  const auto network = std::make_shared<const Network>(
+      "teacher", task.image, parse_layers(parse_untrusted_json(file.metadata("layers")), "teacher", 1),
+      NetworkOptions{.frozen_values = [file](const Network& own) { return frozen_from_torch(own, file); }});
+  if (output_shapes(*network) != output_shapes(*task.network("teacher")) || network->takes_labels())
+    fail(ErrorCode::kData, "its layers do not fit its task");
   check_untrusted(*network, file);
   GeneratorWeights weights;
   from_torch(*network, file, weights.weights, weights.state);

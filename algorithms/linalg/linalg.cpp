@@ -10,8 +10,6 @@ MatrixXd matmul(const MatrixXd& a, const MatrixXd& b) { return matmul_tn(a.trans
 
 MatrixXd matmul_tn(const MatrixXd& a, const MatrixXd& b) { return a.transpose() * b; }
 
-RowMatrixXf matmul_f32(const RowsView& a, const RowsView& b) { return a * b; }
-
 RowMatrixXf matmul_nt_f32(const RowsView& a, const RowsView& b) { return a * b.transpose(); }
 
 Eigh eigh(const MatrixXd& a) {
@@ -33,11 +31,6 @@ MatrixXd inverse_spd(const MatrixXd& a) {
   MatrixXd inverse = MatrixXd::Identity(a.rows(), a.cols());
   for (auto column : inverse.colwise()) solver.solveInPlace(column);
   return inverse;
-}
-
-MatrixXd nearest_orthogonal(const MatrixXd& a) {
-  const Eigen::JacobiSVD<MatrixXd, Eigen::NoQRPreconditioner> svd(a, Eigen::ComputeFullU | Eigen::ComputeFullV);
-  return matmul(svd.matrixU(), svd.matrixV().transpose());
 }
 
 }  // namespace agon::linalg

@@ -15,8 +15,6 @@ using RowsView = Eigen::Ref<const RowMatrixXf>;
 MatrixXd matmul(const MatrixXd& a, const MatrixXd& b);
 /// Returns a^T b, for a [k, m] and b [k, n].
 MatrixXd matmul_tn(const MatrixXd& a, const MatrixXd& b);
-/// Returns a b in single precision, for a [m, k] and b [k, n].
-RowMatrixXf matmul_f32(const RowsView& a, const RowsView& b);
 /// Returns a b^T in single precision, for a [m, k] and b [n, k].
 RowMatrixXf matmul_nt_f32(const RowsView& a, const RowsView& b);
 
@@ -41,7 +39,5 @@ struct Ldl {
 Ldl ldl(const MatrixXd& a);
 /// Returns the inverse of a small positive definite matrix [n, n].
 MatrixXd inverse_spd(const MatrixXd& a);
-/// Returns the orthogonal matrix that is nearest to a [n, n]: U V^T of its singular value decomposition.
-MatrixXd nearest_orthogonal(const MatrixXd& a);
 
 }  // namespace agon::linalg

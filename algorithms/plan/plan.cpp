@@ -339,7 +339,7 @@ Settings first_iterations(Settings settings) {
 FlopEstimate estimate_flops(const Settings& settings, const DataShape& data) {
   Settings trial = first_iterations(settings);
   trial.set_integer("teacher.steps", 0);
-  bool has_first_step = algorithm_of(settings).fits_summaries;  // that makes the first iteration cost more
+  bool has_first_step = false;  // that makes the first iteration cost more
   const auto flops_of = [&](int64_t iterations) {
     trial.set_integer("run.iterations", iterations);
     DryRun run(trial, data);
@@ -367,12 +367,11 @@ json plan(const Settings& settings, const DataShape& data, bool every_iteration)
   result["iterations"] = run.iterations;
   result["parameters"] = {{"generator", gan.generator.network->parameters() - tables},
                           {"embedding", tables},
-                          {"discriminator", gan.discriminator_parameters()}};
-  result["frozen"] = {{"generator", gan.generator.network->frozen()},
-                      {"discriminator", gan.discriminator ? gan.discriminator->frozen() : 0}};
+                          {"discriminator", gan.discriminator->parameters()}};
+  result["frozen"] = {{"generator", gan.generator.network->frozen()}, {"discriminator", gan.discriminator->frozen()}};
   result["flops"] = flops_json(run.total.flops(), run.completed);
   result["flops"]["generator"] = std::llround(count_flops(gan.generator.network).forward);
-  result["flops"]["discriminator"] = gan.discriminator ? std::llround(count_flops(gan.discriminator).forward) : 0;
+  result["flops"]["discriminator"] = std::llround(count_flops(gan.discriminator).forward);
   const Cost each = run.cost * (1 / static_cast<double>(run.completed));
   result["device"] = {{"flops", each.flops}, {"bytes", each.bytes}, {"launches", each.launches}};
   if (run.estimated) result["estimated"] = true;

@@ -60,8 +60,7 @@ std::vector<std::string> auto_config_warnings(const Settings& settings, const Da
   if (registered_rules) warnings = registered_rules->warnings(settings, data);
   const std::vector<int64_t> sizes = sizes_of(data.workers);  // empty without sites
   const int64_t min_size = std::max<int64_t>(10, config_of(settings).algorithm.batch_size);
-  if (const auto tiny = std::ranges::count_if(sizes, [&](int64_t size) { return size < min_size; });
-      tiny > 0 && algorithm_of(settings).has_discriminators)
+  if (const auto tiny = std::ranges::count_if(sizes, [&](int64_t size) { return size < min_size; }); tiny > 0)
     warnings.push_back(fmt::format(
         "{} of the sites' {} workers {} fewer than {} images (the smallest has {}); they take part with repeated "
         "images, which the generator is likely to copy; run `agon audit` there before releasing samples",

@@ -6,6 +6,7 @@
 #include "algorithms/core/options.h"
 #include "algorithms/metrics/evaluation.h"
 #include "engine/config/toml.h"
+#include "engine/parts.h"
 #include "engine/text.h"
 #include "kernels/runtime/log.h"
 
@@ -13,35 +14,6 @@ namespace agon {
 namespace {
 
 using nlohmann::json;
-
-/// Lists the keys that each version of the format has added, from 1 on, with the values that keep the earlier behavior.
-constexpr const char* kAddedKeys[] = {R"(
-run = {recipe = "auto", rescheduled = ""}
-data.accept_layout = false
-data.exclude = ""
-data.root = ""
-data.follow_links = false
-data.keep_burned_in_text = false
-data.mask_ignore = ""
-data.paired = "no"
-gan = {burn_in = 0}
-)"};
-
-/// Lists the keys that were removed, with the values that describe what agon now always does.
-constexpr const char* kRemovedKeys = R"(
-run = {continues = ""}
-data = {smallest_shard = 10, shards_per_worker = 2}
-gan = {site_condition = false}
-generator = {momentum = 0.0, warmup = 0}
-discriminator = {momentum = 0.0, warmup = 0}
-sim.straggler_chance = 0.0
-sim.straggler_slowdown = 10.0
-sim.cell_radius = 300.0
-sim.noise_density = -174.0
-sim.device_power = 24.0
-sim.server_power = 46.0
-algorithm = {rows = 0, overlap = false, error_feedback = false}
-)";
 
 std::vector<std::string> keys_of_all_algorithms() {
   std::vector<std::string> keys;
@@ -54,37 +26,39 @@ std::vector<std::string> keys_of_all_algorithms() {
   return keys;
 }
 
+/// Returns false if `config` has at most the keys that earlier builds wrote into every run, and these ask for nothing.
+bool asks_for_privacy(const json& config) {
+  if (config.value("/algorithm/name"_json_pointer, json()) == "dp-merf") return true;
+  json privacy = config.value("privacy", json::object());
+  if (!privacy.is_object() || privacy.value("epsilon", json(0)) != 0) return true;
+  for (const char* key : {"epsilon", "delta", "unit", "attribute_ranges"}) privacy.erase(key);
+  return !privacy.empty();
+}
+
 }  // namespace
 
 std::string upgrade_config(const std::string& text, const std::string& origin, ConfigUse use) {
-  static const json removed = parse_toml(kRemovedKeys, "the removed keys");
   FileFormat format;
   const json stored = parse_toml(text, origin, nullptr, &format);
-  // Before version 1, only its name and its rarely set keys show that a run has written a file.
-  const bool is_from_run = format.kind == FileKind::kConfig ||
-                           (origin.ends_with("config.toml") && stored.contains("/sim/fading"_json_pointer));
-  if (use == ConfigUse::kStart && !is_from_run) return text;
-  json table = json::object();
-  for (int64_t i = format.version; i < std::ssize(kAddedKeys); ++i)
-    table.merge_patch(parse_toml(kAddedKeys[i], "the added keys"));
-  table.merge_patch(stored);
+  if (use == ConfigUse::kStart && format.kind != FileKind::kConfig) return text;
+  if (asks_for_privacy(stored)) fail_without_privacy("the run of " + origin);
+  json table = stored;
+  table.erase("privacy");
 
   const std::vector<std::string> known = keys_of_all_algorithms();
   const bool has_plugins = !stored.value("/run/plugins"_json_pointer, json()).empty();
   for (const auto& [section, keys] : stored.items())
     for (const auto& [name, value] : keys.items()) {
       const std::string key = section + "." + name;
-      if (!keys.is_object() || std::ranges::count(known, key) > 0) continue;
-      const json fixed = removed.value(section, json::object()).value(name, json());
-      if (has_plugins && section == "algorithm" && fixed.is_null()) continue;
+      if (!keys.is_object() || section == "privacy" || std::ranges::count(known, key) > 0) continue;
+      if (has_plugins && section == "algorithm") continue;
       table[section].erase(name);
-      if (value == fixed) continue;
       const std::string problem =
           fmt::format("{} was written by {}, and has {:.100} = {:.100}, which {} does not know", origin, format.writer,
                       printable(key), printable(to_toml(value)), build_name());
       if (use != ConfigUse::kInspect)
-        fail(ErrorCode::kUsage, "{}; use that build, or remove the key to go on without it{}", problem,
-             fixed.is_null() ? fmt::format("; or did you mean \"{}\"?", nearest(key.substr(0, 200), known)) : "");
+        fail(ErrorCode::kUsage, "{}; use that build, or remove the key to go on without it; or did you mean \"{}\"?",
+             problem, nearest(key.substr(0, 200), known));
       log_warning("warning: {}; ignoring it", problem);
     }
   if (table == stored) return text;  // Messages keep their line numbers.

@@ -12,9 +12,9 @@ enum class ConfigUse {
   kInspect,  ///< reports and audits of that run, which can do without a key
 };
 
-/// Returns the TOML `text` without the keys that were removed and, if a run wrote it, with those that were added since.
-/// Warns with kInspect, and else throws Error(kUsage), naming `origin`, if this build cannot do what a key says. Throws
-/// UnsupportedFormat for a newer file.
+/// Returns the TOML `text` without the keys that this build does not know, if a run wrote it.
+/// Such a key gives a warning with kInspect, and else Error(kUsage), naming `origin`; a private run always the latter.
+/// Throws UnsupportedFormat for a newer file.
 std::string upgrade_config(const std::string& text, const std::string& origin, ConfigUse use);
 
 }  // namespace agon

@@ -29,11 +29,6 @@ bool MembershipManager::is_connected(int64_t worker) const {
   return context_.world().processes().is_connected(context_.membership().rank_of(worker));
 }
 
-bool MembershipManager::outlives_workers() const {
-  const bool has_sites = !context_.gan().count_scales.empty();
-  return has_sites && !algorithm_.needs_workers();
-}
-
 void MembershipManager::record(const Event& event) {
   events_.push_back(event);
   for (const auto& observer : observers_) observer->on_event(event);
@@ -114,7 +109,7 @@ void MembershipManager::remove_failed_workers(const std::string& last_checkpoint
   algorithm_.reset_workers(alive);  // It is unknown which messages of the interrupted iteration have arrived.
   for (const int64_t worker : alive) {
     if (is_connected(worker) && !std::ranges::binary_search(removed, worker)) continue;
-    if (context_.membership().size() == 1 && !outlives_workers())
+    if (context_.membership().size() == 1)
       throw AllWorkersFailed(ErrorCode::kRun,
                              fmt::format("the last worker's process failed at iteration {}{}", iteration, advice));
     algorithm_.remove_worker(worker);

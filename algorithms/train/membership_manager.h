@@ -33,8 +33,8 @@ class MembershipManager {
   MembershipManager(const Settings& settings, TrainContext& context, Algorithm& algorithm, const Observers& observers,
                     bool rolls_back);
 
-  /// Returns whether the run has a worker, or runs across sites with an algorithm that needs none anymore.
-  bool can_continue() const { return context_.membership().size() > 0 || outlives_workers(); }
+  /// Returns whether the run has a worker.
+  bool can_continue() const { return context_.membership().size() > 0; }
 
   /// Applies the failures and joins that are scheduled after the current iteration.
   void apply_schedule();
@@ -77,8 +77,6 @@ class MembershipManager {
   void set_alive(const RunState& state, const std::vector<int64_t>& alive);
   /// Adds the removed workers of the ranks that `is_back` selects, unless the schedule excludes them. Collective.
   void rejoin_workers(const std::function<bool(int rank)>& is_back);
-  /// Returns whether the run continues if all sites leave.
-  bool outlives_workers() const;
   /// Returns whether the process of `worker` is connected.
   bool is_connected(int64_t worker) const;
   /// Stores an event and passes it to the observers.

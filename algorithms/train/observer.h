@@ -54,7 +54,6 @@ struct Summary {
   std::string device;         ///< Device name and description.
   std::string transport;      ///< Transport::name(): "local", "mpi", "grpc" or "nccl".
   std::vector<Event> events;  ///< Worker failures and joins, in order.
-  std::shared_ptr<const nlohmann::json> privacy;  ///< Provenance::privacy; null without a guarantee.
   std::string collapse;       ///< Why the final generator is unusable; empty if nothing suggests that it is.
   bool has_degraded = false;  ///< It has collapsed or diverged, so an earlier generator may be better.
   bool interrupted = false;   ///< Whether the run stopped early and can be resumed.
@@ -64,7 +63,7 @@ struct Summary {
 };
 
 /// Returns a summary with the fields that follow from the context and the first generator's weights. Wall times,
-/// scores, events and privacy are left for the caller to fill in.
+/// scores and events are left for the caller to fill in.
 Summary summarize(TrainContext& context, const GeneratorWeights& generator);
 
 /// Receives callbacks from a Trainer. Override the ones you need; the defaults do nothing.

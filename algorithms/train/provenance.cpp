@@ -23,9 +23,7 @@ Provenance Provenance::of(const TrainContext& context, const DataSource& data) {
   for (const char* network : {"generator", "discriminator"})
     result.pretrained |=
         !(context.config().model(network).init_from + context.config().model(network).frozen_weights).empty();
-  if (!data.guarantee.empty() && !result.pretrained) result.privacy = nlohmann::json::parse(data.guarantee);
   if (data.sites) result.sites = std::ssize(data.sites->metadata());
-  if (!data.summaries.empty()) return result;
   result.warnings = data.sites ? data.sites->all().warnings : warning_kinds(data.train.findings());
   if (data.sites) {
     const DatasetMetadata& all = data.sites->all();
@@ -48,9 +46,8 @@ nlohmann::json Provenance::to_json() const {
     parts.push_back({{"images", part.images}});
     if (!part.checksum.empty()) parts.back()["checksum"] = part.checksum;
   }
-  nlohmann::json json = {
-      {"privacy", privacy},   {"pretrained", pretrained}, {"data", parts}, {"test_split", test_split},
-      {"all_used", all_used}, {"workers", workers},       {"sites", sites}};
+  nlohmann::json json = {{"pretrained", pretrained}, {"data", parts},      {"test_split", test_split},
+                         {"all_used", all_used},     {"workers", workers}, {"sites", sites}};
   if (!warnings.empty()) json["warnings"] = warning_names(warnings);
   return json;
 }
@@ -63,7 +60,6 @@ std::optional<Provenance> Provenance::parse(const std::string& text, const std::
         nlohmann::json::parse(text, [](int depth, auto, const auto&) { return depth <= kMaxDepth; });
     Provenance result;
     json.at("pretrained").get_to(result.pretrained);
-    if (!result.pretrained) result.privacy = json.at("privacy");
     json.at("test_split").get_to(result.test_split);
     json.at("all_used").get_to(result.all_used);
     json.at("workers").get_to(result.workers);
@@ -75,9 +71,6 @@ std::optional<Provenance> Provenance::parse(const std::string& text, const std::
       const Part& one = result.data.emplace_back(Part{part.value("images", int64_t{0}), part.value("checksum", "")});
       valid &= one.images >= 0 && one.images <= INT32_MAX;
     }
-    if (const nlohmann::json& privacy = result.privacy; !privacy.is_null())
-      valid &= privacy.at("epsilon").get<double>() >= 0 && privacy.at("delta").get<double>() >= 0 &&
-               privacy.at("delta").get<double>() < 1 && privacy.at("unit").is_string();
     if (valid) return result;
   } catch (const nlohmann::json::exception&) {  // reported below
   }

@@ -13,8 +13,8 @@ namespace agon {
 
 class TrainContext;
 
-/// Describes the guarantee of a generator, and the data that it was trained on. It is released with the generator and
-/// its samples, so it holds no names, and for a private run nothing about the data.
+/// Describes the data that a generator was trained on. It is released with the generator and its samples, so it holds
+/// no names.
 struct Provenance {
   /// Describes a set of training images.
   struct Part {
@@ -27,9 +27,8 @@ struct Provenance {
     bool fits(const Part& other) const;
   };
 
-  nlohmann::json privacy;  ///< DataSource::guarantee, {epsilon, delta, unit}; null if there is none, or if `pretrained`
-  bool pretrained = false;  ///< training began with weights from a file, whose data no guarantee covers
-  std::vector<Part> data;   ///< the training split; with sites, that of each worker; empty for a run on summaries
+  bool pretrained = false;  ///< training began with weights from a file, whose data are unknown
+  std::vector<Part> data;   ///< the training split; with sites, that of each worker
   bool test_split = false;  ///< the data had a test split, their own or a held-out one; false with sites
   bool all_used = true;     ///< every image of `data` was given to a worker
   int64_t workers = 0;

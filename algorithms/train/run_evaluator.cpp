@@ -157,7 +157,7 @@ Diagnosis RunEvaluator::diagnose_collapse(const std::vector<MixtureComponent>& c
       world.iteration() * (kind.takes_turns            ? gan.local_steps
                            : kind.iterates_over_epochs ? epoch_iterations(gan.mean_shard_size(), 1, gan.batch)
                                                        : 1);
-  if (steps < kMinSteps || gan.generator.sample.flat() || !data_.summaries.empty()) return {};
+  if (steps < kMinSteps || gan.generator.sample.flat()) return {};
   if (!data_.sites && !world.is_server()) return {};
   Generator generator(context_.device(), output_.spec());
   generator.set(components);

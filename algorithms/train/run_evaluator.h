@@ -40,7 +40,7 @@ class RunEvaluator {
   void evaluate(double seconds_training);
 
   /// Returns why the final generator, given as its `components`, or its teacher is unusable, with advice. The result
-  /// is empty if there is no sign of that, or if the run is private or was too short to tell. Collective: every rank
+  /// is empty if there is no sign of that, or if the run was too short to tell. Collective: every rank
   /// must call it, at sites after OutputGenerator::broadcast(). Only rank 0 knows whether the scores have diverged.
   Diagnosis diagnose_collapse(const std::vector<MixtureComponent>& components) const;
 

@@ -38,7 +38,6 @@ bool affects_results(const std::string& key);
 ///   samples/001000.png          samples from fixed noise
 ///   cells/000010-3.png          samples of cell 3 (Lipizzaner)
 ///   checkpoints/                written by the Trainer
-///   summaries/                  the summaries on which a private run trains
 ///   generator.safetensors       the generator at the last checkpoint or at the end
 ///   generator-best.safetensors  the best generator of all evaluations
 ///   summary.json                the summary at the last checkpoint or at the end

@@ -34,7 +34,6 @@ nlohmann::json Summary::to_json() const {
                          {"interrupted", interrupted}};
   if (best) json["best"] = *best;
   if (!collapse.empty()) json.update({{"collapse", collapse}, {"has_degraded", has_degraded}});
-  if (privacy) json["privacy"] = *privacy;
   return with_format(FileKind::kRunSummary, std::move(json));
 }
 
@@ -47,7 +46,7 @@ Summary summarize(TrainContext& context, const GeneratorWeights& generator) {
   summary.workers = gan.workers;
   summary.embedding_parameters = gan.generator.network->table_parameters();
   summary.generator_parameters = gan.generator.network->parameters() - summary.embedding_parameters;
-  summary.discriminator_parameters = gan.discriminator_parameters();
+  summary.discriminator_parameters = gan.discriminator->parameters();
   summary.comm_stats = context.world().comm_stats();
   if (summary.comm_stats.busiest_worker_bytes() == 0 && context.membership().size() > 1)
     summary.first_exchange = context.trace().longest_period();

@@ -93,10 +93,6 @@ struct Trainer::Impl {
     // Sites in other processes have their settings from the server, which keeps its own keys to itself.
     if (!rolls_back && (!data.sites || !context.config().data.sites.empty()))
       check_settings_agree(processes(), settings);
-    if (!data.guarantee.empty() && Provenance::of(context, data).pretrained)
-      log_warning(
-          "warning: epsilon does not cover the data on which the initial weights were trained, so the generator "
-          "states no privacy guarantee");
   }
 
   // ---- The loop -----------------------------------------------------------------------------------------------------
@@ -301,9 +297,8 @@ struct Trainer::Impl {
       if (context.state().rows().empty() ? is_resumable(stored, fingerprint) : stored == fingerprint) return "";
       return fingerprint_difference(stored, fingerprint) + changed_data_advice(stored, fingerprint);
     };
-    return {context.world(),   mismatch,
-            load_state,        sites_can_rejoin() ? &workers_without_state : nullptr,
-            context.is_site(), /*reads_parts=*/context.summaries().empty()};
+    return {context.world(), mismatch, load_state, sites_can_rejoin() ? &workers_without_state : nullptr,
+            context.is_site()};
   }
 
   Result gather_result() {
@@ -320,8 +315,6 @@ struct Trainer::Impl {
     membership.report_incidents();
     result.summary.events = membership.events();
     evaluator.add_to(result.summary);
-    if (const nlohmann::json privacy = Provenance::of(context, data).privacy; !privacy.is_null())
-      result.summary.privacy = std::make_shared<nlohmann::json>(privacy);
     return result;
   }
 

@@ -18,7 +18,7 @@ struct NearDuplicates {
 
   /// Returns true if there are more than most collections of images have: two, and over a tenth.
   bool are_many() const { return found > 1 && 10 * found > examined; }
-  /// Returns a warning if are_many(). It depends on the data, so a private run must not record it.
+  /// Returns a warning if are_many().
   Findings warnings() const;
 };
 

@@ -62,16 +62,6 @@ Annotations read_annotations(const SafetensorsFile& file, const DatasetContents&
   return annotations;
 }
 
-PixelInfo read_pixel_info(const SafetensorsFile& file) {
-  if (!file.metadata("pixels").empty() || file.metadata("notes").empty())
-    return PixelInfo::from_json(file.metadata("pixels"), file.path());
-  log_warning(
-      "warning: {} is from an earlier version of agon, so its window and depth are unknown, and sites cannot use it; "
-      "convert its source again",
-      file.path());
-  return {.window_is_from_data = true};
-}
-
 /// Adds the samples [count, channels, height, width] that `produce` writes, and their annotations.
 void add_samples(SafetensorsWriter& writer, bool is_float, const std::vector<int64_t>& shape,
                  const Annotations& annotations, std::function<void(const SafetensorsWriter::Sink&)> produce) {
@@ -107,14 +97,7 @@ void add_description(SafetensorsWriter& writer, const std::string& source, const
 
 Findings read_findings(const SafetensorsFile& file) {
   if (file.kind() != FileKind::kDataset) return {};
-  Findings findings =
-      parse_findings(UntrustedJson::parse(file.metadata("findings", "[]"), "the findings in " + file.path()));
-  if (const std::vector<std::string> notes = file.names("notes"); !notes.empty())
-    findings.push_back(
-        {Finding::kEarlierVersion, fmt::format("it is from an earlier version of agon, which did not tell warnings "
-                                               "from notes; convert its source again. Its notes are: {}",
-                                               fmt::join(notes, " "))});
-  return findings;
+  return parse_findings(UntrustedJson::parse(file.metadata("findings", "[]"), "the findings in " + file.path()));
 }
 
 bool is_packed_file(const std::string& path, const ReadOptions& options) {
@@ -169,7 +152,7 @@ Dataset read_packed(const SafetensorsFile& file, std::shared_ptr<const void> sto
                            .class_names = file.names("class_names"),
                            .storage = std::move(storage),
                            .findings = read_findings(file),
-                           .pixel_info = read_pixel_info(file)};
+                           .pixel_info = PixelInfo::from_json(file.metadata("pixels"), file.path())};
   contents.annotations = read_annotations(file, contents);
   if (file.contains("labels")) contents.labels = read_labels(file);
   if (images.dtype == "F32") {

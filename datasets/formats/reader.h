@@ -25,8 +25,7 @@ struct ReadOptions {
   int64_t channels = 0;          ///< 1: gray, 3: RGB, 4: RGB and alpha; 0: all bands, or RGB if any image is in color
   std::string attribute;         ///< celeba: the column of list_attr_celeba.txt that becomes the label, e.g. Smiling
   std::optional<Window> window;  ///< for values of more than 8 bits; default: the file's own, or from the data
-  bool data_dependent = true;    ///< false for sites and private runs: the window must not be computed from the data
-  bool surveys = true;           ///< warn if the window does not suit the values of many image files
+  bool data_dependent = true;    ///< false for sites: the window must not be computed from the data
   bool skip_bad = false;         ///< leave out files that cannot be read, instead of failing
   std::string labels;            ///< FILE:COLUMN of a CSV or JSONL file
   std::string group_column;      ///< column whose values, such as patients, stay on one side of the held-out split
@@ -51,7 +50,6 @@ struct ReadOptions {
   bool keep_burned_in_text = false;  ///< read DICOM images that declare identifying text in their pixels
   std::string root;                  ///< folder or archive at which the paths of a table begin; empty: its own folder
   bool follow_links = false;         ///< symbolic links may lead out of the dataset's folder
-  bool labels_are_indices = false;   ///< an array's numeric labels are indices into `classes`, not names
   std::string exclude;               ///< shell patterns of the files and folders to leave out, with commas between them
   bool accept_layout = false;        ///< a guess is used even if it is in doubt
   bool keeps_rgb = false;            ///< RGB files that look gray still get three channels

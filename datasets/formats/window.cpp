@@ -10,7 +10,7 @@ namespace agon {
 namespace {
 
 constexpr const char* kWhyNotFromData =
-    "sites and private runs cannot use a window from the data, which differs between sites and leaks information";
+    "sites cannot use a window from the data, which differs between sites and leaks information";
 
 }  // namespace
 

@@ -18,14 +18,14 @@ struct Raster {
   int64_t height = 0;
   int64_t width = 0;
   int64_t channels = 1;
-  bool is_color = false;    ///< the channels are RGB, or RGB and alpha
-  SampleType type;          ///< uint8, uint16, int16 or float32; PNG takes the first two, and WebP the first
-  std::string samples;      ///< [frames, height, width, channels], in this machine's byte order
-  std::string privacy;      ///< stored as text, except in WebP
-  int64_t volumes = 1;      ///< NIfTI: equal parts of the frames, which become its fourth axis
-  int slice_axis = 2;       ///< NIfTI: the axis along which the frames lie; see DecodeOptions
-  bool compressed = false;  ///< NIfTI: gzip the file
-  bool is_plot = false;     ///< PNG: write kPlotSignature
+  bool is_color = false;      ///< the channels are RGB, or RGB and alpha
+  SampleType type;            ///< uint8, uint16, int16 or float32; PNG takes the first two, and WebP the first
+  std::string samples;        ///< [frames, height, width, channels], in this machine's byte order
+  bool is_generated = false;  ///< a PNG file then says so, as TIFF and NIfTI files always do
+  int64_t volumes = 1;        ///< NIfTI: equal parts of the frames, which become its fourth axis
+  int slice_axis = 2;         ///< NIfTI: the axis along which the frames lie; see DecodeOptions
+  bool compressed = false;    ///< NIfTI: gzip the file
+  bool is_plot = false;       ///< PNG: write kPlotSignature
 
   /// Returns the size of one row of a frame, in bytes.
   int64_t row_bytes() const { return width * channels * type.bits / 8; }

@@ -194,19 +194,18 @@ void Shards::sort_by_class(const std::vector<int64_t>& repeats) {
 }
 
 void Shards::sample_masks(const RandomKey& key, uint32_t draws, const Tensor& to) const {
-  if (to.replicas > 0) gather(masks_, {}, key, draws, {to, {}});
+  if (to.replicas > 0) gather(masks_, key, draws, {to, {}});
 }
 
-void Shards::read(const StridedPtr<const int32_t>& positions, const RandomKey& key, uint32_t draws,
-                  const Batch& to) const {
+void Shards::sample(const RandomKey& key, uint32_t draws, const Batch& to) const {
   if (to.x.replicas == 0) return;
   if (to.x.shape.size() != sample_.size())
     fail(ErrorCode::kData,
          "expected a batch buffer for samples of {}, got one for {} when reading dataset {}; allocate it "
          "with the dataset's sample shape",
          sample_.text(), to.x.shape.text(), data_.name());
-  gather(samples_, positions, key, draws, to);
-  if (to.condition) gather(conditions_, positions, key, draws, {to.condition, {}});
+  gather(samples_, key, draws, to);
+  if (to.condition) gather(conditions_, key, draws, {to.condition, {}});
 }
 
 ops::LoadBatch Shards::load(const Resident& from, const Batch& to) const {
@@ -227,12 +226,10 @@ ops::LoadBatch Shards::load(const Resident& from, const Batch& to) const {
           .y = to.y.block()};
 }
 
-void Shards::gather(const Resident& from, const StridedPtr<const int32_t>& positions, const RandomKey& key,
-                    uint32_t draws, const Batch& to) const {
+void Shards::gather(const Resident& from, const RandomKey& key, uint32_t draws, const Batch& to) const {
   ops::LoadBatch op = load(from, to);
   op.draws = draws;
   op.key = key;
-  op.positions = positions;
   device_->run(op);
 }
 

@@ -31,12 +31,7 @@ class Shards {
 
   /// Samples each worker's next batch into `to` [N, b, H, W, C], without replacement within an epoch. The position is a
   /// function of the key's iteration and draw, with `draws` batches per iteration.
-  void sample(const RandomKey& key, uint32_t draws, const Batch& to) const { read({}, key, draws, to); }
-  /// Reads samples by index: row r of `positions` indexes the shard of worker key.workers[r].
-  ///   positions [N, b];  to [N, b, H, W, C], overwritten
-  void sample_at(const StridedPtr<const int32_t>& positions, const RandomKey& key, const Batch& to) const {
-    read(positions, key, 1, to);
-  }
+  void sample(const RandomKey& key, uint32_t draws, const Batch& to) const;
   /// Sorts every shard by class, so that the labels that sample() draws follow from class_counts() alone, and makes
   /// each sample of class y occur repeats[y] times in an epoch. Does not change size() or class_counts().
   void sort_by_class(const std::vector<int64_t>& repeats);
@@ -85,9 +80,7 @@ class Shards {
   void upload_feature_indices();
   /// Returns the operation that reads `to` from `from`, without a key.
   ops::LoadBatch load(const Resident& from, const Batch& to) const;
-  void gather(const Resident& from, const StridedPtr<const int32_t>& positions, const RandomKey& key, uint32_t draws,
-              const Batch& to) const;
-  void read(const StridedPtr<const int32_t>& positions, const RandomKey& key, uint32_t draws, const Batch& to) const;
+  void gather(const Resident& from, const RandomKey& key, uint32_t draws, const Batch& to) const;
 
   std::shared_ptr<Device> device_;
   Dataset data_;

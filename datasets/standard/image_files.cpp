@@ -143,7 +143,7 @@ class ImageSet {
     if (files_.back().is_test) source.test = make_split(self, /*is_test=*/true);
     choose_window(source);
     note_windows();
-    if (options_.surveys) survey_values();
+    survey_values();
     note_properties();
     note_transparency();
     source.train.findings = findings_;
@@ -488,7 +488,7 @@ class ImageSet {
     const auto color = std::ranges::count_if(files_, is_color);
     channels_ = options_.channels > 0 ? options_.channels : color > 0 ? 3 : 1;
     if (options_.channels > 0 || color == 0) return;
-    if (options_.surveys && !options_.keeps_rgb && options_.masks != "last-channel" && looks_gray()) {
+    if (!options_.keeps_rgb && options_.masks != "last-channel" && looks_gray()) {
       if (options_.data_dependent) channels_ = 1;  // Sites must not decide alone.
       findings_.push_back(
           {Finding::kPixels, fmt::format("The RGB files are gray, apart from at most a few colored marks{}",

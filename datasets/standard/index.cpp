@@ -597,8 +597,8 @@ void read_dicom_patients(Index& index) {
   });
   if (const std::set distinct(patients.begin(), patients.end()); distinct.size() - distinct.count(0) == 1)
     return index.findings.push_back({Finding::kLayout,
-                                     "The files have only one PatientID, which may be a placeholder; a private run "
-                                     "needs the patients in a column group"});
+                                     "The files have only one PatientID, which may be a placeholder; to keep patients "
+                                     "together, name them in a column group"});
   for (size_t i = 0; i < patients.size(); ++i) {
     if (patients[i] == 0) continue;
     index.rows[i].group = fmt::format("{}{:016x}", kDicomGroup, patients[i]);

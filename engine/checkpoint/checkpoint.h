@@ -43,8 +43,7 @@ struct CheckpointTarget {
   std::function<void(const UntrustedJson& trainer)> restore_trainer;  ///< Receives CheckpointInfo::trainer.
   /// Receives the workers that got no models because their part is missing or damaged. If null, all parts are required.
   std::vector<int64_t>* workers_without_state = nullptr;
-  bool is_site = false;     ///< This process holds sites' data, and does not trust the server.
-  bool reads_parts = true;  ///< False if the workers have no state; their parts may be at sites that are gone.
+  bool is_site = false;  ///< This process holds sites' data, and does not trust the server.
 };
 
 /// Loads the checkpoint at `path`. If it is damaged, appends the reason to `damaged` and returns false; the target is

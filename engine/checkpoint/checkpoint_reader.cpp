@@ -273,7 +273,7 @@ std::string read_local_state(const std::string& path, const CheckpointTarget& ta
   world.set_owners(saved.owners());
   std::string part_error;
   try {
-    if (target.reads_parts) checkpoint.open_parts(world.membership());
+    checkpoint.open_parts(world.membership());
   } catch (const InvalidState&) {
     throw;
   } catch (const UnsupportedFormat& error) {

@@ -249,42 +249,6 @@ Tensor World::recv(int64_t worker, const Tensor& feedback) {
   return is_server() ? Tensor{received, 1, feedback.batch, feedback.shape, floats} : feedback;
 }
 
-std::vector<float> World::gather_statistics(const std::vector<int64_t>& workers, int64_t count,
-                                            const std::function<std::vector<float>(int64_t worker)>& statistic) {
-  const size_t bytes = static_cast<size_t>(count) * sizeof(float);
-  std::vector<Transfer> transfers;
-  for (const int64_t worker : workers)
-    transfers.push_back({MessageKind::kStatistics, worker, kServer, static_cast<int64_t>(bytes)});
-  trace().record_send(std::move(transfers));
-  if (!device_->holds_data()) return {};
-
-  std::vector<float> rows;
-  for (const int64_t worker : workers) {
-    const bool is_local = membership_.rank_of(worker) == processes_->rank();
-    if (!is_local && !is_server()) continue;
-    const std::vector<float> row = is_local ? statistic(worker) : std::vector<float>(count);
-    if (std::ssize(row) != count)
-      fail(ErrorCode::kUsage, "gather_statistics() expected {} values from worker {}, got {}", count, worker,
-           row.size());
-    rows.insert(rows.end(), row.begin(), row.end());
-  }
-  std::vector<Communicator::Outgoing> out;
-  std::vector<Communicator::Incoming> in;
-  for (int64_t r = 0; r * count < std::ssize(rows); ++r)
-    if (!is_server())
-      out.push_back({Membership::server_rank(), &rows[r * count], bytes});
-    else if (const int from = membership_.rank_of(workers[r]); from != processes_->rank())
-      in.push_back({from, &rows[r * count], bytes});
-  if (is_distributed()) processes_->exchange(out, in);
-  if (!is_server()) return {};
-  for (int64_t r = 0; screening_ && r < std::ssize(workers); ++r)
-    if (const std::span row = std::span(rows).subspan(r * count, count); !all_finite(row)) {
-      std::ranges::fill(row, 0.f);
-      screening_->record_drop(workers[r], "statistics");
-    }
-  return rows;
-}
-
 void World::all_gather_bytes(const void* values, void* all, size_t bytes, bool to_server_only) const {
   std::vector<Communicator::Outgoing> out;
   std::vector<Communicator::Incoming> in;

@@ -197,11 +197,6 @@ class World {
   void send(int64_t worker, const Batch& batch, bool labeled, const Batch& to);
   /// Returns on the server the `feedback` [1, b, ...] of `worker`. The result is valid until the next collective.
   Tensor recv(int64_t worker, const Tensor& feedback);
-  /// Gathers on the server a statistic of `count` host values from each of `workers`, which must be alive. Calls
-  /// `statistic` for the local ones, except in a dry run.
-  /// Returns [workers, count] on the server, and nothing elsewhere or in a dry run. Screening zeroes rows.
-  std::vector<float> gather_statistics(const std::vector<int64_t>& workers, int64_t count,
-                                       const std::function<std::vector<float>(int64_t worker)>& statistic);
   /// Gathers host values from all workers on every rank. Not recorded. Screening enforces the `valid` range.
   ///   values [local workers, per_worker] -> [workers, per_worker]
   /// Throws InvalidState if the server passes on a value that is out of range.

@@ -6,6 +6,7 @@
 #include <nlohmann/json.hpp>
 
 #include "engine/io/files.h"
+#include "engine/parts.h"
 #include "engine/text.h"
 
 namespace agon {
@@ -16,7 +17,6 @@ struct KnownFormat {
   std::string_view name;
   int64_t oldest;   ///< version that this build reads
   int64_t current;  ///< version that it writes
-  std::string_view former_name = {};
 };
 
 // Raise `current` if an earlier build would misread a new file, or lose a part of it by writing it again. Files in
@@ -25,17 +25,15 @@ constexpr KnownFormat kKnownFormats[] = {
     {FileKind::kDataset, "agon dataset", 1, 1},
     {FileKind::kGenerator, "agon generator", 1, 1},
     {FileKind::kModel, "agon model", 1, 1},
-    {FileKind::kTeacher, "agon teacher", 1, 2},  // 2: lists its layers
-    {FileKind::kExtractor, "agon feature extractor", 1, 1, "agon scorer"},
+    {FileKind::kTeacher, "agon teacher", 2, 2},
+    {FileKind::kExtractor, "agon feature extractor", 1, 1},
     {FileKind::kCheckpoint, "agon checkpoint", 2, 2},
     {FileKind::kCheckpointPart, "agon checkpoint part", 2, 2},
-    {FileKind::kDataSummary, "agon data summary", 2, 2},
-    {FileKind::kConfig, "agon config", 0, 1},  // see algorithms/presets/upgrade_config.cpp
+    {FileKind::kConfig, "agon config", 1, 1},  // see algorithms/presets/upgrade_config.cpp
     {FileKind::kRunSummary, "agon run summary", 1, 1},
     {FileKind::kStatus, "agon status", 1, 1},
     {FileKind::kVerdict, "agon verdict", 1, 1},
     {FileKind::kModelConfig, "agon model config", 1, 1},
-    {FileKind::kLedger, "agon privacy ledger", 1, 1},
     {FileKind::kAuditLog, "agon audit log", 1, 1},
 };
 
@@ -66,20 +64,17 @@ FileFormat read_format(const nlohmann::json& header, const std::string& path) {
                ? otherwise
                : printable((found->is_string() ? found->get<std::string>() : json_text(*found)).substr(0, 60));
   };
-  // Before 0.1.0, a version followed the kind, and datasets had the key "format".
-  std::string kind = text("kind", text("format", "")), version = "1";
+  const std::string kind = text("kind", text("format", "")), version = text("format_version", "1");
   if (!kind.starts_with("agon ")) return {};
-  if (const size_t space = kind.find_last_not_of("0123456789"); kind[space] == ' ') {
-    version = kind.substr(space + 1);
-    kind.resize(space);
-  }
-  version = text("format_version", version);
+  if (kind.starts_with("agon data summary") || kind.starts_with("agon privacy ledger")) fail_without_privacy(path);
 
   FileFormat format;
   if (header.contains("agon_version"))
-    format.writer = fmt::format("agon {} ({})", text("agon_version", ""), text("agon_commit", "unknown"));
-  const auto known = std::ranges::find_if(
-      kKnownFormats, [&](const KnownFormat& one) { return one.name == kind || one.former_name == kind; });
+    format.writer = fmt::format("agon {} ({})", text("agon_version", "unknown"), text("agon_commit", "unknown"));
+  const auto known = std::ranges::find(kKnownFormats, kind, &KnownFormat::name);
+  if (known == std::end(kKnownFormats) && !header.contains("agon_version"))
+    throw UnsupportedFormat(
+        fmt::format("{} is from before agon 0.1.0; the last commit that reads it is {}", path, kLastCommitWithPrivacy));
   if (known == std::end(kKnownFormats))
     fail(ErrorCode::kData,
          "{} is an \"{}\" from {}, which {} does not know; upgrade agon, or restore the file if it is corrupt", path,

@@ -23,13 +23,11 @@ enum class FileKind {
   kExtractor,
   kCheckpoint,
   kCheckpointPart,
-  kDataSummary,
   kConfig,
   kRunSummary,
   kStatus,
   kVerdict,
   kModelConfig,
-  kLedger,
   kAuditLog,
 };
 
@@ -39,8 +37,8 @@ std::string name(FileKind kind);
 /// Holds what a file says about itself.
 struct FileFormat {
   FileKind kind = FileKind::kForeign;
-  int64_t version = 0;                                    ///< of the format; 0 if the file states no kind
-  std::string writer = "a build from before agon 0.1.0";  ///< its build_name()
+  int64_t version = 0;                      ///< of the format; 0 if the file states no kind
+  std::string writer = "an unknown build";  ///< its build_name()
 };
 
 /// Reports a file that is too new or too old for this build. It is not damaged, so it must not be skipped or replaced.

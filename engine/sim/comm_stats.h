@@ -23,7 +23,7 @@ enum class MessageKind {
   kGenerators,
   kControl,
   kGradients,
-  kStatistics,
+  kStatistics,  ///< unused, but checkpoints store these numbers
   kTeachers
 };
 /// Lists every MessageKind.

@@ -51,9 +51,7 @@ void enqueue(Stream& stream, const ops::LoadBatch& op) {
                   const uint64_t position = first + static_cast<uint64_t>(i);
                   if (position / static_cast<uint64_t>(samples) != epoch)
                     order = order_of(epoch = position / static_cast<uint64_t>(samples));
-                  const int64_t sample =
-                      shard[op.positions ? static_cast<uint32_t>(op.positions.at(r)[i])
-                                         : order(static_cast<uint32_t>(position % static_cast<uint64_t>(samples)))];
+                  const int64_t sample = shard[order(static_cast<uint32_t>(position % static_cast<uint64_t>(samples)))];
                   load_sample(op, sample, op.x.at(r) + i * op.channels * op.height * op.width);
                   if (op.y) op.y.at(r)[i] = op.labels ? op.labels[sample] : 0;
                 }

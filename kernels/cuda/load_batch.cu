@@ -18,7 +18,6 @@ __device__ int64_t chosen(const ops::LoadBatch& op, int64_t r, int64_t i, Device
     report_error(device_error, DeviceError::kEmptyShard, static_cast<int32_t>(worker), 0);
     return -1;
   }
-  if (op.positions) return op.indices[op.begin[worker] + op.positions.at(r)[i]];
   const auto count = static_cast<uint64_t>(samples);
   const uint64_t position =
       (iteration * op.draws + op.key.draw) * static_cast<uint64_t>(op.batch) + static_cast<uint64_t>(i);

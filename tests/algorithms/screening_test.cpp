@@ -265,14 +265,6 @@ TEST_F(Attacks, ZeroedSpectralNormVectorsOrWeightsDoNotReachTheNextSite_threads)
   }
 }
 
-TEST_F(Attacks, NonFiniteSumsOfDpMerfAreLeftOut_threads) {
-  const Overrides merf = {"algorithm.name=dp-merf", "algorithm.frequencies=50", "gan.conditional=no",
-                          "run.iterations=2"};
-  const Outcome outcome = Federation{merf, plant(NAN, 100)}.run();
-  EXPECT_LT(outcome.largest, 10);
-  EXPECT_NE(outcome.events().find("invalid statistics"), std::string::npos) << outcome.events();
-}
-
 TEST_F(Attacks, AFalseCheckpointErrorStopsTheRunAtItsLastGoodCheckpoint_threads) {
   const Attack lie = [sent = 0](std::span<float> message) mutable {
     if (message.size_bytes() == kPartStatusBytes && ++sent > 1)

@@ -39,9 +39,6 @@ DATA = "--data data.safetensors"
 RESUME = "train --resume --out run --iterations 8"
 AUDIT = "audit run --samples 20 --steps 10 --max-workers 0 --extractor none"
 EVAL = f"eval run {DATA} --extractor extractor.safetensors --samples 40 --json"
-SUMMARIZE = (f"summarize {DATA} --name a --ledger ./ledger --max-epsilon 1 --unit image --size 8 --channels 1 --classes 0,1 "
-             "--out summary.safetensors --set algorithm.frequencies=8")
-FIT = "train --summaries summary.safetensors --iterations 1 --out fitted"
 FINE_TUNE = f"train run {DATA} --iterations 1 --out tuned --set discriminator.init_from=critic.safetensors"
 # A file of each kind that agon reads, and a command that reads it.
 READERS = [
@@ -52,7 +49,7 @@ READERS = [
     ("model/teacher.safetensors", "sample model --count 1 --out s.npz"), ("model/config.json", "export model --out new/"),
     ("model/model.safetensors", "export run --out model/"), ("run/checkpoints/iteration-*2.safetensors", RESUME),
     ("extractor.safetensors", f"extractor {DATA} --out extractor.safetensors"),
-    ("critic.safetensors", FINE_TUNE), ("summary.safetensors", FIT), ("ledger/ledger.json", f"{SUMMARIZE} privacy.epsilon=0.1"),
+    ("critic.safetensors", FINE_TUNE),
 ]
 
 
@@ -71,8 +68,7 @@ def sample(source):
 def results():
     """Returns what the files in the current folder give, and extends their run."""
     found = {"pixels": sample("run")["arr_0"] / 255}
-    if os.path.exists("model"):
-        found.update(soft_labels=sample("model")["soft_labels"], log_fd=np.log(json.loads(agon(EVAL).splitlines()[0])["fd"]))
+    found.update(soft_labels=sample("model")["soft_labels"], log_fd=np.log(json.loads(agon(EVAL).splitlines()[0])["fd"]))
     agon(RESUME)
     last = json.loads(Path("run/metrics.jsonl").read_text().splitlines()[-1])
     found.update(resumed_pixels=sample("run")["arr_0"] / 255, losses=[last["loss_generator"], last["loss_discriminator"]])
@@ -87,7 +83,7 @@ def write_files():
     Path("tiny.toml").write_text(TINY)
     for command in ("data convert data.npz data.safetensors", f"launch --ranks 2 --over grpc -- train tiny.toml {DATA} --out run", AUDIT,
                     f"train tiny.toml {DATA} --out taught --set teacher.steps=4", "export taught --out model/",
-                    f"extractor {DATA} --out extractor.safetensors", f"{SUMMARIZE} privacy.epsilon=0.8"):
+                    f"extractor {DATA} --out extractor.safetensors"):
         agon(command)
     subprocess.run([BUILD / "bin/save_critic"], check=True, timeout=60)
     edit("run/config.toml", re.escape(os.getcwd() + "/"), "")
@@ -129,13 +125,11 @@ class CompatibilityTest(unittest.TestCase):
                 self.enter(file.parent)
                 self.assertIn("finished", agon("status run"))
                 self.assertNotIn("No discriminator was attacked", agon(AUDIT + " --json"))
-                self.assertIn("has spent epsilon 0.7999", agon(f"{SUMMARIZE} privacy.epsilon=0.9", 2))
-                agon(FIT)
                 agon("plan run/config.toml")
                 for key, values in results().items():
                     np.testing.assert_allclose(values, json.loads(file.read_text())[key], atol=5e-3, err_msg=key)
                 for name, command in READERS:
-                    if command not in (RESUME, AUDIT, EVAL, FIT, "export run --out model/") and os.path.exists(name):
+                    if command not in (RESUME, AUDIT, EVAL, "export run --out model/") and os.path.exists(name):
                         agon(command)
 
     def test_newer_files_are_refused_and_stay(self):
@@ -150,12 +144,32 @@ class CompatibilityTest(unittest.TestCase):
                 self.assertRegex(agon(command, 3), rf"{file.name} is an agon .* version 99, from {re.escape(agon('--version').strip())}.*upgrade agon")
                 self.assertEqual(snapshot(), before)
 
-    def test_versions_in_the_earlier_notation(self):
-        self.enter("before-0.1.0")
-        edit("data.safetensors", "agon dataset 1", "agon dataset 99")
-        self.assertIn("at most version", agon("data info data.safetensors", 3))
-        edit("summary.safetensors", "agon data summary 2", "agon data summary")
-        self.assertIn("at least version 2", agon(FIT, 3))
+    def test_files_from_before_the_first_release_name_a_commit(self):
+        self.enter("0.1.0")
+        edit("data.safetensors", "agon_version", "unused")
+        edit("data.safetensors", '"kind":"agon dataset"', '"format":"agon dataset 1"')
+        self.assertRegex(agon("data info data.safetensors", 3), "before agon 0.1.0; the last commit that reads it is [0-9a-f]{12}")
+
+    def test_no_request_for_privacy_trains(self):
+        self.enter("0.1.0")
+        Path("private.toml").write_text("privacy.epsilon = 1")
+        Path("sweep.toml").write_text('base = "md-gan-ring-mlp"\nset = {privacy.epsilon = 1}')
+        shutil.copy("data.safetensors", "summary.safetensors")
+        edit("summary.safetensors", "agon dataset", "agon data summary")
+        shutil.copytree("run", "private")
+        edit("private/config.toml", r"(?s)(\[privacy\].*?\nepsilon = )0.0", r"\g<1>1.0")
+        for name, old, new in ("misspelled", r"\[privacy\]", "[privacy]\nepsilom = 1.0"), ("merf", r'name = "[a-z-]+"', 'name = "dp-merf"'):
+            shutil.copytree("run", name)
+            edit(f"{name}/config.toml", old, new)
+        before = snapshot()
+        for command in (f"summarize {DATA} --max-epsilon 1 --out s.safetensors", "train --summaries summary.safetensors",
+                        "train --data summary.safetensors", f"train {DATA} --set privacy.epsilon=1", f"plan {DATA} --set privacy.unit=image",
+                        f"train {DATA} --set algorithm.name=dp-merf", f"train private.toml {DATA}", "train --resume --out private",
+                        "train private --out again", "train private/config.toml --out again", "sweep sweep.toml",
+                        "train --resume --out run --set privacy.epsilon=1", "train misspelled --out again", "train merf --out again"):
+            with self.subTest(command):
+                self.assertRegex(agon(command, 2), "differential privacy, which has been removed.*the last commit that had it is [0-9a-f]{12}")
+                self.assertEqual(snapshot(), before)
 
     def test_a_damaged_kind_is_no_newer_version(self):
         self.enter("0.1.0")
@@ -178,11 +192,10 @@ class CompatibilityTest(unittest.TestCase):
             self.assertIn(says, agon("sample model --count 1 --out s.npz", 3))
 
     def test_removed_keys(self):
-        for line, code in ("warmup = 0", 0), ("warmup = 5", 2), ("unheard_of = 1", 2):
-            self.enter("0.1.0")
-            edit("run/config.toml", r"\[generator\]", "[generator]\n" + line)
-            self.assertEqual("ignoring it" in agon(AUDIT), code != 0)
-            self.assertEqual("was written by agon 0.1.0" in agon(RESUME, code), code != 0)
+        self.enter("0.1.0")
+        edit("run/config.toml", r"\[generator\]", "[generator]\nunheard_of = 1")
+        self.assertIn("ignoring it", agon(AUDIT))
+        self.assertIn("was written by agon 0.1.0", agon(RESUME, 2))
 
     def test_an_unfinished_generator_says_so_everywhere(self):
         self.enter("0.1.0")

@@ -63,13 +63,6 @@ TEST(Packed, PixelInfoIsKeptAndNotesMeanNothing) {
   expect_refused({{"a window from the data", at_site, "computed from the data"}});
   write({}, "Pixels: window = 0:1, computed from the data");
   EXPECT_TRUE(at_site().pixel_info().empty());
-
-  SafetensorsWriter earlier;  // Only its notes could tell where its window is from.
-  earlier.add("images", "U8", {1, 1, 2, 2}, pixels.data());
-  earlier.metadata("notes", R"(["Anything."])");
-  earlier.write(path);
-  EXPECT_EQ(load_data(path, 1).train.count(), 1);
-  expect_refused({{"a file without the types", at_site, "convert it again"}});
 }
 
 TEST(Packed, BadFilesAreRefused) {

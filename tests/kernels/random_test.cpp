@@ -384,24 +384,6 @@ TEST(LoadBatch, ShowsEverySampleOncePerEpoch) {
   }
 }
 
-TEST(LoadBatch, ReadsGivenPositionsOfAShard) {
-  const ShardsOnDevice data(Shards(1, 1, 1));  // Sample i is the point i / 2.
-  const Buffer<int32_t> positions = on_device<int32_t>({3, 0, 6, 6});
-  const auto device = test_device(1);
-  Buffer<float> x(device, 4);
-  device->run(ops::LoadBatch{.replicas = 2,
-                             .batch = 2,
-                             .channels = 1,
-                             .height = 1,
-                             .width = 1,
-                             .points = data.points.data(),
-                             .indices = data.indices.data(),
-                             .begin = data.begin.data(),
-                             .x = {x.data(), 2},
-                             .positions = {positions.data(), 2}});
-  EXPECT_EQ(x.host(), (std::vector{3.f, 1.5f, 5.f, 5.f}));
-}
-
 TEST(LoadBatch, RejectsAnEmptyShard) {
   const ShardsOnDevice data(Shards(1, 1, 1));
   const Buffer<int64_t> begin = on_device<int64_t>({0, 0});

@@ -34,7 +34,6 @@ struct Workload {
   bool has_masks = false;
   int64_t graphs = 2;  // the most launches in an iteration, beside one for each step of a turn
   int64_t copies = 2;  // between host and device
-  int64_t waits = 0;
 };
 void PrintTo(const Workload& workload, std::ostream* out) { *out << workload.name; }
 
@@ -45,8 +44,6 @@ const Workload kWorkloads[] = {
     {"color_256", {256, 256, 3}, 500},
     {"masks", {64, 64, 3}, 3'000, {}, true},
     {"cyclic", {64, 64, 3}, 3'000, {"algorithm.name=cyclic"}, true, 2, 4},  // It also sets the counter of its steps.
-    // The loss on the mean embedding is computed on the host.
-    {"dp_merf", {28, 28, 1}, 6'000, {"algorithm.name=dp-merf", "world.workers=1", "run.tflop=1"}, false, 4, 5, 1},
 };
 
 /// Returns black images in ten classes.
@@ -143,7 +140,7 @@ TEST_P(Utilization, ASteadyIterationIsAFewGraphs) {
     const int64_t graphs = control().graph_launches - before.graph_launches;
     EXPECT_LE(graphs, GetParam().graphs + takes_turns * (context.gan().local_steps + 1));
     EXPECT_LE(control().host_copies - before.host_copies, GetParam().copies);
-    EXPECT_LE(control().waits - before.waits, GetParam().waits);
+    EXPECT_EQ(control().waits, before.waits);
     EXPECT_EQ(control().allocations, before.allocations);
     if (steady == 1)
       fmt::print("{} graphs, {} copies, {} waits\n", graphs, control().host_copies - before.host_copies,

@@ -13,7 +13,6 @@ import pathlib
 import pty
 import shutil
 import signal
-import socket
 import subprocess
 import sys
 import tempfile
@@ -46,7 +45,6 @@ def make_data(count=120, channels=3, seed=0):
 
 
 IMAGES, LABELS = make_data()
-REQUEST = {"privacy_epsilon": 3, "privacy_unit": "image", "size": 8, "channels": 3, "classes": [0, 1, 2]}
 
 
 def train(*data, **settings):
@@ -125,19 +123,12 @@ class SameAsTheCommandLine(Case):
         self.assertNotIn("not exactly those", str(same["reasons"]))
         self.assertIn("not exactly those", str(other["reasons"]))
 
-    def test_a_target_epsilon(self):
-        run = train(IMAGES / 255, LABELS, window=(0, 1), **REQUEST)
-        self.assertAlmostEqual(run.summary["privacy"]["epsilon"], 3, delta=0.02)
-        self.assertGreaterEqual(run.sample(50)[0].min(), 0)
-        self.assertEqual(run.audit(steps=10, samples=20, threads=1).privacy, run.provenance["privacy"])
-        self.assertIsNone(run.release("release", samples=6).verdict)
-        with self.assertRaises(agon.AuditError):
-            run.release("audited", samples=6, steps=10, fail_on="review")
-        self.assertEqual(*(pathlib.Path(folder, "SHA256SUMS").read_text() for folder in ("release", "audited")))
-        by_patient = train(IMAGES, LABELS, groups=np.arange(120) // 4, **{**REQUEST, "privacy_unit": "group"})
-        self.assertEqual(by_patient.provenance["privacy"]["unit"], "group")
-        with self.assertRaisesRegex(agon.UsageError, "did you mean 'privacy_epsilon'"):
-            train(IMAGES, LABELS, target_epsilon=3)
+    def test_a_request_for_privacy_is_refused(self):
+        for request in {"privacy_epsilon": 3}, {"target_epsilon": 3}, {"summaries": "a.safetensors"}, {"config": {"privacy": {"epsilon": 3}}}:
+            with self.assertRaisesRegex(agon.UsageError, "differential privacy, which has been removed"):
+                train(IMAGES, LABELS, **request)
+        with self.assertRaisesRegex(agon.UsageError, "differential privacy, which has been removed"):
+            agon.summarize(IMAGES, LABELS, out="a.safetensors")
 
     def test_arrays_that_are_used_in_place(self):
         test = make_data(30, seed=1)
@@ -423,28 +414,6 @@ class Generators(Case):
                 self.assertIsNone(agon.Generator.from_pretrained(name).sample_arrays(3).soft_labels)
             with self.assertRaisesRegex(agon.DataError, "cannot get the model owner/other"):
                 agon.Generator.from_pretrained("owner/other")
-
-
-class Summaries(Case):
-    def test_from_arrays_and_from_a_path(self):
-        np.savez("b.npz", images=IMAGES, labels=LABELS)
-        budget = {"max_epsilon": 4, "ledger": "ledger/", **REQUEST, "unit": "group"}
-        patients = np.arange(120) // 4
-        first = agon.summarize(IMAGES, LABELS, groups=patients, name="a", out="a.safetensors", **budget)
-        self.assertEqual((first.site, first.records, first.privacy["unit"], first.repeated), ("a", 30, "group", False))
-        self.assertTrue(agon.summarize(IMAGES, LABELS, groups=patients, name="a", out="again.safetensors", **budget).repeated)
-        self.assertEqual(*(pathlib.Path(file).read_bytes() for file in ("a.safetensors", "again.safetensors")))
-        with self.assertRaisesRegex(agon.UsageError, "pass name="):
-            agon.summarize(IMAGES, LABELS, groups=patients, out="c.safetensors", **budget)
-        with self.assertRaisesRegex(agon.UsageError, "an array groups"):
-            agon.summarize("b.npz", out="b.safetensors", **{**budget, "ledger": "other/"})
-
-        np.savez("b.npz", images=IMAGES[::-1], labels=LABELS, groups=patients)
-        second = agon.summarize("b.npz", out="b.safetensors", **{**budget, "ledger": "other/"})
-        run = train(summaries=[first.summary, pathlib.Path(second.summary)])
-        self.assertEqual((run.summary["workers"], run.provenance["privacy"]["unit"]), (2, "group"))
-        self.assertEqual(run.sample(3)[0].shape, (3, 3, 8, 8))
-        socket.socket().close()  # Only the child has given up the network.
 
 
 class Sites(Case):

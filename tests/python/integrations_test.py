@@ -88,7 +88,6 @@ class Documentation(Case):
     def test_how_to(self):
         from tensorboard.backend.event_processing.event_accumulator import EventAccumulator
         os.environ["MLFLOW_TRACKING_URI"] = "sqlite:///" + os.path.abspath("mlflow.db")
-        os.environ["XDG_STATE_HOME"] = os.path.abspath("state")  # for the ledger
         noise, labels = make_data(600)
         scope = dict(images=noise[..., :2, :2].repeat(4, 2).repeat(4, 3), labels=labels)  # pure noise gets no scores
         for owner, name in ((agon, "train"), (agon.Generator, "evaluate"), (agon.Generator, "project"), (agon.Generator, "audit")):

@@ -75,16 +75,6 @@ TEST_F(AuditCommand, CopiesFailAScriptAndThePageCanBeShared) {
   EXPECT_EQ(contents(folder_ / "audit.html").find("data:image/png"), std::string::npos);
 }
 
-TEST_F(AuditCommand, SamplesRecordEpsilonButNoChecksum) {
-  succeed(
-      "agon train --data real.safetensors --size 28 --channels 1 --classes 0,1,2,3,4,5,6,7,8,9 --iterations 2 --quiet "
-      "--out run --set privacy.epsilon=8 privacy.unit=image");
-  succeed("agon sample run --count 50 --out fake.safetensors");
-  const json result = audit("fake.safetensors --data real.safetensors");
-  EXPECT_GT(result.at("privacy").at("epsilon"), 0);
-  EXPECT_EQ(result["provenance"].dump().find("checksum"), std::string::npos);
-}
-
 TEST_F(AuditCommand, ExplainsMistakes) {
   succeed("agon train " + kSmall + "--iterations 1 --quiet --out points");
   expect_messages({{"agon audit nowhere", 3, {"nowhere"}},

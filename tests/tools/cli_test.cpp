@@ -55,7 +55,6 @@ TEST_F(Cli, ErrorsAreOneMessageWithTheExitCodeOfTheirKind) {
       {"agon plan ren-serial-ring-mlp --set algorithm.schedule=best-channels --set sim.kind=links",
        2,
        {"all wired links"}},
-      {"agon plan md-gan-ring-mlp --set privacy.delta=0.4", 2, {"privacy.delta is 0.4", "0.001"}},
       {"agon plan ren-serial-ring-mlp --set algorithm.model_bits=20", 2, {"algorithm.model_bits is 20", "32 or 16"}},
       {"agon train md-gan-ring-mlp --iterations 0", 2, {"run.iterations is 0", "at least 1"}},
       {"agon train md-gan-mnist-mlp --data ring", 2, {"2 features", "28x28"}},

@@ -38,8 +38,5 @@ lacks PRETRAINED eval core --data strokes.safetensors --extractor facebook/dinov
 lacks REPORTS report core --out report.html
 lacks SITES serve --sites 2 --listen 127.0.0.1:7000
 lacks SITES join --help
-lacks SUMMARIES summarize --data images --max-epsilon 1 --out summary.safetensors
-lacks SUMMARIES train md-gan-strokes-mlp --set privacy.epsilon=1
-lacks SUMMARIES train --summaries strokes.safetensors
 lacks AUDIT audit core
 echo "the core trains like the default build, and names the parts that it lacks"

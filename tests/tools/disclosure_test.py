@@ -158,16 +158,6 @@ class Markers(Case):
             self.share(run, shown)
         self.assert_unmarked()
 
-    def test_summaries(self):
-        flags = f"--data {self.marked_table('a')} --attributes age --size 8 --channels 1 --classes benign,malignant"
-        keys = "privacy.epsilon=1 privacy.unit=group privacy.attribute_ranges=age=0:99"
-        self.agon(f"train {flags} --out private {FAST} {keys}")
-        self.share("private")
-        os.rename("private/summaries", "out/summaries")
-        self.agon(f"summarize {flags} --max-epsilon 1 --out out/s.safetensors --set {keys}", 0, "20 patients", "classes: benign, malignant")
-        self.assertIn(hash_of(socket.gethostname(), os.path.realpath(f"{MARKER}a.csv")).encode(), Path("out/s.safetensors").read_bytes())
-        self.assert_unmarked()
-
     def test_messages(self):
         said, sent = self.federate([f"--data {self.wide_table(name)}" for name in "ab"])
         self.assertIn(b"malignant", sent)
@@ -273,7 +263,6 @@ class Warnings(Case):
         self.agon(f"train --data parts/worker-0.safetensors --workers 1 --quiet --out run {FAST}", 0, "burned")
         self.agon("export run --out model/", 0, "burned")
         self.agon(f"train --data d --labels none --workers 1 --out tuned {FAST} generator.init_from=run", 0, "Samples may show it")
-        self.agon("summarize --data d.safetensors --size 8 --channels 1 --labels none --trust-server --out s.safetensors", 3, "burned")
         self.agon(f"release run --out release {AUDIT}", 0, "burned")
         for file in "run/config.toml", "model/README.md", "release/README.md", "release/audit.html":
             self.assertIn("burned", Path(file).read_text(), file)
@@ -290,13 +279,6 @@ class Warnings(Case):
         for n, source in enumerate(["tuned", "out/served", generator]):
             self.agon(f"export {source} --out model{n}/")
             self.assertIn("burned", Path(f"model{n}/README.md").read_text(), source)
-
-    def test_a_private_generator_records_no_warning(self):
-        self.study("d")
-        self.agon("data convert d d.safetensors --keep-burned-in-text")
-        self.agon(f"train --data d.safetensors --keep-burned-in-text --size 8 --channels 1 --labels none --out run {FAST} "
-                  "privacy.epsilon=1 privacy.unit=image", 0, "burned")
-        self.assertNotIn(b"warnings", Path("run/generator.safetensors").read_bytes())
 
     def test_a_warning_of_another_site_reaches_the_verdict(self):
         self.study("a"), self.study("b")

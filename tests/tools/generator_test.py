@@ -155,7 +155,6 @@ class Sources(Case):
                       nibabel.load("nifti/0000003.nii.gz").dataobj[..., 0]):
             self.assertEqual(found.dtype, np.int16)
             np.testing.assert_allclose(found, values[3], atol=0.501)
-        self.assertEqual(nibabel.load("x.nii.gz").header.extensions[0].get_content(), b"privacy: none")
         self.assertIn("cannot hold", self.agon("sample run --count 2 --format png --out png/", 2))
         for samples in ("out", "x.nii.gz"):  # The audit reads samples with the window of the real images.
             self.assertEqual(self.exact_copies(samples, "out --window=-1000:400 --hold-out no"), 20)
@@ -163,13 +162,10 @@ class Sources(Case):
     def test_png_of_16_bits(self):
         for i in range(40):
             Image.fromarray(noise(8, 8, high=4096, dtype=np.uint16)).save(new(f"xray/{i}.png"))
-        self.agon("data index xray --out xray.csv")
-        self.agon("train --data xray.csv --window 0:4095 --size 8 --channels 1 --labels none --iterations 2 --out run --quiet "
-                  "--set privacy.epsilon=5 privacy.unit=image")
+        self.agon("train --data xray --window 0:4095 --iterations 2 --out run --quiet --set run.evaluate_every=0")
         self.agon("sample run --count 2 --out out/")
         image = Image.open("out/0000001.png")
         np.testing.assert_allclose(image, self.sample("--count 2")["arr_0"][1, ..., 0], atol=0.501)
-        self.assertLessEqual(json.loads(image.info["privacy"])["epsilon"], 5)
 
     @needs("nifti")
     def test_volumes(self):
@@ -240,7 +236,7 @@ class Releases(Case):
         self.assertFalse([path for path in files if b"secret-place" in path.read_bytes()])
         self.assertNotIn("data:image", pathlib.Path("release/audit.html").read_text())
         kept = len(list(pathlib.Path("release/samples").glob("*/*.png")))
-        self.assertRegex(pathlib.Path("release/README.md").read_text(), rf"(?s)Pets.*cat and dog.*None\. The model.*verdict is.*holds {kept} of")
+        self.assertRegex(pathlib.Path("release/README.md").read_text(), rf"(?s)Pets.*cat and dog.*no formal guarantee.*verdict is.*holds {kept} of")
         self.agon("sample release --count 2 --out x.npy")
         np.testing.assert_array_equal(np.load("x.npy"), self.sample("--count 2")["arr_0"])
         self.assertIn("exists already", self.agon(f"release run --out release {AUDIT}", 2))
@@ -286,8 +282,7 @@ class OutputsTest(Case):
             "data convert data.npz b.safetensors", "extractor --data data.npz --epochs 1 --out c.safetensors")]
         rows += [("data synth ring d.safetensors --count 9", "d-test.safetensors"), ("compare run --out t", "t.csv"),
                  ("compare run --out t", "t.tex"), ("data split data.npz parts --workers 2", "parts/worker-1.safetensors"),
-                 ("export run --out model/", "model/README.md"), ("reference pages", "pages/keys.md"),
-                 ("summarize --data data.npz --size 16 --channels 1 --classes 0,1 --trust-server --out s.safetensors", "s.html")]
+                 ("export run --out model/", "model/README.md"), ("reference pages", "pages/keys.md")]
         for words, path in rows:
             with self.subTest(words):
                 pathlib.Path(new(path)).write_text("my thesis")

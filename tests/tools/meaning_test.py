@@ -437,10 +437,5 @@ class Sites(Case):
         self.assertIn("but 0:400 in the evaluation data", said)
         self.assertEqual(said.count("-160:240 in site b"), 1, said)
 
-    def test_a_private_run_records_only_its_options(self):
-        np.save("ct.npy", RANDOM.integers(-1000, 400, (400, 8, 8), np.int16))
-        self.agon(f"train --data ct.npy --window -160:240 --size 8 --channels 1 --labels none --out run {FAST} privacy.epsilon=8 privacy.unit=image")
-        self.assertIn("# Data: Pixels: window = -160:240\n", pathlib.Path("run/config.toml").read_text())
-
 
 unittest.main()

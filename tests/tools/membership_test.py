@@ -78,7 +78,6 @@ class Membership(unittest.TestCase):
         attack = audit()["membership"]["discriminator"]
         self.assertTrue(attack["flagged"] and attack["auc"] > 0.75 and attack["tpr_at_1pct_fpr"] > 0.05, attack)
         self.assertEqual([(one["members"], one["own_shard"]) for one in attack["workers"]], [(100, False)] * 2)
-        self.assertIsNone(attack["bound"])
         self.assertRegex(summary(), "Membership inference: succeeds against .*the discriminator of worker")
         self.assertIn("<td>the discriminator of worker 1<td>100<td>500", pathlib.Path("run/audit.html").read_text("utf-8"))
 
@@ -95,16 +94,6 @@ class Membership(unittest.TestCase):
         workers = audit()["membership"]["discriminator"]["workers"]
         self.assertEqual([(one["members"], one["non_members"], one["flagged"]) for one in workers], [(50, 250, True)] * 2)
         self.assertIn("1 of 2 discriminators", audit("run --samples 200 --max-workers 1")["membership_note"])
-
-    def test_private_run_stays_within_its_bound(self):
-        agon("train --data real.safetensors --size 8 --channels 1 --classes 0,1 --set privacy.epsilon=1 "
-             "--set privacy.unit=image --iterations 50 --out run --quiet")
-        attacks = audit("run --samples 200 --data real.safetensors")["membership"]
-        self.assertEqual(list(attacks), ["nearest_neighbor"])
-        for attack in attacks.values():
-            self.assertAlmostEqual(attack["bound"]["auc"], 0.731, delta=0.002)  # e / (1 + e)
-            self.assertFalse(attack["bound"]["exceeded"], attack)
-        self.assertIn("claimed epsilon 1 with delta 1e-05 allows at most AUC 0.73", summary("run --samples 200 --data real.safetensors"))
 
     def test_copies_reveal_their_originals(self):
         result = audit("real.safetensors --data real.safetensors")

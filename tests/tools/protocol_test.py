@@ -266,7 +266,7 @@ class HostileSite(Test):
         self.assertEqual(kinds.count("failure"), 1)
 
     def test_claims_a_huge_dataset_and_floods_with_checks(self):
-        run = Run(self, 2, "algorithm.name=dp-merf", preset="auto", defaults=["run.threads=1"])
+        run = Run(self, 2, preset="auto", defaults=["run.threads=1"])
 
         def check(shape, classes=("x", "y"), count=1000):
             claim = {"site": "c", "shape": shape, "points": False, "classes": classes, "workers": [[count] * len(classes)]}

@@ -1,11 +1,10 @@
 #!/usr/bin/env python3
-"""What a claim of privacy does to releases, samples and audits, and what a model's file can make agon allocate.
+"""What releases and audits let pass, and what a model's file can make agon allocate.
 
     release_test.py BUILD [TEST...]     a folder with bin/agon
 """
 import json
 import os
-import shutil
 import subprocess
 import sys
 import tempfile
@@ -61,83 +60,13 @@ class Case(unittest.TestCase):
     def agon(self, words, code=0):
         """Returns the JSON result if `words` ask for one, and else all that agon printed."""
         done = subprocess.run([BUILD / "bin/agon", *words.split()], capture_output=True, text=True, timeout=300,
-                              env=dict(os.environ, AGON_CACHE="cache", XDG_STATE_HOME=os.path.abspath("state"), OMP_NUM_THREADS="1"))
+                              env=dict(os.environ, AGON_CACHE="cache", OMP_NUM_THREADS="1"))
         self.assertEqual(done.returncode, code, done.stderr)
         return json.loads(done.stdout.splitlines()[-1]) if "--json" in words else done.stdout + done.stderr
 
 
-class PrivateGenerators(Case):
-    def setUp(self):
-        super().setUp()
-        np.savez("patients.npz", images=noise(200, 8, 8), labels=(np.arange(200) < 29).astype(int))
-        self.agon(f"{TRAIN} privacy.epsilon=8 privacy.unit=image --data patients.npz --size 8 --channels 1 --classes 0,1 --out run")
-
-    def plant_samples(self):
-        """Writes other data, with other class counts, of which some images are samples that a release has."""
-        self.agon("sample run --count 12 --out planted.npy")
-        np.savez("other.npz", images=np.concatenate([np.load("planted.npy")[..., 0], noise(150, 8, 8)]), labels=np.arange(162) % 2)
-
-    def test_a_release_is_the_same_with_the_data_with_other_data_and_with_none(self):
-        tensors, metadata = read_tensors("run/generator.safetensors")  # A generator that draws one candidate for each class.
-        write_tensors("run/generator.safetensors", {**tensors, "0.weight": 0 * tensors["0.weight"]}, metadata)
-        self.plant_samples()
-        self.assertEqual(self.agon(f"release run --out none {AUDIT} --json"), {"release": {"folder": "none", "samples": 100}})
-        self.assertEqual(self.agon(f"release run --data patients.npz --out own {AUDIT} --json")["page"], os.path.abspath("own-audit.html"))
-        self.assertEqual(self.agon(f"release run --data other.npz --out other {AUDIT} --json", 5)["verdict"], "fail")
-        self.assertIn("could not audit it", self.agon(f"release run --data missing.npz --out unaudited {AUDIT}", 3))
-        shutil.copy("run/generator.safetensors", "alone.safetensors")
-        shutil.rmtree("run")
-        os.remove("patients.npz")
-        self.agon(f"release alone.safetensors --out elsewhere {AUDIT}")
-
-        expected = files_of("none")
-        for folder in "own", "other", "unaudited", "elsewhere":
-            self.assertEqual(files_of(folder), expected, folder)
-        self.assertEqual(sorted(os.listdir("none")), ["README.md", "SHA256SUMS", "config.json", "model.safetensors", "samples"])
-        self.assertEqual([len(os.listdir(f"none/samples/{label}")) for label in "01"], [50, 50])
-        self.assertFalse([name for name, contents in expected.items() if b"patients" in contents])
-        self.assertIn("stays at home", Path("own-audit.html").read_text())
-
-    def test_no_verdict_reaches_a_model_folder_or_a_release(self):
-        self.agon("export run --out before/")
-        self.plant_samples()
-        self.assertEqual(self.agon(f"audit run --data other.npz --without-copies clean.npz {AUDIT} --json")["verdict"], "fail")
-        self.assertFalse(os.path.exists("run/verdict.json"))
-        weights_hash = json.loads(Path("run/summary.json").read_text())["weights_hash"]
-        Path("run/verdict.json").write_text(json.dumps({"weights_hash": weights_hash, "verdict": "review", "reasons": ["Secret."]}))
-        self.agon("export run --out after/")
-        self.assertEqual(files_of("after"), files_of("before"))
-        self.agon("release run --samples 4 --out release")
-        self.assertFalse([name for name, contents in files_of("release").items() if b"Secret" in contents])
-
-    def test_samples_that_data_have_steered_record_no_epsilon(self):
-        np.save("one.npy", noise(1, 8, 8))
-        self.agon("project run one.npy --steps 1 --out found.npz")
-        for words, has_epsilon in (("sample run --count 4 --out", True), ("sample run --count 4 --labels 1 --out", True),
-                                   ("sample run --count 4 --labels patients.npz --out", False), ("sample run --latents found.npz --out", False),
-                                   (f"audit run {AUDIT} --without-copies", False),
-                                   ("audit first.safetensors --data patients.npz --steps 10 --without-copies", False)):
-            for out in "x.safetensors", "x/":
-                with self.subTest(words=words, out=out):
-                    self.assertEqual("no epsilon" in self.agon(f"{words} {out}"), not has_epsilon)
-                    written = files_of(out).values() if out == "x/" else [Path(out).read_bytes()]
-                    self.assertEqual({b"epsilon" in contents for contents in written}, {has_epsilon})
-            shutil.rmtree("x")
-            os.remove("x.safetensors") if os.path.exists("first.safetensors") else os.rename("x.safetensors", "first.safetensors")
-
-    def test_fine_tuning_on_real_data_records_no_epsilon(self):
-        self.agon(f"{TRAIN} run.evaluate_every=0 algorithm.name=dp-merf generator.init_from=run --data patients.npz --out tuned")
-        self.assertIsNone(json.loads(read_tensors("tuned/generator.safetensors")[1]["provenance"])["privacy"])
-
-    def test_epsilon_is_shown_as_a_claim(self):
-        self.agon("export run --out model/")
-        self.assertIn("cannot verify", self.agon(f"audit run --out page.html {AUDIT} --json")["privacy_note"])
-        for text in (self.agon(f"audit run {AUDIT}"), *(Path(file).read_text() for file in ("page.html", "model/README.md", "model/config.json"))):
-            self.assertRegex(text, "(?i)whoever trained.*cannot verify")
-
-
 class Claims(Case):
-    def test_a_claim_improves_no_verdict(self):
+    def test_an_earlier_claim_of_privacy_improves_no_verdict(self):
         images, labels = noise(200, 8, 8), np.arange(200) % 2
         np.savez("data.npz", images=images, labels=labels)
         self.agon(f"{TRAIN} run.evaluate_every=0 --data data.npz --hold-out no --workers 1 --out run")
@@ -159,8 +88,9 @@ class Claims(Case):
         np.savez("copies.npz", images=np.concatenate([images, np.load("samples.npy")[..., 0]]), labels=np.arange(300) % 2)
         self.assertEqual(self.agon(f"audit run --data copies.npz {AUDIT} --without-copies clean.npz --json")["verdict"], "fail")
         write_tensors("run/generator.safetensors", tensors, {**metadata, "provenance": json.dumps(claimed)})
-        for command in "release run --out release", "export run --out model/":
-            self.agon(command, 5)
+        self.agon("sample run --count 2 --out x.safetensors")
+        self.assertNotIn(b"epsilon", Path("x.safetensors").read_bytes())
+        self.agon("release run --out release", 5)
         os.remove("run/verdict.json")
         self.agon(f"release run --data copies.npz {AUDIT} --out release", 5)  # The audit finds the copies again.
 
@@ -217,11 +147,8 @@ class Teachers(Case):
         self.assertNotIn("teacher.safetensors", os.listdir("model"))
 
         tensors, metadata = read_tensors("release/model.safetensors")
-        claimed = json.dumps({**json.loads(metadata["provenance"]), "privacy": CLAIM})
-        for file, says in ("model", "was trained on other data"), ("teacher", "which no epsilon covers"):
-            tensors, metadata = read_tensors(f"release/{file}.safetensors")
-            write_tensors(f"release/{file}.safetensors", tensors, {**metadata, "provenance": claimed})
-            self.assertIn(says, self.agon("release release --samples 4 --out other", 3))
+        write_tensors("release/model.safetensors", tensors, {**metadata, "provenance": json.dumps({**json.loads(metadata["provenance"]), "workers": 7})})
+        self.assertIn("was trained on other data", self.agon("release release --samples 4 --out other", 3))
 
     def test_soft_labels_are_audited_in_every_format(self):
         self.train("run", contrast=60, count=100, steps=60)

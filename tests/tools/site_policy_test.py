@@ -111,27 +111,14 @@ class SitesTest(unittest.TestCase):
 
 class SitePolicyTest(SitesTest):
     def test_a_site_must_say_that_it_trusts_its_partners(self):
-        self.assertRegex(self.join("").wait(2), "expected --trust-server, because the server and the other sites can learn.*summarize")
+        self.assertRegex(self.join("").wait(2), "expected --trust-server, because the server and the other sites can learn")
         self.assertIn("--max-epsilon", self.join("--max-epsilon 1 --trust-server").wait(2))
         self.assertIn("requires TLS", self.agon("join example.org:7000 --data a.safetensors --trust-server").wait(2))
         self.assertIn("the server and the other sites can learn", " ".join(self.agon("join --help").wait().split()))
 
     def test_the_server_has_no_privacy_to_offer(self):
         for settings in "small.toml", "auto":
-            self.assertIn("let each site run agon summarize", self.serve("--set privacy.epsilon=1", settings=settings).wait(2))
-
-    def test_a_site_can_leave_dp_merf_after_its_one_message(self):
-        server, site = self.serve(f"--set algorithm.name=dp-merf {ENDLESS}"), self.join("--trust-server")
-        self.assertTrue(wait_until(logged_iteration))
-        site.kill()
-        server.wait_for("worker 0 lost")
-        reached = logged_iteration()
-        self.assertTrue(wait_until(lambda: logged_iteration() > reached + 100), server.text())
-        site = self.join("--trust-server --json")  # comes back for the generator
-        server.wait_for("worker 0 joined")
-        server.child.terminate()
-        self.assertTrue(os.path.exists(site.result()["generator"]))
-        self.assertEqual(server.child.wait(40), 143)
+            self.assertIn("differential privacy, which has been removed", self.serve("--set privacy.epsilon=1", settings=settings).wait(2))
 
     def test_a_copied_run_id_does_not_carry_consent_to_other_settings(self):
         server = self.serve(ENDLESS)
@@ -201,8 +188,7 @@ class SitePolicyTest(SitesTest):
             join("max_memory_mb = 500", f"--trust-server {flags}").wait()
             self.assertEqual(events("a/audit.jsonl", "check")[-1]["limits"]["memory"], megabytes << 20)
         for policy, message in [('servers = ["x:1"]', "expected a server that"), ("require_tls = true", "requires TLS"),
-                                ("max_epsilom = 1", 'got "max_epsilom"'), ("max_epsilon = 1", "both max_epsilon and ledger"),
-                                ('max_epsilon = 1\nledger = "/ledger"', "take part with agon summarize"),
+                                ("thread = 1", 'got "thread"'), ('ledger = "/ledger"\nmax_epsilon = 1', "differential privacy, which has been removed"),
                                 ("threads = 'many'", "expected an integer"), ("[", "administrator")]:
             self.assertIn(message, join(policy, "--trust-server").wait(2))
 

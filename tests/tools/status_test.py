@@ -150,7 +150,7 @@ class StatusTest(unittest.TestCase):
         os.mkfifo("diverged/status.lock")
         self.assertEqual(self.status("diverged")["state"], "failed")
         os.remove("diverged/status.json")
-        Path("diverged/summary.json").write_text('{"privacy":' + "[" * 200_000 + "]" * 200_000 + "}")
+        Path("diverged/summary.json").write_text('{"scores":' + "[" * 200_000 + "]" * 200_000 + "}")
         self.agon("status diverged", code=3)
 
     def test_a_waiting_server_names_its_sites(self):

@@ -6,6 +6,7 @@
 #include "engine/config/toml.h"
 #include "engine/io/files.h"
 #include "engine/io/untrusted_json.h"
+#include "engine/parts.h"
 #include "kernels/error.h"
 #include "kernels/runtime/cache_folder.h"
 
@@ -24,14 +25,8 @@ AdminPolicy AdminPolicy::load() try {
   const UntrustedJson file(parse_toml(read_text(kPath), kPath), kPath);
   constexpr int64_t kMaxMebibytes = int64_t{1} << 40;
   for (const auto& [key, value] : file.members()) {
-    if (key == "max_epsilon")
-      policy.max_epsilon = value.number(0.01, 1e6);
-    else if (key == "ledger")
-      policy.ledger = value.text(4096);
-    else if (key == "unit")
-      policy.unit = value.text(10);
-    else if (key == "max_honest")
-      policy.max_honest = value.integer(0, 1024);
+    if (key == "max_epsilon" || key == "ledger" || key == "unit" || key == "max_honest")
+      fail_without_privacy(fmt::format("{} in {}", key, kPath));
     else if (key == "max_memory_mb")
       policy.max_memory = value.integer(1, kMaxMebibytes) << 20;
     else if (key == "max_disk_mb")
@@ -43,17 +38,9 @@ AdminPolicy AdminPolicy::load() try {
     else if (key == "servers")
       for (const UntrustedJson& server : value.list(1, 1000)) policy.servers.push_back(server.text(300));
     else
-      fail(ErrorCode::kUsage,
-           "expected max_epsilon, ledger, unit, max_honest, max_memory_mb, max_disk_mb, threads, require_tls or "
-           "servers, got \"{}\" in {}",
+      fail(ErrorCode::kUsage, "expected max_memory_mb, max_disk_mb, threads, require_tls or servers, got \"{}\" in {}",
            key, kPath);
   }
-  if (policy.ledger && !policy.ledger->starts_with('/')) file.at("ledger").reject("an absolute path");
-  if (policy.unit != "auto" && (policy.unit != "group" || !policy.max_epsilon))
-    file.at("unit").reject("\"auto\", or \"group\" with max_epsilon");
-  // With a ledger of their own choice, users could start every run from zero.
-  if (policy.max_epsilon.has_value() != policy.ledger.has_value())
-    fail(ErrorCode::kUsage, "expected both max_epsilon and ledger in {}, or neither", kPath);
   return policy;
 } catch (const Error& error) {
   fail(ErrorCode::kUsage, "{}; ask this machine's administrator to fix the policy", error.what());

@@ -1,4 +1,4 @@
-// What the machine of a site requires of agon join and agon summarize, and where they keep their state.
+// What the machine of a site requires of agon join, and where that keeps its state.
 #pragma once
 
 #include <cstdint>
@@ -12,17 +12,13 @@ namespace agon::app {
 /// one.
 std::string state_folder(const char* flag);
 
-/// Holds what a machine's administrator requires of every `agon join` and `agon summarize`. Flags can only be stricter.
+/// Holds what a machine's administrator requires of every `agon join`. Flags can only be stricter.
 struct AdminPolicy {
   /// Names the file. No flag or variable changes it.
   static constexpr const char* kPath = "/etc/agon/policy.toml";
   /// Reads the file, or returns an empty policy if there is none. Throws Error(kUsage) if it is unreadable or invalid.
   static AdminPolicy load();
 
-  std::optional<double> max_epsilon;  ///< also rules out --trust-server, and so agon join
-  std::optional<std::string> ledger;  ///< the only folder
-  std::string unit = "auto";          ///< "group" rules out data without groups, and --unit image
-  int64_t max_honest = 0;             ///< with `max_epsilon`, the largest --honest
   std::optional<int64_t> max_memory;  ///< bytes
   std::optional<int64_t> max_disk;    ///< bytes
   std::optional<int> threads;         ///< the most

@@ -12,9 +12,6 @@
 
 namespace agon {
 
-/// Accompanies every epsilon that agon states.
-constexpr const char* kPrivacyCaveat = "Differential privacy in agon is experimental and not independently audited.";
-
 /// Replaces the middle of a UTF-8 string longer than 29 bytes with an ellipsis.
 std::string elide_middle(const std::string& text);
 

@@ -50,8 +50,6 @@ struct Frontend {
 
   std::function<DataSource(const ReadOptions&)> load_data;          ///< Opens data.path = kInMemory; may be empty.
   std::function<std::vector<Site>(const ReadOptions&)> load_sites;  ///< Opens data.sites = kInMemory; may be empty.
-  /// Returns the arrays of either, by the name of their site, for a private run; may be empty.
-  std::function<std::map<std::string, std::vector<NamedArray>>()> load_arrays;
 
   bool force = false;  ///< Lets outputs replace any file; see check_may_replace().
 

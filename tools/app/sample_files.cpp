@@ -41,16 +41,6 @@ std::string stored_provenance(const std::string& source) try {
   fail(ErrorCode::kData, "cannot read the provenance of {} ({}); restore the file", source, error.what());
 }
 
-std::string privacy_note() {
-  return fmt::format("The epsilon is a claim of whoever trained the generator; agon cannot verify it. {}",
-                     kPrivacyCaveat);
-}
-
-bool claims_privacy(const std::string& provenance) {
-  const std::optional<Provenance> parsed = Provenance::parse(provenance, "the generator");
-  return parsed && !parsed->privacy.is_null();
-}
-
 void write_site_note(const std::string& folder, const Site& site) {
   std::string text;
   for (const Dataset& data : site.data)

@@ -13,13 +13,6 @@ namespace agon::app {
 /// JSON; "" if there is none. Throws Error(kData) if a file is malformed.
 std::string stored_provenance(const std::string& source);
 
-/// Returns what accompanies a generator's epsilon in JSON, as "privacy_note".
-std::string privacy_note();
-
-/// Returns true if `provenance`, which is JSON or "", claims differential privacy. Nothing that real data have steered
-/// may carry such a claim. Throws like Provenance::parse().
-bool claims_privacy(const std::string& provenance);
-
 /// Records the checksums of a site's data in its `folder` for a run. They stay at the site, where they tell the audit
 /// whether the data have changed.
 void write_site_note(const std::string& folder, const Site& site);

@@ -24,7 +24,6 @@
 #include "kernels/error.h"
 #include "tools/app/format.h"
 #include "tools/app/sample_files.h"
-#include "tools/app/summary_training.h"
 
 namespace agon::app {
 
@@ -208,8 +207,6 @@ std::vector<std::string> read_like_run(const std::string& source, const std::str
   const std::string config = folder.empty() ? site.string() : folder + "/config.toml";
   const json recorded = parse_toml(read_text(config), config);
   json run = recorded.value("data", json::object());
-  const json privacy = recorded.value("privacy", json::object());
-  if (privacy.value("epsilon", json(0)) > 0) run["hold_out"] = "no";
   const auto path_of = [&](const char* key) {
     return fs::path(run[key].is_string() ? run[key].get<std::string>() : "");
   };
@@ -458,8 +455,7 @@ Generator open_generator(std::shared_ptr<Device> device, const std::string& path
     fail(ErrorCode::kData, "{} is a checkpoint outside a run folder; expected config.toml in {}", path, run.string());
   Settings settings = settings_of_run(run.string(), {"run.device=" + device->name()});
   try {
-    const std::optional<DataSource> summaries = kept_summaries_data(run, settings, frontend);
-    const DataSource data = summaries ? *summaries : open_data(settings, frontend);
+    const DataSource data = open_data(settings, frontend);
     Trainer trainer(settings, data);
     trainer.resume_from(file);
     return for_sampling(mean ? mean_generator(trainer) : trainer.generator());

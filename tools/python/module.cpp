@@ -22,6 +22,7 @@
 #include "datasets/read_options.h"
 #include "datasets/sites.h"
 #include "engine/nn/graph/model_hub.h"
+#include "engine/parts.h"
 #include "engine/text.h"
 #include "tools/app/errors.h"
 #include "tools/app/release/release.h"
@@ -104,9 +105,6 @@ Dataset to_dataset(const RawSplit& split, const Arrays::mapped_type* array, cons
 }
 
 void set_data(Frontend& frontend, const Arrays& arrays) {
-  frontend.load_arrays = [arrays] {
-    return std::map<std::string, std::vector<NamedArray>>{{"arrays", named_arrays(arrays)}};
-  };
   frontend.load_data = [arrays](const ReadOptions& options) {
     const RawSource raw = hold_out(read_from_memory(arrays, kInMemory, options), options);
     const auto test = arrays.find("test_images");
@@ -117,11 +115,6 @@ void set_data(Frontend& frontend, const Arrays& arrays) {
 }
 
 void set_sites(Frontend& frontend, const std::map<std::string, Arrays>& by_name) {
-  frontend.load_arrays = [by_name] {
-    std::map<std::string, std::vector<NamedArray>> sites;
-    for (const auto& [name, arrays] : by_name) sites[name] = named_arrays(arrays);
-    return sites;
-  };
   frontend.load_sites = [by_name](const ReadOptions& options) {
     std::vector<Site> sites;
     for (const auto& [name, arrays] : by_name) {
@@ -259,7 +252,6 @@ void bind_arguments(nb::module_& module) {
   nb::class_<TrainArguments, SettingsArguments>(module, "TrainArguments")
       .def(nb::init<>())
       .def_rw("out", &TrainArguments::out)
-      .def_rw("summaries", &TrainArguments::summaries)
       .def_rw("resume", &TrainArguments::resume)
       .def_rw("quiet", &TrainArguments::quiet);
   nb::class_<SampleArguments>(module, "SampleArguments")
@@ -350,7 +342,6 @@ void bind_commands(nb::module_& module) {
     return released(&frontend, [&] {
       const ReleaseResult result =
           release(arguments, folder, {description, with_teacher}, cli::write_audit_page, frontend);
-      if (result.audit) check_verdict(arguments, *result.audit);
       return json_text(result.to_json());
     });
   });
@@ -391,6 +382,8 @@ NB_MODULE(_core, module) {
     return all;
   });
   module.def("load_plugin", [](const std::string& file) { released(nullptr, [&] { load_plugin(file); }); });
+  module.def("fail_without_privacy",
+             [](const std::string& what) { released(nullptr, [&] { fail_without_privacy(what); }); });
   module.def("keys", keys);
   module.def("has_preset", [](const std::string& name) { return agon::has_preset(name); });
   module.def("provenance", provenance);

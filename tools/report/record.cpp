@@ -70,7 +70,7 @@ void check_summary(const json& summary, const std::string& file) {
   check_type(summary, "weights_hash", kString, file);
   for (const char* seconds : {"seconds_training", "seconds_evaluating", "seconds_simulated", "worker_bytes"})
     check_type(summary, seconds, kNumber, file);
-  for (const char* table : {"scores", "best", "traffic", "flops", "privacy"}) check_type(summary, table, kObject, file);
+  for (const char* table : {"scores", "best", "traffic", "flops"}) check_type(summary, table, kObject, file);
   if (const auto scores = summary.find("scores"); scores != summary.end()) check_scores(*scores, file + ": scores");
   if (const auto best = summary.find("best"); best != summary.end()) {
     check_type(*best, "iteration", kInteger, file + ": best");

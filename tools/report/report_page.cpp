@@ -12,7 +12,6 @@
 #include "tools/app/format.h"
 #include "tools/app/scores.h"
 #include "tools/app/sources.h"
-#include "tools/app/summary_training.h"
 #include "tools/report/chart.h"
 #include "tools/report/dashboard.h"
 #include "tools/report/record.h"
@@ -200,9 +199,6 @@ std::string result_table(const std::vector<ReportedRun>& runs) {
       shown.push_back(score);
   std::string html = "<div class=scroll><table><tr><th>run<th>iterations";
   for (const ScoreKind& score : shown) html += fmt::format("<th>{}", score.title);
-  const bool any_private =
-      std::ranges::any_of(runs, [](const auto& run) { return latest_summary(run.record).contains("privacy"); });
-  if (any_private) html += "<th>epsilon<th>delta";
   html += "<th>it/s<th>training<th>evaluation<th>bytes sent<th>weights hash\n";
   for (const ReportedRun& run : runs) {
     const json summary = latest_summary(run.record), scores = last_scores(run);
@@ -212,8 +208,6 @@ std::string result_table(const std::vector<ReportedRun>& runs) {
                     : summary.value("interrupted", !run.record.summary) ? " (unfinished)"
                                                                         : "");
     for (const ScoreKind& score : shown) html += "<td>" + score_cell(scores, score.key);
-    const json spent = summary.value("privacy", json::object());
-    if (any_private) html += "<td>" + cell(spent, "epsilon") + "<td>" + cell(spent, "delta");
     html += fmt::format("<td>{}<td>{}<td>{}<td>{}<td><code>{}</code>\n", cell(summary, "iterations_per_second"),
                         format_duration(summary.value("seconds_training", -1.0)),
                         format_duration(summary.value("seconds_evaluating", -1.0)),
@@ -221,7 +215,6 @@ std::string result_table(const std::vector<ReportedRun>& runs) {
                         escape_html(summary.value("weights_hash", "–")));
   }
   html += "</table></div>\n";
-  if (any_private) html += fmt::format("<p>{}</p>\n", kPrivacyCaveat);
   std::vector<json> all;
   for (const ReportedRun& run : runs) all.push_back(last_scores(run));
   if (const std::string reason = why_incomparable(all); !reason.empty())
@@ -360,8 +353,6 @@ DataShape training_shape(const std::string& path, const Settings& settings, Shap
                          const app::Frontend& frontend) {
   if (const std::vector<Site> sites = app::remote_sites(app::served_sites(path)); !sites.empty())
     return shape_of(sites_data_source(sites, nullptr));
-  if (Settings unused = settings; const auto summaries = app::kept_summaries_data(path, unused, frontend))
-    return shape_of(*summaries);
   const std::string data = app::data_cache_key(settings);
   try {
     if (!shapes.contains(data)) shapes[data] = app::data_shape(settings, frontend);

@@ -37,9 +37,6 @@ std::vector<ReportedRun> read_runs(const std::vector<std::string>& paths, ShapeC
 std::vector<std::pair<std::string, std::vector<std::string>>> differing_settings(
     const std::vector<nlohmann::json>& settings);
 
-/// Returns the page of a file of `agon summarize`. The part for summaries sets it.
-inline std::string (*page_of_summary_file)(const std::string& path) = nullptr;
-
 /// Encodes `bytes` in Base64, for embedding an image in a page.
 std::string base64(const std::string& bytes);
 

@@ -158,13 +158,11 @@ bool append_png(const Raster& raster, std::string* file) {
   png_set_IHDR(png, info, static_cast<png_uint_32>(raster.width), static_cast<png_uint_32>(raster.height),
                raster.type.bits, kColorTypes[raster.channels - 1], PNG_INTERLACE_NONE, PNG_COMPRESSION_TYPE_DEFAULT,
                PNG_FILTER_TYPE_DEFAULT);
-  const auto add_text = [&](const char* key, const char* value) {
-    const png_text text{PNG_TEXT_COMPRESSION_NONE, const_cast<char*>(key), const_cast<char*>(value)};
+  if (raster.is_plot || raster.is_generated) {
+    const png_text text{PNG_TEXT_COMPRESSION_NONE, const_cast<char*>("Software"),
+                        const_cast<char*>(raster.is_plot ? kPlotSignature : kGeneratedSignature)};
     png_set_text(png, info, &text, 1);
-  };
-  if (raster.is_plot || !raster.privacy.empty())
-    add_text("Software", raster.is_plot ? kPlotSignature : kGeneratedSignature);
-  if (!raster.privacy.empty()) add_text("privacy", raster.privacy.c_str());
+  }
   png_write_info(png, info);
   png_set_swap(png);
   for (int64_t y = 0; y < raster.height; ++y)

@@ -396,8 +396,7 @@ void renumber(std::vector<ArrayLabel>& labels, const NamedArray& from, const Nam
 /// Sets the labels and class names of the splits. `names` lists the classes, and `test_names` those of a test split
 /// that has its own list; either may be null.
 void assign_labels(std::vector<ArraySplit>& splits, const NamedArray* names, const NamedArray* test_names,
-                   std::optional<int64_t> column, const std::string& path, const ReadOptions& options,
-                   Findings& findings) {
+                   std::optional<int64_t> column, const std::string& path, Findings& findings) {
   std::vector<std::vector<ArrayLabel>> labels;
   std::map<ArrayLabel, int32_t> classes;
   const bool strings = splits[0].labels->type.is_string();
@@ -418,9 +417,6 @@ void assign_labels(std::vector<ArraySplit>& splits, const NamedArray* names, con
     if (lowest < 0 || highest >= names->size())
       fail(ErrorCode::kData, "expected labels from 0 to {} for {} in {}, found {}", names->size() - 1, names->text(),
            path, lowest < 0 ? lowest : highest);
-    for (auto& [label, index] : classes) index = static_cast<int32_t>(label.first);
-  } else if (options.labels_are_indices && !strings && lowest >= 0 && highest < std::ssize(options.classes)) {
-    class_names = options.classes;
     for (auto& [label, index] : classes) index = static_cast<int32_t>(label.first);
   } else {
     for (auto& [label, index] : classes) {
@@ -601,7 +597,7 @@ RawSource read_arrays(const std::vector<NamedArray>& arrays, const std::string& 
              chosen.class_names;
     });
     used.insert(used.end(), {chosen.class_names, test_names.empty() ? nullptr : test_names[0]});
-    assign_labels(splits, chosen.class_names, used.back(), chosen.column, path, options, findings);
+    assign_labels(splits, chosen.class_names, used.back(), chosen.column, path, findings);
   }
 
   MaskDecoder decoder(options);

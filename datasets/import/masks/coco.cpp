@@ -231,8 +231,6 @@ void draw_coco_masks(ImageFiles& files, const ReadOptions& options) {
   for (auto* entries : {&files.train, &files.test})
     for (ImageFiles::Entry& entry : *entries) try {
         if (!entry.mask.ends_with(".json")) continue;
-        if (!options.surveys)
-          fail(ErrorCode::kData, "a private run reads each record alone, so save the masks as PNG files");
         if (!parsed->contains(entry.mask)) parsed->emplace(entry.mask, files.read(entry.mask));
         const coco::File::Image* image = parsed->at(entry.mask).find(entry.name);
         images[entry.mask = fmt::format("the mask of {} in {}", entry.name, entry.mask)] = {image, entry.name};

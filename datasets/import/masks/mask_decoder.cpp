@@ -304,7 +304,7 @@ void MaskDecoder::finish(RawSource& source) const {
     findings.back().text +=
         fmt::format(" Pixels with {} are ignored as not annotated.",
                     ignored.size() > 16 ? fmt::format("{} other values", ignored.size()) : mask_values_text(ignored));
-  if (options_.mask_threshold && options_.surveys && !options_.accept_layout && uses_[1].pixels > 3 * uses_[0].pixels)
+  if (options_.mask_threshold && !options_.accept_layout && uses_[1].pixels > 3 * uses_[0].pixels)
     findings.push_back({Finding::kDoubtfulMasks,
                         "over three quarters of the masks are foreground; if that is right, pass --accept-layout"});
   if (lossy_ > 0)

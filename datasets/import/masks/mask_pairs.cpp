@@ -53,7 +53,7 @@ void read_declarations(ImageFiles& files, const ReadOptions& options, std::vecto
   }
   const bool keeps_values = options.mask_classes.empty() && !options.mask_threshold;
   const size_t folder = first.mask.rfind("labelsTr/");
-  if (folder == std::string::npos || !options.surveys) return;  // A private record is read alone.
+  if (folder == std::string::npos) return;
   const FileBytes file = files.read(first.mask.substr(0, folder) + "dataset.json");
   const nlohmann::json table =
       parse_untrusted_json(std::string(reinterpret_cast<const char*>(file.bytes.data()), file.bytes.size()));
@@ -165,8 +165,8 @@ PairShape inspect_pair(const ImageFiles& files, const ImageFiles::Entry& entry, 
     const ImageHeader image = header_of(name);
     if (image.volumes > 1 && entry.contrasts.empty() && mask.frames > 0) shape.volumes = image.frames / mask.frames;
     const bool differs = image.height != mask.height || image.width != mask.width;
-    shape.is_scaled = differs && names.size() == 1 && image.frames == 1 && options.surveys &&
-                      options.resize != Resize::kRandomCrop && (options.accept_layout || !options.skip_bad) &&
+    shape.is_scaled = differs && names.size() == 1 && image.frames == 1 && options.resize != Resize::kRandomCrop &&
+                      (options.accept_layout || !options.skip_bad) &&
                       100 * std::abs(image.height * mask.width - image.width * mask.height) < image.height * mask.width;
     if ((differs && !shape.is_scaled) || image.frames != shape.volumes * mask.frames || image.frames == 0)
       return {.problem = fmt::format("{} has {} x {} x {} pixels, but its mask {} x {} x {}", name, image.frames,

@@ -237,15 +237,10 @@ std::string encode(const Raster& raster) {
                                                               : DT_UINT8;
   std::strcpy(header.descrip, kGeneratedSignature);
   std::strcpy(header.magic, "n+1");
-  const std::string comment = "privacy: " + raster.privacy;
-  const int32_t extension[] = {1, static_cast<int32_t>((comment.size() + 24) / 16 * 16), NIFTI_ECODE_COMMENT};
-  header.vox_offset += static_cast<float>(extension[1]);
 
   const auto start = static_cast<size_t>(header.vox_offset);
   std::string file(start + raster.samples.size(), '\0');
   std::memcpy(&file[0], &header, sizeof header);
-  std::memcpy(&file[sizeof header], extension, sizeof extension);
-  comment.copy(&file[sizeof header + sizeof extension], comment.size());
   const std::array<int64_t, 4> stride{1, shape[0], shape[0] * shape[1], shape[0] * shape[1] * shape[2]};
   const char* from = raster.samples.data();
   for (int64_t frame = 0; frame < raster.frames; ++frame)

@@ -402,7 +402,6 @@ std::string encode(const Raster& raster) {
   const auto set = [&](uint32_t tag, auto... values) { return TIFFSetField(file.get(), tag, values...) != 0; };
   const std::vector<uint16_t> extra(raster.channels - (raster.is_color ? 3 : 1),
                                     raster.is_color ? EXTRASAMPLE_UNASSALPHA : EXTRASAMPLE_UNSPECIFIED);
-  const std::string description = "privacy: " + raster.privacy;
   const int64_t page_bytes = raster.height * raster.row_bytes();
   bool success = file != nullptr;
   for (int64_t frame = 0; success && frame < raster.frames; ++frame) {
@@ -417,7 +416,6 @@ std::string encode(const Raster& raster) {
                                                                                   : SAMPLEFORMAT_UINT) &&
               set(TIFFTAG_PHOTOMETRIC, raster.is_color ? PHOTOMETRIC_RGB : PHOTOMETRIC_MINISBLACK) &&
               set(TIFFTAG_PLANARCONFIG, PLANARCONFIG_CONTIG) && set(TIFFTAG_SOFTWARE, kGeneratedSignature) &&
-              (frame > 0 || set(TIFFTAG_IMAGEDESCRIPTION, description.c_str())) &&
               (extra.empty() || set(TIFFTAG_EXTRASAMPLES, static_cast<int>(extra.size()), extra.data())) &&
               TIFFWriteEncodedStrip(file.get(), 0, page.data(), page_bytes) == page_bytes &&
               TIFFWriteDirectory(file.get());

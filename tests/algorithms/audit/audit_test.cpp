@@ -112,14 +112,6 @@ TEST(Roc, FewSeparatedScoresGiveNoCertainty) {
   EXPECT_EQ(roc.tpr.low, 0);
 }
 
-TEST(PrivacyBound, EqualsTheIntegralOfTheTradeOffCurve) {
-  const PrivacyBound strict{1, 1e-5}, weak{6, 0.01};
-  EXPECT_NEAR(strict.auc(), 0.73106396, 1e-8);  // scipy.integrate.quad()
-  EXPECT_NEAR(strict.tpr(), 0.02719282, 1e-8);
-  EXPECT_NEAR(weak.auc(), 0.99757658, 1e-8);
-  EXPECT_NEAR(weak.tpr(), 0.99757082, 1e-8);
-}
-
 TEST(Downscaler, AveragesBlocksAndReplicatesEdges) {
   const Dataset image = make_images(1, [](int64_t, int64_t p) { return 10. * p; }, {}, {}, {2, 5, 1});
   const Downscaler downscaler(image, 3);
@@ -369,32 +361,10 @@ TEST(Memorization, FindsCopiesOfFlippedTrainingImages) {
   EXPECT_FALSE(check(strokes(2000, 100), flipped, std::nullopt).is_blind);
 }
 
-TEST(Audit, NoEpsilonStandsInForAnAttack) {
-  for (const double epsilon : {0., 0.5, 1e6}) {
-    const AuditOptions options{.utility = {.steps = 10},
-                               .run = {.known = true, .privacy = PrivacyBound{epsilon, 1e-5}}};
-    const Dataset samples = make_images(50, [](int64_t i, int64_t p) { return 128 + 40 * noise(i, p); });
-    const Audit audit = audit_samples(cpu(), samples, {strokes(0, 100)}, options);
-    EXPECT_FALSE(audit.sample_attack);
-    EXPECT_EQ(audit.verdict, Verdict::kReview) << epsilon;
-  }
-}
-
-TEST(Audit, FailsIfAnAttackExceedsTheRecordedGuarantee) {
-  const AuditOptions options{.utility = {.steps = 10}, .run = {.known = true, .privacy = PrivacyBound{0.5, 1e-5}}};
-  const nlohmann::json json =
-      audit_samples(cpu(), make_images(200, noisy_copy), {strokes(0, 200), held_out()}, options).to_json();
-  EXPECT_EQ(json["membership"]["nearest_neighbor"]["bound"]["exceeded"], true);
-  EXPECT_NE(json["reasons"].dump().find("privacy guarantee allows.\",\"verdict\":\"fail"), std::string::npos);
-}
-
-TEST(Audit, TestsAClaimEvenIfTheTrainingImagesAreNotRecorded) {
+TEST(Audit, MeasuresNoMembershipIfTheTrainingImagesAreNotRecorded) {
   const AuditData data{.train = strokes(0, 200), .test = held_out(), .unknown = "Unknown.", .incomplete = "Unknown."};
   AuditOptions options{.utility = {.steps = 10}, .run = {.known = true}};
   EXPECT_FALSE(audit_samples(cpu(), make_images(200, noisy_copy), data, options).sample_attack);
-  options.run.privacy = PrivacyBound{0.5, 1e-5};
-  const nlohmann::json json = audit_samples(cpu(), make_images(200, noisy_copy), data, options).to_json();
-  EXPECT_NE(json["reasons"].dump().find("privacy guarantee allows.\",\"verdict\":\"fail"), std::string::npos);
 }
 
 TEST(Audit, RefusesBadInputs) {

@@ -97,11 +97,10 @@ TEST(InitFrom, EveryAlgorithmWritesAndReadsBothNetworks) {
   std::vector<Names> variants = {{"generator.ema_decay=0.9"},
                                  {"algorithm.name=fl-gan", "algorithm.optimizer_state=reset",
                                   "algorithm.round_iterations=2", "algorithm.workers_per_chunk=2"}};
-  for (const auto& [name, kind] : algorithm_kinds())
-    if (kind.has_discriminators) {
-      variants.push_back({"algorithm.name=" + name});
-      std::ranges::copy(kind.check_overrides, std::back_inserter(variants.back()));
-    }
+  for (const auto& [name, kind] : algorithm_kinds()) {
+    variants.push_back({"algorithm.name=" + name});
+    std::ranges::copy(kind.check_overrides, std::back_inserter(variants.back()));
+  }
   for (Names variant : variants) {
     SCOPED_TRACE(variant.back());
     const ScratchFolder folder;

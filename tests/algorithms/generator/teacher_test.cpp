@@ -126,8 +126,7 @@ TEST(Teacher, RefusesWhatItCannotLearnFrom) {
   const auto start = [](const char* assignment) {
     return [=] { Trainer(small_run({assignment}), stripes(/*with_masks=*/false)); };
   };
-  expect_refused({{"neither masks nor classes", start("gan.conditional=no"), "a teacher needs", ErrorCode::kUsage},
-                  {"summaries", start("algorithm.name=dp-merf"), "has no teacher", ErrorCode::kUsage}});
+  expect_refused({{"neither masks nor classes", start("gan.conditional=no"), "a teacher needs", ErrorCode::kUsage}});
 }
 
 /// Returns a generator that is hardly trained, so that its teacher rejects many samples.

@@ -151,13 +151,13 @@ TEST(FeatureExtractor, RejectsInvalidFiles) {
   other.write(folder / "other.safetensors");
   SafetensorsWriter strange;
   strange.add("0.weight", "F32", {1}, &number);
-  strange.metadata("kind", "agon scorer");
+  strange.metadata("kind", "agon feature extractor");
   strange.metadata("card", R"({"height": -3})");
   strange.write(folder / "strange.safetensors");
 
   SafetensorsWriter huge;
   huge.add("0.weight", "F32", {1}, &number);
-  huge.metadata("kind", "agon scorer");
+  huge.metadata("kind", "agon feature extractor");
   huge.metadata("card", R"({"height": 4000000000000, "width": 4000000000000, "channels": 1, "classes": 2,
       "layers": "[\"flatten\", \"linear 2\"]", "source": "", "data_checksum": "", "accuracy": 1, "tested": 1, "tested_on": "test"})");
   huge.write(folder / "huge.safetensors");

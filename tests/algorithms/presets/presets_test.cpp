@@ -66,7 +66,7 @@ const std::map<std::string, RemovedKey> kRemovedKeys = {
     {"discriminator.warmup", {"0"}},
     {"generator.momentum", {"0.0"}},
     {"generator.warmup", {"0"}},
-    {"privacy.delta", {"0.0"}},  // still exists, with another default
+    {"privacy.delta", {"0.0"}},
     {"privacy.max_grad_norm", {"0.0"}},
     {"privacy.noise_multiplier", {"0.0"}},
     {"sim.cell_radius", {"300.0"}},

@@ -810,22 +810,6 @@ TEST(Training, SendsTheBytesThatCommStatsCounts_processes) {
   }
 }
 
-TEST(Training, StatesTheGuaranteeOfItsDataUnlessItIsPretrained) {
-  ScratchFolder folder;
-  const nlohmann::json guarantee = {{"epsilon", 2}, {"delta", 1e-5}, {"unit", "group"}};
-  const auto expect_privacy = [&](const std::string& init_from, const nlohmann::json& expected) {
-    const Settings settings = settings_of(kRing, {"run.iterations=1", "generator.init_from=" + init_from});
-    DataSource data = data_of(settings);
-    data.guarantee = guarantee.dump();
-    Trainer trainer(settings, data);
-    EXPECT_EQ(trainer.fit().to_json().value("privacy", nlohmann::json()), expected);
-    EXPECT_EQ(nlohmann::json::parse(trainer.generator().spec().provenance).at("privacy"), expected);
-    trainer.generator().save(folder / "trained.safetensors");
-  };
-  expect_privacy("", guarantee);
-  expect_privacy(folder / "trained.safetensors", nullptr);
-}
-
 TEST(Training, InitFromIsNotReappliedOnResume) {
   ScratchFolder folder;
   const std::string file = folder / "trained.safetensors";
@@ -900,9 +884,6 @@ TEST(Training, RejectsInvalidSettings) {
       {{"k > N", start(kRing, {"algorithm.kappa=6"}), "at most the number of discriminators, 5", usage},
        {"k = 0", start(kRing, {"algorithm.kappa=0"}), "algorithm.kappa", usage},
        {"b > every shard", start(kRing, {"algorithm.batch_size=41"}), "largest of the 5 shards has 40", usage},
-       {"epsilon without summaries", start(kRing, {"privacy.epsilon=1"}), "the data are not summaries", usage},
-       {"the same with dp-merf", start(kRing, {"privacy.epsilon=1", "algorithm.name=dp-merf"}),
-        "the data are not summaries", usage},
        {"standalone of many", start(kRing, {"algorithm.name=standalone", "world.workers=5"}), "world.workers is 5",
         usage},
        {"unknown algorithm", start(kRing, {"algorithm.name=mdgan"}), "did you mean \"md-gan\"", usage},

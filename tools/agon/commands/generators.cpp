@@ -164,7 +164,7 @@ void add_project(CLI::App& program) {
   const auto as_json = add_json_flag(*command, "Print the PSNR and the class of each image as JSON on one line");
   add_force_flag(*command);
   command->footer(
-      "The latent vector of a real image reveals that image; no privacy guarantee covers it.\n"
+      "The latent vector of a real image reveals that image.\n"
       "Examples:\n"
       "  agon project runs/mine a.jpg b.jpg --out latents.npz\n"
       "  agon sample runs/mine --latents latents.npz --interpolate 30 --out morph.webp");

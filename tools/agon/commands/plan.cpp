@@ -66,11 +66,6 @@ void print_plan(const json& plan, const Settings& settings) {
   fmt::print("simulated time              {} on the machines and links of the sim.* keys\n",
              format_duration(plan["seconds_simulated"].get<double>()));
 
-  if (const auto privacy = plan.find("privacy"); privacy != plan.end())
-    fmt::print("privacy                     epsilon {:.3g} at delta {:g} per {}\n",
-               privacy->at("epsilon").get<double>(), privacy->at("delta").get<double>(),
-               privacy->at("unit").get<std::string>());
-
   fmt::print("\nmemory\n");
   const std::map<std::string, std::string> titles{
       {"moments", "optimizer state"}, {"cudnn", "cuDNN, at most"}, {"streamed", "streamed from the host"}};
@@ -111,7 +106,6 @@ void add_plan(CLI::App& program) {
   command->callback([arguments, as_json] {
     const PlanResult result = plan_run(*arguments, terminal());
     *as_json ? fmt::print("{}\n", json_text(result.plan)) : print_plan(result.plan, result.settings);
-    if (result.plan.contains("privacy")) print_stderr("agon: {}\n", kPrivacyCaveat);
   });
 }
 

@@ -36,11 +36,7 @@ const CommandGroup kGroups[] = {
       {"export", Part::kAudit},
       {"audit", Part::kAudit},
       {"release", Part::kAudit}}},
-    {"Train across sites",
-     {{"summarize", Part::kSummaries},
-      {"serve", Part::kSites},
-      {"join", Part::kSites},
-      {"certificates", Part::kSites}}},
+    {"Train across sites", {{"serve", Part::kSites}, {"join", Part::kSites}, {"certificates", Part::kSites}}},
     {"Inspect and compare runs",
      {{"status", Part::kReports}, {"report", Part::kReports}, {"compare", Part::kReports}, {"sweep", Part::kReports}}},
     {"Look things up", {{"presets"}, {"layers"}, {"info"}}},
@@ -74,6 +70,8 @@ std::string parse_error_message(const CLI::App& program, const CLI::ParseError& 
   const std::vector<std::string> commands = command_names(command);
   const auto extra =
       dynamic_cast<const CLI::ExtrasError*>(&error) ? program.remaining(true) : std::vector<std::string>{};
+  if (std::ranges::any_of(extra, [](const std::string& word) { return word.starts_with("--summaries"); }))
+    fail_without_privacy("--summaries");
   const auto flag =
       std::find_if(extra.begin(), extra.end(), [](const std::string& word) { return word.rfind('-', 0) == 0; });
   if (flag != extra.end()) {
@@ -94,6 +92,7 @@ std::string parse_error_message(const CLI::App& program, const CLI::ParseError& 
                                      : path;
       return fmt::format("{} expects a command: {}", before, format_list(commands, "or"));
     }
+    if (*word == "summarize") fail_without_privacy("agon summarize");
     return fmt::format("{} has no command \"{}\"; did you mean \"{}\"? The commands are {}", path, *word,
                        nearest(*word, commands), format_list(commands));
   }

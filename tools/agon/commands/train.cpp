@@ -45,18 +45,6 @@ void add_train(CLI::App& program) {
   CLI::App* command =
       program.add_subcommand("train", "Train a GAN on a dataset, with automatic settings, a preset or a file");
   const auto as_json = add_training_options(*command, *arguments);
-  command
-      ->add_option("--summaries", arguments->summaries,
-                   "Train on these files of agon summarize, or on folders of them, in place of --data (experimental)")
-      ->type_name("FILE");
-  command
-      ->add_option("--ca", arguments->authority.certificate,
-                   "Accept only summaries that are signed with a certificate of this CA")
-      ->type_name("FILE");
-  command
-      ->add_option("--crl", arguments->authority.revocations,
-                   "List of the certificates that this CA has revoked (PEM or DER)")
-      ->type_name("FILE");
   command->footer(
       "Ctrl-C stops the run within seconds; --resume continues from its latest checkpoint.\n"
       "Examples:\n"
@@ -64,7 +52,6 @@ void add_train(CLI::App& program) {
       "  agon train --data my-images/ --minutes 10 --workers 3\n"
       "  agon train md-gan-mnist-mlp --data mnist/ --seed 1\n"
       "  agon train md-gan-mnist-mlp --data mnist/ --set algorithm.kappa=1 --set world.workers=25 --out runs/k1\n"
-      "  agon train --summaries site-1.safetensors site-2.safetensors --out runs/study\n"
       "  agon train mine.toml --data strokes --iterations 2000\n"
       "  agon train --resume --out runs/md-gan-mnist-mlp-1 --iterations 100000");
   command->callback([=] {

@@ -10,7 +10,7 @@ namespace agon::cli {
 namespace {
 
 void print_audit(const AuditResult& result, bool no_images) {
-  fmt::print("{}wrote {}{}\n", audit_summary(result.audit, result.provenance), result.page,
+  fmt::print("{}wrote {}{}\n", audit_summary(result.audit), result.page,
              no_images ? "" : "; it shows real training images, so do not release it");
   if (!result.filtered) return;
   if (const auto& [path, kept, total] = *result.filtered; kept > 0)
@@ -19,14 +19,9 @@ void print_audit(const AuditResult& result, bool no_images) {
     fmt::print("did not write {}: all samples are copies\n", path);
 }
 
-void print_release(const ReleaseResult& result) {
-  if (result.is_private) {
-    if (result.audit) print_audit(*result.audit, /*no_images=*/true);
-    return fmt::print("wrote {} with {} samples; it depends on the generator alone\n", result.folder, result.samples);
-  }
-  const AuditResult& found = *result.audit;
-  fmt::print("{}wrote {} with {} of {} samples\n", audit_summary(found.audit, found.provenance), result.folder,
-             result.samples, found.filtered->total);
+void print_release(const std::string& folder, const AuditResult& found) {
+  fmt::print("{}wrote {} with {} of {} samples\n", audit_summary(found.audit), folder, found.filtered->kept,
+             found.filtered->total);
   if (found.audit.verdict == Verdict::kReview)
     fmt::print("Do not pass it on until the reasons above are settled; --fail-on review would have refused it.\n");
 }
@@ -119,8 +114,7 @@ void add_release(CLI::App& program) {
       ->type_name("N");
   command
       ->add_option("--fail-on", arguments->fail_on,
-                   "Refuse the release if the verdict is this one or worse (default: fail); for a private generator, "
-                   "only exit with code 5")
+                   "Refuse the release if the verdict is this one or worse (default: fail)")
       ->type_name("review|fail");
   add_audit_options(command, arguments.get());
   command->add_flag(
@@ -133,16 +127,11 @@ void add_release(CLI::App& program) {
       "The folder holds the samples that are not copies, the generator with its model card, the audit's page without "
       "images, SHA256SUMS, and the teacher if the attack on it finds no leak. If the release is refused, nothing is "
       "written, and the exit code is 5.\n"
-      "If the generator claims differential privacy (experimental), the folder holds no audit and does not depend on "
-      "the data. With "
-      "--data, --unseen or --fail-on, the audit follows, in DIR-audit.html, and stays at home.\n"
       "Example:\n"
       "  agon release runs/mine --out release/ --description 'Chest X-rays of adults, 2019 to 2023'");
   command->callback([=] {
     const ReleaseResult result = release(*arguments, *out, *options, write_audit_page, terminal());
-    *as_json ? fmt::print("{}\n", json_text(result.to_json())) : print_release(result);
-    if (arguments->fail_on.empty()) arguments->fail_on = "fail";
-    if (result.audit) check_verdict(*arguments, *result.audit);
+    *as_json ? fmt::print("{}\n", json_text(result.to_json())) : print_release(result.folder, result.audit);
   });
 }
 

@@ -94,10 +94,6 @@ std::vector<std::string> score_names(const std::vector<ComparedRun>& runs) {
   return names;
 }
 
-bool any_is_private(const std::vector<ComparedRun>& runs) {
-  return std::ranges::any_of(runs, [](const ComparedRun& run) { return run.summary.contains("privacy"); });
-}
-
 /// Returns the rows of the result table: a name, and one value per run (null if the run lacks it).
 std::vector<std::pair<std::string, std::vector<json>>> results(const std::vector<ComparedRun>& runs) {
   std::vector<std::pair<std::string, std::vector<json>>> rows;
@@ -107,9 +103,6 @@ std::vector<std::pair<std::string, std::vector<json>>> results(const std::vector
   };
   for (const std::string& name : score_names(runs))
     add(name, [&](const json& summary) { return summary.value("scores", json::object()).value(name, json()); });
-  if (any_is_private(runs))
-    add("epsilon",
-        [](const json& summary) { return summary.value("privacy", json::object()).value("epsilon", json()); });
   for (const char* name : {"iterations", "iterations_per_second"})
     add(name, [&](const json& summary) { return summary.value(name, json()); });
   for (const char* name : kCosts)
@@ -224,7 +217,6 @@ void compare(const std::vector<std::string>& paths, bool as_json, std::string ou
     write_results(out, sweep, sweep_points(sweep, summaries));
     print_stderr("wrote {}.html, .csv and .tex\n", out);
   }
-  if (any_is_private(runs)) print_stderr("agon: {}\n", kPrivacyCaveat);
   if (as_json) {
     json list = json::array();
     for (size_t i = 0; i < runs.size(); ++i) {

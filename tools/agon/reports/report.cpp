@@ -56,9 +56,7 @@ void add_report(CLI::App& program) {
   const auto arguments = std::make_shared<Arguments>();
   CLI::App* command =
       program.add_subcommand("report", "Write an HTML report with the curves, samples and traffic of runs");
-  command
-      ->add_option("RUN", arguments->runs,
-                   "Run folders, which share the same charts; a site's folder; or one file of agon summarize")
+  command->add_option("RUN", arguments->runs, "Run folders, which share the same charts, or a site's folder")
       ->required();
   command->add_option("--out", arguments->out, "Output file, a self-contained HTML page")
       ->check(writable)
@@ -73,12 +71,6 @@ void add_report(CLI::App& program) {
     if (!arguments->out.ends_with(".html") && !arguments->out.ends_with(".htm"))
       fail(ErrorCode::kUsage, "--out is {}, expected a name that ends in .html", arguments->out);
     check_may_replace(arguments->out, terminal());
-    if (const std::string& first = arguments->runs.front();
-        arguments->runs.size() == 1 && first.ends_with(".safetensors")) {
-      if (!page_of_summary_file) fail_without_part(Part::kSummaries, "a report of a summary");
-      write_atomically(arguments->out, page_of_summary_file(first));
-      return fmt::print("wrote {}\n", arguments->out);
-    }
     report(arguments->runs, arguments->out, arguments->follow);
   });
 }

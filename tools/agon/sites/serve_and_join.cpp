@@ -92,7 +92,6 @@ void add_serve(CLI::App& program) {
   add_tls_options(*command, arguments->credentials);
   command->footer(
       "The server and the sites can learn about each site's images, and any of them can spoil the model.\n"
-      "For differential privacy (experimental), see agon summarize.\n"
       "Create the TLS files with agon certificates. Without them, all sites must run on this machine.\n\n"
       "Examples:\n"
       "  agon serve --sites 3 --minutes 10 --listen 0.0.0.0:7000 \\\n"
@@ -157,7 +156,6 @@ void add_join(CLI::App& program) {
   command->add_flag("--quiet", arguments->quiet, "Do not print progress");
   add_read_options(*command, arguments->reading);
   command->footer(
-      "To take part without trusting anybody, use agon summarize instead.\n"
       "Ctrl-C leaves the run, which continues without this site.\n"
       "If /etc/agon/policy.toml exists, it overrides weaker flags.\n\n"
       "Examples:\n"

@@ -144,16 +144,12 @@ AuditResult audit(const AuditArguments& arguments, const Frontend& frontend, Gen
     options.extractor = find_model(arguments.extractor).name;
   options.run = open_audit_run(arguments.source, real.data, std::max<int64_t>(1, options.utility.max_workers));
   options.run.known = provenance || holds_generator(arguments.source);
-  if (provenance && !provenance->privacy.is_null())
-    options.run.privacy = {provenance->privacy.at("epsilon").get<double>(),
-                           provenance->privacy.at("delta").get<double>()};
   Progress progress(frontend);
   options.on_progress = [&](const std::string& stage, double done) { progress.show_stage(stage, done); };
 
   Audit result;
   std::vector<std::string> doubts;
-  std::optional<Dataset> samples = load_samples(arguments.drawn.empty() ? arguments.source : arguments.drawn, train,
-                                                data_options(arguments.reading), &doubts);
+  std::optional<Dataset> samples = load_samples(arguments.source, train, data_options(arguments.reading), &doubts);
   if (samples && options.samples > 0)
     fail(ErrorCode::kUsage, "--samples applies to a generator, but {} contains samples; remove --samples",
          arguments.source);
@@ -161,11 +157,6 @@ AuditResult audit(const AuditArguments& arguments, const Frontend& frontend, Gen
   if (!samples && !generator) generator = &opened.emplace(open_generator(device, arguments.source, frontend));
   SamplingSpec spec = generator ? generator->spec() : spec_of(*samples, recorded);
   const SampleOutput output{arguments.without_copies, arguments.layout};
-  if (!output.path.empty() && options.run.privacy) {
-    spec.provenance.clear();
-    frontend.print("agon: warning: {} records no epsilon, because the real images decide which samples it holds\n",
-                   output.path);
-  }
   if (!output.path.empty()) check_output(output, spec, /*count=*/1, frontend);
   if (generator && output.path.empty()) {
     result = audit_generator(device, *generator, real.data, options);
@@ -190,15 +181,13 @@ AuditResult audit(const AuditArguments& arguments, const Frontend& frontend, Gen
   if (!output.path.empty())
     filtered = {output.path, write_without_copies(output, *samples, result.memorization, spec, frontend),
                 samples->count()};
-  if (generator && !options.run.privacy) record_verdict(arguments.source, *generator, result, frontend);
+  if (generator) record_verdict(arguments.source, *generator, result, frontend);
   return {std::move(result), provenance, real.name, out, filtered};
 }
 
 nlohmann::json AuditResult::to_json() const {
   nlohmann::json json = audit.to_json();
   json["provenance"] = provenance ? provenance->to_json() : nlohmann::json();
-  json["privacy"] = provenance ? json["provenance"]["privacy"] : nlohmann::json();
-  if (!json["privacy"].is_null()) json["privacy_note"] = privacy_note();
   json["page"] = page;
   if (filtered)
     json["without_copies"] = {{"path", filtered->kept > 0 ? nlohmann::json(filtered->path) : nlohmann::json()},
@@ -211,23 +200,6 @@ void check_verdict(const AuditArguments& arguments, const AuditResult& result) {
   if (!arguments.fail_on.empty() && found.verdict >= (arguments.fail_on == "fail" ? Verdict::kFail : Verdict::kReview))
     fail(ErrorCode::kVerdict, "the verdict is {} (--fail-on {}): {} See {}", name(found.verdict), arguments.fail_on,
          found.reasons.front().text, result.page);
-}
-
-std::string guarantee_text(const std::optional<Provenance>& provenance) {
-  if (!provenance) return "Unknown: the samples do not record how they were made. Assume that there is none.";
-  const nlohmann::json& claim = provenance->privacy;
-  if (claim.is_null())
-    return "None. The model was trained without differential privacy, so nothing limits what the samples can reveal "
-           "about a person.";
-  const PrivacyBound bound{claim.at("epsilon").get<double>(), claim.at("delta").get<double>()};
-  const bool per_group = claim.at("unit") == "group";
-  return fmt::format(
-      "Whoever trained this model claims differential privacy, with epsilon {:.3g} and delta {:g} for each {}; agon "
-      "cannot verify that. If it is true, a test for whether {} was used that wrongly says yes for 1% of the unused "
-      "ones finds at most {:.1f}% of the used ones.{} {}",
-      bound.epsilon, bound.delta, per_group ? "group (all images of a patient)" : "image",
-      per_group ? "a group" : "an image", 100 * bound.tpr(),
-      per_group ? "" : " A person with several images is protected less.", kPrivacyCaveat);
 }
 
 }  // namespace agon::app

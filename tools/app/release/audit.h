@@ -17,7 +17,6 @@ struct AuditArguments {
   bool no_images = false;            ///< Leave images, paths and names out of the page.
   std::string without_copies;        ///< Where to write the samples that are not copies; may be empty.
   std::string layout;                ///< Of `without_copies`; see SampleOutput.
-  std::string drawn = {};            ///< Samples of `source` to audit instead of new ones.
   std::string fail_on;               ///< "review", "fail" or empty; see check_verdict().
   std::string extractor;             ///< A pretrained model, or "none"; by default default_extractor().
   std::optional<int64_t> samples;    ///< See AuditOptions.
@@ -54,8 +53,5 @@ AuditResult audit(const AuditArguments& arguments, const Frontend& frontend, Gen
 
 /// Throws Error(kVerdict) if the verdict is AuditArguments::fail_on or worse.
 void check_verdict(const AuditArguments& arguments, const AuditResult& result);
-
-/// Returns what a generator or its samples claim about privacy, as a few sentences.
-std::string guarantee_text(const std::optional<Provenance>& provenance);
 
 }  // namespace agon::app

@@ -69,13 +69,6 @@ std::vector<Provenance::Part> parts_of(const Sites& sites) {
   return parts;
 }
 
-/// Returns `options` for data that were summarized, where --classes and --attributes have another meaning.
-ReadOptions as_summarized(ReadOptions options) {
-  options.labels_are_indices = !std::ranges::all_of(options.classes, is_numeric_class);
-  options.attributes = "none";  // The flag names the columns of one array.
-  return options;
-}
-
 /// Opens the data of one site as `agon join` does.
 AuditSource site_data(const std::string& name, ReadOptions options) {
   options.data_dependent = false;
@@ -117,9 +110,8 @@ AuditSource data_without_run(const std::optional<Provenance>& provenance, const 
 }
 
 /// Opens the data of a run with data.sites. `path` or data.path supplies the held-out images, as in training.
-AuditSource all_sites_data(const Settings& settings, const std::string& path, bool was_summarized,
-                           const Frontend& frontend) {
-  const ReadOptions options = was_summarized ? as_summarized(data_options(settings)) : data_options(settings);
+AuditSource all_sites_data(const Settings& settings, const std::string& path, const Frontend& frontend) {
+  const ReadOptions options = data_options(settings);
   const uint64_t seed = config_of(settings).run.seed;
   const std::string folder = config_of(settings).data.sites;
   std::error_code ignored;
@@ -151,12 +143,6 @@ AuditSource partitioned_data(const Settings& settings, const Provenance& provena
   return source;
 }
 
-/// Returns true if the settings of `run` say where its data are.
-bool names_data(const std::string& run) {
-  const Settings settings = settings_of_run(run);
-  return !config_of(settings).data.path.empty() || !config_of(settings).data.sites.empty();
-}
-
 /// Compares `real` with what the generator was trained on, and records what the audit therefore cannot know. `folder`
 /// holds the generator.
 void check_provenance(AuditSource& real, const Provenance& provenance, const std::string& folder, bool has_unseen) {
@@ -185,23 +171,18 @@ AuditSource open_audit_data(const std::string& source, const std::optional<Prove
                             const std::string& path, const std::string& unseen, const std::vector<std::string>& reading,
                             const Frontend& frontend) {
   const std::string run = run_folder_of(source);
-  // A run on summaries has not seen its data. It names them only if it has made the summaries itself.
-  const bool is_unrecorded = provenance && provenance->data.empty();
-  const bool was_served = !run.empty() && (is_unrecorded ? !names_data(run) : !RunFolder::sites_of(run).empty());
+  const bool was_served = !run.empty() && !RunFolder::sites_of(run).empty();
   if (path.empty() && (run.empty() || was_served))
     fail(ErrorCode::kUsage, "{}; pass the images that {} trained on with --data",
          was_served ? "the training images stay at the sites" : source + " is not part of a run folder",
          was_served ? "this site" : "the generator was");
-  ReadOptions options = data_options(read_like_run(source, path, reading));
-  if (is_unrecorded) options.hold_out = options.hold_out.value_or(false);  // as for a summary
-  if (is_unrecorded) options = as_summarized(options);
+  const ReadOptions options = data_options(read_like_run(source, path, reading));
   AuditSource real = [&] {
     if (run.empty() || was_served) return data_without_run(provenance, path, options, frontend);
     const Settings settings = settings_of_run(run, reading);
     const std::string sites = config_of(settings).data.sites;
     if (sites.empty()) return partitioned_data(settings, provenance.value_or(Provenance()), path, options, frontend);
-    return path.empty() || fs::exists(sites) ? all_sites_data(settings, path, is_unrecorded, frontend)
-                                             : site_data(path, options);
+    return path.empty() || fs::exists(sites) ? all_sites_data(settings, path, frontend) : site_data(path, options);
   }();
   if (fs::is_directory(real.name) && warning_kinds(real.data.train.findings()).contains(Finding::kOtherData))
     fail_mixed_folder(real.name, {"it holds two, and copies of what is left out would not be found"});
@@ -215,13 +196,9 @@ AuditSource open_audit_data(const std::string& source, const std::optional<Prove
     if (!like.keeps_rgb && like.depth == 0) like.channels = 1;
     real.data.test = load_data(require_data_path(unseen), /*seed=*/1, like).train;
   }
-  if (provenance && !is_unrecorded)
+  if (provenance)
     check_provenance(real, *provenance, fs::is_directory(source) ? source : fs::absolute(source).parent_path().string(),
                      !unseen.empty());
-  else if (is_unrecorded)
-    real.data.unknown = real.data.incomplete =
-        "A generator that was trained on summaries does not record its training images, so its audit can find leaks, "
-        "but never pass.";
   else if (holds_generator(source))
     real.data.unknown = real.data.incomplete = "The generator does not record which images it was trained on.";
   return real;

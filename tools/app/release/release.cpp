@@ -130,10 +130,7 @@ std::string data_rows(const SamplingSpec& spec, const std::optional<Provenance>&
   return rows;
 }
 
-std::string audit_section(const SamplingSpec& spec, const json& record) {
-  if (claims_privacy(spec.provenance))
-    return "This folder holds no audit, and has not been searched for copies of training images. Either would read the "
-           "real data, which epsilon does not cover.\n";
+std::string audit_section(const json& record) {
   if (record.is_null())
     return "**These weights have not been audited.** Their samples may copy training images; `agon audit` looks for "
            "that.\n";
@@ -163,10 +160,6 @@ void withhold_federated_teacher(Generator& generator, bool is_requested, const F
 void write_model(const Generator& generator, const std::string& folder, const std::string& description,
                  const json& verdict, bool failed_final_check, std::string contents, const Frontend& frontend) {
   const SamplingSpec& spec = generator.spec();
-  if (generator.teacher() && claims_privacy(spec.provenance))
-    fail(ErrorCode::kData,
-         "the generator claims differential privacy, but has a teacher, which no epsilon covers; remove its {}",
-         kTeacherFile);
   std::string teacher_text = generator.teacher() ? kTeacherCard : "";
   if (generator.teacher() && is_federated(spec.provenance)) {
     frontend.print("agon: warning: {}\n", kFederatedTeacherWarning);
@@ -191,9 +184,9 @@ void write_model(const Generator& generator, const std::string& folder, const st
 {}
 
 {}
-## Privacy guarantee
+## Privacy
 
-{}{}
+agon gives no formal guarantee of privacy: nothing limits what the weights and the samples can reveal about a person.{}
 
 ## Audit
 
@@ -213,8 +206,8 @@ On the command line, `agon sample` takes this folder in place of a run.
       generates_floats(spec) || spec.classes > 0 || spec.condition() ? ""
                                                                      : "pipeline_tag: unconditional-image-generation\n",
       description.empty() ? "The author has not described the data." : utf8_text(description),
-      data_rows(spec, provenance), markdown_text(guarantee_text(provenance)), teacher_text,
-      audit_section(spec, verdict), contents, spec.condition_channels > 0 ? ", conditions=\"path/to/conditions\"" : "");
+      data_rows(spec, provenance), teacher_text, audit_section(verdict), contents,
+      spec.condition_channels > 0 ? ", conditions=\"path/to/conditions\"" : "");
   AtomicFileGroup draft(folder);
   generator.save(draft.path("model.safetensors"));
   if (generator.teacher()) generator.teacher()->save(draft.path(kTeacherFile), spec.provenance);
@@ -269,28 +262,6 @@ class DraftFolder {
 SampleOutput released_samples(const fs::path& folder, const SamplingSpec& spec) {
   if (generates_floats(spec)) return {folder / "samples.npz"};
   return {folder / "samples/", spec.classes > 0 && spec.annotations.mask_values.empty() ? "classes" : ""};
-}
-
-/// Writes the release of a generator that claims differential privacy, and returns the number of its samples. No real
-/// data must ever reach this function: epsilon covers only what follows from the generator.
-int64_t write_private_release(Generator& generator, std::optional<int64_t> samples, uint64_t seed,
-                              const std::string& description, const fs::path& target, const Frontend& frontend) {
-  constexpr int64_t kDefaultCount = 5000, kDefaultValues = 1 << 28;
-  const SamplingSpec& spec = generator.spec();
-  const int64_t count = samples.value_or(std::clamp<int64_t>(kDefaultValues / spec.sample.size(), 1, kDefaultCount));
-  DraftFolder draft(target);
-  const SampleOutput output = released_samples(draft.path(), spec);
-  check_output(output, spec, count, frontend);
-  write_samples(output, generate_samples(generator, choose_labels({""}, count, seed, spec), seed, /*eight_bit=*/false),
-                spec, frontend);
-  write_model(
-      generator, draft.path(), description, nullptr, /*failed_final_check=*/false,
-      fmt::format("\n## Samples\n\n`{}` holds {} samples{}. `sha256sum --check SHA256SUMS` verifies all files.\n",
-                  released_samples("", spec).path, format_count(count),
-                  spec.classes > 0 ? ", of all classes in turn" : ""),
-      frontend);
-  draft.commit();
-  return count;
 }
 
 /// Audits a generator, and writes its release unless the verdict forbids that.
@@ -356,7 +327,6 @@ json model_config(const SamplingSpec& spec) {
                  {"unfinished", spec.iterations_planned > 0},
                  {"pixels", parse_json(spec.pixels.to_json())},
                  {"provenance", provenance ? provenance->to_json() : json()}};
-  if (claims_privacy(spec.provenance)) config["privacy_note"] = privacy_note();
   return config;
 }
 
@@ -391,17 +361,14 @@ void save_model(const std::string& source, const std::string& folder, const Mode
   withhold_federated_teacher(generator, options.with_teacher, frontend);
   show_model_text(generator.spec(), frontend);
   const fs::path origin = folder_holding(source);
-  const bool is_private = claims_privacy(generator.spec().provenance);
-  if (is_private && has_failed(origin, generator))
-    fail(ErrorCode::kVerdict, "nothing was exported, because {}", earlier_failure_text(origin));
-  const json verdict = is_private ? json() : stored_verdict(origin, generator);  // It depends on the real data.
+  const json verdict = stored_verdict(origin, generator);
   const json earlier = fs::exists(origin / "model.safetensors")
                            ? stored_object(origin / "config.json").value("description", json())
                            : json();
   write_model(generator, folder,
               options.description.empty() && earlier.is_string() ? earlier.get<std::string>() : options.description,
               verdict, !run_failure(source).is_null(), "", frontend);
-  if (!is_private && (verdict.is_null() || verdict.at("verdict") != "pass"))
+  if (verdict.is_null() || verdict.at("verdict") != "pass")
     frontend.print("agon: warning: {}, and the model card says so\n",
                    verdict.is_null() ? "these weights have not been audited (agon audit)"
                                      : "the audit's verdict is " + printable(verdict.at("verdict")));
@@ -424,40 +391,21 @@ ReleaseResult release(AuditArguments arguments, const std::string& folder, const
          "the samples of {} contain real masks or channels as their conditions, and cannot be released; agon export "
          "writes the model alone",
          arguments.source);
-  // A private run records no verdict, so this happens to one only if its epsilon was added afterwards.
   if (const fs::path origin = folder_holding(arguments.source); has_failed(origin, generator))
     fail(ErrorCode::kVerdict, "nothing was released, because {}", earlier_failure_text(origin));
   if (const json failure = run_failure(arguments.source); failure.is_string() && !frontend.force)
     fail(ErrorCode::kVerdict, "nothing was released, because {}. If its samples will do, pass --force",
          printable(failure.get<std::string>()));
   show_model_text(spec, frontend);
-  if (!claims_privacy(spec.provenance)) {
-    AuditResult result = write_audited_release(generator, arguments, options, target, write_page, frontend);
-    result.page = fs::path(folder) / "audit.html";
-    result.filtered->path = released_samples(folder, spec).path;
-    return {folder, result.filtered->kept, /*is_private=*/false, result};
-  }
-
-  ReleaseResult result{
-      folder,
-      write_private_release(generator, arguments.samples, arguments.seed, options.description, target, frontend),
-      /*is_private=*/true};
-  if ((arguments.data + arguments.unseen + arguments.fail_on).empty()) return result;
-  arguments.out = target.string() + "-audit.html";
-  arguments.drawn = released_samples(target, spec).path;
-  arguments.samples.reset();
-  try {
-    result.audit = audit(arguments, frontend);
-    write_page(arguments, *result.audit);
-  } catch (const Error& error) {
-    fail(error.code(), "wrote {}, but could not audit it: {}", folder, error.what());
-  }
-  return result;
+  AuditResult result = write_audited_release(generator, arguments, options, target, write_page, frontend);
+  result.page = fs::path(folder) / "audit.html";
+  result.filtered->path = released_samples(folder, spec).path;
+  return {folder, result};
 }
 
 json ReleaseResult::to_json() const {
-  json result = audit ? audit->to_json() : json::object();
-  result["release"] = {{"folder", folder}, {"samples", samples}};
+  json result = audit.to_json();
+  result["release"] = {{"folder", folder}, {"samples", audit.filtered->kept}};
   return result;
 }
 

@@ -24,9 +24,8 @@ struct ModelFolderOptions {
 };
 
 /// Writes the generator of `source` into `folder` as config.json, model.safetensors, its teacher and the model card
-/// README.md. The card holds the description, the data's size and classes, and either the claimed epsilon or the latest
-/// verdict on these very weights. Throws Error(kUsage) if `folder` is a run or holds another README.md, and
-/// Error(kData) for a bad source.
+/// README.md. The card holds the description, the data's size and classes, and the latest verdict on these very
+/// weights. Throws Error(kUsage) if `folder` is a run or holds another README.md, and Error(kData) for a bad source.
 void save_model(const std::string& source, const std::string& folder, const ModelFolderOptions& options,
                 const Frontend& frontend);
 
@@ -36,9 +35,7 @@ using AuditPageWriter = std::function<void(const AuditArguments&, const AuditRes
 /// Holds the result of release().
 struct ReleaseResult {
   std::string folder;
-  int64_t samples = 0;               ///< Number of samples in the folder.
-  bool is_private = false;           ///< The generator claims differential privacy.
-  std::optional<AuditResult> audit;  ///< Empty if a private generator was not audited.
+  AuditResult audit;  ///< Its `filtered` samples are those in the folder.
 
   /// Returns the result as `agon release --json` prints it: that of the audit, and `release`.
   nlohmann::json to_json() const;
@@ -47,11 +44,7 @@ struct ReleaseResult {
 /// Creates `folder` with what save_model() writes for the generator `arguments.source`, samples, and SHA256SUMS. The
 /// folder appears whole or not at all. Throws like save_model() and audit().
 ///
-/// If the generator claims differential privacy, the folder depends only on it, the description, and the number, seed
-/// and device of the samples. If `arguments` have `data`, `unseen` or `fail_on`, the generator is audited afterwards,
-/// into FOLDER-audit.html. Pass that result to check_verdict().
-///
-/// Any other generator is audited first. The folder holds the audited samples that are not copies, and audit.html
+/// The generator is audited first. The folder holds the audited samples that are not copies, and audit.html
 /// without images. It holds the teacher only if the attack on that finds no leak; see ModelFolderOptions. Throws
 /// Error(kVerdict) if this or an earlier verdict is "fail", or if it reaches `arguments.fail_on`.
 ReleaseResult release(AuditArguments arguments, const std::string& folder, const ModelFolderOptions& options,

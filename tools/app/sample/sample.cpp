@@ -328,7 +328,6 @@ void show_model_text(const SamplingSpec& spec, const Frontend& frontend) {
              {"images", {spec.pixels.text()}}},
             frontend);
   for (const std::string& warning : model_warnings(spec)) frontend.print("agon: warning: {}\n", warning);
-  if (claims_privacy(spec.provenance)) frontend.print("agon: {}\n", kPrivacyCaveat);
 }
 
 bool is_federated(const std::string& provenance) {
@@ -379,14 +378,6 @@ void sample_into(const std::string& out, const SampleArguments& arguments, const
   if (is_index)
     frontend.print("agon: --labels {} is the index, from 0, of the class \"{}\"\n", choice,
                    printable(names[labels.front()]));
-  const bool follows_dataset = spec.classes > 0 && !choice.empty() && !is_name && !cycles && !is_index;
-  if ((follows_dataset || !(arguments.conditions + arguments.latents).empty()) && claims_privacy(spec.provenance)) {
-    spec.provenance.clear();
-    frontend.print("agon: warning: these samples record no epsilon, because real data may have given their {}\n",
-                   follows_dataset             ? "labels"
-                   : arguments.latents.empty() ? "conditions"
-                                               : "latent vectors");
-  }
 
   SampleOutput output{out, arguments.layout, arguments.format};
   output.latents = kept_latents(generator);

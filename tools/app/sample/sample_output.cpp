@@ -82,14 +82,6 @@ const FileFormat& folder_format(const SampleOutput& output, const SamplingSpec& 
   fail(ErrorCode::kUsage, "--format is {}, expected png, tiff or nifti", output.format);
 }
 
-/// Returns the text of the entry "privacy" of an image file: the generator's guarantee as JSON, "none" or "unknown".
-std::string privacy_text(const SamplingSpec& spec) {
-  const std::optional<Provenance> provenance = Provenance::parse(spec.provenance, "the generator");
-  if (!provenance) return "unknown";
-  const nlohmann::json privacy = provenance->to_json().at("privacy");
-  return privacy.is_null() ? "none" : json_text(privacy, -1, /*ensure_ascii=*/true);
-}
-
 /// Appends a value of the `type` that source_type() has chosen.
 void append_value(double value, SampleType type, std::string& to) {
   const auto append = [&](auto number) { to.append(reinterpret_cast<const char*>(&number), sizeof number); };
@@ -124,9 +116,9 @@ Raster raster_of(const Dataset& samples, const SamplingSpec& spec, int64_t first
 }
 
 /// Returns `images`, which are frames of one size, as a lossless file.
-std::string encode_frames(const char* codec, const std::vector<Image>& images, const SamplingSpec& spec) {
+std::string encode_frames(const char* codec, const std::vector<Image>& images) {
   Raster raster{std::ssize(images), images[0].height, images[0].width, images[0].channels};
-  raster.privacy = privacy_text(spec);
+  raster.is_generated = true;
   for (const Image& image : images) raster.samples.append(image.pixels.begin(), image.pixels.end());
   return encode_image(codec, raster);
 }
@@ -135,8 +127,7 @@ std::string encode_frames(const char* codec, const std::vector<Image>& images, c
 void write_grid(const SampleOutput& output, const Dataset& samples, const SamplingSpec& spec) {
   if (samples.is_points())
     return write_atomically(
-        output.path,
-        encode_frames("PNG", {scatter_plot(plane_coordinates(samples, samples.count()), Dataset())}, spec));
+        output.path, encode_frames("PNG", {scatter_plot(plane_coordinates(samples, samples.count()), Dataset())}));
   std::vector<int32_t> all(samples.count());
   std::iota(all.begin(), all.end(), 0);
   const bool is_plain =
@@ -155,7 +146,7 @@ void write_grid(const SampleOutput& output, const Dataset& samples, const Sampli
     grids.push_back(make_grid_planar(planes.data(), tiles, channels, shown.height(), shown.width(), output.grid));
   }
   for (int64_t frame = frames - 2; frame > 0; --frame) grids.push_back(grids[frame]);
-  write_atomically(output.path, encode_frames(output.frames > 0 ? "WebP" : "PNG", grids, spec));
+  write_atomically(output.path, encode_frames(output.frames > 0 ? "WebP" : "PNG", grids));
 }
 
 /// Returns the attributes of the samples in `files` as a table.
@@ -204,11 +195,11 @@ void write_folder(const SampleOutput& output, Dataset samples, const SamplingSpe
   const int64_t count = samples.count(), area = samples.height() * samples.width(), channels = shown_channels(spec);
   const bool nnunet = output.layout == "nnunet";
   const bool splits_channels = nnunet || (annotations.masks && &format == &kPngFiles && channels != 1 && channels != 3);
-  const std::string privacy = privacy_text(spec), suffix = format.suffixes.front();
+  const std::string suffix = format.suffixes.front();
   const std::vector<std::string> folders = class_folders(spec);
   AtomicFileGroup draft(output.path);
   const auto write = [&](const std::string& name, Raster raster) {
-    raster.privacy = privacy;
+    raster.is_generated = true;
     raster.compressed = true;
     draft.write(name + suffix, encode_image(format.codec, raster));
   };
@@ -304,8 +295,6 @@ void write_numpy(const SampleOutput& output, const Dataset& samples, const Sampl
   values.shape.insert(values.shape.begin(), count);
   values.elements = samples.is_float() ? std::as_bytes(std::span(floats)) : std::as_bytes(pixels);
   if (output.path.ends_with(".npy")) {
-    if (privacy_text(spec).starts_with('{'))
-      frontend.print("agon: an .npy file cannot record the samples' epsilon; an .npz file does\n");
     note_omitted_arrays(output.path, samples, frontend);
     return write_npy(output.path, values);
   }
@@ -415,7 +404,7 @@ void write_samples(const SampleOutput& output, const Dataset& samples, const Sam
   if (!format) return write_numpy(output, kept, spec, frontend);
   note_omitted_arrays(path, samples, frontend);
   Raster raster = raster_of(kept, spec, 0, kept.count(), 0, shown_channels(spec));
-  raster.privacy = privacy_text(spec);
+  raster.is_generated = true;
   raster.compressed = path.ends_with(".gz");
   write_atomically(path, encode_image(format->codec, raster));
 }

@@ -61,10 +61,6 @@ std::string default_site_name(const Address& address, const std::string& data) {
 /// run or a connection that it forbids.
 void apply_admin_policy(const AdminPolicy& policy, JoinArguments& arguments, const Frontend& frontend) {
   const char* const path = AdminPolicy::kPath;
-  if (policy.max_epsilon)
-    fail(ErrorCode::kUsage,
-         "{} requires differential privacy (max_epsilon), which agon join does not have; take part with agon summarize",
-         path);
   if (!policy.servers.empty() && std::ranges::count(policy.servers, arguments.server) == 0)
     fail(ErrorCode::kUsage, "expected a server that {} lists ({}), got {}; ask this machine's administrator", path,
          format_list(policy.servers), arguments.server);
@@ -83,10 +79,7 @@ void apply_admin_policy(const AdminPolicy& policy, JoinArguments& arguments, con
 }
 
 void check_join_arguments(const JoinArguments& arguments, const Address& address) {
-  if (!arguments.trust_server)
-    fail(ErrorCode::kUsage,
-         "expected --trust-server, because {}; to take part without trusting anybody, use agon summarize",
-         kTrustWarning);
+  if (!arguments.trust_server) fail(ErrorCode::kUsage, "expected --trust-server, because {}", kTrustWarning);
   if (arguments.credentials.certificate.empty() && !is_localhost(address.host))
     fail(ErrorCode::kUsage,
          "{} is another machine, which requires TLS; pass --cert, --key and --ca (see agon certificates)",

@@ -344,10 +344,6 @@ void check_discriminator_is_here(const std::string& run) {
 
 /// Checks everything about the settings that can be checked before the sites connect.
 void check_served_settings(const Settings& settings, bool resumes, const Frontend& frontend) {
-  if (config_of(settings).privacy.epsilon > 0)
-    fail(ErrorCode::kUsage,
-         "privacy.epsilon is set, but agon serve has no differential privacy; let each site run agon summarize, and "
-         "train with agon train --summaries");
   if (!config_of(settings).data.sites.empty())
     fail(ErrorCode::kUsage,
          "data.sites cannot be used with agon serve, where each site loads its own data; remove it, or use agon "

@@ -100,7 +100,7 @@ KeyScope key_scope(const std::string& key) {
   const size_t dot = key.find('.');
   if (dot == key.npos || key.find(' ') != key.npos) return KeyScope::kUnlisted;
   const std::string section = key.substr(0, dot), word = " " + key.substr(dot + 1) + " ";
-  if (section == "data" || section == "privacy" || is_machine_specific(key)) return KeyScope::kLocal;
+  if (section == "data" || is_machine_specific(key)) return KeyScope::kLocal;
   if (shared_keys().contains(section) && (" " + shared_keys().at(section) + " ").find(word) != key.npos)
     return KeyScope::kShared;
   return !loaded_plugins().empty() && is_plain_algorithm_key(key) ? KeyScope::kShared : KeyScope::kUnlisted;

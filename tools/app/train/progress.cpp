@@ -63,10 +63,9 @@ void Progress::on_train_begin(const Trainer& trainer) {
     frontend_.print("processes: {}, transport: {}\n", connected_ranks(world.processes()).size(),
                     world.transport().name());
   frontend_.print("parameters: generator {}, discriminator {}; {} training samples of {}\n",
-                  format_count(gan.generator.network->parameters()), format_count(gan.discriminator_parameters()),
-                  (data.summaries.empty() ? "" : "summaries of about ") + format_count(shape_of(data).count),
-                  gan.generator.sample.text());
-  if (!data.sites && data.summaries.empty()) frontend_.print("data: {}\n", overview(data));
+                  format_count(gan.generator.network->parameters()), format_count(gan.discriminator->parameters()),
+                  format_count(shape_of(data).count), gan.generator.sample.text());
+  if (!data.sites) frontend_.print("data: {}\n", overview(data));
   const DataShape shape = shape_of(data);
   const bool is_site = !trainer.context().world().is_server();  // A site cannot change the settings.
   if (!is_site && (config_of(settings).run.tflop > 0 || config_of(settings).generator.net == "auto")) {

@@ -177,22 +177,6 @@ void check_outside_dataset(const std::string& folder, const std::string& data) {
          data);
 }
 
-/// Returns the settings of a new run, which trains on summaries if it `has_summaries` or any source sets an epsilon.
-Settings new_run_settings(const SettingsSource& source, const std::vector<std::string>& overrides, bool has_summaries) {
-  for (const TomlText& text : with_bases(source.text, source.origin)) {
-    const nlohmann::json epsilon =
-        parse_toml(text.text, text.origin).value("/privacy/epsilon"_json_pointer, nlohmann::json(0));
-    has_summaries |= epsilon.is_number() && epsilon > 0;
-  }
-  for (const std::string& assignment : overrides)
-    has_summaries |= assignment.starts_with("privacy.epsilon") &&
-                     parse_double(trimmed(assignment.substr(assignment.find('=') + 1))) > 0;
-  if (!has_summaries)
-    if (Settings settings = resolve_settings(source.text, source.origin, overrides); !is_private(settings))
-      return settings;
-  return summary_training().new_settings(source, overrides);
-}
-
 /// Returns whether the arguments set data.path or data.sites.
 bool names_training_data(const TrainArguments& arguments) {
   return std::ranges::any_of(overrides_of(arguments), [](const std::string& assignment) {
@@ -200,19 +184,10 @@ bool names_training_data(const TrainArguments& arguments) {
   });
 }
 
-void check_summary_arguments(const TrainArguments& arguments) {
-  if (const auto& [ca, crl] = arguments.authority;
-      (arguments.summaries.empty() && !ca.empty()) || (ca.empty() && !crl.empty()))
-    fail(ErrorCode::kUsage, "--ca applies only to --summaries, and --crl only with --ca; remove it");
-  if (!arguments.summaries.empty() && names_training_data(arguments))
-    fail(ErrorCode::kUsage, "a run on --summaries reads no data; remove --data, and score it later with agon eval");
-}
-
 /// Returns the settings with which `arguments` start a run, and sets `arguments.out` if it is empty.
-Settings settings_to_start(TrainArguments& arguments, bool is_served) {
+Settings settings_to_start(TrainArguments& arguments) {
   const SettingsSource source = settings_source(arguments.source.empty() ? "auto" : arguments.source);
-  Settings settings = is_served ? resolve_settings(source.text, source.origin, overrides_of(arguments))
-                                : new_run_settings(source, overrides_of(arguments), !arguments.summaries.empty());
+  Settings settings = resolve_settings(source.text, source.origin, overrides_of(arguments));
   locate_data(settings);
   if (!arguments.out.empty()) return settings;
   const bool is_run = source.origin == (std::filesystem::path(arguments.source) / "config.toml").string();
@@ -290,16 +265,11 @@ PlanResult plan_run(const SettingsArguments& arguments, const Frontend& frontend
   if (arguments.source.empty() && overrides_of(arguments).empty())
     fail(ErrorCode::kUsage, "agon plan expects --data PATH, a preset or a TOML file (agon presets lists them)");
   const SettingsSource source = settings_source(arguments.source.empty() ? "auto" : arguments.source);
-  Settings settings = new_run_settings(source, overrides_of(arguments), /*has_summaries=*/false);
-  std::optional<DataSource> summarized;
-  if (is_private(settings))
-    summarized = summary_training().placeholder(settings, frontend);
-  else
-    choose_size(settings, frontend, *local_communicator());
-  const DataShape shape = summarized ? shape_of(*summarized) : data_shape(settings, frontend);
+  Settings settings = resolve_settings(source.text, source.origin, overrides_of(arguments));
+  choose_size(settings, frontend, *local_communicator());
+  const DataShape shape = data_shape(settings, frontend);
   settings = complete_settings(settings, shape, *local_communicator());
   nlohmann::json result = plan(settings, shape);
-  if (summarized) result["privacy"] = parse_json(summarized->guarantee);
   const DeviceProperties device = open_device(config_of(settings).run.device, 1)->properties();
   const nlohmann::json memory = plan_memory(settings, shape, device);
   result["memory"].update(memory);
@@ -311,13 +281,9 @@ PlanResult plan_run(const SettingsArguments& arguments, const Frontend& frontend
 
 TrainResult train(const TrainArguments& arguments, Frontend& frontend) {
   PreparedRun run = prepare_run(arguments, frontend);
-  std::optional<DataSource> summaries;
-  if (!arguments.summaries.empty() || is_private(run.settings) ||
-      (run.resumes && std::filesystem::exists(summary_folder(run.folder))))
-    summaries = summary_training().open(arguments, run, frontend);
   frontend.on_stoppable(run.folder);
-  if (!summaries) choose_size(run.settings, frontend, *frontend.processes);
-  const DataSource data = summaries ? *summaries : open_data(run.settings, frontend);
+  choose_size(run.settings, frontend, *frontend.processes);
+  const DataSource data = open_data(run.settings, frontend);
   convert_new_budget(run, data, *frontend.processes);
   return train_and_report(run, data, frontend);
 }
@@ -328,16 +294,14 @@ void PreparedRun::open_folder() {
 }
 
 PreparedRun prepare_run(TrainArguments arguments, const Frontend& frontend, bool is_served) {
-  check_summary_arguments(arguments);
-  const bool can_start =
-      is_served || !arguments.source.empty() || !arguments.summaries.empty() || names_training_data(arguments);
+  const bool can_start = is_served || !arguments.source.empty() || names_training_data(arguments);
   const bool names_run = arguments.resume && !arguments.out.empty();
   if (!can_start && !names_run)
     fail(ErrorCode::kUsage,
-         "agon train expects --data PATH, a preset or a TOML file (agon presets lists them), --summaries, or --resume "
+         "agon train expects --data PATH, a preset or a TOML file (agon presets lists them), or --resume "
          "with --out RUN");
   std::optional<Settings> settings;
-  if (!names_run || !arguments.source.empty()) settings = settings_to_start(arguments, is_served);
+  if (!names_run || !arguments.source.empty()) settings = settings_to_start(arguments);
   // Rank 0 checks for an existing run and broadcasts the answer, before any rank starts a new one.
   Communicator& processes = *frontend.processes;
   const bool is_root = processes.rank() == 0;
@@ -352,7 +316,7 @@ PreparedRun prepare_run(TrainArguments arguments, const Frontend& frontend, bool
     fail(ErrorCode::kUsage, "there is no run in {} to resume; pass --data, a preset or a TOML file to start one",
          arguments.out);
   } else if (!settings) {
-    settings = settings_to_start(arguments, is_served);
+    settings = settings_to_start(arguments);
   }
   return {arguments.out, std::move(*settings), resumes, arguments.quiet};
 }

@@ -10,7 +10,6 @@
 #include "algorithms/train/run_folder.h"
 #include "algorithms/train/trainer.h"
 #include "tools/app/frontend.h"
-#include "tools/app/summary_training.h"
 
 namespace agon::app {
 
@@ -38,11 +37,9 @@ PlanResult plan_run(const SettingsArguments& arguments, const Frontend& frontend
 
 /// Holds the arguments of train().
 struct TrainArguments : SettingsArguments {
-  std::string out;                     ///< Run folder; by default runs/PRESET-SEED.
-  bool resume = false;                 ///< Continue the run in `out`, if there is one.
-  bool quiet = false;                  ///< Report only warnings.
-  std::vector<std::string> summaries;  ///< Files of summarize(), or folders of them, to train on in place of data.
-  SummaryAuthority authority;
+  std::string out;      ///< Run folder; by default runs/PRESET-SEED.
+  bool resume = false;  ///< Continue the run in `out`, if there is one.
+  bool quiet = false;   ///< Report only warnings.
 };
 
 /// Holds the result of train() and serve().
@@ -72,7 +69,7 @@ struct PreparedRun {
 };
 
 /// Determines the folder and the settings of a run, and whether it resumes. A run that `is_served` gets its data from
-/// sites, and never trains on summaries. Collective.
+/// sites. Collective.
 PreparedRun prepare_run(TrainArguments arguments, const Frontend& frontend, bool is_served = false);
 
 /// Trains `run` on `data`, into its folder. Collective.

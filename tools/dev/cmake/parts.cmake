@@ -22,10 +22,7 @@ agon_part(IMPORT "further data formats, tables and masks" FOLDERS datasets/impor
 agon_part(PRETRAINED "pretrained models" FOLDERS engine/pretrained)
 agon_part(REPORTS "reports, sweeps and monitoring" FOLDERS tools/app/status tools/report tools/agon/reports)
 agon_part(SITES "runs over sites, and gRPC" FOLDERS engine/comm/grpc engine/comm/tls tools/app/sites tools/agon/sites NEEDS REPORTS)
-agon_part(SUMMARIES "differentially private summaries"
-          FOLDERS algorithms/privacy algorithms/summaries tools/app/summarize tools/report/summary tools/agon/summarize
-          NEEDS AUTO IMPORT REPORTS)
 agon_part(AUDIT "audit, release and export"
           FOLDERS algorithms/audit tools/app/release tools/report/audit tools/agon/release NEEDS IMPORT PRETRAINED REPORTS)
 agon_part(PYTHON "the Python module, where nanobind is found"
-          FOLDERS tools/python NEEDS AUDIT AUTO IMPORT PRETRAINED REPORTS SITES SUMMARIES)
+          FOLDERS tools/python NEEDS AUDIT AUTO IMPORT PRETRAINED REPORTS SITES)

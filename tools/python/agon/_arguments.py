@@ -103,8 +103,9 @@ def _assignments(name: str, value: Any, flags: list[str]) -> Iterator[tuple[str,
 
 
 def _unknown(name: str, known: list[str]) -> UsageError:
-    # Adam's epsilon is often the closest name, and would give no privacy.
-    close = ["privacy_epsilon"] if "epsilon" in name else difflib.get_close_matches(name, known, 1)
+    if "epsilon" in name or "privacy" in name or name == "summaries":  # The closest name, Adam's epsilon, gives no privacy.
+        _core.fail_without_privacy(f"the setting {name!r}")
+    close = difflib.get_close_matches(name, known, 1)
     return UsageError(f"unknown setting {name!r}; " + (f"did you mean {close[0]!r}?" if close else "see help(agon.train)"))
 
 

@@ -1,4 +1,4 @@
-"""Runs calls in a thread of this process, and servers, sites and summaries in a child process.
+"""Runs calls in a thread of this process, and servers and sites in a child process.
 
 During a call, the calling thread only waits. It therefore sees Ctrl-C at once, runs the callbacks with its own thread-local state, and
 keeps its OpenMP settings, which the engine changes in the threads that it uses.
@@ -118,7 +118,7 @@ class Child:
     """Runs the program `agon` as a child process, which a thread looks after.
 
     Servers and sites need a process of their own: they set its limits and umask, and end it if a peer makes it use too
-    much memory. `agon summarize` gives up the network for good.
+    much memory.
     """
 
     def __init__(self, words: list[str], resources: contextlib.ExitStack, monitor: Monitor | None = None) -> None:

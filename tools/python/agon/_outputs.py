@@ -84,7 +84,6 @@ class AuditResult(Output):
         utility: Test accuracies after training on `synthetic` and on `real` images; None if the classes come from masks.
         memorization: The fraction of `copies`, and more.
         membership: The `auc` and `tpr_at_1pct_fpr` of each attack.
-        privacy: The `epsilon`, `delta` and `unit` that whoever trained the generator claims, or None.
         page: Path of the report.
         release: The `folder` and its number of `samples`; only from `Generator.release()`.
     """
@@ -94,7 +93,6 @@ class AuditResult(Output):
     utility: dict[str, Any]
     memorization: dict[str, Any]
     membership: dict[str, Any]
-    privacy: dict[str, Any] | None
     page: str
     release: dict[str, Any] | None
 
@@ -108,7 +106,6 @@ class Plan(Output):
         flops: FLOPs of training.
         memory: In bytes.
         traffic: In bytes.
-        privacy: `epsilon` and `delta`, or None.
     """
 
     iterations: int
@@ -116,31 +113,6 @@ class Plan(Output):
     flops: dict[str, Any]
     memory: dict[str, Any]
     traffic: dict[str, Any]
-    privacy: dict[str, Any] | None
-
-
-class Summary(Output):
-    """Holds the result of `agon summarize`. It stays at the site; only the file `summary` is sent.
-
-    Attributes:
-        site: Name of the site.
-        summary: Path of the file, for `train(summaries=...)`.
-        page: Path of a page that shows what the file holds.
-        records: Number of images, or of groups.
-        left_out: Number of files or rows that do not fit the request.
-        privacy: The `epsilon`, `delta` and `unit` of the file, or None.
-        ledger: What the site has spent of its budget, or None.
-        repeated: Whether this request had been answered before, so that nothing was spent.
-    """
-
-    site: str
-    summary: str
-    page: str
-    records: int
-    left_out: int
-    privacy: dict[str, Any] | None
-    ledger: dict[str, Any] | None
-    repeated: bool
 
 
 class SiteResult(Output):

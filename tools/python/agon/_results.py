@@ -69,7 +69,7 @@ class Generator:
         """Write `config.json`, `model.safetensors` and the model card `README.md`, like `agon export --out FOLDER/`.
 
         The card holds `description`, the size and the classes of the training data, and the verdict of the latest
-        `audit()` of these weights. For a private generator, it holds the claimed epsilon in place of size and verdict.
+        `audit()` of these weights.
         A teacher, which has seen real images, is written as `teacher.safetensors`; `release()` includes it only if its
         audit finds no leak. One that has seen several sites needs `with_teacher`.
         `huggingface_hub.upload_folder()` publishes the folder.
@@ -94,11 +94,7 @@ class Generator:
 
     @property
     def provenance(self) -> dict[str, Any] | None:
-        """Return what the generator records about its training; None if its file has no such record.
-
-        Its field `privacy` holds the `epsilon`, `delta` and `unit` that whoever trained the generator claims, or is None.
-        agon cannot verify it. No epsilon covers samples whose labels, conditions or latents come from real data.
-        """
+        """Return what the generator records about its training; None if its file has no such record."""
         return json.loads(_core.provenance(encode(self.path)))
 
     def sample(self, n: int | None = None, labels: Any = None, *, latents: Any = None, truncation: float = 1.0,
@@ -173,7 +169,7 @@ class Generator:
 
     def project(self, images: Any, *, label: int | str | None = None, attributes: Mapping[str, float] | None = None,
                 extractor: PathLike | None = None, steps: int = 300, seed: int = 1, device: str = "auto") -> Projection:
-        """Find the latent vectors of images, like `agon project`. No privacy guarantee covers them.
+        """Find the latent vectors of images, like `agon project`. They reveal these images.
 
         Args:
             images: An array [n, C, H, W] or [n, H, W, C] in the size of the samples; or PIL images or paths, alone or
@@ -255,13 +251,10 @@ class Generator:
                 with_teacher: bool = False, samples: int | None = None, fail_on: Literal["review", "fail"] | None = None, **options: Any) -> AuditResult:
         """Audit the generator, and put all that may be shared into the new `folder`, like `agon release`.
 
-        The other arguments are those of `audit()` and `save_pretrained()`. The release of a private generator does not
-        depend on the data, and is written first. It is audited only if `images` or `fail_on` is given, into
-        `FOLDER-audit.html`, which stays at home.
+        The other arguments are those of `audit()` and `save_pretrained()`.
 
         Raises:
-            AuditError: If the verdict is at least `fail_on`, or is "fail" for a generator that is not private. Only the
-                release of a private generator is written then.
+            AuditError: If the verdict is "fail", or at least `fail_on`. Nothing is written then.
         """
         return self._audit(_core.release, images, labels, eval_data, dict(options, samples=samples, fail_on=fail_on),
                            encode(folder), encode(description), bool(with_teacher))

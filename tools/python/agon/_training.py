@@ -1,4 +1,4 @@
-"""Training: in this process, or as the server or a site of a federated run; and summaries to train on."""
+"""Training: in this process, or as the server or a site of a federated run."""
 from __future__ import annotations
 
 import contextlib
@@ -17,20 +17,19 @@ from . import _core, _engine
 from ._arguments import encode, fields_of, fill, to_flags
 from ._data import ANNOTATIONS, Data, as_array, is_path, to_data
 from ._errors import DataError, Error, UsageError
-from ._outputs import Plan, SiteResult, Status, Summary
+from ._outputs import Plan, SiteResult, Status
 from ._results import Metrics, PathLike, Run
 
 Config = Union[PathLike, Mapping[str, Any], None]
 Callback = Callable[[Metrics], object]
 _SERVER_FLAGS = "listen sites late allow cert key ca crl metrics".split()
-_SUMMARY_FLAGS = "max_epsilon delta trust_server ledger unit name check allow_hopeless cert key peers honest quiet force".split()
 
 
 def train(images: Any = None, labels: Any = None, *, workers: int | None = None, out: PathLike | None = None,
           config: Config = None, preset: PathLike | None = None, eval_data: Any = None, callback: Callback | None = None,
           minutes: float | None = None, iterations: int | None = None, algorithm: str | Mapping[str, Any] | None = None,
-          privacy_epsilon: float | None = None, size: int | tuple[int, int] | None = None, seed: int | None = None,
-          device: str | None = None, summaries: PathLike | Sequence[PathLike] | None = None, resume: bool = False,
+          size: int | tuple[int, int] | None = None, seed: int | None = None,
+          device: str | None = None, resume: bool = False,
           quiet: bool = False, **settings: Any) -> Run:
     """Train a GAN, like `agon train` and with bitwise the same result.
 
@@ -43,25 +42,21 @@ def train(images: Any = None, labels: Any = None, *, workers: int | None = None,
         labels: Integers or strings [N], or one-hot rows [N, classes]. For a Hugging Face dataset, the name of a column;
             for a path, "FILE:COLUMN". "none" ignores the labels of a dataset.
         workers: Number of workers that the data are partitioned among; by default one per 500 images, at most 10.
-            Sites and summaries bring one worker each.
+            Sites bring one worker each.
         out: The run folder; by default a new one, `runs/run-N`.
         config: Settings as a dict, by key (`{"data.alpha": 0.1}`) or by section (`{"data": {"alpha": 0.1}}`); or what
             `preset` accepts.
         preset: A preset, a TOML file or a run folder to take the settings from; by default they follow from the data.
         eval_data: `(images, labels)` or a dataset that scores are computed on. By default a tenth of `images` is held
-            out for this, and a run on sites has no scores. A private run never has any.
+            out for this, and a run on sites has no scores.
         callback: A function that receives each `Metrics` as it is written, in the calling thread. If it returns True,
             the run saves a checkpoint and stops. If it raises an exception, so does `train()`, after the checkpoint.
         minutes: Training time on this machine, from which the networks and the number of iterations follow.
         iterations: Number of iterations, in place of `minutes`.
         algorithm: Such as "md-gan" or "fl-gan"; by default it follows from the data.
-        privacy_epsilon: Summarize the data with differential privacy and this epsilon, and train on the summary. This is
-            experimental and not independently audited. Needs
-            `size`, `channels`, `classes` (or `labels="none"`) and `privacy_unit` ("image" or "group").
         size: Pixels to which images are resized, as N or (height, width).
         seed: Seed of the run; by default 1, so that a call can be repeated and resumed.
         device: "auto", "cpu", "cuda" or "cuda:K".
-        summaries: Files of `summarize()`, or folders of them, to train on in place of `images`.
         resume: Continue the run in `out`.
         quiet: Print only warnings.
         **settings: Further flags of `agon train` (`flip=True`) and configuration keys (`generator_learning_rate=2e-4`). A
@@ -77,11 +72,7 @@ def train(images: Any = None, labels: Any = None, *, workers: int | None = None,
         RunError: If training diverges, or its files cannot be written.
     """
     arguments = _core.TrainArguments()
-    if summaries is not None:
-        arguments.summaries = [encode(path) for path in ([summaries] if isinstance(summaries, (str, os.PathLike)) else summaries)]
-        if not arguments.summaries:
-            raise UsageError("summaries is empty, expected files of summarize()")
-    settings.update(workers=workers, minutes=minutes, iterations=iterations, algorithm=algorithm, privacy_epsilon=privacy_epsilon,
+    settings.update(workers=workers, minutes=minutes, iterations=iterations, algorithm=algorithm,
                     size=size, seed=seed, device=device, resume=resume, quiet=quiet)
     data = _fill_settings(arguments, images, labels, eval_data, config, preset, settings)
     with _run_folder(out, arguments.resume) as folder:
@@ -94,52 +85,12 @@ def train(images: Any = None, labels: Any = None, *, workers: int | None = None,
 
 def plan(images: Any = None, labels: Any = None, *, workers: int | None = None, config: Config = None,
          preset: PathLike | None = None, eval_data: Any = None, minutes: float | None = None, iterations: int | None = None,
-         privacy_epsilon: float | None = None, **settings: Any) -> Plan:
+         **settings: Any) -> Plan:
     """Estimate the cost of a run without training, like `agon plan`. The arguments are those of `train()`."""
     arguments = _core.SettingsArguments()
-    settings.update(workers=workers, minutes=minutes, iterations=iterations, privacy_epsilon=privacy_epsilon)
+    settings.update(workers=workers, minutes=minutes, iterations=iterations)
     data = _fill_settings(arguments, images, labels, eval_data, config, preset, settings)
     return Plan(json.loads(_engine.execute(_core.plan, arguments, data=data)))
-
-
-def summarize(images: Any, labels: Any = None, *, out: PathLike, request: Config = None, max_epsilon: float | None = None,
-              unit: str | None = None, trust_server: bool = False, name: str | None = None, ledger: PathLike | None = None,
-              **settings: Any) -> Summary:
-    """Write a site's one message, like `agon summarize`, in a child process that has no network.
-
-    Differential privacy in agon is experimental and not independently audited.
-
-    Args:
-        images: This site's table, file of arrays, or arrays, which are stored in a private temporary file meanwhile.
-        labels: Their labels [N].
-        out: The .safetensors file to write.
-        request: A TOML file, or its settings as a dict. With `settings`, it must state `privacy_epsilon`, `size`,
-            `channels` and `classes`.
-        unit: What epsilon protects: "group", a patient with all their images, or "image". Required with `max_epsilon`.
-        max_epsilon: The most that all summaries of the ledger may spend together.
-        trust_server: Write exact sums without a budget, in place of `max_epsilon`.
-        name: Name of the site, by which a repeated request is recognized. Arrays need one.
-        ledger: Name of the budget, or a folder that ends in "/".
-        **settings: Further flags of `agon summarize`, and configuration keys. Beside an array of images, `masks`
-            and `groups` (the patient of each image) may be arrays.
-
-    Raises:
-        UsageError: If the request is incomplete, or exceeds the budget.
-        DataError: If the data are missing or malformed.
-    """
-    source, keys = _source_and_keys(request)
-    annotations = _pop_annotations(settings)
-    data = to_data(images, labels)
-    _add_annotations(data, annotations)
-    if data.arrays and name is None and "cert" not in settings:
-        raise UsageError("arrays have no name by which a repeated request is recognized; pass name='SITE'")
-    _use_fixed_names(data, settings)
-    settings.update(max_epsilon=max_epsilon, unit=unit, trust_server=trust_server, name=name, ledger=ledger)
-    flags = [key.split(".")[1] for key in _core.read_keys()] + _SUMMARY_FLAGS
-    words = ["summarize", *source, *to_flags(keys, flags), *to_flags(settings, flags), "--out", os.fspath(out), "--json"]
-    with contextlib.ExitStack() as resources:
-        child = _engine.Child([*words, *resources.enter_context(_as_file(data))], resources)
-    return Summary(json.loads(child.wait().splitlines()[-1]))
 
 
 class Handle:
@@ -248,8 +199,7 @@ def join(server: str, images: Any, labels: Any = None, *, trust_server: bool = F
         server: "HOST:PORT" of the server. The site waits for a server that has not started yet.
         images: This site's data, as for `train()`. Arrays are stored in a private temporary file during the run.
         labels: Their labels [N].
-        trust_server: Must be True. The server and the other sites can learn about the images, and spoil the model;
-            `summarize()` trusts nobody.
+        trust_server: Must be True. The server and the other sites can learn about the images, and spoil the model.
         name: Name of the site. To resume a run later, a site with arrays needs a name or a certificate.
         cert: The site's certificate, from `agon certificates`.
         key: Its private key.
@@ -294,16 +244,6 @@ def _add_annotations(data: Data, annotations: dict[str, Any]) -> None:
     data.arrays.update({name: as_array(value) for name, value in annotations.items()})
 
 
-def _use_fixed_names(data: Data, keywords: dict[str, Any]) -> None:
-    """Turn the names of classes and attributes, which a summary does not read as arrays, into labels and `keywords`."""
-    for arrays in data.arrays, *data.sites.values():
-        if "class_names" in arrays:
-            names = dict(enumerate(arrays.pop("class_names")))
-            arrays["labels"] = np.array([names.get(label, "") for label in arrays["labels"].ravel()])
-        if "attribute_names" in arrays:
-            keywords["attributes"] = ",".join(arrays.pop("attribute_names"))
-
-
 def _fill_settings(arguments: _core.SettingsArguments, images: Any, labels: Any, eval_data: Any, config: Config,
                    preset: PathLike | None, settings: dict[str, Any]) -> Data:
     """Set the fields of `arguments`, and return the data."""
@@ -314,8 +254,6 @@ def _fill_settings(arguments: _core.SettingsArguments, images: Any, labels: Any,
     fill(arguments, keys, settings)  # Before the data, whose reading may take long.
     data = to_data(None if is_preset else images, labels, eval_data)
     _add_annotations(data, annotations)
-    if settings.get("privacy_epsilon"):
-        _use_fixed_names(data, data.keywords)
     fill(arguments, data.keywords)
     return data
 

@@ -164,7 +164,7 @@ std::vector<std::pair<std::string, MembershipAttack>> named_attacks(const Audit&
 AuditFinding membership_finding(const Audit& audit) {
   if (!audit.sample_attack) return {"Membership inference: not measured", audit.membership_note};
   AuditFinding finding{"Membership inference: no attack beats guessing", "", "good"};
-  bool inconclusive = false, exceeded = false;
+  bool inconclusive = false;
   double flagged_auc = 0, blind_auc = 0;
   std::vector<std::string> revealing;
   for (const auto& [name, attack] : named_attacks(audit, 1)) {
@@ -179,14 +179,8 @@ AuditFinding membership_finding(const Audit& audit) {
   }
   for (const auto& [name, attack] : named_attacks(audit, audit.discriminator_attacks.size())) {
     inconclusive |= attack.inconclusive();
-    exceeded |= audit.privacy && !audit.privacy->allows(attack.roc);
   }
-  finding.text += "Guessing gives AUC 0.50 and TPR 1.0%. ";
-  finding.text += audit.privacy
-                      ? fmt::format("The claimed epsilon {:.3g} with delta {:g} allows at most AUC {:.2f} and TPR {}.",
-                                    audit.privacy->epsilon, audit.privacy->delta, audit.privacy->auc(),
-                                    percent(audit.privacy->tpr()))
-                      : "No privacy guarantee bounds the attacks.";
+  finding.text += "Guessing gives AUC 0.50 and TPR 1.0%.";
   if (blind_auc > 0)
     finding.text += fmt::format(
         "\nThe held-out images differ from the training images (AUC {:.2f} without any model), which widens the "
@@ -194,10 +188,7 @@ AuditFinding membership_finding(const Audit& audit) {
         blind_auc);
   if (!audit.membership_note.empty()) finding.text += "\n" + audit.membership_note;
 
-  if (exceeded) {
-    finding.headline = "Membership inference: an attack exceeds the bound of the claimed epsilon";
-    finding.style = "bad";
-  } else if (!revealing.empty()) {
+  if (!revealing.empty()) {
     finding.headline = "Membership inference: succeeds against " + format_list(revealing);
     finding.style = flagged_auc < kStrongAttackAuc ? "c4" : "bad";
   } else if (inconclusive) {
@@ -285,7 +276,7 @@ AuditFinding release_advice(Verdict verdict) {
       style};
 }
 
-std::string advice_section(const Audit& audit, const std::optional<Provenance>& provenance) {
+std::string advice_section(const Audit& audit) {
   const AuditFinding advice = release_advice(audit.verdict);
   std::string html =
       fmt::format("<section class=\"advice {}\"><h2>{}</h2>\n<p>{}</p>\n", advice.style, advice.headline, advice.text);
@@ -293,11 +284,10 @@ std::string advice_section(const Audit& audit, const std::optional<Provenance>& 
   for (const Audit::Reason& reason : audit.reasons)
     (reason.verdict == Verdict::kPass ? limits : reasons) += "<li>" + escape_html(reason.text) + "\n";
   if (!reasons.empty()) html += "<h3>Why</h3>\n<ul>\n" + reasons + "</ul>\n";
-  return html +
-         fmt::format(
-             "<h3>Mathematical guarantee</h3>\n<p>{}</p>\n<h3>Limits</h3>\n<ul>\n{}<li>Passing this audit is not a "
-             "privacy guarantee; see the end of the page.\n</ul></section>\n",
-             escape_html(app::guarantee_text(provenance)), limits);
+  return html + fmt::format(
+                    "<h3>Limits</h3>\n<ul>\n{}<li>Passing this audit is not a "
+                    "privacy guarantee; see the end of the page.\n</ul></section>\n",
+                    limits);
 }
 
 std::string findings_section(const Audit& audit) {
@@ -504,9 +494,6 @@ std::string membership_section(const Audit& audit) {
     return fmt::format("<td>{}<td><td><td>{:.2f}<td>{}<td>{}<td>", name, auc,
                        proportion_bar(Proportion{auc, auc, auc}, 6), percent(tpr));
   };
-  if (const auto& privacy = audit.privacy)
-    rows.insert(rows.begin(), reference_row(fmt::format("the bound for the claimed epsilon {:.3g}", privacy->epsilon),
-                                            privacy->auc(), privacy->tpr()));
   rows.insert(rows.begin(), reference_row("guessing", 0.5, kLowFpr));
   const bool own_shards = std::ranges::any_of(audit.discriminator_attacks, &Audit::DiscriminatorAttack::own_shard);
   return fmt::format(
@@ -529,29 +516,22 @@ const char* const kAuditLimits = R"html(<h2>What this audit cannot tell you</h2>
 another brightness, and if they are mirrored, inverted, shifted by up to a tenth, rotated by up to 10 degrees or cropped to 80%.
 It misses some of these, larger changes, copies of a part of an image, and new images of the same person. The membership inference attacks are simple ones, and measure an average over images. An attacker who trains
 shadow models, uses the generator's weights or sees the messages during training may do better, above all on unusual images.</p>
-<p>Differential privacy, which is experimental in agon, bounds what
-any one image can contribute. See <code>docs/how-to/differential-privacy.md</code> in agon's documentation.</p>
 )html";
 
-const char* const kStaysAtHome =
-    "<p class=warning><b>This page stays at home.</b> It comes from the real images without noise, so the "
-    "generator's epsilon covers neither its numbers nor its verdict.</p>\n";
-
-std::string audit_page(const Audit& audit, const std::optional<Provenance>& provenance, const std::string& source,
-                       const std::string& data) {
+std::string audit_page(const Audit& audit, const std::string& source, const std::string& data) {
   const std::string top = fmt::format("{}<p>{} samples, compared with {}</p>\n", kAuditStyle,
                                       format_count(audit.samples.count()), escape_html(data));
-  const char* const warning = audit.privacy ? kStaysAtHome
-                                            : "<p class=warning><b>Do not release this page.</b> It contains real "
-                                              "training images. <code>--no-images</code> "
-                                              "writes one that you can share.</p>\n";
-  return html_page("Audit of " + source, top + warning + advice_section(audit, provenance) + findings_section(audit) +
+  const char* const warning =
+      "<p class=warning><b>Do not release this page.</b> It contains real "
+      "training images. <code>--no-images</code> "
+      "writes one that you can share.</p>\n";
+  return html_page("Audit of " + source, top + warning + advice_section(audit) + findings_section(audit) +
                                              benefit_section(audit) + utility_section(audit) + class_section(audit) +
                                              memorization_section(audit) + pairs_section(audit) +
                                              membership_section(audit) + kAuditLimits);
 }
 
-std::string audit_page_without_images(Audit audit, const std::optional<Provenance>& provenance) {
+std::string audit_page_without_images(Audit audit) {
   // These texts may quote names and paths.
   if (audit.utility && !audit.utility_note.empty())
     audit.utility_note = "The samples have no labels of the real classes.";
@@ -562,34 +542,29 @@ std::string audit_page_without_images(Audit audit, const std::optional<Provenanc
   const std::string top = fmt::format(
       "{}<p>{} synthetic images (<i>samples</i>), compared with {} real images. This page shows no images and no "
       "names. "
-      "Its numbers are averages over real images.</p>\n{}",
-      kAuditStyle, format_count(audit.samples.count()), format_count(audit.searched.count()),
-      audit.privacy ? kStaysAtHome : "");
+      "Its numbers are averages over real images.</p>\n",
+      kAuditStyle, format_count(audit.samples.count()), format_count(audit.searched.count()));
   return html_page("Audit of synthetic images",
-                   top + advice_section(audit, provenance) + findings_section(audit) + benefit_section(audit) +
+                   top + advice_section(audit) + findings_section(audit) + benefit_section(audit) +
                        utility_section(audit) + memorization_section(audit) + membership_section(audit) + kAuditLimits);
 }
 
 }  // namespace
 
 void write_audit_page(const app::AuditArguments& arguments, const app::AuditResult& result) {
-  write_atomically(result.page, arguments.no_images
-                                    ? audit_page_without_images(result.audit, result.provenance)
-                                    : audit_page(result.audit, result.provenance, arguments.source, result.data));
+  write_atomically(result.page, arguments.no_images ? audit_page_without_images(result.audit)
+                                                    : audit_page(result.audit, arguments.source, result.data));
 }
 
-std::string audit_summary(const Audit& audit, const std::optional<Provenance>& provenance) {
+std::string audit_summary(const Audit& audit) {
   std::string text = release_advice(audit.verdict).headline + "\n";
   for (const Audit::Reason& reason : audit.reasons) text += "  " + reason.text + "\n";
-  text += "Guarantee\n  " + app::guarantee_text(provenance) + "\n";
   for (const AuditFinding& finding : audit_findings(audit)) {
     text += finding.headline + "\n";
     std::istringstream lines(finding.text);
     for (std::string line; std::getline(lines, line);) text += "  " + line + "\n";
   }
   for (const std::string& note : audit.notes) text += "Note: " + note + "\n";
-  if (audit.privacy)
-    text += fmt::format("This audit stays at home: the generator's epsilon does not cover it. {}\n", kPrivacyCaveat);
   return text + "Passing this audit is not a privacy guarantee.\n";
 }
 

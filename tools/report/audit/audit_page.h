@@ -13,6 +13,6 @@ namespace agon::cli {
 void write_audit_page(const app::AuditArguments& arguments, const app::AuditResult& result);
 
 /// Returns the verdict, the findings and caveats as a few lines of text, each ending in a newline.
-std::string audit_summary(const Audit& audit, const std::optional<Provenance>& provenance);
+std::string audit_summary(const Audit& audit);
 
 }  // namespace agon::cli
