@@ -19,7 +19,7 @@
 #include "datasets/image/image.h"
 #include "datasets/image/scatter_plot.h"
 #include "datasets/standard/listing.h"
-#include "engine/io/files.h"
+#include "engine/io/folder.h"
 #include "engine/text.h"
 #include "kernels/error.h"
 
@@ -41,8 +41,8 @@ class PackedDraft {
   /// Replaces the contents with a RawSource or a DataSource, and returns them memory-mapped. Earlier results stay
   /// valid.
   DataSource write(const auto& splits) {
-    if (splits.test)
-      paths_.resize(2, test_sibling(paths_[0]));
+    if (splits.test)  // The user has not named this file, so it must not be a link to elsewhere.
+      paths_.resize(2, Folder::holding(paths_[0]) / test_sibling(fs::path(paths_[0]).filename()));
     else
       check_no_test_split(paths_[0], source_);
     const auto write_split = [&](bool is_test, const auto& split) {
@@ -57,17 +57,19 @@ class PackedDraft {
     return data;
   }
 
-  /// Commits the test split first, so that a training file never exists without its own. Returns the paths.
+  /// Commits the splits as a group, so that a training file is never read with the test split of other data. Returns
+  /// the paths.
   std::vector<std::string> commit() {
     auto& [train, test] = files_;
-    if (test) {
-      train->sync(), test->sync();
-      train->lock_path();
-      std::error_code ignored;  // if this fails, commit() fails too and reports it
-      fs::remove(train->path(), ignored);
-      test->commit();
+    const fs::path folder = fs::absolute(train->path()).parent_path();
+    if (test && fs::absolute(test->path()).parent_path() == folder) {
+      AtomicFileGroup group(folder);
+      for (AtomicFile* file : {&*train, &*test}) file->commit_as(group.path(fs::path(file->path()).filename()));
+      group.commit();
+    } else {  // One file, or a link has parted them.
+      if (test) test->commit();
+      train->commit();
     }
-    train->commit();
     return paths_;
   }
 

@@ -19,6 +19,7 @@
 #include "datasets/sites.h"
 #include "datasets/synthetic/synthetic.h"
 #include "engine/io/checksum.h"
+#include "engine/io/files.h"
 #include "engine/text.h"
 #include "kernels/error.h"
 #include "kernels/runtime/log.h"
@@ -234,6 +235,7 @@ DataSource read_source(const std::string& path_or_name, uint64_t seed, const Rea
 
 DataSource load(const std::string& path_or_name, uint64_t seed, const ReadOptions& options, bool with_test) {
   ReadingReport report(options);
+  finish_replacing(path_or_name);
   DataSource source = read_source(path_or_name, seed, options, with_test);
   ReadingReport::add(source.train.name(), warnings_among(source.train.findings()));
   return source;
@@ -243,6 +245,7 @@ DataSource load(const std::string& path_or_name, uint64_t seed, const ReadOption
 
 std::optional<RawSplit> training_split(const std::string& path, const ReadOptions& options) {
   ReadingReport report(options);
+  finish_replacing(path);
   check_exists(path);
   if (!is_packed_file(path, options)) return hold_out(read_raw(detect_format(path), path, options), options).train;
   const Dataset packed = read_packed(path);

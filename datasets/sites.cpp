@@ -19,6 +19,7 @@
 #include "datasets/formats/signature.h"
 #include "datasets/held_out.h"
 #include "datasets/mixed_folder.h"
+#include "engine/io/files.h"
 #include "engine/text.h"
 #include "kernels/error.h"
 #include "kernels/runtime/log.h"
@@ -510,6 +511,7 @@ Site make_site(const std::string& name, std::vector<Dataset> data) {
 }
 
 std::vector<std::string> list_sites(const std::string& folder, const ReadOptions& options) {
+  finish_replacing(folder);
   std::vector<std::string> paths = list_data_paths(folder, options);
   erase_generated(paths);
   if (paths.empty()) fail(ErrorCode::kData, "expected a file or folder for each site in {}, found none", folder);

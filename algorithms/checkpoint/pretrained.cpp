@@ -15,6 +15,7 @@
 #include "engine/comm/communicator.h"
 #include "engine/config/toml.h"
 #include "engine/io/files.h"
+#include "engine/io/folder.h"
 #include "engine/nn/graph/model_file.h"
 #include "engine/nn/graph/model_hub.h"
 #include "engine/text.h"
@@ -99,7 +100,7 @@ StateDict read_replica(const SafetensorsFile& checkpoint, const Network& network
   if (checkpoint.kind() == FileKind::kCheckpoint)
     for (const nlohmann::json& part : checkpoint.metadata_json("description").value("parts", nlohmann::json::array())) {
       const fs::path file = fs::path(part.at("file").get<std::string>()).filename();
-      const fs::path path = fs::path(checkpoint.path()).parent_path() / file;
+      const fs::path path = Folder::holding(checkpoint.path()) / file;
       if (!file.empty() && !fs::exists(path)) continue;
       files.push_back(file.empty() ? checkpoint : SafetensorsFile::open(path));
       break;
@@ -141,14 +142,14 @@ ModelFiles find_earlier_model(const std::string& name) {
 /// Reads a network from a checkpoint. The run folder around it describes its layers and classes; outside a run folder,
 /// it must have the layers of `own`.
 StateDict read_checkpoint_weights(const SafetensorsFile& checkpoint, const Network& own) try {
-  const std::string run = fs::absolute(checkpoint.path()).parent_path().parent_path();
+  const Folder run(fs::absolute(checkpoint.path()).parent_path().parent_path());
   GeneratorSpec spec;
   std::shared_ptr<const Network> saved;
-  if (fs::exists(run + "/config.toml") && fs::exists(run + "/generator.safetensors")) {
-    spec = Generator::open(open_device("cpu", 1), run + "/generator.safetensors", /*with_teacher=*/false).spec();
+  if (run.has("config.toml") && run.has("generator.safetensors")) {
+    spec = Generator::open(open_device("cpu", 1), run / "generator.safetensors", /*with_teacher=*/false).spec();
     saved = spec.network;
     if (own.name() == "discriminator") {
-      const nlohmann::json keys = parse_toml(read_text(run + "/config.toml"), run + "/config.toml").at(own.name());
+      const nlohmann::json keys = parse_toml(run.read("config.toml"), run / "config.toml").at(own.name());
       const nlohmann::json layers = keys.at("layers").empty()
                                         ? parse_json(architecture(keys.at("net").get<std::string>()).discriminator)
                                         : keys.at("layers");

@@ -6,6 +6,7 @@
 #include "algorithms/generator/teacher.h"
 #include "engine/checkpoint/checkpoint_files.h"
 #include "engine/config/toml.h"
+#include "engine/io/folder.h"
 #include "engine/io/formats.h"
 #include "engine/io/safetensors.h"
 #include "kernels/error.h"
@@ -15,10 +16,11 @@ namespace agon {
 namespace fs = std::filesystem;
 
 std::string fallback_generator(const std::string& path) {
-  const std::string best = path + "/" + kBestGeneratorFile, failure = path + "/failure.txt";
-  if (std::error_code ignored; !fs::exists(best, ignored)) return "";
-  if (fs::exists(failure)) return fs::exists(path + "/" + kDivergedFile) ? best : "";
-  const nlohmann::json summary = read_json_file(path + "/summary.json");
+  const Folder run(path);
+  if (!run.has(kBestGeneratorFile)) return "";
+  const std::string best = run / kBestGeneratorFile;
+  if (run.has("failure.txt")) return run.has(kDivergedFile) ? best : "";
+  const nlohmann::json summary = read_json_file(run / "summary.json");
   if (!summary.contains("/best/iteration"_json_pointer)) return "";
   // Other failures do not suggest that an earlier generator is better.
   if (summary.value("has_degraded", nlohmann::json()) != true) return "";
@@ -29,26 +31,27 @@ void check_formats(const std::string& folder) {
   std::vector<fs::path> files;
   for (const char* name : {"config.toml", "reading.toml", "config.json", "status.json", "summary.json",
                            "generator.safetensors", "model.safetensors", kBestGeneratorFile, kTeacherFile})
-    files.push_back(fs::path(folder) / name);
+    files.push_back(Folder(folder) / name);
   std::error_code ignored;
-  for (const auto& entry : fs::directory_iterator(checkpoint_folder(folder), ignored)) files.push_back(entry.path());
+  for (const std::string& file : Folder(checkpoint_folder(folder)).list("")) files.push_back(file);
   for (const fs::path& file : files) try {
       if (!fs::is_regular_file(file, ignored)) continue;
       if (file.extension() == ".toml") parse_toml(read_text(file), file);
       if (file.extension() == ".json") read_json_file(file);
       if (file.extension() == ".safetensors") SafetensorsFile::open(file);
-    } catch (const UnsupportedFormat&) {
+    } catch (const RefusedFile&) {
       throw;
     } catch (const Error&) {  // A damaged file may be replaced.
     }
 }
 
 std::string generator_file(const std::string& path) {
+  finish_replacing(path);
   if (!fs::exists(path)) fail(ErrorCode::kData, "there is no run folder or generator file {}", path);
   if (!fs::is_directory(path)) return path;
   if (std::string best = fallback_generator(path); !best.empty()) return best;
-  for (const char* name : {"/generator.safetensors", "/model.safetensors"})  // of a run, and of a model folder
-    if (fs::exists(path + name)) return path + name;
+  for (const char* name : {"generator.safetensors", "model.safetensors"})  // of a run, and of a model folder
+    if (Folder(path).has(name)) return Folder(path) / name;
   fail(ErrorCode::kData,
        "{} holds no generator.safetensors; a run writes it at its first checkpoint, and a loop of one's own with "
        "Model::save()",

@@ -17,7 +17,7 @@ std::string fallback_generator(const std::string& path);
 /// Throws Error(kData) if there is no such file.
 std::string generator_file(const std::string& path);
 
-/// Throws UnsupportedFormat if the `folder` of a run, a site or a model has a file that this build must not replace.
+/// Throws RefusedFile if the `folder` of a run, a site or a model has a file that this build must not replace.
 void check_formats(const std::string& folder);
 
 }  // namespace agon

@@ -6,6 +6,7 @@
 #include <numeric>
 
 #include "algorithms/generator/generator.h"
+#include "engine/io/folder.h"
 #include "engine/io/safetensors.h"
 #include "engine/nn/graph/model_file.h"
 #include "engine/nn/graph/model_limits.h"
@@ -127,8 +128,9 @@ Generator Generator::open(std::shared_ptr<Device> device, const std::string& pat
   Generator generator(std::move(device), std::move(spec));
   generator.set(std::move(mixture));
   std::shared_ptr<Teacher> teacher;
-  const std::string teacher_file = std::filesystem::path(path).replace_filename(kTeacherFile);
-  if (std::error_code ignored; with_teacher && generator.spec_.has_teacher) {
+  const std::string teacher_file =
+      with_teacher && generator.spec_.has_teacher ? Folder::holding(path) / kTeacherFile : "";
+  if (std::error_code ignored; !teacher_file.empty()) {
     if (std::filesystem::exists(teacher_file, ignored))
       teacher = std::make_shared<Teacher>(Teacher::open(generator.device_, teacher_file));
     else

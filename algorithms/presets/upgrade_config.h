@@ -14,7 +14,7 @@ enum class ConfigUse {
 
 /// Returns the TOML `text` without the keys that this build does not know, if a run wrote it.
 /// Such a key gives a warning with kInspect, and else Error(kUsage), naming `origin`; a private run always the latter.
-/// Throws UnsupportedFormat for a newer file.
+/// Throws RefusedFile for a newer file.
 std::string upgrade_config(const std::string& text, const std::string& origin, ConfigUse use);
 
 }  // namespace agon

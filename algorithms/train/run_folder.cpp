@@ -19,6 +19,7 @@
 #include "engine/checkpoint/checkpoint_files.h"
 #include "engine/config/toml.h"
 #include "engine/io/files.h"
+#include "engine/io/folder.h"
 #include "engine/io/formats.h"
 #include "engine/text.h"
 #include "kernels/error.h"
@@ -51,7 +52,7 @@ std::vector<json> read_metrics(const std::string& path) {
 }
 
 /// Returns a run's summary.json. The result is not an object if it is missing or damaged.
-json read_summary(const std::string& folder) { return read_json_file(folder + "/summary.json"); }
+json read_summary(const std::string& folder) { return read_json_file(Folder(folder) / "summary.json"); }
 
 /// Describes each setting that differs between two TOML texts, for a run that resumes. Ignores the run's length, its
 /// device, the locations of files, and evaluation.
@@ -103,10 +104,7 @@ std::string best_snapshot(int64_t iteration) {
 
 /// Returns the paths of a run's sample images, ordered by iteration.
 std::vector<std::string> list_samples(const std::string& run) {
-  std::vector<std::string> files;
-  std::error_code ignored;
-  for (const auto& entry : fs::directory_iterator(run + "/samples", ignored))
-    if (entry.path().extension() == ".png") files.push_back(entry.path().string());
+  std::vector<std::string> files = Folder(Folder(run) / "samples").list(".png");
   // 1000000.png comes after 999999.png.
   std::ranges::sort(files, {}, [](const std::string& file) { return std::pair(file.size(), file); });
   return files;
@@ -117,10 +115,9 @@ std::string cell_sample_name(int64_t iteration, int64_t cell) { return fmt::form
 /// Returns the images in a run's cells/ folder. Ignores files with other names.
 std::vector<CellSample> list_cell_samples(const std::string& run) {
   std::vector<CellSample> samples;
-  std::error_code ignored;
-  for (const auto& entry : fs::directory_iterator(run + "/cells", ignored)) {
-    const std::string name = entry.path().filename().string();
-    CellSample sample{.path = entry.path().string()};
+  for (const std::string& path : Folder(Folder(run) / "cells").list(".png")) {
+    const std::string name = fs::path(path).filename();
+    CellSample sample{.path = path};
     if (std::sscanf(name.c_str(), "%18" SCNd64 "-%18" SCNd64, &sample.iteration, &sample.cell) == 2 &&
         name == cell_sample_name(sample.iteration, sample.cell))
       samples.push_back(std::move(sample));
@@ -139,16 +136,12 @@ json cell_json(const CellMetrics& cell) {
 }
 
 /// Removes the snapshots of the best generator whose checkpoints have been deleted.
-void prune_best_snapshots(const std::string& checkpoints) {
+void prune_best_snapshots(const Folder& checkpoints) {
   std::error_code ignored;
-  std::vector<fs::path> outdated;
-  for (const auto& entry : fs::directory_iterator(checkpoints, ignored)) {
-    const std::string name = entry.path().filename().string();
-    if (name.starts_with(kBestPrefix) &&
-        !fs::exists(checkpoints + "/iteration" + name.substr(std::strlen(kBestPrefix)), ignored))
-      outdated.push_back(entry.path());
-  }
-  for (const fs::path& file : outdated) fs::remove(file, ignored);
+  for (const std::string& file : checkpoints.list(""))
+    if (const std::string name = fs::path(file).filename();
+        name.starts_with(kBestPrefix) && !checkpoints.has("iteration" + name.substr(std::strlen(kBestPrefix))))
+      fs::remove(file, ignored);
 }
 
 /// Returns whether `entry` may have been left by a run that failed before it wrote config.toml.
@@ -158,7 +151,8 @@ bool is_leftover(const fs::directory_entry& entry) {
       name == "status.lock" || name == ".offer" || (name.starts_with(".") && name.ends_with(".partial")))
     return true;
   std::error_code ignored;
-  if ((name != "samples" && name != "checkpoints") || !entry.is_directory(ignored)) return false;
+  if ((name != "samples" && name != "checkpoints") || entry.is_symlink(ignored) || !entry.is_directory(ignored))
+    return false;
   const fs::directory_iterator inside(entry.path(), ignored);
   return std::all_of(begin(inside), end(inside), is_leftover);
 }
@@ -178,7 +172,7 @@ FolderState folder_state(const std::string& path) {
   if (!fs::exists(path, error) && !error) return FolderState::kEmpty;
   if (error) fail(ErrorCode::kUsage, "cannot access {}: {}; choose another folder with --out", path, error.message());
   if (!fs::is_directory(path, ignored)) return FolderState::kForeign;
-  if (fs::exists(path + "/config.toml", ignored)) {
+  if (Folder(path).has("config.toml")) {
     const json summary = read_summary(path);
     const bool finished = summary.is_object() && summary.value("interrupted", json(false)) == false;
     return finished ? FolderState::kFinished : FolderState::kUnfinished;
@@ -188,7 +182,7 @@ FolderState folder_state(const std::string& path) {
 }
 
 bool has_results(const std::string& path) {
-  return fs::exists(path + "/summary.json") || fs::exists(path + "/generator.safetensors");
+  return Folder(path).has("summary.json") || Folder(path).has("generator.safetensors");
 }
 
 void RunFolder::check_no_overwrite(bool resume) const {
@@ -204,25 +198,16 @@ void RunFolder::check_no_overwrite(bool resume) const {
          "{} holds an unfinished run; continue it with --resume, or choose another folder with --out", path_);
 }
 
-RunFolder::RunFolder(const std::string& path, bool resume) : path_(path) {
+RunFolder::RunFolder(const std::string& path, bool resume) : path_(path), folder_(std::make_unique<Folder>(path)) {
   check_no_overwrite(resume);  // Before anything is created in the folder.
   if (resume) check_formats(path);
-  try {
-    for (const char* folder : {"", "/samples", "/checkpoints"}) make_folder(path + folder);
-  } catch (const Error& error) {
-    fail(ErrorCode::kUsage, "{} (--out)", error.what());
-  }
-  lock_ = std::make_unique<FileLock>(path + "/.lock", FileLock::IfTaken::kFail);
-  if (lock_->error() == EWOULDBLOCK)
-    fail(ErrorCode::kUsage, "another agon process is training in {}; choose another folder with --out", path);
-  if (lock_->error() != 0)
-    fail(ErrorCode::kUsage, "cannot write to {}: {}; choose another folder with --out", path,
-         std::generic_category().message(lock_->error()));
+  folder_->lock("choose another folder with --out");
   check_no_overwrite(resume);  // Another run may have used the folder before the lock was taken.
+  for (const char* folder : {"samples", "checkpoints"}) make_folder(*folder_ / folder);
 }
 
 std::string RunFolder::run_id() const {
-  const std::string file = fmt::format("{}/{}", path_, kRunIdFile);
+  const std::string file = *folder_ / kRunIdFile;
   if (!fs::exists(file)) {
     std::random_device random;
     write_atomically(file, fmt::format("{:08x}{:08x}", random(), random()));
@@ -231,18 +216,18 @@ std::string RunFolder::run_id() const {
 }
 
 std::string RunFolder::sites_of(const std::string& path) {
-  const std::string file = fmt::format("{}/{}", path, kSitesFile);
+  const std::string file = Folder(path) / kSitesFile;
   return fs::exists(file) ? read_text(file) : "";
 }
-void RunFolder::save_sites(const std::string& text) const {
-  write_atomically(fmt::format("{}/{}", path_, kSitesFile), text);
-}
+void RunFolder::save_sites(const std::string& text) const { folder_->write(kSitesFile, text); }
 
 RunFolder::~RunFolder() = default;
 
 void RunFolder::on_train_begin(const Trainer& trainer) {
   trainer_ = &trainer;
-  const std::string file = path_ + "/metrics.jsonl";
+  const std::string file = *folder_ / "metrics.jsonl";
+  const std::vector<std::string> samples = list_samples(path_);  // Links are refused before anything changes.
+  const std::vector<CellSample> cell_samples = list_cell_samples(path_);
   std::string kept;
   for (const json& line : read_metrics(file)) {
     const auto iteration = line["iteration"].get<int64_t>();
@@ -251,40 +236,36 @@ void RunFolder::on_train_begin(const Trainer& trainer) {
     kept += json_text(line) + "\n";
   }
   // The new files are written before the summary changes, so that a full disk leaves a finished run finished.
-  AtomicFile config(path_ + "/config.toml"), metrics(file);
+  AtomicFile config(*folder_ / "config.toml"), metrics(file);
   config_start_ = data_comments(trainer.data()) + config_header();
   const std::string settings = config_start_ + trainer.settings().to_toml(/*with_descriptions=*/true);
   if (trainer.iteration() > 0)
-    for (const std::string& change : changed_settings(read_text(path_ + "/config.toml"), settings))
+    for (const std::string& change : changed_settings(folder_->read("config.toml"), settings))
       kept += json_text(json{{"kind", "settings"}, {"iteration", trainer.iteration()}, {"event", change}}) + "\n";
   config.write(settings.data(), settings.size());
   config.sync();
   metrics.write(kept.data(), kept.size());
   metrics.sync();
-  std::vector<std::string> outdated = {"/failure.txt", fmt::format("/{}", kDivergedFile)};
+  std::vector<std::string> outdated = {"failure.txt", kDivergedFile};
   json summary = read_summary(path_);
   if (summary.is_object() && trainer.iteration() > 0 && summary.value("iterations", json()) == trainer.iteration()) {
     summary["interrupted"] = true;
-    write_atomically(path_ + "/summary.json", json_text(summary, 2) + "\n");
+    folder_->write("summary.json", json_text(summary, 2) + "\n");
   } else {
-    outdated.push_back("/summary.json");
+    outdated.push_back("summary.json");
   }
-  for (const std::string& name : outdated) {
-    std::error_code error;
-    fs::remove(path_ + name, error);
-    if (error) fail(ErrorCode::kRun, "cannot remove {}{}: {}", path_, name, error.message());
-  }
+  for (const std::string& name : outdated) folder_->remove(name);
   config.commit();
   metrics.commit();
   metrics_ = std::make_unique<LineFile>(file);
   std::error_code ignored;
-  if (const std::string best = checked_path(best_snapshot(trainer.iteration())); fs::exists(best))
-    write_atomically(checked_path(kBestGeneratorFile), read_text(best));
+  if (const std::string best = *folder_ / best_snapshot(trainer.iteration()); fs::exists(best))
+    write_atomically(*folder_ / kBestGeneratorFile, read_text(best));
   else
-    fs::remove(checked_path(kBestGeneratorFile), ignored);
-  for (const std::string& image : list_samples(path_))
+    fs::remove(*folder_ / kBestGeneratorFile, ignored);
+  for (const std::string& image : samples)
     if (std::atoll(fs::path(image).stem().c_str()) > trainer.iteration()) fs::remove(image, ignored);
-  for (const CellSample& sample : list_cell_samples(path_))
+  for (const CellSample& sample : cell_samples)
     if (sample.iteration > trainer.iteration()) fs::remove(sample.path, ignored);
 }
 
@@ -312,16 +293,9 @@ void RunFolder::on_evaluate(int64_t iteration, double seconds_training, const Sc
   metrics_->append(json_text(line));
 }
 
-std::string RunFolder::checked_path(const std::string& name) const {
-  if (!lock_->is_at(path_ + "/.lock"))
-    fail(ErrorCode::kRun,
-         "{} was moved or removed during the run; if it was moved, continue with --resume --out NEW_FOLDER", path_);
-  return path_ + "/" + name;
-}
-
 void RunFolder::save_generator(const Generator& generator, const char* name) {
-  if (generator.teacher()) generator.teacher()->save(checked_path(kTeacherFile), generator.spec().provenance);
-  generator.save(checked_path(name));
+  if (generator.teacher()) generator.teacher()->save(*folder_ / kTeacherFile, generator.spec().provenance);
+  generator.save(*folder_ / name);
 }
 
 void RunFolder::on_best_generator(const Generator& generator) { save_generator(generator, kBestGeneratorFile); }
@@ -333,7 +307,7 @@ void RunFolder::on_event(const Event& event) {
 }
 
 std::string RunFolder::sample_path(int64_t iteration) const {
-  return checked_path(fmt::format("samples/{:06}.png", iteration));
+  return *folder_ / fmt::format("samples/{:06}.png", iteration);
 }
 
 void RunFolder::on_sample_images(int64_t iteration, const std::vector<uint8_t>& images, const Shape& shape,
@@ -348,13 +322,13 @@ void RunFolder::on_sample_points(int64_t iteration, const std::vector<float>& po
 }
 
 void RunFolder::on_sample_cell(int64_t iteration, int64_t cell, const Image& plot) {
-  make_folder(checked_path("cells"));
-  write_png(checked_path("cells/" + cell_sample_name(iteration, cell)), plot);
+  make_folder(*folder_ / "cells");
+  write_png(*folder_ / ("cells/" + cell_sample_name(iteration, cell)), plot);
 }
 
 void RunFolder::on_before_checkpoint() {
-  if (const std::string best = checked_path(kBestGeneratorFile); fs::exists(best)) {
-    const std::string snapshot = checked_path(best_snapshot(trainer_->iteration()));
+  if (const std::string best = *folder_ / kBestGeneratorFile; fs::exists(best)) {
+    const std::string snapshot = *folder_ / best_snapshot(trainer_->iteration());
     std::error_code link_error;  // A hard link suffices, because the file is replaced and never modified in place.
     fs::create_hard_link(best, snapshot, link_error);
     if (link_error) write_atomically(snapshot, read_text(best));
@@ -364,14 +338,14 @@ void RunFolder::on_before_checkpoint() {
 
 void RunFolder::save(const Summary& summary, const Generator& generator) {
   save_generator(generator, "generator.safetensors");
-  write_atomically(checked_path("summary.json"), json_text(summary.to_json(), 2) + "\n");
+  write_atomically(*folder_ / "summary.json", json_text(summary.to_json(), 2) + "\n");
 }
 void RunFolder::on_checkpoint(const Summary& summary, const Generator& generator) {
   save(summary, generator);
-  prune_best_snapshots(checkpoint_folder(path_));
+  prune_best_snapshots(Folder(checkpoint_folder(path_)));
 }
 void RunFolder::on_reschedule(const Settings& settings) {
-  write_atomically(path_ + "/config.toml", config_start_ + settings.to_toml(/*with_descriptions=*/true));
+  folder_->write("config.toml", config_start_ + settings.to_toml(/*with_descriptions=*/true));
 }
 
 void RunFolder::on_train_end(const Summary& summary, const Generator& generator) {
@@ -382,22 +356,23 @@ void RunFolder::on_train_end(const Summary& summary, const Generator& generator)
 RunRecord read_run(const std::string& path) {
   if (!fs::is_directory(path))
     fail(ErrorCode::kData, "{} is not a run folder; expected the output folder (--out) of agon train", path);
-  if (!fs::exists(path + "/config.toml") || !fs::exists(path + "/metrics.jsonl"))
+  const Folder folder(path);
+  if (!folder.has("config.toml") || !folder.has("metrics.jsonl"))
     fail(ErrorCode::kData, "{} is not a run folder; expected config.toml and metrics.jsonl in it", path);
   RunRecord run;
   run.path = path;
   run.name = fs::absolute(path).lexically_normal().filename().string();
   if (run.name.empty()) run.name = fs::absolute(path).lexically_normal().parent_path().filename().string();
-  run.config = read_text(path + "/config.toml");
-  run.metrics = read_metrics(path + "/metrics.jsonl");
-  if (fs::exists(path + "/summary.json")) {
+  run.config = folder.read("config.toml");
+  run.metrics = read_metrics(folder / "metrics.jsonl");
+  if (folder.has("summary.json")) {
     json summary = read_summary(path);
     if (!summary.is_object()) fail(ErrorCode::kData, "{}/summary.json is not a JSON object", path);
     run.summary = std::make_unique<json>(std::move(summary));
   }
   run.samples = list_samples(path);
   run.cell_samples = list_cell_samples(path);
-  if (fs::exists(path + "/failure.txt")) run.failure = read_text(path + "/failure.txt");
+  if (folder.has("failure.txt")) run.failure = folder.read("failure.txt");
   return run;
 }
 

@@ -12,7 +12,7 @@
 
 namespace agon {
 
-class FileLock;
+class Folder;
 class LineFile;
 
 /// Classifies the contents of an output folder.
@@ -91,15 +91,12 @@ class RunFolder : public Observer {
   void save_generator(const Generator& generator, const char* name);
   void check_no_overwrite(bool resume) const;
   void save(const Summary& summary, const Generator& generator);
-  /// Returns the path of a file in the folder. Throws Error(kRun) if the folder was moved or removed, because another
-  /// run may own that path now.
-  std::string checked_path(const std::string& name) const;
   std::string sample_path(int64_t iteration) const;
 
   std::string path_;
   std::string config_start_;  // the first lines of config.toml
   const Trainer* trainer_ = nullptr;
-  std::unique_ptr<FileLock> lock_;
+  std::unique_ptr<Folder> folder_;
   std::unique_ptr<LineFile> metrics_;
   int64_t last_evaluation_ = -1;  ///< Iteration of the last evaluation in metrics.jsonl.
 };

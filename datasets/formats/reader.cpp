@@ -22,6 +22,7 @@
 #include "datasets/import_steps.h"
 #include "datasets/mixed_folder.h"
 #include "engine/io/checksum.h"
+#include "engine/io/files.h"
 #include "engine/text.h"
 #include "kernels/error.h"
 
@@ -323,6 +324,7 @@ RawSource read_raw(const Reader& reader, const std::filesystem::path& path, cons
     if (side < 0 || side > kMaxImageSide)
       fail(ErrorCode::kUsage, "expected a size from 1 to {} pixels, got {}", kMaxImageSide, side);
   ReadingReport report(options);
+  finish_replacing(path);
   check_links_below(path, options);
   ReadOptions whole = options;
   if (!options.paired.empty()) {  // The halves are resized one by one.

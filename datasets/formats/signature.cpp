@@ -47,7 +47,7 @@ bool is_generated(const std::string& path) try {
   if (path.ends_with(".safetensors")) return SafetensorsFile::open(path).metadata("split") == "generated";
   const bool is_numpy = path.ends_with(".npy") || path.ends_with(".npz");
   return has_signature(MappedFile(path).bytes(), is_numpy ? kNpySignature : kGeneratedSignature);
-} catch (const UnsupportedFormat&) {
+} catch (const RefusedFile&) {
   throw;
 } catch (const Error&) {
   return false;

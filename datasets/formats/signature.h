@@ -23,7 +23,7 @@ bool has_signature(std::span<const std::byte> file, std::string_view signature);
 bool describes_samples(std::span<const std::byte> text);
 
 /// Returns true if `path` is a file or folder of generated samples. Returns false if it cannot be read, but throws
-/// UnsupportedFormat for a file of a newer build.
+/// RefusedFile for a file of a newer build.
 bool is_generated(const std::string& path);
 
 /// Removes generated samples from the `paths` that make up a dataset, with a warning, unless all are generated.

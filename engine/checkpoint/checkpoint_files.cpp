@@ -8,6 +8,7 @@
 #include <fstream>
 #include <set>
 
+#include "engine/io/folder.h"
 #include "kernels/error.h"
 
 namespace fs = std::filesystem;
@@ -27,34 +28,28 @@ std::string checkpoint_stem(const std::string& path) {
 }
 
 std::vector<std::string> list_checkpoint_files(const std::string& folder) {
-  std::vector<std::string> paths;
-  std::error_code error;
-  for (const auto& entry : fs::directory_iterator(folder, error)) {
-    const std::string name = entry.path().filename().string();
-    if (name.rfind("iteration-", 0) == 0 && entry.path().extension() == ".safetensors")
-      paths.push_back(entry.path().string());
-  }
-  std::sort(paths.begin(), paths.end());  // Sorts by iteration, because the numbers have a fixed width.
+  std::vector<std::string> paths = Folder(folder).list(".safetensors");  // by iteration: the numbers have a fixed width
+  std::erase_if(paths, [](const std::string& path) { return !checkpoint_stem(path).starts_with("iteration-"); });
   return paths;
 }
 
 /// Removes the files ending in `suffix` that a killed writer has left behind.
 void remove_partial_files(const std::string& folder, const std::string& suffix) {
   std::error_code ignored;
-  std::vector<fs::path> partial;
-  for (const auto& entry : fs::directory_iterator(folder, ignored))
-    if (entry.path().native().ends_with(suffix)) partial.push_back(entry.path());
-  for (const fs::path& file : partial) fs::remove(file, ignored);
+  for (const std::string& file : Folder(folder).list(suffix)) fs::remove(file, ignored);
 }
 
 }  // namespace
 
+std::string checkpoint_folder(const std::string& run) { return Folder(run) / "checkpoints"; }
+
 std::string checkpoint_path(const std::string& folder, int64_t iteration) {
-  return (fs::path(folder) / fmt::format("iteration-{:09}.safetensors", iteration)).string();
+  return Folder(folder) / fmt::format("iteration-{:09}.safetensors", iteration);
 }
 
 std::string part_path(const std::string& checkpoint, int rank, int processes) {
-  return fs::path(checkpoint).replace_extension(fmt::format("part-{}-of-{}.safetensors", rank, processes)).string();
+  return Folder::holding(checkpoint) /
+         fmt::format("{}.part-{}-of-{}.safetensors", checkpoint_stem(checkpoint), rank, processes);
 }
 
 int64_t iteration_of(const std::string& path) {

@@ -1,4 +1,5 @@
-// Names, lists and removes the files of checkpoints. checkpoint.h describes their contents.
+// Names, lists and removes the files of checkpoints. checkpoint.h describes their contents. All paths
+// come from a Folder, so the functions throw RefusedFile for a link that leads out of it.
 #pragma once
 
 #include <cstdint>
@@ -8,7 +9,7 @@
 namespace agon {
 
 /// Returns the folder for the checkpoints of the run folder `run`.
-inline std::string checkpoint_folder(const std::string& run) { return run + "/checkpoints"; }
+std::string checkpoint_folder(const std::string& run);
 
 /// Returns the path of a checkpoint's main file: `FOLDER/iteration-000001000.safetensors`.
 std::string checkpoint_path(const std::string& folder, int64_t iteration);

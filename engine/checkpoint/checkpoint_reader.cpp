@@ -11,6 +11,7 @@
 #include "engine/checkpoint/checkpoint_format.h"
 #include "engine/checkpoint/run_state.h"
 #include "engine/comm/communicator.h"
+#include "engine/io/folder.h"
 #include "engine/io/safetensors.h"
 #include "engine/text.h"
 #include "kernels/runtime/log.h"
@@ -77,7 +78,7 @@ class CheckpointReader {
       if (name.empty()) {
         open_main_file();
       } else {
-        const std::string path = (fs::path(path_).parent_path() / fs::path(name).filename()).string();
+        const std::string path = Folder::holding(path_) / fs::path(name).filename();
         const SafetensorsFile& file = parts_.emplace_back(SafetensorsFile::open(path));
         file.verify();
         if (file.kind() != FileKind::kCheckpointPart || file.metadata("checksum") != checksum)
@@ -124,7 +125,7 @@ class CheckpointReader {
       if (world.is_server()) own = read_header(target);
     } catch (const IncompatibleCheckpoint& error) {
       own = {{"foreign", error.what()}};
-    } catch (const UnsupportedFormat& error) {
+    } catch (const RefusedFile& error) {
       own = {{"foreign", error.what()}};
     } catch (const nlohmann::json::exception& error) {
       own = {{"damaged", damaged_metadata_message(path_, error)}};
@@ -276,7 +277,7 @@ std::string read_local_state(const std::string& path, const CheckpointTarget& ta
     checkpoint.open_parts(world.membership());
   } catch (const InvalidState&) {
     throw;
-  } catch (const UnsupportedFormat& error) {
+  } catch (const RefusedFile& error) {
     throw IncompatibleCheckpoint(ErrorCode::kData, error.what());
   } catch (const Error& error) {
     if (!target.workers_without_state || error.code() == ErrorCode::kRun) throw;

@@ -1,4 +1,5 @@
 // World's checkpoints, for a training loop of one's own.
+#include <unistd.h>
 #include <filesystem>
 
 #include "engine/checkpoint/checkpoint.h"
@@ -16,6 +17,8 @@ std::string folder_key(const std::string& folder) {
   if (folder.empty()) fail(ErrorCode::kUsage, "expected a folder for the checkpoints, got \"\"");
   return std::filesystem::absolute(folder + "/").lexically_normal();
 }
+
+constexpr const char* kOtherFolder = "give this run another folder for its checkpoints";
 
 }  // namespace
 
@@ -47,12 +50,17 @@ void World::save_checkpoint(const std::string& folder, int64_t keep) {
   if (!device_->holds_data()) return;
   device_->synchronize();
   transport_->check_failures();
+  const std::string key = folder_key(folder);
+  const bool is_known = own.checkpoints.contains(key);
+  Folder locked = is_known ? own.checkpoints.at(key).folder : Folder(folder);
   own.on_root([&] {
-    if (!own.checkpoints.contains(folder_key(folder)) && !list_checkpoints(folder).empty())
+    locked.lock(kOtherFolder);
+    if (!is_known && !list_checkpoints(folder).empty())
       fail(ErrorCode::kUsage,
            "{} has checkpoints of an earlier run; continue it with load_checkpoint(), or remove the folder", folder);
   });
-  std::string& latest = own.checkpoints[folder_key(folder)];
+  auto& [held, latest] = own.checkpoints.try_emplace(key, TrainingLoop::Checkpoints{locked}).first->second;
+  held = locked;
   latest = write_checkpoint(folder, *this, {own.fingerprint, {}, latest}, keep);
   if (own.tape(Place::kServer).iteration > 0) own.checkpoint_version = own.state_version();
 }
@@ -62,9 +70,14 @@ bool World::load_checkpoint(const std::string& folder) {
   own.check_agreement("load_checkpoint()");
   if (own.tape(Place::kServer).iteration > 0)
     fail(ErrorCode::kUsage, "expected load_checkpoint() before the first next_iteration()");
+  const std::string key = folder_key(folder);
+  Folder locked = own.checkpoints.contains(key) ? own.checkpoints.at(key).folder : Folder(folder);
   own.on_root([&] {
     if (std::error_code ignored; std::filesystem::is_regular_file(folder, ignored))
       fail(ErrorCode::kUsage, "load_checkpoint() expected a folder, got the file {}", folder);
+    const bool is_read_only = access(folder.c_str(), W_OK) != 0 && errno != ENOENT;
+    if (device_->holds_data() && !is_read_only) locked.lock(kOtherFolder);
+    list_checkpoints(folder);  // If it refuses a link, all ranks fail.
   });
   const auto mismatch = [&](const std::string& stored) {
     const std::vector<std::string> before = split_list(stored + "\nnothing more", '\n'),
@@ -77,7 +90,7 @@ bool World::load_checkpoint(const std::string& folder) {
   std::vector<std::string> damaged;
   const std::string path = read_newest_checkpoint(folder, {*this, mismatch, [](const UntrustedJson&) {}}, damaged);
   for (const std::string& reason : damaged) log_warning("skipped a damaged checkpoint: {}", reason);
-  own.checkpoints[folder_key(folder)] = path;
+  own.checkpoints.insert_or_assign(key, TrainingLoop::Checkpoints{locked, path});
   own.may_resume = true;
   if (path.empty()) return false;
   for (const Model& model : own.models) model.impl().change_weights("load_checkpoint()");

@@ -5,6 +5,7 @@
 
 #include "engine/autograd/tape.h"
 #include "engine/distributed/state_registry.h"
+#include "engine/io/folder.h"
 
 namespace agon {
 
@@ -48,8 +49,13 @@ struct TrainingLoop {
   std::array<std::shared_ptr<Tape>, 2> tapes;
   std::vector<Model> models;
   std::list<RegisteredValue> buffers;
-  std::string fingerprint;                         ///< one line for each declare()
-  std::map<std::string, std::string> checkpoints;  ///< the last that was read or written, by folder
+  std::string fingerprint;  ///< one line for each declare()
+  /// Holds a folder of checkpoints, which rank 0 has locked, and the last one that was read or written.
+  struct Checkpoints {
+    Folder folder;
+    std::string latest = {};
+  };
+  std::map<std::string, Checkpoints> checkpoints;  ///< by the folder's absolute path
   std::string checkpoint_version;                  ///< state_version() at the last save or load in this iteration
   int64_t loaders = 0;                             ///< data loaders so far
   int64_t loops = 0;                               ///< that have ended

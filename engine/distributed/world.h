@@ -166,12 +166,12 @@ class World {
   void register_buffer(const std::string& name, Value& value);
   /// Atomically writes the iteration, the models, their optimizers, the data loaders' positions and all registered
   /// state to `folder`, where the newest `keep` checkpoints stay. Call it at the end of an iteration. Collective.
-  /// Throws Error(kUsage) if the folder belongs to a run that was not loaded, and Error(kRun) if a weight is not finite
-  /// or a file cannot be written.
+  /// Locks the folder while this World exists. Throws Error(kUsage) if it belongs to a run that was not loaded, or that
+  /// is still going on, and Error(kRun) if a weight is not finite or a file cannot be written.
   void save_checkpoint(const std::string& folder, int64_t keep = 2);
   /// Restores the newest intact checkpoint in `folder`, or returns false if there is none. Call it just before the
   /// loop, with any number of processes. Collective. Throws Error(kData) if it is of another seed, network or dataset,
-  /// or if all are damaged.
+  /// or if all are damaged. Creates and locks the folder, unless it is read-only, like save_checkpoint().
   bool load_checkpoint(const std::string& folder);
 
   // Collectives on batches and feedback, below the tape.

@@ -1,6 +1,7 @@
 // Memory-mapped reads, atomic writes and file locks.
 #include "engine/io/files.h"
 
+#include <dirent.h>
 #include <fcntl.h>
 #include <sys/file.h>
 #include <sys/mman.h>
@@ -15,7 +16,9 @@
 #include <sstream>
 #include <system_error>
 
+#include "engine/io/folder.h"
 #include "kernels/error.h"
+#include "kernels/runtime/log.h"
 
 namespace agon {
 namespace {
@@ -95,8 +98,36 @@ int write_all(int file, const void* data, size_t bytes) {
 /// Returns true if `path` still refers to the open file, which may have been renamed while waiting for the lock.
 bool still_names(const std::string& path, int file) {
   struct stat by_path, by_descriptor;
-  return stat(path.c_str(), &by_path) == 0 && fstat(file, &by_descriptor) == 0 &&
+  return lstat(path.c_str(), &by_path) == 0 && fstat(file, &by_descriptor) == 0 &&
          by_path.st_dev == by_descriptor.st_dev && by_path.st_ino == by_descriptor.st_ino;
+}
+
+/// Names the sub-folder with the files of a group that are complete, but not yet in place.
+constexpr const char* kCompleteGroup = "/.agon-replacing";
+
+/// Returns true if this user has left a complete group in `folder`. In a shared folder, anybody could plant one.
+bool has_complete_group(const std::string& folder) {
+  struct stat about;
+  return lstat((folder + kCompleteGroup).c_str(), &about) == 0 && S_ISDIR(about.st_mode) && about.st_uid == geteuid();
+}
+
+/// Moves the files of a complete group into `folder`, which the caller has locked.
+void move_complete_group(const std::string& folder) try {
+  if (!has_complete_group(folder)) return;
+  const std::filesystem::path group = folder + kCompleteGroup;
+  std::vector<std::filesystem::path> files;
+  for (const auto& entry : std::filesystem::recursive_directory_iterator(group))
+    if (!entry.is_symlink() && entry.is_regular_file()) files.push_back(entry.path());
+  // agon writes no settings this way. In a folder from elsewhere, they would replace those that the user has read.
+  for (const std::filesystem::path& file : files)
+    if (file.extension() == ".toml")
+      throw RefusedFile(fmt::format("{} was not written by agon; remove {}", file.string(), group.string()));
+  for (const std::filesystem::path& file : files)
+    std::filesystem::rename(file, Folder(folder) / file.lexically_relative(group));
+  std::filesystem::remove_all(group);
+} catch (const std::filesystem::filesystem_error& error) {
+  fail_to_write(error.code().value(), "cannot move the new files in {}{} into place: {}", folder, kCompleteGroup,
+                error.code().message());
 }
 
 }  // namespace
@@ -138,7 +169,7 @@ AtomicFile::AtomicFile(const std::string& path) : path_(path) {
     file_ = open(folder_of(target).c_str(), O_TMPFILE | O_RDWR | O_CLOEXEC, 0666);
   for (is_named_ = file_ < 0; is_named_ && !still_names(temporary_, file_);) {
     if (file_ >= 0) close(file_);
-    file_ = open(temporary_.c_str(), O_RDWR | O_CREAT | O_CLOEXEC, 0666);
+    file_ = open(temporary_.c_str(), O_RDWR | O_CREAT | O_NOFOLLOW | O_CLOEXEC, 0666);
     if (const int error = errno; file_ < 0) fail_to_write(error, "cannot write {}: {}", path, remedy(target, error));
     if (const int error = lock(file_)) abort(error);
   }
@@ -196,14 +227,14 @@ void AtomicFile::lock_path() {
   is_named_ = true;
 }
 
-void AtomicFile::commit() {
+void AtomicFile::commit_as(const std::string& path) {
   sync();
   lock_path();
-  if (rename(temporary_.c_str(), path_.c_str()) != 0) abort(errno);
+  if (rename(temporary_.c_str(), path.c_str()) != 0) abort(errno);
   close(file_);
   file_ = -1;
   // The rename is durable only after the folder is synced. Ignore file systems that cannot sync folders.
-  const int folder = open(folder_of(path_).c_str(), O_RDONLY | O_DIRECTORY | O_CLOEXEC);
+  const int folder = open(folder_of(path).c_str(), O_RDONLY | O_DIRECTORY | O_CLOEXEC);
   if (folder >= 0) {
     fsync(folder);
     close(folder);
@@ -211,7 +242,7 @@ void AtomicFile::commit() {
 }
 
 FileLock::FileLock(const std::string& path, IfTaken if_taken)
-    : file_(open(path.c_str(), O_RDWR | O_CREAT | O_CLOEXEC, 0666)) {
+    : file_(open(path.c_str(), O_RDWR | O_CREAT | O_NOFOLLOW | O_CLOEXEC, 0666)) {
   error_ = file_ < 0 ? errno : lock(file_, if_taken == IfTaken::kWait ? LOCK_EX : LOCK_EX | LOCK_NB);
 }
 
@@ -262,8 +293,10 @@ void LineFile::sync() {
   if (fsync(file_) != 0) fail_to_write(errno, "cannot write {}: {}", path_, reason(errno));
 }
 
-AtomicFileGroup::AtomicFileGroup(const std::string& folder) : folder_(folder), hidden_(folder + "/.partial") {
+AtomicFileGroup::AtomicFileGroup(const std::string& folder)
+    : folder_(folder), hidden_(folder + "/.agon-group.partial") {
   make_folder(folder);
+  finish_replacing(folder);
   lock_ = open(folder.c_str(), O_RDONLY | O_DIRECTORY | O_CLOEXEC);
   const int error = lock_ < 0 ? errno : lock(lock_);
   std::error_code failure(error, std::generic_category());
@@ -281,10 +314,10 @@ AtomicFileGroup::~AtomicFileGroup() {
 }
 
 std::string AtomicFileGroup::path(const std::string& name) {
-  check_replaceable(folder_ + "/" + name);
+  check_replaceable(Folder(folder_) / name);
   if (const std::string inner = name.substr(0, name.rfind('/') + 1); !inner.empty())
     for (const std::string& top : {folder_, hidden_}) make_folder(top + "/" + inner);
-  names_.push_back(name);
+  names_.insert(std::filesystem::path(name).lexically_normal());
   return hidden_ + "/" + name;
 }
 
@@ -296,15 +329,28 @@ void AtomicFileGroup::write(const std::string& name, std::string_view contents) 
 }
 
 void AtomicFileGroup::commit() {
+  std::vector<std::filesystem::path> temporaries;
+  for (const auto& entry : std::filesystem::recursive_directory_iterator(hidden_))
+    if (!entry.is_directory() && !names_.contains(entry.path().lexically_relative(hidden_)))
+      temporaries.push_back(entry.path());
+  for (const std::filesystem::path& file : temporaries) std::filesystem::remove(file);
   if (syncfs(lock_) != 0) fail_to_write(errno, "cannot write into {}: {}; nothing was changed", folder_, reason(errno));
-  std::error_code ignored;
-  for (const std::string& name : names_) std::filesystem::remove(folder_ + "/" + name, ignored);
-  for (auto name = names_.rbegin(); name != names_.rend(); ++name) {
-    const std::string target = folder_ + "/" + *name;
-    if (rename((hidden_ + "/" + *name).c_str(), target.c_str()) != 0)
-      fail_to_write(errno, "cannot write {}: {}", target, reason(errno));
-  }
+  move_complete_group(folder_);  // of a process that was killed while this one waited for the lock
+  if (rename(hidden_.c_str(), (folder_ + kCompleteGroup).c_str()) != 0)
+    fail_to_write(errno, "cannot write into {}: {}; nothing was changed", folder_, reason(errno));
   fsync(lock_);
+  move_complete_group(folder_);
+  fsync(lock_);
+}
+
+void finish_replacing(const std::string& path) {
+  std::error_code ignored;
+  const std::string folder = std::filesystem::is_directory(path, ignored) ? path : folder_of(path).string();
+  if (!has_complete_group(folder)) return;
+  const std::unique_ptr<DIR, int (*)(DIR*)> opened(opendir(folder.c_str()), closedir);
+  if (opened) lock(dirfd(opened.get()));  // Its writer may be alive.
+  if (has_complete_group(folder)) log_warning("warning: finishing an interrupted write into {}", folder);
+  move_complete_group(folder);
 }
 
 void write_atomically(const std::string& path, const std::function<void(AtomicFile&)>& write_contents) {

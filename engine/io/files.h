@@ -4,6 +4,7 @@
 #include <cstdint>
 #include <functional>
 #include <memory>
+#include <set>
 #include <span>
 #include <string>
 #include <string_view>
@@ -57,10 +58,10 @@ class AtomicFile {
   void rewrite(uint64_t offset, const void* data, size_t bytes);
   /// Flushes the temporary file to disk. For files that belong together, sync() all of them before the first commit().
   void sync();
-  /// Waits for other writers of the path that have come this far, and makes them wait until commit().
-  void lock_path();
   /// Flushes the file to disk and gives it its final name.
-  void commit();
+  void commit() { commit_as(path_); }
+  /// Works like commit(), but gives the file another path on the same file system, such as one in an AtomicFileGroup.
+  void commit_as(const std::string& path);
 
   /// Returns the path of the file.
   const std::string& path() const { return path_; }
@@ -68,6 +69,8 @@ class AtomicFile {
   std::string draft_path() const { return is_named_ ? temporary_ : "/proc/self/fd/" + std::to_string(file_); }
 
  private:
+  /// Waits for other writers of the path that have come this far, and makes them wait until commit().
+  void lock_path();
   [[noreturn]] void abort(int error);
   void discard() noexcept;
 
@@ -121,10 +124,10 @@ class LineFile {
   int file_;
 };
 
-/// Writes a group of files that must never be mixed with older versions. They are staged in a hidden sub-folder;
-/// commit() removes the old files and moves the new ones into place. The first file staged is removed first and moved
-/// last, so its presence implies that the group is complete, even after a crash. Without commit(), the staged files are
-/// removed. Concurrent groups in one folder are serialized. All methods throw Error(kRun) on failure.
+/// Writes a group of files that must never be mixed with older versions. They are staged in a hidden sub-folder.
+/// commit() marks that as complete, and then moves each file over the old one; if the process is killed meanwhile,
+/// finish_replacing() moves the rest. Without commit(), the staged files are removed. Concurrent groups in one folder
+/// are serialized. All methods throw Error(kRun) on failure.
 class AtomicFileGroup {
  public:
   /// Creates `folder` if it does not exist.
@@ -137,14 +140,18 @@ class AtomicFileGroup {
   std::string path(const std::string& name);
   /// Adds the file `name` with the given contents to the group.
   void write(const std::string& name, std::string_view contents);
-  /// Replaces the old files with the staged ones.
+  /// Replaces the old files with those of the group. Other files in the staging folder are removed.
   void commit();
 
  private:
   std::string folder_, hidden_;
-  std::vector<std::string> names_;
+  std::set<std::string> names_;
   int lock_ = -1;
 };
+
+/// Completes the commit() of an AtomicFileGroup that was killed, if there is one in `path`, or beside the file `path`.
+/// Call it before reading such files. Throws Error(kRun) on failure.
+void finish_replacing(const std::string& path);
 
 /// Writes a whole file through an AtomicFile, from bytes, text or a callback. Throws Error(kRun) on failure.
 void write_atomically(const std::string& path, std::span<const std::byte> bytes);

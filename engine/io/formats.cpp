@@ -73,7 +73,7 @@ FileFormat read_format(const nlohmann::json& header, const std::string& path) {
     format.writer = fmt::format("agon {} ({})", text("agon_version", "unknown"), text("agon_commit", "unknown"));
   const auto known = std::ranges::find(kKnownFormats, kind, &KnownFormat::name);
   if (known == std::end(kKnownFormats) && !header.contains("agon_version"))
-    throw UnsupportedFormat(
+    throw RefusedFile(
         fmt::format("{} is from before agon 0.1.0; the last commit that reads it is {}", path, kLastCommitWithPrivacy));
   if (known == std::end(kKnownFormats))
     fail(ErrorCode::kData,
@@ -83,10 +83,10 @@ FileFormat read_format(const nlohmann::json& header, const std::string& path) {
   if (number != std::floor(number))
     fail(ErrorCode::kData, "{} is corrupt: expected an integer as its format_version, found \"{}\"", path, version);
   if (const bool is_newer = number > known->current; is_newer || number < known->oldest)
-    throw UnsupportedFormat(fmt::format("{} is an {} of format version {}, from {}, but {} reads at {} version {}; {}",
-                                        path, known->name, version, format.writer, build_name(),
-                                        is_newer ? "most" : "least", is_newer ? known->current : known->oldest,
-                                        is_newer ? "upgrade agon" : "use the build that wrote it"));
+    throw RefusedFile(fmt::format("{} is an {} of format version {}, from {}, but {} reads at {} version {}; {}", path,
+                                  known->name, version, format.writer, build_name(), is_newer ? "most" : "least",
+                                  is_newer ? known->current : known->oldest,
+                                  is_newer ? "upgrade agon" : "use the build that wrote it"));
   format.kind = known->kind;
   format.version = static_cast<int64_t>(number);
   return format;

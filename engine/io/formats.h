@@ -41,10 +41,11 @@ struct FileFormat {
   std::string writer = "an unknown build";  ///< its build_name()
 };
 
-/// Reports a file that is too new or too old for this build. It is not damaged, so it must not be skipped or replaced.
-class UnsupportedFormat : public Error {
+/// Reports a file that is too new or too old for this build, or that a Folder does not reach. It is not damaged, so it
+/// must not be skipped or replaced.
+class RefusedFile : public Error {
  public:
-  explicit UnsupportedFormat(const std::string& message) : Error(ErrorCode::kData, message) {}
+  explicit RefusedFile(const std::string& message) : Error(ErrorCode::kData, message) {}
 };
 
 /// Returns the JSON object `contents` with "kind", "format_version", "agon_version" and "agon_commit". Null counts as
@@ -52,7 +53,7 @@ class UnsupportedFormat : public Error {
 nlohmann::json with_format(FileKind kind, nlohmann::json contents);
 
 /// Returns the format that the top level of a JSON or TOML file, or the metadata of a safetensors file, state in
-/// `header`. Throws UnsupportedFormat, naming `path`, if this build cannot read it.
+/// `header`. Throws RefusedFile, naming `path`, if this build cannot read it.
 FileFormat read_format(const nlohmann::json& header, const std::string& path);
 
 /// Reads a JSON file of agon. Returns null if it is missing, and a value that is_discarded() if it is invalid. Throws

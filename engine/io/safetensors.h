@@ -44,7 +44,7 @@ size_t dtype_bytes(const std::string& dtype);
 /// validated against the file and each other.
 class SafetensorsFile {
  public:
-  /// Opens the file at `path`. Throws Error(kData) if it is missing or malformed, and UnsupportedFormat.
+  /// Opens the file at `path`. Throws Error(kData) if it is missing or malformed, and RefusedFile.
   static SafetensorsFile open(const std::string& path);
   /// Parses a file from `bytes`, which must outlive the result. `path` is used only in error messages.
   static SafetensorsFile parse(std::span<const std::byte> bytes, const std::string& path);

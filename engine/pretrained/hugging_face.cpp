@@ -14,6 +14,7 @@
 #include <sstream>
 
 #include "engine/io/files.h"
+#include "engine/io/folder.h"
 #include "engine/io/sha256.h"
 #include "engine/nn/graph/model_hub.h"
 #include "engine/text.h"
@@ -98,7 +99,7 @@ class CachedModel {
   }
 
   std::string path(const char* file) const {
-    return is_local_ ? folder_ + "/" + file : fmt::format("{}/snapshots/{}/{}", folder_, revision_, file);
+    return is_local_ ? Folder(folder_) / file : fmt::format("{}/snapshots/{}/{}", folder_, revision_, file);
   }
 
   bool needs_download() { return !is_local_ && !is_complete(); }
@@ -242,7 +243,7 @@ ModelFiles find_in_hub(const std::string& name) {
     fail(ErrorCode::kUsage, "expected one of the pinned models {}, got \"{}\"; a site loads no other",
          format_list(pinned_models()), printable(name));
   if (std::error_code ignored; std::filesystem::is_directory(name, ignored))
-    return {name, name + "/config.json", name + "/model.safetensors"};
+    return {name, Folder(name) / kConfig, Folder(name) / kWeights};
   if (!is_hub_name(name))
     fail(ErrorCode::kData,
          "expected a model's name, such as facebook/dinov2-small, or a folder with its config.json and "

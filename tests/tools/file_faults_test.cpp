@@ -132,7 +132,7 @@ TEST_F(FileFaults, RacingRunsDoNotOverwriteEachOther) {
     for (const std::string& name : files_in(folder_ / "run")) all += name + contents(folder_ / "run" / name);
     return all;
   };
-  for (const int64_t at : {1, 4}) {  // Call 1 creates the folder, and call 4 the lock.
+  for (const int64_t at : {1, 2}) {  // Call 1 creates the folder, and call 2 the lock.
     fs::remove_all(folder_ / "run");
     const pid_t slow = start(train + "1", {at, "stop"});
     int status = 0;
@@ -206,14 +206,18 @@ TEST_F(FileFaults, RunsWorkWithoutFileLocks) {
   EXPECT_EQ(outcome.code, 0) << outcome.err;
 }
 
-TEST_F(FileFaults, MultiFileDatasetsAreNeverMixed) {
+TEST_F(FileFaults, ReplacingLeavesTheOldFilesOrTheNewOnes) {
   struct Row {
-    std::string command, last;  ///< `last` is written last, and marks the dataset as complete.
+    std::string command, reader;  ///< `command` ends before a number that changes its files.
   };
   ASSERT_EQ(run("agon data synth ring few.safetensors --count 99 --test-count 9").code, 0);
+  for (const std::string seed : {"1", "2"})
+    ASSERT_EQ(run("agon train " + kSmall + "--iterations 1 --quiet --out from" + seed + " --seed " + seed).code, 0);
   for (const Row& row :
-       {Row{"agon data split few.safetensors run --workers 3 --seed ", "worker-0.safetensors"},
-        Row{"agon data synth ring run/ring.safetensors --count 99 --test-count 9 --seed ", "ring.safetensors"}}) {
+       {Row{"agon data split few.safetensors run --workers 3 --seed ", "agon data info run/worker-1.safetensors"},
+        Row{"agon data synth ring run/ring.safetensors --count 99 --test-count 9 --seed ",
+            "agon data info run/ring.safetensors"},
+        Row{"agon export --out run/ from", "agon sample run --count 9 --out run.png"}}) {
     SCOPED_TRACE(row.command);
     const auto files = [&] {
       std::map<std::string, std::string> all;
@@ -235,8 +239,9 @@ TEST_F(FileFaults, MultiFileDatasetsAreNeverMixed) {
       SCOPED_TRACE(calls[at - 1]);
       ASSERT_EQ(run(row.command + "1").code, 0);
       EXPECT_EQ(run(row.command + "2", {at, "kill"}).code, 128 + SIGKILL);
-      const auto now = files();
-      EXPECT_TRUE(!now.contains(row.last) || now == before || now == after);
+      EXPECT_EQ(files().size(), before.size());
+      EXPECT_EQ(run(row.reader).code, 0);
+      EXPECT_TRUE(files() == before || files() == after);
       ++kills;
     }
     EXPECT_GE(kills, 3);

@@ -12,6 +12,7 @@
 #include "datasets/image/encode.h"
 #include "engine/config/toml.h"
 #include "engine/io/files.h"
+#include "engine/io/folder.h"
 #include "engine/io/safetensors.h"
 #include "kernels/error.h"
 #include "tools/app/sample_files.h"
@@ -36,7 +37,7 @@ bool is_earlier_output(const std::string& path, Packed purpose) try {
   for (const auto& [suffix, signature] : kSignatures)
     if (path.ends_with(suffix) && has_signature(MappedFile(path).bytes(), signature)) return true;
   return is_generated(path);
-} catch (const UnsupportedFormat&) {
+} catch (const RefusedFile&) {
   throw;
 } catch (const Error&) {
   return false;
@@ -89,8 +90,9 @@ void check_may_replace(const std::string& path, const Frontend& frontend, const 
 }
 
 std::vector<std::string> datasets_of(const std::string& source, std::vector<std::string> others) {
-  const std::string run = run_folder_of(source), config = run + "/config.toml";
+  const std::string run = run_folder_of(source);
   if (run.empty()) return others;
+  const std::string config = Folder(run) / "config.toml";
   try {
     nlohmann::json data = parse_toml(read_text(config), config)["data"];
     for (const char* key : {"path", "sites"})

@@ -7,6 +7,7 @@
 #include "algorithms/train/run_folder.h"
 #include "datasets/formats/npz.h"
 #include "engine/io/files.h"
+#include "engine/io/folder.h"
 #include "engine/io/safetensors.h"
 #include "engine/text.h"
 #include "tools/app/format.h"
@@ -15,15 +16,15 @@
 namespace agon::app {
 namespace {
 
-constexpr const char* kSiteNote = "/trained-on";  // one line for each worker: "IMAGES CHECKSUM"
+constexpr const char* kSiteNote = "trained-on";  // one line for each worker: "IMAGES CHECKSUM"
 
 }  // namespace
 
 std::string stored_provenance(const std::string& source) try {
   const std::string path = holds_generator(source) ? generator_file(source) : source;
   if (std::filesystem::is_directory(path)) {
-    if (!std::filesystem::exists(path + "/dataset.json")) return "";
-    const nlohmann::json table = parse_json(read_text(path + "/dataset.json"));
+    if (!Folder(path).has("dataset.json")) return "";
+    const nlohmann::json table = parse_json(Folder(path).read("dataset.json"));
     return table.is_object() ? table.value("provenance", "") : "";
   }
   if (path.ends_with(".npz")) {
@@ -45,12 +46,12 @@ void write_site_note(const std::string& folder, const Site& site) {
   std::string text;
   for (const Dataset& data : site.data)
     text += fmt::format("{} {}\n", data.count(), Provenance::Part::of(data).checksum);
-  write_atomically(folder + kSiteNote, text);
+  Folder(folder).write(kSiteNote, text);
 }
 
 std::vector<Provenance::Part> read_site_note(const std::string& folder) {
   std::vector<Provenance::Part> parts;
-  std::ifstream file(folder + kSiteNote);
+  std::ifstream file(Folder(folder) / kSiteNote);
   for (Provenance::Part part; file >> part.images >> part.checksum;) parts.push_back(part);
   return parts;
 }
@@ -63,7 +64,7 @@ std::string run_folder_of(const std::string& source) {
     if (folder.filename() == "checkpoints") folder = folder.parent_path();
   }
   // A site's folder has the run's settings too, but they describe the server's data.
-  return std::filesystem::exists(folder / "config.toml") && read_site_note(folder).empty() ? folder.string() : "";
+  return Folder(folder).has("config.toml") && read_site_note(folder).empty() ? folder.string() : "";
 }
 
 }  // namespace agon::app

@@ -18,6 +18,7 @@
 #include "datasets/synthetic/synthetic.h"
 #include "engine/config/toml.h"
 #include "engine/io/files.h"
+#include "engine/io/folder.h"
 #include "engine/io/safetensors.h"
 #include "engine/nn/graph/model_hub.h"
 #include "engine/text.h"
@@ -138,7 +139,7 @@ SettingsSource settings_source(const std::string& name) {
   const fs::path path(name);
   if (has_preset(name)) return {preset(name).toml, "preset " + name, name};  // Use ./NAME for a folder of that name.
   if (fs::is_directory(path, ignored)) {
-    const std::string config = (path / "config.toml").string();
+    const std::string config = Folder(name) / "config.toml";
     if (!fs::exists(config, ignored))
       fail(ErrorCode::kUsage, "{} is a folder without config.toml; expected a preset, a TOML file or a run folder",
            name);
@@ -152,7 +153,7 @@ SettingsSource settings_source(const std::string& name) {
 }
 
 Settings settings_of_run(const std::string& folder, const std::vector<std::string>& overrides) {
-  const std::string config = folder + "/config.toml";
+  const std::string config = Folder(folder) / "config.toml";
   return settings_of_config(upgrade_config(read_text(config), config, ConfigUse::kInspect), config, overrides);
 }
 
@@ -167,7 +168,7 @@ Settings settings_of_config(const std::string& text, const std::string& config,
 }
 
 json recorded_settings(const std::string& folder) {
-  const std::string config = folder + "/config.toml", text = read_text(config);
+  const std::string config = Folder(folder) / "config.toml", text = read_text(config);
   json table = parse_toml(text, config);
   if (const json seed = table.value("/run/seed"_json_pointer, json()); !seed.is_number_integer())
     fail(ErrorCode::kData, "run.seed is {} in {}, expected an integer; the file is corrupt, restore it from a backup",
@@ -202,9 +203,9 @@ std::vector<std::string> read_like_run(const std::string& source, const std::str
       fail(ErrorCode::kUsage, "{} applies only where data enter; pass a table from agon data index, or a packed file",
            key);
   const std::string folder = run_folder_of(source);
-  const fs::path site = (fs::is_directory(source) ? fs::path(source) : fs::path(source).parent_path()) / kSiteReading;
+  const fs::path site = (fs::is_directory(source) ? Folder(source) : Folder::holding(source)) / kSiteReading;
   if (folder.empty() && !path_exists(site)) return assignments;
-  const std::string config = folder.empty() ? site.string() : folder + "/config.toml";
+  const std::string config = folder.empty() ? site.string() : Folder(folder) / "config.toml";
   const json recorded = parse_toml(read_text(config), config);
   json run = recorded.value("data", json::object());
   const auto path_of = [&](const char* key) {
@@ -233,7 +234,7 @@ void write_site_reading(const std::string& folder, const std::string& data,
   for (const std::string& assignment : assignments) settings.set(assignment, "command line");
   if (is_utf8(data)) settings.set_text("data.path", absolute_data_path(data));
   locate_tables(settings);
-  write_atomically(folder + "/" + kSiteReading, config_header() + settings.to_toml());
+  Folder(folder).write(kSiteReading, config_header() + settings.to_toml());
 }
 
 std::string data_cache_key(const Settings& settings) {
@@ -377,9 +378,9 @@ void warn_of_other_generators(const json& summary, const Frontend& frontend) {
 }
 
 /// Returns the summary of the run whose latest or best generator is `file`, and null for any other file.
-json summary_beside(fs::path file) {
+json summary_beside(const fs::path& file) {
   if (file.filename() != kBestGeneratorFile && file.filename() != "generator.safetensors") return {};
-  return read_json_file(file.replace_filename("summary.json"));
+  return read_json_file(Folder::holding(file) / "summary.json");
 }
 
 /// Marks a `generator` whose `file` cannot know that its run is unfinished: the best one, or one before an extension.
@@ -388,7 +389,7 @@ void update_progress(Generator& generator, const fs::path& file, const json& sum
   if (!summary.contains("interrupted") || summary["interrupted"] != true || generator.spec().iterations_planned > 0)
     return;
   try {
-    const std::string config = file.parent_path() / "config.toml";
+    const std::string config = Folder::holding(file) / "config.toml";
     generator.set_progress(summary.at(json::json_pointer(is_best ? "/best/iteration" : "/iterations")),
                            parse_toml(read_text(config), config).at("/run/iterations"_json_pointer));
   } catch (const std::exception&) {  // The generator is usable without its run's settings.
@@ -451,7 +452,7 @@ Generator open_generator(std::shared_ptr<Device> device, const std::string& path
   // The layout of a checkpoint depends on the algorithm, so rebuild the run's trainer to extract the generator.
   const fs::path checkpoint = fs::absolute(file);
   const fs::path run = checkpoint.parent_path().parent_path();
-  if (!fs::exists(run / "config.toml"))
+  if (!Folder(run).has("config.toml"))
     fail(ErrorCode::kData, "{} is a checkpoint outside a run folder; expected config.toml in {}", path, run.string());
   Settings settings = settings_of_run(run.string(), {"run.device=" + device->name()});
   try {
@@ -460,7 +461,7 @@ Generator open_generator(std::shared_ptr<Device> device, const std::string& path
     trainer.resume_from(file);
     return for_sampling(mean ? mean_generator(trainer) : trainer.generator());
   } catch (const Error& error) {
-    const std::string latest = (run / "generator.safetensors").string();
+    const std::string latest = Folder(run) / "generator.safetensors";
     if (mean || error.code() != ErrorCode::kData || !fs::exists(latest)) throw;
     fail(ErrorCode::kData, "{}; use the run's latest generator {} instead, which needs neither data nor sites",
          error.what(), latest);

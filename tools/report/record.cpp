@@ -10,6 +10,7 @@
 
 #include "algorithms/metrics/metrics.h"
 #include "engine/io/files.h"
+#include "engine/io/folder.h"
 #include "engine/io/formats.h"
 #include "engine/text.h"
 #include "kernels/error.h"
@@ -122,7 +123,7 @@ json without_unreliable_scores(json summary) {
   return summary;
 }
 
-std::string summary_file(const std::string& folder) { return folder + "/summary.json"; }
+std::string summary_file(const std::string& folder) { return Folder(folder) / "summary.json"; }
 
 }  // namespace
 
@@ -132,7 +133,7 @@ RunRecord read_record(const std::string& folder) {
     check_summary(*run.summary, summary_file(folder));
     *run.summary = without_unreliable_scores(std::move(*run.summary));
   }
-  for (const json& line : run.metrics) check_metrics(line, folder + "/metrics.jsonl");
+  for (const json& line : run.metrics) check_metrics(line, Folder(folder) / "metrics.jsonl");
   return run;
 }
 

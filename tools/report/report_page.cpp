@@ -7,6 +7,7 @@
 
 #include "engine/config/toml.h"
 #include "engine/io/files.h"
+#include "engine/io/folder.h"
 #include "engine/text.h"
 #include "tools/app/costs.h"
 #include "tools/app/format.h"
@@ -368,14 +369,13 @@ ReportedRun run_without_metrics(const std::string& path, const app::RunStatus& s
   ReportedRun run{.settings = json::object(), .status = status, .has_metrics = false};
   run.record.path = path;
   run.label = status.role == "site" && !status.sites.empty() ? status.sites.front().name : folder.filename().string();
-  for (const std::filesystem::path& place : {folder, folder / status.run_folder})
-    if (std::filesystem::exists(place / "config.toml")) run.record.config = read_text(place / "config.toml");
+  for (const Folder& place : {Folder(path), Folder(Folder(path) / status.run_folder)})
+    if (place.has("config.toml")) run.record.config = place.read("config.toml");
   return run;
 }
 
 ReportedRun load_reported_run(const std::string& path, ShapeCache& shapes, const app::Frontend& frontend) {
-  std::error_code ignored;
-  const auto has = [&](const char* name) { return std::filesystem::exists(path + "/" + name, ignored); };
+  const auto has = [&](const char* name) { return Folder(path).has(name); };
   if (!has("metrics.jsonl") && (has(app::kStatusFile) || has("consent")))
     if (const app::RunStatus status = app::read_status(path); status.role == "site" || !has("config.toml"))
       return run_without_metrics(path, status);

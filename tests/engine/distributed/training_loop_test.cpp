@@ -323,8 +323,11 @@ TEST(TrainingLoop, ACheckpointThatCouldNotResumeIsAnError) {
   EXPECT_MISTAKE("save at the end", G.step(loss()); world.next_iteration());
   EXPECT_MISTAKE("create it before", world.server_model(gain()));
   EXPECT_MISTAKE("before the first next_iteration()", world.load_checkpoint(folder / "a"));
-  EXPECT_MISTAKE("checkpoints of an earlier run", fresh.save_checkpoint(folder / "a"));
-  EXPECT_BAD_FILE("it has the gain on the server", fresh.load_checkpoint(folder / "a"));
+  EXPECT_MISTAKE("another agon process is training", fresh.load_checkpoint(folder / "a"));
+  EXPECT_MISTAKE("another agon process is training", fresh.save_checkpoint(folder / "a"));
+  std::filesystem::copy(folder / "a", folder / "b");
+  EXPECT_MISTAKE("checkpoints of an earlier run", fresh.save_checkpoint(folder / "b"));
+  EXPECT_BAD_FILE("it has the gain on the server", fresh.load_checkpoint(folder / "b"));
   G.step(loss() / 0);
   expect_refused({{"NaN", [&] { G.save(folder / "nan"); }, "diverged", ErrorCode::kRun}});
 }

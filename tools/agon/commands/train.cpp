@@ -4,6 +4,7 @@
 #include <filesystem>
 
 #include "engine/io/files.h"
+#include "engine/io/folder.h"
 #include "engine/text.h"
 #include "tools/agon/commands/commands.h"
 #include "tools/agon/commands/options.h"
@@ -26,7 +27,7 @@ void run_training(const TrainArguments& arguments, bool as_json, const std::func
   const bool prints = as_json && terminal().processes->rank() == 0;
   terminal().on_waiting = reset_stop_handlers;
   terminal().on_stoppable = [prints](const std::string& folder) {
-    install_stop_handlers(terminal().resume_hint(folder), [prints, summary = folder + "/summary.json"] {
+    install_stop_handlers(terminal().resume_hint(folder), [prints, summary = Folder(folder) / "summary.json"] {
       if (!std::filesystem::exists(summary)) return false;
       if (prints) fmt::print("{}\n", json_text(parse_json(read_text(summary))));
       if (std::fflush(stdout) != 0) fail(ErrorCode::kRun, "cannot write to stdout: {}", std::strerror(errno));

@@ -8,6 +8,7 @@
 #include <set>
 
 #include "algorithms/train/run_folder.h"
+#include "engine/io/folder.h"
 #include "engine/text.h"
 #include "kernels/error.h"
 #include "tools/agon/commands/commands.h"
@@ -39,7 +40,7 @@ struct ComparedRun {
 /// Reads the runs that have results or have failed. Skips other folders with a message, since a glob may match them.
 std::vector<ComparedRun> read_compared(const std::vector<std::string>& paths) {
   const auto has_ended = [](const std::string& path) {
-    return !fs::exists(path) || fs::exists(path + "/summary.json") || fs::exists(path + "/failure.txt");
+    return !fs::exists(path) || Folder(path).has("summary.json") || Folder(path).has("failure.txt");
   };
   if (std::ranges::none_of(paths, has_ended)) {
     read_record(paths.front());  // Throws if this is not a run folder.

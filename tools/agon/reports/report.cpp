@@ -10,6 +10,7 @@
 #include <thread>
 
 #include "engine/io/files.h"
+#include "engine/io/folder.h"
 #include "engine/parts.h"
 #include "kernels/error.h"
 #include "tools/agon/commands/commands.h"
@@ -23,9 +24,9 @@ namespace {
 
 /// Returns true if a process keeps its status in the folder, or holds its lock and has not written its final summary.
 bool is_running(const std::string& run) {
-  if (is_locked(run + "/" + app::kStatusLockFile)) return app::read_status(run).is_live();
-  if (!is_locked(run + "/.lock")) return false;
-  return !std::filesystem::exists(run + "/summary.json") || read_summary(run).value("interrupted", true);
+  if (is_locked(Folder(run) / app::kStatusLockFile)) return app::read_status(run).is_live();
+  if (!Folder(run).is_locked()) return false;
+  return !Folder(run).has("summary.json") || read_summary(run).value("interrupted", true);
 }
 
 /// Writes the report. With `follow`, rewrites it until all runs have finished; the final page does not auto-reload.

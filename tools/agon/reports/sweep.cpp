@@ -18,6 +18,7 @@
 #include "algorithms/presets/presets.h"
 #include "engine/comm/communicator.h"
 #include "engine/io/files.h"
+#include "engine/io/folder.h"
 #include "engine/text.h"
 #include "kernels/error.h"
 #include "kernels/runtime/cache_folder.h"
@@ -197,7 +198,7 @@ void report_results(Sweep sweep, const std::vector<SweptRun>& runs, const SweepA
   for (const SweptRun& swept : runs) {
     if (!swept.summary && !swept.failure) continue;
     ended.push_back(swept.run);
-    const bool recorded = swept.summary && fs::exists(swept.folder + "/metrics.jsonl");
+    const bool recorded = swept.summary && Folder(swept.folder).has("metrics.jsonl");
     summaries.push_back(recorded ? with_mean_scores(*swept.summary, read_record(swept.folder).metrics)
                                  : swept.summary.value_or(json()));
     if (swept.failure && swept.selected) failures.push_back(*swept.failure);
@@ -255,6 +256,7 @@ void sweep(SweepArguments arguments) {
   const Sweep sweep = open_sweep(arguments.source, sets);
   check_runs(sweep, arguments.only);
   if (arguments.out.empty()) arguments.out = "runs/" + sweep.name;
+  for (const char* file : {"sweep.csv", "sweep.tex", "sweep.html"}) Folder(arguments.out).has(file);  // Refuses links.
   check_results_path(arguments.out + "/sweep", terminal());
 
   // Validate all runs before training the first one.
@@ -262,7 +264,7 @@ void sweep(SweepArguments arguments) {
   for (const SweepRun& run : sweep.runs)
     with_run_context(sweep, run, [&] {
       const SettingsSource source = settings_source(run.preset);
-      SweptRun swept{run, arguments.out + "/" + run.name,
+      SweptRun swept{run, Folder(arguments.out) / run.name,
                      resolve_settings(source.text, source.origin, run.assignments, "the sweep"),
                      arguments.only.empty() || std::ranges::count(arguments.only, run.name) > 0};
       locate_data(swept.settings);

@@ -14,7 +14,7 @@
 #include <memory>
 #include <sstream>
 
-#include "engine/io/files.h"
+#include "engine/io/folder.h"
 #include "engine/text.h"
 #include "kernels/error.h"
 #include "tools/agon/commands/commands.h"
@@ -132,7 +132,7 @@ void update_crl(const std::string& folder, const std::vector<std::string>& certi
     if (!std::filesystem::exists(folder + "/" + name))
       fail(ErrorCode::kUsage, "expected the CA's {} in {}, found none; pass the folder of the CA", name, folder);
   AtomicFileGroup scratch(folder);  // never committed; its lock serializes concurrent revocations
-  const std::string path = folder + "/ca.crl";
+  const std::string path = Folder(folder) / "ca.crl";
   Revocations revoked = std::filesystem::exists(path) ? read_crl(path) : Revocations();
   const std::time_t now = std::time(nullptr);
   for (const std::string& file : certificates) {

@@ -9,6 +9,7 @@
 #include "datasets/float_samples.h"
 #include "datasets/formats/packed.h"
 #include "datasets/standard/folder.h"
+#include "engine/io/folder.h"
 #include "engine/nn/graph/model_hub.h"
 #include "engine/text.h"
 #include "tools/app/errors.h"
@@ -30,9 +31,8 @@ namespace {
 
 /// Returns the path of the page: --out, or audit.html in the run folder, or else in the current folder.
 std::string audit_page_path(const AuditArguments& arguments) {
-  const std::string out = arguments.out.empty()
-                              ? (std::filesystem::path(run_folder_of(arguments.source)) / "audit.html").string()
-                              : arguments.out;
+  const std::string out =
+      arguments.out.empty() ? Folder(run_folder_of(arguments.source)) / "audit.html" : arguments.out;
   if (!out.ends_with(".html") && !out.ends_with(".htm"))
     fail(ErrorCode::kUsage, "--out is {}, expected a name that ends in .html", out);
   check_writable(out);

@@ -9,6 +9,7 @@
 #include "algorithms/train/run_folder.h"
 #include "engine/checkpoint/checkpoint_files.h"
 #include "engine/checkpoint/checkpoint_format.h"
+#include "engine/io/folder.h"
 #include "engine/io/safetensors.h"
 #include "engine/text.h"
 #include "kernels/error.h"
@@ -55,7 +56,7 @@ std::vector<StoredDiscriminator> list_discriminators(const std::filesystem::path
   for (const nlohmann::json& part : parts) {
     const auto workers = part.at("workers").get<std::vector<int64_t>>();
     const std::filesystem::path name = part.at("file").get<std::string>();
-    const std::filesystem::path path = checkpoint.parent_path() / name.filename();
+    const std::filesystem::path path = Folder::holding(checkpoint) / name.filename();
     if (!name.empty() && !std::filesystem::exists(path)) {
       absent += std::ssize(workers);
       continue;
@@ -109,7 +110,7 @@ void load_discriminators(AuditRun& run, const std::string& checkpoint, const std
     stored.resize(max);
   }
 
-  const SafetensorsFile generator = SafetensorsFile::open(folder + "/generator.safetensors");
+  const SafetensorsFile generator = SafetensorsFile::open(Folder(folder) / "generator.safetensors");
   run.class_names = generator.names("class_names");
   run.classes = generator.metadata_json("classes").get<int64_t>();
   const AnnotationInfo annotations = AnnotationInfo::from_json(generator.metadata("annotations"), generator.path());
@@ -140,12 +141,12 @@ AuditRun open_audit_run(const std::string& source, const AuditData& data, int64_
     run.note = fmt::format("No discriminator was attacked: {}.", error.what());
   };
   try {
-    const nlohmann::json summary = read_json_file(folder + "/summary.json");
+    const nlohmann::json summary = read_json_file(Folder(folder) / "summary.json");
     if (!summary.is_object()) fail(ErrorCode::kData, "{}/summary.json is missing or damaged", folder);
     const std::string checkpoint = audited_checkpoint(source, folder);
     if (checkpoint.empty()) fail(ErrorCode::kData, "{} has no checkpoint", folder);
     load_discriminators(run, checkpoint, folder, summary, data, max_discriminators);
-  } catch (const UnsupportedFormat&) {
+  } catch (const RefusedFile&) {
     throw;
   } catch (const Error& error) {  // The samples can be audited all the same.
     give_up(error);

@@ -7,6 +7,7 @@
 #include "algorithms/checkpoint/run_files.h"
 #include "algorithms/train/run_folder.h"
 #include "engine/io/files.h"
+#include "engine/io/folder.h"
 #include "engine/io/formats.h"
 #include "engine/io/sha256.h"
 #include "engine/text.h"
@@ -32,9 +33,9 @@ constexpr const char* kTeacherCard =
     "trained directly on the real data, and may reveal who was in them. The generator also works without it.";
 
 /// Returns the folder that is `source`, or that holds that generator or checkpoint.
-fs::path folder_holding(const std::string& source) {
+Folder folder_holding(const std::string& source) {
   const fs::path folder = fs::is_directory(source) ? fs::path(source) : fs::absolute(source).parent_path();
-  return folder.filename() == "checkpoints" ? folder.parent_path() : folder;
+  return Folder(folder.filename() == "checkpoints" ? folder.parent_path() : folder);
 }
 
 /// Returns the hash of the weights of the generator's teacher, or null.
@@ -69,7 +70,7 @@ json run_failure(const std::string& source) {
 
 /// Returns the verdict_record() of `generator` that a run, a site or a model in `folder` has, or null. Only "fail" also
 /// holds with a teacher that was not audited.
-json stored_verdict(const fs::path& folder, const Generator& generator) {
+json stored_verdict(const Folder& folder, const Generator& generator) {
   for (const json& record :
        {stored_object(folder / kVerdictFile), stored_object(folder / "config.json").value("audit", json())})
     if (record.is_object() && record.value("weights_hash", json()) == weights_hash(generator.weights()) &&
@@ -81,16 +82,16 @@ json stored_verdict(const fs::path& folder, const Generator& generator) {
 }
 
 /// Returns whether `folder` records that these weights have failed an audit. A weaker audit must not undo that.
-bool has_failed(const fs::path& folder, const Generator& generator) {
+bool has_failed(const Folder& folder, const Generator& generator) {
   const json record = stored_verdict(folder, generator);
   return !record.is_null() && record.at("verdict") == name(Verdict::kFail);
 }
 
-std::string earlier_failure_text(const fs::path& folder) {
+std::string earlier_failure_text(const Folder& folder) {
   return fmt::format(
       "an earlier audit of these weights has failed, and that verdict stands; if it was given the wrong data, remove "
       "{} from the run's folder{}",
-      kVerdictFile, fs::exists(folder / kVerdictFile) ? "" : ", and export the model again");
+      kVerdictFile, folder.has(kVerdictFile) ? "" : ", and export the model again");
 }
 
 /// Returns text from a generator's file as Markdown that shows just that text.
@@ -214,7 +215,7 @@ On the command line, `agon sample` takes this folder in place of a run.
   draft.write("config.json", json_text(with_format(FileKind::kModelConfig, config), 2) + "\n");
   draft.write("README.md", card);
   draft.commit();
-  if (std::error_code ignored; !generator.teacher()) fs::remove(fs::path(folder) / kTeacherFile, ignored);
+  if (!generator.teacher()) Folder(folder).remove(kTeacherFile);
 }
 
 /// Returns the input of `sha256sum --check` for all files in `folder`.
@@ -332,14 +333,13 @@ json model_config(const SamplingSpec& spec) {
 
 void record_verdict(const std::string& source, const Generator& generator, const Audit& audit,
                     const Frontend& frontend) try {
-  const fs::path folder = folder_holding(source);
-  if (!fs::exists(folder / "config.toml") && read_site_note(folder).empty()) return;
+  const Folder folder = folder_holding(source);
+  if (!folder.has("config.toml") && read_site_note(folder.path()).empty()) return;
   read_json_file(folder / kVerdictFile);  // Throws for a newer one, which must stay.
   if (audit.verdict != Verdict::kFail && has_failed(folder, generator))
     frontend.print("agon: warning: {}\n", earlier_failure_text(folder));
   else
-    write_atomically(folder / kVerdictFile,
-                     json_text(with_format(FileKind::kVerdict, verdict_record(generator, audit))) + "\n");
+    folder.write(kVerdictFile, json_text(with_format(FileKind::kVerdict, verdict_record(generator, audit))) + "\n");
 } catch (const Error& error) {
   frontend.print("agon: warning: a model card will not have this verdict: {}\n", error.what());
 }
@@ -348,23 +348,21 @@ void save_model(const std::string& source, const std::string& folder, const Mode
                 const Frontend& frontend) {
   check_writable(folder + "/");
   if (!frontend.force) check_formats(folder);
-  const fs::path card = fs::path(folder) / "README.md";
+  const fs::path card = Folder(folder) / "README.md";
   for (const char* file : {"config.toml", "generator.safetensors", "SHA256SUMS"})
-    if (fs::exists(fs::path(folder) / file))
+    if (Folder(folder).has(file))
       fail(ErrorCode::kUsage, "{} holds a run or a release; choose another folder for the model", folder);
   for (const char* file : {"README.md", "config.json", "model.safetensors", kTeacherFile})
-    if (!frontend.force && fs::exists(fs::path(folder) / file) &&
-        !(fs::exists(card) && read_text(card).starts_with(kCardStart)))
+    if (!frontend.force && Folder(folder).has(file) && !(fs::exists(card) && read_text(card).starts_with(kCardStart)))
       fail(ErrorCode::kUsage, "{} has a {} that agon did not write; choose another folder, or pass --force", folder,
            file);
   Generator generator = open_generator(open_device("cpu"), source, frontend);
   withhold_federated_teacher(generator, options.with_teacher, frontend);
   show_model_text(generator.spec(), frontend);
-  const fs::path origin = folder_holding(source);
+  const Folder origin = folder_holding(source);
   const json verdict = stored_verdict(origin, generator);
-  const json earlier = fs::exists(origin / "model.safetensors")
-                           ? stored_object(origin / "config.json").value("description", json())
-                           : json();
+  const json earlier =
+      origin.has("model.safetensors") ? stored_object(origin / "config.json").value("description", json()) : json();
   write_model(generator, folder,
               options.description.empty() && earlier.is_string() ? earlier.get<std::string>() : options.description,
               verdict, !run_failure(source).is_null(), "", frontend);
@@ -377,7 +375,7 @@ void save_model(const std::string& source, const std::string& folder, const Mode
 ReleaseResult release(AuditArguments arguments, const std::string& folder, const ModelFolderOptions& options,
                       const AuditPageWriter& write_page, const Frontend& frontend) {
   check_writable(folder + "/");
-  const fs::path target = (fs::absolute(folder) / "").lexically_normal().parent_path();
+  const fs::path target = (fs::weakly_canonical(fs::absolute(folder)) / "").parent_path();
   if (fs::exists(target) && !(fs::is_directory(target) && fs::is_empty(target)))
     fail(ErrorCode::kUsage, "{} exists already; a release needs a new or empty folder", folder);
   generator_file(arguments.source);  // Throws if there is none.
@@ -391,7 +389,7 @@ ReleaseResult release(AuditArguments arguments, const std::string& folder, const
          "the samples of {} contain real masks or channels as their conditions, and cannot be released; agon export "
          "writes the model alone",
          arguments.source);
-  if (const fs::path origin = folder_holding(arguments.source); has_failed(origin, generator))
+  if (const Folder origin = folder_holding(arguments.source); has_failed(origin, generator))
     fail(ErrorCode::kVerdict, "nothing was released, because {}", earlier_failure_text(origin));
   if (const json failure = run_failure(arguments.source); failure.is_string() && !frontend.force)
     fail(ErrorCode::kVerdict, "nothing was released, because {}. If its samples will do, pass --force",

@@ -13,6 +13,7 @@
 #include "datasets/image/image.h"
 #include "datasets/standard/file_tree.h"
 #include "engine/io/files.h"
+#include "engine/io/folder.h"
 #include "engine/io/safetensors.h"
 #include "engine/text.h"
 #include "kernels/runtime/log.h"
@@ -122,7 +123,7 @@ void note_unread_samples(const std::string& path, const RawSource& raw, std::vec
 
 /// Adds the soft labels in the dataset.json of `folder`. Layouts keep the order of the samples within a class.
 Dataset with_listed_soft_labels(const Dataset& samples, const std::string& folder, std::vector<std::string>& doubts) {
-  const std::string file = folder + "/dataset.json";
+  const std::string file = Folder(folder) / "dataset.json";
   const nlohmann::json table =
       std::filesystem::is_regular_file(file) ? try_parse_json(read_text(file)) : nlohmann::json();
   if (!table.contains("soft_labels")) return samples;
@@ -153,8 +154,8 @@ bool has_other_tensors(const std::string& path) {
 
 bool holds_generator(const std::string& source) {
   const std::filesystem::path path(source);
-  if (is_directory(path))
-    return exists(path / "config.toml") || exists(path / "generator.safetensors") || exists(path / "model.safetensors");
+  if (const Folder folder(source); is_directory(path))
+    return folder.has("config.toml") || folder.has("generator.safetensors") || folder.has("model.safetensors");
   if (path.extension() != ".safetensors") return false;
   const FileKind kind = SafetensorsFile::open(source).kind();
   return kind != FileKind::kForeign && kind != FileKind::kDataset;

@@ -17,6 +17,7 @@
 #include "engine/comm/rendezvous.h"
 #include "engine/config/toml.h"
 #include "engine/io/files.h"
+#include "engine/io/folder.h"
 #include "engine/nn/graph/model_hub.h"
 #include "engine/text.h"
 #include "kernels/available_cores.h"
@@ -104,7 +105,7 @@ void confirm_metadata(const DatasetMetadata& site, const JoinArguments& argument
 /// Returns the size of the audit log in a site's `folder`, in bytes.
 int64_t audit_log_bytes(const std::string& folder) {
   std::error_code missing;
-  const uintmax_t bytes = std::filesystem::file_size(folder + "/" + kAuditLogFile, missing);
+  const uintmax_t bytes = std::filesystem::file_size(Folder(folder) / kAuditLogFile, missing);
   return missing ? 0 : static_cast<int64_t>(bytes);
 }
 
@@ -112,14 +113,13 @@ int64_t audit_log_bytes(const std::string& folder) {
 struct GeneratorSaver final : Observer {
   explicit GeneratorSaver(std::string file) : path(std::move(file)) {}
   void on_train_end(const Summary& summary, const Generator& generator) override {
-    const std::filesystem::path outcome = std::filesystem::path(path).replace_filename("summary.json");
+    const std::filesystem::path outcome = Folder::holding(path) / "summary.json";
     if (summary.collapse.empty())
       std::filesystem::remove(outcome);
     else  // for agon release
       write_atomically(outcome, json_text(with_format(FileKind::kRunSummary, {{"collapse", summary.collapse}})) + "\n");
     if (generator.teacher())
-      generator.teacher()->save(std::filesystem::path(path).replace_filename(kTeacherFile),
-                                generator.spec().provenance);
+      generator.teacher()->save(Folder::holding(path) / kTeacherFile, generator.spec().provenance);
     generator.save(path);
   }
   const std::string path;
@@ -243,7 +243,7 @@ class SiteSession {
   }
 
   /// Returns the site's folder for a run.
-  std::string run_folder(const RunOffer& offer) const { return arguments_.out + "/" + offer.run_id; }
+  std::string run_folder(const RunOffer& offer) const { return Folder(arguments_.out) / offer.run_id; }
 
   /// Returns the setup of the run, once the site's policy has accepted it.
   RunSetup accept_run(const JoinResponse& response) {
@@ -287,7 +287,7 @@ class SiteSession {
     else if (run.resumes)
       trainer.resume();
     say("saving this site's checkpoints in {}; keep them until the run has finished", folder);
-    const auto saver = std::make_shared<GeneratorSaver>(folder + "/generator.safetensors");
+    const auto saver = std::make_shared<GeneratorSaver>(Folder(folder) / "generator.safetensors");
     trainer.add_observer(saver);
     trainer.add_observer(monitor_);
     trainer.set_progress_counter(monitor_->progress_counter());
@@ -349,7 +349,7 @@ auto with_session(JoinArguments arguments, const Frontend& frontend, bool only_c
   if (!arguments.quiet) frontend.print("agon: site {} with {}\n", own.metadata.site, describe_site(own.metadata));
   confirm_metadata(own.metadata, arguments, frontend);
   if (arguments.out.empty()) arguments.out = default_site_folder(own.metadata.site);
-  const AuditLog log(arguments.out + "/" + kAuditLogFile);
+  const AuditLog log(Folder(arguments.out) / kAuditLogFile);
   address.audit = log.callback();
   const std::shared_ptr<Device> device =
       open_device(arguments.device, arguments.limits.threads);  // loads its libraries

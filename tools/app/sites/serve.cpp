@@ -23,6 +23,7 @@
 #include "engine/comm/rendezvous.h"
 #include "engine/config/toml.h"
 #include "engine/io/files.h"
+#include "engine/io/folder.h"
 #include "engine/io/safetensors.h"
 #include "engine/nn/graph/model_hub.h"
 #include "engine/text.h"
@@ -239,13 +240,13 @@ class SiteRegistry {
   std::optional<RunManifest> manifest_;
 };
 
-constexpr const char* kOfferFile = "/.offer";
+constexpr const char* kOfferFile = ".offer";
 
 /// Returns the settings that the sites of the run in `folder` have agreed to, if they led to `resolved`, so that their
 /// hash survives a resume. Otherwise returns `resolved`.
 Settings first_offer(const std::string& folder, const Settings& resolved) {
-  if (!std::filesystem::exists(folder + kOfferFile)) return resolved;
-  const std::string text = read_text(folder + kOfferFile), hash = settings_hash(resolved);
+  if (!Folder(folder).has(kOfferFile)) return resolved;
+  const std::string text = Folder(folder).read(kOfferFile), hash = settings_hash(resolved);
   return text.starts_with(hash) ? RunOffer::from_json(text.substr(hash.size())).settings : resolved;
 }
 
@@ -278,7 +279,7 @@ struct AuditObserver final : Observer {
     save_offer(trainer.settings());
   }
   void save_offer(const Settings& resolved) const {
-    write_atomically(folder + kOfferFile, settings_hash(resolved) + offer.to_json());
+    Folder(folder).write(kOfferFile, settings_hash(resolved) + offer.to_json());
   }
   void on_event(const Event& event) override {
     json fields = to_json(std::vector{event}).front();
@@ -486,7 +487,7 @@ class Server {
   void open_audit_log(const PreparedRun& run) {
     audit_->folder = run.folder;
     audit_->offer = {run.record->run_id(), run.resumes ? first_offer(run.folder, run.settings) : run.settings};
-    audit_->log = AuditLog(run.folder + "/" + kAuditLogFile);
+    audit_->log = AuditLog(Folder(run.folder) / kAuditLogFile);
     address_.audit = audit_->log.callback();
     audit_->log.write("serve", {{"listen", arguments_.listen},
                                 {"run", audit_->offer.run_id},

@@ -13,6 +13,7 @@
 #include "algorithms/presets/resolve_settings.h"
 #include "engine/config/toml.h"
 #include "engine/io/files.h"
+#include "engine/io/folder.h"
 #include "engine/text.h"
 #include "tools/app/format.h"
 #include "tools/app/sites/shared_settings.h"
@@ -20,7 +21,7 @@
 namespace agon::app {
 namespace {
 
-constexpr const char* kOriginFile = "/origin.json";
+constexpr const char* kOriginFile = "origin.json";
 
 /// Describes each key whose values differ.
 std::vector<std::string> changed_keys(const Settings& agreed, const Settings& now) {
@@ -47,24 +48,24 @@ std::vector<std::string> changed_keys(const Settings& agreed, const Settings& no
 }  // namespace
 
 void Consent::save(const std::string& folder) const {
-  write_atomically(folder + kOriginFile, json_text({{"server", server_}}));
-  write_atomically(folder + "/config.toml", config_header() + resolved_.value().to_toml());
-  write_atomically(folder + "/consent", hash_ + " " + settings_hash(*resolved_));
+  Folder(folder).write(kOriginFile, json_text({{"server", server_}}));
+  Folder(folder).write("config.toml", config_header() + resolved_.value().to_toml());
+  Folder(folder).write("consent", hash_ + " " + settings_hash(*resolved_));
 }
 
 void Consent::load(const std::string& folder) {
   check_formats(folder);
-  if (const std::string file = folder + kOriginFile; std::filesystem::exists(file))
+  if (const std::string file = Folder(folder) / kOriginFile; std::filesystem::exists(file))
     if (const std::string first = UntrustedJson::parse(read_text(file), file).at("server").text(1000); first != server_)
       fail(
           ErrorCode::kUsage,
           "this site took part in that run at {}, and not at {}; only if you know that its server has moved, remove {} "
           "and join again",
           first, server_, file);
-  if (resolved_ || hash_.empty() || !std::filesystem::exists(folder + "/consent")) return;
-  const std::string config = folder + "/config.toml";
+  if (resolved_ || hash_.empty() || !Folder(folder).has("consent")) return;
+  const std::string config = Folder(folder) / "config.toml";
   const Settings saved = resolve_settings(read_text(config), config, {});
-  if (read_text(folder + "/consent") == hash_ + " " + settings_hash(saved)) resolved_ = saved;
+  if (Folder(folder).read("consent") == hash_ + " " + settings_hash(saved)) resolved_ = saved;
 }
 
 void Consent::accept_offer(const std::string& run_id, const Settings& offer) {

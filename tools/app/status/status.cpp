@@ -10,6 +10,7 @@
 
 #include "engine/config/toml.h"
 #include "engine/io/files.h"
+#include "engine/io/folder.h"
 #include "engine/text.h"
 #include "kernels/error.h"
 #include "tools/app/format.h"
@@ -67,17 +68,17 @@ RunStatus parse_status_file(const std::string& file) try {
 /// Returns the status of a folder whose process has kept none, such as a program of your own with a RunFolder.
 RunStatus status_without_file(const std::string& folder) {
   const std::filesystem::path path = std::filesystem::weakly_canonical(std::filesystem::absolute(folder));
-  if (std::filesystem::exists(path / "consent")) {  // a site's subfolder for one run
+  if (Folder(folder).has("consent")) {  // a site's subfolder for one run
     const RunStatus site = read_status(path.parent_path());
     if (site.run_folder == path.filename()) return site;
     fail(ErrorCode::kData, "{} holds an earlier run of a site, which keeps only its latest status; pass {}", folder,
          path.parent_path().string());
   }
-  if (!std::filesystem::exists(path / "config.toml"))
+  if (!Folder(folder).has("config.toml"))
     fail(ErrorCode::kData, "{} is not a run folder; expected the output folder (--out) of agon train, serve or join",
          folder);
   RunStatus status = checkpoint_status(folder);
-  if (is_locked(folder + "/.lock")) status.state = "training";
+  if (Folder(folder).is_locked()) status.state = "training";
   return status;
 }
 
@@ -145,13 +146,13 @@ json RunStatus::to_json() const {
 }
 
 RunStatus checkpoint_status(const std::string& folder) try {
-  const std::string config = folder + "/config.toml", file = folder + "/summary.json";
+  const std::string config = Folder(folder) / "config.toml", file = Folder(folder) / "summary.json";
   const json settings = parse_toml(read_text(config), config);
   const json summary = std::filesystem::exists(file) ? read_json_file(file) : json::object();
   if (!summary.is_object()) fail(ErrorCode::kData, "{} is damaged; restore it", file);
   RunStatus status;
   status.state = summary.value("interrupted", true) ? "interrupted" : "finished";
-  if (const std::string failure = folder + "/failure.txt"; std::filesystem::exists(failure)) {
+  if (const std::string failure = Folder(folder) / "failure.txt"; std::filesystem::exists(failure)) {
     status.state = "failed";
     status.error = read_text(failure);
   }
@@ -167,7 +168,7 @@ RunStatus checkpoint_status(const std::string& folder) try {
 }
 
 RunStatus read_status(const std::string& folder) try {
-  const std::string file = folder + "/" + kStatusFile, lock = folder + "/" + kStatusLockFile;
+  const std::string file = Folder(folder) / kStatusFile, lock = Folder(folder) / kStatusLockFile;
   if (!std::filesystem::exists(file)) return status_without_file(folder);
   const bool was_locked = is_locked(lock);  // The process may end, or another may start, while the file is read.
   RunStatus status = parse_status_file(file);

@@ -8,6 +8,7 @@
 
 #include "algorithms/core/context.h"
 #include "algorithms/core/options.h"
+#include "engine/io/folder.h"
 #include "engine/io/formats.h"
 #include "engine/text.h"
 #include "kernels/runtime/plugin.h"
@@ -73,7 +74,7 @@ void StatusMonitor::open(const std::string& folder) {
 
 std::string StatusMonitor::write() try {
   // Taking the lock fails for an instant while a reader tests it, and for as long as another site uses the folder.
-  const std::string lock = folder_ + "/" + kStatusLockFile;
+  const std::string lock = Folder(folder_) / kStatusLockFile;
   for (int attempt = 0; attempt < 3 && (!lock_ || lock_->error() != 0); ++attempt) {
     std::this_thread::sleep_for(std::chrono::milliseconds(10 * attempt));
     lock_.emplace(lock, FileLock::IfTaken::kFail);
@@ -81,7 +82,7 @@ std::string StatusMonitor::write() try {
   if (lock_->error() != 0 || !lock_->is_at(lock)) return "cannot lock " + lock;
   lock_->heartbeat();
   std::string text = json_text(with_format(FileKind::kStatus, status().to_json())) + "\n";
-  if (text != written_) write_atomically(folder_ + "/" + kStatusFile, text);
+  if (text != written_) Folder(folder_).write(kStatusFile, text);
   written_ = std::move(text);
   return "";
 } catch (const std::exception& error) {

@@ -22,6 +22,7 @@
 #include "engine/config/toml.h"
 #include "engine/diverged.h"
 #include "engine/io/files.h"
+#include "engine/io/folder.h"
 #include "engine/text.h"
 #include "kernels/error.h"
 #include "tools/app/sources.h"
@@ -90,7 +91,7 @@ bool keep_backbone_start(Settings& settings, const Settings& before) {
 
 /// Returns the upgraded config.toml of the run in `folder`. Collective, because other ranks may not see rank 0's files.
 std::string config_to_resume(const std::string& folder, Communicator& processes) {
-  const std::string config = folder + "/config.toml";
+  const std::string config = Folder(folder) / "config.toml";
   return upgrade_config(processes.broadcast(processes.rank() == 0 ? read_text(config) : ""), config,
                         ConfigUse::kResume);
 }
@@ -98,7 +99,8 @@ std::string config_to_resume(const std::string& folder, Communicator& processes)
 /// Converts the new budget of a resumed `run` to iterations, if keep_backbone_start() needs them. Collective.
 void convert_new_budget(PreparedRun& run, const DataSource& data, Communicator& processes) {
   if (!run.resumes || config_of(run.settings).run.iterations.word.empty()) return;
-  const Settings before = settings_of_config(config_to_resume(run.folder, processes), run.folder + "/config.toml", {});
+  const Settings before =
+      settings_of_config(config_to_resume(run.folder, processes), Folder(run.folder) / "config.toml", {});
   if (keep_backbone_start(run.settings, before)) return;
   run.settings = complete_settings(run.settings, shape_of(data), processes);
   keep_backbone_start(run.settings, before);
@@ -108,7 +110,7 @@ void convert_new_budget(PreparedRun& run, const DataSource& data, Communicator& 
 /// arguments is not applied, but must name the same algorithm and networks.
 Settings settings_to_resume(const TrainArguments& arguments, const std::string& folder, const std::string& text,
                             bool is_served, const Frontend& frontend) {
-  const std::string config = folder + "/config.toml";
+  const std::string config = Folder(folder) / "config.toml";
   Settings settings = settings_of_config(text, config, overrides_of(arguments));
   const Settings before = settings_of_config(text, config, {});
   const nlohmann::json algorithm = settings.raw("algorithm.name"),
@@ -346,7 +348,7 @@ bool register_monitored_fit(MonitoredFit fit) {
   return true;
 }
 
-std::string failure_file(const std::string& folder) { return folder + "/failure.txt"; }
+std::string failure_file(const std::string& folder) { return Folder(folder) / "failure.txt"; }
 
 void record_failure(const std::string& folder, const std::string& reason) try {
   if (folder_state(folder) == FolderState::kUnfinished) write_atomically(failure_file(folder), reason);
@@ -389,7 +391,7 @@ Summary train_into(const PreparedRun& run, const DataSource& data, Frontend& fro
     if (is_root && monitored_fit && !run.is_monitored) return monitored_fit(trainer, run.folder, frontend);
     return trainer.fit(frontend.stop);
   } catch (const Diverged&) {
-    if (is_root) write_atomically(run.folder + "/" + kDivergedFile, "");
+    if (is_root) Folder(run.folder).write(kDivergedFile, "");
     throw;
   }
 }
