@@ -128,17 +128,6 @@ StateDict read_replica(const SafetensorsFile& checkpoint, const Network& network
        checkpoint.path(), name);
 }
 
-/// Finds a model that an earlier run names, because the layout of its checkpoint depends on it. That run may come from
-/// anyone, so it cannot start the download of a model that is not pinned.
-ModelFiles find_earlier_model(const std::string& name) {
-  if (needs_unpinned_download(name))
-    fail(ErrorCode::kData,
-         "the run in discriminator.init_from names the model {0}, which is not on this machine; if you trust it, "
-         "download it, such as by training with discriminator.backbone={0}",
-         name);
-  return find_model(name);
-}
-
 /// Reads a network from a checkpoint. The run folder around it describes its layers and classes; outside a run folder,
 /// it must have the layers of `own`.
 StateDict read_checkpoint_weights(const SafetensorsFile& checkpoint, const Network& own) try {
@@ -156,7 +145,7 @@ StateDict read_checkpoint_weights(const SafetensorsFile& checkpoint, const Netwo
       std::vector<Network::Input> inputs{{"input", spec.network->output()}};
       if (spec.condition()) inputs.push_back({"condition", *spec.condition()});
       saved = std::make_shared<Network>(own.name(), inputs, parse_layers(layers, own.name(), 1 + spec.classes),
-                                        NetworkOptions{.find_model = find_earlier_model});
+                                        NetworkOptions{.find_model = find_model});
     }
   }
   const Network& network = saved ? *saved : own;

@@ -5,6 +5,7 @@
 #include "algorithms/core/algorithm.h"
 #include "algorithms/core/options.h"
 #include "algorithms/core/plugins.h"
+#include "algorithms/core/rights.h"
 #include "algorithms/metrics/evaluation.h"
 #include "algorithms/presets/presets.h"
 #include "algorithms/presets/upgrade_config.h"
@@ -13,16 +14,6 @@
 
 namespace agon {
 namespace {
-
-/// Throws if the settings need a plugin and none is loaded. Plugins run native code and a settings file may be
-/// untrusted, so only --plugin loads them.
-void check_plugins(const nlohmann::json& named, const std::string& origin) {
-  if (named.empty() || !loaded_plugins().empty()) return;
-  std::string flags;
-  for (const nlohmann::json& file : named)
-    flags += " --plugin " + (file.is_string() ? file.get<std::string>() : json_text(file));
-  fail(ErrorCode::kUsage, "{} uses a plugin, which is loaded only on request; if you trust it, add{}", origin, flags);
-}
 
 /// Returns the defaults of the keys that all algorithms have.
 Settings common_settings() {
@@ -49,6 +40,7 @@ Settings with_algorithm(const Settings& settings, const std::string& name) {
     if (settings.is_set(option.key))
       result.set(option.key + "=" + to_toml(settings.raw(option.key)), "the run's settings");
   result.set_text("algorithm.name", name);
+  result.set_missing_right(settings.missing_right());
   return result;
 }
 
@@ -66,7 +58,7 @@ Settings resolve_settings(const std::string& toml, const std::string& origin, co
   for (const std::string& assignment : overrides)
     if (assignment.starts_with("algorithm.name") || assignment.starts_with("run.plugins"))
       naming.set(assignment, origin_of_overrides);
-  check_plugins(config_of(naming).run.plugins, origin);
+  check_plugins(naming, origin);
   Settings settings = default_settings(algorithm_of(naming));
   for (const TomlText& text : texts) settings.read_toml(text.text, text.origin, /*quiet=*/&text != &texts.back());
   // A file that gives a budget and no iterations spends the budget, whatever the preset that it extends says.
@@ -93,6 +85,7 @@ Settings resolve_settings(const std::string& toml, const std::string& origin, co
       settings.set("run.rescheduled=\"\"");
   }
   if (!loaded_plugins().empty()) settings.set("run.plugins=" + to_toml(loaded_plugins()));
+  settings.set_missing_right(rights_error(ungranted_rights(settings, overrides), origin));
   return settings;
 }
 

@@ -80,6 +80,7 @@ struct Settings::Impl {
   std::map<std::string, Value> values;
   std::set<std::string> ignored;  ///< Keys that are accepted but have no effect.
   ParsedStructs structs;
+  std::string missing_right;
 
   const Option& option(const std::string& key) const {
     return *std::find_if(options.begin(), options.end(), [&](const Option& option) { return option.key == key; });
@@ -252,6 +253,9 @@ void Settings::read_toml(std::string_view text, const std::string& origin, bool 
 }
 
 const std::vector<std::string>& Settings::places(const std::string& key) const { return impl_->find(key).places; }
+
+void Settings::set_missing_right(std::string error) { impl_->missing_right = std::move(error); }
+const std::string& Settings::missing_right() const { return impl_->missing_right; }
 
 void Settings::set(std::string_view assignment, const std::string& origin) {
   const auto equals = assignment.find('=');

@@ -99,6 +99,10 @@ class Settings {
   const nlohmann::json& raw(const std::string& key) const;
   /// Returns the place of each entry of a list, such as "my.toml line 12", or nothing unless it was read from TOML.
   const std::vector<std::string>& places(const std::string& key) const;
+  /// Records that a file has asked for a right which the caller has not granted; `error` says how to grant it.
+  void set_missing_right(std::string error);
+  /// Returns the argument of set_missing_right(), or "". No data may be read by these settings unless it is empty.
+  const std::string& missing_right() const;
   /// Returns true if the key is declared.
   bool has(const std::string& key) const;
   /// Returns true if a file, the command line or the program has set the key, even to its default.

@@ -237,7 +237,7 @@ class CachedModel {
   bool is_local_;
 };
 
-ModelFiles find_in_hub(const std::string& name) {
+ModelFiles find_in_hub(const std::string& name, bool downloads_unpinned) {
   if (model_pins().contains(name)) return CachedModel(name).files();
   if (model_source())
     fail(ErrorCode::kUsage, "expected one of the pinned models {}, got \"{}\"; a site loads no other",
@@ -249,11 +249,13 @@ ModelFiles find_in_hub(const std::string& name) {
          "expected a model's name, such as facebook/dinov2-small, or a folder with its config.json and "
          "model.safetensors, got \"{}\"",
          name);
-  return CachedModel(name).files();
-}
-
-bool is_unpinned_and_absent(const std::string& name) {
-  return is_hub_name(name) && !model_pins().contains(name) && CachedModel(name).needs_download();
+  CachedModel model(name);
+  if (model.needs_download() && !downloads_unpinned)
+    fail(ErrorCode::kUsage,
+         "a file names the model {0}, which is not on this machine and is downloaded only on request; if you trust it, "
+         "add --download {0}",
+         name);
+  return model.files();
 }
 
 std::vector<std::string> pinned_names() {
@@ -278,7 +280,6 @@ std::string read_pinned_part(const std::string& hash, int64_t part) {
 
 const ModelHubRegistration hub_registration{
     {.find_model = find_in_hub,
-     .needs_unpinned_download = is_unpinned_and_absent,
      .pinned_models = pinned_names,
      .read_model_part = read_pinned_part,
      .set_model_source = [](ModelSource source) { model_source() = std::move(source); }}};

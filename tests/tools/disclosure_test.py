@@ -301,7 +301,8 @@ class Access(Case):
             self.agon(f"data info {table('download/t.csv', file_name=range(3), root=[root] * 3)}", 3, "pass --root")
         self.agon(f"train --data download/t.csv --root private --workers 1 --out run {FAST}")
         os.chdir("download")
-        self.agon(f"audit ../run {AUDIT}")
+        self.agon(f"audit ../run {AUDIT}", 2, "add --root")
+        self.agon(f"audit ../run --root ../private {AUDIT}")
 
     def test_only_a_flag_follows_a_link_outside(self):
         os.mkdir("download/.hidden"), os.symlink("../../private/0.png", "download/.hidden/0.png")

@@ -267,7 +267,7 @@ class Audits(Case):
 class Training(Case):
     def test_heads_on_frozen_features(self):
         Path("heads.toml").write_text(HEADS)
-        run = "train heads.toml --data real.npz --quiet --json --iterations"
+        run = "train heads.toml --download lab/tiny --data real.npz --quiet --json --iterations"
         expected = self.agon(f"launch --ranks 3 --over grpc -- {run} 6 --out ranks")["weights_hash"]
         self.assertEqual(len(self.hub.requests), 3, "expected one download for all ranks")
         self.assertEqual(self.agon(f"{run} 6 --out one")["weights_hash"], expected)
@@ -318,8 +318,8 @@ class Automatic(Case):
         log = self.agon(f"{train} discriminator.backbone=none discriminator.init_from=heads --out plain")
         self.assertRegex(log, r"loaded (\d+) of \1 parameters")
         self.hub.requests.clear()
-        log = self.agon(f"{train} discriminator.backbone=none discriminator.init_from=heads --out elsewhere", 3, HF_HUB_CACHE="empty")
-        self.assertIn("names the model lab/tiny", log)
+        log = self.agon(f"{train} discriminator.backbone=none discriminator.init_from=heads --out elsewhere", 2, HF_HUB_CACHE="empty")
+        self.assertIn("add --download lab/tiny", log)
         self.assertEqual(self.hub.requests, [])
 
     def test_never_ignores_the_backbone(self):

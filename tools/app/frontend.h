@@ -51,7 +51,8 @@ struct Frontend {
   std::function<DataSource(const ReadOptions&)> load_data;          ///< Opens data.path = kInMemory; may be empty.
   std::function<std::vector<Site>(const ReadOptions&)> load_sites;  ///< Opens data.sites = kInMemory; may be empty.
 
-  bool force = false;  ///< Lets outputs replace any file; see check_may_replace().
+  bool force = false;               ///< Lets outputs replace any file; see check_may_replace().
+  std::vector<std::string> rights;  ///< The assignments of --follow-links and --root, for the data that a run names.
 
   std::set<std::string> warned;  ///< The budget's warnings so far, which the runs of a sweep do not repeat.
 

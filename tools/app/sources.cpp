@@ -8,6 +8,7 @@
 
 #include "algorithms/checkpoint/run_files.h"
 #include "algorithms/core/options.h"
+#include "algorithms/core/rights.h"
 #include "algorithms/presets/presets.h"
 #include "algorithms/presets/upgrade_config.h"
 #include "algorithms/train/run_folder.h"
@@ -132,6 +133,14 @@ void locate_models(json& layers) {
   for (json& nested : layers) locate_models(nested);
 }
 
+/// Returns the read_keys() with the values of `assignments`.
+Settings read_settings(const std::vector<std::string>& assignments) {
+  Settings settings;
+  settings.declare(read_keys());
+  for (const std::string& assignment : assignments) settings.set(assignment, "command line");
+  return settings;
+}
+
 }  // namespace
 
 SettingsSource settings_source(const std::string& name) {
@@ -152,9 +161,22 @@ SettingsSource settings_source(const std::string& name) {
   return {};
 }
 
+Settings settings_of_source(const SettingsSource& source, const std::vector<std::string>& overrides) {
+  Settings settings = resolve_settings(source.text, source.origin, overrides);
+  download_assigned_models(settings, overrides);
+  return settings;
+}
+
 Settings settings_of_run(const std::string& folder, const std::vector<std::string>& overrides) {
   const std::string config = Folder(folder) / "config.toml";
   return settings_of_config(upgrade_config(read_text(config), config, ConfigUse::kInspect), config, overrides);
+}
+
+Settings settings_of_run(const std::string& folder, std::vector<std::string> overrides, const Frontend& frontend) {
+  Settings settings = settings_of_run(folder, overrides);
+  if (settings.missing_right().empty()) return settings;
+  overrides.insert(overrides.end(), frontend.rights.begin(), frontend.rights.end());
+  return settings_of_run(folder, overrides);
 }
 
 Settings settings_of_config(const std::string& text, const std::string& config,
@@ -162,7 +184,7 @@ Settings settings_of_config(const std::string& text, const std::string& config,
   std::vector<std::string> all = overrides;
   const fs::path data = config_of(resolve_settings(text, config, overrides)).data.path;
   if (data.is_absolute() && !path_exists(data)) all.insert(all.begin(), "data.path=" + data.filename().string());
-  Settings settings = resolve_settings(text, config, all);
+  Settings settings = settings_of_source({text, config}, all);
   locate_data(settings);
   return settings;
 }
@@ -183,6 +205,7 @@ json recorded_settings(const std::string& folder) {
 }
 
 ReadOptions data_options(const Settings& settings) {
+  if (!settings.missing_right().empty()) fail(ErrorCode::kUsage, "{}", settings.missing_right());
   ReadOptions options = read_options(settings);
   const bool has_sites = !(config_of(settings).data.sites + options.site_column).empty();
   options.data_dependent = !has_sites;
@@ -190,10 +213,7 @@ ReadOptions data_options(const Settings& settings) {
 }
 
 ReadOptions data_options(const std::vector<std::string>& assignments) {
-  Settings settings;
-  settings.declare(read_keys());
-  for (const std::string& assignment : assignments) settings.set(assignment, "command line");
-  return read_options(settings);
+  return read_options(read_settings(assignments));
 }
 
 std::vector<std::string> read_like_run(const std::string& source, const std::string& data,
@@ -223,6 +243,8 @@ std::vector<std::string> read_like_run(const std::string& source, const std::str
         run.contains(name) && (is_own || for_any_data.contains(name)))
       all.push_back(option.key + "=" + to_toml(run[name]));
   all.insert(all.end(), assignments.begin(), assignments.end());
+  if (const std::vector<DataRight> rights = ungranted_rights(read_settings(all), assignments); !rights.empty())
+    fail(ErrorCode::kUsage, "{}", rights_error(rights, config));
   return all;
 }
 
@@ -454,7 +476,7 @@ Generator open_generator(std::shared_ptr<Device> device, const std::string& path
   const fs::path run = checkpoint.parent_path().parent_path();
   if (!Folder(run).has("config.toml"))
     fail(ErrorCode::kData, "{} is a checkpoint outside a run folder; expected config.toml in {}", path, run.string());
-  Settings settings = settings_of_run(run.string(), {"run.device=" + device->name()});
+  Settings settings = settings_of_run(run.string(), {"run.device=" + device->name()}, frontend);
   try {
     const DataSource data = open_data(settings, frontend);
     Trainer trainer(settings, data);
@@ -462,7 +484,8 @@ Generator open_generator(std::shared_ptr<Device> device, const std::string& path
     return for_sampling(mean ? mean_generator(trainer) : trainer.generator());
   } catch (const Error& error) {
     const std::string latest = Folder(run) / "generator.safetensors";
-    if (mean || error.code() != ErrorCode::kData || !fs::exists(latest)) throw;
+    const bool lacks_data = error.code() == ErrorCode::kData || !settings.missing_right().empty();
+    if (mean || !lacks_data || !fs::exists(latest)) throw;
     fail(ErrorCode::kData, "{}; use the run's latest generator {} instead, which needs neither data nor sites",
          error.what(), latest);
   }

@@ -27,8 +27,14 @@ struct SettingsSource {
 /// Throws Error(kUsage) if there is none.
 SettingsSource settings_source(const std::string& preset_or_file);
 
+/// Works like resolve_settings(), and downloads the unpinned models that the caller's `overrides` name.
+Settings settings_of_source(const SettingsSource& source, const std::vector<std::string>& overrides);
+
 /// Returns the settings of the run in `folder`, with key=value `overrides`. Looks up a dataset that has moved by name.
 Settings settings_of_run(const std::string& folder, const std::vector<std::string>& overrides = {});
+
+/// Works like the above, and adds Frontend::rights if the run needs a right to read its data.
+Settings settings_of_run(const std::string& folder, std::vector<std::string> overrides, const Frontend& frontend);
 
 /// Works like settings_of_run(), given the `text` of the file `config`.
 Settings settings_of_config(const std::string& text, const std::string& config,
@@ -38,7 +44,8 @@ Settings settings_of_config(const std::string& text, const std::string& config,
 /// the settings cannot be resolved, for example without the run's plugin, returns config.toml as written.
 nlohmann::json recorded_settings(const std::string& folder);
 
-/// Returns the options with which a run reads its data. With sites, they must not depend on the data.
+/// Returns the options with which a run reads its data. With sites, they must not depend on the data. Throws
+/// Error(kUsage) if the settings have a missing_right().
 ReadOptions data_options(const Settings& settings);
 
 /// Returns the options that `assignments` select, each key=value for one of read_keys().
@@ -50,7 +57,8 @@ void write_site_reading(const std::string& folder, const std::string& data,
 
 /// Returns the assignments that read `data` like the run or site that `source` belongs to, if any, followed by
 /// `assignments`. Those about single files and labels are included only for the run's own data, which an empty `data`
-/// stands for, and for a copy of them. Throws Error(kUsage) if `assignments` have an is_layout_key().
+/// stands for, and for a copy of them. Throws Error(kUsage) if `assignments` have an is_layout_key(), or lack a right
+/// that the run has used.
 std::vector<std::string> read_like_run(const std::string& source, const std::string& data,
                                        const std::vector<std::string>& assignments);
 

@@ -189,7 +189,7 @@ void run_iterations(const IterationOptions& run, RowOptions options) {
   std::vector<std::string> overrides = run.assignments;
   overrides.push_back("run.device=" + run.device);
   overrides.push_back("run.threads=" + std::to_string(run.threads));
-  Settings settings = resolve_settings(source.text, source.origin, overrides);
+  Settings settings = app::settings_of_source(source, overrides);
   if (needs_auto_config(settings)) settings = auto_config(settings, app::data_shape(settings));
   const IterationTiming measured = iterate(settings, run.iterations);
   // Measure the roofline afterward on a new device, so that its buffers do not count toward the run's memory.

@@ -350,7 +350,7 @@ void bind_commands(nb::module_& module) {
     released(&frontend, [&] { save_model(source, folder, {description, with_teacher}, frontend); });
   });
   module.def("download_model", [](const Frontend& frontend, const std::string& name) {
-    const std::string file = released(&frontend, [&] { return find_model(name).weights; });
+    const std::string file = released(&frontend, [&] { return download_model(name).weights; });
     return nb::bytes(file.data(), file.size());
   });
   module.def("model_config", [](const Frontend& frontend, const std::string& source) {

@@ -354,6 +354,7 @@ DataShape training_shape(const std::string& path, const Settings& settings, Shap
                          const app::Frontend& frontend) {
   if (const std::vector<Site> sites = app::remote_sites(app::served_sites(path)); !sites.empty())
     return shape_of(sites_data_source(sites, nullptr));
+  if (!settings.missing_right().empty()) fail(ErrorCode::kUsage, "{}", settings.missing_right());
   const std::string data = app::data_cache_key(settings);
   try {
     if (!shapes.contains(data)) shapes[data] = app::data_shape(settings, frontend);
@@ -394,7 +395,8 @@ ReportedRun load_reported_run(const std::string& path, ShapeCache& shapes, const
   try {
     // world.crash_every = "auto" depends on run.iterations, so override that key only for an interrupted run.
     const bool whole = !run.record.summary || !run.record.summary->value("interrupted", false);
-    const Settings settings = app::settings_of_run(path, whole ? std::vector<std::string>{} : completed_iterations);
+    const Settings settings =
+        app::settings_of_run(path, whole ? std::vector<std::string>{} : completed_iterations, frontend);
     run.plan = plan(settings, training_shape(path, settings, shapes, frontend));
   } catch (const Error& error) {
     run.plan_note = error.what();

@@ -34,9 +34,9 @@ bool is_model_name(const std::string& name) {
          (is_hub_name(name) && !name.ends_with(".safetensors") && !std::filesystem::exists(name, ignored));
 }
 
-ModelFiles find_model(const std::string& name) { return model_hub().find_model(name); }
+ModelFiles find_model(const std::string& name) { return model_hub().find_model(name, /*downloads_unpinned=*/false); }
 
-bool needs_unpinned_download(const std::string& name) { return model_hub().needs_unpinned_download(name); }
+ModelFiles download_model(const std::string& name) { return model_hub().find_model(name, /*downloads_unpinned=*/true); }
 
 std::string model_problem(const std::string& name) try {
   find_model(name);

@@ -18,14 +18,15 @@ bool is_hub_name(const std::string& name);
 bool is_model_name(const std::string& name);
 
 /// Returns the files of the model in the folder `name`, or else of the Hub's model `name`, such as
-/// "facebook/dinov2-small". Downloads it with curl unless it is in the cache, which is shared with huggingface_hub.
-/// Models that agon is tested with are pinned to a revision and checked against SHA-256 hashes. Reads HF_HOME,
-/// HF_HUB_CACHE, HF_ENDPOINT, HF_HUB_OFFLINE, HF_TOKEN, HF_HUB_DOWNLOAD_TIMEOUT and HF_HUB_DISABLE_PROGRESS_BARS.
-/// Throws Error(kData) if the model cannot be had, or has the wrong hash, and Error(kUsage) in a build without a hub.
+/// "facebook/dinov2-small", from the cache that is shared with huggingface_hub. Models that agon is tested with are
+/// pinned to a revision and to SHA-256 hashes. Only those are downloaded, with curl, because `name` may come from
+/// anybody's file. Reads HF_HOME, HF_HUB_CACHE, HF_ENDPOINT, HF_HUB_OFFLINE, HF_TOKEN, HF_HUB_DOWNLOAD_TIMEOUT and
+/// HF_HUB_DISABLE_PROGRESS_BARS. Throws Error(kData) if the model cannot be had, or has the wrong hash, and
+/// Error(kUsage) if it needs download_model(), or in a build without a hub.
 ModelFiles find_model(const std::string& name);
 
-/// Returns true if find_model() would download `name` without a pinned hash to check it against.
-bool needs_unpinned_download(const std::string& name);
+/// Works like find_model(), but downloads any model. Use it for a `name` that the user has given.
+ModelFiles download_model(const std::string& name);
 
 /// Returns why find_model() fails for `name`, or "" if it succeeds.
 std::string model_problem(const std::string& name);
@@ -49,8 +50,7 @@ void set_model_source(ModelSource source);
 
 /// Holds the implementations of the functions above.
 struct ModelHub {
-  ModelFiles (*find_model)(const std::string& name);
-  bool (*needs_unpinned_download)(const std::string& name);
+  ModelFiles (*find_model)(const std::string& name, bool downloads_unpinned);
   std::vector<std::string> (*pinned_models)();
   std::string (*read_model_part)(const std::string& hash, int64_t part);
   void (*set_model_source)(ModelSource source);

@@ -441,7 +441,7 @@ std::shared_ptr<const Network> make_network(const std::string& name, const std::
         list.push_back(layer.starts_with('{') ? parse_toml("layer = " + layer, where()).at("layer")
                                               : entry_of(layer, where()));
   options.differentiates_all_inputs = true;
-  if (!options.find_model) options.find_model = find_model;
+  if (!options.find_model) options.find_model = download_model;  // The program has named it.
   return std::make_shared<Network>(name, inputs, parse_layers(list, name, /*heads=*/1), std::move(options));
 }
 

@@ -56,7 +56,7 @@ void add_check(CLI::App& program) {
   command->add_option("--set", arguments->assignments, "Override a key in all tests (repeatable)")
       ->allow_extra_args(false)
       ->type_name("KEY=VALUE");
-  add_plugin_option(*command);
+  add_trust_options(*command);
   command->footer(
       "Trains small networks for a few seconds, and prints ok or FAILED for each test.\n"
       "Examples:\n"

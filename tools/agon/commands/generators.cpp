@@ -103,7 +103,8 @@ void add_sample(CLI::App& program) {
                     "Do without the run's teacher: samples keep the class that is asked for, and get neither masks nor "
                     "soft labels");
   add_seed_option(*command, arguments->seed, "Seed of the latent vectors (default: 1)");
-  add_plugin_option(*command);
+  add_trust_options(*command);
+  add_rights_options(*command);
   add_device_option(*command, arguments->device);
   add_force_flag(*command);
   command->footer(
@@ -159,7 +160,8 @@ void add_project(CLI::App& program) {
   add_integer_option(*command, "--steps", arguments->steps, "Steps of gradient descent for each image (default: 300)")
       ->type_name("N");
   add_seed_option(*command, arguments->seed, "Seed of the random samples from which the search starts (default: 1)");
-  add_plugin_option(*command);
+  add_trust_options(*command);
+  add_rights_options(*command);
   add_device_option(*command, arguments->device);
   const auto as_json = add_json_flag(*command, "Print the PSNR and the class of each image as JSON on one line");
   add_force_flag(*command);
@@ -207,7 +209,7 @@ void add_eval(CLI::App& program) {
   command->add_flag("--mean", arguments->mean,
                     "Evaluate the average of all workers' generator weights (FedAvg); needs a checkpoint");
   add_seed_option(*command, arguments->seed, "Seed of the latent vectors (default: 1)");
-  add_plugin_option(*command);
+  add_trust_options(*command);
   add_device_option(*command, arguments->device);
   const auto as_json = add_json_flag(*command, "Print the scores as JSON on one line");
   add_read_options(*command, arguments->reading, ReadFlags::kWithoutLayout);

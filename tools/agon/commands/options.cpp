@@ -4,6 +4,7 @@
 
 #include "algorithms/core/plugins.h"
 #include "datasets/read_options.h"
+#include "engine/nn/graph/model_hub.h"
 
 namespace agon::cli {
 namespace {
@@ -26,7 +27,7 @@ CLI::Option* add_key_option(CLI::App& command, const std::string& key, std::opti
 
 }  // namespace
 
-void add_plugin_option(CLI::App& command) {
+void add_trust_options(CLI::App& command) {
   const auto open = [](const std::vector<std::string>& files) {
     for (const std::string& file : files) load_plugin(file);
   };
@@ -35,6 +36,15 @@ void add_plugin_option(CLI::App& command) {
           "--plugin", open, "Load custom algorithms, layers or terms from a shared library (repeatable)")
       ->allow_extra_args(false)
       ->type_name("FILE.so");
+  const auto download = [](const std::vector<std::string>& names) {
+    for (const std::string& name : names) download_model(name);
+  };
+  command
+      .add_option_function<std::vector<std::string>>(
+          "--download", download,
+          "Download a pretrained model that a file names, and that agon has not pinned (repeatable)")
+      ->allow_extra_args(false)
+      ->type_name("OWNER/MODEL");
 }
 
 void add_read_options(CLI::App& command, std::vector<std::string>& assignments, ReadFlags which) {
@@ -59,13 +69,16 @@ void add_read_options(CLI::App& command, std::vector<std::string>& assignments, 
   for (const Settings::Option& option : read_keys()) {
     const bool finds_rows = (is_layout_key(option.key) && option.key != "data.paired") ||
                             option.key == "data.skip_bad" || option.key == "data.follow_links";
+    const bool is_right = option.key == "data.follow_links" || option.key == "data.root";
+    if (which == ReadFlags::kRights && !is_right) continue;
     if (which == ReadFlags::kLayout ? !finds_rows : which == ReadFlags::kWithoutLayout && is_layout_key(option.key))
       continue;
     std::string flag = "--" + option.key.substr(option.key.find('.') + 1);
     std::ranges::replace(flag, '_', '-');
     const std::string help = option.description.substr(0, option.description.size() - 1);  // Without the period.
-    const auto assign = [&assignments, key = option.key](const std::string& value) {
+    const auto assign = [&assignments, is_right, key = option.key](const std::string& value) {
       assignments.push_back(key + "=" + value);
+      if (is_right) terminal().rights.push_back(assignments.back());
     };
     CLI::Option* added = option.value == "false"
                              ? command.add_flag_callback(
@@ -76,13 +89,18 @@ void add_read_options(CLI::App& command, std::vector<std::string>& assignments, 
   }
 }
 
+void add_rights_options(CLI::App& command) {
+  static std::vector<std::string> unused;
+  add_read_options(command, unused, ReadFlags::kRights);
+}
+
 void add_settings_options(CLI::App& command, SettingsArguments& arguments) {
   command.add_option("PRESET|FILE.toml", arguments.source,
                      "Preset (see `agon presets`), settings file or run folder (default: auto)");
   command.add_option("--set", arguments.assignments, "Override a key, e.g. --set algorithm.kappa=log (repeatable)")
       ->allow_extra_args(false)
       ->type_name("KEY=VALUE");
-  add_plugin_option(command);
+  add_trust_options(command);
   command
       .add_option("--data", arguments.data, "Dataset file, folder or table, or a built-in dataset: strokes, ring, grid")
       ->type_name("PATH|NAME");

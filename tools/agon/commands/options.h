@@ -65,17 +65,20 @@ inline void add_device_option(CLI::App& command, std::string& device) {
   command.add_option("--device", device, "Device: auto (default), cpu, cuda or cuda:K")->type_name("DEVICE");
 }
 
-/// Adds --plugin, which loads a shared library of algorithms.
-void add_plugin_option(CLI::App& command);
+/// Adds the flags that allow what a file may only ask for: --plugin and --download.
+void add_trust_options(CLI::App& command);
 
 /// Heads the flags of add_read_options() in the help.
 constexpr const char* kReadingGroup = "Reading the data";
 
-/// Selects flags by is_layout_key().
-enum class ReadFlags { kAll, kLayout, kWithoutLayout };
+/// Selects flags by is_layout_key(), or those of Frontend::rights.
+enum class ReadFlags { kAll, kLayout, kWithoutLayout, kRights };
 
 /// Adds one flag for each of read_keys(), such as --size. Parsing appends key=value to `assignments`.
 void add_read_options(CLI::App& command, std::vector<std::string>& assignments, ReadFlags which = ReadFlags::kAll);
+
+/// Adds only the flags that set Frontend::rights, for a command that reads no data but those that a run names.
+void add_rights_options(CLI::App& command);
 
 /// Adds the flags that determine a run's settings to `command`. `arguments` must outlive the parsing.
 void add_settings_options(CLI::App& command, SettingsArguments& arguments);

@@ -47,7 +47,7 @@ void add_audit_options(CLI::App* command, AuditArguments* arguments) {
                      "attack (default: 4)")
       ->type_name("N");
   add_seed_option(*command, arguments->seed, "Seed of the samples, the classifiers and the attacks (default: 1)");
-  add_plugin_option(*command);
+  add_trust_options(*command);
   add_device_option(*command, arguments->device);
   add_integer_option(*command, "--threads", arguments->threads, "CPU threads (default: 0, all cores)")->type_name("N");
   add_read_options(*command, arguments->reading, ReadFlags::kWithoutLayout);

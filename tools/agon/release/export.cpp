@@ -38,7 +38,8 @@ void add_export(CLI::App& program) {
       ->type_name("TEXT");
   command->add_flag("--with-teacher", options->with_teacher,
                     "Include a teacher that has seen the images of several sites");
-  add_plugin_option(*command);
+  add_trust_options(*command);
+  add_rights_options(*command);
   add_force_flag(*command);
   command->footer(
       "Inputs: `noise` [n, latent_dim], standard normal, and `label` [n] if the generator is conditional.\n"

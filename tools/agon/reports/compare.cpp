@@ -260,7 +260,7 @@ void add_compare(CLI::App& program) {
   CLI::App* command = program.add_subcommand("compare", "Compare the settings, scores, traffic and time of runs");
   command->add_option("RUN", arguments->runs, "Run folders")->required();
   command->add_flag("--json", arguments->json, "Print the comparison as JSON on one line");
-  add_plugin_option(*command);
+  add_trust_options(*command);
   command
       ->add_option(
           "--out", arguments->out,

@@ -65,7 +65,8 @@ void add_report(CLI::App& program) {
       ->required();
   command->add_flag("--follow", arguments->follow,
                     "Update the page every five seconds until the runs finish; browsers reload it automatically");
-  add_plugin_option(*command);
+  add_trust_options(*command);
+  add_rights_options(*command);
   add_force_flag(*command);
   command->footer("Example:\n  agon report runs/md-gan-mnist-mlp-1 runs/fl-gan-mnist-mlp-1 --out compared.html");
   command->callback([arguments] {

@@ -1,6 +1,7 @@
 // agon sweep: trains a grid of settings and seeds sequentially, and aggregates the results.
 #include "tools/agon/reports/sweep.h"
 #include "algorithms/core/options.h"
+#include "algorithms/core/rights.h"
 #include "algorithms/presets/complete_settings.h"
 #include "datasets/read_options.h"
 #include "engine/checkpoint/checkpoint_files.h"
@@ -267,6 +268,11 @@ void sweep(SweepArguments arguments) {
       SweptRun swept{run, Folder(arguments.out) / run.name,
                      resolve_settings(source.text, source.origin, run.assignments, "the sweep"),
                      arguments.only.empty() || std::ranges::count(arguments.only, run.name) > 0};
+      download_assigned_models(swept.settings, sets);  // The run's other assignments come from the sweep's file.
+      if (const std::vector<DataRight> rights = ungranted_rights(swept.settings, sets); !rights.empty())
+        fail(ErrorCode::kUsage,
+             "only you can let it read files outside the dataset's folder; if you trust it, add --set {}",
+             shell_quote(rights.front().assignment));
       locate_data(swept.settings);
       if (needs_auto_config(swept.settings)) {
         if (config_of(swept.settings).run.minutes > 0)
@@ -296,7 +302,7 @@ void add_sweep(CLI::App& program) {
   command->add_option("--set", arguments->assignments, "Override a key in all runs (repeatable)")
       ->allow_extra_args(false)
       ->type_name("KEY=VALUE");
-  add_plugin_option(*command);
+  add_trust_options(*command);
   command->add_option("--data", arguments->data, "Dataset for all runs")->type_name("PATH|NAME");
   command->add_option("--out", arguments->out, "Parent folder of the runs (default: runs/SWEEP)")->type_name("DIR");
   command->add_option("--only", arguments->only, "Train only these runs; --plan lists their names")

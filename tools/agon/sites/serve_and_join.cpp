@@ -144,7 +144,7 @@ void add_join(CLI::App& program) {
                    "Site name; must match the certificate's common name (default: the file name of --cert without its "
                    "extension, or the host name)")
       ->type_name("NAME");
-  add_plugin_option(*command);
+  add_trust_options(*command);
   command->add_option("--device", arguments->device, "Device to train on: auto, cpu, cuda or cuda:K")
       ->type_name("DEVICE");
   command

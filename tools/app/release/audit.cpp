@@ -141,7 +141,7 @@ AuditResult audit(const AuditArguments& arguments, const Frontend& frontend, Gen
         train, "auditing without DINOv2 (`--extractor none` silences this), which finds more kinds of copies",
         frontend);
   else if (arguments.extractor != "none")
-    options.extractor = find_model(arguments.extractor).name;
+    options.extractor = download_model(arguments.extractor).name;
   options.run = open_audit_run(arguments.source, real.data, std::max<int64_t>(1, options.utility.max_workers));
   options.run.known = provenance || holds_generator(arguments.source);
   Progress progress(frontend);

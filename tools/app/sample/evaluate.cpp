@@ -8,6 +8,7 @@
 #include <sstream>
 
 #include "algorithms/checkpoint/run_files.h"
+#include "algorithms/core/rights.h"
 #include "algorithms/metrics/evaluation.h"
 #include "algorithms/metrics/metrics.h"
 #include "algorithms/train/run_folder.h"
@@ -41,6 +42,7 @@ Settings eval_settings(const EvalArguments& arguments) {
   if (arguments.samples) settings.set_integer("eval.samples", *arguments.samples);
   if (arguments.extractor_size) settings.set_integer("eval.size", *arguments.extractor_size);
   if (!arguments.extractor.empty()) settings.set_text("eval.extractor", arguments.extractor);
+  download_if_unpinned(arguments.extractor);
   return settings;
 }
 

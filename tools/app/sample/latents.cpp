@@ -103,7 +103,7 @@ std::shared_ptr<const Network> projection_features(const std::string& model, con
                       {"name", fmt::format("stage{}", stage)},
                       {"output", stage < 3}});
   return std::make_shared<Network>("extractor", image, parse_layers(layers, "--extractor", 1),
-                                   NetworkOptions{.find_model = find_model});
+                                   NetworkOptions{.find_model = download_model});
 }
 
 }  // namespace

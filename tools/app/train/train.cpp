@@ -130,7 +130,7 @@ Settings settings_to_resume(const TrainArguments& arguments, const std::string& 
            folder);
   if (arguments.source.empty()) return settings;
   const SettingsSource source = settings_source(arguments.source);
-  Settings named = resolve_settings(source.text, source.origin, overrides_of(arguments));
+  Settings named = settings_of_source(source, overrides_of(arguments));
   locate_data(named);
   for (const char* key :
        {"algorithm.name", "generator.net", "generator.layers", "discriminator.net", "discriminator.layers"})
@@ -189,7 +189,7 @@ bool names_training_data(const TrainArguments& arguments) {
 /// Returns the settings with which `arguments` start a run, and sets `arguments.out` if it is empty.
 Settings settings_to_start(TrainArguments& arguments) {
   const SettingsSource source = settings_source(arguments.source.empty() ? "auto" : arguments.source);
-  Settings settings = resolve_settings(source.text, source.origin, overrides_of(arguments));
+  Settings settings = settings_of_source(source, overrides_of(arguments));
   locate_data(settings);
   if (!arguments.out.empty()) return settings;
   const bool is_run = source.origin == (std::filesystem::path(arguments.source) / "config.toml").string();
@@ -267,7 +267,7 @@ PlanResult plan_run(const SettingsArguments& arguments, const Frontend& frontend
   if (arguments.source.empty() && overrides_of(arguments).empty())
     fail(ErrorCode::kUsage, "agon plan expects --data PATH, a preset or a TOML file (agon presets lists them)");
   const SettingsSource source = settings_source(arguments.source.empty() ? "auto" : arguments.source);
-  Settings settings = resolve_settings(source.text, source.origin, overrides_of(arguments));
+  Settings settings = settings_of_source(source, overrides_of(arguments));
   choose_size(settings, frontend, *local_communicator());
   const DataShape shape = data_shape(settings, frontend);
   settings = complete_settings(settings, shape, *local_communicator());

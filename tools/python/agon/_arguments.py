@@ -26,7 +26,7 @@ def encode(word: Any) -> bytes:
 def fields_of(struct: Any) -> list[str]:
     """Return the keywords that `struct` accepts, other than configuration keys."""
     own = [name for name in dir(struct) if name[0] != "_" and name not in ("source", "assign", "read_with")]
-    return [*own, "plugin", *_READ_KEYS]
+    return [*own, "plugin", "download", *_READ_KEYS]
 
 
 def fill(struct: Any, *keywords: Mapping[str, Any]) -> Any:
@@ -44,6 +44,9 @@ def fill(struct: Any, *keywords: Mapping[str, Any]) -> Any:
         elif name == "plugin":
             for file in value if isinstance(value, (list, tuple)) else [value]:
                 _core.load_plugin(encode(file))
+        elif name == "download":
+            for model in value if isinstance(value, (list, tuple)) else [value]:
+                _core.download_model(_core.Frontend(lambda _: None, 0), encode(model))
         else:
             _set_field(struct, name, value)
     return struct

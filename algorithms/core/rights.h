@@ -1,0 +1,32 @@
+// What only the caller may allow, because a file of settings may come from anybody.
+#pragma once
+
+#include <string>
+#include <vector>
+
+#include "engine/config/settings.h"
+
+namespace agon {
+
+/// Holds a setting that lets agon read files outside a dataset's folder.
+struct DataRight {
+  std::string assignment;  ///< such as "data.follow_links=true"
+  std::string flag;        ///< the same as a flag, quoted for a shell
+};
+
+/// Returns the rights that `settings` use although no assignment `by_caller` ("key=value") has set them.
+std::vector<DataRight> ungranted_rights(const Settings& settings, const std::vector<std::string>& by_caller);
+
+/// Returns the error that asks for the flags of `rights`, which the file `origin` has; "" if there are none.
+std::string rights_error(const std::vector<DataRight>& rights, const std::string& origin);
+
+/// Throws Error(kUsage) if `settings` need a plugin and none is loaded. Plugins run native code.
+void check_plugins(const Settings& settings, const std::string& origin);
+
+/// Calls download_model() if `name`, which the caller has given, names a model that find_model() would not download.
+void download_if_unpinned(const std::string& name);
+
+/// Calls download_if_unpinned() for the models that the assignments `by_caller` have put into `settings`.
+void download_assigned_models(const Settings& settings, const std::vector<std::string>& by_caller);
+
+}  // namespace agon
