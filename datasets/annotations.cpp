@@ -154,7 +154,7 @@ AnnotationInfo AnnotationInfo::from_json(const std::string& text, const std::str
   }
   std::set<std::string> names;
   for (const UntrustedJson& one : json.at("attributes").list(0, kMaxAttributes)) {
-    Attribute attribute{.name = printable(one.at("name").text(255)), .is_number = one.at("is_number").flag()};
+    Attribute attribute{.name = one_line(one.at("name").text(255)), .is_number = one.at("is_number").flag()};
     if (!names.insert(attribute.name).second) one.at("name").reject("a name that no other attribute has");
     const double limit = attribute.is_number ? FLT_MAX : 1;
     attribute.low = one.at("low").number(-limit, limit);

@@ -55,7 +55,7 @@ std::string appearance_key(std::string_view name) {
 std::string quoted_names(const std::vector<std::string>& names) {
   constexpr size_t kShown = 5;
   std::vector<std::string> texts;
-  for (size_t i = 0; i < std::min(names.size(), kShown); ++i) texts.push_back('"' + printable(names[i]) + '"');
+  for (size_t i = 0; i < std::min(names.size(), kShown); ++i) texts.push_back('"' + names[i] + '"');
   if (names.size() > kShown) texts.push_back(fmt::format("{} more", names.size() - kShown));
   return format_list(texts);
 }

@@ -140,7 +140,7 @@ std::string annotation_summary(const Dataset& data) {
     text += fmt::format("{} attribute{}\n", count, count == 1 ? "" : "s");
   for (const AnnotationInfo::Attribute& one : AnnotationInfo::of(annotations, data.labels()).attributes)
     text +=
-        fmt::format("  {:<20} {}\n", printable(one.name),
+        fmt::format("  {:<20} {}\n", one.name,
                     one.is_number ? fmt::format("{:g} to {:g}, mean {:.4g}", one.low, one.high, one.mean)
                                   : fmt::format("{:>8}", std::llround(one.mean * static_cast<double>(data.count()))));
   if (!annotations.groups.empty())
@@ -307,7 +307,7 @@ std::string write_index(const std::string& source, const std::string& destinatio
     text +=
         "note: The column guessed_group names no patients; if each of its values is one person, rename it to group\n";
   if (!index.error.empty()) index.doubts.push_back({index.error});
-  for (const Doubt& doubt : index.doubts) text += fmt::format("warning: check the table: {}\n", printable(doubt.text));
+  for (const Doubt& doubt : index.doubts) text += fmt::format("warning: check the table: {}\n", doubt.text);
   if (const auto marked = std::ranges::count_if(index.rows, [](const IndexRow& row) { return !row.doubt.empty(); }))
     text += fmt::format("note: The column doubt marks {} rows\n", marked);
   return text;
@@ -334,8 +334,8 @@ std::string overview(const DataSource& source) {
     classes.push_back(fmt::format("{} ({}{})", train.class_name(c), counts[c],
                                   c < std::ssize(tests) ? fmt::format(" + {}", tests[c]) : ""));
   if (train.classes() > kMaxClasses) classes.push_back(fmt::format("{} more", train.classes() - kMaxClasses));
-  return printable(fmt::format("{} in {} class{}: {}", splits, train.classes(), train.classes() == 1 ? "" : "es",
-                               format_list(classes)));
+  return fmt::format("{} in {} class{}: {}", splits, train.classes(), train.classes() == 1 ? "" : "es",
+                     format_list(classes));
 }
 
 std::string describe(const DataSource& source) {

@@ -56,7 +56,7 @@ const FindingTraits& traits_named(const UntrustedJson& name) {
 
 Severity Finding::severity() const { return traits_of(kind).severity; }
 
-std::string Finding::message() const { return printable(detail.empty() ? text : text + " (" + detail + ")"); }
+std::string Finding::message() const { return detail.empty() ? text : text + " (" + detail + ")"; }
 
 const char* name(Severity severity) { return severity == Severity::kWarning ? "warning" : "note"; }
 

@@ -18,8 +18,8 @@ using PatientsByValue = std::map<float, std::set<int32_t>>;
 [[noreturn]] void fail_for_identifier(const std::string& what, const std::string& source, const std::string& evidence,
                                       const char* advice) {
   fail(ErrorCode::kData,
-       "{} of {} tells patients apart, and a generator would publish its values: {}. Leave it out; {}", printable(what),
-       source, evidence, advice);
+       "{} of {} tells patients apart, and a generator would publish its values: {}. Leave it out; {}", what, source,
+       evidence, advice);
 }
 
 bool has_stated_groups(const RawSplit& split) {

@@ -165,7 +165,7 @@ PixelInfo PixelInfo::from_json(const std::string& text, const std::string& sourc
   for (const auto& [name, member] : kPixelFlags)
     if (const auto found = members.extract(name)) info.*member = found.mapped().flag();
   for (const auto& [name, member] : kPixelTexts)
-    if (const auto found = members.extract(name)) info.*member = printable(found.mapped().text(kMaxPropertyBytes));
+    if (const auto found = members.extract(name)) info.*member = one_line(found.mapped().text(kMaxPropertyBytes));
   if (const auto found = members.extract("resize")) {
     for (const Resize mode : {Resize::kCrop, Resize::kPad, Resize::kStretch, Resize::kRandomCrop})
       if (found.mapped().text(kMaxPropertyBytes) == resize_name(mode)) info.resize = mode;

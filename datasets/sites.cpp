@@ -453,7 +453,7 @@ DatasetMetadata DatasetMetadata::from_json(const std::string& text) {
     for (const int64_t count : counts) valid = valid && in_range(count, 0) && in_range(total += count, 0);
   }
   // Names end up in messages and file names.
-  const auto is_printable = [](const std::string& name) { return name.size() <= 255 && printable(name) == name; };
+  const auto is_printable = [](const std::string& name) { return name.size() <= 255 && one_line(name) == name; };
   valid = valid && !parsed.site.empty() && parsed.site.size() <= 100 && parsed.site.find('/') == std::string::npos &&
           is_printable(parsed.site) && std::ranges::all_of(parsed.classes, is_printable);
   if (!valid || total == 0)

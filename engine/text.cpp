@@ -4,6 +4,7 @@
 #include <algorithm>
 #include <charconv>
 #include <cmath>
+#include <cstring>
 #include <nlohmann/json.hpp>
 
 #include "kernels/error.h"
@@ -46,6 +47,13 @@ std::string format_list(const std::vector<std::string>& items, std::string_view 
 std::string shell_quote(const std::string& text) {
   constexpr const char* kPlain = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789_-+=.,/:@%";
   if (!text.empty() && text.find_first_not_of(kPlain) == std::string::npos) return text;
+  if (one_line(text) != text) {
+    std::string escaped = "$'";
+    for (const unsigned char byte : text)
+      escaped += byte != 0 && std::strchr(kPlain, byte) ? std::string(1, static_cast<char>(byte))
+                                                        : fmt::format("\\{:03o}", byte);
+    return escaped + "'";
+  }
   std::string quoted = "'";
   for (const char letter : text) quoted += letter == '\'' ? "'\\''" : std::string(1, letter);
   return quoted + "'";
@@ -112,14 +120,11 @@ nlohmann::json parse_untrusted_json(const std::string& text) {
   return json;
 }
 
-std::string printable(const std::string& text, bool keep_newlines) {
-  std::string safe = utf8_text(text);
-  for (size_t i = 0; i < safe.size(); ++i) {
-    const auto byte = static_cast<unsigned char>(safe[i]);
-    if (byte == 0xc2 && static_cast<unsigned char>(safe[i + 1]) < 0xa0) safe.replace(i, 2, "?");  // U+0080 to U+009F
-    if ((byte < ' ' || byte == 0x7f) && !(keep_newlines && byte == '\n')) safe[i] = '?';
-  }
-  return safe;
+std::string one_line(const std::string& text) {
+  std::string line = terminal_text(utf8_text(text));
+  std::ranges::replace_if(
+      line, [](char c) { return c == '\n' || c == '\t'; }, '?');
+  return line;
 }
 
 }  // namespace agon

@@ -26,7 +26,7 @@ std::string trimmed(std::string_view text);
 /// Splits `text` at each `separator`, and trims the items. An empty last item is dropped, so "" has none.
 std::vector<std::string> split_list(const std::string& text, char separator = ',');
 
-/// Quotes `text` for a POSIX shell if necessary: a b -> 'a b'.
+/// Quotes `text` for a POSIX shell if necessary: a b -> 'a b'. Control characters and invalid UTF-8 are escaped.
 std::string shell_quote(const std::string& text);
 
 /// Returns `text` with ASCII letters in lowercase.
@@ -51,7 +51,8 @@ nlohmann::json try_parse_json(std::string_view text);
 nlohmann::json parse_untrusted_json(const std::string& text);
 /// Returns `text` with invalid UTF-8 replaced by U+FFFD, as json_text() would store it.
 std::string utf8_text(const std::string& text);
-/// Returns untrusted `text` as valid UTF-8 without control characters, which could rewrite a terminal's contents.
-std::string printable(const std::string& text, bool keep_newlines = false);
+/// Returns `text` as one line of valid UTF-8 without control characters. Use it for what is stored or sent, and for a
+/// peer's text, which must not add lines to a log. Other text is filtered where it is printed; see terminal_text().
+std::string one_line(const std::string& text);
 
 }  // namespace agon

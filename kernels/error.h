@@ -18,11 +18,25 @@ enum class ErrorCode {
   kVerdict = 5,  ///< an audit's verdict reached the level at which it was asked to fail
 };
 
+/// Returns `text` with "?" for each control character, other than newlines and tabs, because text from a file or a peer
+/// could rewrite a terminal's contents. Errors, the log and the commands' output all pass through it.
+inline std::string terminal_text(const std::string& text) {
+  std::string safe;
+  for (size_t i = 0; i < text.size(); ++i) {
+    const auto byte = static_cast<unsigned char>(text[i]), next = static_cast<unsigned char>(text[i + 1]);
+    const bool is_c0 = (byte < ' ' && byte != '\n' && byte != '\t') || byte == 0x7f;
+    const bool is_c1 = byte == 0xc2 && next >= 0x80 && next < 0xa0;  // U+0080 to U+009F, in two bytes
+    safe += is_c0 || is_c1 ? '?' : text[i];
+    if (is_c1) ++i;
+  }
+  return safe;
+}
+
 /// Holds a message for the user (expected, got, where, what to do) and an error code. This is agon's only exception
 /// type.
 class Error : public std::runtime_error {
  public:
-  Error(ErrorCode code, const std::string& message) : std::runtime_error(message), code_(code) {}
+  Error(ErrorCode code, const std::string& message) : std::runtime_error(terminal_text(message)), code_(code) {}
   /// Returns the class of the error.
   ErrorCode code() const { return code_; }
   /// Returns the process exit code: 2 to 5.

@@ -329,7 +329,7 @@ Rearranged rearrange(const TorchModule& source, const TorchModule& target, std::
     const auto found = unused.lower_bound(name);
     result.is_new.push_back(found == unused.end() || found->first != name);
     if (result.is_new.back()) {
-      added.insert(name.empty() ? "further features" : printable(name));
+      added.insert(name.empty() ? "further features" : name);
       continue;
     }
     for (int64_t i = 0; i < rows; ++i) result.weight.values[i * to + j] = W.values[i * from + found->second];
@@ -337,7 +337,7 @@ Rearranged rearrange(const TorchModule& source, const TorchModule& target, std::
   }
   if (const TorchArray* bias = source.find("bias"); bias && std::ssize(bias->values) == rows) result.bias = *bias;
   for (const auto& [name, j] : unused) {
-    removed.insert(name.empty() ? "further features" : printable(name));
+    removed.insert(name.empty() ? "further features" : name);
     for (int64_t i = 0; i < std::ssize(result.bias.values); ++i)
       result.bias.values[i] += static_cast<float>(own[j].mean * W.values[i * from + j]);
   }

@@ -39,7 +39,7 @@ void check_backbone(const Settings& settings, int64_t classes) {
     fail(ErrorCode::kUsage,
          "discriminator.backbone is {}, but it applies only to the automatic discriminator of a new run; remove it, or "
          "start a run without a preset, in which generator.init_from may name an earlier one",
-         printable(backbone));
+         backbone);
 }
 
 /// Works like find_model() for a model that trains a generator. Throws Error(kUsage) for one that scores generators.

@@ -12,8 +12,7 @@ RunSchedule::RunSchedule(int64_t planned, const std::string& changes) : changes_
   for (std::istringstream in(changes); !(in >> std::ws).eof();) {
     int64_t after = 0, last = 0;
     if (char colon = 0; !(in >> after >> colon >> last) || colon != ':')
-      fail(ErrorCode::kUsage, "run.rescheduled is \"{:.80}\", expected pairs such as \"120:900 400:750\"",
-           printable(changes));
+      fail(ErrorCode::kUsage, "run.rescheduled is \"{:.80}\", expected pairs such as \"120:900 400:750\"", changes);
     end_at(after, last);
   }
 }

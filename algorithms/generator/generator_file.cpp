@@ -79,7 +79,7 @@ SamplingSpec read_sampling_spec(const SafetensorsFile& file, int64_t chunk_value
     const auto layers = parse_layers(file.metadata_json("layers"), "generator", 1 + spec.classes);
     std::vector<Network::Input> inputs = spec.inputs();
     const std::vector<std::string> names = file.names("inputs");
-    for (size_t i = 0; i < std::min(inputs.size(), names.size()); ++i) inputs[i].name = printable(names[i]);
+    for (size_t i = 0; i < std::min(inputs.size(), names.size()); ++i) inputs[i].name = one_line(names[i]);
     spec.network = std::make_shared<Network>(
         "generator", inputs, layers,
         NetworkOptions{.frozen_values = [file](const Network& network) { return frozen_from_torch(network, file); }});

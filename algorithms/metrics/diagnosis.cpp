@@ -304,7 +304,7 @@ Diagnosis diagnose_generator(const std::vector<DiagnosedSite>& sites, const Gene
     const int32_t y = report.collapsed_class;
     const auto held = [&](const DiagnosedSite& by) { return spec.classes > 0 ? by.class_counts[y] : by.share; };
     if (y >= 0 && y < std::max<int64_t>(1, spec.classes) && 2 * held(site) >= held(std::ranges::max(sites, {}, held))) {
-      const std::string name = y < std::ssize(spec.class_names) ? printable(spec.class_names[y]) : std::to_string(y);
+      const std::string name = y < std::ssize(spec.class_names) ? spec.class_names[y] : std::to_string(y);
       return {Diagnosis::kCollapsed,
               "the generator has collapsed: " +
                   (spec.classes < 2 ? "its samples are nearly the same; "
@@ -317,7 +317,7 @@ Diagnosis diagnose_generator(const std::vector<DiagnosedSite>& sites, const Gene
     compared += site.share;
     if (site.share >= kMinShare && (report.near_samples / 100. < kMinPartOfShare * site.share ||
                                     report.distance / 10. > kMaxDistance * std::max(1., closest)))
-      missing.push_back(printable(site.name));
+      missing.push_back(site.name);
   }
   if (near < compared / 4)
     return {Diagnosis::kPoorFit, fmt::format("the samples are far from the data: only {:.0f}% resemble real images in "

@@ -53,9 +53,8 @@ std::string upgrade_config(const std::string& text, const std::string& origin, C
       if (!keys.is_object() || section == "privacy" || std::ranges::count(known, key) > 0) continue;
       if (has_plugins && section == "algorithm") continue;
       table[section].erase(name);
-      const std::string problem =
-          fmt::format("{} was written by {}, and has {:.100} = {:.100}, which {} does not know", origin, format.writer,
-                      printable(key), printable(to_toml(value)), build_name());
+      const std::string problem = fmt::format("{} was written by {}, and has {:.100} = {:.100}, which {} does not know",
+                                              origin, format.writer, key, to_toml(value), build_name());
       if (use != ConfigUse::kInspect)
         fail(ErrorCode::kUsage, "{}; use that build, or remove the key to go on without it; or did you mean \"{}\"?",
              problem, nearest(key.substr(0, 200), known));

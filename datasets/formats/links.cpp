@@ -19,7 +19,7 @@ bool leaves_folder(const fs::path& path, const fs::path& folder) {
 void check_link(const fs::path& path, const fs::path& folder, const ReadOptions& options) {
   if (std::error_code ignored; !options.follow_links && leaves_folder(path, folder))
     fail(ErrorCode::kData, "{} leaves the dataset's folder by a link, to {}; if that is meant, pass --follow-links",
-         printable(path), printable(fs::canonical(path, ignored)));
+         path.string(), fs::canonical(path, ignored).string());
 }
 
 void check_links_below(const fs::path& folder, const ReadOptions& options) {

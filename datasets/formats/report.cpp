@@ -37,7 +37,7 @@ ReadingReport::~ReadingReport() {
   if (!reasons.empty()) lines.push_back(fmt::format("Left out {}", fmt::join(reasons, "; ")));
   for (const auto& [finding, sources] : entries_)
     if (finding.kind == Finding::kLayoutName)
-      log_info("{}: {}", printable(first_names(sources, 1)), finding.message());
+      log_info("{}: {}", first_names(sources, 1), finding.message());
     else if (finding.severity() == Severity::kWarning)
       lines.push_back(fmt::format("warning: {}: {}", format_list(sources), finding.message()));
     else
@@ -48,7 +48,7 @@ ReadingReport::~ReadingReport() {
     notes.resize(room);
   }
   lines.insert(lines.end(), notes.begin(), notes.end());
-  for (const std::string& line : lines) log_warning("{}", printable(line));
+  for (const std::string& line : lines) log_warning("{}", line);
 }
 
 void ReadingReport::add(const std::string& source, const Findings& findings, const std::vector<SkippedFile>& skipped) {

@@ -115,7 +115,7 @@ class AttributeColumn {
       fail(ErrorCode::kData,
            "expected numbers in the column {}, as most of its cells are, found \"{:.40}\"; write a number with a "
            "decimal point there, or leave the cell empty",
-           name_, printable(stray_));
+           name_, stray_);
     if (blanks_mean_no_) {
       values[name_] = !cell.empty();
       return !cell.empty() || row[column_].empty();

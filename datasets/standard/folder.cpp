@@ -5,6 +5,7 @@
 
 #include "datasets/import_steps.h"
 #include "datasets/standard/listing.h"
+#include "engine/text.h"
 #include "kernels/error.h"
 
 namespace agon {
@@ -27,11 +28,10 @@ bool holds_images(const fs::path& path) {
   const auto packed =
       std::ranges::find_if(tree.files, [](const auto& file) { return file.path.ends_with(".safetensors"); });
   if (packed != tree.files.end() && fs::is_directory(path))
-    fail(
-        ErrorCode::kData,
-        "expected one dataset, found a folder with packed files in {}; pass one of them, such as {}{}, or train on one "
-        "site per file or sub-folder with --set data.sites={}",
-        tree.name, tree.prefix, packed->path, tree.name);
+    fail(ErrorCode::kData,
+         "expected one dataset, found a folder with packed files in {}; pass one of them, such as {}, or train on one "
+         "site per file or sub-folder with --set data.sites={}",
+         tree.name, shell_quote(tree.prefix + packed->path), shell_quote(tree.name));
   return false;
 }
 

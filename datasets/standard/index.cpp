@@ -81,7 +81,7 @@ void check_against_ids(const Table& table, size_t column, size_t ids) {
     fail(ErrorCode::kData,
          "the column \"{}\" of {} tells patients apart, as \"{}\" does; choose another, or if it holds classes, list "
          "them with --classes",
-         printable(table.columns[column]), table.name, printable(table.columns[ids]));
+         table.columns[column], table.name, table.columns[ids]);
 }
 
 constexpr const char* kAttributeSuffix = "_attribute";  // of a column whose name has a meaning in an index
@@ -413,7 +413,7 @@ void TableColumns::check_may_publish(size_t column) const {
     fail(ErrorCode::kData,
          "the column \"{}\" of {} names files or tells patients apart, so it cannot give classes, attributes or sites; "
          "choose another",
-         printable(name), table_.name);
+         name, table_.name);
   check_not_identifier(name, table_.name);
 }
 
@@ -424,7 +424,7 @@ IndexRow TableColumns::read(size_t i) const try {
     if ((column == label || column == site || attributes_.contains(column)) &&
         cells[column].find_first_of("\r\n") != std::string::npos)
       fail(ErrorCode::kData, "expected one line in the column {} of row {}, found several; look for a stray quote",
-           printable(table_.columns[column]), table_.numbers[i]);
+           table_.columns[column], table_.numbers[i]);
   IndexRow row{.label = label && !table_.class_names.empty() ? normalized_name(cells[*label]) : value(label),
                .group = value(group).empty() ? "" : cells[*group],
                .guessed_group = value(guessed_group),
@@ -455,7 +455,7 @@ size_t file_column(const Table& table) {
     if (has_image_suffix(table.columns[column]))
       fail(ErrorCode::kData,
            "expected a header in row 1 of {}, found {:.300}; add a row with file_name above the images", table.name,
-           printable(table.columns[column]));
+           table.columns[column]);
   for (size_t column = 0; column < table.columns.size(); ++column)
     if (holds_paths(table, column) && !RoleName(table.columns[column], true).is_mask) return column;
   const std::optional<size_t> key = table.find({"image", "image_id", "id"});
@@ -474,11 +474,11 @@ FileTree open_root(const Table& table, const ReadOptions& options) {
     root /= table.rows[0][*column];
     if (leaves_folder(root, folder))
       fail(ErrorCode::kData, "the column root of {} leaves the table's folder; if its images are there, pass --root {}",
-           table.name, shell_quote(printable(fs::weakly_canonical(root))));
+           table.name, shell_quote(fs::weakly_canonical(root)));
   }
   if (!root.empty() && !fs::is_directory(root) && !is_zip_or_tar(root))
     fail(ErrorCode::kData, "expected the images of {} in {}, which is no folder or archive; pass their place as --root",
-         table.name, printable(root));
+         table.name, root.string());
   FileTree tree = is_zip_or_tar(root) ? open_file_tree(root) : unlisted_folder(root);
   tree.name = table.name;
   if (tree.files.empty())  // parse_index() checks the files that cells name, but not a dataset.json beside them.
@@ -503,10 +503,10 @@ void fail_for_file(const Table& table, size_t row, const std::string& cell, cons
     fail(ErrorCode::kData,
          "{:.300} in {} leaves the dataset's folder {}; write a path inside it, or pass the folder at which the paths "
          "begin as --root",
-         printable(cell), table.place(row), folder);
+         cell, table.place(row), folder);
   fail(ErrorCode::kData,
-       "there is no file \"{:.300}\" in {}, which {} names; correct or remove the row, or pass --skip-bad",
-       printable(cell), folder, table.place(row));
+       "there is no file \"{:.300}\" in {}, which {} names; correct or remove the row, or pass --skip-bad", cell,
+       folder, table.place(row));
 }
 
 Index parse_index(Table table, FileTree tree, const ReadOptions& options) {
@@ -568,13 +568,13 @@ Index parse_index(Table table, FileTree tree, const ReadOptions& options) {
     if (mask && options.masks != "none" && !cell_value(cells[*mask]).empty()) row.mask = file_in(*mask);
     if (columns.split && row.split.empty() && !cell_value(cells[*columns.split]).empty())
       fail(ErrorCode::kData, "expected the split train, val or test in {}, found \"{:.100}\"", table.place(i),
-           printable(cells[*columns.split]));
+           cells[*columns.split]);
     // A dataset whose own splits share patients gets a warning instead.
     if (!row.group.empty() && !row.split.empty() && !(doubt && cells[*doubt] == kSharedGroup))
       if (const auto& [first, split] = groups.try_emplace(group_key(row), i, row.split).first->second;
           split.substr(0, 2) != row.split.substr(0, 2))
         fail(ErrorCode::kData, "the group \"{}\" is in the split {} in row {}, but in {} in {}; move it to one split",
-             printable(cells[*columns.group]), split, table.numbers[first], row.split, table.place(i));
+             cells[*columns.group], split, table.numbers[first], row.split, table.place(i));
     if (is_complete) index.rows.push_back(std::move(row));
   }
   if (std::ranges::all_of(index.rows, is_held_out, &IndexRow::split))  // such as the table of --unseen

@@ -23,10 +23,10 @@ std::string guess_text(const Index& index) {
     if (classes.size() < 5)
       classes.push_back(classes.size() < 4 || labels.size() == 5 ? fmt::format("{} ({})", name, count)
                                                                  : fmt::format("{} more", labels.size() - 4));
-  return printable(fmt::format("{}{} images{} {}", counts[0],
-                               counts[1] > 0 ? fmt::format(" training and {} test", counts[1]) : "",
-                               index.has(&IndexRow::mask) ? " with masks," : "",
-                               classes.empty() ? "without labels" : "of the classes " + format_list(classes)));
+  return fmt::format("{}{} images{} {}", counts[0],
+                     counts[1] > 0 ? fmt::format(" training and {} test", counts[1]) : "",
+                     index.has(&IndexRow::mask) ? " with masks," : "",
+                     classes.empty() ? "without labels" : "of the classes " + format_list(classes));
 }
 
 /// Returns the flags that turn the options `from` into `to`, as far as they choose the rows.
@@ -118,9 +118,9 @@ void settle_doubts(Index& index, const ReadOptions& options, const std::function
   for (const Doubt& doubt : advised.doubts) lines.push_back(doubt.text);
   if (lines.size() > kMaxShown)
     lines[kMaxShown - 1] += fmt::format("; and {} more, which agon data index shows", lines.size() - kMaxShown);
-  std::string problem = fmt::format(
-      "the layout of {} is in doubt. The closest is \"{}\", but:", printable(index.tree.name), index.layout_name());
-  for (size_t i = 0; i < std::min(lines.size(), kMaxShown); ++i) problem += "\n  - " + printable(lines[i]);
+  std::string problem =
+      fmt::format("the layout of {} is in doubt. The closest is \"{}\", but:", index.tree.name, index.layout_name());
+  for (size_t i = 0; i < std::min(lines.size(), kMaxShown); ++i) problem += "\n  - " + lines[i];
   Paths flags = flags_between(options, remedies);
   const std::vector<Lack> omissions = advised.omissions();
   const bool works =
@@ -142,11 +142,11 @@ std::string index_command(const std::string& source, const ReadOptions& options)
   for (const std::string& word : flags_between({}, options)) command += " " + shell_quote(word);
   std::error_code ignored;
   for (int number = 2; std::filesystem::exists(out, ignored); ++number) out = fmt::format("index-{}.csv", number);
-  return printable(command) + " --out " + out;
+  return command + " --out " + out;
 }
 
 std::string as_pattern(std::string path) {
-  const bool is_text = printable(path) == path;
+  const bool is_text = one_line(path) == path;
   for (char& c : path)
     if (std::strchr("*[\\,", c) || (!is_text && !std::isprint(static_cast<unsigned char>(c)))) c = '?';
   return path;

@@ -191,10 +191,10 @@ std::optional<size_t> Table::find(const std::vector<std::string>& names) const {
 size_t Table::require(const std::string& wanted) const {
   if (const auto column = find({wanted})) return *column;
   fail(ErrorCode::kData, "there is no column \"{}\" in {}; did you mean \"{:.100}\"? It has {}", wanted, name,
-       printable(nearest(wanted, columns)), column_list());
+       nearest(wanted, columns), column_list());
 }
 
-std::string Table::column_list() const { return printable(fmt::format("{:.500}", format_list(columns))); }
+std::string Table::column_list() const { return fmt::format("{:.500}", format_list(columns)); }
 std::string Table::place(size_t row) const { return fmt::format("row {} of {}", numbers[row], name); }
 
 std::string as_utf8(const std::string& text) {

@@ -83,9 +83,8 @@ bool World::load_checkpoint(const std::string& folder) {
     const std::vector<std::string> before = split_list(stored + "\nnothing more", '\n'),
                                    now = split_list(own.fingerprint + "\nnothing more", '\n');
     const auto [then, here] = std::ranges::mismatch(before, now);
-    return then == before.end() || here == now.end()
-               ? ""
-               : fmt::format("it has {:.200}, but this run has {}", printable(*then), *here);
+    return then == before.end() || here == now.end() ? ""
+                                                     : fmt::format("it has {:.200}, but this run has {}", *then, *here);
   };
   std::vector<std::string> damaged;
   const std::string path = read_newest_checkpoint(folder, {*this, mismatch, [](const UntrustedJson&) {}}, damaged);

@@ -130,7 +130,7 @@ void TrainingLoop::check_agreement(const std::string& call) {
       const Signature& other = all[rank];
       if (other.call != own.call)
         fail(ErrorCode::kUsage, "rank 0 is at {}, but rank {} is at {}. {}", text, rank,
-             printable(std::string(other.text, strnlen(other.text, sizeof(other.text)))), kAdvice);
+             std::string(other.text, strnlen(other.text, sizeof(other.text))), kAdvice);
       if (other.history != own.history)
         fail(ErrorCode::kUsage,
              "ranks 0 and {} have used different operations, shapes or constants on the workers before {}. {}", rank,
@@ -148,8 +148,7 @@ void TrainingLoop::on_root(const std::function<void()>& work) const {
     outcome = fmt::format("{}{}", error.exit_code(), error.what());
   }
   outcome = world.processes().broadcast(outcome);
-  if (!outcome.empty())
-    throw Error(static_cast<ErrorCode>(std::clamp(outcome[0] - '0', 2, 4)), printable(outcome.substr(1)));
+  if (!outcome.empty()) throw Error(static_cast<ErrorCode>(std::clamp(outcome[0] - '0', 2, 4)), outcome.substr(1));
 }
 
 void TrainingLoop::declare(const std::string& description, const std::string& options) {

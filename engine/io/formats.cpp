@@ -60,9 +60,8 @@ nlohmann::json with_format(FileKind kind, nlohmann::json contents) {
 FileFormat read_format(const nlohmann::json& header, const std::string& path) {
   const auto text = [&](const char* key, const std::string& otherwise) {
     const auto found = header.find(key);
-    return found == header.end()
-               ? otherwise
-               : printable((found->is_string() ? found->get<std::string>() : json_text(*found)).substr(0, 60));
+    return found == header.end() ? otherwise
+                                 : (found->is_string() ? found->get<std::string>() : json_text(*found)).substr(0, 60);
   };
   const std::string kind = text("kind", text("format", "")), version = text("format_version", "1");
   if (!kind.starts_with("agon ")) return {};

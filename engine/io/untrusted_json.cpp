@@ -60,7 +60,7 @@ void UntrustedJson::reject(const std::string& expected) const {
   constexpr size_t kMaxQuoted = 80;
   std::string got = json_text(*value_);
   if (got.size() > kMaxQuoted) got = got.substr(0, kMaxQuoted) + "...";
-  throw InvalidState(printable(
+  throw InvalidState(one_line(
       fmt::format("expected {}, got {}{} in {}", expected, got, path_.empty() ? "" : " at " + path_, origin_)));
 }
 
@@ -75,7 +75,7 @@ std::map<std::string, UntrustedJson> UntrustedJson::members() const {
   if (!value_->is_object()) reject("an object");
   std::map<std::string, UntrustedJson> members;
   for (auto member = value_->begin(); member != value_->end(); ++member)
-    members.emplace(printable(member.key()), child(*member, member.key()));
+    members.emplace(one_line(member.key()), child(*member, member.key()));
   return members;
 }
 
@@ -119,7 +119,7 @@ bool UntrustedJson::flag() const {
 std::string UntrustedJson::text(size_t max_bytes) const {
   const auto* const text = value_->get_ptr<const std::string*>();
   if (!text || text->size() > max_bytes) reject(fmt::format("a string of at most {} bytes", max_bytes));
-  return printable(*text, /*keep_newlines=*/true);
+  return terminal_text(*text);
 }
 
 std::vector<int64_t> UntrustedJson::integers(int64_t size, int64_t min, int64_t max) const {

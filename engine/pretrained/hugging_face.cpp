@@ -216,8 +216,7 @@ class CachedModel {
     close(ends[0]);
     if (error != 0) fail_download(fmt::format("cannot run curl ({}); install it", std::strerror(error)));
     while (waitpid(process, &status, 0) < 0 && errno == EINTR) continue;
-    if (status != 0)
-      fail_download(shows_progress ? "curl failed" : printable(trimmed(read_text(folder_ + "/.errors"))));
+    if (status != 0) fail_download(shows_progress ? "curl failed" : trimmed(read_text(folder_ + "/.errors")));
 
     std::map<std::string, std::string> headers;
     std::istringstream lines(read_text(header_file));
@@ -241,7 +240,7 @@ ModelFiles find_in_hub(const std::string& name, bool downloads_unpinned) {
   if (model_pins().contains(name)) return CachedModel(name).files();
   if (model_source())
     fail(ErrorCode::kUsage, "expected one of the pinned models {}, got \"{}\"; a site loads no other",
-         format_list(pinned_models()), printable(name));
+         format_list(pinned_models()), name);
   if (std::error_code ignored; std::filesystem::is_directory(name, ignored))
     return {name, Folder(name) / kConfig, Folder(name) / kWeights};
   if (!is_hub_name(name))
@@ -275,7 +274,7 @@ std::string read_pinned_part(const std::string& hash, int64_t part) {
     return {reinterpret_cast<const char*>(file.bytes().data()) + part * kModelPartBytes,
             static_cast<size_t>(std::min(kModelPartBytes, size - part * kModelPartBytes))};
   }
-  fail(ErrorCode::kData, "the server has no pinned model with the hash {}", printable(hash));
+  fail(ErrorCode::kData, "the server has no pinned model with the hash {}", hash);
 }
 
 const ModelHubRegistration hub_registration{

@@ -84,7 +84,7 @@ class Backbone {
       fail(ErrorCode::kData,
            "its architecture is \"{}\", expected timm's resnet18 to resnet152, mobilenetv3_small, mobilenetv3_large or "
            "efficientnet_b0 to b4, or dinov2 (small, base or large)",
-           printable(name));
+           name);
     return x_;
   }
 

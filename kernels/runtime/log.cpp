@@ -7,6 +7,8 @@
 #include <array>
 #include <cstdio>
 
+#include "kernels/error.h"
+
 namespace agon {
 namespace {
 
@@ -25,7 +27,7 @@ void log_to_stderr(const char* program) {
 void raise_log_level(LogLevel level) { spdlog::set_level(std::max(spdlog::get_level(), to_spdlog(level))); }
 
 void log_message(LogLevel level, fmt::string_view message, fmt::format_args args) {
-  const std::string text = fmt::vformat(message, args);
+  const std::string text = terminal_text(fmt::vformat(message, args));
   spdlog::logger& logger = *spdlog::default_logger_raw();
   if (!logger.name().empty()) return logger.log(to_spdlog(level), spdlog::string_view_t(text));
   // The program has set no logger, and spdlog's initial one would write into its standard output.

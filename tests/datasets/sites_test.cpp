@@ -322,7 +322,7 @@ TEST(Sites, RejectForgedState) {
       {"run ID", [] { RunOffer::from_json(R"({"run": "../x", "settings": "", "others": [], "missing_sites": 0})"); },
        "not a hexadecimal"},
   });
-  EXPECT_EQ(printable("a\x1b[2J\u009b\n\u00e9"), "a?[2J??\u00e9");
+  EXPECT_EQ(one_line("a\x1b[2J\u009b\n\u00e9"), "a?[2J??\u00e9");
 }
 
 TEST(Sites, CheckSizesBeforeIndexingData) {

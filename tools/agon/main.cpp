@@ -38,7 +38,7 @@ Error with_command(const DoubtError& doubt) {
     return doubt;
   words.insert(std::ranges::find(words, "--"), doubt.flags.begin(), doubt.flags.end());
   std::string command;
-  for (const std::string& word : words) command += " " + shell_quote(printable(word));
+  for (const std::string& word : words) command += " " + shell_quote(word);
   return {doubt.code(), fmt::format("{}\nTo {}, run:\n {}", doubt.problem, doubt.purpose, command)};
 }
 
@@ -53,7 +53,7 @@ int run_and_print(int count, char** values) {
     code = run_command({values + 1, values + count});
   } catch (const DoubtError& doubt) {
     throw with_command(doubt);
-  } catch (const std::system_error& error) {  // Thrown by fmt::print.
+  } catch (const std::system_error& error) {  // Thrown by print_stdout().
     if (!std::ferror(stdout)) throw;
     fail_output(error.code().value());
   }

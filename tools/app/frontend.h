@@ -12,6 +12,7 @@
 #include <vector>
 
 #include "engine/comm/communicator.h"
+#include "kernels/error.h"
 
 namespace agon {
 class Observer;
@@ -60,10 +61,10 @@ struct Frontend {
   std::atomic<bool> cancel = false;   ///< Makes any call throw when it next reports progress.
   std::atomic<int64_t> progress = 0;  ///< See Trainer::set_progress_counter(). Stays -1 once a stopped run has ended.
 
-  /// Formats a message and passes it to `write`.
+  /// Formats a message and passes its terminal_text() to `write`.
   template <class... Values>
   void print(fmt::format_string<Values...> message, Values&&... values) const {
-    write(fmt::format(message, std::forward<Values>(values)...));
+    write(terminal_text(fmt::format(message, std::forward<Values>(values)...)));
   }
 };
 

@@ -358,7 +358,7 @@ std::vector<ArrayLabel> read_array_labels(const NamedArray& array, int64_t count
         fail(ErrorCode::kData,
              "expected one class for each sample, but row {} of {} in {} is not one-hot; "
              "choose a column with --labels {}:0 to {}:{}, or pass --labels none",
-             n, array.text(), path, array.name, array.name, columns - 1);
+             n, array.text(), path, shell_quote(array.name), shell_quote(array.name), columns - 1);
       labels.emplace_back(hot, "");
     } else if (array.type.is_string()) {
       labels.emplace_back(0, normalized_name(elements.string(at(column.value_or(0)))));

@@ -270,7 +270,7 @@ bool read_label_tables(Index& index, const ReadOptions& given) {
       unread.push_back(
           {Finding::kUnreadTable, "a table was not read; to do without, say where the labels are with --labels",
            fmt::format("{} was not read: {}. To take labels from it, pass --labels {}:COLUMN; its columns are {}", path,
-                       error.what(), path, table.column_list())});
+                       error.what(), shell_quote(path), table.column_list())});
     }
   }
   if (rows.empty() && (!(options.group_column + options.site_column).empty() || (!label.empty() && label != "none"))) {

@@ -235,7 +235,7 @@ void draw_coco_masks(ImageFiles& files, const ReadOptions& options) {
         const coco::File::Image* image = parsed->at(entry.mask).find(entry.name);
         images[entry.mask = fmt::format("the mask of {} in {}", entry.name, entry.mask)] = {image, entry.name};
       } catch (const std::exception& error) {
-        fail(ErrorCode::kData, "cannot read COCO annotations from {}: {:.200}", entry.mask, printable(error.what()));
+        fail(ErrorCode::kData, "cannot read COCO annotations from {}: {:.200}", entry.mask, error.what());
       }
   if (images.empty()) return;
   std::map<std::string, int> values = coco::number_categories(*parsed);
@@ -252,7 +252,7 @@ void draw_coco_masks(ImageFiles& files, const ReadOptions& options) {
     fail(ErrorCode::kData,
          "expected at most {} categories in {}, found {}: {:.600}; choose some as in --mask-classes 0,{}, or merge all "
          "with --mask-threshold 1",
-         kMaxMaskClasses - 1, files.name, names.size(), printable(format_list(names)), std::stoi(names[0]));
+         kMaxMaskClasses - 1, files.name, names.size(), format_list(names), std::stoi(names[0]));
   if (!options.mask_threshold) files.pixel_info.mask_classes = names_text(names);
   files.findings.push_back(
       {Finding::kMasks, fmt::format("The masks are drawn from COCO annotations of {:.1000}", format_list(names))});
@@ -272,7 +272,7 @@ void draw_coco_masks(ImageFiles& files, const ReadOptions& options) {
           fail(ErrorCode::kData, "the image is far smaller than its listed size");
       return coco::mask_file(*image, values);
     } catch (const std::exception& error) {
-      fail(ErrorCode::kData, "cannot draw {}: {:.200}", name, printable(error.what()));
+      fail(ErrorCode::kData, "cannot draw {}: {:.200}", name, error.what());
     }
   };
 }

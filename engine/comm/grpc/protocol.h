@@ -51,7 +51,7 @@ void for_each_chunk(size_t bytes, const auto& visit) {
 inline bool is_between(int64_t value, int64_t min, int64_t max) { return min <= value && value <= max; }
 
 /// Returns the beginning of a text that a peer may have chosen, in a form that is safe to print.
-inline std::string peer_text(const std::string& text) { return printable(text.substr(0, 1000)); }
+inline std::string peer_text(const std::string& text) { return one_line(text.substr(0, 1000)); }
 
 /// Returns how long a process tries to reach rank 0, and how long rank 0 waits for the next launched rank. Launches on
 /// several machines get longer, because they start slowly.

@@ -78,7 +78,7 @@ GeneratorWeights read_model_file(const std::string& path, const Network& network
     prefix = found.begin()->substr(0, found.begin()->size() - expected.begin()->size());
   std::erase_if(expected, [&](const std::string& name) { return found.erase(prefix + name); });
   const auto some = [](const std::set<std::string>& names) {
-    return names.empty() ? "none" : fmt::format("{}, such as \"{}\"", names.size(), printable(*names.begin()));
+    return names.empty() ? "none" : fmt::format("{}, such as \"{}\"", names.size(), *names.begin());
   };
   if (std::ranges::any_of(found, [](const std::string& name) { return name.ends_with(".weight_orig"); }))
     fail(ErrorCode::kData,

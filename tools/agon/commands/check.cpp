@@ -36,8 +36,8 @@ void check_algorithm(const std::string& name, std::vector<std::string> assignmen
         requirement.description);
     const std::string violation = requirement.check(assignments);
     failed += !violation.empty();
-    fmt::print("{}  {}{}{}\n", violation.empty() ? "ok    " : "FAILED", requirement.description,
-               violation.empty() ? "" : ": ", violation);
+    print_stdout("{}  {}{}{}\n", violation.empty() ? "ok    " : "FAILED", requirement.description,
+                 violation.empty() ? "" : ": ", violation);
     std::fflush(stdout);
   }
   if (failed > 0)

@@ -19,7 +19,7 @@ namespace agon::cli {
 namespace {
 
 void print_files(const std::vector<std::string>& files) {
-  for (const std::string& file : files) fmt::print("wrote {}\n", file);
+  for (const std::string& file : files) print_stdout("wrote {}\n", file);
 }
 
 const Dataset& chosen_split(const DataSource& source, const std::string& name) {
@@ -107,7 +107,7 @@ void add_index(CLI::App& data) {
     if (!terminal().force && std::filesystem::file_size(arguments->out, ignored) > 0 && !ignored)
       fail(ErrorCode::kUsage, "{} exists, and may hold corrections; choose another path, or pass --force to replace it",
            arguments->out);
-    fmt::print("{}", write_index(arguments->source, arguments->out, data_options(arguments->assignments)));
+    print_stdout("{}", write_index(arguments->source, arguments->out, data_options(arguments->assignments)));
   });
 }
 
@@ -125,8 +125,8 @@ void add_data_info(CLI::App& data) {
     std::vector<SkippedFile> skipped;
     ReadOptions options = data_options(arguments->assignments);
     options.on_read = [&](const RawSource& source) { skipped = source.skipped; };
-    fmt::print("{}", describe(open_dataset(arguments->source, options)));
-    for (const SkippedFile& file : skipped) fmt::print("left out {} ({})\n", file.name, file.reason);
+    print_stdout("{}", describe(open_dataset(arguments->source, options)));
+    for (const SkippedFile& file : skipped) print_stdout("left out {} ({})\n", file.name, file.reason);
   });
 }
 
@@ -227,10 +227,10 @@ void add_split(CLI::App& data) {
     if (!options.site_column.empty()) {
       if (command->count("--workers") + command->count("--partition") > 0)
         fail(ErrorCode::kUsage, "--workers and --partition do not apply with --site-column; remove them");
-      return fmt::print("{}", split_sites(require_data_path(arguments->source), arguments->folder, options));
+      return print_stdout("{}", split_sites(require_data_path(arguments->source), arguments->folder, options));
     }
     const DataSource source = open_dataset(arguments->source, options);
-    fmt::print("{}", split(source.train, arguments->folder, arguments->workers, arguments->options));
+    print_stdout("{}", split(source.train, arguments->folder, arguments->workers, arguments->options));
   });
 }
 

@@ -65,10 +65,11 @@ void add_extractor(CLI::App& program) {
       const nlohmann::json result = {{"accuracy", card.accuracy},   {"tested", card.tested},
                                      {"tested_on", card.tested_on}, {"classes", card.classes},
                                      {"hash", extractor.hash()},    {"file", arguments->out}};
-      fmt::print("{}\n", json_text(result));
+      print_stdout("{}\n", json_text(result));
     } else {
-      fmt::print("accuracy {:.2f}% on {} {} images; {} classes, weights hash {}; written to {}\n", 100 * card.accuracy,
-                 format_count(card.tested), card.tested_on, card.classes, extractor.hash(), arguments->out);
+      print_stdout("accuracy {:.2f}% on {} {} images; {} classes, weights hash {}; written to {}\n",
+                   100 * card.accuracy, format_count(card.tested), card.tested_on, card.classes, extractor.hash(),
+                   arguments->out);
     }
   });
 }

@@ -13,13 +13,14 @@
 #include "engine/text.h"
 #include "kernels/runtime/plugin.h"
 #include "tools/agon/commands/commands.h"
+#include "tools/agon/commands/terminal.h"
 #include "tools/app/metrics_plugin.h"
 
 namespace agon::cli {
 namespace {
 
 void print_row(const std::string& name, const std::string& description) {
-  fmt::print("  {:<21} {}\n", name, description);
+  print_stdout("  {:<21} {}\n", name, description);
 }
 
 /// Prints the library versions of a plugin, or the reason why it cannot be loaded.
@@ -31,28 +32,28 @@ void print_plugin(const std::string& kind, const char* entry, PluginSymbols symb
 }
 
 void print_info() {
-  fmt::print("agon {}  ({} build, {} {})\n\n", AGON_VERSION, AGON_BUILD_TYPE, AGON_COMPILER, __VERSION__);
-  fmt::print("devices\n");
+  print_stdout("agon {}  ({} build, {} {})\n\n", AGON_VERSION, AGON_BUILD_TYPE, AGON_COMPILER, __VERSION__);
+  print_stdout("devices\n");
   for (const DeviceInfo& device : list_devices())
     print_row(device.name, (device.usable ? "" : "none: ") + device.description);
-  fmt::print("\nbackends\n");
+  print_stdout("\nbackends\n");
   print_row("cpu", cpu_libraries());
   print_plugin<DevicePlugin>("cuda", kDevicePluginEntry);
   print_plugin<TransportPlugin>("nccl", kTransportPluginEntry);
   print_plugin<RendezvousPlugin>("grpc", kRendezvousPluginEntry);
   print_plugin<app::MetricsPlugin>("prometheus", app::kMetricsPluginEntry);
   print_plugin<CommunicatorPlugin>("mpi", kCommunicatorPluginEntry, PluginSymbols::kGlobal);
-  fmt::print("\nalgorithms\n");
+  print_stdout("\nalgorithms\n");
   for (const auto& [name, kind] : algorithm_kinds()) print_row(name, kind.description);
-  fmt::print("\nnetworks\n");
+  print_stdout("\nnetworks\n");
   for (const Architecture& architecture : architectures()) print_row(architecture.name, architecture.description);
-  fmt::print("\ndata\n");
+  print_stdout("\ndata\n");
   for (const std::string& name : synthetic_names()) print_row(name, "built in: " + synthetic_set(name).description);
   for (const Reader& reader : readers()) print_row(reader.kind, reader.expects);
   print_row("partitions", format_list(partition_kinds()));
-  fmt::print("\nimage formats\n");
+  print_stdout("\nimage formats\n");
   for (const auto& [format, library] : image_codecs()) print_row(format, library);
-  fmt::print("\n`agon presets` lists the presets, and `agon layers` the layers.\n");
+  print_stdout("\n`agon presets` lists the presets, and `agon layers` the layers.\n");
 }
 
 void add_info(CLI::App& program) {

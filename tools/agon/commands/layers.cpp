@@ -9,6 +9,7 @@
 #include "engine/nn/graph/layer.h"
 #include "engine/text.h"
 #include "tools/agon/commands/commands.h"
+#include "tools/agon/commands/terminal.h"
 
 namespace agon::cli {
 
@@ -49,15 +50,15 @@ Settings::Option run_option(const std::string& key) {
 namespace {
 
 void list_layers() {
-  for (const auto& [name, kind] : layer_kinds()) fmt::print("{:<25} {}\n", name, kind.description);
+  for (const auto& [name, kind] : layer_kinds()) print_stdout("{:<25} {}\n", name, kind.description);
   for (const auto& [key, values] : torch_equivalents()) {
     const Settings::Option option = run_option(key);
     std::vector<std::string> names;
     for (const TorchEquivalent& value : values) names.push_back(value.name);
-    fmt::print("\n{} = {}\n  {}\n", key, format_list(option.choices.empty() ? names : option.choices),
-               option.description);
+    print_stdout("\n{} = {}\n  {}\n", key, format_list(option.choices.empty() ? names : option.choices),
+                 option.description);
   }
-  fmt::print("\n`agon layers NAME` describes one of these, with an example and its PyTorch equivalent.\n");
+  print_stdout("\n`agon layers NAME` describes one of these, with an example and its PyTorch equivalent.\n");
 }
 
 /// Describes all that has this name: "linear" is both a layer and a schedule.
@@ -66,18 +67,18 @@ void describe_layer(const std::string& name) {
   for (const auto& [known, kind] : layer_kinds()) {
     names.push_back(known);
     if (known == name)
-      fmt::print("{}: {}\n  example  {}\n  PyTorch  {}\n", name, kind.description, kind.example, kind.torch);
+      print_stdout("{}: {}\n  example  {}\n  PyTorch  {}\n", name, kind.description, kind.example, kind.torch);
   }
   for (const auto& [key, values] : torch_equivalents())
     for (const TorchEquivalent& value : values) {
       names.emplace_back(value.name);
       if (value.name != name) continue;
-      fmt::print("{} is a value of {}: {}\n  example  --set {}={}\n", name, key,
-                 value.description.empty() ? run_option(key).description : value.description, key,
-                 key == "gan.terms" ? fmt::format("'[\"{} 1.0\"]'", name) : name);
+      print_stdout("{} is a value of {}: {}\n  example  --set {}={}\n", name, key,
+                   value.description.empty() ? run_option(key).description : value.description, key,
+                   key == "gan.terms" ? fmt::format("'[\"{} 1.0\"]'", name) : name);
       for (const std::string& other : value.keys)
-        fmt::print("  related  {} = {}: {}\n", other, run_option(other).value, run_option(other).description);
-      fmt::print("  PyTorch  {}\n", value.torch);
+        print_stdout("  related  {} = {}: {}\n", other, run_option(other).value, run_option(other).description);
+      print_stdout("  PyTorch  {}\n", value.torch);
     }
   if (std::ranges::find(names, name) == names.end())
     fail(ErrorCode::kUsage, "unknown layer, loss, penalty, optimizer or schedule \"{}\"; did you mean \"{}\"?", name,

@@ -35,10 +35,10 @@ void print_traffic(const json& traffic, const std::string& title, const std::str
     for (const auto& [kind, entry] : entries.items()) kinds.insert(kind);
   }
   if (kinds.empty()) return;
-  fmt::print("\n{:<28}{:<36}{}\n", title, "per worker", "server");
+  print_stdout("\n{:<28}{:<36}{}\n", title, "per worker", "server");
   for (const std::string& kind : kinds)
-    fmt::print("  {:<26}{:<36}{}\n", kind, traffic_cell(traffic, "worker", period, kind),
-               traffic_cell(traffic, "server", period, kind));
+    print_stdout("  {:<26}{:<36}{}\n", kind, traffic_cell(traffic, "worker", period, kind),
+                 traffic_cell(traffic, "server", period, kind));
 }
 
 void print_plan(const json& plan, const Settings& settings) {
@@ -46,34 +46,35 @@ void print_plan(const json& plan, const Settings& settings) {
              &traffic = plan["traffic"];
   const int64_t iterations = integer(plan, "iterations");
   const int64_t workers = integer(plan, "workers");
-  fmt::print("{}, {} worker{}, batch size {}, {} iterations\n", plan.value("algorithm", ""), workers,
-             workers == 1 ? "" : "s", integer(plan, "batch"), format_count(iterations));
+  print_stdout("{}, {} worker{}, batch size {}, {} iterations\n", plan.value("algorithm", ""), workers,
+               workers == 1 ? "" : "s", integer(plan, "batch"), format_count(iterations));
 
-  fmt::print("\n{:<28}{:>14}{:>14}{:>22}\n", "network", "parameters", "float32", "forward, per sample");
+  print_stdout("\n{:<28}{:>14}{:>14}{:>22}\n", "network", "parameters", "float32", "forward, per sample");
   for (const std::string name : {"generator", "embedding", "discriminator"}) {
     const int64_t count = integer(parameters, name);
     if (count == 0) continue;
-    fmt::print("  {:<26}{:>14}{:>14}{:>22}\n", name == "embedding" ? "label embedding" : name, format_count(count),
-               format_bytes(4.0 * static_cast<double>(count)),
-               flops.contains(name) ? format_flops(static_cast<double>(integer(flops, name))) : "");
+    print_stdout("  {:<26}{:>14}{:>14}{:>22}\n", name == "embedding" ? "label embedding" : name, format_count(count),
+                 format_bytes(4.0 * static_cast<double>(count)),
+                 flops.contains(name) ? format_flops(static_cast<double>(integer(flops, name))) : "");
   }
   if (const int64_t each = integer(flops, "per_iteration"))
-    fmt::print("\ncompute                     {} per iteration, {} in total\n", format_flops(static_cast<double>(each)),
-               format_flops(static_cast<double>(each) * static_cast<double>(iterations)));
+    print_stdout("\ncompute                     {} per iteration, {} in total\n",
+                 format_flops(static_cast<double>(each)),
+                 format_flops(static_cast<double>(each) * static_cast<double>(iterations)));
 
-  fmt::print("training time               about {} on this machine\n",
-             format_duration(training_seconds(plan, settings)));
-  fmt::print("simulated time              {} on the machines and links of the sim.* keys\n",
-             format_duration(plan["seconds_simulated"].get<double>()));
+  print_stdout("training time               about {} on this machine\n",
+               format_duration(training_seconds(plan, settings)));
+  print_stdout("simulated time              {} on the machines and links of the sim.* keys\n",
+               format_duration(plan["seconds_simulated"].get<double>()));
 
-  fmt::print("\nmemory\n");
+  print_stdout("\nmemory\n");
   const std::map<std::string, std::string> titles{
       {"moments", "optimizer state"}, {"cudnn", "cuDNN, at most"}, {"streamed", "streamed from the host"}};
   for (const std::string name : {"weights", "gradients", "moments", "activations", "buffers", "data", "evaluation",
                                  "workspace", "cudnn", "total", "streamed"})
     if (memory.contains(name))
-      fmt::print("  {:<26}{:>14}\n", titles.contains(name) ? titles.at(name) : name,
-                 format_bytes(static_cast<double>(integer(memory, name))));
+      print_stdout("  {:<26}{:>14}\n", titles.contains(name) ? titles.at(name) : name,
+                   format_bytes(static_cast<double>(integer(memory, name))));
 
   const auto same = [&](const std::string& role) {
     return traffic[role].value("per_iteration", json()) == traffic[role].value("per_exchange", json());
@@ -81,13 +82,13 @@ void print_plan(const json& plan, const Settings& settings) {
   print_traffic(traffic, "traffic per iteration", "per_iteration");
   if (!same("worker") || !same("server")) print_traffic(traffic, "with a model exchange", "per_exchange");
   print_traffic(traffic, "traffic of the whole run", "total");
-  fmt::print("\n{:<28}{:>14}{:>17}{:>22}\n", "total over all participants", "", "messages", "bytes");
+  print_stdout("\n{:<28}{:>14}{:>17}{:>22}\n", "total over all participants", "", "messages", "bytes");
   for (const auto& [kind, total] : traffic["total"].items())
-    fmt::print("  {:<26}{:>14}{:>17}{:>22}\n", kind, format_bytes(static_cast<double>(integer(total, "bytes"))),
-               format_count(integer(total, "messages")), format_count(integer(total, "bytes")));
-  if (traffic["total"].empty()) fmt::print("  none\n");
+    print_stdout("  {:<26}{:>14}{:>17}{:>22}\n", kind, format_bytes(static_cast<double>(integer(total, "bytes"))),
+                 format_count(integer(total, "messages")), format_count(integer(total, "bytes")));
+  if (traffic["total"].empty()) print_stdout("  none\n");
   if (plan.contains("estimated"))
-    fmt::print("\nTotals are extrapolated, because the run is too long to trace in full.\n");
+    print_stdout("\nTotals are extrapolated, because the run is too long to trace in full.\n");
 }
 
 void add_plan(CLI::App& program) {
@@ -105,7 +106,7 @@ void add_plan(CLI::App& program) {
       "  agon plan md-gan-mnist-mlp --set world.workers=50 --json");
   command->callback([arguments, as_json] {
     const PlanResult result = plan_run(*arguments, terminal());
-    *as_json ? fmt::print("{}\n", json_text(result.plan)) : print_plan(result.plan, result.settings);
+    *as_json ? print_stdout("{}\n", json_text(result.plan)) : print_plan(result.plan, result.settings);
   });
 }
 

@@ -10,6 +10,7 @@
 
 #include "algorithms/presets/resolve_settings.h"
 #include "tools/agon/commands/commands.h"
+#include "tools/agon/commands/terminal.h"
 
 namespace agon::cli {
 namespace {
@@ -17,17 +18,17 @@ namespace {
 void print_preset_parts() {
   const PresetParts parts = preset_parts();
   const auto print = [](const char* heading, const std::vector<PresetPart>& list) {
-    fmt::print("{}\n", heading);
+    print_stdout("{}\n", heading);
     for (const PresetPart& part : list)
-      fmt::print("  {:<14}{}{}{}\n", part.name, part.about, part.data.empty() ? "" : "; for ",
-                 fmt::join(part.data, ", "));
+      print_stdout("  {:<14}{}{}{}\n", part.name, part.about, part.data.empty() ? "" : "; for ",
+                   fmt::join(part.data, ", "));
   };
-  fmt::print(
+  print_stdout(
       "Presets are named ALGORITHM-DATA-NET, such as md-gan-mnist-mlp or fl-gan-ring-mlp. The default is auto.\n\n");
   print("ALGORITHM", parts.algorithms);
   print("DATA", parts.data);
   print("NET", parts.networks);
-  fmt::print(
+  print_stdout(
       "\n`agon presets NAME` prints a preset as TOML, to save and edit.\n"
       "`agon presets --all` lists every name, including the papers' variants such as md-gan-mnist-mlp-b100.\n");
 }
@@ -35,8 +36,8 @@ void print_preset_parts() {
 void print_all_presets() {
   size_t width = 0;
   for (const Preset& preset : presets()) width = std::max(width, preset.name.size());
-  for (const Preset& preset : presets()) fmt::print("{:<{}}  {}\n", preset.name, width, preset.about);
-  fmt::print("\nN is the number of workers and b the batch size.\n");
+  for (const Preset& preset : presets()) print_stdout("{:<{}}  {}\n", preset.name, width, preset.about);
+  print_stdout("\nN is the number of workers and b the batch size.\n");
 }
 
 void add_presets(CLI::App& program) {
@@ -58,8 +59,8 @@ void add_presets(CLI::App& program) {
     if (arguments->name.empty()) return arguments->all ? print_all_presets() : print_preset_parts();
     const Preset chosen = preset(arguments->name);
     const std::string origin = "preset " + chosen.name;
-    fmt::print("{}", arguments->all ? resolve_settings(chosen.toml, origin, {}).to_toml(/*with_descriptions=*/true)
-                                    : merged_toml(with_bases(chosen.toml, origin)));
+    print_stdout("{}", arguments->all ? resolve_settings(chosen.toml, origin, {}).to_toml(/*with_descriptions=*/true)
+                                      : merged_toml(with_bases(chosen.toml, origin)));
   });
 }
 

@@ -10,6 +10,7 @@
 #include "engine/text.h"
 #include "kernels/error.h"
 #include "tools/agon/commands/commands.h"
+#include "tools/agon/commands/terminal.h"
 
 namespace agon::cli {
 namespace {
@@ -204,7 +205,7 @@ int run_command(const std::vector<std::string>& words) {
   add_commands(program);
   const std::vector<std::string> arguments = with_options_repeated(words);
   if (arguments.empty()) {
-    fmt::print("{}", program.help());
+    print_stdout("{}", program.help());
     return 0;
   }
   try {

@@ -91,7 +91,7 @@ void enforce_stop_timeout(const std::string& resume_hint, const std::function<bo
 
 Frontend& terminal() {
   // Never destroyed, because the watchdog thread outlives main().
-  static auto* const frontend = new Frontend{.write = [](const std::string& text) { print_stderr("{}", text); },
+  static auto* const frontend = new Frontend{.write = [](const std::string& text) { std::fputs(text.c_str(), stderr); },
                                              .columns = terminal_columns,
                                              .confirm = ask_at_terminal};
   return *frontend;

@@ -9,10 +9,17 @@ namespace agon::cli {
 
 using namespace app;
 
-/// Prints to stderr and ignores write errors, so that a closed terminal or a full disk does not stop a run.
+/// Prints a result as terminal_text(). Throws std::system_error if stdout cannot be written.
+template <class... Values>
+void print_stdout(fmt::format_string<Values...> message, Values&&... values) {
+  fmt::print("{}", terminal_text(fmt::format(message, std::forward<Values>(values)...)));
+}
+
+/// Prints terminal_text() to stderr, and ignores write errors, so that a closed terminal or a full disk does not stop a
+/// run.
 template <class... Values>
 void print_stderr(fmt::format_string<Values...> message, Values&&... values) {
-  std::fputs(fmt::format(message, std::forward<Values>(values)...).c_str(), stderr);
+  std::fputs(terminal_text(fmt::format(message, std::forward<Values>(values)...)).c_str(), stderr);
 }
 
 /// Returns the front end of this process.

@@ -29,13 +29,13 @@ void run_training(const TrainArguments& arguments, bool as_json, const std::func
   terminal().on_stoppable = [prints](const std::string& folder) {
     install_stop_handlers(terminal().resume_hint(folder), [prints, summary = Folder(folder) / "summary.json"] {
       if (!std::filesystem::exists(summary)) return false;
-      if (prints) fmt::print("{}\n", json_text(parse_json(read_text(summary))));
+      if (prints) print_stdout("{}\n", json_text(parse_json(read_text(summary))));
       if (std::fflush(stdout) != 0) fail(ErrorCode::kRun, "cannot write to stdout: {}", std::strerror(errno));
       return true;
     });
   };
   const TrainResult result = run();
-  if (prints) fmt::print("{}\n", json_text(result.summary.to_json()));
+  if (prints) print_stdout("{}\n", json_text(result.summary.to_json()));
   if (result.summary.interrupted) throw CLI::RuntimeError(stopped_exit_code());
 }
 

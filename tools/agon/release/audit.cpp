@@ -10,20 +10,20 @@ namespace agon::cli {
 namespace {
 
 void print_audit(const AuditResult& result, bool no_images) {
-  fmt::print("{}wrote {}{}\n", audit_summary(result.audit), result.page,
-             no_images ? "" : "; it shows real training images, so do not release it");
+  print_stdout("{}wrote {}{}\n", audit_summary(result.audit), result.page,
+               no_images ? "" : "; it shows real training images, so do not release it");
   if (!result.filtered) return;
   if (const auto& [path, kept, total] = *result.filtered; kept > 0)
-    fmt::print("wrote {} with the {} of {} samples that are not copies; audit it again\n", path, kept, total);
+    print_stdout("wrote {} with the {} of {} samples that are not copies; audit it again\n", path, kept, total);
   else
-    fmt::print("did not write {}: all samples are copies\n", path);
+    print_stdout("did not write {}: all samples are copies\n", path);
 }
 
 void print_release(const std::string& folder, const AuditResult& found) {
-  fmt::print("{}wrote {} with {} of {} samples\n", audit_summary(found.audit), folder, found.filtered->kept,
-             found.filtered->total);
+  print_stdout("{}wrote {} with {} of {} samples\n", audit_summary(found.audit), folder, found.filtered->kept,
+               found.filtered->total);
   if (found.audit.verdict == Verdict::kReview)
-    fmt::print("Do not pass it on until the reasons above are settled; --fail-on review would have refused it.\n");
+    print_stdout("Do not pass it on until the reasons above are settled; --fail-on review would have refused it.\n");
 }
 
 /// Adds the flags that agon audit and agon release share.
@@ -91,7 +91,7 @@ void add_audit(CLI::App& program) {
   command->callback([=] {
     const AuditResult result = audit(*arguments, terminal());
     write_audit_page(*arguments, result);
-    *as_json ? fmt::print("{}\n", json_text(result.to_json())) : print_audit(result, arguments->no_images);
+    *as_json ? print_stdout("{}\n", json_text(result.to_json())) : print_audit(result, arguments->no_images);
     check_verdict(*arguments, result);
   });
 }
@@ -131,7 +131,7 @@ void add_release(CLI::App& program) {
       "  agon release runs/mine --out release/ --description 'Chest X-rays of adults, 2019 to 2023'");
   command->callback([=] {
     const ReleaseResult result = release(*arguments, *out, *options, write_audit_page, terminal());
-    *as_json ? fmt::print("{}\n", json_text(result.to_json())) : print_release(result.folder, result.audit);
+    *as_json ? print_stdout("{}\n", json_text(result.to_json())) : print_release(result.folder, result.audit);
   });
 }
 

@@ -12,7 +12,7 @@ namespace {
 
 void export_generator(const std::string& source, const std::string& out) {
   if (const SampleUnits units = export_onnx(source, out, terminal()).units; !units.empty())
-    fmt::print(
+    print_stdout(
         "The output `image` has its channels first and is scaled: in the data's units, a value is low + (image + 1) / "
         "2 "
         "* (high - low).\nThe shape of one sample in the data, and [low, high] of each channel: {}\n",

@@ -227,7 +227,7 @@ void compare(const std::vector<std::string>& paths, bool as_json, std::string ou
       for (const auto& [key, row] : differing) list.back()["settings"][key] = setting(runs[i], key);
       for (const auto& [name, row] : values) list.back()[name] = row[i];
     }
-    fmt::print("{}\n", json_text(list));
+    print_stdout("{}\n", json_text(list));
     return;
   }
   std::vector<std::vector<std::string>> rows{{""}};
@@ -247,7 +247,7 @@ void compare(const std::vector<std::string>& paths, bool as_json, std::string ou
     rows.push_back({name});
     for (const json& value : row) rows.back().push_back(format_result(name, value));
   }
-  fmt::print("{}", format_table(rows));
+  print_stdout("{}", format_table(rows));
 }
 
 void add_compare(CLI::App& program) {

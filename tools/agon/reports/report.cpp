@@ -40,7 +40,7 @@ void report(const std::vector<std::string>& paths, const std::string& out, bool 
     const bool again = follow && !stop_requested &&
                        std::any_of(paths.begin(), paths.end(), is_running);  // Check before reading the runs.
     write_atomically(out, report_page(read_runs(paths, shapes, terminal()), again ? kSeconds : 0));
-    if (first) fmt::print("wrote {}{}\n", out, again ? "; updating it until the runs finish (Ctrl-C to stop)" : "");
+    if (first) print_stdout("wrote {}{}\n", out, again ? "; updating it until the runs finish (Ctrl-C to stop)" : "");
     if (!again) return;
     std::fflush(stdout);
     for (int tenths = 0; tenths < 10 * kSeconds && !stop_requested; ++tenths)

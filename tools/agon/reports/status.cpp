@@ -22,9 +22,9 @@ void add_status(CLI::App& program) {
       "Example:\n  agon status runs/md-gan-mnist-mlp-1");
   command->callback([=] {
     const app::RunStatus status = app::read_status(*folder);
-    if (*as_json) return fmt::print("{}\n", json_text(status.to_json()));
-    for (const auto& row : status.rows()) fmt::print("{:<11}{}\n", row[0], row[1]);
-    if (!status.sites.empty()) fmt::print("\n{}", format_table(status.site_rows()));
+    if (*as_json) return print_stdout("{}\n", json_text(status.to_json()));
+    for (const auto& row : status.rows()) print_stdout("{:<11}{}\n", row[0], row[1]);
+    if (!status.sites.empty()) print_stdout("\n{}", format_table(status.site_rows()));
   });
 }
 

@@ -210,11 +210,11 @@ void report_results(Sweep sweep, const std::vector<SweptRun>& runs, const SweepA
   write_results(arguments.out + "/sweep", sweep, points);
   if (!arguments.quiet) print_stderr("wrote {}/sweep.html, .csv and .tex\n", arguments.out);
   if (arguments.json) {
-    fmt::print("{}\n", json_text({{"points", sweep_json(points)}, {"failures", failure_points(sweep, points)}}));
+    print_stdout("{}\n", json_text({{"points", sweep_json(points)}, {"failures", failure_points(sweep, points)}}));
   } else {
-    fmt::print("{}", sweep_table(sweep, points));
+    print_stdout("{}", sweep_table(sweep, points));
     for (const auto& messages : {failure_points(sweep, points), significance_notes(sweep, points)})
-      for (const std::string& message : messages) fmt::print("{}\n", message);
+      for (const std::string& message : messages) print_stdout("{}\n", message);
   }
   if (!failures.empty())
     fail(ErrorCode::kRun, "{} of {} runs failed (use --retry to resume them); {}{}", failures.size(), selected,
@@ -238,10 +238,10 @@ void print_plan(const std::vector<SweptRun>& runs, bool as_json) {
                     {"preset", run.preset},
                     {"settings", run.assignments},
                     {"seconds", point_seconds}});
-    if (!as_json) fmt::print("{}\n", run.name);
+    if (!as_json) print_stdout("{}\n", run.name);
   }
   if (as_json)
-    fmt::print("{}\n", json_text({{"runs", list}, {"seconds", seconds}}));
+    print_stdout("{}\n", json_text({{"runs", list}, {"seconds", seconds}}));
   else
     print_stderr("about {} of training on this machine\n", format_duration(seconds));
 }

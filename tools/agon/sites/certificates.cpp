@@ -18,6 +18,7 @@
 #include "engine/text.h"
 #include "kernels/error.h"
 #include "tools/agon/commands/commands.h"
+#include "tools/agon/commands/terminal.h"
 
 namespace agon::cli {
 namespace {
@@ -236,15 +237,15 @@ void add_certificates(CLI::App& program) {
     const auto added = revoke.empty() ? make_certificates(folder, count, hosts) : std::vector<std::string>();
     update_crl(folder, revoke);
     if (!added.empty())
-      fmt::print("Added {} to {}. Site K needs ca.crt, site-K.crt and site-K.key.\n", format_list(added), folder);
+      print_stdout("Added {} to {}. Site K needs ca.crt, site-K.crt and site-K.key.\n", format_list(added), folder);
     else if (revoke.empty())
-      fmt::print(
+      print_stdout(
           "Wrote the certificates to {0}. The server needs ca.crt, ca.crl, server.crt and server.key; site K needs "
           "ca.crt, site-K.crt and site-K.key.\n"
           "Keep {0}/ca.key secret: anyone who has it can issue certificates that the server accepts.\n",
           folder);
     else
-      fmt::print("Wrote {}/ca.crl. It applies to new connections of programs that read it with --crl.\n", folder);
+      print_stdout("Wrote {}/ca.crl. It applies to new connections of programs that read it with --crl.\n", folder);
   });
 }
 

@@ -32,27 +32,27 @@ void add_metrics_option(CLI::App& command, std::string& address) {
 
 void print_terms(const SiteTerms& terms) {
   const auto& [site, offer, settings, cost, limits] = terms;
-  fmt::print("{}\n", printable(settings.to_toml(), /*keep_newlines=*/true));
+  print_stdout("{}\n", settings.to_toml());
   if (!offer.manifest && config_of(offer.settings).run.minutes > 0)
-    fmt::print("The run's length follows from the server's speed; this assumes that of this machine.\n");
+    print_stdout("The run's length follows from the server's speed; this assumes that of this machine.\n");
   if (!offer.manifest && offer.missing_sites > 0)
-    fmt::print("Not all sites have joined; this assumes that the other {} have data like this one's.\n",
-               offer.missing_sites);
-  fmt::print("sends      {}\n", printable(site.to_json()));
-  fmt::print("           and at the end, eight numbers on how well the generator and its teacher fit these images\n");
-  fmt::print("memory     {} of {} (--max-memory)\n", format_bytes(cost.memory), format_bytes(limits.memory));
-  fmt::print("disk       {} of {} (--max-disk)\n", format_bytes(cost.disk), format_bytes(limits.disk));
-  fmt::print("threads    {} (--threads)\n", limits.threads);
-  fmt::print("traffic    {} out, {} in\n", format_bytes(cost.sent), format_bytes(cost.received));
+    print_stdout("Not all sites have joined; this assumes that the other {} have data like this one's.\n",
+                 offer.missing_sites);
+  print_stdout("sends      {}\n", site.to_json());
+  print_stdout("           and at the end, eight numbers on how well the generator and its teacher fit these images\n");
+  print_stdout("memory     {} of {} (--max-memory)\n", format_bytes(cost.memory), format_bytes(limits.memory));
+  print_stdout("disk       {} of {} (--max-disk)\n", format_bytes(cost.disk), format_bytes(limits.disk));
+  print_stdout("threads    {} (--threads)\n", limits.threads);
+  print_stdout("traffic    {} out, {} in\n", format_bytes(cost.sent), format_bytes(cost.received));
   std::fflush(stdout);
 }
 
 void print_check(const JoinArguments& arguments, bool as_json) {
   const CheckResult result = check_site(arguments, terminal(), as_json ? nullptr : print_terms);
   if (as_json)
-    fmt::print("{}\n", json_text(result.to_json()));
+    print_stdout("{}\n", json_text(result.to_json()));
   else
-    fmt::print("settings   {}\n", result.consent());
+    print_stdout("settings   {}\n", result.consent());
   std::fflush(stdout);
   if (!arguments.quiet)
     print_stderr("agon: the server accepts this dataset; to join only with these settings, pass --consent {}\n",
@@ -165,7 +165,7 @@ void add_join(CLI::App& program) {
     if (arguments->quiet) hide_read_progress();
     if (*only_checks) return print_check(*arguments, *as_json);
     const JoinResult result = join(*arguments, terminal());
-    if (*as_json) fmt::print("{}\n", json_text(result.to_json()));
+    if (*as_json) print_stdout("{}\n", json_text(result.to_json()));
   });
 }
 

@@ -97,7 +97,7 @@ std::string earlier_failure_text(const Folder& folder) {
 /// Returns text from a generator's file as Markdown that shows just that text.
 std::string markdown_text(const json& text) {
   std::string escaped;
-  for (const char c : printable(text.is_string() ? text.get<std::string>() : json_text(text))) {
+  for (const char c : one_line(text.is_string() ? text.get<std::string>() : json_text(text))) {
     if (std::string_view("\\`*[]<>|").find(c) != std::string_view::npos) escaped += '\\';
     escaped += c;
   }
@@ -369,7 +369,7 @@ void save_model(const std::string& source, const std::string& folder, const Mode
   if (verdict.is_null() || verdict.at("verdict") != "pass")
     frontend.print("agon: warning: {}, and the model card says so\n",
                    verdict.is_null() ? "these weights have not been audited (agon audit)"
-                                     : "the audit's verdict is " + printable(verdict.at("verdict")));
+                                     : "the audit's verdict is " + verdict.at("verdict").get<std::string>());
 }
 
 ReleaseResult release(AuditArguments arguments, const std::string& folder, const ModelFolderOptions& options,
@@ -393,7 +393,7 @@ ReleaseResult release(AuditArguments arguments, const std::string& folder, const
     fail(ErrorCode::kVerdict, "nothing was released, because {}", earlier_failure_text(origin));
   if (const json failure = run_failure(arguments.source); failure.is_string() && !frontend.force)
     fail(ErrorCode::kVerdict, "nothing was released, because {}. If its samples will do, pass --force",
-         printable(failure.get<std::string>()));
+         failure.get<std::string>());
   show_model_text(spec, frontend);
   AuditResult result = write_audited_release(generator, arguments, options, target, write_page, frontend);
   result.page = fs::path(folder) / "audit.html";

@@ -110,7 +110,7 @@ Scores compare_with_statistics(const EvalArguments& arguments, const EvaluationO
       fail(ErrorCode::kData,
            "{} comes from the feature extractor with the hash {}, but this one has {}; pass the --extractor and "
            "--extractor-size that it was saved with",
-           arguments.data, printable(real.extractor_hash), scores.extractor_hash);
+           arguments.data, real.extractor_hash, scores.extractor_hash);
     return extractor;
   };
   FeatureExtractor::Output output;

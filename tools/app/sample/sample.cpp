@@ -54,7 +54,7 @@ void warn_of_rejections(const std::vector<int32_t>& wanted, const Dataset& sampl
   frontend.print(
       "agon: warning: the teacher did not accept {} of {} samples as their class, such as {} of \"{}\", so they have "
       "the {} that it sees; train longer or with more images of that class{}\n",
-      format_count(total), format_count(samples.count()), format_count(count), printable(samples.class_name(worst)),
+      format_count(total), format_count(samples.count()), format_count(count), samples.class_name(worst),
       by_masks ? "mask" : "class", by_masks ? "" : ", or pass --no-teacher");
 }
 
@@ -107,7 +107,7 @@ std::vector<int32_t> labels_of(const std::string& choice, int64_t count, uint64_
   if (wanted < 0 || wanted >= spec.classes)
     fail(ErrorCode::kUsage,
          "--labels is {}, expected cycle, a dataset with the same classes, or one of the classes {:.1000}{}", choice,
-         printable(format_list(names, "or")), takes_index ? fmt::format(" (indices 0 to {})", spec.classes - 1) : "");
+         format_list(names, "or"), takes_index ? fmt::format(" (indices 0 to {})", spec.classes - 1) : "");
   std::fill(labels.begin(), labels.end(), wanted);
   return labels;
 }
@@ -126,11 +126,11 @@ std::map<int64_t, double> parse_attributes(const std::string& text, const Annota
       value = parse_double(trimmed(item.substr(sign + 1)));
     }
     if (index < 0)
-      fail(ErrorCode::kUsage, "--attributes has \"{}\", but the generator has {}", printable(item),
+      fail(ErrorCode::kUsage, "--attributes has \"{}\", but the generator has {}", item,
            names.empty() ? "no attributes; remove it" : fmt::format("the attributes {:.1000}", format_list(names)));
     const AnnotationInfo::Attribute& attribute = info.attributes[index];
     if (attribute.is_number ? !(std::abs(value) < 1e30) : value != 0 && value != 1)
-      fail(ErrorCode::kUsage, "--attributes has \"{}\", expected {}={}", printable(item), attribute.name,
+      fail(ErrorCode::kUsage, "--attributes has \"{}\", expected {}={}", item, attribute.name,
            attribute.is_number ? "NUMBER" : "0 or 1");
     if (value < attribute.low || value > attribute.high)
       frontend.print("agon: warning: {} is {:g}, but the training data have only {:g} to {:g}\n", attribute.name, value,
@@ -376,8 +376,7 @@ void sample_into(const std::string& out, const SampleArguments& arguments, const
   const bool cycles = choice.empty() ? spec.class_frequencies.empty() : !is_name && choice == "cycle";
   const bool is_index = !is_name && !names.empty() && choice == std::to_string(labels.front());
   if (is_index)
-    frontend.print("agon: --labels {} is the index, from 0, of the class \"{}\"\n", choice,
-                   printable(names[labels.front()]));
+    frontend.print("agon: --labels {} is the index, from 0, of the class \"{}\"\n", choice, names[labels.front()]);
 
   SampleOutput output{out, arguments.layout, arguments.format};
   output.latents = kept_latents(generator);

@@ -175,7 +175,7 @@ std::vector<std::string> class_folders(const SamplingSpec& spec) {
   std::vector<std::string> folders;
   std::set<std::string> taken = {"dataset.json", "attributes.csv"};
   for (const std::string& name : names_of_classes(spec)) {
-    std::string folder = printable(name.substr(0, 200));
+    std::string folder = one_line(name.substr(0, 200));
     std::ranges::replace_if(
         folder, [](char c) { return c == '/' || c == '\\'; }, '_');
     if (folder.empty() || folder.starts_with('.')) folder.insert(0, 1, '_');

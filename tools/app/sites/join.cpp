@@ -194,7 +194,7 @@ class SiteSession {
           frontend_.print(
               "agon: {}; trying again for 24 hours (press Ctrl-C to give up); if the run has ended, ask its operator "
               "for the generator\n",
-              printable(last_printed = last_error));
+              one_line(last_printed = last_error));
         continue;
       }
       if (const auto result = response ? train(*response) : std::nullopt) return *result;
@@ -371,7 +371,7 @@ auto with_session(JoinArguments arguments, const Frontend& frontend, bool only_c
       }
     } catch (const Error& error) {
       session.record_error(error);
-      throw Error(error.code(), printable(error.what()));  // it may quote the server
+      throw Error(error.code(), one_line(error.what()));  // it may quote the server
     }
   });
 }

@@ -204,7 +204,7 @@ class SiteRegistry {
         all.pop_back();
         known_.erase(other.site);
         may_join_late_.erase(other.site);
-        const std::string reason = printable(std::string(error.what()).substr(0, 1000));
+        const std::string reason = one_line(std::string(error.what()).substr(0, 1000));
         audit_.write("refused", {{"peer", other.site}, {"reason", reason}});
         frontend_.print("agon: warning: site {} must run --check again: {}\n", other.site, reason);
       }
@@ -388,7 +388,7 @@ ExpectedSites expected_sites_of(const PreparedRun& run, const ServeArguments& ar
     fail(ErrorCode::kUsage,
          "--sites is {}, but this run started with {} ({}); keep that number, and use --late to resume without some of "
          "them; to train on with other sites, start a new run with --set generator.init_from={}",
-         arguments.sites, sites.previous.size(), format_list(sites.names), run.folder);
+         arguments.sites, sites.previous.size(), format_list(sites.names), shell_quote(run.folder));
   const Sites all(remote_sites(sites.previous));
   const auto holders_of = [&](const std::vector<std::string>& checkpoints) {
     std::set<std::string> names;
@@ -504,7 +504,7 @@ class Server {
     monitor_->await_sites(folder, count, names);
     if (!arguments_.quiet)
       frontend_.print("agon: waiting for {} at {}{}\n", count == 1 ? "1 site" : fmt::format("{} sites", count),
-                      arguments_.listen, names.empty() ? "" : ": " + printable(monitor_->status().awaited_sites()));
+                      arguments_.listen, names.empty() ? "" : ": " + monitor_->status().awaited_sites());
     if (arguments_.credentials.certificate.empty())
       frontend_.print("agon: no certificates given, so only sites on this machine can join\n");
     else if (arguments_.allow.empty())

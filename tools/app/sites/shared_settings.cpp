@@ -63,7 +63,7 @@ bool is_plain_algorithm_key(const std::string& key) {
 void check_model_is_pinned(const std::string& model, const std::string& where) {
   if (std::ranges::count(pinned_models(), model) == 0)
     fail(ErrorCode::kUsage, "{} names the model \"{}\", but a site loads only those whose hashes it knows: {}", where,
-         printable(model), format_list(pinned_models()));
+         model, format_list(pinned_models()));
 }
 
 /// Throws Error(kUsage) for settings that real sites must not follow: simulated Byzantine workers, conditions that
@@ -139,7 +139,7 @@ Settings settings_from_server(const std::string& toml, const std::string& origin
     fail(ErrorCode::kUsage,
          "{} sets {:.100}, which a site does not accept from a server; if it belongs to a plugin that you trust, pass "
          "--plugin, and otherwise contact the server's operator",
-         origin, printable(key));
+         origin, key);
   };
   const nlohmann::json sections = parse_toml(toml, origin);
   for (const auto& [section, keys] : sections.items()) {

@@ -104,7 +104,7 @@ std::string RunStatus::awaited_sites() const {
 std::vector<std::vector<std::string>> RunStatus::rows() const {
   std::vector<std::vector<std::string>> all;
   const auto add = [&](const char* name, const std::string& value) {
-    if (!value.empty()) all.push_back({name, printable(value)});
+    if (!value.empty()) all.push_back({name, value});
   };
   add("state", state != "waiting" ? state : role == "site" ? "waiting for the other sites" : "waiting for sites");
   add("error", error);
@@ -128,9 +128,8 @@ std::vector<std::vector<std::string>> RunStatus::site_rows() const {
   if (sites.empty()) return {};
   std::vector<std::vector<std::string>> all = {{"site", "state", "sent", "received", "data"}};
   for (const SiteStatus& site : sites)
-    all.push_back({printable(site.name), printable(site.state), format_bytes(static_cast<double>(site.sent_bytes)),
-                   format_bytes(static_cast<double>(site.received_bytes)),
-                   site.data.empty() ? "-" : printable(site.data)});
+    all.push_back({site.name, site.state, format_bytes(static_cast<double>(site.sent_bytes)),
+                   format_bytes(static_cast<double>(site.received_bytes)), site.data.empty() ? "-" : site.data});
   return all;
 }
 

@@ -94,7 +94,7 @@ void StatusMonitor::close(const std::optional<std::string>& error) {
   status();  // reads the latest iteration
   update([&](RunStatus& status) {
     status.state = error ? "failed" : interrupted_ ? "interrupted" : "finished";
-    status.error = printable(error.value_or("").substr(0, 2000));  // It may quote a peer.
+    status.error = one_line(error.value_or("").substr(0, 2000));  // It may quote a peer.
     status.seconds_left.reset();
   });
   if (const std::string problem = folder_.empty() ? "" : write(); !problem.empty() && !error)

@@ -21,7 +21,7 @@ using Clock = std::chrono::steady_clock;
 Progress::Progress(const Frontend& frontend) : frontend_(frontend), last_shown_(Clock::now() - std::chrono::hours(1)) {}
 
 void Progress::clear() {
-  if (bar_shown_) frontend_.print("\r\x1b[K");
+  if (bar_shown_) frontend_.write("\r\x1b[K");
   bar_shown_ = false;
 }
 
@@ -43,7 +43,7 @@ void Progress::show(const std::string& line, double fraction, bool force) {
     for (size_t i = 0; i < width; ++i) bar += i < full ? "━" : "╌";
     text = bar + "  " + text;
   }
-  frontend_.print("\r\x1b[K{}", text);
+  frontend_.write("\r\x1b[K" + terminal_text(text));
   bar_shown_ = true;
 }
 

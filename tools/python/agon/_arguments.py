@@ -46,7 +46,7 @@ def fill(struct: Any, *keywords: Mapping[str, Any]) -> Any:
                 _core.load_plugin(encode(file))
         elif name == "download":
             for model in value if isinstance(value, (list, tuple)) else [value]:
-                _core.download_model(_core.Frontend(lambda _: None, 0), encode(model))
+                _core.download_model(_core.Frontend(lambda text: None, 0), encode(model))
         else:
             _set_field(struct, name, value)
     return struct
