@@ -100,23 +100,40 @@ std::string json_text(const nlohmann::json& value, int indent, bool ensure_ascii
   return value.dump(indent, ' ', ensure_ascii, nlohmann::json::error_handler_t::replace);
 }
 
-nlohmann::json parse_json(std::string_view text) { return nlohmann::json::parse(text); }
+namespace {
+
+constexpr int kMaxJsonDepth = 64;
+
+/// Returns `text` up to the bracket that nests too deeply, so that the parser fails there. The parser's own callback
+/// could count the levels too, but makes a long list of objects take quadratic time.
+std::string_view within_max_depth(std::string_view text) {
+  int depth = 0;
+  bool is_in_string = false;
+  for (size_t i = 0; i < text.size(); ++i) {
+    const char c = text[i];
+    if (c == '"') is_in_string = !is_in_string;
+    if (is_in_string && c == '\\') ++i;
+    if (is_in_string) continue;
+    depth += (c == '[' || c == '{') - (c == ']' || c == '}');
+    if (depth > kMaxJsonDepth) return text.substr(0, i);
+  }
+  return text;
+}
+
+}  // namespace
+
+nlohmann::json parse_json(std::string_view text) { return nlohmann::json::parse(within_max_depth(text)); }
 
 nlohmann::json try_parse_json(std::string_view text) {
-  return nlohmann::json::parse(text, nullptr, /*allow_exceptions=*/false);
+  return nlohmann::json::parse(within_max_depth(text), nullptr, /*allow_exceptions=*/false);
 }
 
 std::string utf8_text(const std::string& text) { return parse_json(json_text(text)).get<std::string>(); }
 
 nlohmann::json parse_untrusted_json(const std::string& text) {
-  static constexpr int kMaxDepth = 100;
-  const auto limit_depth = [](int depth, nlohmann::json::parse_event_t, const nlohmann::json&) {
-    if (depth > kMaxDepth)
-      fail(ErrorCode::kData, "expected JSON of at most {} levels from a peer, got more", kMaxDepth);
-    return true;
-  };
-  nlohmann::json json = nlohmann::json::parse(std::string_view(text), limit_depth, /*allow_exceptions=*/false);
-  if (json.is_discarded()) fail(ErrorCode::kData, "expected JSON from a peer, got a malformed message");
+  nlohmann::json json = try_parse_json(text);
+  if (json.is_discarded())
+    fail(ErrorCode::kData, "expected JSON of at most {} levels, got malformed text", kMaxJsonDepth);
   return json;
 }
 

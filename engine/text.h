@@ -39,6 +39,7 @@ double parse_double(std::string_view text);
 bool is_utf8(const std::string& text);
 
 // Use these instead of json::dump() and json::parse(), which cost each translation unit seconds of compile time.
+// Text that is nested more than 64 levels deep counts as invalid, because copying its value could overflow the stack.
 
 /// Serializes `value` on one line, or with `indent` spaces a level. Bytes that are not valid UTF-8 become U+FFFD.
 std::string json_text(const nlohmann::json& value, int indent = -1, bool ensure_ascii = false);
@@ -46,8 +47,7 @@ std::string json_text(const nlohmann::json& value, int indent = -1, bool ensure_
 nlohmann::json parse_json(std::string_view text);
 /// Parses JSON. Returns a value that is_discarded() if it is invalid.
 nlohmann::json try_parse_json(std::string_view text);
-/// Parses JSON from a peer. Throws Error(kData) if it is invalid, or nested so deeply that copying it could overflow
-/// the stack.
+/// Parses JSON. Throws Error(kData) if it is invalid.
 nlohmann::json parse_untrusted_json(const std::string& text);
 /// Returns `text` with invalid UTF-8 replaced by U+FFFD, as json_text() would store it.
 std::string utf8_text(const std::string& text);

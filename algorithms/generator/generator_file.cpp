@@ -83,7 +83,8 @@ SamplingSpec read_sampling_spec(const SafetensorsFile& file, int64_t chunk_value
     spec.network = std::make_shared<Network>(
         "generator", inputs, layers,
         NetworkOptions{.frozen_values = [file](const Network& network) { return frozen_from_torch(network, file); }});
-    const int64_t floats = check_untrusted(*spec.network, file);
+    const int64_t floats =
+        check_untrusted(spec.network, file, std::max<int64_t>(1, std::ssize(read_relative_weights(file, "mixture"))));
     // Commands keep many samples, and a name and a count for each class.
     if (spec.network->output().size() > chunk_values + 16 * floats || spec.classes > floats)
       fail(ErrorCode::kData, "its {} weights are too few for samples of {} in {} classes", floats,

@@ -48,7 +48,7 @@ Teacher Teacher::open(std::shared_ptr<Device> device, const std::string& path) t
       NetworkOptions{.frozen_values = [file](const Network& own) { return frozen_from_torch(own, file); }});
   if (output_shapes(*network) != output_shapes(*task.network("teacher")) || network->takes_labels())
     fail(ErrorCode::kData, "its layers do not fit its task");
-  check_untrusted(*network, file);
+  check_untrusted(network, file);
   GeneratorWeights weights;
   from_torch(*network, file, weights.weights, weights.state);
   return {std::move(device), task, std::move(weights), network};

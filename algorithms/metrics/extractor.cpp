@@ -234,7 +234,7 @@ FeatureExtractor FeatureExtractor::read(std::shared_ptr<Device> device, const Sa
         network->state() + network->frozen() != 0)
       fail(ErrorCode::kData, "its network outputs {}, expected one logit for each of {} classes",
            network->output().text(), card.classes);
-    check_untrusted(*network, file);
+    check_untrusted(network, file);
     from_torch(*network, file, weights, state);
   } catch (const nlohmann::json::exception& error) {
     fail(ErrorCode::kData, "cannot parse the metadata of the feature extractor file {}: {}", path, error.what());

@@ -7,6 +7,7 @@
 #include "datasets/partition/shards.h"
 #include "datasets/sites.h"
 #include "engine/io/checksum.h"
+#include "engine/text.h"
 #include "kernels/error.h"
 
 namespace agon {
@@ -54,10 +55,8 @@ nlohmann::json Provenance::to_json() const {
 
 std::optional<Provenance> Provenance::parse(const std::string& text, const std::string& source) {
   if (text.empty()) return std::nullopt;
-  constexpr int kMaxDepth = 8;  // Copying a deeply nested value would overflow the stack.
   try {
-    const nlohmann::json json =
-        nlohmann::json::parse(text, [](int depth, auto, const auto&) { return depth <= kMaxDepth; });
+    const nlohmann::json json = parse_json(text);
     Provenance result;
     json.at("pretrained").get_to(result.pretrained);
     json.at("test_split").get_to(result.test_split);

@@ -59,25 +59,12 @@ bool is_index(const json& value) {
   return value.is_number_unsigned() && value.get<uint64_t>() <= static_cast<uint64_t>(INT64_MAX);
 }
 
-/// Limits the nesting depth in json::parse, because later recursion over the value could overflow the stack.
-template <int kLimit>
-bool is_shallow(int depth, json::parse_event_t, json&) {
-  return depth < kLimit;
-}
-
-/// Parses the header. Rejects duplicate tensor names, which nlohmann/json would accept.
+/// Parses the header. Of two tensors with one name, the last counts, and the other leaves a hole.
 json parse_header(std::span<const std::byte> text, const std::string& path) {
-  std::set<std::string> names;
-  std::string duplicate;
-  const auto watch_names = [&](int depth, json::parse_event_t event, json& parsed) {
-    if (event == json::parse_event_t::key && depth == 1 && !names.insert(parsed.get<std::string>()).second)
-      duplicate = parsed.get<std::string>();
-    return is_shallow<5>(depth, event, parsed);
-  };
   const auto* first = reinterpret_cast<const char*>(text.data());
   json header;
   try {
-    header = json::parse(first, first + text.size(), watch_names);
+    header = parse_json({first, text.size()});
   } catch (const json::parse_error& error) {
     fail(ErrorCode::kData,
          "the header of {} is not valid JSON at byte {}: the file is corrupt or not a safetensors file", path,
@@ -88,7 +75,6 @@ json parse_header(std::span<const std::byte> text, const std::string& path) {
   }
   if (!header.is_object())
     fail(ErrorCode::kData, "expected a JSON object as the header of {}, found another value", path);
-  if (!duplicate.empty()) fail(ErrorCode::kData, "tensor \"{}\" appears twice in the header of {}", duplicate, path);
   return header;
 }
 
@@ -227,9 +213,7 @@ std::string SafetensorsFile::metadata(const std::string& key, const std::string&
   return found == metadata_.end() ? otherwise : found->second;
 }
 
-json SafetensorsFile::metadata_json(const std::string& key) const {
-  return json::parse(std::string_view(metadata(key)), is_shallow<64>);
-}
+json SafetensorsFile::metadata_json(const std::string& key) const { return parse_json(metadata(key)); }
 
 std::vector<std::string> SafetensorsFile::names(const std::string& key) const {
   const std::string text = metadata(key, "[]");

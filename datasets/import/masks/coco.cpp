@@ -17,9 +17,21 @@ using nlohmann::json;
 /// Holds the ascending places, in column-major order, at which a mask changes between outside and inside.
 using Changes = std::vector<int64_t>;
 
+/// Limits the steps along outlines and the painted pixels of one mask, since a few bytes can describe any number.
+class Budget {
+ public:
+  explicit Budget(int64_t pixels) : left_((1 << 20) + 16 * pixels) {}
+  void spend(int64_t steps) {
+    if ((left_ -= steps) < 0) fail(ErrorCode::kData, "its shapes are far longer or larger than the image");
+  }
+
+ private:
+  int64_t left_;
+};
+
 /// Traces the outline on a grid that is five times as fine, and keeps the points at which it crosses the center of a
 /// column. The rounding is that of pycocotools.
-Changes polygon_changes(const std::vector<double>& xy, int64_t H, int64_t W) {
+Changes polygon_changes(const std::vector<double>& xy, int64_t H, int64_t W, Budget& budget) {
   using Point = std::array<int64_t, 2>;
   if (!std::ranges::all_of(xy, [&](double value) { return std::abs(value) < 8. * (H + W); }))
     fail(ErrorCode::kData, "a polygon lies far outside the image");
@@ -33,6 +45,7 @@ Changes polygon_changes(const std::vector<double>& xy, int64_t H, int64_t W) {
     const int along = std::abs(to[0] - from[0]) < std::abs(to[1] - from[1]), across = !along;
     if (from[along] > to[along]) std::swap(from, to);
     const int64_t steps = to[along] - from[along];
+    budget.spend(4 * steps);  // A step takes longer than a pixel.
     for (int64_t t = 0; t <= steps && steps > 0; ++t) {
       Point at;
       at[along] = from[along] + t;
@@ -77,18 +90,20 @@ Changes run_changes(const json& rle, int64_t H, int64_t W) {
 }
 
 /// Sets the pixels of `mask` [H, W] that are inside `shape` to `value`.
-void draw(const json& shape, char value, int64_t H, int64_t W, char* mask) {
+void draw(const json& shape, char value, int64_t H, int64_t W, char* mask, Budget& budget) {
   if (shape.is_array() && (shape.empty() || shape[0].is_structured())) {
-    for (const json& part : shape) draw(part, value, H, W, mask);
+    for (const json& part : shape) draw(part, value, H, W, mask, budget);
     return;
   }
   const Changes changes =
-      shape.is_object() ? run_changes(shape, H, W) : polygon_changes(shape.get<std::vector<double>>(), H, W);
-  for (size_t i = 0; i + 1 < changes.size(); i += 2)
+      shape.is_object() ? run_changes(shape, H, W) : polygon_changes(shape.get<std::vector<double>>(), H, W, budget);
+  for (size_t i = 0; i + 1 < changes.size(); i += 2) {
+    budget.spend(changes[i + 1] - changes[i]);
     for (int64_t p = changes[i], y = p % H, x = p / H; p < changes[i + 1]; ++p) {
       mask[y * W + x] = value;
       if (++y == H) y = 0, ++x;
     }
+  }
 }
 
 /// Holds one annotation file. Its constructor throws json::exception or Error(kData) if that is malformed.
@@ -171,8 +186,9 @@ FileBytes mask_file(const File::Image& image, const std::map<std::string, int>& 
   const auto H = static_cast<int64_t>(image.height), W = static_cast<int64_t>(image.width);
   const auto file = std::make_shared<std::string>(fmt::format("P5 {} {} 255\n", W, H));
   file->append(H * W, 0);
+  Budget budget(H * W);
   for (const auto& [name, shape] : image.shapes)
-    if (values.contains(name)) draw(shape, static_cast<char>(values.at(name)), H, W, &file->end()[-H * W]);
+    if (values.contains(name)) draw(shape, static_cast<char>(values.at(name)), H, W, &file->end()[-H * W], budget);
   return {std::as_bytes(std::span(*file)), file};
 }
 
@@ -266,7 +282,7 @@ void draw_coco_masks(ImageFiles& files, const ReadOptions& options) {
     try {
       const auto& [image, path] = images.at(name);
       if (!image) fail(ErrorCode::kData, "the image is not listed exactly once");
-      if (image->height * image->width > 1 << 22)  // Drawing takes long, so the size must be true.
+      if (image->height * image->width > 1 << 16)  // Drawing takes long, so the size must be true.
         if (const ImageHeader header = read_image_header(read(path).bytes, path);
             16. * header.height * header.width < image->height * image->width)
           fail(ErrorCode::kData, "the image is far smaller than its listed size");

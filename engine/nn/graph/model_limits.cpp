@@ -2,6 +2,7 @@
 
 #include <algorithm>
 
+#include "engine/nn/graph/batched_model.h"
 #include "engine/nn/graph/executor.h"
 
 namespace agon {
@@ -34,6 +35,15 @@ double activation_floats(const Network& network, bool backward) {
   return floats;
 }
 
+/// Returns the work of a forward pass over one sample, as the number of floats that could be copied in its time.
+double work_of(const std::shared_ptr<const Network>& network) {
+  constexpr double kFlopsPerFloat = 64, kFloatsPerLayer = 1e4;
+  double work = count_flops(network).forward / kFlopsPerFloat + static_cast<double>(network->frozen());
+  for (const Network::Node& node : network->nodes())
+    work += kFloatsPerLayer + static_cast<double>(node.in.size() + node.out.size()) + workspace_floats(node);
+  return work;
+}
+
 }  // namespace
 
 void check_activations(const Network& network, int64_t file_bytes) {
@@ -47,14 +57,19 @@ void check_activations(const Network& network, int64_t file_bytes) {
          network.name(), limit / kMiB, static_cast<double>(file_bytes) / kMiB, bytes / kMiB);
 }
 
-int64_t check_untrusted(const Network& network, const SafetensorsFile& file) {
+int64_t check_untrusted(const std::shared_ptr<const Network>& network, const SafetensorsFile& file, int64_t copies) {
   int64_t bytes = 0;
   for (const SafeTensor& tensor : file.tensors()) bytes += static_cast<int64_t>(tensor.bytes);
   const int64_t stored = bytes / static_cast<int64_t>(sizeof(float));
-  if (const int64_t declared = network.parameters() + network.state() + network.frozen(); declared > stored)
+  if (const int64_t declared = network->parameters() + network->state() + network->frozen(); declared > stored)
     fail(ErrorCode::kData, "expected {} weights for the layers of the {}, but the file holds only {}", declared,
-         network.name(), stored);
-  check_activations(network, bytes);
+         network->name(), stored);
+  check_activations(*network, bytes);
+  const double budget = 64 * kMiB + 1024 * static_cast<double>(bytes);
+  if (const double work = static_cast<double>(copies) * work_of(network); work > budget)
+    fail(ErrorCode::kData,
+         "the {} takes {:.1f} times the work that is plausible for {:.1f} MiB of weights; use another model",
+         network->name(), work / budget, static_cast<double>(bytes) / kMiB);
   return stored;
 }
 

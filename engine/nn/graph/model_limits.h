@@ -1,4 +1,4 @@
-// Bounds the memory that a model's file can make agon allocate. Such a file may come from anybody, and a short layer
+// Bounds the memory and the time that a model's file can cost. Such a file may come from anybody, and a short layer
 // list can describe a huge network.
 #pragma once
 
@@ -13,9 +13,10 @@ namespace agon {
 /// `file_bytes`: 256 MiB and 256 times that size, and at most 4 GiB. Allocates nothing.
 void check_activations(const Network& network, int64_t file_bytes);
 
-/// Checks a `network` that `file` describes, before anything is allocated for it, and returns the number of floats in
-/// the file. Throws Error(kData) if the network has more weights than that, and like check_activations().
-int64_t check_untrusted(const Network& network, const SafetensorsFile& file);
+/// Checks `copies` of a `network` that `file` describes, before anything is allocated for them, and returns the number
+/// of floats in the file. Throws Error(kData) if they have more weights than that, if one sample of each takes more
+/// work than is plausible for the file's size, and like check_activations().
+int64_t check_untrusted(const std::shared_ptr<const Network>& network, const SafetensorsFile& file, int64_t copies = 1);
 
 /// Returns `wanted`, or fewer samples if the activations of an inference pass would exceed 512 MiB; at least 1.
 int64_t affordable_batch(const Network& network, int64_t wanted);

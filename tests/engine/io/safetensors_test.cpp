@@ -174,9 +174,9 @@ TEST_F(SafetensorsTest, BadFilesAreRefusedInOneMessage) {
       {"trailing bytes", image(R"({"a":{"dtype":"U8","shape":[1],"data_offsets":[0,1]}})", 5), "found 5"},
       {"two of a name",
        image(
-           R"({"a":{"dtype":"U8","shape":[1],"data_offsets":[0,1]},"a":{"dtype":"U8","shape":[1],"data_offsets":[0,1]}})",
-           1),
-       "twice"},
+           R"({"a":{"dtype":"U8","shape":[1],"data_offsets":[0,1]},"a":{"dtype":"U8","shape":[1],"data_offsets":[1,2]}})",
+           2),
+       "byte"},
       {"metadata not text", image(R"({"__metadata__":{"a":1}})", 0), "metadata"},
   };
   for (const BadFile& bad : cases) {
@@ -197,12 +197,9 @@ TEST_F(SafetensorsTest, DeeplyNestedHeaderIsRefused) {
   EXPECT_THROW(parse(image(std::string(1'000'000, '['), 0)), Error);
   const std::string deep = std::string(1'000'000, '[') + std::string(1'000'000, ']');
   EXPECT_THROW(parse(image(deep, 0)), Error);
-  const SafetensorsFile file =
-      parse(image(R"({"__metadata__": {"header_checksum": "x"}, "a": {"dtype": "F32", "shape": [0],
-      "data_offsets": [0, 0], "x": )" +
-                      deep + "}}",
-                  0));
-  EXPECT_THROW(file.verify(), Error);
+  const std::string tensor = R"({"a": {"dtype": "F32", "shape": [0], "data_offsets": [0, 0], "x": )";
+  EXPECT_NO_THROW(parse(image(tensor + "[]}}", 0)));
+  EXPECT_THROW(parse(image(tensor + deep + "}}", 0)), Error);
 }
 
 TEST_F(SafetensorsTest, MissingFileAndFolderAreDataErrors) {

@@ -64,10 +64,11 @@ std::string folder_name(const std::string& text) {
 
 /// Rejects duplicate values, because identical runs would count as independent samples.
 void check_no_duplicates(const json& values, const std::string& key, const std::string& origin) {
-  for (size_t i = 0; i < values.size(); ++i)
-    for (size_t j = 0; j < i; ++j)
-      if (values[i] == values[j] || assignment_value(values[i]) == assignment_value(values[j]))
-        fail(ErrorCode::kUsage, "{} has {} twice in {}", key, to_toml(values[i]), origin);
+  std::set<json> seen;
+  std::set<std::string> assigned;
+  for (const json& value : values)
+    if (!seen.insert(value).second || !assigned.insert(assignment_value(value)).second)
+      fail(ErrorCode::kUsage, "{} has {} twice in {}", key, to_toml(value), origin);
 }
 
 std::vector<int64_t> read_seeds(const json& given, const std::string& origin) {
@@ -162,10 +163,10 @@ Sweep read_sweep(const std::string& toml, const std::string& origin, const std::
     if (!values.is_array() || values.empty())
       fail(ErrorCode::kUsage, "grid.{} is {} in {}, expected a list of values", key, to_toml(values), origin);
     check_no_duplicates(values, "grid." + key, origin);
-    count *= values.size();
-    if (count > kMaxRuns)
-      fail(ErrorCode::kUsage, "{} expands to more than {} runs; make its grid smaller", origin, kMaxRuns);
+    count = std::min(count, kMaxRuns + 1) * values.size();
   }
+  if (count > kMaxRuns)
+    fail(ErrorCode::kUsage, "{} expands to more than {} runs; use fewer seeds or a smaller grid", origin, kMaxRuns);
   for (const std::string& assignment : sets) {
     const std::string key = assignment.substr(0, assignment.find('='));
     if (key == "run.seed") fail(ErrorCode::kUsage, "{} sets run.seed for each run; change its `seeds` instead", origin);
