@@ -27,6 +27,8 @@ struct SamplingSpec : GeneratorSpec {
   ConditionSource conditions = {};  ///< for sampling with `condition_channels`; not saved
   int64_t iterations_done = 0;      ///< of an unfinished run
   int64_t iterations_planned = 0;   ///< of an unfinished run; otherwise 0
+  int64_t cut_from = 0;  ///< the iterations that were planned first, if a deadline has cut most of them; otherwise 0
+  int64_t cut_to = 0;    ///< the iterations that the deadline has left
 };
 
 /// Holds one generator of a mixture.
@@ -79,6 +81,11 @@ class Generator {
   void set_progress(int64_t done, int64_t planned) {
     spec_.iterations_done = done < planned ? done : 0;
     spec_.iterations_planned = done < planned ? planned : 0;
+  }
+  /// Records that a deadline has left only `last` of the `planned` iterations, if that is less than half.
+  void set_deadline_cut(int64_t planned, int64_t last) {
+    spec_.cut_from = 2 * last < planned ? planned : 0;
+    spec_.cut_to = 2 * last < planned ? last : 0;
   }
   /// Returns the teacher, or null.
   const std::shared_ptr<Teacher>& teacher() const { return teacher_; }

@@ -64,6 +64,10 @@ SamplingSpec read_sampling_spec(const SafetensorsFile& file, int64_t chunk_value
     spec.iterations_planned = metadata_integer(file, "iterations_planned", 1, INT64_MAX);
     spec.iterations_done = metadata_integer(file, "iterations_done", 0, spec.iterations_planned);
   }
+  if (!file.metadata("cut_from").empty()) {
+    spec.cut_from = metadata_integer(file, "cut_from", 1, INT64_MAX);
+    spec.cut_to = metadata_integer(file, "cut_to", 0, spec.cut_from);
+  }
   spec.class_frequencies = read_relative_weights(file, "class_frequencies");
   if (!spec.class_frequencies.empty() && std::ssize(spec.class_frequencies) != spec.classes)
     fail(ErrorCode::kData, "{}: expected {} class_frequencies, found {}", path, spec.classes,
@@ -155,6 +159,8 @@ void Generator::save(const std::string& path) const {
   if (spec_.iterations_planned > 0)
     metadata.insert({{"iterations_done", std::to_string(spec_.iterations_done)},
                      {"iterations_planned", std::to_string(spec_.iterations_planned)}});
+  if (spec_.cut_from > 0)
+    metadata.insert({{"cut_from", std::to_string(spec_.cut_from)}, {"cut_to", std::to_string(spec_.cut_to)}});
   if (spec_.has_teacher) metadata["teacher"] = kTeacherFile;
   if (!spec_.class_frequencies.empty()) metadata["class_frequencies"] = json_text(spec_.class_frequencies);
   if (spec_.condition_channels > 0)  // also of points
@@ -225,6 +231,8 @@ void Generator::save_onnx(const std::string& path) const {
   if (!spec_.provenance.empty()) graph.metadata("provenance", spec_.provenance);
   if (spec_.iterations_planned > 0)
     graph.metadata("unfinished", fmt::format("{} of {} iterations", spec_.iterations_done, spec_.iterations_planned));
+  if (spec_.cut_from > 0)
+    graph.metadata("cut_by_deadline", fmt::format("to {} of {} iterations", spec_.cut_to, spec_.cut_from));
   graph.write(path, image, dimensions(shape));
 }
 

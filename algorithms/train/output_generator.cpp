@@ -79,6 +79,7 @@ Generator& OutputGenerator::load(std::vector<MixtureComponent> components) {
   model_->set(std::move(components));
   model_->set_provenance(provenance());
   model_->set_progress(0, 0);
+  model_->set_deadline_cut(0, 0);
   model_->set_teacher(teacher());
   return *model_;
 }

@@ -182,6 +182,9 @@ struct Trainer::Impl {
     if (schedule.position(iteration()) < reached)
       throw InvalidState(fmt::format("the server has turned the schedule back in iteration {}", iteration()));
     deadline_check = std::max<int64_t>(1, processes().broadcast(deadline_check));
+    if (iteration() == schedule.last() && 2 * schedule.last() < iterations_of(settings))
+      log_warning("warning: the deadline has cut the run from {} to {} iterations, so the generator may be poor",
+                  iterations_of(settings), schedule.last());
   }
 
   Settings rescheduled_settings() const {
@@ -322,6 +325,7 @@ struct Trainer::Impl {
   void notify(void (Observer::*callback)(const Summary&, const Generator&), Result& result) {
     Generator& generator = output.load(std::move(result.generator));
     generator.set_progress(result.summary.iterations, result.summary.planned_iterations);
+    generator.set_deadline_cut(iterations_of(settings), context.schedule().last());
     for (const auto& observer : observers) ((*observer).*callback)(result.summary, generator);
   }
 
@@ -522,6 +526,7 @@ Generator Trainer::generator() const {
   }
   generator.set_provenance(impl_->output.provenance());
   generator.set_progress(iteration(), impl_->context.schedule().last());
+  generator.set_deadline_cut(iterations_of(impl_->settings), impl_->context.schedule().last());
   return generator;
 }
 

@@ -440,7 +440,10 @@ Generator mean_generator(Trainer& trainer) {
 }  // namespace
 
 std::string unfinished_text(const SamplingSpec& spec) {
-  if (spec.iterations_planned == 0) return "";
+  if (spec.iterations_planned == 0 && spec.cut_from == 0) return "";
+  if (spec.iterations_planned == 0)
+    return fmt::format("A deadline cut the generator's run from {} to {} iterations.", format_count(spec.cut_from),
+                       format_count(spec.cut_to));
   return fmt::format("The generator is unfinished: it has had {} of its run's {} iterations.",
                      format_count(spec.iterations_done), format_count(spec.iterations_planned));
 }

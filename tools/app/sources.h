@@ -112,7 +112,8 @@ DataShape data_shape(const Settings& settings, const Frontend& frontend = {}, in
 Generator open_generator(std::shared_ptr<Device> device, const std::string& path, const Frontend& frontend,
                          bool mean = false, bool with_teacher = true);
 
-/// Returns a sentence that says how far the training of an unfinished generator had got, or "".
+/// Returns a sentence that says how far the training of a generator had got if it is unfinished or was cut by a
+/// deadline, or "".
 std::string unfinished_text(const SamplingSpec& spec);
 
 }  // namespace agon::app
