@@ -449,11 +449,10 @@ void judge_memorization(Audit& audit) {
 }
 
 void judge_membership(Audit& audit, const AuditRun& run) {
-  // Of samples from elsewhere, only copying can be asked.
-  const Verdict unmeasured = run.known ? Verdict::kReview : Verdict::kPass;
   const std::string question = "whether the samples reveal who was in the training data";
   if (!audit.sample_attack)
-    return audit.add_reason(unmeasured, fmt::format("It was not measured {}. {}", question, audit.membership_note));
+    return audit.add_reason(Verdict::kReview,
+                            fmt::format("It was not measured {}. {}", question, audit.membership_note));
   const MembershipAttack& attack = *audit.sample_attack;
   if (const bool strong = attack.roc.auc.value >= kStrongAttackAuc; attack.flagged())
     audit.add_reason(strong ? Verdict::kFail : Verdict::kReview,
@@ -461,16 +460,17 @@ void judge_membership(Audit& audit, const AuditRun& run) {
                                  "whether it was in the training data (AUC {:.2f}).",
                                  strong ? "" : "slightly ", attack.roc.auc.value));
   else if (attack.inconclusive())
-    audit.add_reason(unmeasured, fmt::format("There are too few unseen real images, or they differ too much from the "
-                                             "training images, to tell {}. Pass more from the same source as --unseen.",
-                                             question));
+    audit.add_reason(Verdict::kReview,
+                     fmt::format("There are too few unseen real images, or they differ too much from the "
+                                 "training images, to tell {}. Pass more from the same source as --unseen.",
+                                 question));
   const auto judge = [&](const std::optional<MembershipAttack>& found, const char* what, const char* advice) {
     if (found && found->flagged())
       audit.add_reason(Verdict::kReview,
                        fmt::format("An attack on {} reveals who was in the training data (AUC {:.2f}). Release {}.",
                                    what, found->roc.auc.value, advice));
     else if (!found || found->inconclusive())
-      audit.add_reason(unmeasured,
+      audit.add_reason(Verdict::kReview,
                        fmt::format("It could not be told whether an attack on {} reveals who was in the training data. "
                                    "Add unseen images with labels or masks, or release {}.",
                                    what, advice));
@@ -584,7 +584,6 @@ Audit audit_generator(std::shared_ptr<Device> device, Generator& generator, cons
   const Dataset samples = generate_downscaled(generator, audit_labels(spec, data.train, count, options.seed),
                                               Downscaler(data.train, kAuditSide), options);
   AuditOptions known = options;
-  known.run.known = true;
   known.run.generator = &generator;
   const int64_t checked = options.samples > 0 ? count : std::min(count, kCheckedSamples);
   Audit audit = run_audit(device, samples, checked, data, known);

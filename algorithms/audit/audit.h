@@ -53,7 +53,6 @@ struct AuditRun {
     std::vector<float> state;
   };
 
-  bool known = false;                         ///< the samples are known to come from a generator
   Generator* generator = nullptr;             ///< for its teacher; set by audit_generator()
   std::vector<Discriminator> discriminators;  ///< those to attack
   std::string note;                           ///< why there are none, or not all

@@ -149,13 +149,14 @@ class Releases(Case):
         np.save(new("arrays/x.npy"), self.fresh)
         np.savez(new("arrays/more/x.npz"), x=self.real)
         for samples in "clean", "clean.npz":
-            self.assertEqual(self.audit(samples)["verdict"], "pass")
+            self.assertNotIn("not audited", str(self.audit(samples)["reasons"]))
         for samples in "table", "split", "hidden", "animated", "two.npz", "test.npz", "arrays":
             with self.subTest(samples):
                 result = self.audit(samples)
                 self.assertEqual(result["verdict"], "review")
-                self.assertIn("not audited", result["reasons"][0]["text"])
-                self.assertIn(result["reasons"][0]["text"], pathlib.Path("audit.html").read_text("utf-8"))
+                reason, = (one for one in result["reasons"] if "not audited" in one["text"])
+                self.assertEqual(reason["verdict"], "review")
+                self.assertIn(reason["text"], pathlib.Path("audit.html").read_text("utf-8"))
 
     def test_an_outlier_does_not_hide_copies_among_floats(self):
         for low, high, outlier in (0, 1, 2.1), (0, 1, -0.3), (0, 1, 300), (-1, 1, 2.1), (0, 255, 300):
@@ -167,7 +168,15 @@ class Releases(Case):
         np.save("x.npy", np.concatenate([self.fresh, self.real[:3] / 255]))
         self.assertIn("ambiguous", str(self.audit("x.npy")["reasons"]))
         np.save("x.npy", self.fresh / 255)
-        self.assertEqual(self.audit("x.npy")["verdict"], "pass")
+        result = self.audit("x.npy")
+        self.assertEqual(result["memorization"]["verdict"], "pass")
+        self.assertNotIn("ambiguous", str(result["reasons"]))
+
+    def test_samples_from_elsewhere_do_not_pass_unless_membership_was_measured(self):
+        np.save("x.npy", self.fresh)
+        result = self.audit("x.npy")
+        self.assertEqual((result["memorization"]["verdict"], result["verdict"]), ("pass", "review"))
+        self.assertIn("who was in the training data", result["reasons"][0]["text"])
 
 
 class Names(Case):

@@ -363,7 +363,7 @@ TEST(Memorization, FindsCopiesOfFlippedTrainingImages) {
 
 TEST(Audit, MeasuresNoMembershipIfTheTrainingImagesAreNotRecorded) {
   const AuditData data{.train = strokes(0, 200), .test = held_out(), .unknown = "Unknown.", .incomplete = "Unknown."};
-  AuditOptions options{.utility = {.steps = 10}, .run = {.known = true}};
+  const AuditOptions options{.utility = {.steps = 10}};
   EXPECT_FALSE(audit_samples(cpu(), make_images(200, noisy_copy), data, options).sample_attack);
 }
 

@@ -143,7 +143,6 @@ AuditResult audit(const AuditArguments& arguments, const Frontend& frontend, Gen
   else if (arguments.extractor != "none")
     options.extractor = download_model(arguments.extractor).name;
   options.run = open_audit_run(arguments.source, real.data, std::max<int64_t>(1, options.utility.max_workers));
-  options.run.known = provenance || holds_generator(arguments.source);
   Progress progress(frontend);
   options.on_progress = [&](const std::string& stage, double done) { progress.show_stage(stage, done); };
 
