@@ -50,8 +50,6 @@ nav:
       - how-to/certificates.md
       - how-to/monitor.md
       - how-to/deploy.md
-      - how-to/differential-privacy.md
-      - how-to/summaries.md
       - how-to/own-algorithm.md
       - how-to/own-binary.md
       - how-to/trainer.md
@@ -77,7 +75,6 @@ nav:
       - results/benchmark.md
       - results/auto.md
       - results/r3gan.md
-      - results/privacy.md
       - results/own-loops.md
       - results/kernels.md
       - results/downloads.md
@@ -98,7 +95,6 @@ nav:
       - reference/data-formats.md
       - reference/image-formats.md
       - reference/run-folder.md
-      - reference/summary-file.md
       - reference/audit-result.md
       - reference/audit-log.md
       - reference/protocol.md

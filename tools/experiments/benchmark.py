@@ -52,7 +52,6 @@ SPACES = {
     "cyclic": {**COMMON, "algorithm.batch_size": (32, 8, 64), "algorithm.local_steps": (40, 4, 250)},
     "all-reduce": COMMON,
     "ua-gan": COMMON,
-    "dp-merf": {"generator.learning_rate": (1e-2, 1e-3, 3e-2), "algorithm.batch_size": (100, 50, 400)},
     "gossip": {**COMMON, "algorithm.round_iterations": (200, 2, 600)},
     "ren-serial": REN,
     "standalone": {**COMMON, "algorithm.batch_size": (32, 16, 128)},
@@ -69,7 +68,7 @@ SPACES = {
 
 def partitions_of(algorithm):
     """Returns the partitions to run; one is enough for an algorithm whose result does not depend on it."""
-    return ["iid"] if algorithm in benchmark_report.IGNORES_PARTITION else list(PARTITIONS)
+    return ["iid"] if algorithm == benchmark_report.POOLED else list(PARTITIONS)
 
 
 def arguments_of(algorithm, settings, partition, tflop, seed, options):

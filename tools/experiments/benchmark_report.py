@@ -7,7 +7,6 @@ from .common import charts, number, plain_ticks, table, write_generated
 
 DEFAULT = "md-gan"
 POOLED = "standalone"  # Needs all data in one place, so it is only a reference.
-IGNORES_PARTITION = (POOLED, "dp-merf")
 PARTITIONS = {"dirichlet": "Dirichlet 0.1", "iid": "IID"}
 MIN_GAIN = 0.5  # Points of accuracy by which a trial must beat the first; the best of several equal trials gains about as much.
 SCALED = ("generator.learning_rate", "discriminator.learning_rate", "algorithm.batch_size")  # `auto` derives these from the data.
@@ -16,7 +15,7 @@ SCORES = {"accuracy": ("downstream accuracy, %", 1), "fd": ("Fréchet distance",
 COSTS = {"tflop": ("TFLOP of all participants", 1), "bytes": ("traffic, GB", 1e9), "seconds": ("simulated seconds", 1)}  # title, unit
 FAMILIES = {"#0072B2": ("md-gan", "md-gan-async", "ua-gan", "f2u"), "#E69F00": ("fedgan", "fl-gan", "fegan", "cyclic"),
             "#009E73": ("ren-serial", "ren-parallel"), "#CC79A7": ("gossip", "gossip-ind", "lipizzaner"), "#D55E00": ("all-reduce",),
-            "#56B4E9": ("dp-merf",), "#000000": ("standalone", "local")}
+            "#000000": ("standalone", "local")}
 STYLES = {name: (color, marker) for color, names in FAMILIES.items() for name, marker in zip(names, "os^D")}
 
 
@@ -39,7 +38,7 @@ class Result:
     def runs(self, partition):
         """Returns the runs with the chosen settings, by seed."""
         return {run["seed"]: run for run in self.finals if run["settings"] == self.chosen()["settings"] and
-                (run["partition"] == partition or run["algorithm"] in IGNORES_PARTITION)}
+                (run["partition"] == partition or run["algorithm"] == POOLED)}
 
 
 def read_lines(record):

@@ -1,4 +1,4 @@
-"""Measures downstream accuracy for the benchmark and the privacy results: a small CNN in PyTorch, without augmentation."""
+"""Measures downstream accuracy for the benchmark: a small CNN in PyTorch, without augmentation."""
 import gzip
 
 import numpy as np

@@ -1,5 +1,5 @@
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any
+from typing import Any, NoReturn
 
 import numpy as np
 from numpy.typing import NDArray
@@ -14,6 +14,9 @@ def read_keys() -> list[str]:
     """Return the keys that determine how a dataset is read."""
 
 def load_plugin(file: bytes, /) -> None: ...
+def fail_without_privacy(what: str, /) -> NoReturn:
+    """Raise the UsageError which says that `what` was removed with differential privacy."""
+
 def keys() -> list[str]:
     """Return the configuration keys of all algorithms."""
 
