@@ -103,3 +103,4 @@ nav:
       - developer/testing.md
       - developer/ci.md
       - changelog.md
+      - advisories.md
