@@ -14,7 +14,7 @@ permissions:
 jobs:
   ci:
     runs-on: ubuntu-latest
-    timeout-minutes: 360
+    timeout-minutes: 120
     container:
       image: debian:12
       options: --privileged  # tests mount file systems
@@ -24,16 +24,42 @@ jobs:
           apt-get update
           apt-get install -y --no-install-recommends git ca-certificates
           git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      - uses: actions/checkout@v4
-      - uses: actions/cache@v4
+      - uses: actions/checkout@11d5960a326750d5838078e36cf38b85af677262 # v4.4.0
+      - uses: actions/cache@0057852bfaa89a56745cba8c7296529d2fc39830 # v4.3.0
         with:
           path: ~/.cache/ccache
           key: ccache-${{ github.sha }}
           restore-keys: ccache-
       - run: bash .ci/run
         timeout-minutes: 90
-      - run: tools/release-check
-        if: github.event_name == 'schedule' || github.ref_type == 'tag'
+
+  release-check:  # Together, the steps can exceed the six hours that a job may take.
+    if: github.event_name == 'schedule' || github.ref_type == 'tag'
+    needs: ci
+    strategy:
+      fail-fast: false
+      matrix:
+        steps: [fresh bookworm, fresh trixie, fresh testing, fresh rootless, clang, fetch_content, slurm integrations, stress,
+                cpu_levels arm cuda, conda_forge wheel, notebook, asan, tsan fuzz, bundle containers]
+    runs-on: ubuntu-latest
+    timeout-minutes: 360
+    container:
+      image: debian:12
+      options: --privileged
+    steps:
+      - name: Install git
+        run: |
+          apt-get update
+          apt-get install -y --no-install-recommends git ca-certificates
+          git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - uses: actions/checkout@11d5960a326750d5838078e36cf38b85af677262 # v4.4.0
+      - uses: actions/cache/restore@0057852bfaa89a56745cba8c7296529d2fc39830 # v4.3.0
+        with:
+          path: ~/.cache/ccache
+          key: ccache-${{ github.sha }}
+          restore-keys: ccache-
+      - run: bash tools/dev/lib/setup.sh build test references venv
+      - run: tools/release-check ${{ matrix.steps }}
 
   systems:  # The README's two commands, on the systems that people have.
     strategy:
@@ -46,7 +72,7 @@ jobs:
       image: ${{ matrix.image }}
       options: --init --shm-size 8g
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@11d5960a326750d5838078e36cf38b85af677262 # v4.4.0
       - run: tools/quickstart
       - run: env -u CI tools/test  # Ubuntu lacks some packages that tests need, so skips are no errors.
 
@@ -54,7 +80,7 @@ jobs:
     runs-on: ubuntu-latest
     timeout-minutes: 60
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@11d5960a326750d5838078e36cf38b85af677262 # v4.4.0
       - name: Compile the CUDA and NCCL plugins
         env:
           AGON_CONDA: "1"
@@ -75,24 +101,29 @@ jobs:
           apt-get update
           apt-get install -y --no-install-recommends git ca-certificates
           git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@11d5960a326750d5838078e36cf38b85af677262 # v4.4.0
       - run: tools/release
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@ea165f8d65b6e75b540449e92b4886f43607fa02 # v4.6.2
         with:
           name: dist
           path: dist/
 
-  publish:  # Only this job can write, and it runs none of the project's code.
-    needs: [ci, systems, cuda, release]
+  publish:  # Only this job can write or sign, and it runs none of the project's code.
+    needs: [ci, release-check, systems, cuda, release]
     runs-on: ubuntu-latest
     timeout-minutes: 30
     permissions:
-      contents: write
+      contents: write  # to create the release
+      id-token: write  # to sign the attestation
+      attestations: write  # to store it
     steps:
-      - uses: actions/download-artifact@v4
+      - uses: actions/download-artifact@d3f86a106a0bac45b974a628896c90dbdf5c8093 # v4.3.0
         with:
           name: dist
       - run: sha256sum --check SHA256SUMS
+      - uses: actions/attest-build-provenance@a2bbfa25375fe432b6a289bc6b6cd05ecd0c4c32 # v4.1.0
+        with:
+          subject-path: "*"
       - env:
           GH_TOKEN: ${{ github.token }}
         run: |

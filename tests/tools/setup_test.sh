@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Breaks the build of a tiny project that uses tools/dev/lib/setup.sh, and follows the advice.
+# Breaks the build of a tiny project that uses tools/dev/lib/setup.sh, and follows the advice. Then checks how it runs apt-get.
 set -euo pipefail
 sources=$(cd "$(dirname "$0")/../.." && pwd)
 scratch=$(mktemp -d)
@@ -83,3 +83,18 @@ fails_with 'add_executable(tiny errors.cpp)' first_fault
 if grep /removed/nvcc build/CMakeCache.txt; then exit 1; fi
 if grep second_fault output; then exit 1; fi
 [ "$(uname -m)" != x86_64 ] || follow_advice
+
+# apt-get must get the proxies through a sudo that clears the environment, but no command may have them as arguments.
+mkdir user
+printf '#!/bin/sh\necho 1000\n' >user/id
+printf '#!/bin/sh\necho "sudo $*" >>arguments\nexec env -i PATH="$PATH" "$@"\n' >user/sudo
+printf '#!/bin/sh\necho "apt-get $*" >>arguments\nenv >output\nexit 7\n' >user/apt-get
+chmod +x user/*
+proxy='http://ada:pass word$(x)\"@proxy.example.org:3128' status=0
+http_proxy=$proxy/1 https_proxy=$proxy/2 no_proxy=localhost PATH=$scratch/user:$PATH \
+  bash -c 'source "$1/tools/dev/lib/setup.sh" && apt_get install -y zlib1g-dev' bash "$sources" || status=$?
+[ $status -eq 7 ] || { echo "expected the exit code of apt-get, got $status"; exit 1; }
+for variable in "http_proxy=$proxy/1" "https_proxy=$proxy/2" no_proxy=localhost DEBIAN_FRONTEND=noninteractive; do expect "$variable"; done
+grep -q '^sudo ' arguments
+grep -q '^apt-get .* install -y zlib1g-dev$' arguments
+if grep 'pass word' arguments; then echo "expected no password among the arguments above"; exit 1; fi

@@ -85,12 +85,15 @@ compiler_for_nvcc() {
   done
 }
 
-# Runs apt-get non-interactively as root, waiting for the lock if another instance holds it.
+# Runs apt-get non-interactively as root, waiting for the lock if another instance holds it. sudo clears the environment,
+# and a proxy's URL may hold a password, so those variables go through a pipe: other users can read arguments, and sudo logs them.
 apt_get() {
-  local as_root=()
+  local name as_root=()
   [ "$(id -u)" -eq 0 ] || as_root=(sudo)
-  "${as_root[@]}" env DEBIAN_FRONTEND=noninteractive ${http_proxy:+"http_proxy=$http_proxy"} \
-    ${https_proxy:+"https_proxy=$https_proxy"} ${no_proxy:+"no_proxy=$no_proxy"} apt-get -q -o DPkg::Lock::Timeout=300 "$@" </dev/null
+  for name in http_proxy https_proxy no_proxy; do
+    [ -z "${!name:-}" ] || printf '%s=%s\0' "$name" "${!name}"
+  done | "${as_root[@]}" bash -c 'while IFS= read -rd "" variable; do export "$variable"; done; exec "$@" </dev/null' bash \
+    env DEBIAN_FRONTEND=noninteractive apt-get -q -o DPkg::Lock::Timeout=300 "$@"
 }
 
 can_use_apt() { command -v apt-get && { [ "$(id -u)" -eq 0 ] || { command -v sudo && sudo true; }; }; } >/dev/null
