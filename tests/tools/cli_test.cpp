@@ -555,7 +555,7 @@ TEST_F(Cli, ReportShowsUnfinishedAndFailedRuns) {
   ASSERT_EQ(run("agon report run run run run run run run run run --out r.html").code, 0);
   const std::string page = contents(folder_ / "r.html");
   for (const char* part : {"<td>900 (unfinished)<td>7<td>–<td>1:01<td>?<td>2.00 MiB", "run: 7.00 at 0.5<",
-                           ">1.5 MiB</text>", "<figure class=last><figcaption><span>iteration 1000000<",
+                           ">1.5 MiB</text>", "<figure class=\"last\"><figcaption><span>iteration 1000000<",
                            "<span class=\"c0 dashed\">", "<g class=\"c0 dashed\">"})
     EXPECT_NE(page.find(part), std::string::npos) << part;
 

@@ -6,7 +6,6 @@
 #include <cmath>
 #include <set>
 
-#include "engine/text.h"
 #include "tools/app/format.h"
 
 namespace agon::cli {
@@ -61,32 +60,14 @@ std::string css_classes(int color, bool dashed = false) {
   return fmt::format("c{}{}", color % 8, style == 0 ? "" : style == 1 ? " dashed" : " dotted");
 }
 
-std::string figure_header(const ChartOptions& options, double width, double height) {
-  return fmt::format("<figure{}><figcaption>{}<span>{}</span></figcaption>\n<svg viewBox=\"0 0 {} {}\" role=\"img\">\n",
-                     width > 1.2 * kWidth ? " class=wide" : "", escape_html(options.title), escape_html(options.note),
-                     width, height);
+Html figure_header(const ChartOptions& options, double width, double height) {
+  return html("<figure{}><figcaption>{}<span>{}</span></figcaption>\n<svg viewBox=\"0 0 {} {}\" role=\"img\">\n",
+              width > 1.2 * kWidth ? html(" class=wide") : Html(), options.title, options.note, width, height);
 }
 
 }  // namespace
 
-std::string escape_html(const std::string& text) {
-  std::string safe;
-  for (const char c : utf8_text(text)) {
-    if (c == '<')
-      safe += "&lt;";
-    else if (c == '>')
-      safe += "&gt;";
-    else if (c == '&')
-      safe += "&amp;";
-    else if (c == '"')
-      safe += "&quot;";
-    else
-      safe += c;
-  }
-  return safe;
-}
-
-std::string line_chart(const std::vector<Series>& series, const ChartOptions& options) {
+Html line_chart(const std::vector<Series>& series, const ChartOptions& options) {
   double x_min = 0, x_max = 0, y_min = 0, y_max = -1e300;
   const auto stddev = [](const Series& line, size_t i) { return line.stddevs.empty() ? 0 : line.stddevs[i]; };
   for (const Series& line : series) {
@@ -100,26 +81,27 @@ std::string line_chart(const std::vector<Series>& series, const ChartOptions& op
       y_max = std::max(y_max, y + bar);
     }
   }
-  if (y_max == -1e300) return "";
+  if (y_max == -1e300) return {};
   const Axis x_axis(x_min, x_max, options.bytes), y_axis(y_min, y_max, options.y_bytes);
   const double x_length = std::max(x_max - x_min, 1e-300);  // The x axis ends at the last value, not at a tick.
   const auto px = [&](double x) { return kLeft + (x - x_min) / x_length * (kWidth - kLeft - kRight); };
   const auto py = [&](double y) { return kHeight - kBottom - y_axis.fraction(y) * (kHeight - kTop - kBottom); };
 
-  std::string svg = figure_header(options, kWidth, kHeight);
+  Html svg = figure_header(options, kWidth, kHeight);
   for (double y = y_axis.low; y <= y_axis.high + y_axis.step / 2; y += y_axis.step)
-    svg += fmt::format(
+    svg += html(
         "<path class=\"grid\" d=\"M{:.1f} {:.1f}H{:.1f}\"/><text class=\"y\" x=\"{:.1f}\" y=\"{:.1f}\">{}</text>\n",
         kLeft, py(y), kWidth - kRight, kLeft - 8, py(y) + 4, y_axis.text(y));
   for (double x = x_axis.low; x <= x_max + x_length * 1e-4; x += x_axis.step) {
     if (x < x_min - x_length * 1e-4) continue;
-    svg += fmt::format("<text class=\"x\" x=\"{:.1f}\" y=\"{:.1f}\">{}</text>\n", px(x), kHeight - kBottom + 18,
-                       x_axis.text(x));
+    svg +=
+        html("<text class=\"x\" x=\"{:.1f}\" y=\"{:.1f}\">{}</text>\n", px(x), kHeight - kBottom + 18, x_axis.text(x));
   }
-  svg += fmt::format("<text class=\"x title\" x=\"{:.1f}\" y=\"{:.1f}\">{}</text>\n", (kLeft + kWidth - kRight) / 2,
-                     kHeight - 4.0, escape_html(options.x_title));
+  svg += html("<text class=\"x title\" x=\"{:.1f}\" y=\"{:.1f}\">{}</text>\n", (kLeft + kWidth - kRight) / 2,
+              kHeight - 4.0, options.x_title);
   for (const Series& line : series) {
-    std::string path, bars, dots;
+    std::string path, bars;
+    Html dots;
     for (size_t i = 0; i < line.points.size(); ++i) {
       const auto [x, y] = line.points[i];
       if (!std::isfinite(x) || !std::isfinite(y)) continue;
@@ -127,27 +109,26 @@ std::string line_chart(const std::vector<Series>& series, const ChartOptions& op
         bars += fmt::format("M{:.1f} {:.1f}V{:.1f}", px(x), py(y - bar), py(y + bar));
       path += fmt::format("{}{:.1f} {:.1f}", path.empty() ? "M" : "L", px(x), py(y));
       if (line.points.size() <= 120)
-        dots += fmt::format("<circle cx=\"{:.1f}\" cy=\"{:.1f}\" r=\"{}\"><title>{}: {} at {}</title></circle>", px(x),
-                            py(y), line.points.size() == 1 ? 4 : 2, escape_html(line.name), format_number(y),
-                            options.bytes        ? format_bytes(x)
-                            : x == std::round(x) ? format_count(std::llround(x))
-                                                 : format_number(x));
+        dots += html("<circle cx=\"{:.1f}\" cy=\"{:.1f}\" r=\"{}\"><title>{}: {} at {}</title></circle>", px(x), py(y),
+                     line.points.size() == 1 ? 4 : 2, line.name, format_number(y),
+                     options.bytes        ? format_bytes(x)
+                     : x == std::round(x) ? format_count(std::llround(x))
+                                          : format_number(x));
     }
     if (path.empty()) continue;
-    svg += fmt::format("<g class=\"{}\"><path d=\"{}{}\"/>{}</g>\n", css_classes(line.color, line.dashed), path, bars,
-                       dots);
+    svg += html("<g class=\"{}\"><path d=\"{}{}\"/>{}</g>\n", css_classes(line.color, line.dashed), path, bars, dots);
   }
-  return svg + "</svg></figure>\n";
+  return svg + html("</svg></figure>\n");
 }
 
-std::string legend(const std::vector<std::string>& names) {
-  std::string html;
+Html legend(const std::vector<std::string>& names) {
+  Html entries;
   for (int color = 0; const std::string& name : names)
-    html += fmt::format("<span class=\"{}\"><b>{}</b></span>", css_classes(color++), escape_html(name));
-  return "<div class=legend>" + html + "</div>\n";
+    entries += html("<span class=\"{}\"><b>{}</b></span>", css_classes(color++), name);
+  return html("<div class=legend>{}</div>\n", entries);
 }
 
-std::string dot_plot(const std::vector<DotRow>& rows, const ChartOptions& options) {
+Html dot_plot(const std::vector<DotRow>& rows, const ChartOptions& options) {
   constexpr double kRow = 24, kCharWidth = 6.5, kPlot = 324;
   std::set<std::string> short_names;
   for (const DotRow& row : rows) short_names.insert(elide_middle(row.name));
@@ -167,31 +148,33 @@ std::string dot_plot(const std::vector<DotRow>& rows, const ChartOptions& option
     include(row.mean + row.stddev);
     for (const double value : row.values) include(value);
   }
-  if (max < min) return "";
+  if (max < min) return {};
   const Axis axis(min, max, options.bytes, /*ticks=*/4);
   const double bottom = kTop + kRow * static_cast<double>(rows.size());
   const double names = 20 + kCharWidth * static_cast<double>(longest);
   const auto px = [&](double x) { return names + axis.fraction(x) * kPlot; };
 
-  std::string svg = figure_header(options, names + kPlot + kRight, bottom + 24);
+  Html svg = figure_header(options, names + kPlot + kRight, bottom + 24);
   for (double x = axis.low; x <= axis.high + axis.step / 2; x += axis.step)
-    svg += fmt::format(
+    svg += html(
         "<path class=\"grid\" d=\"M{0:.1f} {1}V{2:.1f}\"/><text class=\"x\" x=\"{0:.1f}\" y=\"{3:.1f}\">{4}</text>\n",
         px(x), kTop, bottom, bottom + 16, axis.text(x));
   for (size_t i = 0; i < rows.size(); ++i) {
     const DotRow& row = rows[i];
     const double y = kTop + kRow * (static_cast<double>(i) + 0.5);
-    svg += fmt::format("<text class=\"y\" x=\"{}\" y=\"{:.1f}\"><title>{}</title>{}</text>", names - 10, y + 4,
-                       escape_html(row.name), escape_html(name_of(row)));
+    svg += html("<text class=\"y\" x=\"{}\" y=\"{:.1f}\"><title>{}</title>{}</text>", names - 10, y + 4, row.name,
+                name_of(row));
     if (!std::isfinite(row.mean)) continue;
-    svg += fmt::format("<g class=\"c{}\"><path d=\"M{:.1f} {:.1f}H{:.1f}M{:.1f} {:.1f}v10\"/>", i % 8,
-                       px(row.mean - row.stddev), y, px(row.mean + row.stddev), px(row.mean), y - 5);
+    svg += html("<g class=\"c{}\"><path d=\"M{:.1f} {:.1f}H{:.1f}M{:.1f} {:.1f}v10\"/>", i % 8,
+                px(row.mean - row.stddev), y, px(row.mean + row.stddev), px(row.mean), y - 5);
     for (const double value : row.values)
-      svg += fmt::format("<circle cx=\"{:.1f}\" cy=\"{:.1f}\" r=\"2.5\"><title>{}</title></circle>", px(value), y,
-                         format_number(value));
-    svg += "</g>\n";
+      svg += html("<circle cx=\"{:.1f}\" cy=\"{:.1f}\" r=\"2.5\"><title>{}</title></circle>", px(value), y,
+                  format_number(value));
+    svg += html("</g>\n");
   }
-  return svg + "</svg></figure>\n";
+  return svg + html("</svg></figure>\n");
 }
+
+Html chart_grid(const Html& charts) { return charts.empty() ? charts : html("<div class=charts>\n{}</div>\n", charts); }
 
 }  // namespace agon::cli

@@ -1,9 +1,11 @@
-// Draws charts as inline SVG. Colors come from the style sheet of html_page().
+// Draws charts as inline SVG. Colors come from assets/page.css.
 #pragma once
 
 #include <string>
 #include <utility>
 #include <vector>
+
+#include "tools/report/html.h"
 
 namespace agon::cli {
 
@@ -25,11 +27,11 @@ struct ChartOptions {
   bool y_bytes = false;  ///< The y axis is in bytes.
 };
 
-/// Returns a line chart as an HTML figure, or "" if there are no finite points.
-std::string line_chart(const std::vector<Series>& series, const ChartOptions& options);
+/// Returns a line chart as an HTML figure, or nothing if there are no finite points.
+Html line_chart(const std::vector<Series>& series, const ChartOptions& options);
 
 /// Returns an HTML legend in which names[i] has color i.
-std::string legend(const std::vector<std::string>& names);
+Html legend(const std::vector<std::string>& names);
 
 /// Describes one row of a dot plot.
 struct DotRow {
@@ -40,9 +42,9 @@ struct DotRow {
 };
 
 /// Returns a dot plot as an HTML figure, with a bar for mean ± standard deviation in each row.
-std::string dot_plot(const std::vector<DotRow>& rows, const ChartOptions& options);
+Html dot_plot(const std::vector<DotRow>& rows, const ChartOptions& options);
 
-/// Escapes `text` for HTML, and replaces invalid UTF-8.
-std::string escape_html(const std::string& text);
+/// Arranges `charts` side by side, or returns nothing if there are none.
+Html chart_grid(const Html& charts);
 
 }  // namespace agon::cli

@@ -8,8 +8,6 @@
 #include "engine/text.h"
 #include "kernels/error.h"
 #include "tools/app/scores.h"
-#include "tools/report/chart.h"
-#include "tools/report/dashboard_script.h"
 
 namespace agon::cli {
 namespace {
@@ -87,10 +85,9 @@ Torus grid_of(const ReportedRun& run) {
   return Torus(cells.get<int64_t>());
 }
 
-// read_record() has checked that the values are numbers. All strings in the data are constants or Base64, so nothing
-// from the run folder can end the script element.
-std::string dashboard_of(const ReportedRun& run) {
-  if (run.settings.value("/algorithm/name"_json_pointer, json()) != "lipizzaner") return "";
+/// Returns the elements of a dashboard, with the data for assets/dashboard.js in an attribute.
+Html dashboard_of(const ReportedRun& run) {
+  if (run.settings.value("/algorithm/name"_json_pointer, json()) != "lipizzaner") return {};
   const CellLists rankings = cell_lists(run.record, "ranking"), logs = cell_lists(run.record, "cells");
   json metrics = json::array();
   const auto add = [&](const ScoreKind& kind, const CellLists& lists) {
@@ -103,7 +100,7 @@ std::string dashboard_of(const ReportedRun& run) {
   };
   for (const ScoreKind& score : kScores) add(score, rankings);
   for (const ScoreKind& metric : kCellMetrics) add(metric, logs);
-  if (metrics.empty()) return "";
+  if (metrics.empty()) return {};
   const Torus grid = grid_of(run);
   const json data = {{"rows", grid.rows()},
                      {"columns", grid.columns()},
@@ -111,25 +108,23 @@ std::string dashboard_of(const ReportedRun& run) {
                      {"members", frames_of(logs, "mixture_members")},
                      {"weights", frames_of(logs, "mixture_weights")},
                      {"samples", sample_frames(run.record)}};
-  return fmt::format(R"html(<div class=dashboard><h3>{}</h3>
+  return html(R"html(<div class=dashboard data-grid="{}"><h3>{}</h3>
 <div class=controls><label>Heat map <select></select></label><label>Epoch <input type=range><output></output></label></div>
 <div class=charts><figure class=heat-map><figcaption></figcaption><div class=cells></div></figure>
 <figure class=cell-samples><figcaption></figcaption><img alt="samples of the selected cell"></figure></div>
-<h3 class=selection></h3><div class="charts history"></div>
-<script type=application/json>{}</script></div>
+<h3 class=selection></h3><div class="charts history"></div></div>
 )html",
-                     escape_html(run.label), json_text(data));
+              json_text(data), run.label);
 }
 
 }  // namespace
 
-std::string lipizzaner_dashboards(const std::vector<ReportedRun>& runs) {
-  std::string html;
-  for (const ReportedRun& run : runs) html += dashboard_of(run);
-  if (html.empty()) return "";
-  return fmt::format(
-      "<style>{}</style><noscript><p>The dashboard needs JavaScript.</p></noscript>\n{}<script>{}</script>\n",
-      kDashboardStyle, html, kDashboardScript);
+Html lipizzaner_dashboards(const std::vector<ReportedRun>& runs) {
+  Html dashboards;
+  for (const ReportedRun& run : runs) dashboards += dashboard_of(run);
+  if (dashboards.empty()) return {};
+  return html("<style>{}</style><noscript><p>The dashboard needs JavaScript.</p></noscript>\n{}<script>{}</script>\n",
+              kDashboardStyle, dashboards, kDashboardScript);
 }
 
 }  // namespace agon::cli

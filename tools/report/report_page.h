@@ -37,12 +37,6 @@ std::vector<ReportedRun> read_runs(const std::vector<std::string>& paths, ShapeC
 std::vector<std::pair<std::string, std::vector<std::string>>> differing_settings(
     const std::vector<nlohmann::json>& settings);
 
-/// Encodes `bytes` in Base64, for embedding an image in a page.
-std::string base64(const std::string& bytes);
-
-/// Wraps `body` in an HTML page with agon's style sheet. Browsers reload it every `reload` seconds, or never if 0.
-std::string html_page(const std::string& title, const std::string& body, int reload = 0);
-
 /// Returns a self-contained HTML report: inline SVG charts, embedded images, light and dark themes. Only Lipizzaner's
 /// dashboard has a script.
 std::string report_page(const std::vector<ReportedRun>& runs, int reload = 0);

@@ -18,7 +18,7 @@
 #include "tools/app/outputs.h"
 #include "tools/app/scores.h"
 #include "tools/report/chart.h"
-#include "tools/report/report_page.h"
+#include "tools/report/html.h"
 
 namespace agon::cli {
 namespace {
@@ -452,7 +452,7 @@ bool has_numeric_x(const Sweep& sweep, const std::vector<SweepPoint>& points) {
 }
 
 /// Returns a line chart over plot.x if that is numeric, and otherwise a dot plot with one row per point.
-std::string sweep_chart(const Sweep& sweep, const std::vector<SweepPoint>& points, const std::string& name) {
+Html sweep_chart(const Sweep& sweep, const std::vector<SweepPoint>& points, const std::string& name) {
   const auto* score =
       std::find_if(std::begin(kScores), std::end(kScores), [&](const auto& kind) { return name == kind.key; });
   ChartOptions options{.title = name,
@@ -496,15 +496,16 @@ std::string sweep_chart(const Sweep& sweep, const std::vector<SweepPoint>& point
 }
 
 std::string sweep_page(const Sweep& sweep, const std::vector<SweepPoint>& points) {
-  std::string body = sweep.about.empty() ? "" : "<p>" + escape_html(sweep.about) + "</p>\n", charts;
+  Html body = sweep.about.empty() ? Html() : html("<p>{}</p>\n", sweep.about);
+  Html charts;
   if (points.size() > 1)
     for (const std::string& name : value_names(points)) charts += sweep_chart(sweep, points, name);
   if (const auto lines = lines_of(sweep, points); lines.size() > 1 && has_numeric_x(sweep, points))
     body += legend(lines);
-  if (!charts.empty()) body += "<div class=charts>\n" + charts + "</div>\n";
+  body += chart_grid(charts);
   for (const auto& messages : {failure_points(sweep, points), significance_notes(sweep, points)})
-    for (const std::string& message : messages) body += "<p>" + escape_html(message) + ".</p>\n";
-  return html_page(sweep.name, body + "<pre>" + escape_html(sweep_table(sweep, points)) + "</pre>\n");
+    for (const std::string& message : messages) body += html("<p>{}.</p>\n", message);
+  return html_page(sweep.name, body + html("<pre>{}</pre>\n", sweep_table(sweep, points)));
 }
 
 }  // namespace

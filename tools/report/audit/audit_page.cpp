@@ -12,58 +12,35 @@
 #include "engine/text.h"
 #include "tools/app/format.h"
 #include "tools/app/sample_files.h"
-#include "tools/report/chart.h"
-#include "tools/report/report_page.h"
+#include "tools/report/html.h"
 
 namespace agon::cli {
 namespace {
-
-const char* const kAuditStyle = R"css(<style>
-body { max-width: 1000px; } p, li { max-width: 52rem; }
-.warning { max-width: none; padding: .7rem 1rem; border-left: 4px solid var(--c4); background: var(--card); color: var(--ink); }
-.findings p { margin: .3rem 0 .6rem; color: var(--ink); white-space: pre-line; } .findings figcaption { font-size: 1.15rem; }
-.findings figure:last-child:nth-child(odd) { grid-column: 1 / -1; }
-td small { color: var(--soft); } td:first-child { white-space: normal; overflow-wrap: anywhere; }
-.bar { position: relative; width: 180px; height: 12px; background: var(--line); border-radius: 2px; margin: 2px 0; }
-.bar i { position: absolute; left: 0; height: 100%; background: currentColor; border-radius: 2px; }
-.bar b { position: absolute; top: 5px; height: 2px; background: var(--ink); }
-.pairs { display: flex; flex-wrap: wrap; gap: .6rem; } .pairs figure { padding: .5rem .5rem .2rem; text-align: center; }
-.pairs img { width: 78px; margin: 0 2px; image-rendering: pixelated; } .pairs small { display: block; }
-.advice { margin: 1rem 0; padding: 1rem 1.3rem .6rem; background: var(--card); border: 1px solid var(--line);
-  border-left: 6px solid currentColor; border-radius: 10px; }
-.advice h2 { margin: 0 0 .4rem; font-size: 1.35rem; } .advice p, .advice li, .advice h3 { color: var(--ink); }
-.advice h3 { margin: .9rem 0 .1rem; } .advice p, .advice ul { margin: .2rem 0 .4rem; }
-a { color: var(--c0); }
-</style>
-)css";
 
 constexpr size_t kClosestPairs = 15, kUnselectedPairs = 10, kVisibleRows = 20;
 
 std::string percent(double fraction) { return fmt::format("{:.1f}%", 100 * fraction); }
 
-/// Formats a fraction with its confidence interval, as HTML.
-std::string percent_cell(const std::optional<Proportion>& p) {
-  return p ? fmt::format("{} <small>{:.1f}–{:.1f}</small>", percent(p->value), 100 * p->low, 100 * p->high) : "–";
+/// Formats a fraction with its confidence interval.
+Html percent_cell(const std::optional<Proportion>& p) {
+  return p ? html("{} <small>{:.1f}–{:.1f}</small>", percent(p->value), 100 * p->low, 100 * p->high) : html("–");
 }
 
 /// Draws a fraction as a bar in the legend's `color`, with its confidence interval as a line.
-std::string proportion_bar(const std::optional<Proportion>& p, int color) {
-  if (!p) return "";
-  return fmt::format("<div class=\"bar c{}\"><i style=\"width:{}\"></i><b style=\"left:{};width:{}\"></b></div>", color,
-                     percent(p->value), percent(p->low), percent(p->high - p->low));
+Html proportion_bar(const std::optional<Proportion>& p, int color) {
+  if (!p) return {};
+  return html("<div class=\"bar c{}\"><i style=\"width:{}\"></i><b style=\"left:{};width:{}\"></b></div>", color,
+              percent(p->value), percent(p->low), percent(p->high - p->low));
 }
 
 /// Returns a table. Rows beyond the first kVisibleRows go into a second one, which is collapsed.
-std::string folded_table(const std::string& header, const std::vector<std::string>& rows) {
+Html folded_table(const Html& header, const std::vector<Html>& rows) {
   const auto table = [&](auto begin, auto end) {
-    std::string html = "<div class=scroll><table><tr>" + header + "\n";
-    for (; begin != end; ++begin) html += "<tr>" + *begin + "\n";
-    return html + "</table></div>\n";
+    return html_table(std::accumulate(begin, end, html("<tr>{}\n", header)));
   };
   if (rows.size() <= kVisibleRows) return table(rows.begin(), rows.end());
-  return fmt::format("{}<details><summary>{} more</summary>{}</details>\n",
-                     table(rows.begin(), rows.begin() + kVisibleRows), rows.size() - kVisibleRows,
-                     table(rows.begin() + kVisibleRows, rows.end()));
+  return html("{}<details><summary>{} more</summary>{}</details>\n", table(rows.begin(), rows.begin() + kVisibleRows),
+              rows.size() - kVisibleRows, table(rows.begin() + kVisibleRows, rows.end()));
 }
 
 /// States the result of one part of the audit in plain text.
@@ -276,37 +253,33 @@ AuditFinding release_advice(Verdict verdict) {
       style};
 }
 
-std::string advice_section(const Audit& audit) {
+Html advice_section(const Audit& audit) {
   const AuditFinding advice = release_advice(audit.verdict);
-  std::string html =
-      fmt::format("<section class=\"advice {}\"><h2>{}</h2>\n<p>{}</p>\n", advice.style, advice.headline, advice.text);
-  std::string reasons, limits;
+  Html reasons, limits;
   for (const Audit::Reason& reason : audit.reasons)
-    (reason.verdict == Verdict::kPass ? limits : reasons) += "<li>" + escape_html(reason.text) + "\n";
-  if (!reasons.empty()) html += "<h3>Why</h3>\n<ul>\n" + reasons + "</ul>\n";
-  return html + fmt::format(
-                    "<h3>Limits</h3>\n<ul>\n{}<li>Passing this audit is not a "
-                    "privacy guarantee; see the end of the page.\n</ul></section>\n",
-                    limits);
+    (reason.verdict == Verdict::kPass ? limits : reasons) += html("<li>{}\n", reason.text);
+  if (!reasons.empty()) reasons = html("<h3>Why</h3>\n<ul>\n{}</ul>\n", reasons);
+  return html(
+      "<section class=\"advice {}\"><h2>{}</h2>\n<p>{}</p>\n{}<h3>Limits</h3>\n<ul>\n{}"
+      "<li>Passing this audit is not a privacy guarantee; see the end of the page.\n</ul></section>\n",
+      advice.style, advice.headline, advice.text, reasons, limits);
 }
 
-std::string findings_section(const Audit& audit) {
-  std::string html = "<div class=\"charts findings\">\n";
+Html findings_section(const Audit& audit) {
+  Html figures, notes;
   for (const AuditFinding& finding : audit_findings(audit))
-    html += fmt::format("<figure><figcaption class=\"{}\">{}</figcaption><p>{}</p></figure>\n", finding.style,
-                        escape_html(finding.headline), escape_html(finding.text));
-  html += "</div>\n<ul>\n";
-  for (const std::string& note : audit.notes) html += "<li>" + escape_html(note) + "\n";
-  return html + "</ul>\n";
+    figures += html("<figure><figcaption class=\"{}\">{}</figcaption><p>{}</p></figure>\n", finding.style,
+                    finding.headline, finding.text);
+  for (const std::string& note : audit.notes) notes += html("<li>{}\n", note);
+  return html("<div class=\"charts findings\">\n{}</div>\n<ul>\n{}</ul>\n", figures, notes);
 }
 
-std::string accuracy_table(const Audit& audit) {
+Html accuracy_table(const Audit& audit) {
   const Utility& utility = *audit.utility;
-  std::vector<std::string> rows;
+  std::vector<Html> rows;
   const auto add = [&](const std::string& name, int64_t images, const Accuracy& accuracy, int color) {
-    rows.push_back(fmt::format("<td>{}<td>{}<td>{}<td>{}<td>{}", escape_html(name), format_count(images),
-                               percent_cell(accuracy.overall), proportion_bar(accuracy.overall, color),
-                               percent_cell(accuracy.balanced)));
+    rows.push_back(html_row(name, format_count(images), percent_cell(accuracy.overall),
+                            proportion_bar(accuracy.overall, color), percent_cell(accuracy.balanced)));
   };
   int64_t samples = 0, real = 0;
   for (const Audit::Class& one : audit.classes) {
@@ -319,99 +292,96 @@ std::string accuracy_table(const Audit& audit) {
     add(fmt::format("{} alone ({} {})", audit.data.worker_name(worker.worker), worker.classes,
                     worker.classes == 1 ? "class" : "classes"),
         worker.images, worker.accuracy, 6);
-  std::string html = folded_table("<th>trained on<th>images<th>accuracy<th><th>balanced accuracy", rows);
+  Html table = folded_table(html("<th>trained on<th>images<th>accuracy<th><th>balanced accuracy"), rows);
   if (const int64_t workers = audit.data.workers.workers();
       !utility.alone.empty() && std::ssize(utility.alone) < workers)
-    html += fmt::format(
+    table += html(
         "<p>{} of the {} workers are shown. Those with several classes are chosen evenly from the one with the most "
-        "images to the one with the "
-        "fewest. "
-        "<code>--max-workers {}</code> includes all.</p>\n",
+        "images to the one with the fewest. <code>--max-workers {}</code> includes all.</p>\n",
         utility.alone.size(), workers, workers);
-  return html;
+  return table;
 }
 
 /// Returns the accuracy by class. If not all rows are visible, the classes that lose the most come first.
-std::string class_accuracy_table(const Audit& audit) {
+Html class_accuracy_table(const Audit& audit) {
   const auto &real = audit.utility->real.by_class, &synthetic = audit.utility->synthetic->by_class;
   std::vector<size_t> order(audit.classes.size());
   std::iota(order.begin(), order.end(), 0);
   const bool sorted = order.size() > kVisibleRows;
   if (sorted)
     std::ranges::stable_sort(order, {}, [&](size_t c) { return real[c] ? synthetic[c]->value - real[c]->value : 2; });
-  std::vector<std::string> rows;
+  std::vector<Html> rows;
   for (const size_t c : order) {
     const Audit::Class& one = audit.classes[c];
-    rows.push_back(fmt::format("<td>{}<td>{}<td>{}<td>{}<td>{}<td>{}<td>{}{}", escape_html(one.name),
-                               format_count(one.train), format_count(one.samples), format_count(one.test),
-                               percent_cell(synthetic[c]), percent_cell(real[c]), proportion_bar(synthetic[c], 0),
-                               proportion_bar(real[c], 1)));
+    rows.push_back(html_row(one.name, format_count(one.train), format_count(one.samples), format_count(one.test),
+                            percent_cell(synthetic[c]), percent_cell(real[c]),
+                            proportion_bar(synthetic[c], 0) + proportion_bar(real[c], 1)));
   }
-  return fmt::format("<h3>Accuracy by class{}</h3>\n", sorted ? ", largest loss first" : "") +
-         folded_table(
-             "<th>class<th>training images<th>samples<th>test images<th class=c0>trained on samples"
-             "<th class=c1>trained on real images<th>",
-             rows);
+  return html("<h3>Accuracy by class{}</h3>\n", sorted ? ", largest loss first" : "") +
+         folded_table(html("<th>class<th>training images<th>samples<th>test images<th class=c0>trained on samples"
+                           "<th class=c1>trained on real images<th>"),
+                      rows);
 }
 
 /// Returns the class proportions of unlabeled samples beside the real ones.
-std::string predicted_class_table(const Audit& audit) {
+Html predicted_class_table(const Audit& audit) {
   int64_t real = 0;
   for (const Audit::Class& one : audit.classes) real += one.train;
-  std::vector<std::string> rows;
+  std::vector<Html> rows;
   for (const Audit::Class& one : audit.classes)
-    rows.push_back(fmt::format("<td>{}<td>{}<td>{}", escape_html(one.name),
-                               percent(Proportion::of(one.samples, audit.samples.count()).value),
-                               percent(Proportion::of(one.train, real).value)));
-  return "<h3>Classes of the samples</h3>\n<p>The classifier trained on real images assigns the samples to these "
-         "classes. A class with far too few samples is missing from the generator.</p>\n" +
-         folded_table("<th>class<th>samples<th>real images", rows);
+    rows.push_back(html_row(one.name, percent(Proportion::of(one.samples, audit.samples.count()).value),
+                            percent(Proportion::of(one.train, real).value)));
+  return html(
+             "<h3>Classes of the samples</h3>\n<p>The classifier trained on real images assigns the samples to these "
+             "classes. A class with far too few samples is missing from the generator.</p>\n") +
+         folded_table(html("<th>class<th>samples<th>real images"), rows);
 }
 
-std::string utility_section(const Audit& audit) {
-  if (!audit.utility) return "";
-  return "<h2>Are the samples useful?</h2>\n<p>The same small classifier is trained on each set of images, and tested "
-         "on "
-         "real images that it has not seen. Balanced accuracy gives every class the same weight; rely on it if some "
-         "classes are rare. The small numbers are 95% confidence intervals for the choice of test images.</p>\n" +
-         accuracy_table(audit);
+Html utility_section(const Audit& audit) {
+  if (!audit.utility) return {};
+  return html(
+      "<h2>Are the samples useful?</h2>\n<p>The same small classifier is trained on each set of images, and tested on "
+      "real images that it has not seen. Balanced accuracy gives every class the same weight; rely on it if some "
+      "classes are rare. The small numbers are 95% confidence intervals for the choice of test images.</p>\n{}",
+      accuracy_table(audit));
 }
 
-std::string benefit_section(const Audit& audit) {
-  std::string html;
+Html benefit_section(const Audit& audit) {
+  Html tables;
   for (const auto& [task, benefit] : measured_benefits(audit)) {
-    std::vector<std::string> rows, curve;
+    std::vector<Html> rows, curve;
     for (const auto& [images, score] : benefit.learning_curve)
-      curve.push_back(
-          fmt::format("<td>{}<td>{}<td>{}", format_count(images), percent_cell(score), proportion_bar(score, 1)));
-    for (const Benefit::Site& site : benefit.sites)
-      rows.push_back(fmt::format(
-          "<td>{}<td>{}<td>{}<td>{}<td>{}<td>{:+.1f} <small>{:+.1f} to {:+.1f}</small><td>{}<td>{}",
-          escape_html(site_title(audit, site)), format_count(site.images), percent_cell(site.own),
-          percent_cell(benefit.samples.mean()), percent_cell(site.both), 100 * site.gain.value, 100 * site.gain.low,
-          100 * site.gain.high, site.pays(), benefit.teacher ? percent_cell(benefit.teacher->mean()) : "–"));
-    html += fmt::format("<h3>For {}</h3>\n", task) +
-            folded_table(
-                "<th>site<th>images<th>own images<th>samples alone<th>both<th>gain, points<th>pays<th>teacher (FedAvg)",
-                rows) +
-            folded_table("<th>real images<th>score<th>", curve);
+      curve.push_back(html_row(format_count(images), percent_cell(score), proportion_bar(score, 1)));
+    for (const Benefit::Site& site : benefit.sites) {
+      const Html gain = html("{:+.1f} <small>{:+.1f} to {:+.1f}</small>", 100 * site.gain.value, 100 * site.gain.low,
+                             100 * site.gain.high);
+      rows.push_back(html_row(site_title(audit, site), format_count(site.images), percent_cell(site.own),
+                              percent_cell(benefit.samples.mean()), percent_cell(site.both), gain, site.pays(),
+                              benefit.teacher ? percent_cell(benefit.teacher->mean()) : html("–")));
+    }
+    tables += html("<h3>For {}</h3>\n", task);
+    tables += folded_table(
+        html("<th>site<th>images<th>own images<th>samples alone<th>both<th>gain, points<th>pays<th>teacher (FedAvg)"),
+        rows);
+    tables += folded_table(html("<th>real images<th>score<th>"), curve);
   }
-  if (html.empty()) return html;
-  return "<h2>Should we join?</h2>\n<p>A small model is trained on a site's own images, on the samples, and on batches "
-         "that are half of each. The small numbers are 95% confidence intervals for the choice of held-out patients; "
-         "they do not cover the randomness of training. Joining <i>pays</i> if the gain's interval lies above "
-         "0. The second table is the learning curve on random subsets of the real images, from which the samples' "
-         "worth is interpolated.</p>\n" +
-         html;
+  if (tables.empty()) return {};
+  return html(
+      "<h2>Should we join?</h2>\n<p>A small model is trained on a site's own images, on the samples, and on batches "
+      "that are half of each. The small numbers are 95% confidence intervals for the choice of held-out patients; "
+      "they do not cover the randomness of training. Joining <i>pays</i> if the gain's interval lies above "
+      "0. The second table is the learning curve on random subsets of the real images, from which the samples' "
+      "worth is interpolated.</p>\n{}",
+      tables);
 }
 
-std::string class_section(const Audit& audit) {
-  if (!audit.utility) return "";
+Html class_section(const Audit& audit) {
+  if (!audit.utility) return {};
   return audit.utility->synthetic ? class_accuracy_table(audit) : predicted_class_table(audit);
 }
 
 /// Embeds one image of `data`, with the outline of its mask. Shows only its first channel unless it is RGB or RGBA.
-std::string embedded_image(const Dataset& data, int64_t index, const char* what) {
+Html embedded_image(const Dataset& data, int64_t index, const char* what) {
   const int64_t area = data.height() * data.width();
   int64_t channels = is_drawable(data.channels()) ? data.channels() : 1;
   const uint8_t* planes = data.images() + index * data.values_per_item();
@@ -421,21 +391,21 @@ std::string embedded_image(const Dataset& data, int64_t index, const char* what)
   if (data.annotations().masks)
     pixels = overlay_masks(pixels, data.height(), data.width(), std::exchange(channels, 3),
                            data.annotations().subset(std::array{static_cast<int32_t>(index)}, data.count()));
-  return fmt::format("<img alt=\"{0} {1}\" title=\"{0} {1}\" src=\"data:image/png;base64,{2}\">", what, index,
-                     base64(encode_png(pixels.data(), data.height(), data.width(), channels)));
+  return html("<img alt=\"{0} {1}\" title=\"{0} {1}\" src=\"data:image/png;base64,{2}\">", what, index,
+              base64(encode_png(pixels.data(), data.height(), data.width(), channels)));
 }
 
 /// Shows each of `samples` beside its nearest training image.
-std::string image_pairs(const Audit& audit, const std::vector<int64_t>& samples) {
-  std::string html = "<div class=pairs>\n";
+Html image_pairs(const Audit& audit, const std::vector<int64_t>& samples) {
+  Html figures;
   for (const int64_t sample : samples) {
     const Match& match = audit.memorization.matches[sample];
-    html += fmt::format(
-        "<figure>{}{}<small class={}>ratio {:.2f}{}</small></figure>\n",
+    figures += html(
+        "<figure>{}{}<small class=\"{}\">ratio {:.2f}{}</small></figure>\n",
         embedded_image(audit.samples, sample, "sample"), embedded_image(audit.searched, match.index, "training image"),
         audit.memorization.is_copy(sample) ? "bad" : "soft", match.ratio, match.in_features ? " in features" : "");
   }
-  return html + "</div>\n";
+  return html("<div class=pairs>\n{}</div>\n", figures);
 }
 
 /// Returns the samples with the lowest ratios, at most one for each training image.
@@ -449,14 +419,13 @@ std::vector<int64_t> closest_samples(const std::vector<Match>& matches) {
   return closest;
 }
 
-std::string memorization_section(const Audit& audit) {
+Html memorization_section(const Audit& audit) {
   const Memorization& found = audit.memorization;
-  const std::string html = fmt::format(
+  const Html method = html(
       "<h2>Do the samples copy training images?</h2>\n<p>Each of {} samples is looked up among all {} training images, "
       "also mirrored, inverted, shifted, rotated and cropped. Its <i>ratio</i> is its distance to the best match, "
-      "divided "
-      "by the distance to the next four: 0 for an exact copy, and near 1 if no training image stands out. A sample is "
-      "unusually close if its ratio is below {:.2f}. That threshold comes from {} held-out images{}.{}</p>\n",
+      "divided by the distance to the next four: 0 for an exact copy, and near 1 if no training image stands out. A "
+      "sample is unusually close if its ratio is below {:.2f}. That threshold comes from {} held-out images{}.{}</p>\n",
       format_count(std::ssize(found.matches)), format_count(audit.searched.count()), found.threshold,
       format_count(found.held_out),
       found.leave_one_out == 0
@@ -465,53 +434,47 @@ std::string memorization_section(const Audit& audit) {
       audit.extractor.empty()
           ? ""
           : " A second search compares the features of a pretrained network, and the lower of the two ratios counts.");
-  return html + folded_table("<th><th>unusually close", {"<td>the samples<td>" + percent_cell(found.copies),
-                                                         "<td>new real images<td>" + percent_cell(found.expected)});
+  return method +
+         folded_table(html("<th><th>unusually close"), {html_row("the samples", percent_cell(found.copies)),
+                                                        html_row("new real images", percent_cell(found.expected))});
 }
 
-std::string pairs_section(const Audit& audit) {
+Html pairs_section(const Audit& audit) {
   const Memorization& found = audit.memorization;
   const size_t count = found.matches.size(), shown = std::min(count, kUnselectedPairs);
   std::vector<int64_t> unselected;
   for (size_t i = 0; i < shown; ++i) unselected.push_back(static_cast<int64_t>(i * count / shown));
-  return "<h3>The closest samples</h3>\n<p>Left: the sample. Right: its nearest training image. Some pairs look alike "
-         "by chance. Check whether a sample repeats details that identify the real image.</p>\n" +
-         image_pairs(audit, closest_samples(found.matches)) + "<h3>Samples that were not selected</h3>\n" +
-         image_pairs(audit, unselected);
+  return html(
+      "<h3>The closest samples</h3>\n<p>Left: the sample. Right: its nearest training image. Some pairs look alike "
+      "by chance. Check whether a sample repeats details that identify the real image.</p>\n{}"
+      "<h3>Samples that were not selected</h3>\n{}",
+      image_pairs(audit, closest_samples(found.matches)), image_pairs(audit, unselected));
 }
 
-std::string membership_section(const Audit& audit) {
-  if (!audit.sample_attack) return "";
-  std::vector<std::string> rows;
+Html membership_section(const Audit& audit) {
+  if (!audit.sample_attack) return {};
+  std::vector rows{
+      html_row("guessing", "", "", "0.50", proportion_bar(Proportion{0.5, 0.5, 0.5}, 6), percent(kLowFpr), "")};
   for (const auto& [name, attack] : named_attacks(audit, audit.discriminator_attacks.size())) {
     const auto& [auc, tpr] = attack.roc;
-    rows.push_back(fmt::format("<td>{}<td>{}<td>{}<td>{:.2f} <small>{:.2f}–{:.2f}</small><td>{}<td>{}<td>{:.2f}",
-                               escape_html(name), format_count(attack.members), format_count(attack.non_members),
-                               auc.value, auc.low, auc.high, proportion_bar(auc, 0), percent_cell(tpr),
-                               attack.blind.auc.value));
+    rows.push_back(html_row(name, format_count(attack.members), format_count(attack.non_members),
+                            html("{:.2f} <small>{:.2f}–{:.2f}</small>", auc.value, auc.low, auc.high),
+                            proportion_bar(auc, 0), percent_cell(tpr), html("{:.2f}", attack.blind.auc.value)));
   }
-  const auto reference_row = [](const std::string& name, double auc, double tpr) {
-    return fmt::format("<td>{}<td><td><td>{:.2f}<td>{}<td>{}<td>", name, auc,
-                       proportion_bar(Proportion{auc, auc, auc}, 6), percent(tpr));
-  };
-  rows.insert(rows.begin(), reference_row("guessing", 0.5, kLowFpr));
   const bool own_shards = std::ranges::any_of(audit.discriminator_attacks, &Audit::DiscriminatorAttack::own_shard);
-  return fmt::format(
-             "<h2>Can an attacker tell which images were trained on?</h2>\n<p>The attacker has a real image and "
-             "guesses "
-             "whether it is a <i>member</i> of the training data: from its distance to the nearest sample, from the "
-             "loss of the teacher or of a model that learned from the samples, or from a "
-             "discriminator's output.{} The <i>AUC</i> is the probability that a member scores higher than a "
-             "non-member. The true-positive rate (<i>TPR</i>) is the fraction of the members that are found at 1% "
-             "false "
-             "positives (<i>FPR</i>). The small numbers are 95% confidence intervals. A <i>blind</i> attack sees only "
-             "the real images; whatever it gains over guessing is added to the intervals.</p>\n",
-             own_shards ? " The discriminators were not exchanged, so the members of each are its worker's images."
-                        : "") +
-         folded_table("<th>attack on<th>members<th>non-members<th>AUC<th><th>TPR at 1% FPR<th>blind AUC", rows);
+  return html(
+      "<h2>Can an attacker tell which images were trained on?</h2>\n<p>The attacker has a real image and guesses "
+      "whether it is a <i>member</i> of the training data: from its distance to the nearest sample, from the loss of "
+      "the teacher or of a model that learned from the samples, or from a discriminator's output.{} The <i>AUC</i> is "
+      "the probability that a member scores higher than a non-member. The true-positive rate (<i>TPR</i>) is the "
+      "fraction of the members that are found at 1% false positives (<i>FPR</i>). The small numbers are 95% confidence "
+      "intervals. A <i>blind</i> attack sees only the real images; whatever it gains over guessing is added to the "
+      "intervals.</p>\n{}",
+      own_shards ? " The discriminators were not exchanged, so the members of each are its worker's images." : "",
+      folded_table(html("<th>attack on<th>members<th>non-members<th>AUC<th><th>TPR at 1% FPR<th>blind AUC"), rows));
 }
 
-const char* const kAuditLimits = R"html(<h2>What this audit cannot tell you</h2>
+constexpr const char* kAuditLimits = R"html(<h2>What this audit cannot tell you</h2>
 <p><b>Passing is not a privacy guarantee.</b> The search finds copies of whole images, also with noise, blur or
 another brightness, and if they are mirrored, inverted, shifted by up to a tenth, rotated by up to 10 degrees or cropped to 80%.
 It misses some of these, larger changes, copies of a part of an image, and new images of the same person. The membership inference attacks are simple ones, and measure an average over images. An attacker who trains
@@ -519,16 +482,14 @@ shadow models, uses the generator's weights or sees the messages during training
 )html";
 
 std::string audit_page(const Audit& audit, const std::string& source, const std::string& data) {
-  const std::string top = fmt::format("{}<p>{} samples, compared with {}</p>\n", kAuditStyle,
-                                      format_count(audit.samples.count()), escape_html(data));
-  const char* const warning =
-      "<p class=warning><b>Do not release this page.</b> It contains real "
-      "training images. <code>--no-images</code> "
-      "writes one that you can share.</p>\n";
-  return html_page("Audit of " + source, top + warning + advice_section(audit) + findings_section(audit) +
+  const Html top = html(
+      "<style>{}</style>\n<p>{} samples, compared with {}</p>\n<p class=warning><b>Do not release this page.</b> It "
+      "contains real training images. <code>--no-images</code> writes one that you can share.</p>\n",
+      kAuditStyle, format_count(audit.samples.count()), data);
+  return html_page("Audit of " + source, top + advice_section(audit) + findings_section(audit) +
                                              benefit_section(audit) + utility_section(audit) + class_section(audit) +
                                              memorization_section(audit) + pairs_section(audit) +
-                                             membership_section(audit) + kAuditLimits);
+                                             membership_section(audit) + html(kAuditLimits));
 }
 
 std::string audit_page_without_images(Audit audit) {
@@ -539,14 +500,14 @@ std::string audit_page_without_images(Audit audit) {
   audit.data.worker_names.clear();
   for (size_t i = 0; i < audit.discriminator_attacks.size(); ++i)
     audit.discriminator_attacks[i].name = fmt::format("participant {}", i + 1);
-  const std::string top = fmt::format(
-      "{}<p>{} synthetic images (<i>samples</i>), compared with {} real images. This page shows no images and no "
-      "names. "
-      "Its numbers are averages over real images.</p>\n",
+  const Html top = html(
+      "<style>{}</style>\n<p>{} synthetic images (<i>samples</i>), compared with {} real images. This page shows no "
+      "images and no names. Its numbers are averages over real images.</p>\n",
       kAuditStyle, format_count(audit.samples.count()), format_count(audit.searched.count()));
-  return html_page("Audit of synthetic images",
-                   top + advice_section(audit) + findings_section(audit) + benefit_section(audit) +
-                       utility_section(audit) + memorization_section(audit) + membership_section(audit) + kAuditLimits);
+  return html_page("Audit of synthetic images", top + advice_section(audit) + findings_section(audit) +
+                                                    benefit_section(audit) + utility_section(audit) +
+                                                    memorization_section(audit) + membership_section(audit) +
+                                                    html(kAuditLimits));
 }
 
 }  // namespace

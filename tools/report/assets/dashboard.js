@@ -1,26 +1,5 @@
-// The style sheet and the script of Lipizzaner's dashboard. dashboard.cpp writes the elements and the data.
-#pragma once
-
-namespace agon::cli {
-
-inline constexpr const char* kDashboardStyle = R"css(
-.controls { display: flex; flex-wrap: wrap; gap: .5rem 2rem; padding: .6rem 0; position: sticky; top: 0; background: var(--ground); }
-.controls label { display: flex; align-items: center; gap: .6rem; }
-.controls label:last-child, .controls input { flex: 1 1 16rem; }
-.controls select { font: inherit; } .controls output { min-width: 3em; font-weight: 600; }
-.cells { display: grid; gap: 3px; margin: .6rem 0; padding: 3px; min-height: 340px; overflow-x: auto; }
-.cells button { padding: .2rem; border: 1px solid var(--line); border-radius: 4px; color: inherit; font: inherit; cursor: pointer; }
-.cells small { display: block; font-size: .75em; opacity: .7; }
-.cells [aria-pressed=true] { box-shadow: 0 0 0 3px var(--c1); }
-.cell-samples img:not([hidden]) { display: block; width: 100%; height: 340px; margin: .6rem 0; object-fit: contain; }
-.history { grid-template-columns: repeat(auto-fill, minmax(min(100%, 360px), 1fr)); }
-.history figcaption span { display: block; margin: 0; }
-.history .legend { gap: 0 .9rem; font-size: .85em; }
-svg .cursor { stroke: var(--c1); stroke-dasharray: 3 3; }
-)css";
-
+// Draws Lipizzaner's dashboard. dashboard.cpp writes its elements and its data.
 // Frames are [[epoch, {cell: value}], ...], sorted by epoch. The values are numbers, lists of numbers, or Base64.
-inline constexpr const char* kDashboardScript = R"js(
 "use strict";
 (() => {
   const frameAt = (frames, epoch) => frames.filter(frame => frame[0] <= epoch).pop();
@@ -74,7 +53,7 @@ inline constexpr const char* kDashboardScript = R"js(
 
   function mount(root) {
     const find = selector => root.querySelector(selector);
-    const data = JSON.parse(find("script").textContent);
+    const data = JSON.parse(root.dataset.grid);
     const allFrames = [...data.metrics.flatMap(metric => metric.frames), ...data.samples];
     const epochs = [...new Set(allFrames.map(frame => frame[0]))].sort((a, b) => a - b), last = epochs[epochs.length - 1];
     const slider = find("input"), menu = find("select"), grid = find(".cells");
@@ -147,6 +126,3 @@ inline constexpr const char* kDashboardScript = R"js(
 
   document.querySelectorAll(".dashboard").forEach(mount);
 })();
-)js";
-
-}  // namespace agon::cli

@@ -1,0 +1,18 @@
+# Compiles the style sheets and the script in tools/report/assets into the library, as tools/report/assets.h declares them.
+foreach(file page.css audit.css dashboard.css dashboard.js)
+  set(path ${PROJECT_SOURCE_DIR}/tools/report/assets/${file})
+  set_property(DIRECTORY APPEND PROPERTY CMAKE_CONFIGURE_DEPENDS ${path})
+  string(MAKE_C_IDENTIFIER ${file} variable)
+  file(READ ${path} ${variable})
+endforeach()
+file(CONFIGURE OUTPUT ${PROJECT_BINARY_DIR}/generated/report_assets.cpp @ONLY CONTENT [[
+#include "tools/report/assets.h"
+
+namespace agon::cli {
+constexpr Asset kPageStyle(R"asset(@page_css@)asset");
+constexpr Asset kAuditStyle(R"asset(@audit_css@)asset");
+constexpr Asset kDashboardStyle(R"asset(@dashboard_css@)asset");
+constexpr Asset kDashboardScript(R"asset(@dashboard_js@)asset");
+}  // namespace agon::cli
+]])
+target_sources(agon PRIVATE ${PROJECT_BINARY_DIR}/generated/report_assets.cpp)

@@ -1,0 +1,56 @@
+#include "tools/report/html.h"
+
+#include <cstdint>
+
+#include "engine/text.h"
+
+namespace agon::cli {
+
+std::string html_detail::escaped(const std::string& text) {
+  std::string safe;
+  for (const char c : utf8_text(text)) {
+    if (c == '<')
+      safe += "&lt;";
+    else if (c == '>')
+      safe += "&gt;";
+    else if (c == '&')
+      safe += "&amp;";
+    else if (c == '"')
+      safe += "&quot;";
+    else
+      safe += c;
+  }
+  return safe;
+}
+
+std::string_view html_detail::escaped(const Html& markup) { return markup.markup(); }
+
+Html html_table(const Html& rows) { return html("<div class=scroll><table>{}</table></div>\n", rows); }
+
+std::string html_page(const std::string& title, const Html& body, int reload) {
+  const Html refresh = reload > 0 ? html("<meta http-equiv=refresh content=\"{}\">", reload) : Html();
+  const Html page = html(R"html(<!doctype html>
+<html lang=en><head><meta charset=utf-8>
+<meta name=viewport content="width=device-width"><meta name=color-scheme content="light dark">{0}
+<title>{1} – agon</title><style>{2}</style></head><body>
+<h1>{1}</h1>
+{3}</body></html>
+)html",
+                         refresh, title, kPageStyle, body);
+  return page.markup();
+}
+
+std::string base64(const std::string& bytes) {
+  static const char digits[] = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
+  std::string text;
+  text.reserve((bytes.size() + 2) / 3 * 4);
+  for (size_t i = 0; i < bytes.size(); i += 3) {
+    uint32_t group = 0;
+    for (size_t j = 0; j < 3; ++j)
+      group = group << 8 | (i + j < bytes.size() ? static_cast<uint8_t>(bytes[i + j]) : 0u);
+    for (size_t j = 0; j < 4; ++j) text += i + j <= bytes.size() ? digits[group >> (18 - 6 * j) & 63] : '=';
+  }
+  return text;
+}
+
+}  // namespace agon::cli
