@@ -6,6 +6,16 @@
   const pointsOf = (frames, cell) => frames.filter(frame => cell in frame[1]).map(frame => [frame[0], frame[1][cell]]);
   const range = values => values.reduce(([min, max], v) => [Math.min(min, v), Math.max(max, v)], [Infinity, -Infinity]);
 
+  // Returns a new element. Strings among its children become text, never markup.
+  const creator = namespace => (tag, attributes, ...children) => {
+    const element = document.createElementNS(namespace, tag);
+    for (const [name, value] of Object.entries(attributes)) element.setAttribute(name, value);
+    element.append(...children);
+    return element;
+  };
+  const html = creator("http://www.w3.org/1999/xhtml"), svg = creator("http://www.w3.org/2000/svg");
+  const caption = (title, note) => [title, html("span", {}, note)];
+
   // Returns a formatter with enough digits to tell the values in [min, max] apart.
   function formatter([min, max]) {
     const extra = max > min ? Math.floor(Math.log10(Math.max(-min, max) / (max - min))) : 0;
@@ -22,21 +32,20 @@
     const fraction = (value, low, high) => high > low ? (value - low) / (high - low) : 0.5;
     const x = value => (left + (365 - left) * fraction(value, first, last)).toFixed(1);
     const y = value => (150 - 140 * fraction(value, min, max)).toFixed(1);
-    const axes = ticks.map(tick => `<path class=grid d="M${left} ${y(tick)}H365"/>` +
-                                   `<text class=y x=${left - 6} y=${y(tick)} dy=4>${format(tick)}</text>`).join("") +
-        [first, last].map(tick => `<text class=x x=${x(tick)} y=170>${tick}</text>`).join("") +
-        `<text class=x x=${(left + 365) / 2} y=184>epochs</text><path class=cursor d="M${x(epoch)} 4V156"/>`;
-    const paths = lines.map(({points}, i) => {
-      const now = frameAt(points, epoch);
-      return `<g class=c${i % 8}><path d="M${points.map(point => x(point[0]) + " " + y(point[1])).join("L")}"/>` +
-             (now ? `<circle cx=${x(now[0])} cy=${y(now[1])} r="3"/>` : "") + "</g>";
+    const plot = svg("svg", {viewBox: "0 0 380 190"}), legend = html("div", {class: "legend"});
+    for (const tick of ticks)
+      plot.append(svg("path", {class: "grid", d: `M${left} ${y(tick)}H365`}),
+                  svg("text", {class: "y", x: left - 6, y: y(tick), dy: 4}, format(tick)));
+    for (const tick of [first, last]) plot.append(svg("text", {class: "x", x: x(tick), y: 170}, tick));
+    plot.append(svg("text", {class: "x", x: (left + 365) / 2, y: 184}, "epochs"),
+                svg("path", {class: "cursor", d: `M${x(epoch)} 4V156`}));
+    lines.forEach(({name, points}, i) => {
+      const now = frameAt(points, epoch), color = {class: `c${i % 8}`};
+      const path = svg("path", {d: "M" + points.map(point => `${x(point[0])} ${y(point[1])}`).join("L")});
+      plot.append(svg("g", color, path, now ? svg("circle", {cx: x(now[0]), cy: y(now[1]), r: 3}) : ""));
+      legend.append(html("span", color, html("b", {}, `${name}: ${now ? format(now[1]) : "–"}`)));
     });
-    const legend = lines.map(({name, points}, i) => {
-      const now = frameAt(points, epoch);
-      return `<span class=c${i % 8}><b>${name}: ${now ? format(now[1]) : "–"}</b></span>`;
-    });
-    return `<figure data-key=${key}><figcaption>${title}<span>${note}</span></figcaption>` +
-           `<svg viewBox="0 0 380 190">${axes}${paths.join("")}</svg><div class=legend>${legend.join("")}</div></figure>`;
+    return html("figure", {"data-key": key}, html("figcaption", {}, ...caption(title, note)), plot, legend);
   }
 
   // Returns one line for each cell that was ever in the mixture of `cell`.
@@ -76,21 +85,22 @@
     function drawHeatMap(metric, epoch) {
       const [measured, values] = frameAt(metric.frames, epoch) ?? [null, {}];
       const [min, max] = range([...grid.children].flatMap((_, cell) => values[cell] ?? [])), format = formatter([min, max]);
-      find(".heat-map figcaption").innerHTML = `${metric.title}<span>` + (measured === null ? "not measured yet" :
-          `epoch ${measured}, a stronger color is ${metric.ascending ? "higher" : "lower"}`) + "</span>";
+      const note = measured === null ? "not measured yet" :
+          `epoch ${measured}, a stronger color is ${metric.ascending ? "higher" : "lower"}`;
+      find(".heat-map figcaption").replaceChildren(...caption(metric.title, note));
       [...grid.children].forEach((button, cell) => {
         const value = values[cell], fraction = max > min ? (value - min) / (max - min) : 0.5;
         const percent = cell in values ? 5 + 65 * (metric.ascending ? fraction : 1 - fraction) : 0;
         button.style.background = `color-mix(in srgb, var(--c2) ${percent}%, transparent)`;
-        button.innerHTML = `<span>${cell in values ? format(value) : "–"}</span><small>cell ${cell}</small>`;
+        button.replaceChildren(html("span", {}, cell in values ? format(value) : "–"), html("small", {}, `cell ${cell}`));
         button.setAttribute("aria-pressed", cell === selection.cell);
       });
     }
 
     function drawCell(cell, epoch) {
       const sample = frameAt(pointsOf(data.samples, cell), epoch);
-      find(".cell-samples figcaption").innerHTML =
-          `Samples of cell ${cell}<span>${sample ? `epoch ${sample[0]}` : "none up to this epoch"}</span>`;
+      const note = sample ? `epoch ${sample[0]}` : "none up to this epoch";
+      find(".cell-samples figcaption").replaceChildren(...caption(`Samples of cell ${cell}`, note));
       find("img").hidden = !sample;
       if (sample) find("img").src = "data:image/png;base64," + sample[1];
       const span = [epochs[0], last];
@@ -98,7 +108,7 @@
           chart(key, title, note, [{name: `cell ${cell}`, points: pointsOf(frames, cell)}], span, epoch));
       charts.push(chart("mixture", "Mixture weights", "of the neighborhood's generators", mixtureLines(data, cell), span, epoch));
       find(".selection").textContent = `Cell ${cell}`;
-      find(".history").innerHTML = charts.join("");
+      find(".history").replaceChildren(...charts);
     }
 
     function draw() {
@@ -120,7 +130,7 @@
     grid.style.gridTemplateColumns = `repeat(${data.columns}, 1fr)`;
     if (data.columns > 5) grid.style.fontSize = "11px";
     for (let cell = 0; cell < data.rows * data.columns; ++cell)
-      grid.appendChild(document.createElement("button")).onclick = () => select({cell});
+      grid.appendChild(html("button", {})).onclick = () => select({cell});
     draw();
   }
 
