@@ -515,7 +515,7 @@ TEST_F(Cli, RunFolderKeepsItsContract) {
   for (const char* part : {"<svg", "data:image/png;base64,iVBOR", "md-gan-ring-mlp-4", ">equal<", "Workers lost"})
     EXPECT_NE(page.find(part), std::string::npos) << part;
   EXPECT_EQ(page.find(">differs<"), std::string::npos) << "measured and planned traffic must agree";
-  EXPECT_EQ(page.find("http"), std::string::npos) << "the page must be self-contained";
+  EXPECT_EQ(page.find("://"), std::string::npos) << "the page must be self-contained";
   EXPECT_NE(page.find("<th>training<th>evaluation"), std::string::npos);
 
   // Timers continue after --resume.

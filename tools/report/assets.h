@@ -20,4 +20,7 @@ extern const Asset kAuditStyle;       ///< audit.css
 extern const Asset kDashboardStyle;   ///< dashboard.css
 extern const Asset kDashboardScript;  ///< dashboard.js
 
+/// Holds the 32 bytes of the SHA-256 of kDashboardScript.
+extern const std::string_view kDashboardScriptHash;
+
 }  // namespace agon::cli

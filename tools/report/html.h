@@ -80,6 +80,7 @@ Html html_row(const Cells&... cells) {
 Html html_table(const Html& rows);
 
 /// Wraps `body` in a page with agon's style sheet. Browsers reload it every `reload` seconds, or never if 0.
+/// Its Content-Security-Policy allows no request, and no script but kDashboardScript.
 std::string html_page(const std::string& title, const Html& body, int reload = 0);
 
 /// Encodes `bytes` in Base64, for embedding an image in a page.

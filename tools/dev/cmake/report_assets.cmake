@@ -5,6 +5,8 @@ foreach(file page.css audit.css dashboard.css dashboard.js)
   string(MAKE_C_IDENTIFIER ${file} variable)
   file(READ ${path} ${variable})
 endforeach()
+string(SHA256 script_hash "${dashboard_js}")
+string(REGEX REPLACE "(..)" "\\\\x\\1" script_hash ${script_hash})  # as the bytes of a C++ string
 file(CONFIGURE OUTPUT ${PROJECT_BINARY_DIR}/generated/report_assets.cpp @ONLY CONTENT [[
 #include "tools/report/assets.h"
 
@@ -13,6 +15,7 @@ constexpr Asset kPageStyle(R"asset(@page_css@)asset");
 constexpr Asset kAuditStyle(R"asset(@audit_css@)asset");
 constexpr Asset kDashboardStyle(R"asset(@dashboard_css@)asset");
 constexpr Asset kDashboardScript(R"asset(@dashboard_js@)asset");
+constexpr std::string_view kDashboardScriptHash("@script_hash@", 32);
 }  // namespace agon::cli
 ]])
 target_sources(agon PRIVATE ${PROJECT_BINARY_DIR}/generated/report_assets.cpp)
