@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Lipizzaner's dashboard in `agon report`: what Chromium shows must be what the run has recorded.
+"""agon's pages in Chromium: Lipizzaner's dashboard shows what the run has recorded, and no file can add markup.
 
     dashboard_test.py BUILD     a folder with bin/agon; exit code 77: no Selenium, Chromium or chromedriver here
 """
@@ -8,6 +8,7 @@ import fcntl
 import json
 import os
 import pathlib
+import random
 import re
 import shutil
 import subprocess
@@ -54,10 +55,16 @@ return {
   legends: Object.fromEntries(all(".history figure").map(figure => [figure.dataset.key, all("b", figure).map(b => b.textContent)])),
   lines: Object.fromEntries(all(".history figure").map(figure => [figure.dataset.key, figure.querySelector("g path").getAttribute("d")])),
 };"""
+# NAME_ATTACK leaves an attribute, adds an element and runs a script, all without a slash, so that it can name a folder.
+NAME_ATTACK = "x data-attack \"' data-attack><img data-attack src=x onerror=window.attacked=1>&lt;"
+ATTACK = "</script></style></title>" + NAME_ATTACK + "<script data-attack>window.attacked=1</script><!--"
+ELEMENTS = set("""html head meta title style body h1 h2 h3 p b i small code pre span div section ul li table tbody tr th td details summary
+    figure figcaption img svg g path circle text noscript script label select option input output button""".split())
 
 
 def agon(*arguments):
-    subprocess.run([AGON, *map(str, arguments)], check=True, timeout=TIMEOUT, stdout=subprocess.DEVNULL)
+    result = subprocess.run([AGON, *map(str, arguments)], capture_output=True, text=True, timeout=TIMEOUT)
+    assert result.returncode == 0, result.stderr
 
 
 def lines_of(run):
@@ -72,6 +79,29 @@ def recorded(run, key):
 def write_lines(run, lines):
     (run / "next").write_text("".join(json.dumps(line) + "\n" for line in lines))
     (run / "next").replace(run / "metrics.jsonl")
+
+
+def poisoned(value, keep):
+    """Returns JSON with ATTACK in each string, except under the keys `keep`, and in a twin of each key."""
+    if isinstance(value, dict):
+        return {key + suffix: item if key in keep and not suffix else poisoned(item, keep)
+                for key, item in value.items() for suffix in ("", ATTACK)}
+    if isinstance(value, list):
+        return [poisoned(item, keep) for item in value]
+    return value + ATTACK if isinstance(value, str) else value
+
+
+def poison(run, keep):
+    """Puts ATTACK into the keys and strings of a run's files, except for the values of the keys `keep`."""
+    events = [{"kind": kind, "iteration": 6, "event": "", "worker": 0} for kind in ("settings", ATTACK)]
+    write_lines(run, poisoned(lines_of(run) + events, keep))
+    site = {"name": "", "state": "", "data": "", "workers": 6, "sent_bytes": 0, "received_bytes": 0}
+    for name, more in ("summary.json", {}), ("status.json", {"sites": [site], "classes": [""]}):
+        (run / name).write_text(json.dumps(poisoned(json.loads((run / name).read_text()) | more, keep)))
+    quoted = json.dumps(ATTACK)
+    config = re.sub(r'(?m)^(\w+) = ".*"', lambda line: line[0] if line[1] in keep else f"{line[1]} = {quoted}", (run / "config.toml").read_text())
+    config = re.sub(r"(?m)^\[\w+\]$", lambda section: f"{section[0]}\n{quoted} = {quoted}", f"{config}\n[last]\n")
+    (run / "config.toml").write_text(f"# {ATTACK}\n{config}[{quoted}]\nkey = {quoted}\n")
 
 
 class Dashboard(unittest.TestCase):
@@ -95,7 +125,7 @@ class Dashboard(unittest.TestCase):
         self.page = self.folder / (self.id() + ".html")
 
     def tearDown(self):
-        self.assertEqual([entry for entry in self.browser.get_log("browser") if entry["source"] in ("javascript", "network")], [])
+        self.assertEqual([entry for entry in self.browser.get_log("browser") if entry["source"] in ("javascript", "network", "security")], [])
 
     def copy(self, name):
         return shutil.copytree(self.trained, self.folder / name)
@@ -125,6 +155,27 @@ class Dashboard(unittest.TestCase):
         self.assertEqual(len(texts), len(values))
         for text, value in zip(texts, values):
             self.assertAlmostEqual(float(text.split(": ")[-1]), value, delta=0.0051 * abs(value))  # three digits
+
+    def assert_harmless(self, *places, scripts=0):
+        """Checks that the page has only agon's elements, and that each CSS selector in `places` shows the attack as text."""
+        def select(selector, field):
+            return self.browser.execute_script("return [...document.querySelectorAll(arguments[0])].map(e => e[arguments[1]])", selector, field)
+        self.assertIsNone(self.browser.execute_script("return window.attacked"))
+        self.assertEqual(select("[data-attack], [onerror]", "outerHTML"), [])
+        self.assertLessEqual(set(select("*", "localName")), ELEMENTS)
+        self.assertEqual(len(select("script", "localName")), scripts)
+        for place in places:
+            self.assertTrue(any(NAME_ATTACK in text for text in select(place, "textContent")), place)
+
+    def assert_blocks_injection(self):
+        """Checks that the page's policy stops markup that has got past the escaping."""
+        self.assertEqual([entry for entry in self.browser.get_log("browser") if entry["source"] == "security"], [])
+        injected = self.folder / "injected.html"
+        markup = "<script>window.attacked=1</script><img src=grid/cells/000002-0.png id=local onload=window.attacked=1 onerror=window.attacked=1><base href=x/>"
+        injected.write_text(self.page.read_text("utf-8").replace("<h1>", markup + "<h1>"), "utf-8")
+        self.browser.get(injected.as_uri())
+        self.assertEqual(self.browser.execute_script("return [window.attacked, local.naturalWidth, document.baseURI]"), [None, 0, injected.as_uri()])
+        self.assertIn("Content Security Policy", str(self.browser.get_log("browser")))
 
     def test_shows_the_recorded_values(self):
         self.open(self.trained)
@@ -225,6 +276,42 @@ class Dashboard(unittest.TestCase):
         self.assertEqual(self.choose(0, 2, "loss_generator")["epoch"], 2)
         self.assertEqual([h3.text for h3 in self.browser.find_elements(By.CSS_SELECTOR, ".dashboard h3")], [attack, "Cell 0", "grid", "Cell 0"])
         self.assertIsNone(self.browser.execute_script("return window.attacked"))
+
+    def test_hostile_strings(self):
+        # agon refuses a summary of an unknown kind, and shows a dashboard only if the algorithm keeps its name.
+        run, failed = self.copy(NAME_ATTACK), self.copy("failed")
+        poison(run, keep={"kind", "name"})
+        poison(failed, keep={"kind"})
+        (failed / "failure.txt").write_text(ATTACK)
+        (run / f"samples/{NAME_ATTACK}.png").write_text(ATTACK)
+        self.open(run)
+        self.assert_harmless("head title", "h1", scripts=1)
+        text = self.browser.find_element(By.TAG_NAME, "body").text
+        for start in "Classes: ", *json.loads((self.trained / "summary.json").read_text())["traffic"]:
+            self.assertIn(start + ATTACK, text)
+        self.assert_shows(self.choose(4, 3, "loss_generator")["legends"]["loss_generator"], [recorded(run, "cells")[3][4]["loss_generator"]])
+        self.assert_blocks_injection()
+        self.assertEqual(self.read()["epochs"], 6)
+
+        self.open(run, failed, self.trained)
+        self.assert_harmless(".legend", "td", "th", "td code", "p.bad", "pre", "summary", "svg title", ".images", ".dashboard h3", scripts=1)
+
+        agon("compare", run, failed, self.trained, "--out", self.page, "--force")
+        self.browser.get(self.page.as_uri())
+        self.assert_harmless("pre", "svg title")
+        self.assert_blocks_injection()
+
+    def test_hostile_classes_in_an_audit(self):
+        data, rng = self.folder / ("data" + NAME_ATTACK), random.Random(1)
+        for label in "ab":
+            (data / (label + NAME_ATTACK)).mkdir(parents=True)
+            for index in range(60):
+                (data / (label + NAME_ATTACK) / f"{index}.pgm").write_bytes(b"P5 8 8 255\n" + rng.randbytes(64))
+        agon("audit", data, "--data", data, "--threads", 1, "--steps", 10, "--out", self.page)
+        self.browser.get(self.page.as_uri())
+        self.assert_harmless("head title", "h1", "p", "td")
+        self.assertTrue(self.browser.execute_script("return document.querySelector('.pairs img').naturalWidth"))
+        self.assert_blocks_injection()
 
     def test_corrupt_run_folder(self):
         run = self.copy("corrupt")
