@@ -49,7 +49,7 @@ packages_of() {
     browser) echo chromium chromium-driver python3-selenium ;;
     notebook) echo python3-nbclient python3-ipykernel ;;
     deploy) echo podman crun netavark aardvark-dns catatonit iptables iproute2 procps docker-compose systemd systemd-container ;;
-    ccache | debootstrap | prometheus) echo "$1" ;;
+    ccache | debootstrap | gcovr | prometheus) echo "$1" ;;
     pip) echo python3-pip ;;
     clang) echo clang libomp-dev ;;
     fuzz) echo clang libclang-rt-dev libomp-dev ;;
