@@ -74,11 +74,17 @@ package_installed() {
 # Succeeds if apt has a real package of this name, or has no lists yet. Ubuntu's chromium only stands for a snap.
 package_offered() { [ -n "$(apt-cache show "$1" 2>/dev/null)" ] || [ -z "$(apt-get indextargets 2>/dev/null)" ]; }
 
+# Prints the path of the nvcc that CMake will use (agon_find_nvcc in tools/dev/cmake/nvidia.cmake). Fails if there is none.
+find_nvcc() {
+  local PATH=${CUDA_HOME:+$CUDA_HOME/bin:}${CUDA_PATH:+$CUDA_PATH/bin:}$PATH:/usr/local/cuda/bin
+  command -v "${CUDACXX:-nvcc}" || command -v nvcc
+}
+
 # Prints the package of the newest GCC that the system's nvcc accepts, if it refuses the default one.
 compiler_for_nvcc() {
-  local refusal version
-  refusal=$(PATH=${CUDA_HOME:+$CUDA_HOME/bin:}${CUDA_PATH:+$CUDA_PATH/bin:}$PATH:/usr/local/cuda/bin \
-    "${CUDACXX:-nvcc}" -E -x cu /dev/null 2>&1 >/dev/null) || true
+  local nvcc refusal version
+  nvcc=$(find_nvcc) || return 0
+  refusal=$("$nvcc" -E -x cu /dev/null 2>&1 >/dev/null) || true
   [[ $refusal =~ "gcc versions later than "([0-9]+) ]] || return 0
   for version in $(seq "${BASH_REMATCH[1]}" -1 11); do
     if package_offered "g++-$version"; then echo "g++-$version"; return; fi
