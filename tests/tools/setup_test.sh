@@ -84,6 +84,9 @@ if grep /removed/nvcc build/CMakeCache.txt; then exit 1; fi
 if grep second_fault output; then exit 1; fi
 [ "$(uname -m)" != x86_64 ] || follow_advice
 
+"$sources/tools/quickstart" --minute 5 >output 2>&1 && exit 1
+expect 'expected a flag of agon train, got --minute'
+
 # apt-get must get the proxies through a sudo that clears the environment, but no command may have them as arguments.
 mkdir user
 printf '#!/bin/sh\necho 1000\n' >user/id
