@@ -94,7 +94,7 @@ printf '#!/bin/sh\necho "sudo $*" >>arguments\nexec env -i PATH="$PATH" "$@"\n' 
 printf '#!/bin/sh\necho "apt-get $*" >>arguments\nenv >output\nexit 7\n' >user/apt-get
 chmod +x user/*
 proxy='http://ada:pass word$(x)\"@proxy.example.org:3128' status=0
-http_proxy=$proxy/1 https_proxy=$proxy/2 no_proxy=localhost PATH=$scratch/user:$PATH \
+http_proxy=$proxy/1 https_proxy=$proxy/2 no_proxy=localhost PATH=$PWD/user:$PATH \
   bash -c 'source "$1/tools/dev/lib/setup.sh" && apt_get install -y zlib1g-dev' bash "$sources" || status=$?
 [ $status -eq 7 ] || { echo "expected the exit code of apt-get, got $status"; exit 1; }
 for variable in "http_proxy=$proxy/1" "https_proxy=$proxy/2" no_proxy=localhost DEBIAN_FRONTEND=noninteractive; do expect "$variable"; done
