@@ -248,10 +248,6 @@ RawSplit subset(const RawSplit& split, std::vector<int32_t> indices) {
   return part;
 }
 
-RawSplit fit_shape(RawSplit split, const ReadOptions& options) {
-  return scaled(in_channels(std::move(split), options.channels), options);
-}
-
 uint64_t image_key(std::span<const uint8_t> planes, int64_t channels) { return hash_planes(planes, channels); }
 
 uint64_t image_key(std::span<const float> planes, int64_t channels) {

@@ -105,9 +105,6 @@ struct RawSplit {
 /// Returns the samples of `split` at `indices`.
 RawSplit subset(const RawSplit& split, std::vector<int32_t> indices);
 
-/// Converts 8-bit images to the size of `options`, and between gray and RGB if they ask for that.
-RawSplit fit_shape(RawSplit split, const ReadOptions& options);
-
 /// Returns a hash of an image [channels, height, width]. It is the same for gray and for RGB with equal channels, and
 /// for bytes and for floats with the same values.
 uint64_t image_key(std::span<const uint8_t> planes, int64_t channels);
