@@ -9,20 +9,32 @@ namespace {
 
 class AllReduce final : public Algorithm {
  public:
-  explicit AllReduce(TrainContext& context) : Algorithm(context), gans_(context) {
+  explicit AllReduce(TrainContext& context) : Algorithm(context) {
     if (!context.config().gan.shared_init)
       fail(ErrorCode::kUsage,
            "algorithm \"all-reduce\" needs identical models on all workers; set gan.shared_init to true");
   }
 
   void iterate() override {
-    gans_.train_step([&](BatchedModel& model) { world().all_reduce(model); });
+    Samples real;
+    for (int64_t l = 0; l < gan.local_steps; ++l) {
+      real = gan.next_batch();
+      step(D, gan.discriminator_loss(D, real, gan.generate_for(G, real)));
+    }
+    step(G, gan.generator_loss(D, real, gan.generate_for(G, real)));
   }
-  const BatchedModel& eval_generators() const override { return gans_.generators(); }
+  Model eval_generators() const override { return G; }
   int64_t num_generators() const override { return 1; }  // all replicas are identical
 
  private:
-  LocalGans gans_;
+  void step(const Model& model, const Value& loss) {
+    model.backward(loss);
+    world().all_reduce(model);
+    model.step();
+  }
+
+  Gan gan{context()};
+  const Model G = gan.add_generator(Place::kWorkers), D = gan.add_discriminator(Place::kWorkers);
 };
 
 const AlgorithmRegistration all_reduce_registration{

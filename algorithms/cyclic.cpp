@@ -22,45 +22,39 @@ struct CyclicOptions {
 
 class Cyclic final : public Algorithm {
  public:
-  explicit Cyclic(TrainContext& context)
-      : Algorithm(context),
-        precision_(context.settings().get<CyclicOptions>().model_precision),
-        G_(context, Place::kWorkers, {.batch = gan().batch, .follows_labels = true}),
-        D_(context, Place::kWorkers, {.counted_steps = gan().local_steps}),
-        generator_(add_server_model("generator", gan().generator.network, gan().generator_options)),
-        discriminator_(add_server_model("discriminator", gan().discriminator, gan().discriminator_options)) {
-    if (gan().conditional()) oversample(context.settings().get<CyclicOptions>().oversampling);
+  explicit Cyclic(TrainContext& context) : Algorithm(context) {
+    if (gan.conditional()) oversample(options.oversampling);
   }
 
   void iterate() override {
     const int64_t n = next_worker();
     trace().concurrently([&] {
-      world().send(n, generator_, G_.model(), MessageKind::kGenerators, precision_);
-      world().send(n, discriminator_, D_.model(), MessageKind::kDiscriminators, precision_);
+      world().send(n, server_G, G, options.model_precision);
+      world().send(n, server_D, D, options.model_precision);
     });
-    context().state().for_workers({n}, [&] {  // Worker n: L steps of both networks, with its own optimizer state.
-      rng().for_steps(gan().local_steps, [&](int64_t l) {
-        const Batch X = G_.generate(static_cast<uint32_t>(l));
-        G_.train_step(D_.step_and_feedback(X, l), 1.0 / static_cast<double>(gan().batch));
-      });
-    });
+    world().on({n}, [&] { rng().for_steps(gan.local_steps, [&](int64_t l) { train(l); }); });
     trace().concurrently([&] {
-      world().recv(n, G_.model(), generator_, MessageKind::kGenerators, precision_);
-      world().recv(n, D_.model(), discriminator_, MessageKind::kDiscriminators, precision_);
+      world().recv(n, G, server_G, options.model_precision);
+      world().recv(n, D, server_D, options.model_precision);
     });
   }
-  const BatchedModel& eval_generators() const override { return generator_; }
+  Model eval_generators() const override { return server_G; }
 
  private:
-  BatchedModel& add_server_model(const char* name, std::shared_ptr<const Network> network, ModelOptions options) {
-    options.trains = false;
-    return context().add_model(name, std::move(network), options, Place::kServer, {});
+  /// Takes step `l` of a turn, with the worker's own optimizer state. Both networks learn from the same generated
+  /// batch, with the labels of the real one, and with the same augmentation.
+  void train(int64_t l) {
+    const Samples real = gan.next_batch();
+    const Samples fake = gan.with_features(D, gan.generate(G, {.labels = real.labels, .conditions = real.conditions}));
+    const LossOptions both{.step = (world().iteration() - 1) * gan.local_steps + l + 1, .keys = world().worker_keys()};
+    D.step(gan.discriminator_loss(D, real, fake, both));
+    G.step(gan.generator_loss(D, real, fake, both));
   }
 
   /// Returns whose turn it is. Workers get turns in proportion to their samples, evenly spread by the golden ratio.
   int64_t next_worker() {
     trace().mark_change_at(world().iteration() + 1);
-    std::vector<double> ends = gan().sample_counts(workers().alive());
+    std::vector<double> ends = gan.sample_counts(workers().alive());
     std::partial_sum(ends.begin(), ends.end(), ends.begin());
     const double position = std::fmod(static_cast<double>(world().iteration()) * std::numbers::phi, 1) * ends.back();
     return workers().alive()[std::ranges::lower_bound(ends, position) - ends.begin()];
@@ -72,20 +66,21 @@ class Cyclic final : public Algorithm {
     const std::vector<int64_t> repeats = repeat_factors(counts, exponent);
     context().shards().sort_by_class(repeats);
     std::vector<double> frequencies(repeats.size());
-    for (int64_t n = 0; n < gan().workers; ++n) {
+    for (int64_t n = 0; n < gan.workers; ++n) {
       const auto size =
           static_cast<double>(std::inner_product(repeats.begin(), repeats.end(), counts[n].begin(), int64_t{0}));
       for (size_t y = 0; y < repeats.size(); ++y)
-        frequencies[y] += gan().sample_counts({n}).front() * static_cast<double>(counts[n][y] * repeats[y]) / size;
+        frequencies[y] += gan.sample_counts({n}).front() * static_cast<double>(counts[n][y] * repeats[y]) / size;
     }
     context().set_label_weights(std::move(frequencies));
   }
 
-  const Precision precision_;
-  Generators G_;
-  Discriminators D_;
-  BatchedModel& generator_;      // on the server, between turns
-  BatchedModel& discriminator_;  // likewise
+  const CyclicOptions& options = context().settings().get<CyclicOptions>();
+  Gan gan{context()};
+  const Model G = gan.add_generator(Place::kWorkers), D = gan.add_discriminator(Place::kWorkers);
+  // They hold the weights between turns.
+  const Model server_G = gan.add_generator(Place::kServer, {.trains = false});
+  const Model server_D = gan.add_discriminator(Place::kServer, {.trains = false});
 };
 
 const AlgorithmRegistration cyclic_registration{

@@ -36,7 +36,7 @@ class FeGan final : public Algorithm {
     // Selected devices: one local GAN iteration.
     const std::vector<int64_t> S = schedule_.clients();
     bool due = false;
-    context().state().for_workers(S, [&] { due = gans_.train_step(); });
+    world().on(S, [&] { due = gans_.train_step(); });
     if (!due) return;
     // Server, every K iterations: send the next round's devices the average weighted by exp(w_i), where w_i =
     // KL(classes of i || classes of all) n_i/n. The sign of w_i follows the authors' code.
@@ -52,7 +52,7 @@ class FeGan final : public Algorithm {
     schedule_.begin(next);
   }
   void reset_workers(const std::vector<int64_t>& workers) override { schedule_.add_clients(workers); }
-  const BatchedModel& eval_generators() const override { return gans_.average_generator(); }
+  Model eval_generators() const override { return gans_.average_generator(); }
 
  private:
   BalancedSchedule schedule_;

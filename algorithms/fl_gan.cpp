@@ -14,14 +14,13 @@ class FlGan final : public Algorithm {
     // Workers: one local GAN iteration.
     if (!gans_.train_step()) return;
     // Server, every E epochs or K iterations: average all G and all D, and broadcast the averages.
-    const Mixing average = Mixing::average(
-        workers().size(), weight_by_samples_ ? gan().sample_counts(workers().alive()) : std::vector<double>{});
+    const Mixing average =
+        Mixing::average(workers().size(),
+                        weight_by_samples_ ? context().gan().sample_counts(workers().alive()) : std::vector<double>{});
     gans_.average(average, workers().size());
   }
   /// Returns the average of the last round, or the workers' generators if rounds are disabled.
-  const BatchedModel& eval_generators() const override {
-    return gans_.has_rounds() ? gans_.average_generator() : gans_.generators();
-  }
+  Model eval_generators() const override { return gans_.has_rounds() ? gans_.average_generator() : gans_.generators(); }
 
  private:
   const bool weight_by_samples_;

@@ -19,7 +19,7 @@ class Gossip final : public Algorithm {
     gans_.mix(Mixing::gossip(G_targets), Mixing::gossip(D_targets));
   }
   /// Returns all workers' generators; scores are averaged over them.
-  const BatchedModel& eval_generators() const override { return gans_.generators(); }
+  Model eval_generators() const override { return gans_.generators(); }
 
  private:
   const bool independent_;

@@ -15,25 +15,17 @@ class Lipizzaner final : public Algorithm {
  public:
   explicit Lipizzaner(TrainContext& context)
       : Algorithm(context),
-        options_(context.settings(), gan().workers),
-        batches_(epoch_iterations(context.gan().mean_shard_size(), 1, gan().batch)),
+        gan(context),
+        options_(context.settings(), gan.workers),
+        batches_(epoch_iterations(gan.mean_shard_size(), 1, gan.batch)),
         schedule_(context, options_),
         fitness_(context, options_, schedule_),
         U_(context, options_, fitness_,
-           {"generators", gan().generator.network, gan().generator_options, Draw::kTournamentG, Draw::kRatesG}),
+           {"generators", gan.generator.network, gan.generator_options, Draw::kTournamentG, Draw::kRatesG}),
         V_(context, options_, fitness_,
-           {"discriminators", gan().discriminator, gan().discriminator_options, Draw::kTournamentD, Draw::kRatesD}),
-        mustangs_(options_.mustangs ? std::make_shared<MustangsLoss>(context, fitness_) : nullptr),
-        v_(context, Place::kWorkers,
-           {.counted_steps = (batches_ + options_.skip) / (options_.skip + 1),
-            .model = &V_.selected(),
-            .keys = fitness_.discriminator_keys()}),
-        copy_of_v_(context, Place::kWorkers,
-                   {.generator_loss = mustangs_,
-                    .model = &fitness_.opponent_discriminators(),
-                    .keys = fitness_.discriminator_keys()}),
+           {"discriminators", gan.discriminator, gan.discriminator_options, Draw::kTournamentD, Draw::kRatesD}),
         ema_(context, U_),
-        mixtures_(context, options_, ema_.generators()) {}
+        mixtures_(context, options_, ema_.generators().batched()) {}
 
   /// Runs steps 1 to 4 of section 3.
   void iterate() override {
@@ -42,7 +34,7 @@ class Lipizzaner final : public Algorithm {
     schedule_.begin();
     if (options_.asynchronous && world().iteration() > 1) trace().one_sided([&] { record_exchange(); });
     fitness_.begin_epoch(batches_);
-    if (mustangs_) mustangs_->begin_epoch();
+    const Term::Loss loss = options_.mustangs ? draw_mustangs_loss(world(), fitness_) : Term::Loss();
     U_.gather();
     V_.gather();
 
@@ -56,13 +48,13 @@ class Lipizzaner final : public Algorithm {
     for (int64_t t = 0; t < batches_; ++t) {
       fitness_.next_batch();
       U_.mutate_learning_rates();
-      train_generators(t);
+      train_generators(t, loss);
       if (t % (options_.skip + 1) != 0) continue;
       V_.mutate_learning_rates();
       train_discriminators(t / (options_.skip + 1));
     }
     const FitnessEvaluator::Fitness trained =
-        fitness_.evaluate_pairs(U_.selected(), V_.selected(), U_.versions(), V_.versions());
+        fitness_.evaluate_pairs(U_.selected().batched(), V_.selected().batched(), U_.versions(), V_.versions());
     ema_.replace(U_.replace(members.u, trained.u, schedule_));
     V_.replace(members.v, trained.v, schedule_);
     if (!options_.asynchronous) trace().concurrently([&] { record_exchange(); });
@@ -71,7 +63,7 @@ class Lipizzaner final : public Algorithm {
     // Step 4: evolve the weights of each neighborhood's generator mixture.
     mixtures_.evolve(fitness_.now(), [&](int64_t r) { return fitness_.host_random(r, Draw::kMixture); });
   }
-  const BatchedModel& eval_generators() const override { return ema_.generators(); }
+  Model eval_generators() const override { return ema_.generators(); }
   std::vector<GeneratorMixture> mixtures() const override { return mixtures_.all(); }
   bool needs_evaluator() const override { return true; }
   void set_evaluator(Evaluator& evaluator) override { mixtures_.set_evaluator(evaluator); }
@@ -79,21 +71,24 @@ class Lipizzaner final : public Algorithm {
 
  private:
   /// Takes step `t` of every u against a copy of its cell's v; the copy protects v's batch norm statistics.
-  void train_generators(int64_t t) {
-    BatchedModel& u = U_.prepare_step();
-    copy_of_v_.model().copy_from(V_.selected(), 0, fitness_.cells());
-    u.optimizer().backward_and_step(copy_of_v_.feedback(fitness_.generate(u)), 1.0 / static_cast<double>(gan().batch));
+  void train_generators(int64_t t, const Term::Loss& loss) {
+    const Model &u = U_.prepare_step(), &v = fitness_.opponent_discriminators();
+    v.copy_from(V_.selected());
+    const Samples fake = gan.generate(u, {.keys = fitness_.generator_keys()});
+    u.step(gan.generator_loss(v, {}, fake, {.keys = fitness_.discriminator_keys(), .loss = loss}));
     ema_.update((world().iteration() - 1) * batches_ + t + 1);
     fitness_.advance_tick();
   }
 
   /// Takes step `l` of every v on its cell's data and on samples from a copy of u.
   void train_discriminators(int64_t l) {
-    V_.prepare_step();
-    BatchedModel& u = fitness_.opponent_generators();
-    u.copy_from(U_.selected(), 0, fitness_.cells());
-    copy(world().device(), fitness_.generate(u), v_.fake_batch());
-    v_.step(l);
+    const Model &v = V_.prepare_step(), &u = fitness_.opponent_generators();
+    u.copy_from(U_.selected());
+    const Samples fake = gan.generate(u, {.keys = fitness_.generator_keys()});
+    const int64_t steps_per_epoch = (batches_ + options_.skip) / (options_.skip + 1);
+    const LossOptions options{.step = (world().iteration() - 1) * steps_per_epoch + l + 1,
+                              .keys = fitness_.discriminator_keys()};
+    v.step(gan.discriminator_loss(v, gan.next_batch(options.keys), fake, options));
     fitness_.advance_tick();
   }
 
@@ -101,18 +96,17 @@ class Lipizzaner final : public Algorithm {
   void record_exchange() {
     constexpr int64_t kControlBytes = 4 * 4;
     const Neighbors all = schedule_.neighborhoods();
-    world().accounting().record_neighbor_exchange(U_.members(), all, MessageKind::kGenerators);
-    world().accounting().record_neighbor_exchange(V_.members(), all, MessageKind::kDiscriminators);
+    world().accounting().record_neighbor_exchange(U_.members().batched(), all, MessageKind::kGenerators);
+    world().accounting().record_neighbor_exchange(V_.members().batched(), all, MessageKind::kDiscriminators);
     world().accounting().record_neighbor_exchange(all, kControlBytes, MessageKind::kControl);
   }
 
+  Gan gan;
   const LipizzanerOptions options_;
   const int64_t batches_;  // per epoch
   EpochSchedule schedule_;
   FitnessEvaluator fitness_;
   Population U_, V_;  // generators and discriminators
-  const std::shared_ptr<MustangsLoss> mustangs_;
-  Discriminators v_, copy_of_v_;  // in training, and as u's opponent
   EpochEma ema_;
   Mixtures mixtures_;
 };

@@ -7,23 +7,24 @@ namespace {
 
 class Local : public Algorithm {
  public:
-  explicit Local(TrainContext& context) : Algorithm(context), gans_(context) {}
+  using Algorithm::Algorithm;
 
-  void iterate() override { gans_.train_step(); }
-  const BatchedModel& eval_generators() const override { return gans_.generators(); }
+  void iterate() override { gan.train(G, D); }
+  Model eval_generators() const override { return G; }
 
- private:
-  LocalGans gans_;
+ protected:
+  Gan gan{context()};
+  const Model G = gan.add_generator(Place::kWorkers), D = gan.add_discriminator(Place::kWorkers);
 };
 
 class Standalone final : public Local {
  public:
   explicit Standalone(TrainContext& context) : Local(context) {
-    if (gan().workers != 1)
+    if (gan.workers != 1)
       fail(ErrorCode::kUsage,
            "algorithm \"standalone\" trains one GAN on all data, but world.workers is {}; set it to 1, or use "
            "algorithm \"local\"",
-           gan().workers);
+           gan.workers);
   }
 };
 

@@ -1,6 +1,7 @@
 // MD-GAN: one generator on the server, N discriminators that the workers swap (Hardy, Le Merrer & Sericola, IPDPS 2019,
 // Algorithm 1). Compression, Byzantine workers and fewer discriminators than workers follow its section VII.
 // Class-aware scatter, for non-IID data, and the data-parallel generator, for several GPUs, are not in the paper.
+// With conditions, each worker sends those of its next real batch, as in AsynDGAN (Chang et al. 2020).
 #include <algorithm>
 #include <cmath>
 #include <numeric>
@@ -8,7 +9,6 @@
 #include "algorithms/core/options.h"
 #include "algorithms/multi_discriminator/class_aware.h"
 #include "algorithms/multi_discriminator/feedback.h"
-#include "algorithms/multi_discriminator/server_generator.h"
 #include "algorithms/multi_discriminator/swaps.h"
 #include "engine/text.h"
 
@@ -17,7 +17,7 @@ namespace {
 
 struct MdGanOptions {
   Keys keys;
-  ScatterOptions scatter{keys};
+  BatchOptions scatter{keys};
   Compression::Kind compression = keys.choice("algorithm.compress_batches", "none", kBatchCompressionChoices,
                                               "Compression of the generated batches that the server sends: none "
                                               "(float32), bfloat16, or int8 with one scale per sample.");
@@ -45,68 +45,105 @@ int64_t resolve_kappa(const OrWord<int64_t>& kappa, int64_t workers) {
 
 class MdGan final : public Algorithm {
  public:
-  explicit MdGan(TrainContext& context)
-      : Algorithm(context),
-        options_(context.settings().get<MdGanOptions>()),
-        swaps_(context, options_.discriminators),
-        byzantine_(context.settings(), gan().workers, gan().seed),
-        class_aware_(options_.scatter.class_aware ? std::make_unique<ClassAwareScatter>(context) : nullptr),
-        kappa_(class_aware_ || gan().generator.condition()
-                   ? swaps_.discriminators()
-                   : resolve_kappa(options_.scatter.kappa, swaps_.discriminators())),
-        G_(context, kappa_, Compression{options_.compression},
-           class_aware_ ? [this](const Labels& y) { class_aware_->sample_labels(y); } : LabelSampler()),
-        D_(context, byzantine_, {.replicas = swaps_.max_local(), .has_one_batch = class_aware_ != nullptr}),
-        feedback_(context, byzantine_, kappa_, /*workers_per_batch=*/swaps_.discriminators() / kappa_) {
-    if (gan().generator.condition() && options_.scatter.kappa.value != 1)
+  explicit MdGan(TrainContext& context) : Algorithm(context) {
+    if (gan.generator.condition()) check_conditions();
+  }
+
+  /// The paper reuses one X^(r) for all L steps.
+  void iterate() override {
+    const auto [X_d, X_g] = scatter_batches();
+    Samples X_r;
+    for (int64_t l = 0; l < gan.local_steps; ++l) {
+      X_r = gan.next_batch();
+      world().on(byzantine.training_workers(workers()), [&] { D.step(gan.discriminator_loss(D, X_r, X_d)); });
+    }
+    G.step(gan.generator_loss(D, X_r, X_g));  // The backward pass of scatter() gathers the feedback F_n.
+    if (swaps.due()) swaps.exchange(D);       // SWAP(), every E epochs
+  }
+  Model eval_generators() const override { return G; }
+
+ private:
+  /// Generates k batches, and returns X_n^(d) = X^((n + 1) mod k) and X_n^(g) = X^(n mod k) on each worker n, with
+  /// workers numbered from 1 and batches from 0. A batch that was made for a worker's classes or conditions is both.
+  std::pair<Samples, Samples> scatter_batches() {
+    const int64_t N = std::ssize(workers().owners()), k = std::min(kappa, N), b = gan.batch;
+    const Value conditions = gan.generator.condition() ? last_real_batch().conditions : Value();
+    GenerateOptions generation{.groups = conditions.defined() ? k : kappa};
+    generation.batch = generation.groups * b;
+    if (conditions.defined()) generation.conditions = in_order_of_batches(world().gather(conditions));
+    if (class_aware) {  // The batches differ in their classes, so they must share their batch statistics.
+      generation.labels = class_aware->sample_labels(generation.batch);
+      generation.groups = 1;
+    }
+    const Samples X = gan.generate(G, generation);
+    const auto first_batches = [&](const Value& x) { return x.defined() ? x.narrow(Dim::kBatch, 0, k * b) : x; };
+
+    const bool is_own = class_aware || conditions.defined();
+    std::vector<Samples> received =
+        world().scatter({first_batches(X.images), first_batches(X.labels)},
+                        {.batches = k,
+                         .shifts = is_own ? std::vector<int64_t>{0} : std::vector<int64_t>{1, 0},
+                         .compression = {options.compression},
+                         .backward = {options.feedback.compression, aggregation.over(N / k),
+                                      class_aware ? class_aware->feedback_weights() : std::vector<double>{}}});
+    Samples& X_g = received.back();
+    X_g.images = byzantine.attack(world(), X_g.images);
+    X_g.conditions = conditions;
+    if (is_own) X_g = gan.with_features(D, X_g);
+    return {received.front(), X_g};
+  }
+
+  /// Returns the real batch that the discriminators' last step will draw.
+  Samples last_real_batch() { return gan.next_batch(world().worker_keys(static_cast<uint32_t>(gan.local_steps - 1))); }
+
+  /// Moves the last worker's part of `x` to the front, because worker n, counted from 1, gets batch n mod k.
+  Value in_order_of_batches(const Value& x) const {
+    std::vector<Value> parts = x.chunk(x.batch() / gan.batch);
+    std::ranges::rotate(parts, parts.end() - 1);
+    return cat(parts, Dim::kBatch);
+  }
+
+  /// Throws Error(kUsage) unless each worker can send its conditions, and get a batch of its own for them.
+  void check_conditions() const {
+    if (!gan.generator.annotations.attributes.empty() && !gan.count_scales.empty())
+      fail(ErrorCode::kUsage,
+           "md-gan would send the attributes of each image to the server, but they must stay at the sites; use cyclic, "
+           "or pass --attributes none");
+    if (kappa < gan.workers)
+      fail(ErrorCode::kUsage,
+           "md-gan supports attributes, given masks and gan.condition_channels only with a discriminator "
+           "for each worker; remove algorithm.discriminators, or use fl-gan");
+    if (options.scatter.kappa.value != 1)
       fail(ErrorCode::kUsage,
            "algorithm.kappa is set, but with gan.condition_channels each worker gets its own batch; remove it");
   }
 
-  /// Worker n gets X_n^(d) = X^((n + 1) mod k) and X_n^(g) = X^(n mod k), with workers numbered from 1 and batches from
-  /// 0. The paper reuses one X^(r) for all L steps.
-  void iterate() override {
-    const Batch X = G_.generate();  // server: k batches
-    G_.scatter(X, {{.shift = 1, .to = D_.fake_batch()}, {.shift = 0, .to = D_.feedback_batch()}});
-    D_.train_step();                        // workers: L steps on X^(d) and a fresh X^(r) each
-    const Tensor F = D_.feedback();         // workers: F_n, the gradients with respect to X^(g)
-    G_.train_step(gather(F));               // server: Delta w from the mean of the F_n, one optimizer step
-    if (swaps_.due()) swaps_.exchange(D_);  // SWAP(), every E epochs
-  }
-  const BatchedModel& eval_generators() const override { return G_.model(); }
-
- private:
-  Tensor gather(const Tensor& F) {
-    return feedback_.gather(F, G_.batches(), class_aware_ ? class_aware_->feedback_weights() : std::vector<double>{});
-  }
-
-  const MdGanOptions& options_;
-  Swaps swaps_;
-  const ByzantineWorkers byzantine_;
-  const std::unique_ptr<ClassAwareScatter> class_aware_;  // null: the paper's round-robin scatter
-  const int64_t kappa_;
-  ServerGenerator G_;
-  DiscriminatorsWithFreeRiders D_;
-  Feedback feedback_;
+  const MdGanOptions& options = context().settings().get<MdGanOptions>();
+  Gan gan{context()};
+  Swaps swaps{context(), options.discriminators};
+  const ByzantineWorkers byzantine{context().settings(), gan.workers, gan.seed};
+  // Without it, the paper's round-robin scatter applies.
+  const std::unique_ptr<ClassAwareScatter> class_aware =
+      options.scatter.class_aware ? std::make_unique<ClassAwareScatter>(context()) : nullptr;
+  const int64_t kappa = class_aware || gan.generator.condition()
+                            ? swaps.discriminators()
+                            : resolve_kappa(options.scatter.kappa, swaps.discriminators());
+  RobustAggregation aggregation = feedback_aggregation(context(), swaps.discriminators() / kappa);
+  const Model G = gan.add_generator(Place::kServer);
+  const Model D = gan.add_discriminator(Place::kWorkers, {.replicas = swaps.max_local()});
 };
 
 /// Trains MD-GAN with one batch per worker, and the generator as in PyTorch's DistributedDataParallel. Neither batches
 /// nor feedback are sent, and batch norm sees b samples.
 class DataParallelMdGan final : public Algorithm {
  public:
-  explicit DataParallelMdGan(TrainContext& context)
-      : Algorithm(context),
-        options_(context.settings().get<MdGanOptions>()),
-        swaps_(context, 0),
-        class_aware_(options_.scatter.class_aware ? std::make_unique<ClassAwareScatter>(context) : nullptr),
-        G_(context, Place::kWorkers, {.batch = gan().batch, .follows_labels = class_aware_ != nullptr}),
-        D_(context) {
-    const FeedbackOptions& feedback = options_.feedback;
+  explicit DataParallelMdGan(TrainContext& context) : Algorithm(context) {
+    const FeedbackOptions& feedback = options.feedback;
     for (const auto& [key, conflicts] :
          {std::pair{"gan.shared_init", !context.config().gan.shared_init},
-          {"algorithm.kappa", options_.scatter.kappa.value != 1 || !options_.scatter.kappa.word.empty()},
-          {"algorithm.discriminators", options_.discriminators > 0},
-          {"algorithm.compress_batches", options_.compression != Compression::Kind::kNone},
+          {"algorithm.kappa", options.scatter.kappa.value != 1 || !options.scatter.kappa.word.empty()},
+          {"algorithm.discriminators", options.discriminators > 0},
+          {"algorithm.compress_batches", options.compression != Compression::Kind::kNone},
           {"algorithm.compress_feedback", feedback.compression.kind != Compression::Kind::kNone},
           {"algorithm.byzantine_workers", feedback.byzantine_workers > 0},
           {"algorithm.aggregation", feedback.aggregation.rule.value != Aggregation::Rule::kMean}})
@@ -117,33 +154,42 @@ class DataParallelMdGan final : public Algorithm {
   }
 
   void iterate() override {
-    const Batch X = G_.generate();  // workers: one batch each
-    copy(world().device(), X, D_.fake_batch());
-    for (int64_t l = 0; l + 1 < gan().local_steps; ++l) D_.step(l);
-    const Tensor F = D_.step_and_feedback(X, gan().local_steps - 1);
-    if (class_aware_) weight_by_shard_size(F);
-    G_.train_step(F, 1.0 / static_cast<double>(gan().batch), [&](BatchedModel& G) { world().all_reduce(G); });
-    if (swaps_.due()) swaps_.exchange(D_);
+    const Value weight = class_aware ? relative_shard_size() : Value();
+    Samples real = gan.next_batch();
+    const Samples X = gan.with_features(  // one batch for each worker
+        D, class_aware ? gan.generate(G, {.labels = real.labels, .conditions = real.conditions})
+                       : gan.generate_for(G, real));
+    for (int64_t l = 0; l < gan.local_steps; ++l) {
+      if (l > 0) real = gan.next_batch();
+      D.step(gan.discriminator_loss(D, real, X));
+    }
+    // The generator's loss has the augmentation of the discriminator's last step.
+    const KeySource keys = world().worker_keys(static_cast<uint32_t>(gan.local_steps - 1));
+    const Value loss = gan.generator_loss(D, real, X, {.keys = keys});
+    G.backward(class_aware ? weight * loss : loss);
+    world().all_reduce(G);
+    G.step();
+    if (swaps.due()) swaps.exchange(D);
   }
-  const BatchedModel& eval_generators() const override { return G_.model(); }
+  Model eval_generators() const override { return G; }
   int64_t num_generators() const override { return 1; }  // all replicas are identical
 
  private:
-  void weight_by_shard_size(const Tensor& F) {
-    const std::vector<double> weights = class_aware_->feedback_weights();
+  /// Returns each worker's ClassAwareScatter::feedback_weights(), divided by their mean.
+  Value relative_shard_size() {
+    const std::vector<double> weights = class_aware->feedback_weights();
     const double mean = std::accumulate(weights.begin(), weights.end(), 0.0) / static_cast<double>(weights.size());
-    for (int64_t r = 0; r < F.replicas; ++r) {
-      const auto weight = static_cast<float>(weights[workers().owner_index(workers().local_workers()[r])] / mean);
-      const StridedPtr<float> own{F.block().at(r), 0};
-      if (weight != 1) world().device().run(ops::Axpby{1, F.size_per_replica(), own, own, /*a=*/0.f, weight});
-    }
+    return world().from_workers(1, {}, [&](int64_t worker) {
+      return std::vector{static_cast<float>(weights[workers().owner_index(worker)] / mean)};
+    });
   }
 
-  const MdGanOptions& options_;
-  Swaps swaps_;
-  const std::unique_ptr<ClassAwareScatter> class_aware_;
-  Generators G_;
-  Discriminators D_;
+  const MdGanOptions& options = context().settings().get<MdGanOptions>();
+  Gan gan{context()};
+  Swaps swaps{context()};
+  const std::unique_ptr<ClassAwareScatter> class_aware =
+      options.scatter.class_aware ? std::make_unique<ClassAwareScatter>(context()) : nullptr;
+  const Model G = gan.add_generator(Place::kWorkers), D = gan.add_discriminator(Place::kWorkers);
 };
 
 std::unique_ptr<Algorithm> make_md_gan(TrainContext& context) {

@@ -8,19 +8,12 @@ namespace {
 
 class MdGanAsync final : public Algorithm {
  public:
-  explicit MdGanAsync(TrainContext& context)
-      : Algorithm(context),
-        swaps_(context),
-        G_(context, Place::kServer, {.batch = gan().batch}),
-        D_(context),
-        F_(context.device(), D_.model().capacity(), gan().batch, gan().sample()),
-        turns_(static_cast<size_t>(gan().workers)) {
-    context.state().add("feedback", F_.view());
+  explicit MdGanAsync(TrainContext& context) : Algorithm(context) {
     context.state().add(
-        "turns", [this] { return nlohmann::json(turns_); },
+        "turns", [this] { return nlohmann::json(turns); },
         [this](const UntrustedJson& saved) {
-          for (size_t n = 0; const UntrustedJson& turn : saved.list(gan().workers))
-            turns_[n++] = {turn.at("dealt").integer(kIdle, INT32_MAX), turn.at("number").integer(0, INT32_MAX - 1)};
+          for (size_t n = 0; const UntrustedJson& turn : saved.list(gan.workers))
+            turns[n++] = {turn.at("dealt").integer(kIdle, INT32_MAX), turn.at("number").integer(0, INT32_MAX - 1)};
         });
   }
 
@@ -33,21 +26,20 @@ class MdGanAsync final : public Algorithm {
 
     // Server: take the first F_n to arrive, and recompute its X^(g) from the same noise with the current weights.
     const int64_t n =
-        world().accounting().first_to_arrive(workers().alive(), F_.view().size_per_replica() * kFloatBytes);
-    const Tensor F = world().recv(n, feedback_of(n));
+        world().accounting().first_to_arrive(workers().alive(), gan.batch * gan.sample().size() * kFloatBytes);
+    Value in_flight;
+    world().on({n}, [&] { in_flight = feedback.get(); });
+    const Value F = world().recv(n, in_flight);
     const int64_t version = turn_of(n).version;
     const double staleness = static_cast<double>(i - 1 - version);
-    const double rate = gan().generator_options.optimizer.learning_rate_at(i) / (1 + staleness);
-    G_.model().optimizer().set_learning_rates(std::vector<float>(G_.model().replicas(), static_cast<float>(rate)));
-    rng().with_iteration(version, [&] {
-      G_.generate_as(n, kFeedbackDraw);
-      G_.train_step(F, 1.0 / static_cast<double>(gan().batch));
-    });
+    G.set_learning_rate(gan.generator_options.optimizer.learning_rate / (1 + staleness));
+    rng().with_iteration(
+        version, [&] { G.step((generate(n, kFeedbackDraw).images * F).sum() / static_cast<double>(gan.batch)); });
 
-    if (swaps_.due(/*iterations_per_step=*/workers().size())) swaps_.exchange(D_);
+    if (swaps.due(/*iterations_per_step=*/workers().size())) swaps.exchange(D);
     start_turns({n}, /*version=*/i);
   }
-  const BatchedModel& eval_generators() const override { return G_.model(); }
+  Model eval_generators() const override { return G; }
   void reset_workers(const std::vector<int64_t>& workers) override {
     for (const int64_t n : workers) turn_of(n).version = kIdle;
   }
@@ -68,43 +60,47 @@ class MdGanAsync final : public Algorithm {
       json = {{"dealt", turn.version}, {"number", turn.number}};
     }
   };
-  Turn& turn_of(int64_t n) { return turns_[n]; }
+  Turn& turn_of(int64_t n) { return turns[n]; }
 
   /// Starts the next turn of `workers`: sends them X^(g) and X^(d) from the generator after iteration `version`, runs L
   /// discriminator steps, and leaves F_n in flight to the server.
   void start_turns(const std::vector<int64_t>& workers, int64_t version) {
     if (workers.empty()) return;
-    const auto for_each_worker = [&](auto work) {
-      for (const int64_t n : workers) context().state().for_workers({n}, [&] { work(n); });
-    };
+    std::map<int64_t, Samples> X_g, X_d;  // by worker
     trace().concurrently([&] {
       rng().with_iteration(version, [&] {
-        for_each_worker([&](int64_t n) {
-          world().send(n, G_.generate_as(n, kFeedbackDraw), gan().conditional(), D_.feedback_batch());
-          world().send(n, G_.generate_as(n, kFakeDraw), gan().conditional(), D_.fake_batch());
-        });
+        for (const int64_t n : workers) {
+          X_g[n] = world().send(n, generate(n, kFeedbackDraw));
+          X_d[n] = world().send(n, generate(n, kFakeDraw));
+        }
       });
     });
-    for_each_worker([&](int64_t n) {
+    for (const int64_t n : workers) {
       turn_of(n).version = version;
-      rng().with_iteration(++turn_of(n).number, [&] {  // keeps the data order independent of worker speed
-        D_.train_step();
-        copy(world().device(), {D_.feedback(), {}}, {feedback_of(n), {}});
-      });
-    });
+      // Counting a worker's own turns keeps the order of its data independent of its speed.
+      rng().with_iteration(++turn_of(n).number, [&] { world().on({n}, [&] { train_worker(X_d[n], X_g[n]); }); });
+    }
   }
 
-  /// Returns the in-flight F_n [1, b, ...], or an empty tensor if worker n is in another process.
-  Tensor feedback_of(int64_t n) const {
-    const Replica replica = workers().replica_of(n);
-    return Batch{F_.view(), {}}.replicas(replica ? replica.index() : 0, replica ? 1 : 0).x;
+  void train_worker(const Samples& X_d, const Samples& X_g) {
+    Samples real;
+    for (int64_t l = 0; l < gan.local_steps; ++l) {
+      real = gan.next_batch();
+      D.step(gan.discriminator_loss(D, real, X_d));
+    }
+    feedback.set(grad(static_cast<double>(gan.batch) * gan.generator_loss(D, real, X_g), X_g.images));
   }
 
-  Swaps swaps_;
-  Generators G_;
-  Discriminators D_;
-  TensorBuffer F_;           // [local workers, b, ...]: F_n in flight to the server
-  std::vector<Turn> turns_;  // [N]
+  /// Returns the batch number `draw` for worker n.
+  Samples generate(int64_t n, uint32_t draw) { return gan.generate(G, {.keys = rng().keys_of_worker(n, draw)}); }
+
+  Gan gan{context()};
+  Swaps swaps{context()};
+  const Model G = gan.add_generator(Place::kServer), D = gan.add_discriminator(Place::kWorkers);
+  // Holds each worker's F_n while it is on its way to the server.
+  const Variable feedback =
+      world().register_buffer("feedback", world().full(gan.batch, gan.sample(), 0, Place::kWorkers));
+  std::vector<Turn> turns = std::vector<Turn>(gan.workers);
 };
 
 const AlgorithmRegistration md_gan_async_registration{

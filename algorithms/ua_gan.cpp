@@ -5,8 +5,8 @@
 // The paper's D takes the class as an input ("projection"). With a class head instead, as in the presets, D is not
 // conditioned on the class, so the weights are the workers' fractions of all data. The paper also uses an R1 penalty
 // (discriminator.penalty).
-#include <algorithm>
 #include <cmath>
+#include <numeric>
 
 #include "algorithms/core/options.h"
 #include "algorithms/multi_discriminator/feedback.h"
@@ -16,55 +16,60 @@ namespace {
 
 class UaGan final : public Algorithm {
  public:
-  explicit UaGan(TrainContext& context)
-      : Algorithm(context),
-        G_(context, Place::kServer, {.batch = gan().batch}),
-        D_(context, Place::kWorkers, {.generator_loss = term_kinds().at("wasserstein").make({})}),
-        feedback_(context) {
+  explicit UaGan(TrainContext& context) : Algorithm(context) {
     if (context.config().gan.loss != "non-saturating")
       fail(ErrorCode::kUsage, "ua-gan aggregates the odds D / (1 - D): gan.loss is \"{}\", expected \"non-saturating\"",
            context.config().gan.loss);
-    gan().objective.pointwise_loss("ua-gan");
+    gan.objective.pointwise_loss("ua-gan");
   }
 
   // Algorithm 1: all workers receive the same batch X, train on it, and return their feedback on it.
   void iterate() override {
-    const Batch X = G_.generate();
-    world().scatter(X, {{.shift = 0, .to = D_.fake_batch()}});
-    D_.train_step();
-    const bool per_class = gan().discriminator->takes_labels();
-    const auto weigh = [&](const std::vector<double>& logits, int64_t y) {
-      return weights(logits, per_class ? y : -1);
-    };
-    G_.train_step(feedback_.gather(D_, X.y, weigh), 1.0 / static_cast<double>(gan().batch));
+    const Value log_pi = log_fractions();
+    const Samples X = gan.generate(G);
+    const auto minus_logit =
+        std::bind_front(&AdversarialLoss::generator, AdversarialLoss{ops::GanLossKind::kWasserstein});
+    G.step(feedback.generator_loss(
+        D, X, [&](const Value& logits) { return weights(logits, log_pi, X.labels); }, minus_logit));
   }
-  const BatchedModel& eval_generators() const override { return G_.model(); }
+  Model eval_generators() const override { return G; }
 
  private:
-  /// Returns the weight of each F_n for one sample of class y (-1: unconditional).
-  ///
-  /// G minimizes -log D_ua, where D_ua = O / (1 + O), O = sum over n of pi_n odds_n, odds_n = exp(logit_n), and pi_n is
-  /// worker n's fraction of class y (or of all data). F_n is the gradient of -logit_n, so by the chain rule its weight
-  /// is (1 - D_ua) pi_n odds_n / O. The same weight also multiplies the gradients of a class loss and of further heads.
-  std::vector<double> weights(const std::vector<double>& logits, int64_t y) {
-    std::vector<double> terms;  // log(pi_n odds_n)
-    double total = 0, O = 0;
-    const auto count = [&](int64_t n) {
-      return static_cast<double>(context().shards().size(n, y)) * gan().count_scale(n);
-    };
-    for (const int64_t n : workers().owners()) total += count(n);
-    if (total == 0) return std::vector<double>(logits.size(), 0.0);  // no remaining worker has this class
-    for (const int64_t n : workers().owners()) terms.push_back(logits[terms.size()] + std::log(count(n) / total));
-    const double largest = *std::max_element(terms.begin(), terms.end());
-    for (const double term : terms) O += std::exp(term - largest);
-    const double log_O = largest + std::log(O);
-    for (double& term : terms) term = std::exp(term - log_O) / (1 + std::exp(log_O));
-    return terms;
+  static constexpr double kLogZero = -1e30;
+
+  /// Returns log pi [1, 1, classes, N], where pi_n is worker n's fraction of a class or, with one row, of all data.
+  Value log_fractions() {
+    const bool per_class = gan.discriminator->takes_labels();
+    const int64_t rows = per_class ? gan.generator.classes : 1;
+    std::vector<float> values;
+    for (int64_t y = 0; y < rows; ++y) {
+      std::vector<double> counts;
+      for (const int64_t n : workers().owners())
+        counts.push_back(static_cast<double>(context().shards().size(n, per_class ? y : -1)) * gan.count_scale(n));
+      const double total = std::accumulate(counts.begin(), counts.end(), 0.0);
+      for (const double count : counts)
+        values.push_back(static_cast<float>(count > 0 ? std::log(count / total) : kLogZero));
+    }
+    return world().from_host(1, {1, rows, std::ssize(workers().owners())}, values, MemoryFormat::kChannelsLast);
   }
 
-  Generators G_;
-  Discriminators D_;
-  WeightedFeedback feedback_;
+  /// Returns the weight of each F_n for each sample, [1, b, 1, N] like the `logits`.
+  ///
+  /// G minimizes -log D_ua, where D_ua = O / (1 + O), O = sum over n of pi_n odds_n, and odds_n = exp(logit_n). F_n is
+  /// the gradient of -logit_n, so by the chain rule its weight is (1 - D_ua) pi_n odds_n / O. The same weight also
+  /// multiplies the gradients of a class loss and of further heads.
+  Value weights(const Value& logits, Value log_pi, const Value& labels) const {
+    const auto [H, classes, N] = log_pi.shape();
+    if (classes > 1) log_pi = (labels.one_hot().view(1, {gan.batch, classes, 1}) * log_pi).sum({Dim::kWidth});
+    const Value terms = logits + log_pi;  // log(pi_n odds_n)
+    const Value log_one = full_like(terms.narrow(Dim::kChannels, 0, 1), 0);
+    const Value one_minus_D = cat({terms, log_one}, Dim::kChannels).softmax().narrow(Dim::kChannels, N, 1);
+    return one_minus_D * terms.softmax() * (log_pi > kLogZero / 2);  // No remaining worker may have the class.
+  }
+
+  Gan gan{context()};
+  const Model G = gan.add_generator(Place::kServer), D = gan.add_discriminator(Place::kWorkers);
+  WeightedFeedback feedback{world(), gan};
 };
 
 const AlgorithmRegistration ua_gan_registration{

@@ -41,35 +41,66 @@ struct DataLoader::Impl {
       fail(ErrorCode::kUsage, "cannot change the size or the channels of {}; remove these options", local.name());
     loop.declare(
         fmt::format("a data loader with batches of {} (data and partition {:016x})", options.batch_size, all.checksum));
-    const int64_t number = loop.loaders++;
-    const std::shared_ptr<Impl> impl(new Impl{loop.tape(Place::kWorkers).shared_from_this(),
-                                              {world.shared_device(), local, partition, all.workers},
-                                              all.annotations,
-                                              std::ssize(all.classes),
-                                              options.batch_size,
-                                              world.rng().worker_key(RandomStream::kSamples),
-                                              {world.shared_device(), 1}});
-    impl->key.seed += static_cast<uint64_t>(number) << 40;  // Two domains of equal size are not shuffled alike.
-    impl->key.iteration = impl->device_position.data();
-    if (local.count() > 0 && impl->info.mask_channels() > 0)
-      impl->shards.set_masks(with_mask_channels(local, impl->info.mask_values, /*only_masks=*/true));
-    impl->shards.set_conditions(std::ssize(impl->info.attributes), local.annotations().attributes);
+    const size_t number = loop.positions.size();
+    const auto shards = std::make_shared<Shards>(world.shared_device(), local, partition, all.workers);
+    const AnnotationInfo& info = all.annotations;
+    if (local.count() > 0 && info.mask_channels() > 0)
+      shards->set_masks(with_mask_channels(local, info.mask_values, /*only_masks=*/true));
+    shards->set_conditions(std::ssize(info.attributes), local.annotations().attributes);
+    const std::shared_ptr<Impl> impl(new Impl{.world = world,
+                                              .shards = shards,
+                                              .classes = std::ssize(all.classes),
+                                              .batch = options.batch_size,
+                                              .mask_channels = info.mask_channels(),
+                                              .position = &loop.positions.emplace_back(),
+                                              .number = number,
+                                              .device_position = {world.shared_device(), 1}});
     world.state().add(
-        fmt::format("data loader {}", number), [impl] { return impl->restored.value_or(impl->position); },
+        fmt::format("data loader {}", number), [impl] { return impl->restored.value_or(*impl->position); },
         [impl](const UntrustedJson& saved) { impl->restored = saved.count(); });
     return impl;
   }
 
-  std::shared_ptr<Tape> tape;
-  Shards shards;
-  AnnotationInfo info;
-  int64_t classes, batch;
-  RandomKey key;
-  Buffer<uint64_t> device_position;
-  int64_t position = 0;  // in batches
-  std::optional<int64_t> restored =
-      {};  // takes effect in the loop, so that batches before it are the same after a resume
+  /// Returns the key of the batch at `position`.
+  RandomKey key_at_position() {
+    if (std::exchange(position_on_device, *position) != *position)
+      device_position.set(std::vector{static_cast<uint64_t>(*position)});
+    RandomKey key = world.rng().worker_key(RandomStream::kSamples, 0, tape->scope().first);
+    key.seed += number << 40;  // Two domains of equal size are not shuffled alike.
+    key.iteration = device_position.data();
+    return key;
+  }
+
+  /// Returns the key of this iteration's next batch, of which there are `draws`.
+  RandomKey next_key_of_iteration(uint32_t draws) const {
+    const RandomKey key = tape->next_key(RandomStream::kSamples);
+    if (key.draw >= draws)
+      fail(ErrorCode::kUsage,
+           "an iteration drew more than {} real batch(es); raise algorithm.local_steps, or use a batch again", draws);
+    return key;
+  }
+
+  World& world;
+  std::shared_ptr<Tape> tape = world.loop().tape(Place::kWorkers).shared_from_this();
+  std::shared_ptr<const Shards> shards;
+  int64_t classes;
+  int64_t batch;
+  int64_t batches = 0;  // per iteration, if the position follows from that; the members below are then unused
+  int64_t mask_channels = 0;
+  int64_t* position = nullptr;  // in batches
+  uint64_t number = 0;          // among the loaders
+  Buffer<uint64_t> device_position = {};
+  int64_t position_on_device = 0;
+  // A checkpoint's position takes effect in the loop, so that batches before it are the same after a resume.
+  std::optional<int64_t> restored = {};
 };
+
+DataLoader::DataLoader(World& world, const Shards& shards, int64_t batch_size, int64_t classes, int64_t batches)
+    : impl_(new Impl{.world = world,
+                     .shards = {std::shared_ptr<void>(), &shards},
+                     .classes = classes,
+                     .batch = batch_size,
+                     .batches = batches}) {}
 
 DataLoader::DataLoader(World& world, const std::string& path_or_name, const LoaderOptions& options)
     : DataLoader(world, load_data(path_or_name, world.rng().seed(), read_options_of(options)).train, options) {}
@@ -123,38 +154,47 @@ DataLoader DataLoader::of_sites(World& world, const std::vector<std::string>& pa
   return DataLoader(Impl::make(world, local, source.sites->partition(), all, options));
 }
 
-Samples DataLoader::next() const {
+Samples DataLoader::next(const KeySource& keys) const {
   Impl& own = *impl_;
   Tape& tape = *own.tape;
   tape.check_open();
-  if (own.restored && tape.iteration > 0) {
-    own.position = *std::exchange(own.restored, std::nullopt);
-    own.device_position.set(std::vector{static_cast<uint64_t>(own.position)});
+  tape.note(static_cast<double>(own.number));
+  if (own.restored && tape.iteration > 0) *own.position = *std::exchange(own.restored, std::nullopt);
+  const bool is_of_run = !own.position;
+  const uint32_t draws = is_of_run ? own.world.rng().draws(own.batches) : 1;
+  const RandomKey key = keys        ? keys(RandomStream::kSamples)
+                        : is_of_run ? own.next_key_of_iteration(draws)
+                                    : own.key_at_position();
+  const int64_t b = own.batch, spare = b;  // A generated batch can be appended without copying this one.
+  Samples samples{tape.empty(b, shape(), spare)};
+  if (own.classes > 0) samples.labels = tape.empty_labels(b, own.classes, spare);
+  Batch to{tensor_of(samples.images), labels_of(samples.labels)};
+  if (const std::optional<Shape> condition = own.shards->condition())
+    to.condition = tensor_of((is_of_run ? samples.conditions : samples.attributes) = tape.empty(b, *condition, spare));
+  own.shards->sample(key, draws, to);
+  if (own.mask_channels > 0) {
+    samples.masks = tape.empty(b, {shape().height, shape().width, own.mask_channels});
+    own.shards->sample_masks(key, draws, tensor_of(samples.masks));
   }
-  Samples samples{tape.empty(own.batch, shape())};
-  const Value labels = tape.empty(own.batch, {});
-  Batch to{tensor_of(samples.images), as_labels(labels)};
-  if (const int64_t A = std::ssize(own.info.attributes); A > 0)
-    to.condition = tensor_of(samples.attributes = tape.empty(own.batch, {.channels = A}));
-  own.shards.sample(own.key, 1, to);
-  if (own.classes > 0) samples.labels = tape.one_hot(to.y, own.batch, own.classes);
-  if (mask_channels() > 0) {
-    samples.masks = tape.empty(own.batch, {shape().height, shape().width, mask_channels()});
-    own.shards.sample_masks(own.key, 1, tensor_of(samples.masks));
+  std::vector<Tensor> features;
+  for (const Shape& shape : own.shards->feature_shapes())
+    features.push_back(tensor_of(samples.features.emplace_back(tape.empty(b, shape, spare))));
+  if (tape.math.replicas > 0) own.shards->sample_features(key, draws, features);
+  if (!keys && !is_of_run) {
+    own.world.device().run(ops::Advance{own.device_position.data()});
+    own.position_on_device = ++*own.position;
   }
-  tape.run(ops::Advance{own.device_position.data()});
-  ++own.position;
   return samples;
 }
 
-Shape DataLoader::shape() const { return impl_->shards.shape(); }
+Shape DataLoader::shape() const { return impl_->shards->shape(); }
 int64_t DataLoader::classes() const { return impl_->classes; }
-int64_t DataLoader::mask_channels() const { return impl_->info.mask_channels(); }
+int64_t DataLoader::mask_channels() const { return impl_->mask_channels; }
 
 int64_t DataLoader::size(int64_t worker) const {
-  if (worker < 0 || worker >= impl_->tape->participants)
-    fail(ErrorCode::kUsage, "expected a worker from 0 to {}, got {}", impl_->tape->participants - 1, worker);
-  return impl_->shards.size(worker);
+  if (const int64_t workers = std::ssize(impl_->shards->class_counts()); worker < 0 || worker >= workers)
+    fail(ErrorCode::kUsage, "expected a worker from 0 to {}, got {}", workers - 1, worker);
+  return impl_->shards->size(worker);
 }
 
 void save_image(World& world, const Value& images, const std::string& path, int64_t columns) {

@@ -1,4 +1,4 @@
-// Data and images for a training loop of one's own. They need agon::agon.
+// Data and images for training loops. They need agon::agon.
 #pragma once
 
 #include "datasets/partition/partition.h"
@@ -14,13 +14,7 @@ struct LoaderOptions {
   PartitionOptions partition = {};  ///< of one dataset over the workers; IID by default
 };
 
-/// Holds a batch on each worker. What the data lack is undefined.
-struct Samples {
-  Value images;      ///< [b, H, W, C] in [-1, 1]
-  Value labels;      ///< [b, classes], one-hot
-  Value masks;       ///< [b, H, W, classes but the background]: 1 inside, -1 outside, and about 0 if ignored
-  Value attributes;  ///< [b, A]: 0 or 1, or numbers in their own units
-};
+class Shards;
 
 /// Draws batches from each worker's shard, like an endless torch.utils.data.DataLoader with shuffle=True. A batch may
 /// span two epochs. Checkpoints hold its position, which copies share. Creating one is collective, and throws
@@ -34,9 +28,13 @@ class DataLoader {
   /// Gives worker n the dataset at paths[n], which only its process reads. The others learn its DatasetMetadata:
   /// shapes, class names, counts and checksums.
   static DataLoader of_sites(World& world, const std::vector<std::string>& paths, const LoaderOptions& options = {});
+  /// Draws from a run's `shards`, which must outlive it, with labels if there are `classes`. Its position follows from
+  /// the iteration, in each of which it has at most `batches`, so it is the same for a worker that has joined late.
+  DataLoader(World& world, const Shards& shards, int64_t batch_size, int64_t classes, int64_t batches);
 
-  /// Returns the next batch of each worker.
-  Samples next() const;
+  /// Returns the next batch of each worker, or the one that `keys` select. Throws Error(kUsage) if the iteration has no
+  /// further one.
+  Samples next(const KeySource& keys = {}) const;
   /// Returns the shape of an image.
   Shape shape() const;
   /// Returns the number of classes; 0 without labels.

@@ -548,7 +548,9 @@ Sites::Sites(std::vector<Site> sites) {
     local.insert(local.end(), site.data.begin(), site.data.end());
   }
   if (!metadata_.empty()) all_ = merge_metadata(metadata_, places);
-  if (!local.empty()) local_dataset_ = concatenate(local, all_);
+  local_dataset_ = local.empty()
+                       ? Dataset::placeholder("the sites", all_.channels, all_.height, all_.width, all_.points)
+                       : concatenate(local, all_);
 }
 
 const std::string& Sites::site_of(int64_t worker) const {

@@ -1,6 +1,7 @@
 #pragma once
 
 #include <cstdint>
+#include <functional>
 #include <utility>
 
 #include "kernels/ops.h"
@@ -30,6 +31,9 @@ enum class RandomStream : uint32_t {
   kAugmentation = 19,      ///< random affine maps in supervised training
   kTeacherSamples = 20,    ///< order of the real data that the teacher trains on
 };
+
+/// Returns the key of a stream, for a call that must repeat certain random numbers. If it is empty, they are new ones.
+using KeySource = std::function<RandomKey(RandomStream)>;
 
 /// Identifies the server in random keys, where workers are 0, 1, 2, ...
 constexpr uint32_t kServerRandomId = (1u << 24) - 1;

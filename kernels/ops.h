@@ -626,7 +626,7 @@ struct GanLoss {
   StridedPtr<float> loss;                      ///< [R], optional: the mean loss over B is added to it
   float scale = 1.f;                           ///< 1 / B gives the gradient of the mean
   StridedPtr<const float> paired_logits = {};  ///< [R, B, 1 + classes], optional
-  float weight = 1.f;                          ///< multiplies what is added to `loss`
+  bool accumulate = true;                      ///< false overwrites `loss`
   bool operator==(const GanLoss&) const = default;
 };
 
@@ -655,15 +655,15 @@ struct Blend {
   bool operator==(const Blend&) const = default;
 };
 
-/// Encodes labels as one-hot vectors, or decodes these. A label out of range gives zeros, and a vector that is not
-/// one-hot gives the label -1.
+/// Encodes labels as one-hot vectors, or finds the first largest element of each vector. A label out of range gives
+/// zeros.
 struct OneHot {
   int64_t replicas;            ///< R
   int64_t batch;               ///< B
   int64_t classes;             ///< number of classes
   StridedPtr<int32_t> labels;  ///< [R, B]
   StridedPtr<float> x;         ///< [R, B, classes]
-  bool decodes = false;        ///< computes the labels from x instead of x from the labels
+  bool argmax = false;         ///< computes the labels from x instead of x from the labels
 
   bool operator==(const OneHot&) const = default;
 };

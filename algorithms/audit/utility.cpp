@@ -107,7 +107,7 @@ std::vector<Predictor> train_networks(const std::shared_ptr<Device>& device, con
   for (int64_t first = 0; first < std::ssize(sets); first += kMaxReplicas) {
     const int64_t R = std::min(kMaxReplicas, std::ssize(sets) - first);
     BatchedModel model(device, network, supervised_options(R, options.seed));
-    Scratch scratch(model);
+    const Model student(model);
     TensorBuffer images(device, R, kBatch, task.image), truth(device, R, kBatch, network->output());
     std::vector<float> x(R * kBatch * task.image.size()), y;
     // All replicas get the same random numbers, so that none depends on its place among the others.
@@ -128,9 +128,8 @@ std::vector<Predictor> train_networks(const std::shared_ptr<Device>& device, con
       }
       images.set(x);
       truth.set(y);
-      scratch.release();
-      supervised_step(model, scratch, task, {.images = images, .soft_labels = truth, .masks = truth, .flips = flips},
-                      key, step, options.steps);
+      supervised_step(student, task, {.images = images, .soft_labels = truth, .masks = truth, .flips = flips}, key,
+                      step, options.steps);
       device->run(ops::Advance{iteration.data()});
       if (on_progress && step % 20 == 19)
         on_progress(static_cast<double>(first * options.steps + R * (step + 1)) / (options.steps * sets.size()));

@@ -96,7 +96,7 @@ void choose_gan_defaults(Settings& settings, const Problem& problem) {
     choose("algorithm.swap_epochs", problem.classes == 0 && !problem.is_iid ? json("every-iteration") : json(0.0));
   // Class-aware scatter gives each worker its own batch, which rules out robust aggregation and a choice of kappa.
   if (algorithm.scatters_by_class && settings.get<AggregationOptions>().rule.value == Aggregation::Rule::kMean &&
-      settings.get<ScatterOptions>().kappa.value == 1)
+      settings.get<BatchOptions>().kappa.value == 1)
     choose("algorithm.scatter", "class-aware");
   // R1 + R2 (Huang et al. 2024) is the largest single gain: Fashion-MNIST reaches 77.3, against 69.4 with spectral
   // normalization and 64.6 with neither.

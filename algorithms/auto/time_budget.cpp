@@ -75,17 +75,16 @@ double teacher_step_seconds(const TrainContext& context) {
   ModelOptions options = supervised_options(context.gan().workers, 0);
   options.precision = context.gan().precision;
   BatchedModel model(context.device(), teacher.network, options);
-  Scratch scratch(model);
+  const Model student(model);
   const TensorBuffer images(context.device(), options.replicas, teacher.batch, teacher.task.image),
       masks(context.device(), options.replicas, teacher.batch, teacher.network->output());
   const LabelBuffer labels(context.device(), options.replicas, teacher.batch);
   return mean_seconds(*context.device(), 2, 1, [&] {
-    scratch.release();
-    supervised_step(model, scratch, teacher.task, {images, labels, {}, masks}, {.seed = 1}, 0, teacher.steps);
+    supervised_step(student, teacher.task, {images, labels, {}, masks}, {.seed = 1}, 0, teacher.steps);
   });
 }
 
-/// Returns the seconds in which the frozen backbone computes the features of one real sample, for FrozenFeatures.
+/// Returns the seconds in which the frozen backbone computes the features of one real sample, for the cache.
 double backbone_seconds(const TrainContext& context) {
   const GanConfig& gan = context.gan();
   BatchedModel model(context.device(), gan.split->backbone,

@@ -11,8 +11,8 @@ std::vector<CellMetrics> gather_cell_metrics(const World& world, const Populatio
   constexpr int64_t kPerCell = 4;
   constexpr double kAbsent = std::numeric_limits<double>::max();  // the screening would hold a NaN against the cell
   const std::vector<int64_t>& local = world.membership().local_workers();
-  const std::vector<float> rates_u = generators.members().optimizer().learning_rates();
-  const std::vector<float> rates_v = discriminators.members().optimizer().learning_rates();
+  const std::vector<float> rates_u = generators.members().batched().optimizer().learning_rates();
+  const std::vector<float> rates_v = discriminators.members().batched().optimizer().learning_rates();
   std::vector<double> values;  // [cell][kPerCell]
   for (size_t r = 0; r < local.size(); ++r)
     for (const double value :

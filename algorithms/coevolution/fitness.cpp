@@ -39,8 +39,8 @@ FitnessEvaluator::FitnessEvaluator(TrainContext& context, const LipizzanerOption
   loss_ = gan_.objective.pointwise_loss("lipizzaner");
 }
 
-BatchedModel& FitnessEvaluator::add_opponents(const char* name, std::shared_ptr<const Network> network,
-                                              ModelOptions options, bool differentiable) {
+Model FitnessEvaluator::add_opponents(const char* name, std::shared_ptr<const Network> network, ModelOptions options,
+                                      bool differentiable) {
   options.trains = false, options.differentiable = differentiable;
   return context_.add_model(name, std::move(network), options, Place::kWorkers, world_.membership().local_workers(),
                             StateRegistry::Lifetime::kIteration);
@@ -62,7 +62,13 @@ void FitnessEvaluator::begin_epoch(int64_t batches) {
   batch_number_.set(std::span<const uint64_t>(&before_first, 1));
 }
 
-std::function<RandomKey(RandomStream)> FitnessEvaluator::discriminator_keys() const {
+KeySource FitnessEvaluator::generator_keys() const {
+  return [this](RandomStream stream) {
+    return key(stream == RandomStream::kGeneratorDropout ? RandomStream::kDropout : stream);
+  };
+}
+
+KeySource FitnessEvaluator::discriminator_keys() const {
   return [this](RandomStream stream) {
     if (stream != RandomStream::kSamples) return key(stream, 1);  // Draw 0 is the generator's.
     RandomKey samples = data_key(stream, 0);
@@ -96,7 +102,8 @@ HostRandom FitnessEvaluator::host_random(int64_t replica, Draw draw) const {
 
 Batch FitnessEvaluator::generate(BatchedModel& generators) {
   const Batch z = noise_.view(cells());
-  sample_latents(world_.device(), z, gan_.generator.classes, [&](RandomStream stream) { return key(stream); });
+  if (cells() > 0) randn(world_.device(), z.x, key(RandomStream::kNoise));
+  if (cells() > 0 && z.y) randint(world_.device(), z.y, gan_.generator.classes, key(RandomStream::kLabels));
   return {generators.forward(z.x, {.labels = z.y, .key = key(RandomStream::kDropout, 0)}), z.y};
 }
 
@@ -167,11 +174,12 @@ FitnessEvaluator::Fitness FitnessEvaluator::evaluate_neighborhoods(const Members
   const int64_t n = largest_neighborhood(), N = cells();
   const Sums sums = zeroed_sums(n, n);
   for (int64_t j = 0; j < n; ++j) {
-    load_opponents(discriminators, j, opponent_v_);
-    accumulate_real_losses(opponent_v_, sums.v_real + j * N);
+    load_opponents(discriminators, j, opponent_v_.batched());
+    accumulate_real_losses(opponent_v_.batched(), sums.v_real + j * N);
     for (int64_t i = 0; i < n; ++i) {
-      load_opponents(generators, i, opponent_u_);
-      accumulate_fake_losses(opponent_u_, opponent_v_, sums.u + (i * n + j) * N, sums.v + (j * n + i) * N);
+      load_opponents(generators, i, opponent_u_.batched());
+      accumulate_fake_losses(opponent_u_.batched(), opponent_v_.batched(), sums.u + (i * n + j) * N,
+                             sums.v + (j * n + i) * N);
     }
   }
   return fitness(sums);
@@ -183,10 +191,10 @@ FitnessEvaluator::Fitness FitnessEvaluator::evaluate_pairs(BatchedModel& u, Batc
   const Sums sums = zeroed_sums(1, n);
   accumulate_real_losses(v, sums.v_real);
   for (int64_t k = 0; k < n; ++k) {
-    load_opponents(discriminators, k, opponent_v_);
-    load_opponents(generators, k, opponent_u_);
-    accumulate_fake_losses(u, opponent_v_, sums.u + k * N, sums.discarded);
-    accumulate_fake_losses(opponent_u_, v, sums.discarded, sums.v + k * N);
+    load_opponents(discriminators, k, opponent_v_.batched());
+    load_opponents(generators, k, opponent_u_.batched());
+    accumulate_fake_losses(u, opponent_v_.batched(), sums.u + k * N, sums.discarded);
+    accumulate_fake_losses(opponent_u_.batched(), v, sums.discarded, sums.v + k * N);
   }
   return fitness(sums);
 }

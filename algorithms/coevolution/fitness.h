@@ -36,8 +36,10 @@ class FitnessEvaluator {
   int64_t cells() const { return std::ssize(world_.membership().local_workers()); }
   /// Advances to the next batch of the cells' data.
   void next_batch() { run(ops::Advance{batch_number_.data()}); }
-  /// Returns Discriminators::Options::keys, for the current batch and tick.
-  std::function<RandomKey(RandomStream)> discriminator_keys() const;
+  /// Returns the keys of the generators' pass at the current tick.
+  KeySource generator_keys() const;
+  /// Returns the keys of the discriminators' pass at the current tick, and of the current batch.
+  KeySource discriminator_keys() const;
 
   /// Returns the current tick.
   uint64_t now() const { return now_; }
@@ -48,8 +50,6 @@ class FitnessEvaluator {
   /// Returns the host random stream `draw` of local cell `replica` at the current tick.
   HostRandom host_random(int64_t replica, Draw draw) const;
 
-  /// Returns G(z) [N, b, ...] for the noise of the current tick.
-  Batch generate(BatchedModel& generators);
   /// Runs `operation` on the device, unless this process has no cells.
   template <class Operation>
   void run(const Operation& operation) const {
@@ -69,15 +69,17 @@ class FitnessEvaluator {
   Fitness evaluate_pairs(BatchedModel& u, BatchedModel& v, const Members& generators, const Members& discriminators);
 
   /// Returns N frozen scratch generators, to be overwritten with each cell's opponent.
-  BatchedModel& opponent_generators() { return opponent_u_; }
+  const Model& opponent_generators() const { return opponent_u_; }
   /// Returns N frozen scratch discriminators, which can backpropagate to their input.
-  BatchedModel& opponent_discriminators() { return opponent_v_; }
+  const Model& opponent_discriminators() const { return opponent_v_; }
 
  private:
-  BatchedModel& add_opponents(const char* name, std::shared_ptr<const Network> network, ModelOptions options,
-                              bool differentiable);
+  Model add_opponents(const char* name, std::shared_ptr<const Network> network, ModelOptions options,
+                      bool differentiable);
   /// Returns the key for sampling real data; all cells share it with algorithm.reference_impl.
   RandomKey data_key(RandomStream stream, uint32_t draw) const;
+  /// Returns G(z) [N, b, ...] for the noise of the current tick.
+  Batch generate(BatchedModel& generators);
   /// Returns the logits of `batch`.
   Tensor discriminate(BatchedModel& discriminators, const Batch& batch) const;
   /// Adds each cell's loss to `sums` [N] on the device.
@@ -96,8 +98,7 @@ class FitnessEvaluator {
   ops::GanLoss loss_;  // only `kind` and `classes` are set
   const LipizzanerOptions& options_;
   const EpochSchedule& schedule_;
-  BatchedModel& opponent_u_;
-  BatchedModel& opponent_v_;
+  const Model opponent_u_, opponent_v_;
   BatchBuffer noise_, real_;       // [N, b]
   TensorBuffer scratch_gradient_;  // [N, b]: receives loss gradients that are not needed
   Buffer<float> sums_;             // see Sums

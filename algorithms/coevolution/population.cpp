@@ -6,36 +6,29 @@
 #include "engine/distributed/replicas.h"
 
 namespace agon {
-namespace {
-
-Population::Kind without_schedule(Population::Kind kind) {
-  kind.options.optimizer.schedule = {};
-  return kind;
-}
-
-}  // namespace
 
 Population::Population(TrainContext& context, const LipizzanerOptions& options,
                        const FitnessEvaluator& fitness_evaluator, Kind kind)
     : world_(context.world()),
       options_(options),
       fitness_evaluator_(fitness_evaluator),
-      schedule_(kind.options.optimizer.schedule),
-      kind_(without_schedule(std::move(kind))),
-      members_{add_members(context, kind_.name),
-               options.asynchronous ? add_members(context, "previous " + kind_.name) : nullptr},
+      kind_(std::move(kind)),
+      newest_(add_members(context, kind_.name)),
+      members_{&newest_.batched(),
+               options.asynchronous ? &add_members(context, "previous " + kind_.name).batched() : nullptr},
       selected_(context.add_model("trained " + kind_.name, kind_.network, kind_.options, Place::kWorkers,
                                   world_.membership().local_workers(), StateRegistry::Lifetime::kIteration)) {}
 
-BatchedModel* Population::add_members(TrainContext& context, const std::string& name) const {
+Model Population::add_members(TrainContext& context, const std::string& name) const {
   std::vector<int64_t> cells = world_.membership().local_workers();
   for (const int64_t neighbor : world_.membership().halo_workers(options_.neighborhoods(world_.membership().alive())))
     cells.push_back(neighbor);
   ModelOptions options = kind_.options;
   options.shared_init = options.shared_init || options_.reference_impl;
-  BatchedModel& members = context.add_model(name, kind_.network, options, Place::kWorkers, cells);
-  members.set_replicas(fitness_evaluator_.cells());
-  return &members;
+  options.optimizer.schedule = {};  // Members keep their mutated rates.
+  const Model members = context.add_model(name, kind_.network, options, Place::kWorkers, cells);
+  members.batched().set_replicas(fitness_evaluator_.cells());
+  return members;
 }
 
 void Population::gather() {
@@ -52,8 +45,8 @@ void Population::select(const FitnessEvaluator::Losses& members) {
     winners.push_back(tournament(members[cell], options_.tournament, random));
     randoms_.push_back(fitness_evaluator_.host_random(r, kind_.rates));
   }
-  fitness_evaluator_.load(members_, winners, selected_, /*with_optimizer_state=*/true);
-  const std::vector<float> rates = selected_.optimizer().learning_rates();
+  fitness_evaluator_.load(members_, winners, selected_.batched(), /*with_optimizer_state=*/true);
+  const std::vector<float> rates = selected_.batched().optimizer().learning_rates();
   rates_.assign(rates.begin(), rates.end());
 }
 
@@ -64,10 +57,11 @@ void Population::mutate_learning_rates() {
     rates_[cell] = mutated_rate(rates_[cell], initial, options_.rate_scale, options_.rate_probability, randoms_[cell]);
 }
 
-BatchedModel& Population::prepare_step() {
+const Model& Population::prepare_step() {
+  Optimizer& optimizer = selected_.batched().optimizer();
   std::vector<float> rates;
-  for (const double rate : rates_) rates.push_back(static_cast<float>(schedule_.rate(rate, world_.iteration())));
-  selected_.optimizer().set_learning_rates(rates);
+  for (const double rate : rates_) rates.push_back(static_cast<float>(optimizer.scheduled(rate)));
+  optimizer.set_learning_rates(rates);
   return selected_;
 }
 
@@ -83,9 +77,9 @@ std::vector<int64_t> Population::replace(const FitnessEvaluator::Losses& members
     successors.push_back(better ? static_cast<int64_t>(cell) : kKeepMember);
     losses_[world_.membership().local_workers()[cell]] = (better ? selected : members)[cell].front();
   }
-  if (schedule_.varies()) selected_.optimizer().set_learning_rates(std::vector<float>(rates_.begin(), rates_.end()));
+  selected_.batched().optimizer().set_learning_rates(std::vector<float>(rates_.begin(), rates_.end()));
   if (members_.previous) copy_replicas(*members_.newest, *members_.previous, trained, /*with_optimizer_state=*/true);
-  copy_replicas(selected_, *members_.newest, successors, /*with_optimizer_state=*/true);
+  copy_replicas(selected_.batched(), *members_.newest, successors, /*with_optimizer_state=*/true);
   return successors;
 }
 
@@ -98,24 +92,25 @@ EpochEma::EpochEma(TrainContext& context, Population& generators)
     : generators_(generators), decay_(context.config().generator.ema_decay) {
   if (decay_ == 0) return;
   const auto add = [&](const char* name, StateRegistry::Lifetime lifetime) {
-    return &context.add_model(name, context.gan().generator.network, {.trains = false}, Place::kWorkers,
-                              context.membership().local_workers(), lifetime);
+    return context.add_model(name, context.gan().generator.network, {.trains = false}, Place::kWorkers,
+                             context.membership().local_workers(), lifetime);
   };
   of_members_ = add("average of generators", StateRegistry::Lifetime::kRun);
   of_selected_ = add("average of trained generators", StateRegistry::Lifetime::kIteration);
-  ema_update(*of_members_, generators.members(), 0);
+  ema_update(of_members_->batched(), generators.members().batched(), 0);
 }
 
 void EpochEma::begin_epoch() {
-  if (of_selected_) ema_.emplace(*of_selected_, generators_.selected(), decay_);
+  if (of_selected_) ema_.emplace(of_selected_->batched(), generators_.selected().batched(), decay_);
 }
 
 void EpochEma::update(int64_t step) {
-  if (ema_) ema_->update(generators_.selected(), step);
+  if (ema_) ema_->update(generators_.selected().batched(), step);
 }
 
 void EpochEma::replace(const std::vector<int64_t>& successors) {
-  if (of_selected_) copy_replicas(*of_selected_, *of_members_, successors, /*with_optimizer_state=*/false);
+  if (of_selected_)
+    copy_replicas(of_selected_->batched(), of_members_->batched(), successors, /*with_optimizer_state=*/false);
 }
 
 }  // namespace agon

@@ -27,11 +27,11 @@ class Population {
              Kind kind);
 
   /// Returns the local cells' members. Halo replicas of neighbors in other processes are stored after them.
-  const BatchedModel& members() const { return *members_.newest; }
+  const Model& members() const { return newest_; }
   /// Returns all versions of the members that a neighbor may see.
   const Members& versions() const { return members_; }
   /// Returns the N models that the local cells train.
-  BatchedModel& selected() { return selected_; }
+  const Model& selected() const { return selected_; }
 
   /// Updates the halo replicas of neighbors in other processes. Collective.
   void gather();
@@ -39,8 +39,8 @@ class Population {
   void select(const FitnessEvaluator::Losses& members);
   /// Applies Gaussian mutation to the selected models' learning rates; takes effect at the next prepare_step().
   void mutate_learning_rates();
-  /// Applies the current learning rates, times the schedule's factor for this epoch, and returns selected().
-  BatchedModel& prepare_step();
+  /// Applies the current learning rates, as the optimizer's schedule scales them, and returns selected().
+  const Model& prepare_step();
   /// Replaces each member by the trained model if that has a lower loss. A cell without neighbors always replaces it,
   /// and so trains a plain GAN. Cells that do not train according to `schedule` are left unchanged.
   /// Returns what it has passed to copy_replicas(): each local cell's index if it was replaced, and else -1.
@@ -50,15 +50,15 @@ class Population {
   double loss_of(int64_t cell) const;
 
  private:
-  BatchedModel* add_members(TrainContext& context, const std::string& name) const;
+  Model add_members(TrainContext& context, const std::string& name) const;
 
   World& world_;
   const LipizzanerOptions& options_;
   const FitnessEvaluator& fitness_evaluator_;
-  const LrSchedule schedule_;  // The models have none, so that members keep their mutated rates.
   const Kind kind_;
+  const Model newest_;
   const Members members_;
-  BatchedModel& selected_;
+  const Model selected_;
   std::vector<double> rates_;         // [N] current learning rates
   std::vector<HostRandom> randoms_;   // [N] for their next mutations
   std::map<int64_t, double> losses_;  // by cell; only logged
@@ -72,7 +72,7 @@ class EpochEma {
   EpochEma(TrainContext& context, Population& generators);
 
   /// Returns the averages of the local cells' members, or without an EMA the members.
-  const BatchedModel& generators() const { return of_members_ ? *of_members_ : generators_.members(); }
+  const Model& generators() const { return of_members_ ? *of_members_ : generators_.members(); }
   /// Starts from Population::selected().
   void begin_epoch();
   /// Follows the generators' `step`, counted from 1 over all epochs.
@@ -83,7 +83,7 @@ class EpochEma {
  private:
   Population& generators_;
   const double decay_;
-  BatchedModel *of_members_ = nullptr, *of_selected_ = nullptr;
+  std::optional<Model> of_members_, of_selected_;
   std::optional<Ema> ema_;
 };
 

@@ -111,7 +111,8 @@ std::string check_plan(const Settings& settings) {
   if (skipping["traffic"]["total"] != whole["traffic"]["total"] && !skipping.contains("estimated"))
     return fmt::format(
         "agon plan predicts that {} iterations send {}, but they send {}; the plan skips iterations that look "
-        "identical, so use trace().due(K) for an action every K iterations, and call trace().mark_change_at(K) before "
+        "identical, so use world().every(K) for an action every K iterations, and call trace().mark_change_at(K) "
+        "before "
         "a change at iteration K",
         kMany, json_text(skipping["traffic"]["total"]), json_text(whole["traffic"]["total"]));
   const json planned = plan(settings, shape_of(data));
@@ -345,10 +346,38 @@ std::string check_recipe(const Assignments& overrides) {
        Assignments{"discriminator.penalty_weight=0", "generator.ema_decay=0", "generator.schedule=constant",
                    "discriminator.schedule=constant", head(0)})
     if (hash_with({"teacher.steps=0", change}) == whole)
-      return fmt::format("the generator is the same with {}; train with Generators and Discriminators, which follow it",
+      return fmt::format("the generator is the same with {}; train with the models and losses of Gan, which follow it",
                          change);
   for (const auto check : {check_plan, check_processes, check_checkpoints})
     if (const std::string found = check(small_run(kSmallStrokes, overrides, recipe)); !found.empty()) return found;
+  return "";
+}
+
+/// Checks that the learning rates follow a schedule that a deadline has shortened.
+std::string check_deadline(const Assignments& overrides) {
+  const Assignments periods = short_periods(small_run(kSmallRing, overrides));
+  const int64_t period = period_of(small_run(kSmallRing, overrides, periods));
+  // Both runs stop at the same iteration, but their schedules end at different ones.
+  const auto state_with = [&](const std::string& network, int64_t last) {
+    Assignments trial = periods;
+    trial.insert(trial.end(), {network + ".schedule=linear", fmt::format("run.iterations={}", 100 * period),
+                               fmt::format("run.rescheduled=\"1:{}\"", last), "run.log_every=1"});
+    const Settings settings = small_run(kSmallRing, overrides, trial);
+    Trainer trainer(settings, data_of(settings));
+    const auto recorder = std::make_shared<StateRecorder>(trainer, period);
+    trainer.add_observer(recorder);
+    trainer.fit(recorder->stop);
+    std::vector<std::vector<float>> weights;
+    for (const auto& [name, model] : trainer.context().state().models())
+      for (int64_t r = 0; r < model->replicas(); ++r) weights.push_back(model->replica_weights(r));
+    return weights;
+  };
+  for (const std::string network : {"generator", "discriminator"})
+    if (state_with(network, 2 * period) == state_with(network, 4 * period))
+      return fmt::format(
+          "the weights do not depend on where a deadline ends {}.schedule; do not compute learning rates from the "
+          "iteration, but pass the peak rate to Model::set_learning_rate()",
+          network);
   return "";
 }
 
@@ -411,6 +440,7 @@ const std::vector<ConformanceCheck>& conformance_checks() {
       {"faults", "the plan, processes and checkpoints checks pass when a worker fails and rejoins", check_faults},
       {"recipe", "penalties, EMA, schedules, frozen heads and a teacher work, on any processes and after resuming",
        check_recipe},
+      {"deadline", "the learning rates follow a schedule that a deadline has shortened", check_deadline},
       {"learning", "the generator learns the ring dataset", check_learning}};
   return list;
 }

@@ -5,7 +5,7 @@
 #include "algorithms/core/teacher_trainer.h"
 #include "engine/comm/communicator.h"
 #include "engine/distributed/replicas.h"
-#include "engine/nn/optim/ema.h"
+#include "engine/distributed/training_loop.h"
 #include "engine/parts.h"
 #include "engine/text.h"
 
@@ -44,15 +44,17 @@ Algorithm::~Algorithm() = default;
 void Algorithm::init_ema() {
   const double decay = context_.config().generator.ema_decay;
   if (decay == 0 || algorithm_of(context_.settings()).keeps_own_ema) return;
-  const BatchedModel& original = eval_generators();
+  const BatchedModel& original = eval_generators().batched();
   BatchedModel& average =
-      context_.add_model("average of generators", original.shared_network(), {.trains = false},
-                         original.on_server() ? Place::kServer : Place::kWorkers, workers().local_workers());
-  ema_ = std::make_unique<Ema>(average, original, decay, gan().burn_in());
+      context_
+          .add_model("average of generators", original.shared_network(), {.trains = false},
+                     original.on_server() ? Place::kServer : Place::kWorkers, workers().local_workers())
+          .batched();
+  ema_ = std::make_unique<Ema>(average, original, decay, context_.gan().burn_in());
 }
 
 GeneratorWeights Algorithm::generator(int64_t index) const {
-  const BatchedModel& model = ema_ ? ema_->average() : eval_generators();
+  const BatchedModel& model = ema_ ? ema_->average() : eval_generators().batched();
   if (!model.on_server()) return fetch_model(world(), model, workers().owners()[index]);
   if (!world().is_server()) return {};
   return {model.replica_weights(0), model.replica_state(0)};
@@ -67,9 +69,15 @@ void Algorithm::run_iteration() {
   };
   try {
     const int64_t position = context_.schedule().position(world().iteration());
-    for (const auto& [name, model] : context_.state().models()) model->optimizer().follow_schedule(position);
+    context_.state().follow_schedule(position);
+    for (const Model& model : world().loop().models) model.impl().has_gradients = false;  // after a failed worker
     iterate();
-    if (ema_) ema_->update(eval_generators(), gan().burn_in().iterations > 0 ? position : world().iteration());
+    if (const Model* model = world().loop().with_gradients())
+      fail(ErrorCode::kUsage, "the {} has gradients from backward(), which a checkpoint does not hold; step() it",
+           model->impl().name());
+    if (ema_)
+      ema_->update(eval_generators().batched(),
+                   context_.gan().burn_in().iterations > 0 ? position : world().iteration());
     if (teacher_) teacher_->iterate();
   } catch (const Evicted&) {
     throw;
@@ -83,10 +91,6 @@ void Algorithm::run_iteration() {
   } catch (...) {
     fail_in_iterate(ErrorCode::kRun, "threw an exception not derived from std::exception");
   }
-  if (world().accounting().feedback_pending())
-    fail_in_iterate(ErrorCode::kUsage,
-                    "the workers computed feedback(), but the server did not gather() or reduce() it; for generators "
-                    "on the workers, call feedback(X) instead");
 }
 
 AlgorithmRegistration::AlgorithmRegistration(AlgorithmKind kind) {

@@ -16,6 +16,9 @@ class Ema;
 class Evaluator;
 class TeacherTrainer;
 
+/// Name the metrics that progress lines and reports show as the two losses.
+inline constexpr const char *kDiscriminatorLoss = "loss_discriminator", *kGeneratorLoss = "loss_generator";
+
 /// Describes a change of membership, simulated or real, or a message that the screening has dropped.
 struct Event {
   int64_t iteration;  ///< The change takes effect after this iteration.
@@ -44,9 +47,10 @@ std::unique_ptr<Algorithm> make_algorithm(TrainContext& context);
 
 /// Defines the interface of a distributed GAN training algorithm.
 ///
-/// An algorithm is one file that follows its paper, and contains no device, rank or file handling. iterate() alone
-/// defines who computes and who sends what; `agon plan` estimates costs by a dry run of it, which counts operations.
-/// Anything that must survive from one iteration to the next is registered with context.state().
+/// An algorithm is one file that follows its paper, and contains no device, rank or file handling. iterate() is the
+/// body of a training loop, in the Values and Models of world(). It alone defines who computes and who sends what;
+/// `agon plan` estimates costs by a dry run of it, which counts operations. Anything else that must survive from one
+/// iteration to the next is registered with World::register_buffer() or context.state().
 class Algorithm {
  public:
   /// Keeps a reference to `context`, which must outlive the algorithm.
@@ -59,9 +63,11 @@ class Algorithm {
   /// algorithm's name and the iteration to usage errors (kUsage), and converts foreign exceptions to Error(kRun).
   void run_iteration();
   /// Returns the generators to evaluate, sample and save: the server's (MD-GAN's, FL-GAN's average) or one per worker.
-  virtual const BatchedModel& eval_generators() const = 0;
+  virtual Model eval_generators() const = 0;
   /// Returns the number of distinct generators in eval_generators(), over all processes.
-  virtual int64_t num_generators() const { return eval_generators().on_server() ? 1 : std::ssize(workers().owners()); }
+  virtual int64_t num_generators() const {
+    return eval_generators().batched().on_server() ? 1 : std::ssize(workers().owners());
+  }
   /// Returns the weights of generator `index` (its EMA, if generator.ema_decay is set) in the server's process, and
   /// empty weights elsewhere. Collective. Generators are fetched one at a time to bound memory.
   GeneratorWeights generator(int64_t index) const;
@@ -99,8 +105,6 @@ class Algorithm {
   IterationRng& rng() { return context_.rng(); }
   /// Returns the trace of computation and communication.
   CostTrace& trace() { return context_.trace(); }
-  /// Returns the networks, the loss and the shared hyperparameters.
-  const GanConfig& gan() const { return context_.gan(); }
 
  private:
   friend std::unique_ptr<Algorithm> make_algorithm(TrainContext& context);

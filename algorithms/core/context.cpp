@@ -9,6 +9,7 @@
 #include "algorithms/core/shard_setup.h"
 #include "datasets/sites.h"
 #include "engine/comm/transport.h"
+#include "engine/distributed/training_loop.h"
 #include "engine/text.h"
 #include "kernels/runtime/counting_device.h"
 
@@ -88,11 +89,13 @@ TrainContext::TrainContext(const Settings& settings, const DataShape& data)
   shards_ = make_shards(*this, data);
 }
 
-BatchedModel& TrainContext::add_model(const std::string& name, std::shared_ptr<const Network> network,
-                                      ModelOptions options, Place place, std::vector<int64_t> workers,
-                                      StateRegistry::Lifetime lifetime) {
+Model TrainContext::add_model(const std::string& name, std::shared_ptr<const Network> network, ModelOptions options,
+                              Place place, std::vector<int64_t> workers, StateRegistry::Lifetime lifetime) {
   options.intra_op = algorithm_of(settings_).takes_turns;
-  return state().add_model(name, std::move(network), options, place, std::move(workers), lifetime);
+  const Model model =
+      world_->loop().adopt(state().add_model(name, std::move(network), options, place, std::move(workers), lifetime));
+  model.train();
+  return model;
 }
 
 }  // namespace agon

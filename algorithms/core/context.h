@@ -59,10 +59,9 @@ class TrainContext {
   /// Declares that the generator's labels are not uniform, see GeneratorSpec::label_weights.
   void set_label_weights(std::vector<double> weights) { gan_.generator.label_weights = std::move(weights); }
 
-  /// Calls StateRegistry::add_model(), with intra-op parallelism if the workers take turns.
-  BatchedModel& add_model(const std::string& name, std::shared_ptr<const Network> network, ModelOptions options,
-                          Place place, std::vector<int64_t> workers,
-                          StateRegistry::Lifetime lifetime = StateRegistry::Lifetime::kRun);
+  /// Returns a model that is registered under `name`, as by StateRegistry::add_model(). It is in training mode.
+  Model add_model(const std::string& name, std::shared_ptr<const Network> network, ModelOptions options, Place place,
+                  std::vector<int64_t> workers, StateRegistry::Lifetime lifetime = StateRegistry::Lifetime::kRun);
 
  private:
   /// Builds the networks, the World and the state registry, but no shards.

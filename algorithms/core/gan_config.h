@@ -54,10 +54,6 @@ struct GanConfig {
   const BurnIn& burn_in() const { return generator_options.optimizer.schedule.burn_in; }
   /// Returns the shape of one generated sample, without its condition.
   const Shape& sample() const { return generator.network->output(); }
-  /// Allocates samples [replicas, size, ...] with their labels and conditions.
-  BatchBuffer make_batch(std::shared_ptr<Device> device, int64_t replicas, int64_t size) const {
-    return {std::move(device), replicas, size, sample(), conditional(), generator.condition()};
-  }
   /// Returns the fraction of a worker's samples that counts; see Sites::count_scales().
   double count_scale(int64_t worker) const { return count_scales.empty() ? 1 : count_scales[worker]; }
   /// Returns the mean shard size m = floor(|B| / N), of the samples that count.

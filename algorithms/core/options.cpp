@@ -99,9 +99,22 @@ std::vector<std::string> penalty_names() {
   return names;
 }
 
+/// Returns `layers` with tables in place of the texts that have named options or several layers.
+static nlohmann::json with_options_in_tables(const nlohmann::json& layers, const std::string& network) {
+  nlohmann::json list = nlohmann::json::array();
+  for (size_t i = 0; const nlohmann::json& entry : layers) {
+    const std::string where = fmt::format("{}.layers[{}]", network, i++);
+    if (entry.is_string() && entry.get<std::string>().find_first_of("=;") != std::string::npos)
+      std::ranges::copy(layer_tables(entry, where), std::back_inserter(list));
+    else
+      list.push_back(entry);
+  }
+  return list;
+}
+
 nlohmann::json layer_list(const Settings& settings, const std::string& network) {
   const RunConfig::Model& model = config_of(settings).model(network);
-  if (!model.layers.empty()) return model.layers;
+  if (!model.layers.empty()) return with_options_in_tables(model.layers, network);
   const Architecture& named = architecture(model.net);
   return parse_json(network == "generator" ? named.generator : named.discriminator);
 }

@@ -9,7 +9,7 @@ namespace {
 
 constexpr int64_t kRoundSteps = 20;
 
-BatchedModel& add_teachers(TrainContext& context, Place place, StateRegistry::Lifetime lifetime) {
+Model add_teachers(TrainContext& context, Place place, StateRegistry::Lifetime lifetime) {
   const GanConfig& gan = context.gan();
   ModelOptions options = supervised_options(1, gan.seed);
   options.precision = gan.precision;
@@ -19,9 +19,9 @@ BatchedModel& add_teachers(TrainContext& context, Place place, StateRegistry::Li
   for (int64_t n = 0; n < gan.workers; ++n)
     if (context.membership().rank_of(n) == context.world().processes().rank()) workers.push_back(n);
   if (const int64_t max = context.state().fixed_models(); max > 0) workers.resize(std::min(max, std::ssize(workers)));
-  BatchedModel& model = context.add_model(place == Place::kServer ? "teacher" : "teachers", gan.teacher->network,
-                                          options, place, workers, lifetime);
-  if (place == Place::kWorkers) model.set_replicas(std::ssize(context.membership().local_workers()));
+  const Model model = context.add_model(place == Place::kServer ? "teacher" : "teachers", gan.teacher->network, options,
+                                        place, workers, lifetime);
+  if (place == Place::kWorkers) model.batched().set_replicas(std::ssize(context.membership().local_workers()));
   return model;
 }
 
@@ -31,9 +31,9 @@ TeacherTrainer::TeacherTrainer(TrainContext& context)
     : context_(context),
       config_(context.gan().teacher.value()),
       is_roaming_(context.membership().roaming()),
-      local_(add_teachers(context, Place::kWorkers,
-                          is_roaming_ ? StateRegistry::Lifetime::kIteration : StateRegistry::Lifetime::kRun)),
-      average_(add_teachers(context, Place::kServer, StateRegistry::Lifetime::kRun)),
+      teachers_(add_teachers(context, Place::kWorkers,
+                             is_roaming_ ? StateRegistry::Lifetime::kIteration : StateRegistry::Lifetime::kRun)),
+      average_(add_teachers(context, Place::kServer, StateRegistry::Lifetime::kRun).batched()),
       labels_(context.device(), local_.capacity(), config_.batch) {}
 
 void TeacherTrainer::iterate() {
@@ -72,8 +72,7 @@ void TeacherTrainer::run_round(int64_t round) {
         context_.shards().sample_masks(key(RandomStream::kTeacherSamples), kRoundSteps, batch.masks);
       }
     }
-    supervised_step(local_, scratch_, task, batch, key(RandomStream::kAugmentation), round * kRoundSteps + l,
-                    config_.steps);
+    supervised_step(teachers_, task, batch, key(RandomStream::kAugmentation), round * kRoundSteps + l, config_.steps);
   }
   const std::vector<int64_t>& owners = world.membership().owners();
   world.average(local_, Mixing::average(std::ssize(owners), context_.gan().sample_counts(owners)), average_,

@@ -23,7 +23,8 @@ class TeacherTrainer {
   TrainContext& context_;
   const TeacherConfig& config_;
   const bool is_roaming_;  // other workers may own the models in the next round
-  BatchedModel& local_;
+  const Model teachers_;
+  BatchedModel& local_ = teachers_.batched();
   BatchedModel& average_;
   Scratch scratch_{local_};
   LabelBuffer labels_;  // [local workers, batch]

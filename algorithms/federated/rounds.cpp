@@ -40,32 +40,33 @@ RoundGans::RoundGans(TrainContext& context, Route route, bool restarts)
       model_precision_(read_model_bits(context.settings())),
       round_length_(read_round_length(context)),
       chunk_size_(read_chunk_size(context)),
-      gans_(context, std::min(chunk_size_, std::ssize(context.membership().local_workers())),
-            chunk_size_ > 0 ? StateRegistry::Lifetime::kIteration : StateRegistry::Lifetime::kRun) {
-  const auto add_stored = [&](const char* name, std::shared_ptr<const Network> network, ModelOptions options,
-                              Place place = Place::kWorkers) -> BatchedModel& {
-    options.trains = false;
-    return context.add_model(name, std::move(network), options, place, context.membership().local_workers());
-  };
-  const GanConfig& gan = context.gan();
+      gan_(context),
+      G_(gan_.add_generator(Place::kWorkers, model_options())),
+      D_(gan_.add_discriminator(Place::kWorkers, model_options())) {
   if (route == Route::kServer) {
-    aggregation_.emplace(context, gan.workers, "round");
-    average_generator_ = &add_stored("average", gan.generator.network, gan.generator_options, Place::kServer);
+    aggregation_.emplace(context, gan_.workers, "round");
+    average_generator_ = gan_.add_generator(Place::kServer, {.name = "average", .trains = false});
     if (restarts || context.world().screening() || aggregation_->rule() != Aggregation::Rule::kMean)
       average_discriminator_ =
-          &add_stored("average discriminator", gan.discriminator, gan.discriminator_options, Place::kServer);
+          gan_.add_discriminator(Place::kServer, {.name = "average discriminator", .trains = false});
   }
   if (chunk_size_ == 0) return;
-  stored_.emplace(Stored{add_stored("generators at rest", gan.generator.network, gan.generator_options),
-                         add_stored("discriminators at rest", gan.discriminator, gan.discriminator_options)});
+  stored_ = {gan_.add_generator(Place::kWorkers, {.name = "generators at rest", .trains = false}),
+             gan_.add_discriminator(Place::kWorkers, {.name = "discriminators at rest", .trains = false})};
   context.state().add("trained until", trained_until_, 0, INT32_MAX);
+}
+
+GanModelOptions RoundGans::model_options() const {
+  if (chunk_size_ == 0) return {};
+  return {.replicas = std::min(chunk_size_, std::ssize(context_.membership().local_workers())),
+          .lifetime = StateRegistry::Lifetime::kIteration};
 }
 
 bool RoundGans::train_step() {
   World& world = context_.world();
-  const bool due = world.trace().due(round_length_), last = world.iteration() == context_.schedule().last();
+  const bool due = world.every(round_length_), last = world.iteration() == context_.schedule().last();
   if (!stored_) {
-    gans_.train_step();
+    gan_.train(G_, D_);
   } else {
     if (due || last) train_in_chunks();
     if (!last) world.trace().mark_change_at(context_.schedule().last());
@@ -75,65 +76,57 @@ bool RoundGans::train_step() {
 
 void RoundGans::train_in_chunks() {
   World& world = context_.world();
-  const int64_t now = world.iteration(), N = std::ssize(world.membership().local_workers());
-  for (int64_t first = 0; first < std::max<int64_t>(1, N); first += chunk_size_) {
-    const int64_t count = std::min(chunk_size_, N - first);
-    BatchedModel &G = gans_.generators(), &D = gans_.discriminators();
-    const ReplicaSlice only_g(G, 0, count), only_d(D, 0, count);
-    G.copy_from(stored_->generators, first, count);
-    D.copy_from(stored_->discriminators, first, count);
-    G.optimizer().reset();
-    D.optimizer().reset();
-    gans_.set_worker_offset(first);
-    world.trace().pause(first > 0);  // the first chunk's trace stands for all
+  const int64_t now = world.iteration();
+  const auto train_chunk = [&] {
+    G_.copy_from(stored_->generators);
+    D_.copy_from(stored_->discriminators);
+    for (const Model& model : {G_, D_}) model.batched().optimizer().reset();
     for (int64_t i = trained_until_ + 1; i <= now; ++i) {
-      world.rng().set_iteration(i);
-      G.optimizer().follow_schedule(context_.schedule().position(i));
-      D.optimizer().follow_schedule(context_.schedule().position(i));
-      gans_.train_step();
+      for (const Model& model : {G_, D_}) model.batched().optimizer().follow_schedule(context_.schedule().position(i));
+      world.rng().with_iteration(i, [&] { gan_.train(G_, D_); });
     }
-    stored_->generators.copy_from(G, 0, count, first);
-    stored_->discriminators.copy_from(D, 0, count, first);
-  }
-  world.trace().pause(false);
+    stored_->generators.copy_from(G_);
+    stored_->discriminators.copy_from(D_);
+  };
+  world.on(world.membership().owners(), train_chunk, chunk_size_);
   trained_until_ = now;
 }
 
-void RoundGans::end_round(const std::function<void(BatchedModel&, MessageKind)>& mix) {
-  const auto finish = [&](BatchedModel& models, MessageKind kind) {
-    mix(models, kind);
-    if (optimizer_state_ == OptimizerState::kReset && !stored_) models.optimizer().reset();  // also if nothing arrived
-  };
+void RoundGans::end_round(const std::function<void(const Model&, bool)>& mix) {
   context_.trace().concurrently([&] {
-    finish(stored_ ? stored_->generators : gans_.generators(), MessageKind::kGenerators);
-    finish(stored_ ? stored_->discriminators : gans_.discriminators(), MessageKind::kDiscriminators);
+    for (const bool are_generators : {true, false}) {
+      const Model& models = are_generators ? generators() : discriminators();
+      mix(models, are_generators);
+      // This applies also to a worker at which nothing has arrived.
+      if (optimizer_state_ == OptimizerState::kReset && !stored_) models.batched().optimizer().reset();
+    }
   });
 }
 
 void RoundGans::mix(const Mixing& generators, const Mixing& discriminators) {
-  end_round([&](BatchedModel& models, MessageKind kind) {
-    context_.world().mix(models, kind == MessageKind::kGenerators ? generators : discriminators, kind, Route::kPeers,
-                         optimizer_state_ == OptimizerState::kReset ? OptimizerState::kKeep : optimizer_state_);
+  const OptimizerState state = optimizer_state_ == OptimizerState::kReset ? OptimizerState::kKeep : optimizer_state_;
+  end_round([&](const Model& models, bool are_generators) {
+    context_.world().mix(models, are_generators ? generators : discriminators, {Route::kPeers, state});
   });
 }
 
 void RoundGans::average(const Mixing& matrix, int64_t clients) {
   const bool transfers = optimizer_state_ == OptimizerState::kTransfer;
   const AverageOptions options{transfers, model_precision_, aggregation_->over(clients)};
-  end_round([&](BatchedModel& models, MessageKind kind) {
-    if (BatchedModel* const server = kind == MessageKind::kGenerators ? average_generator_ : average_discriminator_)
-      context_.world().average(models, matrix, *server, kind, options);
+  end_round([&](const Model& models, bool are_generators) {
+    if (const std::optional<Model>& server = are_generators ? average_generator_ : average_discriminator_)
+      context_.world().average(models, matrix, *server, options);
     else
-      context_.world().mix(models, matrix, kind, Route::kServer, transfers ? optimizer_state_ : OptimizerState::kKeep,
-                           model_precision_);
+      context_.world().mix(models, matrix,
+                           {Route::kServer, transfers ? optimizer_state_ : OptimizerState::kKeep, model_precision_});
   });
 }
 
 void RoundGans::restart() {
   World& world = context_.world();
   world.trace().concurrently([&] {
-    world.broadcast(*average_generator_, gans_.generators(), MessageKind::kGenerators, model_precision_);
-    world.broadcast(*average_discriminator_, gans_.discriminators(), MessageKind::kDiscriminators, model_precision_);
+    world.broadcast(*average_generator_, G_, model_precision_);
+    world.broadcast(*average_discriminator_, D_, model_precision_);
   });
 }
 

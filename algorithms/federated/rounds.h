@@ -62,18 +62,20 @@ class RoundGans {
   /// Broadcasts the last averages to all workers. Requires `restarts`. Collective.
   void restart();
   /// Returns the server's average of the generators, which starts as the first worker's initial generator.
-  const BatchedModel& average_generator() const { return *average_generator_; }
+  const Model& average_generator() const { return *average_generator_; }
 
   /// Returns the generators of all local workers.
-  const BatchedModel& generators() const { return stored_ ? stored_->generators : gans_.generators(); }
+  const Model& generators() const { return stored_ ? stored_->generators : G_; }
   /// Returns the discriminators of all local workers.
-  const BatchedModel& discriminators() const { return stored_ ? stored_->discriminators : gans_.discriminators(); }
+  const Model& discriminators() const { return stored_ ? stored_->discriminators : D_; }
   /// Returns whether models are ever mixed.
   bool has_rounds() const { return round_length_ > 0; }
 
  private:
   /// Calls `mix` with the generators and then the discriminators, and resets their optimizers if the settings say so.
-  void end_round(const std::function<void(BatchedModel& models, MessageKind kind)>& mix);
+  void end_round(const std::function<void(const Model& models, bool are_generators)>& mix);
+  /// Returns the options of the models that train.
+  GanModelOptions model_options() const;
   /// Runs the iterations since the last round, one chunk of workers after another.
   void train_in_chunks();
 
@@ -83,16 +85,17 @@ class RoundGans {
   const Precision model_precision_;
   const int64_t round_length_;  // K; 0: no rounds
   const int64_t chunk_size_;    // W; 0: all workers at once
-  LocalGans gans_;              // of all local workers, or of one chunk
+  Gan gan_;
+  const Model G_, D_;  // of all local workers, or of one chunk
   /// Holds the weights of all local workers between rounds, in chunked training.
   struct Stored {
-    BatchedModel& generators;
-    BatchedModel& discriminators;
+    Model generators;
+    Model discriminators;
   };
   std::optional<Stored> stored_;
   std::optional<RobustAggregation> aggregation_;   // with Route::kServer
-  BatchedModel* average_generator_ = nullptr;      // with Route::kServer
-  BatchedModel* average_discriminator_ = nullptr;  // only where the server needs it
+  std::optional<Model> average_generator_;         // with Route::kServer
+  std::optional<Model> average_discriminator_;     // only where the server needs it
   int64_t trained_until_ = 0;                      // chunked training: last iteration that all workers have run
 };
 

@@ -70,31 +70,30 @@ double one_cycle(double peak_rate, int64_t step, int64_t steps) {
                     : anneal(peak_rate, initial / 1e4, (now - peak) / (static_cast<double>(steps - 1) - peak));
 }
 
-void supervised_step(BatchedModel& model, Scratch& scratch, const SupervisedTask& task, const SupervisedBatch& batch,
-                     const RandomKey& key, int64_t step, int64_t steps) {
+void supervised_step(const Model& model, const SupervisedTask& task, const SupervisedBatch& batch, const RandomKey& key,
+                     int64_t step, int64_t steps) {
   constexpr double kPeakRate = 1e-2;
-  const auto tape = std::make_shared<Tape>(model.math(scratch));
-  const Model network(tape, model);
-  network.set_learning_rate(one_cycle(kPeakRate, step, steps));
+  const std::shared_ptr<Tape>& tape = model.impl().tape;
+  model.set_learning_rate(one_cycle(kPeakRate, step, steps));
   const int64_t B = batch.images.batch;
   const auto augmented = [&](const Tensor& x, const Shape& shape, float curve) {
     const Value y = tape->empty(B, shape);
-    tape->run(ops::RandomAffine{model.replicas(), B, shape.height, shape.width, shape.channels, batch.flips,
+    tape->run(ops::RandomAffine{tape->math.replicas, B, shape.height, shape.width, shape.channels, batch.flips,
                                 /*rotation=*/0.25f, /*zoom=*/0.1f, /*translation=*/0.05f, curve, x.block(),
                                 tensor_of(y).block(), key});
     return y;
   };
   const std::vector<Value> logits =
-      network.outputs({augmented(batch.images, task.image, task.mask_channels > 0 ? 0.14f : 0.f)});
+      model.outputs({augmented(batch.images, task.image, task.mask_channels > 0 ? 0.14f : 0.f)});
   Value loss;
   if (task.mask_channels > 0) loss = segmentation_loss(logits[0], augmented(batch.masks, logits[0].shape(), 0));
   if (task.classes > 0) {
     const Value labels =
-        batch.soft_labels ? tape->borrow(batch.soft_labels) : tape->one_hot(batch.labels, B, task.classes);
+        batch.soft_labels ? tape->borrow(batch.soft_labels) : tape->borrow(batch.labels, B, task.classes);
     const Value entropy = cross_entropy(logits[task.class_output()], labels);
     loss = loss.defined() ? loss + entropy : entropy;
   }
-  network.step(loss);
+  model.step(loss);
 }
 
 Value segmentation_loss(const Value& logits, const Value& truth) {

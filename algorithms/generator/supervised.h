@@ -36,9 +36,9 @@ double one_cycle(double peak_rate, int64_t step, int64_t steps);
 /// Takes step number `step`, from 0, of `steps` Adam steps with a one-cycle schedule. The images are shifted, rotated
 /// and scaled as `key` says, and with masks also get random tone curves. The loss is the cross-entropy of the class,
 /// plus segmentation_loss().
-///   model: of task.network();  scratch: of `model`, and not released, so that it may hold `batch`
-void supervised_step(BatchedModel& model, Scratch& scratch, const SupervisedTask& task, const SupervisedBatch& batch,
-                     const RandomKey& key, int64_t step, int64_t steps);
+///   model  of task.network()
+void supervised_step(const Model& model, const SupervisedTask& task, const SupervisedBatch& batch, const RandomKey& key,
+                     int64_t step, int64_t steps);
 
 /// Returns the binary cross-entropy plus the soft Dice loss over the batch (Milletari et al. 2016), as a mean over the
 /// classes. An ignored pixel adds a constant.

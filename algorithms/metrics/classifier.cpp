@@ -39,9 +39,8 @@ void train_classifier(BatchedModel& model, const Dataset& data, const Classifier
     return RandomKey{.seed = training.seed, .stream = static_cast<uint32_t>(stream), .iteration = iteration.data()};
   };
 
-  Scratch scratch(model);
-  const auto tape = std::make_shared<Tape>(model.math(scratch), key(RandomStream::kDropout));
-  const Model classifier(tape, model);
+  const Model classifier(model, key(RandomStream::kDropout));
+  const std::shared_ptr<Tape>& tape = classifier.impl().tape;
   int64_t reported = 0;
   for (int64_t step = 0; step < training.steps; ++step) {
     classifier.set_learning_rate(training.learning_rate(step));
@@ -60,7 +59,7 @@ void train_classifier(BatchedModel& model, const Dataset& data, const Classifier
                                .x = x.view().block(),
                                .y = y.view().block()});
     const Value logits = classifier(tape->borrow(x));
-    const Value loss = cross_entropy(logits, tape->one_hot(y, training.batch, logits.shape().channels));
+    const Value loss = cross_entropy(logits, tape->borrow(y.view(), training.batch, logits.shape().channels));
     classifier.step(loss);
     tape->math.add({{losses.data(), 1}, {1}}, tensor_of(loss));
     device->run(ops::Advance{iteration.data()});

@@ -5,6 +5,7 @@
 #include <numeric>
 
 #include "algorithms/gan/aggregation.h"
+#include "engine/autograd/tape.h"
 #include "kernels/runtime/counting_device.h"
 
 namespace agon {
@@ -79,7 +80,7 @@ ClassAwareScatter::ClassAwareScatter(TrainContext& context) : context_(context) 
     if (const int64_t size = gan.shard_sizes[n]; gan.count_scale(n) < 1 && size > kMaxCappedImages)
       for (int64_t& count : counts[n]) count = (count * kMaxCappedImages + size - 1) / size;
   const std::vector<int64_t> distinct = sizes_of(counts);
-  const std::vector<int64_t> repeats = repeat_factors(counts, context.settings().get<ScatterOptions>().oversampling);
+  const std::vector<int64_t> repeats = repeat_factors(counts, context.settings().get<BatchOptions>().oversampling);
   context.shards().sort_by_class(repeats);
   for (std::vector<int64_t>& worker : counts)
     std::ranges::transform(worker, repeats, worker.begin(), std::multiplies());
@@ -97,7 +98,11 @@ ClassAwareScatter::ClassAwareScatter(TrainContext& context) : context_(context) 
   device_receivers_ = Buffer<uint32_t>(context.device(), gan.workers);
 }
 
-void ClassAwareScatter::sample_labels(const Labels& labels) {
+Value ClassAwareScatter::sample_labels(int64_t count) {
+  const GanConfig& gan = context_.gan();
+  if (!gan.conditional()) return {};
+  const Value labels = context_.world().random_labels(count, gan.generator.classes);
+  if (!context_.world().is_server()) return labels;
   const std::vector<int64_t>& owners = context_.membership().owners();
   std::vector<uint32_t> receivers(owners.size());
   std::ranges::rotate_copy(owners, owners.end() - 1, receivers.begin());  // worker n, from 1, gets batch n mod k
@@ -105,9 +110,9 @@ void ClassAwareScatter::sample_labels(const Labels& labels) {
   // The key of the workers' first real batch of this iteration.
   RandomKey key = context_.rng().server_key(RandomStream::kSamples);
   key.workers = device_receivers_.data();
-  const GanConfig& gan = context_.gan();
-  const Batch batches{unused_samples_.view(), {labels.data, gan.workers, gan.batch, gan.batch}};
+  const Batch batches{unused_samples_.view(), {labels_of(labels).data, gan.workers, gan.batch, gan.batch}};
   label_shards_->sample(key, static_cast<uint32_t>(gan.local_steps), batches.replicas(0, std::ssize(owners)));
+  return labels;
 }
 
 std::vector<double> ClassAwareScatter::feedback_weights() const {

@@ -16,7 +16,7 @@ double read_oversampling(const Keys& keys);
 std::vector<int64_t> repeat_factors(const std::vector<std::vector<int64_t>>& counts, double exponent);
 
 /// Holds the keys that say which generated batches a worker receives.
-struct ScatterOptions {
+struct BatchOptions {
   Keys keys;
   OrWord<int64_t> kappa =
       keys.integer_or({"log", "log2"}, "algorithm.kappa", 1, {1},
@@ -43,8 +43,9 @@ class ClassAwareScatter {
   /// Error(kUsage) with robust aggregation.
   explicit ClassAwareScatter(TrainContext& context);
 
-  /// Fills `labels` [1, at least owners * b] on the server, for batches that are scattered with shift 0.
-  void sample_labels(const Labels& labels);
+  /// Returns the labels [count] on the server for batches that are scattered with shift 0, one for each model owner.
+  /// Any further ones are uniformly drawn. They are undefined if the generator takes none.
+  Value sample_labels(int64_t count);
   /// Returns the relative weight m_n of each model owner's feedback.
   std::vector<double> feedback_weights() const;
 

@@ -18,7 +18,7 @@ class ByzantineWorkers {
     kRandom,     ///< scale N(0, 1)
     kConstant,   ///< scale in every element
     kNan,        ///< NaN in every element
-    kFreeRider,  ///< zeros, without training or computing feedback
+    kFreeRider,  ///< zeros, without training
   };
   /// Reads algorithm.byzantine_workers, algorithm.attack and algorithm.attack_scale, and picks the attackers among
   /// `workers`.
@@ -26,33 +26,15 @@ class ByzantineWorkers {
 
   /// Returns whether `worker` is an attacker.
   bool is_byzantine(int64_t worker) const;
-  /// Returns the workers that compute nothing, in ascending order.
-  std::vector<int64_t> free_riders() const { return kind_ == Attack::kFreeRider ? byzantine_ : std::vector<int64_t>{}; }
-  /// Overwrites the attackers' rows of `feedback` [local workers, b, ...].
-  void apply_attack(const World& world, const Tensor& feedback) const;
+  /// Returns the owners of discriminators that train them: all but the free riders.
+  std::vector<int64_t> training_workers(const Membership& membership) const;
+  /// Returns the workers' `images` [b, ...], whose gradient the attackers corrupt on its way back.
+  Value attack(World& world, const Value& images) const;
 
  private:
   std::vector<int64_t> byzantine_;  // ascending
   Attack kind_;
-  float scale_;
-};
-
-/// Holds the workers' discriminators, and skips those of ByzantineWorkers::free_riders(), whose feedback is 0.
-class DiscriminatorsWithFreeRiders final : public Discriminators {
- public:
-  /// Creates the discriminators on the workers. Ignores Options::has_one_batch if there are free riders.
-  DiscriminatorsWithFreeRiders(TrainContext& context, const ByzantineWorkers& byzantine, Options options);
-
-  void train_step() override;
-  Tensor feedback() override;
-
- private:
-  /// Returns the model owners that are not free riders.
-  std::vector<int64_t> active_workers() const;
-
-  TrainContext& context_;
-  const std::vector<int64_t> free_riders_;  // ascending
-  TensorBuffer feedback_;                   // [N, b]: F_n; only with free riders
+  double scale_;
 };
 
 /// Lists the values of algorithm.compress_batches.
@@ -73,7 +55,7 @@ inline constexpr Choice<ByzantineWorkers::Attack> kAttackChoices[] = {
     {"nan", ByzantineWorkers::Attack::kNan},
     {"free-rider", ByzantineWorkers::Attack::kFreeRider}};
 
-/// Holds the keys of Feedback and ByzantineWorkers.
+/// Holds the keys that say how the feedback gets to the server.
 struct FeedbackOptions {
   Keys keys;
   Compression compression{keys.choice("algorithm.compress_feedback", "none", kCompressionChoices,
@@ -94,52 +76,28 @@ struct FeedbackOptions {
   AggregationOptions aggregation{keys};
 };
 
-/// Sends the workers' feedback F_n to the server and aggregates it, with optional compression, Byzantine attacks, and
-/// Byzantine-robust aggregation rules.
-class Feedback {
- public:
-  /// Allocates for at most `batches` generated batches, each of which is sent to at least `workers_per_batch`
-  /// workers. Throws Error(kUsage) if these are too few for the aggregation rule.
-  Feedback(TrainContext& context, const ByzantineWorkers& byzantine, int64_t batches, int64_t workers_per_batch);
+/// Returns how the server aggregates the feedback on a batch that at least `workers_per_batch` workers get. Throws
+/// Error(kUsage) if they are too few for the rule, or if the rule does not suit the compression.
+RobustAggregation feedback_aggregation(const TrainContext& context, int64_t workers_per_batch);
 
-  /// Returns [batches, b, ...] on the server: for each batch, 1/(N b) times the sum (or robust aggregate) of F_n over
-  /// the workers that received it, with the relative `weights` [owners], or equal ones if that is empty. May overwrite
-  /// `F` [local workers, b, ...]. Collective.
-  Tensor gather(const Tensor& F, int64_t batches, std::vector<double> weights);
-
- private:
-  World& world_;
-  const ByzantineWorkers byzantine_;
-  const Compression compression_;
-  RobustAggregation aggregation_;
-  TensorBuffer aggregate_;  // [k, b]
-};
-
-/// Aggregates feedback with a weight per worker and sample (UA-GAN, F2U). All workers receive the same batch, and send
-/// their logits along with F_n.
+/// Trains a generator on the server with a weight for each worker and sample (UA-GAN, F2U). All workers receive the
+/// same batch, and send their logits along with F_n.
 class WeightedFeedback {
  public:
-  /// Allocates the buffers for all workers of `context`.
-  explicit WeightedFeedback(TrainContext& context);
+  /// Keeps references to `world` and `gan`.
+  WeightedFeedback(World& world, Gan& gan);
 
-  /// Maps the logits of one sample (one per model owner) and its label (-1: none) to the weight of each F_n.
-  using WeightFn = std::function<std::vector<double>(const std::vector<double>& logits, int64_t label)>;
-  /// Computes the feedback on D.fake_batch() and returns the sum over n of weight_n F_n, [1, b, ...] on the server. `y`
-  /// holds the batch's labels on the server. Collective.
-  Tensor gather(Discriminators& D, const Labels& y, const WeightFn& weight_fn);
+  /// Maps the workers' logits [1, b, 1, N] to the weights of their F_n, of the same shape.
+  using Weigh = std::function<Value(const Value& logits)>;
+  /// Sends the server's batch `X` to all workers, who train `D` on it. Returns a loss on the server whose gradient with
+  /// respect to each sample is the weighted sum of their F_n, divided by b. Collective.
+  ///   loss  replaces gan.loss in F_n, unless it is empty
+  Value generator_loss(const Model& D, const Samples& X, const Weigh& weigh, const Term::Loss& loss = {});
 
  private:
-  /// Returns the weights [b, N] for `logits` [N, b].
-  std::vector<float> weights(const std::vector<float>& logits, const Labels& labels, const WeightFn& weight_fn) const;
-
   World& world_;
-  const int64_t batch_;              // b
-  Buffer<uint32_t> shared_rng_ids_;  // [N] zeros: same augmentation and dropout, for comparable logits
-  TensorBuffer heads_;               // [local workers, heads, b]: outputs of D_n, logits first
-  TensorBuffer feedback_, logits_;   // [N, b], at the server
-  TensorBuffer by_sample_;           // [b, N]: the feedback, transposed
-  TensorBuffer aggregate_;           // [1, b]
-  Buffer<float> weights_;            // [b, N]
+  Gan& gan_;
+  Buffer<uint32_t> first_worker_;  // [N] zeros: all get the same augmentation and dropout, for comparable logits
 };
 
 }  // namespace agon

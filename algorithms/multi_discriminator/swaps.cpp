@@ -47,18 +47,18 @@ std::vector<int64_t> Swaps::sample_owners(int64_t count) const {
 }
 
 bool Swaps::due(int64_t iterations_per_step) const {
-  return context_.trace().due(iterations_per_step * period_) && context_.membership().size() > 1;
+  return context_.world().every(iterations_per_step * period_) && context_.membership().size() > 1;
 }
 
-void Swaps::exchange(Discriminators& D) {
+void Swaps::exchange(const Model& D) {
   World& world = context_.world();
   const int64_t count = std::ssize(world.membership().owners());
   if (discriminators_ < context_.gan().workers) {
-    context_.state().migrate(D.model(), sample_owners(count), options_.optimizer_state == OptimizerState::kTransfer);
-    if (options_.optimizer_state == OptimizerState::kReset) D.model().optimizer().reset();
+    context_.state().migrate(D.batched(), sample_owners(count), options_.optimizer_state == OptimizerState::kTransfer);
+    if (options_.optimizer_state == OptimizerState::kReset) D.batched().optimizer().reset();
     return;
   }
-  world.exchange(D.model(), options_.kind, options_.optimizer_state);
+  world.exchange(D, options_.kind, options_.optimizer_state);
 }
 
 }  // namespace agon

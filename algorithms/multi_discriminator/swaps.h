@@ -49,7 +49,7 @@ class Swaps {
   /// iterations.
   bool due(int64_t iterations_per_step = 1) const;
   /// Sends every discriminator to its next owner. Collective.
-  void exchange(Discriminators& D);
+  void exchange(const Model& D);
 
  private:
   /// Returns `count` random alive workers.

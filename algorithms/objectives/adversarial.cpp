@@ -5,51 +5,18 @@
 namespace agon {
 namespace {
 
-class AdversarialLoss final : public Term {
- public:
-  /// With `paired`, the loss takes differences between the logits of a real and a generated sample.
-  AdversarialLoss(ops::GanLossKind kind, bool paired) : kind_(kind), paired_(paired) {}
-
-  void discriminator_loss(const LossContext& c) const override {
-    run(c, ops::GanRole::kReal, c.real, c.fake);
-    run(c, ops::GanRole::kFake, c.fake, c.real);
-  }
-  void generator_loss(const LossContext& c) const override { run(c, ops::GanRole::kGenerator, c.fake, c.real); }
-  std::optional<ops::GanLossKind> pointwise_loss() const override {
-    return paired_ ? std::nullopt : std::optional(kind_);
-  }
-
- private:
-  void run(const LossContext& c, ops::GanRole role, const LossInput& logits, const LossInput& others) const {
-    const Shape& shape = logits.values.shape;
-    const int64_t patches = shape.height * shape.width;
-    c.math.device.run(ops::GanLoss{.kind = kind_,
-                                   .role = role,
-                                   .replicas = c.math.replicas,
-                                   .batch = logits.values.batch * patches,
-                                   .classes = shape.channels - 1,
-                                   .logits = logits.values.block(),
-                                   .labels = shape.channels > 1 ? logits.labels.block() : StridedPtr<int32_t>{},
-                                   .dlogits = logits.gradient.block(),
-                                   .loss = c.loss,
-                                   .scale = c.weight * c.scale / static_cast<float>(patches),
-                                   .paired_logits = paired_ ? others.values.block() : StridedPtr<float>{},
-                                   .weight = c.weight});
-  }
-
-  ops::GanLossKind kind_;
-  bool paired_;
-};
-
 TermRegistration adversarial(const char* name, ops::GanLossKind kind, const char* description, const char* torch,
-                             bool paired = false) {
+                             bool relativistic = false) {
+  const AdversarialLoss loss{kind, relativistic};
+  const Term term{.discriminator_loss = std::bind_front(&AdversarialLoss::discriminator, loss),
+                  .generator_loss = std::bind_front(&AdversarialLoss::generator, loss),
+                  .pointwise_loss = relativistic ? std::nullopt : std::optional(kind)};
   return TermRegistration({.name = name,
                            .role = TermKind::Role::kAdversarial,
-                           .needs_real_samples = paired,
+                           .needs_real_samples = relativistic,
                            .description = description,
                            .torch = torch,
-                           .make = [=](const Arguments&) { return std::make_unique<AdversarialLoss>(kind, paired); },
-                           .applies_weight = true});
+                           .make = [term](const Arguments&) { return term; }});
 }
 
 const TermRegistration adversarial_losses[] = {
@@ -70,7 +37,7 @@ const TermRegistration adversarial_losses[] = {
     adversarial("relativistic", ops::GanLossKind::kNonSaturating,
                 "Pairs each generated sample with a real one (Jolicoeur-Martineau 2018).",
                 "d_loss = softplus(D(fake) - D(real)).mean(); g_loss = softplus(D(real) - D(fake)).mean()",
-                /*paired=*/true)};
+                /*relativistic=*/true)};
 
 }  // namespace
 }  // namespace agon

@@ -5,12 +5,7 @@
 namespace agon {
 namespace {
 
-class L1 final : public Term {
- public:
-  void generator_loss(const LossContext& c) const override {
-    c.minimize([](const Value& fake, const Value& real) { return l1_loss(fake, real); });
-  }
-};
+Value l1(const Samples& real, const Samples& fake) { return l1_loss(fake.images, real.images); }
 
 const TermRegistration l1_registration{
     {.name = "l1",
@@ -19,7 +14,7 @@ const TermRegistration l1_registration{
      .description = "Pulls each generated sample toward the real one that has the same condition (see "
                     "gan.condition_channels), by the mean absolute difference.",
      .torch = "g_loss += weight * F.l1_loss(fake, real)",
-     .make = [](const Arguments&) { return std::make_unique<L1>(); }}};
+     .make = [](const Arguments&) { return Term{.generator_loss = l1}; }}};
 
 }  // namespace
 }  // namespace agon

@@ -5,8 +5,6 @@
 #include <nlohmann/json.hpp>
 #include <sstream>
 
-#include "engine/autograd/tape.h"
-#include "engine/nn/graph/executor.h"
 #include "engine/text.h"
 
 namespace agon {
@@ -68,13 +66,6 @@ void check_logits(const Network& discriminator, const std::vector<size_t>& outpu
 
 }  // namespace
 
-void LossContext::minimize(const std::function<Value(const Value&, const Value&)>& function) const {
-  const auto tape = std::make_shared<Tape>(math);
-  const Value x = tape->borrow(fake.values), y = function(x, real ? tape->borrow(real.values) : Value());
-  math.add({loss, {1}}, weight * Factor(tensor_of(y)));
-  math.assign(fake.gradient, weight * scale * static_cast<float>(x.batch()) * Factor(tensor_of(grad(y, x))));
-}
-
 TermRegistration::TermRegistration(TermKind kind) {
   const auto [entry, is_new] = term_registry().emplace(kind.name, kind);
   if (!is_new) entry->second.make = nullptr;  // term_kind() reports the duplicate
@@ -117,22 +108,6 @@ bool has_penalty(const std::vector<TermSpec>& terms) {
   return std::ranges::any_of(terms, [](const TermSpec& spec) { return term_kind(spec).role == TermRole::kPenalty; });
 }
 
-ScoredBatch ScoredBatch::of(const Executor& pass, const Batch& batch) {
-  ScoredBatch scored{batch};
-  for (size_t i = 0; i < pass.network.outputs().size(); ++i) {
-    scored.outputs.push_back(pass.output(i));
-    scored.gradients.push_back(pass.output_gradient(i));
-  }
-  return scored;
-}
-
-ScoredBatch ScoredBatch::rows(int64_t begin, int64_t count) const {
-  ScoredBatch part{batch.rows(begin, count)};
-  for (const Tensor& output : outputs) part.outputs.push_back(output.rows(begin, count));
-  for (const Tensor& gradient : gradients) part.gradients.push_back(gradient.rows(begin, count));
-  return part;
-}
-
 Objective::Objective(const std::vector<TermSpec>& terms, const std::shared_ptr<const Network>& network,
                      int64_t classes) {
   const Network& discriminator = *network;
@@ -146,6 +121,10 @@ Objective::Objective(const std::vector<TermSpec>& terms, const std::shared_ptr<c
     if (kind.role == TermRole::kPenalty) numbers.push_back("every");
     spec.check(numbers, {"output"});
     Entry entry{&kind, kind.make(spec), spec.where, spec.number("weight", 1, 0, 1e9), spec.integer("every", 1)};
+    if (kind.role == TermRole::kPenalty
+            ? !entry.term.penalty
+            : !entry.term.generator_loss || (kind.role == TermRole::kAdversarial && !entry.term.discriminator_loss))
+      fail(ErrorCode::kUsage, "{}: its Term lacks a function that its role calls for", spec.where);
     if (spec.texts.contains("output"))
       entry.outputs = {output_index(spec, discriminator)};
     else if (kind.role == TermRole::kGenerator)
@@ -178,9 +157,9 @@ Objective Objective::restricted_to(const std::vector<size_t>& outputs) const {
   return part;
 }
 
-Objective Objective::with_loss(std::shared_ptr<const Term> term) const {
+Objective Objective::with_generator_loss(Term::Loss loss) const {
   Objective changed = *this;
-  changed.terms_.at(0).term = std::move(term);
+  changed.terms_.at(0).term.generator_loss = std::move(loss);
   return changed;
 }
 
@@ -196,9 +175,9 @@ const Objective::Entry* Objective::loss_with_real_samples() const {
 
 ops::GanLoss Objective::pointwise_loss(const std::string& algorithm) const {
   const Entry& first = terms_.at(0);
-  const auto is_head = [](const Entry& entry) { return entry.term->pointwise_loss() && entry.outputs.front() > 0; };
+  const auto is_head = [](const Entry& entry) { return entry.term.pointwise_loss && entry.outputs.front() > 0; };
   if (const Entry* other = find([&](const Entry& entry) {
-        return &entry == &first ? !entry.term->pointwise_loss() || entry.weight != 1
+        return &entry == &first ? !entry.term.pointwise_loss || entry.weight != 1
                                 : entry.kind->role != TermRole::kPenalty && !is_head(entry);
       }))
     fail(ErrorCode::kUsage, "{} needs one loss of each sample's logit, and does not support {}; choose another",
@@ -206,61 +185,36 @@ ops::GanLoss Objective::pointwise_loss(const std::string& algorithm) const {
   if (first.outputs.size() > 1 || !shapes_.front().flat())
     fail(ErrorCode::kUsage, "{} needs one logit for each sample, but the discriminator has {}", algorithm,
          first.outputs.size() > 1 ? "several outputs" : "patches of " + shapes_.front().text());
-  return {.kind = *first.term->pointwise_loss(), .classes = shapes_.front().channels - 1};
+  return {.kind = *first.term.pointwise_loss, .classes = shapes_.front().channels - 1};
 }
 
-void Objective::discriminator_loss(const Math& math, const ScoredBatch& real, const ScoredBatch& fake, float scale,
-                                   const StridedPtr<float>& loss) const {
-  add_losses(/*of_generator=*/false, math, real, fake, scale, loss);
+bool Objective::reads_real_outputs() const {
+  return find([&](const Entry& entry) {
+    return entry.kind->role != TermRole::kPenalty && entry.kind->needs_real_samples &&
+           entry.outputs.front() < shapes_.size();
+  });
 }
 
-Tensor Objective::generator_loss(const Math& math, const ScoredBatch& real, const ScoredBatch& fake,
-                                 const StridedPtr<float>& loss) const {
-  return add_losses(/*of_generator=*/true, math, {real.batch, real.outputs}, fake, 1, loss);
-}
-
-Tensor Objective::add_losses(bool of_generator, const Math& math, ScoredBatch real, ScoredBatch fake, float scale,
-                             const StridedPtr<float>& loss) const {
-  const size_t samples = shapes_.size();
-  for (ScoredBatch* scored : {&real, &fake}) {
-    scored->outputs.resize(samples);
-    scored->outputs.push_back(scored->batch.x);
-    scored->gradients.resize(samples + 1);
-  }
-  std::vector<bool> is_written(samples + 1);
+Value Objective::loss(Term::Loss Term::*which, const Samples& real, const std::vector<Value>& on_real,
+                      const Samples& fake, const std::vector<Value>& on_fake) const {
+  const auto with_output = [&](Samples samples, const std::vector<Value>& outputs, size_t index) {
+    if (index < shapes_.size()) samples.images = outputs.at(index);
+    return samples;
+  };
+  Value sum;
   for (const Entry& entry : terms_) {
-    if (entry.kind->role != TermRole::kAdversarial && !(of_generator && entry.kind->role == TermRole::kGenerator))
-      continue;
+    const Term::Loss& function = entry.term.*which;
+    if (!function) continue;
+    const bool reads_real = which == &Term::discriminator_loss || entry.kind->needs_real_samples;
     for (const size_t i : entry.outputs) {
-      if (i == samples && !is_written[i]) fake.gradients[i] = math.temporary_like(fake.batch.x);
-      LossContext c{math,
-                    {real.outputs[i], real.batch.y, real.gradients[i]},
-                    {fake.outputs[i], fake.batch.y, fake.gradients[i]},
-                    scale,
-                    loss};
-      const bool writes_in_place = (entry.weight == 1 || entry.kind->applies_weight) && !is_written[i];
-      if (writes_in_place) {
-        c.weight = static_cast<float>(entry.weight);
-      } else {
-        for (Tensor* gradient : {&c.real.gradient, &c.fake.gradient})
-          if (*gradient) *gradient = math.temporary_like(*gradient);
-        math.device.run(ops::Fill{math.replicas, 1, c.loss = math.scratch.take(1)});
-      }
-      of_generator ? entry.term->generator_loss(c) : entry.term->discriminator_loss(c);
-      if (!writes_in_place) {
-        const auto weight = static_cast<float>(entry.weight);
-        if (c.real.gradient) math.run(real.gradients[i], weight * Factor(c.real.gradient), is_written[i]);
-        if (c.fake.gradient) math.run(fake.gradients[i], weight * Factor(c.fake.gradient), is_written[i]);
-        math.add({loss, {1}}, weight * Factor(View(c.loss, {1})));
-      }
-      is_written[i] = true;
+      const Value term =
+          function(reads_real ? with_output(real, on_real, i) : Samples(), with_output(fake, on_fake, i));
+      if (term.batch() * term.shape().size() != 1)
+        fail(ErrorCode::kUsage, "{}: expected a loss with one element; take its mean()", entry.where);
+      sum = sum.defined() ? add(sum, term, entry.weight) : entry.weight * term;
     }
   }
-  for (size_t i = 0; i < samples; ++i)
-    for (const Tensor& gradient : {real.gradients[i], fake.gradients[i]})
-      if (gradient && !is_written[i])
-        math.device.run(ops::Fill{math.replicas, gradient.size_per_replica(), gradient.block()});
-  return fake.gradients[samples];
+  return sum;
 }
 
 }  // namespace agon

@@ -1,7 +1,7 @@
 #pragma once
 
 #include "algorithms/objectives/term.h"
-#include "engine/nn/graph/gradient_penalty.h"
+#include "engine/nn/graph/network.h"
 
 namespace agon {
 
@@ -17,25 +17,13 @@ std::vector<TermSpec> parse_terms(const nlohmann::json& list, const std::string&
 /// Returns true if one of `terms` is a penalty, which needs NetworkOptions::twice_differentiable.
 bool has_penalty(const std::vector<TermSpec>& terms);
 
-/// Holds a discriminator's pass over one batch.
-struct ScoredBatch {
-  Batch batch;                         ///< [R, b, ...]; null if the batch is absent
-  std::vector<Tensor> outputs = {};    ///< [R, b, ...] each
-  std::vector<Tensor> gradients = {};  ///< one per output, to be overwritten; may be empty
-
-  /// Returns the outputs and output gradients of a forward `pass` over `batch`.
-  static ScoredBatch of(const Executor& pass, const Batch& batch);
-  /// Returns samples [begin, begin + count) of each replica.
-  ScoredBatch rows(int64_t begin, int64_t count) const;
-};
-
 /// Holds the weighted sum of terms that trains a GAN. It is immutable.
 class Objective {
  public:
   /// Holds one term.
   struct Entry {
     const TermKind* kind;
-    std::shared_ptr<const Term> term;
+    Term term;
     std::string where;            ///< location for error messages
     double weight;                ///< multiplies the term
     int64_t every;                ///< iterations between applications of a penalty, which multiply its weight
@@ -55,8 +43,8 @@ class Objective {
   const std::vector<Entry>& terms() const { return terms_; }
   /// Returns the objective of a discriminator that has only these `outputs`, without the terms on the others.
   Objective restricted_to(const std::vector<size_t>& outputs) const;
-  /// Returns the objective with `term` in place of the first one, gan.loss. It must apply LossContext::weight.
-  Objective with_loss(std::shared_ptr<const Term> term) const;
+  /// Returns the objective with the generator's loss of the first term, gan.loss, replaced by `loss`.
+  Objective with_generator_loss(Term::Loss loss) const;
   /// Returns the first term that satisfies `predicate`, or null.
   const Entry* find(const std::function<bool(const Entry&)>& predicate) const;
   /// Returns the first loss with TermKind::needs_real_samples, or null. Penalties do not count.
@@ -65,19 +53,14 @@ class Objective {
   /// naming `algorithm`, unless it is pointwise and reads one logit per sample, and further losses are those of heads.
   ops::GanLoss pointwise_loss(const std::string& algorithm) const;
 
-  /// Queues the discriminator's loss, adds its mean to `loss` [R], and writes `scale` times each sample's output
-  /// gradients.
-  void discriminator_loss(const Math& math, const ScoredBatch& real, const ScoredBatch& fake, float scale,
-                          const StridedPtr<float>& loss) const;
-  /// Queues the generator's loss, adds its mean to `loss` [R], and writes each generated sample's output gradients.
-  /// Returns the part [R, b, ...] of the samples' gradients that bypasses the discriminator, or null if there is none.
-  Tensor generator_loss(const Math& math, const ScoredBatch& real, const ScoredBatch& fake,
-                        const StridedPtr<float>& loss) const;
+  /// Returns the sum of the losses of the discriminator or of the generator, without penalties.
+  ///   on_real, on_fake  the discriminator's outputs; the generator's loss needs `on_real` only if reads_real_outputs()
+  Value loss(Term::Loss Term::*which, const Samples& real, const std::vector<Value>& on_real, const Samples& fake,
+             const std::vector<Value>& on_fake) const;
+  /// Returns whether the generator's loss reads an output of the discriminator on real samples.
+  bool reads_real_outputs() const;
 
  private:
-  Tensor add_losses(bool of_generator, const Math& math, ScoredBatch real, ScoredBatch fake, float scale,
-                    const StridedPtr<float>& loss) const;
-
   std::vector<Entry> terms_;
   std::vector<Shape> shapes_;  // of the discriminator's outputs
 };

@@ -48,7 +48,7 @@ void MembershipManager::apply_schedule() {
   const World& world = context_.world();
   const Membership& workers = world.membership();
   const std::vector<Event> events = schedule_.at(context_.schedule(), world.iteration());
-  if (!events.empty()) context_.state().flush_losses();
+  if (!events.empty()) context_.state().flush_metrics();
   for (const Event& event : events) {
     // The schedule does not know about real process failures, so an event may no longer apply.
     const bool joins = event.kind == "joined";

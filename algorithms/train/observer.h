@@ -26,7 +26,7 @@ struct LogRecord {
   double iterations_per_second = 0;     ///< Throughput since the previous record.
   double seconds_left = 0;              ///< Remaining training time at that throughput.
   double seconds_simulated = 0;         ///< Time so far on the simulated machines and links (sim.*).
-  StateRegistry::Losses losses;         ///< Mean losses since the previous record.
+  std::map<std::string, double> metrics;  ///< Means since the previous record, such as of kGeneratorLoss.
   std::vector<CellMetrics> cells = {};  ///< State of each alive cell; empty except for Lipizzaner.
 };
 

@@ -31,14 +31,14 @@ void ProgressLogger::log(double seconds_training, const std::string& last_checkp
                    .iterations = context_.schedule().last(),
                    .seconds_training = seconds_training,
                    .seconds_simulated = context_.trace().clock().seconds(),
-                   .losses = context_.state().take_losses()};
+                   .metrics = context_.world().take_metrics()};
 
-  const bool discriminator_is_finite = std::isfinite(record.losses.discriminator.value_or(0));
-  if (!discriminator_is_finite || !std::isfinite(record.losses.generator.value_or(0)))
-    throw Diverged("training diverged: the {} loss is NaN or infinite at iteration {}; try a lower learning rate{}",
-                   discriminator_is_finite ? "generator" : "discriminator", iteration,
-                   last_checkpoint.empty() ? "" : " (the last good checkpoint is " + last_checkpoint + ")");
-  if (record.losses.discriminator) warn_if_exploded(*record.losses.discriminator, iteration);
+  for (const auto& [name, network] : {std::pair{kDiscriminatorLoss, "discriminator"}, {kGeneratorLoss, "generator"}})
+    if (record.metrics.contains(name) && !std::isfinite(record.metrics.at(name)))
+      throw Diverged("training diverged: the {} loss is NaN or infinite at iteration {}; try a lower learning rate{}",
+                     network, iteration,
+                     last_checkpoint.empty() ? "" : " (the last good checkpoint is " + last_checkpoint + ")");
+  if (record.metrics.contains(kDiscriminatorLoss)) warn_if_exploded(record.metrics.at(kDiscriminatorLoss), iteration);
 
   record.cells = algorithm_.cell_metrics();
   if (const double elapsed = seconds_training - begin_seconds_; elapsed > 0)

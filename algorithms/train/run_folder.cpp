@@ -275,8 +275,7 @@ void RunFolder::on_log(const LogRecord& record) {
                {"seconds_training", record.seconds_training},
                {"iterations_per_second", record.iterations_per_second},
                {"seconds_simulated", record.seconds_simulated}};
-  if (record.losses.discriminator) line["loss_discriminator"] = *record.losses.discriminator;
-  if (record.losses.generator) line["loss_generator"] = *record.losses.generator;
+  for (const auto& [name, mean] : record.metrics) line.emplace(name, mean);
   for (const CellMetrics& cell : record.cells) line["cells"].push_back(cell_json(cell));
   metrics_->append(json_text(line));
 }

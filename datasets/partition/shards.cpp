@@ -104,6 +104,7 @@ void Shards::split_off(int64_t channels, Resident& to) {
 
 void Shards::set_conditions(int64_t count, const std::vector<float>& values) {
   const auto buffer = std::make_shared<Buffer<float>>(upload_rows(device_, values, count, kept_));
+  if (count > 0) condition_ = Shape{.channels = count};
   conditions_ = {.shape = {1, 1, count}, .points = buffer->data(), .storage = buffer};
 }
 
@@ -129,8 +130,14 @@ void Shards::upload_feature_indices() {
   feature_indices_.set(indices);
 }
 
-void Shards::cache_features(int64_t replicas, const Extractor& extract) {
-  if (!cached_.empty() || indices_.size() == 0 || !device_->holds_data()) return;
+void Shards::split_off_conditions(int64_t channels) {
+  if (channels > 0) condition_ = Shape{sample_.height, sample_.width, channels};
+  split_off(channels, conditions_);
+}
+
+void Shards::cache_features(const std::shared_ptr<const Network>& backbone, int64_t replicas, Precision precision) {
+  for (size_t i = 0; i < backbone->outputs().size(); ++i) feature_shapes_.push_back(backbone->output(i));
+  if (indices_.size() == 0 || !device_->holds_data()) return;
   cached_ = indices_.host();
   std::ranges::sort(cached_);
   cached_.erase(std::unique(cached_.begin(), cached_.end()), cached_.end());
@@ -144,6 +151,7 @@ void Shards::cache_features(int64_t replicas, const Extractor& extract) {
   Buffer<int32_t> indices(device_, count);
   indices.set(cached_);
   const TensorBuffer chunk(device_, replicas, 1, sample_);
+  BatchedModel extractor(device_, backbone, {.replicas = replicas, .precision = precision, .trains = false});
   for (int64_t first = 0; first < count; first += replicas) {
     Batch samples{chunk.view(), {}};
     samples.x.replicas = std::min(replicas, count - first);
@@ -151,12 +159,13 @@ void Shards::cache_features(int64_t replicas, const Extractor& extract) {
     op.indices = indices.data();
     op.begin = begin.data() + first;
     device_->run(op);
-    const std::vector<Tensor> features = extract(samples.x);
-    for (size_t i = 0; i < features.size(); ++i) {
-      const int64_t size = features[i].row_size();
+    extractor.set_replicas(samples.x.replicas);
+    extractor.forward(samples.x);
+    for (size_t i = 0; i < feature_shapes_.size(); ++i) {
+      const int64_t size = feature_shapes_[i].size();
       if (first == 0) features_.emplace_back(device_, count * size);
-      device_->run(
-          ops::Axpby{op.replicas, size, features[i].block(), {features_[i].data() + first * size, size}, /*a=*/0.f});
+      device_->run(ops::Axpby{
+          op.replicas, size, extractor.output(i).block(), {features_[i].data() + first * size, size}, /*a=*/0.f});
     }
     device_->synchronize();
   }

@@ -1,7 +1,7 @@
 #pragma once
 
-#include <functional>
 #include <memory>
+#include <optional>
 #include <vector>
 
 #include "datasets/dataset.h"
@@ -35,15 +35,15 @@ class Shards {
   /// Sorts every shard by class, so that the labels that sample() draws follow from class_counts() alone, and makes
   /// each sample of class y occur repeats[y] times in an epoch. Does not change size() or class_counts().
   void sort_by_class(const std::vector<int64_t>& repeats);
-  /// Maps samples [R, 1, H, W, C] to their features, [R, 1, ...] each.
-  using Extractor = std::function<std::vector<Tensor>(const Tensor& samples)>;
-  /// Computes and keeps the features of all local shards, unless they are kept already. Each sample is a replica of its
-  /// own, so that its features do not depend on the others; `extract` gets at most `replicas` at once.
-  void cache_features(int64_t replicas, const Extractor& extract);
+  /// Computes and keeps the outputs of the frozen `backbone` for all local shards, `batch` samples at a time. Each
+  /// sample is a replica of its own, so that its features do not depend on the others.
+  void cache_features(const std::shared_ptr<const Network>& backbone, int64_t batch, Precision precision);
+  /// Returns the shapes of the cached features; none before cache_features().
+  const std::vector<Shape>& feature_shapes() const { return feature_shapes_; }
   /// Overwrites `to`, [N, b, ...] each, with the cached features of the batch that sample() draws with these arguments.
   void sample_features(const RandomKey& key, uint32_t draws, const std::vector<Tensor>& to) const;
   /// Makes the last `channels` channels of each sample its Batch::condition. Copies the data.
-  void split_off_conditions(int64_t channels) { split_off(channels, conditions_); }
+  void split_off_conditions(int64_t channels);
   /// Keeps the last `channels` channels of each sample for sample_masks() alone. Copies the data.
   void split_off_masks(int64_t channels) { split_off(channels, masks_); }
   /// Keeps the samples of `masks` for sample_masks(); it must have as many as the data.
@@ -65,6 +65,8 @@ class Shards {
 
   /// Returns the shape of one sample.
   Shape shape() const { return sample_; }
+  /// Returns the shape of one sample's Batch::condition, if it has one.
+  std::optional<Shape> condition() const { return condition_; }
 
  private:
   /// Holds some channels of all samples, where the device can read them.
@@ -85,6 +87,8 @@ class Shards {
   std::shared_ptr<Device> device_;
   Dataset data_;
   Shape sample_;
+  std::optional<Shape> condition_;
+  std::vector<Shape> feature_shapes_;
   std::vector<int64_t> sizes_;
   std::vector<std::vector<int64_t>> class_counts_;  // [workers][classes]
   std::vector<int32_t> kept_;  // the samples of data_ that the device has, ascending; indices_ index these

@@ -5,17 +5,44 @@
 namespace agon {
 namespace {
 
-/// Returns the loss of x that one operation adds to `loss` while it writes the `gradient`. The built-in objectives
-/// queue the same operations.
-template <class MakeOperation>
-Value fused_loss(const Value& x, MakeOperation operation) {
-  Tape& tape = *x.impl().tape;
-  const Value loss = tape.full({1, 1, 1, 1}, 0), gradient = tape.empty(sizes_of(x));
-  tape.run(operation(tensor_of(x), tensor_of(loss).block(), tensor_of(gradient).block()));
-  tape.record({gradient}, {.inputs = {x},
-                           .obstacle = "cannot differentiate this loss twice; take grad() of the logits, or write the "
-                                       "loss with operations such as softplus()"});
-  return tape.record({loss}, {{x}, [gradient](const BackwardContext& c) { return std::vector{gradient * c.dy[0]}; }});
+/// Queues the operations that write a loss [R], unless that is null, and the gradient of each of its inputs.
+using LossKernel = std::function<void(const StridedPtr<float>& loss, const std::vector<Tensor>& gradients)>;
+
+/// Runs `kernel`, and returns the gradients. They adjoin, so that concatenating them copies nothing.
+std::vector<Value> run_kernel(const std::vector<Value>& inputs, const LossKernel& kernel,
+                              const StridedPtr<float>& loss) {
+  Tape& tape = *inputs[0].impl().tape;
+  const Tensor x = tensor_of(inputs[0]);
+  const Value all = tape.empty(std::ssize(inputs) * x.batch, x.shape);
+  std::vector<Value> gradients;
+  std::vector<Tensor> tensors;
+  for (int64_t i = 0; i < std::ssize(inputs); ++i) {
+    const Value& gradient = gradients.emplace_back(tape.view(all, i * x.size_per_replica(), x.batch, x.shape));
+    gradient.impl().has_own_elements = true;
+    tensors.push_back(tensor_of(gradient));
+  }
+  kernel(loss, tensors);
+  return gradients;
+}
+
+/// Returns the loss that `kernel` computes of `inputs`, which have equal sizes. Its gradients are `scale` times those
+/// that the kernel writes. The first backward pass may overwrite these, so a later one runs the kernel again.
+Value fused_loss(const std::vector<Value>& inputs, const LossKernel& kernel, double scale = 1) {
+  Tape& tape = tape_of("a loss", inputs);
+  const Value loss = tape.empty(1, {});
+  auto rule = [&tape, kernel, scale,
+               saved = run_kernel(inputs, kernel, tensor_of(loss).block())](BackwardContext& c) mutable {
+    std::vector<Value> dx = saved.empty() ? run_kernel(c.inputs, kernel, {}) : std::exchange(saved, {});
+    c.scale *= scale;
+    if (c.records)
+      tape.record(dx, {.inputs = c.inputs,
+                       .obstacle = "cannot differentiate this loss twice; take grad() of the logits, or write the "
+                                   "loss with operations such as softplus()"});
+    if (!c.dy[0].impl().is_one)
+      for (Value& gradient : dx) gradient = gradient * c.dy[0];
+    return dx;
+  };
+  return tape.record({loss}, {inputs, std::move(rule)});
 }
 
 Value adversarial_loss(const Value& logits, ops::GanLossKind kind, bool is_real) {
@@ -23,11 +50,17 @@ Value adversarial_loss(const Value& logits, ops::GanLossKind kind, bool is_real)
     const Value errors = logits * (is_real ? -1 : 1);
     return (kind == ops::GanLossKind::kHinge ? (errors + 1).relu() : errors.softplus()).mean();
   }
-  return fused_loss(logits, [&](const Tensor& x, StridedPtr<float> loss, StridedPtr<float> gradient) {
-    const int64_t count = x.size_per_replica();
-    const ops::GanRole role = is_real ? ops::GanRole::kReal : ops::GanRole::kFake;
-    return ops::GanLoss{kind,      role, x.replicas, count, /*classes=*/0,
-                        x.block(), {},   gradient,   loss,  1.f / static_cast<float>(count)};
+  return fused_loss({logits}, [=](const StridedPtr<float>& loss, const std::vector<Tensor>& gradients) {
+    const Tensor x = tensor_of(logits);
+    logits.impl().tape->run(ops::GanLoss{.kind = kind,
+                                         .role = is_real ? ops::GanRole::kReal : ops::GanRole::kFake,
+                                         .replicas = x.replicas,
+                                         .batch = x.size_per_replica(),
+                                         .logits = x.block(),
+                                         .dlogits = gradients[0].block(),
+                                         .loss = loss,
+                                         .scale = 1.f / static_cast<float>(x.size_per_replica()),
+                                         .accumulate = false});
   });
 }
 
@@ -42,6 +75,31 @@ const Value& checked_target(const char* loss, const Value& input, const Value& t
     fail(ErrorCode::kUsage, "{} expected a target of {}, like its input, got {}", loss, shape_text(input),
          shape_text(target));
   return target;
+}
+
+/// Returns the operation for the logits of `own`, without its outputs. Its gradient is the sum over the samples.
+ops::GanLoss gan_loss(const AdversarialLoss& loss, ops::GanRole role, const Samples& own, const Samples& other) {
+  check_are_logits("an adversarial loss", own.images);
+  const Tensor logits = tensor_of(own.images);
+  const int64_t patches = logits.shape.height * logits.shape.width, classes = logits.shape.channels - 1;
+  if (classes > 0 &&
+      (patches > 1 || !own.labels.defined() || own.labels.classes() != classes || own.labels.batch() != logits.batch))
+    fail(ErrorCode::kUsage,
+         "an adversarial loss expected one channel, or 1 + classes features and labels, got {} and {}",
+         shape_text(own.images), own.labels.defined() ? shape_text(own.labels) : "no labels");
+  if (classes > 0) tape_of("an adversarial loss", {own.images, own.labels});
+  ops::GanLoss op{.kind = loss.kind,
+                  .role = role,
+                  .replicas = logits.replicas,
+                  .batch = logits.batch * patches,
+                  .classes = classes,
+                  .logits = logits.block(),
+                  .scale = 1.f / static_cast<float>(patches),
+                  .accumulate = role == ops::GanRole::kFake};
+  if (classes > 0) op.labels = labels_of(own.labels).block();
+  if (loss.relativistic)
+    op.paired_logits = tensor_of(checked_target("a relativistic loss", own.images, other.images)).block();
+  return op;
 }
 
 }  // namespace
@@ -60,6 +118,7 @@ Value bce_with_logits(const Value& logits, const Value& target) {
 }
 
 Value cross_entropy(const Value& logits, const Value& target) {
+  if (target.classes() > 0) return cross_entropy(logits, target.one_hot());
   check_are_logits("cross_entropy()", logits);
   const auto [B, H, W, C] = sizes_of(checked_target("cross_entropy()", logits, target));
   if (C < 2)
@@ -84,10 +143,39 @@ Value mse_loss(const Value& input, const Value& target) {
 }
 
 Value gradient_penalty(const Value& output, const Value& input, double target) {
-  return fused_loss(grad(output, input), [&](const Tensor& g, StridedPtr<float> loss, StridedPtr<float> gradient) {
-    return ops::GradientPenalty{g.replicas, g.batch, g.row_size(), g.block(),
-                                gradient,   loss,    /*weight=*/2, static_cast<float>(target)};
+  const Value gradient = grad(output, input);
+  return fused_loss({gradient}, [=](const StridedPtr<float>& loss, const std::vector<Tensor>& dg) {
+    Tape& tape = *gradient.impl().tape;
+    const Tensor g = tensor_of(gradient);
+    if (loss) tape.run(ops::Fill{g.replicas, 1, loss});
+    tape.run(ops::GradientPenalty{g.replicas, g.batch, g.row_size(), g.block(), dg[0].block(), loss, /*weight=*/2,
+                                  static_cast<float>(target)});
   });
+}
+
+Value AdversarialLoss::discriminator(const Samples& real, const Samples& fake) const {
+  checked_target("an adversarial loss", real.images, fake.images);
+  const auto kernel = [self = *this, real, fake](const StridedPtr<float>& loss, const std::vector<Tensor>& gradients) {
+    std::array both{gan_loss(self, ops::GanRole::kReal, real, fake), gan_loss(self, ops::GanRole::kFake, fake, real)};
+    for (size_t i = 0; ops::GanLoss & op : both) {
+      op.dlogits = gradients[i++].block();
+      op.loss = loss;
+      op.scale /= static_cast<float>(real.images.batch());
+      real.images.impl().tape->run(op);
+    }
+  };
+  return fused_loss({real.images, fake.images}, kernel);
+}
+
+// The kernel writes each sample's own gradient, which is what MD-GAN's workers send.
+Value AdversarialLoss::generator(const Samples& real, const Samples& fake) const {
+  const auto kernel = [self = *this, real, fake](const StridedPtr<float>& loss, const std::vector<Tensor>& gradients) {
+    ops::GanLoss op = gan_loss(self, ops::GanRole::kGenerator, fake, real);
+    op.dlogits = gradients[0].block();
+    op.loss = loss;
+    fake.images.impl().tape->run(op);
+  };
+  return fused_loss({fake.images}, kernel, 1 / static_cast<double>(fake.images.batch()));
 }
 
 }  // namespace agon

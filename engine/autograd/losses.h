@@ -3,6 +3,7 @@
 #pragma once
 
 #include "engine/autograd/value.h"
+#include "kernels/ops.h"
 
 namespace agon {
 
@@ -11,8 +12,7 @@ namespace agon {
 Value bce_with_logits(const Value& logits, double target);
 Value bce_with_logits(const Value& logits, const Value& target);
 
-/// Returns the cross-entropy of the softmax over the channels and `target`, which holds one-hot labels or
-/// probabilities.
+/// Returns the cross-entropy of the softmax over the channels and `target`, which holds labels or probabilities.
 Value cross_entropy(const Value& logits, const Value& target);
 
 /// Returns max(0, 1 - `target` logits), with a target of 1 for real samples and -1 for generated ones (Lim & Ye 2017).
@@ -29,5 +29,19 @@ Value mse_loss(const Value& input, const Value& target);
 /// Returns (grad(output, input).norm(kPerSample) - target)^2. The target is 1 in WGAN-GP (Gulrajani et al. 2017), and 0
 /// in R1 and R2 (Mescheder et al. 2018).
 Value gradient_penalty(const Value& output, const Value& input, double target);
+
+/// Describes one of the usual pairs of adversarial losses. Each loss and its gradient take one operation.
+///
+/// The `images` of its arguments are the discriminator's logits: one per sample or per patch, or [b, 1 + classes] with
+/// an auxiliary classifier (Odena et al. 2017), whose cross-entropy with the `labels` is added.
+struct AdversarialLoss {
+  ops::GanLossKind kind = ops::GanLossKind::kNonSaturating;
+  bool relativistic = false;  ///< takes differences between real and generated logits (Jolicoeur-Martineau 2018)
+
+  /// Returns the discriminator's loss.
+  Value discriminator(const Samples& real, const Samples& fake) const;
+  /// Returns the generator's loss. It reads `real` only if it is relativistic, and as a constant.
+  Value generator(const Samples& real, const Samples& fake) const;
+};
 
 }  // namespace agon

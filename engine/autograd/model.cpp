@@ -8,64 +8,96 @@
 #include "engine/diverged.h"
 #include "engine/nn/graph/executor.h"
 #include "engine/nn/graph/model_file.h"
-#include "engine/nn/optim/ema.h"
 
 namespace agon {
 namespace {
 
+/// Returns the number of trained parameters in the layers of a network or of a part.
+int64_t own_parameters(const Network& network) {
+  int64_t count = 0;
+  for (const Network::Node& node : network.nodes()) count += node.weights().size();
+  return count;
+}
+
+/// Adds `scale` times the gradients [R, P] that `compute` writes to those of `model`. It writes all of them only if it
+/// `is_complete`.
+void add_gradients(ModelImpl& model, double scale, bool is_complete,
+                   const std::function<void(const StridedPtr<float>&)>& compute) {
+  Tape& tape = *model.tape;
+  const int64_t R = tape.math.replicas, P = model.batched.network().parameters();
+  const bool is_first = !std::exchange(model.has_gradients, true);
+  if (is_first) model.gradient_scale = scale;
+  const Value term = is_first ? Value() : tape.empty(P, {});
+  const StridedPtr<float> sums = model.batched.gradients(), to = is_first ? sums : tensor_of(term).block();
+  if (!is_complete) tape.run(ops::Fill{R, P, to});
+  if (R > 0) compute(to);
+  if (!is_first)
+    tape.run(ops::Axpby{R, P, to, sums, 1, static_cast<float>(scale / model.gradient_scale), model.batched.intra_op()});
+}
+
 /// Holds one forward pass of a model, and differentiates it once or twice.
 struct ModelCall : std::enable_shared_from_this<ModelCall> {
-  explicit ModelCall(std::shared_ptr<ModelImpl> impl) : model(std::move(impl)) {}
+  ModelCall(std::shared_ptr<ModelImpl> impl, const CallOptions& options)
+      : model(std::move(impl)),
+        network(options.part ? *options.part : batched.network()),
+        pass{.groups = options.groups,
+             .training = model->training || model->calibration_momentum > 0,
+             .calibration_momentum = model->calibration_momentum,
+             .augmentation = static_cast<float>(options.augmentation),
+             .part = options.part,
+             .has_all_losses = true} {
+    if (options.key)
+      pass.key = *options.key;
+    else if (network.find([](const Network::Node& node) { return node.traits.random; }))
+      pass.key = tape.next_key(RandomStream::kDropout);
+  }
 
-  std::vector<Value> forward(std::vector<Value> inputs, const Value& labels, int64_t groups) {
-    pass.groups = groups;
+  std::vector<Value> forward(const std::vector<Value>& inputs, const Value& labels) {
     x = tensor_of(inputs[0]);
     for (size_t i = 1; i < inputs.size(); ++i) pass.inputs.push_back(tensor_of(inputs[i]));
-    if (network.find([](const Network::Node& node) { return node.traits.random; }))
-      pass.key = tape.next_key(RandomStream::kDropout);
-    if (labels.defined()) {
-      pass.labels = as_labels(saved.emplace_back(tape.empty(x.batch, {})));
-      tape.run(ops::OneHot{x.replicas, x.batch, labels.shape().channels, pass.labels.block(), tensor_of(labels).block(),
-                           /*decodes=*/true});
-      inputs.push_back(
-          tape.record({labels.detach()}, {.inputs = {labels},
-                                          .obstacle = "cannot backpropagate through labels; detach() them, or pass "
-                                                      "them as a further input of make_network()"}));
-    }
-    pass.activations =
-        tensor_of(saved.emplace_back(workspace(batched.activation_floats(x.batch, pass.groups)))).block();
+    pass.labels = labels_of(saved.emplace_back(labels));
+    memory = batched.pass_memory(x.batch, pass);
+    const Value activations = saved.emplace_back(workspace(memory.activations));
+    pass.activations = tensor_of(activations).block();
     batched.forward(x, pass);
     std::vector<Value> y;
     for (size_t i = 0; i < network.outputs().size(); ++i) {
-      y.push_back(tape.copy(batched.output(i), x.batch, network.output(i)));
+      y.push_back(part_of(activations, batched.output(i), network.output(i)));
       y.back().impl().is_probability = network.outputs_probabilities(i);
     }
-    if (const int64_t S = network.state();
-        S > 0) {  // Later calls change the buffers, which the backward pass may read.
-      pass.state = tensor_of(saved.emplace_back(workspace(S))).block();
-      tape.math.assign({pass.state, {S}}, View(batched.state(), {S}));
-      tape.changes += pass.training;
+    if (backward_reads_buffers()) {  // Later calls change them.
+      pass.state = tensor_of(saved.emplace_back(workspace(network.state()))).block();
+      tape.math.assign({pass.state, {network.state()}}, View(batched.state(), {network.state()}));
     }
-    record(
-        y,
-        {.inputs = inputs, .rule = std::bind_front(&ModelCall::backward, shared_from_this()), .can_fuse_step = true});
+    tape.changes += pass.training && network.state() > 0;
+    record(y, {.inputs = inputs,
+               .rule = std::bind_front(&ModelCall::backward, shared_from_this()),
+               .can_fuse_step = true,
+               .obstacle = batched.is_differentiable()
+                               ? ""
+                               : fmt::format("cannot backpropagate through the {}, which is a copy for forward passes",
+                                             network.name())});
     return y;
   }
 
-  std::vector<Value> backward(const BackwardContext& c) {
-    batched.select(x, pass);
+  std::vector<Value> backward(BackwardContext& c) {
+    const Value gradients = workspace(memory.gradients);
+    select(gradients, c.records ? std::span<const Value>() : c.dy);
     set_output_gradients(c.dy);
     if (c.fuses_step) {
-      batched.optimizer().backward_and_step(c.weight_scale);
+      batched.optimizer().backward_and_step(*c.weight_scale);
       return {};
     }
     const Grads wanted = wanted_by(c);
-    const Executor::WithGradients with_gradients = accumulator(c.weight_scale, /*is_complete=*/true);
+    batched.begin_backward(wanted);
     std::vector<Tensor> found(network.inputs());
-    if (batched.begin_backward(wanted)) found = batched.executor().backward_with({}, wanted, with_gradients);
-    const std::vector<Value> dx = input_gradients(c, found);
+    with_weight_gradients(c, covers_all_weights(), [&](const Executor::WithGradients& with_gradients) {
+      found = batched.executor().backward_with({}, wanted, with_gradients);
+    });
+    if (!c.records) return input_gradients(c, found, gradients);
 
-    std::vector<Value> arguments(c.inputs.begin(), c.inputs.begin() + std::ssize(dx));
+    const std::vector<Value> dx = input_gradients(c, found, {});
+    std::vector<Value> arguments = c.inputs;
     for (const Value& dy : c.dy) arguments.push_back(dy.defined() ? dy : tape.borrow({}));
     const std::string obstacle = !network.twice_differentiable() ? "pass {.twice_differentiable = true} to sequential()"
                                  : !pass.training && network.state() > 0 ? "call train() first"
@@ -79,19 +111,23 @@ struct ModelCall : std::enable_shared_from_this<ModelCall> {
   }
 
   /// Backpropagates through backward(), whose inputs are those of the network, and then the gradients of its outputs.
-  std::vector<Value> double_backward(const BackwardContext& c) {
-    batched.select(x, pass);
+  ///
+  /// Let J be the network's Jacobian, e the gradients of its outputs, and r what arrives for g = J^T e. The result is
+  /// the gradient of e^T J r with r held constant. J r is a forward pass of r through the linearized network. The
+  /// weights enter it directly, and through the inputs of the layers whose Jacobians vary.
+  std::vector<Value> double_backward(BackwardContext& c) {
+    const Value gradients = workspace(memory.gradients), activations = workspace(memory.activations);
+    select(gradients, {});
     const Grads wanted = wanted_by(c);
     const size_t inputs = network.inputs();
     const bool is_curved = network.is_curved();
     const PassFlops& flops = batched.pass_flops();
     batched.record_compute(flops.forward + (1 + is_curved) * flops.backward[static_cast<int>(wanted)], 2 + is_curved);
-    std::vector<Value> tangents, dx;
+    std::vector<Value> tangents;
     for (size_t i = 0; i < inputs; ++i) tangents.push_back(c.dy[i].defined() ? c.dy[i] : full_like(c.inputs[i], 0));
-    const Value activations = workspace(batched.activation_floats(x.batch, pass.groups));
-    const Executor::WithGradients with_gradients = accumulator(c.weight_scale, /*is_complete=*/false);
     std::vector<Tensor> found(c.inputs.size());
-    if (x.replicas > 0) {
+    Executor::Curvatures curvatures;
+    with_weight_gradients(c, /*is_complete=*/false, [&](const Executor::WithGradients& with_gradients) {
       const Executor primal = batched.executor();
       Executor linearized = primal;
       linearized.primal = &primal;
@@ -100,15 +136,15 @@ struct ModelCall : std::enable_shared_from_this<ModelCall> {
       linearized.forward();
       set_output_gradients(std::span(c.inputs).subspan(inputs));
       model->scratch.release();
-      const Executor::Curvatures curvatures =
-          linearized.double_backward(batched.math(model->scratch), wanted, with_gradients);
-      if (is_curved) {
-        set_output_gradients({});
-        std::ranges::copy(primal.backward_with(curvatures, wanted, with_gradients), found.begin());
-      }
+      curvatures = linearized.double_backward(batched.math(model->scratch), wanted, with_gradients);
       for (size_t i = inputs; i < found.size(); ++i) found[i] = linearized.output(i - inputs);
-    }
-    dx = input_gradients(c, found);
+    });
+    if (is_curved)
+      with_weight_gradients(c, covers_all_weights(), [&](const Executor::WithGradients& with_gradients) {
+        set_output_gradients({});
+        std::ranges::copy(batched.executor().backward_with(curvatures, wanted, with_gradients), found.begin());
+      });
+    const std::vector<Value> dx = input_gradients(c, found, {});
     std::ranges::copy(c.inputs, std::back_inserter(tangents));
     record(dx, {.inputs = tangents, .obstacle = "cannot compute a third derivative"});
     return dx;
@@ -116,8 +152,25 @@ struct ModelCall : std::enable_shared_from_this<ModelCall> {
 
   Value workspace(int64_t floats) const { return tape.empty(std::max<int64_t>(floats, 1), {}); }
 
+  /// Returns `tensor` as a view of `block` if it lies there, and as a copy otherwise.
+  Value part_of(const Value& block, const Tensor& tensor, const Shape& shape) const {
+    const Tensor all = block.defined() ? tensor_of(block) : Tensor();
+    const bool is_inside = all && !std::less()(tensor.data, all.data) && std::less()(tensor.data, all.data + all.batch);
+    return is_inside ? tape.view(block, tensor.data - all.data, x.batch, shape) : tape.copy(tensor, x.batch, shape);
+  }
+
+  /// Returns false if the only buffers are those of batch norm in training, which saves its own statistics.
+  bool backward_reads_buffers() const {
+    return batched.is_differentiable() && network.find([&](const Network::Node& node) {
+      const auto is_buffer = [](const Parameter& parameter) { return !parameter.trained() && !parameter.frozen; };
+      return std::ranges::any_of(node.parameters, is_buffer) && !(pass.training && node.traits.batch_statistics);
+    });
+  }
+
+  bool covers_all_weights() const { return own_parameters(network) == own_parameters(batched.network()); }
+
   void record(const std::vector<Value>& outputs, TapeEntry entry) const {
-    entry.model = model;
+    if (!pass.part || network.parameters() > 0) entry.model = model;  // A frozen part outlasts the model's steps.
     if (!pass.training)
       entry.weight_obstacle = fmt::format(
           "the {} was called in evaluation mode, so it gets no gradients; call train() first", network.name());
@@ -127,77 +180,112 @@ struct ModelCall : std::enable_shared_from_this<ModelCall> {
   Grads wanted_by(const BackwardContext& c) const {
     bool needs_input = false;
     for (size_t i = 0; i < network.inputs(); ++i) needs_input |= c.needs[i];
-    return c.weight_scale == 0 ? Grads::kInput : needs_input ? Grads::kBoth : Grads::kParams;
+    return !c.weight_scale ? Grads::kInput : needs_input ? Grads::kBoth : Grads::kParams;
   }
 
-  /// Copies `dy` to where the backward pass may overwrite it. Missing ones are 0.
+  /// Prepares a backward pass, which works in `gradients`, and in those of `dy` that it may overwrite.
+  void select(const Value& gradients, std::span<const Value> dy) const {
+    BatchedModel::Pass backward = pass;
+    backward.gradients = tensor_of(gradients).block();
+    for (const Value& one : dy)
+      backward.output_gradients.push_back(one.defined() && is_exclusive(one) ? tensor_of(one) : Tensor());
+    batched.select(x, backward);
+  }
+
+  /// Copies `dy` to where the backward pass reads it, unless it is there. Missing ones are 0.
   void set_output_gradients(std::span<const Value> dy) const {
-    for (size_t i = 0; i < network.outputs().size() && x.replicas > 0; ++i)
-      if (const Tensor to = batched.output_gradient(i); i < dy.size() && dy[i].defined() && tensor_of(dy[i]))
-        tape.math.assign(to, tensor_of(dy[i]));
-      else
+    for (size_t i = 0; i < network.outputs().size() && x.replicas > 0; ++i) {
+      const Tensor to = batched.output_gradient(i),
+                   from = i < dy.size() && dy[i].defined() ? tensor_of(dy[i]) : Tensor();
+      if (!from)
         tape.run(ops::Fill{x.replicas, to.size_per_replica(), to.block()});
+      else if (from.data != to.data)
+        tape.math.assign(to, from);
+    }
   }
 
-  std::vector<Value> input_gradients(const BackwardContext& c, const std::vector<Tensor>& found) const {
+  /// Returns the needed ones of the gradients that a backward pass has `found`, as views of `block` if that is defined.
+  std::vector<Value> input_gradients(const BackwardContext& c, const std::vector<Tensor>& found,
+                                     const Value& block) const {
     std::vector<Value> dx(found.size());
-    for (size_t i = 0; i < dx.size(); ++i)
-      if (c.needs[i]) dx[i] = tape.copy(found[i], x.batch, c.inputs[i].shape());
+    for (size_t i = 0; i < dx.size(); ++i) {
+      if (!c.needs[i]) continue;
+      dx[i] = part_of(block, found[i], c.inputs[i].shape());
+      dx[i].impl().has_own_elements = true;
+    }
     return dx;
   }
 
-  /// Returns a function that adds `scale` times the gradients of a layer to the model's. A pass that `is_complete`
-  /// writes each gradient exactly once.
-  Executor::WithGradients accumulator(float scale, bool is_complete) const {
-    if (scale == 0) return [](const Network::Node&, LayerContext&, const auto& compute) { compute(); };
-    const StridedPtr<float> sums = batched.gradients();
-    if (!std::exchange(model->has_gradients, true)) {
-      if (is_complete && scale == 1) return Executor::writing_to(sums);
-      tape.run(ops::Fill{x.replicas, network.parameters(), sums});
-    }
-    int64_t largest = 0;
-    for (const Network::Node& node : network.nodes()) largest = std::max(largest, node.weights().size());
-    return [=, this, memory = workspace(largest)](const Network::Node& node, LayerContext& c, const auto& compute) {
-      const WeightRange range = node.weights();
-      if (range.size() == 0) return compute();
-      const StridedPtr<float> own = tensor_of(memory).block();
-      if (!is_complete) tape.run(ops::Fill{x.replicas, range.size(), own});
-      c.gradients = node.gradient_views(own, range);
-      compute();
-      tape.run(ops::Axpby{x.replicas, range.size(), own, {sums.data + range.begin, sums.stride}, 1, scale, c.intra_op});
-    };
+  /// Calls `backward` if there are replicas, and adds the gradients of the weights to the model's if `c` wants them.
+  void with_weight_gradients(const BackwardContext& c, bool is_complete,
+                             const std::function<void(const Executor::WithGradients&)>& backward) const {
+    if (c.weight_scale)
+      add_gradients(*model, *c.weight_scale, is_complete,
+                    [&](const StridedPtr<float>& to) { backward(Executor::writing_to(to)); });
+    else if (x.replicas > 0)
+      backward([](const Network::Node&, LayerContext&, const auto& compute) { compute(); });
   }
 
   const std::shared_ptr<ModelImpl> model;
   Tape& tape = *model->tape;
   BatchedModel& batched = model->batched;
-  const Network& network = batched.network();
+  const Network& network;
   Tensor x;
-  BatchedModel::Pass pass{.training = model->training, .has_all_losses = true};
+  BatchedModel::Pass pass;
+  BatchedModel::PassMemory memory = {};
   std::vector<Value> saved;  // the memory that `pass` refers to
 };
 
-void check_inputs(const ModelImpl& model, const std::vector<Value>& inputs, int64_t groups) {
-  const Network& network = model.batched.network();
+void check_buffers(const ModelImpl& model) {
+  if (model.has_stale_buffers)
+    fail(ErrorCode::kUsage,
+         "the EMA of the {} has the batch statistics or singular vectors of other weights; first call "
+         "ema.update_bn(8, [&] {{ ema(inputs); }}), with new inputs in each pass",
+         model.name());
+}
+
+void check_inputs(const ModelImpl& model, const Network& network, const std::vector<Value>& inputs, int64_t groups) {
   if (inputs.size() != network.inputs() + network.takes_labels())
     fail(ErrorCode::kUsage, "the {} expected {} input(s){}, got {} value(s)", model.name(), network.inputs(),
-         network.takes_labels() ? " and one-hot labels" : "", inputs.size());
+         network.takes_labels() ? " and labels" : "", inputs.size());
   tape_of("the " + model.name(), inputs, model.tape.get());
-  const auto check = [&](const Value& x, const Shape& shape, const std::string& name) {
-    if (x.shape() != shape || x.batch() != inputs[0].batch())
-      fail(ErrorCode::kUsage, "expected [{}, {}] as the {} of the {}, got {}{}", inputs[0].batch(), shape.text(), name,
-           model.name(), shape_text(x),
-           x.shape() != shape && x.shape().size() == shape.size()
+  const int64_t batch = inputs[0].batch();
+  for (size_t i = 0; i < network.inputs(); ++i)
+    if (const Shape found = inputs[i].shape(), shape = network.input(i); found != shape || inputs[i].batch() != batch)
+      fail(ErrorCode::kUsage, "expected [{}, {}] as the {} of the {}, got {}{}", batch, shape.text(),
+           network.values()[i].name, model.name(), shape_text(inputs[i]),
+           inputs[i].classes() > 0 ? "; call one_hot() on them"
+           : found != shape && found.size() == shape.size()
                ? "; a shape is {height, width, channels}, and reshape() changes it"
                : "");
-  };
-  for (size_t i = 0; i < network.inputs(); ++i) check(inputs[i], network.input(i), network.values()[i].name);
   for (const Network::Node& node : network.nodes()) {
-    if (node.traits.classes > 0) check(inputs.back(), {.channels = node.traits.classes}, "one-hot labels");
-    if (node.traits.batch_statistics && model.training && node.in.flat() && inputs[0].batch() == groups)
+    const Value& labels = inputs.back();
+    if (node.traits.classes > 0 && (labels.classes() != node.traits.classes || labels.batch() != batch))
+      fail(ErrorCode::kUsage, "expected {} labels of {} classes for the {}, got {}{}", batch, node.traits.classes,
+           model.name(), shape_text(labels), labels.classes() == 0 ? "; call argmax() on one-hot vectors" : "");
+    if (node.traits.batch_statistics && model.training && node.in.flat() && batch == groups)
       fail(ErrorCode::kUsage, "{} expected more than one value per channel in training; use a larger batch, or eval()",
            node.spec.where);
   }
+  if (!model.training && model.calibration_momentum == 0) check_buffers(model);
+}
+
+/// Returns a view [R, 1, P] of an arena of `model`.
+Tensor as_vector(const ModelImpl& model, const StridedPtr<float>& arena) {
+  return {arena.data, model.batched.replicas(), 1, {.channels = model.batched.network().parameters()}, arena.stride};
+}
+
+/// Returns the memory of `x`. Throws Error(kUsage) unless it has one number for each weight of `model`.
+Tensor checked_vector(const char* call, const ModelImpl& model, const Value& x) {
+  tape_of(call, {x}, model.tape.get());
+  if (const int64_t P = model.batched.network().parameters(); sizes_of(x) != Sizes{1, 1, 1, P})
+    fail(ErrorCode::kUsage, "{} expected [1, {} features] for the {}, got {}", call, P, model.name(), shape_text(x));
+  return tensor_of(x);
+}
+
+void check_has_gradients(const ModelImpl& model) {
+  if (!model.has_gradients)
+    fail(ErrorCode::kUsage, "the {} has no gradients; call backward(loss) first, or step(loss)", model.name());
 }
 
 void check_trains(const ModelImpl& model) {
@@ -207,28 +295,31 @@ void check_trains(const ModelImpl& model) {
 }
 
 void check_can_step(const ModelImpl& model) {
-  const int64_t iteration = model.tape->iteration;
-  if (iteration == 0)
+  if (model.tape->iteration == 0)
     fail(ErrorCode::kUsage, "cannot step the {} outside an iteration; begin each with world.next_iteration()",
          model.name());
-  const LrSchedule& schedule = model.batched.optimizer().options().schedule;
-  if (schedule.kind != LrSchedule::Kind::kConstant && iteration > schedule.iterations)
+  model.tape->check_can_compute();
+  const Optimizer& optimizer = model.batched.optimizer();
+  const LrSchedule& schedule = optimizer.options().schedule;
+  if (schedule.kind != LrSchedule::Kind::kConstant && optimizer.position() > schedule.iterations)
     fail(ErrorCode::kUsage,
          "the learning rate of the {} is 0 in iteration {}, because its schedule has {}; set LrSchedule::iterations",
-         model.name(), iteration, schedule.iterations);
+         model.name(), optimizer.position(), schedule.iterations);
 }
 
-void update_averages(const ModelImpl& model, const char* call, bool copies) {
-  for (const auto& [average, decay] : model.averages) {
+/// Lets the EMAs of `model` follow a change of its weights by `call`, or start anew if it `copies`.
+void update_averages(ModelImpl& model, const char* call, bool copies) {
+  for (auto& [average, ema] : model.averages) {
     average.impl().change_weights(call);
-    ema_update(average.impl().batched, model.batched, copies ? 0 : decay);
+    copies ? ema_update(average.batched(), model.batched, 0) : ema.update(model.batched, model.tape->iteration);
+    average.impl().has_stale_buffers = !copies && model.batched.network().state() > 0;
     update_averages(average.impl(), call, copies);
   }
 }
 
 /// Takes the step, unless it was fused into the backward pass.
 void finish_step(ModelImpl& model) {
-  if (std::exchange(model.has_gradients, false)) model.batched.optimizer().step();
+  if (std::exchange(model.has_gradients, false)) model.batched.optimizer().step(model.gradient_scale);
   model.change_weights("step()");
   update_averages(model, "step()", /*copies=*/false);
 }
@@ -256,37 +347,41 @@ void backpropagate_loss(const std::vector<Model>& models, const Value& loss, boo
 
 void ModelImpl::change_weights(const char* call) {
   if (has_gradients) fail(ErrorCode::kUsage, "the {} has gradients from backward(); step() it before {}", name(), call);
+  tape->check_can_compute();
   changed_by = call;
-  tape->note(static_cast<double>(++version));
+  ++version;
+  tape->note(static_cast<double>(number));
   ++tape->changes;
 }
 
 Model::Model(std::shared_ptr<Tape> tape, BatchedModel& batched)
     : impl_(new ModelImpl{std::move(tape), batched, batched.trains()}) {}
 
+Model::Model(BatchedModel& batched, const RandomKey& key)
+    : Model(std::make_shared<Tape>(batched.shared_device(), batched.replicas(), batched.intra_op(), key), batched) {}
+
 ModelImpl& Model::impl() const {
   impl_->tape->check_open();
   return *impl_;
 }
 
-const BatchedModel& Model::batched() const { return impl().batched; }
+BatchedModel& Model::batched() const { return impl().batched; }
 
-std::vector<Value> Model::outputs(std::vector<Value> inputs, int64_t groups) const {
-  check_inputs(impl(), inputs, groups);
-  const Value labels = batched().network().takes_labels() ? inputs.back() : Value();
-  inputs.resize(batched().network().inputs());
+std::vector<Value> Model::outputs(std::vector<Value> inputs, const CallOptions& options) const {
+  const Network& network = options.part ? *options.part : batched().network();
+  check_inputs(impl(), network, inputs, options.groups);
+  const Value labels = network.takes_labels() ? inputs.back() : Value();
+  inputs.resize(network.inputs());
   impl_->tape->note(static_cast<double>(2 * impl_->number + impl_->training));
-  return std::make_shared<ModelCall>(impl_)->forward(inputs, labels, groups);
+  return std::make_shared<ModelCall>(impl_, options)->forward(inputs, labels);
 }
 
 std::vector<Value> Model::each(const std::vector<Value>& batches) const {
   for (const Value& x : batches)
     if (sizes_of(x) != sizes_of(batches[0]))
       fail(ErrorCode::kUsage, "each() expected equal sizes, got {} and {}", shape_text(batches[0]), shape_text(x));
-  const Value all = outputs({cat(batches, Dim::kBatch)}, std::ssize(batches)).front();
-  std::vector<Value> parts;
-  for (const Value& x : batches) parts.push_back(all.narrow(Dim::kBatch, std::ssize(parts) * x.batch(), x.batch()));
-  return parts;
+  const int64_t count = std::ssize(batches);
+  return outputs({cat(batches, Dim::kBatch)}, {.groups = count}).front().chunk(count);
 }
 
 void Model::train(bool training) const { impl().training = training; }
@@ -294,29 +389,88 @@ void Model::step(const Value& loss) const { agon::step({*this}, loss); }
 void Model::backward(const Value& loss) const { agon::backward({*this}, loss); }
 
 void Model::step() const {
-  if (!impl().has_gradients)
-    fail(ErrorCode::kUsage, "the {} has no gradients; call backward(loss) first, or step(loss)", impl_->name());
+  check_has_gradients(impl());
   check_can_step(*impl_);
   finish_step(*impl_);
 }
 
 void Model::set_learning_rate(double rate) const {
   check_trains(impl());
-  Optimizer& optimizer = impl_->batched.optimizer();
-  if (optimizer.options().schedule.varies())
-    fail(ErrorCode::kUsage, "the {} has a schedule, which set_learning_rate() would override; use one of them",
-         impl_->name());
   if (!(rate >= 0 && std::isfinite(rate)))
     fail(ErrorCode::kUsage, "expected a finite learning rate of at least 0 for the {}, got {}", impl_->name(), rate);
   impl_->tape->note(rate);
   ++impl_->tape->changes;
-  optimizer.set_learning_rates(std::vector(batched().capacity(), static_cast<float>(rate)));
+  batched().optimizer().set_peak_rate(rate);
+}
+
+Value Model::weights() const {
+  Tape& tape = *impl().tape;
+  const Tensor all = as_vector(*impl_, batched().weights());
+  const auto rule = [model = impl_](BackwardContext& c) {
+    add_gradients(*model, c.weight_scale.value(), /*is_complete=*/true, [&](const StridedPtr<float>& to) {
+      model->tape->math.assign(as_vector(*model, to), tensor_of(c.dy[0]));
+    });
+    return std::vector<Value>();
+  };
+  return tape.record({tape.copy(all, 1, all.shape)}, {.inputs = {tape.borrow({})}, .rule = rule, .model = impl_});
+}
+
+void Model::set_weights(const Value& weights) const {
+  const Tensor from = checked_vector("set_weights()", impl(), weights);
+  impl_->change_weights("set_weights()");
+  impl_->tape->math.assign(as_vector(*impl_, batched().weights()), from);
+  update_averages(*impl_, "set_weights()", /*copies=*/false);
+}
+
+Value Model::gradients() const {
+  check_has_gradients(impl());
+  const Tensor all = as_vector(*impl_, batched().gradients());
+  const Value y = impl_->tape->empty(1, all.shape);
+  impl_->tape->math.assign(tensor_of(y), static_cast<float>(impl_->gradient_scale) * Factor(all));
+  return y;
+}
+
+void Model::set_gradients(const Value& gradients) const {
+  check_trains(impl());
+  const Tensor from = checked_vector("set_gradients()", *impl_, gradients);
+  impl_->tape->math.assign(as_vector(*impl_, batched().gradients()), from);
+  impl_->has_gradients = true;
+  impl_->gradient_scale = 1;
+}
+
+void Model::copy_from(const Model& other) const {
+  if (other.impl().tape != impl().tape)
+    fail(ErrorCode::kUsage, "copy_from() expected a model in the same place as the {}; use world.broadcast()",
+         impl_->name());
+  impl_->change_weights("copy_from()");
+  batched().copy_from(other.batched(), other.batched().first(), batched().replicas(), batched().first());
+  impl_->has_stale_buffers = other.impl().has_stale_buffers;
+  update_averages(*impl_, "copy_from()", /*copies=*/false);
+}
+
+void Model::update_bn(int64_t passes, const std::function<void()>& call) const {
+  if (passes < 1) fail(ErrorCode::kUsage, "update_bn() expected at least 1 pass, got {}", passes);
+  impl().change_weights("update_bn()");
+  batched().find_singular_vectors();
+  const std::shared_ptr<void> guard(nullptr, [this](void*) { impl_->calibration_momentum = 0; });
+  for (int64_t pass = 1; pass <= passes; ++pass) {
+    impl_->calibration_momentum = 1.f / static_cast<float>(pass);  // the cumulative mean
+    const int64_t before = impl_->tape->changes;
+    call();
+    if (impl_->tape->changes == before && batched().network().state() > 0)
+      fail(ErrorCode::kUsage, "update_bn() expected a function that calls the {} itself", impl_->name());
+  }
+  impl_->has_stale_buffers = false;
 }
 
 void Model::save(const std::string& path, int64_t worker) const {
   if (path.ends_with(".pt") || path.ends_with(".pth"))
     fail(ErrorCode::kUsage, "save() expected a name that ends in .safetensors, the format that it writes, got {}",
          path);
+  check_buffers(impl());
+  if (impl_->has_gradients)
+    fail(ErrorCode::kUsage, "the {} has gradients from backward() that were never applied; step() it before save()",
+         impl_->name());
   const std::optional<GeneratorWeights> values = impl().tape->fetch(batched(), worker);
   if (!values || !batched().device().holds_data()) return;
   if (!values->is_finite())
@@ -329,6 +483,7 @@ void Model::save(const std::string& path, int64_t worker) const {
 void Model::load(const std::string& path, const std::string& prefix) const {
   impl().change_weights("load()");
   impl_->tape->distribute(impl_->batched, [&] { return read_model_file(path, batched().network(), prefix); });
+  impl_->has_stale_buffers = false;
   update_averages(*impl_, "load()", /*copies=*/true);
 }
 

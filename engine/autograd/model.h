@@ -9,12 +9,23 @@ namespace agon {
 class Tape;
 struct ModelImpl;
 
+/// Configures one call of a model.
+struct CallOptions {
+  int64_t groups = 1;       ///< equal parts of the batch with separate batch statistics
+  double augmentation = 1;  ///< multiplies the probability of augment_pipe
+  /// If set, this part of the model's network runs in its place, and the inputs and outputs are those of the part.
+  std::shared_ptr<const Network> part = nullptr;
+  std::optional<RandomKey> key = {};  ///< of random layers; by default, each call gets new numbers
+};
+
 /// Refers to a model on the server, or to one on each worker, like a torch.nn.Module with its optimizer. Get one from
 /// World::server_model() or World::worker_model(). Copies refer to the same weights. Mistakes throw Error(kUsage).
 class Model {
  public:
   /// Puts `batched` on a tape. Not a part of the public API.
   Model(std::shared_ptr<Tape> tape, BatchedModel& batched);
+  /// Puts `batched` on a tape of its own, whose random layers get `key`. Not a part of the public API.
+  explicit Model(BatchedModel& batched, const RandomKey& key = {});
   Model(const Model&) = default;
   Model& operator=(const Model&) = default;
   /// Returns the implementation. Not a part of the public API.
@@ -25,10 +36,9 @@ class Model {
   Value operator()(const Values&... inputs) const {
     return outputs({inputs...}).front();
   }
-  /// Applies the network to its `inputs` [B, ...], followed by one-hot labels [B, classes] if a layer takes classes.
-  /// Returns all Network::outputs(). Each call has its own batch statistics and random numbers.
-  /// So have `groups` equal parts of its batch.
-  std::vector<Value> outputs(std::vector<Value> inputs, int64_t groups = 1) const;
+  /// Applies the network to its `inputs` [B, ...], followed by labels [B] if a layer takes classes. Returns all
+  /// Network::outputs(). Each call has its own batch statistics and random numbers.
+  std::vector<Value> outputs(std::vector<Value> inputs, const CallOptions& options = {}) const;
   /// Applies a network with one input to each of several `batches` of equal size, with separate batch statistics. This
   /// is one pass, which saves time and memory if the batches are small.
   std::vector<Value> each(const std::vector<Value>& batches) const;
@@ -44,8 +54,23 @@ class Model {
   void backward(const Value& loss) const;
   /// Takes an optimizer step with the gradients that backward() has accumulated, and clears them.
   void step() const;
-  /// Sets the learning rate, for a schedule of one's own.
+  /// Replaces OptimizerOptions::learning_rate, which the optimizer's schedule multiplies.
   void set_learning_rate(double rate) const;
+
+  /// Returns the trained parameters as one vector [1, P], like torch.nn.utils.parameters_to_vector. A loss may use it.
+  Value weights() const;
+  /// Replaces the trained parameters with a vector [1, P] in the order of weights().
+  void set_weights(const Value& weights) const;
+  /// Returns the gradients [1, P] that backward() has accumulated.
+  Value gradients() const;
+  /// Replaces the gradients with a vector [1, P], for the next step().
+  void set_gradients(const Value& gradients) const;
+  /// Replaces the weights and buffers with those of `other`, which has the same network and place.
+  void copy_from(const Model& other) const;
+  /// Recomputes the statistics of batch norm as their mean over `passes` runs of `call`, which must call this model
+  /// once with inputs like those of training, and the vectors of spectral norm. An EMA needs this before it is used,
+  /// like torch.optim.swa_utils.update_bn.
+  void update_bn(int64_t passes, const std::function<void()>& call) const;
 
   /// Writes the server's model, or that of `worker`, on rank 0. The file is a state_dict in the safetensors format,
   /// which load(), PyTorch and, for a generator, agon's commands open. Collective for a model of the workers. Throws
@@ -55,8 +80,8 @@ class Model {
   /// tensors under `prefix` count, and a prefix that they share is ignored. Collective. Throws Error(kData) if they do
   /// not fit.
   void load(const std::string& path, const std::string& prefix = "") const;
-  /// Returns the replicas in this process, for inspection.
-  const BatchedModel& batched() const;
+  /// Returns the replicas in this process. The tape does not notice what is changed through them.
+  BatchedModel& batched() const;
 
  private:
   std::shared_ptr<ModelImpl> impl_;

@@ -2,10 +2,27 @@
 
 #include <algorithm>
 #include <bit>
+#include <cmath>
 #include <map>
+#include <numeric>
+
+#include "kernels/common/mixing.h"
 
 namespace agon {
 namespace {
+
+/// Is false during a backward pass whose results will not be differentiated, like torch.is_grad_enabled().
+thread_local bool is_recording = true;
+
+/// Sets is_recording while it exists.
+class RecordingMode {
+ public:
+  explicit RecordingMode(bool records) : before_(std::exchange(is_recording, records)) {}
+  ~RecordingMode() { is_recording = before_; }
+
+ private:
+  const bool before_;
+};
 
 /// Returns the nodes on which `root` depends, each after its inputs. The order is the same on every rank.
 std::vector<TapeNode*> topological_order(TapeNode* root) {
@@ -32,13 +49,47 @@ void check_passable(const TapeNode& node, bool trains) {
     fail(ErrorCode::kUsage,
          "cannot backpropagate through a value of an earlier iteration; compute it again, or detach() it. To "
          "accumulate gradients, call backward(loss) in each iteration");
+  if (node.scope != node.tape->scope().id)
+    fail(ErrorCode::kUsage,
+         "cannot backpropagate through a value that was computed for other workers; call the model within the same "
+         "world.on() as its step()");
   if (entry.model && entry.model->version != node.version)
     fail(ErrorCode::kUsage,
          "cannot backpropagate through the {}, because {} has changed its weights since the forward pass; call the "
-         "model again, or update all models at once with step({{...}}, loss)",
+         "model again, or first call backward(loss) for each model with its own loss, and then step() for each",
          entry.model->name(), entry.model->changed_by);
   if (!entry.obstacle.empty()) throw Error(ErrorCode::kUsage, entry.obstacle);
   if (trains && !entry.weight_obstacle.empty()) throw Error(ErrorCode::kUsage, entry.weight_obstacle);
+}
+
+/// Represents `scale` times `value`; see BackwardContext.
+struct Gradient {
+  Value value;
+  double scale = 1;
+};
+
+/// Adds `term` to `sum`, in place if nobody else can see that.
+void accumulate(Gradient& sum, Gradient term) {
+  if (constexpr double kLimit = 1e12; !(std::abs(term.scale) < kLimit && std::abs(term.scale) > 1 / kLimit))
+    term = {term.value * term.scale};  // The ratio of two scales must be finite.
+  if (!sum.value.defined()) {
+    sum = std::move(term);
+  } else if (is_recording) {
+    sum.value = add(sum.value, term.value, term.scale / sum.scale);
+  } else {
+    Tape& tape = *sum.value.impl().tape;
+    if (!is_exclusive(sum.value)) sum.value = tape.copy(sum.value);
+    tape.math.add(tensor_of(sum.value), static_cast<float>(term.scale / sum.scale) * Factor(tensor_of(term.value)));
+  }
+}
+
+/// Returns the arguments of a rule, in which all gradients have the scale of the first.
+BackwardContext context_of(const TapeEntry& entry, std::vector<Gradient> gradients) {
+  const auto first = std::ranges::find_if(gradients, [](const Gradient& one) { return one.value.defined(); });
+  BackwardContext c{.inputs = entry.inputs, .scale = first->scale, .records = is_recording};
+  for (auto& [value, scale] : gradients)
+    c.dy.push_back(value.defined() && scale != c.scale ? value * (scale / c.scale) : std::move(value));
+  return c;
 }
 
 }  // namespace
@@ -59,28 +110,95 @@ void TapeNode::cut() {
   pending = nullptr;
 }
 
-Value Tape::empty(int64_t batch, const Shape& shape) {
+Tape::Tape(std::shared_ptr<Device> device, int64_t replicas, bool intra_op, const RandomKey& key)
+    : no_scratch_(device, 0), math{*device, replicas, intra_op, no_scratch_}, device_(device), key_(key) {
+  resize(replicas);
+}
+
+// Of the blocks that fit, it takes the oldest and not the smallest, so that the second iteration repeats the choices of
+// the first.
+size_t Tape::take_block(int64_t floats) {
+  const auto smallest = free_.lower_bound({floats, 0});
+  auto oldest = free_.end();
+  for (auto fit = smallest; fit != free_.end() && fit->first <= 2 * floats;
+       fit = free_.lower_bound({fit->first + 1, 0}))
+    if (oldest == free_.end() || fit->second < oldest->second) oldest = fit;
+  if (oldest != free_.end()) return free_.extract(oldest).value().second;
+  // A small value that has just outgrown its block probably grows on, as by repeated cat().
+  const bool grows = smallest != free_.begin() && 10 * std::prev(smallest)->first > 9 * floats;
+  blocks_.push_back({grows ? floats + floats / 2 : floats});
+  return blocks_.size() - 1;
+}
+
+Value Tape::empty(int64_t batch, const Shape& shape, int64_t spare) {
+  check_can_compute();
   const auto [H, W, C] = shape;
   if (std::min({batch, H, W, C}) < 1 || 1.0 * batch * H * W * C > 0x1p40)
     fail(ErrorCode::kUsage, "expected positive sizes and at most 2^40 elements, got [{}, {}]", batch, shape.text());
-  const int64_t floats = batch * shape.size();
-  note(static_cast<double>(floats));
-  auto best = free_.lower_bound({floats, 0});
-  if (best == free_.end() || best->first > 2 * floats) {
-    const bool grows = best != free_.begin() && 10 * std::prev(best)->first > 9 * floats;  // as by repeated cat()
-    const int64_t capacity = grows ? floats + floats / 2 : floats;
-    blocks_.push_back(math.replicas > 0 ? math.scratch.take(capacity) : StridedPtr<float>());
-    best = free_.emplace(capacity, blocks_.size() - 1).first;
+  const size_t index = take_block((batch + spare) * shape.size());
+  Block& block = blocks_[index];
+  const std::shared_ptr<void> memory(
+      &block, [tape = shared_from_this(), index](void*) { tape->free_.emplace(tape->blocks_[index].floats, index); });
+  const int64_t stride = replica_stride(block.floats);
+  if (block.replicas < math.replicas) {
+    block.memory = Buffer<float>(device_, math.replicas * stride);
+    block.replicas = math.replicas;
   }
-  const auto block = free_.extract(best).value();
-  const auto [data, stride] = blocks_[block.second];
-  Value value = borrow({data, math.replicas, batch, shape, stride});
-  value.impl().memory = {data, [tape = shared_from_this(), block](void*) { tape->free_.insert(block); }};
+  const Value value = borrow({math.replicas > 0 ? block.memory.data() : nullptr, math.replicas, batch, shape, stride});
+  ValueImpl& impl = value.impl();
+  impl.memory = memory;
+  impl.block_floats = block.floats;
+  impl.spare_floats = spare * shape.size();
+  impl.has_own_elements = true;
   return value;
 }
 
+Value Tape::empty_labels(int64_t batch, int64_t classes, int64_t spare) {
+  if (classes < 1 || classes > INT32_MAX) fail(ErrorCode::kUsage, "expected at least 1 class, got {}", classes);
+  const Value labels = empty(batch, {}, spare);
+  labels.impl().classes = classes;
+  return labels;
+}
+
 Value Tape::borrow(const Tensor& tensor) {
-  return Value(std::make_shared<ValueImpl>(ValueImpl{shared_from_this(), tensor, nullptr, iteration, ++values_}));
+  const auto impl = std::make_shared<ValueImpl>();
+  impl->tape = shared_from_this();
+  impl->tensor = tensor;
+  impl->iteration = iteration;
+  impl->scope = scope_.id;
+  return Value(impl);
+}
+
+Value Tape::borrow(const Labels& labels, int64_t batch, int64_t classes) {
+  const Value y = borrow({reinterpret_cast<float*>(labels.data), labels.replicas, batch, {}, labels.stride});
+  y.impl().classes = classes;
+  return y;
+}
+
+Value Tape::view(const Value& x, int64_t offset, int64_t batch, const Shape& shape) {
+  const Tensor all = memory_of(x);
+  const Value y = borrow({all ? all.data + offset : nullptr, all.replicas, batch, shape, all.stride});
+  ValueImpl &source = x.impl(), &impl = y.impl();
+  source.has_own_elements = false;
+  impl.memory = source.memory;
+  impl.block_floats = source.block_floats;
+  impl.classes = source.classes;
+  impl.is_one = source.is_one;
+  impl.is_probability = source.is_probability;
+  if (!pins_memory(y)) return y;
+  if (pinning_.size() == pinning_.capacity()) std::erase_if(pinning_, std::mem_fn(&std::weak_ptr<ValueImpl>::expired));
+  pinning_.push_back(impl.weak_from_this());
+  return y;
+}
+
+Value Tape::one() {
+  if (!one_ && math.replicas > 0) {
+    one_ = Buffer<float>(device_, 1);
+    one_.set(std::vector{1.f});
+  }
+  const Value y = borrow({math.replicas > 0 ? one_.data() : nullptr, math.replicas, 1, {}, /*stride=*/0});
+  y.impl().is_one = true;
+  return y;
 }
 
 Value Tape::full(const Sizes& sizes, double value) {
@@ -99,15 +217,28 @@ Value Tape::copy(const Tensor& tensor, int64_t batch, const Shape& shape) {
   return y;
 }
 
-Value Tape::one_hot(const Labels& labels, int64_t batch, int64_t classes) {
-  const Value y = empty(batch, {.channels = classes});
-  run(ops::OneHot{math.replicas, batch, classes, labels.block(), tensor_of(y).block()});
+Value Tape::copy(const Value& x) {
+  const Value y = empty(sizes_of(x));
+  y.impl().classes = x.classes();
+  y.impl().is_probability = x.impl().is_probability;
+  assign(y, x);
   return y;
 }
 
+void Tape::assign(const Value& to, const Value& from) {
+  if (from.classes() == 0) return math.assign(tensor_of(to), tensor_of(from));
+  std::vector<int64_t> all(math.replicas);
+  std::iota(all.begin(), all.end(), 0);
+  run(ops::Select{from.batch(), labels_of(from).block(), labels_of(to).block(), selection(all)});
+}
+
 Value Tape::record(const std::vector<Value>& outputs, TapeEntry entry) {
+  for (const Value& output : outputs)
+    if (output.defined()) note(static_cast<double>(output.impl().tensor.size_per_replica()));
+  if (!is_recording) return outputs.front();
   const auto node = std::make_shared<TapeNode>();
   node->tape = shared_from_this();
+  node->scope = scope_.id;
   if (entry.model) {
     node->models = {entry.model.get()};
     node->version = entry.model->version;
@@ -125,9 +256,39 @@ Value Tape::record(const std::vector<Value>& outputs, TapeEntry entry) {
 
 void Tape::begin_iteration(int64_t number) {
   while (!nodes_.empty()) (*nodes_.begin())->cut();
+  thread_ = std::this_thread::get_id();
+  for (const std::weak_ptr<ValueImpl>& kept : std::exchange(pinning_, {})) {
+    const std::shared_ptr<ValueImpl> impl = kept.lock();
+    if (!impl || impl->scope != whole_.id) continue;
+    const Value compact = copy(Value(impl));
+    impl->tensor = compact.impl().tensor;
+    impl->memory = compact.impl().memory;
+    impl->block_floats = compact.impl().block_floats;
+  }
   iteration = number;
   is_in_loop = true;
-  draws = changes = 0;
+  changes = 0;
+}
+
+void Tape::enter(const TapeScope& scope) {
+  scope_ = scope;
+  math.replicas = scope.replicas;
+}
+
+void Tape::resize(int64_t replicas) { enter(whole_ = {new_scope_id(), 0, replicas}); }
+
+void Tape::check_can_compute() const {
+  if (is_suspended)
+    fail(ErrorCode::kUsage, "the server cannot compute within world.on(); compute this before or after it");
+  if (std::this_thread::get_id() != thread_)
+    fail(ErrorCode::kUsage,
+         "a World was used by a second thread; use it only in the thread of its loop. Its operations use all cores");
+}
+
+int64_t Tape::memory() const {
+  int64_t floats = 0;
+  for (const Block& block : blocks_) floats += block.replicas * block.floats;
+  return floats * static_cast<int64_t>(sizeof(float));
 }
 
 void Tape::check_open() const {
@@ -150,14 +311,47 @@ void Tape::distribute(BatchedModel& model, const std::function<GeneratorWeights(
   for (int64_t r = 0; r < math.replicas; ++r) model.set_replica(r, values.weights, values.state);
 }
 
-Labels as_labels(const Value& x) {
-  const Tensor& t = tensor_of(x);
+Tensor memory_of(const Value& x) {
+  const ValueImpl& impl = x.impl();
+  const TapeScope& scope = impl.tape->scope();
+  Tensor tensor = impl.tensor;
+  if (impl.scope == scope.id) return tensor;
+  if (impl.scope != impl.tape->whole().id)
+    fail(ErrorCode::kUsage,
+         "got {}, which was computed for other workers: within world.on(), or before a worker failed or joined; keep "
+         "what must last in world.register_buffer()",
+         shape_text(x));
+  tensor.data = scope.replicas > 0 ? replica_rows(tensor).slice(scope.first, scope.replicas).data : nullptr;
+  tensor.replicas = scope.replicas;
+  return tensor;
+}
+
+Tensor tensor_of(const Value& x) {
+  if (x.classes() > 0) fail(ErrorCode::kUsage, "expected floats, got {}; call one_hot() on them", shape_text(x));
+  return memory_of(x);
+}
+
+Labels labels_of(const Value& x) {
+  if (!x.defined()) return {};
+  if (x.classes() == 0)
+    fail(ErrorCode::kUsage, "expected labels, got {}; call argmax() on one-hot vectors", shape_text(x));
+  const Tensor t = memory_of(x);
   return {reinterpret_cast<int32_t*>(t.data), t.replicas, t.batch, t.stride};
+}
+
+bool is_exclusive(const Value& x) { return x.impl().has_own_elements && x.impl().weak_from_this().use_count() == 1; }
+
+bool pins_memory(const Value& x) {
+  constexpr int64_t kSmallBlock = 1024;  // floats
+  return x.impl().block_floats > std::max(kSmallBlock, 4 * x.impl().tensor.size_per_replica());
 }
 
 Sizes sizes_of(const Value& x) { return {x.batch(), x.shape().height, x.shape().width, x.shape().channels}; }
 
-std::string shape_text(const Value& x) { return fmt::format("[{}, {}]", x.batch(), x.shape().text()); }
+std::string shape_text(const Value& x) {
+  if (x.classes() > 0) return fmt::format("{} labels of {} classes", x.batch(), x.classes());
+  return fmt::format("[{}, {}]", x.batch(), x.shape().text());
+}
 
 Tape& tape_of(std::string_view call, const std::vector<Value>& values, Tape* expected) {
   if (values.empty()) fail(ErrorCode::kUsage, "{} expected at least one value, got none", call);
@@ -178,7 +372,7 @@ Value backpropagate(const Value& output, const Value& input, const std::set<cons
   Tape& tape = *output.impl().tape;
   const ValueImpl* const target = input.defined() ? &input.impl() : nullptr;
   const std::vector<TapeNode*> order = topological_order(output.impl().node.get());
-  std::map<const TapeNode*, std::vector<Value>> gradients;  // of the outputs of the nodes that need them
+  std::map<const TapeNode*, std::vector<Gradient>> gradients;  // of the outputs of the nodes that need them
   std::map<const ModelImpl*, int> calls;
   const auto is_needed = [&](const Value& x) { return &x.impl() == target || gradients.contains(x.impl().node.get()); };
   for (const TapeNode* node : order) {
@@ -198,28 +392,36 @@ Value backpropagate(const Value& output, const Value& input, const std::set<cons
     fail(ErrorCode::kUsage,
          "grad() expected an output that was computed from its input; look for a detach() in between");
 
-  Value result;
-  const auto add = [&](const Value& x, const Value& dx) {
-    Value& sum = &x.impl() == target ? result : gradients.at(x.impl().node.get())[x.impl().index];
-    sum = sum.defined() ? sum + dx : dx;
-    if (!target) sum = sum.detach();
+  const RecordingMode mode(/*records=*/target != nullptr);
+  Gradient result;
+  const auto sum_of = [&](const Value& x) -> Gradient& {
+    return &x.impl() == target ? result : gradients.at(x.impl().node.get())[x.impl().index];
   };
-  add(output, full_like(output, 1));
+  // A model on the server follows the mean of the workers' losses. If all are there, the mean is taken at once, which
+  // lets a reduction apply it.
+  const auto is_elsewhere = [&](const ModelImpl* model) { return model->tape.get() != &tape; };
+  const double mean = 1 / static_cast<double>(tape.participants);
+  const bool averages_first = !models.empty() && std::ranges::all_of(models, is_elsewhere);
+  const bool is_number = tensor_of(output).size_per_replica() == 1;
+  accumulate(sum_of(output), {is_number ? tape.one() : full_like(output, 1), averages_first ? mean : 1});
   for (auto node = order.rbegin(); node != order.rend(); ++node) {
     if (!gradients.contains(*node)) continue;
     const TapeEntry& entry = (*node)->entry;
-    BackwardContext c{entry.inputs, std::move(gradients[*node])};
+    BackwardContext c = context_of(entry, std::move(gradients[*node]));
     for (const Value& x : entry.inputs) c.needs.push_back(is_needed(x));
     if (const ModelImpl* model = entry.model.get(); models.contains(model)) {
-      c.weight_scale = model->tape.get() == &tape ? 1 : 1.f / static_cast<float>(tape.participants);
+      c.weight_scale = is_elsewhere(model) && !averages_first ? c.scale * mean : c.scale;
       c.fuses_step = may_step && entry.can_fuse_step && calls[model] == 1 && !model->has_gradients &&
                      std::ranges::none_of(entry.inputs, is_needed);
     }
-    const std::vector<Value> dx = entry.rule(c);
+    std::vector<Value> dx = entry.rule(c);
+    c.dy.clear();
     for (size_t i = 0; i < entry.inputs.size(); ++i)
-      if (c.needs[i]) add(entry.inputs[i], dx[i]);
+      if (c.needs[i]) accumulate(sum_of(entry.inputs[i]), {std::move(dx[i]), c.scale * c.factors[i]});
   }
-  return result;
+  if (!target) return {};
+  if (result.value.impl().is_one) return full_like(input, result.scale);
+  return static_cast<float>(result.scale) == 1 ? result.value : result.value * result.scale;
 }
 
 }  // namespace agon

@@ -2,10 +2,14 @@
 #pragma once
 
 #include <array>
+#include <deque>
 #include <functional>
+#include <list>
 #include <set>
+#include <thread>
 
 #include "engine/autograd/model.h"
+#include "engine/nn/optim/ema.h"
 
 namespace agon {
 
@@ -13,19 +17,25 @@ namespace agon {
 using Sizes = std::array<int64_t, 4>;
 
 /// Holds the arguments of a backward rule.
+///
+/// Constant factors, such as a loss's weight or the 1 / b of a mean, are not multiplied into the gradients, but travel
+/// beside them as `scale` until an operation can apply them for free. Every rule is linear, so most can ignore that.
 struct BackwardContext {
   const std::vector<Value>& inputs;
   std::vector<Value> dy;    ///< for each output; undefined where none has arrived
+  double scale;             ///< multiplies `dy`, and what the rule returns; the rule may change it
   std::vector<bool> needs;  ///< for each input, whether its gradient is wanted
-  float weight_scale = 0;   ///< multiplies the gradient of the weights; 0: it is not wanted
+  bool records;             ///< the result may be differentiated
+  std::vector<double> factors = std::vector(inputs.size(), 1.0);  ///< further ones, which the rule sets for each input
+  std::optional<double> weight_scale = {};                        ///< multiplies the weights' gradient, if wanted
   bool fuses_step = false;  ///< nothing else needs the weights, and the rule must update them
 };
 
 /// Describes how some values were computed.
 struct TapeEntry {
   std::vector<Value> inputs;
-  std::function<std::vector<Value>(const BackwardContext&)> rule;  ///< returns the gradients of the inputs
-  std::shared_ptr<ModelImpl> model = {};                           ///< whose weights the rule reads
+  std::function<std::vector<Value>(BackwardContext&)> rule;  ///< returns the gradients of the inputs
+  std::shared_ptr<ModelImpl> model = {};                     ///< whose weights the rule reads
   bool can_fuse_step = false;
   std::string obstacle = {};         ///< why no gradient can pass, if so
   std::string weight_obstacle = {};  ///< why the weights can get none, if so
@@ -40,20 +50,26 @@ struct TapeNode {
   std::shared_ptr<Tape> tape;
   TapeEntry entry;
   size_t outputs = 0;
+  int64_t scope = 0;                  ///< TapeScope::id at the time
   int64_t version = 0;                ///< of entry.model at the time
   std::set<const ModelImpl*> models;  ///< on which the outputs depend
 };
 
 /// Holds what copies of a Value share.
-struct ValueImpl {
+struct ValueImpl : std::enable_shared_from_this<ValueImpl> {
   std::shared_ptr<Tape> tape;
   Tensor tensor;
-  std::shared_ptr<void> memory;         ///< returns to the tape's pool
-  int64_t iteration;                    ///< in which it was made
-  int64_t serial;                       ///< distinguishes it from values with other elements
-  std::shared_ptr<TapeNode> node = {};  ///< null for a constant
-  size_t index = 0;                     ///< among the node's outputs
-  bool is_probability = false;          ///< comes from a sigmoid or a softmax
+  std::shared_ptr<void> memory;    ///< returns to the tape's pool
+  int64_t block_floats = 0;        ///< per replica in `memory`
+  int64_t spare_floats = 0;        ///< that follow `tensor` in `memory`, and to which cat() may append
+  int64_t iteration = 0;           ///< in which it was made
+  int64_t scope = 0;               ///< TapeScope::id at the time
+  int64_t classes = 0;             ///< positive for labels, whose memory holds int32
+  std::shared_ptr<TapeNode> node;  ///< null for a constant
+  size_t index = 0;                ///< among the node's outputs
+  bool has_own_elements = false;   ///< no other ValueImpl refers to them
+  bool is_one = false;             ///< comes from Tape::one()
+  bool is_probability = false;     ///< comes from a sigmoid or a softmax
 };
 
 /// Holds what copies of a Model share.
@@ -67,50 +83,88 @@ struct ModelImpl {
   BatchedModel& batched;
   bool training;
   bool has_gradients = false;
+  double gradient_scale = 1;  ///< multiplies BatchedModel::gradients()
   int64_t version = 0;
   const char* changed_by = "";
   int64_t number = 0;  ///< among the models of its World
   std::weak_ptr<TapeNode> last_loss = {};
-  std::vector<std::pair<Model, double>> averages = {};  ///< EMAs, with their decays
-  Scratch scratch{batched};                             ///< of second derivatives
+  std::list<std::pair<Model, Ema>> averages = {};
+  bool has_stale_buffers = false;  ///< it is an EMA, whose batch statistics are not its own
+  float calibration_momentum = 0;  ///< see Model::update_bn()
+  Scratch scratch{batched};        ///< of second derivatives
 };
 
-/// Makes and records the values of one place. Its memory comes from Math::scratch, which must not be released
-/// meanwhile. Equal sequences of calls use equal addresses, so that a GPU can replay them. A World has two tapes; one
-/// by itself differentiates a part of a built-in algorithm.
+/// Describes the replicas that a tape computes for.
+struct TapeScope {
+  /// Tells scopes apart. One that consists of a single worker has -1 - worker, so that it can be entered again.
+  int64_t id = 0;
+  int64_t first = 0;  ///< among the local workers
+  int64_t replicas = 0;
+};
+
+/// Makes and records the values of one place, and owns their memory. Equal sequences of calls use equal addresses, so
+/// that a GPU can replay them. A World has two tapes.
 class Tape : public std::enable_shared_from_this<Tape> {
+  Scratch no_scratch_;  // `math` needs one before it
+
  public:
-  /// Creates a tape, which a shared_ptr must own. Random layers get `key`.
-  explicit Tape(const Math& math, const RandomKey& key = {}) : math(math), key_(key) {}
+  /// Creates a tape for `replicas` replicas, which a shared_ptr must own. Random layers get `key`.
+  Tape(std::shared_ptr<Device> device, int64_t replicas, bool intra_op, const RandomKey& key = {});
   virtual ~Tape() = default;
 
-  /// Returns a constant whose elements the caller writes.
-  Value empty(int64_t batch, const Shape& shape);
+  /// Returns a constant whose elements the caller writes. Behind it, there is room for `spare` more samples.
+  Value empty(int64_t batch, const Shape& shape, int64_t spare = 0);
   Value empty(const Sizes& s) { return empty(s[0], {s[1], s[2], s[3]}); }
+  /// Returns labels that the caller writes, like empty().
+  Value empty_labels(int64_t batch, int64_t classes, int64_t spare = 0);
   /// Returns a constant with equal elements.
   Value full(const Sizes& sizes, double value);
+  /// Returns the number 1 without queuing an operation.
+  Value one();
   /// Returns a constant that refers to `tensor`, which must not change meanwhile.
   Value borrow(const Tensor& tensor);
+  /// Returns a constant that refers to `batch` labels, like borrow().
+  Value borrow(const Labels& labels, int64_t batch, int64_t classes);
+  /// Returns a constant that shares the memory of `x`, as [batch, shape] from float number `offset` on.
+  Value view(const Value& x, int64_t offset, int64_t batch, const Shape& shape);
   /// Returns a copy of `tensor`, or zeros if it is null.
   Value copy(const Tensor& tensor, int64_t batch, const Shape& shape);
-  /// Returns the one-hot vectors [batch, classes] of `labels`.
-  Value one_hot(const Labels& labels, int64_t batch, int64_t classes);
-  /// Makes `outputs` the results of `entry`, and returns the first.
+  /// Returns a constant copy of floats or labels.
+  Value copy(const Value& x);
+  /// Overwrites the elements of `to` with those of `from`, which may be labels.
+  void assign(const Value& to, const Value& from);
+  /// Makes `outputs` the results of `entry`, and returns the first. Records nothing in a backward pass whose results
+  /// will not be differentiated.
   Value record(const std::vector<Value>& outputs, TapeEntry entry);
   /// Queues an operation unless there are no replicas.
   template <class Operation>
   void run(const Operation& operation) {
     if (math.replicas > 0) math.device.run(operation);
   }
+
   /// Cuts all nodes, and resets the counts of this iteration.
   void begin_iteration(int64_t number);
+  /// Returns the replicas for which it computes now.
+  const TapeScope& scope() const { return scope_; }
+  /// Returns the scope of all local replicas.
+  const TapeScope& whole() const { return whole_; }
+  /// Computes for `scope` from now on, which is whole() or a part of it.
+  void enter(const TapeScope& scope);
+  /// Returns an ID that no scope has had.
+  int64_t new_scope_id() { return ++scopes_; }
+  /// Changes the number of local replicas, which invalidates the values of whole().
+  void resize(int64_t replicas);
   /// Throws Error(kUsage) if the World is gone.
   void check_open() const;
+  /// Throws Error(kUsage) if it must not compute now, or not in this thread.
+  void check_can_compute() const;
   /// Adds a number to `history`.
   void note(double number);
+  /// Returns the size of the pool in bytes.
+  int64_t memory() const;
 
-  /// Returns a key for new random numbers.
-  virtual RandomKey next_key(RandomStream) { return key_; }
+  /// Returns a key for new random numbers, or that of `keys`.
+  RandomKey next_key(RandomStream stream) { return keys ? keys(stream) : new_key(stream); }
   /// Returns the elements of all replicas on all ranks.
   virtual std::vector<float> read(const Tensor& tensor) { return to_host(math.device, tensor); }
   /// Returns a replica on the rank that writes files, and nothing elsewhere.
@@ -118,29 +172,66 @@ class Tape : public std::enable_shared_from_this<Tape> {
   /// Sets all replicas to what `read` returns on the rank that reads files.
   virtual void distribute(BatchedModel& model, const std::function<GeneratorWeights()>& read);
 
-  const Math math;
+  Math math;                 ///< for the replicas of scope()
+  KeySource keys;            ///< see KeyOverride
   int64_t participants = 1;  ///< replicas on all ranks
   bool on_server = false;
   bool is_open = true;
-  bool is_in_loop = false;  ///< of a World
-  int64_t iteration = 1;    ///< 0 before a World's loop begins
-  int64_t draws = 0;        ///< of random numbers in this iteration
-  int64_t changes = 0;      ///< of models in this iteration
-  uint64_t history = 0;     ///< hash of what was computed, by which ranks are compared
+  bool is_suspended = false;  ///< it is the server's, within World::on()
+  bool is_in_loop = false;    ///< of a World
+  int64_t iteration = 1;      ///< 0 before a World's loop begins
+  int64_t changes = 0;        ///< of models and buffers in this iteration
+  uint64_t history = 0;       ///< hash of what was computed, by which ranks are compared
 
  private:
   friend struct TapeNode;
+  struct Block {
+    int64_t floats;  // per replica
+    int64_t replicas = 0;
+    Buffer<float> memory = {};
+  };
+
+  virtual RandomKey new_key(RandomStream) { return key_; }
+  /// Removes a block with at least `floats` from the free ones, or adds one. Returns its index.
+  size_t take_block(int64_t floats);
+
+  std::shared_ptr<Device> device_;
   RandomKey key_;
-  int64_t values_ = 0;
-  std::vector<StridedPtr<float>> blocks_;
-  std::set<std::pair<int64_t, size_t>> free_;  // floats, and index into blocks_
-  std::set<TapeNode*> nodes_;                  // that are not cut
+  std::thread::id thread_ = std::this_thread::get_id();
+  TapeScope whole_, scope_;
+  int64_t scopes_ = 0;
+  Buffer<float> one_;
+  std::deque<Block> blocks_;
+  std::set<std::pair<int64_t, size_t>> free_;      // floats, and index into blocks_
+  std::set<TapeNode*> nodes_;                      // that are not cut
+  std::vector<std::weak_ptr<ValueImpl>> pinning_;  // this iteration's values for which pins_memory() is true
 };
 
-/// Returns the memory of a value.
-inline const Tensor& tensor_of(const Value& x) { return x.impl().tensor; }
-/// Returns the memory of a value [B, 1, 1, 1] for use as integers.
-Labels as_labels(const Value& x);
+/// Makes a tape take its random numbers from `keys`, unless that is empty, while this object exists.
+class KeyOverride {
+ public:
+  KeyOverride(Tape& tape, const KeySource& keys) : tape_(tape), before_(tape.keys) {
+    if (keys) tape.keys = keys;
+  }
+  ~KeyOverride() { tape_.keys = before_; }
+  KeyOverride(const KeyOverride&) = delete;
+
+ private:
+  Tape& tape_;
+  const KeySource before_;
+};
+
+/// Returns the memory of floats or labels, for the replicas of the tape's scope. Throws Error(kUsage) if the value does
+/// not exist for them.
+Tensor memory_of(const Value& x);
+/// Returns memory_of() a value. Throws Error(kUsage) for labels.
+Tensor tensor_of(const Value& x);
+/// Returns memory_of() labels, or null if they are undefined. Throws Error(kUsage) for floats.
+Labels labels_of(const Value& x);
+/// Returns true if nothing but `x` itself can read its elements, so that its holder may overwrite them.
+bool is_exclusive(const Value& x);
+/// Returns true if `x` keeps much more memory alive than it needs, as a network's output does with the activations.
+bool pins_memory(const Value& x);
 /// Returns the dimensions of a value.
 Sizes sizes_of(const Value& x);
 /// Formats the dimensions of a value for messages: "[64, 28x28x1]".

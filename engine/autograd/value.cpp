@@ -1,8 +1,10 @@
 #include "engine/autograd/value.h"
 
 #include <algorithm>
+#include <bit>
 #include <cmath>
 #include <numeric>
+#include <ranges>
 
 #include "engine/autograd/tape.h"
 
@@ -33,10 +35,8 @@ Value rearranged(const Value& x, const Value& y, std::function<Value(const Value
 
 /// Returns the memory of x as [batch, shape].
 Value reinterpret(const Value& x, int64_t batch, const Shape& shape) {
-  const Value y = x.detach();
-  y.impl().tensor.batch = batch;
-  y.impl().tensor.shape = shape;
-  return rearranged(x, y, [x](const Value& dy) { return reinterpret(dy, x.batch(), x.shape()); });
+  return rearranged(x, x.impl().tape->view(x, 0, batch, shape),
+                    [x](const Value& dy) { return reinterpret(dy, x.batch(), x.shape()); });
 }
 
 /// Represents `alpha` times a derivative of a function.
@@ -46,25 +46,31 @@ struct Pointwise {
   double alpha = 1;
 };
 
+Value sum_or_expand(const Value& x, const Sizes& sizes);
+
 /// Returns f(a) b, broadcast or summed to `sizes`. An undefined b is 1. This is ops::MapReduce, and so are its
 /// gradients.
 Value map_reduce(const Pointwise& f, const Value& a, const Value& b, const Sizes& sizes) {
   const bool is_linear = f.function == Function::kIdentity;
+  const Tensor first = tensor_of(a);
   if (is_linear && f.alpha == 1 && !b.defined() && sizes == sizes_of(a)) return reinterpret(a, a.batch(), a.shape());
   const std::vector<Value> inputs = b.defined() ? std::vector{a, b} : std::vector{a};
   Tape& tape = tape_of("a product", inputs);
   const Value y = tape.empty(sizes);
   tape.note(f.alpha + static_cast<int>(f.function));
-  tape.math.assign(tensor_of(y), static_cast<float>(f.alpha) * apply(f.function, tensor_of(a), f.derivative) *
+  tape.math.assign(tensor_of(y), static_cast<float>(f.alpha) * apply(f.function, first, f.derivative) *
                                      (b.defined() ? View(tensor_of(b)) : View()));
-  const auto rule = [=](const BackwardContext& c) {
+  const auto rule = [=](BackwardContext& c) {
     const Value& dy = c.dy[0];
+    c.scale *= f.alpha;
     std::vector<Value> dx(2);
-    if (c.needs[0])
-      dx[0] = is_linear
-                  ? map_reduce(f, dy, b, sizes_of(a))
-                  : map_reduce({f.function, f.derivative + 1, f.alpha}, a, b.defined() ? dy * b : dy, sizes_of(a));
-    if (b.defined() && c.needs[1]) dx[1] = map_reduce(f, a, dy, sizes_of(b));
+    if (is_linear && !b.defined())
+      dx[0] = sum_or_expand(dy, sizes_of(a));
+    else if (c.needs[0] && is_linear)
+      dx[0] = map_reduce({}, dy, b, sizes_of(a));
+    else if (c.needs[0])
+      dx[0] = map_reduce({f.function, f.derivative + 1}, a, b.defined() ? dy * b : dy, sizes_of(a));
+    if (b.defined() && c.needs[1]) dx[1] = map_reduce({f.function, f.derivative}, a, dy, sizes_of(b));
     return dx;
   };
   return tape.record(
@@ -73,20 +79,52 @@ Value map_reduce(const Pointwise& f, const Value& a, const Value& b, const Sizes
 
 Value map_elements(const Pointwise& f, const Value& x) { return map_reduce(f, x, {}, sizes_of(x)); }
 
-/// Returns a + alpha b.
-Value add_scaled(const Value& a, const Value& b, float alpha) {
-  Tape& tape = tape_of("a sum", {a, b});
-  const Value y = tape.empty(broadcast_sizes(a, b));
-  tape.note(alpha);
-  tape.math.assign(tensor_of(y), tensor_of(a));
-  tape.math.add(tensor_of(y), alpha * Factor(tensor_of(b)));
-  const auto rule = [alpha](const BackwardContext& c) {
-    std::vector<Value> dx(2);
-    for (const size_t i : {0, 1})
-      if (c.needs[i]) dx[i] = map_reduce({.alpha = i == 0 ? 1 : alpha}, c.dy[0], {}, sizes_of(c.inputs[i]));
-    return dx;
-  };
-  return tape.record({y}, {{a, b}, rule});
+/// Returns x, broadcast or summed to `sizes`.
+Value sum_or_expand(const Value& x, const Sizes& sizes) {
+  return sizes == sizes_of(x) ? x : map_reduce({}, x, {}, sizes);
+}
+
+/// Returns true if `second` begins where `first` ends, in the same block of memory.
+bool is_followed_by(const Value& first, const Value& second) {
+  const Tensor a = memory_of(first), b = memory_of(second);
+  return a && first.impl().memory && first.impl().memory == second.impl().memory &&
+         a.data + a.size_per_replica() == b.data;
+}
+
+/// Returns the elements of `values`, one after the other, as `sizes`. Copies only those that are not yet in place.
+Value join(Tape& tape, const std::vector<Value>& values, const Sizes& sizes) {
+  const auto [B, H, W, C] = sizes;
+  const Value& first = values.front();
+  if (std::ranges::adjacent_find(values, std::not_fn(is_followed_by)) == values.end()) {
+    const bool are_exclusive = std::ranges::all_of(values, is_exclusive);
+    const Value y = tape.view(first, 0, B, {H, W, C});
+    for (const Value& x : values) x.impl().has_own_elements = false;
+    y.impl().has_own_elements = are_exclusive;
+    return y;
+  }
+  int64_t offset = memory_of(first).size_per_replica();
+  const bool appends = first.impl().scope == tape.scope().id && offset + first.impl().spare_floats >= B * H * W * C;
+  if (appends) first.impl().spare_floats = 0;
+  const Value y = appends ? tape.view(first, 0, B, {H, W, C}) : tape.empty(sizes);
+  y.impl().classes = first.classes();
+  if (!appends) offset = 0;
+  for (const Value& x : values | std::views::drop(appends)) {
+    tape.assign(tape.view(y, offset, x.batch(), x.shape()), x);
+    offset += memory_of(x).size_per_replica();
+  }
+  y.impl().has_own_elements = !appends;
+  return y;
+}
+
+/// Returns true if the parts of `sizes` along `dim` are contiguous.
+bool is_outermost(const Sizes& sizes, Dim dim) {
+  return std::all_of(sizes.begin(), sizes.begin() + axis_of(dim), [](int64_t size) { return size == 1; });
+}
+
+void check_same_size(const char* call, const Value& x, int64_t batch, const Shape& shape) {
+  const auto [H, W, C] = shape;
+  if (std::min({batch, H, W, C}) < 1 || 1.0 * batch * H * W * C != static_cast<double>(tensor_of(x).size_per_replica()))
+    fail(ErrorCode::kUsage, "cannot {} {} to [{}, {}]", call, shape_text(x), batch, shape.text());
 }
 
 Sizes reduced_sizes(const Value& x, const std::vector<Dim>& dims) {
@@ -118,6 +156,7 @@ ValueImpl& Value::impl() const {
 
 int64_t Value::batch() const { return impl().tensor.batch; }
 Shape Value::shape() const { return impl().tensor.shape; }
+int64_t Value::classes() const { return impl().classes; }
 
 Value convert_format(const Value& x, std::optional<MemoryFormat> format, bool to_format) {
   const auto [B, H, W, C] = sizes_of(x);
@@ -130,7 +169,11 @@ Value convert_format(const Value& x, std::optional<MemoryFormat> format, bool to
 }
 
 std::vector<float> Value::to_host(std::optional<MemoryFormat> format) const {
-  return impl().tape->read(tensor_of(convert_format(*this, format, /*to_format=*/true)));
+  const Value ordered = convert_format(*this, format, /*to_format=*/true);
+  std::vector<float> values = impl().tape->read(memory_of(ordered));
+  if (classes() > 0)
+    for (float& label : values) label = static_cast<float>(std::bit_cast<int32_t>(label));
+  return values;
 }
 
 double Value::item() const {
@@ -141,10 +184,8 @@ double Value::item() const {
 }
 
 Value Value::detach() const {
-  const auto constant = std::make_shared<ValueImpl>(impl());
-  constant->node = nullptr;
-  constant->iteration = constant->tape->iteration;
-  return Value(constant);
+  Tape& tape = *impl().tape;
+  return pins_memory(*this) ? tape.copy(*this) : tape.view(*this, 0, batch(), shape());
 }
 
 Value Value::narrow(Dim dim, int64_t start, int64_t length) const {
@@ -158,14 +199,34 @@ Value Value::narrow(Dim dim, int64_t start, int64_t length) const {
     return sizes;
   };
   Tape* const tape = impl().tape.get();
-  const Value y = tape->empty(with_length(length));
+  if (length == size) return reinterpret(*this, batch(), shape());
   tape->note(static_cast<double>(4 * start + axis_of(dim)));
-  tape->math.assign(tensor_of(y), View(tensor_of(*this)).narrow(axis_of(dim), start, length));
+  const auto [B, H, W, C] = with_length(length);
+  const bool is_view = is_outermost(sizes_of(*this), dim);
+  const Value y =
+      is_view ? tape->view(*this, start * (B * H * W * C / length), B, {H, W, C}) : tape->empty(B, {H, W, C});
+  if (!is_view) tape->math.assign(tensor_of(y), View(tensor_of(*this)).narrow(axis_of(dim), start, length));
   return rearranged(*this, y, [=](const Value& dy) {
     const Value dx = tape->full(with_length(size), 0);
     tape->math.assign(View(tensor_of(dx)).narrow(axis_of(dim), start, length), tensor_of(dy));
     return rearranged(dy, dx, [=](const Value& ddx) { return ddx.narrow(dim, start, length); });
   });
+}
+
+std::vector<Value> Value::chunk(int64_t count) const {
+  if (count < 1 || batch() % count != 0)
+    fail(ErrorCode::kUsage, "chunk() expected a batch of {} equal parts, got {}", count, shape_text(*this));
+  Tape* const tape = impl().tape.get();
+  const int64_t b = batch() / count;
+  std::vector<Value> parts;
+  for (int64_t i = 0; i < count; ++i) parts.push_back(tape->view(*this, i * b * shape().size(), b, shape()));
+  const auto rule = [tape, sizes = sizes_of(parts[0])](BackwardContext& c) {
+    for (Value& dy : c.dy)
+      if (!dy.defined()) dy = tape->full(sizes, 0);
+    return std::vector{cat(c.dy, Dim::kBatch)};
+  };
+  tape->record(parts, {{*this}, rule});
+  return parts;
 }
 
 Value cat(const std::vector<Value>& values, Dim dim) {
@@ -176,13 +237,18 @@ Value cat(const std::vector<Value>& values, Dim dim) {
     if (reduced_sizes(x, {dim}) != reduced_sizes(values[0], {dim}))
       fail(ErrorCode::kUsage, "cat() expected equal sizes in the other dimensions, got {} and {}",
            shape_text(values[0]), shape_text(x));
+    if (x.classes() != values[0].classes() || (x.classes() > 0 && dim != Dim::kBatch))
+      fail(ErrorCode::kUsage, "cat() expected floats, or batches of equal labels, got {} and {}; call one_hot()",
+           shape_text(values[0]), shape_text(x));
     starts.push_back(starts.back() + sizes_of(x)[axis]);
   }
   Sizes sizes = sizes_of(values[0]);
   sizes[axis] = starts.back();
   tape.note(static_cast<double>(axis));
-  const Value y = tape.empty(sizes);
-  for (size_t i = 0; i < values.size(); ++i)
+  const bool is_contiguous = is_outermost(sizes, dim);
+  const Value y = is_contiguous ? join(tape, values, sizes) : tape.empty(sizes);
+  y.impl().is_probability = false;
+  for (size_t i = 0; !is_contiguous && i < values.size(); ++i)
     tape.math.assign(View(tensor_of(y)).narrow(axis, starts[i], starts[i + 1] - starts[i]), tensor_of(values[i]));
   const auto rule = [dim, starts](const BackwardContext& c) {
     std::vector<Value> dx(c.needs.size());
@@ -191,6 +257,17 @@ Value cat(const std::vector<Value>& values, Dim dim) {
     return dx;
   };
   return tape.record({y}, {values, rule});
+}
+
+Samples cat(const Samples& first, const Samples& second) {
+  Samples both;
+  for (const auto column :
+       {&Samples::images, &Samples::labels, &Samples::masks, &Samples::attributes, &Samples::conditions})
+    if ((first.*column).defined() && (second.*column).defined())
+      both.*column = cat({first.*column, second.*column}, Dim::kBatch);
+  for (size_t i = 0; i < std::min(first.features.size(), second.features.size()); ++i)
+    both.features.push_back(cat({first.features[i], second.features[i]}, Dim::kBatch));
+  return both;
 }
 
 Value Value::expand(int64_t batch, const Shape& shape) const {
@@ -202,11 +279,14 @@ Value Value::expand(int64_t batch, const Shape& shape) const {
 }
 
 Value Value::reshape(int64_t batch, const Shape& shape) const {
-  const auto [H, W, C] = shape;
-  if (std::min({batch, H, W, C}) < 1 || 1.0 * batch * H * W * C != terms_of(*this, {}))
-    fail(ErrorCode::kUsage, "cannot reshape {} to [{}, {}]", shape_text(*this), batch, shape.text());
+  check_same_size("reshape", *this, batch, shape);
   constexpr MemoryFormat kTorch = MemoryFormat::kChannelsFirst;
   return convert_format(reinterpret(convert_format(*this, kTorch, true), batch, shape), kTorch, false);
+}
+
+Value Value::view(int64_t batch, const Shape& shape) const {
+  check_same_size("reshape", *this, batch, shape);
+  return reinterpret(*this, batch, shape);
 }
 
 Value Value::transpose(Dim first, Dim second) const {
@@ -280,9 +360,43 @@ Value Value::log_softmax() const {
   return shifted - map_reduce({Function::kExp}, shifted, {}, {B, H, W, 1}).log();
 }
 
-Value operator+(const Value& a, const Value& b) { return add_scaled(a, b, 1); }
+Value Value::argmax() const {
+  if (!tensor_of(*this).shape.flat())
+    fail(ErrorCode::kUsage, "argmax() expected vectors, got {}; reshape() them", shape_text(*this));
+  Tape& tape = *impl().tape;
+  const Value labels = tape.empty_labels(batch(), shape().channels);
+  tape.run(ops::OneHot{tape.math.replicas, batch(), shape().channels, labels_of(labels).block(),
+                       tensor_of(*this).block(), /*argmax=*/true});
+  return labels;
+}
+
+Value Value::one_hot() const {
+  Tape& tape = *impl().tape;
+  const Labels labels = labels_of(*this);
+  const Value y = tape.empty(batch(), {.channels = classes()});
+  tape.run(ops::OneHot{tape.math.replicas, batch(), classes(), labels.block(), tensor_of(y).block()});
+  return y;
+}
+
+Value add(const Value& a, const Value& b, double alpha) {
+  Tape& tape = tape_of("a sum", {a, b});
+  const Value y = tape.empty(broadcast_sizes(a, b));
+  tape.note(alpha);
+  tape.math.assign(tensor_of(y), tensor_of(a));
+  tape.math.add(tensor_of(y), static_cast<float>(alpha) * Factor(tensor_of(b)));
+  const auto rule = [alpha](BackwardContext& c) {
+    c.factors[1] = alpha;
+    std::vector<Value> dx(2);
+    for (const size_t i : {0, 1})
+      if (c.needs[i]) dx[i] = sum_or_expand(c.dy[0], sizes_of(c.inputs[i]));
+    return dx;
+  };
+  return tape.record({y}, {{a, b}, rule});
+}
+
+Value operator+(const Value& a, const Value& b) { return add(a, b, 1); }
 Value operator+(const Value& a, double b) { return b == 0 ? a * 1 : a + a.impl().tape->full(kScalar, b); }
-Value operator-(const Value& a, const Value& b) { return add_scaled(a, b, -1); }
+Value operator-(const Value& a, const Value& b) { return add(a, b, -1); }
 Value operator-(double a, const Value& b) { return b.impl().tape->full(kScalar, a) - b; }
 Value operator*(const Value& a, const Value& b) { return map_reduce({}, a, b, broadcast_sizes(a, b)); }
 Value operator*(const Value& a, double b) { return map_elements({.alpha = b}, a); }
@@ -298,6 +412,7 @@ Value randn_like(const Value& like) {
   Tape& tape = *like.impl().tape;
   const Value y = tape.empty(sizes_of(like));
   randn(tape.math.device, tensor_of(y), tape.next_key(RandomStream::kNoise));
+  tape.note(static_cast<double>(tensor_of(y).size_per_replica()));
   return y;
 }
 
@@ -312,6 +427,18 @@ Value rand_like(const Value& like) {
 Value grad(const Value& output, const Value& input) {
   input.impl();  // throws if it is undefined
   return backpropagate(output, input, {}, /*may_step=*/false);
+}
+
+Value with_gradient_hook(const Value& x, std::function<Value(const Value&)> hook) {
+  Tape* const tape = x.impl().tape.get();
+  const auto rule = [tape, hook = std::move(hook)](BackwardContext& c) {
+    const Value dx = hook(c.dy[0] * std::exchange(c.scale, 1));
+    tape_of("a gradient hook", {dx}, tape);
+    if (sizes_of(dx) != sizes_of(c.dy[0]))
+      fail(ErrorCode::kUsage, "expected {} from a gradient hook, got {}", shape_text(c.dy[0]), shape_text(dx));
+    return std::vector{dx};
+  };
+  return tape->record({tape->view(x, 0, x.batch(), x.shape())}, {{x}, rule});
 }
 
 }  // namespace agon

@@ -1,6 +1,7 @@
 // Tensors that remember how they were computed, and their operations. See docs/how-to/own-binary.md.
 #pragma once
 
+#include <functional>
 #include <memory>
 #include <optional>
 #include <vector>
@@ -24,6 +25,9 @@ enum class MemoryFormat {
 /// never changes, copies share its memory, and it is valid as long as its World. Until the end of its iteration, it
 /// also keeps alive what its gradient needs.
 ///
+/// Class labels are values too. They are integers [B], which can be concatenated, sliced and sent, and which models
+/// and losses take; for arithmetic, call one_hot().
+///
 /// Operations act on each worker's tensor alone, and broadcast dimensions of size 1. They throw Error(kUsage) if shapes
 /// or places do not fit.
 class Value {
@@ -41,6 +45,8 @@ class Value {
   int64_t batch() const;
   /// Returns the shape of one sample.
   Shape shape() const;
+  /// Returns the number of classes of labels, and 0 for other values.
+  int64_t classes() const;
   /// Returns the elements on every rank, those of the workers one after the other. Waits for the device. Collective.
   std::vector<float> to_host(std::optional<MemoryFormat> format = {}) const;
   /// Returns the only element, or its mean over the workers, like to_host(). Collective.
@@ -48,12 +54,16 @@ class Value {
 
   /// Returns the same elements as a constant, through which no gradient flows.
   Value detach() const;
-  /// Returns the part [start, start + length) of a dimension.
+  /// Returns the part [start, start + length) of a dimension. A part of the batch is not copied.
   Value narrow(Dim dim, int64_t start, int64_t length) const;
+  /// Splits the batch into `count` equal parts, without copying.
+  std::vector<Value> chunk(int64_t count) const;
   /// Repeats dimensions of size 1 to reach [batch, shape].
   Value expand(int64_t batch, const Shape& shape) const;
   /// Returns the elements as [batch, shape], keeping the order that they have in PyTorch.
   Value reshape(int64_t batch, const Shape& shape) const;
+  /// Returns the elements as [batch, shape] in the order of their memory, which is channels last, without copying.
+  Value view(int64_t batch, const Shape& shape) const;
   /// Swaps two dimensions.
   Value transpose(Dim first, Dim second) const;
 
@@ -92,14 +102,30 @@ class Value {
   Value log_softmax() const;
   /// Returns the softmax over the channels.
   Value softmax() const;
+  /// Returns the labels [B] of the largest features of vectors [B, classes]; the first ones in a tie.
+  Value argmax() const;
+  /// Returns the one-hot vectors [B, classes] of labels.
+  Value one_hot() const;
 
  private:
   std::shared_ptr<ValueImpl> impl_;
 };
 
+/// Holds a batch of real or generated samples. What they lack is undefined.
+struct Samples {
+  Value images = {};      ///< [b, H, W, C] in [-1, 1]
+  Value labels = {};      ///< [b], integers
+  Value masks = {};       ///< [b, H, W, classes but the background]: 1 inside, -1 outside, about 0 if ignored
+  Value attributes = {};  ///< [b, A]: 0 or 1, or numbers in their own units
+  Value conditions = {};  ///< [b, ...], the input "condition" of a run's networks
+  std::vector<Value> features = {};  ///< [b, ...] each, of a discriminator's frozen backbone
+};
+
 /// Lists the dimensions of one sample: x.norm(kPerSample) is PyTorch's x.flatten(1).norm(dim=1).
 inline const std::vector<Dim> kPerSample{Dim::kHeight, Dim::kWidth, Dim::kChannels};
 
+/// Returns a + alpha b, like torch.add.
+Value add(const Value& a, const Value& b, double alpha);
 /// Adds element-wise.
 Value operator+(const Value& a, const Value& b);
 Value operator+(const Value& a, double b);
@@ -123,6 +149,8 @@ inline Value operator<(const Value& a, double b) { return -a > -b; }
 
 /// Concatenates `values` along `dim`. Their other dimensions must be equal.
 Value cat(const std::vector<Value>& values, Dim dim);
+/// Concatenates the batches of all that `first` and `second` both have.
+Samples cat(const Samples& first, const Samples& second);
 /// Returns a constant with the shape and the place of `like`.
 Value full_like(const Value& like, double value);
 /// Returns new standard normal numbers with the shape and the place of `like`.
@@ -134,5 +162,8 @@ Value rand_like(const Value& like);
 /// loss may use it if the networks in between are NetworkOptions::twice_differentiable. Throws Error(kUsage) unless
 /// `output` was computed from `input` in this iteration. Collective if the way between them has a collective.
 Value grad(const Value& output, const Value& input);
+/// Returns `x`, whose gradient g becomes hook(g) on its way back, like torch.Tensor.register_hook. Throws Error(kUsage)
+/// in the backward pass if the hook changes the shape or the place.
+Value with_gradient_hook(const Value& x, std::function<Value(const Value& gradient)> hook);
 
 }  // namespace agon

@@ -288,7 +288,7 @@ std::string read_local_state(const std::string& path, const CheckpointTarget& ta
   if (part_error.empty())
     for (const StateRegistry::Rows& rows : state.rows()) read_rows(checkpoint, rows, world);
   saved.restore();
-  state.restore_losses(description.at("losses"));
+  state.restore_metrics(description.at("losses"));
   target.restore_trainer(description.at("trainer"));
   return part_error;
 }

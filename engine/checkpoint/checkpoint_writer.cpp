@@ -213,7 +213,7 @@ std::string write_checkpoint(const std::string& folder, World& world, const Chec
     writer.add(name + ".learning_rates", "F32", {std::ssize(rate)}, rate.data());
   }
   for (const StateRegistry::Rows& rows : world.state().rows()) add_rows(writer, rows, world);
-  const nlohmann::json losses = world.state().losses();
+  const nlohmann::json losses = world.state().metrics();
   const nlohmann::json parts =
       world.is_distributed() ? write_parts(path, world, info.fingerprint, keep) : nlohmann::json::array();
   if (!world.is_server()) return "";

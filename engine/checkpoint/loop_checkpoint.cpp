@@ -22,31 +22,13 @@ constexpr const char* kOtherFolder = "give this run another folder for its check
 
 }  // namespace
 
-void World::register_buffer(const std::string& name, Value& value) {
-  const bool on_server = value.impl().tape->on_server;
-  Tape& tape = tape_of("register_buffer()", {value}, &loop().tape(on_server ? Place::kServer : Place::kWorkers));
-  loop().declare(
-      fmt::format("the buffer \"{}\" of {} on the {}", name, shape_text(value), on_server ? "server" : "workers"));
-  loop().buffers.push_back(
-      {name, value, tape, {device_, on_server ? 1 : tape.math.replicas, value.batch(), value.shape()}});
-  TensorBuffer& copy = loop().buffers.back().copy;
-  on_server ? state_->add(name, copy) : state_->add(name, copy.view());
-}
-
 void World::save_checkpoint(const std::string& folder, int64_t keep) {
   TrainingLoop& own = loop();
   own.check_agreement("save_checkpoint()");
   if (keep < 1) fail(ErrorCode::kUsage, "save_checkpoint() expected to keep at least 1, got {}", keep);
-  for (const Model& model : own.models)
-    if (model.impl().has_gradients)
-      fail(ErrorCode::kUsage, "the {} has gradients from backward(), which a checkpoint does not hold; step() it first",
-           model.impl().name());
-  for (const auto& [name, value, tape, copy] : own.buffers) {
-    if (value.impl().tape.get() != &tape || value.batch() != copy.view().batch || value.shape() != copy.view().shape)
-      fail(ErrorCode::kUsage, "expected the buffer \"{}\" to keep its place and its shape [{}, {}], got {}", name,
-           copy.view().batch, copy.view().shape.text(), shape_text(value));
-    tape.math.assign(copy.view(), tensor_of(value));
-  }
+  if (const Model* model = own.with_gradients())
+    fail(ErrorCode::kUsage, "the {} has gradients from backward(), which a checkpoint does not hold; step() it first",
+         model->impl().name());
   if (!device_->holds_data()) return;
   device_->synchronize();
   transport_->check_failures();
@@ -93,8 +75,6 @@ bool World::load_checkpoint(const std::string& folder) {
   own.may_resume = true;
   if (path.empty()) return false;
   for (const Model& model : own.models) model.impl().change_weights("load_checkpoint()");
-  for (const auto& [name, value, tape, copy] : own.buffers)
-    value = tape.copy(copy, copy.view().batch, copy.view().shape);
   own.checkpoint_version = own.state_version();
   return true;
 }

@@ -13,12 +13,6 @@ int64_t message_bytes(int64_t floats, Precision precision = Precision::kFp32) {
 
 }  // namespace
 
-void Accounting::begin_iteration(int64_t iteration) {
-  feedback_computed_ = false;
-  feedback_sent_ = false;
-  trace_.begin(iteration);
-}
-
 void Accounting::record_scatter(const std::vector<int64_t>& workers, const Tensor& batch, bool labeled,
                                 const Compression& compression) {
   std::vector<Transfer> sent;
@@ -31,7 +25,6 @@ void Accounting::record_scatter(const std::vector<int64_t>& workers, const Tenso
 
 void Accounting::record_gather(const std::vector<int64_t>& workers, const Tensor& feedback,
                                const Compression& compression) {
-  feedback_sent_ = true;
   std::vector<Transfer> sent;
   for (const int64_t worker : workers)
     sent.push_back({MessageKind::kFeedback, worker, kServer, compression.bytes(feedback.batch, feedback.row_size())});

@@ -30,8 +30,6 @@ class Accounting {
   /// Returns the trace that the messages are recorded in.
   CostTrace& trace() { return trace_; }
   const CostTrace& trace() const { return trace_; }
-  /// Starts the trace of `iteration` and clears feedback_pending().
-  void begin_iteration(int64_t iteration);
 
   /// Records one batch with the shape of a replica of `batch` from the server to each of `workers`, plus its labels.
   void record_scatter(const std::vector<int64_t>& workers, const Tensor& batch, bool labeled,
@@ -60,16 +58,9 @@ class Accounting {
   /// in `workers`, which must not be empty.
   int64_t first_to_arrive(const std::vector<int64_t>& workers, int64_t bytes);
 
-  /// Notes that workers have computed feedback in this iteration, which the algorithm must send to the server.
-  void expect_feedback() { feedback_computed_ = true; }
-  /// Returns true if feedback was computed in this iteration but none was sent, which is a bug in the algorithm.
-  bool feedback_pending() const { return feedback_computed_ && !feedback_sent_; }
-
  private:
   const Membership& membership_;
   CostTrace trace_;
-  bool feedback_computed_ = false;
-  bool feedback_sent_ = false;
 };
 
 }  // namespace agon

@@ -2,6 +2,7 @@
 
 #include <numeric>
 #include <span>
+#include <utility>
 
 namespace agon {
 
@@ -20,6 +21,7 @@ IterationRng::IterationRng(std::shared_ptr<Device> device, uint64_t seed, int64_
 
 void IterationRng::advance() {
   ++iteration_;
+  draw_counts_.clear();
   device_->run(ops::Advance{device_iteration_.data()});
 }
 
@@ -27,28 +29,62 @@ void IterationRng::set_iteration(int64_t iteration) {
   if (iteration < 0 || iteration > INT32_MAX)  // it may come from a checkpoint or from the server
     fail(ErrorCode::kData, "expected an iteration from 0 to {}, got {}", INT32_MAX, iteration);
   iteration_ = iteration;
+  draw_counts_.clear();
   const uint64_t value = static_cast<uint64_t>(iteration);
   device_iteration_.set(std::span<const uint64_t>(&value, 1));
 }
 
+void IterationRng::with_iteration(int64_t iteration, const std::function<void()>& body) {
+  const int64_t current = iteration_;
+  const DrawCounts counts = std::exchange(draw_counts_, {});
+  if (iteration != current) set_iteration(iteration);
+  try {
+    body();
+  } catch (const ProcessFailure&) {  // Training continues after this error, and after no other.
+    set_iteration(current);
+    throw;
+  }
+  if (iteration != current) set_iteration(current);
+  draw_counts_ = counts;
+}
+
 void IterationRng::for_steps(int64_t steps, const std::function<void(int64_t)>& body) {
   device_iteration_.set(std::vector{static_cast<uint64_t>(iteration_ * steps)});
+  const DrawCounts before = draw_counts_;
+  counts_steps_ = true;
   try {
-    for (step_ = 0; *step_ < steps; ++*step_) {
-      body(*step_);
+    for (int64_t l = 0; l < steps; ++l) {
+      draw_counts_ = before;
+      body(l);
       device_->run(ops::Advance{device_iteration_.data()});
       device_->flush();
     }
   } catch (...) {
-    step_.reset();
+    counts_steps_ = false;
     throw;
   }
-  step_.reset();
+  counts_steps_ = false;
+  const DrawCounts after = draw_counts_;
   set_iteration(iteration_);
+  draw_counts_ = after;
 }
 
 RandomKey IterationRng::key(RandomStream stream, uint32_t draw, const uint32_t* ids) const {
-  return {seed_, static_cast<uint32_t>(stream), draw - step_.value_or(0), ids, device_iteration_.data()};
+  return {seed_, static_cast<uint32_t>(stream), draw, ids, device_iteration_.data()};
+}
+
+RandomKey IterationRng::next(RandomKey key, bool on_server) {
+  constexpr int64_t kDraws = 255;  // A pass needs Network::kMaxRandomLayers values of RandomKey::draw.
+  const int64_t count = draw_counts_[{static_cast<RandomStream>(key.stream), on_server}]++;
+  key.draw = static_cast<uint32_t>(count % kDraws);
+  key.seed += 0x9e3779b97f4a7c15 * static_cast<uint64_t>(count / kDraws);
+  return key;
+}
+
+RandomKey IterationRng::next_server_key(RandomStream stream) { return next(server_key(stream), true); }
+
+RandomKey IterationRng::next_worker_key(RandomStream stream, int64_t first) {
+  return next(worker_key(stream, 0, first), false);
 }
 
 RandomKey IterationRng::server_key(RandomStream stream, uint32_t draw) const {

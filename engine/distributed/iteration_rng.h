@@ -2,8 +2,8 @@
 
 #include <cstdint>
 #include <functional>
+#include <map>
 #include <memory>
-#include <optional>
 #include <vector>
 
 #include "engine/comm/communicator.h"
@@ -29,27 +29,24 @@ class IterationRng {
   int64_t iteration() const { return iteration_; }
   /// Increments the counter on the host and on the device. Called by World::next_iteration().
   void advance();
-  /// Sets the counter, e.g. when resuming from a checkpoint.
+  /// Sets the counter, e.g. when resuming from a checkpoint, and begins to count its draws anew.
   void set_iteration(int64_t iteration);
-  /// Calls `body` with the counter, and hence the random numbers, of another iteration, then restores the counter.
-  template <class Body>
-  void with_iteration(int64_t iteration, Body body) {
-    const int64_t current = iteration_;
-    if (iteration == current) return body();
-    set_iteration(iteration);
-    try {
-      body();
-    } catch (const ProcessFailure&) {  // training continues after this error, and after no other
-      set_iteration(current);
-      throw;
-    }
-    set_iteration(current);
-  }
-  /// Calls body(l) for l = 0 .. steps - 1, while the counter on the device counts these steps, and keys take the draw l
-  /// for their first. The steps then queue equal operations, which a GPU replays from one small graph.
+  /// Calls `body` with the random numbers of another iteration, from its first draws on.
+  void with_iteration(int64_t iteration, const std::function<void()>& body);
+  /// Calls body(l) for l = 0 .. steps - 1, while the counter on the device counts these steps. They then queue equal
+  /// operations, which a GPU replays from one small graph.
   void for_steps(int64_t steps, const std::function<void(int64_t l)>& body);
   /// Returns the `draws` of Shards::sample() for one batch in each of an iteration's `steps`.
-  uint32_t draws(int64_t steps) const { return step_ ? 1 : static_cast<uint32_t>(steps); }
+  uint32_t draws(int64_t steps) const { return counts_steps_ ? 1 : static_cast<uint32_t>(steps); }
+
+  /// Returns the key of the server's next draw from `stream` in this iteration.
+  RandomKey next_server_key(RandomStream stream);
+  /// Returns the key of the workers' next draw, with `first` as in worker_key().
+  RandomKey next_worker_key(RandomStream stream, int64_t first);
+  /// Counts this iteration's draws, by stream and by whether they are the server's.
+  using DrawCounts = std::map<std::pair<RandomStream, bool>, int64_t>;
+  /// Returns the counts of the draws so far, which the caller may restore.
+  DrawCounts& draw_counts() { return draw_counts_; }
 
   /// Returns the key for the server's draws.
   RandomKey server_key(RandomStream stream, uint32_t draw = 0) const;
@@ -57,6 +54,10 @@ class IterationRng {
   RandomKey worker_key(RandomStream stream, uint32_t draw = 0, int64_t first = 0) const;
   /// Returns the key for the draws of one worker, which need not be local.
   RandomKey key_for_worker(int64_t worker, RandomStream stream, uint32_t draw = 0) const;
+  /// Returns the keys of one worker's draw number `draw`, for a server that repeats it.
+  KeySource keys_of_worker(int64_t worker, uint32_t draw) const {
+    return [=, this](RandomStream stream) { return key_for_worker(worker, stream, draw); };
+  }
   /// Returns a host generator that yields the same sequence on every rank in the current iteration.
   HostRandom shared_random(RandomStream stream) const;
 
@@ -65,11 +66,14 @@ class IterationRng {
 
  private:
   RandomKey key(RandomStream stream, uint32_t draw, const uint32_t* ids) const;
+  /// Returns `key` for the next draw of its stream.
+  RandomKey next(RandomKey key, bool on_server);
 
   std::shared_ptr<Device> device_;
   uint64_t seed_;
   int64_t iteration_ = 0;
-  std::optional<uint32_t> step_;       // of for_steps()
+  DrawCounts draw_counts_;
+  bool counts_steps_ = false;          // in for_steps()
   Buffer<uint64_t> device_iteration_;  // [1]
   Buffer<uint32_t> local_ids_;         // [N], begins with the IDs of the local workers
   Buffer<uint32_t> all_ids_;           // [N], 0 .. N - 1

@@ -82,6 +82,8 @@ class Membership {
 
   /// Returns the owners on this rank. Replica r of a batched model belongs to local_workers()[r].
   const std::vector<int64_t>& local_workers() const { return local_workers_; }
+  /// Returns the number of workers that run on this rank, alive or not.
+  int64_t workers_of_rank() const { return std::ranges::count(placement_.worker, rank_); }
   /// Returns the local replica of `worker`, which converts to false if there is none.
   Replica replica_of(int64_t worker) const { return replica_of_[checked(worker)]; }
   /// Returns the rank on which `worker` runs.

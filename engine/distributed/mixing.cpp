@@ -1,12 +1,30 @@
 #include "engine/distributed/mixing.h"
 
 #include <algorithm>
+#include <cmath>
 #include <numeric>
 
 #include "kernels/common/mixing.h"
 #include "kernels/error.h"
 
 namespace agon {
+
+Mixing Mixing::matrix(const std::vector<std::vector<double>>& rows) {
+  ops::Mix::Rows sparse{.begin = {0}};
+  for (const std::vector<double>& row : rows) {
+    const double sum = std::accumulate(row.begin(), row.end(), 0.0);
+    if (row.size() != rows.size() || !(std::abs(sum - 1) < 1e-5))
+      fail(ErrorCode::kUsage, "Mixing::matrix() expected {} weights with the sum 1 in row {}, got {} with the sum {}",
+           rows.size(), sparse.rows(), row.size(), sum);
+    for (int64_t j = 0; j < std::ssize(row); ++j)
+      if (row[j] != 0) {
+        sparse.column.push_back(j);
+        sparse.weight.push_back(static_cast<float>(row[j] / sum));
+      }
+    sparse.begin.push_back(std::ssize(sparse.column));
+  }
+  return Mixing(std::move(sparse));
+}
 
 Mixing Mixing::permutation(const std::vector<int64_t>& source) {
   for (const int64_t worker : source)

@@ -15,6 +15,8 @@ namespace agon {
 /// Workers are indices into Membership::owners().
 class Mixing {
  public:
+  /// Returns the matrix with these `rows` [workers][workers]. Throws Error(kUsage) unless each of them sums to 1.
+  static Mixing matrix(const std::vector<std::vector<double>>& rows);
   /// Returns the matrix in which worker i gets the model of source[i]. Throws Error(kUsage) for an index out of range.
   static Mixing permutation(const std::vector<int64_t>& source);
   /// Returns the FedAvg matrix, in which every worker gets the weighted mean of all models.

@@ -7,9 +7,12 @@
 #include <utility>
 
 #include "engine/distributed/replicas.h"
+#include "engine/distributed/training_loop.h"
 
 namespace agon {
 namespace {
+
+constexpr size_t kMaxMetrics = 64;
 
 /// Removes a replica, and shifts the later ones down.
 void erase_replica(BatchedModel& model, int64_t replica) {
@@ -76,13 +79,27 @@ void StateRegistry::add(const std::string& name, std::function<nlohmann::json()>
     fail(ErrorCode::kUsage, "two state values are registered as \"{}\"; rename one of them", name);
 }
 
-MeanLoss& StateRegistry::add_loss(MeanLoss::Role role, const BatchedModel& model) {
-  MeanLoss& loss = losses_.emplace_back();
-  loss.role_ = role;
-  loss.model_ = &model;
-  loss.sums_ = Buffer<float>(world_.shared_device(),
-                             std::max(model.capacity(), std::ssize(world_.membership().local_workers())));
-  return loss;
+MetricSums& StateRegistry::add_metric(const std::string& name, Place place) {
+  const bool on_server = place == Place::kServer;
+  for (MetricSums& metric : metrics_)
+    if (metric.name == name && metric.on_server == on_server) return metric;
+  if (metrics_.size() == kMaxMetrics)
+    fail(ErrorCode::kUsage, "expected at most {} metrics, got \"{}\" too", kMaxMetrics, name);
+  return metrics_.emplace_back(
+      MetricSums{name, on_server, {world_.shared_device(), on_server ? 1 : world_.membership().workers_of_rank()}});
+}
+
+std::deque<ReplicaSlice> StateRegistry::slice_models(int64_t first, int64_t count) {
+  std::deque<ReplicaSlice> slices;
+  for (Entry& entry : models_) {
+    const bool holds_chunk = entry.model.capacity() < std::ssize(world_.membership().local_workers());
+    if (!entry.model.on_server()) slices.emplace_back(entry.model, holds_chunk ? 0 : first, count);
+  }
+  return slices;
+}
+
+void StateRegistry::follow_schedule(int64_t position) {
+  for (Entry& entry : models_) entry.model.optimizer().follow_schedule(position);
 }
 
 std::map<std::string, BatchedModel*> StateRegistry::models() {
@@ -104,7 +121,8 @@ void StateRegistry::restore(const UntrustedJson& values) {
 }
 
 BatchedModel::Memory StateRegistry::memory(bool with_server) const {
-  BatchedModel::Memory sum{};
+  BatchedModel::Memory sum{.activations = world_.loop().tape(Place::kWorkers).memory()};
+  if (with_server) sum.activations += world_.loop().tape(Place::kServer).memory();
   for (const Entry& entry : models_) {
     if (entry.model.on_server() && !with_server) continue;
     const BatchedModel::Memory part = entry.model.memory();
@@ -116,25 +134,11 @@ BatchedModel::Memory StateRegistry::memory(bool with_server) const {
   return sum;
 }
 
-std::vector<std::pair<int64_t, int64_t>> StateRegistry::replica_ranges(const std::vector<int64_t>& workers) const {
-  std::vector<std::pair<int64_t, int64_t>> ranges;
-  for (const int64_t worker : workers) {
-    const Replica replica = world_.membership().replica_of(worker);
-    if (!replica) continue;
-    if (!ranges.empty() && replica.index() == ranges.back().first + ranges.back().second)
-      ++ranges.back().second;
-    else
-      ranges.emplace_back(replica.index(), 1);
-  }
-  if (ranges.empty()) ranges.emplace_back(0, 0);
-  return ranges;
-}
+// ---- Metrics --------------------------------------------------------------------------------------------------------
 
-// ---- Losses ---------------------------------------------------------------------------------------------------------
-
-StateRegistry::Sums StateRegistry::sums_of(const MeanLoss& loss) const {
-  Sums sums{loss.sums_.host(), loss.passes_};
-  if (loss.model_->on_server() || !(world_.is_distributed() || world_.screening())) return sums;
+StateRegistry::Sums StateRegistry::sums_of(const MetricSums& metric) const {
+  Sums sums{metric.sums.host(), metric.terms};
+  if (metric.on_server || !(world_.is_distributed() || world_.screening())) return sums;
   const size_t local = world_.membership().local_workers().size();
   sums.values.resize(local);
   std::vector<int64_t> passes(local, 0);
@@ -145,71 +149,69 @@ StateRegistry::Sums StateRegistry::sums_of(const MeanLoss& loss) const {
           std::accumulate(passes.begin(), passes.end(), int64_t{0})};
 }
 
-void StateRegistry::drain(MeanLoss& loss) {
-  Sums sums = sums_of(loss);
+void StateRegistry::drain(MetricSums& metric) {
+  Sums sums = sums_of(metric);
   const auto is_dropped = [](float sum) { return std::isnan(sum); };
   // The mean is over the workers whose losses were accepted. If none was, training has diverged.
-  if (world_.screening() && !loss.model_->on_server() && !std::ranges::all_of(sums.values, is_dropped)) {
+  if (world_.screening() && !metric.on_server && !std::ranges::all_of(sums.values, is_dropped)) {
     const int64_t workers = std::ssize(sums.values);
     std::erase_if(sums.values, is_dropped);
     sums.passes = std::llround(static_cast<double>(sums.passes) * static_cast<double>(sums.values.size()) /
                                static_cast<double>(workers));
   }
-  loss.total_ += std::accumulate(sums.values.begin(), sums.values.end(), 0.0);
-  loss.count_ += sums.passes;
-  loss.sums_.set(std::vector<float>(loss.sums_.size(), 0.f));
-  loss.passes_ = 0;
+  metric.total += std::accumulate(sums.values.begin(), sums.values.end(), 0.0);
+  metric.count += sums.passes;
+  metric.sums.set(std::vector<float>(metric.sums.size(), 0.f));
+  metric.terms = 0;
 }
 
-void StateRegistry::flush_losses() {
-  for (MeanLoss& loss : losses_) drain(loss);
+void StateRegistry::flush_metrics() {
+  for (MetricSums& metric : metrics_) drain(metric);
 }
 
-StateRegistry::Losses StateRegistry::take_losses() {
-  double totals[2] = {};
-  int64_t counts[2] = {};
-  for (MeanLoss& loss : losses_) {
-    drain(loss);
-    totals[static_cast<int>(loss.role_)] += std::exchange(loss.total_, 0.0);
-    counts[static_cast<int>(loss.role_)] += std::exchange(loss.count_, 0);
+std::map<std::string, double> StateRegistry::take_metrics() {
+  flush_metrics();
+  std::map<std::string, double> means;
+  std::map<std::string, int64_t> counts;
+  for (MetricSums& metric : metrics_) {
+    if (metric.count == 0) continue;
+    means[metric.name] += std::exchange(metric.total, 0.0);
+    counts[metric.name] += std::exchange(metric.count, 0);
   }
-  const auto mean = [&](MeanLoss::Role role) {
-    const int i = static_cast<int>(role);
-    return counts[i] ? std::optional(totals[i] / static_cast<double>(counts[i])) : std::nullopt;
-  };
-  return {mean(MeanLoss::Role::kDiscriminator), mean(MeanLoss::Role::kGenerator)};
+  for (auto& [name, mean] : means) mean /= static_cast<double>(counts[name]);
+  return means;
 }
 
-nlohmann::json StateRegistry::losses() {
+nlohmann::json StateRegistry::metrics() {
   nlohmann::json all = nlohmann::json::array();
-  for (const MeanLoss& loss : losses_) {
-    const Sums sums = sums_of(loss);
-    all.push_back({loss.total_, loss.count_, sums.values, sums.passes});
+  for (const MetricSums& metric : metrics_) {
+    const Sums sums = sums_of(metric);
+    all.push_back({metric.total, metric.count, sums.values, sums.passes});
   }
   return all;
 }
 
-void StateRegistry::restore_losses(const UntrustedJson& saved) {
-  constexpr int64_t kMaxLosses = 64, kMaxPasses = INT64_MAX / 256;
-  const std::vector<UntrustedJson> all = saved.list(0, kMaxLosses);
-  for (size_t i = 0; i < std::min(losses_.size(), all.size()); ++i) {
-    const std::vector<UntrustedJson> loss = all[i].list(4);
-    losses_[i].total_ = loss[0].number();
-    losses_[i].count_ = loss[1].integer(0, kMaxPasses);
-    restore_sums(losses_[i], loss[2].numbers(loss[2].size()), loss[3].integer(0, kMaxPasses));
+void StateRegistry::restore_metrics(const UntrustedJson& saved) {
+  constexpr int64_t kMaxTerms = INT64_MAX / 256;
+  const std::vector<UntrustedJson> all = saved.list(0, kMaxMetrics);
+  for (size_t i = 0; i < std::min(metrics_.size(), all.size()); ++i) {
+    const std::vector<UntrustedJson> metric = all[i].list(4);
+    metrics_[i].total = metric[0].number();
+    metrics_[i].count = metric[1].integer(0, kMaxTerms);
+    restore_sums(metrics_[i], metric[2].numbers(metric[2].size()), metric[3].integer(0, kMaxTerms));
   }
 }
 
-void StateRegistry::restore_sums(MeanLoss& loss, const std::vector<double>& values, int64_t passes) {
-  const bool on_server = loss.model_->on_server();
+void StateRegistry::restore_sums(MetricSums& metric, const std::vector<double>& values, int64_t passes) {
+  const bool on_server = metric.on_server;
   const std::vector<int64_t>& local = world_.membership().local_workers();
-  std::vector<float> sums(loss.sums_.size(), 0.f);
+  std::vector<float> sums(metric.sums.size(), 0.f);
   for (size_t r = 0; r < (on_server ? sums.size() : std::min(sums.size(), local.size())); ++r)
     if (const auto owner = on_server ? r : static_cast<size_t>(world_.membership().owner_index(local[r]));
         owner < values.size())
       sums[r] = static_cast<float>(values[owner]);
-  loss.sums_.set(sums);
-  loss.passes_ = on_server || (!local.empty() && world_.membership().owner_index(local.front()) == 0) ? passes : 0;
+  metric.sums.set(sums);
+  metric.terms = on_server || (!local.empty() && world_.membership().owner_index(local.front()) == 0) ? passes : 0;
 }
 
 // ---- Leaving and joining --------------------------------------------------------------------------------------------
@@ -285,7 +287,7 @@ void StateRegistry::add_worker(int64_t worker, int64_t source) {
 }
 
 void StateRegistry::migrate(BatchedModel& model, std::vector<int64_t> owners, bool with_optimizer_state) {
-  flush_losses();
+  flush_metrics();
   const std::vector<int64_t> local = world_.membership().local_workers();
   migrate_models(world_, model, std::move(owners), with_optimizer_state);
   realign_rows(local);

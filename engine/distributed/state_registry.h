@@ -14,28 +14,14 @@
 
 namespace agon {
 
-/// Accumulates a loss over workers and passes, for logging.
-class MeanLoss {
- public:
-  /// Says which network the loss belongs to.
-  enum class Role { kDiscriminator, kGenerator };
-
-  /// Returns the device accumulators, one per replica of the model; each pass adds its batch mean.
-  StridedPtr<float> sums() const { return {sums_.data() + first_worker_ + model_->first(), 1}; }
-  /// Maps replica 0 to local worker number `first`.
-  void set_worker_offset(int64_t first) { first_worker_ = first; }
-  /// Counts one pass of every local replica; call it whenever a pass adds to sums().
-  void count_pass() { passes_ += model_->replicas(); }
-
- private:
-  friend class StateRegistry;
-  Role role_;
-  const BatchedModel* model_;
-  int64_t first_worker_ = 0;
-  Buffer<float> sums_;  // [local workers], since the last drain
-  int64_t passes_ = 0;  // number of terms in sums_
-  double total_ = 0;    // over all processes, up to the last drain
-  int64_t count_ = 0;   // number of terms in total_
+/// Holds the state of a Metric.
+struct MetricSums {
+  std::string name;
+  bool on_server;
+  Buffer<float> sums;  ///< [local workers], or [1] on the server; since the last flush
+  int64_t terms = 0;   ///< in `sums`
+  double total = 0;    ///< over all processes, up to the last flush
+  int64_t count = 0;   ///< of the terms in `total`
 };
 
 /// Holds all state of a run. Its parts register their models, tensors and values here, so that checkpoints,
@@ -81,27 +67,14 @@ class StateRegistry {
   /// Registers host state with custom serialization.
   void add(const std::string& name, std::function<nlohmann::json()> save,
            std::function<void(const UntrustedJson&)> restore);
-  /// Returns a new loss accumulator for the replicas of `model`.
-  MeanLoss& add_loss(MeanLoss::Role role, const BatchedModel& model);
+  /// Returns the sums of the metric with this name and place, which it adds if they are new.
+  MetricSums& add_metric(const std::string& name, Place place);
 
-  /// Runs `fn` on `workers` only, by slicing all worker models to their replicas. Calls `fn` once per range of
-  /// consecutive local replicas, and at least once unless `workers` is empty.
-  template <class Fn>
-  void for_workers(const std::vector<int64_t>& workers, Fn fn) {
-    if (workers == world_.membership().owners()) return fn();
-    if (workers.empty()) return;
-    world_.trace().set_active_workers(workers);
-    bool is_repeat = false;
-    for (const auto& [first, count] : replica_ranges(workers)) {
-      std::deque<ReplicaSlice> slices;
-      for (Entry& entry : models_)
-        if (!entry.model.on_server()) slices.emplace_back(entry.model, first, count);
-      world_.trace().pause(std::exchange(is_repeat, true));
-      fn();
-    }
-    world_.trace().pause(false);
-    world_.trace().set_active_workers(world_.membership().owners());
-  }
+  /// Restricts the workers' models to local replicas [first, first + count) while the result exists. A model that has
+  /// only room for a chunk of the workers uses its first `count` replicas.
+  std::deque<ReplicaSlice> slice_models(int64_t first, int64_t count);
+  /// Calls Optimizer::follow_schedule() for all models.
+  void follow_schedule(int64_t position);
 
   /// Removes a failed worker's replicas and rows. The last worker's models are kept for inspection. Throws Error(kRun)
   /// if other workers remain but the only discriminator was on this one.
@@ -118,20 +91,15 @@ class StateRegistry {
   /// Returns whether a worker that has lost its models can rejoin with copies of another worker's.
   bool allows_rejoin() const { return fixed_models_ == 0; }
 
-  /// Holds mean losses; each is empty if no pass was counted.
-  struct Losses {
-    std::optional<double> discriminator;
-    std::optional<double> generator;
-  };
-  /// Returns the mean losses since the last call, and resets them. Collective.
-  Losses take_losses();
+  /// Implements World::take_metrics().
+  std::map<std::string, double> take_metrics();
   /// Adds the device sums to the totals; call it before workers leave or join. Collective.
-  void flush_losses();
-  /// Returns the loss accumulators for a checkpoint without flushing them, so that saving changes no logged value.
+  void flush_metrics();
+  /// Returns the metrics' sums for a checkpoint without flushing them, so that saving changes no logged value.
   /// Collective.
-  nlohmann::json losses();
-  /// Restores the result of losses(). Throws InvalidState.
-  void restore_losses(const UntrustedJson& saved);
+  nlohmann::json metrics();
+  /// Restores the result of metrics(). Throws InvalidState.
+  void restore_metrics(const UntrustedJson& saved);
 
   /// Returns the models with Lifetime::kRun, by name.
   std::map<std::string, BatchedModel*> models();
@@ -151,7 +119,7 @@ class StateRegistry {
   /// Restores the result of values(). Throws InvalidState.
   void restore(const UntrustedJson& values);
 
-  /// Returns the memory use of the registered models: all of them, or only the workers'.
+  /// Returns the memory use of the registered models and the tapes: all of them, or only the workers'.
   BatchedModel::Memory memory(bool with_server = true) const;
 
  private:
@@ -164,15 +132,13 @@ class StateRegistry {
     std::function<nlohmann::json()> save;
     std::function<void(const UntrustedJson&)> restore;
   };
-  /// Returns the local replicas of `workers` as (first, count) ranges, or one empty range if there are none.
-  std::vector<std::pair<int64_t, int64_t>> replica_ranges(const std::vector<int64_t>& workers) const;
   struct Sums {
     std::vector<float> values;  ///< per model owner, or the server's
     int64_t passes;
   };
-  Sums sums_of(const MeanLoss& loss) const;
-  void restore_sums(MeanLoss& loss, const std::vector<double>& values, int64_t passes);
-  void drain(MeanLoss& loss);
+  Sums sums_of(const MetricSums& metric) const;
+  void restore_sums(MetricSums& metric, const std::vector<double>& values, int64_t passes);
+  void drain(MetricSums& metric);
   /// Moves the per-worker rows to their workers' current local indices, and resizes the scratch models to match.
   void realign_rows(const std::vector<int64_t>& local_before);
 
@@ -180,7 +146,7 @@ class StateRegistry {
   std::deque<Entry> models_;
   std::vector<Rows> rows_;
   std::map<std::string, Value> values_;
-  std::deque<MeanLoss> losses_;
+  std::deque<MetricSums> metrics_;
   int64_t fixed_models_ = 0;
 };
 

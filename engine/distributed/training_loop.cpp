@@ -1,8 +1,9 @@
-// World's functions on Values and Models.
+// World's tapes, models and scopes. See world_values.cpp for the collectives on them.
 #include "engine/distributed/training_loop.h"
 
 #include "engine/comm/transport.h"
 #include "engine/distributed/replicas.h"
+#include "engine/diverged.h"
 #include "engine/io/checksum.h"
 #include "engine/nn/graph/gradcheck.h"
 #include "engine/nn/graph/self_check.h"
@@ -17,19 +18,12 @@ namespace {
 
 class WorldTape final : public Tape {
  public:
-  WorldTape(World& world, Place place, Scratch& memory)
-      : Tape({world.device(), memory.replicas(), place == Place::kServer || world.membership().workers() == 1, memory}),
+  WorldTape(World& world, Place place)
+      : Tape(world.shared_device(), place == Place::kServer && world.is_server(),
+             /*intra_op=*/place == Place::kServer || world.membership().workers() == 1),
         world_(world) {
     on_server = place == Place::kServer;
-    participants = on_server ? 1 : world.membership().workers();
     iteration = 0;
-  }
-
-  RandomKey next_key(RandomStream stream) override {
-    RandomKey key = on_server ? world_.rng().server_key(stream) : world_.rng().worker_key(stream);
-    key.seed += 0x9e3779b97f4a7c15 * static_cast<uint64_t>(draws++);  // RandomKey::draw would allow only 255 passes
-    if (!is_in_loop) key.iteration = nullptr;  // Draws outside a loop do not depend on a loaded checkpoint.
-    return key;
   }
 
   std::vector<float> read(const Tensor& x) override {
@@ -60,6 +54,15 @@ class WorldTape final : public Tape {
   }
 
  private:
+  RandomKey new_key(RandomStream stream) override {
+    IterationRng& rng = world_.rng();
+    RandomKey key = on_server ? rng.next_server_key(stream) : rng.next_worker_key(stream, scope().first);
+    if (is_in_loop) return key;
+    key.iteration = nullptr;  // Draws outside a loop do not depend on a loaded checkpoint.
+    key.seed += static_cast<uint64_t>(world_.loop().loops) << 48;
+    return key;
+  }
+
   std::vector<float> from_root(std::vector<float> values, int64_t count) const {
     values.resize(count);
     world_.processes().broadcast(values.data(), values.size() * sizeof(float));
@@ -81,36 +84,94 @@ const Shape& unambiguous(const Shape& shape) {
 Value upload(Tape& tape, int64_t batch, const Shape& shape, std::optional<MemoryFormat> format,
              const std::function<std::vector<float>(int64_t)>& values_of) {
   const Value x = tape.empty(batch, unambiguous(shape));
+  tape.note(static_cast<double>(batch * shape.size()));
   for (int64_t r = 0; r < tape.math.replicas; ++r)
     from_host(tape.math.device, {tensor_of(x).block().at(r), 1, batch, shape}, values_of(r));
   return convert_format(x, format, /*to_format=*/false).detach();
 }
 
-/// Returns the workers' replicas for a collective `call`, after the ranks have agreed on it.
-ModelImpl& begin_collective(TrainingLoop& loop, const std::string& call, const Model& model) {
-  ModelImpl& impl = model.impl();
-  if (impl.tape.get() != &loop.tape(Place::kWorkers))
-    fail(ErrorCode::kUsage, "{} expected a worker_model() of this World, got the {}", call, impl.name());
-  loop.check_agreement(fmt::format("{} of the {} (model {})", call, impl.name(), impl.number));
-  loop.world.device().flush();  // What comes before is then the same CUDA graph, whoever gets which model.
-  return impl;
+/// Throws Error(kUsage) if `given` has an option that its kind of optimizer does not use.
+void check_options_apply(const OptimizerOptions& given, const std::string& model) {
+  const OptimizerOptions usual;
+  const bool is_adam = given.kind == OptimizerKind::kAdam, is_sgd = given.kind == OptimizerKind::kSgd;
+  for (const auto& [option, is_ignored] :
+       {std::pair{"beta1", !is_adam && given.beta1 != usual.beta1},
+        {"beta2", !is_adam && given.beta2 != usual.beta2},
+        {"epsilon", is_sgd && given.epsilon != usual.epsilon},
+        {"momentum", !is_sgd && given.momentum != usual.momentum},
+        {"decoupled_weight_decay", given.decoupled_weight_decay && given.weight_decay == 0}})
+    if (is_ignored)
+      fail(ErrorCode::kUsage, "the option {} would have no effect on the {} optimizer of the {}; remove it", option,
+           optimizer_name(given.kind), model);
 }
+
+/// Throws Diverged on all ranks if a weight of one of the models is NaN or infinite. Waits for the device.
+void check_weights_are_finite(const TrainingLoop& loop) {
+  for (const Model& model : loop.models) {
+    const BatchedModel& batched = model.batched();
+    if (!batched.trains() || batched.network().parameters() == 0) continue;
+    Tape& tape = *model.impl().tape;
+    const Value sum = tape.empty(1, {});
+    tape.math.assign(tensor_of(sum), View(batched.weights(), {batched.network().parameters()}));
+    const std::vector<float> sums = to_host(loop.world.device(), tensor_of(sum));
+    if (loop.world.processes().any(!GeneratorWeights{sums, {}}.is_finite()))
+      throw Diverged(
+          "training diverged: a weight of the {} is NaN or infinite at iteration {}; try a lower learning rate",
+          model.impl().name(), loop.world.iteration());
+  }
+}
+
+/// Returns the scopes that cover the local ones of `workers`: runs of at most `chunk`, or one that is empty.
+std::vector<TapeScope> scopes_of(const Membership& membership, const std::vector<int64_t>& workers, int64_t chunk) {
+  std::vector<TapeScope> scopes;
+  for (const int64_t worker : workers) {
+    const Replica replica = membership.replica_of(worker);
+    if (!replica) continue;
+    const bool extends_last = !scopes.empty() && replica.index() == scopes.back().first + scopes.back().replicas &&
+                              scopes.back().replicas != chunk;
+    if (!extends_last) scopes.push_back({.first = replica.index()});
+    ++scopes.back().replicas;
+  }
+  if (scopes.empty()) scopes.emplace_back();
+  return scopes;
+}
+
+/// Restricts the tapes and the cost trace to some workers while it exists.
+class ActiveWorkers {
+ public:
+  ActiveWorkers(World& world, const std::vector<int64_t>& workers)
+      : world_(world), are_all_(workers == world.membership().owners()) {
+    world.loop().tape(Place::kServer).is_suspended = true;
+    if (!are_all_) world.trace().set_active_workers(workers);
+  }
+  ~ActiveWorkers() {
+    Tape& tape = world_.loop().tape(Place::kWorkers);
+    tape.enter(tape.whole());
+    world_.loop().tape(Place::kServer).is_suspended = false;
+    world_.trace().pause(false);
+    if (!are_all_) world_.trace().set_active_workers(world_.membership().owners());
+  }
+  ActiveWorkers(const ActiveWorkers&) = delete;
+
+ private:
+  World& world_;
+  const bool are_all_;
+};
 
 }  // namespace
 
 TrainingLoop::TrainingLoop(World& world)
     : world(world),
-      memory{Scratch(world.shared_device(), world.is_server()),
-             Scratch(world.shared_device(), std::ssize(world.membership().local_workers()))},
-      tapes{std::make_shared<WorldTape>(world, Place::kServer, memory[0]),
-            std::make_shared<WorldTape>(world, Place::kWorkers, memory[1])} {}
+      tapes{std::make_shared<WorldTape>(world, Place::kServer), std::make_shared<WorldTape>(world, Place::kWorkers)} {}
 
 TrainingLoop::~TrainingLoop() {
   for (const auto& tape : tapes) tape->is_open = false;
 }
 
 void TrainingLoop::check_agreement(const std::string& call) {
-  if (!world.is_distributed()) return;
+  if (tape(Place::kServer).is_suspended)
+    fail(ErrorCode::kUsage, "{} is collective, so it cannot be within world.on(); move it before or after that", call);
+  if (!is_own || !world.is_distributed()) return;
   struct Signature {
     uint64_t call, history;
     char text[240];
@@ -172,6 +233,7 @@ Model TrainingLoop::add_model(std::shared_ptr<const Network> network, ModelOptio
   };
   const auto numbers = [](auto... values) { return std::array{static_cast<double>(values)...}; };
   const OptimizerOptions& o = options.optimizer;
+  check_options_apply(o, network->name());
   declare(fmt::format("the {} on the {} ({} parameters, layers {:08x})", network->name(),
                       place == Place::kServer ? "server" : "workers", network->parameters(),
                       hash(network->fingerprint() + network->layer_list())),
@@ -184,19 +246,40 @@ Model TrainingLoop::add_model(std::shared_ptr<const Network> network, ModelOptio
   options.init_stream = static_cast<uint32_t>(models.size());
   options.differentiable = true;
   const std::string name = fmt::format("{} (model {})", network->name(), models.size());
-  const Model& model =
-      models.emplace_back(tape(place).shared_from_this(),
-                          world.state().add_model(name, network, options, place, world.membership().local_workers()));
+  const Model model = adopt(world.state().add_model(name, network, options, place, world.membership().local_workers()));
   self_check(model.batched());
-  model.impl().number = std::ssize(models) - 1;
   world.state().add("mode of the " + name, model.impl().training);
+  world.state().add("stale buffers of the " + name, model.impl().has_stale_buffers);
+  if (o.schedule.varies()) {  // Otherwise the rates on the device tell.
+    Optimizer* const optimizer = &model.batched().optimizer();
+    world.state().add(
+        "peak learning rate of the " + name, [optimizer] { return optimizer->options().learning_rate; },
+        [optimizer](const UntrustedJson& saved) { optimizer->set_peak_rate(saved.number(0, 1e30)); });
+  }
   return model;
 }
 
+Model TrainingLoop::adopt(BatchedModel& batched) {
+  const Model& model = models.emplace_back(tapes[!batched.on_server()], batched);
+  model.impl().number = std::ssize(models) - 1;
+  return model;
+}
+
+const Model* TrainingLoop::with_gradients() const {
+  const auto found = std::ranges::find_if(models, [](const Model& model) { return model.impl().has_gradients; });
+  return found == models.end() ? nullptr : &*found;
+}
+
+void TrainingLoop::follow_membership() {
+  if (owners == world.membership().owners()) return;
+  owners = world.membership().owners();
+  Tape& workers = tape(Place::kWorkers);
+  workers.resize(std::ssize(world.membership().local_workers()));
+  workers.participants = std::ssize(owners);
+}
+
 std::string TrainingLoop::state_version() const {
-  std::string text = fmt::format("{} {}", tapes[0]->changes + tapes[1]->changes, json_text(world.state().values()));
-  for (const RegisteredValue& buffer : buffers) text += fmt::format(" {}", buffer.value.impl().serial);
-  return text;
+  return fmt::format("{} {}", tapes[0]->changes + tapes[1]->changes, json_text(world.state().values()));
 }
 
 void TrainingLoop::begin_iteration(int64_t iteration) {
@@ -207,24 +290,22 @@ void TrainingLoop::begin_iteration(int64_t iteration) {
          "before loading or within an iteration. In training mode, a call changes a model's batch statistics");
   world.device().flush();
   for (const auto& tape : tapes) tape->begin_iteration(iteration);
-  for (const Model& model : models) model.impl().batched.optimizer().follow_schedule(iteration);
+  if (!is_own) return;
+  if (constexpr int64_t kPeriod = 100; iteration % kPeriod == 1 && iteration > 1) {
+    check_agreement("next_iteration()");
+    check_weights_are_finite(*this);
+  }
+  world.state().follow_schedule(iteration);
 }
 
 void TrainingLoop::end_loop() {
   world.device().flush();
+  world.rng().draw_counts().clear();
   ++loops;
   for (const auto& tape : tapes) {
     tape->iteration = world.iteration();
     tape->is_in_loop = false;
-    tape->draws = loops << 32;
   }
-}
-
-TrainingLoop& World::loop() const {
-  if (!loop_)
-    fail(ErrorCode::kUsage,
-         "values and models need a World of one's own; in an algorithm, use TrainContext::add_model()");
-  return *loop_;
 }
 
 Model World::server_model(std::shared_ptr<const Network> network, const ModelOptions& options) {
@@ -243,8 +324,7 @@ Model World::ema_model(const Model& model, double decay) {
   loop().tape(place).note(decay);
   const Model average =
       loop().add_model(source.shared_network(), {.precision = source.precision(), .trains = false}, place);
-  ema_update(average.impl().batched, source, 0);
-  return model.impl().averages.emplace_back(average, decay).first;
+  return model.impl().averages.emplace_back(average, Ema(average.batched(), source, decay)).first;
 }
 
 Value World::randn(int64_t batch, const Shape& shape, Place place) {
@@ -261,9 +341,10 @@ Value World::full(int64_t batch, const Shape& shape, double value, Place place) 
 
 Value World::random_labels(int64_t batch, int64_t classes, Place place) {
   Tape& tape = loop().tape(place);
-  const Value labels = tape.empty(batch, {});
-  return tape.one_hot(randint(*device_, as_labels(labels), classes, tape.next_key(RandomStream::kLabels)), batch,
-                      classes);
+  const Value labels = tape.empty_labels(batch, classes);
+  tape.note(static_cast<double>(batch * classes));
+  randint(*device_, labels_of(labels), classes, tape.next_key(RandomStream::kLabels));
+  return labels;
 }
 
 Value World::from_host(int64_t batch, const Shape& shape, const std::vector<float>& values,
@@ -274,65 +355,101 @@ Value World::from_host(int64_t batch, const Shape& shape, const std::vector<floa
 Value World::from_workers(int64_t batch, const Shape& shape,
                           const std::function<std::vector<float>(int64_t worker)>& values,
                           std::optional<MemoryFormat> format) {
-  return upload(loop().tape(Place::kWorkers), batch, shape, format,
-                [&](int64_t r) { return values(membership_.local_workers()[r]); });
+  Tape& tape = loop().tape(Place::kWorkers);
+  return upload(tape, batch, shape, format,
+                [&](int64_t r) { return values(membership_.local_workers()[tape.scope().first + r]); });
 }
 
-Value World::scatter(const Value& x) {
-  tape_of("scatter()", {x}, &loop().tape(Place::kServer));
-  loop().check_agreement("scatter() of " + shape_text(x));
-  const int64_t N = membership_.workers();
-  if (x.batch() % N != 0)
-    fail(ErrorCode::kUsage, "scatter() expected a batch of equal parts for {} workers, got {}", N, shape_text(x));
-  Tape& workers = loop().tape(Place::kWorkers);
-  const Value y = workers.empty(x.batch() / N, x.shape());
-  scatter(Batch{tensor_of(x), {}}.as_replicas(N), {{.shift = N - 1, .to = {tensor_of(y), {}}}});
-  y.impl().is_probability = x.impl().is_probability;
-  return workers.record({y}, {{x}, [this](const BackwardContext& c) { return std::vector{gather(c.dy[0])}; }});
+KeySource World::worker_keys(uint32_t draw) {
+  return [this, draw](RandomStream stream) {
+    return rng_.worker_key(stream, draw, loop().tape(Place::kWorkers).scope().first);
+  };
 }
 
-Value World::gather(const Value& x) {
-  tape_of("gather()", {x}, &loop().tape(Place::kWorkers));
-  loop().check_agreement("gather(), or the backward pass of scatter(), of " + shape_text(x));
-  const int64_t N = membership_.workers();
-  Tape& server = loop().tape(Place::kServer);
-  const Value y = server.empty(N * x.batch(), x.shape());
-  gather(tensor_of(x), Batch{tensor_of(y), {}}.as_replicas(N).x);
-  y.impl().is_probability = x.impl().is_probability;
-  return server.record({y}, {{x}, [this](const BackwardContext& c) { return std::vector{scatter(c.dy[0])}; }});
+void World::on(std::vector<int64_t> workers, const std::function<void()>& body, int64_t chunk) {
+  TrainingLoop& own = loop();
+  if (own.tape(Place::kServer).is_suspended) fail(ErrorCode::kUsage, "world.on() cannot be nested");
+  std::ranges::sort(workers, {}, [&](int64_t worker) { return membership_.owner_index(worker); });
+  if (!workers.empty() &&
+      (membership_.owner_index(workers[0]) < 0 || std::ranges::adjacent_find(workers) != workers.end()))
+    fail(ErrorCode::kUsage, "on() expected distinct ones of the workers [{}], got [{}]",
+         fmt::join(membership_.owners(), ", "), fmt::join(workers, ", "));
+  Tape& tape = own.tape(Place::kWorkers);
+  for (const int64_t worker : workers) tape.note(static_cast<double>(worker));
+  const auto check_no_gradients = [&] {
+    for (const Model& model : own.models)
+      if (model.impl().has_gradients && !model.batched().on_server())
+        fail(ErrorCode::kUsage,
+             "the {} has gradients from backward() at the border of world.on(); step() it on the same side",
+             model.impl().name());
+  };
+  check_no_gradients();
+  const ActiveWorkers active(*this, workers);
+  // Every call of `body` begins with the same counts, and so ends with the same, however many calls a process makes.
+  const std::tuple before{rng_.draw_counts(), own.positions, tape.history};
+  const bool is_everybody = workers == membership_.owners() && chunk <= 0;
+  for (bool is_repeat = false; TapeScope scope : scopes_of(membership_, workers, chunk)) {
+    rng_.draw_counts() = std::get<0>(before);
+    std::ranges::copy(std::get<1>(before), own.positions.begin());
+    tape.history = std::get<2>(before);
+    trace().pause(std::exchange(is_repeat, true));
+    scope.id = is_everybody ? tape.whole().id : workers.size() == 1 ? -1 - workers[0] : tape.new_scope_id();
+    // The CPU runs equally many replicas of consecutive operations side by side, and these may overlap earlier ones.
+    if (!is_everybody && scope.replicas > 1) device_->flush();
+    tape.enter(scope);
+    const std::deque<ReplicaSlice> slices = state_->slice_models(scope.first, scope.replicas);
+    body();
+    check_no_gradients();
+  }
 }
 
-Value World::broadcast(const Value& x) {
-  tape_of("broadcast()", {x}, &loop().tape(Place::kServer));
-  return scatter(cat(std::vector(membership_.workers(), x), Dim::kBatch));
+Variable World::register_buffer(const std::string& name, const Value& initial) {
+  const bool on_server = initial.impl().tape->on_server;
+  Tape& tape = tape_of("register_buffer()", {initial}, &loop().tape(on_server ? Place::kServer : Place::kWorkers));
+  loop().declare(
+      fmt::format("the buffer \"{}\" of {} on the {}", name, shape_text(initial), on_server ? "server" : "workers"));
+  TensorBuffer& buffer = loop().buffers.emplace_back(device_, on_server ? 1 : membership_.workers_of_rank(),
+                                                     initial.batch(), initial.shape());
+  on_server ? state_->add(name, buffer) : state_->add(name, buffer.view());
+  const Variable variable(tape.shared_from_this(), buffer.view());
+  variable.set(initial);
+  return variable;
 }
 
-void World::exchange(const Model& model, SwapKind kind, OptimizerState optimizer_state) {
-  loop().tape(Place::kWorkers).note(8 * static_cast<int>(kind) + static_cast<int>(optimizer_state));
-  ModelImpl& impl = begin_collective(loop(), "exchange()", model);
-  impl.change_weights("exchange()");
-  exchange(impl.batched, kind, optimizer_state);
-  device_->flush();
+Tensor Variable::active_rows() const {
+  tape_->check_open();
+  return Batch{rows_, {}}.replicas(tape_->scope().first, tape_->scope().replicas).x;
 }
 
-void World::average(const Model& model, const std::vector<double>& weights) {
-  const int64_t N = membership_.workers();
-  const auto is_positive = [](double weight) { return weight > 0 && std::isfinite(weight); };
-  if (!weights.empty() && (std::ssize(weights) != N || !std::ranges::all_of(weights, is_positive)))
-    fail(ErrorCode::kUsage, "average() expected a positive weight for each of {} workers, got [{}]", N,
-         fmt::join(weights, ", "));
-  for (const double weight : weights) loop().tape(Place::kWorkers).note(weight);
-  ModelImpl& impl = begin_collective(loop(), "average()", model);
-  impl.change_weights("average()");
-  mix(impl.batched, Mixing::average(N, weights), MessageKind::kGenerators, Route::kServer, OptimizerState::kKeep);
+Value Variable::get() const { return tape_->copy(active_rows(), rows_.batch, rows_.shape); }
+
+void Variable::set(const Value& value) const {
+  tape_of("a buffer", {value}, tape_.get()).check_can_compute();
+  if (value.batch() != rows_.batch || value.shape() != rows_.shape)
+    fail(ErrorCode::kUsage, "expected [{}, {}] for a buffer, got {}", rows_.batch, rows_.shape.text(),
+         shape_text(value));
+  tape_->math.assign(active_rows(), tensor_of(value));
+  ++tape_->changes;
 }
 
-void World::all_reduce(const Model& model) {
-  ModelImpl& impl = begin_collective(loop(), "all_reduce()", model);
-  if (!impl.has_gradients)
-    fail(ErrorCode::kUsage, "the {} has no gradients; call all_reduce() between backward(loss) and step()",
-         impl.name());
-  all_reduce(impl.batched);
+Metric World::add_metric(const std::string& name, Place place) {
+  loop().declare(fmt::format("the metric \"{}\" on the {}", name, place == Place::kServer ? "server" : "workers"));
+  return {loop().tape(place).shared_from_this(), state_->add_metric(name, place)};
+}
+
+std::map<std::string, double> World::take_metrics() {
+  loop().check_agreement("take_metrics()");
+  return state_->take_metrics();
+}
+
+Value Metric::add(const Value& value) const {
+  tape_of("a metric", {value}, tape_.get()).check_can_compute();
+  if (tensor_of(value).size_per_replica() != 1)
+    fail(ErrorCode::kUsage, "the metric \"{}\" expected one element, got {}; take its mean()", sums_->name,
+         shape_text(value));
+  tape_->math.add(View({sums_->sums.data() + tape_->scope().first, 1}, {1}), tensor_of(value));
+  sums_->terms += tape_->math.replicas;
+  return value;
 }
 
 }  // namespace agon

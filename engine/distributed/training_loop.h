@@ -1,4 +1,4 @@
-// What a World keeps for a training loop of one's own.
+// What a World keeps for its values and models.
 #pragma once
 
 #include <list>
@@ -20,7 +20,8 @@ struct TrainingLoop {
   Tape& tape(Place place) const { return *tapes[place == Place::kWorkers]; }
   /// Throws Error(kUsage) on every rank unless all are at the same `call` in the same iteration, and their workers have
   /// computed the same since the last one. Every collective begins with it, so none can wait for a rank that is in
-  /// another. Waits for the other hosts, but not for the device.
+  /// another. Waits for the other hosts, but not for the device. Compares only if `is_own`, because a Trainer's ranks
+  /// may not trust each other.
   void check_agreement(const std::string& call);
   /// Runs `work` on rank 0, and throws its Error on every rank. Collective.
   void on_root(const std::function<void()>& work) const;
@@ -29,6 +30,12 @@ struct TrainingLoop {
   void declare(const std::string& description, const std::string& options = "");
   /// Creates and registers a model.
   Model add_model(std::shared_ptr<const Network> network, ModelOptions options, Place place);
+  /// Returns a Model for replicas that are registered already.
+  Model adopt(BatchedModel& batched);
+  /// Returns a model that has gradients from Model::backward(), or null.
+  const Model* with_gradients() const;
+  /// Adapts the workers' tape to the model owners.
+  void follow_membership();
   /// Ends an iteration, and begins number `iteration`.
   void begin_iteration(int64_t iteration);
   /// Ends a loop. What is drawn until the next one depends only on the number of loops so far.
@@ -36,19 +43,13 @@ struct TrainingLoop {
   /// Returns a text that changes whenever something does that a checkpoint holds.
   std::string state_version() const;
 
-  /// Holds a variable of World::register_buffer(), and the copy that is checkpointed.
-  struct RegisteredValue {
-    std::string name;
-    Value& value;
-    Tape& tape;
-    TensorBuffer copy;
-  };
-
   World& world;
-  std::array<Scratch, 2> memory;
+  bool is_own = false;  ///< the program runs the loop itself, and not a Trainer
   std::array<std::shared_ptr<Tape>, 2> tapes;
+  std::vector<int64_t> owners;  ///< that the workers' tape is for
   std::vector<Model> models;
-  std::list<RegisteredValue> buffers;
+  std::list<TensorBuffer> buffers;  ///< of the Variables
+  std::deque<int64_t> positions;    ///< of the data loaders, in batches
   std::string fingerprint;  ///< one line for each declare()
   /// Holds a folder of checkpoints, which rank 0 has locked, and the last one that was read or written.
   struct Checkpoints {
@@ -57,7 +58,6 @@ struct TrainingLoop {
   };
   std::map<std::string, Checkpoints> checkpoints;  ///< by the folder's absolute path
   std::string checkpoint_version;                  ///< state_version() at the last save or load in this iteration
-  int64_t loaders = 0;                             ///< data loaders so far
   int64_t loops = 0;                               ///< that have ended
   bool may_resume = false;                         ///< load_checkpoint() was called
   bool has_disagreed = false;

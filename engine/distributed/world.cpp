@@ -12,6 +12,7 @@
 #include "engine/distributed/screening.h"
 #include "engine/distributed/training_loop.h"
 #include "kernels/common/mixing.h"
+#include "kernels/runtime/log.h"
 
 namespace agon {
 namespace {
@@ -33,7 +34,7 @@ World::World(std::shared_ptr<Device> device, int64_t workers, uint64_t seed, std
     : World(std::move(device), seed, processes,
             place_evenly(checked_workers(workers), processes->size(), ServerPlacement::kAuto),
             std::make_shared<LinkSimulator>(LinkSimulator::Options{}, checked_workers(workers), seed)) {
-  loop_ = std::make_unique<TrainingLoop>(*this);
+  loop_->is_own = true;
   loop_->declare(fmt::format("a World with {} workers and the seed {}", workers, seed));
   set_transport(open_transport("auto", device_, processes_),
                 device_->properties().deterministic ? AllReduceOrder::kOrdered : AllReduceOrder::kAuto);
@@ -48,12 +49,15 @@ World::World(std::shared_ptr<Device> device, uint64_t seed, std::shared_ptr<Comm
       accounting_(membership_, std::move(network)),
       transport_(host_transport(device_, processes_)),
       router_(std::make_unique<Router>(*this)),
-      state_(std::make_unique<StateRegistry>(*this)) {
+      state_(std::make_unique<StateRegistry>(*this)),
+      loop_(std::make_unique<TrainingLoop>(*this)) {
   set_alive(membership_.alive());
 }
 
 World::~World() noexcept(false) {
-  if (!loop_ || loop_->has_disagreed || std::uncaught_exceptions() > 0) return;
+  if (!loop_->is_own || loop_->has_disagreed || std::uncaught_exceptions() > 0) return;
+  if (const Model* model = loop_->with_gradients(); model && is_server())
+    log_warning("warning: the {} has gradients from backward() that no step() has applied", model->impl().name());
   loop_->check_agreement("the end of the World");
   device_->synchronize();
 }
@@ -67,10 +71,11 @@ void World::set_owners(std::vector<int64_t> owners) {
   membership_.set_owners(std::move(owners));
   rng_.set_local_workers(membership_.local_workers());
   trace().set_active_workers(membership_.owners());
+  loop_->follow_membership();
 }
 
 void World::next_iteration() {
-  if (loop_ && loop_->may_resume)
+  if (loop_->may_resume)
     fail(ErrorCode::kUsage,
          "a loop that can resume must not count for itself; write while (world.next_iteration(last))");
   std::ignore = next_iteration(iteration() + 1);
@@ -78,12 +83,12 @@ void World::next_iteration() {
 
 bool World::next_iteration(int64_t last) {
   if (iteration() >= last) {
-    if (loop_) loop_->end_loop();
+    loop_->end_loop();
     return false;
   }
-  if (loop_) loop_->begin_iteration(iteration() + 1);
+  loop_->begin_iteration(iteration() + 1);
   rng_.advance();
-  accounting_.begin_iteration(iteration());
+  trace().begin(iteration());
   return true;
 }
 
@@ -93,7 +98,8 @@ void World::enable_screening(std::vector<std::string> sites) {
 
 void World::record_drop(int64_t worker, const std::string& subject) const { screening_->record_drop(worker, subject); }
 
-void World::scatter(const Batch& batches, const std::vector<ScatterTarget>& targets, const Compression& compression) {
+void World::scatter(const Batch& batches, const std::vector<ScatterTarget>& targets, const Compression& compression,
+                    bool labeled) {
   for (const ScatterTarget& target : targets)
     if (is_server() && batches.x.size_per_replica() != target.to.x.size_per_replica())
       fail(ErrorCode::kUsage, "scatter() expected batches of {} values, the size of the workers' buffers, got {}",
@@ -102,7 +108,7 @@ void World::scatter(const Batch& batches, const std::vector<ScatterTarget>& targ
   const int64_t k = std::max<int64_t>(1, batches.x.replicas);  // a single batch has no replica on the other ranks
   const int rank = processes_->rank();
   const Tensor& shape = targets.front().to.x;
-  const bool labeled = batches.y || targets.front().to.y;  // a rank may have only one of the two
+  labeled = labeled || batches.y || targets.front().to.y;  // a rank may have only one of the two
 
   // Calls function(buffer_of, columns) for each buffer [k, b, columns] of a batch.
   const auto for_each_buffer = [&](auto function) {

@@ -4,6 +4,7 @@
 #include <cstdint>
 #include <cstring>
 #include <functional>
+#include <map>
 #include <memory>
 #include <optional>
 #include <span>
@@ -45,20 +46,39 @@ enum class AllReduceOrder {
   kOrdered,  ///< in worker order, which is bitwise identical for any placement
 };
 
-/// Describes one destination of World::scatter().
+/// Describes one destination of the scatter below the tape.
 struct ScatterTarget {
   int64_t shift;  ///< worker n (counted from 1) gets batch (n + shift) mod k; not negative
   Batch to;       ///< [local workers, b, ...], overwritten
 };
 
-/// Holds the optional arguments of World::reduce().
+/// Configures how the server sums the workers' feedback on a batch.
 struct ReduceOptions {
   Compression compression = {};      ///< applied to the feedback before it is sent
   Aggregation aggregation = {};      ///< the mean by default
   std::vector<double> weights = {};  ///< [owners], relative weights in the mean; empty for equal weights
 };
 
-/// Holds the optional arguments of World::average().
+/// Configures World::scatter().
+struct ScatterOptions {
+  int64_t batches = 0;  ///< k, the number of equal parts; 0: one for each worker
+  /// Has an entry for each batch that a worker gets. Worker n, counted from 1, gets batch (n + shift) mod k, counted
+  /// from 0 (Hardy et al. 2019, section IV.B.1). Without shifts, the workers get one batch each, in their order.
+  std::vector<int64_t> shifts = {};
+  Compression compression = {};  ///< of the images; gradients pass it unchanged
+  ReduceOptions backward = {};   ///< of their gradients
+};
+
+/// Configures World::mix().
+struct MixOptions {
+  Route route = Route::kPeers;
+  OptimizerState optimizer_state = OptimizerState::kKeep;
+  /// With kBf16, which needs Route::kServer, models are rounded to bfloat16 on upload and on download. Uses stochastic
+  /// rounding: round-to-nearest would drop small updates.
+  Precision precision = Precision::kFp32;
+};
+
+/// Configures World::average().
 struct AverageOptions {
   bool with_optimizer_state = false;       ///< whether the moments are averaged, too
   Precision precision = Precision::kFp32;  ///< as in World::mix()
@@ -78,7 +98,41 @@ class Screening;
 class StateRegistry;
 class Transport;
 class World;
+struct MetricSums;
 struct TrainingLoop;
+
+/// Refers to a tensor that lasts from one iteration to the next, and that checkpoints hold. Get one from
+/// World::register_buffer(). Copies refer to the same elements.
+class Variable {
+ public:
+  /// Returns a constant copy of the elements. Those of a worker that has joined are 0.
+  Value get() const;
+  /// Replaces the elements. Throws Error(kUsage) if `value` has another shape or place.
+  void set(const Value& value) const;
+
+ private:
+  friend class World;
+  Variable(std::shared_ptr<Tape> tape, const Tensor& rows) : tape_(std::move(tape)), rows_(rows) {}
+  Tensor active_rows() const;
+
+  std::shared_ptr<Tape> tape_;
+  Tensor rows_;
+};
+
+/// Refers to a running mean on the device, such as of a loss. Get one from World::add_metric().
+class Metric {
+ public:
+  /// Adds the only element of `value` as a term, on each worker or on the server, without waiting for the device.
+  /// Returns `value`. Throws Error(kUsage) if it has another shape or place.
+  Value add(const Value& value) const;
+
+ private:
+  friend class World;
+  Metric(std::shared_ptr<Tape> tape, MetricSums& sums) : tape_(std::move(tape)), sums_(&sums) {}
+
+  std::shared_ptr<Tape> tape_;
+  MetricSums* sums_;
+};
 
 /// Returns whether `flag` is true on any rank. With screening, only the server and the rank of `worker` count.
 /// Collective.
@@ -111,21 +165,23 @@ class World {
   World(const World&) = delete;
   World& operator=(const World&) = delete;
 
-  // A loop of one's own. Its collectives throw Error(kUsage) on all ranks if these disagree on a call or its arguments.
+  // Models and values. In a loop of one's own, collectives throw Error(kUsage) on all ranks if these disagree on a
+  // call.
 
   /// Returns a new model on the server, with initial weights of its own. Collective.
   Model server_model(std::shared_ptr<const Network> network, const ModelOptions& options = {});
   /// Returns a new model on each worker, like server_model(). Collective.
   Model worker_model(std::shared_ptr<const Network> network, const ModelOptions& options = {});
-  /// Returns a copy of `model` in evaluation mode. After each step of `model`, its weights become
-  /// decay * average + (1 - decay) * model, and its buffers those of `model`. Collective.
+  /// Returns an exponential moving average of `model`, in evaluation mode. After each step of `model`, its weights
+  /// become d * average + (1 - d) * model, where d warms up to `decay` as about (1 + iteration) / (10 + iteration).
+  /// With batch norm or spectral norm, it needs Model::update_bn() before it is used. Collective.
   Model ema_model(const Model& model, double decay);
 
   /// Returns standard normal numbers [batch, shape]. Each call and each worker gets new ones.
   Value randn(int64_t batch, const Shape& shape, Place place = Place::kServer);
   /// Returns uniform numbers in [0, 1), like randn().
   Value rand(int64_t batch, const Shape& shape, Place place = Place::kServer);
-  /// Returns uniformly drawn one-hot labels [batch, classes], like randn().
+  /// Returns uniformly drawn labels [batch], like randn().
   Value random_labels(int64_t batch, int64_t classes, Place place = Place::kServer);
   /// Returns a constant [batch, shape] with equal elements.
   Value full(int64_t batch, const Shape& shape, double value, Place place = Place::kServer);
@@ -137,23 +193,59 @@ class World {
   Value from_workers(int64_t batch, const Shape& shape, const std::function<std::vector<float>(int64_t worker)>& values,
                      std::optional<MemoryFormat> format = {});
 
-  /// Sends part n of the server's `x` [N b, ...] to worker n. Its backward pass is gather(). Collective.
+  /// Runs `body` for some of the `workers` only: their models step, and those of the others and their optimizers rest.
+  /// A process calls it once for each run of consecutive workers that it has, and at least once. So `body` must change
+  /// nothing but models, buffers and metrics of the workers, and the server and collectives must wait until it returns.
+  /// It can read the workers' earlier values. Its own are valid only within it or, for a single worker, within any
+  /// on() of that worker. If `chunk` is positive, one call has at most so many workers, which saves memory.
+  void on(std::vector<int64_t> workers, const std::function<void()>& body, int64_t chunk = 0);
+  /// Returns the keys of the workers' draw number `draw` in this iteration, for calls that must agree in their random
+  /// numbers. Calls without keys count their draws from 0, for each stream.
+  KeySource worker_keys(uint32_t draw = 0);
+  /// Returns true in every `period`-th iteration, and never if that is 0. It tells `agon plan` that these differ.
+  bool every(int64_t period) { return trace().due(period); }
+
+  // Collectives on values.
+
+  /// Sends part n of the server's `x` [N b, ...] to worker n. Its backward pass is gather().
   Value scatter(const Value& x);
-  /// Concatenates the workers' `x` [b, ...] on the server. Its backward pass is scatter(). Collective.
-  Value gather(const Value& x);
-  /// Sends all of the server's `x` to each worker. Its backward pass is the sum. Collective.
+  /// Sends parts of the server's images and labels [k b, ...], and returns the workers' batches [b, ...], one for each
+  /// shift. Its backward pass sums each part's gradients on the server, which MD-GAN calls the feedback.
+  std::vector<Samples> scatter(const Samples& x, const ScatterOptions& options);
+  /// Concatenates the workers' `x` [b, ...] on the server. Its backward pass is scatter(). Screening replaces invalid
+  /// parts with zeros, and sets their entries of `accepted` [N] on the server to false.
+  Value gather(const Value& x, std::vector<bool>* accepted = nullptr);
+  /// Sends all of the server's `x` to each worker. Its backward pass is the sum.
   Value broadcast(const Value& x);
+  /// Sends the server's images and labels to one worker, and returns them as constants for on({worker}).
+  Samples send(int64_t worker, const Samples& x);
+  /// Sends the `x` of one worker to the server, and returns it as a constant.
+  Value recv(int64_t worker, const Value& x);
+
+  // Collectives on models. They move weights and buffers, and `precision` is as in MixOptions.
+
   /// Sends every worker's model to another worker, as MD-GAN's SWAP() does. The receivers depend only on the seed and
-  /// the iteration. Recorded as traffic of discriminators. Collective.
+  /// the iteration.
   void exchange(const Model& model, SwapKind kind = SwapKind::kDerangement,
                 OptimizerState optimizer_state = OptimizerState::kKeep);
-  /// Replaces the workers' weights and buffers with their mean, as FedAvg does. Recorded as traffic of generators.
-  /// Collective.
-  ///   weights [N], relative; empty for equal ones
+  /// Computes theta' = M theta over the workers' models, which expresses swaps, FedAvg and gossip.
+  void mix(const Model& model, const Mixing& matrix, const MixOptions& options = {});
+  /// Replaces the workers' models with their mean, as FedAvg does.
+  ///   weights [N], relative; empty for equal ones. A worker with the weight 0 sends nothing, but gets the mean.
   void average(const Model& model, const std::vector<double>& weights = {});
+  /// Performs a round of FedAvg with a `matrix` from Mixing::average(), and stores the result in the model `server`,
+  /// too. If screening drops all models, the result is `server`, which must hold the previous average.
+  void average(const Model& model, const Mixing& matrix, const Model& server, const AverageOptions& options = {});
   /// Replaces the workers' gradients from Model::backward() with their mean, as DistributedDataParallel does.
-  /// Collective.
   void all_reduce(const Model& model);
+  /// Copies the model `server` to the workers' `model`.
+  void broadcast(const Model& server, const Model& model, Precision precision = Precision::kFp32);
+  /// Copies the model `server` to the `model` of one worker, and rounds both to `precision`.
+  void send(int64_t worker, const Model& server, const Model& model, Precision precision = Precision::kFp32);
+  /// Copies the `model` of one worker to the model `server`, unless screening drops it.
+  void recv(int64_t worker, const Model& model, const Model& server, Precision precision = Precision::kFp32);
+
+  // Output and state.
 
   /// Prints to the standard output of rank 0, like fmt::print().
   template <class... Args>
@@ -161,9 +253,13 @@ class World {
     if (is_server()) fmt::print(format, std::forward<Args>(args)...);
     std::fflush(stdout);
   }
-  /// Makes checkpoints save and assign the variable `value`, which must outlive them and keep its shape and its place.
-  /// Collective.
-  void register_buffer(const std::string& name, Value& value);
+  /// Returns a running mean of values in `place`. A Trainer logs it under its `name`. Collective.
+  Metric add_metric(const std::string& name, Place place = Place::kWorkers);
+  /// Returns the mean of each metric that has had terms since the last call, over these and all workers. Those of the
+  /// server are known only on rank 0. Waits for the device. Collective.
+  std::map<std::string, double> take_metrics();
+  /// Returns a tensor with the shape, the place and the elements of `initial`, which checkpoints hold. Collective.
+  Variable register_buffer(const std::string& name, const Value& initial);
   /// Atomically writes the iteration, the models, their optimizers, the data loaders' positions and all registered
   /// state to `folder`, where the newest `keep` checkpoints stay. Call it at the end of an iteration. Collective.
   /// Locks the folder while this World exists. Throws Error(kUsage) if it belongs to a run that was not loaded, or that
@@ -179,7 +275,9 @@ class World {
   /// Sends batch (n + shift) mod k to worker n, counted from 1, for each target (Hardy et al. 2019, section IV.B.1).
   ///   batches [k, b, ...] on the server
   /// Throws Error(kUsage) if a target has another batch shape. Batch::condition stays with its worker, and is not sent.
-  void scatter(const Batch& batches, const std::vector<ScatterTarget>& targets, const Compression& compression = {});
+  /// A rank without participants needs `labeled` to count the labels.
+  void scatter(const Batch& batches, const std::vector<ScatterTarget>& targets, const Compression& compression = {},
+               bool labeled = false);
   /// Gathers every worker's feedback on the server.
   ///   feedback [local workers, b, ...];  out [at least workers, b, ...], overwritten on the server
   /// Returns on the server which rows were accepted; screening replaces the others with zeros.
@@ -237,17 +335,13 @@ class World {
   /// Replaces every worker's gradients with the mean over all workers, as DistributedDataParallel does.
   /// set_transport() selects the order of the sum. Recorded as a ring all-reduce.
   void all_reduce(BatchedModel& models);
-  /// Computes theta' = M theta over the workers' models, which expresses swaps, FedAvg and gossip. With `precision`
-  /// kBf16 (only for Route::kServer), models are rounded to bfloat16 on upload and on download. Uses stochastic
-  /// rounding: round-to-nearest would drop small updates.
+  /// Performs mix() on replicas.
   /// Throws Error(kUsage) if `models` is the server's or `matrix` has the wrong size.
   void mix(BatchedModel& models, const Mixing& matrix, MessageKind kind, Route route, OptimizerState optimizer_state,
            Precision precision = Precision::kFp32);
   /// Performs exchange() on replicas.
   void exchange(BatchedModel& models, SwapKind kind, OptimizerState optimizer_state);
-  /// Performs a round of FedAvg with a `matrix` from Mixing::average(), and stores the result in the model `server`,
-  /// too. If screening drops all models, the result is `server`, which must hold the previous average.
-  /// Throws Error(kUsage) like mix().
+  /// Performs average() on replicas. Throws Error(kUsage) like mix().
   void average(BatchedModel& models, const Mixing& matrix, BatchedModel& server, MessageKind kind,
                const AverageOptions& options = {});
 
@@ -277,9 +371,9 @@ class World {
   const IterationRng& rng() const { return rng_; }
   /// Returns the current iteration, counted from 1; 0 before the first.
   int64_t iteration() const { return rng_.iteration(); }
-  /// Starts the next iteration in rng() and accounting(). In a loop of one's own, it also applies the learning-rate
-  /// schedules, and frees what the gradients of earlier values would need. Throws Error(kUsage) after
-  /// load_checkpoint().
+  /// Starts the next iteration, and frees what the gradients of earlier values would need. In a loop of one's own, it
+  /// also applies the learning-rate schedules, and now and then throws Error(kRun) if a weight is not finite. Throws
+  /// Error(kUsage) after load_checkpoint().
   void next_iteration();
   /// Starts the next iteration likewise, or returns false if number `last` is done, also by a run that was resumed.
   [[nodiscard]] bool next_iteration(int64_t last);
@@ -302,8 +396,8 @@ class World {
   }
   /// Returns the stages that the collectives consist of. Not a part of the public API.
   Router& router() { return *router_; }
-  /// Returns the state of a loop of one's own. Not a part of the public API.
-  TrainingLoop& loop() const;
+  /// Returns the tapes and the models. Not a part of the public API.
+  TrainingLoop& loop() const { return *loop_; }
   /// Returns the transport for device tensors.
   Transport& transport() const { return *transport_; }
   /// Returns this rank's device.
@@ -312,6 +406,8 @@ class World {
   std::shared_ptr<Device> shared_device() const { return device_; }
 
  private:
+  /// Returns the backward pass of scatter() for one shift, times `scale`.
+  Value reduce(Value feedback, int64_t shift, double scale, const ScatterOptions& options);
   /// Compresses, records and sends the feedback of all workers. Returns it as [workers, b, ...] on the server.
   Tensor upload_feedback(const Tensor& feedback, const Tensor& out, const ReduceOptions& options);
   /// Calls Screening::record_drop().
@@ -329,7 +425,7 @@ class World {
   std::unique_ptr<Screening> screening_;
   std::unique_ptr<Router> router_;
   std::unique_ptr<StateRegistry> state_;
-  std::unique_ptr<TrainingLoop> loop_;  // null for a built-in algorithm
+  std::unique_ptr<TrainingLoop> loop_;
 };
 
 }  // namespace agon

@@ -260,16 +260,14 @@ AGON_DEVICE_INLINE double softmax_cross_entropy(const float* logits, int64_t cla
 AGON_DEVICE_INLINE void one_hot(const ops::OneHot& op, int64_t r, int64_t b) {
   float* const x = op.x.at(r) + b * op.classes;
   int32_t& label = op.labels.at(r)[b];
-  if (!op.decodes) {
+  if (!op.argmax) {
     for (int32_t c = 0; c < op.classes; ++c) x[c] = c == label ? 1.f : 0.f;
     return;
   }
-  int32_t hot = -1, nonzero = 0;
-  for (int32_t c = 0; c < op.classes; ++c) {
-    if (x[c] == 1.f) hot = c;
-    if (x[c] != 0.f) ++nonzero;
-  }
-  label = nonzero == 1 ? hot : -1;
+  int32_t largest = 0;
+  for (int32_t c = 1; c < op.classes; ++c)
+    if (x[c] > x[largest]) largest = c;
+  label = largest;
 }
 
 // Optimizers.

@@ -44,8 +44,7 @@ inline bool is_depthwise(const ops::Convolution& op) {
 
 /// Throws Error(kData) for a label that is out of range. `where` is "class head" or "embedding".
 [[noreturn]] inline void fail_label(const char* where, int64_t label, int64_t classes) {
-  fail(ErrorCode::kData, "a sample has label {}, but the {} has classes 0 to {}{}", label, where, classes - 1,
-       label == -1 ? "; a vector that is not one-hot has that label" : "");
+  fail(ErrorCode::kData, "a sample has label {}, but the {} has classes 0 to {}", label, where, classes - 1);
 }
 
 /// Throws Error(kData) for a worker with an empty shard.

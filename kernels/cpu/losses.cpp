@@ -34,7 +34,8 @@ void enqueue(Stream& stream, const ops::GanLoss& op) {
                   const int32_t label = checked(op.labels.at(r)[b], op.classes);
                   total += formulas::softmax_cross_entropy(logits + 1, op.classes, label, op.scale, gradient + 1);
                 }
-                add_mean(op.loss, r, op.weight * total, op.batch);
+                if (op.loss && !op.accumulate) *op.loss.at(r) = 0;
+                add_mean(op.loss, r, total, op.batch);
               }});
 }
 

@@ -30,7 +30,8 @@ inline bool can_fuse(const ops::GanLoss& real, const ops::GanLoss& fake) {
 void launch(Context& context, const ops::GanLoss& real, const ops::GanLoss& fake);
 
 inline bool can_fuse(const ops::RandomFill& latents, const ops::RandomLabels& labels) {
-  return latents.replicas == labels.replicas;
+  // The labels may get the memory of latents that were never used.
+  return latents.replicas == labels.replicas && static_cast<void*>(latents.y.data) != labels.y.data;
 }
 /// Queues the sampling of a generator's latents and labels.
 void launch(Context& context, const ops::RandomFill& latents, const ops::RandomLabels& labels);

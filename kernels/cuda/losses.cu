@@ -34,7 +34,8 @@ __device__ void gan_loss_term(const ops::GanLoss& op, int64_t r, DeviceError* de
     if (!is_class(label, op.classes, device_error)) continue;
     total += formulas::softmax_cross_entropy(logits + 1, op.classes, label, op.scale, gradient + 1);
   }
-  add_mean(op.loss, r, op.weight * block_sum(total), op.batch);
+  if (op.loss && !op.accumulate && threadIdx.x == 0) *op.loss.at(r) = 0;
+  add_mean(op.loss, r, block_sum(total), op.batch);
 }
 
 /// Computes one term and then another, unless that has no replicas.

@@ -334,7 +334,8 @@ TEST_F(Screened, FedAvgAggregatesRobustly) {
     TrainContext context(settings_of(kRing, {screened ? "world.screening=on" : "world.screening=off"}),
                          synthesize("ring", {.count = 50, .test_count = 10, .seed = 1}));
     const auto add = [&](const char* name, Place place) -> BatchedModel& {
-      return context.add_model(name, context.gan().discriminator, {}, place, context.membership().local_workers());
+      return context.add_model(name, context.gan().discriminator, {}, place, context.membership().local_workers())
+          .batched();
     };
     BatchedModel &models = add("models", Place::kWorkers), &server = add("server", Place::kServer);
     server.set_replica(0, std::vector(41, 100.f), {});

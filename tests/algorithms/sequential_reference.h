@@ -139,8 +139,8 @@ class SequentialReference {
     context_.world().next_iteration();
     for (auto* models : {&G_, &D_})
       (*models)[n]->set_replica(0, (*models)[previous]->replica_weights(0), (*models)[previous]->replica_state(0));
-    context_.rng().for_steps(gan_.local_steps, [&](int64_t draw) {
-      const auto l = static_cast<uint32_t>(draw);
+    context_.rng().for_steps(gan_.local_steps, [&](int64_t) {
+      constexpr uint32_t l = 0;  // The steps count as iterations.
       const Batch z = noise(static_cast<uint32_t>(n), b_, l);
       const Samples X = generate(*G_[n], z);
       discriminator_gradient(n, X, l);

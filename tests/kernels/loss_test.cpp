@@ -181,11 +181,11 @@ TEST(OneHot, ManyLabelsSurviveARoundTrip) {
   Buffer<int32_t> labels(device, 2 * 700), decoded(device, 2 * 700);
   labels.set(values);
   device->run(ops::OneHot{2, 700, 3, {labels.data(), 700}, {x.data(), 2100}});
-  device->run(ops::OneHot{2, 700, 3, {decoded.data(), 700}, {x.data(), 2100}, /*decodes=*/true});
+  device->run(ops::OneHot{2, 700, 3, {decoded.data(), 700}, {x.data(), 2100}, /*argmax=*/true});
   EXPECT_EQ(decoded.host(), values);
 }
 
-TEST(OneHot, EncodesAndDecodes) {
+TEST(OneHot, EncodesAndFindsTheFirstLargest) {
   const auto device = test_device(2);
   Buffer<float> x(device, 12);
   Buffer<int32_t> labels(device, 4);
@@ -193,8 +193,8 @@ TEST(OneHot, EncodesAndDecodes) {
   device->run(ops::OneHot{2, 2, 3, {labels.data(), 2}, {x.data(), 6}});
   EXPECT_EQ(x.host(), (std::vector<float>{0, 0, 1, 1, 0, 0, 0, 0, 0, 0, 1, 0}));
   x.set(std::vector<float>{0, 1, 0, 1, 1, 0, 0, 0.9f, 0, 0, 0, 1});
-  device->run(ops::OneHot{2, 2, 3, {labels.data(), 2}, {x.data(), 6}, /*decodes=*/true});
-  EXPECT_EQ(labels.host(), (std::vector<int32_t>{1, -1, -1, 2}));
+  device->run(ops::OneHot{2, 2, 3, {labels.data(), 2}, {x.data(), 6}, /*argmax=*/true});
+  EXPECT_EQ(labels.host(), (std::vector<int32_t>{1, 0, 1, 2}));
 }
 
 }  // namespace loss_test

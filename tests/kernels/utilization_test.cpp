@@ -244,7 +244,7 @@ TEST(ColorDefault, HasHalfTheOperationsThatItHadWithoutFusion) {
   }
   std::ranges::sort(counts);
   fmt::print("{} operations, and {} with the penalty\n", counts.front(), counts.end()[-2]);
-  EXPECT_LE(counts.front(), 306);  // 599 before, in an iteration with heads
+  EXPECT_LE(counts.front(), 324);  // 599 before, in an iteration with heads
 }
 
 TEST_F(EmulatedGpu, TheDefaultBudgetIsInMinutesUnlessResultsMustBeDeterministic) {

@@ -16,9 +16,9 @@
 #include "algorithms/presets/resolve_settings.h"
 #include "engine/config/toml.h"
 #include "engine/io/safetensors.h"
-#include "engine/nn/graph/gradient_penalty.h"
 #include "engine/nn/graph/torch_layout.h"
 #include "tests/support/data_files.h"
+#include "tests/support/penalty.h"
 #include "tests/support/python.h"
 
 namespace agon {
@@ -252,8 +252,6 @@ void write_case(const TrainingCase& c, const std::string& folder) {
     file.write(folder + "/" + name);
   };
   write("before.safetensors");
-  Buffer<float> penalty(device, 1);
-  GradientPenalty gradient_penalty(model);
   for (int64_t step = 0; step < kSteps; ++step) {
     const Tensor logits = model.forward(both, {.groups = 2, .labels = labels, .key = {.seed = 1}}),
                  dlogits = model.output_gradient();
@@ -271,8 +269,7 @@ void write_case(const TrainingCase& c, const std::string& folder) {
           .paired_logits = c.relativistic ? logits.rows(kBatch - begin, kBatch).block() : StridedPtr<float>{}});
     model.backward(Grads::kParams);
     if (c.penalty_weight > 0)
-      gradient_penalty.accumulate(both.view().rows(0, kBatch), {.labels = labels, .key = {.seed = 1}}, c.penalty_weight,
-                                  c.penalty_target, {penalty.data(), 0});
+      add_gradient_penalty(model, both.view().rows(0, kBatch), c.penalty_weight, c.penalty_target, 1, labels);
     model.optimizer().step();
   }
   write("after.safetensors");

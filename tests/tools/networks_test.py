@@ -118,7 +118,7 @@ class Conditions(Case):
         self.assertEqual(self.agon("train --resume --out parts --iterations 8 --quiet --json")["weights_hash"], expected)
 
     def test_refusals(self):
-        for settings, message in [("algorithm.name=f2u", "on the server, which has no conditions"),
+        for settings, message in [("algorithm.name=md-gan-async gan.terms=[]", "on the server, which has no conditions"),
                                   ("algorithm.discriminators=1 algorithm.swap_optimizer_state=reset", "a discriminator for each worker"),
                                   ("gan.conditional=yes", "a class or a tensor"),
                                   ("algorithm.kappa=2", "each worker gets its own batch"),

@@ -53,6 +53,7 @@ int main(int argc, char** argv) try {
     if (world.iteration() % 200 == 0)
       world.print("iteration {}: distance {:.3f}\n", world.iteration(), distance.item());
   }
+  average.update_bn(/*passes=*/8, [&] { average(noise()); });
   save_image(world, average(noise()), "samples.png", /*columns=*/b);
   average.save("generator.safetensors");
   D.save("critic.safetensors");

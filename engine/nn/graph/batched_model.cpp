@@ -119,8 +119,7 @@ const BatchedModel::Layout& BatchedModel::layout(const std::shared_ptr<const Net
          network->name());
   for (const auto& cached : layouts_)
     if (cached->network == network && cached->batch == batch && cached->groups == groups) return *cached;
-  layouts_.push_back(
-      std::make_unique<Layout>(Layout{{*network, batch, groups, options_.trains || options_.differentiable}, network}));
+  layouts_.push_back(std::make_unique<Layout>(Layout{{*network, batch, groups, is_differentiable()}, network}));
   if (options_.trace) layouts_.back()->flops = count_flops(network, batch, groups);
   return *layouts_.back();
 }
@@ -147,11 +146,15 @@ Executor BatchedModel::executor() const {
           .state = latest_pass_.state ? latest_pass_.state : state(),
           .frozen = frozen(),
           .activations = latest_pass_.activations ? latest_pass_.activations : workspace,
-          .gradients = {workspace.data + (latest_pass_.activations ? 0 : latest_->activations), workspace.stride}};
+          .gradients = latest_pass_.activations
+                           ? latest_pass_.gradients
+                           : StridedPtr<float>{workspace.data + latest_->activations, workspace.stride},
+          .output_gradients = latest_pass_.output_gradients};
 }
 
-int64_t BatchedModel::activation_floats(int64_t batch, int64_t groups) {
-  return layout(network_, batch, groups).activations;
+BatchedModel::PassMemory BatchedModel::pass_memory(int64_t batch, const Pass& pass) {
+  const Layout& planned = layout(pass.part ? pass.part : network_, batch, pass.groups);
+  return {planned.activations, planned.gradients};
 }
 
 void BatchedModel::select(const Tensor& x, const Pass& pass) {
@@ -177,14 +180,14 @@ void BatchedModel::select(const Tensor& x, const Pass& pass) {
   if (x.batch < 1 && replicas_ > 0) fail(ErrorCode::kUsage, "expected samples for the {}, got none", network->name());
   latest_ = &layout(network, x.batch, pass.groups);
   if (replicas_ == 0) return;
-  reserve(workspace_, (pass.activations ? 0 : latest_->activations) + latest_->gradients, &Memory::activations);
+  if (!pass.activations) reserve(workspace_, latest_->activations + latest_->gradients, &Memory::activations);
   latest_pass_ = pass;
   latest_pass_.inputs = std::move(inputs);
 }
 
 Tensor BatchedModel::forward(const Tensor& x, const Pass& pass) {
   select(x, pass);
-  record_compute(latest_->flops.forward, 1);
+  record_compute(latest_->flops.forward, latest_->network->parameters() > 0);
   if (replicas_ == 0) return output();
   const Executor current = executor();
   current.forward();
@@ -223,7 +226,7 @@ void BatchedModel::check_output_gradient(const Tensor& dy) const {
 }
 
 bool BatchedModel::begin_backward(Grads wanted) {
-  if (latest_) record_compute(latest_->flops.backward[static_cast<int>(wanted)], 1);
+  if (latest_) record_compute(latest_->flops.backward[static_cast<int>(wanted)], latest_->network->parameters() > 0);
   if (replicas_ == 0) return false;
   check_training_pass(wanted);
   return true;
@@ -288,13 +291,13 @@ void BatchedModel::copy_from(const BatchedModel& other, int64_t first, int64_t c
 }
 
 void BatchedModel::copy_running_stats(const BatchedModel& other) {
-  copy_arena_rows(*device_, all_rows(state_).slice(0, replicas_), other.all_rows(other.state_).slice(0, replicas_),
-                  network_->state());
+  copy_arena_rows(*device_, all_rows(state_).slice(first_, replicas_),
+                  other.all_rows(other.state_).slice(other.first_, replicas_), network_->state());
 }
 
 void BatchedModel::find_singular_vectors() {
   if (!network_->find([](const Network::Node& node) { return node.traits.stateful; }) || !device_->holds_data()) return;
-  for (int64_t r = 0; r < replicas_; ++r) {
+  for (int64_t r = first_; r < first_ + replicas_; ++r) {
     const std::vector<float> weights = replica_weights(r);
     std::vector<float> state = replica_state(r);
     power_iterate(*network_, weights, state);

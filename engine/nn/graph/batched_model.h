@@ -63,8 +63,7 @@ PassFlops count_flops(std::shared_ptr<const Network> network, int64_t batch = 1,
 ///   weights [R, P]   state [R, S] (PyTorch's buffers)   gradients [R, P] (allocated on demand)
 /// Frozen parameters [F] are shared by all replicas, and by all models of the network on the device.
 ///
-/// Training is done by separate parts: Optimizer, Ema and GradientPenalty. These are the passes below the tape, whose
-/// callers keep track of buffers and gradients; a loop of one's own uses Model.
+/// These are the passes below the tape, whose callers keep track of buffers and gradients. Training loops use Model.
 class BatchedModel {
  public:
   /// Allocates and initializes the replicas. Without options.shared_init, replica r is seeded by replica_ids[r]
@@ -89,6 +88,8 @@ class BatchedModel {
   const Optimizer& optimizer() const { return *optimizer_; }
   /// Returns ModelOptions::trains.
   bool trains() const { return options_.trains; }
+  /// Returns true if its passes can be backpropagated to their inputs.
+  bool is_differentiable() const { return options_.trains || options_.differentiable; }
   /// Returns ModelOptions::on_server.
   bool on_server() const { return options_.on_server; }
   /// Returns ModelOptions::intra_op.
@@ -110,7 +111,9 @@ class BatchedModel {
     /// If set, this part of network() runs in its place. The backward pass leaves the other layers' gradients alone.
     std::shared_ptr<const Network> part = nullptr;
     bool has_all_losses = false;         ///< the caller will write every output_gradient(), so they need not start at 0
-    StridedPtr<float> activations = {};  ///< [R, activation_floats()]; if set, the pass keeps its activations there
+    StridedPtr<float> activations = {};  ///< [R, PassMemory::activations]; if set, the pass keeps its activations there
+    StridedPtr<float> gradients = {};    ///< [R, PassMemory::gradients]; the backward pass needs it with `activations`
+    std::vector<Tensor> output_gradients = {};  ///< see Executor::output_gradients
     StridedPtr<float> state = {};        ///< [R, S]; if set, it replaces state()
   };
   /// Runs a forward pass. A single input is broadcast to all replicas. The result is valid until the next forward pass.
@@ -166,7 +169,7 @@ class BatchedModel {
   /// Copies the weights and state of replicas [first, first + count) of `other`, which has the same network, to
   /// replicas [to, to + count).
   void copy_from(const BatchedModel& other, int64_t first, int64_t count, int64_t to = 0);
-  /// Copies the state of `other`, which has the same network and number of replicas.
+  /// Copies the state of the active replicas of `other`, which has the same network and as many of them.
   void copy_running_stats(const BatchedModel& other);
   /// Recomputes the singular vectors of spectrally normalized layers. Call it after averaging models: the mean of their
   /// singular vectors is not the singular vector of their mean weights.
@@ -188,7 +191,7 @@ class BatchedModel {
   /// Holds device memory use, in bytes, without the padding between replicas.
   struct Memory {
     int64_t weights;      ///< including the state and, in the first model to use them, frozen parameters
-    int64_t gradients;    ///< including the buffers of gradient penalties
+    int64_t gradients;    ///< of the weights
     int64_t moments;      ///< optimizer state
     int64_t activations;  ///< for the largest pass so far
     /// Returns the sum.
@@ -201,8 +204,13 @@ class BatchedModel {
 
   /// Makes a pass the latest without running it, for one whose Pass::activations are computed. Throws like forward().
   void select(const Tensor& x, const Pass& pass);
-  /// Returns the size of Pass::activations for `batch` samples, in floats per replica.
-  int64_t activation_floats(int64_t batch, int64_t groups);
+  /// Holds the sizes of a pass's memory, in floats per replica.
+  struct PassMemory {
+    int64_t activations;  ///< of Pass::activations
+    int64_t gradients;    ///< of Pass::gradients
+  };
+  /// Returns the memory that `pass` needs for `batch` samples.
+  PassMemory pass_memory(int64_t batch, const Pass& pass);
   /// Returns an executor for the latest forward pass. Requires at least one replica.
   Executor executor() const;
   /// Returns arithmetic on the active replicas, with temporary memory from `scratch`.

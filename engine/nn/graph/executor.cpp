@@ -130,6 +130,7 @@ Tensor Executor::value(size_t index) const {
 }
 
 Tensor Executor::output_gradient(size_t index) const {
+  if (index < output_gradients.size() && output_gradients[index]) return output_gradients[index];
   return tensor(gradients, layout.output_gradients[index], network.output(index));
 }
 

@@ -49,6 +49,8 @@ struct Executor {
   float* frozen;                  ///< [F]
   StridedPtr<float> activations;  ///< [R, layout.activations]
   StridedPtr<float> gradients;    ///< [R, layout.gradients]
+  /// Holds, where it is not null, memory of the caller's that takes the place of output_gradient().
+  std::vector<Tensor> output_gradients = {};
   /// If set, forward() computes a Jacobian-vector product at the inputs of `primal`, which has the same layout.
   const Executor* primal = nullptr;
 

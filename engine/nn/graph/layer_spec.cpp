@@ -5,6 +5,7 @@
 #include <nlohmann/json.hpp>
 #include <sstream>
 
+#include "engine/config/toml.h"
 #include "engine/nn/graph/layer.h"
 #include "engine/text.h"
 
@@ -34,22 +35,43 @@ nlohmann::json json_number(double value) {
                                                               : nlohmann::json(value);
 }
 
-/// Converts "linear 512" to a table.
+/// Returns the number, flag or text that a word of a layer's text stands for.
+nlohmann::json value_of_word(const std::string& word) {
+  if (word == "true" || word == "True" || word == "false" || word == "False") return word.ends_with("rue");
+  if (std::isfinite(parse_double(word))) return json_number(parse_double(word));
+  return word;
+}
+
+/// Converts "conv2d 64 kernel_size=3,5" to a table.
 nlohmann::json table_of_text(const std::string& text, const std::string& path) {
+  if (text.starts_with('{')) return parse_toml("layer = " + text, path).at("layer");
   std::istringstream words(text);
-  std::string type, number, rest;
-  words >> type >> number >> rest;
-  if (type.empty() || !rest.empty())
-    fail(ErrorCode::kUsage,
-         "{}: \"{}\" is not a layer; write \"linear 512\" or {{layer = \"linear\", out_features = 512}}", path, text);
+  std::string type;
+  words >> type;
+  const std::vector<std::string>& numbers = layer_kind(type, fmt::format("{} \"{}\"", path, type)).numbers;
   nlohmann::json table{{"layer", type}};
-  if (number.empty()) return table;
-  const LayerKind& kind = layer_kind(type, fmt::format("{} \"{}\"", path, type));
-  if (kind.numbers.empty()) fail(ErrorCode::kUsage, "{}: \"{}\" takes no number", path, type);
-  if (number != "heads" && !std::isfinite(parse_double(number)))
-    fail(ErrorCode::kUsage, "{}: \"{}\" is not a number", path, number);
-  table[kind.numbers.front()] = number == "heads" ? nlohmann::json(number) : json_number(parse_double(number));
+  for (std::string word; words >> word;) {
+    const size_t equals = word.find('=');
+    const bool is_first_number = equals == std::string::npos && table.size() == 1;
+    if (is_first_number && numbers.empty()) fail(ErrorCode::kUsage, "{}: \"{}\" takes no number", path, type);
+    const std::string key = is_first_number ? numbers.front() : word.substr(0, equals);
+    if (!is_first_number && (equals == std::string::npos || table.contains(key)))
+      fail(ErrorCode::kUsage,
+           "{}: expected a layer such as \"conv2d 64 kernel_size=3\", with each option once, lists as in 1,3, and "
+           "without the input's size, got \"{}\"",
+           path, text);
+    nlohmann::json values = nlohmann::json::array();
+    for (const std::string& item : split_list(word.substr(equals + 1))) values.push_back(value_of_word(item));
+    if (is_first_number && word != "heads" && !std::ranges::all_of(values, is_finite_number))
+      fail(ErrorCode::kUsage, "{}: \"{}\" is not a number", path, word);
+    table[key] = values.size() == 1 ? values.front() : values;
+  }
   return table;
+}
+
+/// Returns the name of entry `index` of a list, after its place in a file if that is known.
+std::string entry_name(const std::string& path, size_t index, const std::string& place) {
+  return fmt::format("{}{}[{}]", place.empty() ? "" : place + ": ", path, index);
 }
 
 /// Reads an argument that every layer has. Returns false if `key` is another one.
@@ -116,10 +138,10 @@ LayerSpec parse_table(const nlohmann::json& table, const std::string& path, int6
 std::vector<LayerSpec> parse_layer_list(const nlohmann::json& list, const std::string& path, int64_t heads,
                                         const std::vector<std::string>& places) {
   std::vector<LayerSpec> specs;
-  for (const auto& entry : list) {
-    const std::string place =
-        fmt::format("{}{}[{}]", specs.size() < places.size() ? places[specs.size()] + ": " : "", path, specs.size());
-    specs.push_back(parse_table(entry.is_string() ? table_of_text(entry, place) : entry, place, heads));
+  for (size_t i = 0; i < list.size(); ++i) {
+    const auto next_name = [&] { return entry_name(path, specs.size(), i < places.size() ? places[i] : ""); };
+    for (const nlohmann::json& table : layer_tables(list[i], next_name()))
+      specs.push_back(parse_table(table, next_name(), heads));
   }
   return specs;
 }
@@ -130,6 +152,19 @@ std::map<std::string, LayerKind>& layer_registry() {
 }
 
 }  // namespace
+
+nlohmann::json layer_tables(const nlohmann::json& entry, const std::string& where) {
+  if (!entry.is_string()) return nlohmann::json::array({entry});
+  const std::string& text = entry.get_ref<const std::string&>();
+  if (constexpr size_t kMaxLength = 1 << 14; text.size() > kMaxLength)
+    fail(ErrorCode::kUsage, "{} has {} characters, expected at most {}; split it", where, text.size(), kMaxLength);
+  nlohmann::json tables = nlohmann::json::array();
+  for (const std::string& layer : split_list(text, ';'))
+    if (!layer.empty()) tables.push_back(table_of_text(layer, where));
+  if (tables.empty())
+    fail(ErrorCode::kUsage, "{}: \"{}\" is not a layer; write one such as \"linear 512\"", where, text);
+  return tables;
+}
 
 void Arguments::set(const std::string& key, const nlohmann::json& value) {
   if (value.is_string()) {

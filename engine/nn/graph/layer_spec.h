@@ -77,10 +77,14 @@ struct LayerSpec : Arguments {
   Shape in;                   ///< of its first input
 };
 
-/// Parses a layer list from the configuration. Entries are strings ("tanh", "linear 512") or tables ({layer = "conv2d",
-/// out_channels = 16, kernel_size = 3}), which may contain nested lists. The word "heads" stands for the number
-/// `heads`, and `network` and the entries' `places` in a file appear in error messages. Throws Error(kUsage) if an
-/// entry is malformed.
+/// Returns the list of tables that one entry of a layer list stands for. An entry is a table, such as {layer =
+/// "conv2d", out_channels = 16, kernel_size = 3}, or a text as make_network() describes it. Throws Error(kUsage), which
+/// names `where`, if a text is malformed.
+nlohmann::json layer_tables(const nlohmann::json& entry, const std::string& where);
+
+/// Parses a layer list, whose tables may contain nested lists. The word "heads" stands for the number `heads`, and
+/// `network` and the entries' `places` in a file appear in error messages. Throws Error(kUsage) if an entry is
+/// malformed.
 std::vector<LayerSpec> parse_layers(const nlohmann::json& list, const std::string& network, int64_t heads,
                                     const std::vector<std::string>& places = {});
 

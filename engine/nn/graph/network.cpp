@@ -28,33 +28,6 @@ bool exceeds_size_limit(const std::vector<int64_t>& factors) {
   return product > kLimit;
 }
 
-/// Converts a layer as make_network() takes it to an entry of a layer list.
-nlohmann::json entry_of(const std::string& text, const std::string& where) {
-  std::vector<std::string> words = split_list(text, ' ');
-  std::erase(words, "");
-  const std::vector<std::string>& keys = layer_kind(words.front(), where).numbers;
-  nlohmann::json table{{"layer", words.front()}};
-  for (size_t i = 1; i < words.size(); ++i) {
-    const size_t equals = words[i].find('=');
-    const std::string key = equals != std::string::npos ? words[i].substr(0, equals)
-                            : i == 1 && !keys.empty()   ? keys[0]
-                                                        : "";
-    if (key.empty() || table.contains(key))
-      fail(ErrorCode::kUsage,
-           "{}: expected a layer such as \"conv2d 64 kernel_size=3\", with each option once, lists as in 1,3, and "
-           "without the input's "
-           "size, got \"{}\"",
-           where, text);
-    nlohmann::json values = nlohmann::json::array();
-    for (const std::string& item : split_list(words[i].substr(equals + 1))) {
-      const nlohmann::json value = try_parse_json(item == "True" ? "true" : item == "False" ? "false" : item);
-      values.push_back(value.is_discarded() ? nlohmann::json(item) : value);
-    }
-    table[key] = values.size() == 1 ? values.front() : values;
-  }
-  return table;
-}
-
 }  // namespace
 
 /// Flattens layer lists into the nodes of a network.
@@ -433,13 +406,8 @@ std::shared_ptr<const Network> make_network(const std::string& name, const std::
            "expected {{height, width, channels}}, with the channels last, as the {} of the {}, got {{{}, {}, {}}}",
            input, name, H, W, C);
   }
-  nlohmann::json list = nlohmann::json::array();
-  const auto where = [&] { return fmt::format("{}.layers[{}]", name, list.size()); };
-  for (const std::string& text : layers)
-    for (const std::string& layer : split_list(text, ';'))
-      if (!layer.empty())
-        list.push_back(layer.starts_with('{') ? parse_toml("layer = " + layer, where()).at("layer")
-                                              : entry_of(layer, where()));
+  std::vector<std::string> list = layers;
+  std::erase(list, "");
   options.differentiates_all_inputs = true;
   if (!options.find_model) options.find_model = download_model;  // The program has named it.
   return std::make_shared<Network>(name, inputs, parse_layers(list, name, /*heads=*/1), std::move(options));

@@ -148,11 +148,17 @@ void Optimizer::backward_and_step(const Tensor& dy, double grad_scale) {
   model.record_compute(0, 2 + 2 * options_.moments());  // reads and writes weights and moments
 }
 
-void Optimizer::follow_schedule(int64_t iteration) {
+void Optimizer::follow_schedule(int64_t position) {
+  position_ = position;
   if (!model_->trains() || !options_.schedule.varies()) return;
   if (const BurnIn& burn_in = options_.schedule.burn_in; burn_in.iterations > 0)
-    beta2_ = std::min(1 - (1 - options_.beta2) * burn_in.factor(iteration, 1, 0.1), 1 - 1e-7);
-  set_learning_rates(std::vector<float>(model_->capacity(), static_cast<float>(options_.learning_rate_at(iteration))));
+    beta2_ = std::min(1 - (1 - options_.beta2) * burn_in.factor(position, 1, 0.1), 1 - 1e-7);
+  set_peak_rate(options_.learning_rate);
+}
+
+void Optimizer::set_peak_rate(double rate) {
+  options_.learning_rate = rate;
+  set_learning_rates(std::vector<float>(model_->capacity(), static_cast<float>(scheduled(rate))));
 }
 
 void Optimizer::reset() {

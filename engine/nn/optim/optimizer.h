@@ -81,8 +81,15 @@ class Optimizer {
   /// Calls backward_and_step() with the model's output_gradient().
   void backward_and_step(double grad_scale = 1.0);
 
-  /// Sets beta2 and every replica's learning rate as scheduled. Does nothing if the schedule is constant.
-  void follow_schedule(int64_t iteration);
+  /// Goes to `position` in the schedule, counted from 1, and sets beta2 and every replica's learning rate accordingly,
+  /// unless the schedule is constant.
+  void follow_schedule(int64_t position);
+  /// Returns the argument of the last follow_schedule().
+  int64_t position() const { return position_; }
+  /// Returns what the schedule makes of `peak_rate` at position().
+  double scheduled(double peak_rate) const { return options_.schedule.rate(peak_rate, position_); }
+  /// Replaces OptimizerOptions::learning_rate, and sets every replica's learning rate as scheduled.
+  void set_peak_rate(double rate);
   /// Zeroes the moments and step counts of all replicas.
   void reset();
 
@@ -109,6 +116,7 @@ class Optimizer {
 
   BatchedModel* model_;
   OptimizerOptions options_;
+  int64_t position_ = 1;
   double beta2_ = options_.beta2;  // of the current iteration
   Buffer<float> moment1_;          // [R, P]: Adam's m, SGD's velocity or RMSprop's mean square
   Buffer<float> moment2_;          // [R, P]: Adam's v

@@ -419,8 +419,10 @@ TEST(Learning, MixturesComeCloserToTheData) {
   const DataSource data = data_of(s, 2000);
   TrainContext context(s, data);
   const GeneratorSpec& spec = context.gan().generator;
-  const BatchedModel& generators = context.add_model("generators", spec.network, context.gan().generator_options,
-                                                     Place::kWorkers, context.membership().local_workers());
+  const BatchedModel& generators = context
+                                       .add_model("generators", spec.network, context.gan().generator_options,
+                                                  Place::kWorkers, context.membership().local_workers())
+                                       .batched();
   const LipizzanerOptions options(s, 9);
   Mixtures mixtures(context, options, generators);
   Evaluator evaluator(context.device(), s, data);

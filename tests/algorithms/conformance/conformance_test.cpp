@@ -1,6 +1,7 @@
 // Runs the conformance checks on every built-in algorithm, and tests the errors that faulty algorithms get.
 #include "algorithms/conformance/conformance.h"
 #include "algorithms/gan/gan.h"
+#include "engine/distributed/training_loop.h"
 #include "tests/support/refused.h"
 #include "tests/support/training.h"
 
@@ -34,87 +35,78 @@ TEST_P(Conformance, Passes) {
 template <class Wrong>
 class Bad final : public Algorithm {
  public:
-  explicit Bad(TrainContext& context)
-      : Algorithm(context),
-        G_(context, Place::kServer, {.batch = gan().batch}),
-        D_(context),
-        F_(context.device(), 1, gan().batch, gan().sample()) {}
+  using Algorithm::Algorithm;
 
   void iterate() override {
-    const Batch X = G_.generate();
-    world().scatter(X, {{.shift = 0, .to = D_.fake_batch()}, {.shift = 0, .to = D_.feedback_batch()}});
-    D_.train_step();
-    const Tensor F = D_.feedback();
-    if (wrong_.gathers_feedback) world().reduce(F, 0, 1.f, F_.view(), 1);
-    G_.train_step(F_.view(), wrong_.step(world(), G_.model()));
+    const Samples fake = world().scatter(gan.generate(G), {.batches = 1}).front(), real = gan.next_batch();
+    D.step(gan.discriminator_loss(D, real, fake));
+    G.step(gan.generator_loss(D, real, fake) * wrong.step(world(), G));
   }
-  const BatchedModel& eval_generators() const override { return G_.model(); }
+  Model eval_generators() const override { return G; }
 
  private:
-  Wrong wrong_;
-  Generators G_;
-  Discriminators D_;
-  TensorBuffer F_;
+  Wrong wrong;
+  Gan gan{context()};
+  const Model G = gan.add_generator(Place::kServer), D = gan.add_discriminator(Place::kWorkers);
 };
 
 struct SendsToItself {
-  static constexpr bool gathers_feedback = true;
-  static double step(World& world, const BatchedModel&) {
+  static double step(World& world, const Model&) {
     world.trace().record_send({{MessageKind::kControl, 2, 2, 100}});
     return 1;
   }
 };
 struct SendsToNobody {
-  static constexpr bool gathers_feedback = true;
-  static double step(World& world, const BatchedModel&) {
+  static double step(World& world, const Model&) {
     world.trace().record_send({{MessageKind::kControl, 2, 99, 100}});
     return 1;
   }
 };
 struct AsksNobody {
-  static constexpr bool gathers_feedback = true;
-  static double step(World& world, const BatchedModel&) { return world.membership().rank_of(99); }
+  static double step(World& world, const Model&) { return world.membership().rank_of(99); }
 };
 struct ThrowsANumber {
-  static constexpr bool gathers_feedback = true;
-  static double step(World&, const BatchedModel&) { throw 42; }
+  static double step(World&, const Model&) { throw 42; }
 };
-struct LeavesFeedback {
-  static constexpr bool gathers_feedback = false;
-  static double step(World&, const BatchedModel&) { return 1; }
+struct LeavesGradients {
+  static double step(World& world, const Model&) {
+    const Model other = world.loop().models.back();
+    other.backward(other.weights().sum());
+    return 1;
+  }
+};
+struct SchedulesByItself {
+  static double step(World&, const Model& G) {
+    G.batched().optimizer().set_learning_rates({1e-3f});
+    return 1;
+  }
 };
 struct Throws {
-  static constexpr bool gathers_feedback = true;
-  static double step(World& world, const BatchedModel&) { return std::vector<double>(3, 1.0).at(world.iteration()); }
+  static double step(World& world, const Model&) { return std::vector<double>(3, 1.0).at(world.iteration()); }
 };
 struct Forgets {  // Does not register its iteration counter.
-  static constexpr bool gathers_feedback = true;
-  double step(World&, const BatchedModel&) { return ++count; }
+  double step(World&, const Model&) { return ++count; }
   int count = 0;
 };
 struct ForgetsRounds {  // Does not register its round counter.
-  static constexpr bool gathers_feedback = true;
-  double step(World& world, const BatchedModel&) { return world.trace().due(40) ? ++count : count; }
+  double step(World& world, const Model&) { return world.every(40) ? ++count : count; }
   int count = 1;
 };
 struct CountsRoundsByItself {
-  static constexpr bool gathers_feedback = true;
-  static double step(World& world, const BatchedModel&) {
+  static double step(World& world, const Model&) {
     if (world.iteration() % 40 == 0) world.trace().record_send({{MessageKind::kControl, 1, 2, 100}});
     return 1;
   }
 };
 struct SendsDependingOnWeights {
-  static constexpr bool gathers_feedback = true;
-  static double step(World& world, const BatchedModel& G) {
-    if (G.replicas() > 0 && G.replica_weights(0)[0] != 0)
+  static double step(World& world, const Model& G) {
+    if (G.batched().replicas() > 0 && G.batched().replica_weights(0)[0] != 0)
       world.trace().record_send({{MessageKind::kControl, 1, 2, 100}});
     return 1;
   }
 };
 struct DependsOnProcess {
-  static constexpr bool gathers_feedback = true;
-  static double step(World& world, const BatchedModel&) {
+  static double step(World& world, const Model&) {
     return static_cast<double>(world.membership().local_workers().size());
   }
 };
@@ -124,7 +116,8 @@ const AlgorithmRegistration bad[] = {
     AlgorithmRegistration{{"bad-sends-to-nobody", "", {}, make<Bad<SendsToNobody>>}},
     AlgorithmRegistration{{"bad-asks-nobody", "", {}, make<Bad<AsksNobody>>}},
     AlgorithmRegistration{{"bad-throws-a-number", "", {}, make<Bad<ThrowsANumber>>}},
-    AlgorithmRegistration{{"bad-leaves", "", {}, make<Bad<LeavesFeedback>>}},
+    AlgorithmRegistration{{"bad-leaves", "", {}, make<Bad<LeavesGradients>>}},
+    AlgorithmRegistration{{"bad-schedules", "", {}, make<Bad<SchedulesByItself>>}},
     AlgorithmRegistration{{"bad-throws", "", {}, make<Bad<Throws>>}},
     AlgorithmRegistration{{"bad-forgets", "", {}, make<Bad<Forgets>>}},
     AlgorithmRegistration{{"bad-forgets-rounds", "", {}, make<Bad<ForgetsRounds>>}},
@@ -146,12 +139,12 @@ TEST(BadAlgorithms, GetHelpfulErrors) {
         Row{"bad-asks-nobody", "plan", "iterate() at iteration 1: got worker ID 99, expected one from 0 to"},
         Row{"bad-throws-a-number", "plan", "threw an exception not derived from std::exception"},
         Row{"bad-leaves", "plan",
-            "algorithm \"bad-leaves\", iterate() at iteration 1: the workers computed feedback(), but the server did "
-            "not gather()"},
+            "algorithm \"bad-leaves\", iterate() at iteration 1: the discriminator has gradients from backward()"},
+        Row{"bad-schedules", "deadline", "do not depend on where a deadline ends generator.schedule"},
         Row{"bad-throws", "plan", "algorithm \"bad-throws\", iterate() at iteration 3: threw \"vector"},
         Row{"bad-forgets", "checkpoints", "iteration 2 differs in \"generator\""},
         Row{"bad-forgets-rounds", "checkpoints", "iteration 41 differs in \"generator\""},
-        Row{"bad-counts-rounds", "plan", "so use trace().due(K) for an action every K iterations"},
+        Row{"bad-counts-rounds", "plan", "so use world().every(K) for an action every K iterations"},
         Row{"bad-forgets", "recipe", "iteration 2 differs in"},
         Row{"bad-twice", "plan", "two algorithms are named \"bad-twice\""},
         Row{"bad-depends-on-weights", "plan", "but not on learned values"},
@@ -171,54 +164,34 @@ TEST(Parts, RejectInvalidCalls) {
   const DataSource data = data_of(settings);
   TrainContext context(settings, data);
   World& world = context.world();
-  LocalGans gans(context);
-  Discriminators at_server(context, Place::kServer);
-  Generators G(context, Place::kServer, {.batch = 5});
-  Discriminators D(context, Place::kWorkers, {.name = "critics"});
+  Gan gan(context);
+  const Model G = gan.add_generator(Place::kServer), D = gan.add_discriminator(Place::kWorkers);
   world.next_iteration();
-  const auto mix = [&](const Mixing& matrix) {
-    world.mix(gans.generators(), matrix, MessageKind::kGenerators, Route::kPeers, OptimizerState::kKeep);
+  const int64_t N = world.membership().size();
+  const Samples real = gan.next_batch();
+  const auto refused = [](const std::string& says, const std::function<void()>& call) {
+    expect_refused({{says, call, says, ErrorCode::kUsage}});
   };
-  expect_refused(
-      {{"counted from 1",
-        [] {
-          Mixing::permutation({1, 2, 3});
-        },
-        "expected sources from 0 to 2", ErrorCode::kUsage},
-       {"other workers", [&] { mix(Mixing::average(world.membership().size() - 1)); },
-        "size it with membership().owners()", ErrorCode::kUsage},
-       {"too few weights",
-        [&] {
-          Mixing::average(world.membership().size(), {1, 2});
-        },
-        "workers, got 2", ErrorCode::kUsage},
-       {"a model of the server's",
-        [&] {
-          world.mix(G.model(), Mixing::average(world.membership().size()), MessageKind::kGenerators, Route::kPeers,
-                    OptimizerState::kKeep);
-        },
-        "got the server's", ErrorCode::kUsage},
-       {"another batch", [&] { world.scatter(G.generate().rows(0, 2), {{.shift = 0, .to = D.fake_batch()}}); },
-        "the workers' buffers, got 4", ErrorCode::kUsage},
-       {"too little feedback", [&] { G.train_step(G.generate().x.rows(0, 2)); }, "gradients for 2 of its 5 samples",
-        ErrorCode::kUsage},
-       {"the server's samples as workers'", [&] { context.state().add("mean", G.generate().x); },
-        "register the buffer itself", ErrorCode::kUsage},
-       {"no data", [&] { at_server.train_step(); }, "the server has no data", ErrorCode::kUsage},
-       {"other shapes", [&] { copy(world.device(), G.generate(), Discriminators(context).fake_batch()); },
-        "two models are registered as \"discriminators\"", ErrorCode::kUsage},
-       {"other numbers",
-        [&] {
-          copy(world.device(), {G.generate().x.rows(0, 2), {}}, G.generate());
-        },
-        "copy(): the source has 1 x 4 values, but the destination has 1 x 10", ErrorCode::kUsage}});
+  refused("expected sources from 0 to 2", [] { Mixing::permutation({1, 2, 3}); });
+  refused("size it with membership().owners()", [&] { world.mix(D, Mixing::average(N - 1)); });
+  refused("workers, got 2", [&] { Mixing::average(N, {1, 2}); });
+  refused("expected a worker_model()", [&] { world.mix(G, Mixing::average(N)); });
+  refused("scatter() or broadcast() it", [&] { gan.discriminator_loss(D, real, gan.generate(G)); });
+  refused("batches of equal size", [&] { gan.discriminator_loss(D, real, {real.images.narrow(Dim::kBatch, 0, 2)}); });
+  refused("raise algorithm.local_steps", [&] { gan.next_batch(); });
+  refused("two models are registered as \"discriminators\"", [&] { gan.add_discriminator(Place::kWorkers); });
+  refused("register the buffer itself", [&] { context.state().add("mean", tensor_of(gan.generate(G).images)); });
+  context.state().remove_worker(0);
+  refused("before a worker failed or joined", [&] { real.images.mean(); });
 }
 
 TEST(Parts, ASecondModelHasItsOwnInitialWeights) {
   const Settings settings = settings_of(kRing, {});
   TrainContext context(settings, data_of(settings));
-  Discriminators one(context), two(context, Place::kWorkers, {.name = "critics"});
-  EXPECT_NE(one.model().replica_weights(0), two.model().replica_weights(0));
+  const Gan gan(context);
+  const Model one = gan.add_discriminator(Place::kWorkers),
+              two = gan.add_discriminator(Place::kWorkers, {.name = "critics"});
+  EXPECT_NE(one.weights().to_host(), two.weights().to_host());
 }
 
 TEST(Parts, StateRoundTripsNonFiniteValues) {

@@ -81,8 +81,7 @@ TEST(Supervised, AStepDescendsOnTheSumOfBothLosses) {
     soft.set(targets);
     BatchedModel model(device, network, {.optimizer = {.kind = OptimizerKind::kSgd}, .seed = 1});
     const std::vector<float> before = model.replica_weights(0);
-    Scratch scratch(model);
-    supervised_step(model, scratch, task, {images, labels, is_soft ? soft.view() : Tensor(), masks, /*flips=*/true},
+    supervised_step(Model(model), task, {images, labels, is_soft ? soft.view() : Tensor(), masks, /*flips=*/true},
                     {.seed = 2}, /*step=*/2, /*steps=*/10);
     const std::vector<float> after = model.replica_weights(0);
 

@@ -31,29 +31,21 @@ struct Scattered {
       : context(settings_of(kRing, (overrides.push_back("gan.conditional=yes"), overrides)),
                 points_with_counts(counts)),
         scatter(context),
-        D(context),
-        batches(context.device(), 1, context.gan().workers * context.gan().batch, context.gan().sample(), true) {}
+        gan(context) {}
 
   /// Advances one iteration, and returns the labels of every worker's generated and real batch.
-  std::pair<std::vector<int32_t>, std::vector<int32_t>> next() {
-    context.world().next_iteration();
-    scatter.sample_labels(batches.view().y);
-    const Batch X = batches.view().as_replicas(context.gan().workers).replicas(0, context.membership().size());
-    context.world().scatter(X, {{.shift = 0, .to = D.fake_batch()}});
-    D.step(0);
-    return {host(D.fake_batch().y), host(D.real().y)};
-  }
-  std::vector<int32_t> host(const Labels& y) {
-    std::vector<int32_t> all(y.replicas * y.batch);
-    for (int64_t r = 0; r < y.replicas; ++r)
-      context.device()->download(&all[r * y.batch], y.block().at(r), y.batch * sizeof(int32_t));
-    return all;
+  std::pair<std::vector<float>, std::vector<float>> next() {
+    World& world = context.world();
+    world.next_iteration();
+    const int64_t count = context.membership().size() * gan.batch;
+    const Value labels = scatter.sample_labels(gan.workers * gan.batch).narrow(Dim::kBatch, 0, count);
+    const Samples X = world.scatter({world.full(count, {}, 0), labels}, {.shifts = {0}}).front();
+    return {X.labels.to_host(), gan.next_batch().labels.to_host()};
   }
 
   TrainContext context;
   ClassAwareScatter scatter;
-  Discriminators D;
-  BatchBuffer batches;
+  Gan gan;
 };
 
 TEST(ClassAwareScatter, GeneratedLabelsEqualThoseOfTheRealBatch) {

@@ -96,19 +96,22 @@ TEST(Compression, ChangesTheResult) {
 
 TEST(ByzantineWorkers, ApplyTheConfiguredAttack) {
   const auto device = open_device("cpu", 1);
-  const World world(device, 6, 3);
+  World world(device, 6, 3);
   for (const char* attack : {"sign-flip", "random", "constant", "free-rider"}) {
     SCOPED_TRACE(attack);
     const ByzantineWorkers byzantine(
         settings_of(kRing, {"algorithm.byzantine_workers=2", fmt::format("algorithm.attack={}", attack),
                             "algorithm.attack_scale=3"}),
         6, 3);
-    TensorBuffer feedback(device, 6, 50, {1, 1, 2});
     std::vector<float> sent_values(600);
     for (size_t i = 0; i < sent_values.size(); ++i) sent_values[i] = static_cast<float>(1 + i);
-    feedback.set(sent_values);
-    byzantine.apply_attack(world, feedback);
-    const std::vector<float> received = feedback.host();
+    const Value feedback = world.from_workers(50, {1, 1, 2}, [&](int64_t n) {
+      return std::vector(sent_values.begin() + 100 * n, sent_values.begin() + 100 * (n + 1));
+    });
+    constexpr double kSamples = 6 * 50;  // The generator's loss is a mean over them.
+    const Value images = world.full(50, {1, 1, 2}, 0, Place::kWorkers);
+    const Value loss = (byzantine.attack(world, images) * feedback).sum() / kSamples;
+    const std::vector<float> received = (grad(loss, images) * kSamples).to_host();
     int64_t count = 0;
     for (int64_t n = 0; n < 6; ++n) {
       count += byzantine.is_byzantine(n) ? 1 : 0;
@@ -117,7 +120,7 @@ TEST(ByzantineWorkers, ApplyTheConfiguredAttack) {
         squares += static_cast<double>(received[i]) * static_cast<double>(received[i]) / 100;
         const std::string kind = byzantine.is_byzantine(n) ? attack : "truth";
         if (kind == "random") continue;
-        EXPECT_EQ(received[i], kind == "truth"       ? sent_values[i]
+        EXPECT_FLOAT_EQ(received[i], kind == "truth"       ? sent_values[i]
                                : kind == "sign-flip" ? -3 * sent_values[i]
                                : kind == "constant"  ? 3.f
                                                      : 0.f);
@@ -130,17 +133,16 @@ TEST(ByzantineWorkers, ApplyTheConfiguredAttack) {
   }
 }
 
-TEST(ByzantineWorkers, FreeRidersDoNothing) {
+TEST(ByzantineWorkers, FreeRidersDoNotTrain) {
   const Settings s = settings_of(kRing, {"algorithm.byzantine_workers=2", "algorithm.attack=free-rider",
                                          "algorithm.swap_epochs=0", "run.iterations=6"});
   Trainer trainer(s, data_of(s));
   const Summary summary = trainer.fit();
-  const std::vector<int64_t> idle = ByzantineWorkers(s, 5, 3).free_riders();
-  ASSERT_EQ(idle.size(), 2u);
+  const std::vector<int64_t> honest = ByzantineWorkers(s, 5, 3).training_workers(trainer.context().membership());
+  ASSERT_EQ(honest.size(), 3u);
   BatchedModel& D = *trainer.context().state().models().at("discriminators");
   for (int64_t n = 0; n < 5; ++n) {
-    const bool works = !std::binary_search(idle.begin(), idle.end(), n);
-    EXPECT_EQ(summary.comm_stats.flops(n) > 0, works);
+    const bool works = std::ranges::binary_search(honest, n);
     EXPECT_EQ(D.optimizer().step_counts()[n], works ? 6 : 0) << "worker " << n;
     EXPECT_EQ(summary.comm_stats.sent(MessageKind::kFeedback, n).messages, 6) << "free riders send zeros";
   }

@@ -196,8 +196,7 @@ def check(make):
                                      ("G", G, rates[0], lambda: g_loss(real, G(inputs[1]), condition))):
         module.zero_grad()
         loss().backward()
-        samples = len(real) if module is G else 1  # agon divides the generator's gradient in the optimizer
-        errors[name + " gradient"] = relative_error((samples * p.grad, q) for p, q in paired(module, tensors, name + "_gradient")
+        errors[name + " gradient"] = relative_error((p.grad, q) for p, q in paired(module, tensors, name + "_gradient")
                                                     if p.requires_grad)
         torch.optim.Adam(module.parameters(), rate, betas, eps=1e-3).step()
     for name, module in ("D", D), ("G", G):

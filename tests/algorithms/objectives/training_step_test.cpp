@@ -49,7 +49,7 @@ DataSource random_images(const Shape& shape) {
                    .storage = pixels})};
 }
 
-/// Performs LocalGans::train_step(), and writes its inputs, gradients and results to `path`.
+/// Performs Gan::train(), and writes its inputs, gradients and results to `path`.
 void write_step(const std::string& toml, const Shape& sample, const std::string& path) {
   // Adam's first step is the sign of the gradient, unless epsilon is large. Some gradients are only rounding errors.
   const Settings settings = resolve_settings(
@@ -57,8 +57,8 @@ void write_step(const std::string& toml, const Shape& sample, const std::string&
       {"algorithm.name=standalone", "world.workers=1", "algorithm.batch_size=3", "run.device=cpu", "run.threads=1",
        "generator.epsilon=1e-3", "discriminator.epsilon=1e-3", "generator.init=torch", "discriminator.init=torch"});
   TrainContext context(settings, random_images(sample));
-  Discriminators D(context);
-  Generators G(context, Place::kWorkers, {.batch = 3});
+  Gan gan(context);
+  const Model G = gan.add_generator(Place::kWorkers), D = gan.add_discriminator(Place::kWorkers);
   Device& device = *context.device();
   std::vector<TorchArray> arrays;
   const auto add_arrays = [&](const std::string& prefix, std::vector<TorchArray> more) {
@@ -70,35 +70,40 @@ void write_step(const std::string& toml, const Shape& sample, const std::string&
   const auto add_model = [&](const std::string& prefix, BatchedModel& model, const std::vector<float>& weights) {
     add_arrays(prefix, to_torch(model.network(), weights, model.replica_state(0)));
   };
-  const auto add_tensor = [&](const std::string& name, const Tensor& t) {
-    if (t) arrays.push_back({name, {t.batch, t.shape.height, t.shape.width, t.shape.channels}, to_host(device, t)});
+  const auto add_value = [&](const std::string& name, const Value& x) {
+    const auto [H, W, C] = x.shape();
+    arrays.push_back({name, {x.batch(), H, W, C}, x.to_host(MemoryFormat::kChannelsLast)});
   };
-  const auto gradients_as = [&](const char* prefix) {
-    return [&, prefix](BatchedModel& model) {
-      add_model(prefix, model, to_host<float>(device, model.gradients().data, model.network().parameters()));
-    };
+  const auto add_latents = [&](uint32_t draw) {
+    if (gan.generator.latent == 0) return;
+    const TensorBuffer z(context.device(), 1, gan.batch, {.channels = gan.generator.latent});
+    randn(device, z, context.rng().worker_key(RandomStream::kNoise, draw));
+    arrays.push_back({fmt::format("z{}", draw), {gan.batch, 1, 1, gan.generator.latent}, z.host()});
+  };
+  const auto step = [&](const std::string& name, const Model& model, const Value& loss) {
+    model.backward(loss);
+    add_model(name + "_gradient", model.batched(), model.gradients().to_host());
+    model.step();
   };
   HostRandom random(2, RandomStream::kInit);
-  for (const auto& [name, model] : {std::pair{"G", &G.model()}, {"D", &D.model()}}) {
+  for (const auto& [name, model] : {std::pair{"G", &G.batched()}, {"D", &D.batched()}}) {
     std::vector<float> weights = model->replica_weights(0);
     for (float& weight : weights)
       if (weight == 0) weight = static_cast<float>(random.uniform() - 0.5) / 4;  // such as the gain of the attention
     model->set_replica(0, weights, model->replica_state(0));
     add_model(name, *model, weights);
   }
-  add_arrays("frozen", frozen_to_torch(D.model().network()));
+  add_arrays("frozen", frozen_to_torch(D.batched().network()));
 
   context.world().next_iteration();
-  copy(device, G.generate(0), D.fake_batch());
-  add_tensor("z0", G.latents());
-  D.step(0, gradients_as("D_gradient"));
-  add_tensor("real", D.real().x);
-  add_tensor("condition", D.real().condition);
-  const Batch fake = G.generate(1);
-  add_tensor("z1", G.latents());
-  G.train_step(D.feedback(fake), 1. / 3, gradients_as("G_gradient"));
-  add_model("D_after", D.model(), D.model().replica_weights(0));
-  add_model("G_after", G.model(), G.model().replica_weights(0));
+  const Samples real = gan.next_batch();
+  step("D", D, gan.discriminator_loss(D, real, gan.generate_for(G, real)));
+  step("G", G, gan.generator_loss(D, real, gan.generate_for(G, real)));
+  for (const uint32_t draw : {0, 1}) add_latents(draw);
+  add_value("real", real.images);
+  if (real.conditions.defined()) add_value("condition", real.conditions);
+  add_model("D_after", D.batched(), D.batched().replica_weights(0));
+  add_model("G_after", G.batched(), G.batched().replica_weights(0));
 
   SafetensorsWriter file;
   for (const TorchArray& array : arrays) file.add(array.name, "F32", array.shape, array.values.data());

@@ -747,7 +747,7 @@ TEST(Checkpoint, ResumesWithAnotherOptimizer) {
     return trainer;
   };
   const auto generator = [](const std::unique_ptr<Trainer>& trainer) -> const BatchedModel& {
-    return trainer->algorithm().eval_generators();
+    return trainer->algorithm().eval_generators().batched();
   };
   const auto same = resumed({}), slower = resumed({"generator.learning_rate=1e-5"}),
              other = resumed({"generator.optimizer=rmsprop", "run.iterations=30"});

@@ -43,7 +43,7 @@ TEST(Autograd, EqualsPyTorch) {
   const Model d = add('d', {{"a", kImage}, {"b", kImage}},
                       "cat inputs=a,b; conv2d 2 kernel_size=3 name=conv; silu output=true; flatten; class_embedding 3 "
                       "name=table; linear 1 name=head");
-  const Value labels = world.broadcast(world.from_host(3, {.channels = 3}, {0, 0, 1, 1, 0, 0, 0, 1, 0}));
+  const Value labels = world.broadcast(world.from_host(3, {.channels = 3}, {0, 0, 1, 1, 0, 0, 0, 1, 0}).argmax());
   world.next_iteration();
   const Value x = world.randn(3, kImage, Place::kWorkers), y = rand_like(x) * 0.8 + 0.1;
 

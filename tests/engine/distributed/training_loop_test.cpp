@@ -4,6 +4,7 @@
 
 #include <fstream>
 #include <set>
+#include <thread>
 
 #include "algorithms/generator/generator.h"
 #include "datasets/data_loader.h"
@@ -82,12 +83,138 @@ TEST(TrainingLoop, OptimizersDecayFollowSchedulesAndAverage) {
   world.next_iteration();
   own.set_learning_rate(3);
   step({own, linear}, own(x) + linear(x));
-  EXPECT_EQ((Floats{weight_of(own), weight_of(linear), weight_of(average)}),
-            (Floats{8, 3.5, 0.75 * 2.25 + 0.25 * 3.5}));
+  EXPECT_EQ((Floats{weight_of(own), weight_of(linear)}), (Floats{8, 3.5}));
+  EXPECT_NEAR(weight_of(average), 3.5 - (3.5 - (3 - 2. / 11)) * 3 / 12, 1e-6) << "the decay warms up";
   world.next_iteration();
   EXPECT_MISTAKE("its schedule has 2", linear.step(linear(x)));
-  EXPECT_MISTAKE("has a schedule", linear.set_learning_rate(1));
   EXPECT_MISTAKE("does not train", average.step(average(x)));
+}
+
+TEST(TrainingLoop, SomeWorkersStepWhileTheOthersRest) {
+  World world(test_device(), 4, 1);
+  const Model D = world.worker_model(gain(), {.optimizer = {.learning_rate = 1}});
+  const Value x = world.scatter(world.from_host(4, {}, {1, -2, 3, -4}));
+  world.next_iteration();
+  world.on({3, 0, 1}, [&] { D.step(D(x)); });
+  world.on({}, [&] { D.step(D(x)); });
+  const Floats weights = D.weights().to_host();
+  for (size_t n = 0; const float expected : {1, 3, 2, 3}) EXPECT_NEAR(weights[n++], expected, 1e-5);
+  EXPECT_EQ(D.batched().optimizer().step_counts(), (std::vector{1, 1, 0, 1}));
+
+  Value inner;
+  world.on({1, 2}, [&] { inner = x * 2; });
+  EXPECT_MISTAKE("computed for other workers", inner + x);
+  world.on({2}, [&] { inner = x * 2; });
+  EXPECT_EQ(world.recv(2, inner).item(), 6);
+  EXPECT_MISTAKE("computed for other workers", world.recv(1, inner));
+  EXPECT_MISTAKE("within the same world.on()", const Value y = D(x); world.on({1}, [&] { D.step(y); }));
+  EXPECT_MISTAKE("is collective", world.on({1}, [&] { x.item(); }));
+  EXPECT_MISTAKE("the server cannot compute", world.on({1}, [&] { world.randn(1, {}); }));
+  EXPECT_MISTAKE("cannot be nested", world.on({1}, [&] { world.on({1}, [] {}); }));
+  EXPECT_MISTAKE("distinct ones", world.on({1, 1}, [] {}));
+  EXPECT_MISTAKE("worker ID 4", world.on({4}, [] {}));
+  EXPECT_MISTAKE("on the same side", world.on({1}, [&] { D.backward(D(x)); }));
+}
+
+TEST(TrainingLoop, WeightsAndGradientsAreValues) {
+  World world(test_device(), 3, 1);
+  const Model D = world.worker_model(gain(), kSgd);
+  world.next_iteration();
+  const Value target = world.scatter(world.from_host(3, {}, {1, 2, 6}));
+  D.backward((D.weights() - target).square() / 2 + D(full_like(target, 1)));
+  EXPECT_EQ(D.gradients().to_host(), (Floats{2, 1, -3}));
+  D.set_gradients(D.gradients().clamp(-1, 1));
+  D.step();
+  EXPECT_EQ(D.weights().to_host(), (Floats{1, 1, 3}));
+  D.set_weights(target);
+  world.mix(D, Mixing::matrix({{0.5, 0.5, 0}, {0, 0, 1}, {2, 0, -1}}));
+  EXPECT_EQ(D.weights().to_host(), (Floats{1.5, 6, -4}));
+  world.average(D, {0, 1, 1});
+  EXPECT_EQ(D.weights().to_host(), Floats(3, 1));
+  EXPECT_MISTAKE("with the sum 1 in row 1", Mixing::matrix({{1, 0}, {1, 1}}));
+  EXPECT_MISTAKE("expected [1, 1 features]", D.set_weights(world.full(1, kPair, 0, kWorkers)));
+  EXPECT_MISTAKE("has no gradients", D.gradients());
+}
+
+TEST(TrainingLoop, AScatterCompressesAndAggregates) {
+  World world(test_device(), 4, 1);
+  const Value x = world.from_host(2, kPair, {1, 2, 3, 1.001f}), labels = x.argmax();
+  const Value factors = world.scatter(world.from_host(4, {}, {1, 2, 4, 100}));
+  const std::vector<Samples> both = world.scatter({x, labels}, {.batches = 2, .shifts = {1, 0}});
+  EXPECT_EQ(both[0].labels.to_host(), (Floats{1, 0, 1, 0}));
+  EXPECT_EQ(both[1].labels.to_host(), (Floats{0, 1, 0, 1}));
+  EXPECT_EQ(grad(both[0].images * factors + both[1].images, x).to_host(), (Floats{7, 7, 104, 104}));
+  const auto sent = [&](ScatterOptions options) {
+    options.batches = 1;
+    return world.scatter({x}, options).front().images;
+  };
+  EXPECT_EQ(sent({.compression = {Compression::Kind::kBf16}}).to_host()[3], 1);
+  EXPECT_EQ(grad(sent({.backward = {.aggregation = {Aggregation::Rule::kMedian}}}) * factors, x).to_host(),
+            Floats(4, 12));
+  EXPECT_EQ(grad(sent({.backward = {.weights = {1, 1, 0, 0}}}) * factors, x).to_host(), Floats(4, 6));
+  const auto clip = [](const Value& gradient) { return gradient.clamp(0, 1); };
+  EXPECT_EQ(grad(with_gradient_hook(sent({}), clip) * factors / 2, x).to_host(), Floats(4, 3.5));
+  EXPECT_MISTAKE("only images and labels", world.scatter({.images = x, .masks = x}, {}));
+}
+
+TEST(TrainingLoop, SlicesAndOutputsAreViewsThatPinNothingForLong) {
+  World world(test_device(), 1, 1);
+  const Model G = world.server_model(sequential("G", kPair, {"linear 4096; relu; linear 2"}));
+  world.next_iteration();
+  const Value y = G(world.randn(4, kPair));
+  const Floats before = y.to_host();
+  EXPECT_EQ(tensor_of(cat(y.chunk(2), Dim::kBatch)).data, tensor_of(y).data);
+  EXPECT_EQ(tensor_of(y.narrow(Dim::kBatch, 1, 2)).data, tensor_of(y).data + 2);
+  EXPECT_TRUE(pins_memory(y));
+  EXPECT_FALSE(pins_memory(y.detach()));
+  world.next_iteration();
+  EXPECT_FALSE(pins_memory(y));
+  G(world.randn(4, kPair));
+  EXPECT_EQ(y.to_host(), before);
+}
+
+TEST(TrainingLoop, AnEmaGetsItsOwnBatchStatistics) {
+  const ScratchFolder folder;
+  World world(test_device(), 1, 1);
+  const Model G = world.server_model(sequential("G", kPair, {"linear 2 spectral_norm=true; batch_norm"}));
+  const Model ema = world.ema_model(G, 0.999);
+  const auto noise = [&] { return 3 + 0.1 * world.randn(256, kPair); };
+  while (world.next_iteration(2)) G.step(G(noise()).square().mean());
+  EXPECT_MISTAKE("first call ema.update_bn(", ema(noise()));
+  EXPECT_MISTAKE("first call ema.update_bn(", ema.save(folder / "ema.safetensors"));
+  EXPECT_MISTAKE("calls the G itself", ema.update_bn(8, [] {}));
+  ema.update_bn(8, [&] { ema(noise()); });
+  EXPECT_NEAR(ema(noise()).var().item(), 1, 0.25);
+}
+
+TEST(TrainingLoop, TheAdviceOnChangedWeightsGivesTheRightSteps) {
+  World world(test_device(), 1, 1);
+  const Model G = world.server_model(gain(), kSgd), D = world.server_model(gain(), kSgd);
+  world.next_iteration();
+  const Value score = D(G(world.full(1, {}, 1)));
+  G.backward(-score);
+  D.backward(score);
+  G.step();
+  D.step();
+  EXPECT_EQ((Floats{weight_of(G), weight_of(D)}), (Floats{4, 0}));
+  EXPECT_MISTAKE("first call backward(loss) for each model with its own loss", G.step(-score));
+}
+
+TEST(TrainingLoop, StateIsChecked) {
+  const ScratchFolder folder;
+  World world(test_device(), 1, 1);
+  const Model G = world.server_model(gain());
+  EXPECT_MISTAKE("momentum would have no effect",
+                 world.server_model(gain(), {.optimizer = {.kind = OptimizerKind::kRmsProp, .momentum = 0.9}}));
+  std::thread([&] { EXPECT_MISTAKE("a second thread", world.randn(1, {})); }).join();
+  world.next_iteration();
+  G.backward(G(world.randn(1, {})) / 0);
+  EXPECT_MISTAKE("never applied", G.save(folder / "g.safetensors"));
+  G.step();
+  const auto go_on = [&] {
+    while (world.next_iteration(101)) continue;
+  };
+  expect_refused({{"NaN", go_on, "a weight of the gain is NaN", ErrorCode::kRun}});
 }
 
 TEST(TrainingLoop, EachCallHasItsOwnRandomNumbers) {
@@ -175,9 +302,11 @@ TEST(TrainingLoop, MistakesAreErrors) {
   EXPECT_MISTAKE("equal parts", world.scatter(world.randn(3, kPair)));
   EXPECT_MISTAKE("{height, width, channels}", G(world.randn(4, {1, 2, 1})));
   EXPECT_MISTAKE("expected 1 input(s), got 2", G(z, z));
-  EXPECT_MISTAKE("and one-hot labels", C(z));
-  EXPECT_MISTAKE("one-hot labels of the C", C(z, world.random_labels(4, 3)));
-  EXPECT_BAD_FILE("not one-hot", C(z, z).to_host());
+  EXPECT_MISTAKE("and labels", C(z));
+  EXPECT_MISTAKE("4 labels of 2 classes for the C", C(z, world.random_labels(4, 3)));
+  EXPECT_MISTAKE("call argmax()", C(z, z));
+  EXPECT_MISTAKE("call one_hot()", z * world.random_labels(4, 2));
+  EXPECT_MISTAKE("call one_hot()", cat({z, world.random_labels(4, 2)}, Dim::kChannels));
   EXPECT_MISTAKE("expected logits", bce_with_logits(D(x), 1));
   EXPECT_MISTAKE("expected logits", cross_entropy(C(z, world.random_labels(4, 2)), z));
   EXPECT_MISTAKE("in [0, 1]", bce_with_logits(z, -1));
@@ -268,10 +397,10 @@ Floats train(const std::string& folder, int64_t iterations, int ranks, uint64_t 
                                                   {.twice_differentiable = true}),
                                        {.optimizer = {.schedule = {LrSchedule::Kind::kCosine, 6}}});
     const Model average = world.ema_model(G, 0.5);
-    Value replay = world.full(4, kPair, 0, kWorkers), center = world.full(1, {}, 0);
+    const Variable replay = world.register_buffer("replay", world.full(4, kPair, 0, kWorkers));
+    const Variable center = world.register_buffer("center", world.full(1, {}, 0));
+    const Metric spread = world.add_metric("spread");
     double total = 0;
-    world.register_buffer("replay", replay);
-    world.register_buffer("center", center);
     world.state().add("total", total);
     world.load_checkpoint(folder);
     const Value fixed = world.randn(12, kPair) + world.gather(data.next().images);
@@ -282,17 +411,24 @@ Floats train(const std::string& folder, int64_t iterations, int ranks, uint64_t 
     while (world.next_iteration(iterations)) {
       for (int64_t i = 0; i < world.iteration(); ++i) {
         const Value real = data.next().images, scores = D(real);
-        D.step(hinge_loss(scores, 1) + hinge_loss(D(replay), -1) + gradient_penalty(scores, real, 0));
+        D.step(hinge_loss(scores, 1) + hinge_loss(D(replay.get()), -1) + gradient_penalty(scores, real, 0));
       }
-      replay = world.scatter(G(world.randn(12, kPair)));
-      G.step(-D(replay).mean());
-      center = center + world.gather(replay).mean();
-      total += replay.mean().item();
+      const Value fake = world.scatter(G(world.randn(12, kPair)));
+      G.step(-D(fake).mean());
+      world.on({0, 2}, [&] {  // two calls in one process, and one in each of several
+        const Value real = data.next().images;
+        D.step(spread.add(hinge_loss(D(real + randn_like(fake)), 1)));
+        replay.set(fake);
+      });
+      center.set(center.get() + world.gather(fake).mean());
+      total += fake.mean().item();
+      if (world.iteration() % 2 == 0) total += world.take_metrics().at("spread");
+      if (world.iteration() == 2) D.set_learning_rate(1e-3);
       world.exchange(D);
       if (world.iteration() == 2) world.save_checkpoint(folder);
     }
     world.save_checkpoint(folder);
-    const Floats all = (D(world.scatter(average(fixed) + center)) * total).to_host();
+    const Floats all = (D(world.scatter(average(fixed) + center.get())) * total).to_host();
     if (world.is_server()) result = all;
   });
   return result;
@@ -338,15 +474,14 @@ TEST(TrainingLoop, NothingChangesBetweenACheckpointAndTheNextIteration) {
     for (const bool resumes : {false, true}) {
       World world(test_device(), 1, 1);
       const Model G = world.server_model(sequential("G", kPair, {"batch_norm"}));
-      Value k = world.full(2, kPair, 1);
+      const Variable k = world.register_buffer("k", world.full(2, kPair, 1));
       int count = 0;
-      world.register_buffer("k", k);
       world.state().add("count", count);
       ASSERT_EQ(world.load_checkpoint(folder / "a"), resumes);
       EXPECT_MISTAKE("must not count for itself", world.next_iteration());
       while (world.next_iteration(1)) world.save_checkpoint(folder / "a");
-      const std::function<void()> changes[] = {[&] { G(k); }, [&] { G.eval(); }, [&] { k = k * 2; }, [&] { ++count; },
-                                               [&] { world.state().add("late", count); }};
+      const std::function<void()> changes[] = {[&] { G(k.get()); }, [&] { G.eval(); }, [&] { k.set(k.get() * 2); },
+                                               [&] { ++count; }, [&] { world.state().add("late", count); }};
       changes[change]();
       EXPECT_MISTAKE("a resumed run would differ", (void)world.next_iteration(2));
     }
@@ -362,8 +497,7 @@ TEST(TrainingLoop, EdgeCasesAreAsInPyTorchOrErrors) {
   EXPECT_EQ(grad(y * x, y).to_host(), (Floats{0, 1}));
   const Model G = world.server_model(sequential("G", kPair, {"concatenate_class 2; linear 1"}));
   world.next_iteration();
-  EXPECT_MISTAKE("through labels", grad(G(x.detach(), x) + x.sum(), x));
-  EXPECT_MISTAKE("call step() without it", const Value loss = G(x, y); G.backward(loss); G.step(loss));
+  EXPECT_MISTAKE("call step() without it", const Value loss = G(x, y.argmax()); G.backward(loss); G.step(loss));
   EXPECT_MISTAKE("{.channels = 2}", world.randn(4, {2}));
   EXPECT_MISTAKE("a channel for each class", cross_entropy(x.sum(), x.sum()));
   EXPECT_MISTAKE(".safetensors", G.save("g.pth"));
@@ -400,7 +534,7 @@ TEST(TrainingLoop, ModelFilesLoadStrictlyAndSample) {
   Generator generator = Generator::open(world.shared_device(), path);
   generator.set_latents({{0.5, -1}});
   EXPECT_EQ(to_host(world.device(), generator.sample({2}, 1, RandomStream::kSampling, 0)),
-            G(world.from_host(1, kPair, {0.5, -1}), world.from_host(1, {.channels = 3}, {0, 0, 1})).to_host());
+            G(world.from_host(1, kPair, {0.5, -1}), world.from_host(1, {.channels = 3}, {0, 0, 1}).argmax()).to_host());
 
   const Model D = world.worker_model(gain()), average = world.ema_model(D, 0.9);
   EXPECT_BAD_FILE("Unexpected ones: 6", D.load(path));
@@ -438,7 +572,7 @@ TEST(TrainingLoop, AnEpochHasEachSampleOnceWithItsLabel) {
   const Floats epoch = cat({first.images, second.images}, Dim::kBatch).to_host();
   EXPECT_TRUE(std::ranges::is_permutation(epoch, points));
   EXPECT_NE(again.next().images.to_host(), epoch);
-  EXPECT_EQ(first.labels.narrow(Dim::kChannels, 1, 1).to_host(), (first.images > 0.4).to_host());
+  EXPECT_EQ(first.labels.to_host(), (first.images > 0.4).to_host());
   EXPECT_EQ(first.attributes.to_host(), first.images.to_host());
   EXPECT_MISTAKE("that the data lack", first.masks.mean());
   EXPECT_MISTAKE("expected images", save_image(world, first.images, "a.png"));

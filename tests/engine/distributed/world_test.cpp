@@ -121,10 +121,7 @@ TEST(World, GatherKeepsEachWorkersFeedback) {
   const Generated feedback(device, 3);
   TensorBuffer out(device, 4, kBatch, kSample), too_small(device, 2, kBatch, kSample);
   world.next_iteration();
-  world.accounting().expect_feedback();
-  EXPECT_TRUE(world.accounting().feedback_pending());
   world.gather(feedback.batch.x, out);
-  EXPECT_FALSE(world.accounting().feedback_pending());
   EXPECT_EQ(host(*device, out.view().data, 3 * kBatchFloats), host(*device, feedback.batch.x.data, 3 * kBatchFloats));
   EXPECT_EQ(world.comm_stats().received(MessageKind::kFeedback, kServer), (Traffic{3 * kBatchFloats * 4, 3}));
   EXPECT_EQ(world.comm_stats().sent(MessageKind::kFeedback, 1), Traffic{});

@@ -3,8 +3,8 @@
 
 #include <set>
 
-#include "engine/nn/graph/gradient_penalty.h"
 #include "tests/engine/nn/model_case.h"
+#include "tests/support/penalty.h"
 
 namespace agon {
 namespace fusion_test {
@@ -90,7 +90,7 @@ TEST(Fusion, EqualsTheUnfusedGraphOnTheCpu) {
     if (!c.network->twice_differentiable()) return outcome;
     TensorBuffer x(device, c.replicas, c.row.batch, c.row.input);
     x.set(c.x);
-    GradientPenalty(model).accumulate(x, {}, 5, 0, {});
+    add_gradient_penalty(model, x, 5, 0);
     for (int64_t r = 0; r < c.replicas; ++r)
       outcome.gradients[r] = to_host<float>(*device, model.gradients().at(r), c.network->parameters());
     return outcome;

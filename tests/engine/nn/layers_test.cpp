@@ -2,8 +2,8 @@
 // independence of replicas, and bitwise identical results on any number of threads.
 #include <limits>
 
-#include "engine/nn/graph/gradient_penalty.h"
 #include "tests/engine/nn/model_case.h"
+#include "tests/support/penalty.h"
 
 namespace agon {
 namespace models {
@@ -325,11 +325,9 @@ TEST(Penalty, GradientEqualsDoublePrecision) {
       const auto device = test_device(1);
       BatchedModel model = make_model(c, device, false);
       TensorBuffer x(device, 2, row.batch, row.input);
-      Buffer<float> value(device, 2);
       x.set(c.x);
       device->run(ops::Fill{2, c.network->parameters(), model.gradients()});
-      GradientPenalty gradient_penalty(model);
-      gradient_penalty.accumulate(x, {}, kWeight, target, {value.data(), 1});
+      const std::vector<float> value = add_gradient_penalty(model, x, kWeight, target);
       for (int64_t r = 0; r < 2; ++r) {
         const Case one = c.single(r);
         const auto doubles = [](const std::vector<float>& v) { return Doubles(v.begin(), v.end()); };
@@ -348,7 +346,7 @@ TEST(Penalty, GradientEqualsDoublePrecision) {
           }
           return sum;
         };
-        EXPECT_NEAR(value.host()[r], penalty(), 1e-5 * penalty());
+        EXPECT_NEAR(value[r], penalty(), 1e-5 * penalty());
         Doubles expected;
         for (double& weight : replica.weights) expected.push_back(reference::derivative(weight, penalty));
         std::vector<float> found(c.network->parameters());
@@ -383,7 +381,7 @@ TEST(Penalty, EqualsTheCpuForSingleReplicas) {
     pass(model, device, c, Grads::kBoth);
     TensorBuffer x(device, c.replicas, c.row.batch, c.row.input);
     x.set(c.x);
-    GradientPenalty(model).accumulate(x, {.groups = c.row.groups}, 5, 0, {});
+    add_gradient_penalty(model, x, 5, 0, c.row.groups);
     return to_host<float>(*device, model.gradients().at(c.replicas - 1), c.network->parameters());
   };
   for (const Row& row : kComposite) {

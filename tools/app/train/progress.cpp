@@ -79,11 +79,16 @@ void Progress::on_train_begin(const Trainer& trainer) {
 void Progress::on_log(const LogRecord& record) {
   const double fraction =
       record.iterations > 0 ? static_cast<double>(record.iteration) / static_cast<double>(record.iterations) : 0;
-  const auto loss = [](const std::optional<double>& mean) { return mean ? fmt::format("{:.3f}", *mean) : "-"; };
-  show(fmt::format("{}/{}  {} it/s  loss D {} G {}{}  {} left", format_count(record.iteration),
+  const auto loss = [&](const char* name) {
+    return record.metrics.contains(name) ? fmt::format("{:.3f}", record.metrics.at(name)) : "-";
+  };
+  std::string others;
+  for (const auto& [name, mean] : record.metrics)
+    if (name != kDiscriminatorLoss && name != kGeneratorLoss) others += fmt::format("  {} {:.4g}", name, mean);
+  show(fmt::format("{}/{}  {} it/s  loss D {} G {}{}{}  {} left", format_count(record.iteration),
                    format_count(record.iterations), format_number(record.iterations_per_second),
-                   loss(record.losses.discriminator), loss(record.losses.generator),
-                   scores_.empty() ? "" : "  " + scores_, format_duration(record.seconds_left)),
+                   loss(kDiscriminatorLoss), loss(kGeneratorLoss), others, scores_.empty() ? "" : "  " + scores_,
+                   format_duration(record.seconds_left)),
        fraction, record.iteration == record.iterations);
 }
 

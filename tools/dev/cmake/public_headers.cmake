@@ -21,7 +21,6 @@ set(AGON_PUBLIC_HEADERS
     engine/io/untrusted_json.h
     engine/nn/graph/batched_model.h
     engine/nn/graph/gradcheck.h
-    engine/nn/graph/gradient_penalty.h
     engine/nn/graph/layer.h
     engine/nn/graph/layer_spec.h
     engine/nn/graph/math.h

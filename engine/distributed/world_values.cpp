@@ -1,0 +1,218 @@
+// World's collectives on Values and Models. They check their arguments, and call those below the tape.
+#include "engine/distributed/training_loop.h"
+
+#include <cmath>
+
+namespace agon {
+namespace {
+
+/// Returns `batch` images and labels like those of `samples`, for the caller to write.
+Samples empty_like(Tape& tape, const Samples& samples, int64_t batch) {
+  Samples result{tape.empty(batch, samples.images.shape())};
+  result.images.impl().is_probability = samples.images.impl().is_probability;
+  if (samples.labels.defined()) result.labels = tape.empty_labels(batch, samples.labels.classes());
+  return result;
+}
+
+Batch batch_of(const Samples& samples) { return {tensor_of(samples.images), labels_of(samples.labels)}; }
+
+/// Throws Error(kUsage) unless `x` has images on the server, perhaps their labels, and nothing else.
+void check_sendable(const char* call, const Samples& x, Tape& server) {
+  tape_of(call, {x.images}, &server);
+  if (x.labels.defined()) tape_of(call, {x.labels}, &server);
+  if (x.labels.defined() && x.labels.batch() != x.images.batch())
+    fail(ErrorCode::kUsage, "{} expected a label for each of {}, got {}", call, shape_text(x.images),
+         shape_text(x.labels));
+  if (x.masks.defined() || x.attributes.defined() || x.conditions.defined() || !x.features.empty())
+    fail(ErrorCode::kUsage, "{} sends only images and labels; pass {{x.images, x.labels}}, and send the rest by itself",
+         call);
+}
+
+/// Returns `model` for a collective `call`, after the ranks have agreed on it.
+ModelImpl& begin_collective(TrainingLoop& loop, const std::string& call, const Model& model,
+                            Place place = Place::kWorkers) {
+  ModelImpl& impl = model.impl();
+  if (impl.tape.get() != &loop.tape(place))
+    fail(ErrorCode::kUsage, "{} expected a {}_model() of this World, got the {}", call,
+         place == Place::kServer ? "server" : "worker", impl.name());
+  loop.check_agreement(fmt::format("{} of the {} (model {})", call, impl.name(), impl.number));
+  if (loop.is_own) loop.world.device().flush();  // What comes before is then the same CUDA graph, whoever gets what.
+  return impl;
+}
+
+/// Returns the replicas of `model`, whose weights the collective `call` is about to replace.
+BatchedModel& receiver(TrainingLoop& loop, const char* call, const Model& model, Place place = Place::kWorkers) {
+  begin_collective(loop, call, model, place).change_weights(call);
+  return model.batched();
+}
+
+/// Returns the kind of traffic that a model counts as.
+MessageKind kind_of(const Model& model) {
+  const std::string& name = model.impl().name();
+  return name == "discriminator" || name == "critic" ? MessageKind::kDiscriminators : MessageKind::kGenerators;
+}
+
+/// Makes the next check of agreement cover `matrix`.
+void note(Tape& tape, const Mixing& matrix) {
+  const ops::Mix::Rows& rows = matrix.rows();
+  for (const int64_t begin : rows.begin) tape.note(static_cast<double>(begin));
+  for (size_t e = 0; e < rows.column.size(); ++e) tape.note(static_cast<double>(rows.column[e]) + rows.weight[e]);
+}
+
+}  // namespace
+
+Value World::scatter(const Value& x) {
+  if (x.classes() > 0) return scatter(x.one_hot()).argmax();
+  return scatter(Samples{x}, {}).front().images;
+}
+
+Value World::broadcast(const Value& x) {
+  tape_of("broadcast()", {x}, &loop().tape(Place::kServer));
+  if (x.classes() > 0) return broadcast(x.one_hot()).argmax();
+  return scatter(Samples{x}, {.batches = 1}).front().images;
+}
+
+std::vector<Samples> World::scatter(const Samples& x, const ScatterOptions& given) {
+  check_sendable("scatter()", x, loop().tape(Place::kServer));
+  ScatterOptions options = given;
+  if (options.batches == 0) options.batches = std::ssize(membership_.owners());
+  if (options.shifts.empty()) options.shifts = {options.batches - 1};
+  const int64_t k = options.batches;
+  loop().check_agreement(fmt::format("scatter() of {} in {} parts, with shifts [{}] and compression {}",
+                                     shape_text(x.images), k, fmt::join(options.shifts, ", "),
+                                     static_cast<int>(options.compression.kind)));
+  if (k < 1 || x.images.batch() % k != 0 || std::ranges::min(options.shifts) < 0)
+    fail(ErrorCode::kUsage, "scatter() expected a batch of {} equal parts and no negative shift, got {} and [{}]", k,
+         shape_text(x.images), fmt::join(options.shifts, ", "));
+
+  Tape& workers = loop().tape(Place::kWorkers);
+  std::vector<Samples> parts;
+  std::vector<Value> images;
+  std::vector<ScatterTarget> targets;
+  for (const int64_t shift : options.shifts) {
+    images.push_back(parts.emplace_back(empty_like(workers, x, x.images.batch() / k)).images);
+    targets.push_back({shift, batch_of(parts.back())});
+  }
+  scatter(batch_of(x).as_replicas(k), targets, options.compression, x.labels.defined());
+  const auto rule = [this, options](BackwardContext& c) {
+    const double scale = c.records ? 1 : std::exchange(c.scale, 1);  // The reduction applies it for free.
+    Value sum;
+    for (size_t i = 0; i < c.dy.size(); ++i) {
+      if (!c.dy[i].defined()) continue;
+      Value term = reduce(std::move(c.dy[i]), options.shifts[i], scale, options);
+      sum = sum.defined() ? sum + term : std::move(term);
+    }
+    return std::vector{sum};
+  };
+  workers.record(images, {{x.images}, rule});
+  return parts;
+}
+
+Value World::reduce(Value feedback, int64_t shift, double scale, const ScatterOptions& options) {
+  const ReduceOptions& backward = options.backward;
+  const bool is_compressed = backward.compression.kind != Compression::Kind::kNone;
+  loop().check_agreement(fmt::format("the backward pass of scatter() of {} with compression {}", shape_text(feedback),
+                                     static_cast<int>(backward.compression.kind)));
+  const bool needs_copy = (is_compressed || screening_) && !is_exclusive(feedback);  // They work in place.
+  const Value sent = needs_copy ? loop().tape(Place::kWorkers).copy(feedback) : feedback;
+  Tape& server = loop().tape(Place::kServer);
+  const int64_t k = options.batches;
+  const Value sums = server.empty(k * sent.batch(), sent.shape());
+  reduce(tensor_of(sent), shift, static_cast<float>(scale), batch_of({sums}).as_replicas(k).x, k, backward);
+  const bool is_plain =
+      !is_compressed && backward.weights.empty() && backward.aggregation.rule == Aggregation::Rule::kMean;
+  const auto rule = [this, k, shift](const BackwardContext& c) {
+    return std::vector{scatter(Samples{c.dy[0]}, {.batches = k, .shifts = {shift}}).front().images};
+  };
+  return server.record(
+      {sums},
+      {.inputs = {feedback},
+       .rule = rule,
+       .obstacle = is_plain ? "" : "cannot differentiate feedback that was compressed, weighted or aggregated"});
+}
+
+Value World::gather(const Value& x, std::vector<bool>* accepted) {
+  tape_of("gather()", {x}, &loop().tape(Place::kWorkers));
+  if (x.classes() > 0) return gather(x.one_hot(), accepted).argmax();
+  loop().check_agreement("gather() of " + shape_text(x));
+  const int64_t N = std::ssize(membership_.owners());
+  Tape& server = loop().tape(Place::kServer);
+  const Value y = empty_like(server, {x}, N * x.batch()).images;
+  const std::vector<bool> found = gather(tensor_of(x), batch_of({y}).as_replicas(N).x);
+  if (accepted) *accepted = found;
+  return server.record({y}, {{x}, [this](const BackwardContext& c) { return std::vector{scatter(c.dy[0])}; }});
+}
+
+Samples World::send(int64_t worker, const Samples& x) {
+  check_sendable("send()", x, loop().tape(Place::kServer));
+  loop().check_agreement(fmt::format("send() of {} to worker {}", shape_text(x.images), worker));
+  Samples received;
+  Batch to;
+  on({worker}, [&] {
+    received = empty_like(loop().tape(Place::kWorkers), x, x.images.batch());
+    to = batch_of(received);
+  });
+  send(worker, batch_of(x), x.labels.defined(), to);
+  return received;
+}
+
+Value World::recv(int64_t worker, const Value& x) {
+  tape_of("recv()", {x}, &loop().tape(Place::kWorkers));
+  loop().check_agreement(fmt::format("recv() of {} from worker {}", shape_text(x), worker));
+  Tensor from;
+  on({worker}, [&] { from = tensor_of(x); });
+  return loop().tape(Place::kServer).copy(recv(worker, from), x.batch(), x.shape());
+}
+
+void World::exchange(const Model& model, SwapKind kind, OptimizerState optimizer_state) {
+  loop().tape(Place::kWorkers).note(8 * static_cast<int>(kind) + static_cast<int>(optimizer_state));
+  exchange(receiver(loop(), "exchange()", model), kind, optimizer_state);
+  if (loop().is_own) device_->flush();
+}
+
+void World::mix(const Model& model, const Mixing& matrix, const MixOptions& options) {
+  if (options.precision == Precision::kBf16 && options.route != Route::kServer)
+    fail(ErrorCode::kUsage, "mix() sends bfloat16 only by way of the server; set .route = Route::kServer");
+  note(loop().tape(Place::kWorkers), matrix);
+  mix(receiver(loop(), "mix()", model), matrix, kind_of(model), options.route, options.optimizer_state,
+      options.precision);
+}
+
+void World::average(const Model& model, const std::vector<double>& weights) {
+  if (!std::ranges::all_of(weights, [](double weight) { return weight >= 0 && std::isfinite(weight); }))
+    fail(ErrorCode::kUsage, "average() expected finite weights of at least 0, got [{}]", fmt::join(weights, ", "));
+  mix(model, Mixing::average(std::ssize(membership_.owners()), weights), {.route = Route::kServer});
+}
+
+void World::average(const Model& model, const Mixing& matrix, const Model& server, const AverageOptions& options) {
+  note(loop().tape(Place::kWorkers), matrix);
+  BatchedModel& models = receiver(loop(), "average()", model);
+  average(models, matrix, receiver(loop(), "average()", server, Place::kServer), kind_of(model), options);
+}
+
+void World::all_reduce(const Model& model) {
+  ModelImpl& impl = begin_collective(loop(), "all_reduce()", model);
+  if (!impl.has_gradients)
+    fail(ErrorCode::kUsage, "the {} has no gradients; call all_reduce() between backward(loss) and step()",
+         impl.name());
+  all_reduce(impl.batched);
+}
+
+void World::broadcast(const Model& server, const Model& model, Precision precision) {
+  const BatchedModel& source = begin_collective(loop(), "broadcast()", server, Place::kServer).batched;
+  broadcast(source, receiver(loop(), "broadcast()", model), kind_of(model), precision);
+}
+
+void World::send(int64_t worker, const Model& server, const Model& model, Precision precision) {
+  loop().tape(Place::kWorkers).note(static_cast<double>(worker));
+  BatchedModel& source = begin_collective(loop(), "send()", server, Place::kServer).batched;
+  send(worker, source, receiver(loop(), "send()", model), kind_of(model), precision);
+}
+
+void World::recv(int64_t worker, const Model& model, const Model& server, Precision precision) {
+  loop().tape(Place::kWorkers).note(static_cast<double>(worker));
+  BatchedModel& source = begin_collective(loop(), "recv()", model).batched;
+  recv(worker, source, receiver(loop(), "recv()", server, Place::kServer), kind_of(model), precision);
+}
+
+}  // namespace agon
