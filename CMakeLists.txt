@@ -273,6 +273,12 @@ agon_component(agon_sites FOLDERS tools/app/sites LIBRARIES ${SODIUM_LIBRARY})
 agon_component(agon_release FOLDERS tools/app/release LIBRARIES ${SODIUM_LIBRARY})
 agon_component(agon_report FOLDERS tools/app/status tools/report)
 agon_component(agon_app FOLDERS tools/app)
+# The commands are in the library, because users' programs have them too.
+find_package(CLI11 REQUIRED)
+agon_component(agon_commands FOLDERS tools/agon/commands tools/agon/release tools/agon/reports tools/agon/sites
+               LIBRARIES CLI11::CLI11)
+target_compile_definitions(agon_commands PRIVATE AGON_BUILD_TYPE="${CMAKE_BUILD_TYPE}"
+                                                 AGON_COMPILER="${CMAKE_CXX_COMPILER_ID}")
 # Compiled separately, because compiler caches skip a source that embeds a file.
 set_source_files_properties(algorithms/metrics/mnist_extractor.cpp PROPERTIES SKIP_UNITY_BUILD_INCLUSION ON
                             COMPILE_OPTIONS -Wa,-I${PROJECT_SOURCE_DIR}

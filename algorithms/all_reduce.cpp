@@ -29,7 +29,7 @@ class AllReduce final : public Algorithm {
  private:
   void step(const Model& model, const Value& loss) {
     model.backward(loss);
-    world().all_reduce(model);
+    world.all_reduce(model);
     model.step();
   }
 

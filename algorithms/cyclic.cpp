@@ -29,13 +29,13 @@ class Cyclic final : public Algorithm {
   void iterate() override {
     const int64_t n = next_worker();
     trace().concurrently([&] {
-      world().send(n, server_G, G, options.model_precision);
-      world().send(n, server_D, D, options.model_precision);
+      world.send(n, server_G, G, options.model_precision);
+      world.send(n, server_D, D, options.model_precision);
     });
-    world().on({n}, [&] { rng().for_steps(gan.local_steps, [&](int64_t l) { train(l); }); });
+    world.on({n}, [&] { rng().for_steps(gan.local_steps, [&](int64_t l) { train(l); }); });
     trace().concurrently([&] {
-      world().recv(n, G, server_G, options.model_precision);
-      world().recv(n, D, server_D, options.model_precision);
+      world.recv(n, G, server_G, options.model_precision);
+      world.recv(n, D, server_D, options.model_precision);
     });
   }
   Model eval_generators() const override { return server_G; }
@@ -46,17 +46,17 @@ class Cyclic final : public Algorithm {
   void train(int64_t l) {
     const Samples real = gan.next_batch();
     const Samples fake = gan.with_features(D, gan.generate(G, {.labels = real.labels, .conditions = real.conditions}));
-    const LossOptions both{.step = (world().iteration() - 1) * gan.local_steps + l + 1, .keys = world().worker_keys()};
+    const LossOptions both{.step = (world.iteration() - 1) * gan.local_steps + l + 1, .keys = world.worker_keys()};
     D.step(gan.discriminator_loss(D, real, fake, both));
     G.step(gan.generator_loss(D, real, fake, both));
   }
 
   /// Returns whose turn it is. Workers get turns in proportion to their samples, evenly spread by the golden ratio.
   int64_t next_worker() {
-    trace().mark_change_at(world().iteration() + 1);
+    trace().mark_change_at(world.iteration() + 1);
     std::vector<double> ends = gan.sample_counts(workers().alive());
     std::partial_sum(ends.begin(), ends.end(), ends.begin());
-    const double position = std::fmod(static_cast<double>(world().iteration()) * std::numbers::phi, 1) * ends.back();
+    const double position = std::fmod(static_cast<double>(world.iteration()) * std::numbers::phi, 1) * ends.back();
     return workers().alive()[std::ranges::lower_bound(ends, position) - ends.begin()];
   }
 

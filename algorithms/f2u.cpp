@@ -32,7 +32,7 @@ class F2u final : public Algorithm {
  private:
   Gan gan{context()};
   const Model G = gan.add_generator(Place::kServer), D = gan.add_discriminator(Place::kWorkers);
-  WeightedFeedback feedback{world(), gan};
+  WeightedFeedback feedback{world, gan};
 };
 
 const AlgorithmRegistration f2u_registration{

@@ -31,12 +31,12 @@ class FeGan final : public Algorithm {
     if (schedule_.clients().empty()) {  // all selected devices failed: others restart from the last average
       gans_.restart();
       schedule_.begin(schedule_.next());
-      trace().mark_change_at(world().iteration() + 1);
+      trace().mark_change_at(world.iteration() + 1);
     }
     // Selected devices: one local GAN iteration.
     const std::vector<int64_t> S = schedule_.clients();
     bool due = false;
-    world().on(S, [&] { due = gans_.train_step(); });
+    world.on(S, [&] { due = gans_.train_step(); });
     if (!due) return;
     // Server, every K iterations: send the next round's devices the average weighted by exp(w_i), where w_i =
     // KL(classes of i || classes of all) n_i/n. The sign of w_i follows the authors' code.

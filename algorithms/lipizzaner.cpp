@@ -32,9 +32,9 @@ class Lipizzaner final : public Algorithm {
     // Step 1: each cell gathers the generators and discriminators of its neighborhood. The initial ones follow from the
     // seed. Synchronous cells sent the later ones at the end of the previous epoch; asynchronous cells fetch them now.
     schedule_.begin();
-    if (options_.asynchronous && world().iteration() > 1) trace().one_sided([&] { record_exchange(); });
+    if (options_.asynchronous && world.iteration() > 1) trace().one_sided([&] { record_exchange(); });
     fitness_.begin_epoch(batches_);
-    const Term::Loss loss = options_.mustangs ? draw_mustangs_loss(world(), fitness_) : Term::Loss();
+    const Term::Loss loss = options_.mustangs ? draw_mustangs_loss(world, fitness_) : Term::Loss();
     U_.gather();
     V_.gather();
 
@@ -67,7 +67,7 @@ class Lipizzaner final : public Algorithm {
   std::vector<GeneratorMixture> mixtures() const override { return mixtures_.all(); }
   bool needs_evaluator() const override { return true; }
   void set_evaluator(Evaluator& evaluator) override { mixtures_.set_evaluator(evaluator); }
-  std::vector<CellMetrics> cell_metrics() const override { return gather_cell_metrics(world(), U_, V_, mixtures()); }
+  std::vector<CellMetrics> cell_metrics() const override { return gather_cell_metrics(world, U_, V_, mixtures()); }
 
  private:
   /// Takes step `t` of every u against a copy of its cell's v; the copy protects v's batch norm statistics.
@@ -76,7 +76,7 @@ class Lipizzaner final : public Algorithm {
     v.copy_from(V_.selected());
     const Samples fake = gan.generate(u, {.keys = fitness_.generator_keys()});
     u.step(gan.generator_loss(v, {}, fake, {.keys = fitness_.discriminator_keys(), .loss = loss}));
-    ema_.update((world().iteration() - 1) * batches_ + t + 1);
+    ema_.update((world.iteration() - 1) * batches_ + t + 1);
     fitness_.advance_tick();
   }
 
@@ -86,7 +86,7 @@ class Lipizzaner final : public Algorithm {
     u.copy_from(U_.selected());
     const Samples fake = gan.generate(u, {.keys = fitness_.generator_keys()});
     const int64_t steps_per_epoch = (batches_ + options_.skip) / (options_.skip + 1);
-    const LossOptions options{.step = (world().iteration() - 1) * steps_per_epoch + l + 1,
+    const LossOptions options{.step = (world.iteration() - 1) * steps_per_epoch + l + 1,
                               .keys = fitness_.discriminator_keys()};
     v.step(gan.discriminator_loss(v, gan.next_batch(options.keys), fake, options));
     fitness_.advance_tick();
@@ -96,9 +96,9 @@ class Lipizzaner final : public Algorithm {
   void record_exchange() {
     constexpr int64_t kControlBytes = 4 * 4;
     const Neighbors all = schedule_.neighborhoods();
-    world().accounting().record_neighbor_exchange(U_.members().batched(), all, MessageKind::kGenerators);
-    world().accounting().record_neighbor_exchange(V_.members().batched(), all, MessageKind::kDiscriminators);
-    world().accounting().record_neighbor_exchange(all, kControlBytes, MessageKind::kControl);
+    world.accounting().record_neighbor_exchange(U_.members().batched(), all, MessageKind::kGenerators);
+    world.accounting().record_neighbor_exchange(V_.members().batched(), all, MessageKind::kDiscriminators);
+    world.accounting().record_neighbor_exchange(all, kControlBytes, MessageKind::kControl);
   }
 
   Gan gan;

@@ -55,7 +55,7 @@ class MdGan final : public Algorithm {
     Samples X_r;
     for (int64_t l = 0; l < gan.local_steps; ++l) {
       X_r = gan.next_batch();
-      world().on(byzantine.training_workers(workers()), [&] { D.step(gan.discriminator_loss(D, X_r, X_d)); });
+      world.on(byzantine.training_workers(workers()), [&] { D.step(gan.discriminator_loss(D, X_r, X_d)); });
     }
     G.step(gan.generator_loss(D, X_r, X_g));  // The backward pass of scatter() gathers the feedback F_n.
     if (swaps.due()) swaps.exchange(D);       // SWAP(), every E epochs
@@ -70,31 +70,33 @@ class MdGan final : public Algorithm {
     const Value conditions = gan.generator.condition() ? last_real_batch().conditions : Value();
     GenerateOptions generation{.groups = conditions.defined() ? k : kappa};
     generation.batch = generation.groups * b;
-    if (conditions.defined()) generation.conditions = in_order_of_batches(world().gather(conditions));
+    if (conditions.defined()) generation.conditions = in_order_of_batches(world.gather(conditions));
     if (class_aware) {  // The batches differ in their classes, so they must share their batch statistics.
       generation.labels = class_aware->sample_labels(generation.batch);
       generation.groups = 1;
     }
     const Samples X = gan.generate(G, generation);
-    const auto first_batches = [&](const Value& x) { return x.defined() ? x.narrow(Dim::kBatch, 0, k * b) : x; };
+    const auto first_batches = [&](const Value& x) {  // There are too many after workers have failed.
+      return x.defined() && x.batch() > k * b ? x.narrow(Dim::kBatch, 0, k * b) : x;
+    };
 
     const bool is_own = class_aware || conditions.defined();
     std::vector<Samples> received =
-        world().scatter({first_batches(X.images), first_batches(X.labels)},
-                        {.batches = k,
-                         .shifts = is_own ? std::vector<int64_t>{0} : std::vector<int64_t>{1, 0},
-                         .compression = {options.compression},
-                         .backward = {options.feedback.compression, aggregation.over(N / k),
-                                      class_aware ? class_aware->feedback_weights() : std::vector<double>{}}});
+        world.scatter({first_batches(X.images), first_batches(X.labels)},
+                      {.batches = k,
+                       .shifts = is_own ? std::vector<int64_t>{0} : std::vector<int64_t>{1, 0},
+                       .compression = {options.compression},
+                       .backward = {options.feedback.compression, aggregation.over(N / k),
+                                    class_aware ? class_aware->feedback_weights() : std::vector<double>{}}});
     Samples& X_g = received.back();
-    X_g.images = byzantine.attack(world(), X_g.images);
+    X_g.images = byzantine.attack(world, X_g.images);
     X_g.conditions = conditions;
     if (is_own) X_g = gan.with_features(D, X_g);
     return {received.front(), X_g};
   }
 
   /// Returns the real batch that the discriminators' last step will draw.
-  Samples last_real_batch() { return gan.next_batch(world().worker_keys(static_cast<uint32_t>(gan.local_steps - 1))); }
+  Samples last_real_batch() { return gan.next_batch(world.worker_keys(static_cast<uint32_t>(gan.local_steps - 1))); }
 
   /// Moves the last worker's part of `x` to the front, because worker n, counted from 1, gets batch n mod k.
   Value in_order_of_batches(const Value& x) const {
@@ -164,10 +166,10 @@ class DataParallelMdGan final : public Algorithm {
       D.step(gan.discriminator_loss(D, real, X));
     }
     // The generator's loss has the augmentation of the discriminator's last step.
-    const KeySource keys = world().worker_keys(static_cast<uint32_t>(gan.local_steps - 1));
+    const KeySource keys = world.worker_keys(static_cast<uint32_t>(gan.local_steps - 1));
     const Value loss = gan.generator_loss(D, real, X, {.keys = keys});
     G.backward(class_aware ? weight * loss : loss);
-    world().all_reduce(G);
+    world.all_reduce(G);
     G.step();
     if (swaps.due()) swaps.exchange(D);
   }
@@ -179,7 +181,7 @@ class DataParallelMdGan final : public Algorithm {
   Value relative_shard_size() {
     const std::vector<double> weights = class_aware->feedback_weights();
     const double mean = std::accumulate(weights.begin(), weights.end(), 0.0) / static_cast<double>(weights.size());
-    return world().from_workers(1, {}, [&](int64_t worker) {
+    return world.from_workers(1, {}, [&](int64_t worker) {
       return std::vector{static_cast<float>(weights[workers().owner_index(worker)] / mean)};
     });
   }

@@ -18,7 +18,7 @@ class MdGanAsync final : public Algorithm {
   }
 
   void iterate() override {
-    const int64_t i = world().iteration();
+    const int64_t i = world.iteration();
     std::vector<int64_t> idle;  // all workers in the first iteration, later those that just joined
     for (const int64_t n : workers().alive())
       if (turn_of(n).version == kIdle) idle.push_back(n);
@@ -26,10 +26,10 @@ class MdGanAsync final : public Algorithm {
 
     // Server: take the first F_n to arrive, and recompute its X^(g) from the same noise with the current weights.
     const int64_t n =
-        world().accounting().first_to_arrive(workers().alive(), gan.batch * gan.sample().size() * kFloatBytes);
+        world.accounting().first_to_arrive(workers().alive(), gan.batch * gan.sample().size() * kFloatBytes);
     Value in_flight;
-    world().on({n}, [&] { in_flight = feedback.get(); });
-    const Value F = world().recv(n, in_flight);
+    world.on({n}, [&] { in_flight = feedback.get(); });
+    const Value F = world.recv(n, in_flight);
     const int64_t version = turn_of(n).version;
     const double staleness = static_cast<double>(i - 1 - version);
     G.set_learning_rate(gan.generator_options.optimizer.learning_rate / (1 + staleness));
@@ -70,15 +70,15 @@ class MdGanAsync final : public Algorithm {
     trace().concurrently([&] {
       rng().with_iteration(version, [&] {
         for (const int64_t n : workers) {
-          X_g[n] = world().send(n, generate(n, kFeedbackDraw));
-          X_d[n] = world().send(n, generate(n, kFakeDraw));
+          X_g[n] = world.send(n, generate(n, kFeedbackDraw));
+          X_d[n] = world.send(n, generate(n, kFakeDraw));
         }
       });
     });
     for (const int64_t n : workers) {
       turn_of(n).version = version;
       // Counting a worker's own turns keeps the order of its data independent of its speed.
-      rng().with_iteration(++turn_of(n).number, [&] { world().on({n}, [&] { train_worker(X_d[n], X_g[n]); }); });
+      rng().with_iteration(++turn_of(n).number, [&] { world.on({n}, [&] { train_worker(X_d[n], X_g[n]); }); });
     }
   }
 
@@ -98,8 +98,7 @@ class MdGanAsync final : public Algorithm {
   Swaps swaps{context()};
   const Model G = gan.add_generator(Place::kServer), D = gan.add_discriminator(Place::kWorkers);
   // Holds each worker's F_n while it is on its way to the server.
-  const Variable feedback =
-      world().register_buffer("feedback", world().full(gan.batch, gan.sample(), 0, Place::kWorkers));
+  const Variable feedback = world.register_buffer("feedback", world.full(gan.batch, gan.sample(), 0, Place::kWorkers));
   std::vector<Turn> turns = std::vector<Turn>(gan.workers);
 };
 

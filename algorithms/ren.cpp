@@ -43,16 +43,16 @@ class Ren final : public Algorithm {
   /// Runs one communication round (section III.A).
   void iterate() override {
     // Step 1: device scheduling.
-    const std::vector<int64_t> S = schedule.clients(world());
+    const std::vector<int64_t> S = schedule.clients(world);
 
     // Step 2: the scheduled devices update their discriminators; in the parallel schedule, the server updates G, too.
-    world().on(S, [&] { update_devices(); });
+    world.on(S, [&] { update_devices(); });
     if (!serial) update_generator(S);  // against the previous average
 
     // Steps 3 to 5: upload, averaging, broadcast. The serial schedule updates the generator against the new average.
     average(S);
     if (serial) update_generator(S);
-    world().broadcast(G, device_G, options.model_precision);
+    world.broadcast(G, device_G, options.model_precision);
   }
   Model eval_generators() const override { return G; }
 
@@ -72,13 +72,13 @@ class Ren final : public Algorithm {
     const std::vector<int64_t> in_time =
         trace().enforce_deadline(S, floats * (options.model_precision == Precision::kBf16 ? 2 : 4));
     if (in_time.empty())  // phi is unchanged
-      return world().broadcast(D, device_D, options.model_precision);
+      return world.broadcast(D, device_D, options.model_precision);
     std::vector<double> weights;
     const auto m_k = static_cast<double>(gan.batch);
     for (const int64_t k : workers().alive())
       weights.push_back(std::binary_search(in_time.begin(), in_time.end(), k) ? m_k : 0);
-    world().average(device_D, Mixing::average(workers().size(), weights), D,
-                    {.precision = options.model_precision, .aggregation = aggregation.over(std::ssize(in_time))});
+    world.average(device_D, Mixing::average(workers().size(), weights), D,
+                  {.precision = options.model_precision, .aggregation = aggregation.over(std::ssize(in_time))});
   }
 
   /// Runs n_g generator steps against the global discriminator (Algorithm 3). Reuses the noise of the scheduled devices

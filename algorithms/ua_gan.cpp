@@ -50,7 +50,7 @@ class UaGan final : public Algorithm {
       for (const double count : counts)
         values.push_back(static_cast<float>(count > 0 ? std::log(count / total) : kLogZero));
     }
-    return world().from_host(1, {1, rows, std::ssize(workers().owners())}, values, MemoryFormat::kChannelsLast);
+    return world.from_host(1, {1, rows, std::ssize(workers().owners())}, values, MemoryFormat::kChannelsLast);
   }
 
   /// Returns the weight of each F_n for each sample, [1, b, 1, N] like the `logits`.
@@ -69,7 +69,7 @@ class UaGan final : public Algorithm {
 
   Gan gan{context()};
   const Model G = gan.add_generator(Place::kServer), D = gan.add_discriminator(Place::kWorkers);
-  WeightedFeedback feedback{world(), gan};
+  WeightedFeedback feedback{world, gan};
 };
 
 const AlgorithmRegistration ua_gan_registration{

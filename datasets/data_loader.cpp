@@ -27,38 +27,20 @@ ReadOptions read_options_of(const LoaderOptions& options) {
 
 struct DataLoader::Impl {
   /// Takes the `local` samples of this process, and the metadata of `all`.
-  static std::shared_ptr<Impl> make(World& world, const Dataset& local, Partition partition, const DatasetMetadata& all,
-                                    const LoaderOptions& options) {
+  static DataLoader make(World& world, const Dataset& local, Partition partition, const DatasetMetadata& all,
+                         const LoaderOptions& options) {
     for (int64_t worker = 0; worker < std::ssize(partition.shards); ++worker)
       if (world.membership().rank_of(worker) != world.processes().rank()) partition.shards[worker].clear();
-    TrainingLoop& loop = world.loop();
-    const std::vector<int64_t> sizes = sizes_of(all.workers);
-    if (options.batch_size < 1 || std::ranges::min(sizes) < 1)
-      fail(ErrorCode::kUsage, "expected a positive batch size and samples for each worker, got {} and [{}]",
-           options.batch_size, fmt::join(sizes, ", "));
     if ((options.size != 0 && (options.size != all.height || options.size != all.width)) ||
         (options.channels != 0 && options.channels != all.channels))
       fail(ErrorCode::kUsage, "cannot change the size or the channels of {}; remove these options", local.name());
-    loop.declare(
-        fmt::format("a data loader with batches of {} (data and partition {:016x})", options.batch_size, all.checksum));
-    const size_t number = loop.positions.size();
     const auto shards = std::make_shared<Shards>(world.shared_device(), local, partition, all.workers);
     const AnnotationInfo& info = all.annotations;
     if (local.count() > 0 && info.mask_channels() > 0)
       shards->set_masks(with_mask_channels(local, info.mask_values, /*only_masks=*/true));
     shards->set_conditions(std::ssize(info.attributes), local.annotations().attributes);
-    const std::shared_ptr<Impl> impl(new Impl{.world = world,
-                                              .shards = shards,
-                                              .classes = std::ssize(all.classes),
-                                              .batch = options.batch_size,
-                                              .mask_channels = info.mask_channels(),
-                                              .position = &loop.positions.emplace_back(),
-                                              .number = number,
-                                              .device_position = {world.shared_device(), 1}});
-    world.state().add(
-        fmt::format("data loader {}", number), [impl] { return impl->restored.value_or(*impl->position); },
-        [impl](const UntrustedJson& saved) { impl->restored = saved.count(); });
-    return impl;
+    return of_shards(world, shards, options.batch_size, std::ssize(all.classes), info.mask_channels(),
+                     fmt::format("data and partition {:016x}", all.checksum));
   }
 
   /// Returns the key of the batch at `position`.
@@ -91,9 +73,26 @@ struct DataLoader::Impl {
   uint64_t number = 0;          // among the loaders
   Buffer<uint64_t> device_position = {};
   int64_t position_on_device = 0;
-  // A checkpoint's position takes effect in the loop, so that batches before it are the same after a resume.
-  std::optional<int64_t> restored = {};
 };
+
+DataLoader DataLoader::of_shards(World& world, std::shared_ptr<const Shards> shards, int64_t batch_size,
+                                 int64_t classes, int64_t mask_channels, const std::string& description) {
+  const std::vector<int64_t> sizes = sizes_of(shards->class_counts());
+  if (batch_size < 1 || std::ranges::min(sizes) < 1)
+    fail(ErrorCode::kUsage, "expected a positive batch size and samples for each worker, got {} and [{}] ({})",
+         batch_size, fmt::join(sizes, ", "), description);
+  TrainingLoop& loop = world.loop();
+  loop.declare(fmt::format("a data loader with batches of {} ({})", batch_size, description));
+  const size_t number = loop.positions.size();
+  return DataLoader(std::shared_ptr<Impl>(new Impl{.world = world,
+                                                   .shards = std::move(shards),
+                                                   .classes = classes,
+                                                   .batch = batch_size,
+                                                   .mask_channels = mask_channels,
+                                                   .position = &loop.add_position(),
+                                                   .number = number,
+                                                   .device_position = {world.shared_device(), 1}}));
+}
 
 DataLoader::DataLoader(World& world, const Shards& shards, int64_t batch_size, int64_t classes, int64_t batches)
     : impl_(new Impl{.world = world,
@@ -117,7 +116,7 @@ DataLoader::DataLoader(World& world, const Dataset& data, const LoaderOptions& o
                       .annotations = AnnotationInfo::of(data.annotations(), data.labels())};
   for (const std::vector<int32_t>& shard : split.shards)
     all.checksum = 31 * all.checksum + checksum64(shard.data(), shard.size() * sizeof(int32_t));
-  impl_ = Impl::make(world, data, split, all, options);
+  *this = Impl::make(world, data, split, all, options);
 }
 
 DataLoader DataLoader::of_sites(World& world, const std::vector<std::string>& paths, const LoaderOptions& options) {
@@ -147,11 +146,7 @@ DataLoader DataLoader::of_sites(World& world, const std::vector<std::string>& pa
     sites[n].metadata = DatasetMetadata::from_json(std::string(&padded[n * length], length));
   const DataSource source = sites_data_source(std::move(sites), nullptr);
   if (world.is_server()) warn_about_differences(source);
-  const DatasetMetadata& all = source.sites->all();
-  const Dataset local = texts.empty()
-                            ? Dataset::placeholder("the sites", all.channels, all.height, all.width, all.points)
-                            : source.sites->local_dataset();
-  return DataLoader(Impl::make(world, local, source.sites->partition(), all, options));
+  return Impl::make(world, source.sites->local_dataset(), source.sites->partition(), source.sites->all(), options);
 }
 
 Samples DataLoader::next(const KeySource& keys) const {
@@ -159,7 +154,6 @@ Samples DataLoader::next(const KeySource& keys) const {
   Tape& tape = *own.tape;
   tape.check_open();
   tape.note(static_cast<double>(own.number));
-  if (own.restored && tape.iteration > 0) *own.position = *std::exchange(own.restored, std::nullopt);
   const bool is_of_run = !own.position;
   const uint32_t draws = is_of_run ? own.world.rng().draws(own.batches) : 1;
   const RandomKey key = keys        ? keys(RandomStream::kSamples)
@@ -184,6 +178,11 @@ Samples DataLoader::next(const KeySource& keys) const {
     own.world.device().run(ops::Advance{own.device_position.data()});
     own.position_on_device = ++*own.position;
   }
+  for (const auto& [value, origin] : {std::pair{samples.images, "real images"},
+                                      {samples.labels, "labels"},
+                                      {samples.masks, "masks"},
+                                      {samples.attributes, "attributes"}})
+    if (value.defined()) value.impl().origin = origin;
   return samples;
 }
 

@@ -28,6 +28,10 @@ class DataLoader {
   /// Gives worker n the dataset at paths[n], which only its process reads. The others learn its DatasetMetadata:
   /// shapes, class names, counts and checksums.
   static DataLoader of_sites(World& world, const std::vector<std::string>& paths, const LoaderOptions& options = {});
+  /// Draws from `shards`, with labels if there are `classes` and masks if there are `mask_channels`. The `description`
+  /// of the data tells checkpoints apart.
+  static DataLoader of_shards(World& world, std::shared_ptr<const Shards> shards, int64_t batch_size, int64_t classes,
+                              int64_t mask_channels, const std::string& description);
   /// Draws from a run's `shards`, which must outlive it, with labels if there are `classes`. Its position follows from
   /// the iteration, in each of which it has at most `batches`, so it is the same for a worker that has joined late.
   DataLoader(World& world, const Shards& shards, int64_t batch_size, int64_t classes, int64_t batches);

@@ -173,12 +173,15 @@ target_compile_definitions(own_kernel PRIVATE WITH_CUDA)
 target_link_libraries(own_kernel PRIVATE agon::engine agon_cuda_emulated)
 add_custom_target(examples)
 add_dependencies(examples own_loop own_kernel transports agon_nccl_emulated)
-foreach(source ${examples}/cyclegan ${examples}/dcgan ${examples}/pix2pix ${examples}/wgan_gp tools/print_draws
-               ../tools/experiments/md_gan_tape compatibility/save_critic)
+foreach(source ${examples}/cyclegan ${examples}/dcgan ${examples}/fedprox ${examples}/pix2pix ${examples}/wgan_gp tools/print_draws
+               tools/faulty_program compatibility/save_critic)
   get_filename_component(program ${source} NAME)
   add_executable(${program} ${source}.cpp)
   target_link_libraries(${program} PRIVATE agon)
   add_dependencies(examples ${program})
+endforeach()
+foreach(program cyclegan fedprox pix2pix)
+  target_compile_options(${program} PRIVATE -include ${CMAKE_CURRENT_SOURCE_DIR}/tools/all_models.h)
 endforeach()
 # The example of an algorithm plugin.
 add_library(md_gan_weighted MODULE ${PROJECT_SOURCE_DIR}/tools/examples/algorithm/md_gan_weighted.cpp)
@@ -191,6 +194,7 @@ add_library(layer_and_term MODULE ${sources})
 target_link_libraries(layer_and_term PRIVATE agon)
 set_target_properties(layer_and_term PROPERTIES POSITION_INDEPENDENT_CODE ON)
 add_dependencies(training_step_test layer_and_term)
+set_target_properties(layer_and_term md_gan_weighted own_kernel PROPERTIES LINK_DEPENDS ${version_script})
 
 # Injects faults into a program's file system calls, through LD_PRELOAD.
 add_library(file_faults MODULE tools/file_faults.cpp)

@@ -1,17 +1,8 @@
-find_package(CLI11 REQUIRED)
 find_package(benchmark REQUIRED)
 
-# CLI11 is header-only and dominates the compile time, so the files that include it are one translation unit.
-agon_sources(sources tools/agon)
-add_executable(agon_cli ${sources})
-set_target_properties(agon_cli PROPERTIES OUTPUT_NAME agon UNITY_BUILD ${AGON_UNITY} UNITY_BUILD_BATCH_SIZE 0)
-target_link_libraries(agon_cli PRIVATE agon CLI11::CLI11)
-target_compile_definitions(agon_cli PRIVATE AGON_VERSION="${PROJECT_VERSION}"
-                           AGON_BUILD_TYPE="${CMAKE_BUILD_TYPE}" AGON_COMPILER="${CMAKE_CXX_COMPILER_ID}")
-target_compile_options(agon_cli PRIVATE ${AGON_COLD})
-if(NOT AGON_UNITY)
-  target_precompile_headers(agon_cli PRIVATE <CLI/CLI.hpp> <nlohmann/json.hpp> <fmt/format.h>)
-endif()
+add_executable(agon_cli agon/main.cpp)
+set_target_properties(agon_cli PROPERTIES OUTPUT_NAME agon)
+target_link_libraries(agon_cli PRIVATE agon)
 if(AGON_PYTHON)
   add_subdirectory(python)
 endif()

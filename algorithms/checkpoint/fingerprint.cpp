@@ -6,8 +6,10 @@
 #include <set>
 #include <vector>
 
+#include "algorithms/core/algorithm.h"
 #include "algorithms/core/options.h"
 #include "datasets/sites.h"
+#include "engine/distributed/training_loop.h"
 #include "engine/text.h"
 #include "kernels/error.h"
 
@@ -29,12 +31,13 @@ std::vector<std::string> split_at(const std::string& text, const std::string& se
   return pieces;
 }
 
-/// Splits a fingerprint into algorithm, workers, batch size, seed, generator, discriminator and data.
+/// Splits a fingerprint into algorithm, workers, batch size, seed, generator, discriminator and data. A program has
+/// its parts in place of the two networks.
 std::vector<FingerprintField> fingerprint_fields(const std::string& fingerprint) {
   std::vector<FingerprintField> sections;
   for (const std::string& piece : split_at(fingerprint, "; ")) {
     if (sections.empty() || piece.starts_with("generator ") || piece.starts_with("discriminator ") ||
-        piece.starts_with("data "))
+        piece.starts_with("data ") || piece.starts_with("the ") || piece.starts_with("a "))
       sections.emplace_back();
     sections.back().push_back(piece);
   }
@@ -54,14 +57,24 @@ std::string describe_field(const FingerprintField& field, size_t index) {
                               : fmt::format("a {} of {} layers", network, field.size() - 1);
 }
 
+/// Describes the models, loaders, buffers and metrics of a program: "; the generator on the server (...); a data ...".
+std::string declared_parts(const World& world) {
+  std::string text;
+  for (const char c : world.loop().fingerprint) text += c == '\n' ? "; " : std::string(1, c);
+  return text;
+}
+
 }  // namespace
 
 std::string run_fingerprint(const Settings& settings, const TrainContext& context, const DataSource& data) {
   const GanConfig& gan = context.gan();
-  return fmt::format("{} with {} workers, batch {}, seed {}; generator {}; discriminator {}; data {:016x}",
-                     config_of(settings).algorithm.name, gan.workers, gan.batch, gan.seed,
-                     gan.generator.network->fingerprint() + (gan.teacher ? "; teacher" : ""),
-                     gan.discriminator->fingerprint(), data.sites ? data.sites->all().checksum : data.train.checksum());
+  const std::string networks =
+      gan.is_program ? declared_parts(context.world())
+                     : fmt::format("; generator {}{}; discriminator {}", gan.generator.network->fingerprint(),
+                                   gan.teacher ? "; teacher" : "", gan.discriminator->fingerprint());
+  return fmt::format("{} with {} workers, batch {}, seed {}{}; data {:016x}", config_of(settings).algorithm.name,
+                     gan.workers, gan.batch, gan.seed, networks,
+                     data.sites ? data.sites->all().checksum : data.train.checksum());
 }
 
 bool is_resumable(const std::string& stored, const std::string& current) {
@@ -90,6 +103,7 @@ std::string fingerprint_difference(const std::string& stored, const std::string&
 
 std::string changed_data_advice(const std::string& stored, const std::string& current) {
   if (fingerprint_fields(stored).back() == fingerprint_fields(current).back()) return "";
+  if (main_program()) return ". The training data, or the options for reading them, have changed; restore them";
   return ". The training data, or the options for reading them, have changed. Restore them to resume. To continue on "
          "the new data, start a run with another --out and --set generator.init_from=RUN --set "
          "discriminator.init_from=RUN, where RUN is this run's folder; images keep their side of the held-out split";

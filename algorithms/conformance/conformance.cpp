@@ -8,6 +8,7 @@
 
 #include "algorithms/core/options.h"
 #include "algorithms/plan/plan.h"
+#include "algorithms/presets/complete_settings.h"
 #include "algorithms/train/trainer.h"
 #include "datasets/synthetic/synthetic.h"
 #include "engine/checkpoint/checkpoint_files.h"
@@ -49,8 +50,14 @@ Assignments short_periods(const Settings& settings) {
 constexpr int64_t kLongestPeriod = 200;
 
 /// Returns the number of iterations that covers all of the algorithm's periodic actions, at least 4.
-int64_t period_of(const Settings& settings) {
-  const int64_t period = dry_run(settings, shape_of(data_of(settings)), kLongestPeriod);
+int64_t period_of(Settings settings, const DataSource& data) {
+  if (algorithm_of(settings).is_program) settings.set_integer("run.iterations", kLongestPeriod);  // for its schedules
+  const int64_t period = dry_run(settings, shape_of(data), kLongestPeriod);
+  if (period > kLongestPeriod && algorithm_of(settings).is_program)
+    fail(ErrorCode::kUsage,
+         "the program has an action with a period of {} iterations, expected at most {} in a check; make the period a "
+         "key, and shorten it with --set",
+         period, kLongestPeriod);
   if (period > kLongestPeriod)
     fail(ErrorCode::kUsage,
          "the algorithm has an action with a period of {} iterations, expected at most {} in a check; shorten it in "
@@ -58,6 +65,7 @@ int64_t period_of(const Settings& settings) {
          period, kLongestPeriod);
   return std::max<int64_t>(4, period);
 }
+int64_t period_of(const Settings& settings) { return period_of(settings, data_of(settings)); }
 
 /// Maps the name of each registered piece of state to its hash.
 using StateHashes = std::map<std::string, uint64_t>;
@@ -101,8 +109,7 @@ std::string differing_names(const StateHashes& a, const StateHashes& b) {
 
 // ---- Agreement with the plan ----------------------------------------------------------------------------------------
 
-std::string check_plan(const Settings& settings) {
-  const DataSource data = data_of(settings);
+std::string check_plan(const Settings& settings, const DataSource& data) {
   Settings longer = settings;
   constexpr int64_t kMany = 10 * kLongestPeriod + 1;
   longer.set_integer("run.iterations", kMany);
@@ -111,7 +118,7 @@ std::string check_plan(const Settings& settings) {
   if (skipping["traffic"]["total"] != whole["traffic"]["total"] && !skipping.contains("estimated"))
     return fmt::format(
         "agon plan predicts that {} iterations send {}, but they send {}; the plan skips iterations that look "
-        "identical, so use world().every(K) for an action every K iterations, and call trace().mark_change_at(K) "
+        "identical, so use world.every(K) for an action every K iterations, and call trace().mark_change_at(K) "
         "before "
         "a change at iteration K",
         kMany, json_text(skipping["traffic"]["total"]), json_text(whole["traffic"]["total"]));
@@ -121,7 +128,7 @@ std::string check_plan(const Settings& settings) {
   const char* const why =
       "; agon plan runs iterate() on a device whose values are all 0, so computation and traffic may depend on the "
       "settings, the iteration and rng().shared_random(), but not on learned values; after a random choice, call "
-      "trace().mark_change_at(world().iteration() + 1) so that the plan does not skip the next iteration";
+      "trace().mark_change_at(world.iteration() + 1) so that the plan does not skip the next iteration";
   if (const json sent = summary.comm_stats.to_json(); sent != planned["traffic"]["total"])
     return fmt::format("a run sends {}, but the plan says {}{}", json_text(sent),
                        json_text(planned["traffic"]["total"]), why);
@@ -149,18 +156,18 @@ std::string check_plan(const Settings& settings) {
 
 // ---- Threads and processes ------------------------------------------------------------------------------------------
 
-StateHashes state_after(const Settings& settings) {
-  Trainer trainer(settings, data_of(settings));
+StateHashes state_after(const Settings& settings, const DataSource& data) {
+  Trainer trainer(settings, data);
   trainer.fit();
   return hash_state(trainer.context());
 }
 
-std::string check_threads(const Settings& settings) {
-  const StateHashes one = state_after(settings);
+std::string check_threads(const Settings& settings, const DataSource& data) {
+  const StateHashes one = state_after(settings, data);
   for (const int64_t threads : {2, 3}) {
     Settings more = settings;
     more.set_integer("run.threads", threads);
-    if (const std::string parts = differing_names(one, state_after(more)); !parts.empty())
+    if (const std::string parts = differing_names(one, state_after(more, data)); !parts.empty())
       return fmt::format(
           "the results with {} threads and with one differ in {}; use only the operations of kernels/ops.h, which are "
           "deterministic, and random numbers from rng()",
@@ -185,10 +192,9 @@ struct ModelHasher : Observer {
   std::vector<std::string> hashes;
 };
 
-std::string check_processes(const Settings& base) {
+std::string check_processes(const Settings& base, const DataSource& data) {
   Settings settings = base;
   settings.set_text("run.device", "cpu");  // The ranks are threads here, which cannot share a GPU.
-  const DataSource data = data_of(settings);
   std::vector<std::string> models_of_one;
   const auto run = [&](std::shared_ptr<Communicator> ranks, std::vector<std::string>& hashes) {
     Trainer trainer(settings, data, ranks);
@@ -219,7 +225,7 @@ std::string check_processes(const Settings& base) {
     if (what)
       return fmt::format(
           "the results with {} processes and with one differ in {}; a process holds only the models of its own "
-          "workers, workers().local_workers(), so all data between participants must go through world()",
+          "workers, workers().local_workers(), so all data between participants must go through the World",
           processes, what);
   }
   return "";
@@ -258,13 +264,12 @@ struct StateRecorder : Observer {
 };
 
 /// Repeats every iteration in a new Trainer that has loaded only the checkpoint before it.
-std::string check_checkpoints(const Settings& base) {
+std::string check_checkpoints(const Settings& base, const DataSource& data) {
   Settings settings = base;
   settings.set_integer("run.log_every", 1);
   settings.set_integer("run.checkpoint_every", 1);
   settings.set_integer("run.keep_checkpoints", iterations_of(settings));
   const TemporaryFolder folder;
-  const DataSource data = data_of(settings);
   Trainer whole(settings, data);
   whole.set_checkpoint_folder(folder.path());
   const auto all = std::make_shared<StateRecorder>(whole);
@@ -282,8 +287,8 @@ std::string check_checkpoints(const Settings& base) {
         !parts.empty())
       return fmt::format(
           "iteration {} differs in {} after resuming from the checkpoint of iteration {}; the algorithm keeps state "
-          "between iterations that is not in the checkpoint: register members and buffers in the constructor with "
-          "context.state().add(\"name\", member)",
+          "between iterations that is not in the checkpoint: keep tensors in a world.register_buffer(), and register "
+          "other members in the constructor with context.state().add(\"name\", member)",
           iteration + 1, parts, iteration);
   }
   return "";
@@ -292,30 +297,36 @@ std::string check_checkpoints(const Settings& base) {
 // ---- The checks -----------------------------------------------------------------------------------------------------
 
 /// Runs a check on unlabeled points and on labeled images.
-template <std::string (*check)(const Settings&)>
+template <std::string (*check)(const Settings&, const DataSource&)>
 std::string on_points_and_images(const Assignments& overrides) {
   for (const std::string& toml : {kSmallRing, kSmallStrokes}) {
     Assignments trial = short_periods(small_run(toml, overrides));
     const int64_t period = period_of(small_run(toml, overrides, trial));
     trial.push_back(fmt::format("run.iterations={}", toml == kSmallRing ? 3 * period : period + 2));
-    if (const std::string found = check(small_run(toml, overrides, trial)); !found.empty()) return found;
+    const Settings settings = small_run(toml, overrides, trial);
+    if (const std::string found = check(settings, data_of(settings)); !found.empty()) return found;
   }
   return "";
 }
 
-std::string check_faults(const Assignments& overrides) {
-  Assignments trial = short_periods(small_run(kSmallRing, overrides));
-  if (small_run(kSmallRing, overrides).integer("world.workers") < 2) return "";
-  const int64_t period = period_of(small_run(kSmallRing, overrides, trial));
-  trial.insert(trial.end(),
-               {fmt::format("run.iterations={}", 3 * period), fmt::format("world.crash=[\"{}:1\"]", period),
-                fmt::format("world.join=[\"{}:1\"]", 2 * period)});
-  const Settings settings = small_run(kSmallRing, overrides, trial);
+/// Runs the checks of plan, processes and checkpoints while a worker fails and rejoins.
+std::string check_failing_worker(const Settings& base, const DataSource& data) {
+  if (config_of(base).world.workers < 2) return "";
+  const int64_t period = period_of(base, data);
+  Settings settings = base;
+  settings.set_integer("run.iterations", 3 * period);
+  settings.set(fmt::format("world.crash=[\"{}:1\"]", period));
+  settings.set(fmt::format("world.join=[\"{}:1\"]", 2 * period));
   for (const auto check : {check_plan, check_processes, check_checkpoints})
-    if (const std::string found = check(settings); !found.empty())
+    if (const std::string found = check(settings, data); !found.empty())
       return fmt::format("when worker 1 fails after iteration {} and rejoins after iteration {}, {}", period,
                          2 * period, found);
   return "";
+}
+
+std::string check_faults(const Assignments& overrides) {
+  const Settings settings = small_run(kSmallRing, overrides, short_periods(small_run(kSmallRing, overrides)));
+  return check_failing_worker(settings, data_of(settings));
 }
 
 /// Checks a run with all parts of the automatic recipe, and that the generator depends on each.
@@ -348,8 +359,9 @@ std::string check_recipe(const Assignments& overrides) {
     if (hash_with({"teacher.steps=0", change}) == whole)
       return fmt::format("the generator is the same with {}; train with the models and losses of Gan, which follow it",
                          change);
+  const Settings settings = small_run(kSmallStrokes, overrides, recipe);
   for (const auto check : {check_plan, check_processes, check_checkpoints})
-    if (const std::string found = check(small_run(kSmallStrokes, overrides, recipe)); !found.empty()) return found;
+    if (const std::string found = check(settings, data_of(settings)); !found.empty()) return found;
   return "";
 }
 
@@ -430,14 +442,33 @@ std::string ConformanceCheck::check(const std::vector<std::string>& settings) co
   }
 }
 
+std::string ConformanceCheck::check_program(const Settings& base, const DataSource& data) const {
+  const TemporaryFolder probe;
+  try {
+    Settings settings = complete_settings(base, shape_of(data), *local_communicator());
+    for (const Settings::Option& option : algorithm_of(base).options)
+      if (!option.trial_value.empty() && !base.is_set(option.key)) settings.set(option.key + "=" + option.trial_value);
+    for (const char* assignment : {"run.threads=1", "run.minutes=0", "run.sample_every=0", "run.checkpoint_every=0"})
+      settings.set(assignment);
+    settings.set_integer("run.iterations", period_of(settings, data) + 2);
+    return run_program(settings, data);
+  } catch (const std::exception& error) {
+    return error.what();
+  }
+}
+
 const std::vector<ConformanceCheck>& conformance_checks() {
   static const std::vector<ConformanceCheck> list = {
-      {"plan", "traffic, FLOPs, memory and simulated time match agon plan", on_points_and_images<check_plan>},
-      {"threads", "results are bitwise identical with any number of threads", on_points_and_images<check_threads>},
-      {"processes", "results are bitwise identical with any number of processes",
-       on_points_and_images<check_processes>},
-      {"checkpoints", "resuming from any checkpoint is bitwise identical", on_points_and_images<check_checkpoints>},
-      {"faults", "the plan, processes and checkpoints checks pass when a worker fails and rejoins", check_faults},
+      {"plan", "traffic, FLOPs, memory and simulated time match agon plan", on_points_and_images<check_plan>,
+       check_plan},
+      {"threads", "results are bitwise identical with any number of threads", on_points_and_images<check_threads>,
+       check_threads},
+      {"processes", "results are bitwise identical with any number of processes", on_points_and_images<check_processes>,
+       check_processes},
+      {"checkpoints", "resuming from any checkpoint is bitwise identical", on_points_and_images<check_checkpoints>,
+       check_checkpoints},
+      {"faults", "the plan, processes and checkpoints checks pass when a worker fails and rejoins", check_faults,
+       check_failing_worker},
       {"recipe", "penalties, EMA, schedules, frozen heads and a teacher work, on any processes and after resuming",
        check_recipe},
       {"deadline", "the learning rates follow a schedule that a deadline has shortened", check_deadline},

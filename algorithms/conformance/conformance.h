@@ -4,6 +4,9 @@
 #include <string>
 #include <vector>
 
+#include "datasets/dataset.h"
+#include "engine/config/settings.h"
+
 namespace agon {
 
 /// Holds the settings (TOML) of a small run on the built-in ring dataset: unlabeled points and small MLPs.
@@ -38,10 +41,14 @@ struct ConformanceCheck {
   std::string name;                                              ///< One word, such as "threads".
   std::string description;                                       ///< What the algorithm must do.
   std::string (*run)(const std::vector<std::string>& settings);  ///< Implements check(), but may throw.
+  /// Implements check_program(); null if the check needs the built-in networks.
+  std::string (*run_program)(const Settings& settings, const DataSource& data) = nullptr;
 
   /// Checks the algorithm that `settings` select ("algorithm.name=mine", ...). Returns "" if it passes, and otherwise a
   /// message for its author. Throws Error(kRun) if no temporary folder can be created.
   std::string check(const std::vector<std::string>& settings) const;
+  /// Checks the Program of `settings` in a short run on `data`, like check().
+  std::string check_program(const Settings& settings, const DataSource& data) const;
 };
 
 /// Returns all conformance checks. The last one, "learning", is the slowest.

@@ -17,12 +17,28 @@ std::map<std::string, AlgorithmKind>& registry() {
   return kinds;
 }
 
+constinit const AlgorithmKind* main_kind = nullptr;
+
+/// Tells the World which code of a Program runs, while this object exists.
+class RunningCode {
+ public:
+  RunningCode(TrainContext& context, TrainingLoop::ProgramCode code) : loop_(context.world().loop()) {
+    if (context.gan().is_program) loop_.program_code = code;
+  }
+  ~RunningCode() { loop_.program_code = TrainingLoop::ProgramCode::kNone; }
+  RunningCode(const RunningCode&) = delete;
+
+ private:
+  TrainingLoop& loop_;
+};
+
 }  // namespace
 
 std::unique_ptr<Algorithm> make_algorithm(TrainContext& context) {
   const std::string name = context.config().algorithm.name;
   std::unique_ptr<Algorithm> algorithm;
   try {
+    const RunningCode running(context, TrainingLoop::ProgramCode::kConstructor);
     algorithm = algorithm_kind(name).make(context);
   } catch (const Error&) {
     throw;
@@ -38,12 +54,12 @@ std::unique_ptr<Algorithm> make_algorithm(TrainContext& context) {
   return algorithm;
 }
 
-Algorithm::Algorithm(TrainContext& context) : context_(context) {}
+Algorithm::Algorithm(TrainContext& context) : world(context.world()), context_(context) {}
 Algorithm::~Algorithm() = default;
 
 void Algorithm::init_ema() {
   const double decay = context_.config().generator.ema_decay;
-  if (decay == 0 || algorithm_of(context_.settings()).keeps_own_ema) return;
+  if (decay == 0 || context_.gan().is_program || algorithm_of(context_.settings()).keeps_own_ema) return;
   const BatchedModel& original = eval_generators().batched();
   BatchedModel& average =
       context_
@@ -53,43 +69,49 @@ void Algorithm::init_ema() {
   ema_ = std::make_unique<Ema>(average, original, decay, context_.gan().burn_in());
 }
 
-GeneratorWeights Algorithm::generator(int64_t index) const {
+GeneratorWeights Algorithm::generator_weights(int64_t index) const {
   const BatchedModel& model = ema_ ? ema_->average() : eval_generators().batched();
-  if (!model.on_server()) return fetch_model(world(), model, workers().owners()[index]);
-  if (!world().is_server()) return {};
+  if (!model.on_server()) return fetch_model(world, model, workers().owners()[index]);
+  if (!world.is_server()) return {};
   return {model.replica_weights(0), model.replica_state(0)};
 }
 
-GeneratorWeights Algorithm::teacher() const { return teacher_ ? teacher_->weights() : GeneratorWeights(); }
+GeneratorWeights Algorithm::teacher_weights() const { return teacher_ ? teacher_->weights() : GeneratorWeights(); }
 
 void Algorithm::run_iteration() {
-  const auto fail_in_iterate = [&](ErrorCode code, const std::string& reason) {
-    fail(code, "algorithm \"{}\", iterate() at iteration {}: {}", context_.config().algorithm.name, world().iteration(),
-         reason);
-  };
-  try {
-    const int64_t position = context_.schedule().position(world().iteration());
+  call("iterate()", [&] {
+    const int64_t position = context_.schedule().position(world.iteration());
     context_.state().follow_schedule(position);
-    for (const Model& model : world().loop().models) model.impl().has_gradients = false;  // after a failed worker
+    for (const Model& model : world.loop().models) model.impl().has_gradients = false;  // after a failed worker
     iterate();
-    if (const Model* model = world().loop().with_gradients())
+    if (const Model* model = world.loop().with_gradients())
       fail(ErrorCode::kUsage, "the {} has gradients from backward(), which a checkpoint does not hold; step() it",
            model->impl().name());
     if (ema_)
-      ema_->update(eval_generators().batched(),
-                   context_.gan().burn_in().iterations > 0 ? position : world().iteration());
+      ema_->update(eval_generators().batched(), context_.gan().burn_in().iterations > 0 ? position : world.iteration());
     if (teacher_) teacher_->iterate();
+  });
+}
+
+void Algorithm::call(const char* method, const std::function<void()>& code) {
+  const auto fail_in_method = [&](ErrorCode error, const std::string& reason) {
+    fail(error, "algorithm \"{}\", {} at iteration {}: {}", context_.config().algorithm.name, method, world.iteration(),
+         reason);
+  };
+  try {
+    const RunningCode running(context_, TrainingLoop::ProgramCode::kMethod);
+    code();
   } catch (const Evicted&) {
     throw;
   } catch (const Error& error) {
     if (error.code() != ErrorCode::kUsage) throw;
-    fail_in_iterate(ErrorCode::kUsage, error.what());
+    fail_in_method(ErrorCode::kUsage, error.what());
   } catch (const std::bad_alloc&) {
     throw;
   } catch (const std::exception& error) {
-    fail_in_iterate(ErrorCode::kRun, fmt::format("threw \"{}\"", error.what()));
+    fail_in_method(ErrorCode::kRun, fmt::format("threw \"{}\"", error.what()));
   } catch (...) {
-    fail_in_iterate(ErrorCode::kRun, "threw an exception not derived from std::exception");
+    fail_in_method(ErrorCode::kRun, "threw an exception not derived from std::exception");
   }
 }
 
@@ -97,6 +119,13 @@ AlgorithmRegistration::AlgorithmRegistration(AlgorithmKind kind) {
   const auto [entry, is_new] = registry().emplace(kind.name, kind);
   if (!is_new) entry->second.make = nullptr;  // duplicate name: algorithm_kind() reports it
 }
+
+void set_main_program(AlgorithmKind kind) {
+  registry() = {{kind.name, kind}};
+  main_kind = &registry().begin()->second;
+}
+
+const AlgorithmKind* main_program() { return main_kind; }
 
 const std::map<std::string, AlgorithmKind>& algorithm_kinds() { return registry(); }
 
@@ -106,11 +135,15 @@ const AlgorithmKind& algorithm_kind(const std::string& name) {
     if (!found->second.make) fail(ErrorCode::kUsage, "two algorithms are named \"{}\"; rename yours", name);
     return found->second;
   }
+  if (main_kind)
+    fail(ErrorCode::kUsage, "expected the algorithm \"{}\", the only one of this program, got \"{}\"", main_kind->name,
+         name);
   if (name == "dp-merf") fail_without_privacy("the algorithm dp-merf");
   std::vector<std::string> names;
   for (const auto& [known, kind] : registry()) names.push_back(known);
-  fail(ErrorCode::kUsage, "unknown algorithm \"{}\"; did you mean \"{}\"? Available: {}", name, nearest(name, names),
-       format_list(names));
+  fail(ErrorCode::kUsage,
+       "unknown algorithm \"{}\"; did you mean \"{}\"? Available: {}. A run of another program needs that program",
+       name, nearest(name, names), format_list(names));
 }
 
 const AlgorithmKind& algorithm_of(const Settings& settings) {

@@ -48,7 +48,7 @@ std::unique_ptr<Algorithm> make_algorithm(TrainContext& context);
 /// Defines the interface of a distributed GAN training algorithm.
 ///
 /// An algorithm is one file that follows its paper, and contains no device, rank or file handling. iterate() is the
-/// body of a training loop, in the Values and Models of world(). It alone defines who computes and who sends what;
+/// body of a training loop, in the Values and Models of `world`. It alone defines who computes and who sends what;
 /// `agon plan` estimates costs by a dry run of it, which counts operations. Anything else that must survive from one
 /// iteration to the next is registered with World::register_buffer() or context.state().
 class Algorithm {
@@ -59,8 +59,7 @@ class Algorithm {
 
   /// Runs one global training iteration. Called in every process.
   virtual void iterate() = 0;
-  /// Updates the learning rates, calls iterate(), updates the generator's EMA, and trains the teacher. Adds the
-  /// algorithm's name and the iteration to usage errors (kUsage), and converts foreign exceptions to Error(kRun).
+  /// Updates the learning rates, calls iterate(), updates the generator's EMA, and trains the teacher.
   void run_iteration();
   /// Returns the generators to evaluate, sample and save: the server's (MD-GAN's, FL-GAN's average) or one per worker.
   virtual Model eval_generators() const = 0;
@@ -70,9 +69,9 @@ class Algorithm {
   }
   /// Returns the weights of generator `index` (its EMA, if generator.ema_decay is set) in the server's process, and
   /// empty weights elsewhere. Collective. Generators are fetched one at a time to bound memory.
-  GeneratorWeights generator(int64_t index) const;
+  GeneratorWeights generator_weights(int64_t index) const;
   /// Returns the weights of the teacher in the server's process. They are empty elsewhere, and without a teacher.
-  GeneratorWeights teacher() const;
+  GeneratorWeights teacher_weights() const;
 
   /// Returns mixtures of eval_generators(). If there are any, they are evaluated and ranked instead of the generators.
   virtual std::vector<GeneratorMixture> mixtures() const { return {}; }
@@ -94,11 +93,13 @@ class Algorithm {
   virtual void reset_workers(const std::vector<int64_t>& workers) { (void)workers; }
 
  protected:
+  World& world;  ///< has the models, the collectives and the iteration counter
+
+  /// Calls `code` of the subclass. Adds the algorithm's name, that of the `method` and the iteration to usage errors
+  /// (kUsage), and converts foreign exceptions to Error(kRun).
+  void call(const char* method, const std::function<void()>& code);
   /// Returns the settings, data and state registry.
-  TrainContext& context() { return context_; }
-  /// Returns the collectives and the iteration counter.
-  World& world() { return context_.world(); }
-  const World& world() const { return context_.world(); }
+  TrainContext& context() const { return context_; }
   /// Returns which workers are alive and which of them own a model.
   const Membership& workers() const { return context_.membership(); }
   /// Returns the random keys of the current iteration.
@@ -124,6 +125,7 @@ struct AlgorithmKind {
   std::vector<std::string> check_overrides = {};  ///< key=value overrides for the short runs of `agon check`
 
   // Traits: what automatic settings and estimates must know before the algorithm is constructed.
+  bool is_program = false;            ///< is a Program, which has networks of its own
   bool single_worker = false;         ///< trains on all data in one place
   bool swaps_discriminators = false;  ///< uses Swaps
   bool scatters_by_class = false;     ///< can use ClassAwareScatter
@@ -141,6 +143,10 @@ std::unique_ptr<Algorithm> make(TrainContext& context) {
 struct AlgorithmRegistration {
   explicit AlgorithmRegistration(AlgorithmKind kind);
 };
+/// Makes the Program `kind` the default algorithm of this process, and the only one.
+void set_main_program(AlgorithmKind kind);
+/// Returns the argument of set_main_program(), or null.
+const AlgorithmKind* main_program();
 /// Returns all registered algorithms by name.
 const std::map<std::string, AlgorithmKind>& algorithm_kinds();
 /// Returns the algorithm called `name`. Throws Error(kUsage), suggesting the closest name, if there is none.

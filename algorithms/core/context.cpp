@@ -89,6 +89,17 @@ TrainContext::TrainContext(const Settings& settings, const DataShape& data)
   shards_ = make_shards(*this, data);
 }
 
+std::vector<std::shared_ptr<const Network>> TrainContext::networks() const {
+  if (!gan_.is_program) return {gan_.generator.network, gan_.discriminator};
+  std::map<std::string, std::shared_ptr<const Network>> by_name;
+  std::vector<std::shared_ptr<const Network>> all;
+  for (const Model& model : world_->loop().models)
+    if (const auto network = model.batched().shared_network();
+        model.batched().trains() && by_name.emplace(network->name(), network).second)
+      all.push_back(network);
+  return all;
+}
+
 Model TrainContext::add_model(const std::string& name, std::shared_ptr<const Network> network, ModelOptions options,
                               Place place, std::vector<int64_t> workers, StateRegistry::Lifetime lifetime) {
   options.intra_op = algorithm_of(settings_).takes_turns;

@@ -33,6 +33,8 @@ class TrainContext {
   const RunConfig& config() const;
   /// Returns the networks, the loss and the shared hyperparameters.
   const GanConfig& gan() const { return gan_; }
+  /// Returns the generator and the discriminator or, for a Program, the networks of its models that train.
+  std::vector<std::shared_ptr<const Network>> networks() const;
   /// Returns the run's length, and where its iterations are in the schedules. A dry run has the planned ones.
   RunSchedule& schedule() { return schedule_; }
   const RunSchedule& schedule() const { return schedule_; }

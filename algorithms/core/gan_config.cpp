@@ -234,6 +234,14 @@ GanConfig make_gan_config(const Settings& settings, const DataShape& data) {
                 .local_steps = config.algorithm.local_steps,
                 .workers = config.world.workers,
                 .seed = config.run.seed};
+  gan.links = std::make_shared<LinkSimulator>(config.sim, gan.workers, gan.seed);
+  gan.is_program = algorithm_of(settings).is_program;
+  if (gan.is_program) {
+    gan.generator = {.classes = data.classes, .sample = data.sample};
+    gan.generator.class_names = data.class_names;
+    gan.generator.annotations = data.annotations;
+    return gan;
+  }
   const auto model_options = [&](const char* network, uint32_t stream) {
     OptimizerOptions optimizer = config.model(network).optimizer;
     optimizer.schedule.iterations = iterations_of(settings);
@@ -287,7 +295,6 @@ GanConfig make_gan_config(const Settings& settings, const DataShape& data) {
     gan.backbone_start += std::llround(start * static_cast<double>(iterations_of(settings)));
   }
   gan.feature_cache = config.discriminator.feature_cache * 1'000'000;
-  gan.links = std::make_shared<LinkSimulator>(config.sim, gan.workers, gan.seed);
   return gan;
 }
 
@@ -297,6 +304,7 @@ int64_t model_owners(const Settings& settings) {
 }
 
 double teacher_flops(const Settings& settings, const DataShape& data) {
+  if (algorithm_of(settings).is_program) return 0;
   const std::optional<TeacherConfig> teacher = teacher_config(settings, data);
   if (!teacher) return 0;
   const PassFlops pass = count_flops(teacher->network, teacher->batch);

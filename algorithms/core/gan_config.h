@@ -29,6 +29,7 @@ struct TeacherConfig {
 
 /// Holds the networks, the loss and the hyperparameters that all algorithms share.
 struct GanConfig {
+  bool is_program = false;  ///< The networks and the objective are empty, and `generator` describes only the data.
   GeneratorSpec generator;
   std::shared_ptr<const Network> discriminator;
   Objective objective;

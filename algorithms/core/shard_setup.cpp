@@ -26,23 +26,25 @@ void warn_about_capped_counts(const Sites& sites) {
 /// Separates the channels of `shards` that the discriminators do not judge.
 void split_off_channels(Shards& shards, const GeneratorSpec& spec) {
   shards.split_off_conditions(spec.condition_channels);
-  if (spec.has_teacher) shards.split_off_masks(spec.annotations.mask_channels());
+  shards.split_off_masks(spec.annotations.mask_channels());
 }
 
 std::unique_ptr<Shards> upload_shards(const TrainContext& context, const Dataset& data, const Partition& partition,
                                       std::vector<std::vector<int64_t>> class_counts) {
   const AnnotationInfo& info = context.gan().generator.annotations;
   const GeneratorSpec& spec = context.gan().generator;
-  // If only the teacher gets the masks, the images need not be copied.
-  const bool keeps_apart =
-      spec.has_teacher && spec.condition_channels == 0 && data.annotations().masks && info.mask_channels() > 0;
+  // If only the masks are split off, the images need not be copied.
+  const bool keeps_apart = spec.condition_channels == 0 && data.annotations().masks && info.mask_channels() > 0;
   const Dataset with_masks = with_mask_channels(data, info.mask_values, keeps_apart);
   auto shards =
       std::make_unique<Shards>(context.device(), keeps_apart ? data : with_masks, partition, std::move(class_counts));
-  keeps_apart ? shards->set_masks(with_masks) : split_off_channels(*shards, spec);
+  if (keeps_apart)
+    shards->set_masks(with_masks);
+  else if (data.count() > 0)  // A server has no data of its sites, and so no channels of masks.
+    split_off_channels(*shards, spec);
   if (info.attributes.empty()) return shards;
   std::vector<float> values = data.annotations().attributes;  // [count, attributes]
-  for (size_t i = 0; i < values.size(); ++i) {
+  for (size_t i = 0; i < values.size() && !context.gan().is_program; ++i) {
     const AnnotationInfo::Attribute& attribute = info.attributes[i % info.attributes.size()];
     values[i] = attribute.normalize(std::clamp<double>(values[i], attribute.low, attribute.high));
   }

@@ -9,7 +9,9 @@
 #include "algorithms/core/algorithm.h"
 #include "algorithms/core/faults.h"
 #include "algorithms/core/options.h"
+#include "algorithms/core/program.h"
 #include "algorithms/metrics/extractor.h"
+#include "engine/distributed/training_loop.h"
 #include "kernels/available_cores.h"
 #include "kernels/common/workspace.h"
 #include "kernels/runtime/counting_device.h"
@@ -119,6 +121,19 @@ class DryRun {
       begin = last + 1;
     }
     seconds += world().trace().clock().seconds();
+    finish();
+  }
+
+  /// Runs `count` iterations one by one, without failures. Returns the longest period of a periodic action.
+  int64_t run_first(int64_t count) {
+    int64_t longest = 0;
+    for (int64_t i = 0; i < count; ++i) {
+      world().next_iteration();
+      algorithm->run_iteration();
+      longest = std::max(longest, world().trace().longest_period());
+    }
+    finish();
+    return longest;
   }
 
   TrainContext context;
@@ -134,6 +149,7 @@ class DryRun {
   Cost cost;               ///< Total of all device operations.
   double seconds = 0;      ///< Simulated time.
   bool estimated = false;  ///< Whether a segment was extrapolated.
+  int64_t result_parameters = 0;  ///< Of the models that the run saves.
 
  private:
   // The dry run's own time is budgeted in units of about half a microsecond.
@@ -144,6 +160,18 @@ class DryRun {
 
   World& world() { return context.world(); }
   const Cost& counted() const { return static_cast<const CountingDevice&>(*context.device()).total(); }
+
+  /// Makes the samples and the results of a Program, as a run does at its end.
+  void finish() {
+    auto* const program = dynamic_cast<Program*>(algorithm.get());
+    if (!program) {
+      result_parameters = context.gan().generator.network->parameters();
+      return;
+    }
+    program->fetch_samples();
+    for (const Program::TrainedModel& model : program->fetch_results())
+      result_parameters += model.network->parameters();
+  }
 
   /// Returns the first iteration that reaches the `planned` one, or `iterations` + 1 if none does.
   int64_t first_to_reach(int64_t planned) const {
@@ -229,6 +257,24 @@ class DryRun {
   double max_bytes_ = -1;                   ///< Bytes per worker in `exchange`.
 };
 
+/// Returns the bytes that sampling and scoring allocate on the counting device of `context`.
+int64_t evaluation_bytes(const TrainContext& context, const DataShape& data) {
+  const auto& counting = static_cast<const CountingDevice&>(*context.device());
+  const int64_t before = counting.allocated_bytes();
+  SamplingSpec spec{context.gan().generator};
+  spec.conditions = [](int64_t, float*) {};
+  Generator generator(context.device(), spec);
+  generator.set(generator.recalibrate(
+      {std::vector<float>(spec.network->parameters()), std::vector<float>(spec.network->state())}));
+  generator.sample(std::vector<int32_t>(generator.chunk_size()), 0, RandomStream::kSampling, 0);
+  std::optional<FeatureExtractor> extractor;
+  if (context.config().run.evaluate_every > 0 && data.value_bytes == 1 && !data.sample.flat()) {
+    extractor.emplace(random_extractor(context.device(), data.sample));
+    extractor->extract(std::vector<uint8_t>(data.sample.size()), 1);
+  }
+  return counting.allocated_bytes() - before;
+}
+
 }  // namespace
 
 json plan_memory(const Settings& settings, const DataShape& data, const DeviceProperties& device) {
@@ -242,18 +288,7 @@ json plan_memory(const Settings& settings, const DataShape& data, const DevicePr
   const int64_t training = counting.allocated_bytes();
   memory["buffers"] = std::max<int64_t>(0, training - run.context.state().memory().total());
 
-  SamplingSpec spec{run.context.gan().generator};
-  spec.conditions = [](int64_t, float*) {};
-  Generator generator(run.context.device(), spec);
-  generator.set(generator.recalibrate(
-      {std::vector<float>(spec.network->parameters()), std::vector<float>(spec.network->state())}));
-  generator.sample(std::vector<int32_t>(generator.chunk_size()), 0, RandomStream::kSampling, 0);
-  std::optional<FeatureExtractor> extractor;
-  if (config_of(settings).run.evaluate_every > 0 && data.value_bytes == 1 && !data.sample.flat()) {
-    extractor.emplace(random_extractor(run.context.device(), data.sample));
-    extractor->extract(std::vector<uint8_t>(data.sample.size()), 1);
-  }
-  memory["evaluation"] = counting.allocated_bytes() - training;
+  if (!run.context.gan().is_program) memory["evaluation"] = evaluation_bytes(run.context, data);
   if (device.is_gpu()) memory["workspace"] = counting.workspace_bytes();
   if (counting.cudnn_bytes() > 0) memory["cudnn"] = counting.cudnn_bytes();
 
@@ -309,15 +344,26 @@ json flops_json(const CommStats& comm_stats, int64_t iterations) {
 void check_settings(const Settings& settings, const DataShape& data) { DryRun(settings, data); }
 
 int64_t dry_run(const Settings& settings, const DataShape& data, int64_t iterations) {
-  DryRun estimate(settings, data);
-  World& world = estimate.context.world();
-  int64_t longest = 0;
-  for (int64_t i = 0; i < iterations; ++i) {
-    world.next_iteration();
-    estimate.algorithm->run_iteration();
-    longest = std::max(longest, world.trace().longest_period());
-  }
-  return longest;
+  return DryRun(settings, data).run_first(iterations);
+}
+
+std::set<std::string> outgoing_tensors(const Settings& settings, const DataShape& data) {
+  // A plan skips iterations, so it misses what depends on their number in another way than by World::every().
+  constexpr int64_t kOneByOne = 10'000;
+  DryRun first(settings, data), whole(settings, data);
+  first.run_first(std::min(kOneByOne, first.iterations));
+  whole.run();
+  std::set<std::string> all = first.context.world().loop().outgoing;
+  all.merge(whole.context.world().loop().outgoing);
+  return all;
+}
+
+std::map<std::string, int64_t> parameter_counts(const TrainContext& context) {
+  std::map<std::string, int64_t> counts;
+  for (const auto& network : context.networks()) counts[network->name()] = network->parameters();
+  if (const auto& generator = context.gan().generator.network)
+    counts["generator"] -= counts["embedding"] = generator->table_parameters();
+  return counts;
 }
 
 void check_settings(const Settings& settings, const DataSource& data) {
@@ -357,7 +403,6 @@ json plan(const Settings& settings, const DataShape& data, bool every_iteration)
   DryRun run(settings, data, every_iteration);
   run.run();
   const GanConfig& gan = run.context.gan();
-  const int64_t tables = gan.generator.network->table_parameters();
   const std::vector<int64_t> initial_workers = run.faults.alive(1);
 
   json result;
@@ -365,19 +410,19 @@ json plan(const Settings& settings, const DataShape& data, bool every_iteration)
   result["workers"] = gan.workers;
   result["batch"] = gan.batch;
   result["iterations"] = run.iterations;
-  result["parameters"] = {{"generator", gan.generator.network->parameters() - tables},
-                          {"embedding", tables},
-                          {"discriminator", gan.discriminator->parameters()}};
-  result["frozen"] = {{"generator", gan.generator.network->frozen()}, {"discriminator", gan.discriminator->frozen()}};
+  result["parameters"] = parameter_counts(run.context);
   result["flops"] = flops_json(run.total.flops(), run.completed);
-  result["flops"]["generator"] = std::llround(count_flops(gan.generator.network).forward);
-  result["flops"]["discriminator"] = std::llround(count_flops(gan.discriminator).forward);
+  for (const auto& network : run.context.networks()) {
+    result["frozen"][network->name()] = network->frozen();
+    result["flops"].emplace(network->name(), std::llround(count_flops(network).forward));
+  }
   const Cost each = run.cost * (1 / static_cast<double>(run.completed));
   result["device"] = {{"flops", each.flops}, {"bytes", each.bytes}, {"launches", each.launches}};
   if (run.estimated) result["estimated"] = true;
   result["seconds_simulated"] = run.seconds;
   result["memory"] = memory_json(run.context, data);
   const BatchedModel::Memory at_workers = run.context.state().memory(/*with_server=*/false);
+  result["memory"]["results"] = run.result_parameters * int64_t{sizeof(float)};
   result["memory"]["per_worker"] = at_workers.total() / gan.workers;
   if (const int64_t bytes = gan.cached_bytes_per_sample()) result["memory"]["features_per_sample"] = bytes;
   result["memory"]["checkpoint_per_worker"] = (at_workers.weights + at_workers.moments) / gan.workers;

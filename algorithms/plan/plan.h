@@ -1,6 +1,8 @@
 // Dry runs: validate settings and estimate a run's cost by executing its algorithm on the counting device.
 #pragma once
 
+#include <set>
+
 #include <cstdint>
 
 #include <nlohmann/json_fwd.hpp>
@@ -19,6 +21,13 @@ void check_settings(const Settings& settings, const DataSource& data);
 /// longest period of a periodic action such as a swap, in iterations, or 0 if there is none.
 int64_t dry_run(const Settings& settings, const DataShape& data, int64_t iterations = 1);
 
+/// Returns a description of each kind of tensor that leaves the workers in a run of a Program, by a dry run.
+std::set<std::string> outgoing_tensors(const Settings& settings, const DataShape& data);
+
+/// Returns the parameters of one model of each of TrainContext::networks(), by name. The label embedding of a built-in
+/// generator has an entry of its own, "embedding".
+std::map<std::string, int64_t> parameter_counts(const TrainContext& context);
+
 /// Returns `settings` for a few typical iterations, without scheduled failures or warm-up.
 Settings first_iterations(Settings settings);
 
@@ -35,11 +44,12 @@ struct FlopEstimate {
 FlopEstimate estimate_flops(const Settings& settings, const DataShape& data);
 
 /// Estimates the cost of a run by a dry run, and returns the output of `agon plan --json`:
-///   parameters         {generator, embedding, discriminator}
-///   flops              flops_json(), and {generator, discriminator} for the forward pass of one sample
+///   parameters         parameter_counts()
+///   flops              flops_json(), and by network those of the forward pass of one sample
 ///   device             {flops, bytes, launches} of a mean iteration in a single process
 ///   seconds_simulated  time of the whole run on the simulated machines and links (sim.*)
-///   memory             memory_json(), and {per_worker, checkpoint_per_worker} for the models of a mean worker
+///   memory             memory_json(), {per_worker, checkpoint_per_worker} for the models of a mean worker,
+///                      and {results} for the trained weights that the run saves
 ///   traffic            {per_iteration, per_exchange: {kind: bytes per worker}, total: {kind: {bytes, messages}},
 ///                      server, worker}
 ///   estimated          true if totals and seconds are extrapolated, which happens for long runs with many messages

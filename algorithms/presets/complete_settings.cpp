@@ -32,6 +32,7 @@ bool is_open(const Settings& settings, const std::string& network) {
 }
 
 bool needs_auto_config(const Settings& settings) {
+  if (algorithm_of(settings).is_program) return false;
   return config_of(settings).run.iterations.word == "auto" || is_open(settings, "generator") ||
          is_open(settings, "discriminator");
 }
@@ -48,7 +49,8 @@ Settings auto_config(Settings settings, const DataShape& data) {
 
 Settings convert_minutes(Settings settings, const DataShape& data) {
   set_site_workers(settings, data);
-  return config_of(settings).run.minutes > 0 ? auto_rules_or_fail().convert_minutes(settings, data) : settings;
+  const bool is_budget = config_of(settings).run.minutes > 0 && !algorithm_of(settings).is_program;
+  return is_budget ? auto_rules_or_fail().convert_minutes(settings, data) : settings;
 }
 
 std::optional<SizeChoice> size_for_budget(const Settings& settings, const DataShape& data) {
@@ -57,7 +59,7 @@ std::optional<SizeChoice> size_for_budget(const Settings& settings, const DataSh
 
 std::vector<std::string> auto_config_warnings(const Settings& settings, const DataShape& data) {
   std::vector<std::string> warnings;
-  if (registered_rules) warnings = registered_rules->warnings(settings, data);
+  if (registered_rules && !algorithm_of(settings).is_program) warnings = registered_rules->warnings(settings, data);
   const std::vector<int64_t> sizes = sizes_of(data.workers);  // empty without sites
   const int64_t min_size = std::max<int64_t>(10, config_of(settings).algorithm.batch_size);
   if (const auto tiny = std::ranges::count_if(sizes, [&](int64_t size) { return size < min_size; }); tiny > 0)

@@ -20,13 +20,74 @@ Settings common_settings() {
   Settings settings;
   settings.declare(run_options());
   settings.declare(evaluation_options());
+  if (main_program()) settings.declare({{"algorithm.name", to_toml(main_program()->name)}});
   return settings;
+}
+
+/// Returns whether `key` configures the networks, the losses or the evaluation of the built-in algorithms.
+bool is_for_built_in_gans(const std::string& key) {
+  for (const char* start : {"gan.", "generator.", "discriminator.", "teacher.", "eval.", "run.tflop", "run.recipe",
+                            "run.precision", "run.evaluate_every", "algorithm.local_steps"})
+    if (key.starts_with(start)) return true;
+  return false;
+}
+
+/// Withdraws the keys whose subject the code of a `program` decides, unless it has declared them itself.
+void withdraw_keys(Settings& settings, const AlgorithmKind& program) {
+  settings.declare({{"run.evaluate_every", "0"}});
+  for (const Settings::Option& option : std::vector(settings.options())) {
+    const auto declares_it = [&](const Settings::Option& own) {
+      return own.key == option.key && !own.description.empty();
+    };
+    if (is_for_built_in_gans(option.key) && std::ranges::none_of(program.options, declares_it))
+      settings.withdraw(option.key);
+  }
+  for (const Settings::Option& own : program.options)
+    if (const auto known = std::ranges::find(settings.options(), own.key, &Settings::Option::key);
+        known == settings.options().end() || known->description.empty())
+      fail(ErrorCode::kUsage,
+           "the program gives {} a default, but has no such key; correct its name, or declare it as a member of the "
+           "options",
+           own.key);
+}
+
+/// Discards what a file says about the length of a built-in algorithm's run if the `overrides` change it. Minutes
+/// determine FLOPs, which determine iterations. `base` has the settings without the overrides.
+void apply_budget(Settings& settings, const Settings& base, const std::vector<std::string>& overrides) {
+  const auto changed = [&](const char* key) { return settings.raw(key) != base.raw(key); };
+  const auto overridden = [&](const char* key) {
+    return std::ranges::any_of(overrides, [&](const std::string& assignment) { return assignment.starts_with(key); });
+  };
+  if (changed("run.minutes") && (overridden("run.tflop") || overridden("run.iterations")))
+    fail(ErrorCode::kUsage, "expected one budget, got both --minutes and {}; remove one of them",
+         overridden("run.tflop") ? "run.tflop" : "--iterations");
+  if (changed("run.minutes")) settings.set("run.tflop=0");
+  const bool has_new_budget = changed("run.minutes") || (overridden("run.tflop") && config_of(settings).run.tflop > 0);
+  if (has_new_budget && !overridden("run.iterations")) settings.set("run.iterations=auto");
+  if (has_new_budget || overridden("run.iterations")) {
+    if (!overridden("run.minutes") && config_of(settings).run.minutes > 0) settings.set("run.minutes=0");
+    if (!overridden("run.rescheduled") && !config_of(settings).run.rescheduled.empty())
+      settings.set("run.rescheduled=\"\"");
+  }
+}
+
+/// Works like apply_budget() for a program, whose minutes are only a deadline for its iterations.
+void apply_deadline(Settings& settings, const Settings& base) {
+  iterations_of(settings);  // refuses "auto"
+  const auto changed = [&](const char* key) { return settings.raw(key) != base.raw(key); };
+  if ((changed("run.iterations") || changed("run.minutes")) && !changed("run.rescheduled"))
+    settings.set_text("run.rescheduled", "");
+  if (changed("run.iterations") && !changed("run.minutes")) settings.set("run.minutes=0");
 }
 
 /// Returns the defaults of all keys of `algorithm`.
 Settings default_settings(const AlgorithmKind& algorithm) {
   Settings settings = common_settings();
   settings.declare(algorithm.options);
+  if (algorithm.is_program) {
+    withdraw_keys(settings, algorithm);
+    settings.set_text("algorithm.name", algorithm.name);  // Sites get the keys that are set.
+  }
   // Keys of other algorithms are not errors: a sweep may pass algorithm.kappa to both MD-GAN and FL-GAN.
   for (const auto& [name, kind] : algorithm_kinds()) settings.declare_ignored(kind.options);
   return settings;
@@ -63,27 +124,12 @@ Settings resolve_settings(const std::string& toml, const std::string& origin, co
   for (const TomlText& text : texts) settings.read_toml(text.text, text.origin, /*quiet=*/&text != &texts.back());
   // A file that gives a budget and no iterations spends the budget, whatever the preset that it extends says.
   const nlohmann::json run = parse_toml(toml, origin).value("run", nlohmann::json::object());
-  if (!run.contains("iterations") && (run.value("tflop", 0.0) > 0 || run.value("minutes", 0.0) > 0))
+  const bool is_program = algorithm_of(naming).is_program;
+  if (!is_program && !run.contains("iterations") && (run.value("tflop", 0.0) > 0 || run.value("minutes", 0.0) > 0))
     settings.set("run.iterations=auto");
   const Settings base = settings;
   for (const std::string& assignment : overrides) settings.set(assignment, origin_of_overrides);
-  // A run's length is given in minutes, which determine FLOPs, which determine iterations. Overriding one of them
-  // discards what the file says about those that follow from it.
-  const auto changed = [&](const char* key) { return settings.raw(key) != base.raw(key); };
-  const auto overridden = [&](const char* key) {
-    return std::ranges::any_of(overrides, [&](const std::string& assignment) { return assignment.starts_with(key); });
-  };
-  if (changed("run.minutes") && (overridden("run.tflop") || overridden("run.iterations")))
-    fail(ErrorCode::kUsage, "expected one budget, got both --minutes and {}; remove one of them",
-         overridden("run.tflop") ? "run.tflop" : "--iterations");
-  if (changed("run.minutes")) settings.set("run.tflop=0");
-  const bool has_new_budget = changed("run.minutes") || (overridden("run.tflop") && config_of(settings).run.tflop > 0);
-  if (has_new_budget && !overridden("run.iterations")) settings.set("run.iterations=auto");
-  if (has_new_budget || overridden("run.iterations")) {
-    if (!overridden("run.minutes") && config_of(settings).run.minutes > 0) settings.set("run.minutes=0");
-    if (!overridden("run.rescheduled") && !config_of(settings).run.rescheduled.empty())
-      settings.set("run.rescheduled=\"\"");
-  }
+  is_program ? apply_deadline(settings, base) : apply_budget(settings, base, overrides);
   if (!loaded_plugins().empty()) settings.set("run.plugins=" + to_toml(loaded_plugins()));
   settings.set_missing_right(rights_error(ungranted_rights(settings, overrides), origin));
   return settings;

@@ -8,11 +8,12 @@
 #include <string>
 #include <vector>
 
-#include "algorithms/core/algorithm.h"
+#include "algorithms/core/program.h"
 #include "algorithms/metrics/scores.h"
 
 namespace agon {
 
+class Folder;
 class Generator;
 class Settings;
 class Trainer;
@@ -40,9 +41,7 @@ struct Summary {
   double seconds_evaluating = 0;         ///< Wall time of evaluations, including the training of a feature extractor.
   double seconds_simulated = 0;          ///< Time on the simulated machines and links (sim.*).
   int64_t workers = 0;                   ///< N, including workers that have failed.
-  int64_t generator_parameters = 0;      ///< Parameters of one generator, excluding its label embedding.
-  int64_t embedding_parameters = 0;      ///< Parameters of that embedding.
-  int64_t discriminator_parameters = 0;  ///< Parameters of one discriminator.
+  std::map<std::string, int64_t> parameters;  ///< See parameter_counts().
   CommStats comm_stats;                  ///< Bytes, messages and FLOPs of all participants.
   /// Iteration of the workers' first exchange if it is still to come; 0 if it has happened or never will.
   int64_t first_exchange = 0;
@@ -50,7 +49,7 @@ struct Summary {
   std::shared_ptr<const nlohmann::json> scores_json;  ///< Latest evaluation, even if it preceded a resume.
   std::shared_ptr<const nlohmann::json>
       best;                   ///< {"iteration", "scores"} of the best generator; null if not evaluated.
-  std::string weights_hash;   ///< Hash of the first generator; equal for bitwise identical runs.
+  std::string weights_hash;   ///< Hash of the first generator or Program::results(); equal for bitwise identical runs.
   std::string device;         ///< Device name and description.
   std::string transport;      ///< Transport::name(): "local", "mpi", "grpc" or "nccl".
   std::vector<Event> events;  ///< Worker failures and joins, in order.
@@ -65,6 +64,15 @@ struct Summary {
 /// Returns a summary with the fields that follow from the context and the first generator's weights. Wall times,
 /// scores and events are left for the caller to fill in.
 Summary summarize(TrainContext& context, const GeneratorWeights& generator);
+
+/// Refers to the models that a run has produced.
+struct TrainedModels {
+  const Generator* generator = nullptr;                ///< Of a built-in algorithm; null for a Program.
+  std::vector<Program::TrainedModel> of_program = {};  ///< Program::results().
+
+  /// Writes each model and the generator's teacher to `folder`, and returns the path of the first. Throws Error(kRun).
+  std::string save(const Folder& folder) const;
+};
 
 /// Receives callbacks from a Trainer. Override the ones you need; the defaults do nothing.
 /// on_train_begin(), on_log(), on_before_checkpoint() and on_event() are called on every rank, the others on rank 0
@@ -95,11 +103,11 @@ class Observer {
   /// so that an observer that knows the cause can throw a more precise Error.
   virtual void on_before_checkpoint() {}
   /// Runs after a checkpoint is written, with the result that the run would have if it were interrupted there.
-  virtual void on_checkpoint(const Summary& /*summary*/, const Generator& /*generator*/) {}
+  virtual void on_checkpoint(const Summary& /*summary*/, const TrainedModels& /*models*/) {}
   /// Runs when a worker fails or joins. On rank 0, it also runs when the screening drops a message.
   virtual void on_event(const Event& /*event*/) {}
-  /// Runs when training has finished or was stopped. Sites receive the generator, so it runs there too.
-  virtual void on_train_end(const Summary& /*summary*/, const Generator& /*generator*/) {}
+  /// Runs when training has finished or was stopped. Sites receive the models, so it runs there too.
+  virtual void on_train_end(const Summary& /*summary*/, const TrainedModels& /*models*/) {}
 };
 
 /// Lists the observers of a run, in the order in which they are called.

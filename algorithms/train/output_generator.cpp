@@ -25,7 +25,7 @@ SamplingSpec OutputGenerator::spec() const {
 }
 
 GeneratorWeights OutputGenerator::fetch(int64_t index) {
-  GeneratorWeights weights = algorithm_.generator(index);
+  GeneratorWeights weights = algorithm_.generator_weights(index);
   if (!context_.world().is_server()) return weights;
   if (const GeneratorSpec& now = context_.gan().generator;
       now.label_weights != model_->spec().label_weights || now.annotations != model_->spec().annotations)
@@ -42,7 +42,7 @@ std::vector<MixtureComponent> OutputGenerator::gather(const std::function<void(i
   const bool is_server = context_.world().is_server();
   // Only rank 0 knows the ranking, so all generators are fetched.
   for (int64_t i = 0; i < algorithm_.num_generators(); ++i) {
-    GeneratorWeights weights = algorithm_.generator(i);
+    GeneratorWeights weights = algorithm_.generator_weights(i);
     if (is_server && (visit || std::ranges::count(mixture.members, i) > 0))
       weights = model_->recalibrate(std::move(weights));
     for (size_t j = 0; j < components.size(); ++j)
@@ -69,7 +69,8 @@ void OutputGenerator::broadcast(std::vector<MixtureComponent>& components) {
     share(*context_.gan().generator.network, generator);
     processes.broadcast(&weight, sizeof(weight));
   }
-  if (const auto& teacher = context_.gan().teacher) share(*teacher->network, received_teacher_ = algorithm_.teacher());
+  if (const auto& teacher = context_.gan().teacher)
+    share(*teacher->network, received_teacher_ = algorithm_.teacher_weights());
   const std::string names = processes.broadcast(json_text(warning_names(inherited_warnings_)));
   inherited_warnings_ = parse_warning_kinds(UntrustedJson::parse(names, "the warnings of the initial generator"));
 }
@@ -87,7 +88,7 @@ Generator& OutputGenerator::load(std::vector<MixtureComponent> components) {
 std::shared_ptr<Teacher> OutputGenerator::teacher() const {
   if (!context_.gan().teacher) return nullptr;
   return std::make_shared<Teacher>(context_.device(), context_.gan().teacher->task,
-                                   context_.world().is_server() ? algorithm_.teacher() : received_teacher_);
+                                   context_.world().is_server() ? algorithm_.teacher_weights() : received_teacher_);
 }
 
 std::string OutputGenerator::provenance() const {

@@ -33,12 +33,16 @@ void ProgressLogger::log(double seconds_training, const std::string& last_checkp
                    .seconds_simulated = context_.trace().clock().seconds(),
                    .metrics = context_.world().take_metrics()};
 
-  for (const auto& [name, network] : {std::pair{kDiscriminatorLoss, "discriminator"}, {kGeneratorLoss, "generator"}})
-    if (record.metrics.contains(name) && !std::isfinite(record.metrics.at(name)))
-      throw Diverged("training diverged: the {} loss is NaN or infinite at iteration {}; try a lower learning rate{}",
-                     network, iteration,
+  for (const auto& [name, mean] : record.metrics)
+    if (!std::isfinite(mean))
+      throw Diverged("training diverged: the {} is NaN or infinite at iteration {}; try a lower learning rate{}",
+                     name == kDiscriminatorLoss ? "discriminator loss"
+                     : name == kGeneratorLoss   ? "generator loss"
+                                                : fmt::format("metric \"{}\"", name),
+                     iteration,
                      last_checkpoint.empty() ? "" : " (the last good checkpoint is " + last_checkpoint + ")");
-  if (record.metrics.contains(kDiscriminatorLoss)) warn_if_exploded(record.metrics.at(kDiscriminatorLoss), iteration);
+  if (record.metrics.contains(kDiscriminatorLoss) && !context_.gan().is_program)
+    warn_if_exploded(record.metrics.at(kDiscriminatorLoss), iteration);
 
   record.cells = algorithm_.cell_metrics();
   if (const double elapsed = seconds_training - begin_seconds_; elapsed > 0)

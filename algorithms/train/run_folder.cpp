@@ -292,12 +292,10 @@ void RunFolder::on_evaluate(int64_t iteration, double seconds_training, const Sc
   metrics_->append(json_text(line));
 }
 
-void RunFolder::save_generator(const Generator& generator, const char* name) {
+void RunFolder::on_best_generator(const Generator& generator) {
   if (generator.teacher()) generator.teacher()->save(*folder_ / kTeacherFile, generator.spec().provenance);
-  generator.save(*folder_ / name);
+  generator.save(*folder_ / kBestGeneratorFile);
 }
-
-void RunFolder::on_best_generator(const Generator& generator) { save_generator(generator, kBestGeneratorFile); }
 
 void RunFolder::on_event(const Event& event) {
   json line = {{"kind", "event"}, {"iteration", event.iteration}, {"worker", event.worker}, {"event", event.kind}};
@@ -335,21 +333,21 @@ void RunFolder::on_before_checkpoint() {
   metrics_->sync();
 }
 
-void RunFolder::save(const Summary& summary, const Generator& generator) {
-  save_generator(generator, "generator.safetensors");
+void RunFolder::save(const Summary& summary, const TrainedModels& models) {
+  models.save(*folder_);
   write_atomically(*folder_ / "summary.json", json_text(summary.to_json(), 2) + "\n");
 }
-void RunFolder::on_checkpoint(const Summary& summary, const Generator& generator) {
-  save(summary, generator);
+void RunFolder::on_checkpoint(const Summary& summary, const TrainedModels& models) {
+  save(summary, models);
   prune_best_snapshots(Folder(checkpoint_folder(path_)));
 }
 void RunFolder::on_reschedule(const Settings& settings) {
   folder_->write("config.toml", config_start_ + settings.to_toml(/*with_descriptions=*/true));
 }
 
-void RunFolder::on_train_end(const Summary& summary, const Generator& generator) {
+void RunFolder::on_train_end(const Summary& summary, const TrainedModels& models) {
   metrics_->sync();
-  save(summary, generator);
+  save(summary, models);
 }
 
 RunRecord read_run(const std::string& path) {

@@ -38,7 +38,7 @@ bool affects_results(const std::string& key);
 ///   samples/001000.png          samples from fixed noise
 ///   cells/000010-3.png          samples of cell 3 (Lipizzaner)
 ///   checkpoints/                written by the Trainer
-///   generator.safetensors       the generator at the last checkpoint or at the end
+///   generator.safetensors       the generator at the last checkpoint or at the end; likewise Program::results()
 ///   generator-best.safetensors  the best generator of all evaluations
 ///   summary.json                the summary at the last checkpoint or at the end
 /// Files are written atomically, and a metrics line that does not fit on the disk is removed. The metrics are synced to
@@ -80,17 +80,15 @@ class RunFolder : public Observer {
   /// Syncs metrics.jsonl, and keeps a snapshot of the best generator with the checkpoint.
   void on_before_checkpoint() override;
   /// Writes generator.safetensors and summary.json, and removes the snapshots of deleted checkpoints.
-  void on_checkpoint(const Summary& summary, const Generator& generator) override;
+  void on_checkpoint(const Summary& summary, const TrainedModels& models) override;
   /// Appends an "event" line to metrics.jsonl.
   void on_event(const Event& event) override;
   /// Writes the final generator.safetensors and summary.json.
-  void on_train_end(const Summary& summary, const Generator& generator) override;
+  void on_train_end(const Summary& summary, const TrainedModels& models) override;
 
  private:
-  /// Writes `generator` as `name`, and its teacher.
-  void save_generator(const Generator& generator, const char* name);
   void check_no_overwrite(bool resume) const;
-  void save(const Summary& summary, const Generator& generator);
+  void save(const Summary& summary, const TrainedModels& models);
   std::string sample_path(int64_t iteration) const;
 
   std::string path_;

@@ -5,10 +5,13 @@
 #include <fmt/format.h>
 #include <nlohmann/json.hpp>
 
+#include "algorithms/checkpoint/run_files.h"
 #include "algorithms/core/options.h"
 #include "algorithms/plan/plan.h"
 #include "engine/comm/transport.h"
+#include "engine/io/folder.h"
 #include "engine/io/formats.h"
+#include "engine/nn/graph/model_file.h"
 
 namespace agon {
 
@@ -19,10 +22,7 @@ nlohmann::json Summary::to_json() const {
                          {"iterations_per_second", iterations_per_second},
                          {"seconds_simulated", seconds_simulated},
                          {"workers", workers},
-                         {"parameters",
-                          {{"generator", generator_parameters},
-                           {"embedding", embedding_parameters},
-                           {"discriminator", discriminator_parameters}}},
+                         {"parameters", parameters},
                          {"flops", flops_json(comm_stats, iterations)},
                          {"traffic", comm_stats.to_json()},
                          {"worker_bytes", comm_stats.busiest_worker_bytes()},
@@ -37,6 +37,18 @@ nlohmann::json Summary::to_json() const {
   return with_format(FileKind::kRunSummary, std::move(json));
 }
 
+std::string TrainedModels::save(const Folder& folder) const {
+  if (generator) {
+    if (generator->teacher()) generator->teacher()->save(folder / kTeacherFile, generator->spec().provenance);
+    generator->save(folder / "generator.safetensors");
+    return folder / "generator.safetensors";
+  }
+  const auto path_of = [&](const Network& network) { return folder / (network.name() + ".safetensors"); };
+  for (const auto& [network, weights] : of_program)
+    write_model_file(path_of(*network), model_kind(*network), *network, {weights}, describe_model(*network));
+  return path_of(*of_program.front().network);
+}
+
 Summary summarize(TrainContext& context, const GeneratorWeights& generator) {
   const GanConfig& gan = context.gan();
   Summary summary;
@@ -44,9 +56,7 @@ Summary summarize(TrainContext& context, const GeneratorWeights& generator) {
   summary.planned_iterations = context.schedule().last();
   summary.seconds_simulated = context.trace().clock().seconds();
   summary.workers = gan.workers;
-  summary.embedding_parameters = gan.generator.network->table_parameters();
-  summary.generator_parameters = gan.generator.network->parameters() - summary.embedding_parameters;
-  summary.discriminator_parameters = gan.discriminator->parameters();
+  summary.parameters = parameter_counts(context);
   summary.comm_stats = context.world().comm_stats();
   if (summary.comm_stats.busiest_worker_bytes() == 0 && context.membership().size() > 1)
     summary.first_exchange = context.trace().longest_period();

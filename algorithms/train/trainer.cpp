@@ -1,7 +1,6 @@
 #include "algorithms/train/trainer.h"
 
 #include <algorithm>
-#include <cmath>
 #include <nlohmann/json.hpp>
 #include <optional>
 #include <set>
@@ -9,22 +8,17 @@
 #include <vector>
 
 #include "algorithms/checkpoint/fingerprint.h"
-#include "algorithms/checkpoint/pretrained.h"
 #include "algorithms/core/options.h"
 #include "algorithms/plan/plan.h"
 #include "algorithms/presets/complete_settings.h"
 #include "algorithms/train/checkpointer.h"
 #include "algorithms/train/deadline.h"
 #include "algorithms/train/membership_manager.h"
-#include "algorithms/train/output_generator.h"
 #include "algorithms/train/progress_logger.h"
-#include "algorithms/train/provenance.h"
-#include "algorithms/train/run_evaluator.h"
-#include "algorithms/train/sample_writer.h"
+#include "algorithms/train/run_outputs.h"
 #include "algorithms/train/stopwatch.h"
 #include "datasets/held_out.h"
 #include "engine/comm/transport.h"
-#include "engine/diverged.h"
 #include "engine/nn/graph/self_check.h"
 #include "kernels/runtime/log.h"
 
@@ -52,12 +46,6 @@ struct Trainer::Impl {
   /// Lists what a rank can request between two iterations, by rising priority.
   enum ControlRequest : uint8_t { kContinue, kSave, kStop };
 
-  /// Holds what the run has produced so far. It is complete on rank 0 only.
-  struct Result {
-    Summary summary;
-    std::vector<MixtureComponent> generator;
-  };
-
   /// Holds what the caller has given to the Trainer, so that a rollback can give it to the next Impl.
   struct Inputs {
     std::shared_ptr<Communicator> processes;
@@ -74,16 +62,13 @@ struct Trainer::Impl {
         settings(choose_settings(run_settings, run_data, *ranks)),
         data(run_data),
         context(settings, data, std::move(ranks)),
-        fingerprint(run_fingerprint(settings, context, data)),
         algorithm(make_algorithm(context)),
-        output(context, *algorithm, data),
+        fingerprint(run_fingerprint(settings, context, data)),
+        outputs(make_outputs(context, *algorithm, data, observers)),
         membership(settings, context, *algorithm, observers, rolls_back),
         run(context.config().run),
         checkpointer(context, observers, fingerprint, run.keep_checkpoints),
-        evaluator(settings, data, context, *algorithm, output, observers),
-        samples(context, data, output, observers),
-        progress(context, *algorithm, observers),
-        pretrained(context) {
+        progress(context, *algorithm, observers) {
     context.schedule() = RunSchedule(iterations_of(settings), run.rescheduled);
     if (data.test && !data.sites) check_alike(data.train, data.train.name(), *data.test, data.test->name());
     std::set<const Network*> checked;
@@ -124,17 +109,14 @@ struct Trainer::Impl {
   /// Prepares the first iteration of a new, resumed or rejoined run.
   void begin() {
     progress.publish_iteration();
-    if (!resumed && iteration() == 0) {
-      pretrained.apply();
-      output.set_inherited_warnings(pretrained.data_warnings());
-    }
+    if (!resumed && iteration() == 0) outputs->initialize();
     if (rolled_back)
       membership.roll_back(workers_without_state);
     else if (resumed)
       membership.resume(workers_without_state, sites_can_rejoin());
     progress.begin_interval(training_time.seconds());
     saved = iteration() > 0;  // A resumed run already has this checkpoint.
-    evaluator.attach_to_algorithm();
+    outputs->begin();
     if (const RunSchedule& schedule = context.schedule();
         iteration() == 0 && context.world().is_server() && schedule.longest_after(schedule.last()) == 0)
       log_info("repeating the {} iterations in run.rescheduled, without a deadline; remove that key to get one",
@@ -220,7 +202,7 @@ struct Trainer::Impl {
   }
 
   /// Saves, evaluates and samples unless the last iteration already has, and returns the result.
-  Result finish() {
+  RunResult finish() {
     pause_timing();
     if (!saved) save_checkpoint();
     if (!unfinished() && run.evaluate_every > 0 && evaluated_at != iteration()) {
@@ -229,14 +211,10 @@ struct Trainer::Impl {
     }
     if (!sampled) write_samples();
     progress.publish_saving();  // Observers will write the generator, which may be large.
-    Result result = gather_result();
+    RunResult result = gather_result();
     if (data.sites && context.world().is_server() && !unfinished()) unchecked = result;
-    if (data.sites && context.world().is_distributed()) output.broadcast(result.generator);
-    if (!unfinished()) {
-      const Diagnosis found = evaluator.diagnose_collapse(result.generator);
-      result.summary.collapse = found.text;
-      result.summary.has_degraded = found.kind == Diagnosis::kCollapsed || found.kind == Diagnosis::kDiverged;
-    }
+    if (data.sites && context.world().is_distributed()) outputs->broadcast(result);
+    if (!unfinished()) outputs->diagnose(result);
     membership.report_incidents();
     membership.check_consistency();
     processes().final_barrier();
@@ -261,12 +239,12 @@ struct Trainer::Impl {
 
   void evaluate() {
     evaluated_at = iteration();
-    evaluator.evaluate(training_time.seconds());
+    outputs->evaluate(training_time.seconds());
   }
 
   void write_samples() {
     sampled = true;
-    samples.write();
+    outputs->write_samples();
   }
 
   void save_checkpoint() {
@@ -275,11 +253,9 @@ struct Trainer::Impl {
     progress.publish_saving();
     membership.report_incidents();
     nlohmann::json state = {{"seconds_training", training_time.seconds()}, {"events", to_json(membership.events())}};
-    evaluator.save_state(state);
-    state["provenance"] = output.provenance();
-    if (!output.inherited_warnings().empty()) state["inherited_warnings"] = warning_names(output.inherited_warnings());
+    outputs->save_state(state);
     checkpointer.save(state, [&] {
-      Result result = gather_result();
+      RunResult result = gather_result();
       result.summary.interrupted = true;  // This is the result if the run never continues.
       if (context.world().is_server()) notify(&Observer::on_checkpoint, result);
     });
@@ -289,10 +265,8 @@ struct Trainer::Impl {
   CheckpointTarget checkpoint_target() {
     const auto load_state = [this](const UntrustedJson& state) {
       training_time.set_seconds(state.at("seconds_training").number(0, 1e12));
-      evaluator.load_state(state);
+      outputs->load_state(state);
       elapsed_time.set_seconds(training_time.seconds() + state.at("seconds_evaluating").number(0, 1e12));
-      if (state.contains("inherited_warnings"))
-        output.set_inherited_warnings(parse_warning_kinds(state.at("inherited_warnings")));
       membership.set_events(events_from_json(state.at("events"), context.gan().workers));
     };
     const auto mismatch = [this](const std::string& stored) -> std::string {
@@ -304,29 +278,19 @@ struct Trainer::Impl {
             context.is_site()};
   }
 
-  Result gather_result() {
-    const GeneratorWeights first = algorithm->generator(0);
-    if (!std::ranges::all_of(first.weights, [](float weight) { return std::isfinite(weight); }))
-      throw Diverged(
-          "training diverged: a generator weight is NaN or infinite at iteration {}; try a lower learning rate",
-          iteration());
-    Result result;
-    result.generator = output.gather();
-    result.summary = summarize(context, first);
+  RunResult gather_result() {
+    RunResult result = outputs->gather();
     const double seconds = result.summary.seconds_training = training_time.seconds();
     if (seconds > 0) result.summary.iterations_per_second = static_cast<double>(iteration() - rejoined_at) / seconds;
     membership.report_incidents();
     result.summary.events = membership.events();
-    evaluator.add_to(result.summary);
     return result;
   }
 
-  /// Passes a result to the observers. Moves its generator out.
-  void notify(void (Observer::*callback)(const Summary&, const Generator&), Result& result) {
-    Generator& generator = output.load(std::move(result.generator));
-    generator.set_progress(result.summary.iterations, result.summary.planned_iterations);
-    generator.set_deadline_cut(iterations_of(settings), context.schedule().last());
-    for (const auto& observer : observers) ((*observer).*callback)(result.summary, generator);
+  /// Passes a result to the observers. Moves its weights out.
+  void notify(void (Observer::*callback)(const Summary&, const TrainedModels&), RunResult& result) {
+    const TrainedModels models = outputs->models(result);
+    for (const auto& observer : observers) ((*observer).*callback)(result.summary, models);
   }
 
   // ---- Helpers ------------------------------------------------------------------------------------------------------
@@ -364,24 +328,21 @@ struct Trainer::Impl {
   const Settings settings;
   const DataSource data;
   TrainContext context;
-  const std::string fingerprint;
   const std::unique_ptr<Algorithm> algorithm;
+  const std::string fingerprint;
   Observers observers;
-  OutputGenerator output;
+  const std::unique_ptr<RunOutputs> outputs;
   MembershipManager membership;
   const RunConfig::Run& run;
 
   // The actions around the algorithm.
   Checkpointer checkpointer;
-  RunEvaluator evaluator;
-  SampleWriter samples;
   ProgressLogger progress;
-  PretrainedWeights pretrained;
   Stopwatch training_time;
   Stopwatch elapsed_time;  // Includes the actions between iterations.
   Deadline deadline{60 * run.minutes};
   int64_t deadline_check = 0;       // Iteration after which keep_deadline() is due.
-  std::optional<Result> unchecked;  // The result of a finished run, in case no site survives the final check.
+  std::optional<RunResult> unchecked;  // The result of a finished run, in case no site survives the final check.
 
   // How this rank entered the run.
   bool resumed = false;
@@ -404,12 +365,12 @@ void Trainer::add_observer(std::shared_ptr<Observer> observer) { impl_->observer
 void Trainer::set_checkpoint_folder(const std::string& folder) {
   impl_->inputs.checkpoint_folder = folder;
   impl_->checkpointer.set_folder(folder);
-  impl_->evaluator.set_extractor_folder(folder);
+  impl_->outputs->set_extractor_output(folder, impl_->inputs.extractor_callback);
 }
 
 void Trainer::set_extractor_callback(ExtractorCallback callback) {
   impl_->inputs.extractor_callback = callback;
-  impl_->evaluator.set_extractor_callback(std::move(callback));
+  impl_->outputs->set_extractor_output(impl_->inputs.checkpoint_folder, callback);
 }
 
 void Trainer::set_progress_counter(std::atomic<int64_t>& counter) {
@@ -417,10 +378,7 @@ void Trainer::set_progress_counter(std::atomic<int64_t>& counter) {
   impl_->progress.set_counter(counter);
 }
 
-void Trainer::open_input_files(bool resumes) {
-  if (impl_->run.evaluate_every > 0) impl_->evaluator.open_input_files();
-  if (!resumes) impl_->pretrained.load();
-}
+void Trainer::open_input_files(bool resumes) { impl_->outputs->check_inputs(resumes); }
 
 bool Trainer::resume() {
   impl_->has_begun = false;
@@ -448,7 +406,7 @@ bool Trainer::step() {
 }
 
 Summary Trainer::fit(const std::atomic<bool>& stop) {
-  Impl::Result result;
+  RunResult result;
   try {
     run_despite_failures([&] {
       while (impl_->step(stop)) continue;
@@ -517,18 +475,7 @@ Summary Trainer::fit() {
   return fit(never);
 }
 
-Generator Trainer::generator() const {
-  Generator generator(impl_->context.device(), impl_->output.spec());
-  std::vector<MixtureComponent> mixture = impl_->output.gather();
-  if (impl_->context.world().is_server()) {
-    generator.set(std::move(mixture));
-    generator.set_teacher(impl_->output.teacher());
-  }
-  generator.set_provenance(impl_->output.provenance());
-  generator.set_progress(iteration(), impl_->context.schedule().last());
-  generator.set_deadline_cut(iterations_of(impl_->settings), impl_->context.schedule().last());
-  return generator;
-}
+Generator Trainer::generator() const { return impl_->outputs->generator(); }
 
 int64_t Trainer::iteration() const { return impl_->iteration(); }
 double Trainer::seconds_simulated() const { return impl_->context.trace().clock().seconds(); }

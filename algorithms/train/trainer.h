@@ -47,7 +47,8 @@ class Trainer {
   /// checkpoint or waits for one. It must outlive the run.
   void set_progress_counter(std::atomic<int64_t>& counter);
   /// Opens eval.extractor (if the run evaluates) and generator.init_from (unless it `resumes`), so that a bad file is
-  /// reported before any output exists. Optional: otherwise they are opened on first use.
+  /// reported before any output exists. Optional: otherwise they are opened on first use. For a Program, makes a dry
+  /// run.
   void open_input_files(bool resumes);
 
   /// Loads the newest intact checkpoint in the checkpoint folder. Returns false if there is no checkpoint.
@@ -75,7 +76,7 @@ class Trainer {
   Summary fit();
 
   /// Returns a copy of the current generator on rank 0: the first one, or the top-ranked mixture. All ranks must
-  /// call it; the others get an untrained one.
+  /// call it; the others get an untrained one. Throws Error(kUsage) for a Program.
   Generator generator() const;
   /// Returns the number of iterations completed.
   int64_t iteration() const;

@@ -73,6 +73,30 @@ Shards::Shards(std::shared_ptr<Device> device, const Dataset& data, const Partit
   upload_indices(renumbered);
 }
 
+Shards Shards::of_class(int64_t label) const {
+  std::vector<std::vector<int64_t>> counts;
+  for (const std::vector<int64_t>& of_worker : class_counts_)
+    counts.emplace_back(of_worker.size())[label] = of_worker[label];
+  Shards part(device_, sample_, std::move(counts));
+  part.condition_ = condition_;
+  part.samples_ = samples_;
+  part.conditions_ = conditions_;
+  part.masks_ = masks_;
+  const std::vector<int32_t> labels = labels_.host();
+  if (labels.empty()) return part;  // a dry run, or a server without data
+  part.labels_ = Buffer<int32_t>(device_, std::ssize(labels));
+  part.labels_.set(labels);
+  const std::vector<int32_t> indices = indices_.host();
+  const std::vector<int64_t> begin = begin_.host();
+  Partition selected;
+  for (size_t worker = 0; worker + 1 < begin.size(); ++worker)
+    std::copy_if(indices.begin() + begin[worker], indices.begin() + begin[worker + 1],
+                 std::back_inserter(selected.shards.emplace_back()),
+                 [&](int32_t index) { return labels[index] == label; });
+  part.upload_indices(selected);
+  return part;
+}
+
 Shards::Resident Shards::resident(const Dataset& data, int64_t first_channel, int64_t channels) const {
   const int64_t pixels = data.height() * data.width(), size = channels * pixels;
   Resident result{.shape = {sample_.height, sample_.width, channels}};

@@ -29,6 +29,9 @@ class Shards {
         class_counts_(std::move(class_counts)),
         samples_{sample} {}
 
+  /// Returns the shards with only the samples of class `label`. They share the images with these.
+  Shards of_class(int64_t label) const;
+
   /// Samples each worker's next batch into `to` [N, b, H, W, C], without replacement within an epoch. The position is a
   /// function of the key's iteration and draw, with `draws` batches per iteration.
   void sample(const RandomKey& key, uint32_t draws, const Batch& to) const;

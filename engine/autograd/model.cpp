@@ -236,14 +236,6 @@ struct ModelCall : std::enable_shared_from_this<ModelCall> {
   std::vector<Value> saved;  // the memory that `pass` refers to
 };
 
-void check_buffers(const ModelImpl& model) {
-  if (model.has_stale_buffers)
-    fail(ErrorCode::kUsage,
-         "the EMA of the {} has the batch statistics or singular vectors of other weights; first call "
-         "ema.update_bn(8, [&] {{ ema(inputs); }}), with new inputs in each pass",
-         model.name());
-}
-
 void check_inputs(const ModelImpl& model, const Network& network, const std::vector<Value>& inputs, int64_t groups) {
   if (inputs.size() != network.inputs() + network.takes_labels())
     fail(ErrorCode::kUsage, "the {} expected {} input(s){}, got {} value(s)", model.name(), network.inputs(),
@@ -267,7 +259,7 @@ void check_inputs(const ModelImpl& model, const Network& network, const std::vec
       fail(ErrorCode::kUsage, "{} expected more than one value per channel in training; use a larger batch, or eval()",
            node.spec.where);
   }
-  if (!model.training && model.calibration_momentum == 0) check_buffers(model);
+  if (!model.training && model.calibration_momentum == 0) model.check_buffers();
 }
 
 /// Returns a view [R, 1, P] of an arena of `model`.
@@ -344,6 +336,14 @@ void backpropagate_loss(const std::vector<Model>& models, const Value& loss, boo
 }
 
 }  // namespace
+
+void ModelImpl::check_buffers() const {
+  if (has_stale_buffers)
+    fail(ErrorCode::kUsage,
+         "the EMA of the {} has the batch statistics or singular vectors of other weights; first call "
+         "ema.update_bn(8, [&] {{ ema(inputs); }}), with new inputs in each pass",
+         name());
+}
 
 void ModelImpl::change_weights(const char* call) {
   if (has_gradients) fail(ErrorCode::kUsage, "the {} has gradients from backward(); step() it before {}", name(), call);
@@ -467,7 +467,7 @@ void Model::save(const std::string& path, int64_t worker) const {
   if (path.ends_with(".pt") || path.ends_with(".pth"))
     fail(ErrorCode::kUsage, "save() expected a name that ends in .safetensors, the format that it writes, got {}",
          path);
-  check_buffers(impl());
+  impl().check_buffers();
   if (impl_->has_gradients)
     fail(ErrorCode::kUsage, "the {} has gradients from backward() that were never applied; step() it before save()",
          impl_->name());

@@ -69,6 +69,7 @@ struct ValueImpl : std::enable_shared_from_this<ValueImpl> {
   size_t index = 0;                ///< among the node's outputs
   bool has_own_elements = false;   ///< no other ValueImpl refers to them
   bool is_one = false;             ///< comes from Tape::one()
+  const char* origin = nullptr;    ///< names what a DataLoader has read, such as "masks"
   bool is_probability = false;     ///< comes from a sigmoid or a softmax
 };
 
@@ -76,6 +77,8 @@ struct ValueImpl : std::enable_shared_from_this<ValueImpl> {
 struct ModelImpl {
   /// Notes that `call` is about to replace the weights. Throws Error(kUsage) if gradients are pending.
   void change_weights(const char* call);
+  /// Throws Error(kUsage) if this is an EMA that needs Model::update_bn().
+  void check_buffers() const;
   /// Returns the name of the network.
   const std::string& name() const { return batched.network().name(); }
 

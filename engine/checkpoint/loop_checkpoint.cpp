@@ -24,6 +24,7 @@ constexpr const char* kOtherFolder = "give this run another folder for its check
 
 void World::save_checkpoint(const std::string& folder, int64_t keep) {
   TrainingLoop& own = loop();
+  own.check_runs_loop("save_checkpoint()");
   own.check_agreement("save_checkpoint()");
   if (keep < 1) fail(ErrorCode::kUsage, "save_checkpoint() expected to keep at least 1, got {}", keep);
   if (const Model* model = own.with_gradients())
@@ -49,6 +50,7 @@ void World::save_checkpoint(const std::string& folder, int64_t keep) {
 
 bool World::load_checkpoint(const std::string& folder) {
   TrainingLoop& own = loop();
+  own.check_runs_loop("load_checkpoint()");
   own.check_agreement("load_checkpoint()");
   if (own.tape(Place::kServer).iteration > 0)
     fail(ErrorCode::kUsage, "expected load_checkpoint() before the first next_iteration()");

@@ -14,7 +14,7 @@ namespace agon {
 /// Signals that a rank other than 0 failed, so the pending exchange cannot complete. Call reconfigure() to continue.
 class ProcessFailure : public Error {
  public:
-  ProcessFailure() : Error(ErrorCode::kRun, "a process of this run failed or timed out") {}
+  ProcessFailure() : Error(ErrorCode::kRun, "another process of this run has failed or timed out") {}
 };
 
 /// Signals that rank 0, which runs the server, failed. This ends the run on all ranks.

@@ -48,8 +48,9 @@ void warn_of_unused_tasks() {
   const int64_t allocated = env_number("SLURM_NTASKS", 1), started = env_number("SLURM_STEP_NUM_TASKS", allocated);
   if (!started_by_srun() && allocated > 1)
     log_warning(
-        "training in one process: the SLURM job has {} tasks, but agon was not started by srun; to use them all, "
-        "export MASTER_ADDR and MASTER_PORT and run srun agon train ...",
+        "training in one process: the SLURM job has {} tasks, but this program was not started by srun; to use them "
+        "all, "
+        "export MASTER_ADDR and MASTER_PORT and start it with srun",
         allocated);
   else if (started > 1 && env_number("SLURM_PROCID", 0) == 0)
     log_warning("each of srun's {} tasks trains on its own; for a single run, export MASTER_ADDR and MASTER_PORT",

@@ -30,7 +30,7 @@ std::shared_ptr<Communicator> open_mpi(std::shared_ptr<Communicator> control) {
   if (!control && std::getenv("OMPI_MCA_orte_enable_recovery"))
     fail(ErrorCode::kUsage,
          "mpirun --enable-recovery needs a rendezvous address for failure detection, but MASTER_ADDR is not set; add "
-         "-x MASTER_ADDR=HOST -x MASTER_PORT=PORT, or use agon launch");
+         "-x MASTER_ADDR=HOST -x MASTER_PORT=PORT");
   return static_cast<const CommunicatorPlugin*>(plugin)->open(std::move(control));
 }
 

@@ -111,8 +111,8 @@ void check_collectives(Transport& transport) {
     transport.check_failures();
     if (processes.all_reduce_max(is_wrong))
       fail(ErrorCode::kRun,
-           "self-check failed: NCCL's {} delivered wrong data to {} rank. Try NCCL_P2P_DISABLE=1, or --set "
-           "world.transport=host, and check the machine with nccl-tests",
+           "self-check failed: NCCL's {} delivered wrong data to {} rank. Try NCCL_P2P_DISABLE=1, or the transport "
+           "\"host\", and check the machine with nccl-tests",
            name, is_wrong ? "this" : "another");
   };
   std::vector<size_t> bytes(processes.size());
@@ -188,7 +188,7 @@ std::shared_ptr<Transport> open_transport(const std::string& kind, std::shared_p
     return nccl;
   }
   if (!obstacle.empty() && kind == "nccl")
-    fail(ErrorCode::kUsage, "world.transport is \"nccl\", but {}; to do without NCCL, set it to \"host\"", obstacle);
+    fail(ErrorCode::kUsage, "the transport is \"nccl\", but {}; to do without NCCL, set it to \"host\"", obstacle);
   if (!obstacle.empty() && queue && processes->rank() == 0)
     log_warning("sending tensors through host memory instead of NCCL, because {}", obstacle);
   return host_transport(device, processes);
@@ -204,7 +204,7 @@ std::string nccl_obstacle(const std::map<int, NcclStatus>& statuses) {
     if (const int owner = owners[status.text]; owner != rank)
       return fmt::format(
           "{} ranks run on {} GPU{} and NCCL needs one GPU per rank: ranks {} and {} share a GPU ({}); start one rank "
-          "per GPU, with --device cuda",
+          "per GPU, on the device \"cuda\"",
           statuses.size(), owners.size(), owners.size() == 1 ? "" : "s", owner, rank, status.text);
   return "";
 }

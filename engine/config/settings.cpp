@@ -79,6 +79,7 @@ struct Settings::Impl {
   std::vector<Option> options;
   std::map<std::string, Value> values;
   std::set<std::string> ignored;  ///< Keys that are accepted but have no effect.
+  std::set<std::string> withdrawn;
   ParsedStructs structs;
   std::string missing_right;
 
@@ -164,6 +165,10 @@ struct Settings::Impl {
   }
 
   void put(const std::string& key, json value, const std::string& where) {
+    if (withdrawn.contains(key)) {
+      if (where.empty()) return;
+      fail(ErrorCode::kUsage, "{} does not apply to this program ({}); remove it", key, where);
+    }
     if (ignored.contains(key)) {
       static std::mutex guard;
       static std::set<std::string> warned;  // A sweep applies the same settings to each of its runs.
@@ -221,6 +226,11 @@ void Settings::declare(const std::vector<Option>& options) {
 void Settings::declare_ignored(const std::vector<Option>& options) {
   for (const Option& option : options)
     if (!has(option.key)) impl_->ignored.insert(option.key);
+}
+
+void Settings::withdraw(const std::string& key) {
+  std::erase_if(impl_->options, [&](const Option& option) { return option.key == key; });
+  impl_->withdrawn.insert(key);
 }
 
 void Settings::read_toml(std::string_view text, const std::string& origin, bool quiet) {

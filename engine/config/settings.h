@@ -66,6 +66,9 @@ class Settings {
   void declare(const std::vector<Option>& options);
   /// Adds keys that are accepted with a warning but have no effect, such as those of another algorithm.
   void declare_ignored(const std::vector<Option>& options);
+  /// Takes a key out of options(). It keeps its value: files and assignments that set it are refused, and set_integer()
+  /// and set_text() ignore it.
+  void withdraw(const std::string& key);
 
   /// Reads values from a TOML text. `origin` (a file name) appears in error messages, with line numbers. If `quiet`,
   /// ignored keys cause no warning.

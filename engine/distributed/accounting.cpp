@@ -77,6 +77,7 @@ void Accounting::record_mix(const Mixing& matrix, int64_t floats, Precision prec
     }
     if (route == Route::kServer) sent.push_back({kind, kServer, owners[i], bytes});
   }
+  for (const int64_t j : matrix.mean().column) sends[j] = true;  // also if only the server gets the mean
   for (const auto& [from, to] : matrix.overwritten()) sent.push_back({kind, owners[from], owners[to], bytes});
   for (int64_t j = 0; route == Route::kServer && j < std::ssize(owners); ++j)
     if (sends[j]) sent.push_back({kind, owners[j], kServer, bytes});

@@ -48,6 +48,14 @@ void IterationRng::with_iteration(int64_t iteration, const std::function<void()>
   draw_counts_ = counts;
 }
 
+void IterationRng::with_fixed_numbers(const std::function<void()>& body) {
+  const int64_t current = iteration_;
+  with_iteration(0, [&] {
+    iteration_ = current;  // Only the counter on the device selects the numbers.
+    body();
+  });
+}
+
 void IterationRng::for_steps(int64_t steps, const std::function<void(int64_t)>& body) {
   device_iteration_.set(std::vector{static_cast<uint64_t>(iteration_ * steps)});
   const DrawCounts before = draw_counts_;

@@ -33,6 +33,8 @@ class IterationRng {
   void set_iteration(int64_t iteration);
   /// Calls `body` with the random numbers of another iteration, from its first draws on.
   void with_iteration(int64_t iteration, const std::function<void()>& body);
+  /// Calls `body` with keys that give the same numbers in every iteration.
+  void with_fixed_numbers(const std::function<void()>& body);
   /// Calls body(l) for l = 0 .. steps - 1, while the counter on the device counts these steps. They then queue equal
   /// operations, which a GPU replays from one small graph.
   void for_steps(int64_t steps, const std::function<void(int64_t l)>& body);

@@ -22,8 +22,8 @@ Placement place_evenly(int64_t workers, int processes, ServerPlacement server) {
   const int first = alone ? 1 : 0;
   if (processes - first > workers)
     fail(ErrorCode::kUsage,
-         "the run has {} processes, but only a server and {} worker{}; start at most {} or increase world.workers",
-         processes, workers, workers == 1 ? "" : "s", workers + (server == ServerPlacement::kShared ? 0 : 1));
+         "the run has {} processes, but only a server and {} worker{}; start at most {} or use more workers", processes,
+         workers, workers == 1 ? "" : "s", workers + (server == ServerPlacement::kShared ? 0 : 1));
   Placement placement;
   for (int64_t n = 0; n < workers; ++n)
     placement.worker.push_back(first + static_cast<int>(n * (processes - first) / workers));

@@ -43,17 +43,23 @@ Mixing Mixing::average(int64_t workers, const std::vector<double>& weights, cons
   if (!(total > 0))
     fail(ErrorCode::kUsage, "Mixing::average() expected the weights of the {} workers to have a positive sum, got {}",
          workers, total);
-  ops::Mix::Rows rows{.begin = {0}};
+  ops::Mix::Rows mean, rows{.begin = {0}};
+  for (int64_t j = 0; j < workers; ++j)
+    if (weight(j) > 0) {
+      mean.column.push_back(j);
+      mean.weight.push_back(static_cast<float>(weight(j) / total));
+    }
+  mean.begin = {0, std::ssize(mean.column)};
   for (int64_t i = 0; i < workers; ++i) {
-    const bool changes = receives.empty() || receives[i];
-    for (int64_t j = 0; changes && j < workers; ++j)
-      if (weight(j) > 0) {
-        rows.column.push_back(j);
-        rows.weight.push_back(static_cast<float>(weight(j) / total));
-      }
-    rows.begin.push_back(static_cast<int64_t>(rows.column.size()));
+    if (receives.empty() || receives[i]) {
+      std::ranges::copy(mean.column, std::back_inserter(rows.column));
+      std::ranges::copy(mean.weight, std::back_inserter(rows.weight));
+    }
+    rows.begin.push_back(std::ssize(rows.column));
   }
-  return Mixing(std::move(rows));
+  Mixing matrix(std::move(rows));
+  matrix.mean_ = std::move(mean);
+  return matrix;
 }
 
 Mixing Mixing::gossip(const std::vector<int64_t>& target) {

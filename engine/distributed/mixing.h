@@ -40,6 +40,8 @@ class Mixing {
   const ops::Mix::Rows& rows() const { return *rows_; }
   /// Returns rows() with shared ownership, for ops::Mix.
   std::shared_ptr<const ops::Mix::Rows> shared_rows() const { return rows_; }
+  /// Returns the only row of the mean if this comes from average(), even if no worker receives it; otherwise no rows.
+  const ops::Mix::Rows& mean() const { return mean_; }
   /// Returns the (sender, receiver) pairs of models that swap() sends but the receiver discards. They count as traffic.
   const std::vector<std::pair<int64_t, int64_t>>& overwritten() const { return overwritten_; }
 
@@ -47,6 +49,7 @@ class Mixing {
   explicit Mixing(ops::Mix::Rows rows) : rows_(std::make_shared<const ops::Mix::Rows>(std::move(rows))) {}
 
   std::shared_ptr<const ops::Mix::Rows> rows_;
+  ops::Mix::Rows mean_;
   std::vector<std::pair<int64_t, int64_t>> overwritten_;
 };
 

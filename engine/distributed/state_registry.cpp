@@ -242,8 +242,7 @@ void StateRegistry::remove_worker(int64_t worker) {
   if (alive.empty()) return world_.set_alive({});
   if (world_.membership().owners() == std::vector<int64_t>{worker})
     fail(ErrorCode::kRun,
-         "the last discriminator was lost when worker {} failed; resume from the last checkpoint with --resume",
-         worker);
+         "the last discriminator was lost when worker {} failed; resume the run from its last checkpoint", worker);
   if (const Replica failed = world_.membership().replica_of(worker))
     for (const auto& [name, model] : models()) {
       if (!model->on_server()) erase_replica(*model, failed.index());

@@ -29,6 +29,7 @@ class WorldTape final : public Tape {
   std::vector<float> read(const Tensor& x) override {
     world_.loop().check_agreement(fmt::format("item() or to_host() of [{}, {}] on the {}", x.batch, x.shape.text(),
                                               on_server ? "server" : "workers"));
+    if (!on_server) world_.loop().note_outgoing(fmt::format("computed values ({}), to everybody", x.shape.text()));
     std::vector<float> values = Tape::read(x);
     world_.transport().check_failures();
     if (!on_server) return world_.all_gather(std::move(values), x.size_per_replica());
@@ -36,8 +37,10 @@ class WorldTape final : public Tape {
   }
 
   std::optional<GeneratorWeights> fetch(const BatchedModel& model, int64_t worker) override {
-    if (!on_server)
+    if (!on_server) {
       world_.loop().check_agreement(fmt::format("save() of the {} of worker {}", model.network().name(), worker));
+      world_.loop().note_outgoing(fmt::format("the weights of the {}, to the server", model.network().name()));
+    }
     const auto values = on_server ? Tape::fetch(model, worker) : fetch_model(world_, model, worker);
     world_.transport().check_failures();
     return world_.is_server() ? values : std::nullopt;
@@ -45,6 +48,10 @@ class WorldTape final : public Tape {
 
   void distribute(BatchedModel& model, const std::function<GeneratorWeights()>& read) override {
     const Network& network = model.network();
+    if (world_.loop().program_code == TrainingLoop::ProgramCode::kConstructor) {  // Each process reads for itself.
+      if (model.replicas() > 0 && world_.device().holds_data()) Tape::distribute(model, read);
+      return;
+    }
     world_.loop().check_agreement("load() of the " + network.name());
     GeneratorWeights values;
     world_.loop().on_root([&] { values = read(); });
@@ -121,6 +128,10 @@ void check_weights_are_finite(const TrainingLoop& loop) {
   }
 }
 
+void apply_restored_positions(TrainingLoop& loop) {
+  for (const auto& [number, position] : std::exchange(loop.restored_positions, {})) loop.positions[number] = position;
+}
+
 /// Returns the scopes that cover the local ones of `workers`: runs of at most `chunk`, or one that is empty.
 std::vector<TapeScope> scopes_of(const Membership& membership, const std::vector<int64_t>& workers, int64_t chunk) {
   std::vector<TapeScope> scopes;
@@ -158,6 +169,44 @@ class ActiveWorkers {
   const bool are_all_;
 };
 
+/// Holds what TrainingLoop::preview() may change.
+class TrainingState {
+ public:
+  explicit TrainingState(const TrainingLoop& loop)
+      : trace_(loop.world.trace()), positions_(loop.positions), is_in_loop_(loop.tapes[0]->is_in_loop) {
+    for (const Model& model : loop.models) {
+      ModelState& state = models_.emplace_back(ModelState{model.impl().training, model.impl().has_stale_buffers});
+      const BatchedModel& batched = model.batched();
+      for (int64_t r = 0; batched.network().state() > 0 && r < batched.replicas(); ++r)
+        state.buffers.push_back(batched.replica_state(r));
+    }
+  }
+
+  void restore(TrainingLoop& loop) const {
+    loop.world.trace() = trace_;
+    std::ranges::copy(positions_, loop.positions.begin());
+    for (const auto& tape : loop.tapes) tape->is_in_loop = is_in_loop_;
+    for (size_t i = 0; const auto& [training, has_stale_buffers, buffers] : models_) {
+      ModelImpl& model = loop.models[i++].impl();
+      model.training = training;
+      model.has_stale_buffers = has_stale_buffers;
+      for (int64_t r = 0; r < std::ssize(buffers); ++r)
+        if (model.batched.replica_state(r) != buffers[r])
+          model.batched.set_replica(r, model.batched.replica_weights(r), buffers[r]);
+    }
+  }
+
+ private:
+  struct ModelState {
+    bool training, has_stale_buffers;
+    std::vector<std::vector<float>> buffers = {};  // by replica
+  };
+  CostTrace trace_;
+  std::deque<int64_t> positions_;
+  bool is_in_loop_;
+  std::vector<ModelState> models_;
+};
+
 }  // namespace
 
 TrainingLoop::TrainingLoop(World& world)
@@ -171,6 +220,11 @@ TrainingLoop::~TrainingLoop() {
 void TrainingLoop::check_agreement(const std::string& call) {
   if (tape(Place::kServer).is_suspended)
     fail(ErrorCode::kUsage, "{} is collective, so it cannot be within world.on(); move it before or after that", call);
+  if (program_code == ProgramCode::kConstructor)
+    fail(ErrorCode::kUsage,
+         "{} is collective, so it cannot be in a program's constructor; move it to iterate(), under `if "
+         "(world.iteration() == 1)`",
+         call);
   if (!is_own || !world.is_distributed()) return;
   struct Signature {
     uint64_t call, history;
@@ -201,6 +255,48 @@ void TrainingLoop::check_agreement(const std::string& call) {
   has_disagreed = false;
 }
 
+void TrainingLoop::check_runs_loop(const char* call) const {
+  if (program_code != ProgramCode::kNone)
+    fail(ErrorCode::kUsage, "the trainer runs the loop of a program, and saves its checkpoints; remove {}", call);
+}
+
+void TrainingLoop::note_outgoing(std::string what) {
+  if (allowed_outgoing && !allowed_outgoing->contains(what))
+    fail(ErrorCode::kUsage,
+         "this site would send {}, which the dry run before the start did not show; nothing of it was sent. Let "
+         "collectives depend on world.every(), and not on learned values",
+         what);
+  outgoing.insert(std::move(what));
+}
+
+void TrainingLoop::note_outgoing(const Value& x, const char* receiver) {
+  const char* const origin = x.impl().origin;
+  note_outgoing(fmt::format("{} ({}), to {}", origin ? origin : "computed values", x.shape().text(), receiver));
+}
+
+void TrainingLoop::preview(const std::function<void()>& body) {
+  const TrainingState before(*this);
+  for (const Model& model : models) model.eval();
+  for (const auto& tape : tapes) tape->is_in_loop = true;
+  std::ranges::fill(positions, 0);
+  try {
+    world.rng().with_fixed_numbers(body);
+  } catch (const ProcessFailure&) {  // Training continues after this error, and after no other.
+    before.restore(*this);
+    throw;
+  }
+  before.restore(*this);
+}
+
+int64_t& TrainingLoop::add_position() {
+  const size_t number = positions.size();
+  world.state().add(
+      fmt::format("data loader {}", number),
+      [this, number] { return restored_positions.contains(number) ? restored_positions[number] : positions[number]; },
+      [this, number](const UntrustedJson& saved) { restored_positions[number] = saved.count(); });
+  return positions.emplace_back();
+}
+
 void TrainingLoop::on_root(const std::function<void()>& work) const {
   std::string outcome;  // the code and the message of an error
   try {
@@ -213,7 +309,10 @@ void TrainingLoop::on_root(const std::function<void()>& work) const {
 }
 
 void TrainingLoop::declare(const std::string& description, const std::string& options) {
-  check_agreement("the creation of " + description + options);
+  if (program_code == ProgramCode::kMethod)
+    fail(ErrorCode::kUsage, "{} was created during the run, so no checkpoint would hold it; make it a member",
+         description);
+  if (program_code == ProgramCode::kNone) check_agreement("the creation of " + description + options);
   if (!checkpoints.empty())
     fail(ErrorCode::kUsage,
          "{} was created after load_checkpoint() or save_checkpoint(), so it could not be restored; create it before",
@@ -247,7 +346,9 @@ Model TrainingLoop::add_model(std::shared_ptr<const Network> network, ModelOptio
   options.differentiable = true;
   const std::string name = fmt::format("{} (model {})", network->name(), models.size());
   const Model model = adopt(world.state().add_model(name, network, options, place, world.membership().local_workers()));
-  self_check(model.batched());
+  if (is_own) self_check(model.batched());  // A Trainer checks all its models.
+  if (place == Place::kWorkers)
+    note_outgoing(fmt::format("a copy of the {} with its optimizer, to a site that rejoins", network->name()));
   world.state().add("mode of the " + name, model.impl().training);
   world.state().add("stale buffers of the " + name, model.impl().has_stale_buffers);
   if (o.schedule.varies()) {  // Otherwise the rates on the device tell.
@@ -290,6 +391,7 @@ void TrainingLoop::begin_iteration(int64_t iteration) {
          "before loading or within an iteration. In training mode, a call changes a model's batch statistics");
   world.device().flush();
   for (const auto& tape : tapes) tape->begin_iteration(iteration);
+  apply_restored_positions(*this);
   if (!is_own) return;
   if (constexpr int64_t kPeriod = 100; iteration % kPeriod == 1 && iteration > 1) {
     check_agreement("next_iteration()");
@@ -301,6 +403,7 @@ void TrainingLoop::begin_iteration(int64_t iteration) {
 void TrainingLoop::end_loop() {
   world.device().flush();
   world.rng().draw_counts().clear();
+  apply_restored_positions(*this);
   ++loops;
   for (const auto& tape : tapes) {
     tape->iteration = world.iteration();
@@ -434,6 +537,7 @@ void Variable::set(const Value& value) const {
 
 Metric World::add_metric(const std::string& name, Place place) {
   loop().declare(fmt::format("the metric \"{}\" on the {}", name, place == Place::kServer ? "server" : "workers"));
+  if (place == Place::kWorkers) loop().note_outgoing(fmt::format("the metric \"{}\", to everybody", name));
   return {loop().tape(place).shared_from_this(), state_->add_metric(name, place)};
 }
 

@@ -2,6 +2,7 @@
 #pragma once
 
 #include <list>
+#include <set>
 
 #include "engine/autograd/tape.h"
 #include "engine/distributed/state_registry.h"
@@ -23,6 +24,17 @@ struct TrainingLoop {
   /// another. Waits for the other hosts, but not for the device. Compares only if `is_own`, because a Trainer's ranks
   /// may not trust each other.
   void check_agreement(const std::string& call);
+  /// Throws Error(kUsage) if the code of a Program makes a `call` that is the Trainer's task.
+  void check_runs_loop(const char* call) const;
+  /// Adds to `outgoing`. Throws Error(kUsage) unless `allowed_outgoing` has it.
+  void note_outgoing(std::string what);
+  /// Notes that the elements of the workers' `x` go to the `receiver`.
+  void note_outgoing(const Value& x, const char* receiver);
+  /// Runs `body` between two iterations, without an effect on the run: the models are in evaluation mode, random
+  /// numbers and batches are the same each time, and nothing is counted.
+  void preview(const std::function<void()>& body);
+  /// Returns the position of a new data loader, in batches. Checkpoints hold it.
+  int64_t& add_position();
   /// Runs `work` on rank 0, and throws its Error on every rank. Collective.
   void on_root(const std::function<void()>& work) const;
   /// Adds a model, a data loader or a buffer to `fingerprint`, and checks that the ranks agree on it and on its
@@ -45,11 +57,18 @@ struct TrainingLoop {
 
   World& world;
   bool is_own = false;  ///< the program runs the loop itself, and not a Trainer
+  /// Says which code of a Program is running. Its constructor declares all state, and is not collective, because a
+  /// site that rejoins runs it alone.
+  enum class ProgramCode { kNone, kConstructor, kMethod } program_code = ProgramCode::kNone;
+  std::set<std::string> outgoing;  ///< describes each kind of tensor that has left the workers through the tape
+  std::optional<std::set<std::string>> allowed_outgoing;
   std::array<std::shared_ptr<Tape>, 2> tapes;
   std::vector<int64_t> owners;  ///< that the workers' tape is for
   std::vector<Model> models;
   std::list<TensorBuffer> buffers;  ///< of the Variables
   std::deque<int64_t> positions;    ///< of the data loaders, in batches
+  /// Holds a checkpoint's positions until the next iteration, so that batches before it are the same after a resume.
+  std::map<size_t, int64_t> restored_positions;
   std::string fingerprint;  ///< one line for each declare()
   /// Holds a folder of checkpoints, which rank 0 has locked, and the last one that was read or written.
   struct Checkpoints {

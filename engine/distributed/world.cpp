@@ -2,7 +2,10 @@
 #include "engine/distributed/world.h"
 
 #include <algorithm>
+#include <atomic>
+#include <csignal>
 #include <cstring>
+#include <mutex>
 #include <numeric>
 #include <set>
 
@@ -28,15 +31,40 @@ int64_t checked_workers(int64_t workers) {
   return workers;
 }
 
+std::shared_ptr<Communicator> processes_of(const WorldOptions& options) {
+  return options.processes ? options.processes : default_communicator();
+}
+
+std::atomic<bool> has_stop_signal = false;
+
+/// Makes the first stop signal set has_stop_signal. Those that are ignored, as under nohup, stay so.
+void catch_stop_signals() {
+  struct sigaction action {};
+  action.sa_handler = [](int) { has_stop_signal = true; };
+  action.sa_flags = SA_RESTART | SA_RESETHAND;
+  for (const int signal : {SIGTERM, SIGINT, SIGUSR1}) {  // mpirun forwards SIGUSR1.
+    struct sigaction now {};
+    if (sigaction(signal, nullptr, &now) == 0 && now.sa_handler != SIG_IGN) sigaction(signal, &action, nullptr);
+  }
+}
+
 }  // namespace
 
-World::World(std::shared_ptr<Device> device, int64_t workers, uint64_t seed, std::shared_ptr<Communicator> processes)
-    : World(std::move(device), seed, processes,
-            place_evenly(checked_workers(workers), processes->size(), ServerPlacement::kAuto),
+World::World(std::shared_ptr<Device> device, int64_t workers, uint64_t seed, const WorldOptions& options)
+    : World(std::move(device), seed, processes_of(options),
+            place_evenly(checked_workers(workers), processes_of(options)->size(), ServerPlacement::kAuto),
             std::make_shared<LinkSimulator>(LinkSimulator::Options{}, checked_workers(workers), seed)) {
+  const bool is_known = options.transport == "auto" || options.transport == "host" || options.transport == "nccl";
+  if (!is_known || !(options.timeout >= 0.1 && options.timeout <= 86400) || !(options.stall_timeout > 0))
+    fail(ErrorCode::kUsage,
+         "expected the transport \"auto\", \"host\" or \"nccl\", a timeout of 0.1 to 86400 s and a positive "
+         "stall_timeout, got \"{}\", {} and {}",
+         options.transport, options.timeout, options.stall_timeout);
+  processes_->enable_fault_tolerance(options.timeout);  // A failed rank then makes the others throw, and not exit.
   loop_->is_own = true;
-  loop_->declare(fmt::format("a World with {} workers and the seed {}", workers, seed));
-  set_transport(open_transport("auto", device_, processes_),
+  loop_->declare(fmt::format("a World with {} workers and the seed {}", workers, seed),
+                 " and the transport " + options.transport);
+  set_transport(open_transport(options.transport, device_, processes_, options.stall_timeout),
                 device_->properties().deterministic ? AllReduceOrder::kOrdered : AllReduceOrder::kAuto);
 }
 
@@ -82,6 +110,7 @@ void World::next_iteration() {
 }
 
 bool World::next_iteration(int64_t last) {
+  loop_->check_runs_loop("next_iteration()");
   if (iteration() >= last) {
     loop_->end_loop();
     return false;
@@ -90,6 +119,16 @@ bool World::next_iteration(int64_t last) {
   rng_.advance();
   trace().begin(iteration());
   return true;
+}
+
+bool World::prints() const { return is_server() && (loop_->is_own || device_->holds_data()); }
+
+bool World::stop_requested() {
+  if (!loop_->is_own) return false;
+  static std::once_flag once;
+  std::call_once(once, catch_stop_signals);
+  loop_->check_agreement("stop_requested()");
+  return processes_->any(has_stop_signal);
 }
 
 void World::enable_screening(std::vector<std::string> sites) {

@@ -85,6 +85,15 @@ struct AverageOptions {
   Aggregation aggregation = {};            ///< the mean by default; the other rules ignore the weights
 };
 
+/// Configures the World of a loop of one's own.
+struct WorldOptions {
+  std::shared_ptr<Communicator> processes = {};  ///< by default, those that mpirun or another launcher has started
+  /// Selects how tensors travel: "host", "nccl", or "auto" for NCCL if every rank has its own GPU.
+  std::string transport = "auto";
+  double timeout = 10;         ///< seconds without a heartbeat, after which a rank counts as failed
+  double stall_timeout = 300;  ///< seconds that NCCL may take to connect, or for one transfer
+};
+
 /// Describes the values that World::all_gather() accepts from untrusted workers.
 template <class T>
 struct ValidRange {
@@ -150,12 +159,10 @@ bool any_about(const World& world, int64_t worker, bool flag);
 /// workers' messages, such as a NaN. The messages that trace() records stay the same.
 class World {
  public:
-  /// Creates this rank's part of a world for a loop of one's own. The workers are spread evenly over `processes`, by
-  /// default those that mpirun or another launcher has started. Tensors travel by NCCL if every rank has its own GPU.
+  /// Creates this rank's part of a world for a loop of one's own. The workers are spread evenly over the processes.
   /// Collective. Throws Error(kUsage) if there are more than `workers` + 1 ranks, or if they differ in the workers or
   /// the seed.
-  World(std::shared_ptr<Device> device, int64_t workers, uint64_t seed,
-        std::shared_ptr<Communicator> processes = default_communicator());
+  World(std::shared_ptr<Device> device, int64_t workers, uint64_t seed, const WorldOptions& options = {});
   /// Creates this rank's part of a world whose workers are spread over `processes` according to `placement`.
   World(std::shared_ptr<Device> device, uint64_t seed, std::shared_ptr<Communicator> processes, Placement placement,
         std::shared_ptr<const LinkSimulator> network);
@@ -234,7 +241,8 @@ class World {
   ///   weights [N], relative; empty for equal ones. A worker with the weight 0 sends nothing, but gets the mean.
   void average(const Model& model, const std::vector<double>& weights = {});
   /// Performs a round of FedAvg with a `matrix` from Mixing::average(), and stores the result in the model `server`,
-  /// too. If screening drops all models, the result is `server`, which must hold the previous average.
+  /// even if no worker receives it. If screening drops all models, the result is `server`, which must hold the previous
+  /// average.
   void average(const Model& model, const Mixing& matrix, const Model& server, const AverageOptions& options = {});
   /// Replaces the workers' gradients from Model::backward() with their mean, as DistributedDataParallel does.
   void all_reduce(const Model& model);
@@ -247,10 +255,10 @@ class World {
 
   // Output and state.
 
-  /// Prints to the standard output of rank 0, like fmt::print().
+  /// Prints to the standard output of rank 0, like fmt::print(). The dry runs of a Trainer print nothing.
   template <class... Args>
   void print(fmt::format_string<Args...> format, Args&&... args) const {
-    if (is_server()) fmt::print(format, std::forward<Args>(args)...);
+    if (prints()) fmt::print(format, std::forward<Args>(args)...);
     std::fflush(stdout);
   }
   /// Returns a running mean of values in `place`. A Trainer logs it under its `name`. Collective.
@@ -269,6 +277,9 @@ class World {
   /// loop, with any number of processes. Collective. Throws Error(kData) if it is of another seed, network or dataset,
   /// or if all are damaged. Creates and locks the folder, unless it is read-only, like save_checkpoint().
   bool load_checkpoint(const std::string& folder);
+  /// Returns whether any rank has received SIGTERM, SIGINT or SIGUSR1. From the first call on, only a second signal
+  /// ends the process. Collective. Returns false under a Trainer, which stops by itself.
+  bool stop_requested();
 
   // Collectives on batches and feedback, below the tape.
 
@@ -406,6 +417,7 @@ class World {
   std::shared_ptr<Device> shared_device() const { return device_; }
 
  private:
+  bool prints() const;
   /// Returns the backward pass of scatter() for one shift, times `scale`.
   Value reduce(Value feedback, int64_t shift, double scale, const ScatterOptions& options);
   /// Compresses, records and sends the feedback of all workers. Returns it as [workers, b, ...] on the server.

@@ -89,9 +89,9 @@ void World::average(BatchedModel& models, const Mixing& matrix, BatchedModel& se
   std::vector<Router::Target> receivers;
   for (int64_t i = 0; i < matrix.workers(); ++i)
     if (rows.begin[i + 1] > rows.begin[i]) receivers.push_back({0, router_->location_of(membership_.owners()[i])});
-  if (receivers.empty()) fail(ErrorCode::kUsage, "average() expected a matrix in which some worker receives the mean");
-  const int64_t terms = *std::ranges::upper_bound(rows.begin, 0);  // of the first row that has any
-  const std::vector<int64_t> senders(rows.column.begin(), rows.column.begin() + terms);
+  const std::vector<int64_t>& senders = matrix.mean().column;
+  const int64_t terms = std::ssize(senders);
+  if (terms == 0) fail(ErrorCode::kUsage, "average() expected a matrix from Mixing::average(); use mix() for others");
   const ModelArrays arrays = ModelArrays::of(models, options.with_optimizer_state);
   const ModelArrays last_average = ModelArrays::of(server, /*with_optimizer_state=*/false);
 
@@ -101,7 +101,7 @@ void World::average(BatchedModel& models, const Mixing& matrix, BatchedModel& se
   for (int64_t e = 0; e < terms; ++e)
     if (accepted[e]) {
       mean.column.push_back(senders[e]);
-      mean.weight.push_back(rows.weight[e]);
+      mean.weight.push_back(matrix.mean().weight[e]);
     }
   if (const float total = std::accumulate(mean.weight.begin(), mean.weight.end(), 0.f); std::ssize(mean.column) < terms)
     for (float& weight : mean.weight) weight /= total;

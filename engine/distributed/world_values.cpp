@@ -46,6 +46,12 @@ BatchedModel& receiver(TrainingLoop& loop, const char* call, const Model& model,
   return model.batched();
 }
 
+/// Notes that the workers send the weights of `model` to the `receiver`.
+void note_weights(TrainingLoop& loop, const Model& model, const char* receiver, bool with_optimizer_state = false) {
+  loop.note_outgoing(fmt::format("the weights of the {}{}, to {}", model.impl().name(),
+                                 with_optimizer_state ? " and its optimizer's state" : "", receiver));
+}
+
 /// Returns the kind of traffic that a model counts as.
 MessageKind kind_of(const Model& model) {
   const std::string& name = model.impl().name();
@@ -54,9 +60,10 @@ MessageKind kind_of(const Model& model) {
 
 /// Makes the next check of agreement cover `matrix`.
 void note(Tape& tape, const Mixing& matrix) {
-  const ops::Mix::Rows& rows = matrix.rows();
-  for (const int64_t begin : rows.begin) tape.note(static_cast<double>(begin));
-  for (size_t e = 0; e < rows.column.size(); ++e) tape.note(static_cast<double>(rows.column[e]) + rows.weight[e]);
+  for (const ops::Mix::Rows* rows : {&matrix.rows(), &matrix.mean()}) {
+    for (const int64_t begin : rows->begin) tape.note(static_cast<double>(begin));
+    for (size_t e = 0; e < rows->column.size(); ++e) tape.note(static_cast<double>(rows->column[e]) + rows->weight[e]);
+  }
 }
 
 }  // namespace
@@ -113,6 +120,8 @@ Value World::reduce(Value feedback, int64_t shift, double scale, const ScatterOp
   const bool is_compressed = backward.compression.kind != Compression::Kind::kNone;
   loop().check_agreement(fmt::format("the backward pass of scatter() of {} with compression {}", shape_text(feedback),
                                      static_cast<int>(backward.compression.kind)));
+  loop().note_outgoing(
+      fmt::format("gradients of what the server has sent ({}), to the server", feedback.shape().text()));
   const bool needs_copy = (is_compressed || screening_) && !is_exclusive(feedback);  // They work in place.
   const Value sent = needs_copy ? loop().tape(Place::kWorkers).copy(feedback) : feedback;
   Tape& server = loop().tape(Place::kServer);
@@ -133,8 +142,13 @@ Value World::reduce(Value feedback, int64_t shift, double scale, const ScatterOp
 
 Value World::gather(const Value& x, std::vector<bool>* accepted) {
   tape_of("gather()", {x}, &loop().tape(Place::kWorkers));
-  if (x.classes() > 0) return gather(x.one_hot(), accepted).argmax();
+  if (x.classes() > 0) {
+    const Value one_hot = x.one_hot();
+    one_hot.impl().origin = x.impl().origin;
+    return gather(one_hot, accepted).argmax();
+  }
   loop().check_agreement("gather() of " + shape_text(x));
+  loop().note_outgoing(x, "the server");
   const int64_t N = std::ssize(membership_.owners());
   Tape& server = loop().tape(Place::kServer);
   const Value y = empty_like(server, {x}, N * x.batch()).images;
@@ -159,6 +173,7 @@ Samples World::send(int64_t worker, const Samples& x) {
 Value World::recv(int64_t worker, const Value& x) {
   tape_of("recv()", {x}, &loop().tape(Place::kWorkers));
   loop().check_agreement(fmt::format("recv() of {} from worker {}", shape_text(x), worker));
+  loop().note_outgoing(x, "the server");
   Tensor from;
   on({worker}, [&] { from = tensor_of(x); });
   return loop().tape(Place::kServer).copy(recv(worker, from), x.batch(), x.shape());
@@ -166,6 +181,7 @@ Value World::recv(int64_t worker, const Value& x) {
 
 void World::exchange(const Model& model, SwapKind kind, OptimizerState optimizer_state) {
   loop().tape(Place::kWorkers).note(8 * static_cast<int>(kind) + static_cast<int>(optimizer_state));
+  note_weights(loop(), model, "the server and other sites", optimizer_state == OptimizerState::kTransfer);
   exchange(receiver(loop(), "exchange()", model), kind, optimizer_state);
   if (loop().is_own) device_->flush();
 }
@@ -174,6 +190,7 @@ void World::mix(const Model& model, const Mixing& matrix, const MixOptions& opti
   if (options.precision == Precision::kBf16 && options.route != Route::kServer)
     fail(ErrorCode::kUsage, "mix() sends bfloat16 only by way of the server; set .route = Route::kServer");
   note(loop().tape(Place::kWorkers), matrix);
+  note_weights(loop(), model, "the server and other sites", options.optimizer_state == OptimizerState::kTransfer);
   mix(receiver(loop(), "mix()", model), matrix, kind_of(model), options.route, options.optimizer_state,
       options.precision);
 }
@@ -186,6 +203,7 @@ void World::average(const Model& model, const std::vector<double>& weights) {
 
 void World::average(const Model& model, const Mixing& matrix, const Model& server, const AverageOptions& options) {
   note(loop().tape(Place::kWorkers), matrix);
+  note_weights(loop(), model, "the server", options.with_optimizer_state);
   BatchedModel& models = receiver(loop(), "average()", model);
   average(models, matrix, receiver(loop(), "average()", server, Place::kServer), kind_of(model), options);
 }
@@ -195,6 +213,7 @@ void World::all_reduce(const Model& model) {
   if (!impl.has_gradients)
     fail(ErrorCode::kUsage, "the {} has no gradients; call all_reduce() between backward(loss) and step()",
          impl.name());
+  loop().note_outgoing(fmt::format("the gradients of the {}, to everybody", impl.name()));
   all_reduce(impl.batched);
 }
 
@@ -212,6 +231,7 @@ void World::send(int64_t worker, const Model& server, const Model& model, Precis
 void World::recv(int64_t worker, const Model& model, const Model& server, Precision precision) {
   loop().tape(Place::kWorkers).note(static_cast<double>(worker));
   BatchedModel& source = begin_collective(loop(), "recv()", model).batched;
+  note_weights(loop(), model, "the server");
   recv(worker, source, receiver(loop(), "recv()", server, Place::kServer), kind_of(model), precision);
 }
 

@@ -29,8 +29,8 @@ Folder Folder::holding(const std::string& file) { return Folder(fs::path(file).p
 
 std::string Folder::operator/(const std::string& name) const {
   if (lock_ && !lock_->is_at(fs::path(path_) / kLockFile))
-    fail(ErrorCode::kRun,
-         "{} was moved or removed during the run; if it was moved, continue with --resume --out NEW_FOLDER", path_);
+    fail(ErrorCode::kRun, "{} was moved or removed during the run; if it was moved, resume the run in its new place",
+         path_);
   fs::path entry = path_;
   for (const fs::path& part : fs::path(name)) {
     if (part == ".." || part.is_absolute())

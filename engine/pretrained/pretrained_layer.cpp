@@ -215,7 +215,7 @@ class Backbone {
     if (channels != 1 && channels != 3)
       fail(ErrorCode::kUsage,
            "{}: expected images with 1 or 3 channels, got {}; do without the model, or read images with an alpha "
-           "channel with --channels 3",
+           "channel as RGB",
            spec_.where, graph_.shape(x_).text());
     Arrays values{std::vector<float>(3 * channels), std::vector<float>(3)};
     for (int64_t c = 0; c < 3; ++c) {

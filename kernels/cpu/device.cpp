@@ -80,10 +80,7 @@ class CpuDevice final : public Device {
     const size_t page = bytes < kHugePage ? kLine : kHugePage, whole = (skip + bytes + page - 1) / page * page;
     void* const begin = std::aligned_alloc(page, whole);
     if (!begin)
-      fail(ErrorCode::kRun,
-           "out of memory: cannot allocate {} bytes; reduce world.workers or algorithm.batch_size (`agon plan` shows "
-           "what takes the memory, and which setting saves it)",
-           bytes);
+      fail(ErrorCode::kRun, "out of memory: cannot allocate {} bytes; use fewer workers or a smaller batch", bytes);
 #ifdef MADV_HUGEPAGE
     if (page == kHugePage) madvise(begin, whole, MADV_HUGEPAGE);  // only a hint; failure is harmless
 #endif

@@ -111,7 +111,7 @@ std::optional<NativeQueue> native_queue(Device& device) {
 }
 
 std::shared_ptr<Device> open_device(const std::string& name, int threads) {
-  if (threads < 0) fail(ErrorCode::kUsage, "run.threads is {}, expected 0 (all cores) or a positive number", threads);
+  if (threads < 0) fail(ErrorCode::kUsage, "expected 0 threads (all cores) or a positive number, got {}", threads);
   if (name == "auto") return open_best(threads);
   if (name == "cpu") return cpu::open(threads);
   const std::string kind = name.substr(0, name.find(':'));
@@ -120,7 +120,7 @@ std::shared_ptr<Device> open_device(const std::string& name, int threads) {
   std::string reason;
   const int devices = count(kind, reason);
   if (devices == 0)
-    fail(ErrorCode::kUsage, "device \"{}\" is not available: {}; use --device cpu instead", name, reason);
+    fail(ErrorCode::kUsage, "device \"{}\" is not available: {}; use the device \"cpu\" instead", name, reason);
   const int index = requested.value_or(default_gpu_index(devices));
   if (index >= devices)
     fail(ErrorCode::kUsage, "device \"{}\" is not available: there {} {}, {}:0{}", name, devices == 1 ? "is" : "are",

@@ -61,7 +61,7 @@ TEST(FlGan, EqualsLocalWithoutRounds) {
   own.fit(), never.fit();
   ASSERT_EQ(never.algorithm().num_generators(), own.algorithm().num_generators());
   for (int64_t i = 0; i < own.algorithm().num_generators(); ++i)
-    EXPECT_EQ(never.algorithm().generator(i).weights, own.algorithm().generator(i).weights);
+    EXPECT_EQ(never.algorithm().generator_weights(i).weights, own.algorithm().generator_weights(i).weights);
 }
 
 TEST(Gossip, MatchesSequentialReference) {
@@ -108,7 +108,7 @@ TEST(Gossip, EvaluatesEveryWorker) {
   Trainer trainer(s, data_of(s));
   trainer.fit();
   EXPECT_EQ(trainer.algorithm().num_generators(), 5);
-  EXPECT_NE(trainer.algorithm().generator(0).weights, trainer.algorithm().generator(1).weights);
+  EXPECT_NE(trainer.algorithm().generator_weights(0).weights, trainer.algorithm().generator_weights(1).weights);
 }
 
 TEST(Rounds, ChunkingIsBitwiseIdentical) {
@@ -130,7 +130,7 @@ TEST(Rounds, ChunkingIsBitwiseIdentical) {
         trainer.fit();
         std::vector<float> all;
         for (int64_t i = 0; i < trainer.algorithm().num_generators(); ++i) {
-          const GeneratorWeights g = trainer.algorithm().generator(i);
+          const GeneratorWeights g = trainer.algorithm().generator_weights(i);
           all.insert(all.end(), g.weights.begin(), g.weights.end());
           all.insert(all.end(), g.state.begin(), g.state.end());
         }

@@ -123,7 +123,7 @@ struct Federation {
       trainer.set_checkpoint_folder(folder);
       trainer.resume();
       const Summary summary = trainer.fit();
-      const GeneratorWeights generator = trainer.algorithm().generator(0);
+      const GeneratorWeights generator = trainer.algorithm().generator_weights(0);
       for (const auto& [name, model] : trainer.context().state().models())
         for (const BatchedModel::Arena& arena : model->arenas())
           for (int64_t r = 0; r < model->replicas() && rank != 1; ++r)

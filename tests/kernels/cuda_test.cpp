@@ -74,12 +74,12 @@ using PluginTest = CudaTest;
 
 TEST_F(PluginTest, RejectsAnotherVersion) {
   expect_error([] { open_device("cuda-stale"); }, ErrorCode::kUsage,
-               {"was built for agon 0.0.1 (outdated)", "--device cpu"});
+               {"was built for agon 0.0.1 (outdated)", "the device \"cpu\""});
 }
 
 TEST_F(PluginTest, ReportsAMissingPlugin) {
   expect_error([] { open_device("cuda-of-tomorrow"); }, ErrorCode::kUsage,
-               {"no cuda-of-tomorrow plugin", "libagon_cuda_of_tomorrow.so", "--device cpu"});
+               {"no cuda-of-tomorrow plugin", "libagon_cuda_of_tomorrow.so", "the device \"cpu\""});
 }
 
 TEST_F(PluginTest, ReportsMissingDevices) {
@@ -101,12 +101,13 @@ TEST_F(PluginTest, ReportsMissingDevices) {
 
 TEST_F(PluginTest, ReportsAnOldDriverOrMissingKernels) {
   control().driver = 12040;
-  expect_error([] { open_device(kEmulated); }, ErrorCode::kUsage,
-               {"the NVIDIA driver is for CUDA 12.4, expected one for 13.0 or newer", "AGON_CONDA=1", "--device cpu"});
+  expect_error(
+      [] { open_device(kEmulated); }, ErrorCode::kUsage,
+      {"the NVIDIA driver is for CUDA 12.4, expected one for 13.0 or newer", "AGON_CONDA=1", "the device \"cpu\""});
   control() = {};
   control().has_kernel_image = false;
   expect_error([] { open_device(kEmulated); }, ErrorCode::kUsage,
-               {"needs code for sm_90", "compiled for sm_70", "-DAGON_CUDA_ARCHITECTURES=90", "--device cpu"});
+               {"needs code for sm_90", "compiled for sm_70", "-DAGON_CUDA_ARCHITECTURES=90", "the device \"cpu\""});
 }
 
 TEST_F(PluginTest, ReportsWhyTheBuildSkippedIt) {
@@ -145,7 +146,7 @@ TEST_F(PluginTest, RejectsAFullGpu) {
   for (const size_t left : {size_t{0}, size_t{100} << 20}) {
     control().used_by_others = control().memory - left;
     expect_error([] { open_device(kEmulated); }, ErrorCode::kUsage,
-                 {fmt::format("cuda-emulated:0 is full: {} MiB", left >> 20), "nvidia-smi", "--device cpu"});
+                 {fmt::format("cuda-emulated:0 is full: {} MiB", left >> 20), "nvidia-smi", "the device \"cpu\""});
   }
   control().used_by_others = control().memory / 2;
   EXPECT_EQ(open_device(kEmulated)->name(), "cuda-emulated:0");
@@ -224,9 +225,8 @@ using MemoryTest = CudaTest;
 TEST_F(MemoryTest, OutOfMemoryReportsSizes) {
   const auto device = open_device(kEmulated);
   control().memory = size_t{80} << 20;
-  expect_error(
-      [&] { device->allocate(size_t{100} << 20); }, ErrorCode::kRun,
-      {"out of memory on cuda-emulated:0", "tried to allocate 100.0 MiB", "world.workers", "algorithm.batch_size"});
+  expect_error([&] { device->allocate(size_t{100} << 20); }, ErrorCode::kRun,
+               {"out of memory on cuda-emulated:0", "tried to allocate 100.0 MiB", "fewer workers or a smaller batch"});
   Buffer<float> small(device, 1000);
   EXPECT_EQ(small.host(), std::vector<float>(1000, 0.f)) << "the device remains usable";
 }
@@ -393,9 +393,9 @@ TEST_F(GraphTest, NodesPerIteration) {
     int64_t nodes;
   };
   control().computes = false;
-  for (const auto& [name, image, nodes] : {Row{"md-gan-mnist-mlp", {28, 28, 1}, 39},
-                                           {"md-gan-mnist-cnn", {28, 28, 1}, 73},
-                                           {"md-gan-cifar10-cnn", {32, 32, 3}, 78}}) {
+  for (const auto& [name, image, nodes] : {Row{"md-gan-mnist-mlp", {28, 28, 1}, 42},
+                                           {"md-gan-mnist-cnn", {28, 28, 1}, 76},
+                                           {"md-gan-cifar10-cnn", {32, 32, 3}, 81}}) {
     Iterations gan(emulated(preset(name).toml, {"world.workers=3", "algorithm.swap_epochs=0"}), random_images(image));
     gan.run(1);  // includes the setup
     const int64_t before = control().nodes;
@@ -435,15 +435,16 @@ TEST_F(CudaTest, ThePresetAutoMatchesTheCpu) {
 }
 
 TEST_F(GraphTest, WeightedFeedbackSynchronizesBetweenTwoGraphs) {
-  // The host computes weights from the logits, but the queued operations are the same in every iteration.
-  for (const auto& [base, name] : {std::pair{kRing, "ua-gan"}, {kRing, "f2u"}, {kStrokes, "ua-gan"}}) {
+  // UA-GAN's host computes weights from the logits, but the queued operations are the same in every iteration.
+  for (const auto& [base, name, graphs] :
+       {std::tuple{kRing, "ua-gan", 2}, {kRing, "f2u", 1}, {kStrokes, "ua-gan", 2}}) {
     SCOPED_TRACE(name);
     Iterations gan(emulated(base, {fmt::format("algorithm.name={}", name)}));
     gan.run(4);
     const Control before = control();
     gan.run(5);
     const Control after = control();
-    EXPECT_EQ(after.graph_launches - before.graph_launches, 2 * 5);
+    EXPECT_EQ(after.graph_launches - before.graph_launches, graphs * 5);
     EXPECT_EQ(after.launches, before.launches);
     EXPECT_EQ(after.captures, before.captures);
     EXPECT_EQ(after.allocations, before.allocations);
@@ -669,7 +670,7 @@ TEST_F(FaultTest, ALostDeviceEndsTheRunAndTheCheckpointIsGood) {
   Trainer trainer(emulated(kRing, settings), data_of(emulated(kRing, settings)));
   trainer.set_checkpoint_folder(folder.path());
   control().lose_after = needed * 3 / 4;
-  expect_error([&] { trainer.fit(); }, ErrorCode::kRun, {"the GPU was lost", "--resume"});
+  expect_error([&] { trainer.fit(); }, ErrorCode::kRun, {"the GPU was lost", "resume the run"});
   EXPECT_GT(trainer.iteration(), 4);
   EXPECT_LT(trainer.iteration(), 30);
 
@@ -694,7 +695,7 @@ TEST_F(FaultTest, OnlyFatalErrorsMeanALostDevice) {
                                     {kUncorrectable, "cudaErrorECCUncorrectable"},
                                     {kIllegalAddress, "cudaErrorIllegalAddress"},
                                     {kLaunchTimeout, "cudaErrorLaunchTimeout"}})
-    expect_error([&] { fill_after(error); }, ErrorCode::kRun, {"the GPU was lost while", name, "--resume"});
+    expect_error([&] { fill_after(error); }, ErrorCode::kRun, {"the GPU was lost while", name, "resume the run"});
   expect_error([&] { fill_after(kInvalidConfiguration); }, ErrorCode::kRun,
                {"a CUDA call failed while", "cudaErrorInvalidConfiguration", "please report it"});
   EXPECT_NO_THROW(fill_after(0));
@@ -1007,15 +1008,15 @@ TEST_F(CudaTest, AWarmIterationOnTheTapeIsOneGraph) {
   World world(open_device(kEmulated), /*workers=*/2, /*seed=*/1);
   const DataLoader data(world, "ring", {.batch_size = 4});
   const Model G = world.server_model(sequential("G", {}, {"concatenate_class 3; linear 5; batch_norm; linear 2"}),
-                                     {.optimizer = {.weight_decay = 0.1, .schedule = {LrSchedule::Kind::kCosine, 20}}});
+                                     {.optimizer = {.weight_decay = 0.1, .schedule = {LrSchedule::Kind::kCosine, 30}}});
   const Model D = world.worker_model(
       sequential("D", data.shape(), {"linear 5; tanh; dropout; linear 1"}, {.twice_differentiable = true}));
   world.ema_model(G, 0.9);
   Value total = world.full(1, {}, 0, Place::kWorkers);
   Control warm;
   size_t memory = 0;
-  while (world.next_iteration(20)) {
-    if (world.iteration() == 11) std::tie(warm, memory) = std::pair(control(), world.device().memory_bytes());
+  while (world.next_iteration(30)) {  // The EMA's decay changes at powers of two.
+    if (world.iteration() == 21) std::tie(warm, memory) = std::pair(control(), world.device().memory_bytes());
     const Value real = data.next().images, fake = world.scatter(G(world.randn(8, {}), world.random_labels(8, 3)));
     const Value loss = bce_with_logits(D(real), 0.9) + bce_with_logits(D(fake), 0) + gradient_penalty(D(real), real, 0);
     D.step(loss);

@@ -43,7 +43,7 @@ expect fail engine/comm/open.cpp '#include "engine/comm/grpc/coordinator.h"' 'pr
 expect fail engine/distributed/world.cpp '#include "kernels/cpu/stream.h"' 'private to kernels'
 expect fail tools/agon/commands/info.cpp '#include "kernels/cpu/stream.h"' 'private to kernels'
 expect fail tools/app/train/train.cpp '#include <CLI/CLI.hpp>' 'private to tools/agon'
-expect fail tools/python/module.cpp '#include "tools/agon/commands/program.h"' 'private to tools/agon'
+expect fail tools/python/module.cpp '#include "tools/agon/commands/command_line.h"' 'private to tools/agon'
 expect fail engine/distributed/world.cpp '#include "../kernels/device.h"' 'relative to the root'
 
 rm -rf "${tree:?}"/*

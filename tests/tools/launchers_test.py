@@ -81,7 +81,7 @@ srun --ntasks=3 --no-kill {train} --out srun
 """)
         self.run_command("sbatch", "--wait", "--ntasks=3", "--output=job.log", "job")
         self.assert_distributed("srun")
-        self.assertIn("the SLURM job has 3 tasks, but agon was not started by srun", (self.folder / "job.log").read_text())
+        self.assertIn("the SLURM job has 3 tasks, but this program was not started by srun", (self.folder / "job.log").read_text())
 
     def test_torchrun(self):
         python = "/usr/bin/python3"

@@ -29,8 +29,9 @@ torch.set_num_threads(1)
 def write_data(seed):
     random = np.random.default_rng(seed)
     (DATA / "sites").mkdir(exist_ok=True)
-    for name, side, channels in ("gray", 28, 1), ("apples", 64, 3), ("pears", 64, 3), ("sites/a", 16, 3), ("sites/b", 16, 3):
+    for name, side, channels in ("gray", 28, 1), ("fruit", 64, 3), ("sites/a", 16, 3), ("sites/b", 16, 3):
         masks = {"masks": random.integers(2, size=(70, side, side), dtype=np.uint8)} if side == 16 else {}
+        masks |= {"labels": np.arange(70) % 2} if name == "fruit" else {}
         np.savez(DATA / f"{name}.npz", images=random.integers(256, size=(70, channels, side, side), dtype=np.uint8), **masks)
 
 
@@ -72,15 +73,15 @@ class Program:
     def new_folder(self):
         return Path(tempfile.mkdtemp(dir=DATA))
 
-    def execute(self, folder, *command):
-        environment = {**os.environ, **MPI, "TMPDIR": str(folder), "AGON_CUDA_ALGO": "tiles"}
+    def execute(self, folder, *command, **variables):
+        environment = {**os.environ, **MPI, **variables, "TMPDIR": str(folder), "AGON_CUDA_ALGO": "tiles"}
         done = subprocess.run(list(map(str, command)), cwd=folder, env=environment, capture_output=True, text=True, timeout=600)
         self.assertEqual(done.returncode, 0, done.stderr)
         return done.stdout
 
     def train(self, device="cpu", iterations=STEPS, ranks=1, folder=None):
         """Returns the bytes of the saved models by name, and sets self.folder and self.output."""
-        self.folder = folder or self.new_folder()
+        self.temporary = self.folder = folder or self.new_folder()
         launcher = ["mpirun", "--oversubscribe", "-n", ranks] if ranks > 1 else []
         self.output = self.execute(self.folder, *launcher, BUILD / "bin" / self.name, *self.data, device, iterations, W)
         return {path.stem: path.read_bytes() for path in self.folder.glob("*.safetensors")}
@@ -92,6 +93,9 @@ class Example(Program):
 
     def states(self, *arguments):
         return {name: read(self.folder / f"{name}.safetensors")[0] for name in self.train(*arguments)}
+
+    def draw_arguments(self):
+        return [self.workers, *self.loaders]
 
     def load(self, name, *layers):
         model = nn.Sequential(*layers)
@@ -134,7 +138,7 @@ class Example(Program):
 
     def distances_from_pytorch(self):
         self.initial, trained = self.states("cpu", 0), self.states()
-        command = ["timeout", 600, BUILD / "bin/print_draws", self.workers, *self.loaders]
+        command = ["timeout", 600, BUILD / "bin/print_draws", *self.draw_arguments()]
         with subprocess.Popen(list(map(str, command)), stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL) as self.draws:
             expected = self.reference()
         self.assertEqual(set(trained), set(expected))
@@ -154,7 +158,26 @@ class Example(Program):
             return [self.distance(name, state, on_cpu[name]) for name, state in on_gpus.items()]
 
         self.assert_close(distances)
-        self.assertEqual(len(list(self.folder.glob("agon-nccl-*/rank-1"))), 1, "expected one NCCL communicator")
+        self.assertEqual(len(list(self.temporary.glob("agon-nccl-*/rank-1"))), 1, "expected one NCCL communicator")
+
+
+class TrainedExample(Example):
+    """Tests an example with run_program(), whose `data` are the flags that print_draws needs too."""
+    keys = ["--set", f"algorithm.width={W}"]
+
+    def train(self, device="cpu", iterations=STEPS, ranks=1):
+        self.temporary, self.folder = self.new_folder(), self.new_folder()
+        launcher = ["mpirun", "--oversubscribe", "-n", ranks] if ranks > 1 else []
+        self.output = self.execute(self.temporary, *launcher, BUILD / "bin" / self.name, "train", *self.data, *self.keys, "--device", device,
+                                   "--iterations", max(1, iterations), "--out", self.folder, "--quiet", ALL_MODELS="trained" if iterations else "initial")
+        return {path.stem: path.read_bytes() for path in self.folder.glob("*.safetensors")}
+
+    def draw_arguments(self):
+        return ["train", *self.data, *self.loaders, "--iterations", STEPS, "--out", self.new_folder()]
+
+    def test_passes_the_checks(self):
+        lines = self.execute(self.new_folder(), BUILD / "bin" / self.name, "check", *self.data, *self.keys, *self.check_flags).splitlines()
+        self.assertEqual([line.split()[0] for line in lines], ["ok"] * 5)
 
 
 class OwnLoopTest(Example, unittest.TestCase):
@@ -192,7 +215,7 @@ class OwnLoopTest(Example, unittest.TestCase):
         subprocess.run(["mpirun", "--oversubscribe", "-n", "2", BUILD / "source/tests/support/record-exit", *program], cwd=folder, env={**os.environ, **MPI},
                        capture_output=True, timeout=120)
         self.assertEqual((folder / "exit-codes").read_text().split()[0], "2")  # Then mpirun kills the other.
-        self.assertIn("rank 0 is at scatter() of [128, 2 features] in iteration 3, but rank 1 is at save()", (folder / "errors").read_text())
+        self.assertRegex((folder / "errors").read_text(), r"rank 0 is at scatter\(\) of \[128, 2 features\].* in iteration 3, but rank 1 is at save")
 
     def test_runs_over_grpc(self):
         with socket.create_server(("127.0.0.1", 0)) as free:
@@ -250,21 +273,25 @@ class WganGpTest(Example, unittest.TestCase):
         def generate():
             return torch.cat([replica(z) for replica, z in zip((G, second), self.on_workers("randn", 16, 64, 1, 1))])
 
-        for _ in self.iterations():
+        for i in self.iterations():
             for _ in range(5):
                 real, fake = self.draw("data 0", 32, 1, 32, 32), generate().detach()
                 mixed = torch.lerp(fake, real, self.on_workers("rand", 16).view(32, 1, 1, 1)).requires_grad_()
                 slope = torch.autograd.grad(D(mixed).sum(), mixed, create_graph=True)[0].flatten(1).norm(dim=1)
                 step(d, 10 * (slope - 1).square().mean() - D(real).mean() + D(fake).mean())
             step(g, -D(generate()).mean())
-            for key, value in average.state_dict().items():
-                value.copy_(value.lerp(G.state_dict()[key], 0.01) if key.endswith(("weight", "bias")) else G.state_dict()[key])
+            t = 2 ** int(math.log2(i + 1))
+            for value, source in zip(average.parameters(), G.parameters()):
+                value.data.lerp_(source, 1 - (1 + t) / (10 + t))
+        self.draw("end", 0)
+        torch.optim.swa_utils.update_bn([self.on_workers("randn", 16, 64, 1, 1)[0] for _ in range(8)], average)
         return {"generator": [average], "critic": [D]}
 
 
-class CycleganTest(Example, unittest.TestCase):
-    name, workers, data = "cyclegan", 1, [DATA / "apples.npz", DATA / "pears.npz"]
-    loaders = [1, 64, *data]
+class CycleganTest(TrainedExample, unittest.TestCase):
+    name, workers, data = "cyclegan", 1, ["--data", DATA / "fruit.npz"]
+    loaders = "--workers 1 --set algorithm.batch_size=1 algorithm.by_class=true".split()
+    check_flags = ["--size", 16]
 
     def generator(self, name):
         pad, norm, C = nn.ReflectionPad2d, nn.InstanceNorm2d, 4 * W
@@ -296,9 +323,9 @@ class CycleganTest(Example, unittest.TestCase):
         return {"G": [G], "F": [H], "D_X": [D_X], "D_Y": [D_Y]}
 
 
-class Pix2pixTest(Example, unittest.TestCase):
-    name, workers, data = "pix2pix", 2, [DATA / "sites"]
-    loaders = [3, 0, f"{DATA}/sites/a.npz,{DATA}/sites/b.npz"]
+class Pix2pixTest(TrainedExample, unittest.TestCase):
+    name, workers, data = "pix2pix", 2, ["--set", f"data.sites={DATA}/sites"]
+    loaders, check_flags = ["--set", "algorithm.batch_size=3"], []
 
     def reference(self):
         cat = nn.Identity()  # keeps the numbers of the layers
@@ -307,7 +334,6 @@ class Pix2pixTest(Example, unittest.TestCase):
         Ds = [self.load("discriminator", cat, down(4, W), nn.LeakyReLU(0.2), *normed(down(W, 2 * W), nn.InstanceNorm2d, 0.2),
                         nn.Conv2d(2 * W, 1, 4, padding=1)) for _ in range(2)]
         g, d = adam([G], 5e-4), adam(Ds, 5e-4)
-        self.draw("data 0", 6, 4, 16, 16)  # the preview
         for _ in self.iterations():
             real = self.draw("data 0", 6, 4, 16, 16)  # with the mask as its last channel
             first = G[:3](real[:, 3:])
@@ -317,6 +343,38 @@ class Pix2pixTest(Example, unittest.TestCase):
             step(d, sum(bce(D(x), 1) + bce(D(y.detach()), 0) for D, x, y in zip(Ds, real.chunk(2), fake)) / 2)
             step(g, sum(bce(D(y), 1) for D, y in zip(Ds, fake)) / 2 + 10 * F.l1_loss(images, real[:, :3]))
         return {"generator": [G], "discriminator": Ds[:1]}
+
+
+class FedproxTest(TrainedExample, unittest.TestCase):
+    name, workers, data = "fedprox", 4, "--data ring --workers 4 --set data.partition=quantity".split()
+    keys, loaders, check_flags = "--set algorithm.mu=5 algorithm.clients=2".split(), ["--set", "algorithm.batch_size=64"], []
+
+    def reference(self):
+        def hidden(inputs):
+            return nn.Linear(inputs, 96), nn.LeakyReLU(0.2), nn.Linear(96, 96), nn.LeakyReLU(0.2)
+
+        G, D = self.load("generator", *hidden(8), nn.Linear(96, 2)), self.load("discriminator", nn.Flatten(), *hidden(2), nn.Linear(96, 1))
+        Gs, Ds = ([copy.deepcopy(model) for _ in range(4)] for model in (G, D))
+        optimizers = {model: adam([model], 1e-3) for model in Gs + Ds}
+        sizes = self.draw("sizes", 4)
+
+        def proximal(model, start):
+            return 5 / 2 * sum((w - w0.detach()).square().sum() for w, w0 in zip(model.parameters(), start.parameters()))
+
+        for _ in self.iterations():
+            clients = self.draw("shuffle", 4).int().tolist()[:2]
+            batches = [(self.draw("data 0", 4, 64, 2), self.on_workers("randn", 64, 8)) for _ in range(5)]
+            for n in clients:
+                Gs[n].load_state_dict(G.state_dict())
+                Ds[n].load_state_dict(D.state_dict())
+                for real, z in batches:
+                    fake = Gs[n](z[n])
+                    step(optimizers[Ds[n]], bce(Ds[n](real[n]), 1) + bce(Ds[n](fake.detach()), 0) + proximal(Ds[n], D))
+                    step(optimizers[Gs[n]], bce(Ds[n](fake), 1) + proximal(Gs[n], G))
+            for model, replicas in (G, Gs), (D, Ds):
+                model.load_state_dict({key: sum(sizes[n] * replicas[n].state_dict()[key] for n in clients) / sizes[clients].sum()
+                                       for key in model.state_dict()})
+        return {"generator": [G], "discriminator": [D]}
 
 
 class OwnKernelTest(Program, unittest.TestCase):

@@ -359,7 +359,7 @@ TEST_F(OverNccl, RequiresOneGpuPerRank) {
     const Outcome outcome =
         agon(processes, "train --quiet --out bad --set world.transport=nccl " + start + more, "grpc");
     EXPECT_EQ(outcome.code, 2) << outcome.err;
-    EXPECT_NE(outcome.err.find("world.transport is \"nccl\", but "), std::string::npos) << outcome.err;
+    EXPECT_NE(outcome.err.find("the transport is \"nccl\", but "), std::string::npos) << outcome.err;
     EXPECT_NE(outcome.err.find(message), std::string::npos) << outcome.err;
     EXPECT_EQ(outcome.err.find("agon: "), outcome.err.rfind("agon: ")) << "expected one message: " << outcome.err;
   }

@@ -54,11 +54,11 @@ def logged_iteration():
 class Process:
     """Runs agon in the background, with its output in files."""
 
-    def __init__(self, command, prefix=()):
+    def __init__(self, command, prefix=(), program="agon"):
         self.out, self.err = (tempfile.NamedTemporaryFile(dir=".") for _ in range(2))
         environment = {**os.environ, "XDG_STATE_HOME": os.path.abspath("state"), "AGON_CACHE": os.path.abspath("cache"),
                        "CUDA_VISIBLE_DEVICES": ""}
-        self.child = subprocess.Popen([*prefix, BUILD / "bin/agon", *shlex.split(command)], stdout=self.out, stderr=self.err,
+        self.child = subprocess.Popen([*prefix, BUILD / "bin" / program, *shlex.split(command)], stdout=self.out, stderr=self.err,
                                       env=environment)
 
     def text(self):
@@ -95,8 +95,8 @@ class SitesTest(unittest.TestCase):
         for seed, name in enumerate("ab", 1):
             self.agon(f"data synth ring {name}.safetensors --count 400 --seed {seed}").wait()
 
-    def agon(self, command, prefix=()):
-        process = Process(command, prefix)
+    def agon(self, command, prefix=(), program="agon"):
+        process = Process(command, prefix, program)
         for cleanup in process.out.close, process.err.close, process.kill:
             self.addCleanup(cleanup)
         return process

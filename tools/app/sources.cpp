@@ -7,6 +7,7 @@
 #include <set>
 
 #include "algorithms/checkpoint/run_files.h"
+#include "algorithms/core/algorithm.h"
 #include "algorithms/core/options.h"
 #include "algorithms/core/rights.h"
 #include "algorithms/presets/presets.h"
@@ -137,6 +138,8 @@ void locate_models(json& layers) {
 Settings read_settings(const std::vector<std::string>& assignments) {
   Settings settings;
   settings.declare(read_keys());
+  for (const Settings::Option& option : main_program() ? main_program()->options : std::vector<Settings::Option>())
+    if (settings.has(option.key)) settings.declare({option});
   for (const std::string& assignment : assignments) settings.set(assignment, "command line");
   return settings;
 }
@@ -429,7 +432,7 @@ Generator mean_generator(Trainer& trainer) {
     for (size_t i = 0; i < values.size(); ++i) to[i] += values[i] / static_cast<float>(count);
   };
   for (int64_t i = 0; i < count; ++i) {
-    const GeneratorWeights one = trainer.algorithm().generator(i);
+    const GeneratorWeights one = trainer.algorithm().generator_weights(i);
     add(mean.weights, one.weights), add(mean.state, one.state);
   }
   Generator generator = trainer.generator();

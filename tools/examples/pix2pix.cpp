@@ -1,14 +1,16 @@
 // pix2pix (Isola et al. 2017) with a discriminator at each hospital, as in AsynDGAN (Chang et al. 2020). The server
 // gets masks and gradients, but no images. This is no privacy guarantee: the gradient of the L1 loss tells much about
 // them.
-#include <filesystem>
-
-#include "datasets/data_loader.h"
+//   pix2pix train --data DIR --masks SOURCE        See docs/how-to/own-binary.md.
+#include "tools/program.h"
 
 using namespace agon;
 
-constexpr int64_t b = 3;  // samples for each hospital
-constexpr double kL1 = 10;
+struct Options {
+  Keys keys;
+  int64_t width = keys.integer("algorithm.width", 16, {1, 1024}, "Channels of the networks' first layers.");
+  double l1_weight = keys.number("algorithm.l1_weight", 10, {0}, "Weight of the L1 loss.");
+};
 
 // Returns a convolution that halves or doubles the size.
 std::string conv(const char* type, int64_t channels) {
@@ -33,38 +35,42 @@ std::shared_ptr<const Network> patch_discriminator(const Shape& image, const Sha
                        "instance_norm; leaky_relu 0.2; conv2d 1 kernel_size=4 padding=1"});
 }
 
-int main(int argc, char** argv) try {
-  if (argc < 2 || !std::filesystem::is_directory(argv[1]))
-    fail(ErrorCode::kUsage, "usage: pix2pix SITES [DEVICE [ITERATIONS [WIDTH]]], for a folder of datasets with masks");
-  std::vector<std::string> sites;
-  for (const auto& entry : std::filesystem::directory_iterator(argv[1])) sites.push_back(entry.path());
-  std::ranges::sort(sites);
-  World world(open_device(argc > 2 ? argv[2] : "auto"), std::ssize(sites), /*seed=*/1);
-  const int64_t iterations = argc > 3 ? std::atoll(argv[3]) : 4000, w = argc > 4 ? std::atoll(argv[4]) : 16;
-  DataLoader data = DataLoader::of_sites(world, sites, {.batch_size = b});
-  const Samples preview = data.next();
+class Pix2pix : public Program {
+ public:
+  using Program::Program;
 
-  const Shape image = preview.images.shape(), mask = preview.masks.shape();
-  const ModelOptions options{.optimizer = {.learning_rate = 5e-4}, .init = Init::kNormal};
-  Model G = world.server_model(unet(mask, image.channels, w), options);
-  Model D = world.worker_model(patch_discriminator(image, mask, w), options);
-
-  while (world.next_iteration(iterations)) {
+  void iterate() override {
     const Samples real = data.next();
     const Value fake = world.scatter(G(world.gather(real.masks)));
     D.step((bce_with_logits(D(real.images, real.masks), 1) + bce_with_logits(D(fake.detach(), real.masks), 0)) / 2);
-    const Value l1 = l1_loss(fake, real.images);
-    G.step(bce_with_logits(D(fake, real.masks), 1) + kL1 * l1);
-    if (world.iteration() % 200 == 0) world.print("iteration {}: L1 loss {:.3f}\n", world.iteration(), l1.item());
+    G.step(bce_with_logits(D(fake, real.masks), 1) + own.l1_weight * l1.add(l1_loss(fake, real.images)));
   }
 
-  G.eval();
-  const Value masks = world.gather(preview.masks);
-  const Value first_class = masks.narrow(Dim::kChannels, 0, 1).expand(masks.batch(), image);
-  save_image(world, cat({first_class, G(masks)}, Dim::kBatch), "samples.png", /*columns=*/masks.batch());
-  G.save("generator.safetensors");
-  D.save("discriminator.safetensors");
-} catch (const Error& error) {
-  fmt::print(stderr, "{}\n", error.what());
-  return error.exit_code();
+  // Shows the first class of each mask above its image.
+  Value samples() override {
+    const Value masks = world.gather(data.next().masks);
+    return cat({masks.narrow(Dim::kChannels, 0, 1).expand(masks.batch(), image), G(masks)}, Dim::kHeight);
+  }
+
+  std::vector<Model> results() override { return {G}; }
+
+ private:
+  Shape mask_shape() const {
+    if (data.mask_channels() == 0) fail(ErrorCode::kData, "expected images with masks; name them with --masks");
+    return {image.height, image.width, data.mask_channels()};
+  }
+
+  const Options own = options<Options>();
+  const DataLoader data = data_loader();
+  const Shape image = data.shape(), mask = mask_shape();
+  const ModelOptions adam{.optimizer = {.learning_rate = 5e-4}, .init = Init::kNormal};
+  const Model G = world.server_model(unet(mask, image.channels, own.width), adam);
+  const Model D = world.worker_model(patch_discriminator(image, mask, own.width), adam);
+  const Metric l1 = world.add_metric("l1");
+};
+
+int main(int argc, char** argv) {
+  const auto keys =
+      keys_of<Options>({{"run.iterations", "4000"}, {"world.workers", "4"}, {"algorithm.batch_size", "3"}});
+  return run_program<Pix2pix>(argc, argv, {"pix2pix", "Train a GAN that turns masks into images.", keys});
 }

@@ -67,7 +67,7 @@ int main() try {
   const agon::Summary summary = trainer.fit();
   trainer.generator().save("pentagon.safetensors");  // Uses PyTorch's tensor names and layouts.
   fmt::print("{:.0f} iterations/s; the generator has {} parameters and was saved to pentagon.safetensors\n",
-             summary.iterations_per_second, summary.generator_parameters);
+             summary.iterations_per_second, summary.parameters.at("generator"));
 } catch (const agon::Error& error) {
   fmt::print(stderr, "{}\n", error.what());
   return error.exit_code();

@@ -1,7 +1,6 @@
 """Measures training loops on the tape, on this machine's processor. Both sides run in turn; ratios are medians over the pairs.
 
     tools/examples/dcgan.cpp against libtorch's example in eager PyTorch, with one thread and with two
-    MD-GAN on the tape (md_gan_tape.cpp) against the built-in one, in time and peak memory
 """
 import statistics
 import tempfile
@@ -55,7 +54,7 @@ def add_arguments(parser):
 
 
 def run(options):
-    output_of("cmake", "--build", ROOT / "build", "--target", "dcgan", "md_gan_tape")
+    output_of("cmake", "--build", ROOT / "build", "--target", "dcgan")
     if not options.python:
         install_pytorch()
     python = options.python or interpreter.PYTORCH
@@ -65,8 +64,3 @@ def run(options):
         pairs = [((dcgan_seconds(launcher, 3 + ITERATIONS) - dcgan_seconds(launcher, 3)) / ITERATIONS, json_of(*launcher, python, "-c", DCGAN))
                  for _ in range(options.pairs)]
         print(row([threads, *cells(pairs, "ms", 1e3)]), flush=True)
-    print("", *table(["CNNs", "κ", "Built-in", "Two calls", "`each()`", "Built-in", "Two calls", "`each()`"]), sep="\n")
-    for name, kappa in ("mnist", 1), ("mnist", 10), ("cifar10", 1), ("cifar10", 10):
-        runs = [[json_of(ROOT / "build/bin/md_gan_tape", mode, name, kappa, 8) for mode in ("built-in", "calls", "each")] for _ in range(options.pairs)]
-        seconds, memory = ([[side[key] for side in pair] for pair in runs] for key in ("seconds", "mib"))
-        print(row([name, kappa, *cells(seconds, "ms", 1e3), *cells(memory, "MiB")]), flush=True)

@@ -63,10 +63,25 @@ Html score_charts(const std::vector<ReportedRun>& runs, const XAxis& over) {
   return figures;
 }
 
+/// Returns the title of each metric in the runs' log lines, by its key.
+std::map<std::string, std::string> logged_metrics(const std::vector<ReportedRun>& runs) {
+  constexpr size_t kMaxCharts = 50;
+  const std::set<std::string> others{"iteration", "seconds_training", "iterations_per_second", "seconds_simulated"};
+  std::map<std::string, std::string> titles;
+  for (const ReportedRun& run : runs)
+    for (const json& line : run.record.metrics)
+      for (const auto& [key, value] : line.items())
+        if (value.is_number() && !others.contains(key) && line.value("kind", json()) == "log" &&
+            titles.size() < kMaxCharts)
+          titles.emplace(key, key == kDiscriminatorLoss ? "Discriminator loss"
+                              : key == kGeneratorLoss   ? "Generator loss"
+                                                        : key);
+  return titles;
+}
+
 Html loss_charts(const std::vector<ReportedRun>& runs) {
   Html figures;
-  for (const auto& [key, title] :
-       {std::pair{"loss_discriminator", "Discriminator loss"}, {"loss_generator", "Generator loss"}}) {
+  for (const auto& [key, title] : logged_metrics(runs)) {
     std::vector<Series> series;
     for (size_t i = 0; i < runs.size(); ++i) {
       auto points = curve(runs[i].record, "log", key);

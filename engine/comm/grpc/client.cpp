@@ -164,7 +164,8 @@ void Client::throw_failure() const {
   if (state_ == ConnectionState::kEvicted || state_ == ConnectionState::kViolated)
     throw Evicted(close_reason_->code(), close_reason_->what());
   if (state_ == ConnectionState::kBroken)
-    throw RootFailure(ErrorCode::kRun, "lost the connection to the server (rank 0); restart the run with --resume");
+    throw RootFailure(ErrorCode::kRun,
+                      "lost the connection to the server (rank 0); resume the run from its last checkpoint");
   throw ProcessFailure();
 }
 

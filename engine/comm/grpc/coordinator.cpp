@@ -88,8 +88,8 @@ void Coordinator::on_close(const PeerPtr& peer) {
   if (launched_ && peer->rank >= 0 && !done_ && !stopping_ && overslept_ && now_ - resumed_at_ < Seconds(2) &&
       std::ranges::none_of(peers_, is_responsive)) {  // unlike sites, launched ranks do not reconnect
     log_error(
-        "the server (rank 0) was suspended for too long and all other ranks have exited; restart the run with "
-        "--resume");
+        "the server (rank 0) was suspended for too long and all other ranks have exited; resume the run from its "
+        "last checkpoint");
     abort(static_cast<int>(ErrorCode::kRun));
   }
   disconnect(peer, "closed its connection");

@@ -325,7 +325,7 @@ class RemoteClient final
     if (error.code() != ErrorCode::kRun || (!overslept_ && Time::now() - last_heartbeat_.load() <= timeout_.load()))
       return on_close(error, dismissed);
     return on_close(
-        {ErrorCode::kRun, "this process was suspended for longer than world.timeout and was removed from the run"},
+        {ErrorCode::kRun, "this process was suspended for longer than the timeout and was removed from the run"},
         /*evicted=*/true);
   }
 

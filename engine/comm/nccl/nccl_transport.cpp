@@ -38,7 +38,7 @@ constexpr int kScatterVersion = 22800;  // ncclScatter and ncclGather
 
 constexpr const char* kAdvice =
     "set NCCL_DEBUG=INFO for details, try NCCL_P2P_DISABLE=1 (on several machines, NCCL_IB_DISABLE=1 or "
-    "NCCL_SOCKET_IFNAME), or avoid NCCL with --set world.transport=host; then continue with --resume";
+    "NCCL_SOCKET_IFNAME), or avoid NCCL with the transport \"host\"; then resume the run from its last checkpoint";
 
 using Seconds = std::chrono::duration<double>;
 using Time = std::chrono::steady_clock;
@@ -220,7 +220,7 @@ class NcclTransport final : public Transport {
   }
 
   static NcclError timed_out(const char* what, Seconds timeout) {
-    return {fmt::format("NCCL did not {} within {} s (world.stall_timeout)", what, timeout.count()), false};
+    return {fmt::format("NCCL did not {} within {} s (stall_timeout)", what, timeout.count()), false};
   }
 
   void connect() {

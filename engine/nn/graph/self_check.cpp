@@ -146,7 +146,7 @@ void compare(std::span<const float> found, std::span<const float> expected, cons
     fail(ErrorCode::kRun,
          "{} differs from {} in {} by {:.3g}%, expected at most {:g}%. A kernel of your own must compute every "
          "replica, on the stream that it is given, and return the error of its launch. Otherwise try {}, another GPU "
-         "or driver, or --device cpu, and please report this with the output of `agon info`",
+         "or driver, or the device \"cpu\", and please report this with the output of `agon info`",
          gpu.name(), reference, name, 100 * std::sqrt(error / size), 100 * kTolerance, advice);
 }
 

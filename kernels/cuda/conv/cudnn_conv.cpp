@@ -44,7 +44,8 @@ constexpr int64_t kMaxReplicas = 16;  // that get a call each
 
 void check(cudnnStatus_t status, const char* action) {
   if (status != CUDNN_STATUS_SUCCESS)
-    fail(ErrorCode::kRun, "cuDNN failed while {}: {}; continue with --resume", action, cudnnGetErrorString(status));
+    fail(ErrorCode::kRun, "cuDNN failed while {}: {}; resume the run from its last checkpoint", action,
+         cudnnGetErrorString(status));
 }
 
 /// Holds cuDNN's descriptors, a deterministic algorithm and its workspace size for one shape. Encapsulates the use of

@@ -140,7 +140,8 @@ void Autotuner::run(const std::string& shape, const Op& op, std::vector<Algo> (*
     std::erase_if(algos, [&](const Algo& algo) { return wrong->second.contains(algo.name); });
   if (algos.empty())
     fail(ErrorCode::kRun,
-         "self-check failed: every algorithm for {} gives a wrong result; try another GPU or driver, or --device cpu",
+         "self-check failed: every algorithm for {} gives a wrong result; try another GPU or driver, or the device "
+         "\"cpu\"",
          shape);
   bool may_autotune = !context.capturing;
   if constexpr (requires { op.accumulate; }) may_autotune &= !op.accumulate;  // Timing would accumulate repeatedly.

@@ -38,14 +38,14 @@ bool is_device_lost(cudaError_t error) {
 void check(cudaError_t error, const char* action) {
   if (error == cudaSuccess) return;
   if (error == cudaErrorMemoryAllocation)
-    fail(ErrorCode::kRun, "out of memory on the GPU while {}; reduce world.workers or algorithm.batch_size", action);
+    fail(ErrorCode::kRun, "out of memory on the GPU while {}; use fewer workers or a smaller batch", action);
   if (error == cudaErrorNoKernelImageForDevice || error == cudaErrorInvalidPtx ||
       error == cudaErrorUnsupportedPtxVersion)
     fail(ErrorCode::kUsage, "{}", cudaGetErrorString(error));  // open() adds what to do
   if (error == cudaErrorStreamCaptureImplicit)
     fail(ErrorCode::kRun, "the default stream was used while {}; launch on the stream that cuda() is given", action);
   if (is_device_lost(error))
-    fail(ErrorCode::kRun, "the GPU was lost while {}: {} ({}); continue with --resume", action,
+    fail(ErrorCode::kRun, "the GPU was lost while {}: {} ({}); resume the run from its last checkpoint", action,
          cudaGetErrorString(error), cudaGetErrorName(error));
   fail(ErrorCode::kRun, "a CUDA call failed while {}: {} ({}); please report it", action, cudaGetErrorString(error),
        cudaGetErrorName(error));
@@ -53,14 +53,15 @@ void check(cudaError_t error, const char* action) {
 
 void check(cublasStatus_t status, const char* action) {
   if (status != CUBLAS_STATUS_SUCCESS)
-    fail(ErrorCode::kRun, "cuBLAS failed while {}: {}; continue with --resume", action, cublasGetStatusString(status));
+    fail(ErrorCode::kRun, "cuBLAS failed while {}: {}; resume the run from its last checkpoint", action,
+         cublasGetStatusString(status));
 }
 
 void check_count(int64_t count) {
   if (count > INT32_MAX)
     fail(ErrorCode::kRun,
-         "an operation has {} elements in one replica, expected at most {} on a GPU; reduce algorithm.batch_size",
-         count, INT32_MAX);
+         "an operation has {} elements in one replica, expected at most {} on a GPU; use a smaller batch", count,
+         INT32_MAX);
 }
 
 }  // namespace agon::cuda

@@ -81,7 +81,7 @@ void Datasets::start_streaming(MappedDataset& dataset) const {
     (void)cudaGetLastError();
     fail(ErrorCode::kRun,
          "out of memory: cannot pin {} MiB on the host to stream data that do not fit on {}; free some RAM, or shrink "
-         "the images with --size",
+         "the images",
          bytes >> 20, device_);
   }
   dataset.capacity = capacity;

@@ -36,7 +36,7 @@ std::string description_of(int index) {
 /// Tensors are stored in fp32, so bf16 would convert both operands for every call, and could not use cuDNN.
 Precision instead_of_bf16() {
   static std::once_flag warned;
-  std::call_once(warned, [] { log_warning("run.precision \"bf16\" is for CPUs; computing in tf32 on this GPU"); });
+  std::call_once(warned, [] { log_warning("the precision \"bf16\" is for CPUs; computing in tf32 on this GPU"); });
   return Precision::kTf32;
 }
 
@@ -203,7 +203,7 @@ int count(std::string& reason) {
   const bool dropped = CUDART_VERSION >= 13000 && architecture < 75;
   fail(ErrorCode::kUsage,
        "{}:{} needs code for sm_{}, but the CUDA plugin was compiled for sm_{} ({}); rebuild with `{}`, or use "
-       "--device cpu",
+       "the device \"cpu\"",
        AGON_CUDA_KIND, index, architecture, fmt::join(kArchitectures, ", sm_"), reason,
        dropped ? "AGON_CONDA=1 tools/quickstart"
                : fmt::format("cmake --preset default -DAGON_CUDA_ARCHITECTURES={} && tools/quickstart", architecture));
@@ -219,10 +219,10 @@ std::shared_ptr<Device> open(int index) {
   if (error == cudaErrorMemoryAllocation || (error == cudaSuccess && available < kMinFreeBytes))
     fail(ErrorCode::kUsage,
          "{}:{} is full: {} MiB are free, expected at least {}; see nvidia-smi for the processes that use it, or "
-         "choose another GPU or --device cpu",
+         "choose another GPU or the device \"cpu\"",
          AGON_CUDA_KIND, index, available >> 20, kMinFreeBytes >> 20);
   if (error != cudaSuccess)
-    fail(ErrorCode::kUsage, "{}:{} cannot be opened: {} ({}); choose another GPU or --device cpu", AGON_CUDA_KIND,
+    fail(ErrorCode::kUsage, "{}:{} cannot be opened: {} ({}); choose another GPU or the device \"cpu\"", AGON_CUDA_KIND,
          index, cudaGetErrorString(error), cudaGetErrorName(error));
   cudaDeviceProp properties{};
   check(cudaGetDeviceProperties(&properties, index), "querying the device properties");

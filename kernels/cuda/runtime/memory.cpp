@@ -52,8 +52,7 @@ void* CachingAllocator::allocate(size_t bytes) {
       fail(
           ErrorCode::kRun,
           "out of memory on {}: tried to allocate {}, but of {} in total only {} are free ({} are in use by this run); "
-          "reduce world.workers or algorithm.batch_size (`agon plan` shows what takes the memory, and which setting "
-          "saves it)",
+          "use fewer workers or a smaller batch",
           device_, mebibytes(size), mebibytes(total), mebibytes(available), mebibytes(allocated_));
     }
     check(error, "allocating memory");

@@ -46,7 +46,7 @@ std::vector<float> train_run(const std::string& folder, const Settings& settings
   if (processes->rank() == 0) trainer.add_observer(std::make_shared<RunFolder>(folder, false));
   trainer.set_checkpoint_folder(checkpoint_folder(folder));
   trainer.fit();
-  return trainer.algorithm().generator(0).weights;
+  return trainer.algorithm().generator_weights(0).weights;
 }
 
 std::map<std::string, LoadedWeights> load(const Settings& settings, const DataSource& data) {

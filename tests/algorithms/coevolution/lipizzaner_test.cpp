@@ -476,7 +476,7 @@ TEST(Lipizzaner, OutputsTheTopRankedMixture) {
   std::vector<int64_t> given(best.members.size());
   for (size_t m = 0; m < given.size(); ++m) {
     Generator member(trainer.context().device(), {trainer.context().gan().generator});
-    member.set(trainer.algorithm().generator(best.members[m]));
+    member.set(trainer.algorithm().generator_weights(best.members[m]));
     const std::vector<float> own = points_of(std::move(member), kCount);
     for (size_t i = 0; i < own.size(); i += 2) given[m] += own[i] == mixed[i] && own[i + 1] == mixed[i + 1];
   }

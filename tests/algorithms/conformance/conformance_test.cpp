@@ -38,9 +38,9 @@ class Bad final : public Algorithm {
   using Algorithm::Algorithm;
 
   void iterate() override {
-    const Samples fake = world().scatter(gan.generate(G), {.batches = 1}).front(), real = gan.next_batch();
+    const Samples fake = world.scatter(gan.generate(G), {.batches = 1}).front(), real = gan.next_batch();
     D.step(gan.discriminator_loss(D, real, fake));
-    G.step(gan.generator_loss(D, real, fake) * wrong.step(world(), G));
+    G.step(gan.generator_loss(D, real, fake) * wrong.step(world, G));
   }
   Model eval_generators() const override { return G; }
 
@@ -144,7 +144,7 @@ TEST(BadAlgorithms, GetHelpfulErrors) {
         Row{"bad-throws", "plan", "algorithm \"bad-throws\", iterate() at iteration 3: threw \"vector"},
         Row{"bad-forgets", "checkpoints", "iteration 2 differs in \"generator\""},
         Row{"bad-forgets-rounds", "checkpoints", "iteration 41 differs in \"generator\""},
-        Row{"bad-counts-rounds", "plan", "so use world().every(K) for an action every K iterations"},
+        Row{"bad-counts-rounds", "plan", "so use world.every(K) for an action every K iterations"},
         Row{"bad-forgets", "recipe", "iteration 2 differs in"},
         Row{"bad-twice", "plan", "two algorithms are named \"bad-twice\""},
         Row{"bad-depends-on-weights", "plan", "but not on learned values"},

@@ -200,7 +200,7 @@ void expect_planned(const nlohmann::json& planned, Trainer& trainer, const Summa
   const std::string algorithm = trainer.settings().text("algorithm.name");
   EXPECT_EQ(server_generates && !algorithm.starts_with("ren") && algorithm != "cyclic",
             summary.comm_stats.total(MessageKind::kFeedback).bytes > 0);
-  EXPECT_EQ(planned["parameters"]["generator"], summary.generator_parameters);
+  EXPECT_EQ(planned["parameters"]["generator"], summary.parameters.at("generator"));
   const BatchedModel::Memory held = trainer.context().state().memory();
   EXPECT_EQ(planned["memory"]["weights"], held.weights);
   EXPECT_EQ(planned["memory"]["gradients"], held.gradients);
@@ -233,7 +233,7 @@ TEST_P(TrainingRun, MatchesItsPlanAndResumesBitwiseIdentically) {
     /// Sets the flag that Ctrl-C sets, when the checkpoint is written.
     struct Interrupt : Observer {
       std::atomic<bool> stop{false};
-      void on_checkpoint(const Summary&, const Generator&) override { stop = true; }
+      void on_checkpoint(const Summary&, const TrainedModels&) override { stop = true; }
     };
     const auto interrupt = std::make_shared<Interrupt>();
     Settings with_checkpoints = s;
@@ -264,11 +264,11 @@ TEST(Trainer, StepsEqualFit) {
     void on_train_begin(const Trainer&) override { calls.push_back("begin"); }
     void on_log(const LogRecord& record) override { calls.push_back(fmt::format("log {}", record.iteration)); }
     void on_evaluate(int64_t now, double, const Scores&) override { calls.push_back(fmt::format("evaluate {}", now)); }
-    void on_checkpoint(const Summary& summary, const Generator&) override {
+    void on_checkpoint(const Summary& summary, const TrainedModels&) override {
       calls.push_back(fmt::format("checkpoint {}", summary.iterations));
     }
     void on_event(const Event& event) override { calls.push_back(event.kind); }
-    void on_train_end(const Summary&, const Generator&) override { calls.push_back("end"); }
+    void on_train_end(const Summary&, const TrainedModels&) override { calls.push_back("end"); }
 
     std::vector<std::string> calls;
   };
@@ -821,7 +821,7 @@ TEST(Training, InitFromIsNotReappliedOnResume) {
   const Settings still = settings_of(kRing, {"run.iterations=3", start, "generator.learning_rate=0"});
   Trainer next(still, data_of(still));
   next.fit();
-  EXPECT_EQ(next.algorithm().generator(0).weights, trained.algorithm().generator(0).weights);
+  EXPECT_EQ(next.algorithm().generator_weights(0).weights, trained.algorithm().generator_weights(0).weights);
   const Settings s = settings_of(kRing, {"run.iterations=3", start});
   const std::string hash = train(s, folder / "checkpoints").weights_hash;
   std::filesystem::remove(file);

@@ -182,7 +182,7 @@ Trained train_on(int ranks, const std::string& base, const std::vector<std::stri
     const Settings settings = settings_on(processes->rank(), base, overrides);
     Trainer trainer(settings, data_of(settings), processes);
     const Summary summary = trainer.fit();
-    const GeneratorWeights weights = trainer.algorithm().generator(0);
+    const GeneratorWeights weights = trainer.algorithm().generator_weights(0);
     if (processes->rank() == 0) result = {summary, weights.weights};
   });
   return result;
@@ -259,7 +259,7 @@ TEST_F(Nccl, AHangWithAllRanksAliveEndsWithAdvice) {
     control().*works = false;
     const auto train = [] { train_on(2, kRing, {"world.stall_timeout=0.3", "world.timeout=100"}); };
     expect_refused({{what, train,
-                     fmt::format("NCCL did not {} within 0.3 s (world.stall_timeout); set NCCL_DEBUG=INFO for details, "
+                     fmt::format("NCCL did not {} within 0.3 s (stall_timeout); set NCCL_DEBUG=INFO for details, "
                                  "try NCCL_P2P_DISABLE=1",
                                  what),
                      ErrorCode::kRun}});

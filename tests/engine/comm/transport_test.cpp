@@ -74,7 +74,7 @@ TEST(TransportSelection, DependsOnAllRanks) {
   EXPECT_EQ(nccl_obstacle({{0, a}, {2, cpu}}), "rank 2 " + cpu.text);
   EXPECT_EQ(nccl_obstacle({{0, a}, {1, b}, {2, a}}),
             "3 ranks run on 2 GPUs and NCCL needs one GPU per rank: ranks 0 and 2 share a GPU (host 01); start one "
-            "rank per GPU, with --device cuda");
+            "rank per GPU, on the device \"cuda\"");
 }
 
 TEST(DefaultGpu, IsLocalRankModuloGpuCount) {

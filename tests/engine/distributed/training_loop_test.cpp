@@ -200,6 +200,95 @@ TEST(TrainingLoop, TheAdviceOnChangedWeightsGivesTheRightSteps) {
   EXPECT_MISTAKE("first call backward(loss) for each model with its own loss", G.step(-score));
 }
 
+// Each block follows the advice of one or two errors of MistakesAreErrors and the tests above.
+TEST(TrainingLoop, FollowingTheAdviceGivesTheRightResult) {
+  World world(test_device(), 2, 1);
+  const auto twice = sequential("gain", {}, {"scale 2 learned=true"}, {.twice_differentiable = true});
+  const Model G = world.server_model(twice, kSgd), D = world.worker_model(twice, kSgd);
+  const Variable kept = world.register_buffer("kept", world.full(1, {}, 0, kWorkers));
+  const Value one = world.full(1, {}, 1), ones = world.broadcast(one);
+  const auto step_of = [&](const char* advice, const Model& model, const std::function<void()>& code) {
+    SCOPED_TRACE(advice);
+    for (const Model& each : {G, D}) each.set_weights(full_like(each.weights(), 2));
+    world.next_iteration();
+    code();
+    return 2 - model.weights().item();
+  };
+  const Value old = G(one);
+  EXPECT_EQ(step_of("compute it again", G, [&] { G.step(G(one) * G(one)); }), 4);
+  EXPECT_EQ(step_of("or detach() it", G, [&] { G.step(G(one) * old.detach()); }), 2);
+  EXPECT_EQ(step_of("call backward(loss) in each iteration", G,
+                    [&] {
+                      G.backward(G(one));
+                      world.next_iteration();
+                      G.backward(3 * G(one));
+                      G.step();
+                    }),
+            4);
+  EXPECT_EQ(step_of("call the model again", G,
+                    [&] {
+                      const Value fake = world.scatter(G(one).expand(2, {}));
+                      D.step(-D(fake));
+                      G.step(D(fake));
+                    }),
+            4);
+  EXPECT_EQ(step_of("call train() first", G,
+                    [&] {
+                      G.eval();
+                      G.train();
+                      G.step(G(one));
+                    }),
+            1);
+  EXPECT_EQ(step_of("take its mean()", G, [&] { G.step(G(world.from_host(2, {}, {1, 3})).mean()); }), 2);
+  EXPECT_EQ(step_of("twice_differentiable", G, [&] { G.step(gradient_penalty(G(one), one, 1)); }), 2);
+  EXPECT_NEAR(step_of("write the loss with softplus()", G, [&] { G.step(grad(G(one).softplus(), one)); }),
+              0.880797 + 2 * 0.104994, 1e-5);  // sigmoid(w) + w sigmoid'(w)
+  EXPECT_EQ(step_of("call all_reduce() between backward(loss) and step()", D,
+                    [&] {
+                      D.backward(D(world.scatter(world.from_host(2, {}, {1, 5}))));
+                      world.all_reduce(D);
+                      D.step();
+                    }),
+            3);
+  EXPECT_EQ(step_of("step() it before exchange()", D,
+                    [&] {
+                      D.backward(D(ones));
+                      D.step();
+                      world.exchange(D);
+                    }),
+            1);
+  EXPECT_EQ(step_of("compute on the server before on(), and the model within it", D,
+                    [&] {
+                      const Value x = world.broadcast(4 * one);
+                      world.on({1}, [&] { D.step(D(x)); });
+                    }),
+            2);
+  EXPECT_EQ(step_of("keep what must last in a buffer", D,
+                    [&] {
+                      world.on({0}, [&] { kept.set(6 * ones); });
+                      D.step(D(kept.get()));
+                    }),
+            3);
+  EXPECT_EQ(step_of("use world.broadcast() in place of copy_from()", D,
+                    [&] {
+                      G.step(G(one));
+                      world.broadcast(G, D);
+                    }),
+            1);
+  EXPECT_EQ(step_of("send bfloat16 by way of the server", D,
+                    [&] {
+                      D.step(D(ones));
+                      world.mix(D, Mixing::average(2), {.route = Route::kServer, .precision = Precision::kBf16});
+                    }),
+            1);
+
+  const Value hot = world.from_host(2, kPair, {0, 1, 1, 0}), image = world.from_host(1, {1, 2, 1}, {0, 1});
+  EXPECT_EQ((hot.argmax().one_hot() * 2).to_host(), (Floats{0, 2, 2, 0})) << "call argmax(), and one_hot()";
+  EXPECT_EQ(image.reshape(1, kPair).argmax().to_host(), Floats{1}) << "reshape() them";
+  EXPECT_EQ((world.gather(ones) + one).to_host(), (Floats{2, 2})) << "gather() it";
+  EXPECT_NEAR(bce_with_logits(0 * one, 1).item(), std::log(2), 1e-6) << "remove the sigmoid";
+}
+
 TEST(TrainingLoop, StateIsChecked) {
   const ScratchFolder folder;
   World world(test_device(), 1, 1);
@@ -354,7 +443,7 @@ TEST(TrainingLoop, DisagreementStopsAll_processes) {
     for (const int odd_rank : {0, 2})
       run_as_processes(3, [&](std::shared_ptr<Communicator> processes) {
         const int odd = processes->rank() == odd_rank;
-        EXPECT_MISTAKE(says, World world(open_device("cpu", 1), 2, seeds * odd, processes); program(world, odd));
+        EXPECT_MISTAKE(says, World world(open_device("cpu", 1), 2, seeds * odd, {processes}); program(world, odd));
       });
   };
   expect_stop(
@@ -390,7 +479,7 @@ TEST(TrainingLoop, DisagreementStopsAll_processes) {
 Floats train(const std::string& folder, int64_t iterations, int ranks, uint64_t seed = 1) {
   Floats result;
   run_as_processes(ranks, [&](std::shared_ptr<Communicator> processes) {
-    World world(open_device("cpu", 3 - ranks / 2), 3, seed, processes);
+    World world(open_device("cpu", 3 - ranks / 2), 3, seed, {processes});
     const DataLoader data(world, "ring", {.batch_size = 4});
     const Model G = world.server_model(sequential("G", kPair, {"linear 5; batch_norm; dropout; linear 2"}));
     const Model D = world.worker_model(sequential("D", kPair, {"linear 5 spectral_norm=true; tanh; dropout; linear 1"},

@@ -11,6 +11,7 @@
 #include "kernels/error.h"
 #include "tools/agon/commands/commands.h"
 #include "tools/agon/commands/options.h"
+#include "tools/app/train/train.h"
 
 namespace agon::cli {
 namespace {
@@ -24,28 +25,52 @@ extern "C" void on_crash(int) {
   _exit(static_cast<int>(ErrorCode::kRun));
 }
 
-void check_algorithm(const std::string& name, std::vector<std::string> assignments) {
-  assignments.insert(assignments.begin(), "algorithm.name=" + name);
-  resolve_settings("", "agon check", assignments);  // Fail early on an unknown algorithm or key.
+/// Prints the result of `run` for each of the `checks`. Throws Error(kRun) if one has failed.
+void run_checks(const std::string& name, const std::vector<ConformanceCheck>& checks,
+                const std::function<std::string(const ConformanceCheck&)>& run) {
   for (const int signal : {SIGSEGV, SIGBUS, SIGFPE, SIGABRT}) std::signal(signal, on_crash);
   size_t failed = 0;
-  for (const ConformanceCheck& requirement : conformance_checks()) {
+  for (const ConformanceCheck& requirement : checks) {
     crash_message = fmt::format(
         "FAILED  {}: the algorithm crashed; look for an out-of-range index, or a division by the number of local "
         "workers, which can be 0\n",
         requirement.description);
-    const std::string violation = requirement.check(assignments);
+    const std::string violation = run(requirement);
     failed += !violation.empty();
     print_stdout("{}  {}{}{}\n", violation.empty() ? "ok    " : "FAILED", requirement.description,
                  violation.empty() ? "" : ": ", violation);
     std::fflush(stdout);
   }
   if (failed > 0)
-    fail(ErrorCode::kRun, "algorithm \"{}\" failed {} of {} conformance tests", name, failed,
-         conformance_checks().size());
+    fail(ErrorCode::kRun, "algorithm \"{}\" failed {} of {} conformance tests", name, failed, checks.size());
+}
+
+void check_algorithm(const std::string& name, std::vector<std::string> assignments) {
+  assignments.insert(assignments.begin(), "algorithm.name=" + name);
+  resolve_settings("", "agon check", assignments);  // Fail early on an unknown algorithm or key.
+  run_checks(name, conformance_checks(), [&](const ConformanceCheck& one) { return one.check(assignments); });
+}
+
+void check_main_program(SettingsArguments arguments) {
+  arguments.assignments.insert(arguments.assignments.begin(), "world.workers=3");
+  const std::pair<Settings, DataSource> run = settings_and_data(arguments, terminal());
+  std::vector<ConformanceCheck> checks = conformance_checks();
+  std::erase_if(checks, [](const ConformanceCheck& one) { return !one.run_program; });
+  run_checks(main_program()->name, checks,
+             [&](const ConformanceCheck& one) { return one.check_program(run.first, run.second); });
+}
+
+void add_check_of_program(CLI::App& program) {
+  const auto arguments = std::make_shared<SettingsArguments>();
+  CLI::App* command = program.add_subcommand("check", "Test that the results do not depend on processes or resuming");
+  add_settings_options(*command, *arguments);
+  for (const char* flag : {"--iterations", "--minutes"}) command->remove_option(command->get_option(flag));
+  command->footer("Trains for a few iterations with three workers, and prints ok or FAILED for each test.");
+  command->callback([arguments] { check_main_program(*arguments); });
 }
 
 void add_check(CLI::App& program) {
+  if (main_program()) return add_check_of_program(program);
   struct Arguments {
     std::string name;
     std::vector<std::string> assignments;

@@ -13,7 +13,11 @@ class App;
 
 namespace agon::cli {
 
-/// Registers a command when the program starts. program.cpp has its place in `agon --help`.
+/// Lists the commands of a binary of run_program().
+inline constexpr const char* kCommandsOfPrograms[] = {"train", "launch",       "plan",   "check",  "data",    "serve",
+                                                      "join",  "certificates", "status", "report", "compare", "layers"};
+
+/// Registers a command when the program starts. command_line.cpp has its place in `agon --help`.
 struct CommandRegistration {
   CommandRegistration(const std::string& name, void (*add)(CLI::App& program));
 };

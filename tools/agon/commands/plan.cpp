@@ -50,7 +50,10 @@ void print_plan(const json& plan, const Settings& settings) {
                workers == 1 ? "" : "s", integer(plan, "batch"), format_count(iterations));
 
   print_stdout("\n{:<28}{:>14}{:>14}{:>22}\n", "network", "parameters", "float32", "forward, per sample");
-  for (const std::string name : {"generator", "embedding", "discriminator"}) {
+  std::vector<std::string> names{"generator", "embedding", "discriminator"};
+  for (const auto& [name, count] : parameters.items())
+    if (std::ranges::count(names, name) == 0) names.push_back(name);
+  for (const std::string& name : names) {
     const int64_t count = integer(parameters, name);
     if (count == 0) continue;
     print_stdout("  {:<26}{:>14}{:>14}{:>22}\n", name == "embedding" ? "label embedding" : name, format_count(count),

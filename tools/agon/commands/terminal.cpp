@@ -10,10 +10,12 @@
 #include <mutex>
 #include <thread>
 
+#include "algorithms/core/algorithm.h"
 #include "engine/comm/communicator.h"
 #include "engine/comm/environment.h"
 #include "kernels/error.h"
 #include "kernels/runtime/log.h"
+#include "tools/agon/commands/commands.h"
 #include "tools/agon/commands/stop_requests.h"
 
 namespace agon::cli {
@@ -91,10 +93,34 @@ void enforce_stop_timeout(const std::string& resume_hint, const std::function<bo
 
 Frontend& terminal() {
   // Never destroyed, because the watchdog thread outlives main().
-  static auto* const frontend = new Frontend{.write = [](const std::string& text) { std::fputs(text.c_str(), stderr); },
-                                             .columns = terminal_columns,
-                                             .confirm = ask_at_terminal};
+  static auto* const frontend =
+      new Frontend{.write = [](const std::string& text) { std::fputs(with_program_name(text).c_str(), stderr); },
+                   .columns = terminal_columns,
+                   .confirm = ask_at_terminal};
   return *frontend;
+}
+
+std::string program_name() { return main_program() ? program_invocation_short_name : "agon"; }
+
+std::string with_program_name(std::string text) {
+  if (!main_program()) return text;
+  const std::string name = terminal_text(program_name());
+  const auto is_name = [&](size_t at) {
+    const std::string_view rest = std::string_view(text).substr(at + 4);
+    if (at == 0 || text[at - 1] == '\n')
+      if (rest.starts_with(": ")) return true;
+    const bool begins_word =
+        at == 0 || std::isspace(static_cast<unsigned char>(text[at - 1])) || text[at - 1] == '`' || text[at - 1] == '(';
+    return begins_word && std::ranges::any_of(kCommandsOfPrograms, [&](const char* command) {
+             return rest.starts_with(std::string(" ") + command);
+           });
+  };
+  for (size_t at = text.find("agon"); at != text.npos; at = text.find("agon", at + 1))
+    if (is_name(at)) {
+      text.replace(at, 4, name);
+      at += name.size() - 1;
+    }
+  return text;
 }
 
 void hide_read_progress() { raise_log_level(LogLevel::kWarning); }

@@ -9,6 +9,14 @@ namespace agon::cli {
 
 using namespace app;
 
+/// Returns the front end of this process.
+Frontend& terminal();
+
+/// Returns "agon", or the name under which the binary of run_program() was started.
+std::string program_name();
+/// Returns `text` with program_name() in place of "agon" at the start of a line, and in the commands that it advises.
+std::string with_program_name(std::string text);
+
 /// Prints a result as terminal_text(). Throws std::system_error if stdout cannot be written.
 template <class... Values>
 void print_stdout(fmt::format_string<Values...> message, Values&&... values) {
@@ -19,11 +27,8 @@ void print_stdout(fmt::format_string<Values...> message, Values&&... values) {
 /// run.
 template <class... Values>
 void print_stderr(fmt::format_string<Values...> message, Values&&... values) {
-  std::fputs(terminal_text(fmt::format(message, std::forward<Values>(values)...)).c_str(), stderr);
+  terminal().write(terminal_text(fmt::format(message, std::forward<Values>(values)...)));
 }
-
-/// Returns the front end of this process.
-Frontend& terminal();
 
 /// Turns off the progress messages of reading data, for --quiet.
 void hide_read_progress();

@@ -39,7 +39,10 @@ void print_terms(const SiteTerms& terms) {
     print_stdout("Not all sites have joined; this assumes that the other {} have data like this one's.\n",
                  offer.missing_sites);
   print_stdout("sends      {}\n", site.to_json());
-  print_stdout("           and at the end, eight numbers on how well the generator and its teacher fit these images\n");
+  for (const std::string& tensor : cost.outgoing) print_stdout("           {}\n", tensor);
+  if (!main_program())
+    print_stdout(
+        "           and at the end, eight numbers on how well the generator and its teacher fit these images\n");
   print_stdout("memory     {} of {} (--max-memory)\n", format_bytes(cost.memory), format_bytes(limits.memory));
   print_stdout("disk       {} of {} (--max-disk)\n", format_bytes(cost.disk), format_bytes(limits.disk));
   print_stdout("threads    {} (--threads)\n", limits.threads);

@@ -16,6 +16,7 @@
 #include "algorithms/presets/complete_settings.h"
 #include "engine/comm/rendezvous.h"
 #include "engine/config/toml.h"
+#include "engine/distributed/training_loop.h"
 #include "engine/io/files.h"
 #include "engine/io/folder.h"
 #include "engine/nn/graph/model_hub.h"
@@ -109,20 +110,19 @@ int64_t audit_log_bytes(const std::string& folder) {
   return missing ? 0 : static_cast<int64_t>(bytes);
 }
 
-/// Saves the final generator and its teacher in the site's folder.
-struct GeneratorSaver final : Observer {
-  explicit GeneratorSaver(std::string file) : path(std::move(file)) {}
-  void on_train_end(const Summary& summary, const Generator& generator) override {
-    const std::filesystem::path outcome = Folder::holding(path) / "summary.json";
+/// Saves the final models in the site's folder.
+struct ModelSaver final : Observer {
+  explicit ModelSaver(const std::string& path) : folder(path) {}
+  void on_train_end(const Summary& summary, const TrainedModels& models) override {
+    const std::filesystem::path outcome = folder / "summary.json";
     if (summary.collapse.empty())
       std::filesystem::remove(outcome);
     else  // for agon release
       write_atomically(outcome, json_text(with_format(FileKind::kRunSummary, {{"collapse", summary.collapse}})) + "\n");
-    if (generator.teacher())
-      generator.teacher()->save(Folder::holding(path) / kTeacherFile, generator.spec().provenance);
-    generator.save(path);
+    generator = models.save(folder);
   }
-  const std::string path;
+  const Folder folder;
+  std::string generator;  ///< the path of the first model
 };
 
 /// Takes part in one run, over any number of connections.
@@ -261,6 +261,10 @@ class SiteSession {
                              {"settings_hash", settings_hash(offer_->settings)},
                              {"settings", parse_toml(run.settings.to_toml(), "the run's settings")}});
       cost_ = estimate_site_cost(run, own_.metadata, /*whole_run=*/false);
+      if (main_program()) {
+        log_.write("outgoing", {{"tensors", cost_->outgoing}});
+        say("this site will send:\n  {}", fmt::join(cost_->outgoing, "\n  "));
+      }
     }
     arguments_.limits.check(*cost_);
     log_.check();
@@ -281,20 +285,21 @@ class SiteSession {
     write_site_note(folder, own_);
     write_site_reading(folder, arguments_.data, arguments_.reading);
     Trainer trainer(run.settings, run.data, response.processes);
+    if (main_program()) trainer.context().world().loop().allowed_outgoing = cost_->outgoing;
     trainer.set_checkpoint_folder(folder);
     if (response.iteration >= 0)
       trainer.rejoin_at(response.iteration);
     else if (run.resumes)
       trainer.resume();
     say("saving this site's checkpoints in {}; keep them until the run has finished", folder);
-    const auto saver = std::make_shared<GeneratorSaver>(Folder(folder) / "generator.safetensors");
+    const auto saver = std::make_shared<ModelSaver>(folder);
     trainer.add_observer(saver);
     trainer.add_observer(monitor_);
     trainer.set_progress_counter(monitor_->progress_counter());
     if (!arguments_.quiet) trainer.add_observer(std::make_shared<Progress>(frontend_));
     const Summary summary = trainer.fit();
     response.processes->wait_for_root();  // the server may still fail to write the results, and resume later
-    return report(summary, traffic_by_site(summary.comm_stats, *run.data.sites)[own_.metadata.site], saver->path);
+    return report(summary, traffic_by_site(summary.comm_stats, *run.data.sites)[own_.metadata.site], saver->generator);
   } catch (const ProcessFailure&) {  // another site failed before training started
     return std::nullopt;
   } catch (const RootFailure&) {
@@ -389,6 +394,7 @@ json CheckResult::to_json() const {
           {"algorithm", config_of(terms.settings).algorithm.name},
           {"settings", parse_toml(terms.settings.to_toml(), "the run's settings")},
           {"settings_hash", consent()},
+          {"outgoing", cost.outgoing},
           {"memory", std::llround(cost.memory)},
           {"disk", std::llround(cost.disk)},
           {"traffic", {{"sent_bytes", std::llround(cost.sent)}, {"received_bytes", std::llround(cost.received)}}}};

@@ -22,7 +22,7 @@ namespace {
 /// Constructs the algorithm without data, to raise configuration errors before the run starts.
 void check_run(const Settings& settings, const DataSource& data) {
   TrainContext trial(settings, shape_of(data));
-  algorithm_of(settings).make(trial);
+  make_algorithm(trial);
 }
 
 std::vector<std::string> metadata_texts(const std::vector<DatasetMetadata>& sites) {

@@ -286,8 +286,8 @@ struct AuditObserver final : Observer {
     fields["peer"] = sites->site_of(event.worker);
     log.write("worker", fields);
   }
-  void on_checkpoint(const Summary& summary, const Generator&) override { write_totals("checkpoint", summary); }
-  void on_train_end(const Summary& summary, const Generator&) override {
+  void on_checkpoint(const Summary& summary, const TrainedModels&) override { write_totals("checkpoint", summary); }
+  void on_train_end(const Summary& summary, const TrainedModels&) override {
     write_totals("finished", summary);
     const std::vector<int64_t>& alive = running->context().membership().alive();
     absent.clear();

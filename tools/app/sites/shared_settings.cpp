@@ -94,6 +94,16 @@ void check_allowed_at_sites(const Settings& settings) {
          key, settings.integer(key));
 }
 
+/// Throws Error(kUsage) unless this binary has the algorithm in the server's `sections`, on which the keys depend.
+void check_algorithm_is_here(const nlohmann::json& sections, const std::string& origin) {
+  const nlohmann::json::json_pointer path("/algorithm/name");
+  const bool is_named = sections.contains(path) && sections[path].is_string();
+  if (is_named) algorithm_kind(sections[path].get<std::string>().substr(0, 100));
+  if (!is_named && main_program())
+    fail(ErrorCode::kUsage, "expected the algorithm \"{}\", but {} is for a built-in one; join with agon itself",
+         main_program()->name, origin);
+}
+
 }  // namespace
 
 KeyScope key_scope(const std::string& key) {
@@ -103,7 +113,8 @@ KeyScope key_scope(const std::string& key) {
   if (section == "data" || is_machine_specific(key)) return KeyScope::kLocal;
   if (shared_keys().contains(section) && (" " + shared_keys().at(section) + " ").find(word) != key.npos)
     return KeyScope::kShared;
-  return !loaded_plugins().empty() && is_plain_algorithm_key(key) ? KeyScope::kShared : KeyScope::kUnlisted;
+  const bool has_own_keys = main_program() || !loaded_plugins().empty();
+  return has_own_keys && is_plain_algorithm_key(key) ? KeyScope::kShared : KeyScope::kUnlisted;
 }
 
 void check_can_share(const Settings& settings) {
@@ -142,6 +153,7 @@ Settings settings_from_server(const std::string& toml, const std::string& origin
          origin, key);
   };
   const nlohmann::json sections = parse_toml(toml, origin);
+  check_algorithm_is_here(sections, origin);
   for (const auto& [section, keys] : sections.items()) {
     if (!keys.is_object()) refuse(section);
     for (const auto& [name, value] : keys.items())

@@ -14,8 +14,8 @@ enum class KeyScope {
   kUnlisted,  ///< the server and the sites refuse it
 };
 
-/// Returns the scope of `key`. Of the keys that a loaded plugin's algorithm adds, only numbers, booleans and choices
-/// are shared.
+/// Returns the scope of `key`. Of the keys that a program or a loaded plugin's algorithm adds, only numbers, booleans
+/// and choices are shared.
 KeyScope key_scope(const std::string& key);
 
 /// Throws Error(kUsage) if sites cannot take part in a run with the server's `settings`.

@@ -8,6 +8,7 @@
 #include <nlohmann/json.hpp>
 
 #include "algorithms/checkpoint/run_files.h"
+#include "algorithms/core/algorithm.h"
 #include "algorithms/core/options.h"
 #include "algorithms/plan/plan.h"
 #include "algorithms/presets/resolve_settings.h"
@@ -101,10 +102,12 @@ SiteCost estimate_site_cost(const RunSetup& run, const DatasetMetadata& own, boo
   const nlohmann::json estimate = plan(whole_run ? run.settings : first_iterations(run.settings), shape_of(run.data));
   const auto number = [&](const char* path) { return estimate.value(nlohmann::json::json_pointer(path), 0.0); };
   const auto workers = static_cast<double>(own.workers.size());
-  const double generator = sizeof(float) * (number("/parameters/generator") + number("/parameters/embedding"));
+  const double generator = number("/memory/results");
   // Frozen parameters are copied a few times while they are loaded, hashed and exported, but never sent.
-  const double frozen = sizeof(float) * number("/frozen/generator"),
-               all_frozen = frozen + sizeof(float) * number("/frozen/discriminator");
+  const double frozen = sizeof(float) * number("/frozen/generator");
+  double all_frozen = 0;
+  for (const nlohmann::json& count : estimate.value("frozen", nlohmann::json::object()))
+    all_frozen += sizeof(float) * count.get<double>();
   constexpr int kCheckpoints = 4;  // the server's two and an uncommitted one are kept while another is written
   SiteCost cost{.memory = workers * number("/memory/per_worker") + 3 * generator + 4 * all_frozen,
                 .disk = workers * kCheckpoints * number("/memory/checkpoint_per_worker") + generator + frozen,
@@ -113,11 +116,13 @@ SiteCost estimate_site_cost(const RunSetup& run, const DatasetMetadata& own, boo
     cost.memory += static_cast<double>(samples) * number("/memory/features_per_sample");
   for (int64_t worker = 0; const nlohmann::json& traffic : estimate["traffic"]["by_worker"]) {
     if (run.data.sites->site_of(worker++) != own.site) continue;
-    for (const nlohmann::json& kind : traffic) {
-      cost.sent += kind["sent_bytes"].get<double>();
-      cost.received += kind["received_bytes"].get<double>();
+    for (const auto& [kind, bytes] : traffic.items()) {
+      cost.sent += bytes["sent_bytes"].get<double>();
+      cost.received += bytes["received_bytes"].get<double>();
+      if (bytes["sent_bytes"] > 0) cost.outgoing.insert(kind);
     }
   }
+  if (algorithm_of(run.settings).is_program) cost.outgoing = outgoing_tensors(run.settings, shape_of(run.data));
   return cost;
 }
 

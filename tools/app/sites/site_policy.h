@@ -4,6 +4,7 @@
 #include <cstdint>
 #include <functional>
 #include <optional>
+#include <set>
 #include <string>
 #include <thread>
 
@@ -45,6 +46,8 @@ struct SiteCost {
   double disk = 0;      ///< bytes for checkpoints and the final generator
   double sent = 0;      ///< bytes over the whole run
   double received = 0;  ///< bytes over the whole run
+  /// Describes the tensors that it sends: for a program, all that it may send; otherwise the kinds of its traffic.
+  std::set<std::string> outgoing = {};
 };
 /// Estimates the cost of `run` at the site `own` by a dry run, which takes up to seconds. Unless `whole_run`, it covers
 /// only the first iterations, which suffices for memory and disk. Throws Error(kUsage) for invalid settings.

@@ -236,7 +236,7 @@ void StatusMonitor::on_event(const Event& event) {
   if (event.kind != "dropped") update([&](RunStatus& status) { read_trainer(status); });
 }
 
-void StatusMonitor::on_train_end(const Summary& summary, const Generator&) {
+void StatusMonitor::on_train_end(const Summary& summary, const TrainedModels&) {
   update([&](RunStatus& status) {
     interrupted_ = summary.interrupted;
     status.iteration = summary.iterations;

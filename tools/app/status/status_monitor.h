@@ -68,7 +68,7 @@ class StatusMonitor final : public Observer {
   void on_train_begin(const Trainer& trainer) override;
   void on_log(const LogRecord& record) override;
   void on_event(const Event& event) override;
-  void on_train_end(const Summary& summary, const Generator& generator) override;
+  void on_train_end(const Summary& summary, const TrainedModels& models) override;
 
  private:
   /// Updates the sites' connections and traffic. Call it on the trainer's thread.

@@ -1,6 +1,7 @@
 #include "tools/app/train/progress.h"
 
 #include <fmt/format.h>
+#include <fmt/ranges.h>
 
 #include <algorithm>
 
@@ -62,8 +63,10 @@ void Progress::on_train_begin(const Trainer& trainer) {
   if (const World& world = trainer.context().world(); world.is_distributed())
     frontend_.print("processes: {}, transport: {}\n", connected_ranks(world.processes()).size(),
                     world.transport().name());
-  frontend_.print("parameters: generator {}, discriminator {}; {} training samples of {}\n",
-                  format_count(gan.generator.network->parameters()), format_count(gan.discriminator->parameters()),
+  std::vector<std::string> sizes;
+  for (const auto& network : trainer.context().networks())
+    sizes.push_back(fmt::format("{} {}", network->name(), format_count(network->parameters())));
+  frontend_.print("parameters: {}; {} training samples of {}\n", fmt::join(sizes, ", "),
                   format_count(shape_of(data).count), gan.generator.sample.text());
   if (!data.sites) frontend_.print("data: {}\n", overview(data));
   const DataShape shape = shape_of(data);
@@ -82,12 +85,13 @@ void Progress::on_log(const LogRecord& record) {
   const auto loss = [&](const char* name) {
     return record.metrics.contains(name) ? fmt::format("{:.3f}", record.metrics.at(name)) : "-";
   };
-  std::string others;
+  std::string metrics;
+  if (record.metrics.contains(kDiscriminatorLoss) || record.metrics.contains(kGeneratorLoss))
+    metrics = fmt::format("  loss D {} G {}", loss(kDiscriminatorLoss), loss(kGeneratorLoss));
   for (const auto& [name, mean] : record.metrics)
-    if (name != kDiscriminatorLoss && name != kGeneratorLoss) others += fmt::format("  {} {:.4g}", name, mean);
-  show(fmt::format("{}/{}  {} it/s  loss D {} G {}{}{}  {} left", format_count(record.iteration),
-                   format_count(record.iterations), format_number(record.iterations_per_second),
-                   loss(kDiscriminatorLoss), loss(kGeneratorLoss), others, scores_.empty() ? "" : "  " + scores_,
+    if (name != kDiscriminatorLoss && name != kGeneratorLoss) metrics += fmt::format("  {} {:.4g}", name, mean);
+  show(fmt::format("{}/{}  {} it/s{}{}  {} left", format_count(record.iteration), format_count(record.iterations),
+                   format_number(record.iterations_per_second), metrics, scores_.empty() ? "" : "  " + scores_,
                    format_duration(record.seconds_left)),
        fraction, record.iteration == record.iterations);
 }
@@ -112,7 +116,7 @@ void Progress::on_event(const Event& event) {
                   sites_ ? fmt::format(" ({})", sites_->site_of(event.worker)) : "");
 }
 
-void Progress::on_train_end(const Summary& summary, const Generator&) {
+void Progress::on_train_end(const Summary& summary, const TrainedModels&) {
   clear();
   if (summary.scores) scores_ = summary.scores->text();
   frontend_.print("trained {} iterations in {}, {} it/s{}\n", format_count(summary.iterations),

@@ -21,7 +21,7 @@ class Progress : public Observer {
   void on_log(const LogRecord& record) override;
   void on_evaluate(int64_t iteration, double seconds_training, const Scores& scores) override;
   void on_event(const Event& event) override;
-  void on_train_end(const Summary& summary, const Generator& generator) override;
+  void on_train_end(const Summary& summary, const TrainedModels& models) override;
 
   /// Returns a callback that shows the progress of training a feature extractor. It must not outlive this object.
   ExtractorCallback extractor_watch();

@@ -8,6 +8,7 @@
 #include <set>
 
 #include "algorithms/checkpoint/run_files.h"
+#include "algorithms/core/algorithm.h"
 #include "algorithms/core/options.h"
 #include "algorithms/plan/plan.h"
 #include "algorithms/presets/complete_settings.h"
@@ -69,6 +70,23 @@ std::vector<std::string> overrides_of(const SettingsArguments& arguments) {
   add("run.minutes", arguments.minutes);
   add("world.workers", arguments.workers);
   return all;
+}
+
+/// Returns the settings that the arguments name or, without any, the defaults.
+SettingsSource source_of(const SettingsArguments& arguments) {
+  if (!arguments.source.empty()) return settings_source(arguments.source);
+  return main_program() ? SettingsSource{"", "the defaults", main_program()->name} : settings_source("auto");
+}
+
+/// Returns whether there is nothing to train on unless the arguments name it.
+bool lacks_default_data() {
+  return !main_program() || resolve_settings("", "the defaults", {}).text("data.path").empty();
+}
+
+/// Returns the ways to name what a run trains on, for a message.
+const char* ways_to_start() {
+  return main_program() ? "--data PATH or a TOML file"
+                        : "--data PATH, a preset or a TOML file (agon presets lists them)";
 }
 
 /// Keeps the iteration at which the heads join if a run is extended, which would otherwise switch them off again.
@@ -188,7 +206,7 @@ bool names_training_data(const TrainArguments& arguments) {
 
 /// Returns the settings with which `arguments` start a run, and sets `arguments.out` if it is empty.
 Settings settings_to_start(TrainArguments& arguments) {
-  const SettingsSource source = settings_source(arguments.source.empty() ? "auto" : arguments.source);
+  const SettingsSource source = source_of(arguments);
   Settings settings = settings_of_source(source, overrides_of(arguments));
   locate_data(settings);
   if (!arguments.out.empty()) return settings;
@@ -264,9 +282,9 @@ constinit MonitoredFit monitored_fit = nullptr;
 }  // namespace
 
 PlanResult plan_run(const SettingsArguments& arguments, const Frontend& frontend) {
-  if (arguments.source.empty() && overrides_of(arguments).empty())
-    fail(ErrorCode::kUsage, "agon plan expects --data PATH, a preset or a TOML file (agon presets lists them)");
-  const SettingsSource source = settings_source(arguments.source.empty() ? "auto" : arguments.source);
+  if (arguments.source.empty() && overrides_of(arguments).empty() && lacks_default_data())
+    fail(ErrorCode::kUsage, "agon plan expects {}", ways_to_start());
+  const SettingsSource source = source_of(arguments);
   Settings settings = settings_of_source(source, overrides_of(arguments));
   choose_size(settings, frontend, *local_communicator());
   const DataShape shape = data_shape(settings, frontend);
@@ -279,6 +297,12 @@ PlanResult plan_run(const SettingsArguments& arguments, const Frontend& frontend
     frontend.print("warning: {}\n", warning);
   for (const std::string& warning : auto_config_warnings(settings, shape)) frontend.print("warning: {}\n", warning);
   return {settings, result};
+}
+
+std::pair<Settings, DataSource> settings_and_data(const SettingsArguments& arguments, const Frontend& frontend) {
+  Settings settings = settings_of_source(source_of(arguments), overrides_of(arguments));
+  locate_data(settings);
+  return {settings, open_data(settings, frontend)};
 }
 
 TrainResult train(const TrainArguments& arguments, Frontend& frontend) {
@@ -296,12 +320,11 @@ void PreparedRun::open_folder() {
 }
 
 PreparedRun prepare_run(TrainArguments arguments, const Frontend& frontend, bool is_served) {
-  const bool can_start = is_served || !arguments.source.empty() || names_training_data(arguments);
+  const bool can_start =
+      is_served || !arguments.source.empty() || names_training_data(arguments) || !lacks_default_data();
   const bool names_run = arguments.resume && !arguments.out.empty();
   if (!can_start && !names_run)
-    fail(ErrorCode::kUsage,
-         "agon train expects --data PATH, a preset or a TOML file (agon presets lists them), or --resume "
-         "with --out RUN");
+    fail(ErrorCode::kUsage, "agon train expects {}, or --resume with --out RUN", ways_to_start());
   std::optional<Settings> settings;
   if (!names_run || !arguments.source.empty()) settings = settings_to_start(arguments);
   // Rank 0 checks for an existing run and broadcasts the answer, before any rank starts a new one.
@@ -315,8 +338,7 @@ PreparedRun prepare_run(TrainArguments arguments, const Frontend& frontend, bool
         settings_to_resume(arguments, arguments.out, config_to_resume(arguments.out, processes), is_served, frontend);
     if (is_root && !arguments.quiet) print_changed_settings(arguments, *settings, frontend);
   } else if (!can_start) {
-    fail(ErrorCode::kUsage, "there is no run in {} to resume; pass --data, a preset or a TOML file to start one",
-         arguments.out);
+    fail(ErrorCode::kUsage, "there is no run in {} to resume; pass {} to start one", arguments.out, ways_to_start());
   } else if (!settings) {
     settings = settings_to_start(arguments);
   }

@@ -32,6 +32,9 @@ struct PlanResult {
   nlohmann::json plan;  ///< See plan().
 };
 
+/// Returns the settings that `arguments` give, and opens their data. Throws Error(kUsage) or Error(kData).
+std::pair<Settings, DataSource> settings_and_data(const SettingsArguments& arguments, const Frontend& frontend);
+
 /// Estimates the cost of a run in a dry run. Throws Error(kUsage) or Error(kData).
 PlanResult plan_run(const SettingsArguments& arguments, const Frontend& frontend);
 

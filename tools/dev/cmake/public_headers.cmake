@@ -46,6 +46,7 @@ set(AGON_PUBLIC_HEADERS
     algorithms/core/context.h
     algorithms/core/gan_config.h
     algorithms/core/options.h
+    algorithms/core/program.h
     algorithms/core/run_schedule.h
     algorithms/gan/gan.h
     algorithms/generator/generator.h
@@ -60,4 +61,5 @@ set(AGON_PUBLIC_HEADERS
     algorithms/train/observer.h
     algorithms/train/run_folder.h
     algorithms/train/trainer.h
+    tools/program.h
 )

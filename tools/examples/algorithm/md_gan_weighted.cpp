@@ -1,5 +1,5 @@
 // Example plugin: MD-GAN with each worker's feedback weighted by its number of samples. See
-// docs/how-to/own-algorithm.md.
+// docs/how-to/own-binary.md.
 #include "algorithms/multi_discriminator/swaps.h"
 
 namespace {
@@ -11,7 +11,7 @@ class MdGanWeighted final : public Algorithm {
 
   void iterate() override {
     const ReduceOptions by_samples{.weights = gan.sample_counts(workers().alive())};
-    const Samples fake = world().scatter(gan.generate(G), {.batches = 1, .backward = by_samples}).front();
+    const Samples fake = world.scatter(gan.generate(G), {.batches = 1, .backward = by_samples}).front();
     const Samples real = gan.next_batch();
     D.step(gan.discriminator_loss(D, real, fake));
     G.step(gan.generator_loss(D, real, fake));  // The backward pass of scatter() sums the weighted feedback.

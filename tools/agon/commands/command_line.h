@@ -10,4 +10,7 @@ namespace agon::cli {
 /// they are invalid or the command fails.
 int run_command(const std::vector<std::string>& words);
 
+/// Implements main(): sets up the process, calls run_command(), and turns errors into exit codes.
+int run_process(int count, char** values);
+
 }  // namespace agon::cli

@@ -1,10 +1,11 @@
-#include "tools/agon/commands/program.h"
+#include "tools/agon/commands/command_line.h"
 
 #include <CLI/CLI.hpp>
 #include <algorithm>
 #include <map>
 #include <optional>
 
+#include "algorithms/core/algorithm.h"
 #include "engine/io/formats.h"
 #include "engine/parts.h"
 #include "engine/text.h"
@@ -151,8 +152,29 @@ std::vector<std::string> with_options_repeated(const std::vector<std::string>& w
   return all;
 }
 
+/// Replaces what the help says about presets and the built-in algorithms with what applies to a program of this `kind`.
+void describe_program(CLI::App& program, const AlgorithmKind& kind) {
+  program.description(kind.description);
+  for (CLI::App* command : program.get_subcommands([](const CLI::App*) { return true; })) {
+    const std::string footer = command->get_footer();
+    command->description(with_program_name(command->get_description()));
+    command->footer(with_program_name(footer.substr(0, footer.find("Examples:"))));
+    for (const auto& [name, text] : {std::pair{"PRESET|FILE.toml", "Settings file or run folder"},
+                                     {"--minutes", "Deadline, for which the run and its schedules are shortened"},
+                                     {"--set", "Override a key (repeatable)"}})
+      if (CLI::Option* option = command->get_option_no_throw(name)) option->description(text);
+  }
+  program.get_subcommand("train")->description("Train on a dataset");
+  std::string keys;
+  for (const Settings::Option& option : kind.options)
+    keys += fmt::format("  {:<34}{}\n", option.key + "=" + option.value,
+                        option.description.empty() ? "A shared key, with this default." : option.description);
+  program.footer(fmt::format("{}{}First step:\n  {} train --data PATH", keys.empty() ? "" : "Keys for --set:\n", keys,
+                             program_name()));
+}
+
 void add_commands(CLI::App& program) {
-  program.name("agon");
+  program.name(program_name());
   program.description(
       "Train GANs on distributed data, with MD-GAN, FedAvg, gossip and other algorithms.\n\n"
       "  Train, here or in your own binary   agon train; link to agon::engine or agon::agon\n"
@@ -168,6 +190,7 @@ void add_commands(CLI::App& program) {
   bool has_all_parts = true;
   for (const CommandGroup& group : kGroups)
     for (const Command& command : group.commands) {
+      if (main_program() && std::ranges::count(kCommandsOfPrograms, command.name) == 0) continue;
       if (const auto found = registered_commands().find(command.name); found != registered_commands().end()) {
         found->second(program);
         program.get_subcommand(command.name)->group(group.title);
@@ -179,6 +202,7 @@ void add_commands(CLI::App& program) {
       absent->callback([command] { fail_without_part(command.part.value(), "agon " + command.name); });
     }
   configure_options(program);
+  if (main_program()) return describe_program(program, *main_program());
   // Set last, because subcommands inherit the footer when they are added.
   program.footer(fmt::format(
       "First steps:\n{}"

@@ -1,0 +1,92 @@
+#include "algorithms/core/program.h"
+
+#include <cctype>
+#include <set>
+
+#include "algorithms/core/options.h"
+#include "datasets/image/image.h"
+#include "engine/distributed/training_loop.h"
+
+namespace agon {
+namespace {
+
+/// Throws Error(kUsage) unless there are `models`, and each can have a file of its own.
+void check_file_names(const std::vector<Model>& models) {
+  if (models.empty()) fail(ErrorCode::kUsage, "expected at least one model, such as {{G}}");
+  std::set<std::string> names;
+  for (const Model& model : models) {
+    const std::string& name = model.impl().name();
+    const auto is_plain = [](unsigned char c) { return std::isalnum(c) || c == '_' || c == '-'; };
+    if (name.empty() || name.size() > 100 || !std::ranges::all_of(name, is_plain) || !names.insert(name).second)
+      fail(ErrorCode::kUsage,
+           "expected networks with different names of letters, digits, _ and -, which name their files; got \"{}\"",
+           name);
+  }
+}
+
+}  // namespace
+
+std::vector<Program::TrainedModel> Program::fetch_results() {
+  std::vector<TrainedModel> trained;
+  call("results()", [&] {
+    world.loop().preview([&] {
+      const std::vector<Model> models = results();
+      check_file_names(models);
+      for (const Model& model : models) {
+        model.impl().check_buffers();
+        const int64_t worker = model.batched().on_server() ? 0 : workers().owners().front();
+        trained.push_back({model.batched().shared_network(),
+                           model.impl().tape->fetch(model.batched(), worker).value_or(GeneratorWeights())});
+      }
+    });
+  });
+  return trained;
+}
+
+Program::HostSamples Program::fetch_samples() {
+  HostSamples result;
+  if (workers().alive().empty()) return result;
+  call("samples()", [&] {
+    world.loop().preview([&] {
+      const Value made = samples();
+      if (!made.defined()) return;
+      const Shape& shape = result.shape = made.shape();
+      const bool are_points = shape.flat() && shape.channels > 1 && shape == context().gan().generator.sample;
+      if (!are_points && (shape.flat() || !is_drawable(shape.channels)))
+        fail(ErrorCode::kUsage, "expected images with 1, 3 or 4 channels, or points like the data, got {}",
+             shape_text(made));
+      const Value all = made.impl().tape->on_server ? made : world.gather(made);
+      if (world.is_server()) result.values = to_host(world.device(), tensor_of(all));
+    });
+  });
+  return result;
+}
+
+DataLoader Program::data_loader() {
+  const GanConfig& gan = context().gan();
+  return DataLoader::of_shards(world, {std::shared_ptr<void>(), &context().shards()}, gan.batch, gan.generator.classes,
+                               gan.generator.annotations.mask_channels(), "the run's data");
+}
+
+DataLoader Program::data_loader(int64_t label) {
+  const GanConfig& gan = context().gan();
+  const int64_t classes = gan.generator.classes;
+  if (label < 0 || label >= classes)
+    fail(ErrorCode::kData,
+         "this program reads class {} (counted from 0), but the data have {}; put each class into a folder of its own",
+         label, classes);
+  for (int64_t worker = 0; worker < gan.workers; ++worker)
+    if (context().shards().size(worker, label) == 0)
+      fail(ErrorCode::kData,
+           "this program reads class {} (counted from 0) on every worker, but worker {} has none of it", label, worker);
+  return DataLoader::of_shards(world, std::make_shared<Shards>(context().shards().of_class(label)), gan.batch, classes,
+                               gan.generator.annotations.mask_channels(), fmt::format("class {}", label));
+}
+
+int64_t Program::iterations() const { return iterations_of(context().settings()); }
+
+Model Program::eval_generators() const {
+  fail(ErrorCode::kUsage, "a program has no built-in generator; load the files of its results()");
+}
+
+}  // namespace agon

@@ -1,0 +1,61 @@
+// The base class of a GAN with networks of its own.
+#pragma once
+
+#include "algorithms/core/algorithm.h"
+#include "datasets/data_loader.h"
+
+namespace agon {
+
+/// Defines any models and one iteration, for run_program() or a Trainer. See docs/how-to/own-binary.md.
+///
+/// Create the models, data loaders, buffers and metrics as members, and write the body of the training loop as
+/// iterate(). Checkpoints hold all of them. Every process constructs the program, also for dry runs and when it rejoins
+/// a run, so the constructor cannot call collectives, and there Model::load() reads the file in each process.
+class Program : public Algorithm {
+ public:
+  using Algorithm::Algorithm;
+
+  /// Returns the models that are the result of the run. The run folder and each site get them as NAME.safetensors, by
+  /// the name of the network. Of a model on the workers, that is the first alive worker's. Runs like samples().
+  virtual std::vector<Model> results() = 0;
+  /// Returns images [B, H, W, 1, 3 or 4] in [-1, 1] for samples/ and the report; or points [B, 2] if the data are
+  /// points; or an undefined value for no samples. Images on the workers are gathered. It has no effect on the run: the
+  /// models are in evaluation mode, and each call gets the same random numbers and the loaders' first batches.
+  virtual Value samples() { return {}; }
+
+  /// Holds the weights of one of the results().
+  struct TrainedModel {
+    std::shared_ptr<const Network> network;
+    GeneratorWeights weights;  ///< empty except on rank 0
+  };
+  /// Calls results(), and returns their weights. Collective. Throws Error(kUsage) if their names are no file names.
+  std::vector<TrainedModel> fetch_results();
+  /// Holds the elements of samples().
+  struct HostSamples {
+    Shape shape;
+    std::vector<float> values;  ///< [B, H, W, C]; empty except on rank 0
+  };
+  /// Calls samples(), and returns their elements. Collective. Throws Error(kUsage) if they cannot be drawn.
+  HostSamples fetch_samples();
+
+ protected:
+  /// Returns a new loader of the run's data (--data), with algorithm.batch_size samples for each worker.
+  DataLoader data_loader();
+  /// Returns a new loader of the samples of one class, such as one domain of CycleGAN. Throws Error(kData) unless every
+  /// worker has some.
+  DataLoader data_loader(int64_t label);
+  /// Returns whether the workers are at sites, whose data must not reach the server. It is the same in all processes.
+  bool has_sites() const { return !context().gan().count_scales.empty(); }
+  /// Returns run.iterations, for a learning-rate schedule. If a deadline shortens the run, the schedule follows it.
+  int64_t iterations() const;
+  /// Returns the values of the program's keys, which keys_of<Options>() has declared.
+  template <class Options>
+  const Options& options() {
+    return context().settings().template get<Options>();
+  }
+
+ private:
+  Model eval_generators() const final;
+};
+
+}  // namespace agon
