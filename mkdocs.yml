@@ -50,9 +50,7 @@ nav:
       - how-to/certificates.md
       - how-to/monitor.md
       - how-to/deploy.md
-      - how-to/own-algorithm.md
       - how-to/own-binary.md
-      - how-to/trainer.md
       - how-to/microbenchmarks.md
   - Concepts:
       - concepts/architecture.md
