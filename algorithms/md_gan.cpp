@@ -10,7 +10,6 @@
 #include "algorithms/multi_discriminator/class_aware.h"
 #include "algorithms/multi_discriminator/feedback.h"
 #include "algorithms/multi_discriminator/swaps.h"
-#include "engine/text.h"
 
 namespace agon {
 namespace {
@@ -152,7 +151,7 @@ class DataParallelMdGan final : public Algorithm {
       if (conflicts)
         fail(ErrorCode::kUsage,
              "{} is {}, which needs the generator on the server; remove it, or algorithm.data_parallel", key,
-             json_text(context.settings().raw(key)));
+             context.settings().raw(key).dump());
   }
 
   void iterate() override {

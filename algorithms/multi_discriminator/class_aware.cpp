@@ -6,7 +6,6 @@
 
 #include "algorithms/gan/aggregation.h"
 #include "engine/autograd/tape.h"
-#include "kernels/runtime/counting_device.h"
 
 namespace agon {
 namespace {
@@ -23,7 +22,7 @@ Shards shards_of_labels(std::shared_ptr<Device> device, const ClassCounts& count
          "class-aware scatter supports {} images including oversampling, got {}; set algorithm.scatter to "
          "\"round-robin\"",
          kMaxImages, images);
-  if (dynamic_cast<const CountingDevice*>(device.get())) return {std::move(device), Shape{1, 1, 1}, counts};
+  if (!device->holds_data()) return {std::move(device), Shape{1, 1, 1}, counts};
   const int64_t classes = std::ssize(counts.front());
   const auto zeros = std::make_shared<std::vector<float>>(classes);
   std::vector<int32_t> labels(classes);

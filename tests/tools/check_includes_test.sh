@@ -35,6 +35,7 @@ expect fail kernels/ops.h '#include "engine/nn/graph/batched_model.h"' 'kernels 
 expect fail engine/nn/graph/batched_model.cpp '  #  include "datasets/dataset.h"' 'engine must not include datasets'
 expect fail datasets/split.h '#include <algorithms/core/algorithm.h>' 'datasets must not include algorithms'
 expect fail algorithms/md_gan.cpp '#include "tools/agon/cli.h"' 'algorithms must not include tools'
+expect fail algorithms/md_gan.cpp '#include "engine/autograd/tape.h"' 'only the installed headers'
 expect fail engine/nn/graph/batched_model.cpp '#include <oneapi/dnnl/dnnl.hpp>' 'private to kernels/cpu'
 expect fail kernels/cpu/device.cpp '#include <cuda_runtime.h>' 'private to kernels/cuda'
 expect fail engine/comm/open.cpp '#include <nccl.h>' 'private to engine/comm/nccl'

@@ -48,6 +48,7 @@ set(AGON_PUBLIC_HEADERS
     algorithms/core/options.h
     algorithms/core/program.h
     algorithms/core/run_schedule.h
+    algorithms/gan/aggregation.h
     algorithms/gan/gan.h
     algorithms/generator/generator.h
     algorithms/generator/generator_spec.h
