@@ -53,6 +53,7 @@ SCENARIOS = {
                'discriminator.layers=["flatten", "linear 40", "leaky_relu 0.2", "linear heads"]',
                'generator.layers=["linear 8", "relu", "linear 16", {layer="reshape", height=4, width=4, channels=1}]'],
     "fegan": ["algorithm.name=fegan", "algorithm.round_iterations=4"],
+    "program": [],  # of run_program()
 }
 WITH_DEADLINE = "fegan"  # Its server also sends the schedule. The deadline is too far for the clock to matter.
 WORKERS = {"a": [0, 1], "b": [2]}
@@ -79,10 +80,10 @@ def wait_until(condition):
 class Agon:
     """A process in `folder`, with its output in a file."""
 
-    def __init__(self, stack, folder, name, *words):
+    def __init__(self, stack, folder, name, *words, program="agon"):
         self.path = folder / f"{name}.log"
         with open(self.path, "w") as log:
-            self.process = subprocess.Popen([BUILD / "bin/agon", *map(str, words)], cwd=folder, stdout=log, stderr=log,
+            self.process = subprocess.Popen([BUILD / "bin" / program, *map(str, words)], cwd=folder, stdout=log, stderr=log,
                                             env=dict(os.environ, XDG_STATE_HOME=str(folder / "state")))
         stack.callback(self.kill)
 
@@ -141,19 +142,22 @@ class Federation:
         self.data = DATA / "images" if "teacher.steps=40" in self.settings else DATA
         self.folder = Path(stack.enter_context(tempfile.TemporaryDirectory()))
         budget = "minutes = 600, tflop = 1, " if scenario == WITH_DEADLINE else ""  # --set would discard the iterations.
-        (self.folder / "small.toml").write_text(SMALL.replace("run = {", "run = {" + budget))
+        self.program = "faulty_program" if scenario == "program" else "agon"
+        text = SMALL.partition("gan.")[0].replace("evaluate_every = 0, ", "") if scenario == "program" else SMALL
+        (self.folder / "small.toml").write_text(text.replace("run = {", "run = {" + budget))
         self.port = reserve_port()
 
     def serve(self, *words, sites=2):
         sets = [word for setting in self.settings for word in ("--set", setting)]
         return Agon(self.stack, self.folder, "server", "serve", "small.toml", "--sites", sites, "--listen",
-                    f"127.0.0.1:{self.port}", "--out", "run", "--json", "--rejoin-delay", 0, *sets, *words)
+                    f"127.0.0.1:{self.port}", "--out", "run", "--json", "--rejoin-delay", 0, *sets, *words, program=self.program)
 
     def join(self, name, port=None, folder=None, stack=None):
         for origin in (folder or self.folder).glob(f"{name}/*/origin.json"):  # Each relay has a port of its own.
             origin.unlink()
         return Agon(stack or self.stack, folder or self.folder, name, "join", f"127.0.0.1:{port or self.port}", "--data",
-                    self.data / name, "--name", name, "--out", name, "--device", "cpu", "--threads", 1, "--trust-server")
+                    self.data / name, "--name", name, "--out", name, "--device", "cpu", "--threads", 1, "--trust-server",
+                    program=self.program)
 
     def checkpoint_state(self, iteration):
         file = (self.folder / f"run/checkpoints/iteration-{iteration:09}.safetensors").read_bytes()
