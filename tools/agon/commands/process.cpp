@@ -47,8 +47,9 @@ Error with_command(const DoubtError& doubt) {
 /// Returns an error `message` of the engine, which knows no flags, with those that follow its advice.
 std::string with_flags(std::string message) {
   constexpr std::pair<std::string_view, std::string_view> kAdvice[] = {
-      {"the device \"cpu\"", "--device cpu"},
-      {"the device \"cuda\"", "--device cuda"},
+      {"use the device \"cpu\"", "use --device cpu"},
+      {"or the device \"cpu\"", "or --device cpu"},
+      {"per GPU, on the device \"cuda\"", "per GPU, with --device cuda"},
       {"the transport \"host\"", "--set world.transport=host"},
       {"(stall_timeout)", "(world.stall_timeout)"},
       {"resume the run from its last checkpoint", "continue with --resume"},
