@@ -10,18 +10,25 @@
 namespace agon {
 namespace {
 
-/// Throws Error(kUsage) unless there are `models`, and each can have a file of its own.
-void check_file_names(const std::vector<Model>& models) {
+/// Returns the names of the files of `models`. Throws Error(kUsage) unless each can have one of its own.
+std::vector<std::string> file_names(const std::vector<Model>& models) {
   if (models.empty()) fail(ErrorCode::kUsage, "expected at least one model, such as {{G}}");
-  std::set<std::string> names;
+  std::set<const ModelImpl*> averages;
+  for (const Model& model : models)
+    for (const auto& [average, ema] : model.impl().averages) averages.insert(&average.impl());
+  std::vector<std::string> names;
   for (const Model& model : models) {
-    const std::string& name = model.impl().name();
+    const std::string name = model.impl().name() + (averages.contains(&model.impl()) ? "-ema" : "");
     const auto is_plain = [](unsigned char c) { return std::isalnum(c) || c == '_' || c == '-'; };
-    if (name.empty() || name.size() > 100 || !std::ranges::all_of(name, is_plain) || !names.insert(name).second)
+    if (name.empty() || name.size() > 100 || !std::ranges::all_of(name, is_plain) ||
+        std::ranges::count(names, name) > 0)
       fail(ErrorCode::kUsage,
-           "expected networks with different names of letters, digits, _ and -, which name their files; got \"{}\"",
+           "expected networks with different names of 1 to 100 letters, digits, _ and -, which name their files; got "
+           "\"{:.100}\"",
            name);
+    names.push_back(name);
   }
+  return names;
 }
 
 }  // namespace
@@ -31,11 +38,11 @@ std::vector<Program::TrainedModel> Program::fetch_results() {
   call("results()", [&] {
     world.loop().preview([&] {
       const std::vector<Model> models = results();
-      check_file_names(models);
+      const std::vector<std::string> names = file_names(models);
       for (const Model& model : models) {
         model.impl().check_buffers();
         const int64_t worker = model.batched().on_server() ? 0 : workers().owners().front();
-        trained.push_back({model.batched().shared_network(),
+        trained.push_back({names[trained.size()], model.batched().shared_network(),
                            model.impl().tape->fetch(model.batched(), worker).value_or(GeneratorWeights())});
       }
     });
@@ -73,7 +80,8 @@ DataLoader Program::data_loader(int64_t label) {
   const int64_t classes = gan.generator.classes;
   if (label < 0 || label >= classes)
     fail(ErrorCode::kData,
-         "this program reads class {} (counted from 0), but the data have {}; put each class into a folder of its own",
+         "this program reads class {} (counted from 0), but the data have {} classes; put each class into a folder of "
+         "its own",
          label, classes);
   for (int64_t worker = 0; worker < gan.workers; ++worker)
     if (context().shards().size(worker, label) == 0)

@@ -16,15 +16,18 @@ class Program : public Algorithm {
   using Algorithm::Algorithm;
 
   /// Returns the models that are the result of the run. The run folder and each site get them as NAME.safetensors, by
-  /// the name of the network. Of a model on the workers, that is the first alive worker's. Runs like samples().
+  /// the name of the network; an EMA beside its model as NAME-ema. Of a model on the workers, that is the first alive
+  /// worker's. Runs like samples().
   virtual std::vector<Model> results() = 0;
   /// Returns images [B, H, W, 1, 3 or 4] in [-1, 1] for samples/ and the report; or points [B, 2] if the data are
-  /// points; or an undefined value for no samples. Images on the workers are gathered. It has no effect on the run: the
-  /// models are in evaluation mode, and each call gets the same random numbers and the loaders' first batches.
+  /// points; or an undefined value for no samples. Images on the workers are gathered. The models are in evaluation
+  /// mode, and each call gets the same random numbers and the loaders' first batches. Apart from Model::update_bn(),
+  /// which is undone afterwards, changing a model, a buffer or a metric throws Error(kUsage).
   virtual Value samples() { return {}; }
 
   /// Holds the weights of one of the results().
   struct TrainedModel {
+    std::string name;  ///< of its file
     std::shared_ptr<const Network> network;
     GeneratorWeights weights;  ///< empty except on rank 0
   };

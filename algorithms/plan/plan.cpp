@@ -347,15 +347,16 @@ int64_t dry_run(const Settings& settings, const DataShape& data, int64_t iterati
   return DryRun(settings, data).run_first(iterations);
 }
 
-std::set<std::string> outgoing_tensors(const Settings& settings, const DataShape& data) {
+ProgramTrace trace_program(Settings settings, const DataShape& data) {
+  settings.set_text("run.rescheduled", "");  // Sites learn it later.
   // A plan skips iterations, so it misses what depends on their number in another way than by World::every().
   constexpr int64_t kOneByOne = 10'000;
   DryRun first(settings, data), whole(settings, data);
   first.run_first(std::min(kOneByOne, first.iterations));
   whole.run();
-  std::set<std::string> all = first.context.world().loop().outgoing;
-  all.merge(whole.context.world().loop().outgoing);
-  return all;
+  ProgramTrace trace{first.context.world().loop().outgoing, first.context.world().loop().digest()};
+  trace.outgoing.merge(whole.context.world().loop().outgoing);
+  return trace;
 }
 
 std::map<std::string, int64_t> parameter_counts(const TrainContext& context) {

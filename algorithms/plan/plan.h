@@ -21,8 +21,14 @@ void check_settings(const Settings& settings, const DataSource& data);
 /// longest period of a periodic action such as a swap, in iterations, or 0 if there is none.
 int64_t dry_run(const Settings& settings, const DataShape& data, int64_t iterations = 1);
 
-/// Returns a description of each kind of tensor that leaves the workers in a run of a Program, by a dry run.
-std::set<std::string> outgoing_tensors(const Settings& settings, const DataShape& data);
+/// Describes what a Program does in a run.
+struct ProgramTrace {
+  std::set<std::string> outgoing;  ///< each kind of tensor that leaves the workers
+  std::string digest;              ///< differs between programs that declare, compute or send other things
+};
+/// Returns the ProgramTrace of a dry run of all planned iterations. The first 10,000 run one by one, and the others as
+/// in plan(). Throws like check_settings().
+ProgramTrace trace_program(Settings settings, const DataShape& data);
 
 /// Returns the parameters of one model of each of TrainContext::networks(), by name. The label embedding of a built-in
 /// generator has an entry of its own, "embedding".

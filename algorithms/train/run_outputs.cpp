@@ -118,8 +118,10 @@ class ProgramOutputs final : public RunOutputs {
     if (values.empty()) return;
     const int64_t iteration = context_.world().iteration(), count = std::ssize(values) / shape.size();
     if (!are_finite(values))
-      throw Diverged("training diverged: a sample is NaN or infinite at iteration {}; try a lower learning rate",
-                     iteration);
+      throw Diverged(
+          "samples() returned NaN or infinite values at iteration {}; if the training has diverged, try a lower "
+          "learning rate",
+          iteration);
     if (shape.flat()) {
       for (const auto& observer : observers_) observer->on_sample_points(iteration, first_two(values, shape.channels));
       return;
@@ -135,11 +137,11 @@ class ProgramOutputs final : public RunOutputs {
   RunResult gather() override {
     RunResult result{.of_program = program_.fetch_results()};
     GeneratorWeights all;
-    for (const auto& [network, weights] : result.of_program) {
+    for (const auto& [name, network, weights] : result.of_program) {
       if (!weights.is_finite())
         throw Diverged(
-            "training diverged: a weight of the {} is NaN or infinite at iteration {}; try a lower learning rate",
-            network->name(), context_.world().iteration());
+            "training diverged: a weight of the {} is NaN or infinite at iteration {}; try a lower learning rate", name,
+            context_.world().iteration());
       all.weights.insert(all.weights.end(), weights.weights.begin(), weights.weights.end());
       all.state.insert(all.state.end(), weights.state.begin(), weights.state.end());
     }
@@ -148,13 +150,13 @@ class ProgramOutputs final : public RunOutputs {
   }
 
   void broadcast(RunResult& result) override {
-    for (auto& [network, weights] : result.of_program) {
+    for (auto& [name, network, weights] : result.of_program) {
       weights.weights.resize(network->parameters());
       weights.state.resize(network->state());
       for (std::vector<float>* values : {&weights.weights, &weights.state})
         context_.world().processes().broadcast(values->data(), values->size() * sizeof(float));
       if (!weights.is_finite())
-        throw InvalidState(fmt::format("expected finite weights of the {} from the server", network->name()));
+        throw InvalidState(fmt::format("expected finite weights of the {} from the server", name));
     }
   }
 

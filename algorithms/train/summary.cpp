@@ -43,10 +43,10 @@ std::string TrainedModels::save(const Folder& folder) const {
     generator->save(folder / "generator.safetensors");
     return folder / "generator.safetensors";
   }
-  const auto path_of = [&](const Network& network) { return folder / (network.name() + ".safetensors"); };
-  for (const auto& [network, weights] : of_program)
-    write_model_file(path_of(*network), model_kind(*network), *network, {weights}, describe_model(*network));
-  return path_of(*of_program.front().network);
+  for (const auto& [name, network, weights] : of_program)
+    write_model_file(folder / (name + ".safetensors"), model_kind(*network), *network, {weights},
+                     describe_model(*network));
+  return folder / (of_program.front().name + ".safetensors");
 }
 
 Summary summarize(TrainContext& context, const GeneratorWeights& generator) {

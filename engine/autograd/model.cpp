@@ -281,6 +281,7 @@ void check_has_gradients(const ModelImpl& model) {
 }
 
 void check_trains(const ModelImpl& model) {
+  model.tape->check_may_change("training a model, or setting its learning rate,");
   if (!model.batched.trains() || model.batched.network().parameters() == 0)
     fail(ErrorCode::kUsage, "the {} does not train: it is an EMA, has {{.trains = false}}, or has no parameters",
          model.name());
@@ -348,6 +349,7 @@ void ModelImpl::check_buffers() const {
 void ModelImpl::change_weights(const char* call) {
   if (has_gradients) fail(ErrorCode::kUsage, "the {} has gradients from backward(); step() it before {}", name(), call);
   tape->check_can_compute();
+  if (std::string_view(call) != "update_bn()") tape->check_may_change(call);  // A preview restores the buffers.
   changed_by = call;
   ++version;
   tape->note(static_cast<double>(number));

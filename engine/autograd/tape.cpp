@@ -299,7 +299,16 @@ void Tape::check_open() const {
 
 void Tape::note(double number) {
   history = (std::rotl(history, 23) ^ std::bit_cast<uint64_t>(number)) * 0x9e3779b97f4a7c15 + 1;
+  const uint64_t bits = (std::bit_cast<uint32_t>(static_cast<float>(number)) + uint64_t{1}) * 0x9e3779b97f4a7c15;
+  digest += (bits ^ bits >> 29) * 0xbf58476d1ce4e5b9;
 }
+
+void Tape::check_may_change(std::string_view call) const {
+  if (is_read_only)
+    fail(ErrorCode::kUsage, "{} would make the run depend on when it is sampled or saved; move it to iterate()", call);
+}
+
+std::vector<float> Tape::read(const Value& x) { return to_host(math.device, memory_of(x)); }
 
 std::optional<GeneratorWeights> Tape::fetch(const BatchedModel& model, int64_t worker) {
   if (math.replicas == 0) return {};

@@ -69,7 +69,7 @@ struct ValueImpl : std::enable_shared_from_this<ValueImpl> {
   size_t index = 0;                ///< among the node's outputs
   bool has_own_elements = false;   ///< no other ValueImpl refers to them
   bool is_one = false;             ///< comes from Tape::one()
-  const char* origin = nullptr;    ///< names what a DataLoader has read, such as "masks"
+  const char* origin = nullptr;    ///< names what a DataLoader has read, such as "masks"; also if rearranged
   bool is_probability = false;     ///< comes from a sigmoid or a softmax
 };
 
@@ -161,7 +161,9 @@ class Tape : public std::enable_shared_from_this<Tape> {
   void check_open() const;
   /// Throws Error(kUsage) if it must not compute now, or not in this thread.
   void check_can_compute() const;
-  /// Adds a number to `history`.
+  /// Throws Error(kUsage) if the tape `is_read_only`, so that `call` must not change a model, a buffer or a metric.
+  void check_may_change(std::string_view call) const;
+  /// Adds a number to `history` and `digest`.
   void note(double number);
   /// Returns the size of the pool in bytes.
   int64_t memory() const;
@@ -169,7 +171,7 @@ class Tape : public std::enable_shared_from_this<Tape> {
   /// Returns a key for new random numbers, or that of `keys`.
   RandomKey next_key(RandomStream stream) { return keys ? keys(stream) : new_key(stream); }
   /// Returns the elements of all replicas on all ranks.
-  virtual std::vector<float> read(const Tensor& tensor) { return to_host(math.device, tensor); }
+  virtual std::vector<float> read(const Value& x);
   /// Returns a replica on the rank that writes files, and nothing elsewhere.
   virtual std::optional<GeneratorWeights> fetch(const BatchedModel& model, int64_t worker);
   /// Sets all replicas to what `read` returns on the rank that reads files.
@@ -181,10 +183,14 @@ class Tape : public std::enable_shared_from_this<Tape> {
   bool on_server = false;
   bool is_open = true;
   bool is_suspended = false;  ///< it is the server's, within World::on()
+  bool is_read_only = false;  ///< within TrainingLoop::preview()
   bool is_in_loop = false;    ///< of a World
   int64_t iteration = 1;      ///< 0 before a World's loop begins
   int64_t changes = 0;        ///< of models and buffers in this iteration
   uint64_t history = 0;       ///< hash of what was computed, by which ranks are compared
+  /// Is a hash like `history` by which programs are compared. It ignores what may depend on the compiler: the order
+  /// of the operations, and the last bits of constants.
+  uint64_t digest = 0;
 
  private:
   friend struct TapeNode;

@@ -29,6 +29,7 @@ Sizes broadcast_sizes(const Value& a, const Value& b) {
 /// Records that y is a rearrangement of x, whose gradient `adjoint` returns.
 Value rearranged(const Value& x, const Value& y, std::function<Value(const Value& dy)> adjoint) {
   y.impl().is_probability = x.impl().is_probability;
+  y.impl().origin = x.impl().origin;
   return x.impl().tape->record({y},
                                {{x}, [adjoint](const BackwardContext& c) { return std::vector{adjoint(c.dy[0])}; }});
 }
@@ -170,7 +171,7 @@ Value convert_format(const Value& x, std::optional<MemoryFormat> format, bool to
 
 std::vector<float> Value::to_host(std::optional<MemoryFormat> format) const {
   const Value ordered = convert_format(*this, format, /*to_format=*/true);
-  std::vector<float> values = impl().tape->read(memory_of(ordered));
+  std::vector<float> values = impl().tape->read(ordered);
   if (classes() > 0)
     for (float& label : values) label = static_cast<float>(std::bit_cast<int32_t>(label));
   return values;
@@ -185,7 +186,9 @@ double Value::item() const {
 
 Value Value::detach() const {
   Tape& tape = *impl().tape;
-  return pins_memory(*this) ? tape.copy(*this) : tape.view(*this, 0, batch(), shape());
+  const Value constant = pins_memory(*this) ? tape.copy(*this) : tape.view(*this, 0, batch(), shape());
+  constant.impl().origin = impl().origin;
+  return constant;
 }
 
 Value Value::narrow(Dim dim, int64_t start, int64_t length) const {

@@ -213,7 +213,8 @@ void merge_options(std::vector<Settings::Option>& options, const std::vector<Set
 void Settings::declare(const std::vector<Option>& options) {
   impl_->structs.current.clear();
   for (const Option& option : options) {
-    const json fallback = parse_toml("value = " + option.value, "the default of " + option.key)["value"];
+    const json fallback = parse_toml(
+        "value = " + option.value, "the default of " + option.key + " (TOML, in which a string needs quotes)")["value"];
     merge_options(impl_->options, {option});
     const bool is_word = fallback.is_string() && std::isfinite(option.range.min);  // see Keys::integer_or()
     const auto [entry, is_new] =

@@ -26,11 +26,12 @@ class WorldTape final : public Tape {
     iteration = 0;
   }
 
-  std::vector<float> read(const Tensor& x) override {
+  std::vector<float> read(const Value& value) override {
+    const Tensor x = memory_of(value);
     world_.loop().check_agreement(fmt::format("item() or to_host() of [{}, {}] on the {}", x.batch, x.shape.text(),
                                               on_server ? "server" : "workers"));
-    if (!on_server) world_.loop().note_outgoing(fmt::format("computed values ({}), to everybody", x.shape.text()));
-    std::vector<float> values = Tape::read(x);
+    if (!on_server && value.impl().origin) world_.loop().note_outgoing(value, "everybody");
+    std::vector<float> values = Tape::read(value);
     world_.transport().check_failures();
     if (!on_server) return world_.all_gather(std::move(values), x.size_per_replica());
     return from_root(std::move(values), x.size_per_replica());
@@ -128,6 +129,10 @@ void check_weights_are_finite(const TrainingLoop& loop) {
   }
 }
 
+void add_to_digest(uint64_t& digest, const std::string& text) {
+  digest = 31 * digest + checksum64(text.data(), text.size());
+}
+
 void apply_restored_positions(TrainingLoop& loop) {
   for (const auto& [number, position] : std::exchange(loop.restored_positions, {})) loop.positions[number] = position;
 }
@@ -185,7 +190,10 @@ class TrainingState {
   void restore(TrainingLoop& loop) const {
     loop.world.trace() = trace_;
     std::ranges::copy(positions_, loop.positions.begin());
-    for (const auto& tape : loop.tapes) tape->is_in_loop = is_in_loop_;
+    for (const auto& tape : loop.tapes) {
+      tape->is_in_loop = is_in_loop_;
+      tape->is_read_only = false;
+    }
     for (size_t i = 0; const auto& [training, has_stale_buffers, buffers] : models_) {
       ModelImpl& model = loop.models[i++].impl();
       model.training = training;
@@ -225,6 +233,7 @@ void TrainingLoop::check_agreement(const std::string& call) {
          "{} is collective, so it cannot be in a program's constructor; move it to iterate(), under `if "
          "(world.iteration() == 1)`",
          call);
+  if (!world.device().holds_data()) add_to_digest(calls, call);
   if (!is_own || !world.is_distributed()) return;
   struct Signature {
     uint64_t call, history;
@@ -263,8 +272,9 @@ void TrainingLoop::check_runs_loop(const char* call) const {
 void TrainingLoop::note_outgoing(std::string what) {
   if (allowed_outgoing && !allowed_outgoing->contains(what))
     fail(ErrorCode::kUsage,
-         "this site would send {}, which the dry run before the start did not show; nothing of it was sent. Let "
-         "collectives depend on world.every(), and not on learned values",
+         "this site would send {}, which the dry run before the start did not show; nothing of it was sent. A dry "
+         "run has no learned values, and skips late iterations unless world.every() or trace().mark_change_at() "
+         "names them",
          what);
   outgoing.insert(std::move(what));
 }
@@ -277,7 +287,7 @@ void TrainingLoop::note_outgoing(const Value& x, const char* receiver) {
 void TrainingLoop::preview(const std::function<void()>& body) {
   const TrainingState before(*this);
   for (const Model& model : models) model.eval();
-  for (const auto& tape : tapes) tape->is_in_loop = true;
+  for (const auto& tape : tapes) tape->is_in_loop = tape->is_read_only = true;
   std::ranges::fill(positions, 0);
   try {
     world.rng().with_fixed_numbers(body);
@@ -318,6 +328,7 @@ void TrainingLoop::declare(const std::string& description, const std::string& op
          "{} was created after load_checkpoint() or save_checkpoint(), so it could not be restored; create it before",
          description);
   fingerprint += "\n" + description;
+  add_to_digest(calls, description + options);
 }
 
 Model TrainingLoop::add_model(std::shared_ptr<const Network> network, ModelOptions options, Place place) {
@@ -377,6 +388,10 @@ void TrainingLoop::follow_membership() {
   Tape& workers = tape(Place::kWorkers);
   workers.resize(std::ssize(world.membership().local_workers()));
   workers.participants = std::ssize(owners);
+}
+
+std::string TrainingLoop::digest() const {
+  return fmt::format("{:016x}", calls ^ (tapes[0]->digest + 3 * tapes[1]->digest));
 }
 
 std::string TrainingLoop::state_version() const {
@@ -528,6 +543,7 @@ Value Variable::get() const { return tape_->copy(active_rows(), rows_.batch, row
 
 void Variable::set(const Value& value) const {
   tape_of("a buffer", {value}, tape_.get()).check_can_compute();
+  tape_->check_may_change("setting a buffer");
   if (value.batch() != rows_.batch || value.shape() != rows_.shape)
     fail(ErrorCode::kUsage, "expected [{}, {}] for a buffer, got {}", rows_.batch, rows_.shape.text(),
          shape_text(value));
@@ -536,6 +552,12 @@ void Variable::set(const Value& value) const {
 }
 
 Metric World::add_metric(const std::string& name, Place place) {
+  const std::set<std::string> log_fields{"cells", "iteration",         "iterations_per_second",
+                                         "kind",  "seconds_simulated", "seconds_training"};
+  if (name.empty() || name.size() > 100 || log_fields.contains(name))
+    fail(ErrorCode::kUsage,
+         "expected a metric's name of 1 to 100 bytes, and none of [{}], which logs use; got \"{:.100}\"",
+         fmt::join(log_fields, ", "), name);
   loop().declare(fmt::format("the metric \"{}\" on the {}", name, place == Place::kServer ? "server" : "workers"));
   if (place == Place::kWorkers) loop().note_outgoing(fmt::format("the metric \"{}\", to everybody", name));
   return {loop().tape(place).shared_from_this(), state_->add_metric(name, place)};
@@ -548,6 +570,7 @@ std::map<std::string, double> World::take_metrics() {
 
 Value Metric::add(const Value& value) const {
   tape_of("a metric", {value}, tape_.get()).check_can_compute();
+  tape_->check_may_change("adding to a metric");
   if (tensor_of(value).size_per_replica() != 1)
     fail(ErrorCode::kUsage, "the metric \"{}\" expected one element, got {}; take its mean()", sums_->name,
          shape_text(value));

@@ -31,7 +31,8 @@ struct TrainingLoop {
   /// Notes that the elements of the workers' `x` go to the `receiver`.
   void note_outgoing(const Value& x, const char* receiver);
   /// Runs `body` between two iterations, without an effect on the run: the models are in evaluation mode, random
-  /// numbers and batches are the same each time, and nothing is counted.
+  /// numbers and batches are the same each time, and nothing is counted. Changing a model, a buffer or a metric is an
+  /// error.
   void preview(const std::function<void()>& body);
   /// Returns the position of a new data loader, in batches. Checkpoints hold it.
   int64_t& add_position();
@@ -52,6 +53,8 @@ struct TrainingLoop {
   void begin_iteration(int64_t iteration);
   /// Ends a loop. What is drawn until the next one depends only on the number of loops so far.
   void end_loop();
+  /// Returns a hash of what a dry run has declared, computed and sent, which tells programs apart.
+  std::string digest() const;
   /// Returns a text that changes whenever something does that a checkpoint holds.
   std::string state_version() const;
 
@@ -79,6 +82,7 @@ struct TrainingLoop {
   std::string checkpoint_version;                  ///< state_version() at the last save or load in this iteration
   int64_t loops = 0;                               ///< that have ended
   bool may_resume = false;                         ///< load_checkpoint() was called
+  uint64_t calls = 0;                              ///< hash of the declarations and, in a dry run, of the collectives
   bool has_disagreed = false;
 };
 

@@ -295,6 +295,8 @@ Tensor World::recv(int64_t worker, const Tensor& feedback) {
 }
 
 void World::all_gather_bytes(const void* values, void* all, size_t bytes, bool to_server_only) const {
+  if (loop_->program_code == TrainingLoop::ProgramCode::kMethod)
+    loop_->note_outgoing("computed values that are read on the host, to everybody");
   std::vector<Communicator::Outgoing> out;
   std::vector<Communicator::Incoming> in;
   const auto* next_local = static_cast<const std::byte*>(values);

@@ -8,10 +8,11 @@ using namespace agon;
 
 struct Options {
   Keys keys;
-  std::string mistake = keys.choice("algorithm.mistake", "none",
-                                    {"none", "host-state", "late-model", "early-collective", "own-loop",
-                                     "wrong-samples", "same-names", "stale-ema", "nan", "secret"},
-                                    "What the program does wrong.");
+  std::string mistake =
+      keys.choice("algorithm.mistake", "none",
+                  {"none", "host-state", "late-model", "early-collective", "own-loop", "wrong-samples", "same-names",
+                   "stale-ema", "nan", "secret", "training-samples", "metric-name"},
+                  "What the program does wrong.");
   bool follows_advice = keys.flag("algorithm.follows_advice", false, "Whether it does what the error has advised.");
   double rate = keys.number("generator.learning_rate", 1e-3, {0}, "Learning rate of the generator.");
 };
@@ -25,22 +26,27 @@ class Faulty : public Program {
 
   void iterate() override {
     if (mends("early-collective") && world.iteration() == 1) world.average(D);
+    if (mends("training-samples") && world.every(5)) world.average(D);
     if (makes("late-model")) world.server_model(generator);
     if (makes("own-loop")) world.next_iteration();
     if (own.mistake == "host-state") G.set_learning_rate(own.rate / static_cast<double>(++count));
     const Value real = data.next().images,
                 fake = world.scatter(G(noise(std::ssize(workers().owners()) * real.batch())));
-    const Value loss = bce_with_logits(D(real), 1) + bce_with_logits(D(fake.detach()), 0);
+    const Value loss =
+        bce_with_logits(D(real), std::getenv("OTHER_VERSION") ? 0.9 : 1) + bce_with_logits(D(fake.detach()), 0);
     D.step(total.add(makes("nan") ? loss * NAN : loss));
     G.step(bce_with_logits(D(fake), 1));
-    if (own.mistake == "secret" && (own.follows_advice ? world.every(5) : loss.item() > 0)) world.gather(real);
+    if (own.mistake == "secret" && (own.follows_advice ? world.every(5) : loss.item() > 0)) world.gather(real.detach());
   }
 
-  Value samples() override { return makes("wrong-samples") ? noise(5) : G(noise(100)); }
+  Value samples() override {
+    if (makes("training-samples")) world.average(D);
+    return makes("wrong-samples") ? noise(5) : G(noise(100));
+  }
 
   std::vector<Model> results() override {
     if (!makes("stale-ema")) average.update_bn(8, [&] { average(noise(64)); });
-    return makes("same-names") ? std::vector{G, average} : std::vector{average};
+    return makes("same-names") ? std::vector{G, G} : std::vector{G, average};
   }
 
  private:
@@ -55,7 +61,7 @@ class Faulty : public Program {
   const Model G = world.server_model(generator, {.optimizer = {.learning_rate = own.rate}});
   const Model D = world.worker_model(sequential("discriminator", data.shape(), {"linear 8; relu; linear 1"}));
   const Model average = world.ema_model(G, 0.9);
-  const Metric total = world.add_metric("<total>");
+  const Metric total = world.add_metric(makes("metric-name") ? "iteration" : "<total>");
   int64_t count = 0;
 };
 

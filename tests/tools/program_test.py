@@ -38,7 +38,7 @@ class ProgramTest(SitesTest):
         self.faulty("train --out parts --iterations 7 --set run.sample_every=1 run.checkpoint_every=1")
         self.assertNotEqual(summary("parts")["weights_hash"], summary("whole")["weights_hash"])
         self.faulty("launch --ranks 3 --over grpc -- train --resume --out parts --iterations 20")
-        for name in "generator.safetensors", "samples/000020.png":
+        for name in "generator.safetensors", "generator-ema.safetensors", "samples/000020.png":
             self.assertTrue(Path("whole", name).read_bytes() == Path("parts", name).read_bytes(), name)
         planned = self.agon("plan --json", program="faulty_program").result()
         self.assertEqual(planned["traffic"]["total"], summary("whole")["traffic"])
@@ -68,6 +68,8 @@ class ProgramTest(SitesTest):
                                              ("wrong-samples", "train", 2, "samples() at iteration 1: expected images"),
                                              ("same-names", "train", 2, "different names"),
                                              ("stale-ema", "train", 2, "update_bn"),
+                                             ("training-samples", "train", 2, "mix() would make the run depend on when it is sampled"),
+                                             ("metric-name", "train", 2, "which logs use"),
                                              ("nan", "train", 4, 'the metric "<total>" is NaN')):
             with self.subTest(mistake):
                 out = f"--out {mistake}" if command == "train" else ""
@@ -85,6 +87,14 @@ class ProgramTest(SitesTest):
         server.kill()
         server, site = run("--out second --set algorithm.follows_advice=true")
         self.assertRegex(site.wait(), r"will send:(\n  .*)*\n  real images")
+        server.wait()
+
+    def test_a_site_refuses_another_version_of_its_program(self):
+        server = self.agon(f"serve --sites 1 --listen {self.address}", program="faulty_program")
+        join = f"join {self.address} --data a.safetensors --name a --out a --trust-server"
+        with mock.patch.dict(os.environ, OTHER_VERSION="1"):
+            self.assertIn("build both from the same source", self.faulty(join, 2))
+        self.faulty(join)
         server.wait()
 
     def test_a_site_runs_only_its_own_program(self):

@@ -10,6 +10,7 @@
 #include "datasets/data_loader.h"
 #include "engine/autograd/tape.h"
 #include "engine/comm/threads.h"
+#include "engine/distributed/training_loop.h"
 #include "engine/io/safetensors.h"
 #include "tests/support/data_files.h"
 #include "tests/support/devices.h"
@@ -304,6 +305,23 @@ TEST(TrainingLoop, StateIsChecked) {
     while (world.next_iteration(101)) continue;
   };
   expect_refused({{"NaN", go_on, "a weight of the gain is NaN", ErrorCode::kRun}});
+}
+
+TEST(TrainingLoop, APreviewChangesNothing) {
+  const std::vector<std::function<void(World&, const Model&, const Variable&, const Metric&)>> changes{
+      [](World& w, auto& G, auto&, auto&) { G.train(), G.step(G(w.full(1, {}, 1))); },
+      [](World&, auto& G, auto&, auto&) { G.set_weights(G.weights()); },
+      [](World&, auto& G, auto&, auto&) { G.set_learning_rate(1); },
+      [](World&, auto&, auto& buffer, auto&) { buffer.set(buffer.get()); },
+      [](World&, auto&, auto& buffer, auto& metric) { metric.add(buffer.get()); }};
+  for (const auto& change : changes) {
+    World world(test_device(), 1, 1);
+    const Model G = world.server_model(gain());
+    const Variable buffer = world.register_buffer("k", world.full(1, {}, 0));
+    const Metric metric = world.add_metric("m", kServer);
+    world.next_iteration();
+    EXPECT_MISTAKE("move it to iterate()", world.loop().preview([&] { change(world, G, buffer, metric); }));
+  }
 }
 
 TEST(TrainingLoop, EachCallHasItsOwnRandomNumbers) {

@@ -8,6 +8,7 @@
 
 #include "algorithms/core/algorithm.h"
 #include "algorithms/core/options.h"
+#include "algorithms/plan/plan.h"
 #include "algorithms/presets/complete_settings.h"
 #include "algorithms/presets/resolve_settings.h"
 #include "engine/config/toml.h"
@@ -137,14 +138,16 @@ std::string RunManifest::to_json() const {
   return json_text({{"sites", metadata_texts(sites)},
                     {"settings", settings},
                     {"resumes", resumes},
+                    {"program", program},
                     {"pretrained", {pretrained_generator, pretrained_discriminator}}});
 }
 
 RunManifest RunManifest::from_json(const std::string& text) try {
   const UntrustedJson json = UntrustedJson::parse(text, "the manifest");
   const std::vector<UntrustedJson> pretrained = json.at("pretrained").list(2);
-  return {parse_sites(json.at("sites")), json.at("settings").text(kMaxSettingsBytes), json.at("resumes").flag(),
-          pretrained[0].flag(), pretrained[1].flag()};
+  return {parse_sites(json.at("sites")), json.at("settings").text(kMaxSettingsBytes),
+          json.at("resumes").flag(),     pretrained[0].flag(),
+          pretrained[1].flag(),          json.contains("program") ? json.at("program").text(64) : ""};
 } catch (const InvalidState& error) {
   fail_malformed_manifest(error.what());
 }
@@ -176,6 +179,7 @@ RunManifest make_manifest(const std::vector<DatasetMetadata>& sites, const Setti
           .resumes = resumes,
           .pretrained_generator = !config_of(resolved).generator.init_from.empty(),
           .pretrained_discriminator = !config_of(resolved).discriminator.init_from.empty(),
+          .program = algorithm_of(resolved).is_program ? trace_program(resolved, shape_of(data)).digest : "",
           .server_settings = resolved.to_toml()};
 }
 
@@ -277,6 +281,14 @@ RunSetup make_run_setup(const RunManifest& manifest, const Site& own, int rank, 
                sites_data_source(std::move(sites), nullptr), manifest.resumes};
   check_own_placement(run, own.metadata, rank);
   if (needs_auto_config(run.settings)) fail_manifest_mismatch(own.metadata, "resolved settings", "\"auto\"");
+  if (algorithm_of(run.settings).is_program) {
+    ProgramTrace trace = trace_program(run.settings, shape_of(run.data));
+    if (trace.digest != manifest.program)
+      fail(ErrorCode::kUsage,
+           "the server's program has other networks, constants or collectives than this one; build both from the same "
+           "source");
+    run.outgoing = std::move(trace.outgoing);
+  }
   warn_about_differences(run.data);
   run.settings.set_text("run.device", device);
   // Only the server reads these files. The site records that there are some.

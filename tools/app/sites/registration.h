@@ -2,6 +2,7 @@
 
 #include <functional>
 #include <optional>
+#include <set>
 #include <string>
 #include <vector>
 
@@ -27,6 +28,7 @@ struct RunManifest {
   bool resumes = false;  ///< resume from the latest checkpoint
   bool pretrained_generator = false;      ///< the server has generator.init_from
   bool pretrained_discriminator = false;  ///< the server has discriminator.init_from
+  std::string program = {};               ///< ProgramTrace::digest; empty for a built-in algorithm
   std::string server_settings = {};       ///< all resolved settings as TOML; never sent
 
   /// Serializes the manifest. Bump VERSION_CURRENT in protocol.proto if the format changes.
@@ -90,6 +92,7 @@ struct RunSetup {
   Settings settings;     ///< the server's settings, with this process's overrides
   DataSource data;       ///< metadata of all sites, and the samples in this process
   bool resumes = false;  ///< resume from the latest checkpoint
+  std::set<std::string> outgoing = {};  ///< at the site of a program, ProgramTrace::outgoing
 };
 
 /// Builds the server's setup from the result of make_manifest().

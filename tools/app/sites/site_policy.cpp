@@ -122,7 +122,7 @@ SiteCost estimate_site_cost(const RunSetup& run, const DatasetMetadata& own, boo
       if (bytes["sent_bytes"] > 0) cost.outgoing.insert(kind);
     }
   }
-  if (algorithm_of(run.settings).is_program) cost.outgoing = outgoing_tensors(run.settings, shape_of(run.data));
+  if (algorithm_of(run.settings).is_program) cost.outgoing = run.outgoing;
   return cost;
 }
 
