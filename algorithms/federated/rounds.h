@@ -93,10 +93,10 @@ class RoundGans {
     Model discriminators;
   };
   std::optional<Stored> stored_;
-  std::optional<RobustAggregation> aggregation_;   // with Route::kServer
-  std::optional<Model> average_generator_;         // with Route::kServer
-  std::optional<Model> average_discriminator_;     // only where the server needs it
-  int64_t trained_until_ = 0;                      // chunked training: last iteration that all workers have run
+  std::optional<RobustAggregation> aggregation_;  // with Route::kServer
+  std::optional<Model> average_generator_;        // with Route::kServer
+  std::optional<Model> average_discriminator_;    // only where the server needs it
+  int64_t trained_until_ = 0;                     // chunked training: last iteration that all workers have run
 };
 
 }  // namespace agon

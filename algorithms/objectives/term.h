@@ -41,9 +41,9 @@ struct TermKind {
   /// The generator's loss or the penalty reads real samples, or the discriminator's loss relates them to other samples.
   /// Algorithms that train the generator where there are no data reject such losses.
   bool needs_real_samples = false;
-  std::string description;                ///< what the term does, with its options and their defaults
-  std::string torch;                      ///< the PyTorch equivalent
-  std::vector<std::string> numbers = {};  ///< keys of its own options
+  std::string description;                     ///< what the term does, with its options and their defaults
+  std::string torch;                           ///< the PyTorch equivalent
+  std::vector<std::string> numbers = {};       ///< keys of its own options
   std::function<Term(const Arguments&)> make;  ///< factory
 };
 

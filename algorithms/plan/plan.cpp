@@ -144,11 +144,11 @@ class DryRun {
 
   int64_t completed = 0;  ///< Iterations run; fewer than `iterations` if all workers fail.
   WeightedStats total;
-  CommStats ordinary;      ///< The iteration with the least traffic per worker.
-  CommStats exchange;      ///< The iteration with the most traffic per worker.
-  Cost cost;               ///< Total of all device operations.
-  double seconds = 0;      ///< Simulated time.
-  bool estimated = false;  ///< Whether a segment was extrapolated.
+  CommStats ordinary;             ///< The iteration with the least traffic per worker.
+  CommStats exchange;             ///< The iteration with the most traffic per worker.
+  Cost cost;                      ///< Total of all device operations.
+  double seconds = 0;             ///< Simulated time.
+  bool estimated = false;         ///< Whether a segment was extrapolated.
   int64_t result_parameters = 0;  ///< Of the models that the run saves.
 
  private:

@@ -21,28 +21,28 @@ struct Image;
 
 /// Holds the metrics of one logging interval (run.log_every).
 struct LogRecord {
-  int64_t iteration = 0;                ///< Iterations completed.
-  int64_t iterations = 0;               ///< run.iterations.
-  double seconds_training = 0;          ///< Wall time so far, excluding setup, evaluation and checkpoints.
-  double iterations_per_second = 0;     ///< Throughput since the previous record.
-  double seconds_left = 0;              ///< Remaining training time at that throughput.
-  double seconds_simulated = 0;         ///< Time so far on the simulated machines and links (sim.*).
+  int64_t iteration = 0;                  ///< Iterations completed.
+  int64_t iterations = 0;                 ///< run.iterations.
+  double seconds_training = 0;            ///< Wall time so far, excluding setup, evaluation and checkpoints.
+  double iterations_per_second = 0;       ///< Throughput since the previous record.
+  double seconds_left = 0;                ///< Remaining training time at that throughput.
+  double seconds_simulated = 0;           ///< Time so far on the simulated machines and links (sim.*).
   std::map<std::string, double> metrics;  ///< Means since the previous record, such as of kGeneratorLoss.
-  std::vector<CellMetrics> cells = {};  ///< State of each alive cell; empty except for Lipizzaner.
+  std::vector<CellMetrics> cells = {};    ///< State of each alive cell; empty except for Lipizzaner.
 };
 
 /// Holds the result of a run: the contents of summary.json (docs/reference/run-folder.md).
 /// `scores`, `best` and `weights_hash` are meaningful on rank 0 only.
 struct Summary {
-  int64_t iterations = 0;                ///< Iterations completed.
-  int64_t planned_iterations = 0;        ///< run.iterations.
-  double seconds_training = 0;           ///< Wall time, excluding setup, evaluation and checkpoints.
-  double iterations_per_second = 0;      ///< Mean throughput over seconds_training.
-  double seconds_evaluating = 0;         ///< Wall time of evaluations, including the training of a feature extractor.
-  double seconds_simulated = 0;          ///< Time on the simulated machines and links (sim.*).
-  int64_t workers = 0;                   ///< N, including workers that have failed.
+  int64_t iterations = 0;            ///< Iterations completed.
+  int64_t planned_iterations = 0;    ///< run.iterations.
+  double seconds_training = 0;       ///< Wall time, excluding setup, evaluation and checkpoints.
+  double iterations_per_second = 0;  ///< Mean throughput over seconds_training.
+  double seconds_evaluating = 0;     ///< Wall time of evaluations, including the training of a feature extractor.
+  double seconds_simulated = 0;      ///< Time on the simulated machines and links (sim.*).
+  int64_t workers = 0;               ///< N, including workers that have failed.
   std::map<std::string, int64_t> parameters;  ///< See parameter_counts().
-  CommStats comm_stats;                  ///< Bytes, messages and FLOPs of all participants.
+  CommStats comm_stats;                       ///< Bytes, messages and FLOPs of all participants.
   /// Iteration of the workers' first exchange if it is still to come; 0 if it has happened or never will.
   int64_t first_exchange = 0;
   std::optional<Scores> scores;                       ///< Latest evaluation by this process.

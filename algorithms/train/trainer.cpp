@@ -341,7 +341,7 @@ struct Trainer::Impl {
   Stopwatch training_time;
   Stopwatch elapsed_time;  // Includes the actions between iterations.
   Deadline deadline{60 * run.minutes};
-  int64_t deadline_check = 0;       // Iteration after which keep_deadline() is due.
+  int64_t deadline_check = 0;          // Iteration after which keep_deadline() is due.
   std::optional<RunResult> unchecked;  // The result of a finished run, in case no site survives the final check.
 
   // How this rank entered the run.

@@ -114,7 +114,7 @@ class BatchedModel {
     StridedPtr<float> activations = {};  ///< [R, PassMemory::activations]; if set, the pass keeps its activations there
     StridedPtr<float> gradients = {};    ///< [R, PassMemory::gradients]; the backward pass needs it with `activations`
     std::vector<Tensor> output_gradients = {};  ///< see Executor::output_gradients
-    StridedPtr<float> state = {};        ///< [R, S]; if set, it replaces state()
+    StridedPtr<float> state = {};               ///< [R, S]; if set, it replaces state()
   };
   /// Runs a forward pass. A single input is broadcast to all replicas. The result is valid until the next forward pass.
   ///   x [R or 1, B, input] -> [R, B, output], the first output

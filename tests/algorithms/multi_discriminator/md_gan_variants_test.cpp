@@ -121,9 +121,9 @@ TEST(ByzantineWorkers, ApplyTheConfiguredAttack) {
         const std::string kind = byzantine.is_byzantine(n) ? attack : "truth";
         if (kind == "random") continue;
         EXPECT_FLOAT_EQ(received[i], kind == "truth"       ? sent_values[i]
-                               : kind == "sign-flip" ? -3 * sent_values[i]
-                               : kind == "constant"  ? 3.f
-                                                     : 0.f);
+                                     : kind == "sign-flip" ? -3 * sent_values[i]
+                                     : kind == "constant"  ? 3.f
+                                                           : 0.f);
       }
       if (byzantine.is_byzantine(n) && std::string(attack) == "random") {
         EXPECT_NEAR(std::sqrt(squares), 3, 0.8);

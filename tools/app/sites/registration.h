@@ -89,9 +89,9 @@ RunManifest receive_manifest(Communicator& processes);
 
 /// Holds what one process needs to construct its Trainer in a run over sites.
 struct RunSetup {
-  Settings settings;     ///< the server's settings, with this process's overrides
-  DataSource data;       ///< metadata of all sites, and the samples in this process
-  bool resumes = false;  ///< resume from the latest checkpoint
+  Settings settings;                    ///< the server's settings, with this process's overrides
+  DataSource data;                      ///< metadata of all sites, and the samples in this process
+  bool resumes = false;                 ///< resume from the latest checkpoint
   std::set<std::string> outgoing = {};  ///< at the site of a program, ProgramTrace::outgoing
 };
 
