@@ -40,6 +40,48 @@ Value reinterpret(const Value& x, int64_t batch, const Shape& shape) {
                     [x](const Value& dy) { return reinterpret(dy, x.batch(), x.shape()); });
 }
 
+/// Describes `batch` products op(a) op(b) of [m, k] and [k, n] matrices, where op optionally transposes.
+struct MatrixProduct {
+  int64_t batch, m, n, k;
+  bool transpose_a = false, transpose_b = false;
+};
+
+/// Returns the product as a value of `sizes`. Its derivatives are such products too.
+Value multiply(const Value& a, const Value& b, const MatrixProduct& p, const Sizes& sizes) {
+  Tape& tape = tape_of("matmul()", {a, b});
+  const Value y = tape.empty(sizes);
+  const auto queue = [&](auto op) {
+    op.replicas = tape.math.replicas;
+    std::tie(op.m, op.n, op.k, op.transpose_a, op.transpose_b) = std::tie(p.m, p.n, p.k, p.transpose_a, p.transpose_b);
+    op.a = tensor_of(a).block();
+    op.b = tensor_of(b).block();
+    op.c = tensor_of(y).block();
+    op.intra_op = tape.math.intra_op;
+    tape.run(op);
+  };
+  p.batch == 1 ? queue(ops::Gemm{}) : queue(ops::BatchedGemm{.batch = p.batch});
+  tape.note(static_cast<double>(p.k));
+  const auto rule = [p](const BackwardContext& c) {
+    const Value &first = c.inputs[0], &second = c.inputs[1], &dy = c.dy[0];
+    std::vector<Value> dx(2);
+    if (c.needs[0])
+      dx[0] = p.transpose_a ? multiply(second, dy, {p.batch, p.k, p.m, p.n, p.transpose_b, true}, sizes_of(first))
+                            : multiply(dy, second, {p.batch, p.m, p.k, p.n, false, !p.transpose_b}, sizes_of(first));
+    if (c.needs[1])
+      dx[1] = p.transpose_b ? multiply(dy, first, {p.batch, p.n, p.k, p.m, true, p.transpose_a}, sizes_of(second))
+                            : multiply(first, dy, {p.batch, p.k, p.n, p.m, !p.transpose_a, false}, sizes_of(second));
+    return dx;
+  };
+  return tape.record({y}, {{a, b}, rule});
+}
+
+/// Returns the maximum over the channels, which keep the size 1.
+Value max_of_channels(const Value& x) {
+  const auto [B, H, W, C] = sizes_of(x);
+  const Value rows = x.view(B * H * W, {.channels = C});
+  return (rows * rows.argmax().one_hot()).sum({Dim::kChannels}).view(B, {H, W, 1});
+}
+
 /// Represents `alpha` times a derivative of a function.
 struct Pointwise {
   Function function = Function::kIdentity;
@@ -361,6 +403,24 @@ Value Value::log_softmax() const {
   const Value shifted =
       *this - map_reduce({}, weights, map_elements({Function::kSaturate}, *this), {B, H, W, 1}).detach();
   return shifted - map_reduce({Function::kExp}, shifted, {}, {B, H, W, 1}).log();
+}
+
+Value Value::max(const std::vector<Dim>& dims) const {
+  if (dims.empty()) return max_of_channels(view(1, {.channels = batch() * shape().size()}));
+  Value y = *this;
+  for (const Dim dim : dims)
+    y = dim == Dim::kChannels ? max_of_channels(y)
+                              : max_of_channels(y.transpose(dim, Dim::kChannels)).transpose(dim, Dim::kChannels);
+  return y;
+}
+
+Value matmul(const Value& a, const Value& b) {
+  const auto [B, H, W, K] = sizes_of(a);
+  const int64_t M = b.shape().channels;
+  if (sizes_of(b) == Sizes{K, 1, 1, M}) return multiply(a, b, {1, B * H * W, M, K}, {B, H, W, M});
+  if (sizes_of(b) == Sizes{B, 1, K, M}) return multiply(a, b, {B, H * W, M, K}, {B, H, W, M});
+  fail(ErrorCode::kUsage, "matmul() of {0} expected [{1}, M features] or [{2}, 1x{1}xM] on the right, got {3}",
+       shape_text(a), K, B, shape_text(b));
 }
 
 Value Value::argmax() const {

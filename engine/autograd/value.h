@@ -73,6 +73,8 @@ class Value {
   Value mean(const std::vector<Dim>& dims = {}) const;
   /// Returns the variance like sum(), with the divisor n - `correction`.
   Value var(const std::vector<Dim>& dims = {}, int64_t correction = 1) const;
+  /// Returns the maximum of finite elements like sum(). In a tie, the first one gets the gradient.
+  Value max(const std::vector<Dim>& dims = {}) const;
   /// Returns the Euclidean norm like sum(). Its gradient at 0 is 0.
   Value norm(const std::vector<Dim>& dims = {}) const;
 
@@ -147,6 +149,9 @@ inline Value operator/(const Value& a, double b) { return a * (1 / b); }
 Value operator>(const Value& a, double b);
 inline Value operator<(const Value& a, double b) { return -a > -b; }
 
+/// Multiplies the K channels of each pixel of `a` [B, H, W, K] by a matrix, and returns [B, H, W, M]. `b` is either one
+/// matrix, as K vectors of M features, or one for each sample, [B, 1, K, M], as in torch.bmm.
+Value matmul(const Value& a, const Value& b);
 /// Concatenates `values` along `dim`. Their other dimensions must be equal.
 Value cat(const std::vector<Value>& values, Dim dim);
 /// Concatenates the batches of all that `first` and `second` both have.

@@ -88,6 +88,7 @@ TEST(Autograd, EqualsPyTorch) {
       cat({x.narrow(kChannels, 1, 1), y, x}, kChannels).narrow(kBatch, 1, 2).narrow(kWidth, 2, 2).square());
   row("x.reshape(2, 5, 3, 4).transpose(1, 2).exp()", x.reshape(2, {3, 4, 5}).transpose(kChannels, kHeight).exp());
   row("x.mean(2, True).expand(3, 2, 7, 5).square()", x.mean({kHeight}).expand(3, {7, 5, 2}).square());
+  row("x.amax((0, 2), True).exp() * x.max()", x.max({kBatch, kHeight}).exp() * x.max());
   row("x * x.detach()", x * x.detach());
 
   for (const double target : {0., 0.9, 1.})

@@ -33,6 +33,8 @@ Value apply(World& world, const std::vector<Model>& models, const std::string& o
   if (op == "div") return x[0] / (x[1].square() + 1);
   if (op == "sum") return x[0].sum({dim_of(a[0])});
   if (op == "mean") return x[0].mean({dim_of(a[0])});
+  if (op == "max") return x[0].max({dim_of(a[0])});
+  if (op == "matmul") return matmul(x[0], x[1]);
   if (op == "var") return x[0].var({dim_of(a[0])}, 0);
   if (op == "narrow") return x[0].narrow(dim_of(a[0]), a[1], a[2]);
   if (op == "cat") return cat(x, dim_of(a[0]));
