@@ -278,7 +278,7 @@ def layer(spec, shape):
         "multihead_attention": lambda: MultiheadAttention(shape[0], **options),
         "linear": lambda: normalized(Linear(shape[0], **options)),
         "conv2d": lambda: normalized(nn.Conv2d(shape[0], **options)),
-        "conv_transpose2d": lambda: nn.ConvTranspose2d(shape[0], **options),
+        "conv_transpose2d": lambda: normalized(nn.ConvTranspose2d(shape[0], **options)),
         "batch_norm": lambda: BatchNorm(shape[0], **options),
         "conditional_batch_norm": lambda: ConditionalBatchNorm(channels=shape[0], **options),
         "domain_batch_norm": lambda: DomainBatchNorm(shape[0], **options),

@@ -396,6 +396,13 @@ std::string Network::fingerprint() const {
   return text;
 }
 
+/// Returns what "heads" stands for in `layers`: 1, plus the classes that a projection states.
+static int64_t heads_of(const std::vector<std::string>& layers, const std::string& network) {
+  for (const LayerSpec& spec : parse_layers(layers, network, /*heads=*/1))
+    if (spec.type == "projection") return 1 + spec.integer("classes", 0, 0);
+  return 1;
+}
+
 std::shared_ptr<const Network> make_network(const std::string& name, const std::vector<Network::Input>& inputs,
                                             const std::vector<std::string>& layers, NetworkOptions options) {
   if (inputs.empty()) fail(ErrorCode::kUsage, "the {} has no inputs", name);
@@ -410,7 +417,7 @@ std::shared_ptr<const Network> make_network(const std::string& name, const std::
   std::erase(list, "");
   options.differentiates_all_inputs = true;
   if (!options.find_model) options.find_model = download_model;  // The program has named it.
-  return std::make_shared<Network>(name, inputs, parse_layers(list, name, /*heads=*/1), std::move(options));
+  return std::make_shared<Network>(name, inputs, parse_layers(list, name, heads_of(list, name)), std::move(options));
 }
 
 }  // namespace agon

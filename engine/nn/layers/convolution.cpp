@@ -173,10 +173,11 @@ const LayerRegistration convolution{
      "nn.Conv2d(channels, 16, 3, padding=1)"}};
 const LayerRegistration transposed{
     {"conv_transpose2d",
-     {"out_channels", "kernel_size", "stride", "padding", "output_padding", "groups", "bias"},
+     {"out_channels", "kernel_size", "stride", "padding", "output_padding", "groups", "bias", "spectral_norm"},
      "Applies a 2D transposed convolution. Options: out_channels (required), kernel_size (pixels, or [height, width], "
-     "required), stride = 1, padding = 0 (or [height, width]), output_padding = 0, groups = 1, bias = true.",
-     make_layer<ConvTranspose2d>,
+     "required), stride = 1, padding = 0 (or [height, width]), output_padding = 0, groups = 1, bias = true, "
+     "spectral_norm = false.",
+     [](const LayerSpec& spec) { return with_spectral_norm(spec, make_layer<ConvTranspose2d>(spec)); },
      {},
      R"({layer = "conv_transpose2d", out_channels = 16, kernel_size = 4, stride = 2, padding = 1})",
      "nn.ConvTranspose2d(channels, 16, 4, stride=2, padding=1)"}};

@@ -204,6 +204,44 @@ class FrozenBatchNorm final : public BatchNorm {
   void double_backward(const LayerContext& c) const override { backward(c); }
 };
 
+/// Applies batch normalization without a gain or a shift.
+class PlainBatchNorm final : public BatchNorm {
+ public:
+  explicit PlainBatchNorm(const LayerSpec& spec) : BatchNorm(spec) {
+    if (spec.frozen) fail(ErrorCode::kUsage, "{}: expected \"frozen\" or affine = false, got both", spec.where);
+  }
+
+  std::vector<Parameter> parameters(const Shape& in) const override {
+    const std::vector<Parameter> all = BatchNorm::parameters(in);
+    return {all.begin() + 2, all.end()};
+  }
+  std::string to_onnx(const OnnxContext& o) const override {
+    const auto constant = [&](float value) { return o.floats(std::vector(o.in.channels, value), {o.in.channels}); };
+    return o.node("BatchNormalization",
+                  {o.x, constant(1), constant(0), o.prefix + "running_mean", o.prefix + "running_var"},
+                  {{"epsilon", epsilon_}});
+  }
+  void forward(const LayerContext& c) const override { BatchNorm::forward(with_constants(c)); }
+  void backward(const LayerContext& c) const override { BatchNorm::backward(with_constants(c)); }
+
+ private:
+  void apply_gain(const LayerContext& c, const Tensor& from, const Tensor& to) const override {
+    c.math().assign(to, from);
+  }
+  void gain_gradient(const LayerContext&, const Tensor&) const override {}
+  static LayerContext with_constants(LayerContext c) {
+    const int64_t C = c.x.shape.channels;
+    c.parameters.insert(c.parameters.begin(), {filled(c, {C}, 1).data, filled(c, {C}, 0).data});
+    c.gradients.clear();
+    return c;
+  }
+};
+
+std::unique_ptr<Layer> make_batch_norm(const LayerSpec& spec) {
+  if (!spec.flag("affine", true)) return make_layer<PlainBatchNorm>(spec);
+  return spec.frozen ? make_layer<FrozenBatchNorm>(spec) : make_layer<BatchNorm>(spec);
+}
+
 /// Computes y = norm(x) * gain[label] + shift[label].
 ///   x, y [R, B, H, W, C]   gain, shift [R, classes, C]
 class ConditionalBatchNorm final : public BatchNorm {
@@ -522,14 +560,11 @@ std::unique_ptr<Layer> make_instance_norm(const LayerSpec& spec) {
 }
 
 const LayerRegistration batch_norm{{"batch_norm",
-                                    {"momentum", "eps"},
+                                    {"momentum", "eps", "affine"},
                                     "Applies batch normalization per channel. Each call of a model has its own batch "
                                     "statistics, and in the built-in algorithms so have real and generated samples. "
-                                    "Options: momentum = 0.1, eps = 1e-5.",
-                                    [](const LayerSpec& spec) {
-                                      return spec.frozen ? make_layer<FrozenBatchNorm>(spec)
-                                                         : make_layer<BatchNorm>(spec);
-                                    },
+                                    "Options: momentum = 0.1, eps = 1e-5, affine = true.",
+                                    make_batch_norm,
                                     {},
                                     R"("batch_norm")",
                                     "nn.BatchNorm2d(channels)"}};

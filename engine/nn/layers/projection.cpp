@@ -9,13 +9,14 @@ namespace {
 
 class ClassProjection final : public Layer {
  public:
-  explicit ClassProjection(const LayerSpec& spec) : classes_(spec.in.channels - 1), where_(spec.where) {}
+  explicit ClassProjection(const LayerSpec& spec)
+      : classes_(spec.integer("classes", std::max<int64_t>(1, spec.in.channels - 1))), where_(spec.where) {}
 
   Shape output(const Shape& in) const override {
-    if (!in.flat() || in.channels < 2)
+    if (!in.flat() || in.channels != 1 + classes_)
       fail(ErrorCode::kUsage,
-           "{}: expected 1 + classes input features, got {}; it needs data with labels, and "
-           "\"linear heads\" before it",
+           "{}: expected 1 + classes input features, got {}; it needs \"linear heads\" before it, and data "
+           "with labels or, in a network of a program, the number of classes, as in \"projection 10\"",
            where_, in.text());
     return {1, 1, 1};
   }
@@ -46,10 +47,10 @@ class ClassProjection final : public Layer {
 
 const LayerRegistration projection_registration{
     {"projection",
-     {},
+     {"classes"},
      "Ends a projection discriminator (Miyato & Koyama 2018): adds the unconditional output of the preceding \"linear "
-     "heads\" "
-     "to the output for the sample's class. Replaces the auxiliary classifier.",
+     "heads\" to the output for the sample's class. Replaces the auxiliary classifier. Options: classes (those of the "
+     "data; state them in a network of a program).",
      make_layer<ClassProjection>,
      {},
      R"("projection")",

@@ -1,6 +1,9 @@
 // Spectral normalization (Miyato et al. 2018), like torch.nn.utils.parametrizations.spectral_norm. The wrapped layer
 // uses W / sigma, where sigma = v^T W u estimates the largest singular value of W [inputs, outputs]. Each training pass
 // updates the buffers u and v by one power iteration.
+//
+// A transposed convolution has its outputs on the second last axis. Its W is stored with them on the last, like any
+// other, and the wrapped layer gets a transposed copy.
 #include "engine/nn/graph/onnx.h"
 #include "engine/nn/layers/biased_layer.h"
 
@@ -9,12 +12,19 @@ namespace {
 
 class SpectralNorm final : public Layer {
  public:
-  explicit SpectralNorm(std::unique_ptr<Layer> layer) : layer_(std::move(layer)) {}
+  SpectralNorm(std::unique_ptr<Layer> layer, const Shape& in)
+      : layer_(std::move(layer)), weight_(layer_->parameters(in).front()) {
+    is_transposed_ = layer_->traits(in).is(LayerGeometry::Kind::kConvTranspose);
+    if (!is_transposed_) return;
+    std::swap(weight_.dims[2], weight_.dims[3]);
+    std::swap(weight_.to_torch[0], weight_.to_torch[1]);
+  }
 
   Shape output(const Shape& in) const override { return layer_->output(in); }
   std::vector<Parameter> parameters(const Shape& in) const override {
     std::vector<Parameter> list = layer_->parameters(in);
-    Parameter u = list.front(), v = u;
+    list.front() = weight_;
+    Parameter u = weight_, v = u;
     u.name = "parametrizations.weight.0._u";
     u.role = Parameter::Role::kSingularU;
     u.dims = {u.dims.back()};
@@ -22,14 +32,16 @@ class SpectralNorm final : public Layer {
     v.name = "parametrizations.weight.0._v";
     v.role = Parameter::Role::kSingularV;
     v.dims.pop_back();
-    v.to_torch.erase(v.to_torch.begin());
+    std::erase(v.to_torch, std::ssize(v.dims));
     u.flat = v.flat = true;
     list.front().name = "parametrizations.weight.original";
     list.push_back(u);
     list.push_back(v);
     return list;
   }
-  int64_t saved_floats(const Shape& in, int64_t, int64_t) const override { return Matrix(in, *layer_).floats(); }
+  int64_t saved_floats(const Shape&, int64_t, int64_t) const override {
+    return matrix().floats() + (is_transposed_ ? weight_.size() : 0);
+  }
 
   LayerTraits traits(const Shape& in) const override {
     LayerTraits traits = layer_->traits(in);
@@ -43,8 +55,10 @@ class SpectralNorm final : public Layer {
     const std::span<const float> W = o.graph.values(names + "original"), u = o.graph.values(names + "0._u"),
                                  v = o.graph.values(names + "0._v");
     double sigma = 0;
+    const size_t inner = v.size() / (is_transposed_ ? o.in.channels : 1);  // elements behind PyTorch's axis of outputs
     for (size_t i = 0; i < u.size(); ++i)
-      for (size_t j = 0; j < v.size(); ++j) sigma += double{u[i]} * W[i * v.size() + j] * v[j];
+      for (size_t j = 0; j < v.size(); ++j)
+        sigma += double{u[i]} * W[(j / inner * u.size() + i) * inner + j % inner] * v[j];
     std::vector<float> normalized(W.begin(), W.end());
     for (float& weight : normalized) weight = static_cast<float>(weight / (sigma == 0 ? 1 : sigma));
     const Parameter weight = layer_->parameters(o.in).front();
@@ -58,20 +72,20 @@ class SpectralNorm final : public Layer {
     normalize(c);
     layer_->forward(with_normalized_weights(c));
   }
-  void backward(const LayerContext& c) const override {
-    layer_->backward(with_normalized_weights(c));
-    normalize_backward(c);
-  }
+  void backward(const LayerContext& c) const override { differentiate(c, &Layer::backward); }
   void jvp(const LayerContext& c) const override { layer_->jvp(with_normalized_weights(c)); }
-  void double_backward(const LayerContext& c) const override {
-    layer_->double_backward(with_normalized_weights(c));
-    normalize_backward(c);
-  }
+  void double_backward(const LayerContext& c) const override { differentiate(c, &Layer::double_backward); }
 
  private:
-  void normalize_backward(const LayerContext& c) const {
+  /// Calls a backward `pass` of the wrapped layer, and continues it through the normalization.
+  void differentiate(const LayerContext& c, void (Layer::*pass)(const LayerContext&) const) const {
+    LayerContext inner = with_normalized_weights(c);
+    const bool transposes = is_transposed_ && !c.gradients.empty();
+    if (transposes) inner.gradients.front() = c.math().temporary({weight_.size()}).data;
+    ((*layer_).*pass)(inner);
     if (c.gradients.empty()) return;
-    const Matrix w(c.x.shape, *layer_);
+    if (transposes) c.math().assign(View(c.gradients.front(), weight_.dims), as_stored(inner.gradients.front()));
+    const Matrix w = matrix();
     const StridedPtr<float> saved = saved_in(c), u = c.parameters.end()[-2], v = c.parameters.back();
     c.device.run(ops::SpectralGrad{.replicas = c.replicas,
                                    .rows = w.rows,
@@ -85,11 +99,6 @@ class SpectralNorm final : public Layer {
 
   /// Describes W [rows, cols] and the layout of LayerContext::saved: W / sigma, sigma, one matrix-vector product.
   struct Matrix {
-    Matrix(const Shape& in, const Layer& layer) {
-      const Parameter weight = layer.parameters(in).front();
-      cols = weight.dims.back();
-      rows = weight.size() / cols;
-    }
     int64_t floats() const { return rows * cols + 1 + rows + cols; }
     StridedPtr<float> sigma(const StridedPtr<float>& saved) const { return {saved.data + rows * cols, saved.stride}; }
     StridedPtr<float> product(const StridedPtr<float>& saved) const {
@@ -97,6 +106,13 @@ class SpectralNorm final : public Layer {
     }
     int64_t rows, cols;
   };
+  Matrix matrix() const { return {weight_.size() / weight_.dims.back(), weight_.dims.back()}; }
+
+  /// Returns the `weights` of a transposed convolution with the axes of the stored W.
+  View as_stored(const StridedPtr<float>& weights) const {
+    const std::vector<int64_t>& dims = weight_.dims;
+    return View(weights, {dims[0], dims[1], dims[3], dims[2]}).permute({0, 1, 3, 2});
+  }
 
   /// Returns the normalized weights. A Jacobian-vector product reuses those of the primal pass.
   static StridedPtr<float> saved_in(const LayerContext& c) { return c.primal ? c.primal->saved : c.saved; }
@@ -104,11 +120,12 @@ class SpectralNorm final : public Layer {
   LayerContext with_normalized_weights(const LayerContext& c) const {
     LayerContext inner = c;
     inner.parameters.front() = saved_in(c);
+    if (is_transposed_) inner.parameters.front().data += matrix().floats();
     return inner;
   }
 
   void normalize(const LayerContext& c) const {
-    const Matrix w(c.x.shape, *layer_);
+    const Matrix w = matrix();
     c.device.run(ops::SpectralNorm{.replicas = c.replicas,
                                    .rows = w.rows,
                                    .cols = w.cols,
@@ -120,15 +137,22 @@ class SpectralNorm final : public Layer {
                                    .workspace = w.product(c.saved),
                                    .updates = c.training,
                                    .intra_op = c.intra_op});
+    if (!is_transposed_) return;
+    const std::vector<int64_t>& dims = weight_.dims;
+    c.math().assign(View(with_normalized_weights(c).parameters.front(), {dims[0], dims[1], dims[3], dims[2]}),
+                    View(c.saved, dims).permute({0, 1, 3, 2}));
   }
 
   const std::unique_ptr<Layer> layer_;
+  Parameter weight_;  // as it is stored
+  bool is_transposed_ = false;
 };
 
 }  // namespace
 
 std::unique_ptr<Layer> with_spectral_norm(const LayerSpec& spec, std::unique_ptr<Layer> layer) {
-  return spec.flag("spectral_norm", false) ? std::make_unique<SpectralNorm>(std::move(layer)) : std::move(layer);
+  return spec.flag("spectral_norm", false) ? std::make_unique<SpectralNorm>(std::move(layer), spec.in)
+                                           : std::move(layer);
 }
 
 }  // namespace agon

@@ -28,10 +28,22 @@ OPERATIONS = {
     "sum": lambda a, x: x.sum(a[0], True), "mean": lambda a, x: x.mean(a[0], True),
     "var": lambda a, x: x.var(a[0], unbiased=False, keepdim=True), "narrow": lambda a, x: x.narrow(*a),
     "cat": lambda a, *x: torch.cat(x, a[0]), "rechunk": lambda a, x: x.roll(-a[0], 0), "transpose": lambda a, x: x.transpose(*a),
+    "max": lambda a, x: x.max(a[0], True)[0], "matmul": lambda a, x, y: matmul(x, y),
     "reshape": lambda a, x: x.reshape(a), "expand": lambda a, x: x.expand(a),
     "bce": lambda a, x: F.binary_cross_entropy_with_logits(1.5 * x, torch.full_like(x, a[0])).view(1, 1, 1, 1),
     "hinge": lambda a, x: (1 - a[0] * 1.5 * x).relu().mean().view(1, 1, 1, 1),
     "l1": lambda a, x: (x - 0.3).abs().mean().view(1, 1, 1, 1), "mse": lambda a, x, y: F.mse_loss(x, y).view(1, 1, 1, 1)}
+
+
+def matmul(x, y):
+    """Multiplies the channels of `x` by the matrix [K, M, 1, 1], or by each sample's [B, M, 1, K]."""
+    if y.shape[0] == x.shape[1] and y.shape[2:] == (1, 1):
+        return torch.einsum("bkhw,km->bmhw", x, y[:, :, 0, 0])
+    return torch.einsum("bkhw,bmk->bmhw", x, y[:, :, 0])
+
+
+def normalized(kind):
+    return lambda *arguments: nn.utils.parametrizations.spectral_norm(kind(*arguments))
 
 
 def random_network(rng, sizes):
@@ -49,11 +61,13 @@ def random_network(rng, sizes):
         choices = [(f"conv2d {options} padding={padding}", nn.Conv2d, C, out, kernel, stride, padding, 1, 1, bias)]
         if H * W < 40:
             choices += [(f"conv_transpose2d {options}", nn.ConvTranspose2d, C, out, kernel, stride, 0, 0, 1, bias)]
+        if rng.random() < 0.3:
+            choices = [(text + " spectral_norm=true", normalized(kind), *arguments) for text, kind, *arguments in choices]
         if position > 0:
             choices += [("leaky_relu 0.2", nn.LeakyReLU, 0.2), ("tanh", nn.Tanh), ("silu", nn.SiLU), ("gelu", nn.GELU), ("elu", nn.ELU),
                         ("prelu", nn.PReLU), ("zero_pad2d 1", nn.ZeroPad2d, 1)]
             choices += [("upsample 2", nn.Upsample, None, 2)] * (H * W < 40)
-            choices += [("batch_norm", nn.BatchNorm2d, C)] * 2 * (B * H * W > 3)
+            choices += [("batch_norm", nn.BatchNorm2d, C), ("batch_norm affine=false", nn.BatchNorm2d, C, 1e-5, 0.1, False)] * (B * H * W > 3)
             if min(H, W) > 1:
                 choices += [("instance_norm", nn.InstanceNorm2d, C), ("group_norm 1", nn.GroupNorm, 1, C), ("avg_pool2d 2", nn.AvgPool2d, 2),
                             ("reflection_pad2d 1", nn.ReflectionPad2d, 1)]
@@ -102,8 +116,9 @@ class Program:
             self.nets.append([build() for _ in range(WORKERS)])
             fitting = [len(self.models) - 1]
         twins = [i for i in range(len(self.values)) if self.sizes(i) == self.sizes(x)]
-        op, inputs = ("each", [x, self.rng.choice(twins)]) if self.rng.random() < 0.2 else ("call", [x])
-        self.add(op, inputs, self.rng.choice(fitting))
+        model = self.rng.choice(fitting)
+        is_one_pass = self.rng.random() < 0.2 and "spectral" not in self.models[model]["layers"]  # It makes one power iteration.
+        self.add(*(("each", [x, self.rng.choice(twins)]) if is_one_pass else ("call", [x])), model)
 
     def add_random_step(self):
         rng, count = self.rng, len(self.values)
@@ -120,12 +135,18 @@ class Program:
             self.call(x)
         elif op in ("add", "sub", "mul", "div"):
             self.add(op, [x, partner(lambda d, a, b: a == b or 1 in (a, b))])
+        elif op == "matmul":
+            B, K, M = *sizes[:2], rng.randint(1, 3)
+            shape = rng.choice([[K, M, 1, 1], [B, M, 1, K]])
+            row = self.add("reshape", [x], 1, math.prod(sizes), 1, 1)
+            row = self.add("narrow", [self.add("cat", [row] * M, 1)], 1, 0, math.prod(shape))
+            self.add(op, [x, self.add("reshape", [self.add("tanh", [row])], *shape)])
         elif op == "cat":
             self.add(op, [x, partner(lambda d, a, b: a == b or d == dim)], dim)
         else:
             start = rng.randrange(sizes[dim])
             arguments = {"affine": [rng.uniform(-2, 2), rng.uniform(-1, 1)], "scale": [rng.uniform(-2, 2)], "sum": [dim], "mean": [dim],
-                         "var": [dim], "narrow": [dim, start, rng.randint(1, sizes[dim] - start)], "rechunk": [rng.randrange(sizes[0])],
+                         "var": [dim], "max": [dim], "narrow": [dim, start, rng.randint(1, sizes[dim] - start)], "rechunk": [rng.randrange(sizes[0])],
                          "transpose": rng.sample(range(4), 2), "reshape": rng.sample(sizes, 4),
                          "expand": [size if size > 1 else rng.randint(1, 3) for size in sizes]}
             self.add(op, [x], *arguments.get(op, []))

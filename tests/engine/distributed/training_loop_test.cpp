@@ -40,6 +40,8 @@ TEST(TrainingLoop, LayersAreTextsOrTables) {
   EXPECT_MISTAKE("critic.layers[1]", sequential("critic", kPair, {"relu", "{layer = "}));
   EXPECT_MISTAKE("did you mean \"linear\"?", sequential("critic", kPair, {"liner 3"}));
   EXPECT_MISTAKE("without the input's size", sequential("critic", kPair, {"linear 2 3"}));
+  EXPECT_MISTAKE("as in \"projection 10\"", sequential("critic", kPair, {"linear heads; projection"}));
+  EXPECT_EQ(sequential("critic", kPair, {"linear heads; projection 10"})->parameters(), 3 * 11);
   EXPECT_MISTAKE("channels last", sequential("critic", {3, 64, 64}, {"relu"}));
 }
 
@@ -422,6 +424,7 @@ TEST(TrainingLoop, MistakesAreErrors) {
   EXPECT_MISTAKE("cannot broadcast", z * world.randn(3, kPair));
   EXPECT_MISTAKE("other dimensions", cat({z, z.mean()}, Dim::kBatch));
   EXPECT_MISTAKE("got 2 from index 3", z.narrow(Dim::kBatch, 3, 2));
+  EXPECT_MISTAKE("expected [2, M features] or [4, 1x2xM]", matmul(z, z));
   EXPECT_MISTAKE("cannot expand", z.expand(1, kPair));
   EXPECT_MISTAKE("cannot reshape", z.reshape(-1, kPair));
   EXPECT_MISTAKE("expected one element", z.item());
