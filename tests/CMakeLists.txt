@@ -208,7 +208,7 @@ add_dependencies(join_test slow_sends)
 
 add_library(wrong_libraries MODULE support/wrong_libraries.cpp)
 target_link_libraries(wrong_libraries PRIVATE ${CMAKE_DL_LIBS})
-add_dependencies(bench_test agon_bench agon_nccl_emulated wrong_libraries)
+add_dependencies(bench_test layer_and_term agon_bench agon_nccl_emulated wrong_libraries)
 add_dependencies(processes_test agon_nccl_emulated)
 add_dependencies(communicator_test transports)
 add_dependencies(mpi_test transports)

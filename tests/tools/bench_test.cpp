@@ -64,6 +64,14 @@ TEST_F(BenchTest, ShowsEachLayerBesideItsRoofline) {
   EXPECT_EQ(networks, (std::set<std::string>{"discriminator", "generator", "outside the layers"}));
 }
 
+TEST_F(BenchTest, TimesALayerOfAPlugin) {
+  const Outcome outcome =
+      run(kBench + "iteration md-gan-ring-mlp --iterations 3 --layers --json --plugin " + build_folder() +
+          R"(/lib/liblayer_and_term.so --set 'generator.layers=["linear 8", "squared_relu", "linear 2"]')");
+  ASSERT_EQ(outcome.code, 0) << outcome.err;
+  EXPECT_NE(outcome.last_line().find("squared_relu"), std::string::npos) << outcome.out;
+}
+
 TEST_F(BenchTest, PartsHaveThePerformedProductsBesideTheLibrary) {
   std::ofstream(folder_ / "small.toml") << R"(
     data.path = "strokes"

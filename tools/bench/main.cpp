@@ -6,6 +6,7 @@
 #include <cstdlib>
 #include <regex>
 
+#include "algorithms/core/plugins.h"
 #include "engine/comm/environment.h"
 #include "kernels/available_cores.h"
 #include "kernels/cpu/open.h"
@@ -110,6 +111,11 @@ CLI::App* add_iteration_command(CLI::App& app, IterationOptions& iteration) {
   command->fallthrough(false)->allow_extras(false)->footer("");
   command->add_option("PRESET|FILE.toml", iteration.source, "Preset or settings file")->required();
   command->add_option("--set", iteration.assignments, "Override a key (repeatable)")->allow_extra_args(false);
+  const auto open = [](const std::vector<std::string>& files) { std::ranges::for_each(files, load_plugin); };
+  command
+      ->add_option_function<std::vector<std::string>>("--plugin", open,
+                                                      "Load algorithms, layers or terms of your own (repeatable)")
+      ->allow_extra_args(false);
   command->add_option("--device", iteration.device, "Device: auto (default), cpu, cuda or cuda:K");
   command->add_option("--threads", iteration.threads, "Number of CPU threads (default: all cores)");
   command->add_option("--iterations", iteration.iterations,
