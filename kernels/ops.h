@@ -429,20 +429,25 @@ struct PoolGrad {
   bool operator==(const PoolGrad&) const = default;
 };
 
-/// Blurs images with a binomial filter, or computes the input gradient of that. It equals `order` average poolings of
-/// 2 x 2 pixels with a stride of 1, times `scale`.
+/// Blurs images with a binomial filter, or computes the input gradient of that. Without padding and stride, it equals
+/// `order` average poolings of 2 x 2 pixels with a stride of 1, times `scale`.
 struct Blur {
   int64_t replicas;        ///< R
   int64_t batch;           ///< B
   int64_t height;          ///< H
   int64_t width;           ///< W
   int64_t channels;        ///< C
-  int64_t order;           ///< 1 or 2
+  int64_t order;           ///< 1, 2 or 3, for the filters [1, 1], [1, 2, 1] and [1, 3, 3, 1]
   float scale;             ///< multiplies the result
   StridedPtr<float> x;     ///< [R, B, H, W, C] image, or its gradient
-  StridedPtr<float> y;     ///< [R, B, H - order, W - order, C] result, or its gradient
+  StridedPtr<float> y;     ///< [R, B, blurred(H), blurred(W), C] result, or its gradient
   bool backwards = false;  ///< computes x from y by the transposed map, instead of y from x
   bool intra_op = false;   ///< intra-op parallelism
+  int64_t pad = 0;         ///< pixels of zero padding on each side; at most `order`
+  int64_t stride = 1;      ///< pixels, along both axes; 1 or 2
+
+  /// Returns the side of y for a `side` of x.
+  int64_t blurred(int64_t side) const { return (side + 2 * pad - order - 1) / stride + 1; }
   bool operator==(const Blur&) const = default;
 };
 
@@ -723,20 +728,23 @@ struct Augment {
   bool operator==(const Augment&) const = default;
 };
 
-/// Applies the augmentation pipeline of ADA (Karras et al. 2020) as R3GAN configures it: pixel blitting, geometric and
-/// color transformations, and cutout. It interpolates bicubically, where the authors filter a larger image. For a given
-/// key, each sample undergoes an affine map x -> A x + a.
+/// Applies the augmentation pipeline of ADA (Karras et al. 2020): pixel blitting, geometric and color transformations,
+/// and cutout. The defaults are R3GAN's. It interpolates bicubically, where the authors filter a larger image. For a
+/// given key, each sample undergoes an affine map x -> A x + a.
 struct AugmentPipe {
-  Augment::Direction direction;  ///< pass to compute
-  int64_t replicas;              ///< R
-  int64_t batch;                 ///< B
-  int64_t height;                ///< H
-  int64_t width;                 ///< W
-  int64_t channels;              ///< C; hue rotation needs 3
-  float p;                       ///< probability of each transformation; half that for colors
-  StridedPtr<const float> x;     ///< [R, B, H, W, C]
-  StridedPtr<float> y;           ///< [R, B, H, W, C] output; must not alias x
-  RandomKey key;                 ///< determines A and a
+  Augment::Direction direction;          ///< pass to compute
+  int64_t replicas;                      ///< R
+  int64_t batch;                         ///< B
+  int64_t height;                        ///< H
+  int64_t width;                         ///< W
+  int64_t channels;                      ///< C; hue rotation needs 3
+  float p;                               ///< probability of each transformation
+  StridedPtr<const float> x;             ///< [R, B, H, W, C]
+  StridedPtr<float> y;                   ///< [R, B, H, W, C] output; must not alias x
+  RandomKey key;                         ///< determines A and a
+  float color = 0.5f;                    ///< multiplies p for the color transformations
+  float cutout = 1.f;                    ///< multiplies p for cutout
+  StridedPtr<const float> factors = {};  ///< [R, B], optional: multiplies p for each sample
   bool operator==(const AugmentPipe&) const = default;
 };
 

@@ -101,30 +101,32 @@ struct AugmentedPixel {
 /// Holds the random transformations of one sample of ops::AugmentPipe, and computes single pixels.
 class AugmentPipeline {
  public:
-  /// Draws the transformations of sample number `sample`.
-  AGON_DEVICE_INLINE AugmentPipeline(const ops::AugmentPipe& op, const RandomWords& words, int64_t sample)
+  /// Draws the transformations of a replica's sample number `sample`.
+  AGON_DEVICE_INLINE AugmentPipeline(const ops::AugmentPipe& op, int64_t replica, int64_t sample)
       : height_(static_cast<int>(op.height)),
         width_(static_cast<int>(op.width)),
         channels_(static_cast<int>(op.channels)),
         direction_(op.direction) {
+    const RandomWords words(op.key, replica);
+    const float wanted = op.factors ? op.p * op.factors.at(replica)[sample] : op.p, p = wanted < 1 ? wanted : 1;
     auto block = static_cast<uint32_t>(13 * sample);
     PhiloxBlock r{};  // The first word decides whether a transformation applies, and the others how.
-    const auto applies = [&](float p) { return formulas::uniform((r = words.block(block++)).word[0]) < p; };
+    const auto applies = [&](float chance) { return formulas::uniform((r = words.block(block++)).word[0]) < chance; };
     const auto normal = [&] { return formulas::normal_pair(r.word[1], r.word[2]); };
     const auto log_normal = [&](float log2_std) { return formulas::exp(0.69314718f * log2_std * normal().first); };
     const auto H = static_cast<float>(height_), W = static_cast<float>(width_);
 
-    if (applies(op.p) && r.word[1] >> 31) stretch(-1, 1);  // x-flip
-    if (applies(op.p)) rotate(r.word[1] & 0xc0000000u);    // by multiples of 90 degrees
-    if (applies(op.p)) translate(shift(r.word[1], width_), shift(r.word[2], height_));
-    if (applies(op.p)) stretch(log_normal(0.2f), log_normal(0.2f));  // isotropic
-    const float p_rotate = 1 - std::sqrt(1 - op.p);                  // One of two rotations has probability p.
+    if (applies(p) && r.word[1] >> 31) stretch(-1, 1);  // x-flip
+    if (applies(p)) rotate(r.word[1] & 0xc0000000u);    // by multiples of 90 degrees
+    if (applies(p)) translate(shift(r.word[1], width_), shift(r.word[2], height_));
+    if (applies(p)) stretch(log_normal(0.2f), log_normal(0.2f));  // isotropic
+    const float p_rotate = 1 - std::sqrt(1 - p);                  // One of two rotations has probability p.
     if (applies(p_rotate)) rotate(r.word[1]);
-    if (applies(op.p)) stretch(log_normal(0.2f), 1 / log_normal(0.2f));  // anisotropic
+    if (applies(p)) stretch(log_normal(0.2f), 1 / log_normal(0.2f));  // anisotropic
     if (applies(p_rotate)) rotate(r.word[1]);
-    if (applies(op.p)) translate(0.125f * W * normal().first, 0.125f * H * normal().second);
+    if (applies(p)) translate(0.125f * W * normal().first, 0.125f * H * normal().second);
 
-    const float p_color = op.p / 2;
+    const float p_color = p * op.color;
     if (applies(p_color)) brightness_ = 0.2f * normal().first;
     if (applies(p_color)) luma_ = chroma_ = log_normal(0.5f);        // contrast
     if (formulas::uniform(r.word[3]) < p_color / 2) luma_ = -luma_;  // luma flip
@@ -134,7 +136,7 @@ class AugmentPipeline {
       chroma_ = cos;
       hue_ = (direction_ == Direction::kBackward ? -0.57735027f : 0.57735027f) * sin;
     }
-    if (applies(op.p)) hole_x_ = W * formulas::uniform(r.word[1]), hole_y_ = H * formulas::uniform(r.word[2]);
+    if (applies(p * op.cutout)) hole_x_ = W * formulas::uniform(r.word[1]), hole_y_ = H * formulas::uniform(r.word[2]);
   }
 
   /// Writes one pixel of the result to y [C], given the input x [H, W, C].

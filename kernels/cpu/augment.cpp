@@ -78,7 +78,7 @@ void enqueue(Stream& stream, const ops::AugmentPipe& op) {
   check_key(op.key);
   stream.add({op.replicas, op.batch, false, [op](int64_t r, int64_t b) {
                 const int64_t first = b * op.height * op.width * op.channels;
-                const AugmentPipeline pipeline(op, RandomWords(op.key, r), b);
+                const AugmentPipeline pipeline(op, r, b);
                 float* y = op.y.at(r) + first;
                 for (int row = 0; row < op.height; ++row)
                   for (int col = 0; col < op.width; ++col, y += op.channels)

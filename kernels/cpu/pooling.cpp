@@ -1,4 +1,5 @@
 // Pooling, blurring and upsampling of channels-last images; the inner loops run over channels.
+#include "kernels/common/blur.h"
 #include "kernels/common/formulas.h"
 #include "kernels/cpu/operations.h"
 #include "kernels/cpu/rows.h"
@@ -30,25 +31,43 @@ float window_size(const Op& op, Window window) {
   return pixels;
 }
 
-/// Blurs image b of replica r, one axis after the other. The gradient is the same filter on a zero-padded image.
+/// Returns the sum of kOrder + 1 values, weighted by binomial coefficients. `last` is the last of them.
+template <int kOrder>
+float binomial_sum(float first, float second, float third, float last) {
+  return kOrder == 1 ? first + last : std::fma(float{kOrder}, kOrder == 2 ? second : second + third, first + last);
+}
+
+/// Blurs image b of replica r, first along the columns and then along the rows.
 template <int kOrder>
 void blur(const ops::Blur& op, int64_t r, int64_t b) {
-  const int64_t C = op.channels, pad = op.backwards ? kOrder : 0;
-  const int64_t height = op.height - pad, line = (op.width - pad) * C;  // of the source
-  const int64_t rows = height + 2 * pad - kOrder, target_line = line + (2 * pad - kOrder) * C;
-  const float* const source = (op.backwards ? op.y : op.x).at(r) + b * height * line;
-  float* __restrict to = (op.backwards ? op.x : op.y).at(r) + b * rows * target_line;
-  float *const zeros = scratch(kStripSlot, 2 * line + 2 * pad * C), *const sums = zeros + line;
-  std::fill_n(zeros, 2 * line + 2 * pad * C, 0.f);
+  const BlurGeometry g(op);
+  const int64_t C = op.channels, line = g.source.width * C, target_line = g.target.width * C;
+  const float* const source = (op.backwards ? op.y : op.x).at(r) + b * g.source.height * line;
+  float* __restrict to = (op.backwards ? op.x : op.y).at(r) + b * g.target.height * target_line;
+  // `sums` holds one row with its padding and, between its pixels, the zeros of upsampling.
+  const int64_t strip = line + ((g.source.width + 1) * g.up + 2 * kOrder) * C;
+  float *const zeros = scratch(kStripSlot, strip), *const sums = zeros + line;
+  std::fill_n(zeros, strip, 0.f);
   const float scale = op.scale / (1 << 2 * kOrder);
-  const auto taps = [](float a, float b, float c) { return kOrder == 1 ? a + c : std::fma(2.f, b, a + c); };
-  for (int64_t i = -pad; i < rows - pad; ++i, to += target_line) {
-    const auto row = [&](int64_t u) { return i + u < 0 || i + u >= height ? zeros : source + (i + u) * line; };
-    const float *const top = row(0), *const middle = row(1), *const bottom = row(kOrder);
-    float* const inside = sums + pad * C;
+  // Without a stride, a row is one run of consecutive values. With one, each pixel is.
+  const int64_t source_run = g.up == 1 ? line : C, target_run = g.down == 1 ? target_line : C;
+  for (int64_t i = 0; i < g.target.height; ++i, to += target_line) {
+    const auto row = [&](int64_t tap) {
+      const int64_t index = g.source_index(i, tap, g.source.height);
+      return index < 0 ? zeros : source + index * line;
+    };
+    const float *const first = row(0), *const second = row(1), *const third = row(2), *const last = row(kOrder);
+    for (int64_t begin = 0; begin < line; begin += source_run) {
+      float* const inside = sums + g.pad * C + begin * (g.up - 1);
 #pragma GCC ivdep
-    for (int64_t j = 0; j < line; ++j) inside[j] = taps(top[j], middle[j], bottom[j]);
-    for (int64_t j = 0; j < target_line; ++j) to[j] = scale * taps(sums[j], sums[j + C], sums[j + kOrder * C]);
+      for (int64_t j = begin; j < begin + source_run; ++j)
+        inside[j] = binomial_sum<kOrder>(first[j], second[j], third[j], last[j]);
+    }
+    for (int64_t begin = 0; begin < target_line; begin += target_run) {
+      const float* const s = sums + begin * (g.down - 1);
+      for (int64_t j = begin; j < begin + target_run; ++j)
+        to[j] = scale * binomial_sum<kOrder>(s[j], s[j + C], s[j + std::min(2, kOrder) * C], s[j + kOrder * C]);
+    }
   }
 }
 
@@ -133,8 +152,9 @@ void enqueue(Stream& stream, const ops::PoolGrad& op) {
 }
 
 void enqueue(Stream& stream, const ops::Blur& op) {
-  each_item(stream, op.replicas, op.batch, op.intra_op,
-            [op](int64_t r, int64_t b) { (op.order == 1 ? blur<1> : blur<2>)(op, r, b); });
+  each_item(stream, op.replicas, op.batch, op.intra_op, [op](int64_t r, int64_t b) {
+    (op.order == 1 ? blur<1> : op.order == 2 ? blur<2> : blur<3>)(op, r, b);
+  });
 }
 
 void enqueue(Stream& stream, const ops::Upsample& op) {

@@ -52,8 +52,8 @@ struct AugmentPipe {
   __device__ void operator()(int64_t r, uint32_t index) const {
     uint32_t b = index;
     const int col = static_cast<int>(width.divmod(b)), row = static_cast<int>(height.divmod(b));
-    AugmentPipeline(op, RandomWords(op.key, r), b)
-        .write(op.x.at(r) + b * op.height * op.width * op.channels, row, col, op.y.at(r) + index * op.channels);
+    AugmentPipeline(op, r, b).write(op.x.at(r) + b * op.height * op.width * op.channels, row, col,
+                                    op.y.at(r) + index * op.channels);
   }
 };
 

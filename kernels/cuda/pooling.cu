@@ -3,6 +3,7 @@
 #include <cmath>
 #include <limits>
 
+#include "kernels/common/blur.h"
 #include "kernels/cuda/launch.cuh"
 
 namespace agon::cuda {
@@ -97,19 +98,22 @@ struct PoolGrad {
   }
 };
 
-/// Computes the gradient as the same filter on a zero-padded image.
 struct Blur {
   ops::Blur op;
+  BlurGeometry g;
   ImageIndexer target;
   AGON_DEVICE_INLINE void operator()(int64_t r, uint32_t e) const {
     const Coord p = target.coord(e);
-    const int64_t pad = op.backwards ? op.order : 0, height = op.height - pad, width = op.width - pad;
-    const float* const source = (op.backwards ? op.y : op.x).at(r) + p.b * height * width * op.channels + p.c;
-    const auto weight = [&](int64_t tap) { return tap == 1 ? static_cast<float>(op.order) : 1.f; };
+    const float* const source = (op.backwards ? op.y : op.x).at(r) + p.b * g.source.area() * op.channels + p.c;
+    const auto weight = [&](int64_t tap) { return tap == 0 || tap == op.order ? 1.f : static_cast<float>(op.order); };
     float sum = 0.f;
-    for (int64_t u = max_of(p.h - pad, 0); u < min_of(p.h - pad + op.order + 1, height); ++u)
-      for (int64_t v = max_of(p.w - pad, 0); v < min_of(p.w - pad + op.order + 1, width); ++v)
-        sum = std::fma(weight(u - p.h + pad) * weight(v - p.w + pad), source[(u * width + v) * op.channels], sum);
+    for (int64_t u = 0; u <= op.order; ++u) {
+      const int64_t row = g.source_index(p.h, u, g.source.height);
+      if (row < 0) continue;
+      for (int64_t v = 0; v <= op.order; ++v)
+        if (const int64_t col = g.source_index(p.w, v, g.source.width); col >= 0)
+          sum = std::fma(weight(u) * weight(v), source[(row * g.source.width + col) * op.channels], sum);
+    }
     (op.backwards ? op.x : op.y).at(r)[e] = sum * (op.scale / static_cast<float>(1 << 2 * op.order));
   }
 };
@@ -156,9 +160,9 @@ void launch(Context& context, const ops::PoolGrad& op) {
 }
 
 void launch(Context& context, const ops::Blur& op) {
-  const int64_t less = op.backwards ? 0 : op.order, height = op.height - less, width = op.width - less;
-  launch_each_index(context, op.replicas, op.batch * height * width * op.channels,
-                    Blur{op, indexer(height, width, op.channels)});
+  const BlurGeometry g(op);
+  launch_each_index(context, op.replicas, op.batch * g.target.area() * op.channels,
+                    Blur{op, g, indexer(g.target.height, g.target.width, op.channels)});
 }
 
 void launch(Context& context, const ops::Upsample& op) {

@@ -86,7 +86,7 @@ Cost cost(const ops::SqueezeExcitation& o) {
 }
 Cost cost(const ops::Blur& o) {
   return memory_cost(o.replicas * o.batch * o.channels *
-                     (o.height * o.width + (o.height - o.order) * (o.width - o.order)));
+                     (o.height * o.width + o.blurred(o.height) * o.blurred(o.width)));
 }
 Cost cost(const ops::Softmax& o) { return memory_cost(2 * o.replicas * o.rows * o.cols); }
 Cost cost(const ops::SoftmaxGrad& o) { return memory_cost(3 * o.replicas * o.rows * o.cols); }

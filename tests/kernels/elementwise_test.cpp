@@ -421,7 +421,7 @@ TEST(Augment, EqualsItsStepsAndTheirTransposes) {
 
 /// Returns ops::AugmentPipe of one sample `x`, computed on the host.
 std::vector<float> piped(const ops::AugmentPipe& op, int64_t r, int64_t b, const std::vector<float>& x) {
-  const AugmentPipeline pipeline(op, RandomWords(op.key, r), b);
+  const AugmentPipeline pipeline(op, r, b);
   std::vector<float> y(x.size());
   for (int i = 0; i < op.height * op.width; ++i)
     pipeline.write(x.data(), i / op.width, i % op.width, &y[i * op.channels]);
@@ -466,16 +466,52 @@ TEST(AugmentPipe, IsAnAffineMapWithItsTranspose) {
     }
 }
 
-// The expected values are from 2,000 draws of the AugmentPipe of R3GAN's authors, on the same image.
+TEST(AugmentPipe, TakesEachSamplesProbabilityFromTheDevice) {
+  const int64_t R = 2, B = 5, size = 6 * 7 * 3;
+  const ops::AugmentPipe constant{
+      ops::Augment::Direction::kForward, R, B, 6, 7, 3, 1.f, {}, {}, {.seed = 4}, /*color=*/1.f, /*cutout=*/0.f};
+  const auto run = [&](Device& device, const Blocks& b, bool) {
+    ops::AugmentPipe op = constant;
+    op.x = b[0];
+    op.y = b[1];
+    op.factors = b[2];
+    device.run(op);
+  };
+  const auto reference = [&](Values& v, int64_t r) {
+    for (int64_t b = 0; b < B; ++b) {
+      ops::AugmentPipe op = constant;
+      op.p = static_cast<float>(std::clamp(v[2][b], 0., 1.));
+      std::ranges::copy(piped(op, r, b, {&v[0][b * size], &v[0][b * size] + size}), &v[1][b * size]);
+    }
+  };
+  Operands make(R, 12);
+  Operand factors = make.uniform(B);
+  for (float& factor : factors.values) factor += 0.5f;  // also below 0 and above 1
+  run_check({.name = "factors",
+             .replicas = R,
+             .operands = {make.uniform(B * size), make.output(B * size), factors},
+             .run = run,
+             .reference = reference,
+             .tolerance = 5e-5});
+}
+
+// The expected values are from the authors' code, on the same image: 2,000 draws of R3GAN's pipeline, and 10,000 of
+// ADA's "bgc", which has no cutout.
 TEST(AugmentPipe, HasTheDistributionOfThePublishedOne) {
   constexpr int64_t kSide = 16, kDraws = 2000;
   std::vector<float> x;
   for (int i = 0; i < kSide * kSide; ++i)
     x.insert(x.end(),
              {(i / kSide) / 8.f - 0.5f, (i % kSide) / 16.f, std::sin((i / kSide + 2 * (i % kSide)) / 3.f) / 2});
-  for (const auto& [p, product, square, zeros] :
-       {std::tuple{0.f, 0.3175, 0.3175, 0.}, {0.3f, 0.174, 0.339, 0.055}, {0.55f, 0.113, 0.368, 0.103}}) {
-    const ops::AugmentPipe op{ops::Augment::Direction::kForward, 1, kDraws, kSide, kSide, 3, p, {}, {}, {.seed = 1}};
+  struct Row {
+    float p, color, cutout;
+    double product, square, zeros;
+  };
+  for (const auto& [p, color, cutout, product, square, zeros] :
+       {Row{0, 0.5, 1, 0.3175, 0.3175, 0}, Row{0.3, 0.5, 1, 0.174, 0.339, 0.055},
+        Row{0.55, 0.5, 1, 0.113, 0.368, 0.103}, Row{0.2, 1, 0, 0.197, 0.387, 0}, Row{0.5, 1, 0, 0.093, 0.499, 0}}) {
+    const ops::AugmentPipe op{
+        ops::Augment::Direction::kForward, 1, kDraws, kSide, kSide, 3, p, {}, {}, {.seed = 1}, color, cutout};
     double sums[3] = {};
     for (int64_t b = 0; b < kDraws; ++b) {
       const std::vector<float> y = piped(op, 0, b, x);

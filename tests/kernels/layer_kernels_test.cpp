@@ -59,6 +59,58 @@ Operand with_ties(Operand operand) {
   return operand;
 }
 
+struct BlurRow {
+  int64_t R, batch, height, width, channels, order, pad, stride;
+};
+const BlurRow kBlurs[] = {{2, 3, 5, 7, 3, 1, 0, 1}, {1, 2, 6, 5, 17, 2, 0, 1}, {2, 2, 9, 9, 16, 3, 1, 1},
+                          {3, 1, 4, 6, 1, 3, 2, 1}, {1, 3, 8, 8, 3, 3, 1, 2},  {2, 2, 7, 5, 33, 3, 1, 2},
+                          {2, 1, 1, 1, 2, 3, 3, 2}, {1, 2, 5, 4, 2, 3, 0, 2},  {2, 2, 3, 6, 5, 2, 1, 2}};
+
+/// Calls visit(index of y, index of x, weight) for every tap of the filter that lies inside the image.
+void each_tap(const ops::Blur& op, auto visit) {
+  const std::vector<double> filters[] = {{1, 1}, {1, 2, 1}, {1, 3, 3, 1}};
+  const std::vector<double>& f = filters[op.order - 1];
+  int64_t out = 0;
+  for (int64_t b = 0; b < op.batch; ++b)
+    for (int64_t top = -op.pad; top + op.order < op.height + op.pad; top += op.stride)
+      for (int64_t left = -op.pad; left + op.order < op.width + op.pad; left += op.stride)
+        for (int64_t c = 0; c < op.channels; ++c, ++out)
+          for (int64_t row = std::max<int64_t>(top, 0); row <= std::min(top + op.order, op.height - 1); ++row)
+            for (int64_t col = std::max<int64_t>(left, 0); col <= std::min(left + op.order, op.width - 1); ++col)
+              visit(out, ((b * op.height + row) * op.width + col) * op.channels + c,
+                    op.scale * f[row - top] * f[col - left] / std::pow(4, op.order));
+}
+
+TEST(Blur, FiltersAndTransposes) {
+  for (const BlurRow& p : kBlurs)
+    for (const bool backwards : {false, true}) {
+      const ops::Blur shape{p.R, p.batch, p.height,  p.width, p.channels, p.order, 1.5f,
+                            {},  {},      backwards, false,   p.pad,      p.stride};
+      const int64_t x_size = p.batch * p.height * p.width * p.channels,
+                    y_size = p.batch * shape.blurred(p.height) * shape.blurred(p.width) * p.channels;
+      const auto run = [&](Device& device, const Blocks& b, bool intra_op) {
+        ops::Blur op = shape;
+        op.x = b[backwards];
+        op.y = b[!backwards];
+        op.intra_op = intra_op;
+        device.run(op);
+      };
+      const auto reference = [&](Values& v, int64_t) {
+        v[1].assign(v[1].size(), 0.);
+        each_tap(shape, [&](int64_t y, int64_t x, double weight) {
+          v[1].at(backwards ? x : y) += weight * v[0].at(backwards ? y : x);
+        });
+      };
+      Operands make(p.R, 1);
+      run_check({.name = fmt::format("{}x{} order {} p{} s{}, backwards: {}", p.height, p.width, p.order, p.pad,
+                                     p.stride, backwards),
+                 .replicas = p.R,
+                 .operands = {make.uniform(backwards ? y_size : x_size), make.output(backwards ? x_size : y_size)},
+                 .run = run,
+                 .reference = reference});
+    }
+}
+
 TEST(Pool, TakesMaximumAndAverage) {
   for (const PoolRow& p : kPools)
     for (const auto kind : kPoolKinds) {

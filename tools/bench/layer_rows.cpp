@@ -14,6 +14,21 @@ void add_images(const Bench& bench, int64_t R) {
   add_operation(bench, with_replicas("blur", R), 2 * R * kIn, [=](Arena& a) {
     return ops::Blur{R, kBatch, kSide, kSide, kChannels, /*order=*/2, 1.f, a.floats(R, kIn), a.floats(R, kIn)};
   });
+  add_operation(bench, with_replicas("blur and downsample", R), R * (kIn + kOut), [=](Arena& a) {
+    return ops::Blur{R,
+                     kBatch,
+                     kSide,
+                     kSide,
+                     kChannels,
+                     /*order=*/3,
+                     1.f,
+                     a.floats(R, kIn),
+                     a.floats(R, kOut),
+                     /*backwards=*/false,
+                     /*intra_op=*/false,
+                     /*pad=*/1,
+                     /*stride=*/2};
+  });
   add_operation(bench, with_replicas("squeeze and excitation", R), 2 * R * kIn, [=](Arena& a) {
     constexpr int64_t kHidden = kChannels / 4, kWeights = kChannels * kHidden;
     return ops::SqueezeExcitation{R,
