@@ -134,6 +134,71 @@ class LayerNorm(nn.LayerNorm):
         return super().forward(x.movedim(1, -1)).movedim(-1, 1)
 
 
+class Equalized(nn.Module):
+    """Takes over the parameters of a linear or convolution `module`."""
+
+    def __init__(self, function, module, gain=1, lr_multiplier=1):
+        super().__init__()
+        self.function, self.weight, self.bias, self.gain = function, module.weight, module.bias, gain * lr_multiplier
+
+    def forward(self, x):
+        return self.gain * self.function(x, self.weight / self.weight[0].numel() ** 0.5, self.bias)
+
+
+def blur(x, padding=1, up=1, down=1):
+    taps = torch.tensor([1, 3, 3, 1]) / 8
+    filters = (up ** 2 * torch.outer(taps, taps)).expand(x.shape[1], 1, 4, 4)
+    return (F.conv_transpose2d if up > 1 else F.conv2d)(x, filters, stride=up * down, padding=padding, groups=x.shape[1])
+
+
+class ModulatedConv2d(nn.Module):
+    """Scales the weights for each sample, as the paper does. It has no noise."""
+
+    def __init__(self, shape, branches, out_channels, kernel_size=3, demodulate=True, upsample=False, gain=1, latent=0, noise=False):
+        super().__init__()
+        self.branches, self.options = nn.ModuleList(branches), (demodulate, upsample, gain, latent)
+        channels, features = (branch.eval()(torch.zeros(2, *shape)).shape[1] for branch in branches)
+        self.affine = Equalized(F.linear, nn.Linear(features, channels))
+        self.weight = nn.Parameter(torch.ones(out_channels, channels, kernel_size, kernel_size))
+        self.bias = nn.Parameter(torch.zeros(out_channels))
+
+    def forward(self, x):
+        (demodulate, upsample, gain, latent), kernel = self.options, self.weight.shape[2]
+        x, w = (as_image(branch(x)) for branch in self.branches)
+        weights = self.weight * self.affine(w.flatten(2)[:, :, latent])[:, None, :, None, None]
+        weights = weights / (weights.square().sum((2, 3, 4), True) + 1e-8 if demodulate else self.weight[0].numel()) ** 0.5
+        if upsample:
+            x, weights = F.pad(blur(x, padding=0, up=2), [kernel // 2 - 1] * 4), weights.flip(3, 4)
+        y = torch.cat([F.conv2d(one[None], own, padding=0 if upsample else kernel // 2) for one, own in zip(x, weights)])
+        return gain * (y + self.bias[:, None, None])
+
+
+class MinibatchStddev(nn.Module):
+    def __init__(self, group_size=4):
+        super().__init__()
+        self.group_size = group_size
+
+    def forward(self, x):
+        return torch.cat([self.within(as_image(part)) for part in groups_of(self, x)])
+
+    def within(self, x):
+        size = max(n for n in range(1, self.group_size + 1) if len(x) % n == 0)
+        stddev = (x.unflatten(0, (size, -1)).var(0, unbiased=False) + 1e-8).sqrt().mean((1, 2, 3), True)
+        return torch.cat([x, stddev.repeat(size, 1, *x.shape[2:])], 1)
+
+
+class Truncation(nn.Module):
+    def __init__(self, features, psi=1):
+        super().__init__()
+        self.psi = psi
+        self.register_buffer("w_avg", torch.zeros(features))
+
+    def forward(self, x):
+        if self.training:
+            self.w_avg.lerp_(x.detach().mean(0), 0.005)
+        return x if self.training else self.w_avg + self.psi * (x - self.w_avg)
+
+
 class Function(nn.Module):
     def __init__(self, function):
         super().__init__()
@@ -211,7 +276,7 @@ def as_image(x):
 
 def like_agon(module, kind):
     """Makes a module treat 1x1 images and vectors as interchangeable, as agon does."""
-    if kind.endswith("2d") or kind in ("upsample", "interpolate", "crop", "pixel_shuffle"):
+    if kind.endswith("2d") or kind in ("upsample", "interpolate", "crop", "pixel_shuffle", "blur"):
         module.register_forward_pre_hook(lambda _, x: as_image(x[0]))
     module.register_forward_hook(lambda _, x, y: y.flatten(1) if y.dim() == 4 and y.shape[2:] == (1, 1) else None)
     return module
@@ -253,8 +318,9 @@ def as_table(spec):
              "upsample": "scale_factor", "scale": "factor", "group_norm": "num_groups", "leaky_relu": "negative_slope",
              "elu": "alpha", "pixel_shuffle": "upscale_factor", "adaptive_avg_pool2d": "output_size",
              "multihead_attention": "num_heads", "interpolate": "size", "softmax": "scale", "dropout2d": "p",
-             "reflection_pad2d": "padding"}
-    return {"layer": kind, **dict(zip([first.get(kind, "classes")], map(float, numbers)))}
+             "reflection_pad2d": "padding", "equalized_linear": "out_features", "truncation": "psi"}
+    pairs = [word.split("=") if "=" in word else (first.get(kind, "classes"), word) for word in numbers]
+    return {"layer": kind, **{key: float(value) for key, value in pairs}}
 
 
 def layer(spec, shape):
@@ -303,6 +369,15 @@ def layer(spec, shape):
         "scale": lambda: Scale() if get("learned") else Function(lambda x: spec["factor"] * x),
         "softmax": lambda: Function(lambda x: torch.softmax(get("scale", 1) * x, 1)),
         "hardsigmoid": Hardsigmoid,
+        "equalized_linear": lambda: Equalized(F.linear, nn.Linear(shape[0], get("out_features"), get("bias", True)),
+                                              get("gain", 1), get("lr_multiplier", 1)),
+        "equalized_conv2d": lambda: Equalized(lambda *arguments: F.conv2d(*arguments, get("stride", 1), get("padding", 0)),
+                                              nn.Conv2d(shape[0], get("out_channels"), get("kernel_size"), bias=get("bias", True)), get("gain", 1)),
+        "modulated_conv2d": lambda: ModulatedConv2d(shape, [Sequence(branch, shape) for branch in spec["branches"]], **options),
+        "blur": lambda: Function(lambda x: blur(x, **options)),
+        "pixel_norm": lambda: Function(lambda x: x * (x.square().mean(1, True) + 1e-8).rsqrt()),
+        "minibatch_stddev": lambda: MinibatchStddev(**options),
+        "truncation": lambda: Truncation(shape[0], **options),
     }
     same_name = {name.lower(): module for name, module in vars(nn).items()}.get(kind.replace("_", ""))
     if kind not in makers and not same_name:
@@ -387,7 +462,8 @@ def check(folder):
     if y.ndim == 4:
         wanted = wanted.transpose(0, 3, 1, 2)  # agon keeps channels last in memory
     wanted = wanted.reshape(y.shape)
-    assert wanted.std(axis=0).mean() > (0 if "random" in folder else 1e-3), "the expected samples do not depend on the noise"
+    # Among random networks, a few have only dead ReLUs.
+    assert "random" in folder or wanted.std(axis=0).mean() > 1e-3, "the expected samples do not depend on the noise"
     exported = wanted.clip(-1, 1) if wanted.ndim == 4 else wanted  # pixels are clamped
     errors = {"PyTorch": np.abs(y - wanted).max(), "to_torch": to_torch_error(folder, expected, exported),
               **onnx_error(folder, expected, exported)}

@@ -334,6 +334,15 @@ class RandomLayers {
                                                                        {"output_padding", {0, 1}},
                                                                        {"stride", {1, 2}},
                                                                        {"antialias", {0, 1}},
+                                                                       {"demodulate", {0, 1}},
+                                                                       {"upsample", {0, 1}},
+                                                                       {"noise", {0}},
+                                                                       {"latent", {0, 1}},
+                                                                       {"gain", {0.5, 1}},
+                                                                       {"lr_multiplier", {0.5, 1}},
+                                                                       {"psi", {0.7}},
+                                                                       {"up", {1, 2}},
+                                                                       {"down", {1, 2}},
                                                                        {"scale", {0.5, 2}},
                                                                        {"count_include_pad", {0, 1}}};
     nlohmann::json layer{{"layer", kind.name}};
@@ -357,8 +366,9 @@ class RandomLayers {
     const bool for_images = kind.ends_with("2d") || kind == "upsample" || kind == "interpolate";
     if (in.flat() ? for_images : out.flat() && kind != "flatten") return false;
     if (kind == "projection" && in.channels <= kClasses) return false;
-    if ((kind == "layer_norm" || kind == "softmax") && in.channels < 3) return false;  // would be almost constant
-    if (kind == "group_norm" && in.size() < 18) return false;                          // likewise, in up to 6 groups
+    if ((kind == "layer_norm" || kind == "pixel_norm" || kind == "softmax") && in.channels < 3)
+      return false;                                            // would be almost constant
+    if (kind == "group_norm" && in.size() < 18) return false;  // likewise, in up to 6 groups
     return out.size() <= 300;
   }
 
@@ -390,14 +400,21 @@ void add_random(std::vector<ExportCase>& generators, std::vector<TrainingCase>& 
 /// on its output, so that every part of its second-order rule counts.
 void add_penalized_examples(std::vector<TrainingCase>& discriminators) {
   using nlohmann::json;
-  std::vector<json> examples{json::parse(R"({"layer": "minibatch_discrimination", "kernels": 3, "dims": 2})"),
-                             json::parse(R"({"layer": "batch_norm", "frozen": true})"),
-                             json::parse(R"({"layer": "scale", "factor": 2, "learned": true})"),
-                             json::parse(R"({"layer": "reshape", "height": 4, "width": 4, "channels": 4})"),
-                             json::parse(R"({"layer": "avg_pool2d", "kernel_size": 3, "stride": 2, "padding": 1})"),
-                             json::parse(R"({"layer": "conv2d", "out_channels": 4, "kernel_size": 3, "groups": 4})"),
-                             "dropout 0",
-                             "dropout2d 0"};
+  std::vector<json> examples{
+      json::parse(R"({"layer": "minibatch_discrimination", "kernels": 3, "dims": 2})"),
+      json::parse(R"({"layer": "batch_norm", "frozen": true})"),
+      json::parse(R"({"layer": "scale", "factor": 2, "learned": true})"),
+      json::parse(R"({"layer": "reshape", "height": 4, "width": 4, "channels": 4})"),
+      json::parse(R"({"layer": "avg_pool2d", "kernel_size": 3, "stride": 2, "padding": 1})"),
+      json::parse(R"({"layer": "conv2d", "out_channels": 4, "kernel_size": 3, "groups": 4})"),
+      json::parse(
+          R"({"layer": "modulated_conv2d", "out_channels": 3, "upsample": true, "latent": 2, "gain": 2, "branches": [[], []]})"),
+      json::parse(
+          R"({"layer": "modulated_conv2d", "out_channels": 3, "upsample": true, "kernel_size": 7, "branches": [[], []]})"),
+      json::parse(R"({"layer": "modulated_conv2d", "out_channels": 3, "demodulate": false, "branches": [[], []]})"),
+      json::parse(R"({"layer": "blur", "up": 2})"),
+      "dropout 0",
+      "dropout2d 0"};
   for (const auto& [name, kind] : layer_kinds())
     if (!kind.torch.starts_with("none") && !name.starts_with("dropout") && name != "reshape" && name != "pretrained")
       examples.push_back(parse_toml("layer = " + kind.example, name).at("layer"));

@@ -19,6 +19,10 @@ void init_parameter(const Parameter& p, Init init, std::optional<double> gain, H
   const auto normal = [&](double stddev) {
     for (float& w : values) w = static_cast<float>(random.normal() * stddev);
   };
+  if (p.init) {
+    for (float& w : values) w = static_cast<float>(p.init->mean + random.normal() * p.init->stddev);
+    return;
+  }
   switch (p.role) {
     case Parameter::Role::kWeight:
       if (gain) return normal(*gain / std::sqrt(fan_in));
@@ -42,6 +46,7 @@ void init_parameter(const Parameter& p, Init init, std::optional<double> gain, H
     case Parameter::Role::kShift:
     case Parameter::Role::kRunningMean:
     case Parameter::Role::kSingularU:
+    case Parameter::Role::kBuffer:
       break;
   }
 }

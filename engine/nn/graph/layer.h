@@ -31,16 +31,23 @@ struct Parameter {
     kRunningVar,   ///< batch norm buffer; starts at `initial`
     kSingularU,    ///< spectral norm buffer u, for the nearest kWeight before it
     kSingularV,    ///< spectral norm buffer v; directly follows kSingularU
+    kBuffer,       ///< any other buffer, which an EMA copies; starts at 0
+  };
+  /// Describes a normal distribution.
+  struct Normal {
+    double mean = 0;
+    double stddev = 1;
   };
 
   std::string name;  ///< as in PyTorch's state_dict: "weight", "bias", "running_mean"
   Role role;
-  std::vector<int64_t> dims;       ///< shape in the arena, row-major
-  std::vector<int> to_torch = {};  ///< PyTorch's dimension i is dims[to_torch[i]]; empty: the same order
-  int64_t fan_in = 1;              ///< for initialization
-  int64_t fan_out = 1;             ///< for initialization
-  bool flat = false;               ///< PyTorch stores it flattened
-  float initial = 1;               ///< for initialization
+  std::vector<int64_t> dims;        ///< shape in the arena, row-major
+  std::vector<int> to_torch = {};   ///< PyTorch's dimension i is dims[to_torch[i]]; empty: the same order
+  int64_t fan_in = 1;               ///< for initialization
+  int64_t fan_out = 1;              ///< for initialization
+  bool flat = false;                ///< PyTorch stores it flattened
+  float initial = 1;                ///< for initialization
+  std::optional<Normal> init = {};  ///< if set, the initial values are drawn from it, whatever the role
   /// Set by Network for a frozen layer. A process has one copy of frozen parameters, which all replicas share. They get
   /// no gradients, and are never sent, averaged or checkpointed.
   bool frozen = false;

@@ -16,6 +16,16 @@ bool takes_image_condition(const Network& network) {
   return !last.flat() && last.height == out.height && last.width == out.width;
 }
 
+/// Returns true for a buffer of PyTorch that tells nothing: batch norm's counter, or the filter of the layer "blur",
+/// which StyleGAN2's modules store.
+bool is_redundant(const SafeTensor& tensor) {
+  if (!tensor.name.ends_with(".resample_filter")) return tensor.name.ends_with("num_batches_tracked");
+  std::vector<float> filter;
+  for (const float row : {1, 3, 3, 1})
+    for (const float column : {1, 3, 3, 1}) filter.push_back(row * column / 64);
+  return tensor.floats() == filter;
+}
+
 }  // namespace
 
 FileKind model_kind(const Network& network) {
@@ -73,7 +83,7 @@ GeneratorWeights read_model_file(const std::string& path, const Network& network
     for (const Parameter& parameter : node.parameters)
       if (!node.spec.values) expected.insert(node.name_of(parameter));
   for (const SafeTensor& tensor : file.tensors())
-    if (tensor.name.starts_with(prefix) && !tensor.name.ends_with("num_batches_tracked")) found.insert(tensor.name);
+    if (tensor.name.starts_with(prefix) && !is_redundant(tensor)) found.insert(tensor.name);
   if (!found.empty() && !expected.empty() && found.begin()->ends_with("." + *expected.begin()))
     prefix = found.begin()->substr(0, found.begin()->size() - expected.begin()->size());
   std::erase_if(expected, [&](const std::string& name) { return found.erase(prefix + name); });

@@ -214,9 +214,10 @@ class Network::Builder final : public GraphBuilder {
 
     node.parameters = node.layer->parameters(node.in);
     if (node.spec.init_gain && std::ranges::none_of(node.parameters, [](const Parameter& p) {
-          return p.role == Parameter::Role::kWeight || p.role == Parameter::Role::kTable;
+          return !p.init && (p.role == Parameter::Role::kWeight || p.role == Parameter::Role::kTable);
         }))
-      fail(ErrorCode::kUsage, "{}: \"init_gain\" is for linear, convolution and embedding layers; remove it",
+      fail(ErrorCode::kUsage,
+           "{}: \"init_gain\" is for linear, convolution and embedding layers that are not equalized; remove it",
            node.spec.where);
     if (node.spec.init_gain == 0 && node.spec.flag("spectral_norm", false))
       fail(ErrorCode::kUsage, "{}: spectral normalization cannot divide weights of 0; raise \"init_gain\"",

@@ -21,7 +21,7 @@ template <class Visit>
 void each_element(const Parameter& p, Visit visit) {
   const size_t rank = p.dims.size();
   std::vector<int64_t> arena_stride(rank, 1);
-  for (size_t d = rank - 1; d > 0; --d) arena_stride[d - 1] = arena_stride[d] * p.dims[d];
+  for (size_t d = rank; d-- > 1;) arena_stride[d - 1] = arena_stride[d] * p.dims[d];
   const std::vector<int64_t> shape = torch_shape(p);
   std::vector<int64_t> index(rank, 0);
   int64_t arena = 0;

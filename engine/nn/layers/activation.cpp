@@ -1,8 +1,8 @@
 // Element-wise activations, y = f(x), and the softmax.
 #include <numbers>
 
-#include "engine/nn/graph/layer.h"
 #include "engine/nn/graph/onnx.h"
+#include "engine/nn/layers/pointwise.h"
 
 namespace agon {
 namespace {
@@ -89,6 +89,8 @@ class Pointwise final : public Layer {
 
   std::string to_onnx(const OnnxContext& o) const override {
     if (f_ == Function::kHardsigmoid) return o.node("HardSigmoid", {o.x}, {{"alpha", 1.f / 6}, {"beta", 0.5f}});
+    if (f_ == Function::kSqrt) return o.node("Sqrt", {o.x});
+    if (f_ == Function::kRsqrt) return o.node("Reciprocal", {o.node("Sqrt", {o.x})});
     if (f_ == Function::kHardswish) return o.node("HardSwish", {o.x});
     if (f_ == Function::kSilu) return o.node("Mul", {o.x, o.node("Sigmoid", {o.x})});
     const std::string erf = o.node("Erf", {o.node("Mul", {o.x, o.floats({1 / std::numbers::sqrt2_v<float>})})});
@@ -149,7 +151,7 @@ std::unique_ptr<Layer> make_fusable(const LayerSpec& spec) {
 }
 
 template <Function f>
-std::unique_ptr<Layer> make_pointwise(const LayerSpec&) {
+std::unique_ptr<Layer> make_activation(const LayerSpec&) {
   return std::make_unique<Pointwise>(f);
 }
 
@@ -166,13 +168,13 @@ const LayerRegistration activations[] = {
     LayerRegistration(without_options("sigmoid", "Applies the sigmoid, 1 / (1 + exp(-x)).",
                                       make_fusable<Activation::kSigmoid>, "nn.Sigmoid()")),
     LayerRegistration(without_options("gelu", "Applies the Gaussian error linear unit, x Phi(x).",
-                                      make_pointwise<Function::kGelu>, "nn.GELU()")),
+                                      make_activation<Function::kGelu>, "nn.GELU()")),
     LayerRegistration(without_options("silu", "Applies the SiLU, or swish, x sigmoid(x).",
-                                      make_pointwise<Function::kSilu>, "nn.SiLU()")),
+                                      make_activation<Function::kSilu>, "nn.SiLU()")),
     LayerRegistration(without_options("hardsigmoid", "Applies the hard sigmoid, clamp(x / 6 + 1 / 2, 0, 1).",
-                                      make_pointwise<Function::kHardsigmoid>, "nn.Hardsigmoid()")),
+                                      make_activation<Function::kHardsigmoid>, "nn.Hardsigmoid()")),
     LayerRegistration(without_options("hardswish", "Applies the hard swish, x hardsigmoid(x).",
-                                      make_pointwise<Function::kHardswish>, "nn.Hardswish()")),
+                                      make_activation<Function::kHardswish>, "nn.Hardswish()")),
     LayerRegistration(
         {"leaky_relu",
          {"negative_slope"},
@@ -198,4 +200,7 @@ const LayerRegistration activations[] = {
          "nn.Softmax(dim=1)"})};
 
 }  // namespace
+
+std::unique_ptr<Layer> make_pointwise(Function function) { return std::make_unique<Pointwise>(function); }
+
 }  // namespace agon

@@ -76,6 +76,39 @@ class AugmentPipe final : public AugmentationLayer {
   float p_;
 };
 
+/// Reads the probability from its second input, on the device, so that it can change without the host waiting.
+class AdaptiveAugment final : public AugmentationLayer {
+ public:
+  explicit AdaptiveAugment(const LayerSpec& spec) : AugmentationLayer(spec) {
+    if (spec.shapes[1].size() != 1)
+      fail(ErrorCode::kUsage, "{}: expected one probability for each sample as the second input, got {}", spec.where,
+           spec.shapes[1].text());
+  }
+
+  void backward(const LayerContext& c) const override {
+    if (c.dx) AugmentationLayer::backward(c);
+    if (c.dinputs[1]) c.device.run(ops::Fill{c.replicas, c.batch, c.dinputs[1].block()});
+  }
+
+ private:
+  void run(const LayerContext& c, Direction direction, const Tensor& from, const Tensor& to) const override {
+    const auto [H, W, C] = c.x.shape;
+    c.device.run(ops::AugmentPipe{direction, c.replicas, c.batch, H, W, C, is_on(c) ? c.augmentation : 0.f,
+                                  from.block(), to.block(), c.key, /*color=*/1.f, /*cutout=*/0.f,
+                                  (c.primal ? c.primal->inputs : c.inputs)[1].block()});
+  }
+};
+
+const LayerRegistration adaptive_augment_registration{
+    {.name = "adaptive_augment",
+     .description = "Applies the default pipeline of ADA (\"bgc\" in Karras et al. 2020) during training: flips, "
+                    "rotations, shifts, scaling and color transformations. The second input is the probability of "
+                    "each, one number for each sample, and gets the gradient 0.",
+     .make = make_layer<AdaptiveAugment>,
+     .list_keys = {"branches"},
+     .example = R"({layer = "adaptive_augment", branches = [[], ["flatten", "linear 1", "sigmoid"]]})",
+     .torch = "none; see AugmentPipe (Karras et al. 2020)",
+     .inputs = 2}};
 const LayerRegistration augment_registration{
     {"augment",
      {"color", "translation", "cutout"},

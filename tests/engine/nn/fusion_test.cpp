@@ -66,6 +66,12 @@ const Graph kGraphs[] = {
      {5, 4, 3},
      3,
      5},
+    {"noise",
+     {R"("conv2d 4 kernel_size=1 name=a; tanh; noise name=b; add inputs=a,b; relu; blur; noise; leaky_relu 0.2")",
+      conv(2, 3)},
+     {5, 6, 3},
+     6,
+     6},
     {"blurs", {conv(3, 1), kBlur, kBlur, kBlur, R"("scale 0.3")"}, {12, 14, 2}, 3, 3},
     {"an inverted residual block",
      {conv(12, 1), residual({conv(40, 1, kFrozen), kHardswish, conv(40, 3, kFrozen + R"(,"groups":40)"), kHardswish,
@@ -113,7 +119,8 @@ TEST(Fusion, EqualsTheUnfusedGraphOnTheCpu) {
 TEST(Fusion, IsBitwiseIdenticalOnAnyNumberOfThreads) {
   for (const Graph& graph : kGraphs) {
     const Case c({graph.name, list(graph.layers), graph.input, 3}, 3);
-    expect_same_bits(run(c, Grads::kBoth, 2), 2, run(c.single(2)), 0, graph.name);
+    if (!c.network->find([](const Network::Node& node) { return node.traits.random; }))  // Each replica has its own.
+      expect_same_bits(run(c, Grads::kBoth, 2), 2, run(c.single(2)), 0, graph.name);
     expect_same_bits(run(c.single(0), Grads::kBoth, 1, true), 0, run(c.single(0), Grads::kBoth, 3, true), 0,
                      graph.name);
   }
