@@ -8,6 +8,7 @@
 #include "engine/diverged.h"
 #include "engine/nn/graph/executor.h"
 #include "engine/nn/graph/model_file.h"
+#include "engine/text.h"
 
 namespace agon {
 namespace {
@@ -262,6 +263,42 @@ void check_inputs(const ModelImpl& model, const Network& network, const std::vec
   if (!model.training && model.calibration_momentum == 0) model.check_buffers();
 }
 
+/// Returns the index of a value of `network`. Throws Error(kUsage) if none has this `name`.
+size_t value_named(const Network& network, const std::string& name) {
+  std::vector<std::string> names;
+  for (size_t i = 0; i < network.values().size(); ++i) {
+    const std::string& own = network.values()[i].name;
+    if (own.empty()) continue;
+    if (own == name) return i;
+    names.push_back(own);
+  }
+  fail(ErrorCode::kUsage, "the {} has no layer or input named \"{}\"; did you mean \"{}\"?", network.name(), name,
+       nearest(name, names));
+}
+
+/// Throws Error(kUsage) unless layers compute the value `to` of `network` from the value `from` alone.
+void check_depends_only_on(const Network& network, size_t to, size_t from) {
+  const std::string& input = network.values()[from].name;
+  if (to <= from) fail(ErrorCode::kUsage, "part() expected an output after \"{}\" in the {}", input, network.name());
+  std::set<size_t> needed{to};
+  while (!needed.empty()) {
+    const size_t value = needed.extract(std::prev(needed.end())).value();
+    if (value == from) continue;
+    const Network::Node* const node = network.producer(value);
+    if (!node || node->traits.classes > 0)
+      fail(ErrorCode::kUsage, "part() expected layers of the {} that need only \"{}\", but they also need {}",
+           network.name(), input, node ? "labels" : '"' + network.values()[value].name + '"');
+    needed.insert(node->inputs.begin(), node->inputs.end());
+  }
+}
+
+/// Returns true if the buffers of `network` are valid only for the weights with which they were computed.
+bool has_buffers_of_weights(const Network& network) {
+  return network.find([](const Network::Node& node) {
+    return !node.spec.frozen && (node.traits.batch_statistics || node.traits.stateful);
+  });
+}
+
 /// Returns a view [R, 1, P] of an arena of `model`.
 Tensor as_vector(const ModelImpl& model, const StridedPtr<float>& arena) {
   return {arena.data, model.batched.replicas(), 1, {.channels = model.batched.network().parameters()}, arena.stride};
@@ -305,7 +342,7 @@ void update_averages(ModelImpl& model, const char* call, bool copies) {
   for (auto& [average, ema] : model.averages) {
     average.impl().change_weights(call);
     copies ? ema_update(average.batched(), model.batched, 0) : ema.update(model.batched, model.tape->iteration);
-    average.impl().has_stale_buffers = !copies && model.batched.network().state() > 0;
+    average.impl().has_stale_buffers = !copies && has_buffers_of_weights(model.batched.network());
     update_averages(average.impl(), call, copies);
   }
 }
@@ -384,6 +421,21 @@ std::vector<Value> Model::each(const std::vector<Value>& batches) const {
       fail(ErrorCode::kUsage, "each() expected equal sizes, got {} and {}", shape_text(batches[0]), shape_text(x));
   const int64_t count = std::ssize(batches);
   return outputs({cat(batches, Dim::kBatch)}, {.groups = count}).front().chunk(count);
+}
+
+std::function<Value(const Value&)> Model::part(const std::string& input, const std::string& output) const {
+  const std::shared_ptr<const Network> whole = batched().shared_network();
+  const size_t from = value_named(*whole, input),
+               to = output.empty() ? whole->outputs()[0] : value_named(*whole, output);
+  check_depends_only_on(*whole, to, from);
+  const std::vector<size_t> given = from == 0 ? std::vector<size_t>() : std::vector{from};
+  const auto layers = std::make_shared<Network>(whole, std::vector{to}, given);
+  return [model = *this, layers](const Value& x) {
+    std::vector<Value> inputs{x};
+    if (layers->inputs() > 1)  // A part always begins with the network's first input, which this one does not read.
+      inputs.insert(inputs.begin(), model.impl().tape->empty(x.batch(), layers->input()));
+    return model.outputs(inputs, {.part = layers}).front();
+  };
 }
 
 void Model::train(bool training) const { impl().training = training; }

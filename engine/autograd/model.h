@@ -42,6 +42,10 @@ class Model {
   /// Applies a network with one input to each of several `batches` of equal size, with separate batch statistics. This
   /// is one pass, which saves time and memory if the batches are small.
   std::vector<Value> each(const std::vector<Value>& batches) const;
+  /// Returns the function that applies only the layers from the value named `input` to that named `output`, such as
+  /// StyleGAN's mapping network. These are names of layers or inputs; an empty `output` is the last layer's. Throws
+  /// Error(kUsage) if a name is unknown, or if those layers need another input or labels.
+  std::function<Value(const Value&)> part(const std::string& input, const std::string& output = "") const;
   /// Selects training mode, which is the default for a model that trains, or evaluation mode.
   void train(bool training = true) const;
   /// Selects evaluation mode, in which dropout is off, batch norm uses its running statistics, and weights get no

@@ -190,6 +190,33 @@ TEST(TrainingLoop, AnEmaGetsItsOwnBatchStatistics) {
   EXPECT_NEAR(ema(noise()).var().item(), 1, 0.25);
 }
 
+TEST(TrainingLoop, AnEmaCopiesBuffersThatDoNotDependOnTheWeights) {
+  World world(test_device(), 1, 1);
+  const Model G = world.server_model(sequential("G", kPair, {"truncation 0; linear 2; noise"}));
+  const Model ema = world.ema_model(G, 0);
+  while (world.next_iteration(2)) G.step(G(world.randn(4, kPair)).square().mean());
+  G.eval();
+  EXPECT_EQ(ema(world.randn(1, kPair)).to_host(), G(world.randn(1, kPair)).to_host());
+}
+
+TEST(TrainingLoop, PartsOfAModelComposeToTheWhole) {
+  World world(test_device(), 1, 1);
+  const auto network =
+      make_network("G", {{"z", kPair}}, {"linear 3; tanh name=w; linear 3 name=h; add inputs=h,w name=sum; linear 2"});
+  const Model whole = world.server_model(network, kSgd), G = world.server_model(network, kSgd);
+  G.copy_from(whole);
+  world.next_iteration();
+  const Value z = world.randn(4, kPair);
+  whole.step(whole(z).square().mean());
+  G.step(G.part("w")(G.part("z", "w")(z)).square().mean());
+  EXPECT_LT((G.weights() - whole.weights()).abs().max().item(), 1e-6);
+
+  EXPECT_MISTAKE("no layer or input named \"som\"; did you mean \"sum\"", G.part("som"));
+  EXPECT_MISTAKE("need only \"h\", but they also need \"z\"", G.part("h"));
+  EXPECT_MISTAKE("an output after \"sum\"", G.part("sum", "w"));
+  EXPECT_MISTAKE("3 features] as the w of the G", G.part("w")(z));
+}
+
 TEST(TrainingLoop, TheAdviceOnChangedWeightsGivesTheRightSteps) {
   World world(test_device(), 1, 1);
   const Model G = world.server_model(gain(), kSgd), D = world.server_model(gain(), kSgd);
