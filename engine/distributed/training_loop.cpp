@@ -12,6 +12,7 @@
 
 #include <cmath>
 #include <cstring>
+#include "kernels/runtime/profiler.h"
 
 namespace agon {
 namespace {
@@ -405,6 +406,7 @@ void TrainingLoop::begin_iteration(int64_t iteration) {
          "load_checkpoint(), so a resumed run would differ; save at the end of an iteration, and change them only "
          "before loading or within an iteration. In training mode, a call changes a model's batch statistics");
   world.device().flush();
+  profile_iteration(world.device(), iteration);
   for (const auto& tape : tapes) tape->begin_iteration(iteration);
   apply_restored_positions(*this);
   if (!is_own) return;

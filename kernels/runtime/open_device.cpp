@@ -12,6 +12,7 @@
 #include "kernels/runtime/log.h"
 #include "kernels/runtime/missing_driver.h"
 #include "kernels/runtime/plugin.h"
+#include "kernels/runtime/profiler.h"
 
 namespace agon {
 namespace {
@@ -104,13 +105,14 @@ int default_gpu_index(int devices) {
   return 0;
 }
 
-std::optional<NativeQueue> native_queue(Device& device) {
+std::optional<NativeQueue> native_queue(Device& wrapped) {
+  Device& device = without_profiler(wrapped);
   const std::string name = device.name(), kind = name.substr(0, name.find(':'));
   if (kind.rfind("cuda", 0) != 0) return {};
   return plugin(kind).entry->queue(device);
 }
 
-std::shared_ptr<Device> open_device(const std::string& name, int threads) {
+static std::shared_ptr<Device> open_unwrapped(const std::string& name, int threads) {
   if (threads < 0) fail(ErrorCode::kUsage, "expected 0 threads (all cores) or a positive number, got {}", threads);
   if (name == "auto") return open_best(threads);
   if (name == "cpu") return cpu::open(threads);
@@ -127,6 +129,10 @@ std::shared_ptr<Device> open_device(const std::string& name, int threads) {
          devices == 1 ? "only one" : fmt::format("only {}", devices), kind,
          devices == 1 ? "" : fmt::format(" to {}:{}", kind, devices - 1));
   return plugin(kind).entry->open(index);
+}
+
+std::shared_ptr<Device> open_device(const std::string& name, int threads) {
+  return with_profiler(open_unwrapped(name, threads));
 }
 
 std::vector<DeviceInfo> list_devices() {
