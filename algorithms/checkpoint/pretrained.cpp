@@ -8,6 +8,7 @@
 #include <nlohmann/json.hpp>
 
 #include "algorithms/checkpoint/run_files.h"
+#include "algorithms/core/algorithm.h"
 #include "algorithms/core/architectures.h"
 #include "algorithms/core/options.h"
 #include "engine/checkpoint/checkpoint_files.h"
@@ -28,8 +29,29 @@ namespace fs = std::filesystem;
 
 const std::string kNetworkNames[] = {"generator", "discriminator"};
 
-const Network& network_named(const GanConfig& gan, const std::string& name) {
-  return name == "generator" ? *gan.generator.network : *gan.discriminator;
+/// Returns the models that `NAME.init_from` initializes. A program's are those whose network has that name.
+std::vector<BatchedModel*> models_named(TrainContext& context, const std::string& name) {
+  const GanConfig& gan = context.gan();
+  const Network* const built_in = name == "generator" ? gan.generator.network.get() : gan.discriminator.get();
+  std::vector<BatchedModel*> models;
+  for (const auto& [key, model] : context.state().models())
+    if (gan.is_program ? model->network().name() == name : &model->network() == built_in) models.push_back(model);
+  return models;
+}
+
+/// Returns their network. Throws Error(kUsage) unless a program has exactly one of that name.
+const Network& network_named(TrainContext& context, const std::string& name) {
+  const GanConfig& gan = context.gan();
+  if (!gan.is_program) return name == "generator" ? *gan.generator.network : *gan.discriminator;
+  const std::vector<BatchedModel*> models = models_named(context, name);
+  const auto is_like_first = [&](const BatchedModel* model) {
+    return model->network().fingerprint() == models.front()->network().fingerprint();
+  };
+  if (models.empty() || !std::ranges::all_of(models, is_like_first))
+    fail(ErrorCode::kUsage,
+         "{0}.init_from expected one network named \"{0}\" in the program, found {1}; remove the key", name,
+         models.empty() ? "none" : "several");
+  return models.front()->network();
 }
 
 /// Throws Error(kData) with a remedy if `path` is in a format for weights other than safetensors.
@@ -70,7 +92,13 @@ WeightsFile open_weights(const Settings& settings, const std::string& network) {
   if (!fs::exists(path))
     fail(ErrorCode::kData, "{}.init_from: there is no file or run folder {}", network,
          config_of(settings).model(network).init_from);
-  if (fs::is_directory(path) && network == "generator") {
+  if (fs::is_directory(path) && algorithm_of(settings).is_program) {
+    const Folder run(path);
+    if (!run.has(network + ".safetensors"))
+      fail(ErrorCode::kData, "{0}.init_from: the run folder {1} has no {0}.safetensors; name a model file", network,
+           path);
+    path = run / (network + ".safetensors");
+  } else if (fs::is_directory(path) && network == "generator") {
     path = generator_file(path);
   } else if (fs::is_directory(path)) {
     const std::vector<std::string> checkpoints = list_checkpoints(checkpoint_folder(path));
@@ -86,7 +114,7 @@ WeightsFile open_weights(const Settings& settings, const std::string& network) {
       throw;
     }
   }();
-  if (network == "discriminator" && file.kind() == FileKind::kGenerator)
+  if (network == "discriminator" && !algorithm_of(settings).is_program && file.kind() == FileKind::kGenerator)
     fail(ErrorCode::kData, "{} holds only a generator; set discriminator.init_from to its run folder or a checkpoint",
          path);
   return {file, prefix};
@@ -188,6 +216,14 @@ StateDict read_weights(const Settings& settings, const Network& network, Warning
   return dict;
 }
 
+/// Reads all initial weights of a program's `network`, as Model::load() does.
+LoadedWeights read_all_weights(const Settings& settings, const Network& network) {
+  const auto [file, prefix] = open_weights(settings, network.name());
+  auto [values, state] = read_model_file(file.path(), network, prefix);
+  values.insert(values.end(), state.begin(), state.end());
+  return {values, fmt::format("loaded all {} parameters from {}", network.parameters(), file.path())};
+}
+
 /// Overwrites `values` with rank 0's, in chunks because the size of a message is limited. Collective.
 void broadcast_floats(Communicator& processes, std::span<float> values) {
   constexpr size_t kChunk = 1 << 22;
@@ -230,9 +266,11 @@ const std::map<std::string, LoadedWeights>& PretrainedWeights::load() {
   for (const std::string& name : kNetworkNames) {
     if (!context_.world().is_server() || context_.config().model(name).init_from.empty() || loaded_.contains(name))
       continue;
-    const Network& network = network_named(context_.gan(), name);
-    loaded_.emplace(name, load_state_dict(read_weights(context_.settings(), network, data_warnings_), network,
-                                          context_.gan().generator));
+    const Network& network = network_named(context_, name);
+    loaded_.emplace(name, context_.gan().is_program
+                              ? read_all_weights(context_.settings(), network)
+                              : load_state_dict(read_weights(context_.settings(), network, data_warnings_), network,
+                                                context_.gan().generator));
   }
   return loaded_;
 }
@@ -245,10 +283,8 @@ void PretrainedWeights::apply() {
   given = processes.broadcast(given);
   for (const int i : {0, 1}) {
     if (!(given >> i & 1)) continue;
-    const Network& network = network_named(context_.gan(), kNetworkNames[i]);
-    std::vector<BatchedModel*> models;
-    for (const auto& [name, model] : context_.state().models())
-      if (&model->network() == &network) models.push_back(model);
+    const Network& network = network_named(context_, kNetworkNames[i]);
+    const std::vector<BatchedModel*> models = models_named(context_, kNetworkNames[i]);
     LoadedWeights& loaded = loaded_[network.name()];
     loaded.values.resize(network.parameters() + network.state());
     if (!std::ranges::all_of(models, &BatchedModel::on_server)) broadcast_floats(processes, loaded.values);

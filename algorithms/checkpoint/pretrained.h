@@ -20,6 +20,7 @@ void check_weight_files(const Settings& settings);
 std::optional<GeneratorSpec> initial_generator(const Settings& settings);
 
 /// Initializes a run's networks from the run folders, checkpoints or state_dicts that the init_from keys name.
+/// Those of a program must fit exactly.
 class PretrainedWeights {
  public:
   /// Reads nothing yet. `context` must outlive this object.

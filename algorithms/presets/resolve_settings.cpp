@@ -26,6 +26,7 @@ Settings common_settings() {
 
 /// Returns whether `key` configures the networks, the losses or the evaluation of the built-in algorithms.
 bool is_for_built_in_gans(const std::string& key) {
+  if (key.ends_with(".init_from")) return false;
   for (const char* start : {"gan.", "generator.", "discriminator.", "teacher.", "eval.", "run.tflop", "run.recipe",
                             "run.precision", "run.evaluate_every", "algorithm.local_steps"})
     if (key.starts_with(start)) return true;

@@ -108,10 +108,14 @@ class GanOutputs final : public RunOutputs {
 class ProgramOutputs final : public RunOutputs {
  public:
   ProgramOutputs(TrainContext& context, Program& program, const DataSource& data, const Observers& observers)
-      : context_(context), program_(program), data_(data), observers_(observers) {}
+      : context_(context), program_(program), data_(data), observers_(observers), pretrained_(context) {}
 
   /// Finds a mistake in samples() or results() now, and not after the training.
-  void check_inputs(bool) override { dry_run(context_.settings(), shape_of(data_)); }
+  void check_inputs(bool resumes) override {
+    dry_run(context_.settings(), shape_of(data_));
+    if (!resumes) pretrained_.load();
+  }
+  void initialize() override { pretrained_.apply(); }
 
   void write_samples() override {
     const auto [shape, values] = program_.fetch_samples();
@@ -178,6 +182,7 @@ class ProgramOutputs final : public RunOutputs {
   Program& program_;
   const DataSource& data_;
   const Observers& observers_;
+  PretrainedWeights pretrained_;
 };
 
 }  // namespace

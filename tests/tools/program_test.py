@@ -2,6 +2,7 @@
 """What a binary gets from run_program(), and a plain loop from its World. Usage: program_test.py BUILD [TEST...]"""
 import json
 import os
+import re
 import signal
 import sys
 import unittest
@@ -27,7 +28,7 @@ class ProgramTest(SitesTest):
         run = Path("runs/faulty-1")
         self.assertEqual(sorted(path.name for path in run.glob("samples/*")), ["000010.png", "000020.png"])
         self.assertEqual(summary(run)["parameters"], {"generator": 74, "discriminator": 33})
-        self.assertNotRegex((run / "config.toml").read_text(), r"\[(gan|discriminator|teacher|eval)\]|\ntflop")
+        self.assertNotRegex((run / "config.toml").read_text(), r"\[(gan|teacher|eval)\]|\n(tflop|layers|learning_rate)")
         self.faulty(f"report {run} --out report.html")
         self.assertIn("&lt;total&gt;", Path("report.html").read_text())
         self.agon(f"sample {run}/generator.safetensors --count 3 --out points.safetensors").wait()
@@ -43,6 +44,36 @@ class ProgramTest(SitesTest):
         planned = self.agon("plan --json", program="faulty_program").result()
         self.assertEqual(planned["traffic"]["total"], summary("whole")["traffic"])
         self.assertEqual(summary("parts")["traffic"], summary("whole")["traffic"])
+
+    def test_sites_fine_tune_weights_that_only_the_server_has(self):
+        def served(out, flags):
+            server = self.agon(f"serve --sites 1 --listen {self.address} --out {out} --iterations 1 {flags}", program="faulty_program")
+            self.faulty(f"join {self.address} --data a.safetensors --name a --out {out}-site --trust-server")
+            server.wait()
+            return next(Path(f"{out}-site").glob("*/generator.safetensors")).read_bytes()
+
+        self.faulty("train --out first")
+        self.assertNotEqual(served("tuned", "--set generator.init_from=first"), served("new", ""))
+        self.assertIn("has no discriminator.safetensors", self.faulty("train --set discriminator.init_from=first", 3))
+        self.assertIn("does not fit the discriminator", self.faulty("train --set discriminator.init_from=first/generator.safetensors", 3))
+
+    def test_profiles_its_iterations_by_layer(self):
+        with mock.patch.dict(os.environ, AGON_PROFILE="trace.json"):
+            table = self.faulty("train --out profiled")
+        self.faulty("train --out plain")
+        self.assertEqual(summary("profiled")["weights_hash"], summary("plain")["weights_hash"])
+        shares = {layer: float(share) for share, layer in re.findall(r"(?m)^ +[\d.]+ +([\d.]+)% +[\d.]+  (.*)$", table)}
+        self.assertEqual(shares.pop("all"), 100)
+        self.assertAlmostEqual(sum(shares.values()), 100, delta=1)
+
+        spans = json.loads(Path("trace.json").read_text())["traceEvents"]
+        names = {kind: {span["name"] for span in spans if span["cat"] == kind} for kind in ("iteration", "layer", "operation")}
+        self.assertEqual(names["iteration"], {f"iteration {i}" for i in range(1, 21)})
+        self.assertEqual(names["layer"], shares.keys() - {"outside the layers"})
+        self.assertIn('generator.layers[0] "linear"', names["layer"])
+        self.assertIn("Gemm", names["operation"])
+        with mock.patch.dict(os.environ, AGON_PROFILE="missing/trace.json"):
+            self.assertIn("AGON_PROFILE: cannot create missing/trace.json", self.faulty("train", 2))
 
     def test_minutes_are_a_deadline(self):
         self.faulty("train --iterations 100000000 --minutes 0.02 --out run")
