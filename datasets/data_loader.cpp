@@ -186,6 +186,7 @@ Samples DataLoader::next(const KeySource& keys) const {
   return samples;
 }
 
+int64_t DataLoader::batch_size() const { return impl_->batch; }
 Shape DataLoader::shape() const { return impl_->shards->shape(); }
 int64_t DataLoader::classes() const { return impl_->classes; }
 int64_t DataLoader::mask_channels() const { return impl_->mask_channels; }

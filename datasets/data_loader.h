@@ -39,6 +39,8 @@ class DataLoader {
   /// Returns the next batch of each worker, or the one that `keys` select. Throws Error(kUsage) if the iteration has no
   /// further one.
   Samples next(const KeySource& keys = {}) const;
+  /// Returns b, the number of samples in each worker's batch.
+  int64_t batch_size() const;
   /// Returns the shape of an image.
   Shape shape() const;
   /// Returns the number of classes; 0 without labels.

@@ -173,14 +173,14 @@ target_compile_definitions(own_kernel PRIVATE WITH_CUDA)
 target_link_libraries(own_kernel PRIVATE agon::engine agon_cuda_emulated)
 add_custom_target(examples)
 add_dependencies(examples own_loop own_kernel transports agon_nccl_emulated)
-foreach(source ${examples}/cyclegan ${examples}/dcgan ${examples}/fedprox ${examples}/pix2pix ${examples}/wgan_gp tools/print_draws
-               tools/faulty_program compatibility/save_critic)
+foreach(source ${examples}/cyclegan ${examples}/dcgan ${examples}/fedprox ${examples}/pix2pix ${examples}/stylegan2
+               ${examples}/wgan_gp tools/print_draws tools/faulty_program compatibility/save_critic)
   get_filename_component(program ${source} NAME)
   add_executable(${program} ${source}.cpp)
   target_link_libraries(${program} PRIVATE agon)
   add_dependencies(examples ${program})
 endforeach()
-foreach(program cyclegan fedprox pix2pix)
+foreach(program cyclegan fedprox pix2pix stylegan2)
   target_compile_options(${program} PRIVATE -include ${CMAKE_CURRENT_SOURCE_DIR}/tools/all_models.h)
 endforeach()
 # The example of an algorithm plugin.

@@ -19,7 +19,7 @@ set(hostile
 # take two; tools/test has two slots a core, and one more.
 set(processes
     communicator_test federation_test join_test mpi_test nccl_test peer_fuzz_test processes_test protocol_test
-    run_end_test site_policy_test status_test tls_test launchers_test own_loop_test program_test)
+    run_end_test site_policy_test status_test tls_test launchers_test own_loop_test program_test stylegan2_test)
 
 # Tests that are left to tools/release-check, for what they install.
 set(release launchers_test.slurm python_integrations_test)
@@ -51,6 +51,7 @@ set(needs_networks_test ${script} build:layer_and_term)
 set(needs_peer_fuzz_test ${script} build:faulty_program)
 set(needs_program_test ${script} build:examples)
 set(needs_own_loop_test ${script} build:examples apt:torch)
+set(needs_stylegan2_test ${needs_own_loop_test})
 foreach(test protocol_test run_end_test site_policy_test)
   set(needs_${test} ${script} build:slow_sends)
 endforeach()

@@ -2,9 +2,11 @@
 //   print_draws WORKERS BATCH SIZE [DATA...]      those of a loop
 //   print_draws train ...                         those of a program
 // Each line of the input is "next", "end", "data LOADER", "sizes", "shuffle", or "randn" or "rand" with ON_WORKERS and
-// COUNT.
+// COUNT. "call ON_WORKERS" stands for the call of a model with random layers, and "noise LAYER COUNT" asks for the
+// normal numbers of one of these.
 #include <iostream>
 
+#include "engine/distributed/training_loop.h"
 #include "tools/program.h"
 
 using namespace agon;
@@ -15,6 +17,8 @@ bool answer(World& world, const std::vector<DataLoader>& loaders) {
     std::cout.write(reinterpret_cast<const char*>(values.data()), std::ssize(values) * 4).flush();
   };
   int64_t index = 0, count = 0;
+  Tape* caller = nullptr;
+  RandomKey key_of_call;
   for (std::string word; std::cin >> word;) {
     if (word == "next") return true;
     if (word == "end") {
@@ -29,6 +33,15 @@ bool answer(World& world, const std::vector<DataLoader>& loaders) {
       const Samples samples = loaders.at(index).next();
       const Value all = samples.masks.defined() ? cat({samples.images, samples.masks}, Dim::kChannels) : samples.images;
       print(all.to_host(MemoryFormat::kChannelsFirst));
+    } else if (word == "call" && std::cin >> index) {
+      caller = &world.loop().tape(Place(index));
+      key_of_call = caller->next_key(RandomStream::kDropout);
+    } else if (word == "noise" && std::cin >> index >> count) {
+      RandomKey key = key_of_call;
+      key.draw = key.draw * Network::kMaxRandomLayers + index;
+      const Value noise = caller->empty(count, {});
+      randn(world.device(), tensor_of(noise), key);
+      print(noise.to_host());
     } else if (std::cin >> index >> count) {
       print((word == "rand" ? world.rand(count, {}, Place(index)) : world.randn(count, {}, Place(index))).to_host());
     }
