@@ -152,6 +152,14 @@ struct Tiles {
     full_across = columns / kTile;
     return *this;
   }
+  /// Returns `rows` rows of tiles, from number `begin` on.
+  Tiles band(int64_t begin, int64_t rows) const {
+    Tiles part = *this;
+    part.top -= begin * kTile;
+    part.down = rows;
+    part.full_down = std::clamp<int64_t>(full_down - begin, 0, rows);
+    return part;
+  }
   /// Returns the index of the first tile of each kind: tiles without their last column, whole ones, those without their
   /// last row, and those without both. In this order, the tiles that need a point are contiguous.
   std::array<int64_t, 4> kinds() const {
@@ -387,8 +395,9 @@ void multiply(const Values<kPoints>& values, const Tiles& tiles, int64_t depth, 
 
 /// Computes the sum of all sources, each convolved with its weights, into `result`.
 template <int kTaps>
-void correlate(const ConvShape& s, Columns columns, const std::vector<Source<kTaps>>& sources, const float* images,
-               const float* w, const Tiles& to, float* result, const ReplicaEpilogue& epilogue) {
+void correlate_at_once(const ConvShape& s, Columns columns, const std::vector<Source<kTaps>>& sources,
+                       const float* images, const float* w, const Tiles& to, float* result,
+                       const ReplicaEpilogue& epilogue) {
   using P = Points<kTaps>;
   const SourceValues<kTaps> values(sources, images);
   each_panel(columns, [&](int64_t begin, int64_t vectors) {
@@ -421,6 +430,21 @@ void correlate(const ConvShape& s, Columns columns, const std::vector<Source<kTa
         for (int64_t i = 0; i < bottom; ++i)
           for (int64_t j = 0; j < right; ++j) remainder.row(at(i, j), panel.first, panel.count);
     });
+  });
+}
+
+/// Works like correlate_at_once(), but on a large image in bands, because the transformed tiles take more than twice
+/// the memory of the pixels. This changes no result.
+template <int kTaps>
+void correlate(const ConvShape& s, Columns columns, const std::vector<Source<kTaps>>& sources, const float* images,
+               const float* w, const Tiles& to, float* result, const ReplicaEpilogue& epilogue) {
+  constexpr int64_t kMinTiles = 256;  // of a band, to amortize the transform of the weights
+  const int64_t rows = parts(to.down, std::max<int64_t>(1, to.down * to.across / kMinTiles));
+  if (rows == to.down) return correlate_at_once(s, columns, sources, images, w, to, result, epilogue);
+  each_part(to.down, rows, [&](int64_t begin, int64_t end) {
+    std::vector<Source<kTaps>> bands = sources;
+    for (Source<kTaps>& source : bands) source.tiles = source.tiles.band(begin, end - begin);
+    correlate_at_once(s, columns, bands, images, w, to.band(begin, end - begin), result, epilogue);
   });
 }
 
