@@ -7,12 +7,14 @@
 namespace agon {
 namespace {
 
+int64_t in_cache_lines(int64_t floats) { return (floats + 15) / 16 * 16; }
+
 /// Assigns arrays to buffers, which grow to the largest array that they ever hold.
 class BufferPlanner {
  public:
   /// Returns the index of the smallest free buffer that is large enough, or else of the largest, or else of a new one.
   int64_t take(int64_t floats) {
-    const int64_t size = (floats + 15) / 16 * 16;  // whole cache lines
+    const int64_t size = in_cache_lines(floats);
     const auto best = std::ranges::min_element(free_, {}, [&](int64_t buffer) {
       return std::pair{sizes_[buffer] < size, std::abs(sizes_[buffer] - size)};
     });
@@ -35,15 +37,55 @@ class BufferPlanner {
   std::vector<int64_t> free_;
 };
 
+/// Works like BufferPlanner, but places the arrays one by one, the largest first, each at the lowest offset that is
+/// free during its lifetime (Pisarchyk & Lee 2020). If their sizes differ much, as in dense blocks, this halves the
+/// memory.
+class OffsetPlanner {
+ public:
+  int64_t take(int64_t floats) {
+    arrays_.push_back({in_cache_lines(floats), ++time_});
+    return std::ssize(arrays_) - 1;
+  }
+  void release(int64_t array) { arrays_[array].end = ++time_; }
+  std::vector<int64_t> offsets() const {
+    std::vector<size_t> order(arrays_.size());
+    std::iota(order.begin(), order.end(), 0);
+    std::ranges::stable_sort(order, std::greater(), [&](size_t i) { return arrays_[i].size; });
+    std::vector<int64_t> offsets(arrays_.size() + 1);
+    std::multimap<int64_t, const Array*> placed;  // by offset
+    for (const size_t i : order) {
+      const Array& array = arrays_[i];
+      for (const auto& [offset, other] : placed) {
+        if (offset >= offsets[i] + array.size) break;
+        if (other->begin < array.end && array.begin < other->end)
+          offsets[i] = std::max(offsets[i], offset + other->size);
+      }
+      placed.emplace(offsets[i], &array);
+      offsets.back() = std::max(offsets.back(), offsets[i] + array.size);
+    }
+    return offsets;
+  }
+
+ private:
+  struct Array {
+    int64_t size;
+    int64_t begin;
+    int64_t end = INT64_MAX;
+  };
+  std::vector<Array> arrays_;
+  int64_t time_ = 0;
+};
+
 }  // namespace
 
 PassLayout::PassLayout(const Network& network, int64_t batch, int64_t groups, bool backward)
     : batch(batch), groups(groups), slots(network.values().size()) {
   for (const Network::Node& step : network.steps()) slots[step.output].step = &step;
-  plan_activations(network, backward);
+  backward ? plan_activations<BufferPlanner>(network, backward) : plan_activations<OffsetPlanner>(network, backward);
   if (backward) plan_gradients(network);
 }
 
+template <class Planner>
 void PassLayout::plan_activations(const Network& network, bool backward) {
   const auto storage = [&](size_t value) { return network.values()[value].storage; };
   std::vector<int> readers(slots.size());
@@ -59,7 +101,7 @@ void PassLayout::plan_activations(const Network& network, bool backward) {
     }
   }
 
-  BufferPlanner planner;
+  Planner planner;
   std::vector<int> pending = readers;
   for (const Network::Node& step : network.steps()) {
     const size_t first = storage(step.inputs.front());

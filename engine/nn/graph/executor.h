@@ -34,6 +34,7 @@ struct PassLayout {
   int64_t gradients = 0;                  ///< size of the memory that only the backward pass uses
 
  private:
+  template <class Planner>
   void plan_activations(const Network& network, bool backward);
   void plan_gradients(const Network& network);
 };
