@@ -36,10 +36,18 @@ void add_gradients(ModelImpl& model, double scale, bool is_complete,
     tape.run(ops::Axpby{R, P, to, sums, 1, static_cast<float>(scale / model.gradient_scale), model.batched.intra_op()});
 }
 
+/// Returns true if `x` was computed by a model that may get gradients.
+bool depends_on_training(const Value& x) {
+  const std::shared_ptr<TapeNode>& node = x.impl().node;
+  return node && std::ranges::any_of(node->models,
+                                     [](const ModelImpl* model) { return model->training && model->batched.trains(); });
+}
+
 /// Holds one forward pass of a model, and differentiates it once or twice.
 struct ModelCall : std::enable_shared_from_this<ModelCall> {
-  ModelCall(std::shared_ptr<ModelImpl> impl, const CallOptions& options)
+  ModelCall(std::shared_ptr<ModelImpl> impl, const CallOptions& options, bool can_fuse_step)
       : model(std::move(impl)),
+        can_fuse_step(can_fuse_step),
         network(options.part ? *options.part : batched.network()),
         pass{.groups = options.groups,
              .training = model->training || model->calibration_momentum > 0,
@@ -57,31 +65,48 @@ struct ModelCall : std::enable_shared_from_this<ModelCall> {
     x = tensor_of(inputs[0]);
     for (size_t i = 1; i < inputs.size(); ++i) pass.inputs.push_back(tensor_of(inputs[i]));
     pass.labels = labels_of(saved.emplace_back(labels));
-    memory = batched.pass_memory(x.batch, pass);
-    const Value activations = saved.emplace_back(workspace(memory.activations));
-    pass.activations = tensor_of(activations).block();
-    batched.forward(x, pass);
+    // In evaluation mode, and without a model that trains before it, only grad() can ask for a backward pass.
+    const bool allows_backward = is_grad_enabled() && batched.is_differentiable();
+    const Value activations =
+        run(allows_backward && (pass.training || std::ranges::any_of(inputs, depends_on_training)));
     std::vector<Value> y;
     for (size_t i = 0; i < network.outputs().size(); ++i) {
       y.push_back(part_of(activations, batched.output(i), network.output(i)));
       y.back().impl().is_probability = network.outputs_probabilities(i);
     }
-    if (backward_reads_buffers()) {  // Later calls change them.
+    if (allows_backward && backward_reads_buffers()) {  // Later calls change them.
       pass.state = tensor_of(saved.emplace_back(workspace(network.state()))).block();
       tape.math.assign({pass.state, {network.state()}}, View(batched.state(), {network.state()}));
     }
     tape.changes += pass.training && network.state() > 0;
-    record(y, {.inputs = inputs,
-               .rule = std::bind_front(&ModelCall::backward, shared_from_this()),
-               .can_fuse_step = true,
-               .obstacle = batched.is_differentiable()
-                               ? ""
-                               : fmt::format("cannot backpropagate through the {}, which is a copy for forward passes",
-                                             network.name())});
+    if (batched.is_differentiable())
+      record(y, {.inputs = inputs,
+                 .rule = std::bind_front(&ModelCall::backward, shared_from_this()),
+                 .can_fuse_step = can_fuse_step});
+    else  // The outputs do not keep the model alive.
+      tape.record(y, {.inputs = inputs,
+                      .obstacle = fmt::format("cannot backpropagate through the {}, which is for forward passes only; "
+                                              "for gradients, load() its weights into a model of a World",
+                                              network.name())});
     return y;
   }
 
+  /// Runs the layers. If it `saves` their activations, it returns the block that holds them and the outputs. Otherwise
+  /// the outputs are in the model's own memory until its next pass.
+  Value run(bool saves) {
+    pass.saves_activations = saves;
+    Value activations;
+    if (saves) {
+      memory = batched.pass_memory(x.batch, pass);
+      activations = saved.emplace_back(workspace(memory.activations));
+      pass.activations = tensor_of(activations).block();
+    }
+    batched.forward(x, pass);
+    return activations;
+  }
+
   std::vector<Value> backward(BackwardContext& c) {
+    if (!pass.saves_activations) run(/*saves=*/true);
     const Value gradients = workspace(memory.gradients);
     select(gradients, c.records ? std::span<const Value>() : c.dy);
     set_output_gradients(c.dy);
@@ -162,7 +187,7 @@ struct ModelCall : std::enable_shared_from_this<ModelCall> {
 
   /// Returns false if the only buffers are those of batch norm in training, which saves its own statistics.
   bool backward_reads_buffers() const {
-    return batched.is_differentiable() && network.find([&](const Network::Node& node) {
+    return network.find([&](const Network::Node& node) {
       const auto is_buffer = [](const Parameter& parameter) { return !parameter.trained() && !parameter.frozen; };
       return std::ranges::any_of(node.parameters, is_buffer) && !(pass.training && node.traits.batch_statistics);
     });
@@ -228,6 +253,7 @@ struct ModelCall : std::enable_shared_from_this<ModelCall> {
   }
 
   const std::shared_ptr<ModelImpl> model;
+  const bool can_fuse_step;
   Tape& tape = *model->tape;
   BatchedModel& batched = model->batched;
   const Network& network;
@@ -236,6 +262,42 @@ struct ModelCall : std::enable_shared_from_this<ModelCall> {
   BatchedModel::PassMemory memory = {};
   std::vector<Value> saved;  // the memory that `pass` refers to
 };
+
+/// Returns the network of `model` for `inputs` if they are images of another size than its own, and otherwise null.
+std::shared_ptr<const Network> resized_network(ModelImpl& model, const std::vector<Value>& inputs) {
+  const Network& own = model.batched.network();
+  if (inputs.size() < own.inputs()) return nullptr;
+  std::vector<Shape> shapes;
+  for (size_t i = 0; i < own.inputs(); ++i) {
+    const Shape found = inputs[i].shape(), usual = own.input(i);
+    if (found.channels != usual.channels || found.flat() != usual.flat()) return nullptr;  // check_inputs() explains
+    shapes.push_back(found);
+  }
+  const auto first_mismatch = [&](const Network& network) {
+    size_t i = 0;
+    while (i < shapes.size() && shapes[i] == network.input(i)) ++i;
+    return i;
+  };
+  const size_t changed = first_mismatch(own);
+  if (changed == shapes.size()) return nullptr;
+
+  auto& cache = model.resized;
+  const auto cached =
+      std::ranges::find_if(cache, [&](const auto& network) { return first_mismatch(*network) == shapes.size(); });
+  if (cached != cache.end()) {
+    cache.splice(cache.begin(), cache, cached);
+    return cache.front();
+  }
+  try {
+    cache.push_front(own.resized(shapes));
+  } catch (const Error& error) {
+    fail(error.code(), "expected [{}, {}] as the {} of the {}, got {}, a size that its layers cannot take: {}",
+         inputs[changed].batch(), own.input(changed).text(), own.values()[changed].name, model.name(),
+         shape_text(inputs[changed]), error.what());
+  }
+  if (constexpr size_t kMaxSizes = 4; cache.size() > kMaxSizes) cache.pop_back();  // enough for several scales
+  return cache.front();
+}
 
 void check_inputs(const ModelImpl& model, const Network& network, const std::vector<Value>& inputs, int64_t groups) {
   if (inputs.size() != network.inputs() + network.takes_labels())
@@ -406,13 +468,16 @@ ModelImpl& Model::impl() const {
 
 BatchedModel& Model::batched() const { return impl().batched; }
 
-std::vector<Value> Model::outputs(std::vector<Value> inputs, const CallOptions& options) const {
+std::vector<Value> Model::outputs(std::vector<Value> inputs, const CallOptions& given) const {
+  CallOptions options = given;
+  if (!given.part) options.part = resized_network(impl(), inputs);
   const Network& network = options.part ? *options.part : batched().network();
   check_inputs(impl(), network, inputs, options.groups);
   const Value labels = network.takes_labels() ? inputs.back() : Value();
   inputs.resize(network.inputs());
   impl_->tape->note(static_cast<double>(2 * impl_->number + impl_->training));
-  return std::make_shared<ModelCall>(impl_, options)->forward(inputs, labels);
+  const bool can_fuse_step = options.part == given.part;  // A fused step is planned for the network's own size.
+  return std::make_shared<ModelCall>(impl_, options, can_fuse_step)->forward(inputs, labels);
 }
 
 std::vector<Value> Model::each(const std::vector<Value>& batches) const {

@@ -37,7 +37,8 @@ class Model {
     return outputs({inputs...}).front();
   }
   /// Applies the network to its `inputs` [B, ...], followed by labels [B] if a layer takes classes. Returns all
-  /// Network::outputs(). Each call has its own batch statistics and random numbers.
+  /// Network::outputs(). Each call has its own batch statistics and random numbers. Images may have any height and
+  /// width for which the layers need the same parameters.
   std::vector<Value> outputs(std::vector<Value> inputs, const CallOptions& options = {}) const;
   /// Applies a network with one input to each of several `batches` of equal size, with separate batch statistics. This
   /// is one pass, which saves time and memory if the batches are small.
@@ -49,7 +50,7 @@ class Model {
   /// Selects training mode, which is the default for a model that trains, or evaluation mode.
   void train(bool training = true) const;
   /// Selects evaluation mode, in which dropout is off, batch norm uses its running statistics, and weights get no
-  /// gradients.
+  /// gradients. A call then saves no activations, unless an input depends on a model that trains.
   void eval() const { train(false); }
 
   /// Calls agon::step() for this model alone.

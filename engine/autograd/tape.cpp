@@ -11,8 +11,7 @@
 namespace agon {
 namespace {
 
-/// Is false during a backward pass whose results will not be differentiated, like torch.is_grad_enabled().
-thread_local bool is_recording = true;
+thread_local bool is_recording = true;  // see is_grad_enabled()
 
 /// Sets is_recording while it exists.
 class RecordingMode {
@@ -93,6 +92,11 @@ BackwardContext context_of(const TapeEntry& entry, std::vector<Gradient> gradien
 }
 
 }  // namespace
+
+NoGradGuard::NoGradGuard() : was_enabled_(std::exchange(is_recording, false)) {}
+NoGradGuard::~NoGradGuard() { is_recording = was_enabled_; }
+
+bool is_grad_enabled() { return is_recording; }
 
 TapeNode::~TapeNode() { cut(); }
 
@@ -282,7 +286,8 @@ void Tape::check_can_compute() const {
     fail(ErrorCode::kUsage, "the server cannot compute within world.on(); compute this before or after it");
   if (std::this_thread::get_id() != thread_)
     fail(ErrorCode::kUsage,
-         "a World was used by a second thread; use it only in the thread of its loop. Its operations use all cores");
+         "{} was used by a second thread; use it only in the thread {}. Its operations use all cores",
+         is_standalone ? "a loaded model or its value" : "a World", is_standalone ? "that loaded it" : "of its loop");
 }
 
 int64_t Tape::memory() const {
@@ -367,6 +372,12 @@ Tape& tape_of(std::string_view call, const std::vector<Value>& values, Tape* exp
   Tape& tape = expected ? *expected : *values.front().impl().tape;
   for (const Value& value : values) {
     const Tape& own = *value.impl().tape;
+    if (&own != &tape && (own.is_standalone || tape.is_standalone))
+      fail(ErrorCode::kUsage,
+           "{} got {} from elsewhere: a model from load_model() takes only values of its own device and thread, and "
+           "none of a World; pass one device to load_model() and from_host(), or load() the file into a model of the "
+           "World",
+           call, shape_text(value));
     if (own.on_server != tape.on_server)
       fail(ErrorCode::kUsage, "{} expected a value on the {}, got {} on the {}", call,
            tape.on_server ? "server" : "workers", shape_text(value),
@@ -396,10 +407,11 @@ Value backpropagate(const Value& output, const Value& input, const std::set<cons
   }
   for (const ModelImpl* model : models)
     if (!calls.contains(model))
-      fail(ErrorCode::kUsage, "the loss does not depend on the {}; look for a detach() in between", model->name());
+      fail(ErrorCode::kUsage, "the loss does not depend on the {}; look for a detach() or a NoGradGuard in between",
+           model->name());
   if (!is_needed(output))
     fail(ErrorCode::kUsage,
-         "grad() expected an output that was computed from its input; look for a detach() in between");
+         "grad() expected an output that was computed from its input; look for a detach() or a NoGradGuard in between");
 
   const RecordingMode mode(/*records=*/target != nullptr);
   Gradient result;

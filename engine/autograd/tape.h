@@ -92,9 +92,11 @@ struct ModelImpl {
   int64_t number = 0;  ///< among the models of its World
   std::weak_ptr<TapeNode> last_loss = {};
   std::list<std::pair<Model, Ema>> averages = {};
-  bool has_stale_buffers = false;  ///< it is an EMA, whose batch statistics are not its own
-  float calibration_momentum = 0;  ///< see Model::update_bn()
-  Scratch scratch{batched};        ///< of second derivatives
+  bool has_stale_buffers = false;                          ///< it is an EMA, whose batch statistics are not its own
+  float calibration_momentum = 0;                          ///< see Model::update_bn()
+  Scratch scratch{batched};                                ///< of second derivatives
+  std::list<std::shared_ptr<const Network>> resized = {};  ///< for the last few other image sizes, the latest first
+  std::unique_ptr<BatchedModel> owned = {};                ///< `batched`, unless that belongs to somebody else
 };
 
 /// Describes the replicas that a tape computes for.
@@ -136,8 +138,7 @@ class Tape : public std::enable_shared_from_this<Tape> {
   Value copy(const Value& x);
   /// Overwrites the elements of `to` with those of `from`, which may be labels.
   void assign(const Value& to, const Value& from);
-  /// Makes `outputs` the results of `entry`, and returns the first. Records nothing in a backward pass whose results
-  /// will not be differentiated.
+  /// Makes `outputs` the results of `entry`, and returns the first. Records nothing unless is_grad_enabled().
   Value record(const std::vector<Value>& outputs, TapeEntry entry);
   /// Queues an operation unless there are no replicas.
   template <class Operation>
@@ -181,6 +182,7 @@ class Tape : public std::enable_shared_from_this<Tape> {
   KeySource keys;            ///< see KeyOverride
   int64_t participants = 1;  ///< replicas on all ranks
   bool on_server = false;
+  bool is_standalone = false;  ///< it holds the models of load_model(), and has no World
   bool is_open = true;
   bool is_suspended = false;  ///< it is the server's, within World::on()
   bool is_read_only = false;  ///< within TrainingLoop::preview()
@@ -229,6 +231,13 @@ class KeyOverride {
   Tape& tape_;
   const KeySource before_;
 };
+
+/// Returns false within a NoGradGuard, and in a backward pass whose results will not be differentiated.
+bool is_grad_enabled();
+
+/// Returns a model with `weights`, like one from load_model().
+Model standalone_model(const std::shared_ptr<Device>& device, std::shared_ptr<const Network> network,
+                       const GeneratorWeights& weights);
 
 /// Returns the memory of floats or labels, for the replicas of the tape's scope. Throws Error(kUsage) if the value does
 /// not exist for them.

@@ -163,6 +163,19 @@ Value randn_like(const Value& like);
 /// Returns new uniform numbers in [0, 1) with the shape and the place of `like`.
 Value rand_like(const Value& like);
 
+/// Turns off the recording of gradients in this thread while it exists, like torch.no_grad(). New values are then
+/// constants, and the layers of a model reuse each other's memory. It does not select evaluation mode.
+class NoGradGuard {
+ public:
+  NoGradGuard();
+  ~NoGradGuard();
+  NoGradGuard(const NoGradGuard&) = delete;
+  NoGradGuard& operator=(const NoGradGuard&) = delete;
+
+ private:
+  const bool was_enabled_;
+};
+
 /// Returns the gradient of the sum of `output` with respect to `input`, like torch.autograd.grad(create_graph=True). A
 /// loss may use it if the networks in between are NetworkOptions::twice_differentiable. Throws Error(kUsage) unless
 /// `output` was computed from `input` in this iteration. Collective if the way between them has a collective.

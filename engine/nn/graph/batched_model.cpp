@@ -27,8 +27,10 @@ bool GeneratorWeights::is_finite() const {
 }
 
 struct BatchedModel::Layout : PassLayout {
-  std::shared_ptr<const Network> network;  // the model's, or a part of it
-  PassFlops flops = {};                    // counted only if there is a cost trace
+  const Network* network;              // the model's, or Pass::part
+  std::weak_ptr<const Network> owner;  // of `network`; the layout is dropped with it
+  bool saves_activations;
+  PassFlops flops = {};  // counted only if there is a cost trace
 };
 
 PassFlops count_flops(std::shared_ptr<const Network> network, int64_t batch, int64_t groups) {
@@ -86,6 +88,7 @@ StridedPtr<float> BatchedModel::reserve(Buffer<float>& buffer, int64_t count, in
   // The last replica is not padded, so a buffer's size determines both its stride and its floats per replica.
   const int64_t reserved = buffer.size() - (capacity_ - 1) * all_rows(buffer).stride;
   if (capacity_ > 0 && count > reserved) {
+    buffer = {};  // The old and the new memory need not exist at once.
     buffer = Buffer<float>(device_, (capacity_ - 1) * replica_stride(count) + count);
     memory_.*category += capacity_ * (count - reserved) * static_cast<int64_t>(sizeof(float));
   }
@@ -112,14 +115,19 @@ void BatchedModel::record_compute(double flops, int64_t floats_per_weight) const
   options_.trace->record_compute(options_.on_server, network_->name(), flops, bytes);
 }
 
-const BatchedModel::Layout& BatchedModel::layout(const std::shared_ptr<const Network>& network, int64_t batch,
-                                                 int64_t groups) {
+const BatchedModel::Layout& BatchedModel::layout(int64_t batch, const Pass& pass) {
+  const std::shared_ptr<const Network>& network = pass.part ? pass.part : network_;
+  const int64_t groups = pass.groups;
+  const bool saves = pass.saves_activations && is_differentiable();
   if (groups < 1 || batch % groups != 0)
     fail(ErrorCode::kUsage, "cannot split a batch of {} samples into {} equal groups in the {}", batch, groups,
          network->name());
+  std::erase_if(layouts_, [](const auto& cached) { return cached->owner.expired(); });
   for (const auto& cached : layouts_)
-    if (cached->network == network && cached->batch == batch && cached->groups == groups) return *cached;
-  layouts_.push_back(std::make_unique<Layout>(Layout{{*network, batch, groups, is_differentiable()}, network}));
+    if (cached->network == network.get() && cached->batch == batch && cached->groups == groups &&
+        cached->saves_activations == saves)
+      return *cached;
+  layouts_.push_back(std::make_unique<Layout>(Layout{{*network, batch, groups, saves}, network.get(), network, saves}));
   if (options_.trace) layouts_.back()->flops = count_flops(network, batch, groups);
   return *layouts_.back();
 }
@@ -153,7 +161,7 @@ Executor BatchedModel::executor() const {
 }
 
 BatchedModel::PassMemory BatchedModel::pass_memory(int64_t batch, const Pass& pass) {
-  const Layout& planned = layout(pass.part ? pass.part : network_, batch, pass.groups);
+  const Layout& planned = layout(batch, pass);
   return {planned.activations, planned.gradients};
 }
 
@@ -178,11 +186,11 @@ void BatchedModel::select(const Tensor& x, const Pass& pass) {
       network->find([](const Network::Node& node) { return node.traits.random && !node.spec.frozen; }))
     fail(ErrorCode::kUsage, "the {} has a random layer, but was given no key; set Pass::key", network->name());
   if (x.batch < 1 && replicas_ > 0) fail(ErrorCode::kUsage, "expected samples for the {}, got none", network->name());
-  latest_ = &layout(network, x.batch, pass.groups);
-  if (replicas_ == 0) return;
-  if (!pass.activations) reserve(workspace_, latest_->activations + latest_->gradients, &Memory::activations);
-  latest_pass_ = pass;
+  latest_ = &layout(x.batch, pass);
+  latest_pass_ = pass;  // This keeps the network of `latest_` alive.
   latest_pass_.inputs = std::move(inputs);
+  if (replicas_ > 0 && !latest_pass_.activations)
+    reserve(workspace_, latest_->activations + latest_->gradients, &Memory::activations);
 }
 
 Tensor BatchedModel::forward(const Tensor& x, const Pass& pass) {
@@ -211,7 +219,7 @@ Tensor BatchedModel::output_gradient(size_t index) {
 
 void BatchedModel::check_training_pass(Grads wanted) const {
   const bool in_any_mode = options_.differentiable && wanted == Grads::kInput;
-  if (!latest_ || !(in_any_mode || (options_.trains && latest_pass_.training)))
+  if (!latest_ || !latest_->saves_activations || !(in_any_mode || (options_.trains && latest_pass_.training)))
     fail(ErrorCode::kUsage, "cannot compute gradients of the {} without a forward pass in training mode",
          network_->name());
 }

@@ -110,6 +110,7 @@ class BatchedModel {
     std::vector<Tensor> inputs = {};  ///< [R or 1, B, ...] the network's inputs after the first; a surplus is ignored
     /// If set, this part of network() runs in its place. The backward pass leaves the other layers' gradients alone.
     std::shared_ptr<const Network> part = nullptr;
+    bool saves_activations = true;       ///< false: layers reuse each other's memory, and no backward pass can follow
     bool has_all_losses = false;         ///< the caller will write every output_gradient(), so they need not start at 0
     StridedPtr<float> activations = {};  ///< [R, PassMemory::activations]; if set, the pass keeps its activations there
     StridedPtr<float> gradients = {};    ///< [R, PassMemory::gradients]; the backward pass needs it with `activations`
@@ -242,8 +243,8 @@ class BatchedModel {
   BatchedModel& operator=(BatchedModel&&) noexcept;
   /// Returns the rows of all allocated replicas in a `buffer` from reserve(), or null if it is empty.
   ReplicaRows<float> all_rows(const Buffer<float>& buffer) const;
-  /// Returns the cached memory layout for a batch size.
-  const Layout& layout(const std::shared_ptr<const Network>& network, int64_t batch, int64_t groups);
+  /// Returns the cached memory layout of `pass` for a batch size.
+  const Layout& layout(int64_t batch, const Pass& pass);
 
   std::shared_ptr<Device> device_;
   std::shared_ptr<const Network> network_;

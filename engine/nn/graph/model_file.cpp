@@ -4,12 +4,38 @@
 #include <nlohmann/json.hpp>
 #include <set>
 
+#include "engine/io/untrusted_json.h"
+#include "engine/nn/graph/model_limits.h"
 #include "engine/nn/graph/torch_layout.h"
 #include "engine/text.h"
 
 namespace agon {
 
 namespace {
+
+/// Returns the inputs that describe_model() has recorded in `file`.
+std::vector<Network::Input> read_inputs(const SafetensorsFile& file) {
+  constexpr int64_t kMaxInputs = 64, kMaxSize = 1 << 24, kMaxValues = int64_t{1} << 31;
+  std::vector<Network::Input> inputs;
+  const std::vector<UntrustedJson> names =
+                                       UntrustedJson::parse(file.metadata("inputs"), "its inputs").list(1, kMaxInputs),
+                                   shapes = UntrustedJson::parse(file.metadata("input_shapes"), "its input_shapes")
+                                                .list(std::ssize(names));
+  for (size_t i = 0; i < names.size(); ++i) {
+    const std::vector<int64_t> sizes = shapes[i].integers(3, 1, kMaxSize);
+    if (sizes[1] * sizes[2] > kMaxValues / sizes[0]) shapes[i].reject("at most 2^31 values");
+    inputs.push_back({one_line(names[i].text(/*max_bytes=*/200)), {sizes[1], sizes[2], sizes[0]}});
+  }
+  return inputs;
+}
+
+ModelFiles refuse_pretrained(const std::string& name) {
+  fail(ErrorCode::kData,
+       "its layers need the pretrained model \"{:.200}\", which a file may not ask for; build the network in a "
+       "program, and "
+       "load() the file there",
+       one_line(name));
+}
 
 bool takes_image_condition(const Network& network) {
   const Shape &last = network.input(network.inputs() - 1), &out = network.output();
@@ -69,6 +95,32 @@ void write_model_file(const std::string& path, FileKind kind, const Network& net
     if (!value.empty()) writer.metadata(key, value);
   for (const TorchArray& array : arrays) writer.add(array.name, "F32", array.shape, array.values.data());
   writer.write(path);
+}
+
+std::shared_ptr<const Network> read_network(const std::string& path) {
+  const SafetensorsFile file = SafetensorsFile::open(path);
+  if (file.kind() != FileKind::kGenerator && file.kind() != FileKind::kModel)
+    fail(ErrorCode::kData,
+         "expected a file of Model::save() or a run's model, but {} is another kind; for weights from PyTorch, build "
+         "the "
+         "network and call load()",
+         path);
+  if (!file.metadata("mixture").empty())
+    fail(ErrorCode::kData, "expected one network, but {} holds a mixture of generators; use agon sample or agon export",
+         path);
+  file.verify();
+  try {
+    // The network must not keep the file mapped, and nothing is allocated before the check.
+    const auto frozen = std::make_shared<std::vector<float>>();
+    const auto network = std::make_shared<const Network>(
+        "model", read_inputs(file), parse_layers(parse_untrusted_json(file.metadata("layers")), "model", 1),
+        NetworkOptions{.frozen_values = [frozen](const Network&) { return *frozen; }, .find_model = refuse_pretrained});
+    check_untrusted(network, file);
+    *frozen = frozen_from_torch(*network, file);
+    return network;
+  } catch (const Error& error) {
+    fail(ErrorCode::kData, "{}: {}", path, error.what());
+  }
 }
 
 GeneratorWeights read_model_file(const std::string& path, const Network& network, std::string prefix) {

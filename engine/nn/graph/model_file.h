@@ -1,4 +1,4 @@
-// The model file: PyTorch's state_dict as a safetensors file, with metadata from which agon can rebuild a generator.
+// The model file: PyTorch's state_dict as a safetensors file, with metadata from which agon can rebuild the network.
 #pragma once
 
 #include "engine/io/safetensors.h"
@@ -21,6 +21,10 @@ std::string member_prefix(size_t member, size_t members);
 /// Atomically writes one model of `network`, or the members of a mixture. Throws Error(kRun).
 void write_model_file(const std::string& path, FileKind kind, const Network& network,
                       const std::vector<GeneratorWeights>& members, const ModelMetadata& metadata);
+
+/// Builds the network that an untrusted model file describes, with its frozen parameters. Throws Error(kData) for a
+/// file of another kind, a corrupt one, a mixture, a pretrained layer, and like check_untrusted().
+std::shared_ptr<const Network> read_network(const std::string& path);
 
 /// Reads the tensors whose names begin with `prefix`, like load_state_dict(strict=True). They may share a further
 /// prefix, such as "module.main.". Throws Error(kData) if one is missing, unexpected, of another shape or not finite,

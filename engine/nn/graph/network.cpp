@@ -28,6 +28,18 @@ bool exceeds_size_limit(const std::vector<int64_t>& factors) {
   return product > kLimit;
 }
 
+/// Returns the name and the shape that each parameter has in PyTorch.
+std::vector<std::string> describe_parameters(const Network& network) {
+  std::vector<std::string> texts;
+  for (const Network::Node& node : network.nodes())
+    for (const Parameter& parameter : node.parameters) {
+      std::vector<int64_t> shape;
+      for (const int dimension : parameter.to_torch) shape.push_back(parameter.dims[dimension]);
+      texts.push_back(fmt::format("\"{}\" [{}]", node.name_of(parameter), fmt::join(shape, ", ")));
+    }
+  return texts;
+}
+
 }  // namespace
 
 /// Flattens layer lists into the nodes of a network.
@@ -300,6 +312,18 @@ Network::Network(std::shared_ptr<const Network> whole, const std::vector<size_t>
   for (const size_t value : outputs) outputs_.push_back(renumbered.at(value));
   options_.twice_differentiable &= !first_order;
   steps_ = fuse_layers(*this, options_.fuses);
+}
+
+std::shared_ptr<const Network> Network::resized(const std::vector<Shape>& shapes) const {
+  if (layer_list_.empty()) fail(ErrorCode::kUsage, "the {} has no list of layers to build again", name_);
+  std::vector<Input> named;
+  for (size_t i = 0; i < inputs(); ++i) named.push_back({values_[i].name, shapes.at(i)});
+  const auto other = std::make_shared<Network>(name_, named, parse_layers(parse_json(layer_list_), name_, 1), options_);
+  const std::vector<std::string> own = describe_parameters(*this), needed = describe_parameters(*other);
+  if (const auto [has, needs] = std::ranges::mismatch(own, needed); has != own.end() || needs != needed.end())
+    fail(ErrorCode::kUsage, "the {} has the tensor {}, but would need {}", name_, has == own.end() ? "none" : *has,
+         needs == needed.end() ? "none" : *needs);
+  return other;
 }
 
 WeightRange Network::Node::weights(size_t first) const {

@@ -99,6 +99,10 @@ class Network {
   Network(std::shared_ptr<const Network> whole, const std::vector<size_t>& outputs,
           const std::vector<size_t>& given = {}, bool first_order = false);
 
+  /// Builds the same layers for inputs of other `shapes`, with the same parameters at the same offsets; see
+  /// BatchedModel::Pass::part. Throws Error(kUsage) if a layer cannot take them, or would need other parameters.
+  std::shared_ptr<const Network> resized(const std::vector<Shape>& shapes) const;
+
   /// Returns the name.
   const std::string& name() const { return name_; }
   /// Returns the number of inputs.

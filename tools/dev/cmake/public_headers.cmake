@@ -4,6 +4,7 @@ set(AGON_PUBLIC_HEADERS
     kernels/device.h
     kernels/error.h
     kernels/ops.h
+    engine/autograd/inference.h
     engine/autograd/losses.h
     engine/autograd/model.h
     engine/autograd/value.h
