@@ -4,6 +4,7 @@
 #include <cmath>
 
 #include "engine/nn/graph/batched_model.h"
+#include "engine/nn/graph/executor.h"
 #include "kernels/runtime/counting_device.h"
 
 namespace agon {
@@ -27,8 +28,11 @@ struct Probe {
         labels(device, R, B) {
     for (size_t i = 0; i < network->inputs(); ++i) inputs.emplace_back(device, R, B, network->input(i));
   }
-  void forward() {
-    model.forward(inputs[0], {.labels = labels, .key = {.seed = 1}, .inputs = {inputs.begin() + 1, inputs.end()}});
+  void forward(bool saves_activations = true) {
+    model.forward(inputs[0], {.labels = labels,
+                              .key = {.seed = 1},
+                              .inputs = {inputs.begin() + 1, inputs.end()},
+                              .saves_activations = saves_activations});
   }
 
   BatchedModel model;
@@ -48,8 +52,27 @@ struct Variable {
 void check_layers_queue(const std::shared_ptr<const Network>& network) {
   const auto device = std::make_shared<PatternDevice>();
   Probe probe(device, network, 1, 1);
-  probe.forward();
-  probe.model.backward(Grads::kBoth);
+  probe.forward(/*saves_activations=*/false);
+  // As nothing is computed, the backward pass can do with that memory too. A deep network's activations are far larger.
+  const Executor forward = probe.model.executor();
+  PassLayout layout(*network, /*batch=*/1, /*groups=*/1, /*backward=*/true);
+  for (size_t i = 0; i < layout.slots.size(); ++i) {
+    PassLayout::Slot& slot = layout.slots[i];
+    slot.y = forward.layout.slots[i].y;
+    slot.saved = forward.layout.slots[i].saved;
+    if (slot.preactivation) slot.preactivation = slot.y;
+  }
+  const Buffer<float> gradients(device, layout.gradients);
+  const Executor backward{*network,
+                          layout,
+                          forward.common,
+                          forward.inputs,
+                          forward.weights,
+                          forward.state,
+                          forward.frozen,
+                          forward.activations,
+                          {gradients.data(), layout.gradients}};
+  backward.backward_with({}, Grads::kBoth, Executor::writing_to(probe.model.gradients()));
   for (const std::vector<float>& block : device->blocks)
     for (size_t i = 0; i < block.size(); ++i)
       if (block[i] != PatternDevice::pattern(i))
