@@ -9,6 +9,7 @@
 #include "engine/io/folder.h"
 #include "engine/io/formats.h"
 #include "engine/io/safetensors.h"
+#include "engine/text.h"
 #include "kernels/error.h"
 
 namespace agon {
@@ -52,6 +53,14 @@ std::string generator_file(const std::string& path) {
   if (std::string best = fallback_generator(path); !best.empty()) return best;
   for (const char* name : {"generator.safetensors", "model.safetensors"})  // of a run, and of a model folder
     if (Folder(path).has(name)) return Folder(path) / name;
+  std::vector<std::string> models;  // of a program, which names them
+  for (const std::string& file : Folder(path).list(".safetensors"))
+    if (const FileKind kind = SafetensorsFile::open(file).kind();
+        (kind == FileKind::kGenerator || kind == FileKind::kModel) && !file.ends_with(kBestGeneratorFile))
+      models.push_back(file);
+  if (models.size() == 1) return models.front();
+  if (!models.empty())
+    fail(ErrorCode::kUsage, "{} holds several models; pass one of them: {:.1000}", path, format_list(models, "or"));
   fail(ErrorCode::kData,
        "{} holds no generator.safetensors; a run writes it at its first checkpoint, and a loop of one's own with "
        "Model::save()",

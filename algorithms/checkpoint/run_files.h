@@ -14,7 +14,7 @@ constexpr const char* kDivergedFile = ".diverged";
 std::string fallback_generator(const std::string& path);
 
 /// Returns the generator file of the run folder `path`, or `path` itself if it is a file. Prefers fallback_generator().
-/// Throws Error(kData) if there is no such file.
+/// That of a program may have any name. Throws Error(kData) if there is no such file, and Error(kUsage) for several.
 std::string generator_file(const std::string& path);
 
 /// Throws RefusedFile if the `folder` of a run, a site or a model has a file that this build must not replace.

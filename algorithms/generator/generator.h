@@ -66,7 +66,8 @@ class Generator {
   ///   `noise` [n, latent], `label` [n] (int64) and `condition` [n, C', H, W], as far as it takes them
   ///   -> `image` [n, C, H, W] in [-1, 1] and, if it draws masks itself, `mask` [n, classes - 1, H, W]: a pixel belongs
   ///   to the class with the largest value, or to the background if none is above 0
-  /// Attributes are a `condition` [n, A]; see AnnotationInfo::Attribute::normalize().
+  /// Attributes are a `condition` [n, A]; see AnnotationInfo::Attribute::normalize(). H and W follow those of an image
+  /// that is the condition, if the layers allow it.
   void save_onnx(const std::string& path) const;
 
   /// Returns the description.

@@ -10,7 +10,7 @@
 #include "engine/io/safetensors.h"
 #include "engine/nn/graph/model_file.h"
 #include "engine/nn/graph/model_limits.h"
-#include "engine/nn/graph/onnx.h"
+#include "engine/nn/graph/onnx_export.h"
 #include "engine/nn/graph/torch_layout.h"
 #include "engine/text.h"
 #include "kernels/runtime/log.h"
@@ -180,14 +180,15 @@ void Generator::save(const std::string& path) const {
 
 void Generator::save_onnx(const std::string& path) const {
   OnnxGraph graph;
-  const auto dimensions = [](const Shape& s) {
-    return s.flat() ? std::vector{s.channels} : std::vector{s.channels, s.height, s.width};
-  };
+  const OnnxShapes shapes = onnx_shapes(spec_.network, weights());
   std::vector<std::string> inputs;
-  for (const auto& [name, shape] : spec_.inputs())
-    graph.input(inputs.emplace_back(name == "input" ? "noise" : name), dimensions(shape));
+  for (const Network::Input& input : spec_.inputs()) {
+    const std::string name = input.name == "input" ? "noise" : input.name;
+    graph.input(name, shapes.inputs[inputs.size()]);
+    inputs.push_back(name);
+  }
   if (spec_.classes > 0) graph.input("label", {}, /*integers=*/true);
-  Shape shape = spec_.network->output();
+  const Shape& shape = spec_.network->output();
   // The graph has no random numbers of its own. A mixture selects its member by frac(4096 * noise[0]), which is nearly
   // uniform and too fine to have a visible effect on the image.
   const auto fraction = [&] {
@@ -203,37 +204,36 @@ void Generator::save_onnx(const std::string& path) const {
   for (size_t i = 0; i < mixture_.size(); ++i) {
     const auto& [generator, weight] = mixture_[i];
     const std::string prefix = member_prefix(i, mixture_.size());
-    for (const auto& arrays :
-         {to_torch(*spec_.network, generator.weights, generator.state), frozen_to_torch(*spec_.network)})
-      for (const TorchArray& array : arrays) graph.constant(prefix + array.name, array.shape, array.values);
-    const std::string generated = spec_.network->to_onnx(graph, inputs, prefix);
+    const std::string generated = add_to_onnx(graph, *shapes.network, generator, inputs, prefix).front();
     const std::vector<float> from{static_cast<float>(before / all)};
     image = i == 0 ? generated
                    : graph.node("Where", {graph.node("Less", {u, graph.constant(prefix + "from", {1}, from)}), image,
                                           generated});
     before += weight;
   }
-  if (const int64_t masks = spec_.generated_mask_channels(); masks > 0) {
-    const auto channels = [&](int64_t begin, int64_t end) {
-      const auto list = [&](int64_t value) { return graph.constant(graph.unique_name(), {value}); };
-      return graph.node("Slice", {image, list(begin), list(end), list(1)});
-    };
-    shape.channels -= masks;
-    graph.output("mask", channels(shape.channels, shape.channels + masks), {masks, shape.height, shape.width});
-    image = channels(0, shape.channels);
-  }
+  const int64_t masks = spec_.generated_mask_channels(), colors = shape.channels - masks;
+  const auto channels = [&, both = image](int64_t begin, int64_t end) {
+    const auto list = [&](int64_t value) { return graph.constant(graph.unique_name(), {value}); };
+    return graph.node("Slice", {both, list(begin), list(end), list(1)});
+  };
+  if (masks > 0) image = channels(0, colors);
   if (const std::string text = spec_.annotations.to_json(); !text.empty()) graph.metadata("annotations", text);
   if (const bool has_pixels = spec_.units.empty() && !shape.flat();
       has_pixels && spec_.network->final_activation() != Activation::kTanh)  // as images() does
     image = graph.node(
         "Clip", {image, graph.constant("black", {}, std::vector{-1.f}), graph.constant("white", {}, std::vector{1.f})});
+  std::vector<int64_t> sizes = shapes.outputs.front();
+  sizes.front() = colors;
+  graph.output("image", image, sizes);
+  sizes.front() = masks;
+  if (masks > 0) graph.output("mask", channels(colors, shape.channels), sizes);
   if (!spec_.pixels.empty()) graph.metadata("pixels", spec_.pixels.to_json());
   if (!spec_.provenance.empty()) graph.metadata("provenance", spec_.provenance);
   if (spec_.iterations_planned > 0)
     graph.metadata("unfinished", fmt::format("{} of {} iterations", spec_.iterations_done, spec_.iterations_planned));
   if (spec_.cut_from > 0)
     graph.metadata("cut_by_deadline", fmt::format("to {} of {} iterations", spec_.cut_to, spec_.cut_from));
-  graph.write(path, image, dimensions(shape));
+  graph.write(path);
 }
 
 }  // namespace agon

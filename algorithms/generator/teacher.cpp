@@ -9,7 +9,7 @@
 #include "engine/io/untrusted_json.h"
 #include "engine/nn/graph/model_file.h"
 #include "engine/nn/graph/model_limits.h"
-#include "engine/nn/graph/onnx.h"
+#include "engine/nn/graph/onnx_export.h"
 #include "engine/nn/graph/torch_layout.h"
 #include "engine/text.h"
 
@@ -67,20 +67,17 @@ void Teacher::save(const std::string& path, const std::string& provenance) const
 }
 
 void Teacher::save_onnx(const std::string& path) const {
-  const auto [H, W, C] = task_.image;
-  const std::shared_ptr<const Network> network = model_.shared_network();
+  const OnnxShapes shapes = onnx_shapes(model_.shared_network(), weights_);
   OnnxGraph graph;
-  graph.input("image", {C, H, W});
-  for (const auto& arrays : {to_torch(*network, weights_.weights, weights_.state), frozen_to_torch(*network)})
-    for (const TorchArray& array : arrays) graph.constant(array.name, array.shape, array.values);
-  const auto output = [&](size_t index) {
-    return Network(network, {network->outputs()[index]}).to_onnx(graph, {"image"});
-  };
-  if (task_.classes == 0) return graph.write(path, output(0), {task_.mask_channels, H, W}, "mask");
-  if (task_.mask_channels > 0) graph.output("mask", output(0), {task_.mask_channels, H, W});
-  const std::string softened =
-      graph.node("Div", {output(task_.class_output()), graph.constant("temperature", {}, std::vector{kTemperature})});
-  graph.write(path, graph.node("Softmax", {softened}), {task_.classes}, "soft_labels");
+  graph.input("image", shapes.inputs.front());
+  const std::vector<std::string> outputs = add_to_onnx(graph, *shapes.network, weights_, {"image"});
+  if (task_.classes > 0) {
+    const std::string softened = graph.node(
+        "Div", {outputs[task_.class_output()], graph.constant("temperature", {}, std::vector{kTemperature})});
+    graph.output("soft_labels", graph.node("Softmax", {softened}), {task_.classes});
+  }
+  if (task_.mask_channels > 0) graph.output("mask", outputs.front(), shapes.outputs.front());
+  graph.write(path);
 }
 
 Teacher::Logits Teacher::logits(std::span<const float> images) {

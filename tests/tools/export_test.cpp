@@ -1,9 +1,11 @@
 // Compares agon with PyTorch through tests/tools/export_check.py: exported generators must give the same samples, and
 // training steps the same discriminator weights. Tests the networks listed here and random ones or, if AGON_NETWORKS is
-// set, those of the configuration files and presets that it names.
+// set, those of the configuration files and presets that it names. Compares every saved network with ONNX Runtime
+// through tests/tools/onnx_check.py.
 
 #include <algorithm>
 #include <cmath>
+#include <deque>
 #include <nlohmann/json.hpp>
 #include <regex>
 #include <sstream>
@@ -14,12 +16,15 @@
 #include "algorithms/generator/generator.h"
 #include "algorithms/presets/presets.h"
 #include "algorithms/presets/resolve_settings.h"
+#include "datasets/formats/npz.h"
+#include "engine/autograd/inference.h"
 #include "engine/config/toml.h"
 #include "engine/io/safetensors.h"
 #include "engine/nn/graph/torch_layout.h"
 #include "tests/support/data_files.h"
 #include "tests/support/penalty.h"
 #include "tests/support/python.h"
+#include "tools/app/sample/sample.h"
 
 namespace agon {
 namespace export_test {
@@ -499,6 +504,192 @@ TEST(PyTorch, ComputesTheSame) {
   add(generators), add(discriminators);
   const int code = run_python("tools/export_check.py", folders);
   if (code == kMissingPackages) GTEST_SKIP() << "no Python with PyTorch here";
+  EXPECT_EQ(code, 0);
+}
+
+struct SavedCase {
+  std::string name;
+  std::vector<Network::Input> inputs;
+  nlohmann::json layers;
+  std::string signature = "";  ///< what `agon export` must print, if that is checked
+};
+
+const std::vector<SavedCase> kSaved = {
+    {"stargan",
+     {{"image", {8, 8, 3}}, {"domain", {.channels = 5}}},
+     {"conv2d 4 kernel_size=4 stride=2 padding=1 name=x; linear 4 inputs=domain name=d; add inputs=x,d",
+      "instance_norm affine=true; relu; conv_transpose2d 3 kernel_size=4 stride=2 padding=1; tanh name=translated"},
+     "input image [n, 3, image_height, image_width]\ninput domain [n, 5]\noutput translated [n, 3, translated_height, "
+     "translated_width]\n"},
+    {"esrgan",
+     {{"input", {6, 6, 3}}},
+     {"conv2d 4 kernel_size=3 padding=1 name=x; conv2d 4 kernel_size=3 padding=1; leaky_relu 0.2 name=a; cat "
+      "inputs=x,a",
+      "conv2d 4 kernel_size=3 padding=1; scale 0.2 name=b; add inputs=x,b; upsample; conv2d 12 kernel_size=1; "
+      "pixel_shuffle 2; scale 30"},
+     "input input [n, 3, input_height, input_width]\noutput output [n, 3, output_height, output_width]\n"},
+    {"infogan",
+     {{"z", {.channels = 6}}, {"code", {.channels = 2}}},
+     nlohmann::json::array({"cat inputs=z,code; linear 20; reshape height=4 width=5 channels=1"}),
+     "input z [n, 6]\ninput code [n, 2]\noutput output [n, 1, 4, 5]\n"},
+    {"heads",
+     {{"input", {4, 4, 2}}},
+     {"flatten; linear 5 name=trunk; linear 3 name=code output=true", "tanh inputs=trunk output=true; linear 1"},
+     "input input [n, 2, 4, 4]\noutput output [n, 1]\noutput code [n, 3]\noutput output_2 [n, 5]\n"},
+    {"plain-generator",
+     {{"input", {.channels = 6}}},
+     {"concatenate_class 3", "conv_transpose2d 3 kernel_size=4"},
+     "input noise [n, 6]\ninput label [n]\noutput image [n, 3, 4, 4]\n"},
+    {"signal",
+     {{"wave", {1, 16, 2}}},
+     {"conv2d 3 kernel_size=1,5 padding=0,2; group_norm 1", "conv2d 2 kernel_size=1,3"},
+     "input wave [n, 2, 1, wave_width]\noutput output [n, 2, 1, output_width]\n"},
+    {"unet-to-one-pixel",
+     {{"input", {4, 4, 2}}},
+     {"conv2d 3 kernel_size=2 stride=2 name=down; conv2d 4 kernel_size=2 stride=2; batch_norm",
+      "conv_transpose2d 3 kernel_size=2 stride=2 name=up; cat inputs=up,down"}},
+    {"global-pooling", {{"input", {5, 6, 2}}}, {"adaptive_avg_pool2d 1", "linear 4; projection"}},
+    {"taken-names",
+     {{"label", {.channels = 4}}, {"output", {.channels = 4}}},
+     {"add inputs=label,output", "class_embedding 3"},
+     "input label_ [n, 4]\ninput output [n, 4]\ninput label [n]\noutput output_ [n, 4]\n"},
+    {"cross-attention",
+     {{"query", {3, 4, 4}}, {"memory", {2, 5, 4}}},
+     {"scaled_dot_product_attention 2 inputs=query,memory,memory", "linear 3 channels_last=true"}},
+    {"stylegan2",
+     {{"z", {.channels = 6}}},
+     {"pixel_norm; equalized_linear 6; truncation 0.7; upsample 2 name=ws; constant 4 name=x",
+      "modulated_conv2d 3 inputs=x,ws latent=3 upsample=true noise=true; minibatch_stddev 2"}},
+    {"resizing",
+     {{"input", {5, 4, 2}}},
+     {"upsample 3 mode=bilinear; upsample mode=bicubic output=true; interpolate 7,9 mode=bilinear",
+      "interpolate 3 mode=area; upsample mode=area"}},
+    {"fixed-by-its-weights-of-resizing",
+     {{"input", {5, 4, 2}}},
+     {"relu", "interpolate 3 mode=bicubic antialias=true"},
+     "input input [n, 2, 5, 4]\noutput output [n, 2, 3, 3]\n"},
+};
+
+/// Adds the example of every layer, for each of some inputs that it takes.
+void add_examples(std::vector<SavedCase>& cases) {
+  for (const auto& [name, kind] : layer_kinds()) {
+    if (name == "pretrained") continue;  // A file may not ask for a download; see inference_test.
+    const nlohmann::json layers = nlohmann::json::array({parse_toml("layer = " + kind.example, name).at("layer")});
+    const size_t before = cases.size();
+    for (const Shape& input : {Shape{6, 8, 4}, Shape{6, 8, 3}, Shape{.channels = 64}, Shape{.channels = 7 * 7 * 128}})
+      try {
+        if (input.size() > 1000 && cases.size() > before) break;
+        Network("example", input, parse_layers(layers, "example", 1));
+        cases.push_back({fmt::format("{}-{}", name, input.channels), {{"input", input}}, layers});
+      } catch (const Error&) {
+      }
+    if (name == "domain_batch_norm")  // Its second input needs a vector, and its first may be an image.
+      cases.push_back({name,
+                       {{"x", {3, 4, 2}}, {"z", {.channels = 2}}},
+                       {"worker_one_hot 3 inputs=z name=site", "domain_batch_norm inputs=x,site"}});
+    EXPECT_GT(cases.size(), before) << "the example of " << name << " takes none of these inputs; add one";
+  }
+}
+
+/// Returns true if a layer resizes to a given size in a way that ONNX has no operator for.
+bool resizes_by_matrices(const Network& network) {
+  return network.find([](const Network::Node& node) {
+    const LayerSpec& spec = node.spec;
+    if (spec.type == "adaptive_avg_pool2d") return !node.out.flat();
+    return spec.type == "interpolate" &&
+           (spec.flag("antialias", false) || spec.choice("mode", {"nearest", "area", "bilinear", "bicubic"}) < 2);
+  });
+}
+
+/// Writes random inputs of `model` with the given `shapes`, and its outputs. Returns false if it cannot take them.
+bool write_call(const Model& model, int64_t batch, const std::vector<Shape>& shapes, const std::string& path) {
+  const std::shared_ptr<Device>& device = model.batched().shared_device();
+  std::vector<Value> inputs, outputs;
+  for (const Shape& shape : shapes)
+    inputs.push_back(randn_like(
+        from_host(device, batch, shape, std::vector<float>(batch * shape.size()), MemoryFormat::kChannelsLast)));
+  if (const auto* node =
+          model.batched().network().find([](const Network::Node& one) { return one.traits.classes > 0; }))
+    inputs.push_back(randn_like(from_host(device, batch, {.channels = node->traits.classes},
+                                          std::vector<float>(batch * node->traits.classes)))
+                         .argmax());
+  try {
+    outputs = model.outputs(inputs);
+  } catch (const Error&) {
+    return false;
+  }
+  std::deque<std::vector<float>> floats;
+  std::vector<int64_t> labels;
+  std::vector<NumpyArray> arrays;
+  for (const auto& [role, values] : {std::pair{"input", inputs}, {"output", outputs}})
+    for (size_t i = 0; i < values.size(); ++i) {
+      const auto [H, W, C] = values[i].shape();
+      const std::vector<float>& host = floats.emplace_back(values[i].to_host(MemoryFormat::kChannelsFirst));
+      NumpyArray& array = arrays.emplace_back(
+          NumpyArray{role + std::to_string(i), "<f4", {batch, C, H, W}, std::as_bytes(std::span(host))});
+      if (values[i].shape().flat()) array.shape.resize(2);
+      if (values[i].classes() == 0) continue;
+      labels.assign(host.begin(), host.end());
+      array = {array.name, "<i8", {batch}, std::as_bytes(std::span(labels))};
+    }
+  write_npz(path, arrays);
+  return true;
+}
+
+/// Saves and exports a network with random weights, and writes what the loaded file computes at several sizes.
+void write_case(const SavedCase& c, const std::string& folder) {
+  const auto device = open_device("cpu", 1);
+  const auto network = std::make_shared<Network>("saved", c.inputs, parse_layers(c.layers, "saved", 1));
+  BatchedModel saved(device, network, {.init = Init::kTorch, .seed = 3, .trains = false});
+  HostRandom random(5, RandomStream::kInit);
+  std::vector<float> weights = saved.replica_weights(0), state = saved.replica_state(0);
+  for (float& value : weights) value += static_cast<float>(0.1 * random.normal());  // Some start at 0 or 1.
+  for (float& value : state) value = static_cast<float>(0.2 + random.uniform());
+  saved.set_replica(0, weights, state);
+  saved.find_singular_vectors();
+  Model(saved).save(folder + "/model.safetensors");
+  std::ofstream(folder + "/layers.json") << c.layers;
+  std::string printed;
+  app::export_onnx(folder, folder + "/model.onnx", {.write = [&](const std::string& text) { printed += text; }});
+  if (!c.signature.empty()) {
+    EXPECT_EQ(printed, c.signature);
+  }
+
+  const Model model = load_model(device, folder + "/model.safetensors");
+  const auto write = [&](const std::string& name, int64_t batch, int64_t factor, int64_t more_rows,
+                         int64_t more_columns) {
+    std::vector<Shape> shapes;
+    for (const auto& [input, shape] : c.inputs)
+      shapes.push_back({shape.height == 1 ? 1 : factor * shape.height + more_rows,
+                        shape.width == 1 ? 1 : factor * shape.width + more_columns, shape.channels});
+    return write_call(model, batch, shapes, fmt::format("{}/{}.npz", folder, name));
+  };
+  EXPECT_TRUE(write("required-own", 3, 1, 0, 0));
+  const bool takes_any_size =
+      write("twice", 1, 2, 0, 0) && write("thrice", 2, 3, 0, 0) && !resizes_by_matrices(*network);
+  write(takes_any_size ? "required-large" : "large", 2, 4, 0, 0);
+  write(takes_any_size ? "required-odd" : "odd", 4, 1, 3, 1);
+  write("small", 1, 1, 0, -1);
+}
+
+TEST(OnnxRuntime, ComputesTheSameForEverySavedNetwork) {
+  std::vector<SavedCase> cases = kSaved;
+  add_examples(cases);
+  for (uint64_t seed = 1; seed <= 100; ++seed) {
+    RandomLayers random(seed);
+    const Shape image{random.from(2, 7), random.from(3, 7), random.from(1, 6)};
+    Shape shape = image;
+    cases.push_back({fmt::format("random-{}", seed), {{"input", image}}, random.layer_list_for(shape, 4)});
+  }
+  const ScratchFolder scratch;
+  std::vector<std::string> folders;
+  for (const SavedCase& c : cases) {
+    SCOPED_TRACE(c.name + ": " + c.layers.dump());
+    std::filesystem::create_directory(folders.emplace_back(scratch / c.name));
+    EXPECT_NO_THROW(write_case(c, folders.back()));
+  }
+  const int code = run_python("tools/onnx_check.py", folders);
+  if (code == kMissingPackages) GTEST_SKIP() << "no Python with ONNX Runtime here";
   EXPECT_EQ(code, 0);
 }
 

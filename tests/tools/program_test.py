@@ -32,6 +32,8 @@ class ProgramTest(SitesTest):
         self.faulty(f"report {run} --out report.html")
         self.assertIn("&lt;total&gt;", Path("report.html").read_text())
         self.agon(f"sample {run}/generator.safetensors --count 3 --out points.safetensors").wait()
+        self.assertIn(f"pass {run}/generator-ema.safetensors", self.agon(f"export {run} --out g.onnx").wait())
+        self.assertIn("output output [n, 2]", self.agon(f"export {run}/generator-ema.safetensors --out ema.onnx").wait())
         self.assertIn("another program", self.agon(f"train --resume --out {run}").wait(2))
 
     def test_neither_resuming_nor_samples_nor_processes_change_the_result(self):

@@ -13,7 +13,6 @@
 #include "engine/nn/graph/init.h"
 #include "engine/nn/graph/model_hub.h"
 #include "engine/nn/graph/model_limits.h"
-#include "engine/nn/graph/onnx.h"
 #include "engine/nn/graph/torch_layout.h"
 #include "engine/text.h"
 
@@ -393,16 +392,6 @@ std::shared_ptr<const Buffer<float>> Network::frozen_on(const std::shared_ptr<De
   if (device->holds_data()) copy->set(frozen_values());
   frozen_copies_[device.get()] = copy;
   return copy;
-}
-
-std::string Network::to_onnx(OnnxGraph& graph, std::vector<std::string> values, const std::string& prefix) const {
-  for (const Node& node : nodes_) {
-    OnnxContext o{graph, {}, values.at(node.inputs.front()), prefix + node.spec.prefix, node.in, node.out};
-    for (const size_t input : node.inputs) o.inputs.push_back(values.at(input));
-    values.push_back(node.layer->to_onnx(o));
-    if (values.back().empty()) fail(ErrorCode::kUsage, "{} cannot be exported to ONNX", node.spec.where);
-  }
-  return values[outputs_.front()];
 }
 
 std::string Network::fingerprint() const {

@@ -19,7 +19,6 @@ struct WeightRange {
 };
 
 class Network;
-class OnnxGraph;
 
 /// Configures a Network.
 struct NetworkOptions {
@@ -155,9 +154,6 @@ class Network {
   /// Returns the one copy of the frozen parameters [F] on `device`, which lives as long as somebody holds it.
   std::shared_ptr<const Buffer<float>> frozen_on(const std::shared_ptr<Device>& device) const;
 
-  /// Appends all layers, applied to the ONNX values `inputs`, to a graph that holds their parameters under `prefix`.
-  /// Returns the name of the first output. Throws Error(kUsage) if a layer cannot be exported.
-  std::string to_onnx(OnnxGraph& graph, std::vector<std::string> inputs, const std::string& prefix = "") const;
   /// Returns a text that identifies the layer types, connections and shapes, and the frozen parameters' values.
   /// Checkpoints store it to detect a changed architecture.
   std::string fingerprint() const;

@@ -1,6 +1,8 @@
 // Serializes the subset of onnx.proto that a feed-forward network needs, in the protobuf wire format.
 #include "engine/nn/graph/onnx.h"
 
+#include <fmt/ranges.h>
+
 #include "engine/io/files.h"
 #include "engine/io/formats.h"
 #include "kernels/error.h"
@@ -43,11 +45,28 @@ std::string tensor(const std::string& name, const std::vector<int64_t>& shape, i
   return message.number(2, type).bytes(8, name).bytes(9, {static_cast<const char*>(data), bytes}).text();
 }
 
+/// Returns the name of a dynamic size of the input or output `name`, whose `axis` does not count the batch. Runtimes
+/// take sizes with equal names to be equal.
+std::string size_name(const std::string& name, size_t axis) {
+  return name + (axis == 0 ? "_channels" : axis == 1 ? "_height" : "_width");
+}
+
+std::string signature_line(const char* role, const std::string& name, const std::vector<int64_t>& shape) {
+  std::vector<std::string> sizes{"n"};
+  for (size_t axis = 0; axis < shape.size(); ++axis)
+    sizes.push_back(shape[axis] == OnnxGraph::kDynamic ? size_name(name, axis) : std::to_string(shape[axis]));
+  return fmt::format("{} {} [{}]\n", role, name, fmt::join(sizes, ", "));
+}
+
 /// Serializes the ValueInfoProto of an input or output of shape [n, shape...].
 std::string value_info(const std::string& name, const std::vector<int64_t>& shape, int64_t type) {
   Message sides;
   sides.bytes(1, Message().bytes(2, "n").text());
-  for (const int64_t side : shape) sides.bytes(1, Message().number(1, side).text());
+  for (size_t axis = 0; axis < shape.size(); ++axis) {
+    Message side;
+    shape[axis] == OnnxGraph::kDynamic ? side.bytes(2, size_name(name, axis)) : side.number(1, shape[axis]);
+    sides.bytes(1, side.text());
+  }
   const std::string tensor = Message().number(1, type).bytes(2, sides.text()).text();
   return Message().bytes(1, name).bytes(2, Message().bytes(1, tensor).text()).text();
 }
@@ -56,6 +75,7 @@ std::string value_info(const std::string& name, const std::vector<int64_t>& shap
 
 void OnnxGraph::input(const std::string& name, const std::vector<int64_t>& shape, bool integers) {
   inputs_ += Message().bytes(11, value_info(name, shape, integers ? kIntegers : kFloats)).text();
+  signature_ += signature_line("input", name, shape);
 }
 
 std::string OnnxGraph::constant(const std::string& name, const std::vector<int64_t>& shape,
@@ -104,26 +124,30 @@ void OnnxGraph::metadata(const std::string& key, const std::string& value) {
   metadata_ += Message().bytes(14, Message().bytes(1, key).bytes(2, value).text()).text();
 }
 
-void OnnxGraph::output(const std::string& name, const std::string& value, const std::vector<int64_t>& shape) {
+void OnnxGraph::alias(const std::string& name, const std::string& value) {
+  used_.insert(value);
   body_ += Message().bytes(1, Message().bytes(1, value).bytes(2, name).bytes(4, "Identity").text()).text();
-  outputs_ += Message().bytes(12, value_info(name, shape, kFloats)).text();
 }
 
-void OnnxGraph::write(const std::string& path, const std::string& result, const std::vector<int64_t>& shape,
-                      const std::string& name) {
+void OnnxGraph::output(const std::string& name, const std::string& value, const std::vector<int64_t>& shape) {
+  alias(name, value);
+  outputs_ += Message().bytes(12, value_info(name, shape, kFloats)).text();
+  signature_ += signature_line("output", name, shape);
+}
+
+void OnnxGraph::write(const std::string& path) const {
+  std::string graph = body_;
   for (const auto& [constant, sides, values] : constants_)
     if (used_.contains(constant))
-      body_ +=
+      graph +=
           Message().bytes(5, tensor(constant, sides, kFloats, values.data(), values.size() * sizeof(float))).text();
-  const std::string last = Message().bytes(1, result).bytes(2, name).bytes(4, "Identity").text();
-  const std::string graph = Message().bytes(1, last).bytes(2, "agon").text() + inputs_ +
-                            Message().bytes(12, value_info(name, shape, kFloats)).text() + outputs_;
+  graph += Message().bytes(2, "agon").text() + inputs_ + outputs_;
   constexpr int64_t kFormat = 8, kOperators = 17;  // versions: onnx 1.12 and everything newer reads them
   write_atomically(path, Message()
                                  .number(1, kFormat)
                                  .bytes(2, "agon")
                                  .bytes(3, fmt::format("{}+{}", AGON_VERSION, agon_commit()))
-                                 .bytes(7, body_ + graph)
+                                 .bytes(7, graph)
                                  .bytes(8, Message().bytes(1, "").number(2, kOperators).text())
                                  .text() +
                              metadata_);
@@ -146,8 +170,7 @@ std::string OnnxContext::channels_last(const std::string& value, const Shape& sh
 }
 
 std::string OnnxContext::from_channels_last(const std::string& value) const {
-  const std::string shaped = node("Reshape", {value, integers({-1, out.height, out.width, out.channels})});
-  return from_image(node("Transpose", {shaped}, {{"perm", std::vector<int64_t>{0, 3, 1, 2}}}));
+  return from_image(node("Transpose", {value}, {{"perm", std::vector<int64_t>{0, 3, 1, 2}}}));
 }
 
 }  // namespace agon

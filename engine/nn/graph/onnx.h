@@ -18,6 +18,12 @@ class OnnxGraph {
   using Attribute = std::variant<int64_t, float, std::vector<int64_t>, std::string>;
   using Attributes = std::vector<std::pair<std::string, Attribute>>;
 
+  /// Stands for a dynamic size in the shape of an input or an output.
+  static constexpr int64_t kDynamic = -1;
+
+  /// Returns true if both have the same nodes and constants.
+  bool operator==(const OnnxGraph&) const = default;
+
   /// Adds a graph input of shape [n, shape...] with a dynamic batch size n, of type float32 or, with `integers`, int64.
   void input(const std::string& name, const std::vector<int64_t>& shape, bool integers = false);
   /// Adds a float32 initializer, which is written only if a node uses it. Returns `name`.
@@ -27,29 +33,33 @@ class OnnxGraph {
   /// Adds a node with one output and returns the output's name.
   std::string node(const std::string& operation, const std::vector<std::string>& inputs,
                    const Attributes& attributes = {});
+  /// Gives `value` the further `name`, by which a later layer can refer to it.
+  void alias(const std::string& name, const std::string& value);
   /// Reshapes [n, C] to [n, C, 1, 1] and returns the result's name.
   std::string as_image(const std::string& vector) {
     return node("Unsqueeze", {vector, constant(unique_name(), {2, 3})});
   }
   /// Returns a new name for a value.
-  std::string unique_name() { return "value" + std::to_string(++values_); }
+  std::string unique_name() { return "/" + std::to_string(++values_); }
   /// Returns the values of a float32 initializer. Throws Error(kRun) if there is none of that name.
   std::span<const float> values(const std::string& constant) const;
   /// Adds an entry to the model's metadata_props.
   void metadata(const std::string& key, const std::string& value);
 
-  /// Adds `value` [n, shape...] as a further output, after "image".
+  /// Adds `value` [n, shape...] as the next output.
   void output(const std::string& name, const std::string& value, const std::vector<int64_t>& shape);
-  /// Writes the model atomically, with the value `result` [n, shape...] as its output `name`. Throws Error(kRun) on
-  /// failure.
-  void write(const std::string& path, const std::string& result, const std::vector<int64_t>& shape,
-             const std::string& name = "image");
+  /// Returns a line for each input and output, with its name and shape.
+  const std::string& signature() const { return signature_; }
+  /// Writes the model atomically. Throws Error(kRun) on failure.
+  void write(const std::string& path) const;
 
  private:
   struct Constant {
     std::string name;
     std::vector<int64_t> shape;
     std::vector<float> values;
+
+    bool operator==(const Constant&) const = default;
   };
   std::vector<Constant> constants_;
   std::set<std::string> used_;  // inputs of nodes
@@ -57,10 +67,12 @@ class OnnxGraph {
   std::string inputs_;
   std::string outputs_;
   std::string metadata_;
+  std::string signature_;
   int64_t values_ = 0;
 };
 
-/// Holds the arguments of Layer::to_onnx(). Values are NCHW, except that 1x1 images are [N, C].
+/// Holds the arguments of Layer::to_onnx(). Values are NCHW, except that 1x1 images are [N, C]. An exported network
+/// takes other image sizes if its layers add the same nodes for each, so they should not use heights and widths.
 struct OnnxContext {
   OnnxGraph& graph;
   std::vector<std::string> inputs;  ///< names of values
@@ -84,7 +96,7 @@ struct OnnxContext {
   std::string channels_last(const std::string& value, const Shape& shape) const;
   /// Returns the result for a value [N, C, H, W].
   std::string from_image(const std::string& value) const { return out.flat() ? node("Flatten", {value}) : value; }
-  /// Returns the result for a value with the elements of [N, H, W, C].
+  /// Returns the result for a value [N, H, W, C].
   std::string from_channels_last(const std::string& value) const;
 };
 

@@ -63,9 +63,10 @@ LayerSpec part_of(const LayerSpec& whole, const char* type, std::map<std::string
 GraphBuilder::Value attend(const LayerSpec& spec, const std::vector<GraphBuilder::Value>& inputs, GraphBuilder& graph) {
   using Value = GraphBuilder::Value;
   const int64_t heads = spec.integer("num_heads", 1), parts = inputs.size() == 1 ? 3 : 1;
-  const auto rearrange = [&](Value x, std::vector<Rearrangement::Axis> axes, const Shape& out) {
-    return graph.add(spec, std::make_unique<Rearrangement>(std::move(axes), std::vector<int64_t>{0, 2, 1, 3}, out),
-                     {x});
+  const std::vector<int64_t> swap{0, 2, 1, 3};
+  const auto rearrange = [&](Value x, std::vector<Rearrangement::Axis> axes, const Shape& out,
+                             Rearrangement::ToOnnx to_onnx) {
+    return graph.add(spec, std::make_unique<Rearrangement>(std::move(axes), swap, out, std::move(to_onnx)), {x});
   };
   const auto split_heads = [&](int64_t index) {  // -> [heads, pixels, features]
     const Value x = inputs[index % inputs.size()];
@@ -73,8 +74,14 @@ GraphBuilder::Value attend(const LayerSpec& spec, const std::vector<GraphBuilder
     const int64_t pixels = shape.height * shape.width, channels = shape.channels / parts, features = channels / heads;
     if (channels % heads != 0)
       fail(ErrorCode::kUsage, "{}: {} channels are not divisible into {} heads", spec.where, channels, heads);
-    return rearrange(x, {{pixels}, {parts * heads, heads, index % parts * heads}, {features}},
-                     {heads, pixels, features});
+    const int64_t first = index % parts * heads;
+    const auto to_onnx = [=](const OnnxContext& o, const std::string& image) {
+      if (index == 0) o.graph.alias(o.prefix + "/size", o.node("Shape", {image}, {{"start", 2}}));  // of the result
+      const std::string all = o.node("Reshape", {image, o.integers({0, parts * heads, features, -1})});
+      const std::string own = o.node("Slice", {all, o.integers({first}), o.integers({first + heads}), o.integers({1})});
+      return o.node("Transpose", {own}, {{"perm", swap}});
+    };
+    return rearrange(x, {{pixels}, {parts * heads, heads, first}, {features}}, {heads, pixels, features}, to_onnx);
   };
   const auto matmul = [&](Value a, Value b, bool transposed) {
     return graph.add(spec, std::make_unique<MatMul>(graph.shape(b), transposed), {a, b});
@@ -84,8 +91,12 @@ GraphBuilder::Value attend(const LayerSpec& spec, const std::vector<GraphBuilder
   const Value weights = graph.add(part_of(spec, "softmax", {{"scale", scale}}, ""), {matmul(q, k, true)});
   const Value y = matmul(weights, v, false);
   const Shape shape = graph.shape(y);
+  const auto to_onnx = [swap](const OnnxContext& o, const std::string& x) {
+    const std::string sizes = o.node("Concat", {o.integers({0, o.out.channels}), o.prefix + "/size"}, {{"axis", 0}});
+    return o.node("Reshape", {o.node("Transpose", {x}, {{"perm", swap}}), sizes});
+  };
   return rearrange(y, {{heads}, {shape.width}, {shape.channels}},
-                   {spec.in.height, spec.in.width, heads * shape.channels});
+                   {spec.in.height, spec.in.width, heads * shape.channels}, to_onnx);
 }
 
 GraphBuilder::Value expand_dot_product_attention(const LayerSpec& spec, const std::vector<GraphBuilder::Value>& inputs,

@@ -29,11 +29,12 @@ class Linear final : public BiasedLayer {
   }
 
   std::string to_onnx(const OnnxContext& o) const override {
-    std::vector<std::string> inputs{o.x, o.prefix + "weight"};
-    if (!o.in.flat()) inputs[0] = o.node("Reshape", {o.channels_last(o.x, o.in), o.integers({-1, o.in.channels})});
-    if (has_bias()) inputs.push_back(o.prefix + "bias");
-    const std::string y = o.node("Gemm", inputs, {{"transB", 1}});
-    return o.in.flat() ? y : o.from_channels_last(y);
+    const std::string weight = o.prefix + "weight", bias = o.prefix + "bias";
+    if (o.in.flat())
+      return o.node("Gemm", has_bias() ? std::vector{o.x, weight, bias} : std::vector{o.x, weight}, {{"transB", 1}});
+    const std::string transposed = o.node("Transpose", {weight}, {{"perm", std::vector<int64_t>{1, 0}}});
+    const std::string y = o.node("MatMul", {o.channels_last(o.x, o.in), transposed});
+    return o.from_channels_last(has_bias() ? o.node("Add", {y, bias}) : y);
   }
 
   void multiply(const LayerContext& c, const Epilogue& epilogue) const override {

@@ -198,7 +198,12 @@ GraphBuilder::Value add_style(const LayerSpec& spec, GraphBuilder::Value w, Grap
   if (latents > 1) {
     const std::vector<Rearrangement::Axis> one_pixel{{.size = latents, .kept = 1, .begin = index}, {shape.channels}};
     const Shape latent{.channels = shape.channels};
-    w = graph.add(spec, std::make_unique<Rearrangement>(one_pixel, std::vector<int64_t>{0, 1, 2}, latent), {w});
+    const auto to_onnx = [index](const OnnxContext& o, const std::string& x) {
+      const std::string row = o.node("Reshape", {x, o.integers({0, 0, 1, -1})});
+      return o.node("Gather", {row, o.integers({index})}, {{"axis", 3}});
+    };
+    w = graph.add(spec, std::make_unique<Rearrangement>(one_pixel, std::vector<int64_t>{0, 1, 2}, latent, to_onnx),
+                  {w});
   }
   const auto channels = static_cast<double>(spec.in.channels);
   return graph.add(part_of(spec, "equalized_linear", {{"out_features", channels}, {"bias_init", 1}}, "affine."), {w});

@@ -515,18 +515,16 @@ class GroupNorm final : public SampleNorm {
   explicit GroupNorm(const LayerSpec& spec) : GroupNorm(spec, spec.integer("num_groups")) {}
 
   std::string to_onnx(const OnnxContext& o) const override {
-    const int64_t size = in_.size() / groups_;
-    const auto reshape = [&](const std::string& value, std::vector<int64_t> shape) {
-      if (in_.flat() && shape.size() == 4) shape.resize(2);
-      return o.node("Reshape", {value, o.integers(shape)});
+    const auto constant = [&](float value) { return o.floats(std::vector(groups_, value), {groups_}); };
+    const auto per_channel = [&](const char* parameter) {
+      return o.node("Reshape", {o.prefix + parameter, o.integers({-1, 1, 1})});
     };
-    const std::string normalized = o.node(
-        "LayerNormalization",
-        {reshape(o.x, {-1, size}), o.floats(std::vector(size, 1.f), {size}), o.floats(std::vector(size, 0.f), {size})},
-        {{"axis", -1}, {"epsilon", epsilon_}});
-    const std::string scaled = o.node("Mul", {reshape(normalized, {-1, in_.channels, in_.height, in_.width}),
-                                              reshape(o.prefix + "weight", {1, in_.channels, 1, 1})});
-    return o.node("Add", {scaled, reshape(o.prefix + "bias", {1, in_.channels, 1, 1})});
+    const std::string x = o.image(o.x, o.in), groups = o.node("Reshape", {x, o.integers({0, groups_, -1})});
+    const std::string normalized =
+        o.node("InstanceNormalization", {groups, constant(1), constant(0)}, {{"epsilon", epsilon_}});
+    const std::string scaled =
+        o.node("Mul", {o.node("Reshape", {normalized, o.node("Shape", {x})}), per_channel("weight")});
+    return o.from_image(o.node("Add", {scaled, per_channel("bias")}));
   }
 };
 

@@ -16,9 +16,12 @@ class Rearrangement final : public Layer {
     int64_t begin = 0;
   };
 
+  /// Does the same in ONNX for any image size, from a value [N, C, H, W] to another.
+  using ToOnnx = std::function<std::string(const OnnxContext&, const std::string& x)>;
+
   /// Takes at most four `axes`. `order` includes the first axis, 0.
-  Rearrangement(std::vector<Axis> axes, std::vector<int64_t> order, const Shape& out)
-      : axes_(std::move(axes)), order_(std::move(order)), out_(out) {}
+  Rearrangement(std::vector<Axis> axes, std::vector<int64_t> order, const Shape& out, ToOnnx to_onnx)
+      : axes_(std::move(axes)), order_(std::move(order)), out_(out), to_onnx_(std::move(to_onnx)) {}
 
   Shape output(const Shape&) const override { return out_; }
   LayerTraits traits(const Shape&) const override { return {.curvature = Curvature::kNone, .rearranges = true}; }
@@ -33,18 +36,7 @@ class Rearrangement final : public Layer {
     c.math().assign(dx, View(c.dy.block(), dx.sizes));
   }
 
-  std::string to_onnx(const OnnxContext& o) const override {
-    std::vector<int64_t> sizes{-1}, starts, ends, indices;
-    for (const Axis& axis : axes_) {
-      indices.push_back(std::ssize(sizes));
-      sizes.push_back(axis.size);
-      starts.push_back(axis.begin);
-      ends.push_back(axis.begin + axis.kept);
-    }
-    const std::string x = o.node("Reshape", {o.channels_last(o.x, o.in), o.integers(sizes)});
-    const std::string part = o.node("Slice", {x, o.integers(starts), o.integers(ends), o.integers(indices)});
-    return o.from_channels_last(o.node("Transpose", {part}, {{"perm", order_}}));
-  }
+  std::string to_onnx(const OnnxContext& o) const override { return o.from_image(to_onnx_(o, o.image(o.x, o.in))); }
 
  private:
   View select(const Tensor& x) const {
@@ -58,6 +50,7 @@ class Rearrangement final : public Layer {
   std::vector<Axis> axes_;
   std::vector<int64_t> order_;
   Shape out_;
+  ToOnnx to_onnx_;
 };
 
 }  // namespace agon

@@ -10,6 +10,9 @@ class Resize final : public Layer {
   using Mode = ops::Resize::Mode;
 
   Resize(Size2d size, Mode mode, bool antialias = false) : size_(size), mode_(mode), antialias_(antialias) {}
+  /// Enlarges `in` by an integer `factor`.
+  Resize(const Shape& in, int64_t factor, Mode mode)
+      : size_(factor * in.height, factor * in.width), mode_(mode), factor_(factor) {}
 
   /// Reads the option "mode".
   static Mode mode_of(const LayerSpec& spec) {
@@ -40,13 +43,26 @@ class Resize final : public Layer {
       c.device.run(op(c.dx, c.dy, true, c.intra_op));
   }
 
-  /// ONNX's Resize has neither areas nor, in opset 17, antialiasing, so other modes become one matrix for each axis.
   std::string to_onnx(const OnnxContext& o) const override {
     const std::string x = o.image(o.x, o.in);
-    if (const auto f = static_cast<float>(repeats(o.in)); f > 0)
-      return o.from_image(
-          o.node("Resize", {x, "", o.floats({1, 1, f, f}, {4})},
-                 {{"mode", "nearest"}, {"coordinate_transformation_mode", "asymmetric"}, {"nearest_mode", "floor"}}));
+    if (traits(o.in).computes == Computes::kGlobalMean) return o.from_image(o.node("GlobalAveragePool", {x}));
+    const bool interpolates = (mode_ == Mode::kBilinear || mode_ == Mode::kBicubic) && !antialias_;
+    const OnnxGraph::Attributes attributes =
+        interpolates
+            ? OnnxGraph::Attributes{{"mode", mode_ == Mode::kBilinear ? "linear" : "cubic"}}
+            : OnnxGraph::Attributes{
+                  {"mode", "nearest"}, {"coordinate_transformation_mode", "asymmetric"}, {"nearest_mode", "floor"}};
+    if (const auto f = static_cast<float>(factor_ > 0 ? factor_ : repeats(o.in)); f > 0)
+      return o.from_image(o.node("Resize", {x, "", o.floats({1, 1, f, f}, {4})}, attributes));
+    if (interpolates) {
+      const std::string sizes = o.node(
+          "Concat", {o.node("Shape", {x}, {{"end", 2}}), o.integers({size_.height, size_.width})}, {{"axis", 0}});
+      return o.from_image(o.node("Resize", {x, "", "", sizes}, attributes));
+    }
+    // ONNX's Resize has neither areas nor, in opset 17, antialiasing, and may round to another nearest pixel. These
+    // modes become one matrix for each axis, which fixes the size of the input.
+    if (constexpr int64_t kMaxSide = 8192; std::max({o.in.height, o.in.width, size_.height, size_.width}) > kMaxSide)
+      return "";
     const std::string rows = o.node("MatMul", {matrix(o, o.in.height, size_.height), x});
     const std::string columns =
         o.node("Transpose", {matrix(o, o.in.width, size_.width)}, {{"perm", std::vector<int64_t>{1, 0}}});
@@ -76,7 +92,8 @@ class Resize final : public Layer {
 
   Size2d size_;
   Mode mode_;
-  bool antialias_;
+  bool antialias_ = false;
+  int64_t factor_ = 0;  // 0: the size does not follow that of the input
 };
 
 const LayerRegistration upsample_registration{
@@ -85,8 +102,7 @@ const LayerRegistration upsample_registration{
      .description = "Upsamples an image. Options: scale_factor = 2 (an integer), mode = \"nearest\" (or \"bilinear\", "
                     "\"bicubic\").",
      .make = [](const LayerSpec& spec) -> std::unique_ptr<Layer> {
-       const int64_t f = spec.integer("scale_factor", 2);
-       return std::make_unique<Resize>(Size2d(f * spec.in.height, f * spec.in.width), Resize::mode_of(spec));
+       return std::make_unique<Resize>(spec.in, spec.integer("scale_factor", 2), Resize::mode_of(spec));
      },
      .example = R"("upsample 2")",
      .torch = "nn.Upsample(scale_factor=2)",

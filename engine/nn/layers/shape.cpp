@@ -50,16 +50,22 @@ std::unique_ptr<Layer> make_crop(const LayerSpec& spec) {
   if (in.height < out.height || in.width < out.width)
     fail(ErrorCode::kUsage, "{}: expected an image of at least {}x{}, got {}", spec.where, out.height, out.width,
          in.text());
+  const auto to_onnx = [](const OnnxContext& o, const std::string& x) {
+    return o.node("Slice", {x, o.integers({0, 0}), o.integers({o.out.height, o.out.width}), o.integers({2, 3})});
+  };
   return std::make_unique<Rearrangement>(
-      Rearrangement({{in.height, out.height}, {in.width, out.width}, {in.channels}}, {0, 1, 2, 3}, out));
+      Rearrangement({{in.height, out.height}, {in.width, out.width}, {in.channels}}, {0, 1, 2, 3}, out, to_onnx));
 }
 
 std::unique_ptr<Layer> make_pixel_shuffle(const LayerSpec& spec) {
   const int64_t r = spec.integer("upscale_factor"), channels = spec.in.channels / (r * r);
   if (spec.in.channels % (r * r) != 0)
     fail(ErrorCode::kUsage, "{}: expected a multiple of {} channels, got {}", spec.where, r * r, spec.in.text());
+  const auto to_onnx = [r](const OnnxContext& o, const std::string& x) {
+    return o.node("DepthToSpace", {x}, {{"blocksize", r}, {"mode", "CRD"}});
+  };
   return std::make_unique<Rearrangement>(Rearrangement({{spec.in.width}, {channels}, {r}, {r}}, {0, 3, 1, 4, 2},
-                                                       {r * spec.in.height, r * spec.in.width, channels}));
+                                                       {r * spec.in.height, r * spec.in.width, channels}, to_onnx));
 }
 
 class Scale final : public Layer {

@@ -1,4 +1,4 @@
-// agon export: writes a trained generator as an ONNX model or a model folder.
+// agon export: writes a trained network as an ONNX model, or a generator as a model folder.
 #include <CLI/CLI.hpp>
 #include <memory>
 
@@ -22,10 +22,8 @@ void export_generator(const std::string& source, const std::string& out) {
 void add_export(CLI::App& program) {
   const auto source = std::make_shared<std::string>(), out = std::make_shared<std::string>();
   CLI::App* command = program.add_subcommand(
-      "export", "Export a trained generator as an ONNX model, or as a folder for the Hugging Face Hub");
-  command
-      ->add_option("RUN|CHECKPOINT", *source,
-                   "A run folder, a checkpoint in one, a generator file, or a teacher's file")
+      "export", "Export a trained network as an ONNX model, or a generator as a folder for the Hugging Face Hub");
+  command->add_option("RUN|CHECKPOINT", *source, "A run folder, a checkpoint in one, a model file, or a teacher's file")
       ->required();
   command
       ->add_option("--out", *out,
@@ -46,6 +44,8 @@ void add_export(CLI::App& program) {
       "Output: `image` [n, channels, height, width] in [-1, 1], or [n, values] for points.\n"
       "In a mixture of generators, the low-order digits of `noise[:, 0]` select one, so do not round the noise.\n"
       "A teacher maps `image` to `soft_labels` [n, classes], to the logits `mask`, or to both.\n"
+      "The network of a program keeps the names of its inputs and outputs, which are printed.\n"
+      "Images may have any height and width, if the layers allow it.\n"
       "Examples:\n"
       "  agon export runs/md-gan-mnist-mlp-1 --out digits.onnx\n"
       "  agon export runs/md-gan-mnist-mlp-1 --out digits/ --description 'Handwritten digits of MNIST'");

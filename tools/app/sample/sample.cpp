@@ -15,6 +15,8 @@
 #include "datasets/formats/masks.h"
 #include "datasets/held_out.h"
 #include "engine/io/safetensors.h"
+#include "engine/nn/graph/model_file.h"
+#include "engine/nn/graph/onnx_export.h"
 #include "engine/random.h"
 #include "engine/text.h"
 #include "kernels/available_cores.h"
@@ -35,6 +37,12 @@ constexpr int64_t kMaxSamples = 10'000'000;
 constexpr int64_t kAttemptsOnRequest = 64;  // see Generator::set_attempts()
 
 bool asks_for_classes(const SampleArguments& arguments) { return arguments.labels != std::vector<std::string>{""}; }
+
+/// Returns true for a model that Model::save() or a Program has written. Generator::save() always adds the classes'
+/// names.
+bool is_of_program(const SafetensorsFile& file) {
+  return !file.metadata("input_shapes").empty() && file.metadata("class_names").empty();
+}
 
 /// Warns if the teacher has given `samples` other classes than the `wanted` ones: in any case if these were asked for,
 /// and else if that changes the class frequencies by more than a twentieth.
@@ -345,6 +353,16 @@ SamplingSpec export_onnx(const std::string& source, const std::string& out, cons
     if (is_federated(SafetensorsFile::open(source).metadata("provenance")))
       frontend.print("agon: warning: {}\n", kFederatedTeacherWarning);
     Teacher::open(open_device("cpu"), source).save_onnx(out);
+    return {};
+  }
+  if (const std::string file = generator_file(source); is_of_program(SafetensorsFile::open(file))) {
+    const std::string average = std::filesystem::path(file).replace_extension().string() + "-ema.safetensors";
+    if (file != source && std::filesystem::exists(average))
+      frontend.print("agon: exporting {}; for its EMA, pass {}\n", file, average);
+    const std::shared_ptr<const Network> network = read_network(file);
+    const OnnxGraph graph = onnx_model(network, read_model_file(file, *network, /*prefix=*/""));
+    graph.write(out);
+    frontend.print("{}", graph.signature());
     return {};
   }
   const Generator generator = open_generator(open_device("cpu"), source, frontend);

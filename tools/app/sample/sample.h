@@ -66,8 +66,8 @@ Generator open_for_sampling(std::shared_ptr<Device> device, const SampleArgument
 std::vector<int32_t> choose_labels(const std::vector<std::string>& choices, int64_t count, uint64_t seed,
                                    const SamplingSpec& spec);
 
-/// Writes the generator of `source`, or the teacher that it names, to the .onnx file `out`, and returns the generator's
-/// description. Throws like sample().
+/// Writes the model of `source`, or the teacher that it names, to the .onnx file `out`. Returns the description of a
+/// built-in generator, and an empty one otherwise. Throws like sample().
 SamplingSpec export_onnx(const std::string& source, const std::string& out, const Frontend& frontend);
 
 /// Returns what the file of a generator reveals that no audit covers, as sentences.
