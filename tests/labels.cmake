@@ -4,16 +4,16 @@
 # Each takes at most about three seconds and needs no further packages. Together they must stay well under a minute.
 set(fast
     algorithm_test annotations_test available_cores_test batched_model_test check_includes class_aware_test
-    coevolution_test counting_device_test datasets_test elementwise_test fusion_test image_test layer_kernels_test
-    layers_test link_simulator_test lipizzaner_test loss_test metrics_test network_test
+    coevolution_test counting_device_test datasets_test elementwise_test fusion_test image_test inference_test
+    layer_kernels_test layers_test link_simulator_test lipizzaner_test loss_test metrics_test network_test
     normalization_test optimizers_test packed_test partition_test placement_test presets_test random_test rivals_test
     robust_test safetensors_test settings_test stream_test supervised_test synthetic_test
     tensor_kernels_test training_loop_test world_test)
 
 # Tests of damaged files and of hostile peers, which CI repeats under the sanitizers.
 set(hostile
-    annotations_test arrays_test datasets_test image_dataset_test image_formats_test image_test index_test layout_test
-    masks_test.reading packed_test peer_fuzz_test protocol_test safetensors_test settings_test site_policy_test tls_test)
+    annotations_test arrays_test datasets_test image_dataset_test image_formats_test image_test index_test inference_test
+    layout_test masks_test.reading packed_test peer_fuzz_test protocol_test safetensors_test settings_test site_policy_test tls_test)
 
 # Tests whose processes depend on each other. They mostly wait, so each takes one of ctest's slots, and other tests
 # take two; tools/test has two slots a core, and one more.
@@ -50,6 +50,7 @@ set(needs_masks_test.reading ${needs_masks_test})
 set(needs_networks_test ${script} build:layer_and_term)
 set(needs_peer_fuzz_test ${script} build:faulty_program)
 set(needs_program_test ${script} build:examples)
+set(needs_translation_test ${script} build:examples pip:onnx pip:onnxruntime)
 set(needs_own_loop_test ${script} build:examples apt:torch)
 set(needs_stylegan2_test ${needs_own_loop_test})
 foreach(test protocol_test run_end_test site_policy_test)

@@ -117,7 +117,9 @@ Generator Generator::open(std::shared_ptr<Device> device, const std::string& pat
   if (file.kind() == FileKind::kModel)
     fail(ErrorCode::kData,
          "{} holds no generator; expected a network that takes a latent vector, an image of its output's size, or both "
-         "in this order, and classes only by a layer such as concatenate_class",
+         "in this order, and classes only by a layer such as concatenate_class. agon export takes any network, and "
+         "agon sample "
+         "--conditions DIR --out DIR/ any from an image to an image",
          path);
   if (file.kind() != FileKind::kGenerator)
     fail(ErrorCode::kData, "{} is not an agon generator file; expected the generator.safetensors of a run", path);

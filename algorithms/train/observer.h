@@ -69,6 +69,8 @@ Summary summarize(TrainContext& context, const GeneratorWeights& generator);
 struct TrainedModels {
   const Generator* generator = nullptr;                ///< Of a built-in algorithm; null for a Program.
   std::vector<Program::TrainedModel> of_program = {};  ///< Program::results().
+  PixelInfo pixels = {};                               ///< Of a Program's data.
+  std::vector<uint8_t> mask_values = {};               ///< Of a Program's data; see Annotations.
 
   /// Writes each model and the generator's teacher to `folder`, and returns the path of the first. Throws Error(kRun).
   std::string save(const Folder& folder) const;

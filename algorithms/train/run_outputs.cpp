@@ -8,6 +8,7 @@
 #include "algorithms/plan/plan.h"
 #include "algorithms/train/run_evaluator.h"
 #include "algorithms/train/sample_writer.h"
+#include "datasets/sites.h"
 #include "engine/diverged.h"
 
 namespace agon {
@@ -164,7 +165,11 @@ class ProgramOutputs final : public RunOutputs {
     }
   }
 
-  TrainedModels models(RunResult& result) override { return {.of_program = std::move(result.of_program)}; }
+  TrainedModels models(RunResult& result) override {
+    return {.of_program = std::move(result.of_program),
+            .pixels = released_pixel_info(data_),
+            .mask_values = context_.gan().generator.annotations.mask_values};
+  }
   Generator generator() override {
     fail(ErrorCode::kUsage, "a program has no built-in generator; load the files of its results()");
   }

@@ -43,9 +43,14 @@ std::string TrainedModels::save(const Folder& folder) const {
     generator->save(folder / "generator.safetensors");
     return folder / "generator.safetensors";
   }
-  for (const auto& [name, network, weights] : of_program)
-    write_model_file(folder / (name + ".safetensors"), model_kind(*network), *network, {weights},
-                     describe_model(*network));
+  for (const auto& [name, network, weights] : of_program) {
+    ModelMetadata metadata = describe_model(*network);
+    if (!network->input(network->inputs() - 1).flat()) {  // `agon sample` must read new images like these data.
+      if (!pixels.empty()) metadata["pixels"] = pixels.to_json();
+      if (!mask_values.empty()) metadata["mask_values"] = json_text(mask_values);
+    }
+    write_model_file(folder / (name + ".safetensors"), model_kind(*network), *network, {weights}, metadata);
+  }
   return folder / (of_program.front().name + ".safetensors");
 }
 

@@ -48,8 +48,14 @@ void add_generator_inputs(CLI::App* command, SampleArguments* arguments) {
       ->type_name("cycle|K|DATA");
   command
       ->add_option("--conditions", arguments->conditions,
-                   "Dataset that gives the conditions in turn, for a generator with gan.condition_channels")
+                   "Images to translate: a folder or a file, which is read as in training, or a dataset that gives the "
+                   "conditions in turn")
       ->type_name("DATA");
+  command
+      ->add_option("--size", arguments->size,
+                   "Size at which --conditions are translated into a folder (default: that of training; original if "
+                   "the model changes the size, or has trained on random crops)")
+      ->type_name("N|HxW|original");
   command
       ->add_option("--attributes", arguments->attributes,
                    "Attributes to set, such as age=60,edema=1; the others are drawn as in the training data")
@@ -77,7 +83,9 @@ void add_sample(CLI::App& program) {
       ->add_option("RUN|CHECKPOINT", arguments->source,
                    "A run folder, a checkpoint in one, a model folder, or a generator file")
       ->required();
-  add_integer_option(*command, "--count", arguments->count, "Number of samples; required without --latents")
+  add_integer_option(
+      *command, "--count", arguments->count,
+      "Number of samples; required without --latents, unless all images of --conditions are translated into a folder")
       ->type_name("N");
   add_generator_inputs(command, arguments.get());
   command
@@ -104,7 +112,7 @@ void add_sample(CLI::App& program) {
                     "soft labels");
   add_seed_option(*command, arguments->seed, "Seed of the latent vectors (default: 1)");
   add_trust_options(*command);
-  add_rights_options(*command);
+  add_read_options(*command, arguments->reading, ReadFlags::kConditions);
   add_device_option(*command, arguments->device);
   add_force_flag(*command);
   command->footer(
@@ -117,15 +125,17 @@ void add_sample(CLI::App& program) {
       "Masks, attributes and soft labels are arrays beside `images`, or masks/, attributes.csv and dataset.json in a "
       "folder; a grid outlines masks.\n"
       "With a teacher, a sample is drawn again until the teacher accepts it as its class.\n"
+      "Images of --conditions that are translated into a folder keep their names.\n"
       "Examples:\n"
       "  agon sample runs/md-gan-mnist-mlp-1 --count 100 --out digits.png\n"
       "  agon sample runs/md-gan-mnist-mlp-1 --count 60000 --out fake.safetensors\n"
       "  agon sample runs/md-gan-mnist-mlp-1 --count 50000 --out fake/ --labels mnist/\n"
+      "  agon sample runs/pix2pix-1 --conditions sketches/ --out photos/\n"
       "  agon sample runs/md-gan-mnist-mlp-1 --count 10 --interpolate 30 --out morph.webp");
   command->callback([=] {
     sample_into(*out, *arguments, terminal());
-    if (command->count("--seed") + command->count("--latents") == 0 && !out->ends_with(".png") &&
-        !out->ends_with(".webp"))
+    if (command->count("--seed") + command->count("--latents") + command->count("--conditions") == 0 &&
+        !out->ends_with(".png") && !out->ends_with(".webp"))
       terminal().print("agon: these are the samples of seed 1; pass another --seed for new ones\n");
   });
 }

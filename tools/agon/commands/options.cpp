@@ -1,6 +1,7 @@
 #include "tools/agon/commands/options.h"
 
 #include <map>
+#include <set>
 
 #include "algorithms/core/plugins.h"
 #include "datasets/read_options.h"
@@ -66,11 +67,14 @@ void add_read_options(CLI::App& command, std::vector<std::string>& assignments, 
                                                           {"--depth", "N"},
                                                           {"--paired", "left|right"},
                                                           {"--attributes", "COLUMN,..."}};
+  const std::set<std::string> for_conditions = {"data.resize", "data.paired",       "data.skip_bad",
+                                                "data.masks",  "data.mask_classes", "data.mask_threshold"};
   for (const Settings::Option& option : read_keys()) {
     const bool finds_rows = (is_layout_key(option.key) && option.key != "data.paired") ||
                             option.key == "data.skip_bad" || option.key == "data.follow_links";
     const bool is_right = option.key == "data.follow_links" || option.key == "data.root";
     if (which == ReadFlags::kRights && !is_right) continue;
+    if (which == ReadFlags::kConditions && !is_right && !for_conditions.contains(option.key)) continue;
     if (which == ReadFlags::kLayout ? !finds_rows : which == ReadFlags::kWithoutLayout && is_layout_key(option.key))
       continue;
     std::string flag = "--" + option.key.substr(option.key.find('.') + 1);

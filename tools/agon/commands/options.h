@@ -71,8 +71,8 @@ void add_trust_options(CLI::App& command);
 /// Heads the flags of add_read_options() in the help.
 constexpr const char* kReadingGroup = "Reading the data";
 
-/// Selects flags by is_layout_key(), or those of Frontend::rights.
-enum class ReadFlags { kAll, kLayout, kWithoutLayout, kRights };
+/// Selects flags by is_layout_key(), or those of Frontend::rights, or these and the ones for SampleArguments::reading.
+enum class ReadFlags { kAll, kLayout, kWithoutLayout, kRights, kConditions };
 
 /// Adds one flag for each of read_keys(), such as --size. Parsing appends key=value to `assignments`.
 void add_read_options(CLI::App& command, std::vector<std::string>& assignments, ReadFlags which = ReadFlags::kAll);

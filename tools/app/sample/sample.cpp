@@ -3,9 +3,11 @@
 #include <fmt/ranges.h>
 
 #include <charconv>
+#include <chrono>
 #include <cmath>
 #include <filesystem>
 #include <memory>
+#include <set>
 
 #include "algorithms/checkpoint/run_files.h"
 #include "algorithms/train/run_folder.h"
@@ -14,8 +16,13 @@
 #include "datasets/float_samples.h"
 #include "datasets/formats/masks.h"
 #include "datasets/held_out.h"
+#include "engine/autograd/inference.h"
+#include "engine/autograd/tape.h"
+#include "engine/io/files.h"
 #include "engine/io/safetensors.h"
+#include "engine/nn/graph/executor.h"
 #include "engine/nn/graph/model_file.h"
+#include "engine/nn/graph/model_limits.h"
 #include "engine/nn/graph/onnx_export.h"
 #include "engine/random.h"
 #include "engine/text.h"
@@ -24,6 +31,7 @@
 #include "tools/app/errors.h"
 #include "tools/app/format.h"
 #include "tools/app/outputs.h"
+#include "tools/app/sample/conditions.h"
 #include "tools/app/sample/latents.h"
 #include "tools/app/sample/sample_output.h"
 #include "tools/app/sample_files.h"
@@ -170,7 +178,9 @@ std::vector<uint8_t> channels_first(const std::vector<uint8_t>& images, const Sh
 std::vector<int32_t> prepare_inputs(Generator& generator, const SamplingSpec& spec, const SampleArguments& arguments,
                                     bool keeps_latents, const Frontend& frontend) {
   const bool is_given = !arguments.latents.empty();
-  if (!arguments.count && !is_given) fail(ErrorCode::kUsage, "--count is required, unless --latents gives the samples");
+  if (!arguments.count && !is_given)
+    fail(ErrorCode::kUsage,
+         "--count is required, unless --latents gives the samples, or image files are translated into a folder");
   if (arguments.count) check_sample_count(*arguments.count);
   check_range("--interpolate", arguments.interpolate, 2, 10'000);
   if (!(arguments.truncation >= 0 && arguments.truncation <= 4))
@@ -220,6 +230,155 @@ std::span<const float> kept_latents(const Generator& generator) {
   return generator.members() == 1 ? generator.latents().vectors : std::span<const float>();
 }
 
+/// Returns `spec` as files show its samples. The bands of paired data count the condition too, which they leave out.
+SamplingSpec as_written(SamplingSpec spec, const SampleArguments& arguments) {
+  if (arguments.eight_bit) spec.pixels.window.reset();
+  if (!arguments.conditions.empty() && spec.pixels.bands != spec.sample.channels - spec.condition_channels)
+    spec.pixels.bands = 0;
+  return spec;
+}
+
+/// Opens the model of `arguments`, which must take an image, perhaps after a latent vector, and return one.
+Generator open_translator(const std::shared_ptr<Device>& device, const SampleArguments& arguments,
+                          const Frontend& frontend) {
+  const auto check = [&](const Network& network) {
+    const bool has_latent = network.input().flat();
+    if (network.inputs() != 1u + has_latent || network.input(has_latent).flat() || network.output().flat())
+      fail(ErrorCode::kUsage,
+           "--conditions needs a network from an image to an image, which may first take a latent vector, but {} is "
+           "none; remove --conditions, or run the model with agon export",
+           arguments.source);
+  };
+  const std::string path = generator_file(arguments.source);
+  const SafetensorsFile file = SafetensorsFile::open(path);
+  if (!is_of_program(file)) {
+    Generator generator = open_generator(device, arguments.source, frontend);
+    check(*generator.spec().network);
+    if (generator.members() > 1)
+      fail(ErrorCode::kUsage, "expected one generator for --conditions, but {} is a mixture", path);
+    generator.set_conditions([](int64_t, float*) {});  // It only draws latent vectors.
+    return generator;
+  }
+  SamplingSpec spec;
+  spec.network = read_network(path);
+  check(*spec.network);
+  spec.latent = spec.network->inputs() > 1 ? spec.network->input().channels : 0;
+  for (const Network::Node& node : spec.network->nodes()) spec.classes = std::max(spec.classes, node.traits.classes);
+  spec.sample = spec.network->output();
+  spec.pixels = PixelInfo::from_json(file.metadata("pixels"), path);
+  Generator generator(device, spec);
+  generator.set(read_model_file(path, *spec.network, /*prefix=*/""));
+  return generator;
+}
+
+/// Returns how many images of the size of `image` go into one pass. Throws Error(kData) if `network` cannot take one.
+int64_t translation_batch(const Network& network, const ConditionImage& image) try {
+  std::vector<Shape> shapes(network.inputs(), network.input());
+  shapes.back() = image.shape;
+  const std::shared_ptr<const Network> resized = network.resized(shapes);
+  const int64_t bytes =
+      PassLayout(*resized, 1, 1, /*backward=*/false).activations * static_cast<int64_t>(sizeof(float));
+  if (bytes > static_cast<int64_t>(available_memory()))
+    fail(ErrorCode::kData, "it needs {:.1f} GB, more than this machine's memory", static_cast<double>(bytes) / 1e9);
+  return affordable_batch(*resized, 8);
+} catch (const Error& error) {
+  fail(ErrorCode::kData, "the model cannot take the image {} at {} ({}); choose another --size", image.name,
+       image.shape.text(), error.what());
+}
+
+/// Applies `model` to `images` of one size, as the samples from number `first` on, which have `latents` and `labels`.
+Value translate_batch(const Model& model, const std::vector<const ConditionImage*>& images, int64_t first,
+                      const SamplingSpec& spec, const std::vector<float>& latents, const std::vector<int32_t>& labels) {
+  const std::shared_ptr<Device>& device = model.batched().shared_device();
+  const int64_t batch = std::ssize(images);
+  std::vector<Value> inputs;
+  if (const auto begin = latents.begin() + first * spec.latent; spec.latent > 0)
+    inputs.push_back(from_host(device, batch, {.channels = spec.latent}, {begin, begin + batch * spec.latent}));
+  std::vector<float> pixels, one_hot(batch * spec.classes);
+  for (const ConditionImage* image : images) std::ranges::copy(image->read(), std::back_inserter(pixels));
+  inputs.push_back(from_host(device, batch, images.front()->shape, pixels, MemoryFormat::kChannelsLast));
+  if (spec.classes > 0) {
+    for (int64_t i = 0; i < batch; ++i) one_hot[i * spec.classes + labels[first + i]] = 1;
+    inputs.push_back(from_host(device, batch, {.channels = spec.classes}, one_hot).argmax());
+  }
+  return model.outputs(inputs).front();
+}
+
+/// Writes a file for each image of arguments.conditions into the folder `out`. They appear only when all are written.
+void translate_into(const std::string& out, SampleArguments arguments, const Frontend& frontend) {
+  const std::shared_ptr<Device> device = open_device(arguments.device);
+  Generator generator = open_translator(device, arguments, frontend);
+  SamplingSpec spec = as_written(generator.spec(), arguments);
+  parse_attributes(arguments.attributes, spec.annotations, frontend);  // refuses any
+  if (!arguments.layout.empty())
+    fail(ErrorCode::kUsage, "translated images keep the folders of their inputs; remove --layout");
+  const SampleOutput output{.path = out, .format = arguments.format};
+  check_output(output, spec, /*count=*/1, frontend);
+  if (arguments.count) check_sample_count(*arguments.count);
+  const std::vector<ConditionImage> images = list_condition_images(
+      arguments, generator.spec(), arguments.count.value_or(kMaxSamples), /*takes_any_size=*/true, frontend);
+  if (!arguments.count) arguments.count = std::ssize(images);
+  if (spec.classes > 1 && !asks_for_classes(arguments))
+    frontend.print("agon: the images get different classes; --labels sets one for all\n");
+  const std::vector<int32_t> labels = prepare_inputs(generator, spec, arguments, /*keeps_latents=*/true, frontend);
+  const auto image_of = [&](int64_t sample) { return &images[sample % std::ssize(images)]; };
+
+  const Model model = standalone_model(device, spec.network, generator.weights());
+  spec.condition_channels = 0;  // The files hold only the output.
+  AtomicFileGroup draft(out);
+  std::set<std::string> names;
+  auto last_progress = std::chrono::steady_clock::now();
+  for (int64_t first = 0, max_batch = 0; first < *arguments.count;) {
+    std::vector batch{image_of(first)};
+    if (first == 0 || batch[0]->shape != image_of(first - 1)->shape)
+      max_batch = translation_batch(*spec.network, *batch[0]);
+    const int64_t end = std::min(first + max_batch, *arguments.count);
+    for (int64_t i = first + 1; i < end && image_of(i)->shape == batch[0]->shape; ++i) batch.push_back(image_of(i));
+    const Value translated = translate_batch(model, batch, first, spec, generator.latents().vectors, labels);
+    spec.sample = translated.shape();
+    for (const Value& one : translated.chunk(translated.batch())) {
+      const std::string& stem = image_of(first++)->name;
+      std::vector<float> planes = one.to_host(MemoryFormat::kChannelsFirst);
+      if (!std::ranges::all_of(planes, [](float value) { return std::isfinite(value); }))
+        fail(ErrorCode::kRun, "the model outputs NaN or infinite pixels for {}: its training has diverged", stem);
+      std::string name = stem;  // a.png and a.jpg must not share a file, nor must two samples of one image
+      for (int64_t copy = 2; !names.insert(ascii_lower(name)).second; ++copy) name = fmt::format("{}_{}", stem, copy);
+      const EncodedImage file = encode_sample(output, std::move(planes), spec);
+      draft.write(name + file.suffix, file.bytes);
+    }
+    if (const auto now = std::chrono::steady_clock::now(); now - last_progress > std::chrono::seconds(5)) {
+      frontend.print("agon: {} of {} images\n", format_count(first), format_count(*arguments.count));
+      last_progress = now;
+    }
+  }
+  draft.commit();
+}
+
+/// Returns the conditions that `arguments` name, at the size of the generator's network.
+ConditionSource read_conditions(const SampleArguments& arguments, const SamplingSpec& spec, const Frontend& frontend) {
+  if (holds_image_files(arguments.conditions)) {
+    const auto images = std::make_shared<const std::vector<ConditionImage>>(
+        list_condition_images(arguments, spec, std::max<int64_t>(1, arguments.count.value_or(kMaxSamples)),
+                              /*takes_any_size=*/false, frontend));
+    return [images](int64_t index, float* condition) {
+      std::ranges::copy((*images)[index % images->size()].read(), condition);
+    };
+  }
+  std::vector<std::string> assignments = read_like_run(arguments.source, arguments.conditions, frontend.rights);
+  std::ranges::copy(arguments.reading, std::back_inserter(assignments));
+  if (!arguments.size.empty()) assignments.push_back("data.size=" + arguments.size);
+  ReadOptions options = data_options(assignments);
+  options.hold_out = false;
+  options.flip = false;
+  DataSource data = open_dataset(arguments.conditions, options, arguments.seed, frontend);
+  const Shape shape = shape_of(data).sample;
+  const bool has_units = !spec.units.empty();  // They belong to all channels.
+  if (shape != spec.sample && (has_units || shape != spec.condition()))
+    fail(ErrorCode::kData, "expected samples of {}{} in {}, got {}", spec.sample.text(),
+         has_units ? "" : " or conditions of " + spec.condition()->text(), arguments.conditions, shape.text());
+  return conditions_of(rescale(data, spec.units).train, spec);
+}
+
 }  // namespace
 
 std::vector<int32_t> choose_labels(const std::vector<std::string>& choices, int64_t count, uint64_t seed,
@@ -243,13 +402,7 @@ Generator open_for_sampling(std::shared_ptr<Device> device, const SampleArgument
   if (spec.condition_channels == 0)
     fail(ErrorCode::kUsage, "--conditions is set, but {} was trained without gan.condition_channels; remove it",
          arguments.source);
-  DataSource data = open_dataset(arguments.conditions, {.hold_out = false}, arguments.seed, frontend);
-  const Shape shape = shape_of(data).sample;
-  const bool has_units = !spec.units.empty();  // They belong to all channels.
-  if (shape != spec.sample && (has_units || shape != spec.condition()))
-    fail(ErrorCode::kData, "expected samples of {}{} in {}, got {}", spec.sample.text(),
-         has_units ? "" : " or conditions of " + spec.condition()->text(), arguments.conditions, shape.text());
-  generator.set_conditions(conditions_of(rescale(data, spec.units).train, spec));
+  generator.set_conditions(read_conditions(arguments, spec, frontend));
   return generator;
 }
 
@@ -381,9 +534,15 @@ void sample_into(const std::string& out, const SampleArguments& arguments, const
   check_not_overwriting(out, arguments.latents);
   const auto datasets = datasets_of(arguments.source, {arguments.conditions, arguments.labels.front()});
   check_may_replace(out, frontend, datasets);
+  const auto is_right = [&](const std::string& assignment) {
+    return std::ranges::count(frontend.rights, assignment) > 0;
+  };
+  if (arguments.conditions.empty() && !(arguments.size.empty() && std::ranges::all_of(arguments.reading, is_right)))
+    fail(ErrorCode::kUsage, "--size and the flags that read images apply only to --conditions; remove them");
+  if (out.ends_with('/') && !arguments.interpolate && holds_image_files(arguments.conditions))
+    return translate_into(out, arguments, frontend);
   Generator generator = open_for_sampling(open_device(arguments.device), arguments, frontend);
-  SamplingSpec spec = generator.spec();
-  if (arguments.eight_bit) spec.pixels.window.reset();
+  SamplingSpec spec = as_written(generator.spec(), arguments);
   if ((out.ends_with(".png") || out.ends_with(".webp")) && !spec.has_foreground_classes())
     spec.class_frequencies.clear();  // A grid shows every class.
   const std::vector<int32_t> labels = prepare_inputs(generator, spec, arguments, out.ends_with(".npz"), frontend);

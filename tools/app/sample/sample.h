@@ -15,18 +15,21 @@ namespace agon::app {
 /// Holds the arguments of sample() and sample_into().
 struct SampleArguments {
   std::string source;            ///< Run folder, model folder, checkpoint or generator file.
-  std::optional<int64_t> count;  ///< Required without `latents`.
+  std::optional<int64_t> count;  ///< Required without `latents`, unless image files are translated.
   /// One choice for all samples, or one for each. A choice is a class by name, or by index if no class is named by a
   /// number; "cycle" for all classes in turn; a dataset whose class distribution is followed; or "" for the labels of
   /// `latents`, and else the class frequencies of the training data.
   std::vector<std::string> labels = {""};
   uint64_t seed = 1;
   std::string device = "auto";
-  /// A dataset whose samples give the conditions in turn, by their last channels; see gan.condition_channels.
+  /// Image files, or a dataset whose samples give the conditions in turn, by their last channels; see
+  /// gan.condition_channels.
   std::string conditions = "";
-  std::string attributes = "";  ///< NAME=VALUE,...; the others are drawn as in the training data.
-  std::string latents = "";     ///< A file for read_latents(); by default they are drawn.
-  double truncation = 1;        ///< psi, which scales the latent vectors (Karras et al. 2019).
+  std::string size = "";                  ///< Of `conditions`: N, HxW or "original"; see list_condition_images().
+  std::vector<std::string> reading = {};  ///< Assignments to read_keys(), for `conditions`.
+  std::string attributes = "";            ///< NAME=VALUE,...; the others are drawn as in the training data.
+  std::string latents = "";               ///< A file for read_latents(); by default they are drawn.
+  double truncation = 1;                  ///< psi, which scales the latent vectors (Karras et al. 2019).
   /// Number of samples on each path: from each of `latents` to the next, or else from each of `count` samples to
   /// another one of its class.
   std::optional<int64_t> interpolate = {};
@@ -51,7 +54,8 @@ struct Samples {
 /// Generates samples in memory. Throws Error(kUsage) for a bad count or label, and Error(kData) for a bad source.
 Samples sample(const SampleArguments& arguments, const Frontend& frontend);
 
-/// Works like sample(), but writes `out`; see SampleOutput::path.
+/// Works like sample(), but writes `out`; see SampleOutput::path. If that is a folder and the conditions are image
+/// files, each gives a file of its name, and the source may be any network from an image to an image.
 void sample_into(const std::string& out, const SampleArguments& arguments, const Frontend& frontend);
 
 /// Generates one sample for each label. They are floats if generates_floats() or, unless `eight_bit` is set, if the

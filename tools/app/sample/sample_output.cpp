@@ -393,6 +393,25 @@ void check_output(const SampleOutput& output, const SamplingSpec& spec, int64_t 
          count, format_count(kMaxGridImages));
 }
 
+EncodedImage encode_sample(const SampleOutput& output, std::vector<float> planes, const SamplingSpec& spec) {
+  const auto [height, width, channels] = spec.sample;
+  for (float& value : planes) value = std::clamp(value, -1.f, 1.f);
+  DatasetContents contents{.name = "the sample",
+                           .count = 1,
+                           .channels = channels,
+                           .height = height,
+                           .width = width,
+                           .floats = planes.data()};
+  const std::optional<Window> window = source_window(spec);
+  if (window) contents.windows.assign(channels, *window);
+  const Dataset sample(std::move(contents));
+  Raster raster = raster_of(window ? sample : quantize(sample), spec, 0, 1, 0, channels);
+  raster.is_generated = true;
+  raster.compressed = true;
+  const FileFormat& format = folder_format(output, spec);
+  return {format.suffixes.front(), encode_image(format.codec, raster)};
+}
+
 void write_samples(const SampleOutput& output, const Dataset& samples, const SamplingSpec& spec,
                    const Frontend& frontend) {
   const std::string& path = output.path;

@@ -36,6 +36,15 @@ void check_output_path(const std::string& path);
 /// Throws Error(kUsage) if `output` cannot hold `count` samples of `spec`, or would mix them with other images.
 void check_output(const SampleOutput& output, const SamplingSpec& spec, int64_t count, const Frontend& frontend);
 
+/// Holds an encoded image.
+struct EncodedImage {
+  std::string suffix;  ///< such as ".png"
+  std::string bytes;
+};
+
+/// Returns one sample [C, H, W] of `spec`, with finite values, as a file for the folder `output`.
+EncodedImage encode_sample(const SampleOutput& output, std::vector<float> planes, const SamplingSpec& spec);
+
 /// Writes `samples` of `spec` atomically, after check_output(). Floats are written in the units of their windows.
 /// Throws Error(kRun) on failure.
 void write_samples(const SampleOutput& output, const Dataset& samples, const SamplingSpec& spec,

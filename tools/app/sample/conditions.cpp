@@ -1,0 +1,223 @@
+#include "tools/app/sample/conditions.h"
+
+#include <filesystem>
+#include <nlohmann/json.hpp>
+#include <numeric>
+
+#include "algorithms/checkpoint/run_files.h"
+#include "datasets/formats/links.h"
+#include "datasets/formats/masks.h"
+#include "datasets/formats/report.h"
+#include "datasets/image/decode.h"
+#include "datasets/import_steps.h"
+#include "datasets/standard/folder.h"
+#include "datasets/standard/listing.h"
+#include "engine/config/toml.h"
+#include "engine/io/safetensors.h"
+#include "engine/io/untrusted_json.h"
+#include "tools/app/sample_files.h"
+#include "tools/app/sources.h"
+
+namespace agon::app {
+namespace {
+
+/// Reads files one by one, because new images have no layout, and may differ in size.
+class ConditionReader {
+ public:
+  ConditionReader(const SampleArguments& arguments, const SamplingSpec& spec, bool takes_any_size,
+                  const Frontend& frontend)
+      : arguments_(arguments),
+        spec_(spec),
+        frontend_(frontend),
+        input_(spec.network->input(spec.network->inputs() - 1)) {
+    if (const std::string run = run_folder_of(arguments.source); !run.empty())
+      run_data_ = recorded_settings(run).value("data", run_data_);
+    choose_options();
+    choose_size(takes_any_size);
+    choose_masks();
+  }
+
+  std::vector<ConditionImage> list(int64_t count) {
+    const ReadingReport report(options_);
+    check_links_below(arguments_.conditions, options_);
+    const auto tree = std::make_shared<const FileTree>(open_file_tree(arguments_.conditions));
+    std::vector<SkippedFile> skipped = tree->skipped;
+    std::vector<ConditionImage> images;
+    for (const FileTree::File& file : tree->files) {
+      if (std::ssize(images) >= count) break;
+      const std::string path = tree->prefix + file.path;
+      try {
+        if (!file.error.empty()) fail(ErrorCode::kData, "cannot read {}: {}", path, file.error);
+        if (is_image_file(*tree, file))
+          append(tree, file.path, images);
+        else
+          skipped.push_back({path, "not an image"});
+      } catch (const Error& error) {
+        if (error.code() != ErrorCode::kData || !options_.skip_bad) throw;
+        frontend_.print("agon: skipped: {}\n", error.what());
+        skipped.push_back({path, "cannot be read"});
+      }
+    }
+    ReadingReport::add(tree->name, {}, skipped);
+    if (images.empty()) fail(ErrorCode::kData, "expected images that can be read in {}, found none", tree->name);
+    if (std::ssize(images) > count) images.resize(count);
+    return images;
+  }
+
+ private:
+  /// Takes those of the run's options that say how pixels are read. They grant no rights.
+  void choose_options() {
+    std::vector<std::string> assignments{fmt::format("data.slice_axis={}", spec_.pixels.slice_axis),
+                                         fmt::format("data.depth={}", spec_.pixels.depth)};
+    for (const char* key : {"resize", "paired", "mask_classes", "mask_ignore", "mask_threshold"})
+      if (run_data_.contains(key)) assignments.push_back(fmt::format("data.{}={}", key, to_toml(run_data_[key])));
+    const bool has_size = !arguments_.size.empty() && arguments_.size != kOriginalSize;
+    assignments.push_back("data.size=" +
+                          (has_size ? arguments_.size : fmt::format("{}x{}", input_.height, input_.width)));
+    std::ranges::copy(arguments_.reading, std::back_inserter(assignments));
+    options_ = data_options(assignments);
+    options_.window = spec_.pixels.window;
+    options_.hold_out = false;
+    may_guess_pairs_ = !options_.paired.empty() && std::ranges::none_of(arguments_.reading, [](const std::string& one) {
+      return one.starts_with("data.paired=");
+    });
+  }
+
+  void choose_size(bool takes_any_size) {
+    if (!takes_any_size && !arguments_.size.empty())
+      fail(ErrorCode::kUsage, "--size is for a folder of translated images; end --out in /, and remove --interpolate");
+    const Shape& output = spec_.network->output();
+    const bool has_learned_patches =
+        options_.resize == Resize::kRandomCrop || output.height != input_.height || output.width != input_.width;
+    if (arguments_.size == kOriginalSize || (takes_any_size && arguments_.size.empty() && has_learned_patches))
+      options_.size = options_.width = 0;
+    if (options_.resize == Resize::kRandomCrop) options_.resize.reset();
+  }
+
+  /// Decides whether the files are masks: a program's data had some, with as many channels as the input.
+  void choose_masks() {
+    const std::string masks = std::exchange(options_.masks, "");
+    if (!masks.empty() && masks != "none")
+      fail(ErrorCode::kUsage, "--masks is {}, expected none; pass the folder of the masks as --conditions", masks);
+    const std::string text = SafetensorsFile::open(generator_file(arguments_.source)).metadata("mask_values");
+    if (masks.empty() && !text.empty())
+      for (const UntrustedJson& value : UntrustedJson::parse(text, "the model's mask_values").list(1, kMaxMaskClasses))
+        mask_values_.push_back(static_cast<uint8_t>(value.integer(0, 255)));
+    if (mask_values_.empty() || AnnotationInfo{.mask_values = mask_values_}.mask_channels() != input_.channels) {
+      mask_values_.clear();
+      options_.mask_classes.clear();
+      options_.mask_threshold.reset();
+      return;
+    }
+    frontend_.print("agon: reading the files as masks, which the run's data had; --masks none reads them as images\n");
+    options_.accept_layout = true;                                   // One mask may well be mostly foreground.
+    if (mask_values_.size() > 2 && options_.mask_classes.empty()) {  // One mask need not have all classes.
+      options_.mask_classes.assign(mask_values_.begin(), mask_values_.end());
+      if (mask_values_.back() != kIgnoredPixel) options_.mask_ignore.push_back(kIgnoredPixel);
+    }
+    std::iota(mask_values_.begin(), mask_values_.end(), 0);  // as they are decoded
+  }
+
+  /// Decides by the `first` file whether the files hold pairs side by side, as those of the run did.
+  void guess_pairs(const ImageHeader& first) {
+    const std::string data = run_data_.value("path", nlohmann::json()).is_string() ? run_data_["path"] : "";
+    const bool is_training_data = std::filesystem::is_directory(data) && !leaves_folder(arguments_.conditions, data);
+    if (is_training_data || first.width * input_.height == 2 * first.height * input_.width) {
+      frontend_.print("agon: reading the {} half of each image, as in training; --paired no reads all of it\n",
+                      options_.paired);
+    } else {
+      frontend_.print("agon: reading whole images; if they hold pairs, as in training, pass --paired {}\n",
+                      options_.paired);
+      options_.paired.clear();
+    }
+  }
+
+  /// Returns the channels with which a file is read. It may be a whole sample, whose last channels are the condition.
+  int64_t channels_of(const ImageHeader& header) const {
+    if (!mask_values_.empty()) return 1;
+    if (header.has_bands || header.stacked > 1 || options_.depth > 0) return 0;
+    const bool is_sample =
+        spec_.condition_channels > 0 && options_.paired.empty() && header.channels == spec_.sample.channels;
+    const int64_t channels = is_sample ? spec_.sample.channels : input_.channels;
+    return is_drawable(channels) ? channels : 0;
+  }
+
+  /// Appends the image, or each frame, of the file at `path` in `tree`.
+  void append(const std::shared_ptr<const FileTree>& tree, const std::string& path,
+              std::vector<ConditionImage>& images) {
+    const std::string name = tree->prefix + path;
+    const ImageHeader header =
+        read_image_header(tree->read(path, SIZE_MAX).bytes, name, {.slice_axis = options_.slice_axis});
+    if (std::exchange(may_guess_pairs_, false)) guess_pairs(header);
+    ReadOptions options = options_;
+    options.channels = channels_of(header);
+    if (!header.deep) options.window.reset();
+    const auto read = [&](const std::filesystem::path&, const ReadOptions& with) {
+      ImageFiles files{.name = tree->name,
+                       .train = {{.name = name, .mask = mask_values_.empty() ? "" : name}},
+                       .read = [tree](const std::string& file) {
+                         return tree->read(file.substr(std::min(file.size(), tree->prefix.size())), SIZE_MAX);
+                       }};
+      return mask_values_.empty() ? read_image_files(std::move(files), with)
+                                  : require_import("reading masks").read_mask_pairs(std::move(files), with);
+    };
+    const auto split = std::make_shared<const RawSplit>(read_raw({.read = read}, name, options).train);
+    check(*split, name);
+
+    std::filesystem::path stem = std::filesystem::path(path).replace_extension();
+    if (stem.extension() == ".nii") stem.replace_extension();
+    const Shape shape{split->height, split->width, input_.channels};
+    for (int32_t frame = 0; frame < split->count; ++frame) {
+      const auto decode = [split, frame, shape, mask_values = mask_values_] {
+        const Dataset image = with_mask_channels(in_memory(subset(*split, {frame})), mask_values);
+        std::vector<float> values(shape.size());
+        conditions_of(image, {.condition_channels = shape.channels})(0, values.data());
+        return values;
+      };
+      images.push_back({stem.string() + (split->count > 1 ? fmt::format("_{:04}", frame) : ""), shape, decode});
+    }
+  }
+
+  void check(const RawSplit& split, const std::string& name) const {
+    if (const size_t classes = split.annotations.mask_values.size(); classes > mask_values_.size())
+      fail(ErrorCode::kData,
+           "expected at most {} classes in the mask {}, as in training, found {}; list them with --mask-classes",
+           mask_values_.size(), name, classes);
+    const int64_t channels = options_.paired.empty() ? split.channels : split.channels / 2;
+    if (mask_values_.empty() && channels != input_.channels &&
+        (spec_.condition_channels == 0 || channels != spec_.sample.channels))
+      fail(ErrorCode::kData, "expected {} channels in {}, as the model takes, found {}; convert the file",
+           input_.channels, name, channels);
+  }
+
+  static constexpr const char* kOriginalSize = "original";
+
+  const SampleArguments& arguments_;
+  const SamplingSpec& spec_;
+  const Frontend& frontend_;
+  const Shape input_;
+  nlohmann::json run_data_ = nlohmann::json::object();  // the run's section [data]
+  ReadOptions options_;
+  std::vector<uint8_t> mask_values_;  // empty unless the files are masks
+  bool may_guess_pairs_ = false;
+};
+
+}  // namespace
+
+bool holds_image_files(const std::string& path) {
+  std::error_code ignored;
+  return (std::filesystem::is_directory(path, ignored) ||
+          (std::filesystem::is_regular_file(path, ignored) && !is_zip_or_tar(path))) &&
+         has_images(path);
+}
+
+std::vector<ConditionImage> list_condition_images(const SampleArguments& arguments, const SamplingSpec& spec,
+                                                  int64_t count, bool takes_any_size, const Frontend& frontend) {
+  if (!spec.units.empty())
+    fail(ErrorCode::kData,
+         "expected an array as --conditions, because the generator was trained on one, but {} holds image files",
+         arguments.conditions);
+  return ConditionReader(arguments, spec, takes_any_size, frontend).list(count);
+}
+
+}  // namespace agon::app
