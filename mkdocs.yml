@@ -51,6 +51,7 @@ nav:
       - how-to/monitor.md
       - how-to/deploy.md
       - how-to/own-binary.md
+      - how-to/stylegan2.md
       - how-to/microbenchmarks.md
   - Concepts:
       - concepts/architecture.md
@@ -74,6 +75,7 @@ nav:
       - results/auto.md
       - results/r3gan.md
       - results/own-loops.md
+      - results/stylegan2.md
       - results/kernels.md
       - results/downloads.md
       - results/budgets.md
