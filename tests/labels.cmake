@@ -4,8 +4,8 @@
 # Each takes at most about three seconds and needs no further packages. Together they must stay well under a minute.
 set(fast
     algorithm_test annotations_test available_cores_test batched_model_test check_includes class_aware_test
-    coevolution_test counting_device_test datasets_test elementwise_test fusion_test image_test inference_test
-    layer_kernels_test layers_test link_simulator_test lipizzaner_test loss_test metrics_test network_test
+    coevolution_test counting_device_test datasets_test elementwise_test fusion_test hash_index_test image_test
+    inference_test layer_kernels_test layers_test link_simulator_test lipizzaner_test loss_test metrics_test network_test
     normalization_test optimizers_test packed_test partition_test placement_test presets_test random_test rivals_test
     robust_test safetensors_test settings_test stream_test supervised_test synthetic_test
     tensor_kernels_test training_loop_test world_test)

@@ -13,6 +13,7 @@
 #include <tuple>
 #include <unordered_map>
 
+#include "datasets/duplicates/hash_index.h"
 #include "datasets/formats/parallel.h"
 
 namespace agon {
@@ -71,48 +72,122 @@ constexpr std::pair<float Pose::*, float> kSteps[] = {
 
 /// Samples a patch by bilinear interpolation.
 Patch patch_of(const Thumbnail& from, const Pose& pose) {
+  constexpr int kOne = 1 << 16;  // Positions have 16 bits after the point, because integers are clamped faster.
   const float cos = pose.zoom * std::cos(pose.angle), sin = pose.zoom * std::sin(pose.angle);
-  const auto inside = [](float offset) { return std::clamp(offset + (kSide - 1) / 2.f, 0.f, kSide - 1.001f); };
+  const auto fixed = [](float pixels) { return static_cast<int>(pixels * kOne); };
+  const auto inside = [](int position) { return std::clamp(position, 0, (kSide - 1) * kOne - 1); };
+  const auto fraction = [](int position) { return static_cast<float>(position & (kOne - 1)) * (1.f / kOne); };
+  const int x_step = fixed(pose.mirror * cos), y_step = fixed(pose.mirror * sin);
   Patch patch;
-  for (int p = 0; p < kPatch * kPatch; ++p) {
-    const float u = pose.mirror * (p % kPatch - (kPatch - 1) / 2.f), v = p / kPatch - (kPatch - 1) / 2.f;
-    const float x = inside(cos * u - sin * v + pose.x), y = inside(sin * u + cos * v + pose.y);
-    const int left = static_cast<int>(x), top = static_cast<int>(y);
-    const float* at = &from[top * kSide + left];
-    const float upper = at[0] + (x - left) * (at[1] - at[0]);
-    const float lower = at[kSide] + (x - left) * (at[kSide + 1] - at[kSide]);
-    patch[p] = upper + (y - top) * (lower - upper);
+  for (int row = 0; row < kPatch; ++row) {
+    constexpr float kCenter = (kSide - 1) / 2.f, kFirst = -(kPatch - 1) / 2.f;
+    const float u = pose.mirror * kFirst, v = kFirst + row;
+    const int x_first = fixed(cos * u - sin * v + pose.x + kCenter),
+              y_first = fixed(sin * u + cos * v + pose.y + kCenter);
+    int x[kPatch], y[kPatch], corners[kPatch];
+    for (int col = 0; col < kPatch; ++col) {
+      x[col] = inside(x_first + col * x_step);
+      y[col] = inside(y_first + col * y_step);
+      corners[col] = (y[col] >> 16) * kSide + (x[col] >> 16);
+    }
+    float above[2 * kPatch], below[2 * kPatch];  // pairs of neighbors; only this loop cannot be vectorized
+    for (int col = 0; col < kPatch; ++col) {
+      std::memcpy(&above[2 * col], &from[corners[col]], 2 * sizeof(float));
+      std::memcpy(&below[2 * col], &from[corners[col] + kSide], 2 * sizeof(float));
+    }
+    for (int col = 0; col < kPatch; ++col) {
+      const float upper = above[2 * col] + fraction(x[col]) * (above[2 * col + 1] - above[2 * col]);
+      const float lower = below[2 * col] + fraction(x[col]) * (below[2 * col + 1] - below[2 * col]);
+      patch[row * kPatch + col] = upper + fraction(y[col]) * (lower - upper);
+    }
   }
   return patch;
 }
 
-/// Returns the difference hash of a patch whose rows are `stride` apart: whether each of 8 x 8 cells is brighter than
-/// the next one to the right or, in turn, below.
-uint64_t hash_of(const float* patch, int stride) {
-  float cells[64] = {};
+/// Holds the sums of the 8 x 8 cells of a patch.
+using Cells = std::array<float, 64>;
+
+/// Returns the cells of a patch whose rows are `stride` apart.
+Cells cells_of(const float* patch, int stride) {
+  Cells cells = {};
   for (int y = 0; y < kPatch; ++y)
     for (int x = 0; x < 8; ++x) {
       const float* at = patch + y * stride + 3 * x;
       cells[y / 3 * 8 + x] += at[0] + at[1] + at[2];
     }
+  return cells;
+}
+
+/// Returns the cells of the patch whose angle is larger by a right angle.
+Cells turned(const Cells& cells) {
+  Cells result;
+  for (int i = 0; i < 64; ++i) result[i] = cells[i % 8 * 8 + 7 - i / 8];
+  return result;
+}
+
+/// Returns the cells of the mirrored patch.
+Cells mirrored(Cells cells) {
+  for (auto row = cells.begin(); row != cells.end(); row += 8) std::reverse(row, row + 8);
+  return cells;
+}
+
+/// Returns the difference hash: whether each cell is brighter than the next one to the right or, in turn, below.
+uint64_t hash_of(const Cells& cells) {
   uint64_t hash = 0;
+#pragma GCC unroll 64
   for (int i = 0; i < 64; ++i) hash = 2 * hash + (cells[i] > 1.001f * cells[(i + ((i + i / 8) % 2 ? 1 : 8)) % 64]);
   return hash;
 }
 
-/// Returns 1 minus the correlation of the gradients of two patches, divided by the fraction of them that has gradients.
-/// Simple shapes on a plain background agree by chance, and so must agree more closely.
-float distance_of(const Patch& a, const Patch& b) {
-  float ab = 0, aa = 0, bb = 0, magnitudes = 0, count = 0;
-  for (int y = 0; y < kPatch - 2; ++y)
-    for (int p = y * kPatch; p < (y + 1) * kPatch - 2; ++p)
-      for (const auto& [from, to] : {std::pair{0, 2 * kPatch + 2}, {2, 2 * kPatch}}) {
-        const float da = a[p + to] - a[p + from], db = b[p + to] - b[p + from];
-        ab += da * db, aa += da * da, bb += db * db, magnitudes += std::abs(db), ++count;
-      }
-  if (!(aa > 0 && bb > 0)) return INFINITY;
-  return (1 - ab / std::sqrt(aa) / std::sqrt(bb)) * count * bb / (magnitudes * magnitudes);
+constexpr int kGradients = 2 * (kPatch - 2) * (kPatch - 2);
+/// Holds the differences along both diagonals of a patch.
+using Gradients = std::array<float, kGradients>;
+
+Gradients gradients_of(const Patch& patch) {
+  Gradients gradients;
+  float* to = gradients.data();
+  for (int y = 0; y < kPatch - 2; ++y, to += 2 * (kPatch - 2))
+#pragma GCC unroll 22
+    for (int x = 0; x < kPatch - 2; ++x) {
+      const float* const at = &patch[y * kPatch + x];
+      to[x] = at[2 * kPatch + 2] - at[0];
+      to[x + kPatch - 2] = at[2 * kPatch] - at[2];
+    }
+  return gradients;
 }
+
+/// Returns the inner product, from several partial sums, so that it can be vectorized.
+float dot(const Gradients& a, const Gradients& b) {
+  constexpr int kLanes = 8;
+  static_assert(kGradients % kLanes == 0);
+  float sums[kLanes] = {};
+  for (int i = 0; i < kGradients; i += kLanes)
+#pragma GCC unroll 8
+    for (int lane = 0; lane < kLanes; ++lane) sums[lane] += a[i + lane] * b[i + lane];
+  return std::accumulate(sums, sums + kLanes, 0.f);
+}
+
+/// Measures how far patches are from one `original`: 1 minus the correlation of their gradients, divided by the
+/// fraction of the original that has gradients. Simple shapes on a plain background agree by chance, and so must agree
+/// more closely.
+class Distance {
+ public:
+  explicit Distance(const Patch& original) : gradients_(gradients_of(original)), squares_(dot(gradients_, gradients_)) {
+    float magnitudes = 0;
+    for (const float gradient : gradients_) magnitudes += std::abs(gradient);
+    fraction_ = magnitudes * magnitudes / (kGradients * squares_);
+  }
+  float to(const Patch& patch) const {
+    const Gradients other = gradients_of(patch);
+    const float squares = dot(other, other);
+    if (!(squares > 0 && squares_ > 0)) return INFINITY;
+    return (1 - dot(other, gradients_) / std::sqrt(squares) / std::sqrt(squares_)) / fraction_;
+  }
+
+ private:
+  Gradients gradients_;
+  float squares_, fraction_;
+};
 
 /// Returns how well the fine texture of two patches agrees, from -1 to 1. Each pixel has the same weight, so that the
 /// strong edges that separate parts of one design share count for little.
@@ -156,16 +231,17 @@ bool differs_by_noise(const Thumbnail& query, const Pose& pose, const Thumbnail&
   return fourths * a.size() < 4 * squares * squares && 5 * lagged < squares;
 }
 
-/// Returns the least distance_of() that coordinate descent from `pose` finds, and leaves `pose` there.
+/// Returns the least Distance that coordinate descent from `pose` finds, and leaves `pose` there.
 float aligned_distance(const Thumbnail& query, Pose& pose, const Patch& original) {
-  float best = distance_of(patch_of(query, pose), original);
+  const Distance from_original(original);
+  float best = from_original.to(patch_of(query, pose));
   for (const float scale : {0.5f, 0.5f, 0.25f, 0.125f, 0.0625f}) {
     if (best > kMaxDistance + 1.6f * scale) break;  // too far for such small steps
     for (const auto& [member, step] : kSteps)
       for (const float sign : {-1.f, 1.f}) {
         Pose moved = pose;
         moved.*member += sign * scale * step;
-        if (const float distance = distance_of(patch_of(query, moved), original); distance < best) {
+        if (const float distance = from_original.to(patch_of(query, moved)); distance < best) {
           best = distance, pose = moved;
           break;
         }
@@ -174,69 +250,54 @@ float aligned_distance(const Thumbnail& query, Pose& pose, const Patch& original
   return best;
 }
 
-/// Returns the eight symmetries of a square, and `with_steps` each also with one of kSteps to either side.
-std::vector<Pose> hashed_poses(bool with_steps) {
-  std::vector<Pose> poses;
-  for (int symmetry = 0; symmetry < 8; ++symmetry) {
-    const Pose plain{.angle = symmetry / 2 * std::numbers::pi_v<float> / 2, .mirror = symmetry % 2 ? -1.f : 1.f};
-    poses.push_back(plain);
-    if (!with_steps) continue;
+/// Holds the hashes of an image in several poses.
+struct PoseHashes {
+  /// Hashes the eight symmetries of a square, each also with one of kSteps to either side.
+  explicit PoseHashes(const Thumbnail& image) {
+    add_symmetries(image, {});
     for (const auto& [member, step] : kSteps)
-      for (const float sign : {-1.f, 1.f}) poses.emplace_back(plain).*member += sign * step;
+      for (const float sign : {-1.f, 1.f}) {
+        Pose moved;
+        moved.*member += sign * step;
+        add_symmetries(image, moved);
+      }
   }
-  return poses;
-}
-
-/// Holds the Hamming distance of a training image's hash to that of a pose, the image, and the pose.
-using Candidate = std::tuple<int, int64_t, size_t>;
-
-/// Returns the few of `images` that are nearest to any of `poses`, the nearest first, without those that `skips` names.
-#if defined(__x86_64__) && !defined(__clang__)  // Clang 22 does not instantiate the templates that such clones use.
-[[gnu::target_clones("popcnt", "default")]]
-#endif
-std::vector<Candidate>
-nearest_hashes(std::span<const uint64_t> poses, std::span<const uint64_t> images,
-               const std::function<bool(int64_t)>& skips) {
-  std::vector<Candidate> candidates;
-  for (int64_t i = 0; i < std::ssize(images); ++i) {
-    int nearest = candidates.size() < kCandidates ? 65 : std::get<0>(candidates.back());
-    size_t pose = poses.size();
-    for (size_t k = 0; k < poses.size(); ++k)
-      if (const int bits = __builtin_popcountll(poses[k] ^ images[i]); bits < nearest) [[unlikely]]
-        nearest = bits, pose = k;
-    if (pose == poses.size() || skips(i)) continue;
-    const Candidate found{nearest, i, pose};
-    candidates.insert(std::ranges::upper_bound(candidates, found), found);
-    if (candidates.size() > kCandidates) candidates.pop_back();
+  void add_symmetries(const Thumbnail& image, Pose pose) {
+    Cells cells = cells_of(patch_of(image, pose).data(), kPatch);
+    for (int turn = 0; turn < 4; ++turn) {
+      for (const float mirror : {1.f, -1.f}) {
+        pose.mirror = mirror;
+        poses.push_back(pose);
+        hashes.push_back(hash_of(mirror > 0 ? cells : mirrored(cells)));
+      }
+      cells = turned(cells);
+      pose.angle += std::numbers::pi_v<float> / 2;
+    }
   }
-  return candidates;
-}
+
+  std::vector<Pose> poses;
+  std::vector<uint64_t> hashes;  // one for each pose
+};
 
 /// Holds the hashes of all images of a split.
 class Search {
  public:
-  Search(const RawSplit& images, bool with_steps)
-      : images_(images), poses_(hashed_poses(with_steps)), hashes_(images.count) {
-    constexpr int kMargin = (kSide - kPatch) / 2;
-    in_parallel(images.count,
-                [&](int64_t i) { hashes_[i] = hash_of(&thumbnail_of(images, i)[kMargin * kSide + kMargin], kSide); });
-  }
+  /// Prepares for about so many `queries`.
+  Search(const RawSplit& images, int64_t queries) : images_(images), index_(hash_all(), queries) {}
 
   void in_parallel(int64_t count, const std::function<void(int64_t)>& work) const {
     ParallelPass("searching for near duplicates in " + images_.name, count).run(count, work);
   }
 
   /// Returns up to kCandidates near duplicates of `query`: images that are near, and that differ only by noise or share
-  /// its
-  /// texture. With `is_lenient`, also less near ones that share it and stand out among the candidates.
+  /// its texture. With `is_lenient`, also less near ones that share it and stand out among the candidates.
   std::vector<int64_t> find(const Thumbnail& query, bool is_lenient, const std::function<bool(int64_t)>& skips) const {
-    std::vector<uint64_t> own;
-    for (const Pose& pose : poses_) own.push_back(hash_of(patch_of(query, pose).data(), kPatch));
+    const PoseHashes own(query);
     std::vector<std::tuple<int64_t, float, float>> near;
     std::vector<int64_t> found;
     float farthest = 0;
-    for (const auto& [bits, image, start] : nearest_hashes(own, hashes_, skips)) {
-      Pose pose = poses_[start];
+    for (const auto& [bits, image, start] : index_.nearest(own.hashes, kCandidates, skips)) {
+      Pose pose = own.poses[start];
       const Thumbnail whole = thumbnail_of(images_, image);
       const Patch original = patch_of(whole, {});
       const float distance = aligned_distance(query, pose, original);
@@ -255,9 +316,17 @@ class Search {
   }
 
  private:
+  std::vector<uint64_t> hash_all() const {
+    constexpr int kMargin = (kSide - kPatch) / 2;
+    std::vector<uint64_t> hashes(images_.count);
+    in_parallel(images_.count, [&](int64_t i) {
+      hashes[i] = hash_of(cells_of(&thumbnail_of(images_, i)[kMargin * kSide + kMargin], kSide));
+    });
+    return hashes;
+  }
+
   const RawSplit& images_;
-  const std::vector<Pose> poses_;
-  std::vector<uint64_t> hashes_;
+  const HashIndex index_;
 };
 
 }  // namespace
@@ -270,7 +339,7 @@ NearDuplicates find_near_duplicates(const RawSplit& train, const RawSplit& test)
       std::tie(train.channels, train.height, train.width) != std::tie(test.channels, test.height, test.width))
     return {};
   NearDuplicates result{.examined = std::min(test.count, std::clamp<int64_t>(kPairs / train.count, 64, 128))};
-  const Search search(train, /*with_steps=*/true);
+  const Search search(train, result.examined);
   std::vector<std::vector<int64_t>> originals(result.examined);
   const auto index_of = [&](int64_t query) { return query * test.count / result.examined; };
   search.in_parallel(result.examined, [&](int64_t q) {
@@ -299,8 +368,7 @@ Findings NearDuplicates::warnings() const {
 std::vector<bool> keep_near_duplicates_together(const RawSplit& all, const std::vector<uint64_t>& keys,
                                                 const std::function<bool(uint64_t key)>& holds_out) {
   using namespace near_duplicates;
-  constexpr int64_t kMaxWithSteps = 50'000;  // images; the time grows with their square
-  const Search search(all, all.count <= kMaxWithSteps);
+  const Search search(all, std::ranges::count_if(keys, holds_out));
   std::vector<int64_t> parents;  // a union-find forest, whose roots have the smallest keys
   std::unordered_map<uint64_t, int64_t> firsts;
   for (const uint64_t key : keys) parents.push_back(firsts.try_emplace(key, parents.size()).first->second);
@@ -308,7 +376,9 @@ std::vector<bool> keep_near_duplicates_together(const RawSplit& all, const std::
     while (parents[i] != i) i = parents[i];
     return i;
   };
-  for (std::vector<bool> held(all.count), is_done(all.count);;) {
+  std::vector<bool> held(all.count);
+  std::vector<bool> is_done(all.count);  // It has no near duplicate outside its component.
+  while (true) {
     std::vector<int64_t> queries;
     for (int64_t i = 0; i < all.count; ++i) {
       parents[i] = root(i);

@@ -30,7 +30,7 @@ NearDuplicates find_near_duplicates(const RawSplit& train, const RawSplit& test)
 
 /// Returns for each image of `all` whether it is held out. Near duplicates, and images with equal `keys` [count], form
 /// connected components; one is held out if `holds_out` is true for its smallest key. Only these are searched to their
-/// ends.
+/// ends. The time grows linearly with the images; see HashIndex.
 std::vector<bool> keep_near_duplicates_together(const RawSplit& all, const std::vector<uint64_t>& keys,
                                                 const std::function<bool(uint64_t key)>& holds_out);
 
