@@ -59,6 +59,10 @@ void Generator::set_teacher(std::shared_ptr<Teacher> teacher) {
   teacher_ = std::move(teacher);
 }
 
+bool Generator::has_truncation_layer() const {
+  return spec_.network->find([](const Network::Node& node) { return node.traits.computes == Computes::kTruncation; });
+}
+
 void Generator::load(const GeneratorWeights& weights) { model_->set_replica(0, weights.weights, weights.state); }
 
 GeneratorWeights Generator::recalibrate(GeneratorWeights weights) {
@@ -136,7 +140,7 @@ std::vector<Generator::Record> Generator::prepare(const Draw& draw) {
         count,
         latent,
         {noise_.view().data, latent},
-        truncation_,
+        has_truncation_layer() ? 1 : truncation_,
         {draw.seed, static_cast<uint32_t>(draw.stream), kDraws * draw.attempt, sample_ids_.data(), iteration_.data()}});
   }
   const std::vector<float> noise = noise_.host();
@@ -280,9 +284,11 @@ Tensor Generator::forward_mixture(const Draw& draw) {
 }
 
 Tensor Generator::forward(float calibration_momentum) {
-  return spec_.forward(
-      *model_, noise_, conditions_,
-      {.training = calibration_momentum > 0, .calibration_momentum = calibration_momentum, .labels = labels_});
+  return spec_.forward(*model_, noise_, conditions_,
+                       {.training = calibration_momentum > 0,
+                        .calibration_momentum = calibration_momentum,
+                        .truncation = truncation_,
+                        .labels = labels_});
 }
 
 int64_t Generator::chunk_size() const {

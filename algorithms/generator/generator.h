@@ -96,7 +96,10 @@ class Generator {
   /// Makes sample() draw a sample up to `attempts` times, until the teacher gives it the class that is asked for. By
   /// default, and with set_latents(), it is drawn once.
   void set_attempts(int64_t attempts) { attempts_ = attempts; }
-  /// Scales the latent vectors that are drawn by `psi` (Karras et al. 2019).
+  /// Returns true if the network has a layer "truncation", as StyleGAN's has after its mapping network.
+  bool has_truncation_layer() const;
+  /// Sets psi of the truncation trick (Karras et al. 2019) for that layer, or else scales the latent vectors that are
+  /// drawn by it.
   void set_truncation(float psi) { truncation_ = psi; }
   /// Replaces SamplingSpec::conditions.
   void set_conditions(ConditionSource conditions) { spec_.conditions = std::move(conditions); }

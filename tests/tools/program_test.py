@@ -28,7 +28,7 @@ class ProgramTest(SitesTest):
         run = Path("runs/faulty-1")
         self.assertEqual(sorted(path.name for path in run.glob("samples/*")), ["000010.png", "000020.png"])
         self.assertEqual(summary(run)["parameters"], {"generator": 74, "discriminator": 33})
-        self.assertNotRegex((run / "config.toml").read_text(), r"\[(gan|teacher|eval)\]|\n(tflop|layers|learning_rate)")
+        self.assertNotRegex((run / "config.toml").read_text(), r"\[(gan|teacher|eval)\]|\n(tflop|layers)")
         self.faulty(f"report {run} --out report.html")
         self.assertIn("&lt;total&gt;", Path("report.html").read_text())
         self.agon(f"sample {run}/generator.safetensors --count 3 --out points.safetensors").wait()

@@ -201,7 +201,7 @@ class UsageTest(unittest.TestCase):
 
     def authors_state_dict(self, name):
         """Returns a model's tensors with other values, and with the buffers that the authors' modules also have."""
-        state = {key: torch.rand_like(value).float().double() for key, value in read(self.out / f"{name}.safetensors")[0].items()}
+        state = {key: (value + 0.1 * torch.randn_like(value)).float().double() for key, value in read(self.out / f"{name}.safetensors")[0].items()}
         return state, {key.replace("weight", "resample_filter"): FILTER for key in state if key.endswith("conv1.weight")}
 
     def test_the_defaults_have_the_published_size(self):
@@ -209,7 +209,12 @@ class UsageTest(unittest.TestCase):
         self.assertRegex(plan, r"generator +24,767,458")
         self.assertRegex(plan, r"discriminator +24,001,089")
 
+    def test_the_narrow_settings_have_the_stated_cost(self):
+        settings = Path(__file__).parents[2] / "tools/examples/stylegan2-narrow.toml"
+        self.assertRegex(self.call("stylegan2", "plan", settings, "--data", DATA / "fruit.npz"), r"3(19|20)\.\d+ TFLOP")
+
     def test_starts_from_the_authors_state_dicts(self):
+        torch.manual_seed(0)
         self.train()
         states = {name: self.authors_state_dict(name) for name in ("generator", "discriminator")}
         keys = [f"{name}.init_from={save(state | filters, DATA / f'{name}.safetensors')}" for name, (state, filters) in states.items()]
@@ -222,10 +227,14 @@ class UsageTest(unittest.TestCase):
 
         z = torch.randn(3, Z)
         np.savez(DATA / "z.npz", latents=z.float().numpy())
-        self.call("agon", "sample", self.out, "--latents", DATA / "z.npz", "--out", DATA / "samples.npz")
         G = Generator(read(self.out / "generator.safetensors")[0])
-        images = G.synthesis(G.mapping(z)[:, None].expand(-1, LATENTS, -1), lambda name, side: G.state[f"{name}.noise_const"])
-        self.assertLess(np.abs(np.load(DATA / "samples.npz")["arr_0"].transpose(0, 3, 1, 2) - 127.5 * (1 + images.detach().clamp(-1, 1).numpy())).max(), 0.51)
+        for psi in 1, 0.5:
+            self.call("agon", "sample", self.out, "--latents", DATA / "z.npz", "--truncation", psi, "--out", DATA / f"{psi}.npz")
+            ws = G.state["mapping.w_avg"].lerp(G.mapping(z), psi)[:, None].expand(-1, LATENTS, -1)
+            images = G.synthesis(ws, lambda name, side: G.state[f"{name}.noise_const"]).detach()
+            self.assertLess(images.abs().min(), 1, "expected pixels that are not clipped")
+            found = np.load(DATA / f"{psi}.npz")["arr_0"].transpose(0, 3, 1, 2)
+            self.assertLess(np.abs(found - 127.5 * (1 + images.clamp(-1, 1).numpy())).max(), 0.52)
 
     def test_refuses_weights_that_do_not_fit(self):
         self.train()

@@ -38,7 +38,8 @@ const std::string kActivation = fmt::format("gain={}; leaky_relu 0.2", std::numb
 // Returns the number of latents w that the generator takes: two for each level.
 int64_t count_latents(int64_t side) { return 2 * (std::countr_zero(static_cast<uint64_t>(side)) - 1); }
 
-// Returns the mapping network from "z" to "w", and the synthesis network from "ws", which has a w for each layer.
+// Returns the mapping network from "noise" to "ws", which repeats w for each layer, and the synthesis network from
+// there to "image".
 std::shared_ptr<const Network> generator(const Shape& image, const Options& o) {
   std::vector<std::string> layers{"pixel_norm"};
   for (int64_t i = 0; i < o.mapping_layers; ++i)
@@ -62,12 +63,13 @@ std::shared_ptr<const Network> generator(const Shape& image, const Options& o) {
     layers.push_back(
         fmt::format("modulated_conv2d {} inputs={},ws latent={} kernel_size=1 demodulate=false name={}.torgb",
                     image.channels, features, latent, block));
+    const std::string sum = side == image.width ? "image" : block + ".image";
     if (side > 4)
       layers.push_back(
-          fmt::format("blur up=2 inputs={1} name={0}.skip; add inputs={0}.torgb,{0}.skip name={0}.image", block, rgb));
-    rgb = block + (side > 4 ? ".image" : ".torgb");
+          fmt::format("blur up=2 inputs={1} name={0}.skip; add inputs={0}.torgb,{0}.skip name={2}", block, rgb, sum));
+    rgb = side > 4 ? sum : block + ".torgb";
   }
-  return make_network("generator", {{"z", {.channels = o.latent_dim}}}, layers, {.twice_differentiable = true});
+  return make_network("generator", {{"noise", {.channels = o.latent_dim}}}, layers, {.twice_differentiable = true});
 }
 
 // Returns the residual discriminator. Each block's sum has the factor 1 / sqrt(2), which its two last layers apply.
@@ -199,7 +201,7 @@ class StyleGan2 : public Program {
   const Model G_ema = world.ema_model(G, kEmaDecay);
   const Model D = world.worker_model(discriminator(image, own), lazy_adam(kR1Every));
   const Model pipeline = augmentation_model();
-  const std::function<Value(const Value&)> mapping = G.part("z", "ws"), synthesis = G.part("ws");
+  const std::function<Value(const Value&)> mapping = G.part("noise", "ws"), synthesis = G.part("ws");
 
   const Variable path_length = world.register_buffer("path length", world.full(1, {}, 0, place));
   const Variable p = world.register_buffer("p", world.full(1, {}, 0, Place::kWorkers));

@@ -140,6 +140,7 @@ Executor BatchedModel::executor() const {
                             .training = latest_pass_.training,
                             .calibration_momentum = latest_pass_.calibration_momentum,
                             .augmentation = latest_pass_.augmentation,
+                            .truncation = latest_pass_.truncation,
                             .intra_op = options_.intra_op,
                             .precision = options_.precision,
                             .scratch = scratch_,

@@ -105,6 +105,7 @@ class BatchedModel {
     bool training = true;             ///< false: PyTorch's eval() mode
     float calibration_momentum = 0;   ///< see LayerContext::calibration_momentum
     float augmentation = 1;           ///< see LayerContext::augmentation
+    float truncation = 1;             ///< see LayerContext::truncation
     Labels labels = {};               ///< [R, B]; required if the network takes labels
     RandomKey key = {};               ///< for dropout and augmentation
     std::vector<Tensor> inputs = {};  ///< [R or 1, B, ...] the network's inputs after the first; a surplus is ignored

@@ -77,6 +77,7 @@ struct LayerContext {
   /// and augmentation are off.
   float calibration_momentum = 0;
   float augmentation = 1;                  ///< multiplies the probability of augment_pipe
+  float truncation = 1;                    ///< multiplies psi of the layer "truncation"
   bool intra_op = false;                   ///< see ModelOptions::intra_op
   Precision precision = Precision::kFp32;  ///< for all GEMMs and convolutions
   Scratch& scratch;                        ///< temporary memory, valid during this call
@@ -167,6 +168,7 @@ enum class Computes {
   kBoxBlur,        ///< the mean of each 2 x 2 window, with stride 1 and no padding
   kGlobalMean,     ///< of each channel
   kHardsigmoid,
+  kTruncation,    ///< of StyleGAN's latents
   kWorkerOneHot,  ///< one channel for each worker of the run
 };
 

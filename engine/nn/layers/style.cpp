@@ -53,7 +53,9 @@ class Truncation final : public Layer {
   }
 
   Shape output(const Shape& in) const override { return in; }
-  LayerTraits traits(const Shape&) const override { return {.curvature = Curvature::kNone, .discards_inputs = true}; }
+  LayerTraits traits(const Shape&) const override {
+    return {.curvature = Curvature::kNone, .computes = Computes::kTruncation, .discards_inputs = true};
+  }
   std::vector<Parameter> parameters(const Shape& in) const override {
     return {{"w_avg", Parameter::Role::kBuffer, {in.channels}}};
   }
@@ -62,7 +64,7 @@ class Truncation final : public Layer {
     const View mean(c.parameters[0], {c.x.shape.channels});
     jvp(c);
     if (!c.training) {
-      c.math().add(c.y, (1 - psi_) * Factor(mean));
+      c.math().add(c.y, (1 - slope(c)) * Factor(mean));
     } else if (c.calibration_momentum == 0) {
       c.math().assign(mean, (1 - kMomentum) * Factor(mean));
       c.math().add(mean, kMomentum / static_cast<float>(c.batch) * Factor(c.x));
@@ -79,7 +81,7 @@ class Truncation final : public Layer {
  private:
   static constexpr float kMomentum = 0.005f;
 
-  float slope(const LayerContext& c) const { return c.training ? 1 : psi_; }
+  float slope(const LayerContext& c) const { return c.training ? 1 : psi_ * c.truncation; }
 
   float psi_;
 };
@@ -97,7 +99,7 @@ const LayerRegistration truncation_registration{
      .numbers = {"psi"},
      .description = "Applies the truncation trick to a flat input (Karras et al. 2019). In training, it returns the "
                     "input and tracks its mean w_avg. In evaluation, it returns w_avg + psi * (x - w_avg). Options: "
-                    "psi = 1.",
+                    "psi = 1, which `agon sample --truncation` multiplies.",
      .make = make_layer<Truncation>,
      .example = R"("truncation 0.7")",
      .torch = "w_avg.lerp(x, 0.7)"}};

@@ -71,7 +71,8 @@ void add_generator_inputs(CLI::App* command, SampleArguments* arguments) {
       ->type_name("N");
   command
       ->add_option("--truncation", arguments->truncation,
-                   "Scale the latent vectors; below 1, samples are more typical and less varied (default: 1)")
+                   "Scale the latent vectors, or StyleGAN's w around its mean; below 1, samples are more typical and "
+                   "less varied (default: 1)")
       ->type_name("PSI");
 }
 

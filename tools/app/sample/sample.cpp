@@ -195,7 +195,8 @@ std::vector<int32_t> prepare_inputs(Generator& generator, const SamplingSpec& sp
   const int64_t count = is_given ? std::ssize(inputs.latents.vectors) / spec.latent : *arguments.count;
   if (inputs.labels.empty() || asks_for_classes(arguments))
     inputs.labels = choose_labels(arguments.labels, count, arguments.seed, spec);
-  if (!needs_latents) generator.set_truncation(static_cast<float>(arguments.truncation));
+  const bool scales_given_latents = needs_latents && !generator.has_truncation_layer();
+  if (!scales_given_latents) generator.set_truncation(static_cast<float>(arguments.truncation));
   if (!needs_latents && !(keeps_latents && has_latents)) return inputs.labels;
 
   const Latents drawn = generator.draw_latents(inputs.labels, arguments.seed);
@@ -219,7 +220,7 @@ std::vector<int32_t> prepare_inputs(Generator& generator, const SamplingSpec& sp
     if (const ConditionSource source = spec.conditions)
       generator.set_conditions([source, steps](int64_t index, float* condition) { source(index / steps, condition); });
   }
-  if (needs_latents)
+  if (scales_given_latents)
     for (float& value : inputs.latents.vectors) value *= static_cast<float>(arguments.truncation);
   generator.set_latents(std::move(inputs.latents));
   return inputs.labels;
