@@ -44,8 +44,9 @@ class Model {
   /// is one pass, which saves time and memory if the batches are small.
   std::vector<Value> each(const std::vector<Value>& batches) const;
   /// Returns the function that applies only the layers from the value named `input` to that named `output`, such as
-  /// StyleGAN's mapping network. These are names of layers or inputs; an empty `output` is the last layer's. Throws
-  /// Error(kUsage) if a name is unknown, or if those layers need another input or labels.
+  /// StyleGAN's mapping network. These are names of layers or inputs; an empty `output` is the last layer's. It takes
+  /// only the size for which the network was built. Throws Error(kUsage) if a name is unknown, or if those layers need
+  /// another input or labels.
   std::function<Value(const Value&)> part(const std::string& input, const std::string& output = "") const;
   /// Selects training mode, which is the default for a model that trains, or evaluation mode.
   void train(bool training = true) const;

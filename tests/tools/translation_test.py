@@ -117,9 +117,9 @@ class BuiltIn(Case):
         Path("mixed/notes.txt").write_text("no image")
         self.assertIn("notes.txt", self.agon("sample run --conditions mixed --size original --out out/"))
         found = images("out")
-        self.assertEqual({name: x.shape[:2] for name, x in found.items()}, {"a.png": (20, 36), "a_2.png": (9, 7), "sub/gray.png": (64, 64)})
+        self.assertEqual({name: x.shape[:2] for name, x in found.items()}, {"a.png.png": (20, 36), "a.tif.png": (9, 7), "sub/gray.png": (64, 64)})
         self.agon("export run --out g.onnx")
-        self.assert_computes("g.onnx", wide / 127.5 - 1, found["a.png"])
+        self.assert_computes("g.onnx", wide / 127.5 - 1, found["a.png.png"])
         self.agon("sample run --conditions mixed --size 10x12 --out small/")
         self.assertEqual({x.shape for x in images("small").values()}, {(10, 12, 3)})
 
@@ -175,6 +175,22 @@ class Programs(Case):
         np.testing.assert_array_equal(images("out")["a.png"], small.repeat(3, 0).repeat(3, 1))
         write_model("critic.safetensors", ["flatten"], {"input": [3, 8, 8]}, {})
         self.assertIn("from an image to an image", self.agon("sample critic.safetensors --conditions new --out none/", 2))
+
+    def test_no_result_gets_the_name_of_another_input(self):
+        write_model("same.safetensors", ["scale 1"], {"input": [1, 4, 4]}, {})
+        names = {"a.bmp": "a.bmp.png", "a.png": "a.png.png", "a_2.png": "a_2.png", "q.bmp": "q.bmp.png", "q.png/r.png": "q.png/r.png",
+                 "B.png": "B.png.png", "b.png": "b.png_2.png"}
+        for value, name in enumerate(names):
+            save(f"new/{name}", np.full((4, 4), value, np.uint8))
+        self.assertIn("becomes b.png_2", self.agon("sample same.safetensors --conditions new --out out/"))
+        self.assertEqual({name: x.max() for name, x in images("out").items()}, {name: value for value, name in enumerate(names.values())})
+
+    def test_a_small_file_cannot_take_much_memory_at_another_size(self):
+        write_model("huge.safetensors", ["blur up=2"] * 9, {"input": [3, 2, 2]}, {})
+        save("new/a.png", photo(16, 16))
+        self.assertRegex(self.agon("sample huge.safetensors --conditions new --out out/", 3), "image a at 16x16x3.*at most 256 MiB")
+        save("dot/a.png", photo(1, 1))
+        self.assertRegex(self.agon("sample huge.safetensors --conditions dot --out out/", 3), "image a .*single pixel")
 
     def test_noise_and_classes(self):
         layers = ["class_embedding 2 name=table", "add inputs=table,image"]

@@ -73,6 +73,19 @@ int64_t check_untrusted(const std::shared_ptr<const Network>& network, const Saf
   return stored;
 }
 
+void check_resized(const Network& network) {
+  const auto weights = static_cast<double>(network.parameters() + network.state() + network.frozen());
+  double inputs = 0;
+  for (size_t i = 0; i < network.inputs(); ++i) inputs += static_cast<double>(network.input(i).size());
+  // Enlarging 8 times with 64 channels takes 2,700 floats for each of the input, and needs many weights.
+  const double floats_per_input = std::clamp(weights / 16, 64.0, 4096.0);
+  const double limit = 256 * kMiB + floats_per_input * inputs * sizeof(float);
+  if (const double bytes = activation_floats(network, /*backward=*/false) * sizeof(float); bytes > limit)
+    fail(ErrorCode::kData,
+         "expected a model with {} weights to need at most {:.0f} MiB for it, but it needs {:.0f} MiB", weights,
+         limit / kMiB, bytes / kMiB);
+}
+
 int64_t affordable_batch(const Network& network, int64_t wanted) {
   const double samples = 512 * kMiB / sizeof(float) / activation_floats(network, /*backward=*/false);
   return std::max<int64_t>(1, std::min(static_cast<int64_t>(samples), wanted));

@@ -18,6 +18,10 @@ void check_activations(const Network& network, int64_t file_bytes);
 /// work than is plausible for the file's size, and like check_activations().
 int64_t check_untrusted(const std::shared_ptr<const Network>& network, const SafetensorsFile& file, int64_t copies = 1);
 
+/// Checks a file's `network` at the size of the user's images, which may need more memory than the file's size allows,
+/// but only in proportion to them. Throws Error(kData).
+void check_resized(const Network& network);
+
 /// Returns `wanted`, or fewer samples if the activations of an inference pass would exceed 512 MiB; at least 1.
 int64_t affordable_batch(const Network& network, int64_t wanted);
 

@@ -12,9 +12,11 @@
 #include "datasets/import_steps.h"
 #include "datasets/standard/folder.h"
 #include "datasets/standard/listing.h"
+#include "datasets/standard/path_words.h"
 #include "engine/config/toml.h"
 #include "engine/io/safetensors.h"
 #include "engine/io/untrusted_json.h"
+#include "engine/text.h"
 #include "tools/app/sample_files.h"
 #include "tools/app/sources.h"
 
@@ -43,6 +45,7 @@ class ConditionReader {
     const auto tree = std::make_shared<const FileTree>(open_file_tree(arguments_.conditions));
     std::vector<SkippedFile> skipped = tree->skipped;
     std::vector<ConditionImage> images;
+    count_stems(*tree);
     for (const FileTree::File& file : tree->files) {
       if (std::ssize(images) >= count) break;
       const std::string path = tree->prefix + file.path;
@@ -61,10 +64,38 @@ class ConditionReader {
     ReadingReport::add(tree->name, {}, skipped);
     if (images.empty()) fail(ErrorCode::kData, "expected images that can be read in {}, found none", tree->name);
     if (std::ssize(images) > count) images.resize(count);
+    number_equal_names(images);
     return images;
   }
 
  private:
+  static std::string stem_of(std::filesystem::path path) {
+    if (path.replace_extension().extension() == ".nii") path.replace_extension();
+    return path;
+  }
+
+  /// Counts the images, and the folders with a suffix, that a result named by a stem could be mistaken for.
+  void count_stems(const FileTree& tree) {
+    for (const FileTree::File& file : tree.files) {
+      if (has_image_suffix(file.path)) ++stems_[ascii_lower(stem_of(file.path))];
+      for (auto folder = std::filesystem::path(file.path).parent_path(); folder.has_filename();
+           folder = folder.parent_path())
+        if (folder.has_extension()) ++stems_[ascii_lower(stem_of(folder))];
+    }
+  }
+
+  /// Renames the images whose names are still equal apart from case, without taking that of another.
+  void number_equal_names(std::vector<ConditionImage>& images) const {
+    std::set<std::string> taken, seen;
+    for (const ConditionImage& image : images) taken.insert(ascii_lower(image.name));
+    for (ConditionImage& image : images) {
+      if (seen.insert(ascii_lower(image.name)).second) continue;
+      const std::string name = take_numbered_name(image.name, 2, taken);
+      frontend_.print("agon: the name {} is taken, so a second image with it becomes {}\n", image.name, name);
+      image.name = name;
+    }
+  }
+
   /// Takes those of the run's options that say how pixels are read. They grant no rights.
   void choose_options() {
     std::vector<std::string> assignments{fmt::format("data.slice_axis={}", spec_.pixels.slice_axis),
@@ -164,8 +195,7 @@ class ConditionReader {
     const auto split = std::make_shared<const RawSplit>(read_raw({.read = read}, name, options).train);
     check(*split, name);
 
-    std::filesystem::path stem = std::filesystem::path(path).replace_extension();
-    if (stem.extension() == ".nii") stem.replace_extension();
+    const std::string stem = stems_[ascii_lower(stem_of(path))] > 1 ? path : stem_of(path);  // a.png beside a.jpg
     const Shape shape{split->height, split->width, input_.channels};
     for (int32_t frame = 0; frame < split->count; ++frame) {
       const auto decode = [split, frame, shape, mask_values = mask_values_] {
@@ -174,7 +204,7 @@ class ConditionReader {
         conditions_of(image, {.condition_channels = shape.channels})(0, values.data());
         return values;
       };
-      images.push_back({stem.string() + (split->count > 1 ? fmt::format("_{:04}", frame) : ""), shape, decode});
+      images.push_back({stem + (split->count > 1 ? fmt::format("_{:04}", frame) : ""), shape, decode});
     }
   }
 
@@ -198,11 +228,17 @@ class ConditionReader {
   const Shape input_;
   nlohmann::json run_data_ = nlohmann::json::object();  // the run's section [data]
   ReadOptions options_;
-  std::vector<uint8_t> mask_values_;  // empty unless the files are masks
+  std::vector<uint8_t> mask_values_;      // empty unless the files are masks
+  std::map<std::string, int64_t> stems_;  // see count_stems()
   bool may_guess_pairs_ = false;
 };
 
 }  // namespace
+
+std::string take_numbered_name(const std::string& name, int64_t number, std::set<std::string>& taken) {
+  while (!taken.insert(ascii_lower(fmt::format("{}_{}", name, number))).second) ++number;
+  return fmt::format("{}_{}", name, number);
+}
 
 bool holds_image_files(const std::string& path) {
   std::error_code ignored;

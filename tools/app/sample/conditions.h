@@ -1,6 +1,8 @@
 // Reads the image files that a translation model is applied to.
 #pragma once
 
+#include <set>
+
 #include <functional>
 #include <string>
 #include <vector>
@@ -11,10 +13,15 @@ namespace agon::app {
 
 /// Refers to one input of a translation model, which is decoded on demand.
 struct ConditionImage {
-  std::string name;  ///< the file's path in its folder, without a suffix, and the number of a frame
-  Shape shape;       ///< as the model gets it
+  std::string
+      name;     ///< the file's path in its folder, without a suffix unless that is needed, and the number of a frame
+  Shape shape;  ///< as the model gets it
   std::function<std::vector<float>()> read;  ///< returns [H, W, C] in [-1, 1]; throws Error(kData)
 };
+
+/// Returns `name` with the first suffix _N, from `number` on, that is not among the lowercase names in `taken`, and
+/// adds it.
+std::string take_numbered_name(const std::string& name, int64_t number, std::set<std::string>& taken);
 
 /// Returns true if `path` is an image file, or a folder with one at any depth.
 bool holds_image_files(const std::string& path);

@@ -274,11 +274,13 @@ Generator open_translator(const std::shared_ptr<Device>& device, const SampleArg
 
 /// Returns how many images of the size of `image` go into one pass. Throws Error(kData) if `network` cannot take one.
 int64_t translation_batch(const Network& network, const ConditionImage& image) try {
+  if (image.shape.flat()) fail(ErrorCode::kData, "it has a single pixel");
   std::vector<Shape> shapes(network.inputs(), network.input());
   shapes.back() = image.shape;
   const std::shared_ptr<const Network> resized = network.resized(shapes);
   const int64_t bytes =
       PassLayout(*resized, 1, 1, /*backward=*/false).activations * static_cast<int64_t>(sizeof(float));
+  check_resized(*resized);
   if (bytes > static_cast<int64_t>(available_memory()))
     fail(ErrorCode::kData, "it needs {:.1f} GB, more than this machine's memory", static_cast<double>(bytes) / 1e9);
   return affordable_batch(*resized, 8);
@@ -328,6 +330,7 @@ void translate_into(const std::string& out, SampleArguments arguments, const Fro
   spec.condition_channels = 0;  // The files hold only the output.
   AtomicFileGroup draft(out);
   std::set<std::string> names;
+  for (const ConditionImage& image : images) names.insert(ascii_lower(image.name));
   auto last_progress = std::chrono::steady_clock::now();
   for (int64_t first = 0, max_batch = 0; first < *arguments.count;) {
     std::vector batch{image_of(first)};
@@ -342,8 +345,8 @@ void translate_into(const std::string& out, SampleArguments arguments, const Fro
       std::vector<float> planes = one.to_host(MemoryFormat::kChannelsFirst);
       if (!std::ranges::all_of(planes, [](float value) { return std::isfinite(value); }))
         fail(ErrorCode::kRun, "the model outputs NaN or infinite pixels for {}: its training has diverged", stem);
-      std::string name = stem;  // a.png and a.jpg must not share a file, nor must two samples of one image
-      for (int64_t copy = 2; !names.insert(ascii_lower(name)).second; ++copy) name = fmt::format("{}_{}", stem, copy);
+      const int64_t round = (first - 1) / std::ssize(images);
+      const std::string name = round == 0 ? stem : take_numbered_name(stem, round + 1, names);
       const EncodedImage file = encode_sample(output, std::move(planes), spec);
       draft.write(name + file.suffix, file.bytes);
     }
