@@ -124,10 +124,11 @@ class DryRun {
     finish();
   }
 
-  /// Runs `count` iterations one by one, without failures. Returns the longest period of a periodic action.
-  int64_t run_first(int64_t count) {
+  /// Runs `count` iterations one by one, without failures, or until they have had `max_operations`. Returns the longest
+  /// period of a periodic action.
+  int64_t run_first(int64_t count, int64_t max_operations = INT64_MAX) {
     int64_t longest = 0;
-    for (int64_t i = 0; i < count; ++i) {
+    for (int64_t i = 0; i < count && counted().launches < max_operations; ++i) {
       world().next_iteration();
       algorithm->run_iteration();
       longest = std::max(longest, world().trace().longest_period());
@@ -350,9 +351,9 @@ int64_t dry_run(const Settings& settings, const DataShape& data, int64_t iterati
 ProgramTrace trace_program(Settings settings, const DataShape& data) {
   settings.set_text("run.rescheduled", "");  // Sites learn it later.
   // A plan skips iterations, so it misses what depends on their number in another way than by World::every().
-  constexpr int64_t kOneByOne = 10'000;
+  constexpr int64_t kOneByOne = 10'000, kMaxOperations = 2'000'000;  // These take a few seconds.
   DryRun first(settings, data), whole(settings, data);
-  first.run_first(std::min(kOneByOne, first.iterations));
+  first.run_first(std::min(kOneByOne, first.iterations), kMaxOperations);
   whole.run();
   ProgramTrace trace{first.context.world().loop().outgoing, first.context.world().loop().digest()};
   trace.outgoing.merge(whole.context.world().loop().outgoing);

@@ -26,8 +26,8 @@ struct ProgramTrace {
   std::set<std::string> outgoing;  ///< each kind of tensor that leaves the workers
   std::string digest;              ///< differs between programs that declare, compute or send other things
 };
-/// Returns the ProgramTrace of a dry run of all planned iterations. The first 10,000 run one by one, and the others as
-/// in plan(). Throws like check_settings().
+/// Returns the ProgramTrace of a dry run of all planned iterations. The first 10,000, or fewer large ones, run one by
+/// one, and the others as in plan(). Throws like check_settings().
 ProgramTrace trace_program(Settings settings, const DataShape& data);
 
 /// Returns the parameters of one model of each of TrainContext::networks(), by name. The label embedding of a built-in

@@ -198,10 +198,10 @@ class SitePolicyTest(SitesTest):
         self.assertIn("exceeded --max-disk", self.join("--trust-server --max-disk 1MB").wait(4))
 
     def test_huge_networks_are_refused(self):
-        for out, units, flags, message in [("one", 100000, "", "--max-memory is 2"), ("two", 10000, "", "--max-disk is"),
+        for out, units, flags, message in [("one", 100000, "", "--max-memory is 2.*--max-disk is.*raise both"), ("two", 10000, "", "--max-disk is"),
                                            ("three", 40000, "--max-memory 600MB", "--max-memory is 600")]:
             server = self.serve(f"""--set 'discriminator.layers=["linear 2000", "linear {units}", "linear heads"]'""", out=out)
-            self.assertIn(message, self.join(f"--trust-server {flags}").wait(2))
+            self.assertRegex(self.join(f"--trust-server {flags}").wait(2), message)
             server.kill()
 
     def test_only_allowed_sites_join_and_both_sides_keep_a_log(self):

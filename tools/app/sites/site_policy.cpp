@@ -1,5 +1,6 @@
 #include "tools/app/sites/site_policy.h"
 
+#include <fmt/ranges.h>
 #include <unistd.h>
 
 #include <algorithm>
@@ -127,12 +128,14 @@ SiteCost estimate_site_cost(const RunSetup& run, const DatasetMetadata& own, boo
 }
 
 void SiteLimits::check(const SiteCost& cost) const {
+  std::vector<std::string> exceeded;
   for (const auto& [what, needed, limit] : {std::tuple{"memory", cost.memory, memory}, {"disk", cost.disk, disk}})
     if (needed > static_cast<double>(limit))
-      fail(ErrorCode::kUsage,
-           "the run needs {1} of {0} at this site, but --max-{0} is {2}; raise it, or ask the server's operator for "
-           "smaller networks",
-           what, format_bytes(needed), format_bytes(static_cast<double>(limit)));
+      exceeded.push_back(fmt::format("{1} of {0} at this site, but --max-{0} is {2}", what, format_bytes(needed),
+                                     format_bytes(static_cast<double>(limit))));
+  if (!exceeded.empty())
+    fail(ErrorCode::kUsage, "the run needs {}; raise {}, or ask the server's operator for smaller networks",
+         fmt::join(exceeded, ", and "), exceeded.size() > 1 ? "both" : "it");
 }
 
 int64_t resident_bytes() {
