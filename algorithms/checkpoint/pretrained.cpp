@@ -219,6 +219,10 @@ StateDict read_weights(const Settings& settings, const Network& network, Warning
 /// Reads all initial weights of a program's `network`, as Model::load() does.
 LoadedWeights read_all_weights(const Settings& settings, const Network& network) {
   const auto [file, prefix] = open_weights(settings, network.name());
+  if (file.is_checkpoint())
+    fail(ErrorCode::kData,
+         "{}.init_from: {} is a checkpoint, expected a model file or a run folder; name its run folder", network.name(),
+         file.path());
   auto [values, state] = read_model_file(file.path(), network, prefix);
   values.insert(values.end(), state.begin(), state.end());
   return {values, fmt::format("loaded all {} parameters from {}", network.parameters(), file.path())};

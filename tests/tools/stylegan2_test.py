@@ -236,6 +236,14 @@ class UsageTest(unittest.TestCase):
             found = np.load(DATA / f"{psi}.npz")["arr_0"].transpose(0, 3, 1, 2)
             self.assertLess(np.abs(found - 127.5 * (1 + images.clamp(-1, 1).numpy())).max(), 0.52)
 
+    def test_agon_audits_its_run_and_explains_its_checkpoints(self):
+        self.train()
+        self.assertIn("--data", self.call("agon", "audit", self.out, code=2))
+        self.assertNotIn("does not know", self.call("agon", "audit", self.out, "--data", DATA / "fruit.npz", "--samples", 20, "--steps", 10, "--extractor", "none"))
+        checkpoint = next(self.out.glob("checkpoints/*.safetensors"))
+        self.assertIn(f"pass {self.out},", self.call("agon", "sample", checkpoint, "--count", 1, "--out", DATA / "x.png", code=2))
+        self.assertIn("name its run folder", self.train(f"generator.init_from={checkpoint}", code=3))
+
     def test_refuses_weights_that_do_not_fit(self):
         self.train()
         state, filters = self.authors_state_dict("generator")

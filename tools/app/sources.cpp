@@ -192,6 +192,12 @@ Settings settings_of_config(const std::string& text, const std::string& config,
   return settings;
 }
 
+bool is_run_of_program(const std::string& folder) {
+  const std::string config = Folder(folder) / "config.toml";
+  const json table = parse_toml(read_text(config), config), name = table.value("/algorithm/name"_json_pointer, json());
+  return name.is_string() && !algorithm_kinds().contains(name.get<std::string>()) && !table.contains("gan");
+}
+
 json recorded_settings(const std::string& folder) {
   const std::string config = Folder(folder) / "config.toml", text = read_text(config);
   json table = parse_toml(text, config);
@@ -482,6 +488,12 @@ Generator open_generator(std::shared_ptr<Device> device, const std::string& path
   const fs::path run = checkpoint.parent_path().parent_path();
   if (!Folder(run).has("config.toml"))
     fail(ErrorCode::kData, "{} is a checkpoint outside a run folder; expected config.toml in {}", path, run.string());
+  if (is_run_of_program(run.string()))
+    fail(ErrorCode::kUsage,
+         "expected a model file or a run folder, but {} is a checkpoint of a program, which only that can resume; pass "
+         "{}, "
+         "which has the models of the run's end or last stop",
+         path, run.string());
   Settings settings = settings_of_run(run.string(), {"run.device=" + device->name()}, frontend);
   try {
     const DataSource data = open_data(settings, frontend);

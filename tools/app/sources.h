@@ -43,6 +43,8 @@ Settings settings_of_config(const std::string& text, const std::string& config,
 /// Returns a run's settings by section, for display. Keys that config.toml lacks get their defaults. If
 /// the settings cannot be resolved, for example without the run's plugin, returns config.toml as written.
 nlohmann::json recorded_settings(const std::string& folder);
+/// Returns true if the run in `folder` is that of another Program, whose settings only that can read.
+bool is_run_of_program(const std::string& folder);
 
 /// Returns the options with which a run reads its data. With sites, they must not depend on the data. Throws
 /// Error(kUsage) if the settings have a missing_right().

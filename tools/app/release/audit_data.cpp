@@ -172,13 +172,16 @@ AuditSource open_audit_data(const std::string& source, const std::optional<Prove
                             const Frontend& frontend) {
   const std::string run = run_folder_of(source);
   const bool was_served = !run.empty() && !RunFolder::sites_of(run).empty();
+  const bool is_of_program = !run.empty() && is_run_of_program(run);
+  if (path.empty() && is_of_program)
+    fail(ErrorCode::kUsage, "{} is the run of a program; pass the images that it trained on with --data", run);
   if (path.empty() && (run.empty() || was_served))
     fail(ErrorCode::kUsage, "{}; pass the images that {} trained on with --data",
          was_served ? "the training images stay at the sites" : source + " is not part of a run folder",
          was_served ? "this site" : "the generator was");
   const ReadOptions options = data_options(read_like_run(source, path, reading));
   AuditSource real = [&] {
-    if (run.empty() || was_served) return data_without_run(provenance, path, options, frontend);
+    if (run.empty() || was_served || is_of_program) return data_without_run(provenance, path, options, frontend);
     const Settings settings = settings_of_run(run, reading);
     const std::string sites = config_of(settings).data.sites;
     if (sites.empty()) return partitioned_data(settings, provenance.value_or(Provenance()), path, options, frontend);

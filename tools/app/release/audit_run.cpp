@@ -135,6 +135,7 @@ void load_discriminators(AuditRun& run, const std::string& checkpoint, const std
 AuditRun open_audit_run(const std::string& source, const AuditData& data, int64_t max_discriminators) {
   const std::string folder = run_folder_of(source);
   if (folder.empty()) return {.note = "No discriminator was attacked: that needs the run folder."};
+  if (is_run_of_program(folder)) return {.note = "No discriminator was attacked: the run is that of a program."};
   AuditRun run;
   const auto give_up = [&](const std::exception& error) {
     run.discriminators.clear();
