@@ -8,7 +8,6 @@ import json
 import math
 import subprocess
 import sys
-import types
 import tempfile
 import unittest
 from pathlib import Path
@@ -239,7 +238,8 @@ class UsageTest(unittest.TestCase):
     def test_agon_audits_its_run_and_explains_its_checkpoints(self):
         self.train()
         self.assertIn("--data", self.call("agon", "audit", self.out, code=2))
-        self.assertNotIn("does not know", self.call("agon", "audit", self.out, "--data", DATA / "fruit.npz", "--samples", 20, "--steps", 10, "--extractor", "none"))
+        quick = ["--samples", 20, "--steps", 10, "--extractor", "none"]
+        self.assertNotIn("does not know", self.call("agon", "audit", self.out, "--data", DATA / "fruit.npz", *quick))
         checkpoint = next(self.out.glob("checkpoints/*.safetensors"))
         self.assertIn(f"pass {self.out},", self.call("agon", "sample", checkpoint, "--count", 1, "--out", DATA / "x.png", code=2))
         self.assertIn("name its run folder", self.train(f"generator.init_from={checkpoint}", code=3))
