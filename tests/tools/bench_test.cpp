@@ -66,8 +66,8 @@ TEST_F(BenchTest, ShowsEachLayerBesideItsRoofline) {
 
 TEST_F(BenchTest, TimesALayerOfAPlugin) {
   const Outcome outcome =
-      run(kBench + "iteration md-gan-ring-mlp --iterations 3 --layers --json --plugin " + build_folder() +
-          R"(/lib/liblayer_and_term.so --set 'generator.layers=["linear 8", "squared_relu", "linear 2"]')");
+      run(kBench + "iteration md-gan-ring-mlp --iterations 3 --layers --json --plugin '" + build_folder() +
+          R"(/lib/liblayer_and_term.so' --set 'generator.layers=["linear 8", "squared_relu", "linear 2"]')");
   ASSERT_EQ(outcome.code, 0) << outcome.err;
   EXPECT_NE(outcome.last_line().find("squared_relu"), std::string::npos) << outcome.out;
 }
