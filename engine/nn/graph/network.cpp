@@ -31,11 +31,8 @@ bool exceeds_size_limit(const std::vector<int64_t>& factors) {
 std::vector<std::string> describe_parameters(const Network& network) {
   std::vector<std::string> texts;
   for (const Network::Node& node : network.nodes())
-    for (const Parameter& parameter : node.parameters) {
-      std::vector<int64_t> shape;
-      for (const int dimension : parameter.to_torch) shape.push_back(parameter.dims[dimension]);
-      texts.push_back(fmt::format("\"{}\" [{}]", node.name_of(parameter), fmt::join(shape, ", ")));
-    }
+    for (const Parameter& parameter : node.parameters)
+      texts.push_back(fmt::format("\"{}\" [{}]", node.name_of(parameter), fmt::join(torch_shape(parameter), ", ")));
   return texts;
 }
 

@@ -6,12 +6,6 @@
 namespace agon {
 namespace {
 
-std::vector<int64_t> torch_shape(const Parameter& p) {
-  std::vector<int64_t> shape;
-  for (int dimension : p.to_torch) shape.push_back(p.dims[dimension]);
-  return shape;
-}
-
 std::vector<int64_t> shape_in_file(const Parameter& p) {
   return p.flat ? std::vector<int64_t>{p.size()} : torch_shape(p);
 }
@@ -69,6 +63,12 @@ void import_arrays(const Network& network, bool frozen, const SafetensorsFile& f
 }
 
 }  // namespace
+
+std::vector<int64_t> torch_shape(const Parameter& parameter) {
+  std::vector<int64_t> shape;
+  for (const int dimension : parameter.to_torch) shape.push_back(parameter.dims[dimension]);
+  return shape;
+}
 
 std::vector<TorchArray> to_torch(const Network& network, std::span<const float> weights, std::span<const float> state) {
   return export_arrays(network, /*frozen=*/false, weights, state);

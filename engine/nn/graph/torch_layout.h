@@ -16,6 +16,9 @@ struct TorchArray {
   std::vector<float> values;  ///< row-major
 };
 
+/// Returns the dimensions of `parameter` in PyTorch's order, also if that stores it flattened.
+std::vector<int64_t> torch_shape(const Parameter& parameter);
+
 /// Converts one replica's `weights` [P] and `state` [S] to PyTorch's names and layouts.
 std::vector<TorchArray> to_torch(const Network& network, std::span<const float> weights, std::span<const float> state);
 /// Converts the frozen parameters, which to_torch() leaves out.

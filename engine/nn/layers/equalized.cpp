@@ -5,6 +5,7 @@
 
 #include "engine/nn/graph/layer.h"
 #include "engine/nn/graph/onnx.h"
+#include "engine/nn/graph/torch_layout.h"
 
 namespace agon {
 namespace {
@@ -49,9 +50,7 @@ class Equalized final : public Layer {
       const Parameter& p = parameters_[i];
       std::vector<float> scaled;
       for (const float value : o.graph.values(o.prefix + p.name)) scaled.push_back(factors_[i] * value);
-      std::vector<int64_t> shape;
-      for (const int dimension : p.to_torch) shape.push_back(p.dims[dimension]);
-      o.graph.constant(inner.prefix + p.name, shape, scaled);
+      o.graph.constant(inner.prefix + p.name, torch_shape(p), scaled);
     }
     return layer_->to_onnx(inner);
   }

@@ -5,6 +5,7 @@
 // A transposed convolution has its outputs on the second last axis. Its W is stored with them on the last, like any
 // other, and the wrapped layer gets a transposed copy.
 #include "engine/nn/graph/onnx.h"
+#include "engine/nn/graph/torch_layout.h"
 #include "engine/nn/layers/biased_layer.h"
 
 namespace agon {
@@ -61,10 +62,7 @@ class SpectralNorm final : public Layer {
         sigma += double{u[i]} * W[(j / inner * u.size() + i) * inner + j % inner] * v[j];
     std::vector<float> normalized(W.begin(), W.end());
     for (float& weight : normalized) weight = static_cast<float>(weight / (sigma == 0 ? 1 : sigma));
-    const Parameter weight = layer_->parameters(o.in).front();
-    std::vector<int64_t> shape;
-    for (const int dimension : weight.to_torch) shape.push_back(weight.dims[dimension]);
-    o.graph.constant(o.prefix + "weight", shape, normalized);
+    o.graph.constant(o.prefix + "weight", torch_shape(layer_->parameters(o.in).front()), normalized);
     return layer_->to_onnx(o);
   }
 
