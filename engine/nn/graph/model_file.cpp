@@ -5,6 +5,7 @@
 #include <set>
 
 #include "engine/io/untrusted_json.h"
+#include "engine/nn/graph/blur_filter.h"
 #include "engine/nn/graph/model_limits.h"
 #include "engine/nn/graph/torch_layout.h"
 #include "engine/text.h"
@@ -46,10 +47,7 @@ bool takes_image_condition(const Network& network) {
 /// which StyleGAN2's modules store.
 bool is_redundant(const SafeTensor& tensor) {
   if (!tensor.name.ends_with(".resample_filter")) return tensor.name.ends_with("num_batches_tracked");
-  std::vector<float> filter;
-  for (const float row : {1, 3, 3, 1})
-    for (const float column : {1, 3, 3, 1}) filter.push_back(row * column / 64);
-  return tensor.floats() == filter;
+  return tensor.floats() == blur_filter();
 }
 
 }  // namespace

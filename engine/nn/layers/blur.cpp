@@ -1,5 +1,6 @@
 // Filtered resampling with the binomial filter [1, 3, 3, 1] (Zhang 2019; Karras et al. 2020).
 //   x [R, B, H, W, C] -> y [R, B, H', W', C]
+#include "engine/nn/graph/blur_filter.h"
 #include "engine/nn/graph/layer.h"
 #include "engine/nn/graph/onnx.h"
 
@@ -33,10 +34,10 @@ class FilteredResampling final : public Layer {
   void backward(const LayerContext& c) const override { run(c, c.dy, c.dx, /*backwards=*/!upsamples_); }
 
   std::string to_onnx(const OnnxContext& o) const override {
-    std::vector<float> filters;
+    const std::vector<float> filter = blur_filter(gain());
+    std::vector<float> filters;  // [C, 1, 4, 4]
     for (int64_t channel = 0; channel < o.in.channels; ++channel)
-      for (const float row : {1, 3, 3, 1})
-        for (const float column : {1, 3, 3, 1}) filters.push_back(gain() * row * column / 64);
+      filters.insert(filters.end(), filter.begin(), filter.end());
     return o.from_image(o.node(upsamples_ ? "ConvTranspose" : "Conv",
                                {o.image(o.x, o.in), o.floats(filters, {o.in.channels, 1, kTaps, kTaps})},
                                {{"strides", std::vector<int64_t>(2, stride_)},
