@@ -4,6 +4,7 @@
 #include <cmath>
 
 #include "engine/nn/layers/bilinear_layer.h"
+#include "engine/nn/layers/part_spec.h"
 #include "engine/nn/layers/rearrangement.h"
 
 namespace agon {
@@ -51,14 +52,6 @@ class MatMul final : public BilinearLayer {
   bool transposed_;
 };
 
-/// Returns the spec of a registered layer that is a part of `whole`.
-LayerSpec part_of(const LayerSpec& whole, const char* type, std::map<std::string, double> numbers, const char* prefix) {
-  LayerSpec part(type, std::move(numbers), whole.where);
-  part.frozen = whole.frozen;
-  part.prefix = whole.prefix + prefix;
-  return part;
-}
-
 /// Adds the attention of three values q, k and v, or of one that has them side by side in its channels.
 GraphBuilder::Value attend(const LayerSpec& spec, const std::vector<GraphBuilder::Value>& inputs, GraphBuilder& graph) {
   using Value = GraphBuilder::Value;
@@ -88,7 +81,7 @@ GraphBuilder::Value attend(const LayerSpec& spec, const std::vector<GraphBuilder
   };
   const Value q = split_heads(0), k = split_heads(1), v = split_heads(2);
   const double scale = spec.number("scale", 1 / std::sqrt(static_cast<double>(graph.shape(q).channels)));
-  const Value weights = graph.add(part_of(spec, "softmax", {{"scale", scale}}, ""), {matmul(q, k, true)});
+  const Value weights = graph.add(part_of(spec, "softmax", {{"scale", scale}}), {matmul(q, k, true)});
   const Value y = matmul(weights, v, false);
   const Shape shape = graph.shape(y);
   const auto to_onnx = [swap](const OnnxContext& o, const std::string& x) {

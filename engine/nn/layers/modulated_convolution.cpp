@@ -5,19 +5,11 @@
 //   s = affine(w)                                    [B, Cin], the style
 //   y = d conv(x s),  d = 1 / sqrt(s^2 A + epsilon)  [B, Cout], where A [Cin, Cout] sums W^2 over the kernel
 #include "engine/nn/layers/noise.h"
+#include "engine/nn/layers/part_spec.h"
 #include "engine/nn/layers/rearrangement.h"
 
 namespace agon {
 namespace {
-
-/// Returns the spec of a registered layer that is a part of `whole`, whose parameters' names begin with `module`.
-LayerSpec part_of(const LayerSpec& whole, const char* type, std::map<std::string, double> numbers = {},
-                  const std::string& module = "") {
-  LayerSpec part(type, std::move(numbers), whole.where);
-  part.prefix = whole.prefix + module;
-  part.frozen = whole.frozen;
-  return part;
-}
 
 /// Computes y = gain d conv(u) from the inputs u = x s and s.
 class DemodulatedConvolution final : public Layer {

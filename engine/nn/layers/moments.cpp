@@ -3,6 +3,7 @@
 #include <numeric>
 
 #include "engine/nn/graph/onnx.h"
+#include "engine/nn/layers/part_spec.h"
 #include "engine/nn/layers/pointwise.h"
 
 namespace agon {
@@ -99,9 +100,7 @@ struct Parts {
   }
   Value apply(Function function, Value x) const { return graph.add(spec, make_pointwise(function), {x}); }
   Value merge(const char* type, Value first, Value second) const {
-    LayerSpec part(type, {}, spec.where);
-    part.frozen = spec.frozen;
-    return graph.add(part, {first, second});
+    return graph.add(part_of(spec, type), {first, second});
   }
 
   const LayerSpec& spec;
