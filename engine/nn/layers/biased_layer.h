@@ -7,6 +7,20 @@ namespace agon {
 /// Wraps a linear or convolution layer in spectral normalization if `spec` asks for it (spectral_norm.cpp).
 std::unique_ptr<Layer> with_spectral_norm(const LayerSpec& spec, std::unique_ptr<Layer> layer);
 
+/// Multiplies c.dy by LayerContext::dy_factor in place, and sums it into `dbias` [R, channels] unless that is null.
+inline void bias_activation_backward(const LayerContext& c, const StridedPtr<float>& dbias) {
+  if (!dbias && !c.dy_factor) return;
+  c.device.run(ops::BiasActivationGrad{.replicas = c.replicas,
+                                       .rows = c.batch * c.y.shape.height * c.y.shape.width,
+                                       .cols = c.y.shape.channels,
+                                       .dy = c.dy.block(),
+                                       .y = c.dy_factor.at,
+                                       .dbias = dbias,
+                                       .activation = c.dy_factor.activation,
+                                       .slope = c.dy_factor.slope,
+                                       .intra_op = c.intra_op});
+}
+
 /// Implements the epilogue shared by linear and convolution layers: a per-channel bias, and what is fused in after it.
 ///   y [R, B, H, W, channels]   bias [R, channels], the second parameter
 class BiasedLayer : public Layer {
@@ -27,17 +41,7 @@ class BiasedLayer : public Layer {
   bool has_bias() const { return bias_; }
   /// Multiplies dy by LayerContext::dy_factor in place, and computes the bias gradient if it is needed.
   void begin_backward(const LayerContext& c) const {
-    const bool bias_grad = bias_ && !c.gradients.empty() && c.gradients[1];
-    if (!bias_grad && !c.dy_factor) return;
-    c.device.run(ops::BiasActivationGrad{.replicas = c.replicas,
-                                         .rows = c.batch * c.y.shape.height * c.y.shape.width,
-                                         .cols = c.y.shape.channels,
-                                         .dy = c.dy.block(),
-                                         .y = c.dy_factor.at,
-                                         .dbias = bias_grad ? c.gradients[1] : StridedPtr<float>{},
-                                         .activation = c.dy_factor.activation,
-                                         .slope = c.dy_factor.slope,
-                                         .intra_op = c.intra_op});
+    bias_activation_backward(c, bias_ && !c.gradients.empty() ? c.gradients[1] : StridedPtr<float>{});
   }
 
  private:

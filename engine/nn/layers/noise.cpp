@@ -3,6 +3,7 @@
 #include "engine/nn/layers/noise.h"
 
 #include "engine/nn/graph/onnx.h"
+#include "engine/nn/layers/biased_layer.h"
 
 namespace agon {
 namespace {
@@ -49,16 +50,7 @@ class Noise final : public Layer {
   void backward(const LayerContext& c) const override {
     const bool trains_bias = options_.bias && !c.gradients.empty() && c.gradients.back(),
                trains_strength = options_.noise && !c.gradients.empty() && c.gradients.front();
-    if (trains_bias || c.dy_factor)
-      c.device.run(ops::BiasActivationGrad{.replicas = c.replicas,
-                                           .rows = pixels(c),
-                                           .cols = c.x.shape.channels,
-                                           .dy = c.dy.block(),
-                                           .y = c.dy_factor.at,
-                                           .dbias = trains_bias ? c.gradients.back() : StridedPtr<float>{},
-                                           .activation = c.dy_factor.activation,
-                                           .slope = c.dy_factor.slope,
-                                           .intra_op = c.intra_op});
+    bias_activation_backward(c, trains_bias ? c.gradients.back() : StridedPtr<float>{});
     if (trains_bias) c.math().assign(bias(c, c.gradients), gain(bias(c, c.gradients)));
     if (trains_strength) {  // A sum for each pixel first, because a single sum could not use several threads.
       const View sums = c.math().evaluate({c.batch, c.x.shape.height, c.x.shape.width, 1}, c.dy);
