@@ -406,7 +406,8 @@ void TrainingLoop::begin_iteration(int64_t iteration) {
          "load_checkpoint(), so a resumed run would differ; save at the end of an iteration, and change them only "
          "before loading or within an iteration. In training mode, a call changes a model's batch statistics");
   world.device().flush();
-  profile_iteration(world.device(), iteration);
+  const Communicator& processes = world.processes();  // Each site logs, and so gets a profile like that of rank 0.
+  profile_iteration(world.device(), iteration, processes.is_logging_rank() ? 0 : processes.rank());
   for (const auto& tape : tapes) tape->begin_iteration(iteration);
   apply_restored_positions(*this);
   if (!is_own) return;

@@ -9,21 +9,14 @@
 #include <mutex>
 #include <nlohmann/json.hpp>
 
+#include "kernels/error.h"
 #include "kernels/runtime/counting_device.h"
 #include "kernels/runtime/forwarding_device.h"
-#include "kernels/runtime/log.h"
 
 namespace agon {
 namespace {
 
 using Clock = std::chrono::steady_clock;
-
-/// Returns this process's rank, as launchers tell it, or 0.
-int launcher_rank() {
-  for (const char* name : {"OMPI_COMM_WORLD_RANK", "PMI_RANK", "RANK", "SLURM_PROCID"})
-    if (const char* number = std::getenv(name)) return std::atoi(number);
-  return 0;
-}
 
 /// Describes one operation that has run.
 struct Event {
@@ -38,7 +31,6 @@ struct Event {
 class Profile {
  public:
   explicit Profile(const std::string& path) : path_(path) {
-    if (rank_ > 0) path_ = fmt::format("{}.rank{}.json", path.substr(0, path.rfind(".json")), rank_);
     // Appending leaves an earlier trace alone if this process trains nothing.
     if (!std::ofstream(path_, std::ios::app))
       fail(ErrorCode::kUsage, "AGON_PROFILE: cannot create {} ({}); name a file in a folder that exists", path_,
@@ -46,11 +38,20 @@ class Profile {
   }
   ~Profile() {
     if (events_.empty()) return;
-    if (rank_ == 0) print_table();
+    if (rank_ == 0)
+      print_table();
+    else
+      path_ = fmt::format("{}.rank{}.json", path_.substr(0, path_.rfind(".json")), rank_);
     std::ofstream file(path_);
     file << trace().dump(-1, ' ', false, nlohmann::json::error_handler_t::replace) << std::flush;
     print(file ? fmt::format("Wrote {} operations to {}, which Perfetto opens.", events_.size(), path_)
                : fmt::format("Cannot write {}: {}", path_, std::strerror(errno)));
+  }
+
+  /// Sets the rank, unless an iteration has been recorded under another.
+  void set_rank(int rank) {
+    const std::lock_guard lock(mutex_);
+    if (events_.empty()) rank_ = rank;
   }
 
   void add(Event event) {
@@ -119,7 +120,7 @@ class Profile {
     return {{"traceEvents", std::move(spans)}};
   }
 
-  const int rank_ = launcher_rank();
+  int rank_ = 0;
   std::string path_;
   std::mutex mutex_;
   std::vector<Event> events_;  // the first ones
@@ -132,7 +133,10 @@ class ProfilingDevice final : public ForwardingDevice<ProfilingDevice> {
   ProfilingDevice(std::shared_ptr<Device> inner, Profile& profile)
       : ForwardingDevice(std::move(inner)), profile_(profile) {}
 
-  void begin_iteration(int64_t iteration) { iteration_ = iteration; }
+  void begin_iteration(int64_t iteration, int rank) {
+    iteration_ = iteration;
+    profile_.set_rank(rank);
+  }
   void annotate(std::string_view layer) override { layer_ = layer; }
 
   template <class Op>
@@ -165,8 +169,8 @@ Device& without_profiler(Device& device) {
   return profiler ? profiler->inner() : device;
 }
 
-void profile_iteration(Device& device, int64_t iteration) {
-  if (auto* const profiler = dynamic_cast<ProfilingDevice*>(&device)) profiler->begin_iteration(iteration);
+void profile_iteration(Device& device, int64_t iteration, int rank) {
+  if (auto* const profiler = dynamic_cast<ProfilingDevice*>(&device)) profiler->begin_iteration(iteration, rank);
 }
 
 }  // namespace agon

@@ -15,6 +15,7 @@ std::shared_ptr<Device> with_profiler(std::shared_ptr<Device> device);
 Device& without_profiler(Device& device);
 
 /// Tells the profiler of `device`, if it has one, that a training iteration begins. Earlier operations are not timed.
-void profile_iteration(Device& device, int64_t iteration);
+/// A `rank` above 0 prints no table, and has its number in the name of its trace.
+void profile_iteration(Device& device, int64_t iteration, int rank);
 
 }  // namespace agon
