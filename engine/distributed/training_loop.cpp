@@ -12,10 +12,24 @@
 
 #include <cmath>
 #include <cstring>
+#include <mutex>
+#include <set>
 #include "kernels/runtime/profiler.h"
 
 namespace agon {
 namespace {
+
+/// Calls check_layers_queue() unless a network with the same description of its `layers` has passed it. The check takes
+/// seconds for a large network, and each dry run of a program builds its networks anew.
+void check_layers_once(const std::shared_ptr<const Network>& network, const std::string& layers) {
+  static std::mutex mutex;
+  static std::set<uint64_t> passed;
+  const uint64_t key = checksum64(layers.data(), layers.size());
+  const std::lock_guard lock(mutex);
+  if (passed.contains(key)) return;
+  check_layers_queue(network);
+  passed.insert(key);
+}
 
 class WorldTape final : public Tape {
  public:
@@ -338,7 +352,8 @@ Model TrainingLoop::add_model(std::shared_ptr<const Network> network, ModelOptio
   if (options.replicas != 1 || options.seed != 0)
     fail(ErrorCode::kUsage, "the World sets the replicas and the seed of the {}; remove these options",
          network->name());
-  check_layers_queue(network);
+  const std::string layers = network->fingerprint() + network->layer_list();
+  check_layers_once(network, layers);
   const auto hash = [](const auto& data) {
     return checksum64(data.data(), data.size() * sizeof(data[0])) & 0xffffffff;
   };
@@ -346,8 +361,7 @@ Model TrainingLoop::add_model(std::shared_ptr<const Network> network, ModelOptio
   const OptimizerOptions& o = options.optimizer;
   check_options_apply(o, network->name());
   declare(fmt::format("the {} on the {} ({} parameters, layers {:08x})", network->name(),
-                      place == Place::kServer ? "server" : "workers", network->parameters(),
-                      hash(network->fingerprint() + network->layer_list())),
+                      place == Place::kServer ? "server" : "workers", network->parameters(), hash(layers)),
           fmt::format(" with options {:08x}",
                       hash(numbers(o.kind, o.learning_rate, o.beta1, o.beta2, o.epsilon, o.momentum, o.weight_clip,
                                    o.weight_decay, o.decoupled_weight_decay, o.schedule.kind, o.schedule.iterations,
