@@ -158,6 +158,13 @@ std::vector<int32_t> evaluation_indices(const Dataset& data, int64_t wanted) {
 
 void Scores::describe(const FeatureExtractor& source) {
   const ExtractorCard& card = source.card();
+  if (card.inception)
+    features = "Inception-v3";
+  else if (card.pretrained)  // Its scores depend on the size to which images are resized.
+    features = fmt::format("{} at {} px", card.source.substr(card.source.rfind('/', card.source.size() - 2) + 1),
+                           card.input.height);
+  else
+    features = card.tested > 0 ? "CNN trained on " + card.source : "untrained CNN";
   extractor = card.source;
   extractor_hash = source.hash();
   pretrained = card.pretrained;

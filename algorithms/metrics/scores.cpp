@@ -189,6 +189,7 @@ nlohmann::json Scores::to_json() const {
     if (!r.standard_error.empty()) entry["stderr"] = r.standard_error;
     json["ranking"].push_back(std::move(entry));
   }
+  if (!features.empty()) json["features"] = features;
   if (!extractor.empty()) {
     json["extractor"] = extractor;
     json["extractor_hash"] = extractor_hash;
@@ -215,7 +216,8 @@ std::string Scores::text() const {
   if (score) add(score_name == "ms" ? "MS" : "IS", score_name, *score, 2);
   if (modes) parts.push_back(fmt::format("modes {}/{}", *modes, modes_total.value_or(0)));
   if (high_quality) parts.push_back(fmt::format("quality {:.0f}%", 100 * *high_quality));
-  return fmt::format("{}", fmt::join(parts, "  "));
+  const std::string values = fmt::format("{}", fmt::join(parts, "  "));
+  return values.empty() || features.empty() ? values : fmt::format("{} ({})", values, features);
 }
 
 std::string Scores::caveat() const {

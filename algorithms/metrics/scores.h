@@ -50,11 +50,12 @@ struct Scores {
   std::vector<std::string> unreliable;              ///< keys of scores that failed or skipped the sanity check
   std::map<std::string, double> unreliable_values;  ///< values of those scores
 
-  int64_t samples = 0;                       ///< number of generated samples
-  int64_t real_samples = 0;                  ///< number of real images
-  std::string split;                         ///< source of the real samples: "test", "train" or "all"
-  std::string extractor;                     ///< name of the data that the feature extractor was trained on
-  std::string extractor_hash;                ///< hash of its weights
+  int64_t samples = 0;         ///< number of generated samples
+  int64_t real_samples = 0;    ///< number of real images
+  std::string split;           ///< source of the real samples: "test", "train" or "all"
+  std::string features;        ///< what the scores are measured in: "dinov2-small at 224 px", "untrained CNN"
+  std::string extractor;       ///< name of the data that the feature extractor was trained on
+  std::string extractor_hash;  ///< hash of its weights
   std::optional<double> extractor_accuracy;  ///< in [0, 1]
   bool inception = false;                    ///< the extractor is Inception-v3, so `fd` is the FID
   bool pretrained = false;                   ///< `extractor` is the name of a pretrained model
@@ -71,7 +72,8 @@ struct Scores {
   nlohmann::json to_json() const;
   /// Returns to_json() plus the values of unreliable scores.
   nlohmann::json complete_json() const;
-  /// Formats the main scores for a progress line: "FD 40.1 ± 1.2  MS 8.91 ± 0.04" or "modes 7/8  quality 93%".
+  /// Formats the main scores for a progress line: "FD 40.1 ± 1.2  MS 8.91 ± 0.04 (CNN trained on mnist)" or
+  /// "modes 7/8  quality 93%".
   std::string text() const;
   /// Returns true if there are too few real images for the sanity check.
   bool too_few_real_samples() const { return real_samples > 0 && real_samples < 40; }

@@ -177,11 +177,12 @@ Diagnosis RunEvaluator::diagnose_collapse(const std::vector<MixtureComponent>& c
   const nlohmann::json last = scores_json_->value("fd_train", scores_json_->value("fd", nlohmann::json()));
   if (found.kind != Diagnosis::kCollapsed && best_ && last.is_number() &&
       last.get<double>() > kMaxRegression * -best_->metric.first)
-    found = {Diagnosis::kDiverged,
-             fmt::format("training has diverged: the Frechet distance rose from {:.3g} at iteration {} to {:.3g}; try "
-                         "another --seed or "
-                         "lower learning rates",
-                         -best_->metric.first, json_text(best_->record->at("iteration")), last.get<double>())};
+    found = {
+        Diagnosis::kDiverged,
+        fmt::format("training has diverged: the Frechet distance rose from {:.3g} at iteration {} to {:.3g} ({}); try "
+                    "another --seed or lower learning rates",
+                    -best_->metric.first, json_text(best_->record->at("iteration")), last.get<double>(),
+                    scores_json_->value("features", "unknown features"))};
   if (teacher && !data_.sites && data_.test && data_.test->classes() > 0 && data_.test->count() >= kMinHeldOut) {
     sites[0].class_counts = data_.test->class_counts();  // A teacher can memorize labels that mean nothing.
     sites[0].report.class_recall =

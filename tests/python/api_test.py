@@ -105,6 +105,7 @@ class SameAsTheCommandLine(Case):
 
         self.assertEqual(run.evaluate(extractor="random", samples=50)["fd"],
                          command_json("eval", "cli", "--data", "data.npz", "--extractor", "random", "--samples", 50)["fd"])
+        self.assertEqual(run.evaluate(extractor="random", samples=50).features, "untrained CNN")
         options = {"steps": 10, "samples": 100, "max_workers": 1, "threads": 1}
         expected = command_json("audit", "cli", "--steps", 10, "--samples", 100, "--max-workers", 1, "--threads", 1)
         audit = run.audit(**options)

@@ -395,9 +395,26 @@ TEST_F(Cli, CompareAndReportLeaveOutUnreliableScores) {
   EXPECT_EQ(old["fd"], 40.0);
   EXPECT_FALSE(old.contains("ms")) << "it is marked unreliable";
   ASSERT_EQ(run("agon report old --out r.html").code, 0);
-  for (const char* part :
-       {"40.00 ± 1.50", "feature extractor 00ff (trained on digits)", "unreliable on this dataset: ms"})
+  for (const char* part : {"40.00 ± 1.50", "features: digits (hash 00ff)", "unreliable on this dataset: ms"})
     EXPECT_NE(contents(folder_ / "r.html").find(part), std::string::npos) << part;
+}
+
+TEST_F(Cli, ScoresNameTheirFeatures) {
+  const std::string scored = "--set run.evaluate_every=2 eval.extractor=random eval.samples=50 ";
+  const Outcome trained = run("agon train md-gan-strokes-mlp " + scored + "--iterations 2 --out run");
+  ASSERT_EQ(trained.code, 0) << trained.err;
+  EXPECT_NE(trained.err.find(" (untrained CNN)\n"), std::string::npos) << trained.err;
+  EXPECT_EQ(json::parse(contents(folder_ / "run/summary.json"))["scores"]["features"], "untrained CNN");
+  const Outcome evaluated = run("agon eval run --data strokes --extractor random --samples 50");
+  EXPECT_NE(evaluated.out.find("features: untrained CNN, hash"), std::string::npos) << evaluated.out << evaluated.err;
+
+  ASSERT_EQ(run("agon report run --out report.html").code, 0);
+  for (const char* part : {"lower is better; features: untrained CNN", "split; features: untrained CNN (hash"})
+    EXPECT_NE(contents(folder_ / "report.html").find(part), std::string::npos) << part;
+  EXPECT_NE(run("agon compare run --out table").out.find("untrained CNN"), std::string::npos);
+  EXPECT_EQ(json::parse(run("agon compare run --json").last_line())[0]["features"], "untrained CNN");
+  for (const char* file : {"table.html", "table.csv", "table.tex"})
+    EXPECT_NE(contents(folder_ / file).find("untrained CNN"), std::string::npos) << file;
 }
 
 TEST_F(Cli, LayersDescribesEverythingItLists) {

@@ -199,6 +199,7 @@ class Scores(Case):
         np.savez("brighter.npz", x=self.fake + 9)
         scores = self.score("--save-stats real-stats.npz", samples="brighter.npz")
         self.assertEqual((scores["samples"], scores["real_samples"], scores["split"]), (600, 600, "all"))
+        self.assertRegex(scores["features"], r"^[^/]+ at \d+ px$")
         self.score("--save-stats brighter-stats.npz", data="brighter.npz")
         a, b = np.load("real-stats.npz"), np.load("brighter-stats.npz")
         expected = (np.square(a["mu"] - b["mu"]).sum() + np.trace(a["sigma"] + b["sigma"])

@@ -1,5 +1,7 @@
 #pragma once
 
+#include <string>
+
 namespace agon::cli {
 
 /// Describes how tables and charts show a score from summary.json or metrics.jsonl.
@@ -9,20 +11,25 @@ struct ScoreKind {
   const char* note;       ///< Short explanation beside the title.
   bool higher_is_better;  ///< False for distances.
   bool detail = false;    ///< Omitted from tables to keep them narrow.
+
+  /// Returns the note, followed by the name of the `features` that the score is measured in, if there are any.
+  std::string note_with(const std::string& features) const {
+    return features.empty() ? note : note + ("; features: " + features);
+  }
 };
 
 /// Lists the scores in display order, the most reliable one first.
 inline constexpr ScoreKind kScores[] = {
-    {"fd", "Fréchet distance", "on the extractor's features, lower is better", false},
-    {"fid", "Fréchet Inception distance", "on Inception-v3 features, lower is better", false},
+    {"fd", "Fréchet distance", "lower is better", false},
+    {"fid", "Fréchet Inception distance", "lower is better", false},
     {"intra_fd", "Intra-class Fréchet distance", "mean over the classes, lower is better", false, true},
     {"ms", "MNIST score", "higher is better", true},
-    {"is", "Inception score", "with this feature extractor, higher is better", true},
+    {"is", "Inception score", "higher is better", true},
     {"fd_logits", "Fréchet distance on logits", "as in the MD-GAN paper, lower is better", false},
     {"tvd", "Total variation distance", "between class distributions, lower is better", false},
     {"modes", "Modes covered", "Gaussian modes with samples, higher is better", true},
     {"high_quality", "High-quality samples", "fraction within 3 standard deviations of a mode, higher is better", true},
-    {"kid", "Kernel distance (KID)", "on the extractor's features, lower is better", false, true},
+    {"kid", "Kernel distance (KID)", "lower is better", false, true},
     {"precision", "Precision", "fraction of samples on the real manifold, higher is better", true, true},
     {"recall", "Recall", "fraction of real images on the generated manifold, higher is better", true, true},
     {"density", "Density", "real neighborhoods that contain a sample, on average; higher is better", true, true},

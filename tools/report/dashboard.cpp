@@ -8,6 +8,7 @@
 #include "engine/text.h"
 #include "kernels/error.h"
 #include "tools/app/scores.h"
+#include "tools/report/record.h"
 
 namespace agon::cli {
 namespace {
@@ -90,16 +91,17 @@ Html dashboard_of(const ReportedRun& run) {
   if (run.settings.value("/algorithm/name"_json_pointer, json()) != "lipizzaner") return {};
   const CellLists rankings = cell_lists(run.record, "ranking"), logs = cell_lists(run.record, "cells");
   json metrics = json::array();
-  const auto add = [&](const ScoreKind& kind, const CellLists& lists) {
+  const auto add = [&](const ScoreKind& kind, const CellLists& lists, const std::string& features) {
     if (json frames = frames_of(lists, kind.key); !frames.empty())
       metrics.push_back({{"key", kind.key},
                          {"title", kind.title},
-                         {"note", kind.note},
+                         {"note", kind.note_with(features)},
                          {"ascending", kind.higher_is_better},
                          {"frames", std::move(frames)}});
   };
-  for (const ScoreKind& score : kScores) add(score, rankings);
-  for (const ScoreKind& metric : kCellMetrics) add(metric, logs);
+  const std::string features = features_of(run.record.metrics);
+  for (const ScoreKind& score : kScores) add(score, rankings, features);
+  for (const ScoreKind& metric : kCellMetrics) add(metric, logs, "");
   if (metrics.empty()) return {};
   const Torus grid = grid_of(run);
   const json data = {{"rows", grid.rows()},

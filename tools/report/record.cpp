@@ -51,7 +51,8 @@ void check_scores(const json& scores, const std::string& where) {
   check_type(scores, "stderr", kObject, where);
   if (const auto errors = scores.find("stderr"); errors != scores.end())
     for (const auto& [score, error] : errors->items()) check_type(*errors, score, kNumber, where + ": stderr");
-  for (const char* text : {"split", "extractor", "extractor_hash"}) check_type(scores, text, kString, where);
+  for (const char* text : {"split", "features", "extractor", "extractor_hash"})
+    check_type(scores, text, kString, where);
   const auto ranking = scores.find("ranking");
   if (ranking == scores.end()) return;
   check_type(scores, "ranking", kArray, where);
@@ -171,6 +172,13 @@ json with_mean_scores(json summary, const std::vector<json>& metrics) {
     if (summary.value("scores", json::object()).contains(name)) summary["scores"][name] = mean_of(all);
   if (!positions.empty()) summary["scores"]["averaged_at"] = std::round(10 * mean_of(positions)) / 10;
   return summary;
+}
+
+std::string features_of(const std::vector<json>& scores) {
+  std::set<std::string> names;
+  for (const json& one : scores)
+    if (one.contains("features")) names.insert(one_line(one["features"].get<std::string>()));
+  return fmt::format("{}", fmt::join(names, " and "));
 }
 
 std::string why_incomparable(const std::vector<json>& scores) {

@@ -25,6 +25,9 @@ nlohmann::json scores_of_result(nlohmann::json scores);
 /// Adds `averaged_at`, the mean position of these evaluations in [0, 1]. Means are comparable only if it is equal.
 nlohmann::json with_mean_scores(nlohmann::json summary, const std::vector<nlohmann::json>& metrics);
 
+/// Returns the distinct names of the features that `scores` are measured in, or "" if none states them.
+std::string features_of(const std::vector<nlohmann::json>& scores);
+
 /// Returns a warning if the scores come from different feature extractors or sample counts, and "" otherwise.
 std::string why_incomparable(const std::vector<nlohmann::json>& scores);
 

@@ -47,6 +47,11 @@ constexpr XAxis kIterations{"iteration", "iterations"}, kBytes{"bytes", "bytes s
     kSeconds{"seconds_simulated", "seconds on the simulated machines and links"};
 
 Html score_charts(const std::vector<ReportedRun>& runs, const XAxis& over) {
+  std::vector<json> evaluations;
+  for (const ReportedRun& run : runs)
+    for (const json& line : run.record.metrics)
+      if (line.value("kind", "") == "evaluation") evaluations.push_back(line);
+  const std::string features = features_of(evaluations);
   Html figures;
   for (const ScoreKind& score : kScores) {
     if (score.detail && &over != &kIterations) continue;
@@ -57,8 +62,8 @@ Html score_charts(const std::vector<ReportedRun>& runs, const XAxis& over) {
       for (const auto& point : series.back().points) any_x |= point.first > 0;
     }
     if (!any_x) continue;
-    figures +=
-        line_chart(series, {.title = score.title, .note = score.note, .x_title = over.title, .bytes = over.bytes});
+    figures += line_chart(
+        series, {.title = score.title, .note = score.note_with(features), .x_title = over.title, .bytes = over.bytes});
   }
   return figures;
 }
@@ -192,9 +197,9 @@ Html result_table(const std::vector<ReportedRun>& runs) {
     if (!scores.contains("samples")) continue;
     notes += html("<p>{}: {} samples", run.label, format_count(scores.value("samples", int64_t{0})));
     if (scores.contains("extractor"))
-      notes += html(" against {} images of the {} split, with feature extractor {} (trained on {})",
+      notes += html(" against {} images of the {} split; features: {} (hash {})",
                     format_count(scores.value("real_samples", int64_t{0})), scores.value("split", "?"),
-                    scores.value("extractor_hash", ""), scores.value("extractor", "?"));
+                    scores.value("features", scores.value("extractor", "?")), scores.value("extractor_hash", ""));
     if (const auto unreliable = scores.value("unreliable", std::vector<std::string>{}); !unreliable.empty())
       notes += html("; omitted as unreliable on this dataset: {}", format_list(unreliable));
     notes += html(".{}</p>\n", run.record.summary ? best_generator(*run.record.summary) : "");

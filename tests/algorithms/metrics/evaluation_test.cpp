@@ -364,6 +364,15 @@ TEST(Scores, AsJsonAndText) {
   EXPECT_FALSE(s.to_json().contains("ms"));
 }
 
+TEST(Scores, NameTheirFeatures) {
+  Scores s;
+  s.describe(random_extractor(cpu(), {16, 16, 1}));
+  EXPECT_EQ(s.text(), "") << "there are no scores to name them for";
+  s.fd = 15.7;
+  EXPECT_EQ(s.text(), "FD 15.7 (untrained CNN)");
+  EXPECT_EQ(s.to_json()["features"], "untrained CNN");
+}
+
 TEST(RealMnist, IsClassifiedAndScoresWell) {
   const std::string path = real_data("mnist");
   if (path.empty()) GTEST_SKIP() << "needs a dataset: MNIST not found; set AGON_DATA";

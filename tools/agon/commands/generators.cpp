@@ -17,8 +17,8 @@ void print_scores(const Scores& scores) {
                  format_count(scores.samples), format_count(scores.real_samples), scores.split);
   else if (scores.samples > 0)
     print_stdout("{} samples\n", format_count(scores.samples));
-  if (!scores.extractor.empty())
-    print_stdout("feature extractor {}{}, {}hash {}\n", scores.pretrained ? "" : "trained on ", scores.extractor,
+  if (!scores.features.empty())
+    print_stdout("features: {}, {}hash {}\n", scores.features,
                  scores.extractor_accuracy ? fmt::format("accuracy {:.2f}%, ", 100 * *scores.extractor_accuracy) : "",
                  scores.extractor_hash);
   if (const std::string remark = scores.caveat(); !remark.empty()) print_stdout("{}\n", remark);

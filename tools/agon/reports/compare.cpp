@@ -102,7 +102,11 @@ std::vector<std::pair<std::string, std::vector<json>>> results(const std::vector
     rows.emplace_back(name, std::vector<json>{});
     for (const ComparedRun& run : runs) rows.back().second.push_back(value_of(run.summary));
   };
-  for (const std::string& name : score_names(runs))
+  std::vector<std::string> names = score_names(runs);
+  if (std::ranges::any_of(runs,
+                          [](const ComparedRun& run) { return run.summary.contains("/scores/features"_json_pointer); }))
+    names.insert(names.begin(), "features");
+  for (const std::string& name : names)
     add(name, [&](const json& summary) { return summary.value("scores", json::object()).value(name, json()); });
   for (const char* name : {"iterations", "iterations_per_second"})
     add(name, [&](const json& summary) { return summary.value(name, json()); });
@@ -118,7 +122,7 @@ std::vector<std::pair<std::string, std::vector<json>>> results(const std::vector
 std::string format_result(const std::string& name, const json& value) {
   if (value.is_number_integer()) return format_count(value.get<int64_t>());
   if (value.is_number()) return format_cost(name, value.get<double>());
-  return value.is_string() ? value.get<std::string>() : "–";
+  return value.is_string() ? one_line(value.get<std::string>()) : "–";
 }
 
 /// Gives runs the same data.path if they used the same dataset in different locations. Datasets count as equal if their

@@ -56,6 +56,7 @@ struct SweepPoint {
   int64_t runs = 0;                                        ///< Number of finished runs.
   int64_t failed = 0;                                      ///< Number of failed runs.
   std::vector<Value> values;
+  std::string features;    ///< Name of the features that the scores are measured in; may be empty.
   std::string eval_group;  ///< Scores are comparable within a group: same data, extractor and sample count.
 
   /// Returns the value called `name`, or null.

@@ -19,6 +19,7 @@
 #include "tools/app/scores.h"
 #include "tools/report/chart.h"
 #include "tools/report/html.h"
+#include "tools/report/record.h"
 
 namespace agon::cli {
 namespace {
@@ -176,6 +177,14 @@ std::vector<std::string> value_names(const std::vector<SweepPoint>& points) {
   return names;
 }
 
+/// Returns the distinct names of the features that the points' scores are measured in, or "".
+std::string features_of_points(const std::vector<SweepPoint>& points) {
+  std::vector<json> scores;
+  for (const SweepPoint& point : points)
+    if (!point.features.empty()) scores.push_back({{"features", point.features}});
+  return features_of(scores);
+}
+
 }  // namespace
 
 const SweepPoint::Value* SweepPoint::find(const std::string& name) const {
@@ -187,14 +196,18 @@ std::vector<SweepPoint> sweep_points(const Sweep& sweep, const std::vector<json>
   std::vector<SweepPoint> points;
   std::vector<std::map<std::string, std::map<int64_t, double>>> values;
   std::vector<SetupBySeed> eval_groups;
+  std::vector<json> scores;  // of the last point's runs
   for (size_t i = 0; i < sweep.runs.size(); ++i) {
     if (points.empty() || points.back().at != sweep.runs[i].at) {
       points.push_back({.at = sweep.runs[i].at, .values = {}});
       values.emplace_back();
       eval_groups.emplace_back();
+      scores.clear();
     }
     ++(summaries[i].is_null() ? points.back().failed : points.back().runs);
     if (summaries[i].is_null()) continue;
+    scores.push_back(summaries[i].value("scores", json::object()));
+    points.back().features = features_of(scores);
     const int64_t seed = sweep.runs[i].seed;
     for (const auto& [name, value] : values_of(summaries[i])) values.back()[name][seed] = value;
     if (std::ranges::any_of(kScores, [&](const ScoreKind& score) { return values.back()[score.key].contains(seed); }))
@@ -226,6 +239,8 @@ std::string sweep_table(const Sweep& sweep, const std::vector<SweepPoint>& point
   for (const ScoreKind& score : kScores)
     if (score.detail && score.key != sweep.score) std::erase(names, score.key);
   rows[0].insert(rows[0].end(), names.begin(), names.end());
+  const bool has_features = !features_of_points(points).empty();
+  if (has_features) rows[0].push_back("features");
   for (const SweepPoint& point : points) {
     rows.emplace_back();
     for (const auto& [key, value] : point.at) rows.back().push_back(format_setting(value));
@@ -237,6 +252,7 @@ std::string sweep_table(const Sweep& sweep, const std::vector<SweepPoint>& point
                             : value->by_seed.size() > 1 ? format_mean(name, value->mean, value->stddev)
                                                         : format_cost(name, value->mean));
     }
+    if (has_features) rows.back().push_back(point.features.empty() ? "-" : point.features);
   }
   return format_table(rows);
 }
@@ -291,6 +307,7 @@ json sweep_json(const std::vector<SweepPoint>& points) {
   for (const SweepPoint& point : points) {
     json entry = {{"runs", point.runs}, {"failed", point.failed}, {"at", json::object()}};
     for (const auto& [key, value] : point.at) entry["at"][key] = value;
+    if (!point.features.empty()) entry["features"] = point.features;
     for (const auto& value : point.values) {
       entry[value.name] = {{"mean", value.mean}};
       if (value.by_seed.size() > 1) entry[value.name]["deviation"] = value.stddev;
@@ -351,6 +368,8 @@ std::string sweep_csv(const std::vector<SweepPoint>& points) {
       if (value.p) tested.insert(value.name);
   for (const std::string& name : names)
     text += fmt::format(",{0},{0}_deviation{1}", name, tested.contains(name) ? "," + name + "_p" : "");
+  const bool has_features = !features_of_points(points).empty();
+  if (has_features) text += ",features";
   for (const SweepPoint& point : points) {
     text += "\n";
     for (const auto& [key, value] : point.at) text += (value.is_null() ? "" : csv_cell(format_setting(value))) + ",";
@@ -361,6 +380,7 @@ std::string sweep_csv(const std::vector<SweepPoint>& points) {
       if (value && value->by_seed.size() > 1) text += fmt::format("{}", value->stddev);
       if (tested.contains(name)) text += value && value->p ? fmt::format(",{}", *value->p) : ",";
     }
+    if (has_features) text += "," + csv_cell(point.features);
   }
   return text + "\n";
 }
@@ -408,6 +428,8 @@ std::string sweep_latex(const std::vector<SweepPoint>& points) {
       "% Bold: the best comparable score, and those not significantly different from it (paired t-test, p >= 0.05).\n"
       "% p-values are not corrected for multiple comparisons.\n"
       "% Dagger: not tested, usually because there are too few common seeds.\n";
+  if (const std::string features = features_of_points(points); !features.empty())
+    text += fmt::format("% Features of the scores: {}.\n", features);
   text += fmt::format("\\begin{{tabular}}{{{}{}}}\n\\toprule\n", std::string(keys, 'l'),
                       std::string(scores.size() + (unequal ? 1 : 0), 'r'));
   std::vector<std::string> cells;
@@ -456,7 +478,8 @@ Html sweep_chart(const Sweep& sweep, const std::vector<SweepPoint>& points, cons
   const auto* score =
       std::find_if(std::begin(kScores), std::end(kScores), [&](const auto& kind) { return name == kind.key; });
   ChartOptions options{.title = name,
-                       .note = score == std::end(kScores) ? "mean and standard deviation over seeds" : score->note,
+                       .note = score == std::end(kScores) ? "mean and standard deviation over seeds"
+                                                          : score->note_with(features_of_points(points)),
                        .x_title = sweep.x};
   const bool over_x = has_numeric_x(sweep, points);
   (over_x ? options.y_bytes : options.bytes) = name.ends_with("bytes");

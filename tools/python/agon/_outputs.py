@@ -63,12 +63,14 @@ class Scores(Output):
     """Holds the result of `agon eval`. Scores that were not computed are None.
 
     Attributes:
+        features: What the scores are measured in, such as "dinov2-small at 224 px". Compare only scores that share it.
         fd: Frechet distance; lower is better.
         kid: Kernel distance; lower is better.
         precision: Fraction of the samples that resemble real images.
         recall: Fraction of the real images that resemble samples.
     """
 
+    features: str | None
     fd: float | None
     kid: float | None
     precision: float | None

@@ -29,7 +29,8 @@ class Metrics(dict[str, Any]):
     """Holds one line of a run's `metrics.jsonl`, as a dict.
 
     Every line has an `iteration` and a `kind`: "log" (with `loss_generator` and `loss_discriminator`), "evaluation"
-    (with scores such as `fd`), "event" (a worker has failed or joined) or "settings" (changed on resume).
+    (with scores such as `fd`, and the name of their `features`), "event" (a worker has failed or joined) or
+    "settings" (changed on resume).
     """
 
     @property

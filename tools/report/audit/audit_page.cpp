@@ -89,7 +89,7 @@ AuditFinding utility_finding(const Audit& audit) {
 
 AuditFinding quality_finding(const Scores& scores) {
   AuditFinding finding{
-      fmt::format("Quality: Frechet distance {:.0f}", scores.fd.value_or(0)),
+      fmt::format("Quality: Frechet distance {:.0f} ({})", scores.fd.value_or(0), scores.features),
       fmt::format("This compares {} samples with {} {} images in a pretrained network's features; lower is better.",
                   format_count(scores.samples), format_count(scores.real_samples),
                   scores.split == "test" ? "held-out" : "training")};
