@@ -62,7 +62,9 @@ Annotations Annotations::subset(std::span<const int32_t> indices, int64_t count)
                    .attributes = rows_at(attributes, indices, count),
                    .attribute_names = attribute_names,
                    .groups_are_guessed = groups_are_guessed,
-                   .soft_labels = rows_at(soft_labels, indices, count)};
+                   .soft_labels = rows_at(soft_labels, indices, count),
+                   .sites = rows_at(sites, indices, count),
+                   .site_names = site_names};
   if (masks) {
     const int64_t area = std::ssize(*masks) / count;
     part.masks = std::make_shared<SampleBuffer>(indices.size() * area);

@@ -33,6 +33,8 @@ struct Annotations {
   /// of patients, or from DICOM's PatientID. Such groups are good enough only for splits.
   bool groups_are_guessed = false;
   std::vector<float> soft_labels = {};  ///< [count, K]: a teacher's probabilities of the classes
+  std::vector<int32_t> sites = {};      ///< [count], indices into `site_names`
+  std::vector<std::string> site_names = {};
 
   /// Returns true if pixels of the masks with this `value` have no class, and count in no loss and no score.
   bool ignores(uint8_t value) const { return value == kIgnoredPixel && mask_values.back() != kIgnoredPixel; }

@@ -18,6 +18,7 @@
 #include "datasets/held_out.h"
 #include "datasets/image/image.h"
 #include "datasets/image/scatter_plot.h"
+#include "datasets/standard/inventory.h"
 #include "datasets/standard/listing.h"
 #include "engine/io/folder.h"
 #include "engine/text.h"
@@ -93,13 +94,16 @@ Findings blank_image_warnings(const Dataset& train) {
                                                  blank, train.count())}};
 }
 
+std::string shape_text(const Dataset& data) {
+  return fmt::format("{} x {} x {}", data.channels(), data.height(), data.width());
+}
+
 std::string summary(const char* split, const Dataset& data) {
-  return fmt::format("{:<6} {:>8} {} of {} x {} x {} ({}), checksum {}\n", split, data.count(),
+  return fmt::format("{:<6} {:>8} {} of {} ({}), checksum {}\n", split, data.count(),
                      data.is_points()  ? "points"
                      : data.is_float() ? "samples"
                                        : "images",
-                     data.channels(), data.height(), data.width(), data.is_float() ? "F32" : "U8",
-                     checksum_text(data.checksum()));
+                     shape_text(data), data.is_float() ? "F32" : "U8", checksum_text(data.checksum()));
 }
 
 std::string finding_lines(const Findings& findings) {
@@ -123,10 +127,16 @@ std::string class_summary(const DataSource& source) {
   return text;
 }
 
-/// Describes the masks, attributes and groups of `data`, as far as it has them.
+/// Describes the conditions, sites, masks, attributes and groups of `data`, as far as it has them.
 std::string annotation_summary(const Dataset& data) {
   const Annotations& annotations = data.annotations();
   std::string text;
+  if (data.conditions()) text += fmt::format("conditions of {}\n", shape_text(*data.conditions()));
+  if (const std::vector<std::string>& names = annotations.site_names; !names.empty()) {
+    text += fmt::format("{} sites\n", names.size());
+    for (int32_t site = 0; site < std::ssize(names); ++site)
+      text += fmt::format("  {:<20} {:>8}\n", names[site], std::ranges::count(annotations.sites, site));
+  }
   if (annotations.masks) {
     text += fmt::format("masks with the values {}\n", fmt::join(annotations.mask_values, ", "));
     const std::array<int64_t, 256> areas = mask_areas(*annotations.masks);
@@ -221,6 +231,38 @@ void preview_classes(const Dataset& data, const std::string& path, int64_t per_c
                                    {.columns = per_class}));
 }
 
+/// Returns the first `per_class` samples of each class, or the first `unlabeled` ones if there are no classes.
+std::vector<int32_t> shown_samples(const Dataset& data, int64_t per_class, int64_t unlabeled) {
+  std::vector<int32_t> shown;
+  std::vector<int64_t> taken(data.classes());
+  for (int32_t i = 0; i < data.count(); ++i)
+    if (data.classes() > 0 ? taken[data.labels()[i]]++ < per_class : i < unlabeled) shown.push_back(i);
+  return shown;
+}
+
+/// Returns the `shown` samples of `data` in RGB, each with its condition to its left.
+Dataset pairs_side_by_side(const Dataset& data, const std::vector<int32_t>& shown) {
+  const int64_t H = data.height(), W = data.width();
+  RawSplit pairs = subset(unpacked(data), shown);
+  pairs = {.name = pairs.name,
+           .count = pairs.count,
+           .channels = 3,
+           .height = H,
+           .width = 2 * W,
+           .labels = pairs.labels,
+           .class_names = pairs.class_names};
+  pairs.image = [&](int64_t index, uint8_t* pixel) {
+    for (int64_t c = 0; c < 3; ++c)
+      for (int64_t y = 0; y < H; ++y)
+        for (const Dataset* half : {data.conditions(), &data}) {
+          const int64_t plane = shown[index] * half->channels() + (half->channels() < 3 ? 0 : c);
+          const uint8_t* const row = half->images() + (plane * half->height() + y * half->height() / H) * half->width();
+          for (int64_t x = 0; x < W; ++x) *pixel++ = row[x * half->width() / W];
+        }
+  };
+  return in_memory(pairs);
+}
+
 /// Partitions `data` so that each group stays together. A group counts as one sample of its first image's class.
 Partition partition_groups(const Dataset& data, int64_t workers, const PartitionOptions& options) {
   if (data.annotations().groups.empty())
@@ -242,12 +284,10 @@ std::vector<std::string> convert(const std::string& kind, const std::string& sou
   ReadingReport report(options);
   const std::string expected = kind.empty() ? "a dataset" : reader(kind).expects;
   if (!fs::exists(source)) fail(ErrorCode::kData, "there is no file or folder {}; expected {}", source, expected);
-  const Reader& format = kind.empty() ? detect_format(source) : reader(kind);
-  if (format.kind != "celeba" && !options.attribute.empty())
-    fail(ErrorCode::kUsage, "--attribute is for celeba, but the format is {}; leave it out", format.kind);
-  if (!options.site_column.empty())
-    fail(ErrorCode::kUsage,
-         "a packed file holds one site; use agon data split with --site-column to write one per site");
+  const Reader& format = kind.empty() ? detect_format(source, options) : reader(kind);
+  const bool takes_labels = !is_among(format.kind, {"mnist", "idx", "cifar10", "cifar100"});
+  if (!takes_labels && !options.labels.empty())
+    fail(ErrorCode::kUsage, "--labels does not apply to the format {}, which has its own; leave it out", format.kind);
   PackedDraft draft(destination, source);
   DataSource data;
   RawSource raw = hold_out(read_raw(format, source, options), options,
@@ -256,6 +296,10 @@ std::vector<std::string> convert(const std::string& kind, const std::string& sou
   ReadingReport::add(raw.train.name, warnings_among(raw.train.findings));
   if (raw.train.findings.size() > data.train.findings().size()) draft.write(raw);  // Some needed the pixels.
   ReadingReport::add(raw.train.name, {{Finding::kLayoutName, overview(data)}});
+  if (const std::vector<std::string>& sites = data.train.annotations().site_names; !sites.empty())
+    ReadingReport::add(raw.train.name, {{Finding::kLayoutName,
+                                         fmt::format("{} sites: {:.300}; with --site-column site, each is a worker",
+                                                     sites.size(), format_list(sites))}});
   return draft.commit();
 }
 
@@ -269,15 +313,13 @@ std::string write_index(const std::string& source, const std::string& destinatio
     return is_table_name(file.path) && fs::equivalent(tree.prefix + file.path, destination, ignored);
   });
   const auto is_array = [](const FileTree::File& file) { return file.path.ends_with(".npy"); };
-  const bool has_arrays = 3 * std::ranges::count_if(tree.files, is_array) > 2 * std::ssize(tree.files);
-  Index index = guess_index(std::move(tree), options, has_arrays ? ".npy" : "");
+  const bool has_arrays = options.images.empty()
+                              ? 3 * std::ranges::count_if(tree.files, is_array) > 2 * std::ssize(tree.files)
+                              : options.images.ends_with(".npy");
+  Index index = make_index(std::move(tree), options, has_arrays ? ".npy" : "");
   for (const std::string& path : index.unreadable) index.skip(path, "cannot be read");
   read_dicom_patients(index);
   mark_doubtful_rows(index);
-  if (std::ranges::count(index.tree.skipped, index.tree.prefix + "index.csv", &SkippedFile::name) > 0)
-    index.findings.push_back({Finding::kUnreadTable,
-                              "this is a new guess, without the patients, labels and corrections in the folder's own "
-                              "index.csv; to keep those, pass that table as --data"});
 
   // Paths begin at the table's folder. Files that are not below it need a root.
   const fs::path whole = fs::canonical(source),
@@ -306,8 +348,10 @@ std::string write_index(const std::string& source, const std::string& destinatio
   if (!std::ranges::all_of(index.rows, &std::string::empty, &IndexRow::guessed_group))
     text +=
         "note: The column guessed_group names no patients; if each of its values is one person, rename it to group\n";
-  if (!index.error.empty()) index.doubts.push_back({index.error});
-  for (const Doubt& doubt : index.doubts) text += fmt::format("warning: check the table: {}\n", doubt.text);
+  if (!index.flaws.empty())
+    text += fmt::format("warning: {} files are incomplete; the first: {}\n", index.flaws.size(), index.flaws.front());
+  for (const std::string& doubt : index.doubts) text += fmt::format("warning: check the table: {}\n", doubt);
+  if (!index.doubts.empty()) text += inventory_text(index.tree) + "\n";
   if (const auto marked = std::ranges::count_if(index.rows, [](const IndexRow& row) { return !row.doubt.empty(); }))
     text += fmt::format("note: The column doubt marks {} rows\n", marked);
   return text;
@@ -323,8 +367,10 @@ std::vector<std::string> synth(const std::string& name, const std::string& desti
 std::string overview(const DataSource& source) {
   constexpr int64_t kMaxClasses = 50;
   const Dataset& train = source.train;
-  const std::string splits =
-      fmt::format("{} training and {} test samples", train.count(), source.test ? source.test->count() : 0);
+  std::string splits = fmt::format("{} training and {} test samples of {}", train.count(),
+                                   source.test ? source.test->count() : 0, shape_text(train));
+  if (train.annotations().masks) splits += " with masks";
+  if (train.conditions()) splits += " with conditions of " + shape_text(*train.conditions());
   if (train.classes() == 0) return splits + ", without labels";
   const std::vector<int64_t> counts = train.class_counts(), tests = source.test && source.test->classes() > 0
                                                                         ? source.test->class_counts()
@@ -352,15 +398,15 @@ void preview(const Dataset& data, const std::string& path, int64_t per_class) {
   constexpr int64_t kUnlabeled = 256, kPoints = 2000;
   if (per_class < 1) fail(ErrorCode::kUsage, "expected at least one image to preview");
   if (!path.ends_with(".png")) fail(ErrorCode::kUsage, "expected a preview file name that ends in .png, got {}", path);
+  if (data.conditions()) {
+    const int64_t pairs = std::clamp<int64_t>(kMaxGridSide / (4 * data.width()), 1, (per_class + 1) / 2);
+    return preview(pairs_side_by_side(data, shown_samples(data, pairs, pairs * pairs)), path, pairs);
+  }
   if (data.annotations().masks) return preview(overlay_masks(quantize(data)), path, per_class);
   if (data.is_points()) {
     write_png(path, scatter_plot(plane_coordinates(data, kPoints), data));
   } else if (data.is_float() || !data.pixel_info().is_color_or_gray(data.channels())) {
-    std::vector<int32_t> shown;
-    std::vector<int64_t> taken(data.classes());
-    for (int32_t i = 0; i < data.count(); ++i)
-      if (data.classes() > 0 ? taken[data.labels()[i]]++ < per_class : i < kUnlabeled) shown.push_back(i);
-    preview(plot_samples(data, shown), path, per_class);
+    preview(plot_samples(data, shown_samples(data, per_class, kUnlabeled)), path, per_class);
   } else if (data.classes() > 0) {
     preview_classes(data, path, per_class);
   } else {
@@ -400,10 +446,11 @@ std::string split(const Dataset& data, const std::string& folder, int64_t worker
 std::string split_sites(const std::string& source, const std::string& folder, ReadOptions options) {
   ReadingReport report(options);
   options.data_dependent = false;
-  const RawSource raw = hold_out(read_raw(detect_format(source), source, options), options);
+  const RawSource raw = hold_out(read_raw(detect_format(source, options), source, options), options);
   std::map<std::string, RawSplit> sites = split_by_site(raw.train), tests;
   if (raw.test) tests = split_by_site(*raw.test);
-  if (sites.empty()) fail(ErrorCode::kUsage, "--site-column applies to image files with a table, not to {}", source);
+  if (sites.empty())
+    fail(ErrorCode::kUsage, "expected sites in {}, from {{site}} in --images or from a table, found none", source);
 
   std::string table = fmt::format("{:<20} {:>8} {:>8}", "site", "test", "train");
   for (const std::string& name : raw.train.class_names) table += fmt::format(" {:>8.8}", name);

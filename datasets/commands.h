@@ -19,8 +19,8 @@ namespace agon {
 std::vector<std::string> convert(const std::string& kind, const std::string& source, const std::string& destination,
                                  const ReadOptions& options = {});
 
-/// Guesses the layout of the folder or archive `source`, and writes it as the CSV file `destination`, even if it is in
-/// doubt. Returns a report that counts the unused files by reason. Throws like guess_index().
+/// Writes the index of the folder or archive `source` as the CSV file `destination`, even if it is in doubt. Returns a
+/// report that counts the unused files by reason. Throws like make_index().
 std::string write_index(const std::string& source, const std::string& destination, const ReadOptions& options = {});
 
 /// Writes the built-in dataset `name` as packed files, like convert(). Returns the paths written.
@@ -35,6 +35,7 @@ std::string overview(const DataSource& source);
 std::string describe(const DataSource& source);
 
 /// Writes a PNG grid with a row of `per_class` images for each of the first 64 classes, or a scatter plot of points.
+/// A condition is drawn to the left of its image.
 /// Throws Error(kUsage) for invalid arguments.
 void preview(const Dataset& data, const std::string& path, int64_t per_class = 16);
 

@@ -20,7 +20,14 @@ ReadOptions read_options_of(const LoaderOptions& options) {
   if (options.size < 0 || options.size > 1 << 14 || (options.channels != 0 && !is_drawable(options.channels)))
     fail(ErrorCode::kUsage, "expected a size of 0 to 16384 pixels and 0, 1, 3 or 4 channels, got {} and {}",
          options.size, options.channels);
-  return {.size = options.size, .channels = options.channels};
+  if (!options.paired.empty() && options.paired != "left" && options.paired != "right" && options.paired != "no")
+    fail(ErrorCode::kUsage, "expected left, right or no as `paired`, got {}", options.paired);
+  return {.size = options.size,
+          .channels = options.channels,
+          .masks = options.masks,
+          .paired = options.paired,
+          .images = options.images,
+          .conditions = options.conditions};
 }
 
 }  // namespace
@@ -38,6 +45,7 @@ struct DataLoader::Impl {
     const AnnotationInfo& info = all.annotations;
     if (local.count() > 0 && info.mask_channels() > 0)
       shards->set_masks(with_mask_channels(local, info.mask_values, /*only_masks=*/true));
+    if (all.conditions) shards->keep_pairs(*all.conditions);
     shards->set_conditions(std::ssize(info.attributes), local.annotations().attributes);
     return of_shards(world, shards, options.batch_size, std::ssize(all.classes), info.mask_channels(),
                      fmt::format("data and partition {:016x}", all.checksum));
@@ -113,7 +121,8 @@ DataLoader::DataLoader(World& world, const Dataset& data, const LoaderOptions& o
                       .classes = std::vector<std::string>(data.classes()),
                       .workers = split.class_counts(data.labels(), data.classes()),
                       .checksum = data.checksum(),
-                      .annotations = AnnotationInfo::of(data.annotations(), data.labels())};
+                      .annotations = AnnotationInfo::of(data.annotations(), data.labels()),
+                      .conditions = agon::condition_shape(data)};
   for (const std::vector<int32_t>& shard : split.shards)
     all.checksum = 31 * all.checksum + checksum64(shard.data(), shard.size() * sizeof(int32_t));
   *this = Impl::make(world, data, split, all, options);
@@ -170,6 +179,11 @@ Samples DataLoader::next(const KeySource& keys) const {
     samples.masks = tape.empty(b, {shape().height, shape().width, own.mask_channels});
     own.shards->sample_masks(key, draws, tensor_of(samples.masks));
   }
+  if (const std::optional<Shape> pair = own.shards->pair_shape()) {
+    samples.conditions = tape.empty(b, *pair);
+    own.shards->sample_pairs(key, draws, tensor_of(samples.conditions));
+    samples.conditions.impl().origin = "conditions";
+  }
   std::vector<Tensor> features;
   for (const Shape& shape : own.shards->feature_shapes())
     features.push_back(tensor_of(samples.features.emplace_back(tape.empty(b, shape, spare))));
@@ -190,6 +204,7 @@ int64_t DataLoader::batch_size() const { return impl_->batch; }
 Shape DataLoader::shape() const { return impl_->shards->shape(); }
 int64_t DataLoader::classes() const { return impl_->classes; }
 int64_t DataLoader::mask_channels() const { return impl_->mask_channels; }
+std::optional<Shape> DataLoader::condition_shape() const { return impl_->shards->pair_shape(); }
 
 int64_t DataLoader::size(int64_t worker) const {
   if (const int64_t workers = std::ssize(impl_->shards->class_counts()); worker < 0 || worker >= workers)

@@ -12,6 +12,10 @@ struct LoaderOptions {
   int64_t size = 0;                 ///< height and width in pixels, as --size; 0: those of the files
   int64_t channels = 0;             ///< 1 or 3, as --channels; 0: those of the files
   PartitionOptions partition = {};  ///< of one dataset over the workers; IID by default
+  std::string images = {};      ///< path pattern of the images in a folder, as --images, such as "{split}/{class}/*"
+  std::string masks = {};       ///< path pattern of their masks, as --masks
+  std::string conditions = {};  ///< path pattern of their conditions, as --conditions
+  std::string paired = {};      ///< "left", "right" or "no", as --paired
 };
 
 class Shards;
@@ -47,6 +51,8 @@ class DataLoader {
   int64_t classes() const;
   /// Returns the number of channels of a mask; 0 without masks.
   int64_t mask_channels() const;
+  /// Returns the shape of a condition, which may differ from that of its image; nullopt if the data are no pairs.
+  std::optional<Shape> condition_shape() const;
   /// Returns the number of samples of a worker.
   int64_t size(int64_t worker) const;
 

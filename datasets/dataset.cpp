@@ -23,6 +23,7 @@ uint64_t fingerprint(const DatasetContents& contents) {
   sum.add(contents.labels.data(), contents.labels.size() * sizeof(int32_t));
   const Annotations& annotations = contents.annotations;  // in the order of a packed file
   sum.add(annotations.groups.data(), annotations.groups.size() * sizeof(int32_t));
+  sum.add(annotations.sites.data(), annotations.sites.size() * sizeof(int32_t));
   sum.add(annotations.attributes.data(), annotations.attributes.size() * sizeof(float));
   sum.add(annotations.soft_labels.data(), annotations.soft_labels.size() * sizeof(float));
   if (contents.floats != nullptr) {
@@ -32,11 +33,14 @@ uint64_t fingerprint(const DatasetContents& contents) {
     sum.add(contents.images, values);
   }
   if (annotations.masks) sum.add(annotations.masks->data(), annotations.masks->size());
+  if (const Dataset* conditions = contents.conditions.get())
+    sum.add(conditions->images(), conditions->count() * conditions->values_per_item());
   return sum.value();
 }
 
 void check_annotations(const DatasetContents& contents) {
-  const auto& [masks, mask_values, attributes, names, groups, groups_are_guessed, soft_labels] = contents.annotations;
+  const auto& [masks, mask_values, attributes, names, groups, groups_are_guessed, soft_labels, sites, site_names] =
+      contents.annotations;
   const auto check = [&](bool is_valid, const std::string& expected) {
     if (!is_valid) fail(ErrorCode::kData, "expected {} in {}", expected, contents.name);
   };
@@ -48,6 +52,12 @@ void check_annotations(const DatasetContents& contents) {
   check((groups.empty() || std::ssize(groups) == contents.count) &&
             std::ranges::all_of(groups, [&](int32_t group) { return group >= 0 && group < contents.count; }),
         "a group for each sample, numbered from 0,");
+  check((sites.empty() || std::ssize(sites) == contents.count) &&
+            std::ranges::all_of(sites, [&](int32_t site) { return site >= 0 && site < std::ssize(site_names); }),
+        "a site for each sample, from its site_names,");
+  check(!contents.conditions ||
+            (contents.conditions->count() == contents.count && !contents.conditions->is_float() && !contents.floats),
+        "8-bit images with an 8-bit condition each");
   check(std::ssize(soft_labels) % contents.count == 0 &&
             std::ranges::all_of(soft_labels, [](float value) { return value >= 0 && value <= 1; }),
         "soft labels from 0 to 1 for each sample");

@@ -12,6 +12,8 @@
 
 namespace agon {
 
+class Dataset;
+
 /// Holds the arguments from which a Dataset is constructed. Set either `images` or `floats`.
 struct DatasetContents {
   std::string name;   ///< the source, for messages
@@ -31,7 +33,8 @@ struct DatasetContents {
   std::vector<int64_t> sample_shape;     ///< one sample's shape in the source array, if not [channels, height, width]
   Findings findings;                     ///< what reading the source has found
   PixelInfo pixel_info;                  ///< what the values mean
-  Annotations annotations;               ///< masks, attributes and groups
+  Annotations annotations;               ///< masks, attributes, groups and sites
+  std::shared_ptr<const Dataset> conditions;  ///< `count` uint8 images of any size, one for each sample; or null
 };
 
 /// Returns the number of classes: the size of `names`, or else the highest label + 1, or 0 without labels. Throws
@@ -82,6 +85,8 @@ class Dataset {
 
   /// Returns the masks, attributes and groups.
   const Annotations& annotations() const { return contents_.annotations; }
+  /// Returns the image that is paired with each sample, such as a sketch or a smaller copy; null if there are none.
+  const Dataset* conditions() const { return contents_.conditions.get(); }
   /// Returns what the dataset was constructed from, without its checksum, for constructing a variant.
   DatasetContents contents() const;
 

@@ -39,7 +39,7 @@ RawSource hold_out(RawSource source, const ReadOptions& options = {}, const Stor
 /// split.
 std::vector<bool> held_out_mask(const RawSplit& all);
 
-/// Returns the images of each site of RawSplit::sites that has any, by the site's name.
+/// Returns the images of each site of Annotations::sites that has any, by the site's name.
 std::map<std::string, RawSplit> split_by_site(const RawSplit& all);
 
 /// Throws Error(kData) if the two splits differ in sample shape or class names. `Split` is Dataset or RawSplit.
@@ -52,6 +52,11 @@ void check_alike(const Split& train, const std::string& train_name, const Split&
   if (size(train) != size(test))
     fail(ErrorCode::kData, "expected test samples of {} as in {}, found {} in {}", size(train), train_name, size(test),
          test_name);
+  const auto &conditions = std::invoke(&Split::conditions, train),
+             &test_conditions = std::invoke(&Split::conditions, test);
+  if (!conditions != !test_conditions || (conditions && size(*conditions) != size(*test_conditions)))
+    fail(ErrorCode::kData, "expected the same kind of conditions in {} as in {}; convert both together", test_name,
+         train_name);
   const std::vector<std::string>&names = std::invoke(&Split::class_names, train),
         &test_names = std::invoke(&Split::class_names, test);
   if (names.empty() || test_names.empty() || names == test_names) return;

@@ -4,24 +4,21 @@
 
 #include <filesystem>
 #include <string>
-#include <vector>
 
 namespace agon {
 
 struct ImageCodec;
 struct ImageFiles;
 struct Index;
-struct PairKey;
 struct RawSource;
 struct ReadOptions;
 
 /// Lists the steps of reading that the part provides. Each is documented where the part declares it.
 struct ImportSteps {
   RawSource (*read_array_files)(const std::filesystem::path& path, const ReadOptions& options);
-  bool (*read_label_tables)(Index& index, const ReadOptions& options);
-  bool (*pair_masks)(Index& index, const std::vector<PairKey>& keys, const ReadOptions& options);
-  bool (*pair_coco_masks)(Index& index, const std::string& path);
-  RawSource (*read_mask_pairs)(ImageFiles files, const ReadOptions& options);
+  void (*read_label_tables)(Index& index, const ReadOptions& options);
+  bool (*pair_coco_masks)(Index& index, const std::string& path, const std::string& split);
+  RawSource (*read_paired_files)(ImageFiles files, const ReadOptions& options);
   void (*split_off_masks)(RawSource& source, const ReadOptions& options);
   const ImageCodec* (*open_imported_codec)(const std::string& format, std::string& reason);
 };

@@ -8,7 +8,6 @@
 #include "datasets/class_names.h"
 #include "datasets/duplicates/near_duplicates.h"
 #include "datasets/float_samples.h"
-#include "datasets/formats/doubt.h"
 #include "datasets/formats/links.h"
 #include "datasets/formats/packed.h"
 #include "datasets/formats/report.h"
@@ -32,8 +31,8 @@ namespace fs = std::filesystem;
 constexpr int64_t kMinImagesToSplit = 20, kMinUsefulHeldOut = 10;
 
 constexpr const char* kVersionsAsClasses =
-    "most images have a near duplicate in another class; if the classes are versions of the same images, keep one with "
-    "--exclude";
+    "most images have a near duplicate in another class; if the classes are versions of the same images, name one with "
+    "--images, and perhaps another with --conditions";
 
 /// Returns the tenth into which a key puts its images. The tenth 0 is held out.
 int tenth_of(uint64_t key) {
@@ -78,7 +77,7 @@ void check_split(RawSplit& train, const RawSplit& test) {
                                           lost.size() > 1 ? fmt::format(" and of {} more", lost.size() - 1) : ""));
   };
   check("class", train.labels, test.labels, train.class_names);
-  check("site", train.sites, test.sites, train.site_names);
+  check("site", train.annotations.sites, test.annotations.sites, train.annotations.site_names);
 }
 
 /// Returns the chosen images if `held_out` is true, and all others if it is false.
@@ -94,12 +93,19 @@ RawSource divided(const RawSplit& all, const std::vector<bool>& chosen) {
   return {.train = part_of_split(all, chosen, false), .test = part_of_split(all, chosen, true)};
 }
 
+/// Makes `split` take its pixels from `data`, which holds them decoded.
+void use_decoded(RawSplit& split, const Dataset& data) {
+  const RawSplit decoded = unpacked(data);
+  split.image = decoded.image;
+  split.conditions = decoded.conditions;
+}
+
 /// Returns `source` with its pixels taken from `store`, if there is one.
 RawSource stored(RawSource source, const StoreSplits& store) {
   if (!store) return source;
   const DataSource data = store(source);
-  source.train.image = unpacked(data.train).image;
-  if (source.test) source.test->image = unpacked(*data.test).image;
+  use_decoded(source.train, data.train);
+  if (source.test) use_decoded(*source.test, *data.test);
   return source;
 }
 
@@ -145,7 +151,9 @@ bool changes_shape(const Dataset& data, const ReadOptions& options) {
 /// Returns true if `options` ask for another shape, for flips, or for other masks or attributes, than packed `data`
 /// have.
 bool changes_samples(const Dataset& data, const ReadOptions& options) {
-  return changes_shape(data, options) || options.flip || !(options.masks + options.attributes + options.paired).empty();
+  const bool stacks_conditions = data.conditions() && options.condition_channels > 0;
+  return changes_shape(data, options) || options.flip || options.splits_halves() || stacks_conditions ||
+         !(options.masks + options.attributes).empty();
 }
 
 /// Returns `data` with the class list of `options`. The samples are not copied.
@@ -163,12 +171,12 @@ DataSource with_options(DataSource source, const std::string& path, const ReadOp
     source.train = with_classes(train, options);
     if (source.test) source.test = with_classes(*source.test, options);
   }
-  if (options.window || !(options.labels + options.group_column + options.site_column + options.exclude).empty() ||
-      options.mask_threshold || !options.mask_classes.empty())
+  const bool lacks_sites = !options.site_column.empty() && train.annotations().sites.empty();
+  if (options.window || !(options.labels + options.group_column + options.images + options.conditions).empty() ||
+      lacks_sites || options.mask_threshold || !options.mask_classes.empty())
     log_warning(
-        "{} is already converted, so --window, --labels, --exclude, --mask-classes, --mask-threshold and columns have "
-        "no effect "
-        "on it",
+        "{} is already converted, so --window, --labels, --mask-classes, --mask-threshold, patterns and columns have "
+        "no effect on it",
         path);
   if (!changes_samples(train, options)) {
     check_window_allowed(train.pixel_info(), options, path);
@@ -186,7 +194,9 @@ DataSource with_options(DataSource source, const std::string& path, const ReadOp
   const auto read = [&](const fs::path&, const ReadOptions&) {
     return RawSource{unpacked(train), source.test ? std::optional(unpacked(*source.test)) : std::nullopt};
   };
-  return in_memory(read_raw({.read = read}, path, options));
+  ReadOptions remaining = options;
+  remaining.conditions.clear();
+  return in_memory(read_raw({.read = read}, path, remaining));
 }
 
 DataSource load_packed(const std::string& path, const ReadOptions& options, bool with_test) {
@@ -222,14 +232,17 @@ DataSource read_source(const std::string& path_or_name, uint64_t seed, const Rea
     return with_options(synthesize(path_or_name, {.seed = seed}), path_or_name, options);
   check_exists(path_or_name);
   const fs::path path(path_or_name);
-  if (is_packed_file(path, options)) return with_options(load_packed(path, options, with_test), path, options);
-  RawSource raw = read_raw(detect_format(path), path, options);
-  DataSource source = with_test ? in_memory_with_test(raw) : in_memory(raw);
-  if (raw.train.sites.empty()) return source;
-  raw.train.image = unpacked(source.train).image;  // decoded already
-  raw.train.findings = source.train.findings();
+  DataSource source;
+  if (is_packed_file(path, options)) {
+    source = with_options(load_packed(path, options, with_test), path, options);
+  } else {
+    RawSource raw = read_raw(detect_format(path, options), path, options);
+    source = with_test ? in_memory_with_test(raw) : in_memory(raw);
+  }
+  if (options.site_column.empty() || source.train.annotations().sites.empty()) return source;
   std::vector<Site> sites;
-  for (const auto& [name, split] : split_by_site(raw.train)) sites.push_back(make_site(name, {in_memory(split)}));
+  for (const auto& [name, split] : split_by_site(unpacked(source.train)))
+    sites.push_back(make_site(name, {in_memory(split)}));
   return sites_data_source(std::move(sites), &source);
 }
 
@@ -247,7 +260,8 @@ std::optional<RawSplit> training_split(const std::string& path, const ReadOption
   ReadingReport report(options);
   finish_replacing(path);
   check_exists(path);
-  if (!is_packed_file(path, options)) return hold_out(read_raw(detect_format(path), path, options), options).train;
+  if (!is_packed_file(path, options))
+    return hold_out(read_raw(detect_format(path, options), path, options), options).train;
   const Dataset packed = read_packed(path);
   if (packed.is_float() || changes_samples(packed, options) || !options.classes.empty()) return std::nullopt;
   check_window_allowed(packed.pixel_info(), options, path);
@@ -291,9 +305,9 @@ RawSource hold_out(RawSource source, const ReadOptions& options, const StoreSpli
   RawSource split = stored(divided(all, chosen), store);
   NearDuplicates near = find_near_duplicates(split.train, *split.test);
   const bool are_versions = near.relabeled > 4 && 3 * near.relabeled > 2 * near.examined;
-  if (are_versions && source.has_guessed_classes && has_multiples_of_one_class(all))
-    throw DoubtError(fmt::format("{}: {}", all.name, kVersionsAsClasses), "--accept-layout reads them as classes.",
-                     "read them as classes", {"--accept-layout"});
+  if (are_versions && !source.class_pattern.empty() && has_multiples_of_one_class(all))
+    fail(ErrorCode::kData, "{}: {}; if they are classes, pass --images {}", all.name, kVersionsAsClasses,
+         shell_quote(source.class_pattern));
   // A few in a sample, as most large datasets have, are not worth a search of all held-out images.
   if (near.found > (near.examined == split.test->count ? 0 : 2))
     if (const std::optional<RawSource> better = divided_again(all, chosen, split)) {
@@ -310,11 +324,14 @@ RawSource hold_out(RawSource source, const ReadOptions& options, const StoreSpli
 
 std::map<std::string, RawSplit> split_by_site(const RawSplit& all) {
   std::map<std::string, RawSplit> splits;
-  for (int32_t site = 0; site < std::ssize(all.site_names); ++site) {
+  const Annotations& annotations = all.annotations;
+  for (int32_t site = 0; site < std::ssize(annotations.site_names); ++site) {
     std::vector<bool> chosen;
-    for (const int32_t own : all.sites) chosen.push_back(own == site);
-    if (RawSplit part = part_of_split(all, chosen, true); part.count > 0)
-      splits[all.site_names[site]] = std::move(part);
+    for (const int32_t own : annotations.sites) chosen.push_back(own == site);
+    RawSplit part = part_of_split(all, chosen, true);
+    part.annotations.sites.clear();  // A site's data do not name the others.
+    part.annotations.site_names.clear();
+    if (part.count > 0) splits[annotations.site_names[site]] = std::move(part);
   }
   return splits;
 }

@@ -4,7 +4,7 @@
 #include <set>
 
 #include "datasets/standard/array_source.h"
-#include "datasets/standard/doubts.h"
+#include "datasets/standard/inventory.h"
 #include "datasets/standard/listing.h"
 #include "engine/text.h"
 #include "kernels/error.h"
@@ -57,14 +57,18 @@ OtherData find_other_data(const fs::path& path, const std::string& kind) {
   return other;
 }
 
+void check_not_unreadable_folder(const fs::path& path) {
+  if (!fs::is_directory(path)) return;
+  fail(ErrorCode::kData,
+       "cannot detect the data format of {}, which has no images; agon data convert --help lists the formats. {}",
+       path.string(), inventory_text(open_file_tree(path)));
+}
+
 void fail_mixed_folder(const fs::path& path, const OtherData& other) {
   fail(ErrorCode::kData,
        "expected data in one format in {}, but {}; move what does not belong out of the folder, or pass the file or "
        "sub-folder that you mean{}",
-       path.string(), other.message,
-       other.samples > 1 ? ". To list the files of single samples in a table, which you can pass instead, run:\n  " +
-                               index_command(path, {})
-                         : "");
+       path.string(), other.message, other.samples > 1 ? ". " + inventory_text(open_file_tree(path)) : "");
 }
 
 }  // namespace agon

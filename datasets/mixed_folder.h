@@ -18,6 +18,9 @@ struct OtherData {
 /// which `agon data convert` may write beside their source, and the images in run folders.
 OtherData find_other_data(const std::filesystem::path& path, const std::string& kind);
 
+/// Throws Error(kData), showing its files, if `path` is a folder. Call it for a path that no reader recognizes.
+void check_not_unreadable_folder(const std::filesystem::path& path);
+
 /// Throws Error(kData) for the `other` data in `path`.
 [[noreturn]] void fail_mixed_folder(const std::filesystem::path& path, const OtherData& other);
 

@@ -6,6 +6,7 @@
 #include <cmath>
 
 #include "datasets/formats/masks.h"
+#include "datasets/standard/path_pattern.h"
 #include "datasets/standard/path_words.h"
 #include "engine/text.h"
 #include "kernels/error.h"
@@ -70,22 +71,25 @@ std::vector<int32_t> parse_mask_values(const char* flag, const std::string& text
 
 /// Reads the keys for labels, groups, masks and attributes.
 void read_annotation_options(const Keys& keys, ReadOptions& options) {
-  options.labels = keys.text("data.labels", "",
-                             "Source of the labels: FILE:COLUMN of a CSV or JSONL file, folders, folders:LEVEL or "
-                             "none; by default, an obvious table or else the class folders.");
+  options.labels =
+      keys.text("data.labels", "",
+                "Source of the labels: FILE:COLUMN of a table or list, the name of an array or of an "
+                "attribute of CelebA, or none. FILE may be a path pattern; `{split}.txt` gives the splits.");
   options.group_column =
       keys.text("data.group_column", "",
                 "Column of the labels file or name of an array, such as a patient ID, whose images stay on one side of "
-                "the held-out split; the word folder means each image's folder.");
-  options.site_column = keys.text("data.site_column", "", "Column of the labels file that names each image's site.");
+                "the held-out split.");
+  options.site_column =
+      keys.text("data.site_column", "",
+                "Column of the labels file that names each image's site; site for a packed file that has sites.");
+  if (PathPattern(options.images).has(PathPattern::kSite)) options.site_column = "site";
   options.classes = parse_classes(keys.text("data.classes", "",
                                             "Names of all classes, separated by commas, in the order of their labels; "
                                             "by default, those that the data have."));
-  options.masks =
-      keys.text("data.masks", "",
-                "Source of the segmentation masks: the name of an array, last-channel, none, or the paths of images "
-                "and masks with a * for what a pair has in common, as in `scans/*.png=truth/*_a.png`; by default, "
-                "files and arrays with the usual names, such as masks/ beside images/, or NAME_mask.png.");
+  options.masks = keys.text(
+      "data.masks", "",
+      "Source of the segmentation masks: a path pattern such as `truth/{id}_a.png`, a COCO file, the name of an "
+      "array, last-channel or none; by default, masks/ beside images/, COCO files, or an array called masks.");
   options.mask_classes = parse_mask_values(
       "--mask-classes",
       keys.text("data.mask_classes", "",
@@ -115,10 +119,11 @@ std::vector<Settings::Option> read_keys() {
   return options;
 }
 
-bool is_layout_key(std::string_view key) {
-  return is_among(key, {"data.labels", "data.group_column", "data.site_column", "data.masks", "data.attributes",
-                        "data.paired", "data.exclude"});
+bool is_table_key(std::string_view key) {
+  return is_among(key, {"data.labels", "data.group_column", "data.site_column", "data.attributes"});
 }
+
+bool is_pattern_key(std::string_view key) { return is_among(key, {"data.images", "data.masks", "data.conditions"}); }
 
 ReadOptions read_options(const Keys& keys) {
   ReadOptions options;
@@ -154,18 +159,19 @@ ReadOptions read_options(const Keys& keys) {
   options.keep_burned_in_text = keys.flag(
       "data.keep_burned_in_text", false,
       "Whether to read DICOM images that declare identifying text in their pixels, instead of leaving them out.");
-  options.accept_layout =
-      keys.flag("data.accept_layout", false,
-                "Whether to read a folder as agon has guessed, even if no known layout explains all of it.");
-  options.exclude = keys.text("data.exclude", "",
-                              "Files and folders inside the dataset to leave out, as shell patterns with commas "
-                              "between them, such as `docs,*_overlay.png`.");
+  options.images = keys.text(
+      "data.images", "",
+      "Path pattern of the images inside a folder or archive, such as `{split}/{class}/*`, with the "
+      "placeholders class, split, site, group, id and channel; by default, a convention must explain all files.");
+  options.conditions =
+      keys.text("data.conditions", "",
+                "Source of the image that is paired with each image, such as a sketch or a smaller copy: a "
+                "path pattern such as `blur/{id}.png`, or the name of an array.");
   read_annotation_options(keys, options);
-  options.paired =
-      keys.choice("data.paired", "no", {"no", "left", "right"},
-                  "Half of each image that is the condition of the other, in files with two images side by "
-                  "side: left, right or no. It becomes the last channels; see gan.condition_channels.");
-  if (options.paired == "no") options.paired.clear();
+  options.paired = keys.choice("data.paired", "auto", {"auto", "no", "left", "right"},
+                               "Half of each file that is the condition of the other, if files hold two images side by "
+                               "side; auto stops if they seem to.");
+  if (options.paired == "auto") options.paired.clear();
   const std::string hold_out =
       keys.choice("data.hold_out", "auto", {"auto", "yes", "no"},
                   "Whether about a tenth of data without a test split is held out for scores and audits: yes, no, or "

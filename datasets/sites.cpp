@@ -141,6 +141,11 @@ Dataset concatenate(const std::vector<Dataset>& parts, const DatasetMetadata& me
   };
   set_units(all, units_of(first));
   all.annotations = concatenate_annotations(parts, all.count, merged.annotations);
+  if (first.conditions()) {
+    std::vector<Dataset> conditions;
+    for (const Dataset& part : parts) conditions.push_back(*part.conditions());
+    all.conditions = std::make_shared<Dataset>(concatenate(conditions, {}));
+  }
   if (first.is_float())
     append(all.floats, [](const Dataset& part) { return part.floats(); });
   else
@@ -149,11 +154,12 @@ Dataset concatenate(const std::vector<Dataset>& parts, const DatasetMetadata& me
 }
 
 std::string shape_text(const DatasetMetadata& site) {
-  return fmt::format("{}{} of {} x {} x {}", site.classes.empty() ? "unlabeled " : "labeled ",
+  return fmt::format("{}{} of {} x {} x {}{}", site.classes.empty() ? "unlabeled " : "labeled ",
                      !site.points                    ? "images"
                      : site.height * site.width == 1 ? "points"
                                                      : "float samples",
-                     site.channels, site.height, site.width);
+                     site.channels, site.height, site.width,
+                     site.conditions ? " with conditions of " + site.conditions->text() : "");
 }
 
 /// Throws Error(kData) if two datasets differ in sample shape or type, or if only one has labels.
@@ -180,7 +186,8 @@ DatasetMetadata metadata_of(const Dataset& data) {
                       .units = units_of(data),
                       .pixels = data.pixel_info(),
                       .annotations = AnnotationInfo::of(data.annotations(), data.labels()),
-                      .warnings = warning_kinds(data.findings())};
+                      .warnings = warning_kinds(data.findings()),
+                      .conditions = condition_shape(data)};
   one.classes = class_names_of(data);
   return one;
 }
@@ -397,6 +404,12 @@ void check_metadata(const Site& site) {
 
 }  // namespace
 
+std::optional<Shape> condition_shape(const Dataset& data) {
+  const Dataset* const conditions = data.conditions();
+  if (!conditions) return std::nullopt;
+  return Shape{conditions->height(), conditions->width(), conditions->channels()};
+}
+
 std::string DatasetMetadata::to_json() const {
   nlohmann::json json({{"site", site},
                        {"shape", {channels, height, width}},
@@ -407,6 +420,7 @@ std::string DatasetMetadata::to_json() const {
   if (!units.empty()) json["units"] = units.to_json();
   if (!pixels.empty()) json["pixels"] = pixels.to_json();
   if (const std::string text = annotations.to_json(); !text.empty()) json["annotations"] = text;
+  if (conditions) json["conditions"] = {conditions->channels, conditions->height, conditions->width};
   if (!warnings.empty()) json["warnings"] = warning_names(warnings);
   return json_text(json);
 }
@@ -444,6 +458,13 @@ DatasetMetadata DatasetMetadata::from_json(const std::string& text) {
     parsed.pixels = PixelInfo::from_json(json.value("pixels", ""), "the metadata of a site");
     if (json.contains("warnings"))
       parsed.warnings = parse_warning_kinds(UntrustedJson::parse(text, "the metadata of a site").at("warnings"));
+    if (json.contains("conditions")) {
+      const auto [C, H, W] = json.at("conditions").get<std::array<int64_t, 3>>();
+      check_claim("values in a condition", static_cast<double>(C) * static_cast<double>(H) * static_cast<double>(W),
+                  kMaxClaimedValues);
+      valid = valid && in_range(C, 1) && in_range(H, 1) && in_range(W, 1);
+      parsed.conditions = Shape{H, W, C};
+    }
     for (const int64_t side : shape) valid = valid && in_range(side, 1);
   } catch (const nlohmann::json::exception&) {
     valid = false;
@@ -584,6 +605,7 @@ DataSource sites_data_source(std::vector<Site> sites, const DataSource* eval_dat
     if (evaluation.classes.empty() || common.classes.empty())
       evaluation.classes = common.classes;  // evaluation needs no labels
     evaluation.units = common.units;
+    evaluation.conditions = common.conditions;
     const std::string place = fmt::format("the evaluation data {} (--set data.path= on the server disables evaluation)",
                                           eval_data->train.name());
     check_compatible(evaluation, place, common, "site " + all->metadata().front().site);

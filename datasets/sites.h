@@ -9,6 +9,7 @@
 #include "datasets/formats/reader.h"
 #include "datasets/partition/partition.h"
 #include "datasets/sample_units.h"
+#include "engine/nn/graph/tensor.h"
 
 namespace agon {
 
@@ -27,12 +28,16 @@ struct DatasetMetadata {
   PixelInfo pixels;                           ///< what the values mean
   AnnotationInfo annotations;                 ///< of its masks and attributes
   WarningKinds warnings;                      ///< that reading its data gave
+  std::optional<Shape> conditions;            ///< of the image that is paired with each sample
 
   /// Serializes the metadata for a join request or a run manifest.
   std::string to_json() const;
   /// Parses and validates untrusted output of to_json(). Throws Error(kData) if it is invalid.
   static DatasetMetadata from_json(const std::string& text);
 };
+
+/// Returns the shape of Dataset::conditions(), if `data` have any.
+std::optional<Shape> condition_shape(const Dataset& data);
 
 /// Holds the data of one site (a client, in federated learning terms).
 struct Site {

@@ -6,14 +6,14 @@ set(fast
     algorithm_test annotations_test available_cores_test batched_model_test check_includes class_aware_test
     coevolution_test counting_device_test datasets_test elementwise_test fusion_test hash_index_test image_test
     inference_test layer_kernels_test layers_test link_simulator_test lipizzaner_test loss_test metrics_test network_test
-    normalization_test optimizers_test packed_test partition_test placement_test presets_test random_test rivals_test
+    normalization_test optimizers_test packed_test partition_test path_pattern_test placement_test presets_test random_test rivals_test
     robust_test safetensors_test settings_test stream_test supervised_test synthetic_test
     tensor_kernels_test training_loop_test world_test)
 
 # Tests of damaged files and of hostile peers, which CI repeats under the sanitizers.
 set(hostile
     annotations_test arrays_test datasets_test image_dataset_test image_formats_test image_test index_test inference_test
-    layout_test masks_test.reading packed_test peer_fuzz_test protocol_test safetensors_test settings_test site_policy_test tls_test)
+    layout_test masks_test.reading packed_test path_pattern_test peer_fuzz_test protocol_test safetensors_test settings_test site_policy_test tls_test)
 
 # Tests whose processes depend on each other. They mostly wait, so each takes one of ctest's slots, and other tests
 # take two; tools/test has two slots a core, and one more.
@@ -22,11 +22,12 @@ set(processes
     run_end_test site_policy_test status_test tls_test launchers_test own_loop_test program_test stylegan2_test)
 
 # Tests that are left to tools/release-check, for what they install.
-set(release launchers_test.slurm python_integrations_test)
+set(release conventions_test launchers_test.slurm python_integrations_test)
 
 # By default, a GoogleTest program needs itself and its device, and a script needs these.
 set(script build:agon_with_plugins apt:references)
 set(needs_compatibility_test ${script} build:save_critic)
+set(needs_conventions_test ${script} apt:torch apt:torchvision pip:datasets)
 set(needs_count_skips_test "")
 set(needs_dashboard_test ${script} apt:browser)
 foreach(test autograd_test inception_test pretrained_test training_step_test)

@@ -17,7 +17,8 @@ DataShape shape_of(const DataSource& data) {
                   .class_names = train.class_names(),
                   .labels = train.labels(),
                   .annotations = data.sites ? data.sites->all().annotations
-                                            : AnnotationInfo::of(train.annotations(), train.labels())};
+                                            : AnnotationInfo::of(train.annotations(), train.labels()),
+                  .conditions = data.sites ? data.sites->all().conditions : condition_shape(train)};
   if (!data.sites) return shape;
   const DatasetMetadata& all = data.sites->all();
   const std::vector<int64_t> sizes = sizes_of(all.workers);

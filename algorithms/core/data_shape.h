@@ -21,6 +21,7 @@ struct DataShape {
   std::vector<std::vector<int64_t>> workers = {};
   std::vector<double> count_scales = {};  ///< [worker], see Sites::count_scales(); empty without sites
   AnnotationInfo annotations = {};
+  std::optional<Shape> conditions = {};  ///< see Dataset::conditions()
 };
 
 /// Returns the shape of the training data, over all sites if there are any.

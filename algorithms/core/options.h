@@ -167,9 +167,10 @@ struct RunConfig {
     std::string conditional =
         keys.choice("gan.conditional", "auto", {"auto", "yes", "no"},
                     "Whether to train a class-conditional GAN (ACGAN); auto does so if the data have labels.");
-    int64_t condition_channels = keys.integer("gan.condition_channels", 0, {0, 1 << 16},
-                                              "Number of last channels of each sample that are not generated, but "
-                                              "given to both networks as their input \"condition\", as in pix2pix.");
+    int64_t condition_channels =
+        keys.integer("gan.condition_channels", 0, {0, 1 << 16},
+                     "Number of channels of the input \"condition\" of both networks, as in pix2pix: the "
+                     "data's conditions, or else the last channels of each sample.");
     std::string loss = keys.choice("gan.loss", "non-saturating", term_names(TermKind::Role::kAdversarial),
                                    "Adversarial loss; minimax is the log(1 - D) of the MD-GAN paper, and "
                                    "relativistic pairs each generated sample with a real one.");

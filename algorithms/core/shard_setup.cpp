@@ -30,7 +30,8 @@ void split_off_channels(Shards& shards, const GeneratorSpec& spec) {
 }
 
 std::unique_ptr<Shards> upload_shards(const TrainContext& context, const Dataset& data, const Partition& partition,
-                                      std::vector<std::vector<int64_t>> class_counts) {
+                                      std::vector<std::vector<int64_t>> class_counts,
+                                      const std::optional<Shape>& conditions) {
   const AnnotationInfo& info = context.gan().generator.annotations;
   const GeneratorSpec& spec = context.gan().generator;
   // If only the masks are split off, the images need not be copied.
@@ -42,6 +43,7 @@ std::unique_ptr<Shards> upload_shards(const TrainContext& context, const Dataset
     shards->set_masks(with_masks);
   else if (data.count() > 0)  // A server has no data of its sites, and so no channels of masks.
     split_off_channels(*shards, spec);
+  if (conditions && context.gan().is_program) shards->keep_pairs(*conditions);
   if (info.attributes.empty()) return shards;
   std::vector<float> values = data.annotations().attributes;  // [count, attributes]
   for (size_t i = 0; i < values.size() && !context.gan().is_program; ++i) {
@@ -61,12 +63,13 @@ void check_sites(const Sites& sites, int rank) {
 
 std::unique_ptr<Shards> make_shards(const TrainContext& context, const DataSource& data) {
   if (const auto& sites = data.sites)
-    return upload_shards(context, sites->local_dataset(), sites->partition(), sites->all().workers);
+    return upload_shards(context, sites->local_dataset(), sites->partition(), sites->all().workers,
+                         sites->all().conditions);
   Partition split = partition_of_run(context.settings(), data.train);
   std::vector<std::vector<int64_t>> class_counts = split.class_counts(data.train.labels(), data.train.classes());
   for (int64_t worker = 0; worker < context.gan().workers; ++worker)  // as at sites, a process has only its own shards
     if (context.membership().rank_of(worker) != context.world().processes().rank()) split.shards[worker].clear();
-  return upload_shards(context, data.train, split, std::move(class_counts));
+  return upload_shards(context, data.train, split, std::move(class_counts), condition_shape(data.train));
 }
 
 std::unique_ptr<Shards> make_shards(const TrainContext& context, const DataShape& data) {
@@ -75,6 +78,7 @@ std::unique_ptr<Shards> make_shards(const TrainContext& context, const DataShape
   sample.channels += spec.annotations.mask_channels();
   auto shards = std::make_unique<Shards>(context.device(), sample, worker_class_counts(context.settings(), data));
   split_off_channels(*shards, spec);
+  if (data.conditions && context.gan().is_program) shards->keep_pairs(*data.conditions);
   if (!spec.annotations.attributes.empty()) shards->set_conditions(std::ssize(spec.annotations.attributes), {});
   return shards;
 }

@@ -44,6 +44,9 @@ std::string upgrade_config(const std::string& text, const std::string& origin, C
   if (asks_for_privacy(stored)) fail_without_privacy("the run of " + origin);
   json table = stored;
   table.erase("privacy");
+  // Builds before the first release wrote these into every run. Unless they were set, they ask for nothing.
+  for (const auto& [key, unset] : {std::pair<const char*, json>{"accept_layout", false}, {"exclude", ""}})
+    if (json data = table.value("data", json()); data.contains(key) && data[key] == unset) table["data"].erase(key);
 
   const std::vector<std::string> known = keys_of_all_algorithms();
   const bool has_plugins = !stored.value("/run/plugins"_json_pointer, json()).empty();
@@ -54,7 +57,7 @@ std::string upgrade_config(const std::string& text, const std::string& origin, C
     for (const auto& [name, value] : keys.items()) {
       const std::string key = section + "." + name;
       if (!keys.is_object() || section == "privacy" || std::ranges::count(known, key) > 0) continue;
-      if (has_plugins && section == "algorithm") continue;
+      if ((has_plugins && section == "algorithm") || !table[section].contains(name)) continue;
       table[section].erase(name);
       const std::string problem = fmt::format("{} was written by {}, and has {:.100} = {:.100}, which {} does not know",
                                               origin, format.writer, key, to_toml(value), build_name());

@@ -71,6 +71,10 @@ struct Trainer::Impl {
         progress(context, *algorithm, observers) {
     context.schedule() = RunSchedule(iterations_of(settings), run.rescheduled);
     if (data.test && !data.sites) check_alike(data.train, data.train.name(), *data.test, data.test->name());
+    if (!rolls_back && processes().rank() == 0 && !context.gan().is_program && shape_of(data).conditions)
+      log_warning(
+          "warning: the data's conditions are not used, and the generator learns the images alone; to translate "
+          "between them, start from tools/examples/networks/pix2pix.toml");
     std::set<const Network*> checked;
     for (const auto& [name, model] : context.state().models())
       if (!rolls_back && model->capacity() > 0 && checked.insert(&model->network()).second) self_check(*model);

@@ -2,6 +2,7 @@
 
 #include <set>
 
+#include "engine/io/files.h"
 #include "engine/text.h"
 #include "kernels/error.h"
 
@@ -42,6 +43,19 @@ void check_links_below(const fs::path& folder, const ReadOptions& options) {
 
 void check_sibling_link(const fs::path& sibling, const fs::path& named, const ReadOptions& options) {
   if (leaves_folder(sibling, fs::canonical(named).parent_path())) check_link(sibling, named.parent_path(), options);
+}
+
+bool is_lfs_pointer(std::span<const std::byte> file) {
+  return std::string_view(reinterpret_cast<const char*>(file.data()), file.size())
+      .starts_with("version https://git-lfs");
+}
+
+void check_not_lfs_pointer(const std::filesystem::path& path) {
+  constexpr uintmax_t kMaxPointerBytes = 1024;
+  std::error_code no_file;
+  if (std::filesystem::file_size(path, no_file) > kMaxPointerBytes || no_file) return;
+  if (const std::string text = read_text(path); is_lfs_pointer(std::as_bytes(std::span(text))))
+    fail(ErrorCode::kData, "{} is a Git LFS pointer, and not the file itself; {}", path.string(), kLfsAdvice);
 }
 
 }  // namespace agon

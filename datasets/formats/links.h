@@ -1,4 +1,5 @@
-// Keeps a download from pulling in other files of this machine by symbolic links.
+// Checks the links in a download: symbolic links must not pull in other files of this machine, and the pointers of Git
+// LFS are not the files that they stand for.
 #pragma once
 
 #include "datasets/formats/reader.h"
@@ -15,5 +16,13 @@ void check_links_below(const std::filesystem::path& folder, const ReadOptions& o
 /// Applies check_link() to a file that is read because it lies beside the file `named`, or beside that link's target.
 void check_sibling_link(const std::filesystem::path& sibling, const std::filesystem::path& named,
                         const ReadOptions& options);
+
+/// Name the pointers of Git LFS in messages, and say what to do about them.
+inline constexpr const char *kLfsPointers = "Git LFS pointers",
+                            *kLfsAdvice = "install Git LFS, and run `git lfs pull` in the clone";
+/// Returns true if `file` is a pointer of Git LFS, which a clone has in place of a file that was not downloaded.
+bool is_lfs_pointer(std::span<const std::byte> file);
+/// Throws Error(kData) if the file at `path` is such a pointer.
+void check_not_lfs_pointer(const std::filesystem::path& path);
 
 }  // namespace agon

@@ -8,6 +8,7 @@
 #include <nlohmann/json.hpp>
 
 #include "datasets/float_samples.h"
+#include "datasets/formats/links.h"
 #include "engine/io/untrusted_json.h"
 #include "engine/text.h"
 #include "kernels/error.h"
@@ -46,6 +47,10 @@ Annotations read_annotations(const SafetensorsFile& file, const DatasetContents&
   Annotations annotations{.attribute_names = file.names("attribute_names")};
   if (file.contains("groups")) annotations.groups = file.at("groups", "I32", {data.count}).values<int32_t>();
   annotations.groups_are_guessed = file.metadata("groups") == "guessed";
+  if (file.contains("sites")) {
+    annotations.sites = file.at("sites", "I32", {data.count}).values<int32_t>();
+    annotations.site_names = file.names("site_names");
+  }
   if (file.contains("attributes"))
     annotations.attributes =
         file.at("attributes", "F32", {data.count, std::ssize(annotations.attribute_names)}).values<float>();
@@ -62,12 +67,46 @@ Annotations read_annotations(const SafetensorsFile& file, const DatasetContents&
   return annotations;
 }
 
+std::shared_ptr<const Dataset> read_conditions(const SafetensorsFile& file, const DatasetContents& data) {
+  const SafeTensor* tensor = file.find("conditions");
+  if (!tensor) return nullptr;
+  if (tensor->shape.size() != 4 || tensor->dtype != "U8")
+    fail(ErrorCode::kData, "expected \"conditions\" as U8 [count, channels, height, width], found {} [{}] in {}",
+         tensor->dtype, fmt::join(tensor->shape, ", "), file.path());
+  return std::make_shared<Dataset>(DatasetContents{.name = data.name,
+                                                   .count = tensor->shape[0],
+                                                   .channels = tensor->shape[1],
+                                                   .height = tensor->shape[2],
+                                                   .width = tensor->shape[3],
+                                                   .images = reinterpret_cast<const uint8_t*>(tensor->data),
+                                                   .storage = data.storage,
+                                                   .checksum = 0});  // That of the samples covers them.
+}
+
+/// Returns a function that decodes the images of `split`, which must outlive it, into a file.
+auto decoder_of(const RawSplit& split) {
+  return [&split](const SafetensorsWriter::Sink& sink) {
+    for_each_block(split, [&](const uint8_t* pixels, int64_t images) {
+      sink(pixels, static_cast<size_t>(images * split.image_bytes()));
+    });
+  };
+}
+
+void add_conditions(SafetensorsWriter& writer, const RawSplit& conditions) {
+  writer.add_streamed("conditions", "U8", {conditions.count, conditions.channels, conditions.height, conditions.width},
+                      decoder_of(conditions));
+}
+
 /// Adds the samples [count, channels, height, width] that `produce` writes, and their annotations.
 void add_samples(SafetensorsWriter& writer, bool is_float, const std::vector<int64_t>& shape,
                  const Annotations& annotations, std::function<void(const SafetensorsWriter::Sink&)> produce) {
   if (!annotations.groups.empty()) {
     writer.add("groups", "I32", {shape[0]}, annotations.groups.data());
     writer.metadata("groups", annotations.groups_are_guessed ? "guessed" : "stated");
+  }
+  if (!annotations.sites.empty()) {
+    writer.add("sites", "I32", {shape[0]}, annotations.sites.data());
+    writer.metadata("site_names", json_text(annotations.site_names));
   }
   if (const std::vector<std::string>& names = annotations.attribute_names; !names.empty()) {
     writer.add("attributes", "F32", {shape[0], std::ssize(names)}, annotations.attributes.data());
@@ -102,6 +141,7 @@ Findings read_findings(const SafetensorsFile& file) {
 
 bool is_packed_file(const std::string& path, const ReadOptions& options) {
   if (!path.ends_with(".safetensors")) return false;
+  check_not_lfs_pointer(path);
   const SafetensorsFile file = SafetensorsFile::open(path);
   if (file.kind() == FileKind::kDataset) return true;
   const auto fits = [](const SafeTensor& tensor) {
@@ -129,6 +169,7 @@ RawSplit unpacked(const Dataset& data) {
                  .windows = data.windows(),
                  .sample_shape = data.sample_shape(),
                  .annotations = data.annotations()};
+  if (data.conditions()) split.conditions = std::make_shared<RawSplit>(unpacked(*data.conditions()));
   if (const std::vector<int32_t>& groups = data.annotations().groups; !groups.empty())
     split.keys = [groups] { return std::vector<uint64_t>(groups.begin(), groups.end()); };
   split.image = [data, bytes = split.image_bytes()](int64_t index, uint8_t* to) {
@@ -154,6 +195,7 @@ Dataset read_packed(const SafetensorsFile& file, std::shared_ptr<const void> sto
                            .findings = read_findings(file),
                            .pixel_info = PixelInfo::from_json(file.metadata("pixels"), file.path())};
   contents.annotations = read_annotations(file, contents);
+  contents.conditions = read_conditions(file, contents);
   if (file.contains("labels")) contents.labels = read_labels(file);
   if (images.dtype == "F32") {
     contents.floats = reinterpret_cast<const float*>(images.data);
@@ -219,6 +261,12 @@ void write_packed(AtomicFile& file, const Dataset& data, const std::string& spli
                 if (subset == nullptr) return sink(items, static_cast<size_t>(count) * item_bytes);
                 for (int32_t index : *subset) sink(items + static_cast<size_t>(index) * item_bytes, item_bytes);
               });
+  std::optional<RawSplit> conditions;
+  if (data.conditions()) {
+    conditions = unpacked(*data.conditions());
+    if (subset) conditions = agon::subset(*conditions, *subset);
+    add_conditions(writer, *conditions);
+  }
   if (!data.centers().empty()) {
     const auto modes = static_cast<int64_t>(data.centers().size()) / data.channels();
     writer.add("centers", "F32", {modes, data.channels()}, data.centers().data());
@@ -232,11 +280,8 @@ void write_packed(AtomicFile& file, const RawSplit& data, const std::string& spl
   add_description(writer, data.name, data.class_names, data.findings, data.pixel_info, split, data.labels);
   if (data.is_float()) writer.metadata("units", units_of(data.windows, data.sample_shape).to_json());
   add_samples(writer, data.is_float(), {data.count, data.channels, data.height, data.width}, data.annotations,
-              [&](const SafetensorsWriter::Sink& sink) {
-                for_each_block(data, [&](const uint8_t* pixels, int64_t images) {
-                  sink(pixels, static_cast<size_t>(images * data.image_bytes()));
-                });
-              });
+              decoder_of(data));
+  if (data.conditions) add_conditions(writer, *data.conditions);
   writer.write(file);
 }
 

@@ -10,6 +10,7 @@
 #include <set>
 
 #include "datasets/class_names.h"
+#include "datasets/formats/conditions.h"
 #include "datasets/formats/layouts.h"
 #include "datasets/formats/links.h"
 #include "datasets/formats/masks.h"
@@ -83,6 +84,7 @@ RawSplit with_flips(const RawSplit& original) {
   if (original.height == 1)
     fail(ErrorCode::kUsage, "--flip applies to images, but {} holds points; remove it", original.name);
   RawSplit split = repeated(original, 2);
+  if (original.conditions) split.conditions = std::make_shared<RawSplit>(with_flips(*original.conditions));
   const int64_t area = split.height * split.width;
   for (int64_t i = 1; split.annotations.masks && i < split.count; i += 2)
     flip_rows(std::span(*split.annotations.masks).subspan(i * area, area), split.width, 1);
@@ -103,10 +105,18 @@ void note_copies(const ReadOptions& options, Findings& findings) {
 }
 
 /// Resizes or crops the images of a split as `options` say.
-RawSplit scaled(RawSplit split, const ReadOptions& options) {
+RawSplit scaled(RawSplit split, ReadOptions options) {
   const int64_t height = split.height, width = split.width, channels = split.channels;
   const int64_t to_height = options.size, to_width = options.width > 0 ? options.width : options.size;
   if (options.size == 0 || (height == to_height && width == to_width)) return split;
+  if (const std::shared_ptr<const RawSplit> conditions = std::exchange(split.conditions, nullptr)) {
+    const ImageSize own{conditions->height, conditions->width};
+    options.crop_step = crop_step_of({height, width}, own, options, split.name);
+    split = scaled(std::move(split), options);
+    split.conditions = std::make_shared<RawSplit>(
+        scaled(*conditions, options_for_conditions(options, {height, width}, own, {to_height, to_width})));
+    return split;
+  }
   note_cropping(height, width, options, split.findings);
   if (channels == 4 && split.pixel_info.is_color_or_gray(channels) && options.resize != Resize::kRandomCrop)
     split.findings.push_back(
@@ -122,17 +132,18 @@ RawSplit scaled(RawSplit split, const ReadOptions& options) {
     for (int64_t i = 0; masks && i < split.count; ++i) {
       const auto mask = masks->begin() + i / crops * area;
       split.annotations.masks->append(
-          random_crop({height, width, 1, {mask, mask + area}}, to_height, to_width, i).pixels);
+          random_crop({height, width, 1, {mask, mask + area}}, to_height, to_width, i, options.crop_step).pixels);
     }
   } else {
     split.annotations = resize_masks(std::move(split.annotations), height, width, to_height, to_width, options.resize);
   }
-  split.image = [=, mode = options.resize, original = std::move(split.image)](int64_t index, uint8_t* pixels) {
+  split.image = [=, mode = options.resize, step = options.crop_step, original = std::move(split.image)](
+                    int64_t index, uint8_t* pixels) {
     std::vector<uint8_t> planes(channels * height * width);
     original(index, planes.data());
     for (auto plane = planes.begin(); plane != planes.end(); plane += height * width) {
       const Image whole{height, width, 1, {plane, plane + height * width}};
-      const Image fitted = mode == Resize::kRandomCrop ? random_crop(whole, to_height, to_width, index)
+      const Image fitted = mode == Resize::kRandomCrop ? random_crop(whole, to_height, to_width, index, step)
                                                        : resize(whole, to_height, to_width, mode);
       pixels = std::ranges::copy(fitted.pixels, pixels).out;
     }
@@ -153,27 +164,6 @@ RawSplit in_channels(RawSplit split, int64_t channels) {
   };
   split.channels = channels;
   split.pixel_info.was_gray |= from == 1;
-  return split;
-}
-
-/// Makes one half of each image the last channels of the other half, as pix2pix stores its pairs.
-RawSplit with_halves_stacked(RawSplit split, bool left_is_last) {
-  if (split.annotations.masks || split.width % 2 != 0)
-    fail(ErrorCode::kData, "expected images of an even width without masks in {} for --paired; remove it", split.name);
-  const int64_t half = split.width / 2, rows = split.channels * split.height;
-  split.image = [=, original = std::move(split.image)](int64_t index, uint8_t* planes) {
-    std::vector<uint8_t> image(2 * rows * half);
-    original(index, image.data());
-    for (const bool right : {left_is_last, !left_is_last})
-      for (int64_t row = 0; row < rows; ++row) planes = std::copy_n(&image[(2 * row + right) * half], half, planes);
-  };
-  split.width = half;
-  split.pixel_info.bands = split.channels *= 2;
-  split.findings.push_back(
-      {Finding::kLayout,
-       fmt::format(
-           "The {} half of each image became its last channels; gan.condition_channels={} makes it the condition.",
-           left_is_last ? "left" : "right", split.channels / 2)});
   return split;
 }
 
@@ -207,10 +197,13 @@ void select_annotations(RawSource& source, const ReadOptions& options) {
   const Annotations& found = source.train.annotations;
   if (!found.masks && options.masks != "none" &&
       (!options.masks.empty() || !options.mask_classes.empty() || options.mask_threshold))
-    fail(ErrorCode::kData,
-         "expected masks in {}, found none: a folder masks/ beside images/, NAME_mask.png beside NAME.png, or an array "
-         "\"masks\"; add them, name them in the column mask of a table (agon data index), or remove --masks, "
-         "--mask-classes and --mask-threshold",
+    fail(
+        ErrorCode::kData,
+        "expected masks in {}, found none; name them with --images and --masks PATTERN, in the column mask of a table, "
+        "or as an array \"masks\", or remove --masks, --mask-classes and --mask-threshold",
+        source.train.name);
+  if (!source.train.conditions && !options.conditions.empty())
+    fail(ErrorCode::kData, "--conditions applies to image files and arrays, but not to {}; remove it",
          source.train.name);
   if (found.attributes.empty() && !options.attributes.empty() && options.attributes != "none")
     fail(ErrorCode::kData, "--attributes applies to arrays, and to image files with a table, but not to {}; remove it",
@@ -229,11 +222,9 @@ uint64_t hash_planes(std::span<const Value> planes, int64_t channels) {
 RawSplit subset(const RawSplit& split, std::vector<int32_t> indices) {
   RawSplit part = split;
   part.count = std::ssize(indices);
-  for (const auto values : {&RawSplit::labels, &RawSplit::sites}) {
-    if ((split.*values).empty()) continue;
-    (part.*values).clear();
-    for (const int32_t i : indices) (part.*values).push_back((split.*values)[i]);
-  }
+  part.labels.clear();
+  for (size_t i = 0; i < indices.size() && !split.labels.empty(); ++i) part.labels.push_back(split.labels[indices[i]]);
+  if (split.conditions) part.conditions = std::make_shared<RawSplit>(subset(*split.conditions, indices));
   part.annotations = split.annotations.subset(indices, split.count);
   if (split.keys)
     part.keys = [indices, all_keys = split.keys] {
@@ -300,7 +291,9 @@ const Reader& reader(const std::string& kind) {
        nearest(kind, kinds), format_list(kinds), missing_formats());
 }
 
-const Reader& detect_format(const std::filesystem::path& path) {
+const Reader& detect_format(const std::filesystem::path& path, const ReadOptions& options) {
+  check_not_lfs_pointer(path);
+  if (!options.images.empty()) return reader(options.images.ends_with(".npy") ? "npy-folder" : "folder");
   if (std::filesystem::is_directory(path)) readable([&] { return std::filesystem::directory_iterator(path); });
   std::vector<std::string> kinds;
   for (const Reader& candidate : readers()) {
@@ -311,6 +304,7 @@ const Reader& detect_format(const std::filesystem::path& path) {
     }
     kinds.push_back(candidate.expects);
   }
+  check_not_unreadable_folder(path);
   fail(ErrorCode::kData, "cannot detect the data format of {}; expected a packed .safetensors file; {}{}",
        path.string(), fmt::join(kinds, "; "), missing_formats());
 }
@@ -323,7 +317,7 @@ RawSource read_raw(const Reader& reader, const std::filesystem::path& path, cons
   finish_replacing(path);
   check_links_below(path, options);
   ReadOptions whole = options;
-  if (!options.paired.empty()) {  // The halves are resized one by one.
+  if (options.splits_halves()) {  // The halves are resized one by one.
     whole.default_height = options.size > 0 ? options.size : 64;
     whole.default_width = 2 * (options.width > 0 ? options.width : whole.default_height);
     whole.size = whole.width = 0;
@@ -332,12 +326,13 @@ RawSource read_raw(const Reader& reader, const std::filesystem::path& path, cons
   RawSource source = readable([&] { return reader.read(path, whole); });
   if (Findings& findings = source.train.findings;
       !reader.kind.empty() && std::ranges::count(findings, Finding::kLayoutName, &Finding::kind) == 0) {
-    if (!options.exclude.empty())
-      fail(ErrorCode::kUsage, "--exclude applies to folders of images, not to {}; remove it", path.string());
+    if (!options.images.empty())
+      fail(ErrorCode::kUsage, "--images applies to folders of images, not to {}; remove it", path.string());
     findings.insert(findings.begin(), {Finding::kLayoutName,
-                                       fmt::format("Layout: {} ({})", kLayouts[Layout::kStandard].name, reader.kind)});
+                                       fmt::format("Layout: {} ({})", kLayoutNames[Layout::kStandard], reader.kind)});
   }
-  const OtherData other = readable([&] { return find_other_data(path, reader.kind); });
+  const OtherData other =
+      options.images.empty() ? readable([&] { return find_other_data(path, reader.kind); }) : OtherData();
   if (!other.message.empty()) source.train.findings.push_back({Finding::kOtherData, other.message});
   for (RawSplit* split : source.splits())
     if (!split->keys) split->keys = [original = *split] { return split_keys(original); };
@@ -349,13 +344,17 @@ RawSource read_raw(const Reader& reader, const std::filesystem::path& path, cons
     if (options.channels > 0 && split->channels != options.channels)
       fail(ErrorCode::kData, "cannot convert the {} channels of {} to {}; remove --channels", split->channels,
            split->name, options.channels);
-    if (!options.paired.empty()) *split = with_halves_stacked(std::move(*split), options.paired == "left");
+    if (options.splits_halves()) *split = with_halves_stacked(std::move(*split), options.paired == "left");
     *split = scaled(std::move(*split), options);
+    if (options.splits_halves()) *split = with_last_channels_as_conditions(std::move(*split));
   }
   if (options.depth > 0 && source.train.pixel_info.depth == 0)
     fail(ErrorCode::kUsage, "--depth applies to image files without masks, not to {}; remove it", source.train.name);
-  for (RawSplit* split : source.splits())
+  for (RawSplit* split : source.splits()) {
     if (options.flip) *split = with_flips(*split);
+    if (split->conditions && options.condition_channels > 0)
+      *split = with_conditions_stacked(std::move(*split), options.condition_channels);
+  }
   note_copies(options, source.train.findings);
   label_by_foreground(source);
   for (RawSplit* split : source.splits()) {
@@ -419,7 +418,8 @@ Dataset in_memory(const RawSplit& split) {
                   .sample_shape = split.sample_shape,
                   .findings = split.findings,
                   .pixel_info = split.pixel_info,
-                  .annotations = split.annotations});
+                  .annotations = split.annotations,
+                  .conditions = split.conditions ? std::make_shared<Dataset>(in_memory(*split.conditions)) : nullptr});
 }
 
 }  // namespace agon

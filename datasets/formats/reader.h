@@ -23,11 +23,10 @@ struct ReadOptions {
   int64_t width = 0;             ///< pixels; 0: the same as `size`
   std::optional<Resize> resize;  ///< see resize()
   int64_t channels = 0;          ///< 1: gray, 3: RGB, 4: RGB and alpha; 0: all bands, or RGB if any image is in color
-  std::string attribute;         ///< celeba: the column of list_attr_celeba.txt that becomes the label, e.g. Smiling
   std::optional<Window> window;  ///< for values of more than 8 bits; default: the file's own, or from the data
   bool data_dependent = true;    ///< false for sites: the window must not be computed from the data
   bool skip_bad = false;         ///< leave out files that cannot be read, instead of failing
-  std::string labels;            ///< FILE:COLUMN of a CSV or JSONL file
+  std::string labels;            ///< FILE:COLUMN of a table, "none", or an attribute of CelebA
   std::string group_column;      ///< column whose values, such as patients, stay on one side of the held-out split
   std::string site_column;       ///< column that names each image's site
   int slice_axis = 2;            ///< NIfTI: the axis along which a volume is cut into images
@@ -35,35 +34,42 @@ struct ReadOptions {
   int64_t default_width = 0;     ///< pixels
   /// Receives the findings and skipped files of a source, which are logged if this is null.
   std::function<void(const RawSource&)> on_read;
-  std::vector<std::string> classes;   ///< names of all classes, in the order of their labels; empty: from the data
-  std::optional<bool> hold_out;       ///< data.hold_out; empty for "auto"
-  std::string masks;                  ///< "none", "last-channel", an array, or IMAGES=MASKS; empty: by the usual names
-  std::vector<int32_t> mask_classes;  ///< values or mask_color()s that become 0, 1, ...; empty: values are kept
+  std::vector<std::string> classes;      ///< names of all classes, in the order of their labels; empty: from the data
+  std::optional<bool> hold_out;          ///< data.hold_out; empty for "auto"
+  std::string masks;                     ///< "none", "last-channel", an array, or a PathPattern; empty: by convention
+  std::vector<int32_t> mask_classes;     ///< values or mask_color()s that become 0, 1, ...; empty: values are kept
   std::optional<double> mask_threshold;  ///< values from this one on become 1, and the others 0
   std::string attributes;                ///< "none", or [FILE:]COLUMN,... or names of arrays; empty: by the labels
   int64_t depth = 0;   ///< the frames of a file are one volume, whose channels are this many slices; 0: they are images
   int64_t crops = 16;  ///< patches of each image, with Resize::kRandomCrop
   bool keeps_generated = false;      ///< generated images are read even if there are real ones beside them
   bool flip = false;                 ///< each image also occurs mirrored
-  std::string paired;                ///< "left" or "right": this half of each image becomes the other's last channels
+  std::string paired;                ///< "left" or "right": the half of each file that is the condition; "no"; or empty
   std::vector<int32_t> mask_ignore;  ///< values or mask_color()s of pixels that are not annotated
   bool keep_burned_in_text = false;  ///< read DICOM images that declare identifying text in their pixels
   std::string root;                  ///< folder or archive at which the paths of a table begin; empty: its own folder
   bool follow_links = false;         ///< symbolic links may lead out of the dataset's folder
-  std::string exclude;               ///< shell patterns of the files and folders to leave out, with commas between them
-  bool accept_layout = false;        ///< a guess is used even if it is in doubt
   bool keeps_rgb = false;            ///< RGB files that look gray still get three channels
+  std::string images;                ///< a PathPattern; empty: by convention
+  std::string conditions;            ///< a PathPattern, or an array
+  int64_t condition_channels = 0;    ///< gan.condition_channels; unless 0, conditions become the images' last channels
+  int64_t crop_step = 1;             ///< pixels between the places at which a patch may begin; see crop_step_of()
 
+  /// Returns true if `masks` says where they are, in files or arrays of their own.
+  bool has_mask_files() const { return !masks.empty() && masks != "none" && masks != "last-channel"; }
+  /// Returns true if each file holds a pair side by side.
+  bool splits_halves() const { return paired == "left" || paired == "right"; }
   /// Returns the number of samples that are cut from an image of `height` x `from_width` pixels.
   int64_t crops_of(int64_t height, int64_t from_width) const {
-    return resize == Resize::kRandomCrop && (height > size || from_width > (width > 0 ? width : size)) ? crops : 1;
+    const bool is_larger = height >= size + crop_step || from_width >= (width > 0 ? width : size) + crop_step;
+    return resize == Resize::kRandomCrop && is_larger ? crops : 1;
   }
   /// Returns whether a run holds out a test split if its data have none. Sites do so only if `hold_out` is true.
   bool holds_out() const { return hold_out.value_or(true); }
 };
 
-/// Lists what a file may lack that the others of its dataset have. kMask also stands for the image of a mask.
-enum class Lack { kNothing, kSplit, kMask, kLabel, kAttribute, kSite, kRow };
+/// Lists what a file may lack that the others of its dataset have.
+enum class Lack { kNothing, kSplit, kMask, kCondition, kLabel, kAttribute, kSite, kRow };
 
 /// Describes a file that is not part of the dataset.
 struct SkippedFile {
@@ -86,15 +92,14 @@ struct RawSplit {
   /// Returns the keys [count] from which hold_out() decides: a hash of each image's group, such as its patient, or else
   /// its image_key() before any option is applied. If it is null, split_keys() hashes what `image` writes.
   std::function<std::vector<uint64_t>()> keys;
-  std::vector<int32_t> sites;  ///< [count] or empty; indices into `site_names`
-  std::vector<std::string> site_names;
   Findings findings;
   PixelInfo pixel_info;
 
   /// Holds the source's units [channels] of float samples. If it is not empty, `image` writes float32 in [-1, 1].
   std::vector<Window> windows;
-  std::vector<int64_t> sample_shape;  ///< see Dataset::sample_shape()
-  Annotations annotations;            ///< decoded already
+  std::vector<int64_t> sample_shape;           ///< see Dataset::sample_shape()
+  Annotations annotations;                     ///< decoded already
+  std::shared_ptr<const RawSplit> conditions;  ///< an 8-bit image of any size for each image, or null
 
   /// Returns true if the samples are floats, not uint8 images.
   bool is_float() const { return !windows.empty(); }
@@ -118,8 +123,8 @@ struct RawSource {
   RawSplit train;
   std::optional<RawSplit> test;
   std::vector<SkippedFile> skipped;
-  bool has_unused_arrays = false;    ///< other than the provenance of samples
-  bool has_guessed_classes = false;  ///< from folders, and no flag has confirmed them
+  bool has_unused_arrays = false;  ///< other than the provenance of samples
+  std::string class_pattern;       ///< see Index
 
   /// Returns the training split and, if there is one, the test split.
   std::vector<RawSplit*> splits() { return test ? std::vector{&train, &*test} : std::vector{&train}; }
@@ -146,8 +151,9 @@ const std::vector<Reader>& readers();
 /// Returns the reader of a format. Throws Error(kUsage), suggesting the closest name, if it is unknown.
 const Reader& reader(const std::string& kind);
 
-/// Returns the first reader that recognizes `path`. Throws Error(kData), listing the supported formats, if none does.
-const Reader& detect_format(const std::filesystem::path& path);
+/// Returns the first reader that recognizes `path`, or that of image files if options.images has a pattern. Throws
+/// Error(kData), showing what is there or listing the supported formats, if none does.
+const Reader& detect_format(const std::filesystem::path& path, const ReadOptions& options = {});
 
 /// Reads a dataset, applies `options`, and reports what was changed or left out. Throws Error(kData) for file system
 /// errors, invalid labels, or splits that do not match.

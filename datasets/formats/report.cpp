@@ -40,6 +40,8 @@ ReadingReport::~ReadingReport() {
       log_info("{}: {}", first_names(sources, 1), finding.message());
     else if (finding.severity() == Severity::kWarning)
       lines.push_back(fmt::format("warning: {}: {}", format_list(sources), finding.message()));
+    else if (finding.kind != Finding::kLayout)  // What was done to the pixels is never folded.
+      lines.push_back(fmt::format("{}: {}", first_names(sources, 1), finding.message()));
     else
       notes.push_back(fmt::format("{}: {}", first_names(sources, 1), finding.message()));
   if (const int64_t room = std::max<int64_t>(1, kMaxLines - std::ssize(lines)); std::ssize(notes) > room) {

@@ -7,8 +7,8 @@
 namespace agon {
 
 /// Collects the findings while this thread reads data, and finally logs each once for all sources: the layout, the
-/// files that were left out, all warnings, and as many notes as fit into five lines. Does nothing inside another one,
-/// and logs nothing with ReadOptions::on_read.
+/// files that were left out, all warnings and notes on pixels, and as many other notes as fit into five lines. Does
+/// nothing inside another one, and logs nothing with ReadOptions::on_read.
 class ReadingReport {
  public:
   explicit ReadingReport(const ReadOptions& options);

@@ -86,8 +86,7 @@ void note_cropping(int64_t height, int64_t width, const ReadOptions& options, Fi
                    std::ceil(100 * fraction),
                    swapped
                        ? fmt::format(". The height comes first: --size {}x{} fits better", options.width, options.size)
-                   : width == 2 * height ? ", and --paired reads two images side by side"
-                                         : "")});
+                       : "")});
 }
 
 }  // namespace agon

@@ -355,11 +355,11 @@ Image resize_with_alpha(Image image, int64_t height, int64_t width, std::optiona
   return image;
 }
 
-Image random_crop(const Image& image, int64_t height, int64_t width, int64_t index) {
+Image random_crop(const Image& image, int64_t height, int64_t width, int64_t index, int64_t step) {
   HostRandom random(/*seed=*/0, RandomStream::kPartition, /*worker=*/0, /*iteration=*/index);
   Image patch{std::min(height, image.height), std::min(width, image.width), image.channels};
-  const int64_t top = random.randint(image.height - patch.height + 1);
-  const int64_t left = random.randint(image.width - patch.width + 1);
+  const int64_t top = step * random.randint((image.height - patch.height) / step + 1);
+  const int64_t left = step * random.randint((image.width - patch.width) / step + 1);
   for (int64_t y = top; y < top + patch.height; ++y)
     std::copy_n(&image.pixels[(y * image.width + left) * image.channels], patch.width * image.channels,
                 std::back_inserter(patch.pixels));

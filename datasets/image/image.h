@@ -73,7 +73,8 @@ Image resize_with_alpha(Image image, int64_t height, int64_t width, std::optiona
 
 /// Returns a patch of `height` x `width` pixels, like torchvision.transforms.RandomCrop, of an image with any number of
 /// channels. Its place depends only on `index` and the sizes. What lies outside of a smaller image is black.
-Image random_crop(const Image& image, int64_t height, int64_t width, int64_t index);
+/// Patches begin only at multiples of `step`.
+Image random_crop(const Image& image, int64_t height, int64_t width, int64_t index, int64_t step = 1);
 
 /// Resizes `pixels` [height, width, channels] into `to` [to_height, to_width, channels] with Pillow's antialiased
 /// bicubic filter, clamped to [0, 255], as clean-fid does (Parmar et al. 2022).

@@ -4,7 +4,7 @@
 #include "datasets/import/layouts/label_tables.h"
 #include "datasets/import/masks/coco.h"
 #include "datasets/import/masks/mask_decoder.h"
-#include "datasets/import/masks/mask_pairs.h"
+#include "datasets/import/masks/paired_files.h"
 #include "datasets/import_steps.h"
 
 namespace agon {
@@ -12,9 +12,8 @@ namespace {
 
 constexpr ImportSteps kImportSteps{.read_array_files = read_array_files,
                                    .read_label_tables = read_label_tables,
-                                   .pair_masks = pair_masks,
                                    .pair_coco_masks = pair_coco_masks,
-                                   .read_mask_pairs = read_mask_pairs,
+                                   .read_paired_files = read_paired_files,
                                    .split_off_masks = split_off_masks,
                                    .open_imported_codec = open_imported_codec};
 const ImportSteps* const kRegisteredSteps = import_steps() = &kImportSteps;

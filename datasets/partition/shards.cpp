@@ -82,6 +82,8 @@ Shards Shards::of_class(int64_t label) const {
   part.samples_ = samples_;
   part.conditions_ = conditions_;
   part.masks_ = masks_;
+  part.pair_shape_ = pair_shape_;
+  part.pairs_ = pairs_;
   const std::vector<int32_t> labels = labels_.host();
   if (labels.empty()) return part;  // a dry run, or a server without data
   part.labels_ = Buffer<int32_t>(device_, std::ssize(labels));
@@ -124,6 +126,16 @@ void Shards::split_off(int64_t channels, Resident& to) {
   samples_ = {};  // frees the old copy first
   samples_ = resident(data_, 0, sample_.channels);
   to = resident(data_, sample_.channels, channels);
+}
+
+void Shards::keep_pairs(const Shape& shape) {
+  pair_shape_ = shape;
+  if (data_.conditions()) pairs_ = resident(*data_.conditions(), 0, shape.channels);
+  pairs_.shape = shape;
+}
+
+void Shards::sample_pairs(const RandomKey& key, uint32_t draws, const Tensor& to) const {
+  if (to.replicas > 0) gather(pairs_, key, draws, {to, {}});
 }
 
 void Shards::set_conditions(int64_t count, const std::vector<float>& values) {

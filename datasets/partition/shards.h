@@ -53,6 +53,12 @@ class Shards {
   void set_masks(const Dataset& masks) { masks_ = resident(masks, 0, masks.channels()); }
   /// Overwrites `to` [N, b, H, W, channels] with the masks of the batch that sample() draws with these arguments.
   void sample_masks(const RandomKey& key, uint32_t draws, const Tensor& to) const;
+  /// Keeps Dataset::conditions(), which have this `shape`, for sample_pairs(). A process without samples has none.
+  void keep_pairs(const Shape& shape);
+  /// Returns the shape that keep_pairs() was given, if it was called.
+  std::optional<Shape> pair_shape() const { return pair_shape_; }
+  /// Overwrites `to` [N, b, H', W', C'] with the conditions of the batch that sample() draws with these arguments.
+  void sample_pairs(const RandomKey& key, uint32_t draws, const Tensor& to) const;
   /// Makes `values` [samples, count] each sample's Batch::condition. They are empty if this process has no samples.
   void set_conditions(int64_t count, const std::vector<float>& values);
 
@@ -90,12 +96,12 @@ class Shards {
   std::shared_ptr<Device> device_;
   Dataset data_;
   Shape sample_;
-  std::optional<Shape> condition_;
+  std::optional<Shape> condition_, pair_shape_;
   std::vector<Shape> feature_shapes_;
   std::vector<int64_t> sizes_;
   std::vector<std::vector<int64_t>> class_counts_;  // [workers][classes]
   std::vector<int32_t> kept_;  // the samples of data_ that the device has, ascending; indices_ index these
-  Resident samples_, conditions_, masks_;
+  Resident samples_, conditions_, masks_, pairs_;
   Buffer<int32_t> labels_, indices_;
   Buffer<int64_t> begin_;
   std::vector<int32_t> cached_;          // the samples that have features, ascending

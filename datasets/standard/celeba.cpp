@@ -81,17 +81,19 @@ RawSource read_celeba(const fs::path& path, const ReadOptions& options) {
   const fs::path folder = image_folder(path);
   if (!fs::is_directory(folder))
     fail(ErrorCode::kData, "expected a folder with CelebA's images, found none at {}", path.string());
-  if (!options.attribute.empty() && !options.labels.empty())
-    fail(ErrorCode::kUsage, "expected either --attribute or --labels, got both");
-  ImageFiles images = list_image_files(folder, options);
-  images.findings.front().text = fmt::format("Layout: {} (celeba)", kLayouts[Layout::kStandard].name);
+  const bool names_attribute = options.labels != "none" && options.labels.find_first_of(".:") == std::string::npos;
+  const std::string attribute = names_attribute ? options.labels : "";
+  ReadOptions listing = options;
+  if (!attribute.empty()) listing.labels = "none";
+  ImageFiles images = list_image_files(folder, listing);
+  images.findings.front().text = fmt::format("Layout: {} (celeba)", kLayoutNames[Layout::kStandard]);
 
-  if (!options.attribute.empty()) {
+  if (!attribute.empty()) {
     const std::string list = attribute_list(path);
     if (list.empty())
       fail(ErrorCode::kData, "expected list_attr_celeba.txt in {} to label by \"{}\", found none", path.string(),
-           options.attribute);
-    const auto values = read_attribute(list, options.attribute);
+           attribute);
+    const auto values = read_attribute(list, attribute);
     for (auto* split : {&images.train, &images.test})
       for (ImageFiles::Entry& entry : *split) {
         const fs::path file = entry.name;
@@ -100,7 +102,7 @@ RawSource read_celeba(const fs::path& path, const ReadOptions& options) {
           fail(ErrorCode::kData, "there is no line for {} in {}", file.filename().string(), list);
         entry.label = value->second;
       }
-    images.class_names = {"not " + options.attribute, options.attribute};
+    images.class_names = {"not " + attribute, attribute};
   }
   ReadOptions sized = options;
   if (sized.size == 0) sized.size = kDefaultSize;

@@ -10,6 +10,8 @@
 
 namespace agon {
 
+using Paths = std::vector<std::string>;
+
 /// Lists the files below a folder or in an archive. Paths are relative and separated by "/".
 struct FileTree {
   struct File {

@@ -5,6 +5,7 @@
 
 #include "datasets/import_steps.h"
 #include "datasets/standard/listing.h"
+#include "datasets/standard/path_pattern.h"
 #include "engine/text.h"
 #include "kernels/error.h"
 
@@ -39,11 +40,12 @@ RawSource read_folder(const fs::path& path, const ReadOptions& options) {
   ImageFiles files = list_image_files(path, options);
   const ImageFiles::Entry& first = files.train.front();
   if (first.name.ends_with(".npy")) return reader("npy-folder").read(path, options);
-  if (!first.mask.empty() || !first.contrasts.empty())
-    return require_import("reading masks").read_mask_pairs(std::move(files), options);
-  const bool has_guessed_classes = files.has_guessed_classes;
-  RawSource source = read_image_files(std::move(files), options);
-  source.has_guessed_classes = has_guessed_classes;
+  const std::string class_pattern = files.class_pattern;
+  const bool has_partners = !first.mask.empty() || !first.condition.empty() || !first.contrasts.empty();
+  RawSource source = has_partners
+                         ? require_import("reading masks and pairs").read_paired_files(std::move(files), options)
+                         : read_image_files(std::move(files), options);
+  source.class_pattern = class_pattern;
   return source;
 }
 
@@ -55,6 +57,13 @@ const RegisterReader kFolder(
      .rank = 50});
 
 }  // namespace
+
+bool matches_images(const fs::path& path, const std::string& pattern) {
+  if (pattern.empty() || (!fs::is_directory(path) && !is_zip_or_tar(path))) return false;
+  const PathPattern images(pattern);
+  return std::ranges::any_of(open_file_tree(path).files,
+                             [&](const FileTree::File& file) { return images.match(file.path).has_value(); });
+}
 
 bool has_images(const fs::path& folder) {
   const FileTree tree = open_file_tree(folder);

@@ -14,6 +14,7 @@
 #include <set>
 
 #include "datasets/formats/doubt.h"
+#include "datasets/formats/links.h"
 #include "datasets/formats/parallel.h"
 #include "datasets/formats/window.h"
 #include "datasets/held_out.h"
@@ -228,6 +229,8 @@ class ImageSet {
   void read_headers() {
     try_each_file("reading the headers in", [&](File& file) {
       const FileBytes contents = listing_.read(file.entry->name);
+      if (is_lfs_pointer(contents.bytes))
+        fail(ErrorCode::kData, "{} is a Git LFS pointer, and not the file itself; {}", file.entry->name, kLfsAdvice);
       file.header = read_image_header(contents.bytes, file.entry->name, {.slice_axis = options_.slice_axis});
       file.header.frames /= listing_.volumes;
       if (listing_.volumes > 1) file.header.volumes = 1;
@@ -244,7 +247,7 @@ class ImageSet {
         fail(ErrorCode::kData, "expected one gray volume in {} for --depth, found {}; convert it to a 3D NIfTI file",
              file.entry->name, header.frames == 1 ? "a single image" : "several channels or volumes");
       if (header.frames != options_.depth)
-        header.remarks.push_back("the number of slices differs from --depth, so slices are left out or repeated");
+        header.note = "the number of slices differs from --depth, so slices are left out or repeated";
       header.stacked = header.frames;
     }
     header.frames /= header.stacked;
@@ -275,7 +278,8 @@ class ImageSet {
   /// Skips the few localizers and screenshots that a scanner exports with its slices.
   void drop_accessory_images() {
     const auto is_accessory = [](const File& file) {
-      return file.header.is_accessory && file.entry->mask.empty() && file.entry->contrasts.empty();
+      return file.header.is_accessory && (file.entry->mask + file.entry->condition).empty() &&
+             file.entry->contrasts.empty();
     };
     const auto slices = std::ranges::count_if(files_, [](const File& file) {
       const std::string& modality = file.header.declared.modality;
@@ -302,7 +306,7 @@ class ImageSet {
       findings_.push_back({kind, fmt::format("In {} {}, {}.", count, count == 1 ? "file" : "files", text)});
     };
     for (const auto& [text, count] : unread) add(Finding::kPartlyRead, text, count);
-    for (const auto& [text, count] : counts) add(Finding::kPixels, text, count);
+    for (const auto& [text, count] : counts) add(Finding::kDoubtfulPixels, text, count);
     if (const auto count = std::ranges::count_if(files_, has_burned_in_text))
       add(Finding::kBurnedInText, "identifying text is declared to be burned into the pixels, and is not removed",
           count);
@@ -312,8 +316,7 @@ class ImageSet {
   /// else the one that the listing guessed. A patient that all headers share is a placeholder.
   void group_by_patient() {
     const auto patient_of = [&](const File& file) {
-      const bool is_given =
-          options_.group_column == "folder" || (file.entry->group_is_stated && listing_.groups_are_given);
+      const bool is_given = file.entry->group_is_stated && listing_.groups_are_given;
       return is_given && file.entry->group != 0 ? 0 : file.header.patient;
     };
     std::set<uint64_t> patients;
@@ -376,6 +379,7 @@ class ImageSet {
 
   void drop_bad_files() {
     find_bad_files();
+    if (std::ranges::all_of(files_, &File::is_bad)) fail_for_bad_files();
     if (const auto first = std::ranges::find_if(files_, &File::is_bad); first != files_.end())
       log_warning("skipped: {}", first->error);
     for (const File& file : files_)
@@ -383,21 +387,22 @@ class ImageSet {
     std::erase_if(files_, [](const File& file) { return file.is_bad(); });
   }
 
-  /// Throws Error(kData), naming all bad files, if there are any. Thread-safe.
+  /// Throws Error(kData), with an example of each cause, if any files are bad. Thread-safe.
   void fail_for_bad_files() {
     find_bad_files();
-    std::vector<std::string_view> errors;
+    std::vector<SkippedFile> bad;
     for (const File& file : files_)
-      if (file.is_bad()) errors.push_back(file.error);
-    if (errors.empty()) return;
-    throw DoubtError(errors.size() == 1
-                         ? std::string(errors.front())
-                         : fmt::format("{} of the {} image files in {} cannot be decoded:\n  {}", errors.size(),
-                                       files_.size(), listing_.name, fmt::join(errors, "\n  ")),
-                     "Fix or remove such files, or pass --skip-bad.", "leave out such files", {"--skip-bad"});
+      if (file.is_bad()) bad.push_back({file.entry->name, file.error});
+    if (bad.empty()) return;
+    const std::string problem = bad.size() == 1
+                                    ? bad.front().reason
+                                    : fmt::format("{} of the {} image files in {} cannot be decoded:{}", bad.size(),
+                                                  files_.size(), listing_.name, errors_by_cause(bad));
+    if (bad.size() == files_.size()) throw Error(ErrorCode::kData, problem);
+    throw DoubtError(problem, "Fix or remove such files, or pass --skip-bad.", "leave out such files", {"--skip-bad"});
   }
 
-  /// Works like decode(), but names all bad files if this one is bad.
+  /// Works like decode(), but reports all bad files if this one is bad.
   void decode_or_fail(const File& file, const std::function<void(int64_t, Frame&)>& take, int reduction = 1) {
     try {
       decode(file, take, reduction);
@@ -557,17 +562,15 @@ class ImageSet {
       split.count += samples_of(file);
       if (split.count > INT32_MAX)
         fail(ErrorCode::kData, "expected at most {} images, found more with those in {}", INT32_MAX, entry.name);
-      const auto append = [&](std::vector<int32_t>& to, int32_t value) {
-        to.insert(to.end(), samples_of(file), value);
-      };
-      if (entry.label >= 0) append(split.labels, entry.label);
-      if (entry.site >= 0) append(split.sites, entry.site);
-      entries.push_back({.group = file.key, .group_is_stated = file.group_is_stated, .attributes = entry.attributes});
+      if (entry.label >= 0) split.labels.insert(split.labels.end(), samples_of(file), entry.label);
+      entries.push_back({.group = file.key,
+                         .group_is_stated = file.group_is_stated,
+                         .site = entry.site,
+                         .attributes = entry.attributes});
       frames.push_back(samples_of(file));
     }
     split.annotations = annotations_of(listing_, entries, frames);
     if (!split.labels.empty()) split.class_names = listing_.class_names;
-    if (!split.sites.empty()) split.site_names = listing_.site_names;
     if (std::ranges::any_of(files, [](const File& file) { return file.header.frames > 1; }))
       findings_.push_back(
           {Finding::kPixels,
@@ -648,7 +651,7 @@ class ImageSet {
     if (deep == 0) return;
     if (deep < std::ssize(files_))
       findings_.push_back(
-          {Finding::kPixels,
+          {Finding::kDoubtfulPixels,
            fmt::format(
                "The bit depths differ: {} of the {} files have 8 bits and are not windowed, so their brightness "
                "may not match "
@@ -656,7 +659,7 @@ class ImageSet {
                std::ssize(files_) - deep, files_.size())});
     if (own_windows_.size() > 1)
       findings_.push_back(
-          {Finding::kPixels,
+          {Finding::kDoubtfulPixels,
            fmt::format("The files' own windows differ, so the same value becomes different pixels: {}. If the images "
                        "share a unit, as "
                        "in CT, pass one --window LOW:HIGH.",
@@ -715,7 +718,7 @@ class ImageSet {
                misfits, examined, window_text(window_))});
     if (inverted > 0 && inverted < examined)
       findings_.push_back(
-          {Finding::kPixels,
+          {Finding::kDoubtfulPixels,
            "Files in which low values are white (MONOCHROME1) share a window with files in which they are black; their "
            "brightness matches only if --window spans all stored values."});
   }
@@ -732,8 +735,8 @@ class ImageSet {
       if (!values.empty()) info_.*member = values.size() > 1 ? "mixed" : values.begin()->first;
       if (values.size() > 1)
         findings_.push_back(
-            {Finding::kPixels, fmt::format("The files differ in {}, but are read as one kind of image: {}.", name,
-                                           most_frequent(values))});
+            {Finding::kDoubtfulPixels, fmt::format("The files differ in {}, but are read as one kind of image: {}.",
+                                                   name, most_frequent(values))});
     }
     std::vector<double> fields;
     for (const File& file : files_)
@@ -744,9 +747,10 @@ class ImageSet {
       std::ranges::sort(fields);
       info_.field_of_view = parse_double(fmt::format("{:.3g}", fields[fields.size() / 2]));
       if (fields.back() > 2 * fields.front())
-        findings_.push_back({Finding::kPixels, fmt::format("By their pixel spacing, the images are from {:.3g} to "
-                                                           "{:.3g} mm wide; they are not brought to one scale.",
-                                                           fields.front(), fields.back())});
+        findings_.push_back(
+            {Finding::kDoubtfulPixels, fmt::format("By their pixel spacing, the images are from {:.3g} to "
+                                                   "{:.3g} mm wide; they are not brought to one scale.",
+                                                   fields.front(), fields.back())});
     }
     info_.slice_axis = options_.slice_axis;
     const auto is_gray = [](const File& file) { return file.header.channels < 3 && !file.header.has_bands; };
@@ -757,7 +761,8 @@ class ImageSet {
     if (std::ranges::any_of(files_, is_reshaped)) info_.resize = options_.resize.value_or(Resize::kCrop);
   }
 
-  /// Adds a note if alpha weights the colors, or if it is dropped and any pixel is not opaque.
+  /// Adds a note if alpha weights the colors. If it is dropped and any pixel is not opaque, adds a warning, or a note
+  /// if that was asked for.
   void note_transparency() {
     const auto is_weighted = [&](const File& file) {
       return has_alpha(file.header) && (file.header.height != height_ || file.header.width != width_);
@@ -777,10 +782,40 @@ class ImageSet {
       decode_or_fail(file,
                      [&](int64_t, Frame& frame) { file.header.deep ? search(frame.values) : search(frame.pixels); });
     });
-    if (found)
-      findings_.push_back(
-          {Finding::kPixels,
-           "Transparent pixels were composited on white; --channels 4 keeps the alpha channel instead."});
+    if (!found) return;
+    const bool is_asked_for = options_.channels > 0 || options_.keeps_generated;
+    if (!is_asked_for) check_shapes_survive();
+    findings_.push_back(
+        {is_asked_for ? Finding::kPixels : Finding::kDoubtfulPixels,
+         fmt::format("Transparent pixels were composited on white; --channels 4 keeps the alpha channel "
+                     "instead{}.",
+                     is_asked_for ? "" : fmt::format(", and --channels {} confirms this", channels_))});
+  }
+
+  /// Throws a DoubtError if many of a sample of the files are nearly white wherever they are opaque.
+  void check_shapes_survive() {
+    const size_t count = std::min<size_t>(files_.size(), 16);
+    size_t lost = 0;
+    for (size_t i = 0; i < count; ++i) {
+      const File& file = files_[i * files_.size() / count];
+      const int64_t step = file.header.channels;
+      if (!has_alpha(file.header) || file.header.deep) continue;
+      double opacity = 0, darkness = 0, clearness = 0;
+      decode_or_fail(file, [&](int64_t, Frame& frame) {
+        for (auto pixel = frame.pixels.begin(); pixel != frame.pixels.end(); pixel += step) {
+          const double alpha = pixel[step - 1] / 255.;
+          opacity += alpha;
+          clearness += 1 - alpha;
+          darkness += alpha * (1 - *std::min_element(pixel, pixel + step - 1) / 255.);
+        }
+      });
+      lost += clearness > 0.05 * opacity && darkness < 0.1 * opacity;
+    }
+    if (4 * lost < count) return;
+    throw DoubtError(fmt::format("many images in {} are white on a transparent background, so only their alpha channel "
+                                 "holds their shape, and compositing them on white would erase it",
+                                 listing_.name),
+                     "--channels 4 keeps the alpha channel.", "keep the alpha channel", {"--channels", "4"});
   }
 
   /// Returns the pixels of a deep frame.
@@ -802,7 +837,8 @@ class ImageSet {
   void write_sample(const Image& whole, bool has_bands, int64_t index, uint8_t* planes) const {
     Image fitted;
     const Image* image = &whole;
-    if (options_.resize == Resize::kRandomCrop) image = &(fitted = random_crop(whole, height_, width_, index));
+    if (options_.resize == Resize::kRandomCrop)
+      image = &(fitted = random_crop(whole, height_, width_, index, options_.crop_step));
     const bool resizes = image->height != height_ || image->width != width_;
     if (!has_bands) {
       if (resizes)
@@ -881,6 +917,28 @@ class ImageSet {
 
 }  // namespace
 
+std::string errors_by_cause(const std::vector<SkippedFile>& errors) {
+  constexpr size_t kShown = 6;
+  std::map<std::string, std::vector<const SkippedFile*>> by_cause;
+  for (const SkippedFile& error : errors) {
+    std::string cause = error.reason;
+    if (const size_t name = cause.find(error.name); name != cause.npos) cause.erase(name, error.name.size());
+    std::erase_if(cause, [](unsigned char c) { return std::isdigit(c); });
+    by_cause[errors.size() <= kShown ? error.name : cause].push_back(&error);
+  }
+  std::vector<std::vector<const SkippedFile*>> causes;
+  for (auto& [cause, files] : by_cause) causes.push_back(std::move(files));
+  std::ranges::stable_sort(causes, std::greater(), [](const auto& files) { return files.size(); });
+  std::string text;
+  size_t rest = errors.size();
+  for (const auto& files : std::span(causes).first(std::min(causes.size(), kShown))) {
+    text +=
+        fmt::format("\n  {}{}", files.size() > 1 ? fmt::format("{} like this: ", files.size()) : "", files[0]->reason);
+    rest -= files.size();
+  }
+  return rest > 0 ? fmt::format("{}\n  and {} for other reasons", text, rest) : text;
+}
+
 Annotations annotations_of(const ImageFiles& files, std::span<const ImageFiles::Entry> entries,
                            const std::vector<int64_t>& frames) {
   Annotations annotations;
@@ -890,10 +948,12 @@ Annotations annotations_of(const ImageFiles& files, std::span<const ImageFiles::
     const ImageFiles::Entry& entry = entries[i];
     has_groups |= entry.group != 0 || frames[i] > 1;
     has_attributes &= !entry.attributes.empty();
+    if (entry.site >= 0) annotations.sites.insert(annotations.sites.end(), frames[i], entry.site);
     keys.insert(keys.end(), frames[i], entry.group != 0 ? entry.group : 1 + i);
     for (int64_t frame = 0; frame < frames[i]; ++frame)
       annotations.attributes.insert(annotations.attributes.end(), entry.attributes.begin(), entry.attributes.end());
   }
+  if (!annotations.sites.empty()) annotations.site_names = files.site_names;
   if (has_groups) annotations.groups = number_groups(keys);
   annotations.groups_are_guessed = has_groups && !std::ranges::all_of(entries, &ImageFiles::Entry::group_is_stated);
   if (has_attributes)

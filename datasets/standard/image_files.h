@@ -26,6 +26,7 @@ struct ImageFiles {
     int32_t site = -1;                        ///< index into `site_names`; -1: none
     std::vector<float> attributes = {};       ///< one for each of `attribute_names`, or none
     std::string mask = {};                    ///< path of its mask; empty: none
+    std::string condition = {};               ///< path of its condition; empty: none
     std::vector<std::string> contrasts = {};  ///< paths of the files that hold its further channels
   };
   std::string name;  ///< the source, for messages
@@ -37,23 +38,27 @@ struct ImageFiles {
   std::vector<SkippedFile> skipped;                        ///< files that the listing left out
   Findings findings;
   std::vector<std::string> attribute_names;
-  bool groups_are_given = false;     ///< see Index
-  PixelInfo pixel_info;              ///< what the layout says about the pixels
-  int64_t volumes = 1;               ///< equal parts into which the frames of each file are divided
-  int64_t volume = 0;                ///< the part that is read
-  bool has_guessed_classes = false;  ///< see RawSource
+  bool groups_are_given = false;  ///< see Index
+  PixelInfo pixel_info;           ///< what the layout says about the pixels
+  int64_t volumes = 1;            ///< equal parts into which the frames of each file are divided
+  int64_t volume = 0;             ///< the part that is read
+  std::string class_pattern;      ///< see Index
 };
 
-/// Returns the attributes and groups of `entries` of `files`, which have `frames` [entries] images each. The frames of
-/// a file that is in no group are a group.
+/// Returns the attributes, groups and sites of `entries` of `files`, which have `frames` [entries] images each. The
+/// frames of a file that is in no group are a group.
 Annotations annotations_of(const ImageFiles& files, std::span<const ImageFiles::Entry> entries,
                            const std::vector<int64_t>& frames);
+
+/// Returns a few lines, each after a line break, that count the `errors` of files by their cause, with an example.
+std::string errors_by_cause(const std::vector<SkippedFile>& errors);
 
 /// Returns a warning if groups are among both the `train` and the `test` ones, in which 0 is none.
 Findings shared_group_warnings(const std::set<uint64_t>& train, std::set<uint64_t> test);
 
 /// Creates the splits of a dataset from its image files, with one image per frame, and applies the window, size and
-/// channels of `options`. Throws Error(kData), naming every bad file, unless options.skip_bad is set.
+/// channels of `options`. Throws Error(kData), with an example of each kind of bad file, unless options.skip_bad is
+/// set.
 RawSource read_image_files(ImageFiles files, const ReadOptions& options);
 
 }  // namespace agon

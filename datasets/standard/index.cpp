@@ -23,14 +23,6 @@ namespace fs = std::filesystem;
 /// Returns a path as a table would spell it.
 std::string spelled_path(const std::string& path) { return normalized_name(trimmed(as_utf8(path))); }
 
-/// Returns `cell` as a site's name, which must be a visible file name. Escapes like a URL.
-std::string site_name(const std::string& cell) {
-  std::string name;
-  for (const unsigned char c : cell)
-    name += c < ' ' || c == '/' || (c == '.' && name.empty()) ? fmt::format("%{:02X}", c) : std::string(1, c);
-  return name;
-}
-
 /// Returns true if the first value of a column is named like an image file.
 bool holds_paths(const Table& table, size_t column) {
   if (table.columns[column] == "label" && table.find({kClassesColumn})) return false;
@@ -44,8 +36,14 @@ bool holds_paths(const Table& table, size_t column) {
 std::optional<size_t> mask_column(const Table& table) {
   if (const auto named = table.find({"mask", "mask_file_name", "mask_path", "mask_file"})) return named;
   for (size_t column = 0; column < table.columns.size(); ++column)
-    if (RoleName(table.columns[column], true).is_mask && holds_paths(table, column)) return column;
+    if (names_masks(table.columns[column]) && holds_paths(table, column)) return column;
   return std::nullopt;
+}
+
+/// Returns the column of the conditions, if it holds paths; in other tables, a condition is a diagnosis.
+std::optional<size_t> condition_column(const Table& table) {
+  const auto named = table.find({"condition", "condition_file_name", "conditioning_image", "conditioning_file_name"});
+  return named && holds_paths(table, *named) ? named : std::nullopt;
 }
 
 /// Returns the column "split", or else one whose few values name a training and a held-out split, as Training and
@@ -111,8 +109,6 @@ class IndexPaths {
     if (!path_in_tree(cell, tree_)) fail_for_file(table_, row, cell, tree_);
     std::string path = find_path(cell);
     if (FileFinder::Found found; is_image && !has_paths_ && !cell.empty() && !(found = finder().files(cell)).empty()) {
-      const auto is_mask = [&](int32_t i) { return PairKey(paths_[i], "").is_mask; };
-      if (!std::ranges::all_of(found, is_mask)) std::erase_if(found, is_mask);
       if (found.size() > 1)
         fail(ErrorCode::kData, "{} in {} may be {} or {}; write its whole path", cell, table_.place(row),
              paths_[found[0]], paths_[found[1]]);
@@ -168,7 +164,8 @@ std::map<std::string, std::string> attribute_columns(const Index& index) {
     for (const auto& [name, cell] : row.attribute_cells) names.emplace(name, name);
   for (auto& [name, written] : names)
     if (const std::string key = name_key(name);
-        is_among(key, {"mask", "group", "split", "site", "root", "doubt"}) || (key == "label" && has_labels))
+        is_among(key, {"mask", "condition", "group", "split", "site", "root", "doubt"}) ||
+        (key == "label" && has_labels))
       written += kAttributeSuffix;
   return names;
 }
@@ -203,6 +200,17 @@ std::string classes_to_keep(const Index& index) {
   return labels.empty() || (names == sorted && std::ranges::all_of(names, is_plain)) ? "" : json_text(names);
 }
 
+/// Returns true if the class names of `index` are distinct and include the label of every row that is not left out.
+bool lists_its_classes(const Index& index) {
+  const std::set known(index.class_names.begin(), index.class_names.end());
+  const std::vector<Lack> omissions = index.omissions();
+  for (size_t i = 0; i < omissions.size(); ++i)
+    if (const std::string& label = index.rows[i].label;
+        omissions[i] == Lack::kNothing && !label.empty() && !known.contains(label))
+      return false;
+  return known.size() == index.class_names.size();
+}
+
 /// Returns the names of all attributes. Throws Error(kData) if there are too many.
 std::vector<std::string> attribute_names_of(const Index& index) {
   std::set<std::string> names;
@@ -222,10 +230,24 @@ const char* lack_text(Lack lack) {
   return std::array{"",
                     "without a split",
                     "without a mask",
+                    "without a condition",
                     "without a label",
                     "with a missing attribute",
                     "without a site",
                     "without a row"}[static_cast<int>(lack)];
+}
+
+std::vector<std::string*> IndexRow::files() {
+  std::vector<std::string*> paths{&file, &mask, &condition};
+  for (std::string& path : contrasts) paths.push_back(&path);
+  std::erase_if(paths, [](const std::string* path) { return path->empty(); });
+  return paths;
+}
+
+Paths Index::files() const {
+  Paths paths;
+  for (const IndexRow& row : rows) paths.push_back(row.file);
+  return paths;
 }
 
 std::vector<Lack> Index::omissions() const {
@@ -242,6 +264,7 @@ std::vector<Lack> Index::omissions() const {
   };
   require(Lack::kSplit, false, [](const IndexRow& row) { return !row.split.empty(); });
   require(Lack::kMask, true, [](const IndexRow& row) { return !row.mask.empty(); });
+  require(Lack::kCondition, true, [](const IndexRow& row) { return !row.condition.empty(); });
   require(Lack::kLabel, false, [](const IndexRow& row) { return !row.label.empty(); });
   require(Lack::kAttribute, false, [](const IndexRow& row) { return row.attributes.has_value(); });
   require(Lack::kSite, false, [](const IndexRow& row) { return !row.site.empty(); });
@@ -251,12 +274,13 @@ std::vector<Lack> Index::omissions() const {
 std::string Index::layout_name() const {
   std::set<Layout::Kind> kinds = layouts;
   if (has(&IndexRow::mask)) kinds.insert(Layout::kMasks);
+  if (has(&IndexRow::condition)) kinds.insert(Layout::kConditions);
   if (kinds.empty()) kinds.insert(Layout::kFlat);
   const std::vector<Lack> lacks = omissions();
   for (size_t i = 0; i < rows.size(); ++i)
     if (lacks[i] == Lack::kNothing && is_held_out(rows[i].split)) kinds.insert(Layout::kSplits);
   std::vector<std::string> names;
-  for (const Layout::Kind kind : kinds) names.push_back(kLayouts[kind].name);
+  for (const Layout::Kind kind : kinds) names.push_back(kLayoutNames[kind]);
   return fmt::format("{}", fmt::join(names, " + "));
 }
 
@@ -425,7 +449,10 @@ IndexRow TableColumns::read(size_t i) const try {
         cells[column].find_first_of("\r\n") != std::string::npos)
       fail(ErrorCode::kData, "expected one line in the column {} of row {}, found several; look for a stray quote",
            table_.columns[column], table_.numbers[i]);
-  IndexRow row{.label = label && !table_.class_names.empty() ? normalized_name(cells[*label]) : value(label),
+  // A listed class keeps its name, even one like NA.
+  const std::string written = label ? normalized_name(cells[*label]) : "";
+  const bool is_kept = written != value(label) && std::ranges::count(table_.class_names, written) > 0;
+  IndexRow row{.label = is_kept ? written : value(label),
                .group = value(group).empty() ? "" : cells[*group],
                .guessed_group = value(guessed_group),
                .site = site_name(value(site)),
@@ -438,6 +465,13 @@ IndexRow TableColumns::read(size_t i) const try {
   return row;
 } catch (const Error& error) {
   fail(error.code(), "{}: {}", table_.name, error.what());
+}
+
+std::string site_name(const std::string& text) {
+  std::string name;
+  for (const unsigned char c : text)
+    name += c < ' ' || c == '/' || (c == '.' && name.empty()) ? fmt::format("%{:02X}", c) : std::string(1, c);
+  return name;
 }
 
 bool is_index_file(const fs::path& path) { return is_table_name(path.string()) && !fs::is_directory(path); }
@@ -457,7 +491,7 @@ size_t file_column(const Table& table) {
            "expected a header in row 1 of {}, found {:.300}; add a row with file_name above the images", table.name,
            table.columns[column]);
   for (size_t column = 0; column < table.columns.size(); ++column)
-    if (holds_paths(table, column) && !RoleName(table.columns[column], true).is_mask) return column;
+    if (holds_paths(table, column) && !names_masks(table.columns[column])) return column;
   const std::optional<size_t> key = table.find({"image", "image_id", "id"});
   return key ? *key : table.require("file_name");
 }
@@ -510,10 +544,6 @@ void fail_for_file(const Table& table, size_t row, const std::string& cell, cons
 }
 
 Index parse_index(Table table, FileTree tree, const ReadOptions& options) {
-  if (options.labels.starts_with("folders") || options.group_column == "folder" || !options.exclude.empty() ||
-      options.masks.find('*') != std::string::npos)
-    fail(ErrorCode::kUsage, "{} is a table, so flags about folders do not apply; pass them to agon data index",
-         table.name);
   for (const std::string& flag : {options.labels, options.attributes})
     if (const fs::path file = flag.substr(0, flag.rfind(':'));
         is_table_name(file.string()) && file.filename() != fs::path(table.name).filename())
@@ -524,19 +554,13 @@ Index parse_index(Table table, FileTree tree, const ReadOptions& options) {
     fail(ErrorCode::kData, "expected a row for each image in {}, found only a header", table.name);
   while (const auto contrast = table.find({fmt::format("file_name_{}", files.size() + 1)})) files.push_back(*contrast);
   const size_t images = files.size();
-  const std::optional<size_t> mask = mask_column(table), doubt = table.find({"doubt"});
+  const std::optional<size_t> mask = mask_column(table), condition = condition_column(table),
+                              doubt = table.find({"doubt"});
   for (const std::optional<size_t> column :
-       {mask, doubt, table.find({"root"}), table.find({kClassesColumn}), table.find({kAttributesColumn})})
+       {mask, condition, doubt, table.find({"root"}), table.find({kClassesColumn}), table.find({kAttributesColumn})})
     if (column) files.push_back(*column);
-  // The list of classes lapses if somebody has changed the labels.
-  if (const auto label = table.find({"label"}); label && table.class_names.empty() && options.labels.empty()) {
-    const std::vector<std::string> names = listed_names(table, kClassesColumn);
-    const std::set known(names.begin(), names.end());
-    if (known.size() == names.size() && std::ranges::all_of(table.rows, [&](const auto& row) {
-          return row[*label].empty() || known.contains(row[*label]);
-        }))
-      table.class_names = names;
-  }
+  const bool may_list_classes = table.find({"label"}) && table.class_names.empty() && options.labels.empty();
+  if (may_list_classes) table.class_names = listed_names(table, kClassesColumn);
   const TableColumns columns(table, files, options.labels.substr(options.labels.rfind(':') + 1), options, true);
   Index index{.tree = std::move(tree),
               .class_names = table.class_names,
@@ -566,6 +590,7 @@ Index parse_index(Table table, FileTree tree, const ReadOptions& options) {
     row.file = file_in(files[0]);
     for (size_t c = 1; c < images; ++c) row.contrasts.push_back(file_in(files[c]));
     if (mask && options.masks != "none" && !cell_value(cells[*mask]).empty()) row.mask = file_in(*mask);
+    if (condition && !cell_value(cells[*condition]).empty()) row.condition = file_in(*condition);
     if (columns.split && row.split.empty() && !cell_value(cells[*columns.split]).empty())
       fail(ErrorCode::kData, "expected the split train, val or test in {}, found \"{:.100}\"", table.place(i),
            cells[*columns.split]);
@@ -577,8 +602,7 @@ Index parse_index(Table table, FileTree tree, const ReadOptions& options) {
              cells[*columns.group], split, table.numbers[first], row.split, table.place(i));
     if (is_complete) index.rows.push_back(std::move(row));
   }
-  if (std::ranges::all_of(index.rows, is_held_out, &IndexRow::split))  // such as the table of --unseen
-    for (IndexRow& row : index.rows) row.split.clear();
+  if (may_list_classes && !lists_its_classes(index)) index.class_names.clear();  // Somebody has changed the labels.
   return index;
 }
 
@@ -638,6 +662,7 @@ std::string index_text(const Index& index, const std::string& folder, const std:
     add_column(fmt::format("file_name_{}", c + 2),
                [&](const IndexRow& row) { return c < row.contrasts.size() ? path(row.contrasts[c]) : ""; });
   add_column("mask", [&](const IndexRow& row) { return path(row.mask); });
+  add_column("condition", [&](const IndexRow& row) { return path(row.condition); });
   for (const auto& [name, member] : {std::pair{"label", &IndexRow::label},
                                      {"group", &IndexRow::group},
                                      {"guessed_group", &IndexRow::guessed_group},
@@ -662,7 +687,9 @@ std::string index_text(const Index& index, const std::string& folder, const std:
 
 ImageFiles image_files_of(Index index, const ReadOptions& options) {
   FileTree& tree = index.tree;
-  ReadingReport::add(tree.name, warnings_among(index.findings));  // They may explain an error below.
+  ReadingReport::add(tree.name, warnings_among(index.findings));       // They may explain an error below.
+  if (std::ranges::all_of(index.rows, is_held_out, &IndexRow::split))  // such as the table of --unseen
+    for (IndexRow& row : index.rows) row.split.clear();
   index.findings.insert(index.findings.begin(), {Finding::kLayoutName, "Layout: " + index.layout_name()});
   const std::vector<Lack> omissions = index.omissions();
   if (const size_t blank = std::ranges::count(omissions, Lack::kAttribute);
@@ -686,7 +713,8 @@ ImageFiles image_files_of(Index index, const ReadOptions& options) {
                    .site_names = {sites.begin(), sites.end()},
                    .skipped = std::move(tree.skipped),
                    .attribute_names = attribute_names_of(index),
-                   .groups_are_given = index.groups_are_given};
+                   .groups_are_given = index.groups_are_given,
+                   .class_pattern = index.class_pattern};
   if (!labels[0].empty()) {
     labels[0].insert(labels[1].begin(), labels[1].end());
     files.class_names = index.class_names.empty() ? sorted_class_names(labels[0]) : index.class_names;
@@ -700,6 +728,7 @@ ImageFiles image_files_of(Index index, const ReadOptions& options) {
     ImageFiles::Entry& entry = (is_held_out(row.split) ? files.test : files.train).emplace_back();
     entry.name = tree.prefix + row.file;
     if (!row.mask.empty()) entry.mask = tree.prefix + row.mask;
+    if (!row.condition.empty()) entry.condition = tree.prefix + row.condition;
     for (const std::string& path : row.contrasts) entry.contrasts.push_back(tree.prefix + path);
     if (row.attributes)
       for (const std::string& name : files.attribute_names) entry.attributes.push_back((*row.attributes)[name]);

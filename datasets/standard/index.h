@@ -1,5 +1,5 @@
-// The index: a table with one row for each image. A folder's layout is guessed into one (listing.h), or a person writes
-// it, and image_files_of() is the only way from there to a dataset.
+// The index: a table with one row for each image. Path patterns or a convention yield one (listing.h), or a person
+// writes it, and image_files_of() is the only way from there to a dataset.
 #pragma once
 
 #include <map>
@@ -17,23 +17,13 @@ namespace agon {
 /// Name the columns in which an index keeps its list of classes, and which of its columns are attributes, as JSON.
 inline constexpr const char *kClassesColumn = "agon_classes", *kAttributesColumn = "agon_attributes";
 
-/// Describes something in a folder that its layout does not explain.
-struct Doubt {
-  /// Lists what settles a doubt: a flag with `value`, or only a person who edits the index.
-  enum Remedy { kExclude, kMasks, kLabels, kEdit, kAccept };
-
-  std::string text;
-  Remedy remedy = kEdit;
-  std::string value = {};
-};
-
 /// Returns the reason for leaving out a file, such as "without a label".
 const char* lack_text(Lack lack);
 
 /// Holds what is known about one image file. Empty text means unknown, and paths are those of the FileTree.
 struct IndexRow {
-  std::string file, mask, label;
-  std::string group;          ///< its patient, as a table or a flag states it
+  std::string file, mask, condition, label;
+  std::string group;          ///< its patient, as a table or a pattern states it
   std::string guessed_group;  ///< only keeps images on one side of the held-out split, and never overrides a patient
   std::string site;
   std::string split;                                       ///< a split_word()
@@ -43,6 +33,8 @@ struct IndexRow {
   std::string doubt;                                       ///< why a person should check this row
 
   bool operator==(const IndexRow&) const = default;
+  /// Returns the paths of its image and of all that belongs to it.
+  std::vector<std::string*> files();
 };
 
 /// Holds the rows of a dataset, and the files that they name. tree.skipped lists the files without a row.
@@ -51,14 +43,16 @@ struct Index {
   std::vector<IndexRow> rows;
   std::vector<std::string> class_names;  ///< in order, if the source lists them
   Findings findings;
-  std::vector<std::string> other_files;  ///< files that are no images, and of which the guess has made no use yet
-  std::vector<std::string> unreadable;   ///< files and folders that may be or hold images
-  std::vector<Doubt> doubts;             ///< why a guess must not be used without a person's review
-  std::string error;                     ///< why it must not be used at all: a table that it needs is malformed
-  std::set<Layout::Kind> layouts;        ///< other than masks and splits, which the rows show
-  bool labels_are_given = false;         ///< a person has said where they are, and so which images have none
-  bool groups_are_given = false;         ///< by a person, so that they override DICOM's PatientID
+  Paths other_files;               ///< files that are no images, and of which no step has made use yet
+  Paths unreadable;                ///< files and folders that may be or hold images
+  Paths doubts;                    ///< why a convention must not be used unless a person confirms it
+  Paths flaws;                     ///< a sentence on each file that lacks its partner, or has contradictory rows
+  std::set<Layout::Kind> layouts;  ///< other than masks, conditions and splits, which the rows show
+  std::string class_pattern;       ///< of the convention that has made folders the classes; else empty
+  bool groups_are_given = false;   ///< by a person, so that they override DICOM's PatientID
 
+  /// Returns the image of each row.
+  Paths files() const;
   /// Returns for each row what it lacks, for which it is left out.
   std::vector<Lack> omissions() const;
   /// Returns true if any row has a value in `column`.
@@ -66,7 +60,7 @@ struct Index {
   /// Returns the names of its layouts, such as "class folders + splits".
   std::string layout_name() const;
   /// Counts a file as unused.
-  void skip(const std::string& path, const char* reason, Lack lack = Lack::kNothing) {
+  void skip(const std::string& path, const std::string& reason, Lack lack = Lack::kNothing) {
     tree.skipped.push_back({tree.prefix + path, reason, lack});
   }
 };
@@ -118,6 +112,9 @@ class TableColumns {
   const std::vector<size_t> files_;
   std::map<size_t, AttributeColumn> attributes_;  // by column
 };
+
+/// Returns `text` as a site's name, which must be a visible file name. Escapes like a URL.
+std::string site_name(const std::string& text);
 
 /// Returns true if `path` is a file that is named like a table.
 bool is_index_file(const std::filesystem::path& path);

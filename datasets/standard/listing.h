@@ -1,16 +1,17 @@
-// Guesses the index of a folder or an archive: folders here, and masks and tables in datasets/import.
+// Makes the index of a folder or an archive: by the user's path patterns, by its own tables, or by a convention.
 #pragma once
 
 #include "datasets/standard/index.h"
 
 namespace agon {
 
-/// Guesses a row for each image of `tree`, or for each file with a `suffix`. Index::doubts lists what its layout does
-/// not explain. Throws Error(kData) if there are no images, or if a table or column that `options` name is missing.
-Index guess_index(FileTree tree, const ReadOptions& options, std::string_view suffix = {});
+/// Returns a row for each image of `tree`, or for each file with a `suffix`. Without options.images, Index::doubts says
+/// why the rows must not be used unseen. Throws Error(kData) if there are no images, if a pattern matches none or is
+/// ambiguous, or if a table or column that `options` name is missing.
+Index make_index(FileTree tree, const ReadOptions& options, std::string_view suffix = {});
 
-/// Lists the files of the table at `path`, or of a folder or an archive: by its index.csv, or else by guess_index().
-/// Throws like settle_doubts().
+/// Lists the files of the table at `path`, or those that make_index() finds in a folder or an archive. Throws
+/// Error(kData), showing what the folder holds, if the index has doubts, and a DoubtError if it has flaws.
 ImageFiles list_image_files(const std::filesystem::path& path, const ReadOptions& options,
                             std::string_view suffix = {});
 

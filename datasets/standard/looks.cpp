@@ -95,7 +95,49 @@ double pairing_score(const FileTree& tree, const Paths& a, const Paths& b, size_
   return paired / deviation / std::sqrt(n);
 }
 
+/// Returns true if the halves of the image at `path` seem to be two images.
+bool has_two_halves(const FileTree& tree, const std::string& path) try {
+  constexpr int64_t kMaxPixels = 1 << 24, kMinWidth = 32;
+  const FileBytes file = tree.read(path, SIZE_MAX);
+  if (image_format(file.bytes) == "DICOM") return false;
+  const ImageHeader header = read_image_header(file.bytes, path);
+  const int64_t H = header.height, W = header.width, C = header.channels;
+  if (header.deep || header.frames != 1 || W % 2 != 0 || W < kMinWidth || 2 * W < 3 * H || H * W > kMaxPixels)
+    return false;
+  std::vector<uint8_t> pixels;
+  decode_frames(file.bytes, path, {}, [&](Frame& frame) { pixels = std::move(frame.pixels); });
+  if (std::ssize(pixels) != H * W * C) return false;
+
+  const auto step_at = [&](int64_t x) {  // the mean difference from the column to the left
+    double sum = 0;
+    for (int64_t y = 0; y < H; ++y)
+      for (int64_t at = (y * W + x) * C; at < (y * W + x + 1) * C; ++at) sum += std::abs(pixels[at] - pixels[at - C]);
+    return sum / (H * C);
+  };
+  const auto steps_at = [&](int64_t distance) { return (step_at(W / 2 - distance) + step_at(W / 2 + distance)) / 2; };
+  const double beside = std::max(steps_at(2), steps_at(W > kMinWidth ? 16 : 8));  // JPEG has seams between its blocks.
+  if (step_at(W / 2) > 4 + 2 * beside) return true;
+
+  int64_t colored[2] = {};  // pixels in the left and the right half
+  for (int64_t p = 0; p < H * W && C >= 3; ++p) {
+    const auto [low, high] = std::minmax({pixels[p * C], pixels[p * C + 1], pixels[p * C + 2]});
+    colored[p % W >= W / 2] += high - low > 12;
+  }
+  const auto [fewer, more] = std::minmax(colored[0], colored[1]);
+  return W == 2 * H && 100 * more > H * W && 50 * fewer < more;
+} catch (const Error&) {  // Reading the images reports it.
+  return false;
+}
+
 }  // namespace
+
+bool are_side_by_side(const FileTree& tree, const Paths& paths) {
+  const size_t count = std::min<size_t>(paths.size(), 16);
+  size_t misses = 0;
+  for (size_t i = 0; i < count && 3 * misses <= count; ++i)
+    misses += !has_two_halves(tree, paths[i * paths.size() / count]);
+  return count >= 4 && 3 * misses <= count;
+}
 
 std::map<Look, Paths> sample_looks(const FileTree& tree, const Paths& paths, size_t count) {
   std::set<size_t> sample;  // The golden ratio avoids the period of alternating images and masks.
@@ -106,9 +148,9 @@ std::map<Look, Paths> sample_looks(const FileTree& tree, const Paths& paths, siz
   return looks;
 }
 
-bool are_photos(const FileTree& tree, const Paths& paths, bool unless_seen) {
+bool are_photos(const FileTree& tree, const Paths& paths) {
   std::map<Look, Paths> looks = sample_looks(tree, paths, 8);
-  return looks[Look::kPhoto].size() + unless_seen * looks[Look::kUnknown].size() >
+  return looks[Look::kPhoto].size() >
          looks[Look::kPlain].size() + looks[Look::kBlank].size() + looks[Look::kMask].size();
 }
 

@@ -1,4 +1,4 @@
-// Judges files by their pixels, where their names do not say what they are.
+// Looks at the pixels of a few files for signs that they are masks or pairs.
 #pragma once
 
 #include <map>
@@ -7,17 +7,18 @@
 
 namespace agon {
 
-using Paths = std::vector<std::string>;
-
 /// Lists what a file looks like. kPlain is nearly flat or black and white, like a soft mask, but also like a drawing.
 enum class Look { kUnknown, kPhoto, kPlain, kBlank, kMask };
 
 /// Returns a sample of up to `count` of `paths`, by what they look like.
 std::map<Look, Paths> sample_looks(const FileTree& tree, const Paths& paths, size_t count);
 
-/// Returns true if most of `paths` look like photos or scans, and not like masks. Those that cannot be decoded count as
-/// photos if `unless_seen`.
-bool are_photos(const FileTree& tree, const Paths& paths, bool unless_seen = false);
+/// Returns true if most of `paths` look like photos or scans, and not like masks.
+bool are_photos(const FileTree& tree, const Paths& paths);
+
+/// Returns true if most of a sample of `paths` hold two images side by side: they have a seam in the middle, or one
+/// half is gray and the other in color.
+bool are_side_by_side(const FileTree& tree, const Paths& paths);
 
 /// Returns true if a[i] and b[i] show the same thing, perhaps in different modalities: in a sample of the pairs, their
 /// mutual information (Viola and Wells 1997) is far above that of a[i] and b[j].

@@ -1,7 +1,6 @@
 #include "datasets/standard/path_words.h"
 
 #include "engine/text.h"
-#include "kernels/error.h"
 
 namespace agon {
 namespace {
@@ -27,11 +26,10 @@ std::string as_split(std::string_view word) {
       return std::string(split);
   return {};
 }
-const Words kMaskWords = {"mask",        "masks", "label", "labels",       "annotation",    "annotations", "gt",
-                          "groundtruth", "seg",   "segs",  "segmentation", "segmentations", "labelstr",    "labelsts"};
-const Words kLooseMaskWords = {"ann", "anno", "annot", "gts", "lab", "labeled", "manual", "truth", "segm", "msk"};
-const Words kImageWords = {"image",  "images", "img",     "imgs",  "imagestr",   "imagests", "scans",
-                           "volume", "data",   "volumes", "input", "jpegimages", "original", "ground"};
+
+const Words kMaskWords = {"mask",         "masks",         "label", "labels",      "annotation", "annotations", "ann",
+                          "anno",         "annot",         "gt",    "groundtruth", "seg",        "segs",        "segm",
+                          "segmentation", "segmentations", "truth"};
 const Words kImageSuffixes = {".png", ".jpg",    ".jpeg", ".jpe",  ".jfif", ".tif", ".tiff", ".webp",
                               ".bmp", ".pbm",    ".pgm",  ".ppm",  ".pnm",  ".gif", ".dcm",  ".dicom",
                               ".nii", ".nii.gz", ".avif", ".heic", ".heif", ".jp2", ".jxl",  ".tga"};
@@ -70,8 +68,7 @@ Words words_of(std::string_view name) {
     if (runs > 1) cuts.clear();
     for (const std::string_view split : {"train", "test", "val"})  // as in "trainmasks"
       if (const std::string_view piece = name.substr(start, end - start);
-          piece.starts_with(split) &&
-          (is_among(piece.substr(split.size()), kMaskWords) || is_among(piece.substr(split.size()), kLooseMaskWords)))
+          piece.starts_with(split) && is_among(piece.substr(split.size()), kMaskWords))
         cuts.push_back(start + split.size());
     cuts.push_back(end);
     for (const size_t cut : cuts) words.push_back(name.substr(start, cut - start)), start = cut;
@@ -79,16 +76,29 @@ Words words_of(std::string_view name) {
   return words;
 }
 
+std::string split_of_word(std::string_view word) {
+  const std::string lower = ascii_lower(word);
+  if (is_among(lower, {"tr", "trn"})) return "train";
+  return is_among(lower, {"ts", "te", "tst"}) ? "test" : as_split(lower);
+}
+
 std::pair<std::string, std::string> without_split(std::string_view name) {
   std::string split = as_split(ascii_lower(name));
-  if (!split.empty()) return {"", split};
+  if (!split.empty() || name.size() <= 2) return {split.empty() ? std::string(name) : "", split};
   std::string rest = without_words(name, [&](const std::string& word) {
-    const bool is_short = name.size() > 2 && is_among(word, {"tr", "trn", "ts", "te", "tst"});
-    if (!is_short && as_split(word).empty()) return false;
-    if (split.empty()) split = !is_short ? as_split(word) : word.starts_with("tr") ? "train" : "test";
-    return true;
+    const std::string own = split_of_word(word);
+    if (split.empty()) split = own;
+    return !own.empty();
   });
   return {rest, split};
+}
+
+std::string split_of_folder(std::string_view name) {
+  auto [rest, split] = without_split(name);
+  const auto adds_nothing = [](std::string_view word) {
+    return is_digits(word) || is_among(ascii_lower(word), kContainerWords);
+  };
+  return std::ranges::all_of(words_of(rest), adds_nothing) ? split : "";
 }
 
 FolderName classify_folder(std::string_view name) {
@@ -107,53 +117,9 @@ FolderName classify_folder(std::string_view name) {
   return kind;
 }
 
-RoleName::RoleName(std::string_view name, bool loosely) {
-  bool has_role = false;
-  rest = without_words(name, [&](const std::string& word) {
-    const bool marks_masks = is_among(word, kMaskWords) || (loosely && is_among(word, kLooseMaskWords));
-    const bool drops = marks_masks || is_among(word, kImageWords);
-    is_mask |= marks_masks;
-    has_role |= drops;
-    return drops;
-  });
-  if (!has_role) rest = name;
-  if (has_role && rest.size() == 2 && !split_word(name).empty()) rest = split_word(name);
-}
-
-PairKey::PairKey(std::string_view path, const std::string& masks, bool loosely) {
-  if (masks.find('*') != masks.npos) {
-    const std::vector<std::string> both = split_list(masks, '=');
-    if (both.size() != 2 || std::ranges::count(both[0], '*') != 1 || std::ranges::count(both[1], '*') != 1)
-      fail(ErrorCode::kUsage,
-           "--masks is {}, expected two paths inside the dataset with one * in each, as in 'scans/*.png=truth/*_a.png'",
-           masks);
-    const auto matches = [&](std::string_view pattern) {
-      return path.size() >= pattern.size() && path.starts_with(pattern.substr(0, pattern.find('*'))) &&
-             path.ends_with(pattern.substr(pattern.find('*') + 1));
-    };
-    is_mask = matches(both[1]) && (!matches(both[0]) || both[1].size() > both[0].size());
-    is_ignored = !is_mask && !matches(both[0]);
-    if (!is_ignored) path = path.substr(both[is_mask].find('*'), path.size() - both[is_mask].size() + 1);
-    folder = path.substr(0, path.rfind('/') + 1);
-    stem = without_image_suffix(path.substr(folder.size()));
-  } else {
-    for (size_t slash; (slash = path.find('/')) != path.npos; path.remove_prefix(slash + 1)) {
-      const RoleName name(path.substr(0, slash), loosely);
-      if (name.rest.size() < slash) is_mask = name.is_mask;  // The innermost role counts.
-      if (!name.rest.empty()) folder += name.rest + "/";
-    }
-    path = without_image_suffix(path);
-    const RoleName name(path, loosely);
-    stem = name.rest;
-    is_mask |= name.is_mask;
-    for (const std::string_view word : name.is_mask ? words_of(path) : Words())
-      if (word.data() != path.data() && RoleName(word, loosely).is_mask) {
-        short_stem = RoleName(path.substr(0, word.data() - path.data()), loosely).rest;
-        short_stem.resize(short_stem.find_last_not_of(kWordSeparators) + 1);
-        return;
-      }
-  }
-  if (const size_t last = stem.find_last_of(kWordSeparators); last != stem.npos) short_stem = stem.substr(0, last);
+bool names_masks(std::string_view name) {
+  return std::ranges::any_of(words_of(name),
+                             [](std::string_view word) { return is_among(ascii_lower(word), kMaskWords); });
 }
 
 std::string_view without_image_suffix(std::string_view path) {

@@ -1,4 +1,4 @@
-// Recognizes splits, images and their masks by the words in their paths.
+// Recognizes splits, images and the like by the words in their paths.
 #pragma once
 
 #include <algorithm>
@@ -32,6 +32,10 @@ Words words_of(std::string_view name);
 std::pair<std::string, std::string> without_split(std::string_view name);
 /// Returns the word in `name` that stands for a split; empty if there is none.
 inline std::string split_word(std::string_view name) { return without_split(name).second; }
+/// Returns the split_word() of a `word` that is nothing else, such as "Train", "testset" or "ts"; empty for any other.
+std::string split_of_word(std::string_view word);
+/// Works like split_of_word() for the name of a folder, which may also have numbers and words such as "data".
+std::string split_of_folder(std::string_view name);
 /// Returns true if a split_word() stands for a test or validation split.
 inline bool is_held_out(std::string_view word) { return !word.empty() && !word.starts_with("train"); }
 
@@ -40,27 +44,8 @@ inline bool is_held_out(std::string_view word) { return !word.empty() && !word.s
 enum class FolderName { kOther, kContainer, kSplit, kAuxiliary };
 FolderName classify_folder(std::string_view name);
 
-/// Holds the name of a folder or a file without the words that mark images or masks.
-struct RoleName {
-  std::string rest;  ///< "train" for "train_images" and for "imagesTr"
-  bool is_mask = false;
-
-  /// `loosely` also accepts words that often mean something else, such as "manual".
-  explicit RoleName(std::string_view name, bool loosely = false);
-};
-
-/// Describes a file by what its image and its mask have in common.
-struct PairKey {
-  std::string folder;  ///< each part ends in "/"
-  std::string stem;
-  std::string short_stem;  ///< up to a word that marks masks, or else without the last piece, such as a contrast
-  bool is_mask = false;
-  bool is_ignored = false;  ///< the file matches neither pattern
-
-  /// Looks at `path` alone: by the patterns IMAGES=MASKS in `masks`, which is ReadOptions::masks, or else by its words.
-  /// Throws Error(kUsage) if the patterns are malformed.
-  PairKey(std::string_view path, const std::string& masks, bool loosely = false);
-};
+/// Returns true if `name` has a word that marks masks, such as "seg" or "gt".
+bool names_masks(std::string_view name);
 
 /// Returns `path` without its suffix if that is an image's, such as ".JPG" or ".nii.gz".
 std::string_view without_image_suffix(std::string_view path);

@@ -29,8 +29,8 @@ std::string converted_from(const char* encoding, size_t width, std::string text)
 }
 
 /// Returns the most frequent of comma, semicolon and tab in the header, outside of quotes; without any, a space if one
-/// follows the name of an image.
-char csv_separator(std::string_view text) {
+/// follows the name of an image, or if the text `is_list` and its first line is more than the name of an image.
+char csv_separator(std::string_view text, bool is_list) {
   std::map<char, int64_t> counts;
   bool quoted = false;
   for (const char c : text.substr(std::min(text.find_first_not_of("\r\n"), text.size()))) {
@@ -40,6 +40,8 @@ char csv_separator(std::string_view text) {
   }
   for (size_t at = 0; counts[','] + counts[';'] + counts['\t'] == 0 && (at = text.find(' ', at + 1)) < 1000;)
     if (has_image_suffix(text.substr(0, at))) return ' ';
+  const bool has_one_image = has_image_suffix(trimmed(text.substr(0, text.find('\n'))));
+  if (is_list && counts[','] + counts[';'] + counts['\t'] == 0 && !has_one_image) return ' ';
   return std::max({'\t', ';', ','}, [&](char a, char b) { return counts[a] < counts[b]; });
 }
 
@@ -87,7 +89,7 @@ void use_decimal_point(std::string& cell) {
 }
 
 Table parse_csv(std::string_view text, const std::string& path, bool keeps_ragged) {
-  const char separator = csv_separator(text);
+  const char separator = csv_separator(text, path.ends_with(".txt"));
   if (text.starts_with("sep=")) take_csv_record(text, separator, 0, path);  // a hint for Excel
   Table table;
   for (int64_t row = 1; !text.empty(); ++row) {

@@ -1,8 +1,10 @@
-// Finds annotations, tables and lists that a layout has not read.
+// Finds and describes the archives, annotations, tables and lists that a convention has not read.
+#include <fmt/ranges.h>
+
 #include <unordered_set>
 
 #include "datasets/class_names.h"
-#include "datasets/identifiers.h"
+#include "datasets/formats/links.h"
 #include "datasets/standard/doubts.h"
 
 namespace agon {
@@ -10,19 +12,23 @@ namespace {
 
 std::string suffix_of(std::string_view path) { return ascii_lower(std::filesystem::path(path).extension().string()); }
 
-/// Returns true for documentation, licenses, checksums, code, and what cameras and file managers leave.
-bool is_harmless(const std::string& path) {
-  return mentions(base_name(path), {"readme", "licen", "copyright", "copying", "credit", "attribution", "citation",
-                                    "changelog", "md5", "sha1", "sha256", "checksum", "submission", "dicomdir"}) ||
-         path == "index.csv" ||
-         is_among(suffix_of(path), {".md", ".rst", ".pdf",   ".tex", ".html", ".htm", ".css",  ".js",         ".ts",
-                                    ".py", ".pyc", ".ipynb", ".m",   ".r",    ".jl",  ".lua",  ".sh",         ".bat",
-                                    ".c",  ".cc",  ".cpp",   ".cu",  ".h",    ".hpp", ".java", ".cs",         ".go",
-                                    ".rs", ".log", ".ini",   ".db",  ".xmp",  ".aae", ".svg",  ".safetensors"});
+/// Returns the first MiB of a file; nothing if it is no text, or cannot be read.
+std::string text_start(const FileTree& tree, const std::string& path) try {
+  constexpr size_t kBytes = 1 << 20;
+  const FileBytes file = tree.read(path, kBytes);
+  std::string text(reinterpret_cast<const char*>(file.bytes.data()), std::min(file.bytes.size(), kBytes));
+  if (text.starts_with("\xff\xfe") || text.starts_with("\xfe\xff")) std::erase(text, '\0');  // UTF-16
+  return text.find('\0') == text.npos ? text : "";
+} catch (const Error&) {
+  return {};
 }
 
-/// Returns the format of annotations that begin with `text`, and what to do about them.
-std::string annotation_advice(const std::string& text) {
+constexpr const char *kArchives = "packed archive", *kRecords = "TFRecord files", *kWebDataset = "WebDataset files";
+
+bool is_tfrecord_name(const std::string& path) { return mentions(base_name(path), {".tfrec", ".record"}); }
+
+/// Returns the format of annotations that begin with `text`; empty if it is unknown.
+std::string annotation_format(const std::string& text) {
   constexpr std::pair<const char*, const char*> kFormats[] = {{"<bndbox>", "Pascal VOC boxes"},
                                                               {"\"shapes\"", "LabelMe annotations"},
                                                               {"shape_attributes", "VIA annotations"},
@@ -30,16 +36,13 @@ std::string annotation_advice(const std::string& text) {
                                                               {"\"from_name\"", "Label Studio annotations"},
                                                               {"\"classTitle\"", "Supervisely annotations"},
                                                               {"\"FeatureCollection\"", "GeoJSON shapes"},
-                                                              {"\"category_id\"", "COCO boxes or keypoints"},
-                                                              {"xmin", "boxes"}};
+                                                              {"\"category_id\"", "COCO annotations"}};
   const auto format =
       std::ranges::find_if(kFormats, [&](const auto& one) { return text.find(one.first) != text.npos; });
   const Paths line = split_list(text.substr(0, text.find('\n')), ' ');
   const bool is_yolo = line.size() >= 5 && is_digits(line[0]) &&
                        std::all_of(line.begin() + 1, line.end(), [](auto& one) { return parse_double(one) <= 1; });
-  if (format == std::end(kFormats) && !is_yolo) return {};
-  return fmt::format(" ({}; export shapes as COCO polygons or PNG masks, and classes as a table)",
-                     is_yolo ? "YOLO annotations" : format->second);
+  return is_yolo ? "YOLO annotations" : format == std::end(kFormats) ? "" : format->second;
 }
 
 using RowsByStem = std::unordered_multimap<std::string_view, const IndexRow*>;
@@ -56,29 +59,6 @@ std::unordered_set<std::string_view> named_images(std::string_view text, const R
         named.insert(found->first);
     }
   return named;
-}
-
-/// Returns the columns of the table at `path` that may hold classes, the likeliest first.
-Paths class_columns(const FileTree& tree, const std::string& path, const RowsByStem& rows) try {
-  const Table table = read_table(tree, path, /*keeps_ragged=*/true);
-  const bool has_header =
-      std::ranges::none_of(table.columns, [&](const auto& cell) { return rows.contains(stem_of(cell)); });
-  std::multimap<int, std::string> columns;  // by rank
-  for (size_t c = 0; c < table.columns.size(); ++c) {
-    std::set<std::string> values;
-    for (const auto& row : table.rows) values.insert(row[c]);
-    const std::string& name = table.columns[c];
-    if (values.size() > 1 && 3 * values.size() <= table.rows.size() && split_word(*values.rbegin()).empty() &&
-        !names_patients(name) && !mentions(name, {"width", "height", "_id", ".id", "date", "url"}))
-      columns.emplace(is_numeric_class(*values.rbegin()) -
-                          2 * mentions(name, {"label", "class", "categ", "diagn", "finding", "type"}),
-                      has_header ? name : std::to_string(c + 1));
-  }
-  Paths names;
-  for (const auto& [rank, name] : columns) names.push_back(name);
-  return names;
-} catch (const Error&) {
-  return {};
 }
 
 /// Describes a file that may be a table or a list.
@@ -131,76 +111,133 @@ struct ListFile {
   }
 };
 
-/// Returns a doubt if `file` seems to hold labels, splits or other annotations of many images.
-std::optional<Doubt> doubt_list(const Index& index, const ListFile& file, const RowsByStem& rows,
-                                const ReadOptions& options) {
+/// Returns a doubt if `file` seems to hold labels, splits or other annotations of many images; else nothing.
+std::string doubt_list(const Index& index, const ListFile& file, const RowsByStem& rows, const ReadOptions& options) {
   if (file.is_training_log()) return {};
   if (!index.has(&IndexRow::split) && file.seems_to_define_splits())
-    return Doubt{file.path + " seems to define splits, but is not read"};
-  const bool has_labels = index.has(&IndexRow::label), has_masks = index.has(&IndexRow::mask),
-             is_coco = is_coco_file(index.tree, file.path);
-  if (!file.names_images() && !is_coco && (has_labels || !file.may_hold_labels(has_masks))) return {};
+    return file.path + " seems to define splits, but is not read";
+  if (!(options.labels + options.attributes).empty() || index.layouts.contains(Layout::kTable)) return {};
+  if (is_coco_file(index.tree, file.path))
+    return options.masks.empty() ? file.path + " has COCO annotations, but no masks for these images" : "";
+  const bool has_labels = index.has(&IndexRow::label), has_masks = index.has(&IndexRow::mask);
+  if (file.names_images())
+    return (has_labels || has_masks) && file.repeats_splits(rows) ? "" : file.path + " names images, but is not read";
+  return !has_labels && file.may_hold_labels(has_masks) ? file.path + " may describe the images, but is not read" : "";
+}
 
-  std::string text =
-      file.path + (file.names_images() ? " names images" : " may describe the images") + ", but is not read";
-  if (const std::string advice = annotation_advice(is_coco ? "\"category_id\"" : file.text); !advice.empty())
-    return options.masks.empty() ? std::optional(Doubt{text + advice, Doubt::kAccept}) : std::nullopt;
-  if (!(options.labels + options.attributes).empty()) return {};  // A person has chosen.
-  const Paths columns = file.suffix.empty() ? Paths() : class_columns(index.tree, file.path, rows);
-  if ((has_labels || columns.empty()) && file.repeats_splits(rows)) return {};
-  if (!columns.empty())
-    text += fmt::format("; --labels FILE:COLUMN takes classes from its column {:.100}", format_list(columns, "or"));
-  if (columns.empty() || (has_labels && index.doubts.empty()))
-    return Doubt{text, file.names_images() || has_masks ? Doubt::kAccept : Doubt::kEdit};
-  const bool has_siblings = !split_word(file.name).empty() && is_table_name(file.path);  // train.csv and test.csv
-  return Doubt{text, Doubt::kLabels, has_siblings ? columns[0] : file.path + ":" + columns[0]};
+/// Returns true if the archive at `path` has no image that is not unpacked in the tree as well.
+bool is_unpacked(const FileTree& tree, const std::string& path) try {
+  if (!is_zip_or_tar(tree.prefix + path)) return false;
+  const FileTree archive = open_file_tree(tree.prefix + path);
+  std::unordered_set<std::string_view> files;
+  for (const FileTree::File& file : tree.files) files.insert(file.path);
+  const std::string beside(parent_of(path)), top = archive.prefix.substr(archive.name.size() + 1);
+  const std::string own_folder = path.substr(0, path.find('.', beside.size())) + "/";
+  return std::ranges::all_of(archive.files, [&](const FileTree::File& member) {
+    if (is_harmless(member.path)) return true;
+    return std::ranges::any_of(std::array{beside, beside + top, own_folder, own_folder + top},
+                               [&](const std::string& folder) { return files.contains(folder + member.path); });
+  });
+} catch (const Error&) {
+  return false;
+}
+
+/// Returns true if the tar file at `path` begins with two files of one sample, such as 17.cls and 17.jpg.
+bool is_webdataset_shard(const FileTree& tree, const std::string& path) try {
+  if (!path.ends_with(".tar") || !is_zip_or_tar(tree.prefix + path)) return false;
+  const std::vector<FileTree::File> files = open_file_tree(tree.prefix + path).files;
+  const auto key_of = [](const std::string& name) { return name.substr(0, name.find('.', name.rfind('/') + 1)); };
+  return files.size() > 1 && key_of(files[0].path) == key_of(files[1].path);
+} catch (const Error&) {
+  return false;
 }
 
 }  // namespace
 
+bool is_harmless(const std::string& path) {
+  return mentions(base_name(path),
+                  {"readme", "licen", "copyright", "copying", "credit", "attribution", "citation", "changelog", "md5",
+                   "sha1", "sha256", "checksum", "submission", "requirements", "gitattributes", "dicomdir"}) ||
+         path == "index.csv" ||
+         is_among(suffix_of(path),
+                  {".md",  ".rst",   ".pdf", ".tex", ".html",        ".htm", ".css",  ".js",   ".ts",  ".py",
+                   ".pyc", ".ipynb", ".m",   ".r",   ".jl",          ".lua", ".sh",   ".bat",  ".c",   ".cc",
+                   ".cpp", ".cu",    ".h",   ".hpp", ".java",        ".cs",  ".go",   ".rs",   ".log", ".ini",
+                   ".db",  ".xmp",   ".aae", ".svg", ".safetensors", ".pth", ".ckpt", ".cache"});
+}
+
+bool is_archive_name(const std::string& path) {
+  return is_among(suffix_of(path), {".zip", ".tar", ".tgz", ".7z", ".rar"}) ||
+         mentions(base_name(path), {".tar.", ".zip.", ".7z."});
+}
+
 void doubt_other_files(Index& index, const ReadOptions& options) {
   constexpr size_t kMaxLists = 64;  // of one suffix
   std::map<std::string, Paths> kinds;
+  std::string container;
   for (const std::string& path : index.other_files)
-    if (!is_harmless(path)) kinds[suffix_of(path)].push_back(path);
+    if (is_archive_name(path) || is_tfrecord_name(path)) {
+      if (container.empty() && !is_unpacked(index.tree, path)) container = path;
+    } else if (!is_harmless(path)) {
+      kinds[suffix_of(path)].push_back(path);
+    }
+  if (!container.empty()) index.doubts.push_back(container + " may hold further images, but is not read");
   if (kinds.empty()) return;
+
   RowsByStem rows;
   for (const IndexRow& row : index.rows) rows.emplace(stem_of(row.file), &row);
-  std::multimap<size_t, Doubt, std::greater<>> doubts;  // by the number of images
+  std::multimap<size_t, std::string, std::greater<>> doubts;  // by the number of images
   for (auto& [suffix, paths] : kinds) {
-    Paths beside;
     const bool are_many = paths.size() >= 10 && 4 * paths.size() > rows.size();
-    std::erase_if(paths, [&](const std::string& path) {
+    const auto is_list = [&](const std::string& path) {
       const std::string_view stem = stem_of(std::string_view(path).substr(0, path.rfind('.')));
-      return (rows.contains(stem) || (are_many && has_digit(stem))) && (beside.push_back(path), true);
-    });
-    if (20 * beside.size() > rows.size() && options.masks.empty()) {
-      std::string advice;
-      for (size_t i = 0; i < 8 && advice.empty(); ++i)
-        advice = annotation_advice(text_start(index.tree, beside[i * beside.size() / 8]));
-      doubts.emplace(beside.size(),
-                     Doubt{fmt::format("{} files such as {} seem to annotate the images, but are not read{}",
-                                       beside.size(), beside[0], advice),
-                           Doubt::kAccept});
-    }
+      return !rows.contains(stem) && !(are_many && has_digit(stem));
+    };
+    const auto beside = std::ranges::stable_partition(paths, is_list);  // one for each image
+    if (20 * beside.size() > rows.size() && options.masks.empty() && !index.layouts.contains(Layout::kTable))
+      doubts.emplace(beside.size(), fmt::format("{} files such as {} seem to annotate the images, but are not read",
+                                                beside.size(), beside.front()));
+    paths.erase(beside.begin(), beside.end());
     std::ranges::stable_sort(paths, {}, [](const std::string& path) { return std::ranges::count(path, '/'); });
     for (const std::string& path : std::span(paths).first(std::min(paths.size(), kMaxLists))) {
       const ListFile file(index.tree, path, rows);
-      if (const std::optional<Doubt> doubt = doubt_list(index, file, rows, options))
-        doubts.emplace(file.named.size(), *doubt);
+      if (std::string doubt = doubt_list(index, file, rows, options); !doubt.empty())
+        doubts.emplace(file.named.size(), std::move(doubt));
     }
   }
   for (const auto& [count, doubt] : doubts) index.doubts.push_back(doubt);
 }
 
-std::string text_start(const FileTree& tree, const std::string& path) try {
-  constexpr size_t kBytes = 1 << 20;
-  const FileBytes file = tree.read(path, kBytes);
-  std::string text(reinterpret_cast<const char*>(file.bytes.data()), std::min(file.bytes.size(), kBytes));
-  if (text.starts_with("\xff\xfe") || text.starts_with("\xfe\xff")) std::erase(text, '\0');  // UTF-16
-  return text.find('\0') == text.npos ? text : "";
-} catch (const Error&) {
-  return {};
+std::string file_description(const FileTree& tree, const std::string& path) {
+  const std::string text = text_start(tree, path);
+  if (is_lfs_pointer(std::as_bytes(std::span(text)))) return kLfsPointers;
+  if (is_tfrecord_name(path)) return kRecords;
+  if (path.ends_with(".cls") || is_webdataset_shard(tree, path)) return kWebDataset;
+  if (is_archive_name(path)) return kArchives;
+  if (const std::string format = annotation_format(text); !format.empty()) return format;
+  if (text.empty()) return "in a format that agon does not read";
+  std::string line = trimmed(text.substr(0, text.find('\n')));
+  std::ranges::replace(line, '\t', ' ');
+  return fmt::format("text that begins with: {:.120}", one_line(line));
+}
+
+std::string unreadable_file_advice(const std::string& descriptions) {
+  Paths lines;
+  const auto names = [&](const std::string& format) { return descriptions.find(format) != descriptions.npos; };
+  if (names(kLfsPointers))
+    lines.push_back(fmt::format("{} are not the files themselves; {}.", kLfsPointers, kLfsAdvice));
+  if (names(kArchives)) lines.push_back("An archive inside a dataset is not opened; unpack it, or pass it alone.");
+  if (names(kRecords))
+    lines.push_back(
+        "TFRecord files are not read; write their images to a folder for each class with tf.data.TFRecordDataset.");
+  if (names(kWebDataset))
+    lines.push_back(
+        "WebDataset shards are not read; unpack all of them into one folder, and list the classes of .cls files "
+        "there:\n"
+        "  (echo file_name,label; find . -name '*.cls' -exec grep -H . {} + | sed 's/.cls:/,/') > metadata.csv");
+  if (names("COCO annotations"))
+    lines.push_back("--masks FILE.json draws masks from the shapes of COCO annotations; boxes are not read.");
+  return fmt::format("{}", fmt::join(lines, "\n"));
 }
 
 bool is_coco_file(const FileTree& tree, const std::string& path) try {

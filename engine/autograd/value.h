@@ -119,7 +119,7 @@ struct Samples {
   Value labels = {};      ///< [b], integers
   Value masks = {};       ///< [b, H, W, classes but the background]: 1 inside, -1 outside, about 0 if ignored
   Value attributes = {};  ///< [b, A]: 0 or 1, or numbers in their own units
-  Value conditions = {};  ///< [b, ...], the input "condition" of a run's networks
+  Value conditions = {};  ///< [b, ...]: the images paired with these, or the input "condition" of a run's networks
   std::vector<Value> features = {};  ///< [b, ...] each, of a discriminator's frozen backbone
 };
 

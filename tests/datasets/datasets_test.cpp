@@ -413,17 +413,17 @@ TEST(Folder, BadFoldersAreRefused) {
   const auto crc = static_cast<uint32_t>(crc32(0, reinterpret_cast<const Bytef*>(header.data()), 17));
   folder.put("bomb/a.png", "\x89PNG\r\n\x1a\n" + big_endian(13) + header + big_endian(crc) + big_endian(900) + "IDAT");
   const auto load = [&](const std::string& name) { return [&, name] { load_data(folder / name, 1); }; };
+  EXPECT_EQ(load_data(folder / "kaggle", 1).test->count(), 1) << "a split may have a number";
   expect_refused({
       {"no image at all", load("empty"), "cannot detect the data format"},
       {"no image, read as a folder", [&] { convert("folder", folder / "empty", folder / "o.safetensors"); },
        "found none"},
 
-      {"images beside class folders", load("both"), "1 without a label"},
-      {"a class only in the test split", load("extra-class"), "\"cow\""},
+      {"images beside class folders", load("both"), "no convention"},
+      {"a class only in the test split", load("extra-class"), "none in common"},
       {"a class of bad images", load("web"), folder / "web/dog/1.WebP"},
       {"a bad image among others", load("mixed"), folder / "mixed/2.tif"},
       {"a broken link", load("linked"), (folder / "linked/2.png") + " is a broken link"},
-      {"a split with another name", load("kaggle"), "test1 would be a held-out split"},
       {"a scan without extension", load("scans"), folder / "scans/IM0001"},
       {"text named png", load("text"), folder / "text/a.png"},
       {"a truncated image", load("cut"), folder / "cut/a.png"},
@@ -445,14 +445,14 @@ TEST(Celeba, AttributesBecomeLabels) {
   EXPECT_EQ(load_data(folder.path(), 1).train.classes(), 0);
   EXPECT_EQ(load_data(folder.path(), 1).train.height(), 128);
   EXPECT_EQ(load_data(folder / "img_align_celeba/", 1).train.height(), 128);
-  const Dataset smiling = read({.size = 8, .attribute = "Smiling"});
+  const Dataset smiling = read({.size = 8, .labels = "Smiling"});
   EXPECT_EQ(smiling.labels(), (std::vector<int32_t>{1, 0}));
   EXPECT_EQ(smiling.class_names(), (std::vector<std::string>{"not Smiling", "Smiling"}));
   EXPECT_EQ(smiling.width(), 8);
   fs::remove(folder / "list_attr_celeba.txt");
   const auto labels = [&](const std::string& list, const std::string& attribute) {
     folder.put("list_attr_celeba.csv", list);
-    return read({.size = 8, .attribute = attribute}).labels();
+    return read({.size = 8, .labels = attribute}).labels();
   };
   for (const char* list :
        {"image_id,Male,Smiling\n000001.png,1,-1\n000002.png,-1,1\n",
@@ -461,7 +461,7 @@ TEST(Celeba, AttributesBecomeLabels) {
   expect_refused({
       {"an empty field", [&] { labels("file,Male,Smiling\n000001.png,,0\n000002.png,0,1\n", "Male"); },
        "expected 1 or -1"},
-      {"unknown attribute", [&] { read({.attribute = "Smilling"}); }, "did you mean \"Smiling\""},
+      {"unknown attribute", [&] { read({.labels = "Smilling"}); }, "did you mean \"Smiling\""},
       {"an image without a line", [&] { labels("1\nMale\n000001.png 1\n", "Male"); }, "no line for 000002.png"},
       {"a line without the value", [&] { labels("2\nMale Smiling\n000001.png 1\n", "Smiling"); }, "expected 1 or -1"},
   });
@@ -489,17 +489,18 @@ TEST(WithoutImport, DataAreReadAlikeOrTheOptionIsNamed) {
   EXPECT_EQ(read("faces")().class_names(), (std::vector<std::string>{"bare", "mask"}));
   EXPECT_EQ(read("table", {.labels = "none"})().count(), 3);
   EXPECT_EQ(read("table/labels.csv")().classes(), 2);
+  EXPECT_EQ(read("pairs", {.masks = "none"})().count(), 3);
+  EXPECT_EQ(read("faces", {.images = "bare/*"})().count(), 3);
   convert("", folder / "faces", folder / "a.safetensors");
   convert("", folder / "a.safetensors", folder / "b.safetensors", {.size = 2});
   EXPECT_EQ(read("b.safetensors")().height(), 2);
   constexpr const char* kOption = "AGON_IMPORT";
   expect_refused({
-      {"an obvious table", read("table"), kOption, ErrorCode::kUsage},
+      {"a table of labels", read("table", {.labels = "labels.csv"}), kOption, ErrorCode::kUsage},
       {"a column of groups", read("faces", {.group_column = "patient"}), kOption, ErrorCode::kUsage},
       {"attributes", read("faces", {.attributes = "age"}), kOption, ErrorCode::kUsage},
       {"masks", read("pairs"), kOption, ErrorCode::kUsage},
-      {"masks that are to be left out", read("pairs", {.masks = "none"}), kOption, ErrorCode::kUsage},
-      {"patterns of masks", read("faces", {.masks = "bare/*=mask/*"}), kOption, ErrorCode::kUsage},
+      {"patterns of masks", read("faces", {.masks = "mask/*", .images = "bare/*"}), kOption, ErrorCode::kUsage},
       {"a channel of masks", read("faces", {.masks = "last-channel"}), kOption, ErrorCode::kUsage},
       {"another codec, which is no bad file", read("pnm", {.skip_bad = true}), kOption, ErrorCode::kUsage},
       {"arrays", read("x.npz"), kOption, ErrorCode::kUsage},

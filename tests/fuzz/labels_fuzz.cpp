@@ -21,9 +21,9 @@ extern "C" int LLVMFuzzerTestOneInput(const uint8_t* data, size_t size) {
                                     .labels = data[0] & 8 ? name + ":label" : "",
                                     .group_column = data[0] & 16 ? "patient" : "",
                                     .site_column = data[0] & 32 ? "patient" : ""};
-    agon::image_files_of(data[0] & 64 ? agon::parse_index(agon::read_table(tree, name), tree, options)
-                                      : agon::guess_index(tree, options),
-                         options);
+    agon::image_files_of(
+        data[0] & 64 ? agon::parse_index(agon::read_table(tree, name), tree, options) : agon::make_index(tree, options),
+        options);
   } catch (const agon::Error&) {
   }
   return 0;

@@ -200,6 +200,17 @@ class Data(Case):
             with self.subTest(name):
                 self.assertEqual(weights(*data), expected)
 
+    def test_path_patterns_and_conditions(self):
+        images = np.random.default_rng(0).integers(0, 256, (24, 8, 8), np.uint8)
+        for i, image in enumerate(images):
+            os.makedirs(f"d/{'ab'[i % 2]}/in", exist_ok=True)
+            pathlib.Path(f"d/{'ab'[i % 2]}/in/{i}.pgm").write_bytes(b"P5 8 8 255\n" + image.tobytes())
+        self.assertEqual(train("d", pattern="{class}/in/*").class_names, ["a", "b"])
+        with self.assertRaisesRegex(agon.DataError, "'a/in/\\*.pgm'"):
+            train("d")
+        with self.assertRaisesRegex(agon.DataError, "a condition for each of the 24"):
+            train(images, conditions=images[:5])
+
     def test_samples_are_in_the_units_of_the_data(self):
         floats = train(100 + IMAGES.transpose(0, 2, 3, 1) / 255, LABELS).sample(4)[0]
         self.assertEqual((floats.dtype, floats.shape), (np.float32, (4, 3, 8, 8)))

@@ -31,7 +31,11 @@ inline void expect_refused(const std::vector<BadInput>& cases) {
       const std::string message = error.what();
       EXPECT_EQ(error.code(), bad.fault) << bad.name << ": " << message;
       EXPECT_NE(message.find(bad.says), std::string::npos) << bad.name << ": " << message;
-      EXPECT_LT(std::ranges::count(message, '\n'), dynamic_cast<const DoubtError*>(&error) ? 8 : 1)
+      const bool shows_files = message.find("It holds these files:") != message.npos;
+      const bool has_examples = dynamic_cast<const DoubtError*>(&error) || message.find(":\n  ") != message.npos;
+      EXPECT_LT(std::ranges::count(message, '\n'), shows_files    ? 30
+                                                   : has_examples ? 8
+                                                                  : 1)
           << bad.name << ": " << message;
     }
   }

@@ -30,7 +30,7 @@ TEST_F(Cli, ErrorsAreOneMessageWithTheExitCodeOfTheirKind) {
       {"agon data info strokes --window 5:1", 2, {"--window is 5:1, expected LOW:HIGH"}},
       {"agon data convert mnist .", 2, {"expects [KIND] SRC DST"}},
       {"agon report nowhere --out r.txt", 2, {"--out is r.txt", ".html"}},
-      {"agon data convert mnist . x.safetensors --attribute Smiling", 2, {"--attribute", "celeba", "mnist"}},
+      {"agon data convert mnist . x.safetensors --labels Smiling", 2, {"--labels", "mnist"}},
       {"agon train md-gan-ring-mpl", 2, {"did you mean \"md-gan-ring-mlp\"?"}},
       {"agon train nowhere.toml", 2, {"settings file nowhere.toml does not exist"}},
       {"agon train bad.toml", 2, {"algorithm.batch_size is \"ten\"", "expected an integer", "bad.toml line 3"}},

@@ -33,7 +33,7 @@ lacks() {
 }
 lacks AUTO train --data strokes
 lacks IMPORT data convert arrays.npz arrays.safetensors
-lacks IMPORT data convert images masks.safetensors --masks 'a/*=b/*'
+lacks IMPORT data convert images masks.safetensors --masks last-channel
 lacks PRETRAINED eval core --data strokes.safetensors --extractor facebook/dinov2-small
 lacks REPORTS report core --out report.html
 lacks SITES serve --sites 2 --listen 127.0.0.1:7000

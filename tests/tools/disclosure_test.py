@@ -152,7 +152,7 @@ class Markers(Case):
         np.save(f"images_{MARKER}.npy", RANDOM.integers(0, 256, (40, 8, 8), np.uint8)), np.save(f"labels_{MARKER}.npy", RANDOM.random(40))
         for run, data, shown in (("table", f"--data {MARKER}a.csv --workers 2", "classes: benign, malignant"),
                                  ("packed", f"--data {MARKER}.safetensors --workers 2", "attributes: age"),
-                                 ("sites", f"--set data.sites={MARKER} --labels folders", "classes: benign, malignant"),
+                                 ("sites", f"--set data.sites={MARKER}", "classes: benign, malignant"),
                                  ("arrays", f"--data images_{MARKER}.npy --workers 2", "attributes: labels")):
             self.agon(f"train {data} --out {run} {FAST}")
             self.share(run, shown)
@@ -196,7 +196,7 @@ class Identifiers(Case):
         np.savez("a.npz", images=np.zeros((90, 8, 8), np.uint8), labels=self.names, groups=self.patients)
         for i in range(12):
             image(f"scans/{self.names[i * 3 // 2]}/{i}.dcm", f"P{i // 2}")
-        for source in ("a.npz", "scans --labels folders", table("a.csv", file_name=self.files, label=self.names, patient_id=self.patients),
+        for source in ("a.npz", "scans --images {class}/*", table("a.csv", file_name=self.files, label=self.names, patient_id=self.patients),
                        table("b.csv", file_name=self.files, label=[f"Doe {i}" for i in range(90)])):
             self.agon(f"data info {source}", 3, "tells patients apart", "--classes")
         self.agon(f"data info a.npz --classes '{','.join(self.names[::3])}'")
@@ -256,9 +256,7 @@ class Warnings(Case):
 
     def test_a_warning_is_shown_and_kept_all_the_way(self):
         self.study("d")
-        for n in range(6):  # more notes than there are lines
-            Path(f"d/t{n}.csv").write_text("a,b\n1.dcm,1\n2.dcm,1\n")
-        self.agon("data convert d d.safetensors --keep-burned-in-text --accept-layout", 0, "burned", "more notes")
+        self.agon("data convert d d.safetensors --keep-burned-in-text", 0, "warning: d: In 1 file, identifying text")
         self.agon("data split d.safetensors parts --workers 1", 0, "burned")
         self.agon(f"train --data parts/worker-0.safetensors --workers 1 --quiet --out run {FAST}", 0, "burned")
         self.agon("export run --out model/", 0, "burned")

@@ -219,9 +219,9 @@ class ImageDatasetTest(unittest.TestCase):
             scene = np.asarray(Image.fromarray(one).resize((32, 32), Image.BICUBIC))
             put(f"in/day/{i}.png", scene)
             put(f"in/dusk/{one.tobytes()[:5].hex()}.png", np.uint8(scene * 0.9))
-        self.assertRegex(self.agon("data convert in out.safetensors", code=3), "(?s)near duplicate in another class.*--accept-layout$")
+        self.assertRegex(self.agon("data convert in out.safetensors", code=3), "(?s)near duplicate in another class.*--images '{class}/\\*'$")
         self.assertFalse(os.path.exists("out.safetensors"))
-        self.convert("in --accept-layout")
+        self.convert("in --images {class}/*")
 
     def test_parts_of_one_design_are_no_duplicates(self):
         random = np.random.default_rng(1)
@@ -269,7 +269,9 @@ class ImageDatasetTest(unittest.TestCase):
         self.assertEqual(self.notes, "")
         alpha = images[..., 3:] / 255
         np.testing.assert_allclose(self.convert("in"), images[..., :3] * alpha + 255 * (1 - alpha), atol=0.501)
-        self.assertIn("composited on white", self.log)
+        self.assertIn("warning: in: Transparent pixels were composited on white", self.log)
+        self.convert("in --channels 3")
+        self.assertRegex(self.log, "agon: in: Transparent pixels were composited")
         self.convert("opaque")
         self.assertNotIn("composited", self.notes)
         self.agon(f"{TRAIN} --data in --channels 4 --out run")
@@ -283,6 +285,22 @@ class ImageDatasetTest(unittest.TestCase):
         self.agon("extractor --data rgba.safetensors --epochs 1 --out extractor.safetensors")
         self.agon("eval fake --data in --channels 4 --extractor extractor.safetensors")
         self.agon("audit run --samples 20 --steps 10 --max-workers 0")
+
+    def test_shapes_that_only_alpha_holds(self):
+        icons = np.full((8, 8, 8, 4), 255, np.uint8)
+        icons[..., 3] = self.noise(8, 8, 8)
+        for i, icon in enumerate(icons):
+            put(f"in/{i}.png", icon)
+        advice = self.agon("data convert in out.safetensors", 3).splitlines()[-1]
+        np.testing.assert_array_equal(self.convert("in " + advice.split("out.safetensors")[1]), icons)
+
+    def test_errors_are_grouped_by_cause(self):
+        for i in range(300):
+            put(f"in/{i}.png", self.noise(8, 8))
+            if i % 3 > 0:
+                pathlib.Path(f"in/{i}.png").write_bytes(b"<html>" if i % 3 == 1 else pathlib.Path(f"in/{i}.png").read_bytes()[:60 + i % 20])
+        lines = self.agon("data convert in out.safetensors", 3).splitlines()
+        self.assertEqual([line.split(" like this")[0] for line in lines[1:-2]], ["  100", "  100"], lines)
 
     def test_each_frame_is_an_image(self):
         os.mkdir("in")

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""The index table: what agon writes and reads, bad tables, doubts, and the layouts of public datasets.
+"""Path patterns, pairs and the index table: the layouts of public datasets, what stops a command, and bad tables.
 
     index_test.py BUILD [TEST...]     a folder with bin/agon; exit code 77: no Python with Pillow, pandas and pycocotools here
 """
@@ -14,6 +14,7 @@ import shutil
 import struct
 import subprocess
 import sys
+import tarfile
 import tempfile
 import unittest
 
@@ -98,12 +99,12 @@ class Case(unittest.TestCase):
         """Returns both splits."""
         shutil.rmtree("out", ignore_errors=True)
         said = self.agon(f"data convert --hold-out no {source} {new('out/d.safetensors')}", 0, *says)
-        self.assertLessEqual(sum(not line.startswith("wrote") for line in said.splitlines()), 7, said)
+        self.assertLessEqual(sum(not line.startswith("wrote") for line in said.splitlines()), 10, said)
         return packed("out/d.safetensors"), packed("out/d-test.safetensors")
 
     def refuse(self, source, *says):
         said = self.agon(f"data convert {source} no.safetensors", 3, *says)
-        self.assertEqual([name for name in os.listdir() if "safetensors" in name], [])
+        self.assertEqual([name for name in os.listdir() if name.startswith(("no", ".no")) and "safetensors" in name], [])
         return said
 
     def check(self, source, train, test=(), names=None, masks=True, flags=""):
@@ -112,24 +113,26 @@ class Case(unittest.TestCase):
         self.assertEqual([sorted(split["numbers"]) for split in splits], [list(train), list(test)])
         for split in splits[:1 + bool(test)]:
             self.assertEqual(split["areas"], split["numbers"] if masks else [])
-            self.assertEqual(split["names"], [names(i) if names else "foreground" for i in split["numbers"]])
-        if not source.endswith(".csv"):
-            self.agon(f"data index {source.replace('--accept-layout', '')} --out index.csv --force")
+            self.assertEqual(split["names"], [names(i) if names else "foreground" for i in split["numbers"] if names or masks])
+        if not source.split()[0].endswith(".csv"):
+            self.agon(f"data index {source} --out index.csv --force")
             self.assertEqual([split.get("checksum") for split in self.read(f"index.csv {flags}")], [split.get("checksum") for split in splits])
         return splits[0]
 
     def stops(self, source, *says):
-        """Checks that the last line of the error works as printed, and returns the source that it advises, with its flags."""
-        lines = self.refuse(source, *says).splitlines()
-        self.assertLessEqual(len(lines), 8)
-        self.agon(f"data index {source} --out index.csv --force", 0, "check the table")
-        os.rename("index.csv", "guess.csv")
-        path = os.path.dirname(AGON) + os.pathsep + os.environ["PATH"]
-        done = subprocess.run(lines[-1], shell=True, env=self.environment | {"PATH": path}, capture_output=True, timeout=100)
-        self.assertEqual(done.returncode, 0, (lines, done.stderr))
-        for file in pathlib.Path().glob("no*.safetensors"):
-            file.unlink()
-        return lines[-1].split()[-1] if "data index" in lines[-1] else source + lines[-1].split("no.safetensors")[1]
+        """Checks that agon stops and shows what the folder holds, on one screen. Returns the patterns of the images.
+
+        Each must match as many files as its line says, and together they must match every image once.
+        """
+        said = self.refuse(source, "It holds these files", *says)
+        self.assertLessEqual(len(said.splitlines()), 26, said)
+        lines, folder, listed = re.findall(r"^  (\S.*?) +(\d+)  \d+ x \d+", said, re.M), source.split()[0], []
+        for pattern, count in lines:
+            self.agon(f"data index {folder} --images {pattern} --out shown.csv --force")
+            self.assertEqual(len(rows_of("shown.csv")), int(count), said)
+            listed += [row["file_name"] for row in rows_of("shown.csv")]
+        self.assertEqual(len(listed), len(set(listed)), said)
+        return [shlex.split(pattern)[0] for pattern, count in lines]
 
 
 class PublicLayouts(Case):
@@ -141,20 +144,26 @@ class PublicLayouts(Case):
             pairs(folders[0] + "/ISIC_{:07}.jpg", folders[1] + "/ISIC_{:07}_segmentation.png", numbers)
             for folder in folders:
                 new(f"{folder}/LICENSE.txt").write_text("CC0")
-        self.check("d", range(8), [8, 9, 10])
+        masks, images = sorted(self.stops("d", "like masks"), key=lambda pattern: "Input" in pattern)
+        self.check(f"d --images '{images}' --masks '{masks}'", range(8), [8, 9, 10])
 
     def test_cvc_clinicdb(self):
         pairs("d/CVC-ClinicDB/Original/{}.tif", "d/CVC-ClinicDB/Ground Truth/{}.tif")
-        self.check("d", range(8))
+        masks, images = self.stops("d", "look like masks")
+        self.check(f"d --images '{images}' --masks '{masks}'", range(8))
 
     def test_busi(self):
         kind = lambda i: ("benign", "malignant", "normal")[i % 3]  # noqa: E731
         for i in range(24):
             name = f"d/Dataset_BUSI_with_GT/{kind(i)}/{kind(i)} ({i // 3 + 1})"
             photo(name + ".png", i), mask(name + "_mask.png", i)
+        self.stops("d", "look like masks")
+        source = "d --images '*/{class}/{id}' --masks '*/{class}/{id}_mask'"
+        self.check(source, range(24), names=kind)
         mask(name + "_mask_1.png")
-        self.check("d", range(23), names=kind)
-        self.read("d", "several masks")
+        self.refuse(source, "(8)_mask_1.png has no mask", "--skip-bad")
+        self.refuse(source.replace("_mask", "_mask*"), "ambiguous")
+        self.check(source + " --images '!**/*_1'", range(24), names=kind)
 
     def test_oxford_pets(self):
         name = lambda i: f"{('Abyssinian', 'american_bulldog')[i % 2]}_{i}"  # noqa: E731
@@ -165,8 +174,11 @@ class PublicLayouts(Case):
             image.putpixel((20, 20), 3), image.save(image.filename)
         for file, numbers in ("list", range(23)), ("trainval", range(12)), ("test", range(12, 23)):
             new(f"d/annotations/{file}.txt").write_text("".join(f"{name(i)} {1 + i % 2} {1 + i % 2} 1\n" for i in numbers))
-        self.refuse("d --accept-layout", "--mask-classes 2,1 --mask-ignore 3")
-        train = self.check("d --accept-layout", range(12), range(12, 23), names=lambda i: str(1 + i % 2), flags="--mask-classes 2,1 --mask-ignore 3")
+        self.stops("d", "2 kinds of names", "list.txt, test.txt and trainval.txt")
+        self.refuse("d --images 'images/{class}_{id}'", '{class} may be "american" or "american_bulldog"', "{id:d}")
+        source = "d --images 'images/{class}_{id:d}' --masks 'annotations/trimaps/{class}_{id:d}' --labels '{split}.txt'"
+        self.refuse(source, "--mask-classes 2,1 --mask-ignore 3")
+        train = self.check(source, range(12), range(12, 23), names=lambda i: name(i).rsplit("_", 1)[0], flags="--mask-classes 2,1 --mask-ignore 3")
         self.assertEqual(train["masks"][0, [0, 31], 0].tolist(), [1, 0])
 
     def test_cityscapes(self):
@@ -175,7 +187,8 @@ class PublicLayouts(Case):
             photo(f"d/leftImg8bit/{name}_leftImg8bit.png", i), mask(f"d/gtFine/{name}_gtFine_labelIds.png", i, 26)
             mask(f"d/gtFine/{name}_gtFine_color.png", 30), mask(f"d/gtFine/{name}_gtFine_instanceIds.png", 30)
             new(f"d/gtFine/{name}_gtFine_polygons.json").write_text("{}")
-        self.check(source := self.stops("d", "several masks"), range(3), [3, 4])
+        self.stops("d")
+        self.check(source := "d --images 'leftImg8bit/{split}/*/*_leftImg8bit' --masks 'gtFine/{split}/*/*_gtFine_labelIds'", range(3), [3, 4])
         for i in range(2):
             values = np.uint8(17 * i + np.arange(SIDE * SIDE) * 17 // SIDE**2).reshape(SIDE, SIDE)
             Image.fromarray(values).save(f"d/gtFine/train/aachen/aachen_{i:06}_000019_gtFine_labelIds.png")
@@ -190,7 +203,10 @@ class PublicLayouts(Case):
         for file, numbers in (("Segmentation/train", range(4)), ("Segmentation/val", [4, 5]), ("Segmentation/trainval", range(6)),
                               ("Main/train", range(0, 30, 2)), ("Main/val", range(1, 30, 2)), ("Action/train", [5])):
             new(f"{top}/ImageSets/{file}.txt").write_text("".join(f"2007_{i:06}\n" for i in numbers))
-        self.check(self.stops("d", "24 without a"), range(4), [4, 5])
+        images, masks, _ = self.stops("d")
+        source = f"d --images '{images}' --masks '{masks}' --labels 'Segmentation/{{split}}.txt'"
+        self.refuse(source, "6 of the 30 images", "2007_000006.jpg has no mask")
+        self.check(source + " --skip-bad", range(4), [4, 5])
 
     def test_drive(self):
         pairs("d/training/images/2{}_training.tif", "d/training/1st_manual/2{}_manual1.gif", range(4))
@@ -198,9 +214,12 @@ class PublicLayouts(Case):
         for i in range(4):
             mask(f"d/training/mask/2{i}_training_mask.gif", 30), mask(f"d/test/mask/0{i + 4}_test_mask.gif", 30)
             mask(f"d/test/2nd_manual/0{i + 4}_manual2.gif", 30)
-        self.check(self.stops("d", "several masks"), range(4), range(4, 8))
+        self.stops("d")
+        source = "d --images '{split}/images/{id}_*' --masks '{split}/1st_manual/{id}_*'"
+        self.check(source, range(4), range(4, 8))
+        self.refuse(source.replace("1st_", "*_"), "both test/1st_manual/04_manual1.gif and test/2nd_manual/04_manual2.gif would be the mask")
         shutil.rmtree("d/test/1st_manual"), shutil.rmtree("d/test/2nd_manual")  # as it is distributed now
-        self.check(self.stops("d"), range(4))
+        self.check(source, range(4))
 
     def test_mvtec_ad(self):
         for i in range(8):
@@ -209,17 +228,17 @@ class PublicLayouts(Case):
             name = f"{('broken_large', 'contamination')[i // 3]}/{i % 3:03}"
             photo(f"d/test/{name}.png", i), mask(f"d/ground_truth/{name}_mask.png", i)
         self.stops("d")
-        table = pandas.read_csv("guess.csv").query("file_name.str.contains('broken|contam')", engine="python")[["file_name"]]
-        table["mask"] = table.file_name.str.replace("test", "ground_truth").str.replace(".png", "_mask.png", regex=False)
-        table.to_csv("index.csv")
-        self.check("index.csv", range(6))
+        self.refuse("d --images 'test/*/{id}' --masks 'ground_truth/*/{id}_mask'", "would be the image of", "into both patterns")
+        self.check("d --images 'test/{class}/{id}|!*/good/*' --masks 'ground_truth/{class}/{id}_mask'", range(6),
+                   names=lambda i: ("broken_large", "contamination")[i // 3])
 
     def test_ham10000(self):
         for i in range(12):
             photo(f"d/HAM10000_images_part_{1 + i % 2}/ISIC_{24306 + i:07}.jpg", i)
         new("d/HAM10000_metadata.csv").write_text("lesion_id,image_id,dx,dx_type,age,sex,localization\n" + "".join(
             f"HAM_{i // 3:07},ISIC_{24306 + i:07},{('bkl', 'nv')[i // 6]},histo,{'80.0' * (i > 0)},male,scalp\n" for i in range(12)))
-        train = self.check("d", range(12), names=lambda i: ("bkl", "nv")[i // 6], masks=False)
+        self.stops("d", "HAM10000_metadata.csv names images", "lesion_id,image_id,dx,", "--labels FILE:COLUMN")
+        train = self.check("d --labels HAM10000_metadata.csv:dx", range(12), names=lambda i: ("bkl", "nv")[i // 6], masks=False)
         self.assertEqual(len({(group, i // 3) for group, i in zip(train["groups"], train["numbers"])}), 4)
 
     def test_chest_xray_14(self):
@@ -233,62 +252,185 @@ class PublicLayouts(Case):
             f"{name(i)},{one},225.1,547.0,86.8,79.2,,,\n" for i in (1, 4) for one in ("Effusion", "Cardiomegaly")))
         for file, numbers in ("train_val", range(8)), ("test", range(8, 12)):
             new(f"d/{file}_list.txt").write_text("\n".join(map(name, numbers)))
-        for source in self.stops("d", "BBox_List_2017.csv"), "guess.csv":
+        self.stops("d --labels Data_Entry_2017.csv", "seems to define splits")
+        self.agon("data index d --labels Data_Entry_2017.csv --labels '*_list.txt' --out index.csv")
+        for source in "d --labels Data_Entry_2017.csv --labels '*_list.txt'", "index.csv":
             train, test = self.read(source)
             self.assertEqual((train["numbers"], test["numbers"]), (list(range(8)), [8, 9, 10, 11]))
             self.assertEqual(train["attributes"].tolist(), [[i % 3 == 1, i % 3 > 0] for i in range(8)])
             self.assertEqual(train["groups"].tolist(), [i // 2 for i in range(8)])
 
-
-class FurtherLayouts(Case):
-    """These were tried after the rules had been made. They may stop, but must not be misread."""
-
     def test_camvid(self):
         pairs("d/701_StillsRaw_full/0001TP_{:06}.png", "d/LabeledApproved_full/0001TP_{:06}_L.png")
-        self.check("d", range(8))
-        pairs("e/train/{}.png", "e/trainannot/{}.png"), pairs("e/val/{}.png", "e/valannot/{}.png", [8])
-        self.check("e", range(8), [8])
-
-    def test_montgomery(self):
-        for side in "left", "right":
-            pairs("d/CXR_png/MCUCXR_{:04}_0.png", f"d/ManualMask/{side}Mask/MCUCXR_{{:04}}_0.png")
-        self.stops("d", "several masks")
-
-    def test_ph2(self):
-        top = "d/PH2 Dataset images/IMD{0:03}/IMD{0:03}_"
-        pairs(top + "Dermoscopic_Image/IMD{0:03}.bmp", top + "lesion/IMD{0:03}_lesion.bmp")
-        mask((top + "roi/IMD{0:03}_R1_Label4.bmp").format(2))
-        self.stops("d")
+        pairs("e/train/{}.png", "e/trainannot/{}.png"), pairs("e/val/{}.png", "e/valannot/{}.png", range(8, 12))
+        for source, test in ("d", []), ("e", range(8, 12)):
+            images, masks = self.stops(source)
+            self.check(f"{source} --images '{images}' --masks '{masks}'", range(8), test)
 
     def test_glas(self):
         for split, numbers in ("train", range(5)), ("testA", [5, 6]), ("testB", [7]):
             pairs(f"d/{split}_{{}}.bmp", f"d/{split}_{{}}_anno.bmp", numbers)
-        self.check("d", range(5), [5, 6, 7])
-        for i, name in enumerate(["train_1", "test_tube", "bus_1"]):
-            photo(f"things/{name}.png", i)
-        self.assertEqual(len(self.read("things")[0]["numbers"]), 3)
+        self.stops("d")
+        self.check("d --images '{split}*_{id:d}' --masks '{split}*_{id:d}_anno'", range(5), [5, 6, 7])
 
     def test_acdc(self):
         """The download has NIfTI files."""
         for i in range(8):
             name = f"d/{('training', 'testing')[i // 6]}/patient{i // 2:03}/patient{i // 2:03}"
             photo(f"{name}_4d.tif", 30), photo(f"{name}_frame{i % 2:02}.tif", i), mask(f"{name}_frame{i % 2:02}_gt.tif", i)
-        self.check(self.stops("d", "4 without a mask"), range(6), [6, 7])
+        self.stops("d")
+        train = self.check("d --images '{split}/{group}/*_frame{id}' --masks '{split}/{group}/*_frame{id}_gt'", range(6), [6, 7])
+        self.assertEqual((train["groups"].tolist(), train["groups"].size), ([0, 0, 1, 1, 2, 2], 6))
+
+    def test_two_domains(self):
+        for i in range(6):
+            photo(f"d/{('train', 'test')[i // 4]}{'AB'[i % 2]}/{i // 2}.png", i)
+        self.assertEqual(self.stops("d"), ["{split}A/*.png", "{split}B/*.png"])
+        self.check("d --images '{split}{class}/*'", range(4), [4, 5], names=lambda i: "AB"[i % 2], masks=False)
 
 
-class Guesses(Case):
-    def test_masks_that_differ_only_in_file_type(self):
-        pairs("d/pitted/{}.jpg", "d/pitted/{}.png", range(4)), pairs("d/good/{}.jpg", "d/good/{}.png", range(4, 12))
-        self.check("d", range(12), names=lambda i: "pitted" if i < 4 else "good")
-        for i in range(12):
-            photo(f"copies/{i}.jpg", i), photo(f"copies/{i}.png", i)
-        self.assertNotIn("masks", self.read(self.stops("copies", "show the same"))[0])
+def photos(pattern, numbers=range(24)):
+    for i in numbers:
+        photo(pattern.format(i, "ab"[i % 2]), i)
+
+
+def scene(seed, height=SIDE, width=SIDE):
+    """Returns a smooth color image."""
+    return Image.fromarray(np.random.default_rng(seed).integers(0, 256, (6, 6, 3), np.uint8)).resize((width, height), Image.BICUBIC)
+
+
+def planes(images):
+    return np.stack(images).transpose(0, 3, 1, 2)
+
+
+class Patterns(Case):
+    def test_nothing_is_guessed_beside_a_pattern(self):
+        pairs("d/images/{}.png", "d/masks/{}.png")
+        new("d/labels.csv").write_text("file,label\n" + "".join(f"images/{i}.png,a\n" for i in range(8)))
+        shutil.make_archive("d/more", "zip", "d/masks")
+        train = self.read("d --images 'images/*'", "8 files (an image that matches no pattern)", "1 file (a table", "1 file (an archive")[0]
+        self.assertEqual((train["numbers"], train["areas"], train["names"]), (list(range(8)), [], []))
+
+    def test_mistakes_in_patterns(self):
+        pairs("d/a/x{}.png", "d/b/y{}.png")
+        self.refuse("d --images 'd/a/*'", "matches no image", "'a/x*.png'")
+        self.refuse("d --images 'a/*' --masks 'c/*'", "--masks 'c/*' matches no image", "'b/y*.png'")
+        self.refuse("d --images '*/*' --masks '*/*'", "matches the patterns of both")
+        for flag in "", " --skip-bad":
+            self.assertNotIn("--skip-bad", self.refuse("d --images 'a/*' --masks 'b/*'" + flag, "a/x0.png has no mask", "b/y7.png has no image"))
+        for flags, says in ("--masks 'b/*'", "add --images"), ("--images 'a/{id}' --masks 'b/*'", "in both"), ("--images '{kind}/*'", "unknown"):
+            self.agon(f"data info d {flags}", 2, says)
+
+    def test_a_missing_partner_is_an_error(self):
+        for n, (lost, says) in enumerate([("masks/3.png", "images/3.png has no mask"), ("images/3.png", "masks/3.png has no image")]):
+            pairs(f"{n}/images/{{}}.png", f"{n}/masks/{{}}.png", range(40))
+            os.remove(f"{n}/{lost}")
+            for source in str(n), f"{n} --images images --masks masks":
+                self.refuse(source, says, "no.safetensors --skip-bad\n")
+                self.check(source + " --skip-bad", [i for i in range(40) if i != 3])
+
+    def test_a_run_keeps_its_patterns(self):
+        photos("d/{1}/in/{0}.png", range(40)), photos("other/x/{1}/{0}.png", range(10))
+        self.agon(f"train --data d --images '{{class}}/in/*' --size 8 {FAST} --out run")
+        self.agon("train --resume --out run --iterations 2")
+        self.agon("eval run --data d --extractor random --samples 8")
+        self.agon("eval run --data other --images 'x/{class}/*' --extractor random --samples 8", 0, "path patterns")
+        self.agon("audit run --unseen other --extractor none --samples 20 --steps 10 --max-workers 0")
+
+    def test_shown_patterns_of_random_trees(self):
+        names = ["cat", "a b", "it's", "{x}", "a,b", "a|b", "*", "!a", "[1]", "e\u0301", "train", "test", "images", "p1", "p2", "p3", "x.png"]
+        for seed in range(int(os.environ.get("AGON_RANDOM_TREES", 12))):
+            pick = random.Random(seed)
+            levels = [pick.sample(names, pick.randint(2, 8)) for _ in range(2)] + [pick.sample(names, 2)][:seed % 2]
+            for i in range(40):
+                stem = os.path.join(*map(pick.choice, levels), f"{pick.choice(['', 'img_'])}{i}")
+                for ending in ["", "_mask"][:1 + seed % 3 // 2]:
+                    photo(f"{seed}/{stem}{ending}.png", i)
+            with self.subTest(seed=seed):
+                self.assertTrue(self.stops(str(seed)))
+
+
+class Pairs(Case):
+    def test_conditions_keep_their_scale(self):
+        large = [scene(i, 32, 48) for i in range(30)]
+        small = [image.resize((12, 8)).convert("L") for image in large]
+        for i in range(30):
+            large[i].save(new(f"d/high/{i:02}.png")), small[i].save(new(f"d/low/{i:02}x4.png"))
+        images, conditions = self.stops("d", "may be pairs")
+        source = f"d --images '{images}' --conditions '{conditions}'"
+        self.agon(f"data index {source} --out index.csv")
+        np.savez("d.npz", images=np.stack(large), conditions=np.stack(small))
+        self.agon(f"data convert {source} d.safetensors --hold-out no", 0, "with conditions of 1 x 8 x 12")
+        for one in source, "index.csv", "d.npz", "d.safetensors":
+            train = self.read(one)[0]
+            np.testing.assert_array_equal(train["images"], planes(large))
+            np.testing.assert_array_equal(train["conditions"][:, 0], np.stack(small))
+            train = self.read(f"{one} --size 16x24 --resize stretch --flip")[0]
+            expected = np.stack([image.resize((6, 4), Image.BICUBIC) for image in small])
+            np.testing.assert_array_equal(train["conditions"][:, 0], np.stack([expected, expected[..., ::-1]], 1).reshape(60, 4, 6))
+        self.assertIn(packed("d.safetensors")["checksum"], self.agon(f"data info {source} --hold-out no"))
+
+    def test_pairs_stay_together_in_splits_shards_and_patches(self):
+        for i in range(60):
+            coarse = np.random.default_rng(i).integers(0, 256, (8 + i % 3, 12), np.uint8)
+            Image.fromarray(coarse).save(new(f"d/low/{i}.png")), Image.fromarray(coarse.repeat(2, 0).repeat(2, 1)).save(new(f"d/high/{i}.png"))
+        for images, conditions, size in ("high", "low", 8), ("low", "high", 4):
+            self.agon(f"data convert d {images}.safetensors --images {images} --conditions {conditions} --resize random-crop --size {size} --crops 3")
+            self.agon(f"data split {images}.safetensors {images} --workers 2")
+            self.agon(f"data convert {images}.safetensors {images}2.safetensors --resize random-crop --size {size // 2} --crops 2")
+            for file in f"{images}", f"{images}-test", f"{images}/worker-1", f"{images}2":
+                data = packed(file + ".safetensors")
+                fine, coarse = (data["images"], data["conditions"])[::1 if images == "high" else -1]
+                np.testing.assert_array_equal(fine, coarse.repeat(2, 2).repeat(2, 3))
+        self.refuse("d --images high --conditions low --resize random-crop --size 7", "a --size that this number divides")
+        scene(0, 8, 40).save("d/low/5.png")
+        self.refuse("d --images high --conditions low", "high/5.png has 1 x 20 x 24 pixels, but its condition 1 x 8 x 40")
+
+    def test_two_images_side_by_side(self):
+        left, right = [scene(i) for i in range(6)], [scene(10 + i) for i in range(6)]
+        for i in range(6):
+            Image.fromarray(np.hstack([left[i], right[i]])).save(new(f"d/{i}.png"))
+            scene(i, SIDE, 2 * SIDE).save(new(f"wide/{i}.jpg"), quality=20)
+        for flags in "", " --size 16", " --images '*'":
+            self.refuse("d" + flags, "--paired left")
+        self.assertEqual([self.read(source)[0]["images"].shape for source in ("d --paired no", "wide")], [(6, 3, 32, 64)] * 2)
+        for side, halves in ("right", [left, right]), ("left", [right, left]):
+            train = self.read(f"d --paired {side}")[0]
+            np.testing.assert_array_equal([train["images"], train["conditions"]], [planes(half) for half in halves])
+        train = self.read("d --paired right --size 4 --resize crop")[0]
+        np.testing.assert_array_equal(train["conditions"], planes([half.resize((4, 4), Image.BICUBIC) for half in right]))
+
+        self.agon("data preview d p.png --paired right", 0, "with conditions of 3 x 32 x 32")
+        with Image.open("p.png") as preview:
+            shown = np.asarray(preview).tobytes()
+        line = np.hstack([right[0], left[0]])[5]
+        self.assertTrue(any(line.repeat(zoom, 0).tobytes() in shown for zoom in range(1, 9)))
+        self.agon(f"train --data d --paired right {FAST} --out run", 0, "conditions are not used")
+
+
+class Doubts(Case):
+    def test_plain_class_folders_never_stop(self):
+        for n, names in enumerate([("bus", "car", "train"), ("mask", "no_mask"), ("full", "empty"), ("all", "hem"), ("cat_images", "dog_images"),
+                                   ("0", "1"), ("raw", "cooked"), ("test tube", "beaker"), ("photos", "paintings"), ("face", "face_mask")]):
+            files = [f"{names[i % len(names)]}/{i // len(names)}.png" for i in range(36)]
+            for i, file in enumerate(files):
+                photo(f"{n}/{file}", i)
+            for file in "README.md", "LICENSE.txt", "md5sums.txt", "train.py":
+                new(f"{n}/{file}").write_text("\n".join(files))
+            new(f"{n}/history.csv").write_text("epoch,loss\n" + "".join(f"{i},0.5\n" for i in range(40)))
+            shutil.move(shutil.make_archive("download", "zip", str(n)), str(n))
+            photo(f"{n}/teaser.png")
+            with self.subTest(names):
+                self.check(str(n), range(36), names=lambda i: names[i % len(names)], masks=False)
+        self.check("9 --masks none", range(36), names=lambda i: names[i % 2], masks=False)
+        self.agon(f"train --data 0 --hold-out no {FAST} --out run", 0, "Layout: class folders", "bus (12), car (12) and train (12)")
 
     def test_masks_are_never_taken_for_photos(self):
-        pairs("d/a/x{}.png", "d/b/y{}.png")
-        pairs("soft/a/{}.jpg", "soft/b/{}.jpg")
-        for source in "d", "soft":
-            self.check(self.stops(source, "look like segmentation masks"), range(8))
+        pairs("d/a/x{}.png", "d/b/y{}.png"), pairs("soft/a/{}.jpg", "soft/b/{}.jpg"), pairs("beside/{}.jpg", "beside/{}.png")
+        pairs("suffix/{}.png", "suffix/{}_mask.png"), pairs("prefix/image-{}.png", "prefix/seg-{}.png")
+        for source in "d", "soft", "beside", "suffix", "prefix":
+            images, masks = self.stops(source, "look like masks")
+            self.check(f"{source} --images '{images}' --masks '{masks}'", range(8))
         self.assertEqual(len(self.read("d --masks none")[0]["numbers"]), 16)
 
     def test_few_masks_or_few_photos(self):
@@ -297,80 +439,15 @@ class Guesses(Case):
             photo(f"few/photos/{i}.png", i)
         for organ in "liver", "kidney", "spleen", "aorta", "lung":
             pairs("many/ct/{}.png", f"many/{organ}/{{}}.png", range(6))
-        for source in "few", "tiny", "many":
-            self.stops(source, "look like segmentation masks")
+        pairs("parts/pitted/{}.jpg", "parts/pitted/{}.png", range(4)), pairs("parts/good/{}.jpg", "parts/good/{}.png", range(4, 12))
+        for source in "few", "tiny", "many", "parts":
+            self.stops(source, "look like masks")
 
-    def test_masks_of_another_split(self):
-        pairs("d/train/images/{}.png", "d/test/masks/{}.png")
-        self.stops("d", "of another split")
-
-    def test_a_twentieth_may_be_left_out(self):
-        for n, (lose, reason) in enumerate([(lambda d, i: os.remove(f"{d}/train/a/{i}_mask.png"), "without a mask"),
-                                            (lambda d, i: os.remove(f"{d}/train/a/{i}.png"), "without an image"),
-                                            (lambda d, i: pairs(d + "/more/{}.png", d + "/more/{}_mask.png", [i]), "without a split")]):
-            with self.subTest(reason):
-                pairs(f"d{n}/train/a/{{}}.png", f"d{n}/train/a/{{}}_mask.png", range(24)), pairs(f"d{n}/test/a/{{}}.png", f"d{n}/test/a/{{}}_mask.png", [30])
-                lose(f"d{n}", 0)
-                self.read(f"d{n}", reason)
-                lose(f"d{n}", 1)
-                self.stops(f"d{n}", "more than a twentieth", reason)
-                self.read("guess.csv")
-
-    def test_a_table_that_misses_images(self):
-        for i in range(10):
-            photo(f"d/{i}.png", i)
-        new("d/t.csv").write_text("id,label\n" + "".join(f"{i},a\n" for i in range(8)))
-        self.stops("d", "2 without a label")
-        self.assertEqual([row["label"] for row in rows_of("guess.csv")], ["a"] * 8 + [""] * 2)
-        self.read("d --labels t.csv:label", "without a label")
-
-    def test_two_domains(self):
-        for i in range(6):
-            photo(f"d/{('train', 'test')[i // 4]}{'AB'[i % 2]}/{i // 2}.png", i)
-        self.check("d", range(4), [4, 5], names=lambda i: "AB"[i % 2], masks=False)
-
-    def test_two_images_side_by_side(self):
-        left, right = np.random.default_rng(0).integers(0, 256, (2, 8, 8, 3), np.uint8)
-        Image.fromarray(np.hstack([left, right])).save(new("d/0.png"))
-        for side, halves in ("right", [left, right]), ("left", [right, left]):
-            np.testing.assert_array_equal(self.read(f"d --paired {side}")[0]["images"][0], np.dstack(halves).transpose(2, 0, 1))
-        small = [Image.fromarray(half).resize((4, 4), Image.BICUBIC) for half in (left, right)]
-        np.testing.assert_array_equal(self.read("d --paired right --size 4 --resize crop")[0]["images"][0], np.dstack(small).transpose(2, 0, 1))
-
-    def test_only_notes_are_folded(self):
-        for site in range(4):
-            pairs(f"sites/{site}/images/{{}}.png", f"sites/{site}/masks/{{}}.jpg", range(4))
-            for name in ".hidden", "t.csv":
-                new(f"sites/{site}/{name}").write_text("id,label\n" + "".join(f"{i},a\n" for i in range(5)))
-        said = self.agon("plan --set data.sites=sites run.tflop=0.001 --size 8x16 --json", 0, "4 files (hidden", "more notes")
-        self.assertEqual(len([line for line in said.splitlines() if line.startswith("agon: ") and "Layout" not in line]), 6, said)
-        self.assertEqual(said.count("warning: sites/"), 4)
-
-
-def photos(pattern, numbers=range(24)):
-    for i in numbers:
-        photo(pattern.format(i, "ab"[i % 2]), i)
-
-
-class Doubts(Case):
-    def test_the_page_lists_the_layouts_of_the_program(self):
-        names = re.findall(r"^  (\S.*?)  ", self.agon("data index --help").split("Layouts")[1], re.M)
-        page = pathlib.Path(ROOT, "docs/how-to/layouts.md").read_text().split("\n## ")[0]
-        self.assertEqual(re.findall(r"^\| (.*?) \|", page, re.M)[2:], names)
-
-    def test_plain_class_folders_never_stop(self):
-        for n, names in enumerate([("bus", "car", "train"), ("mask", "no_mask"), ("full", "empty"), ("all", "hem"), ("cat_images", "dog_images"),
-                                   ("0", "1"), ("raw", "cooked"), ("test tube", "beaker"), ("photos", "paintings")]):
-            files = [f"{names[i % len(names)]}/{i // len(names)}.png" for i in range(36)]
-            for i, file in enumerate(files):
-                photo(f"{n}/{file}", i)
-            for file in "README.md", "LICENSE.txt", "md5sums.txt", "train.py":
-                new(f"{n}/{file}").write_text("\n".join(files))
-            new(f"{n}/history.csv").write_text("epoch,loss\n" + "".join(f"{i},0.5\n" for i in range(40)))
-            photo(f"{n}/teaser.png")
-            with self.subTest(names):
-                self.check(str(n), range(36), names=lambda i: names[i % len(names)], masks=False)
-        self.agon(f"train --data 0 --hold-out no {FAST} --out run", 0, "Layout: class folders", "bus (12), car (12) and train (12)")
+    def test_file_names_become_classes_only_by_a_pattern(self):
+        photos("d/{1}.{0}.png")
+        self.stops("d", "2 kinds of names")
+        self.assertEqual([self.read(f"d {flag}")[0]["names"] for flag in ("--images '*'", "--labels none")], [[], []])
+        self.check("d --images '{class}.*'", range(24), names=lambda i: "ab"[i % 2], masks=False)
 
     def test_annotation_formats_are_named(self):
         for name, file, text in [("Pascal VOC", "xml/{}.xml", "<annotation><bndbox>"), ("YOLO", "labels/{}.txt", "0 0.5 0.5 0.1 0.1"),
@@ -379,36 +456,53 @@ class Doubts(Case):
             photos(name[0] + "/{}.png")
             for i in range(24):
                 new(f"{name[0]}/{file.format(i)}").write_text(text)
-            self.assertEqual(self.stops(name[0], name), name[0] + " --accept-layout")
+            self.check(f"{name[0]} --images '{self.stops(name[0], name)[0]}'", range(24), masks=False)
 
     def test_tables_and_lists_that_are_not_read(self):
-        for n, (file, header, row) in enumerate([("legend.csv", "user.id,image,mood\n", "{2},{0}.png,{1}\n"),
-                                                 ("it's.txt", "", "images/{0}.png  0.{2}  {1}\n")]):
+        ab = lambda i: "ab"[i % 2]  # noqa: E731
+        for n, (file, header, row, column) in enumerate([("legend.csv", "user.id,image,mood\n", "{2},{0}.png,{1}\n", "mood"),
+                                                         ("it's.txt", "", "images/{0}.png  0.{2}  {1}\n", "3")]):
             photos(f"{n}/images/{{}}.png")
-            new(f"{n}/{file}").write_text(header + "".join(row.format(i, "ab"[i % 2], i % 3) for i in range(24)))
-            self.check(self.stops(str(n), file), range(24), names=lambda i: "ab"[i % 2], masks=False)
+            new(f"{n}/{file}").write_text(header + "".join(row.format(i, ab(i), i % 3) for i in range(24)))
+            self.stops(str(n), f"{file} names images")
+            self.check(f"{n} --labels {shlex.quote(file)}:{column}", range(24), names=ab, masks=False)
+        photos("e/images/a{}.png")
+        for name, numbers in ("animal", range(24)), ("train", range(20)), ("test", range(20, 24)):
+            new(f"e/data/{name}_labels.csv").write_text("filename,class\n" + "".join(f"a{i}.png,{ab(i)}\n" for i in numbers))
+        for flags in "", " --labels animal_labels.csv:class":
+            self.stops("e" + flags, "train_labels.csv seems to define splits")
+        self.check("e --labels 'data/{split}_labels.csv'", range(20), range(20, 24), ab, masks=False)
         photos("d/{1}/{0}.png")
         new("d/splits.json").write_text(json.dumps({"train": [f"{i}.png" for i in range(20)], "test": ["20.png"]}))
-        for flags in "", " --labels folders":
-            self.assertRegex(self.stops("d" + flags, "seems to define splits"), "csv$")
+        self.stops("d", "seems to define splits")
         os.remove("d/splits.json")
         for column in "split", "is_valid":
             new("d/t.csv").write_text(f"file,label,{column}\n" + "".join(f"{i}.png,{i % 3},{i // 20}\n" for i in range(24)))
-            self.stops("d", f"the column {column}")
+            self.read("d --labels t.csv", "warning: d: a column seems to define splits")
 
-    def test_folders_that_are_no_classes(self):
-        ab = lambda i: "ab"[i % 2]  # noqa: E731
-        for n, (first, second, says, train, test) in enumerate([
-                ("{1}/{0}.png", "augmented data/{1}/x{0}.png", "derived", range(24), []), ("{1}/{0}.png", "{1}/more/{0}{0}.png", "unequal", range(30), []),
-                ("north/{1}/{0}.png", "south/{1}/{0}.png", "several levels", range(30), []),
-                ("images/{1}/{0}.png", "test/{1}/{0}.png", "held-out", range(24), range(24, 30)), ("{1}.{0}.png", "{1}.{0}.png", "names", range(30), [])]):
-            with self.subTest(says):
-                photos(f"{n}/{first}"), photos(f"{n}/{second}", range(24, 30))
-                self.check(self.stops(str(n), says), train, test, ab, masks=False)
-        photos("d/cats/{}.png"), photos("d/images/{}.png", range(24, 40))
-        self.stops("d", "containers")
-        os.rename("d/images", "d/my_test"), self.stops("d", "held-out")
-        photos("e/val/{}.png"), photos("e/test/{}.png", range(24, 30)), self.refuse("e", "held-out")
+    def test_files_that_agon_cannot_read_are_named_with_advice(self):
+        photos("zipped/{1}/{0}.png"), photos("wild/{}.png", range(6))
+        shutil.make_archive("zipped/wild", "zip", ".", "wild")
+        self.stops("zipped", "wild.zip may hold further images", "unpack it")
+        new("records/train.tfrecord-00000-of-00001").write_bytes(bytes(20))
+        self.refuse("records", "tf.data.TFRecordDataset")
+        for i in range(300):
+            new(f"clone/{i}.png").write_text(f"version https://git-lfs.github.com/spec/v1\noid sha256:{i:064x}\nsize 1000\n")
+        shutil.copy("clone/0.png", "data.zip"), shutil.copy("clone/0.png", "data.npz")
+        for source in "clone", "clone --skip-bad", "data.zip", "data.npz":
+            said = self.refuse(source, "git lfs pull")
+            self.assertTrue(len(said.splitlines()) < 3 and "skip-bad" not in said, said)
+
+        photos("samples/{:02}.png")
+        for shard in range(2):
+            with tarfile.open(new(f"shards/{shard}.tar"), "w") as archive:
+                for i in range(shard, 24, 2):
+                    new(f"samples/{i:02}.cls").write_text(str(i % 3))
+                    archive.add(f"samples/{i:02}.cls", f"{i:02}.cls"), archive.add(f"samples/{i:02}.png", f"{i:02}.png")
+        advice = self.refuse("shards", "WebDataset").splitlines()[-1]
+        self.refuse("shards/0.tar", advice)
+        subprocess.run(advice, shell=True, cwd="samples", check=True, timeout=100)
+        self.check("samples", range(24), names=lambda i: str(i % 3), masks=False)
 
     def test_one_scene_in_two_modalities(self):
         noise = np.random.default_rng(0)
@@ -419,37 +513,48 @@ class Doubts(Case):
                 image[0, 0] = i
                 for path in f"d/{kind}/{i}.png", f"flat/{i}_{kind}.png", f"shifted/{kind}/{i + len(kind)}.png", f"x/{kind}/{i}_x{len(kind)}.png":
                     Image.fromarray(image).save(new(path))
-        self.assertEqual([self.stops(source, "show the same") for source in ("d", "flat")], ["d --exclude infrared", "flat --exclude '*_infrared.png'"])
-        self.read("shifted"), self.stops("x", "show the same")
-        train, test = self.read("d --accept-layout --hold-out yes")
+        for source in "d", "flat", "x":
+            conditions, images = self.stops(source, "show the same")
+            train = self.read(f"{source} --images '{images}' --conditions '{conditions}'")[0]
+            np.testing.assert_array_equal(train["images"][:, 0, 0, 0], train["conditions"][:, 0, 0, 0])
+        self.read("shifted")
+        train, test = self.read("d --images '{class}/{group}' --hold-out yes")
         self.assertFalse(set(train["images"][:, 0, 0, 0]) & set(test["images"][:, 0, 0, 0]))
 
     def test_a_flawed_table_gets_an_index(self):
         photos("d/images/f{}.png"), photo("d/more/f5.png")
         rows = [f"f{i}.png,{('calm', 'glad')[i % 2]}" for i in range(24)] + ["f7.png,calm"]
-        rows[2], rows[4] = rows[2] + ",very", "f4.png,CALM"
+        rows[2] += ",very"
         new("d/legend.csv").write_text("\n".join(["image,mood", *rows]))
-        self.stops("d --labels legend.csv:mood")
-        doubts = {row["file_name"][-5]: row["doubt"] for row in rows_of("guess.csv") if row["doubt"]}
-        self.assertEqual(sorted(doubts), list("2457"))
-        for name, says in zip("2457", ["other fields", "look alike", "may be", "two rows"]):
+        self.refuse("d --labels legend.csv:mood", "21 of the 25 images", "--skip-bad")
+        self.agon("data index d --labels legend.csv:mood --out index.csv", 0, "4 files are incomplete")
+        doubts = {row["file_name"][-5]: row["doubt"] for row in rows_of("index.csv") if row["doubt"]}
+        self.assertEqual(sorted(doubts), list("257"))
+        for name, says in zip("257", ["other fields", "may be", "two rows"]):
             self.assertIn(says, doubts[name])
         new("d/legend.csv").write_text('image,mood\nf0.png,"calm')
-        self.stops("d --labels legend.csv:mood", "never closed")
-        self.refuse("d --labels legend.csv:mood --accept-layout", "never closed")
+        self.refuse("d --labels legend.csv:mood", "never closed")
+
+    def test_only_notes_on_the_layout_are_folded(self):
+        for site in range(4):
+            pairs(f"sites/{site}/images/{{}}.png", f"sites/{site}/masks/{{}}.jpg", range(4))
+            for name in ".hidden", "t.csv":
+                new(f"sites/{site}/{name}").write_text("id,label,patient\n" + "".join(f"{i},a,{i}\n" for i in range(5)))
+        said = self.agon("plan --set data.sites=sites run.tflop=0.001 --labels label --size 8x16 --json", 0, "4 files (hidden", "more notes",
+                         "Center-cropping", "0 is the background", "soft edges")
+        self.assertEqual(said.count("warning: sites/"), 4)
 
     def test_black_on_white_masks(self):
         pairs("d/images/{}.png", "d/masks/{}.png", value=0, background=255)
         self.refuse("d", "92% of the pixels", "no.safetensors --mask-classes 255,0\n")
         self.assertEqual(self.read("d --mask-classes 255,0")[0]["masks"][0, [0, 31], 0].tolist(), [1, 0])
-        self.read("d --accept-layout", "warning: d: 92%")
 
     def test_masks_of_another_scale(self):
         pairs("d/images/{}.png", "d/masks/{}.png")
         with Image.open("d/masks/3.png") as image:
             image.resize((2 * SIDE, 2 * SIDE), Image.NEAREST).save(image.filename)
-        self.refuse("d", "another size", "no.safetensors --accept-layout\n")
-        self.check("d", range(8), flags="--accept-layout")
+        self.read("d", "1 masks have another size")
+        self.check("d", range(8))
 
     def test_stray_values_and_soft_edges(self):
         for value, marks, values, result in [(255, [[32, 77]], [0, 1], [255, 255]), (1, [[2, 9]], [0, 1], [255, 255]), (1, [[2] * 3] * 3, [0, 1, 2], [2] * 3),
@@ -475,15 +580,16 @@ class Doubts(Case):
                 if with_masks and pick.random() < 0.95:
                     mask(f"{seed}/{stem}_mask.png", i)
                 table += [(stem + ".png", pick.choice([["x", "y", ""], [0.5, 1.5], ["x|y", "y"]][seed % 3]), i // 2)] * pick.choice([0, *[1] * 20, 2])
+            stem = "{split}/" * all(splits) + ("**/{class}/*" if levels and "" not in levels[-1] else "**/*")
+            flags = ["--images", stem, "--skip-bad", *["--masks", stem + "_mask"] * with_masks]
             if pick.random() < 0.4:
+                flags += ["--labels", "t.csv:label"]
                 pandas.DataFrame(table, columns=["file", "label", pick.choice(["patient_id", "other"])]).to_csv(f"{seed}/t.csv", errors="surrogateescape")
-            if pick.random() < 0.3:
-                os.mkdir(f"{seed}/empty")
             with self.subTest(seed=seed):
-                self.agon(f"data index {seed} --out {seed}.csv")
+                self.agon(f"data index {seed} {shlex.join(flags)} --out {seed}.csv")
                 results, said = [], []
-                for source in seed, f"{seed}.csv":
-                    done = subprocess.run([AGON, "data", "convert", str(source), f"{source}.safetensors", "--accept-layout"], capture_output=True, timeout=100)
+                for source, own in (seed, flags), (f"{seed}.csv", ["--skip-bad"]):
+                    done = subprocess.run([AGON, "data", "convert", str(source), f"{source}.safetensors", *own], capture_output=True, timeout=100)
                     said.append(done.stderr)
                     results.append([done.returncode] + [{key: value.tobytes() if isinstance(value, np.ndarray) else value for key, value in
                                                          packed(f"{source}{end}.safetensors").items() if key not in ("source", "findings", "header_checksum")}
@@ -522,6 +628,16 @@ class Coco(Case):
             np.testing.assert_array_equal([split["masks"] for split in self.read(source, "3:door and 7:wheel")], self.masks)
         self.assertEqual(json.loads(self.read("d --mask-classes 0,7")[0]["mask_values"]), [0, 1])
 
+    def test_the_names_of_the_files_give_the_splits(self):
+        shutil.rmtree("d/val2017"), os.rename("d/train2017", "d/images")
+        self.write("d/annotations/instances_train2017.json", range(40), {3: "door"})
+        table = json.loads(pathlib.Path("d/annotations/instances_val2017.json").read_text())
+        table |= {"images": table["images"][40:], "annotations": [one for one in table["annotations"] if one["image_id"] >= 40]}
+        new("d/annotations/instances_val2017.json").write_text(json.dumps(table))
+        self.stops("d", "name a held-out split")
+        train, test = self.read("d --images 'images/*' --masks 'annotations/instances_{split}2017.json'")
+        np.testing.assert_array_equal(test["masks"], self.masks[1][40:])
+
     def test_files_that_number_their_categories_differently(self):
         other = self.write("d/annotations/instances_val2017.json", range(60), {3: "wheel", 7: "door"})
         train, test = self.read("d", "1:door and 2:wheel")
@@ -533,7 +649,8 @@ class Coco(Case):
         path.write_text(re.sub(r'"image_id": \d+', r"\g<0>.0", good))
         np.testing.assert_array_equal(self.read("d")[1]["masks"], self.masks[1])
         path.write_text(good.replace('"image_id": 1', '"image_id": 99'))
-        self.assertEqual(self.stops("d", "no shape or no image"), "d --masks none")
+        self.stops("d", "no shape or no image")
+        self.read("d --images '{split}/*' --masks 'annotations/*.json'", "count as background")
 
     def test_broken_files(self):
         path = pathlib.Path("d/annotations/instances_val2017.json")
@@ -559,8 +676,7 @@ class Tables(Case):
         for changed, options in [(table, {}), (table, dict(index=False, encoding="utf-8-sig", lineterminator="\r\n")),
                                  (table, dict(sep="\t", encoding="utf-16")), (table, dict(sep=";", encoding="cp1252")),
                                  (table[::-1], dict(quoting=csv.QUOTE_ALL)), (table.rename(columns=str.upper), {}),
-                                 (table.replace("/", r"\\", regex=True), {}), (table.assign(file_name=range(6)), {}),
-                                 (table.assign(file_name=np.arange(6.)), {}), (table.assign(file_name=os.getcwd() + "/d/" + table.file_name), {})]:
+                                 (table.replace("/", r"\\", regex=True), {}), (table.assign(file_name=os.getcwd() + "/d/" + table.file_name), {})]:
             with self.subTest(options=options, first=changed.iloc[0, 0]):
                 changed.to_csv("d/t.csv", **options)
                 train = self.check("d/t.csv", range(4), [4, 5], names, flags="--attributes age")
@@ -589,7 +705,10 @@ class Tables(Case):
 
     def test_keys_without_zeros_beside_row_numbers(self):
         pandas.DataFrame({"id": np.float64([3, 4, 5, 0, 1, 2]), "label": list("bbbaaa")}).to_csv("d/t.csv")
-        self.check("d", range(6), names=lambda i: "ab"[i // 3])
+        self.check("d --labels t.csv", range(6), names=lambda i: "ab"[i // 3])
+        self.refuse("d/t.csv", "may be images/003.png or masks/003.png")
+        shutil.rmtree("d/masks")
+        self.check("d/t.csv", range(6), names=lambda i: "ab"[i // 3], masks=False)
 
     def test_file_names_in_any_encoding(self):
         for i, name in enumerate(["e\u0301", "\udcff", 'a,"b"']):
@@ -615,7 +734,8 @@ class Tables(Case):
         self.table.to_csv("d/index.csv")
         self.assertEqual(self.read("d", "index.csv")[1]["numbers"], [4, 5])
         photo("d/images/new.png")
-        self.refuse("d", "1 without a row")
+        self.stops("d", "leaves out 1 images")
+        self.read("d --skip-bad", "1 file (without a row)")
 
     def test_bad_rows(self):
         photo("outside.png"), os.symlink("../outside.png", "d/link.png")
@@ -641,7 +761,7 @@ class Tables(Case):
         self.assertEqual(self.read("d/t.csv --skip-bad", "does not exist")[0]["numbers"], [0, 2, 3])
 
     def test_bad_rows_of_hugging_face(self):
-        for cell, says in ("9.png", "no file"), ("000.png", "two rows"), ("../../001.png", "no file"):
+        for cell, says in ("9.png", "no file"), ("000.png", "named twice"), ("../../001.png", "leaves"):
             new("d/images/metadata.csv").write_text(f"file_name,label\n000.png,a\n{cell},a\n")
             self.refuse("d/images", says, "row 3 of")
 
@@ -656,7 +776,7 @@ class Tables(Case):
         self.assertEqual(*(json.loads(one)["fd"] for one in scores))
         self.assertNotIn("not exactly", self.agon("audit ../run --extractor none --samples 20 --steps 10 --max-workers 0", 0, "column kind"))
         for command in "eval", "audit", "release":
-            self.assertNotRegex(self.agon(f"{command} --help"), "--(labels|masks|attributes|group-column|site-column) ")
+            self.assertNotRegex(self.agon(f"{command} --help"), "--(labels|attributes|group-column|site-column) ")
 
     def test_a_site_is_read_as_it_joined(self):
         new("t.csv").write_text("file,kind,ward\n" + "".join(f"{i:03}.png,{'ab'[i % 2]},1\n" for i in range(6)))

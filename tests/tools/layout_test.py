@@ -114,37 +114,53 @@ class LayoutTest(unittest.TestCase):
 
     def test_folders(self):
         for n, (paths, flags, expected, message) in enumerate([
-            ("cat/1.png cat/x/y/2.png dog/z/3.png", "--accept-layout", "cat cat dog", "unequal depths"),
+            ("cat/1.png cat/x/y/2.png dog/z/3.png", "--images {class}/**", "cat cat dog", "Layout: path patterns"),
             ("a/b/cat/1.png a/b/dog/1.png", "", "cat dog", ""),
-            ("a/cat/1.png b/dog/1.png", "--accept-layout", "a b", "data.sites"),
-            ("a/cat/1.png b/dog/1.png", "--labels folders:2", "cat dog", ""),
-            ("a/cat/1.png dog/1.png", "--labels folders:-1", "cat dog", ""),
+            ("a/cat/1.png b/dog/1.png", "--images {class}/*/*", "a b", ""),
+            ("a/cat/1.png dog/1.png", "--images **/{class}/*", "cat dog", ""),
             ("cat/1.png 2.png", "--labels none", "? ?", ""),
-            ("1.png cat/2.png", "--labels folders", "- cat", "without a label"),
+            ("1.png cat/2.png", "--images {class}/*", "- cat", "1 file (an image that matches no pattern)"),
             ("cat/1 dog/2.dat", "", "cat dog", ""),
-            ("x/val/a/1.png x/train/a/1.png x/train/b/1.png x/test/b/1.png", "", "*a a b *b", ""),
-            ("seg_train/seg_train/a/1.png seg_train/seg_train/b/1.png seg_test/seg_test/a/1.png", "", "a b *a", "class folders + splits"),
-            ("trainingset/JPEGImages/1.png testset/JPEGImages/1.png", "", "? *?", "flat + splits"),
+            ("x/val/a/1.png x/train/a/1.png x/train/b/1.png x/test/b/1.png", "", "*a a b *b", "class folders + splits"),
+            ("seg_train/seg_train/a/1.png seg_train/seg_train/b/1.png seg_test/seg_test/a/1.png", "--images seg_{split}/*/{class}/*", "a b *a", ""),
+            ("trainingset/images/1.png testset/images/1.png", "", "? *?", "flat + splits"),
             ("train/train/1.png train/bus/1.png train/car/1.png test/train/1.png test/car/1.png", "", "train bus car *train *car", ""),
             ("trainsets/1.png testsets/1.png", "", "? *?", ""),
             ("trn/1.png tst/1.png", "", "? *?", ""),
-            ("cat/images/1.png dog/images/1.png", "", "cat dog", "2 training and 0 test samples in 2 classes: cat (1) and dog (1)"),
+            ("cat/1.png dog/1.png", "", "cat dog", "2 training and 0 test samples of 1 x 8 x 8 in 2 classes: cat (1) and dog (1)"),
             ("kittens/1.png kittens/2.png", "", "? ?", "Layout: flat"),
             ("kittens/1.png", "--classes kittens,owls", "kittens", ""),
-            ("cat/1.png dog/1.png dog/1_x.png owl/1.png", "--exclude owl/,*_x.png", "cat dog", "2 files (named by --exclude)"),
+            ("cat/1.png dog/1.png dog/1_x.png owl/1.png", "--images {class}/* --images !owl/ --images !*/*_x", "cat dog", "2 files (an image that"),
             ("a/train/1.png a/test/1.png b/train/1.png", "", "a *a b", ""),
             ("train/a/1.png train/b/1.png test/1.png", "", "a b *?", "test split has no labels"),
-            ("00000/img00000000.png 00001/img00001000.png", "", "? ?", "chunks"),
             ("00000/00000_00000.png 00001/00000_00000.png", "", "00000 00001", ""),  # GTSRB
-            ("images_part_1/1.png images_part_2/2.png", "--labels folders", "images_part_1 images_part_2", ""),
-            ("part1/cat/1.png part2/cat/2.png part2/dog/3.png", "", "cat cat dog", ""),
-            ("patient1/1.png patient2/1.png", "", "? ?", "patients"),
-            ("train/a/patient1/1.png train/b/patient2/1.png test/a/patient1/2.png", "", "a b *a", "in both splits"),
+            ("images_part_1/1.png images_part_2/2.png", "--images {class}/*", "images_part_1 images_part_2", ""),
+            ("photos/a/1.png other/2.png", "--images photos", "?", "matches no pattern"),
+            ("train/a/p1/1.png train/b/p2/1.png test/a/p1/2.png", "--images {split}/{class}/{group}/*", "a b *a", "in both splits"),
         ]):
             with self.subTest(paths=paths, flags=flags):
                 put_images(n, paths.split())
                 self.assertEqual(self.labels(n, flags), expected)
                 self.assertIn(message, self.said)
+
+    def test_folders_that_no_convention_explains(self):
+        for n, (paths, message) in enumerate([
+            ("cat/1.png cat/x/2.png dog/3.png", "no convention"),
+            ("a/cat/1.png b/dog/1.png", "no convention"),
+            ("val/1.png test/1.png", "not named like one"),
+            ("cats/1.png images/1.png", "images would be a class"),
+            ("cats/1.png my_test/1.png", "my_test would be a class"),
+            ("cat/1.png dog/1.png results/1.png", "results would be a class"),
+            ("trainA/1.png trainB/1.png testA/1.png testB/1.png", "'{split}A/1.png'"),
+            ("00000/00000.png 01000/01000.png", "parts of a download"),
+            ("images_part_1/1.png images_part_2/2.png", "parts of a download"),
+            ("patient1/1.png patient2/1.png", "patients"),
+            ("train/ann/1.png train/bob/1.png test/eve/1.png", "none in common"),
+            ("train_1.png train_2.png test_1.png", "name a held-out split"),
+        ]):
+            with self.subTest(paths=paths):
+                put_images(n, paths.split())
+                self.refuse(n, message)
 
     def test_order_and_odd_files(self):
         put_images("d", ["a/1.png", "a/10.png", "a/2.png", "a-b/\udcff.png"])
@@ -173,8 +189,9 @@ class LayoutTest(unittest.TestCase):
             put(f"tree/{name}/chest/axial/IM{value}", dicom(value, "anonymous"))
             put(f"flat/{name}/{value}.dcm", dicom(value, name.replace("_", "^")))
             put(f"classes/{('normal', 'covid')[value % 2]}/{value}.dcm", dicom(value, name))
-        for source in ("tree", "flat"):
-            train, test = self.convert(source)
+        self.refuse("tree", "the PatientIDs do not tell")
+        for source, flags in ("tree", "--images {group}/**"), ("flat", ""):
+            train, test = self.convert(source, flags)
             self.assertEqual({label for _, label in train}, {None})
             self.assertFalse({value % 4 for value, _ in train} & {value % 4 for value, _ in test or []})
             self.assertNotIn(b"OE_", pathlib.Path("out/d.safetensors").read_bytes())
@@ -188,9 +205,11 @@ class LayoutTest(unittest.TestCase):
             put(f"flat/{value}.dcm", dicom(value, patient))
             put(f"anonymous/{label}/Mc{patient}/{value}.dcm", dicom(value, "anonymous"))
             put(f"names/Bo Mc{patient}/{value}.dcm", dicom(value, "anonymous"))
-        for source, labels in (("classes", {"normal", "covid"}), ("renamed", {None}), ("flat", {None}),
-                               ("anonymous", {"normal", "covid"}), ("names", {None})):
-            train, test = self.convert(source)
+        for source in "anonymous", "names":
+            self.refuse(source, "the PatientIDs do not tell")
+        for source, flags, labels in (("classes", "", {"normal", "covid"}), ("renamed", "", {None}), ("flat", "", {None}),
+                                      ("anonymous", "--images {class}/{group}/*", {"normal", "covid"}), ("names", "--images {group}/*", {None})):
+            train, test = self.convert(source, flags)
             self.assertEqual({label for _, label in train}, labels)
             self.assertFalse({value % 24 for value, _ in train} & {value % 24 for value, _ in test}, source)
 
@@ -199,26 +218,24 @@ class LayoutTest(unittest.TestCase):
         self.convert(source, f"--hold-out no {flags}")
         return groups_of("out/d.safetensors")
 
-    def test_the_patient_id_alone_overrides_folders(self):
+    def test_only_a_person_overrides_the_patient_id(self):
         for value in range(48):
             patient, series = value % 6, f"1.2.840.{value % 24}"
             put(f"series/{'ab'[patient % 2]}/{series}/{value}.dcm", dicom(value, f"P{patient}", name=f"Spelling^{value % 5}"))
-            put(f"nameless/{'ab'[patient % 2]}/{series}/{value}.dcm", dicom(value, "", name=f"Person^{patient}"))
         self.assertEqual(self.groups("series"), (6, "stated"))
         self.assertEqual(self.groups("series", "--flip"), (6, "stated"))
-        self.assertEqual(self.groups("nameless"), (24, "guessed"))
-        self.assertEqual(self.groups("series", "--group-column folder"), (24, "guessed"))
+        self.assertEqual(self.groups("series", "--images */{group}/*"), (24, "stated"))
         put("series/t.csv", "file,ward\n" + "".join(f"{value}.dcm,W{value % 4}\n" for value in range(48)))
         self.assertEqual(self.groups("series", "--group-column ward"), (4, "stated"))
         os.remove("series/t.csv")
         put("series/a/1.2.840.99/48.dcm", dicom(48, ""))
-        self.assertEqual(self.groups("series"), (7, "guessed"))
+        self.assertEqual(self.groups("series", "--images **"), (7, "guessed"))
 
     def test_packed_files_record_whether_groups_were_guessed(self):
         put_images("d", [f"patient{i % 5}/{i}.png" for i in range(30)])
         put_images("flat", [f"{i}.png" for i in range(30)])
         self.assertEqual(self.groups("flat", "--flip"), (30, "guessed"))
-        for first, flags, expected in (("P0", "", (5, "guessed")), ("", "--group-column id", (4, "guessed")),
+        for first, flags, expected in (("P0", "--images {group}/*", (5, "stated")), ("", "--group-column id", (4, "guessed")),
                                        ("P0", "--group-column id", (3, "stated"))):
             put("d/t.csv", f"file,id\n0.png,{first}\n" + "".join(f"{i}.png,P{i % 3}\n" for i in range(1, 30)))
             self.assertEqual(self.groups("d", f"--labels none {flags}"), expected)
@@ -293,23 +310,26 @@ class LayoutTest(unittest.TestCase):
             (parts, {"dataset.json": '{"labels": [["x/0.png", 10], ["x/1.png", 2], ["y/2.png", 2]]}'}, "", "10 2 2", ""),
             (parts, {"dataset.json": '{"labels": null}'}, "", "? ? ?", ""),
             ("0.png", {"dataset.json": '{"labels": [["0.png", 1]], "class_names": ["a", "b"]}'}, "", "b", ""),
-            (parts, {"metadata.csv": "file_name,label\n0.png,a\n1.png,b\n2.png,b\n"}, "", "a b b", "column label"),
-            (parts, {"t.csv": "id,label\n0,7\n1,7\n2,8\n"}, "", "x x y", ""),
+            (parts, {"metadata.csv": "file_name,label\n0.png,a\n1.png,b\n2.png,b\n"}, "", "a b b", "metadata.csv lists"),
+            (parts, {"t.csv": "id,label\n0,7\n1,7\n2,8\n"}, "--labels t.csv", "7 7 8", ""),
+            (parts, {"metadata.jsonl": "".join(f'{{"file_name": "{path}", "text": "a"}}\n' for path in parts.split())}, "", "? ? ?", "not read: text"),
             (flat, {"metadata.jsonl": '{"file_name": "2.png", "label": 1}\n\n{"label": 0, "file_name": "./1.png"}'},
-             "--labels label", "- 0 1", "without a label"),
-            (flat, {"t.csv": "\ufeffn;image_id;dx\r\n0;2;c\r\n1;1;b\r\n2;0;a\r\n2;0;a\r\n3;9;a\r\n"}, "", "a b c", "1 of the 5 rows"),
+             "--labels label", "- 0 1", "without a row"),
+            (flat, {"t.csv": "\ufeffn;image_id;dx\r\n0;2;c\r\n1;1;b\r\n2;0;a\r\n2;0;a\r\n3;9;a\r\n"}, "--labels dx", "a b c", "1 of the 5 rows"),
             (flat, {"t.tsv": "f\tclass\nC:\\d\\0.jpg\t1.0\n1.jpg\t\n2.jpg\t1\n".encode("utf-16")}, "--labels class", "1 - 1", "without a label"),
-            (flat, {"t.csv": "0.png,a\n1.png,b\n2.png,a"}, "", "a b a", ""),
-            (flat, {"t.csv": "f,kind,age\n0,a,1\n1,b,2\n2,a,3"}, "--accept-layout", "? ? ?", "t.csv names images"),
+            (flat, {"t.csv": "0.png,a\n1.png,b\n2.png,a"}, "--labels t.csv", "a b a", ""),
+            (flat, {"t.csv": "f,kind,age\n0,a,1\n1,b,2\n2,a,3"}, "--images *", "? ? ?", "a table or list that is not read"),
             (flat, {"t.csv": "f,kind,age\n0,a,1\n1,b,2\n2,a,3"}, "--labels t.csv:kind", "a b a", ""),
             (flat, {"t.csv": "f,kind\n0,a\n0,b\n1,a\n2,b"}, "--labels kind --skip-bad", "- a b", "without a label"),
-            (flat, {"t.csv": "f,label,split\n0,a,train\n1,b,test\n2,b,train"}, "", "a *b b", ""),
-            (flat, {"t.csv": "f,label,Usage\n0,a,Training\n1,b,PublicTest\n2,b,Training"}, "", "a *b b", ""),
+            (flat, {"t.csv": "f,label,split\n0,a,train\n1,b,test\n2,b,train"}, "--labels t.csv", "a *b b", ""),
+            (flat, {"t.csv": "f,label,Usage\n0,a,Training\n1,b,PublicTest\n2,b,Training"}, "--labels t.csv", "a *b b", ""),
+            (flat, {"train.txt": "0.png 7\n2.png 8", "val.txt": "1.png 7"}, "--labels {split}.txt", "7 *7 8", ""),
+            (parts, {"train.txt": "0\n2", "val.txt": "1", "trainval.txt": "0\n1\n2"}, "--images {class}/* --labels {split}.txt", "x *x y", ""),
             (parts, {"t.csv": "who,kind\nx,a\ny,b"}, "--labels t.csv:kind", "a a b", ""),
             ("train/1.png train/2.png test/1.png", {"train/metadata.csv": "file_name,label\n1.png,a\n2.png,b",
                                                     "test/metadata.csv": "file_name,label\n1.png,b"}, "", "a b *b", ""),
             ("train/1.png train/2.png test/1.png", {"train.csv": "id,target\n1,0\n2,1", "sample_submission.csv": "id,target\n1,0"},
-             "", "0 1 *?", ""),
+             "--labels target", "0 1 *?", ""),
         ]):
             with self.subTest(tables=tables, flags=flags):
                 put_images(n, paths.split())
@@ -351,6 +371,17 @@ class LayoutTest(unittest.TestCase):
             self.assertEqual(packed(f"sites/{name.replace('/', '%2F')}.safetensors"), [one for one in train if site(one[0]) == name])
         self.assertEqual(self.weights_hash(f"train --data d {columns} --out one {TRAIN}"),
                          self.weights_hash(f"train --set data.sites=sites --out two {TRAIN}"))
+
+    def test_sites_in_paths_stay_with_a_packed_file(self):
+        put_images("d", [f"{site}/{name}/{i}.png" for site in ("art", "photo") for name in "ab" for i in range(4 + len(site))])
+        self.convert("d", "--images {site}/{class}/* --hold-out no")
+        self.assertIn("2 sites: art and photo", self.said)
+        self.assertRegex(self.agon("data info out/d.safetensors --hold-out no"), r"art +14\n +photo +18")
+        self.agon("data split out/d.safetensors sites --site-column site --hold-out no")
+        self.assertNotIn(b"photo", pathlib.Path("sites/art.safetensors").read_bytes())
+        runs = ["--data d --images {site}/{class}/*", "--data out/d.safetensors --site-column site", "--set data.sites=sites"]
+        self.assertEqual(len({self.weights_hash(f"train {data} --hold-out no --out run{n} {TRAIN}") for n, data in enumerate(runs)}), 1)
+        self.assertIn("the sites bring the workers", self.agon(f"train {runs[0]} --workers 3", 2))
 
     def test_sites_lack_classes_and_images(self):
         put_images("sites/a", [f"{name}/{i}.png" for name in ("covid", "normal") for i in range(3)], 28)

@@ -95,8 +95,7 @@ class Case(unittest.TestCase):
 class ReadingTest(Case):
     def test_layouts(self):
         images, masks = disks(6, share=0.7)
-        layouts = [("images/{}.png", "masks/{}.png"), ("{}.png", "{}_mask.png"), ("img/{}.bmp", "labels/{}.tif"),
-                   ("train/{}.png", "train_masks/{}_mask.png"), ("x/image-{}.png", "x/segmentation-{}.png"),
+        layouts = [("images/{}.png", "masks/{}.png"), ("x/images/{}.bmp", "x/masks/{}.tif"), ("train/images/{}.png", "train/masks/{}.png"),
                    ("imagesTr/case_{}_0000.png", "labelsTr/case_{}.png")]
         for n, (image, mask) in enumerate(layouts):
             with self.subTest(image):
@@ -117,27 +116,25 @@ class ReadingTest(Case):
                    ("a/x{}.png", "b/y{}.png")]
         for n, (image, mask) in enumerate(layouts):
             put_pairs(f"d{n}", images, masks, image, mask)
-            for flags in [f"--masks {image.format('*')}={mask.format('*')}", ""][:1 + (n < 3)]:
-                with self.subTest(image, flags=flags):
-                    data = self.read(f"d{n} {flags}")
+            for part in "*", "{id}":
+                with self.subTest(image, part=part):
+                    data = self.read(f"d{n} --images {image.format(part)} --masks {mask.format(part)}")
                     np.testing.assert_array_equal(data["images"][:, 0], images)
                     np.testing.assert_array_equal(data["masks"], masks)
                     self.assertEqual(json.loads(data["class_names"]), ["background", "foreground"])
-        for source in "d1 --masks none", "d1/Original", "d1/Truth":
+        for source in "d1/Original", "d1/Truth":
             self.read(source)
             self.assertEqual("warning" in self.stderr, source == "d1/Truth")  # whose images are nearly black
-        self.agon("data info d1 --masks Truth/*.png", 2, "one * in each")
-        self.agon("data info d1 --masks a/*.png=b/*.png", 3, "no image has a mask")
 
     def test_geometry_of_volumes(self):
         images, masks = (part.transpose(1, 2, 0) for part in disks(4))
         put("d/images/0.nii", images)
-        put("d/labels/0.nii", masks[..., ::-1], affine=np.diag([1.0, 1, -1, 1]))
+        put("d/masks/0.nii", masks[..., ::-1], affine=np.diag([1.0, 1, -1, 1]))
         self.agon("data info d", 3, "opposite order")
         for affine in np.diag([2.0, 2, 2, 1]), np.eye(4) + 5 * np.eye(4, k=3):
-            put("d/labels/0.nii", masks, affine=affine)
+            put("d/masks/0.nii", masks, affine=affine)
             self.read("d", says="another spacing or origin")
-        put("d/labels/0.nii", masks, affine=np.eye(4) + 0.01 * np.eye(4, k=3))
+        put("d/masks/0.nii", masks, affine=np.eye(4) + 0.01 * np.eye(4, k=3))
         self.read("d")
         self.assertNotIn("warning", self.stderr)
 
@@ -145,18 +142,11 @@ class ReadingTest(Case):
         for p in range(2):
             put_pairs("flat", *disks(3), f"images/patient0{p}_slice{{}}.png", f"masks/patient0{p}_slice{{}}.png")
             put_pairs(f"tcga/TCGA_CS_494{p}", *disks(3), f"TCGA_CS_494{p}_{{}}.tif", f"TCGA_CS_494{p}_{{}}_mask.tif")
-        for source in "flat", "tcga":
+        for source in ("flat --images images/{group}_slice{id} --masks masks/{group}_slice{id}",
+                       "tcga --images {group}/{group}_{id} --masks {group}/{group}_{id}_mask"):
             data = self.read(source)
             np.testing.assert_array_equal(data["groups"], [0, 0, 0, 1, 1, 1])
             self.assertEqual(json.loads(data["class_names"]), ["foreground"])
-        put("tcga/TCGA_CS_4940/TCGA_CS_4940_001_mask_1.tif", disks(1)[1][0])
-        self.agon("data info tcga", 3, "1 without a mask")
-
-    def test_class_and_patient_folders(self):
-        for name in "benign", "malignant":
-            put_pairs(f"d/{name}", *disks(3), "{}.png", "{}_mask.png")
-        self.assertEqual(json.loads(self.read("d")["class_names"]), ["benign", "malignant"])
-        np.testing.assert_array_equal(self.read("d --group-column folder")["groups"], [0, 0, 0, 1, 1, 1])
 
     def test_classes_that_are_called_mask(self):
         for name in "with_mask", "without_mask", "other":
@@ -173,13 +163,15 @@ class ReadingTest(Case):
             put(f"decathlon/imagesTr/x_{n}.nii.gz", volumes[n])
             for c, name in enumerate(["flair", "t1", "t2"]):
                 put(f"brats/case_{n}/case_{n}_{name}.nii.gz", volumes[n, ..., c])
-        for folder in "brats", "decathlon":
+        brats = "brats --images {id}/{id}_{channel} --masks {id}/{id}_seg"
+        for folder in brats, "decathlon":
             data = self.read(folder)
             np.testing.assert_array_equal(data["images"], volumes.transpose(0, 3, 4, 1, 2).reshape(10, 3, 8, 9))
             np.testing.assert_array_equal(data["masks"], labels.transpose(0, 3, 1, 2).reshape(10, 8, 9))
             np.testing.assert_array_equal(data["groups"], [0] * 5 + [1] * 5)
         os.remove("brats/case_1/case_1_t1.nii.gz")
-        self.agon("data info brats", 3, "without a mask")
+        self.agon(f"data info {brats}", 3, "with 2 channels, unlike the 3 of most")
+        np.testing.assert_array_equal(self.read(brats.replace("{channel}", "{channel=t2,flair}"))["images"][:5], volumes[0].transpose(2, 3, 0, 1)[:, [2, 0]])
 
     def test_arrays(self):
         images, masks = disks(60)
@@ -265,10 +257,9 @@ class ReadingTest(Case):
         images, masks = disks(4)
         ramp = np.arange(256, dtype=np.uint8).reshape(16, 16)
         for n, (change, says) in enumerate([
-                (lambda d: os.remove(f"{d}/masks/001.png"), "without a mask"),
-                (lambda d: os.remove(f"{d}/images/001.png"), "without an image"),
+                (lambda d: os.remove(f"{d}/masks/001.png"), "has no mask"),
+                (lambda d: os.remove(f"{d}/images/001.png"), "has no image"),
                 (lambda d: put(f"{d}/masks/001.png", masks[0, :8]), "but its mask 1 x 8 x 16"),
-                (lambda d: put(f"{d}/masks/001.bmp", masks[0]), "without a mask"),
                 (lambda d: pathlib.Path(f"{d}/masks/001.png").write_bytes(b"\x89PNG"), "001.png"),
                 (lambda d: put(f"{d}/masks/001.png", 255 * masks[0]), "the same as 1"),
                 (lambda d: put(f"{d}/masks/001.png", ramp), "soft edges")]):
@@ -276,7 +267,7 @@ class ReadingTest(Case):
                 put_pairs(f"d{n}", images, masks)
                 change(f"d{n}")
                 self.agon(f"data info d{n}", 3, says)
-                self.assertEqual(len(self.read(f"d{n} " + ("--skip-bad" if n < 5 else "--mask-threshold 1"))["masks"]), 3 + (n >= 5))
+                self.assertEqual(len(self.read(f"d{n} " + ("--skip-bad" if n < 4 else "--mask-threshold 1"))["masks"]), 3 + (n >= 4))
 
     def test_one_hot_columns_and_blank_cells(self):
         def put_table(path, header, row, count=12):
@@ -288,7 +279,7 @@ class ReadingTest(Case):
         for yes, no in ("1", " 0"), ("1.0", "0.0"), ("TRUE", "FALSE"), ("x", ""):
             for split in "train", "test":
                 put_table(f"d/{split}/_classes.csv", "filename, green, ripe, rotten", lambda i: ",".join(yes if i % 3 == k else no for k in range(3)))
-            for source in "d", "d --labels _classes.csv:green,ripe,rotten":
+            for source in "d --labels {split}/_classes.csv", "d --labels _classes.csv:green,ripe,rotten":
                 for data in self.read(source, says="one-hot"), packed("out-test.safetensors"):
                     self.assertEqual((data["labels"].tolist(), json.loads(data["class_names"])), ([0, 1, 2] * 4, ["green", "ripe", "rotten"]))
         os.remove("out-test.safetensors")
@@ -311,7 +302,7 @@ class ReadingTest(Case):
         pathlib.Path("vector/dataset.json").write_text(json.dumps({"labels": [[f"{i:02}.png", row] for i, row in lists]}))
         pathlib.Path("tuple/dataset.json").write_text(json.dumps({"labels": [[f"{i:02}.png", *row] for i, row in lists]}))
         np.savez("hot.npz", train_images=disks(12)[0], train_labels=has.astype(np.uint8))
-        for source in "pipes", "vector", "tuple", "hot.npz":
+        for source in "pipes --labels table.csv", "vector", "tuple", "hot.npz":
             np.testing.assert_array_equal(self.read(source)["attributes"], has)
         np.testing.assert_array_equal(self.read("pipes --labels table.csv:angle")["attributes"][:, 0], np.arange(12) / 2)
         data = self.read("pipes --attributes age")
@@ -468,7 +459,7 @@ class SitesTest(Case):
         for site, label in ("a", "background"), ("b", "foreground"):
             for i, image in enumerate(images):
                 put(f"plain/{site}/{label}/{i}.png", image)
-        self.agon(f"train --iterations 1 {FAST} --set data.sites=plain --labels folders --out run", says="classes are matched by name")
+        self.agon(f"train --iterations 1 {FAST} --set data.sites=plain --out run", says="classes are matched by name")
 
     def test_different_meanings_are_noticed(self):
         images, masks = disks(20)
@@ -479,7 +470,8 @@ class SitesTest(Case):
             put_pairs(f"names/{site}", images, masks, "imagesTr/x_{}_0000.png", "labelsTr/x_{}.png")
             pathlib.Path(f"names/{site}/dataset.json").write_text(json.dumps({"labels": {"background": 0, "liver": value, "tumor": 3 - value}}))
         for sites, says in ("colors", "#ff0000 in site a, but #00ff00"), ("contrasts", "flair,t1 in site a, but t1,t2"), ("names", "but 1:tumor,2:liver"):
-            self.agon(f"train {FAST} --set data.sites={sites} --iterations 1 --out run-{sites}", says=says)
+            patterns = "--images images/{id}_{channel} --masks masks/{id}" * (sites == "contrasts")
+            self.agon(f"train {FAST} --set data.sites={sites} {patterns} --iterations 1 --out run-{sites}", says=says)
         shutil.rmtree("colors/b/masks")
         self.agon("plan --set data.sites=colors", 3, "expected masks as in site a")
 

@@ -139,7 +139,7 @@ class Releases(Case):
             for i, image in enumerate(self.fresh):
                 put(f"{folder}/{i}.png", image)
         new("clean/README.md").write_text("samples")
-        for path in "table/copy.png", "split/more/x/copy.png", "hidden/.hidden/copy.png":
+        for path in "table/copy.png", "split/test/copy.png", "hidden/.hidden/copy.png":
             put(path, self.real[0])
         new("table/metadata.csv").write_text("file_name,label\n" + "".join(f"{i}.png,{i % 2}\n" for i in range(30)))
         Image.fromarray(self.fresh[0]).save("animated/0.png", save_all=True, append_images=[Image.fromarray(self.real[0])])
@@ -215,7 +215,7 @@ class Names(Case):
         for name in "a", "b", NFD:
             put(f"table/{name}.png")
         new("table/t.csv").write_text(f"file,label\na.png,{NFD}\nb.png,x\n{NFC}.png,{NFC}\n", "utf-8")
-        self.assertEqual(self.convert("table")["names"], [NFC, "x", NFC])
+        self.assertEqual(self.convert("table --labels t.csv")["names"], [NFC, "x", NFC])
         np.savez("x.npz", x=noise(3, 8, 8), y=[NFD, NFC, "x"])
         self.assertEqual(self.convert("x.npz")["class_names"], ["x", NFC])
 
@@ -283,7 +283,8 @@ class Pixels(Case):
                 put_dicom(f"{n}/0.dcm", **CT | window | one)
                 put_dicom(f"{n}/1.dcm", **CT | window | other)
                 self.convert(n)
-                self.assertIn(message, self.said) if message else self.assertEqual(len(self.said.splitlines()), 4, self.said)
+                warnings = [line for line in self.said.splitlines() if line.startswith("agon: warning:")]
+                self.assertIn(message, "".join(warnings)) if message else self.assertEqual(len(self.said.splitlines()), 4, self.said)
         images = self.convert("1 --window -160:240")["images"]
         self.assertNotIn("differ", self.said)
         data = pydicom.dcmread("1/1.dcm")

@@ -103,12 +103,30 @@ class BuiltIn(Case):
         save("half/0.png", np.array(Image.open("pairs/0.png"))[:, 64:])
         shutil.copytree("pairs", "copy")
         self.agon("sample run --conditions half/0.png --out from-half/")
-        for folder in "pairs", "copy":
-            self.assertIn("the right half", self.agon(f"sample run --count 12 --conditions {folder} --out from-{folder}/"))
+        self.assertIn("pass --paired right", self.agon("sample run --conditions copy --out from-copy/", 3))
+        for folder, flags in ("pairs", ""), ("copy", "--paired right"):
+            self.agon(f"sample run --count 12 --conditions {folder} {flags} --out from-{folder}/")
             self.assertEqual(len(found := images(f"from-{folder}")), 12)
             np.testing.assert_array_equal(found["0.png"], images("from-half")["0.png"])
         self.agon("sample run --count 1 --conditions copy --paired no --out whole/")
         self.assertFalse(np.array_equal(images("whole")["0.png"], found["0.png"]))
+
+    def test_two_folders_and_a_packed_file_train_like_halves(self):
+        for i in range(40):
+            pair = np.array(Image.open(f"pairs/{i}.png"))
+            save(f"two/out/{i}.png", pair[:, :64]), save(f"two/in/{i}.png", pair[:, 64:])
+        patterns, whole = "--images out/{id} --conditions in/{id}", "--hold-out no --set run.threads=1 --iterations 2 --quiet"
+        self.agon(f"data convert two two.safetensors {patterns} --hold-out no")
+        for name, data in ("a", "pairs --paired right"), ("b", f"two {patterns}"), ("c", "two.safetensors"):
+            self.agon(f"train net.toml --data {data} {whole} --out {name}")
+            self.agon(f"eval {name} --data {data.split()[0]} --extractor random --samples 4")
+        self.assertEqual(len({json.loads(Path(name, "summary.json").read_text())["weights_hash"] for name in "abc"}), 1)
+        self.agon("sample b --conditions two --out translated/")
+        self.assertEqual(sorted(images("translated")), sorted(f"in/{i}.png" for i in range(40)))
+        self.agon("sample c --conditions two --images in/1* --out some/")
+        self.assertEqual(len(images("some")), 11)
+        self.agon("sample c --conditions two.safetensors --count 2 --out grid.png")
+        self.assertIn("gan.condition_channels=3", self.agon(f"train net.toml --data two.safetensors {SHORT}2 --set gan.condition_channels=1", 2))
 
     def test_other_sizes_and_other_files(self):
         save("mixed/a.png", wide := photo(20, 36))
@@ -153,6 +171,14 @@ class Programs(Case):
                 self.assertIn("input input [n, ", self.agon("export run --out g.onnx"))
                 channels = [drawn > 0] if len(values) == 2 else [drawn == value for value in values[1:]]
                 self.assert_computes("g.onnx", 2. * np.stack(channels, -1) - 1, images("out")["cells.png"])
+
+    def test_pix2pix_learns_from_pairs_at_sites(self):
+        for i in range(32):
+            save(f"sites/{i % 2}/in/{i}.png", x := photo(16, 16)), save(f"sites/{i % 2}/out/{i}.png", 255 - x)
+        self.agon(f"train --set data.sites=sites algorithm.width=8 --images out --conditions in {SHORT} --iterations 300", program="pix2pix")
+        save("new/a.png", x := photo(16, 16))
+        self.agon("sample run --conditions new --out out/")
+        self.assertLess(np.corrcoef(x.ravel(), images("out")["a.png"].ravel())[0, 1], -0.5)
 
     def test_cyclegan_has_a_model_for_each_direction(self):
         for i in range(24):

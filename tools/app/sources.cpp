@@ -218,6 +218,7 @@ ReadOptions data_options(const Settings& settings) {
   ReadOptions options = read_options(settings);
   const bool has_sites = !(config_of(settings).data.sites + options.site_column).empty();
   options.data_dependent = !has_sites;
+  options.condition_channels = config_of(settings).gan.condition_channels;
   return options;
 }
 
@@ -228,7 +229,7 @@ ReadOptions data_options(const std::vector<std::string>& assignments) {
 std::vector<std::string> read_like_run(const std::string& source, const std::string& data,
                                        const std::vector<std::string>& assignments) {
   for (const std::string& assignment : assignments)
-    if (const std::string key = assignment.substr(0, assignment.find('=')); is_layout_key(key))
+    if (const std::string key = assignment.substr(0, assignment.find('=')); is_table_key(key))
       fail(ErrorCode::kUsage, "{} applies only where data enter; pass a table from agon data index, or a packed file",
            key);
   const std::string folder = run_folder_of(source);
@@ -387,13 +388,15 @@ DataShape data_shape(const Settings& settings, const Frontend& frontend, int64_t
   const std::optional<RawSplit> split = training_split(require_data_path(name), options);
   if (!split) return shape_of(open_data(settings, frontend));
   if (median_side) *median_side = split->median_side;
+  const RawSplit* const pairs = split->conditions.get();
   return {.sample = {split->height, split->width, split->channels},
           .classes = classes_of(split->name, split->count, split->labels, split->class_names),
           .count = split->count,
           .value_bytes = split->is_float() ? 4 : 1,
           .class_names = split->class_names,
           .labels = split->labels,
-          .annotations = AnnotationInfo::of(split->annotations, split->labels)};
+          .annotations = AnnotationInfo::of(split->annotations, split->labels),
+          .conditions = pairs ? std::optional(Shape{pairs->height, pairs->width, pairs->channels}) : std::nullopt};
 }
 
 namespace {

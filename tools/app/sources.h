@@ -59,7 +59,7 @@ void write_site_reading(const std::string& folder, const std::string& data,
 
 /// Returns the assignments that read `data` like the run or site that `source` belongs to, if any, followed by
 /// `assignments`. Those about single files and labels are included only for the run's own data, which an empty `data`
-/// stands for, and for a copy of them. Throws Error(kUsage) if `assignments` have an is_layout_key(), or lack a right
+/// stands for, and for a copy of them. Throws Error(kUsage) if `assignments` have an is_table_key(), or lack a right
 /// that the run has used.
 std::vector<std::string> read_like_run(const std::string& source, const std::string& data,
                                        const std::vector<std::string>& assignments);

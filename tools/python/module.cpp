@@ -84,7 +84,8 @@ RawSource read_from_memory(const Arrays& arrays, const std::string& source, cons
 
 /// Returns `split` as a dataset. It shares the memory of `array` if that holds just its images, in the engine's layout.
 Dataset to_dataset(const RawSplit& split, const Arrays::mapped_type* array, const ReadOptions& options) {
-  if (!array || split.is_float() || options.size > 0 || options.channels > 0 || options.masks == "last-channel")
+  if (!array || split.is_float() || split.conditions || options.size > 0 || options.channels > 0 ||
+      options.masks == "last-channel")
     return in_memory(split);
   const auto& [type, shape, bytes] = *array;
   const int64_t n = split.count, c = split.channels, h = split.height, w = split.width;

@@ -120,9 +120,10 @@ void add_stacked_files(std::vector<NamedArray>& arrays, const ImageFiles& files,
     } catch (const Error& error) {
       misfits.push_back(error.what());
     }
-  if (!misfits.empty())
-    fail(ErrorCode::kData, "expected one sample like {} of {} in every .npy file; fix or remove these:\n  {}",
-         first.text(), entries.front().name, fmt::join(misfits, "\n  "));
+  if (const size_t count = misfits.size())
+    fail(ErrorCode::kData, "expected one sample like {} of {} in every .npy file; fix or remove {}, such as:\n  {}",
+         first.text(), entries.front().name, count,
+         fmt::join(std::span(misfits).first(std::min<size_t>(count, 5)), "\n  "));
   const auto add = [&](const std::string& name, const ElementType& type, std::vector<int64_t> shape, const auto& data) {
     shape.insert(shape.begin(), std::ssize(entries));
     arrays.push_back({name + split, type, shape, false, [data] {
@@ -135,6 +136,9 @@ void add_stacked_files(std::vector<NamedArray>& arrays, const ImageFiles& files,
 
 /// Reads a folder with one sample in each .npy file, whose splits and labels are found like those of images.
 RawSource read_sample_files(const fs::path& path, const ReadOptions& options) {
+  if (options.has_mask_files() || !options.conditions.empty())
+    fail(ErrorCode::kUsage,
+         "--masks and --conditions pair image files, not .npy files; save all as arrays of one .npz file");
   ImageFiles files = list_image_files(path, options, ".npy");
   std::vector<NamedArray> arrays;
   add_stacked_files(arrays, files, files.train, "train");
@@ -142,17 +146,14 @@ RawSource read_sample_files(const fs::path& path, const ReadOptions& options) {
   if (!files.class_names.empty())
     arrays.push_back(string_array("class_names", {files.class_names.begin(), files.class_names.end()}, path));
   ReadOptions stacked = options;
-  stacked.labels = stacked.group_column = stacked.site_column = stacked.attributes = "";
+  stacked.labels = stacked.group_column = stacked.site_column = stacked.attributes = stacked.images = "";
   RawSource source = read_arrays(arrays, path, stacked);
-  for (const ImageFiles::Entry& entry : files.train)
-    if (entry.site >= 0) source.train.sites.push_back(entry.site);
   source.train.keys = [ungrouped = source.train, entries = files.train] {
     std::vector<uint64_t> keys = split_keys(ungrouped);
     for (size_t i = 0; i < keys.size(); ++i)
       if (entries[i].group != 0) keys[i] = entries[i].group;
     return keys;
   };
-  source.train.site_names = files.site_names;
   std::set<uint64_t> groups[2];  // training, test
   for (RawSplit* split : source.splits()) {
     const std::vector<ImageFiles::Entry>& entries = split == &source.train ? files.train : files.test;

@@ -549,9 +549,42 @@ void read_array_annotations(const ChosenArrays& chosen, std::vector<ArraySplit>&
         {Finding::kLayout, fmt::format("The groups {} stay on one side of the held-out split.", groups->text())});
 }
 
+/// Returns true for the array that options.conditions names, or one such as "conditions" or "test_conditions".
+bool holds_conditions(const NamedArray& array, const ReadOptions& options) {
+  const ArrayName name(array.name), wanted(options.conditions.empty() ? "conditions" : options.conditions);
+  return name.word == wanted.word && name.rest == wanted.rest && array.shape.size() > 2;
+}
+
+/// Reads the conditions among `arrays` as a dataset of their own, and pairs its splits with those of the others.
+RawSource read_paired_arrays(const std::vector<NamedArray>& arrays, const std::string& path,
+                             const ReadOptions& options) {
+  std::vector<NamedArray> others, conditions;
+  for (const NamedArray& array : arrays) (holds_conditions(array, options) ? conditions : others).push_back(array);
+  for (NamedArray& array : conditions)
+    array.name = std::array{"images", "train_images", "test_images", "val_images"}[ArrayName(array.name).split];
+  RawSource source = read_arrays(others, path, options);
+  RawSource paired = read_arrays(conditions, "the conditions of " + path,
+                                 {.window = options.window, .data_dependent = options.data_dependent, .masks = "none"});
+  for (size_t i = 0; i < source.splits().size(); ++i) {
+    RawSplit &split = *source.splits()[i], *own = i < paired.splits().size() ? paired.splits()[i] : nullptr;
+    if (!own || own->count != split.count)
+      fail(ErrorCode::kData, "expected a condition for each of the {} {} images in {}, found {}", split.count,
+           i == 0 ? "training" : "test", path, own ? own->count : 0);
+    if (own->is_float() || split.is_float())
+      fail(ErrorCode::kData,
+           "expected images and conditions of integers in {}, found floats; save both as uint8, or append the "
+           "conditions to the images as their last channels",
+           path);
+    split.conditions = std::make_shared<RawSplit>(*own);
+  }
+  return source;
+}
+
 }  // namespace
 
 RawSource read_arrays(const std::vector<NamedArray>& arrays, const std::string& path, const ReadOptions& options) {
+  if (std::ranges::any_of(arrays, [&](const NamedArray& array) { return holds_conditions(array, options); }))
+    return read_paired_arrays(arrays, path, options);
   if (!options.site_column.empty())
     fail(ErrorCode::kUsage, "--site-column applies to image files with a table, not to the arrays of {}", path);
   ChosenArrays chosen = choose_arrays(arrays, path, options);

@@ -4,10 +4,10 @@
 
 namespace agon {
 
-/// Takes labels, attributes, groups, sites and splits from the tables that `options` name, or from obvious ones.
-/// Returns true if they determine the labels, or that there are none; otherwise the labels from the folders stay.
-/// Flawed rows become doubts, and tables that are not read stay in Index::other_files. Throws Error(kData) if a
-/// required table or column is missing.
-bool read_label_tables(Index& index, const ReadOptions& options);
+/// Takes labels, attributes, groups, sites and splits from the tables and lists that `options` name; without a name,
+/// from those that have the named columns, or from a dataset.json. A table whose name has a split, such as test.txt,
+/// gives its images that split. Contradictory rows become Index::flaws. Throws Error(kData) if a required table or
+/// column is missing.
+void read_label_tables(Index& index, const ReadOptions& options);
 
 }  // namespace agon

@@ -195,11 +195,10 @@ FileBytes mask_file(const File::Image& image, const std::map<std::string, int>& 
 }  // namespace
 }  // namespace coco
 
-bool pair_coco_masks(Index& index, const std::string& path) try {
+bool pair_coco_masks(Index& index, const std::string& path, const std::string& split) try {
   const coco::File file(index.tree.read(path, SIZE_MAX));
   if (file.categories.empty()) return false;
-  std::vector<std::string> paths;
-  for (const IndexRow& row : index.rows) paths.push_back(row.file);
+  const Paths paths = index.files();
   const FileFinder finder(paths, path);
   const auto split_of = [](std::string name) {
     return std::ranges::replace(name, '/', ' '), split_word(name).substr(0, 2);
@@ -212,31 +211,24 @@ bool pair_coco_masks(Index& index, const std::string& path) try {
     if (found.size() > 1) std::erase_if(found, [&](int32_t i) { return split_of(paths[i]) != split_of(path); });
     if (found.size() != 1 || file.find(paths[found[0]]) != &image) continue;
     ++paired;
-    if (IndexRow& row = index.rows[found[0]]; row.mask.empty())
-      row.mask = path;
-    else
-      rival = row.mask, row.doubt = "is also in " + path;
+    IndexRow& row = index.rows[found[0]];
+    if (!row.mask.empty()) rival = row.mask;
+    row.mask = path;
+    if (row.split.empty()) row.split = split;
   }
-  if (!rival.empty())
-    index.doubts.push_back({fmt::format("the COCO files {} and {} list the same images", rival, path),
-                            split_of(rival) == split_of(path) || split_of(rival).empty() || split_of(path).empty()
-                                ? Doubt::kExclude
-                                : Doubt::kEdit,
-                            split_of(rival).empty() && !split_of(path).empty() ? rival : path});
+  if (!rival.empty()) index.doubts.push_back(fmt::format("the COCO files {} and {} list the same images", rival, path));
   if (paired > 0 && paired < file.images.size())
     index.findings.push_back({Finding::kUnreadTable,
                               fmt::format("{} of the {} images of a COCO file were not found, or not uniquely",
                                           file.images.size() - paired, file.images.size()),
                               path});
-  if (paired > 0 && 20 * file.unused > file.annotations)
+  if (paired > 0 && 20 * file.unused > file.annotations && !index.layouts.contains(Layout::kPatterns))
     index.doubts.push_back(
-        {fmt::format("{} of the {} annotations in {} have no shape or no image, and would count as background",
-                     file.unused, file.annotations, path),
-         Doubt::kMasks, "none"});
+        fmt::format("{} of the {} annotations in {} have no shape or no image, and would count as background",
+                    file.unused, file.annotations, path));
   return paired > 0;
 } catch (const std::exception& error) {
-  index.doubts.push_back(
-      {fmt::format("{} is not read, because it is no valid COCO file: {:.200}", path, error.what()), Doubt::kAccept});
+  index.doubts.push_back(fmt::format("{} is no valid COCO file: {:.200}", path, error.what()));
   return false;
 }
 

@@ -5,9 +5,10 @@
 
 namespace agon {
 
-/// Makes the file at `path` the mask of each image that it lists. Returns false if it lists none of them, has only
+/// Makes the file at `path` the mask of each image that it lists, and gives those without a split this `split`.
+/// Returns false if it lists none of them, has only
 /// boxes, or is no COCO file.
-bool pair_coco_masks(Index& index, const std::string& path);
+bool pair_coco_masks(Index& index, const std::string& path, const std::string& split);
 
 /// Gives each entry whose mask is a .json file a mask that `files.read` draws, with the pixels of pycocotools'
 /// annToMask(). A pixel's value is the category's ID, and later annotations cover earlier ones. If the files' IDs

@@ -114,7 +114,7 @@ std::vector<uint8_t> MaskDecoder::decode(std::span<const double> values, int64_t
   if (is_lossy && !is_noisy_binary(values, width))
     fail(ErrorCode::kData,
          "{} is a JPEG file and not white on black, so its classes cannot be told from noise; save the masks as PNG, "
-         "pass --masks none if they are photos, or {}",
+         "name them with --conditions if they are photos, or {}",
          where, kThresholdAdvice);
   is_lossy = is_lossy || (!threshold && options_.mask_ignore.empty() &&
                           std::ranges::all_of(options_.mask_classes, [](int32_t value) { return value % 255 == 0; }) &&
@@ -127,16 +127,10 @@ std::vector<uint8_t> MaskDecoder::decode(std::span<const double> values, int64_t
     if (value != std::floor(value) || std::abs(value) >= 2 * kFirstColor)
       fail(ErrorCode::kData, "expected integer classes in the mask {}, found {:g}; {}", where, value, kThresholdAdvice);
     const auto [entry, is_new] = own.try_emplace(static_cast<int32_t>(value));
-    if (is_new && own.size() > 256 && own.rbegin()->first >= kFirstColor)
-      throw DoubtError(
-          fmt::format(
-              "{} is named like a mask, but has hundreds of colors, like a photo; for masks with soft edges, {}", where,
-              kThresholdAdvice),
-          "--masks none leaves it out.", "leave out such files", {"--masks", "none"});
     if (is_new && own.size() > 256)
       fail(ErrorCode::kData,
            "expected at most {} classes in the mask {}, found more values, as soft edges or numbered instances have; "
-           "pass --masks none if they are photos, or {}",
+           "name them with --conditions if they are photos, or {}",
            kMaxMaskClasses, where, kThresholdAdvice);
     if (is_new) entry->second = code_of(entry->first, where);
     return entry->second;
@@ -244,7 +238,7 @@ std::map<int32_t, uint8_t> MaskDecoder::guess_classes(RawSplit& train, std::set<
     const std::string doubt =
         fmt::format("{}% of the pixels are foreground, which --mask-classes '{}' confirms",
                     100 * pixels_of(found[1]) / (pixels_of(found[1]) + pixels_of(0)), mask_values_text(found));
-    if (!options_.accept_layout && !options_.keeps_generated) refuse(train.name, found, "and " + doubt);
+    if (!options_.keeps_generated) refuse(train.name, found, "and " + doubt);
     train.findings.push_back(
         {Finding::kDoubtfulMasks, doubt + "; for black on white, list the two the other way round"});
   }
@@ -304,9 +298,9 @@ void MaskDecoder::finish(RawSource& source) const {
     findings.back().text +=
         fmt::format(" Pixels with {} are ignored as not annotated.",
                     ignored.size() > 16 ? fmt::format("{} other values", ignored.size()) : mask_values_text(ignored));
-  if (options_.mask_threshold && !options_.accept_layout && uses_[1].pixels > 3 * uses_[0].pixels)
-    findings.push_back({Finding::kDoubtfulMasks,
-                        "over three quarters of the masks are foreground; if that is right, pass --accept-layout"});
+  if (options_.mask_threshold && uses_[1].pixels > 3 * uses_[0].pixels)
+    findings.push_back(
+        {Finding::kMasks, "Over three quarters of the masks are foreground; check them with agon data preview."});
   if (lossy_ > 0)
     findings.push_back(
         {Finding::kMasks,

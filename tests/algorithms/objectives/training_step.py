@@ -128,8 +128,8 @@ def pix2pix():
     G = None
     for outer, inner in (256, 256), (256, 256), (128, 256), (64, 128), (32, 64):
         G = SkipConnectionBlock(outer, inner, G)
-    G = SkipConnectionBlock(3, 32, G, channels=1)
-    D = nn.Sequential(nn.Conv2d(4, 32, 4, 2, 1), nn.LeakyReLU(0.2),
+    G = SkipConnectionBlock(3, 32, G, channels=3)
+    D = nn.Sequential(nn.Conv2d(6, 32, 4, 2, 1), nn.LeakyReLU(0.2),
                       *[m for c, stride in ((32, 2), (64, 2), (128, 1))
                         for m in (nn.Conv2d(c, 2 * c, 4, stride, 1, bias=False), nn.BatchNorm2d(2 * c), nn.LeakyReLU(0.2))],
                       nn.Conv2d(256, 1, 4, 1, 1))

@@ -125,7 +125,7 @@ TEST(TrainingStep, EqualsPyTorch) {
                          to_toml(r3gan_generator({64, 64, 3}, 16)), to_toml(D)),
              {64, 64, 3}, folder / "r3gan_stages");
   write_step(example("sagan"), {32, 32, 3}, folder / "sagan");
-  write_step(example("pix2pix"), {64, 64, 4}, folder / "pix2pix");
+  write_step(example("pix2pix"), {64, 64, 6}, folder / "pix2pix");
   load_plugin(build_folder() + "/lib/liblayer_and_term.so");
   write_step(kFeatures, {8, 8, 3}, folder / "features");
   const int code = run_python("algorithms/objectives/training_step.py", {folder.path()});

@@ -8,6 +8,7 @@
 
 #include "algorithms/generator/generator.h"
 #include "datasets/data_loader.h"
+#include "datasets/image/image.h"
 #include "engine/autograd/tape.h"
 #include "engine/comm/threads.h"
 #include "engine/distributed/training_loop.h"
@@ -713,6 +714,25 @@ TEST(TrainingLoop, AnEpochHasEachSampleOnceWithItsLabel) {
   EXPECT_EQ(first.attributes.to_host(), first.images.to_host());
   EXPECT_MISTAKE("that the data lack", first.masks.mean());
   EXPECT_MISTAKE("expected images", save_image(world, first.images, "a.png"));
+}
+
+TEST(TrainingLoop, PathPatternsPairImagesWithSmallerConditions) {
+  const ScratchFolder folder;
+  for (uint8_t i = 0; i < 8; ++i)
+    for (const auto& [name, side] : {std::pair{"high", 4}, {"low", 2}})
+      write_png(folder.put(fmt::format("{}/{}/{}.png", i % 2, name, i), ""), std::vector<uint8_t>(16, 30 * i).data(),
+                side, side, 1);
+  World world(test_device(), 2, 1);
+  const DataLoader data(world, folder.path(),
+                        {.batch_size = 3, .images = "{class}/high/{id}", .conditions = "{class}/low/{id}"});
+  EXPECT_EQ(data.classes(), 2);
+  EXPECT_EQ(data.condition_shape(), (Shape{2, 2, 1}));
+  for (int batch = 0; batch < 3; ++batch) {
+    const Samples real = data.next();
+    const Floats images = real.images.to_host(), conditions = real.conditions.to_host();
+    ASSERT_EQ(conditions.size(), 2 * 3 * 4);
+    for (size_t i = 0; i < conditions.size(); ++i) EXPECT_EQ(conditions[i], images[4 * i]);
+  }
 }
 
 /// Computes y = w x, with one of several faults.

@@ -120,7 +120,9 @@ std::string parse_error_message(const CLI::App& program, const CLI::ParseError& 
 /// silently select the default.
 void configure_options(CLI::App& command) {
   for (CLI::Option* option : command.get_options()) {
-    if (!option->get_lnames().empty() && option->get_expected_max() == 1) option->take_last();
+    if (!option->get_lnames().empty() && option->get_expected_max() == 1 &&
+        option->get_multi_option_policy() != CLI::MultiOptionPolicy::Join)
+      option->take_last();
     option->check([name = option->get_name()](const std::string& value) {
       if (value.empty()) fail(ErrorCode::kUsage, "{} is empty, expected a value", name);
       return std::string();

@@ -6,7 +6,6 @@
 
 #include "algorithms/metrics/inception.h"
 #include "datasets/commands.h"
-#include "datasets/formats/layouts.h"
 #include "datasets/formats/packed.h"
 #include "engine/text.h"
 #include "kernels/error.h"
@@ -17,6 +16,17 @@
 
 namespace agon::cli {
 namespace {
+
+constexpr const char* kPatternHelp =
+    "Path patterns begin inside the folder or archive, and may leave out the suffix:\n"
+    "  *  **                any text in a name; any number of folders\n"
+    "  {class} {site}       the image's class; its site\n"
+    "  {split}              train, val, test or the like; list other names, training first: {split=a,b}\n"
+    "  {group}              its patient or video, which stays on one side of the held-out split\n"
+    "  {id}                 what an image has in common with its mask or condition\n"
+    "  {channel}            what differs between the files of its channels\n"
+    "  {class=a,b} {id:d}   only these values; only a number\n"
+    "  a/*|b/*|!*_copy      any of several patterns, but none with a !\n";
 
 void print_files(const std::vector<std::string>& files) {
   for (const std::string& file : files) print_stdout("wrote {}\n", file);
@@ -39,7 +49,7 @@ void check_destination(const std::string& destination, const std::string& source
 
 void add_convert(CLI::App& data) {
   struct Arguments {
-    std::string kind, source, destination, attribute;
+    std::string kind, source, destination;
     std::vector<std::string> assignments;
   };
   const auto arguments = std::make_shared<Arguments>();
@@ -51,16 +61,17 @@ void add_convert(CLI::App& data) {
   command->add_option("DST", arguments->destination,
                       "Output file NAME.safetensors; a test split goes to NAME-test.safetensors");
   add_read_options(*command, arguments->assignments);
-  command->add_option("--attribute", arguments->attribute, "For celeba: attribute to use as the label")
-      ->type_name("NAME");
   kinds += fmt::format("  {:<12}{}\n", "inception",
                        "pytorch-fid's Inception-v3 weights as .safetensors; use DST with --extractor");
   add_force_flag(*command);
-  command->footer("Kinds:\n" + kinds +
-                  "Examples:\n"
-                  "  agon data convert photos/ photos.safetensors --size 48x64 --resize pad --skip-bad\n"
-                  "  agon data convert ct-scans/ ct.safetensors --size 128 --window -1000:400\n"
-                  "  agon data convert celeba img_align_celeba/ celeba.safetensors --size 64");
+  command->footer(
+      "Kinds:\n" + kinds + kPatternHelp +
+      "Examples:\n"
+      "  agon data convert photos/ photos.safetensors --size 48x64 --resize pad --skip-bad\n"
+      "  agon data convert pacs/ pacs.safetensors --images '{site}/{class}/*'\n"
+      "  agon data convert gopro/ gopro.safetensors --images '{split}/sharp/{id}' --conditions '{split}/blur/{id}'\n"
+      "  agon data convert ct-scans/ ct.safetensors --size 128 --window -1000:400\n"
+      "  agon data convert celeba img_align_celeba/ celeba.safetensors --size 64");
   command->callback([arguments] {
     std::string kind = arguments->kind, source = arguments->source, destination = arguments->destination;
     if (destination.empty()) destination = std::exchange(source, std::exchange(kind, ""));  // KIND was left out.
@@ -68,13 +79,12 @@ void add_convert(CLI::App& data) {
       fail(ErrorCode::kUsage, "agon data convert expects [KIND] SRC DST, where DST ends in .safetensors; got {}",
            destination.empty() ? "no DST" : destination);
     check_writable(destination);
-    ReadOptions options = data_options(arguments->assignments);
-    options.attribute = arguments->attribute;
+    const ReadOptions options = data_options(arguments->assignments);
     if (kind != "inception") {
       check_destination(destination, source);
       return print_files(convert(kind, source, destination, options));
     }
-    if (!arguments->assignments.empty() || !options.attribute.empty())
+    if (!arguments->assignments.empty())
       fail(ErrorCode::kUsage, "flags such as --size apply to datasets, not to inception; remove them");
     check_may_replace(destination, terminal(), {source}, Packed::kExtractor);
     convert_inception(source, destination);
@@ -97,9 +107,10 @@ void add_index(CLI::App& data) {
       ->required();
   add_read_options(*command, arguments->assignments, ReadFlags::kLayout);
   add_force_flag(*command);
-  std::string layouts = "Layouts that need no table:\n";
-  for (const Layout& layout : kLayouts) layouts += fmt::format("  {:<21}{}\n", layout.name, layout.example);
-  command->footer(layouts + "Example:\n  agon data index scans/ --out index.csv\n  agon train --data index.csv");
+  command->footer(
+      kPatternHelp +
+      std::string(
+          "Example:\n  agon data index scans/ --images '{group}/*' --out index.csv\n  agon train --data index.csv"));
   command->callback([arguments] {
     if (!arguments->out.ends_with(".csv"))
       fail(ErrorCode::kUsage, "--out is {}, expected a name that ends in .csv", arguments->out);
@@ -136,7 +147,8 @@ void add_preview(CLI::App& data) {
     std::vector<std::string> assignments;
   };
   const auto arguments = std::make_shared<Arguments>();
-  CLI::App* command = data.add_subcommand("preview", "Write a PNG with one row of images per class");
+  CLI::App* command =
+      data.add_subcommand("preview", "Write a PNG with one row of images per class, with masks and pairs");
   command->add_option("DATA", arguments->source, "Dataset file or folder, or a built-in dataset: strokes, ring, grid")
       ->required();
   command->add_option("OUT,--out", arguments->out, "Output PNG file")->type_name("FILE")->check(writable)->required();
@@ -147,6 +159,7 @@ void add_preview(CLI::App& data) {
     check_may_replace(arguments->out, terminal(), {arguments->source});
     const DataSource source = open_dataset(arguments->source, data_options(arguments->assignments));
     preview(chosen_split(source, arguments->split), arguments->out);
+    print_stdout("{}\nwrote {}\n", overview(source), arguments->out);
   });
 }
 
@@ -226,7 +239,7 @@ void add_split(CLI::App& data) {
         check_destination(file.path(), arguments->source);
     if (!options.site_column.empty()) {
       if (command->count("--workers") + command->count("--partition") > 0)
-        fail(ErrorCode::kUsage, "--workers and --partition do not apply with --site-column; remove them");
+        fail(ErrorCode::kUsage, "--workers and --partition do not apply with --site-column or {{site}}; remove them");
       return print_stdout("{}", split_sites(require_data_path(arguments->source), arguments->folder, options));
     }
     const DataSource source = open_dataset(arguments->source, options);

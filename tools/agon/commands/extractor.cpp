@@ -20,6 +20,7 @@ namespace {
 void add_extractor(CLI::App& program) {
   struct Arguments {
     std::string data, out, device = "auto";
+    std::vector<std::string> reading;
     int64_t epochs = 0;
     uint64_t seed = 1;
     bool json = false, quiet = false;
@@ -41,6 +42,7 @@ void add_extractor(CLI::App& program) {
   add_device_option(*command, arguments->device);
   command->add_flag("--json", arguments->json, "Print accuracy and hash as JSON on one line");
   command->add_flag("--quiet", arguments->quiet, "Do not print progress");
+  add_read_options(*command, arguments->reading, ReadFlags::kLayout);
   add_force_flag(*command);
   command->footer(
       "Examples:\n"
@@ -52,7 +54,7 @@ void add_extractor(CLI::App& program) {
     check_not_overwriting(arguments->out, arguments->data);
     check_may_replace(arguments->out, terminal(), {}, Packed::kExtractor);
     if (arguments->quiet) hide_read_progress();
-    const DataSource data = open_dataset(arguments->data, {});
+    const DataSource data = open_dataset(arguments->data, data_options(arguments->reading));
     AtomicFile file(arguments->out);  // Fail before training if the file cannot be created.
     Progress progress(terminal());
     const FeatureExtractor extractor =

@@ -223,7 +223,7 @@ void add_eval(CLI::App& program) {
   add_trust_options(*command);
   add_device_option(*command, arguments->device);
   const auto as_json = add_json_flag(*command, "Print the scores as JSON on one line");
-  add_read_options(*command, arguments->reading, ReadFlags::kWithoutLayout);
+  add_read_options(*command, arguments->reading, ReadFlags::kWithoutTables);
   add_force_flag(*command);
   command->footer(
       "The real data are read as the run read them. For another layout, pass a table from agon data index.\n"

@@ -57,30 +57,34 @@ void add_read_options(CLI::App& command, std::vector<std::string>& assignments, 
                                                           {"--labels", "FILE:COLUMN"},
                                                           {"--classes", "NAME,..."},
                                                           {"--hold-out", "auto|yes|no"},
-                                                          {"--masks", "SOURCE"},
+                                                          {"--masks", "PATTERN"},
                                                           {"--mask-classes", "VALUE,..."},
                                                           {"--mask-ignore", "VALUE,..."},
                                                           {"--mask-threshold", "T"},
                                                           {"--crops", "N"},
-                                                          {"--exclude", "PATTERN,..."},
+                                                          {"--images", "PATTERN"},
+                                                          {"--conditions", "PATTERN"},
                                                           {"--root", "PATH"},
                                                           {"--depth", "N"},
-                                                          {"--paired", "left|right"},
+                                                          {"--paired", "left|right|no"},
                                                           {"--attributes", "COLUMN,..."}};
-  const std::set<std::string> for_conditions = {"data.resize", "data.paired",       "data.skip_bad",
-                                                "data.masks",  "data.mask_classes", "data.mask_threshold"};
+  const std::set<std::string> for_conditions = {"data.images",        "data.resize", "data.paired",
+                                                "data.skip_bad",      "data.masks",  "data.mask_classes",
+                                                "data.mask_threshold"};
   for (const Settings::Option& option : read_keys()) {
-    const bool finds_rows = (is_layout_key(option.key) && option.key != "data.paired") ||
-                            option.key == "data.skip_bad" || option.key == "data.follow_links";
+    const bool finds_rows = is_table_key(option.key) || is_pattern_key(option.key) || option.key == "data.skip_bad" ||
+                            option.key == "data.follow_links";
     const bool is_right = option.key == "data.follow_links" || option.key == "data.root";
     if (which == ReadFlags::kRights && !is_right) continue;
     if (which == ReadFlags::kConditions && !is_right && !for_conditions.contains(option.key)) continue;
-    if (which == ReadFlags::kLayout ? !finds_rows : which == ReadFlags::kWithoutLayout && is_layout_key(option.key))
+    if (which == ReadFlags::kLayout ? !finds_rows : which == ReadFlags::kWithoutTables && is_table_key(option.key))
       continue;
     std::string flag = "--" + option.key.substr(option.key.find('.') + 1);
     std::ranges::replace(flag, '_', '-');
     const std::string help = option.description.substr(0, option.description.size() - 1);  // Without the period.
-    const auto assign = [&assignments, is_right, key = option.key](const std::string& value) {
+    const bool adds_up = is_pattern_key(option.key) || option.key == "data.labels";        // if it is repeated
+    const auto assign = [&assignments, is_right, adds_up, key = option.key](std::string value) {
+      if (adds_up) std::ranges::replace(value, '\n', '|');
       assignments.push_back(key + "=" + value);
       if (is_right) terminal().rights.push_back(assignments.back());
     };
@@ -90,6 +94,7 @@ void add_read_options(CLI::App& command, std::vector<std::string>& assignments, 
                              : command.add_option_function<std::string>(flag, assign, help)
                                    ->type_name(value_names.contains(flag) ? value_names.at(flag) : "COLUMN");
     added->group(kReadingGroup)->take_last();  // An error may advise the same command with further flags.
+    if (adds_up) added->multi_option_policy(CLI::MultiOptionPolicy::Join);  // with line breaks
   }
 }
 

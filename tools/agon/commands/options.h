@@ -71,8 +71,9 @@ void add_trust_options(CLI::App& command);
 /// Heads the flags of add_read_options() in the help.
 constexpr const char* kReadingGroup = "Reading the data";
 
-/// Selects flags by is_layout_key(), or those of Frontend::rights, or these and the ones for SampleArguments::reading.
-enum class ReadFlags { kAll, kLayout, kWithoutLayout, kRights, kConditions };
+/// Selects all flags, those that choose the rows of an index, those without is_table_key(), those of Frontend::rights,
+/// or these and the ones for SampleArguments::reading.
+enum class ReadFlags { kAll, kLayout, kWithoutTables, kRights, kConditions };
 
 /// Adds one flag for each of read_keys(), such as --size. Parsing appends key=value to `assignments`.
 void add_read_options(CLI::App& command, std::vector<std::string>& assignments, ReadFlags which = ReadFlags::kAll);

@@ -50,7 +50,7 @@ void add_audit_options(CLI::App* command, AuditArguments* arguments) {
   add_trust_options(*command);
   add_device_option(*command, arguments->device);
   add_integer_option(*command, "--threads", arguments->threads, "CPU threads (default: 0, all cores)")->type_name("N");
-  add_read_options(*command, arguments->reading, ReadFlags::kWithoutLayout);
+  add_read_options(*command, arguments->reading, ReadFlags::kWithoutTables);
 }
 
 void add_audit(CLI::App& program) {

@@ -13,6 +13,7 @@
 #include "datasets/held_out.h"
 #include "datasets/mixed_folder.h"
 #include "datasets/sites.h"
+#include "datasets/standard/folder.h"
 #include "engine/io/checksum.h"
 #include "engine/io/files.h"
 #include "tools/app/sample/samples.h"
@@ -179,7 +180,9 @@ AuditSource open_audit_data(const std::string& source, const std::optional<Prove
     fail(ErrorCode::kUsage, "{}; pass the images that {} trained on with --data",
          was_served ? "the training images stay at the sites" : source + " is not part of a run folder",
          was_served ? "this site" : "the generator was");
-  const ReadOptions options = data_options(read_like_run(source, path, reading));
+  ReadOptions options = data_options(read_like_run(source, path, reading));
+  if (!run.empty() && !was_served && !is_of_program)
+    options.condition_channels = config_of(settings_of_run(run, reading)).gan.condition_channels;
   AuditSource real = [&] {
     if (run.empty() || was_served || is_of_program) return data_without_run(provenance, path, options, frontend);
     const Settings settings = settings_of_run(run, reading);
@@ -191,9 +194,11 @@ AuditSource open_audit_data(const std::string& source, const std::optional<Prove
     fail_mixed_folder(real.name, {"it holds two, and copies of what is left out would not be found"});
   if (!unseen.empty()) {
     ReadOptions like = options;
-    like.labels = like.site_column = like.exclude = "";  // These describe the files of the training data.
-    if (like.masks.find('*') != std::string::npos && !fs::is_directory(unseen)) like.masks = "";
-    if (like.group_column != "folder" || !fs::is_directory(unseen)) like.group_column = "";
+    like.labels = like.site_column = like.group_column = "";  // These describe the tables of the training data.
+    if (!matches_images(unseen, like.images)) {
+      if (!like.images.empty() && like.has_mask_files()) like.masks = "";
+      like.images = like.conditions = "";
+    }
     like.attributes = "none";
     like.keeps_rgb = real.data.train.channels() > 1;
     if (!like.keeps_rgb && like.depth == 0) like.channels = 1;

@@ -12,6 +12,7 @@
 #include "datasets/import_steps.h"
 #include "datasets/standard/folder.h"
 #include "datasets/standard/listing.h"
+#include "datasets/standard/path_pattern.h"
 #include "datasets/standard/path_words.h"
 #include "engine/config/toml.h"
 #include "engine/io/safetensors.h"
@@ -46,8 +47,13 @@ class ConditionReader {
     std::vector<SkippedFile> skipped = tree->skipped;
     std::vector<ConditionImage> images;
     count_stems(*tree);
+    const PathPattern pattern(pattern_);
     for (const FileTree::File& file : tree->files) {
       if (std::ssize(images) >= count) break;
+      if (!pattern_.empty() && !pattern.match(file.path)) {
+        skipped.push_back({tree->prefix + file.path, "matches no pattern"});
+        continue;
+      }
       const std::string path = tree->prefix + file.path;
       try {
         if (!file.error.empty()) fail(ErrorCode::kData, "cannot read {}: {}", path, file.error);
@@ -100,7 +106,10 @@ class ConditionReader {
   void choose_options() {
     std::vector<std::string> assignments{fmt::format("data.slice_axis={}", spec_.pixels.slice_axis),
                                          fmt::format("data.depth={}", spec_.pixels.depth)};
-    for (const char* key : {"resize", "paired", "mask_classes", "mask_ignore", "mask_threshold"})
+    const auto recorded = [&](const char* key) {
+      return run_data_.value(key, nlohmann::json()).is_string() ? run_data_[key].get<std::string>() : "";
+    };
+    for (const char* key : {"resize", "mask_classes", "mask_ignore", "mask_threshold"})
       if (run_data_.contains(key)) assignments.push_back(fmt::format("data.{}={}", key, to_toml(run_data_[key])));
     const bool has_size = !arguments_.size.empty() && arguments_.size != kOriginalSize;
     assignments.push_back("data.size=" +
@@ -109,9 +118,13 @@ class ConditionReader {
     options_ = data_options(assignments);
     options_.window = spec_.pixels.window;
     options_.hold_out = false;
-    may_guess_pairs_ = !options_.paired.empty() && std::ranges::none_of(arguments_.reading, [](const std::string& one) {
-      return one.starts_with("data.paired=");
-    });
+    pattern_ = std::exchange(options_.images, "");
+    const std::string data = recorded("path"), half = recorded("paired");
+    const bool was_paired = options_.paired.empty() && (half == "left" || half == "right");
+    const bool is_training_data = std::filesystem::is_directory(data) && !leaves_folder(arguments_.conditions, data);
+    if (was_paired) (is_training_data ? options_.paired : unstated_half_) = half;
+    if (pattern_.empty() && is_training_data && !leaves_folder(data, arguments_.conditions))
+      pattern_ = recorded("conditions");
   }
 
   void choose_size(bool takes_any_size) {
@@ -141,7 +154,7 @@ class ConditionReader {
       return;
     }
     frontend_.print("agon: reading the files as masks, which the run's data had; --masks none reads them as images\n");
-    options_.accept_layout = true;                                   // One mask may well be mostly foreground.
+    options_.keeps_generated = true;  // As among samples, one mask may well be mostly foreground.
     if (mask_values_.size() > 2 && options_.mask_classes.empty()) {  // One mask need not have all classes.
       options_.mask_classes.assign(mask_values_.begin(), mask_values_.end());
       if (mask_values_.back() != kIgnoredPixel) options_.mask_ignore.push_back(kIgnoredPixel);
@@ -149,18 +162,14 @@ class ConditionReader {
     std::iota(mask_values_.begin(), mask_values_.end(), 0);  // as they are decoded
   }
 
-  /// Decides by the `first` file whether the files hold pairs side by side, as those of the run did.
-  void guess_pairs(const ImageHeader& first) {
-    const std::string data = run_data_.value("path", nlohmann::json()).is_string() ? run_data_["path"] : "";
-    const bool is_training_data = std::filesystem::is_directory(data) && !leaves_folder(arguments_.conditions, data);
-    if (is_training_data || first.width * input_.height == 2 * first.height * input_.width) {
-      frontend_.print("agon: reading the {} half of each image, as in training; --paired no reads all of it\n",
-                      options_.paired);
-    } else {
-      frontend_.print("agon: reading whole images; if they hold pairs, as in training, pass --paired {}\n",
-                      options_.paired);
-      options_.paired.clear();
-    }
+  /// Throws Error(kData) if the file `name` has the shape of a pair like those of the run, and nobody has said what it
+  /// is.
+  void check_is_single(const ImageHeader& header, const std::string& name) const {
+    if (!unstated_half_.empty() && header.width * input_.height == 2 * header.height * input_.width)
+      fail(ErrorCode::kData,
+           "{} is twice as wide as the model's input, like the pairs that it was trained on; pass --paired {} to read "
+           "that half, or --paired no to read all of it",
+           name, unstated_half_);
   }
 
   /// Returns the channels with which a file is read. It may be a whole sample, whose last channels are the condition.
@@ -168,7 +177,7 @@ class ConditionReader {
     if (!mask_values_.empty()) return 1;
     if (header.has_bands || header.stacked > 1 || options_.depth > 0) return 0;
     const bool is_sample =
-        spec_.condition_channels > 0 && options_.paired.empty() && header.channels == spec_.sample.channels;
+        spec_.condition_channels > 0 && !options_.splits_halves() && header.channels == spec_.sample.channels;
     const int64_t channels = is_sample ? spec_.sample.channels : input_.channels;
     return is_drawable(channels) ? channels : 0;
   }
@@ -179,7 +188,7 @@ class ConditionReader {
     const std::string name = tree->prefix + path;
     const ImageHeader header =
         read_image_header(tree->read(path, SIZE_MAX).bytes, name, {.slice_axis = options_.slice_axis});
-    if (std::exchange(may_guess_pairs_, false)) guess_pairs(header);
+    check_is_single(header, name);
     ReadOptions options = options_;
     options.channels = channels_of(header);
     if (!header.deep) options.window.reset();
@@ -190,9 +199,10 @@ class ConditionReader {
                          return tree->read(file.substr(std::min(file.size(), tree->prefix.size())), SIZE_MAX);
                        }};
       return mask_values_.empty() ? read_image_files(std::move(files), with)
-                                  : require_import("reading masks").read_mask_pairs(std::move(files), with);
+                                  : require_import("reading masks").read_paired_files(std::move(files), with);
     };
-    const auto split = std::make_shared<const RawSplit>(read_raw({.read = read}, name, options).train);
+    const auto whole = std::make_shared<const RawSplit>(read_raw({.read = read}, name, options).train);
+    const std::shared_ptr<const RawSplit> split = whole->conditions ? whole->conditions : whole;
     check(*split, name);
 
     const std::string stem = stems_[ascii_lower(stem_of(path))] > 1 ? path : stem_of(path);  // a.png beside a.jpg
@@ -213,7 +223,7 @@ class ConditionReader {
       fail(ErrorCode::kData,
            "expected at most {} classes in the mask {}, as in training, found {}; list them with --mask-classes",
            mask_values_.size(), name, classes);
-    const int64_t channels = options_.paired.empty() ? split.channels : split.channels / 2;
+    const int64_t channels = split.channels;
     if (mask_values_.empty() && channels != input_.channels &&
         (spec_.condition_channels == 0 || channels != spec_.sample.channels))
       fail(ErrorCode::kData, "expected {} channels in {}, as the model takes, found {}; convert the file",
@@ -230,7 +240,8 @@ class ConditionReader {
   ReadOptions options_;
   std::vector<uint8_t> mask_values_;      // empty unless the files are masks
   std::map<std::string, int64_t> stems_;  // see count_stems()
-  bool may_guess_pairs_ = false;
+  std::string pattern_;                   // of the files to read; empty: all
+  std::string unstated_half_;             // data.paired of the run, if it may or may not apply to these files
 };
 
 }  // namespace

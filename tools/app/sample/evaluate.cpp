@@ -170,7 +170,8 @@ Scores evaluate(const EvalArguments& arguments, const Frontend& frontend) {
     open();
     options.default_height = generator->spec().sample.height;
     options.default_width = generator->spec().sample.width;
-    options.keeps_rgb = generator->spec().sample.channels > 1;
+    options.condition_channels = generator->spec().condition_channels;
+    options.keeps_rgb = generator->spec().sample.channels - options.condition_channels > 1;
   }
   const DataSource data = open_dataset(arguments.data, options, arguments.seed, frontend);
   std::optional<Dataset> generated = load_samples(arguments.source, data.train, options);

@@ -374,6 +374,7 @@ ConditionSource read_conditions(const SampleArguments& arguments, const Sampling
   ReadOptions options = data_options(assignments);
   options.hold_out = false;
   options.flip = false;
+  options.condition_channels = spec.condition_channels;
   DataSource data = open_dataset(arguments.conditions, options, arguments.seed, frontend);
   const Shape shape = shape_of(data).sample;
   const bool has_units = !spec.units.empty();  // They belong to all channels.

@@ -57,12 +57,14 @@ std::vector<std::string> overrides_of(const SettingsArguments& arguments) {
     if (value) all.push_back(fmt::format("{}={}", key, *value));
   };
   const auto names_sites = [](const std::string& assignment) {
-    return assignment.starts_with("data.sites") || assignment.starts_with("data.site_column");
+    return assignment.starts_with("data.sites") || assignment.starts_with("data.site_column") ||
+           (assignment.starts_with("data.images") && assignment.find("{site") != std::string::npos);
   };
+  all.insert(all.end(), arguments.reading.begin(), arguments.reading.end());
   if (arguments.workers && std::ranges::any_of(all, names_sites))
     fail(ErrorCode::kUsage,
-         "--workers does not apply with data.sites or --site-column, where the sites bring the workers; remove it");
-  all.insert(all.end(), arguments.reading.begin(), arguments.reading.end());
+         "--workers does not apply with data.sites, --site-column or {{site}}, where the sites bring the workers; "
+         "remove it");
   if (!arguments.data.empty()) all.push_back("data.path=" + arguments.data);
   if (!arguments.device.empty()) all.push_back("run.device=" + arguments.device);
   add("run.seed", arguments.seed);
@@ -186,10 +188,13 @@ void resume(Trainer& trainer, const std::string& folder, bool is_logging_rank, c
   if (is_logging_rank) frontend.print("agon: {} has no checkpoint yet; starting from scratch\n", folder);
 }
 
-/// Throws Error(kUsage) if `folder` is inside the image folder `data`, where its samples would become training data.
-void check_outside_dataset(const std::string& folder, const std::string& data) {
+/// Throws Error(kUsage) if `folder` is inside the image folder of `settings`, where its samples would become training
+/// data.
+void check_outside_dataset(const std::string& folder, const Settings& settings) {
+  const std::string data = config_of(settings).data.path;
   std::error_code ignored;
-  if (!std::filesystem::is_directory(data, ignored) || detect_format(data).kind != "folder") return;
+  if (!std::filesystem::is_directory(data, ignored) || detect_format(data, read_options(settings)).kind != "folder")
+    return;
   const std::filesystem::path within = std::filesystem::proximate(std::filesystem::absolute(folder), data, ignored);
   if (!within.is_absolute() && *within.begin() != "..")
     fail(ErrorCode::kUsage,
@@ -315,7 +320,7 @@ TrainResult train(const TrainArguments& arguments, Frontend& frontend) {
 }
 
 void PreparedRun::open_folder() {
-  if (!resumes) check_outside_dataset(folder, config_of(settings).data.path);
+  if (!resumes) check_outside_dataset(folder, settings);
   record = std::make_shared<RunFolder>(folder, resumes);
 }
 
@@ -385,7 +390,7 @@ Summary train_into(const PreparedRun& run, const DataSource& data, Frontend& fro
       if (frontend.stop) frontend.progress = -1;
     }
   } at_end{frontend};
-  if (!run.resumes) check_outside_dataset(run.folder, config_of(run.settings).data.path);
+  if (!run.resumes) check_outside_dataset(run.folder, run.settings);
   Trainer trainer(run.settings, data, frontend.processes);
   trainer.open_input_files(run.resumes);                 // Fail before the run folder is created.
   const bool is_root = frontend.processes->rank() == 0;  // Only rank 0 writes the run folder.

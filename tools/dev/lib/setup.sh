@@ -62,6 +62,7 @@ packages_of() {
     plots) echo python3-matplotlib python3-scipy ;;
     images) echo python3-pil python3-tifffile ;;
     torch) echo python3-torch libopenblas0-pthread ;;
+    torchvision) echo python3-torchvision ;;
     slurm) echo slurmctld slurmd slurm-client munge ;;
     *) echo "setup: unknown package group '$1'; see packages_of in ${BASH_SOURCE[0]}" >&2; return 2 ;;
   esac
@@ -113,7 +114,7 @@ install_packages() {
     for package in $packages; do
       package_installed "$package" && continue
       case "$group" in
-        data | nvcc | browser | torch) ! package_offered "$package" || optional+=("$package") ;;
+        data | nvcc | browser | torch | torchvision) ! package_offered "$package" || optional+=("$package") ;;
         *) missing+=("$package") ;;
       esac
     done

@@ -13,6 +13,7 @@ from ._errors import UsageError
 
 _SEPARATORS = {"size": "x", "window": ":", "classes": ","}  # size=(48, 64) is --size 48x64
 _READ_KEYS = {key.split(".")[1]: key for key in _core.read_keys()}
+_READ_KEYS["pattern"] = _READ_KEYS.pop("images")  # The argument `images` is the dataset itself.
 
 
 def encode(word: Any) -> bytes:
@@ -56,7 +57,7 @@ def to_flags(keywords: Mapping[str, Any], flags: Collection[str] | None = None) 
     """Return `keywords` as a command line. If `flags` is given, all other keywords are configuration keys."""
     words = []
     for name, value in keywords.items():
-        flag = "--" + name.replace("_", "-")
+        flag = "--images" if name == "pattern" else "--" + name.replace("_", "-")
         if value is None:
             continue
         if flags is not None and (name not in flags or isinstance(value, Mapping)):

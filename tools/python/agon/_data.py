@@ -11,7 +11,7 @@ import numpy as np
 from . import _core
 from ._errors import DataError, UsageError
 
-ANNOTATIONS = ("masks", "attributes", "attribute_names", "groups")
+ANNOTATIONS = ("masks", "conditions", "attributes", "attribute_names", "groups")
 Arrays = dict[str, np.ndarray]  # images, and optionally labels, class_names, and the same with the prefix test_
 
 

@@ -61,7 +61,9 @@ def train(images: Any = None, labels: Any = None, *, workers: int | None = None,
         quiet: Print only warnings.
         **settings: Further flags of `agon train` (`flip=True`) and configuration keys (`generator_learning_rate=2e-4`). A
             key's section may be left out if that is unambiguous (`batch_size=32`). Beside an array of
-            images, `masks` [N, H, W], `attributes` [N, A], `attribute_names` [A] and `groups` [N] may be arrays.
+            images, `masks` [N, H, W], `conditions` [N, C', H', W'], `attributes` [N, A], `attribute_names` [A] and `groups`
+            [N] may be arrays. Beside a path, `pattern`, `masks` and `conditions` take path patterns; `pattern` is
+            `--images`, as in `pattern="{split}/{class}/*"`.
 
     Returns:
         The run. It keeps a reference to the arrays, for `audit()` and `evaluate()`.

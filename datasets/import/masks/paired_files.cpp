@@ -1,4 +1,4 @@
-#include "datasets/import/masks/mask_pairs.h"
+#include "datasets/import/masks/paired_files.h"
 
 #include <fmt/ranges.h>
 
@@ -7,13 +7,13 @@
 #include <nlohmann/json.hpp>
 #include <set>
 
-#include "datasets/class_names.h"
+#include "datasets/formats/conditions.h"
 #include "datasets/formats/doubt.h"
+#include "datasets/formats/links.h"
 #include "datasets/formats/parallel.h"
 #include "datasets/image/decode.h"
 #include "datasets/import/masks/coco.h"
 #include "datasets/import/masks/mask_decoder.h"
-#include "datasets/standard/doubts.h"
 #include "engine/io/checksum.h"
 #include "engine/text.h"
 #include "kernels/error.h"
@@ -21,8 +21,6 @@
 
 namespace agon {
 namespace {
-
-constexpr const char* kUnusedMask = "unused mask";
 
 /// Returns the contrast that `path` names, out of a fixed list, because a path may also name a patient; empty if none.
 std::string known_contrast(const std::string& path) {
@@ -80,20 +78,23 @@ void read_declarations(ImageFiles& files, const ReadOptions& options, std::vecto
       {Finding::kDoubtfulMasks, "it has no readable dataset.json, so all values of its masks are classes"});
 }
 
-/// Throws Error(kData) for `problems`, unless there are none or they may be skipped.
-void report_unpaired(std::vector<std::string> problems, const std::string& source, const ReadOptions& options,
-                     bool keeps_most) {
-  constexpr size_t kShown = 4;
-  const size_t count = problems.size();
-  std::ranges::sort(problems);
-  problems.resize(std::min(count, kShown));
-  if (count > kShown) problems.push_back(fmt::format("and {} more", count - kShown));
-  if (count > 0 && options.skip_bad) return log_warning("skipped: {}", fmt::join(problems, "; "));
-  if (count > 0)
-    throw DoubtError(fmt::format("expected one mask of the same size for each image in {}:\n  {}", source,
-                                 fmt::join(problems, "\n  ")),
-                     "Fix these files, pass --skip-bad to leave them out, or --masks none to use the images alone.",
-                     "leave them out", keeps_most ? Paths{"--skip-bad"} : Paths());
+/// Throws Error(kData) for the `problems` of files with their `partner`, unless there are none or they may be skipped.
+void report_misfits(const std::vector<SkippedFile>& problems, const char* partner, const ImageFiles& files,
+                    const ReadOptions& options) {
+  if (problems.empty()) return;
+  const std::string problem = fmt::format("{} images in {} do not fit their {}:{}", problems.size(), files.name,
+                                          partner, errors_by_cause(problems));
+  if (files.train.empty()) throw Error(ErrorCode::kData, problem);
+  if (options.skip_bad) return log_warning("skipped: {}", problem);
+  throw DoubtError(problem, "Fix these files, or pass --skip-bad to leave them out.", "leave them out", {"--skip-bad"});
+}
+
+/// Returns the header of the file `name`. With options.skip_bad, decodes all of it, so that any damage shows now.
+ImageHeader checked_header(const ImageFiles& files, const std::string& name, const ReadOptions& options) {
+  const FileBytes file = files.read(name);
+  if (is_lfs_pointer(file.bytes)) fail(ErrorCode::kData, "some files are {}; {}", kLfsPointers, kLfsAdvice);
+  if (options.skip_bad) decode_frames(file.bytes, name, {.slice_axis = options.slice_axis}, [](Frame&) {});
+  return read_image_header(file.bytes, name, {.slice_axis = options.slice_axis});
 }
 
 /// Passes the values [height, width] of each frame of a mask to `take`, as numbers or mask_color()s.
@@ -151,11 +152,7 @@ bool are_displaced(const ImageHeader& image, const ImageHeader& mask) {
 }
 
 PairShape inspect_pair(const ImageFiles& files, const ImageFiles::Entry& entry, const ReadOptions& options) try {
-  const auto header_of = [&](const std::string& name) {
-    const FileBytes file = files.read(name);
-    if (options.skip_bad) decode_frames(file.bytes, name, {.slice_axis = options.slice_axis}, [](Frame&) {});
-    return read_image_header(file.bytes, name, {.slice_axis = options.slice_axis});
-  };
+  const auto header_of = [&](const std::string& name) { return checked_header(files, name, options); };
   if (entry.mask.empty()) return {.problem = entry.name + " has no mask"};
   PairShape shape{header_of(entry.mask)};
   const ImageHeader& mask = shape.mask;
@@ -166,7 +163,6 @@ PairShape inspect_pair(const ImageFiles& files, const ImageFiles::Entry& entry, 
     if (image.volumes > 1 && entry.contrasts.empty() && mask.frames > 0) shape.volumes = image.frames / mask.frames;
     const bool differs = image.height != mask.height || image.width != mask.width;
     shape.is_scaled = differs && names.size() == 1 && image.frames == 1 && options.resize != Resize::kRandomCrop &&
-                      (options.accept_layout || !options.skip_bad) &&
                       100 * std::abs(image.height * mask.width - image.width * mask.height) < image.height * mask.width;
     if ((differs && !shape.is_scaled) || image.frames != shape.volumes * mask.frames || image.frames == 0)
       return {.problem = fmt::format("{} has {} x {} x {} pixels, but its mask {} x {} x {}", name, image.frames,
@@ -194,7 +190,8 @@ bool declares_burned_in_text(const ImageFiles& files, const ImageFiles::Entry& e
       return false;
     }
   };
-  return declares(entry.name) || std::ranges::any_of(entry.contrasts, declares);
+  return declares(entry.name) || (!entry.condition.empty() && declares(entry.condition)) ||
+         std::ranges::any_of(entry.contrasts, declares);
 }
 
 /// Leaves out whole entries, so that masks and contrasts stay with their images.
@@ -248,80 +245,11 @@ RawSource read_contrasts(const ImageFiles& files, const ReadOptions& options) {
   return source;
 }
 
-/// Returns the first letters of the split in a key's folder.
-std::string split_of(PairKey key) {
-  std::ranges::replace(key.folder, '/', ' ');
-  return split_word(key.folder).substr(0, 2);
-}
-
-/// Holds the rows that belong together by their keys.
-struct MaskCase {
-  std::vector<size_t> masks, images, contrasts;
-};
-
-/// Groups the rows `images` and `masks` by the strictest rule that pairs most of them.
-std::map<std::string, MaskCase> match_masks(const Index& index, const std::vector<PairKey>& keys,
-                                            const std::vector<size_t>& images, const std::vector<size_t>& masks) {
-  std::map<std::string, MaskCase> cases;
-  int64_t most = -1;
-  for (int loosely = 0; loosely < 3; ++loosely) {  // The folders must be equal, or their splits, or nothing.
-    std::map<std::string, MaskCase> found;
-    const auto name = [&](size_t i, const std::string& stem) {
-      return (loosely == 0 ? keys[i].folder : loosely == 1 ? split_of(keys[i]) : "") + "/" + stem;
-    };
-    for (const size_t i : images) found[name(i, keys[i].stem)].images.push_back(i);
-    for (const size_t i : images) found[name(i, keys[i].short_stem)].contrasts.push_back(i);
-    int64_t paired = 0;
-    for (const size_t i : masks) {
-      const std::string whole = name(i, keys[i].stem), start = name(i, keys[i].short_stem);
-      // 1_mask_2.png and 1_a.png may belong to 1.png, but masks/1_2.png does not belong to images/1_3.png.
-      const bool is_cut = !found.contains(whole) && !keys[i].short_stem.empty() && found.contains(start) &&
-                          (!found[start].images.empty() ||
-                           RoleName(std::filesystem::path(index.rows[i].file).stem().string(), true).is_mask);
-      MaskCase& one = found[is_cut ? start : whole];
-      const auto is_beside_first = [&](size_t other) { return keys[other].folder == keys[one.contrasts[0]].folder; };
-      one.masks.push_back(i);
-      paired += one.masks.size() == 1 &&
-                (one.images.empty() ? !one.contrasts.empty() && std::ranges::all_of(one.contrasts, is_beside_first)
-                                    : one.images.size() == 1);
-    }
-    // A few missing files must not make a looser rule win.
-    if (most < 0 || paired > 2 * most) most = paired, cases = std::move(found);
-  }
-
-  return cases;
-}
-
-/// Adds a doubt if many images have several masks, counting those without an image that begin like another.
-void doubt_rival_masks(Index& index, const std::vector<PairKey>& keys, const std::map<std::string, MaskCase>& cases) {
-  const auto start_of = [&](size_t i) {
-    const std::string name(base_name(index.rows[i].file));
-    return split_of(keys[i]) + name.substr(0, name.find_first_of("_-. ", name.find_first_of(kDigits)));
-  };
-  std::map<std::string, std::vector<size_t>> unpaired;
-  for (const auto& [name, one] : cases)
-    for (const size_t i : one.images.empty() ? one.masks : std::vector<size_t>()) unpaired[start_of(i)].push_back(i);
-  size_t count = 0;
-  Paths most;
-  std::string image;
-  for (const auto& [name, one] : cases) {
-    if (one.images.empty()) continue;
-    Paths rivals;
-    for (const size_t i : one.masks) rivals.push_back(index.rows[i].file);
-    for (const size_t i : std::exchange(unpaired[start_of(one.masks[0])], {}))
-      if (keys[i].folder != keys[one.masks[0]].folder) rivals.push_back(index.rows[i].file);
-    count += rivals.size() > 1;
-    if (rivals.size() > most.size()) most = rivals, image = index.rows[one.images[0]].file;
-  }
-  if (20 * count > cases.size())
-    index.doubts.push_back(
-        keep_one_of(most, fmt::format("{} images have several masks, which agon does not merge", count), image));
-}
-
 /// Removes the images that do not fit their masks, and returns the headers of the others' masks.
 std::map<std::string, ImageHeader> check_pairs(ImageFiles& files, const ReadOptions& options) {
   std::map<std::string, ImageHeader> headers;  // by the name of a mask
-  std::vector<std::string> problems, displaced, scaled;
+  std::vector<SkippedFile> problems;
+  std::vector<std::string> displaced, scaled;
   for (auto* entries : {&files.train, &files.test}) {
     std::vector<PairShape> shapes(entries->size());
     ParallelPass("reading the headers of the masks in " + files.name, std::ssize(shapes))
@@ -334,7 +262,7 @@ std::map<std::string, ImageHeader> check_pairs(ImageFiles& files, const ReadOpti
         fail(ErrorCode::kData, "expected {} volumes in {} as in the files before it, found {}; remove one kind",
              files.volumes, entry.name, shapes[i].volumes);
       if (!shapes[i].problem.empty()) {
-        problems.push_back(shapes[i].problem);
+        problems.push_back({entry.name, shapes[i].problem});
         files.skipped.push_back({entry.name, "does not fit its mask"});
         continue;
       }
@@ -350,17 +278,11 @@ std::map<std::string, ImageHeader> check_pairs(ImageFiles& files, const ReadOpti
     }
     *entries = std::move(kept);
   }
-  report_unpaired(problems, files.name, files.train.empty() ? ReadOptions() : options,
-                  files.train.size() > problems.size());
-  if (!scaled.empty()) {
-    const Finding note{Finding::kMasks,
-                       fmt::format("{} masks have the shape of their images, but another size", scaled.size()),
-                       "such as " + scaled[0]};
-    if (!options.accept_layout)
-      throw DoubtError(note.message(), "--accept-layout scales them.", "scale them", {"--accept-layout"});
-    files.findings.push_back(note);
-  }
-
+  report_misfits(problems, "masks", files, options);
+  if (!scaled.empty())
+    files.findings.push_back(
+        {Finding::kMasks, fmt::format("{} masks have another size than their images, and were scaled", scaled.size()),
+         "such as " + scaled[0]});
   if (!displaced.empty())
     files.findings.push_back({Finding::kDoubtfulMasks,
                               fmt::format("{} masks have another spacing or origin than their images; they are matched "
@@ -370,77 +292,106 @@ std::map<std::string, ImageHeader> check_pairs(ImageFiles& files, const ReadOpti
   return headers;
 }
 
-}  // namespace
+/// Holds the sizes of an image and its condition, or why they do not fit.
+struct PairSizes {
+  ImageSize image, condition;
+  std::string problem;
+};
 
-bool pair_masks(Index& index, const std::vector<PairKey>& keys, const ReadOptions& options) {
-  constexpr size_t kMaxContrasts = 16;
-  std::vector<size_t> images, masks;
-  for (size_t i = 0; i < keys.size(); ++i) {
-    if (keys[i].is_ignored) index.skip(index.rows[i].file, "matched by neither pattern of --masks", Lack::kMask);
-    if (!keys[i].is_ignored) (keys[i].is_mask ? masks : images).push_back(i);
-  }
-
-  std::map<std::string, MaskCase> cases = match_masks(index, keys, images, masks);
-  const auto contrasts_of = [&](const MaskCase& one) {
-    std::set<std::string> words;
-    for (const size_t i : one.images)
-      words.insert(one.images.size() > 1 ? keys[i].stem.substr(keys[i].short_stem.size()) : "");
-    return words;
-  };
-  std::map<std::set<std::string>, int64_t> votes;
-  std::erase_if(cases, [](const auto& one) { return one.second.masks.empty(); });
-  for (auto& [name, one] : cases) {
-    if (one.images.empty() && one.contrasts.size() <= kMaxContrasts) one.images = one.contrasts;
-    if (!one.images.empty()) ++votes[contrasts_of(one)];
-  }
-  const auto usual = std::ranges::max_element(votes, {}, [](const auto& vote) { return vote.second; });
-  std::vector<bool> has_row(keys.size());
-  if (options.masks != "none" && !options.skip_bad) doubt_rival_masks(index, keys, cases);
-  std::string crossing;
-  for (const size_t i : images) has_row[i] = true;
-  for (const auto& [name, one] : cases) {
-    const bool fits = !one.images.empty() && one.masks.size() == 1 && contrasts_of(one) == usual->first &&
-                      one.images.size() == usual->first.size();
-    const bool is_used = fits && options.masks != "none";
-    for (const size_t i : is_used ? std::vector<size_t>() : one.masks)
-      index.skip(index.rows[i].file,
-                 one.images.empty()     ? "a mask without an image"
-                 : one.masks.size() > 1 ? "unused, as its image has several masks"
-                                        : kUnusedMask,
-                 one.images.empty() ? Lack::kMask : Lack::kNothing);
-    if (one.masks.size() > 1 && !one.images.empty()) index.rows[one.images[0]].doubt = "has several masks";
-    if (!fits) continue;
-    IndexRow& row = index.rows[one.images[0]];
-    row.mask = index.rows[one.masks[0]].file;
-    if (const std::string own = split_of(keys[one.images[0]]), other = split_of(keys[one.masks[0]]);
-        is_used && !own.empty() && !other.empty() && own != other)
-      crossing = row.doubt = fmt::format("{} would get the mask {} of another split", row.file, row.mask);
-    for (size_t c = 1; c < one.images.size() && is_used; ++c) {
-      row.contrasts.push_back(index.rows[one.images[c]].file);
-      has_row[one.images[c]] = false;
-    }
-    // Slices are often named like patient_03_slice12.png.
-    if (const Words words = words_of(keys[one.masks[0]].stem);
-        options.group_column.empty() && words.size() > 2 &&
-        is_among(ascii_lower(words[0]), {"patient", "subject", "sub", "case"}))
-      row.guessed_group = name_key(fmt::format("{} {}", words[0], words[1]));
-  }
-  std::erase_if(index.rows, [&](const IndexRow& row) { return !has_row[&row - index.rows.data()]; });
-  if (index.rows.empty()) fail(ErrorCode::kData, "no image has a mask in {}; check --masks", index.tree.name);
-  if (!crossing.empty()) index.doubts.push_back({crossing});
-  return !votes.empty();
+PairSizes inspect_condition(const ImageFiles& files, const ImageFiles::Entry& entry, const ReadOptions& options) try {
+  const ImageHeader image = checked_header(files, entry.name, options),
+                    condition = checked_header(files, entry.condition, options);
+  PairSizes sizes{{image.height, image.width}, {condition.height, condition.width}};
+  const bool has_same_shape =
+      options.resize == Resize::kStretch || have_same_aspect_ratio(sizes.image, sizes.condition);
+  if (!has_same_shape || image.frames != condition.frames || image.frames == 0)
+    sizes.problem = fmt::format("{} has {} x {} x {} pixels, but its condition {} x {} x {}", entry.name, image.frames,
+                                image.height, image.width, condition.frames, condition.height, condition.width);
+  else
+    crop_step_of(sizes.image, sizes.condition, options, entry.name);
+  return sizes;
+} catch (const Error& error) {
+  if (error.code() != ErrorCode::kData) throw;
+  return {.problem = error.what()};
 }
 
-RawSource read_mask_pairs(ImageFiles files, const ReadOptions& options) {
+/// Removes the images that do not fit their conditions, and returns the sizes of the pair with the median scale.
+PairSizes check_conditions(ImageFiles& files, const ReadOptions& options) {
+  std::vector<SkippedFile> problems;
+  std::vector<PairSizes> kept;
+  for (auto* entries : {&files.train, &files.test}) {
+    std::vector<PairSizes> sizes(entries->size());
+    ParallelPass("reading the headers of the conditions in " + files.name, std::ssize(sizes))
+        .run(std::ssize(sizes), [&](int64_t i) { sizes[i] = inspect_condition(files, (*entries)[i], options); });
+    std::vector<ImageFiles::Entry> fitting;
+    for (size_t i = 0; i < sizes.size(); ++i)
+      if (ImageFiles::Entry& entry = (*entries)[i]; sizes[i].problem.empty()) {
+        fitting.push_back(std::move(entry));
+        kept.push_back(sizes[i]);
+      } else {
+        problems.push_back({entry.name, sizes[i].problem});
+        files.skipped.push_back({entry.name, "does not fit its condition"});
+      }
+    *entries = std::move(fitting);
+  }
+  report_misfits(problems, "conditions", files, options);
+  const auto scale_of = [](const PairSizes& pair) {
+    return static_cast<double>(pair.condition.height) / pair.image.height;
+  };
+  std::ranges::stable_sort(kept, {}, scale_of);
+  if (scale_of(kept.back()) > 1.2 * scale_of(kept.front())) {
+    if (options.resize == Resize::kRandomCrop)
+      fail(ErrorCode::kData, "--resize random-crop expects one scale of the conditions in {}, found several",
+           files.name);
+    files.findings.push_back(
+        {Finding::kPixels, "The conditions have several scales, and were resized to their median one."});
+  }
+  return kept[kept.size() / 2];
+}
+
+/// Reads the conditions of `files` like a dataset of their own, and pairs its splits with those of `source`.
+void add_conditions(RawSource& source, ImageFiles files, const PairSizes& sizes, const ReadOptions& options) {
+  for (auto* entries : {&files.train, &files.test})
+    for (ImageFiles::Entry& entry : *entries) entry.name = entry.condition;
+  files.volumes = 1;
+  files.findings.clear();
+  const ImageSize resized{source.train.height, source.train.width};
+  RawSource conditions =
+      read_image_files(files, options_for_conditions(options, sizes.image, sizes.condition, resized));
+  for (size_t i = 0; i < source.splits().size(); ++i) {
+    if (conditions.splits().size() <= i || conditions.splits()[i]->count != source.splits()[i]->count)
+      fail(ErrorCode::kData, "the files of {} changed while they were read", files.name);
+    source.splits()[i]->conditions = std::make_shared<RawSplit>(*conditions.splits()[i]);
+  }
+  for (const Finding& finding : conditions.train.findings)
+    if (std::ranges::count(source.train.findings, finding) == 0)
+      source.train.findings.push_back({finding.kind, "Conditions: " + finding.text, finding.detail});
+}
+
+}  // namespace
+
+RawSource read_paired_files(ImageFiles files, const ReadOptions& given) {
+  ReadOptions options = given;
   std::vector<int32_t> ignored;
   if (!options.keep_burned_in_text) drop_burned_in_entries(files);
   read_declarations(files, options, ignored);
-  if (files.train.front().mask.empty()) return read_contrasts(files, options);
-  draw_coco_masks(files, options);
-  if (options.depth > 0)
+  const bool has_masks = !files.train.front().mask.empty();
+  if (has_masks && options.depth > 0)
     fail(ErrorCode::kUsage, "volumes cannot have masks, but {} has; remove --depth, or pass --masks none", files.name);
-  const std::map<std::string, ImageHeader> headers = check_pairs(files, options);
+  std::map<std::string, ImageHeader> headers;
+  if (has_masks) {
+    draw_coco_masks(files, options);
+    headers = check_pairs(files, options);
+  }
+  std::optional<PairSizes> sizes;
+  if (!files.train.front().condition.empty()) {
+    sizes = check_conditions(files, options);
+    options.crop_step = crop_step_of(sizes->image, sizes->condition, options, files.name);
+  }
   RawSource source = read_contrasts(files, options);
+  if (sizes) add_conditions(source, files, *sizes, options);
+  if (!has_masks) return source;
+
   MaskDecoder decoder(options, ignored);
   for (RawSplit* split : source.splits()) {
     const std::vector<ImageFiles::Entry>& entries = split == &source.train ? files.train : files.test;
@@ -462,7 +413,7 @@ RawSource read_mask_pairs(ImageFiles files, const ReadOptions& options) {
         for (int64_t crop = options.crops_of(header.height, header.width); crop > 0; --crop)
           to = std::ranges::copy(options.resize == Resize::kRandomCrop
                                      ? random_crop({header.height, header.width, 1, mask}, split->height, split->width,
-                                                   (to - masks->begin()) / area)
+                                                   (to - masks->begin()) / area, options.crop_step)
                                            .pixels
                                      : resize_mask(mask, header.width, split->height, split->width, options.resize),
                                  to)
