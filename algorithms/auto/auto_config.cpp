@@ -54,7 +54,7 @@ bool is_large_image(const DataShape& data) {
 }
 
 /// Returns true if cyclic should replace md-gan, which over sites sends 24 times the bytes for images of 64 x 64
-/// (docs/results/ranking.md), and cannot keep attributes there. A key that only md-gan has,
+/// (tools/experiments/reports/ranking.md), and cannot keep attributes there. A key that only md-gan has,
 /// such as algorithm.aggregation, asks for md-gan.
 bool prefers_cyclic(const Settings& settings, const DataShape& data) {
   const std::vector<Settings::Option>& shared = algorithm_kind("cyclic").options;
@@ -79,7 +79,7 @@ int64_t min_iterations(const Settings& settings) {
   return algorithm_of(settings).iterates_over_epochs ? 1 : (kMinSteps + steps - 1) / steps;
 }
 
-/// Limits the epochs that a budget buys. Up to here, 300 images were not copied (docs/results/budgets.md).
+/// Limits the epochs that a budget buys. Up to here, 300 images were not copied (tools/experiments/reports/budgets.md).
 constexpr double kMaxEpochs = 2000;
 
 /// Returns the iterations of kMaxEpochs for the recipes that were measured so, and else infinity.

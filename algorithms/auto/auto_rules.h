@@ -50,7 +50,7 @@ FlopEstimate run_flops(Settings settings, const DataShape& data);
 
 /// Returns the budget of a run that has none, in TFLOP.
 double default_tflop(const DataShape& data);
-/// Returns the TFLOP below which smaller images give better samples (docs/results/budgets.md).
+/// Returns the TFLOP below which smaller images give better samples (tools/experiments/reports/budgets.md).
 inline double sufficient_tflop(const Shape& image) {
   return 0.8 * static_cast<double>(image.height * image.width) / kMnistPixels;
 }

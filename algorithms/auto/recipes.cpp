@@ -1,6 +1,6 @@
 // The recipes of the preset `auto`, and their shared parts. Accuracies beside the rules are those of a classifier that
-// was trained on samples and tested on real images, with 10 IID workers and one seed; docs/results/auto.md has the
-// whole search.
+// was trained on samples and tested on real images, with 10 IID workers and one seed;
+// tools/experiments/reports/auto.md has the whole search.
 #include <cmath>
 
 #include "algorithms/auto/auto_rules.h"
@@ -65,8 +65,8 @@ struct Scale {
   double batch;     ///< images
 };
 
-/// Applies the scaling rule of docs/results/budgets.md: the channels grow with the cube root of the budget per pixel,
-/// and so do the images seen. Few images limit the channels, so that the generator cannot store them.
+/// Applies the scaling rule of tools/experiments/reports/budgets.md: the channels grow with the cube root of the budget
+/// per pixel, and so do the images seen. Few images limit the channels, so that the generator cannot store them.
 Scale scale_for_budget(const Problem& problem) {
   constexpr double kUnitTflop = 17, kUnitPixels = 64 * 64, kUnitImages = 256;  // for 64 channels
   const double budget = problem.tflop * (1 - problem.teacher_share) / kUnitTflop * kUnitPixels / problem.pixels();
@@ -186,8 +186,8 @@ void add_augmentation(Settings& settings, size_t first, double translation) {
   settings.set("discriminator.layers=" + to_toml(layers));
 }
 
-/// Adjusts the defaults to what tuning has found for the algorithm (docs/results/benchmark.md). Its factors hold only
-/// for the small recipe.
+/// Adjusts the defaults to what tuning has found for the algorithm (tools/experiments/reports/benchmark.md). Its
+/// factors hold only for the small recipe.
 void apply_tuned_settings(Settings& settings, const Problem& problem, bool with_factors) {
   const PresetFile file = *std::ranges::find(preset_files(), "presets/parts/tuned", &PresetFile::path);
   const json tuned =
@@ -230,7 +230,7 @@ void choose_turn_length(Settings& settings, const Problem& problem) {
 // ---- The recipes ----------------------------------------------------------------------------------------------------
 
 /// Has 93.2% on MNIST, and loses about a point with 50 images an iteration, if either rate is halved, or if both are
-/// raised two- to threefold (docs/results/auto.md).
+/// raised two- to threefold (tools/experiments/reports/auto.md).
 void small_recipe(Settings& settings, const Problem& problem) {
   // Iterations count for more than width: twice the channels with five times the budget gain under 2 points on MNIST.
   const ConvNets nets{.channels = problem.relative_tflop() < 2 ? 32. : 64.,
@@ -257,9 +257,10 @@ void small_recipe(Settings& settings, const Problem& problem) {
     add_augmentation(settings, *pixel, /*translation=*/0.06);
 }
 
-/// Was chosen across the datasets of docs/results/suite.md. Iterations count for more than anything. A large class
-/// embedding is a constant input that drowns out the latent vector, until each class is one image. tanh leaves areas of
-/// pure black and white, where it passes no gradient, and translation makes the generator of blood cells collapse.
+/// Was chosen across the datasets of tools/experiments/reports/suite.md. Iterations count for more than anything. A
+/// large class embedding is a constant input that drowns out the latent vector, until each class is one image. tanh
+/// leaves areas of pure black and white, where it passes no gradient, and translation makes the generator of blood
+/// cells collapse.
 void images_recipe(Settings& settings, const Problem& problem) {
   constexpr int64_t kMaxSiteLooks = 16;  // More sites would each get too few turns to learn a look of their own.
   const AlgorithmKind& algorithm = algorithm_of(settings);

@@ -15,7 +15,7 @@ constexpr const char* kTeacherFile = "teacher.safetensors";
 class Teacher {
  public:
   /// Softens the probabilities of the classes (Hinton et al. 2015). With 4, samples alone teach a little more, but
-  /// much less beside real images with hard labels (docs/results/suite.md).
+  /// much less beside real images with hard labels (tools/experiments/reports/suite.md).
   static constexpr float kTemperature = 2;
 
   /// Creates a teacher with the `weights` of `network`, by default task.network(). Throws Error(kRun) if one is not

@@ -4,6 +4,7 @@
   - Every link, anchor and image in the built site exists, and every page is in the navigation.
   - Every relative link in the Markdown files outside of docs/ exists.
   - Every source path that a Markdown file names in backticks exists.
+  - Every plot that the site has copied from an experiment's report is still the same.
 """
 import html.parser
 import pathlib
@@ -59,6 +60,14 @@ def markdown_errors():
                     yield f"{name}: there is no {path}"
 
 
-errors = [*site_errors(pathlib.Path(sys.argv[1])), *markdown_errors()]
+def stale_figures():
+    copies, originals = ROOT / "docs/results/figures", ROOT / "tools/experiments/reports/figures"
+    for copy in copies.rglob("*.*"):
+        original = originals / copy.relative_to(copies)
+        if original.exists() and original.read_bytes() != copy.read_bytes():
+            yield f"{copy}: differs from {original}; copy it again, and update the page that shows it"
+
+
+errors = [*site_errors(pathlib.Path(sys.argv[1])), *markdown_errors(), *stale_figures()]
 print(*errors, f"check_links: {len(errors)} errors", sep="\n")
 sys.exit(bool(errors))

@@ -2,7 +2,7 @@
 """Runs tools/examples/stylegan2.cpp, and repeats it in PyTorch. Usage: stylegan2_test.py BUILD
 
 The reference follows the papers, and differs from the example where they allow it: it modulates the weights of each
-sample, and resamples by inserting zeros. It has been compared with the authors' code; see docs/results/stylegan2.md.
+sample, and resamples by inserting zeros. It has been compared with the authors' code; see tools/experiments/reports/stylegan2.md.
 """
 import json
 import math

@@ -1,6 +1,6 @@
 """Tunes every algorithm with the same budget, and compares them on Fashion-MNIST with ten workers.
 
-    tools/reproduce benchmark                     run what is not recorded yet, and redraw docs/results/benchmark.md
+    tools/reproduce benchmark                     run what is not recorded yet, and redraw tools/experiments/reports/benchmark.md
     tools/reproduce benchmark --out runs/again    repeat everything (about ten hours of CPU time)
     tools/reproduce benchmark --draw              run nothing
     tools/reproduce benchmark mine --plugin libmine.so --tune algorithm.rounds=20:2:200    add an algorithm to the comparison

@@ -1,6 +1,6 @@
 """A figure is a sweep with a [figure] table, algorithms/experiments/PAPER/NAME.toml; the README in algorithms/experiments
 describes the table. Results are recorded next to the sweep, in NAME.json. Recorded runs are not repeated, whichever
-machine made them. Plots and tables go to docs/results/.
+machine made them. Plots and tables go to tools/experiments/reports/.
 
 The command can be interrupted at any time; the same command resumes. --runs holds the run folders and a copy of the
 program, so that a rebuild does not affect an experiment in progress. Datasets are looked up in data/ and $AGON_DATA.

@@ -1,4 +1,4 @@
-"""Times the products of real training iterations against the oneDNN that agon is built with, and rewrites docs/results/kernels.md."""
+"""Times the products of real training iterations against the oneDNN that agon is built with, and rewrites tools/experiments/reports/kernels.md."""
 import json
 import pathlib
 from statistics import median
@@ -31,7 +31,7 @@ def measure_iteration(name, preset, *settings):
     result = json_of(BENCH, "--benchmark_min_time=0.003", "iteration", preset, "--device=cpu", "--parts", "--json",
                      *(f"--set={setting}" for setting in settings))
     if HEADS[0] in settings and not any(part["what"].startswith("SqueezeExcitation") for part in result["parts"]):
-        fail(f"expected the frozen MobileNetV3 in {name}, found none; see docs/how-to/pretrained.md for its download")
+        fail(f"expected the frozen MobileNetV3 in {name}, found none; see docs/reference/pretrained.md for its download")
     return result
 
 

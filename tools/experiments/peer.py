@@ -1,6 +1,6 @@
 """Gives agon's `auto` and lightweight-gan, which implements FastGAN, the same time on one CPU core for the suite's faces.
 
-Results are appended to docs/results/peer.jsonl, and only what is missing there is run; --out repeats everything.
+Results are appended to tools/experiments/reports/peer.jsonl, and only what is missing there is run; --out repeats everything.
 """
 import ctypes
 import importlib.util

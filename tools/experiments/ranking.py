@@ -1,6 +1,6 @@
-"""Tunes seven algorithms on CIFAR-10, ranks them on the suite's blood cells and polyps, and writes docs/results/ranking.md.
+"""Tunes seven algorithms on CIFAR-10, ranks them on the suite's blood cells and polyps, and writes tools/experiments/reports/ranking.md.
 
-Results are appended to docs/results/ranking.jsonl, and only what is missing there is run; --out repeats everything.
+Results are appended to tools/experiments/reports/ranking.jsonl, and only what is missing there is run; --out repeats everything.
 """
 import concurrent.futures
 import itertools

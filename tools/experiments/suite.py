@@ -1,6 +1,6 @@
-"""Trains `auto` on nine datasets, scores the samples, and writes docs/results/suite.md, which describes data and scores.
+"""Trains `auto` on nine datasets, scores the samples, and writes tools/experiments/reports/suite.md, which describes data and scores.
 
-Results are appended to docs/results/suite.jsonl by label, dataset and seed, and only what is missing there is run; --out
+Results are appended to tools/experiments/reports/suite.jsonl by label, dataset and seed, and only what is missing there is run; --out
 repeats everything. A finished run in the folder LABEL-DATASET-SEED of --runs is scored without training it again, and an
 interrupted one resumes from its checkpoint.
 

@@ -115,7 +115,7 @@ TEST(Autograd, EqualsPyTorch) {
   f.train();
   once("__import__('copy').deepcopy(f).eval()(g(x)) + f(5 * y)", before + f(5 * y), "g");
 
-  // The unusual terms of PyTorch-GAN's models; see docs/results/own-loops.md.
+  // The unusual terms of PyTorch-GAN's models; see tools/experiments/reports/own-loops.md.
   once("(grad(h(x), x).flatten(1).norm(dim=1) - 1).square().mean()", gradient_penalty(h(x), x, 1), "h");  // WGAN-GP
   once("(grad(h(x).sigmoid(), x).norm(dim=1) - 1).square().mean() * y.std()",
        mse_loss(grad(h(x).sigmoid(), x).norm({kChannels}), 1) * y.var().sqrt(), "h");                      // DRAGAN
