@@ -1,7 +1,7 @@
 #pragma once
 
 // Audits synthetic images before their release: are they useful, do they copy training images, and do they reveal which
-// images were trained on? See docs/concepts/metrics.md. Each part of an audit has its own file, a field of Audit and a
+// images were trained on? See docs/reference/metrics.md. Each part of an audit has its own file, a field of Audit and a
 // key of its JSON.
 
 #include <cstdint>

@@ -23,7 +23,7 @@ struct Match {
 };
 
 /// Finds the training images of which query images may be altered copies: mirrored, inverted, shifted, rotated,
-/// cropped, blurred, or with another brightness. See docs/concepts/metrics.md.
+/// cropped, blurred, or with another brightness. See docs/reference/metrics.md.
 ///
 /// Whitened thumbnails of each query under a grid of transforms are looked up in an inverted file of all training
 /// images (Jegou et al. 2011). The best candidates are then aligned by inverse compositional Gauss-Newton steps (Baker

@@ -1,5 +1,5 @@
 // Detects gross failures of a generator and its teacher without a feature extractor, from thumbnails of 8 x 8 pixels.
-// docs/concepts/auto.md explains the thresholds.
+// docs/reference/auto.md describes the findings.
 #pragma once
 
 #include <string>

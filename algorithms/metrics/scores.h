@@ -12,7 +12,7 @@ namespace agon {
 
 class FeatureExtractor;
 
-/// Holds the scores of one evaluation (see docs/concepts/metrics.md). A score is absent if the data do not support it
+/// Holds the scores of one evaluation (see docs/reference/metrics.md). A score is absent if the data do not support it
 /// or if it is unreliable. Lower is better for fd, fd_train, fd_logits, tvd and kid; higher for the others.
 struct Scores {
   /// Holds the main scores of one mixture of generators. Fields mean the same as in Scores.

@@ -1,4 +1,4 @@
-// Tensors that remember how they were computed, and their operations. See docs/how-to/own-binary.md.
+// Tensors that remember how they were computed, and their operations. See docs/reference/autograd.md.
 #pragma once
 
 #include <functional>

@@ -22,6 +22,7 @@ import zlib
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 TIMEOUT = 240  # seconds per page
 ITERATIONS = 4
+PAGES_BESIDE_CODE = ("README.md", "kernels/cpu/README.md", "tools/examples/stylegan2.md")
 
 
 def run_shortened(arguments):
@@ -129,7 +130,7 @@ def run_page(page, shared, environment):
 
 def main():
     build = pathlib.Path(sys.argv[1]).resolve()
-    pages = [pathlib.Path(name) for name in sys.argv[2:]] or [ROOT / "README.md", *sorted((ROOT / "docs").rglob("*.md"))]
+    pages = [pathlib.Path(name) for name in sys.argv[2:]] or [*(ROOT / name for name in PAGES_BESIDE_CODE), *sorted((ROOT / "docs").rglob("*.md"))]
     failed = total = 0
     with tempfile.TemporaryDirectory() as folder:
         shared = pathlib.Path(folder)

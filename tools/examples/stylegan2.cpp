@@ -1,6 +1,6 @@
 // StyleGAN2 (Karras et al. 2020a) with adaptive discriminator augmentation (Karras et al. 2020b), data-parallel or as
 // MD-GAN. The layers have the names of the authors' modules, so that their state_dicts load.
-//   stylegan2 train --data DIR --size 64        See docs/how-to/stylegan2.md.
+//   stylegan2 train --data DIR --size 64        See tools/examples/stylegan2.md.
 #include <bit>
 #include <cmath>
 #include <numbers>

@@ -1,5 +1,5 @@
 // Example plugin: MD-GAN with each worker's feedback weighted by its number of samples. See
-// docs/how-to/own-binary.md.
+// docs/how-to/own-algorithm.md.
 #include "algorithms/multi_discriminator/swaps.h"
 
 namespace {

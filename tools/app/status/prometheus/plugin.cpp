@@ -1,4 +1,4 @@
-// Serves a RunStatus as Prometheus metrics (docs/how-to/monitor.md).
+// Serves a RunStatus as Prometheus metrics (docs/how-to/deploy.md).
 #include <prometheus/exposer.h>
 #include <prometheus/metric_family.h>
 
