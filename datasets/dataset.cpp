@@ -52,8 +52,9 @@ void check_annotations(const DatasetContents& contents) {
   check((groups.empty() || std::ssize(groups) == contents.count) &&
             std::ranges::all_of(groups, [&](int32_t group) { return group >= 0 && group < contents.count; }),
         "a group for each sample, numbered from 0,");
+  const int64_t site_count = std::ssize(site_names);
   check((sites.empty() || std::ssize(sites) == contents.count) &&
-            std::ranges::all_of(sites, [&](int32_t site) { return site >= 0 && site < std::ssize(site_names); }),
+            std::ranges::all_of(sites, [&](int32_t site) { return site >= 0 && site < site_count; }),
         "a site for each sample, from its site_names,");
   check(!contents.conditions ||
             (contents.conditions->count() == contents.count && !contents.conditions->is_float() && !contents.floats),

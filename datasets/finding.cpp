@@ -64,7 +64,9 @@ const char* warning_text(Finding::Kind kind) { return traits_of(kind).text; }
 
 void add_findings(Findings& findings, const Findings& more) {
   for (const Finding& one : more)
-    if (std::ranges::count(findings, one) == 0) findings.push_back(one);
+    if (std::ranges::none_of(findings,
+                             [&](const Finding& known) { return known.kind == one.kind && known.text == one.text; }))
+      findings.push_back(one);
 }
 
 WarningKinds warning_kinds(const Findings& findings) {

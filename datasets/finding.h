@@ -56,7 +56,7 @@ const char* name(Severity severity);
 /// Returns a fixed sentence on a kind of warning, which is fit for a model card.
 const char* warning_text(Finding::Kind kind);
 
-/// Appends those of `more` that `findings` does not have yet.
+/// Appends those of `more` whose kind and text `findings` does not have yet.
 void add_findings(Findings& findings, const Findings& more);
 /// Returns the kinds of the warnings among `findings`.
 WarningKinds warning_kinds(const Findings& findings);

@@ -99,7 +99,7 @@ void check_for_identifiers(RawSplit& split, const ReadOptions& options) {
   };
   if (options.classes.empty() && !split.class_names.empty())
     check_categories(patients_by(split.labels), patients, /*max_images=*/12, "the label",
-                     "pass --labels none, or if they are classes, list them with --classes", split);
+                     "--labels none does so, and if they are classes, list them with --classes", split);
   check_categories(patients_by(annotations.sites), patients, /*max_images=*/12, "the site column",
                    "if they are sites, merge the small ones", split);
   std::map<std::string, PatientsByValue> columns;  // A binary attribute is one value of its column.

@@ -36,7 +36,8 @@ Window parse_window(const std::string& text) {
   const size_t colon = text.find(':');
   const Window window{parse_double(text.substr(0, colon)), parse_double(text.substr(colon + 1))};
   if (!std::isfinite(window.high - window.low) || window.low >= window.high)
-    fail(ErrorCode::kUsage, "--window is {}, expected LOW:HIGH with LOW < HIGH, such as 0:4095 or -1000:400", text);
+    fail(ErrorCode::kUsage, "--window is {}, expected LOW:HIGH with LOW < HIGH, such as 0:4095 or -1000:400, or each",
+         text);
   return window;
 }
 
@@ -144,7 +145,8 @@ ReadOptions read_options(const Keys& keys) {
                    "multi-band TIFF files, gray for files that are gray but for a few marks, and else RGB.");
   const std::string window = keys.text("data.window", "",
                                        "Values LOW:HIGH that become black and white in images of more than 8 bits; by "
-                                       "default, each file's own window, or else percentiles of the training split.");
+                                       "default, each file's own window, or else percentiles of the training split. "
+                                       "\"each\" takes the percentiles of each file, as is usual for MRI.");
   options.slice_axis = static_cast<int>(
       keys.integer("data.slice_axis", 2, {0, 2}, "Axis (0, 1 or 2) along which NIfTI volumes are cut into images."));
   options.depth = keys.integer("data.depth", 0, {0, 1024},
@@ -189,7 +191,8 @@ ReadOptions read_options(const Keys& keys) {
     fail(ErrorCode::kUsage, "--resize random-crop needs the size of the patches; add --size, such as --size 64");
   if (options.depth > 0 && options.channels > 0)
     fail(ErrorCode::kUsage, "--depth makes the slices of a volume its channels; remove --channels");
-  if (!window.empty()) options.window = parse_window(window);
+  options.windows_each_file = window == "each";
+  if (!window.empty() && !options.windows_each_file) options.window = parse_window(window);
   if (hold_out != "auto") options.hold_out = hold_out == "yes";
   return options;
 }

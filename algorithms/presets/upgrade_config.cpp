@@ -35,6 +35,13 @@ bool asks_for_privacy(const json& config) {
   return !privacy.empty();
 }
 
+/// Upgrades the section `data` of a build that had no path patterns. Its former keys remain only if they were set.
+void upgrade_to_patterns(json& data) {
+  if (data["accept_layout"] == false) data.erase("accept_layout");
+  if (data.value("exclude", json()) == "") data.erase("exclude");
+  for (const char* key : {"images", "conditions"}) data.emplace(key, "");
+}
+
 }  // namespace
 
 std::string upgrade_config(const std::string& text, const std::string& origin, ConfigUse use) {
@@ -44,9 +51,7 @@ std::string upgrade_config(const std::string& text, const std::string& origin, C
   if (asks_for_privacy(stored)) fail_without_privacy("the run of " + origin);
   json table = stored;
   table.erase("privacy");
-  // Builds before the first release wrote these into every run. Unless they were set, they ask for nothing.
-  for (const auto& [key, unset] : {std::pair<const char*, json>{"accept_layout", false}, {"exclude", ""}})
-    if (json data = table.value("data", json()); data.contains(key) && data[key] == unset) table["data"].erase(key);
+  if (table.contains("/data/accept_layout"_json_pointer)) upgrade_to_patterns(table["data"]);
 
   const std::vector<std::string> known = keys_of_all_algorithms();
   const bool has_plugins = !stored.value("/run/plugins"_json_pointer, json()).empty();

@@ -19,19 +19,20 @@ constexpr int64_t kMaxImageSide = 4096;
 
 /// Holds the options with which a dataset is read.
 struct ReadOptions {
-  int64_t size = 0;              ///< height in pixels; 0: keep, unless sizes are mixed (celeba: 128)
-  int64_t width = 0;             ///< pixels; 0: the same as `size`
-  std::optional<Resize> resize;  ///< see resize()
-  int64_t channels = 0;          ///< 1: gray, 3: RGB, 4: RGB and alpha; 0: all bands, or RGB if any image is in color
-  std::optional<Window> window;  ///< for values of more than 8 bits; default: the file's own, or from the data
-  bool data_dependent = true;    ///< false for sites: the window must not be computed from the data
-  bool skip_bad = false;         ///< leave out files that cannot be read, instead of failing
-  std::string labels;            ///< FILE:COLUMN of a table, "none", or an attribute of CelebA
-  std::string group_column;      ///< column whose values, such as patients, stay on one side of the held-out split
-  std::string site_column;       ///< column that names each image's site
-  int slice_axis = 2;            ///< NIfTI: the axis along which a volume is cut into images
-  int64_t default_height = 0;    ///< pixels, for images of mixed sizes without `size`; 0: chosen by the reader
-  int64_t default_width = 0;     ///< pixels
+  int64_t size = 0;                ///< height in pixels; 0: keep, unless sizes are mixed (celeba: 128)
+  int64_t width = 0;               ///< pixels; 0: the same as `size`
+  std::optional<Resize> resize;    ///< see resize()
+  int64_t channels = 0;            ///< 1: gray, 3: RGB, 4: RGB and alpha; 0: all bands, or RGB if any image is in color
+  std::optional<Window> window;    ///< for values of more than 8 bits; default: the file's own, or from the data
+  bool windows_each_file = false;  ///< by its own percentiles, instead of `window`
+  bool data_dependent = true;      ///< false for sites: the window must not be computed from the data
+  bool skip_bad = false;           ///< leave out files that cannot be read, instead of failing
+  std::string labels;              ///< FILE:COLUMN of a table, "none", or an attribute of CelebA
+  std::string group_column;        ///< column whose values, such as patients, stay on one side of the held-out split
+  std::string site_column;         ///< column that names each image's site
+  int slice_axis = 2;              ///< NIfTI: the axis along which a volume is cut into images
+  int64_t default_height = 0;      ///< pixels, for images of mixed sizes without `size`; 0: chosen by the reader
+  int64_t default_width = 0;       ///< pixels
   /// Receives the findings and skipped files of a source, which are logged if this is null.
   std::function<void(const RawSource&)> on_read;
   std::vector<std::string> classes;      ///< names of all classes, in the order of their labels; empty: from the data

@@ -68,6 +68,12 @@ Window percentile_window(std::vector<float> sample, const Window& type_range, co
   return window;
 }
 
+Window own_window(std::vector<float> sample) {
+  Findings findings;
+  PixelInfo info;
+  return percentile_window(std::move(sample), {}, {}, "a file", findings, info);
+}
+
 double cropped_fraction(int64_t height, int64_t width, const ReadOptions& options) {
   if (options.size == 0 || options.resize) return 0;
   const double ratio = static_cast<double>(height * (options.width > 0 ? options.width : options.size)) /

@@ -34,6 +34,9 @@ void check_window_allowed(const PixelInfo& info, const ReadOptions& options, con
 Window percentile_window(std::vector<float> sample, const Window& type_range, const ReadOptions& options,
                          const std::string& source, Findings& findings, PixelInfo& info);
 
+/// Returns the same percentiles of one file's `sample`, which must be finite and not empty, and records nothing.
+Window own_window(std::vector<float> sample);
+
 /// Returns the fraction of an image of `height` x `width` pixels that the size of `options` cuts off without having
 /// been asked to by --resize.
 double cropped_fraction(int64_t height, int64_t width, const ReadOptions& options);

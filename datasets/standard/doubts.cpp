@@ -110,14 +110,21 @@ std::string doubt_loose_masks(const FileTree& tree, const Rows& rows) {
   return fmt::format("many files look like masks, such as {}, but would be read as images", masks[0]);
 }
 
-/// Returns true for the folders of patients, studies and parts of a download, such as sub-01 and images_part_2.
-bool is_numbered_folder(const std::string& name) {
-  const Words counted = {"patient", "pat",    "pid",  "subject", "subj",  "sub",   "participant", "case",
-                         "study",   "series", "part", "chunk",   "shard", "batch", "fold",        "subset"};
+const Words kPatientWords = {"patient", "pat", "pid", "subject", "subj", "sub", "participant", "case"},
+            kPartWords = {"study", "series", "part", "chunk", "shard", "batch", "fold", "subset"};
+
+/// Returns the first of `counted` that a number follows in `name`, with that number; empty if there is none.
+std::string numbered_word(std::string_view name, const Words& counted) {
   const Words words = words_of(name);
   for (size_t i = 0; i + 1 < words.size(); ++i)
-    if (is_among(ascii_lower(words[i]), counted) && has_digit(words[i + 1])) return true;
-  return false;
+    if (is_among(ascii_lower(words[i]), counted) && has_digit(words[i + 1]))
+      return fmt::format("{}{}", words[i], words[i + 1]);
+  return {};
+}
+
+/// Returns true for the folders of patients, studies and parts of a download, such as sub-01 and images_part_2.
+bool is_numbered_folder(const std::string& name) {
+  return !(numbered_word(name, kPatientWords) + numbered_word(name, kPartWords)).empty();
 }
 
 /// Returns a doubt if the folders that would be classes seem to be something else.
@@ -216,11 +223,28 @@ std::string doubt_omissions(const Index& index, const std::vector<Lack>& omissio
         omissions[i] != Lack::kNothing && (!is_held_out(row.split) || splits.contains(row.split)))
       omitted.push_back({index.tree.prefix + row.file, lack_text(omissions[i])});
   if (20 * omitted.size() <= kept.size() + omitted.size()) return {};
-  return fmt::format("its table leaves out {} images, such as {} ({}); to read only what it lists, pass --skip-bad",
-                     omitted.size(), omitted[0].name, omitted[0].reason);
+  return fmt::format(
+      "its table leaves out {} of the images, such as {} ({}); to read only what it lists, pass --skip-bad",
+      omitted.size(), omitted[0].name, omitted[0].reason);
 }
 
 }  // namespace
+
+void note_unread_names(Index& index, const ReadOptions& options) {
+  if (index.has(&IndexRow::split)) return;
+  if (const std::string doubt = options.images.empty() ? "" : doubt_unread_splits(index.rows); !doubt.empty())
+    index.findings.push_back(
+        {Finding::kLayout, "The pattern has no {split}, so the dataset's own splits are mixed", doubt});
+  if (!options.holds_out() || index.has(&IndexRow::group) || index.layouts.contains(Layout::kDicom)) return;
+  std::unordered_map<std::string, size_t> patients;  // their numbers of images
+  for (const IndexRow& row : index.rows) ++patients[numbered_word(stem_of(row.file), kPatientWords)];
+  const auto has_several = [](const auto& patient) { return !patient.first.empty() && patient.second > 1; };
+  if (patients.size() > 1 && 2 * std::ranges::count_if(patients, has_several) > std::ssize(patients))
+    index.findings.push_back({Finding::kSplitsOverlap,
+                              "the file names seem to number patients, whose images may be on both sides of the "
+                              "held-out split; write {group} for that part of the names in --images",
+                              "such as " + index.rows.front().file});
+}
 
 void find_doubts(Index& index, const ReadOptions& options, bool compares_images) {
   const auto add = [&](const std::string& doubt) {

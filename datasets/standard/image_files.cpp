@@ -160,6 +160,7 @@ class ImageSet {
     uint64_t key = 0;    // see RawSplit::keys; 0 until hash_files() if the file is in no group
     int64_t first = 0;   // index of its first sample in its split
     bool group_is_stated = false;
+    std::optional<Window> window;  // with --window each
     std::string error;
 
     bool is_bad() const { return !error.empty(); }
@@ -589,10 +590,29 @@ class ImageSet {
     return split;
   }
 
+  /// Gives each file the window of its own percentiles.
+  void window_each_file() {
+    for_each_file("choosing the window of", [&](File& file) {
+      const int64_t channels = file.header.channels, colors = channels - has_alpha(file.header);
+      const int64_t step = file.header.frames * file.header.height * file.header.width / kWindowSamples | 1;
+      std::vector<float> sample;
+      decode_or_fail(file, [&](int64_t, Frame& frame) {
+        if (!file.header.deep) frame.values.assign(frame.pixels.begin(), frame.pixels.end());
+        for (int64_t i = 0; i < std::ssize(frame.values); i += step * channels)
+          for (const float value : std::span(&frame.values[i], colors))
+            if (std::isfinite(value) && !is_padding(frame, value)) sample.push_back(value);
+      });
+      file.window = sample.empty() ? Window{0, 1} : own_window(std::move(sample));
+    });
+    info_.has_several_windows = true;
+    findings_.push_back({Finding::kPixels, "Each file was mapped to 0..255 by its own percentiles 0.5 and 99.5."});
+  }
+
   /// Sets the window of deep frames that have none. Test images, and those that will be held out, do not influence it.
   void choose_window(const RawSource& source) {
     int64_t deep = 0;
     for (const File& file : files_) deep += file.header.deep ? file.header.frames : 0;
+    if (options_.windows_each_file) return window_each_file();
     if (options_.window) {
       window_ = *options_.window;
       findings_.push_back(
@@ -648,7 +668,7 @@ class ImageSet {
   /// Records the window, and findings if the images are not all mapped to pixels in the same way.
   void note_windows() {
     const auto deep = std::ranges::count_if(files_, [](const File& file) { return file.header.deep; });
-    if (deep == 0) return;
+    if (deep == 0 || options_.windows_each_file) return;
     if (deep < std::ssize(files_))
       findings_.push_back(
           {Finding::kDoubtfulPixels,
@@ -714,7 +734,7 @@ class ImageSet {
           {Finding::kDoubtfulPixels,
            fmt::format(
                "{} of {} files examined cover less than a twelfth of the window {}, or lie mostly above it; check that "
-               "all have the same units and bit depth, and that the window suits them",
+               "all have the same units and bit depth, or pass --window each if they have no common unit, as in MRI",
                misfits, examined, window_text(window_))});
     if (inverted > 0 && inverted < examined)
       findings_.push_back(
@@ -820,7 +840,7 @@ class ImageSet {
 
   /// Returns the pixels of a deep frame.
   std::vector<uint8_t> apply_window(const File& file, const Frame& frame) {
-    const Window window = options_.window || !frame.window ? window_ : *frame.window;
+    const Window window = file.window.value_or(options_.window || !frame.window ? window_ : *frame.window);
     std::vector<uint8_t> pixels(frame.values.size());
     const Window mapping = frame.inverted ? Window{window.high, window.low} : window;
     std::ranges::transform(frame.values, pixels.begin(), [&](float value) {
@@ -858,7 +878,7 @@ class ImageSet {
   void convert(const File& file, uint8_t* images) {
     const ImageHeader& header = file.header;
     int reduction = 1;  // as by Pillow's Image.draft(); with --resize, pixels equal those of a full decoding
-    if (is_reducible(header) && !options_.resize && height_ == width_)
+    if (is_reducible(header) && !file.window && !options_.resize && height_ == width_)
       while (reduction < 8 && 2 * reduction * height_ <= std::min(header.height, header.width)) reduction *= 2;
     const auto write_reduced = [&](int64_t, Frame& frame) {
       const Image image{reduced(header.height, reduction), reduced(header.width, reduction), header.channels,
@@ -868,8 +888,9 @@ class ImageSet {
     if (reduction > 1) return decode_or_fail(file, write_reduced, reduction);
     const int64_t crops = options_.crops_of(header.height, header.width);
     decode_or_fail(file, [&](int64_t index, Frame& frame) {
+      if (file.window && !header.deep) frame.values.assign(frame.pixels.begin(), frame.pixels.end());
       Image image{header.height, header.width, header.channels,
-                  header.deep ? apply_window(file, frame) : std::move(frame.pixels)};
+                  header.deep || file.window ? apply_window(file, frame) : std::move(frame.pixels)};
       if (has_alpha(header) && channels_ != 4) flatten_alpha(image);
       for (int64_t i = index * crops; i < (index + 1) * crops; ++i)
         write_sample(image, header.has_bands, file.first + i, images + i * channels_ * height_ * width_);

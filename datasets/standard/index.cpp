@@ -332,10 +332,11 @@ TableColumns::TableColumns(Table& table, const std::vector<size_t>& files, const
     : table_(table), files_(files) {
   split = split_column(table, files);
   guessed_group = table.find({"guessed_group"});
+  const bool has_own_groups = is_index && fs::path(table.name).stem() != "metadata";  // which is Hugging Face's
   if (!options.group_column.empty())
     group = table.require(options.group_column);
-  else if (const auto usual =
-               table.find({is_index ? "group" : "patient_id", "patient_id", "patientid", "patient", "subject_id"});
+  else if (const auto usual = table.find(
+               {has_own_groups ? "group" : "patient_id", "patient_id", "patientid", "patient", "subject_id"});
            is_free(usual))
     group = usual;
   // In a dataset's own table, a group may be a visit or an arm of the study.
@@ -381,11 +382,13 @@ TableColumns::TableColumns(Table& table, const std::vector<size_t>& files, const
     }
   for (const auto& [column, attribute] : attributes_)
     used.push_back(table.columns[column] + (attribute.blanks_mean_no() ? " (a blank means no)" : ""));
-  const std::string file = fs::path(table.name).filename();
-  const auto note = [&](const std::string& text) { findings.push_back({Finding::kLayout, text}); };
+  const std::string file = "in " + fs::path(table.name).filename().string();  // It may be named after a patient.
+  const auto note = [&](const std::string& text, const std::string& detail = {}) {
+    findings.push_back({Finding::kLayout, text, detail});
+  };
   if (label && *label < given && (!is_index || table.columns[*label] != "label"))
-    note(fmt::format("The labels are from column {} of {}", table.columns[*label], file));
-  if (!used.empty()) note(fmt::format("The attributes are from {:.300} of {}", format_list(used), file));
+    note("The labels are from column " + table.columns[*label], file);
+  if (!used.empty()) note(fmt::format("The attributes are from {:.300}", format_list(used)), file);
   if (const auto patient = std::ranges::find_if(unused, names_patients);
       patient != unused.end() && !(group && names_patients(table.columns[*group])))
     note(
@@ -393,7 +396,7 @@ TableColumns::TableColumns(Table& table, const std::vector<size_t>& files, const
                     "--group-column {0}",
                     shell_quote(*patient)));
   if (is_index && !unused.empty())
-    note(fmt::format("These columns are not read: {:.300}; --labels and --attributes name those to use",
+    note(fmt::format("These columns are not read: {:.300}; --labels, --attributes and --site-column name those to use",
                      format_list(unused)));
   if (const auto key = group ? group : guessed_group;
       key && options.group_column.empty() && table.columns[*key] != "group")

@@ -291,10 +291,11 @@ std::string image_text(const FileTree& tree, const Paths& files) {
   if (sizes.empty()) return "cannot be decoded";
   std::map<Look, Paths> looks = sample_looks(tree, files, 4);
   const bool are_masks = !looks[Look::kMask].empty() && looks[Look::kPhoto].empty();
-  return fmt::format(
-      "{} x {}{}, {}{}{}", sizes.begin()->first, sizes.begin()->second, sizes.size() > 1 ? " and others" : "",
-      std::ranges::max_element(kinds, {}, [](const auto& kind) { return kind.second; })->first,
-      are_masks ? ", like masks" : "", are_side_by_side(tree, files) ? ", two images side by side (see --paired)" : "");
+  return fmt::format("{} x {}{}, {}{}{}{}", sizes.begin()->first, sizes.begin()->second,
+                     sizes.size() > 1 ? " and others" : "",
+                     std::ranges::max_element(kinds, {}, [](const auto& kind) { return kind.second; })->first,
+                     kinds.size() > 1 ? " and others" : "", are_masks ? ", like masks" : "",
+                     are_side_by_side(tree, files) ? ", two images side by side (see --paired)" : "");
 }
 
 /// Returns what tells the reader most about the names of the images of `kind`: the few texts that they begin with, or
@@ -338,7 +339,7 @@ void add_lines(const FileTree& tree, const Paths& files, bool are_images, std::v
   const size_t max_lines = are_images ? kMaxImageLines : kMaxOtherLines;
   std::vector<FileKind> kinds = fold_paths(files, are_images, max_lines);
   if (!are_images)  // One table matters more than many annotations.
-    std::ranges::stable_partition(kinds, [](const FileKind& kind) {
+    std::stable_partition(kinds.begin(), kinds.end(), [](const FileKind& kind) {
       return is_table_name(kind.files[0]) || is_split_list(kind.files[0]) || is_archive_name(kind.files[0]);
     });
   kinds.resize(std::min(kinds.size(), max_lines));
@@ -362,7 +363,8 @@ constexpr const char* kRoleAdvice =
     "  Paired files have an equal {id}, or else equal *: --images 'sharp/{id}.png' --conditions 'blur/{id}.png'\n"
     "  {class=cat,dog} takes only these values, {id:d} only numbers, and 'a/*|b/*' both patterns.";
 constexpr const char* kTableAdvice =
-    "  --labels FILE:COLUMN takes the classes from a table, and --labels '{split}.txt' the splits from several.";
+    "  --labels FILE:COLUMN takes the classes from a table; without a header, its columns are 1, 2 and so on.\n"
+    "  --labels '{split}.txt' takes the splits from several tables.";
 
 }  // namespace
 

@@ -342,6 +342,7 @@ Index make_index(FileTree tree, const ReadOptions& given, std::string_view suffi
     index.doubts.clear();  // What is left out of samples is reported by their audit.
   else if (options.images.empty() && index.doubts.empty())
     find_doubts(index, options, /*compares_images=*/suffix.empty());
+  if (!options.keeps_generated) note_unread_names(index, options);
   skip_other_files(index);
   return index;
 }

@@ -98,6 +98,8 @@ void add_rows_of_channels(FileRole& images, MatchedFiles& result) {
   const auto names_of = [](const Channels& channels) {
     std::set<std::string> names;
     for (const auto& [name, file] : channels) names.insert(name);
+    for (const Paths& colors : {Paths{"r", "g", "b"}, Paths{"R", "G", "B"}, Paths{"red", "green", "blue"}})
+      if (std::ranges::is_permutation(names, colors)) return colors;
     return sorted_class_names(names);
   };
   std::map<Paths, size_t> counts;

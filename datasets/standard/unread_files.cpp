@@ -193,11 +193,11 @@ void doubt_other_files(Index& index, const ReadOptions& options) {
       const std::string_view stem = stem_of(std::string_view(path).substr(0, path.rfind('.')));
       return !rows.contains(stem) && !(are_many && has_digit(stem));
     };
-    const auto beside = std::ranges::stable_partition(paths, is_list);  // one for each image
+    const std::span beside(std::stable_partition(paths.begin(), paths.end(), is_list), paths.end());  // one an image
     if (20 * beside.size() > rows.size() && options.masks.empty() && !index.layouts.contains(Layout::kTable))
       doubts.emplace(beside.size(), fmt::format("{} files such as {} seem to annotate the images, but are not read",
                                                 beside.size(), beside.front()));
-    paths.erase(beside.begin(), beside.end());
+    paths.resize(paths.size() - beside.size());
     std::ranges::stable_sort(paths, {}, [](const std::string& path) { return std::ranges::count(path, '/'); });
     for (const std::string& path : std::span(paths).first(std::min(paths.size(), kMaxLists))) {
       const ListFile file(index.tree, path, rows);

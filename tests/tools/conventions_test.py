@@ -75,7 +75,7 @@ class Conventions(unittest.TestCase):
                     below = pick.choice(["", "more", "a/b"]) if nested else ""
                     paths[split].append(pathlib.Path(name, below, f"{pick.choice(['', 'img_', 'IMG '])}{i}.{pick.choice(['png', 'PNG', 'bmp', 'tif'])}"))
                     put(root / split / paths[split][-1], next(numbers))
-        for name in pick.sample(["README.md", "LICENSE", ".DS_Store", "train.py"], 2):
+        for name in pick.sample(["README.md", "LICENSE", ".DS_Store", "main.py"], 2):
             (root / name).write_text("text")
         return paths
 

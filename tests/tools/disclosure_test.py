@@ -226,8 +226,6 @@ class Identifiers(Case):
         table("d/metadata.csv", **columns, mrn=self.patients)
         self.agon("data index d --out b.csv", 0, "--group-column mrn", "guessed_group")
         self.agon("data info d --labels metadata.csv:group", 0, "treated")
-        os.rename("d/metadata.csv", "d/index.csv")
-        self.agon("data index d --out c.csv", 0, "warning: this is a new guess")
 
     def test_an_index_keeps_the_patients_of_dicom_files(self):
         for i in range(90):

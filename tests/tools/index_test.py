@@ -329,6 +329,31 @@ class Patterns(Case):
                 self.refuse(source, says, "no.safetensors --skip-bad\n")
                 self.check(source + " --skip-bad", [i for i in range(40) if i != 3])
 
+    def test_splits_and_patients_that_a_reading_ignores_are_pointed_out(self):
+        for i in range(40):
+            photo(f"d/{('train', 'test')[i % 2]}/{'ab'[i // 20]}/{i}.png", i)
+            photo(f"e/{'ab'[i // 20]}/patient{i // 2}_slice{i % 2}.png", i)
+        self.read("d --images '*/{class}/*'", "The pattern has no {split}")
+        self.agon("data info e", 0, "seem to number patients")
+        for source in "d --images '{split}/{class}/*'", "e --images '{class}/{group}_*'", "e --hold-out no":
+            self.assertNotRegex(self.agon(f"data info {source}"), "has no {split}|number patients")
+
+    def test_names_in_paths_and_of_tables_are_not_recorded(self):
+        for i in range(40):
+            photo(f"d/{(name := f'Marker_{chr(65 + i // 2)}')}_{i}.png", i)
+            new(f"d/{name}.csv").write_text(f"file,label\n{name}_{i - 1}.png,a\n{name}_{i}.png,b\n")
+        flags = "--images '{group}_{id:d}.png' --labels '{group}.csv:label'"
+        self.assertEqual(self.agon(f"data convert d d.safetensors {flags}").count("The labels are from"), 1)
+        self.agon(f"train --data d {flags} {FAST} --out run")
+        for path in "d.safetensors", "d-test.safetensors", *filter(pathlib.Path.is_file, pathlib.Path("run").rglob("*")):
+            self.assertNotIn(b"Marker", pathlib.Path(path).read_bytes(), path)
+
+    def test_channels_named_by_color_keep_their_order(self):
+        for i in range(4):
+            for name, band in zip("rgb", scene(i).split()):
+                band.save(new(f"d/{i}_{name}.png"))
+        np.testing.assert_array_equal(self.read("d --images '{id}_{channel}.png'")[0]["images"], planes([scene(i) for i in range(4)]))
+
     def test_a_run_keeps_its_patterns(self):
         photos("d/{1}/in/{0}.png", range(40)), photos("other/x/{1}/{0}.png", range(10))
         self.agon(f"train --data d --images '{{class}}/in/*' --size 8 {FAST} --out run")
@@ -370,6 +395,12 @@ class Pairs(Case):
             np.testing.assert_array_equal(train["conditions"][:, 0], np.stack([expected, expected[..., ::-1]], 1).reshape(60, 4, 6))
         self.assertIn(packed("d.safetensors")["checksum"], self.agon(f"data info {source} --hold-out no"))
 
+    def test_other_aspect_ratios_offer_both_remedies(self):
+        for i in range(8):
+            scene(i).save(new(f"d/a/{i}.png")), scene(i, SIDE, SIDE + 16 * (i % 2)).save(new(f"d/b/{i}.png"))
+        self.refuse(source := "d --images 'a/*' --conditions 'b/*'", "4 of the 8 images", "--resize stretch", "--skip-bad")
+        self.assertEqual([len(self.read(f"{source} {flag}")[0]["conditions"]) for flag in ("--resize stretch", "--skip-bad")], [8, 4])
+
     def test_pairs_stay_together_in_splits_shards_and_patches(self):
         for i in range(60):
             coarse = np.random.default_rng(i).integers(0, 256, (8 + i % 3, 12), np.uint8)
@@ -384,7 +415,7 @@ class Pairs(Case):
                 np.testing.assert_array_equal(fine, coarse.repeat(2, 2).repeat(2, 3))
         self.refuse("d --images high --conditions low --resize random-crop --size 7", "a --size that this number divides")
         scene(0, 8, 40).save("d/low/5.png")
-        self.refuse("d --images high --conditions low", "high/5.png has 1 x 20 x 24 pixels, but its condition 1 x 8 x 40")
+        self.refuse("d --images high --conditions low", "high/5.png has 20 x 24 pixels, but its condition 8 x 40")
 
     def test_two_images_side_by_side(self):
         left, right = [scene(i) for i in range(6)], [scene(10 + i) for i in range(6)]
@@ -553,7 +584,7 @@ class Doubts(Case):
         pairs("d/images/{}.png", "d/masks/{}.png")
         with Image.open("d/masks/3.png") as image:
             image.resize((2 * SIDE, 2 * SIDE), Image.NEAREST).save(image.filename)
-        self.read("d", "1 masks have another size")
+        self.read("d", "1 of the masks have another size")
         self.check("d", range(8))
 
     def test_stray_values_and_soft_edges(self):
@@ -734,7 +765,7 @@ class Tables(Case):
         self.table.to_csv("d/index.csv")
         self.assertEqual(self.read("d", "index.csv")[1]["numbers"], [4, 5])
         photo("d/images/new.png")
-        self.stops("d", "leaves out 1 images")
+        self.stops("d", "leaves out 1 of the images")
         self.read("d --skip-bad", "1 file (without a row)")
 
     def test_bad_rows(self):

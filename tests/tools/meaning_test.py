@@ -351,6 +351,18 @@ class Pixels(Case):
         self.convert("same")
         self.assertEqual(len(self.said.splitlines()), 4, self.said)
 
+    @needs("nifti")
+    def test_volumes_without_a_common_unit_get_a_window_each(self):
+        noises = np.random.default_rng(1).uniform(40, 80, (3, 8, 8, 5))
+        volumes = [np.uint8(noises[0]), np.float32(noises[1]), np.float32(1000 * noises[2])]
+        for i, volume in enumerate(volumes):
+            nibabel.save(nibabel.Nifti1Image(volume, np.eye(4)), new(f"d/{i}.nii"))
+            low, high = np.percentile(volume, 0.5, method="lower"), np.percentile(volume, 99.5, method="higher")
+            nibabel.save(nibabel.Nifti1Image((np.float32(volume) - low) / np.float32(high - low), np.eye(4)), new(f"scaled/{i}.nii"))
+        self.assertIn("--window each", self.agon("data info d"))
+        self.assertNotIn("warning", self.agon("data info d --window each"))
+        np.testing.assert_allclose(np.int16(self.convert("d --window each")["images"]), self.convert("scaled --window 0:1")["images"], atol=1)
+
     def test_arrays_in_other_units(self):
         x = RANDOM.random((6, 8, 8), np.float32)
         for arrays, flags, message in [(dict(x_train=x, x_test=255 * x), "", "but 0"), (dict(x_train=x, x_test=2 * x - 1), "", "in its test split"),

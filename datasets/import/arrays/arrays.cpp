@@ -587,6 +587,8 @@ RawSource read_arrays(const std::vector<NamedArray>& arrays, const std::string& 
     return read_paired_arrays(arrays, path, options);
   if (!options.site_column.empty())
     fail(ErrorCode::kUsage, "--site-column applies to image files with a table, not to the arrays of {}", path);
+  if (options.windows_each_file)
+    fail(ErrorCode::kUsage, "--window each applies to image files, not to the arrays of {}", path);
   ChosenArrays chosen = choose_arrays(arrays, path, options);
   ArrayList &all = chosen.all, &attributes = chosen.attributes;
   const NamedArray &samples = *chosen.samples, *labels = chosen.labels, *masks = chosen.masks;

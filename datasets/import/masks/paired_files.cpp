@@ -82,8 +82,8 @@ void read_declarations(ImageFiles& files, const ReadOptions& options, std::vecto
 void report_misfits(const std::vector<SkippedFile>& problems, const char* partner, const ImageFiles& files,
                     const ReadOptions& options) {
   if (problems.empty()) return;
-  const std::string problem = fmt::format("{} images in {} do not fit their {}:{}", problems.size(), files.name,
-                                          partner, errors_by_cause(problems));
+  const std::string problem = fmt::format("{} of the images in {} cannot be read with their {}:{}", problems.size(),
+                                          files.name, partner, errors_by_cause(problems));
   if (files.train.empty()) throw Error(ErrorCode::kData, problem);
   if (options.skip_bad) return log_warning("skipped: {}", problem);
   throw DoubtError(problem, "Fix these files, or pass --skip-bad to leave them out.", "leave them out", {"--skip-bad"});
@@ -281,7 +281,8 @@ std::map<std::string, ImageHeader> check_pairs(ImageFiles& files, const ReadOpti
   report_misfits(problems, "masks", files, options);
   if (!scaled.empty())
     files.findings.push_back(
-        {Finding::kMasks, fmt::format("{} masks have another size than their images, and were scaled", scaled.size()),
+        {Finding::kMasks,
+         fmt::format("{} of the masks have another size than their images, and were scaled", scaled.size()),
          "such as " + scaled[0]});
   if (!displaced.empty())
     files.findings.push_back({Finding::kDoubtfulMasks,
@@ -296,6 +297,7 @@ std::map<std::string, ImageHeader> check_pairs(ImageFiles& files, const ReadOpti
 struct PairSizes {
   ImageSize image, condition;
   std::string problem;
+  bool differ_in_shape = false;  ///< in their aspect ratios
 };
 
 PairSizes inspect_condition(const ImageFiles& files, const ImageFiles::Entry& entry, const ReadOptions& options) try {
@@ -304,11 +306,13 @@ PairSizes inspect_condition(const ImageFiles& files, const ImageFiles::Entry& en
   PairSizes sizes{{image.height, image.width}, {condition.height, condition.width}};
   const bool has_same_shape =
       options.resize == Resize::kStretch || have_same_aspect_ratio(sizes.image, sizes.condition);
-  if (!has_same_shape || image.frames != condition.frames || image.frames == 0)
-    sizes.problem = fmt::format("{} has {} x {} x {} pixels, but its condition {} x {} x {}", entry.name, image.frames,
-                                image.height, image.width, condition.frames, condition.height, condition.width);
-  else
-    crop_step_of(sizes.image, sizes.condition, options, entry.name);
+  if (image.frames != condition.frames || image.frames == 0)
+    sizes.problem = fmt::format("{} has {} frames, but its condition {}", entry.name, image.frames, condition.frames);
+  else if (!has_same_shape)
+    sizes.problem = fmt::format("{} has {} x {} pixels, but its condition {} x {}", entry.name, image.height,
+                                image.width, condition.height, condition.width);
+  sizes.differ_in_shape = !has_same_shape;
+  if (sizes.problem.empty()) crop_step_of(sizes.image, sizes.condition, options, entry.name);
   return sizes;
 } catch (const Error& error) {
   if (error.code() != ErrorCode::kData) throw;
@@ -319,6 +323,7 @@ PairSizes inspect_condition(const ImageFiles& files, const ImageFiles::Entry& en
 PairSizes check_conditions(ImageFiles& files, const ReadOptions& options) {
   std::vector<SkippedFile> problems;
   std::vector<PairSizes> kept;
+  size_t misshapen = 0;
   for (auto* entries : {&files.train, &files.test}) {
     std::vector<PairSizes> sizes(entries->size());
     ParallelPass("reading the headers of the conditions in " + files.name, std::ssize(sizes))
@@ -330,10 +335,16 @@ PairSizes check_conditions(ImageFiles& files, const ReadOptions& options) {
         kept.push_back(sizes[i]);
       } else {
         problems.push_back({entry.name, sizes[i].problem});
+        misshapen += sizes[i].differ_in_shape;
         files.skipped.push_back({entry.name, "does not fit its condition"});
       }
     *entries = std::move(fitting);
   }
+  if (misshapen > 0 && !options.skip_bad)  // Either remedy loses something, so none is chosen.
+    fail(ErrorCode::kData,
+         "{} of the {} images in {} do not fit their conditions:{}\nIf the two files of a pair show the same view, "
+         "--resize stretch keeps those with other aspect ratios. Otherwise --skip-bad leaves them out.",
+         problems.size(), problems.size() + kept.size(), files.name, errors_by_cause(problems));
   report_misfits(problems, "conditions", files, options);
   const auto scale_of = [](const PairSizes& pair) {
     return static_cast<double>(pair.condition.height) / pair.image.height;

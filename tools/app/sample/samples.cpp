@@ -155,7 +155,8 @@ bool has_other_tensors(const std::string& path) {
 bool holds_generator(const std::string& source) {
   const std::filesystem::path path(source);
   if (const Folder folder(source); is_directory(path))
-    return folder.has("config.toml") || folder.has("generator.safetensors") || folder.has("model.safetensors");
+    return folder.has("config.toml") || folder.has("status.lock") || folder.has("generator.safetensors") ||
+           folder.has("model.safetensors");
   if (path.extension() != ".safetensors") return false;
   const FileKind kind = SafetensorsFile::open(source).kind();
   return kind != FileKind::kForeign && kind != FileKind::kDataset;
