@@ -22,7 +22,18 @@ foreach(target ${targets})
   endif()
 endforeach()
 
-agon_sources(sources tools/bench)
-add_executable(agon_bench ${sources})
+add_executable(agon_bench
+               bench/collectives.cpp
+               bench/compare.cpp
+               bench/data_rows.cpp
+               bench/elementwise_rows.cpp
+               bench/iteration.cpp
+               bench/layer_rows.cpp
+               bench/main.cpp
+               bench/matrix_rows.cpp
+               bench/op_timings.cpp
+               bench/roofline.cpp
+               bench/rows.cpp
+               bench/shapes.cpp)
 set_target_properties(agon_bench PROPERTIES OUTPUT_NAME agon-bench UNITY_BUILD ${AGON_UNITY} UNITY_BUILD_BATCH_SIZE 0)
 target_link_libraries(agon_bench PRIVATE agon agon_cpu benchmark::benchmark CLI11::CLI11 JPEG::JPEG)

@@ -1,7 +1,7 @@
 # Builds libagon_cpu.so once for each x86-64 level in AGON_CPU_LEVELS. The dynamic loader searches glibc-hwcaps/LEVEL
 # from the highest supported level downwards, then the library folder itself, which holds the baseline. The target
 # agon_cpu is the level that this machine loads.
-file(GLOB_RECURSE sources CONFIGURE_DEPENDS *.cpp)
+list(TRANSFORM AGON_CPU_SOURCES PREPEND ${PROJECT_SOURCE_DIR}/ OUTPUT_VARIABLE sources)
 set(levels baseline)
 set(own baseline)
 if(CMAKE_SYSTEM_PROCESSOR STREQUAL x86_64)

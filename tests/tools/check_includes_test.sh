@@ -61,5 +61,13 @@ echo algorithms/train/trainer.h >"$tree/tools/dev/cmake/public_headers.cmake"
   { echo "a public header that includes a private one must fail"; failures=$((failures + 1)); }
 
 rm -rf "${tree:?}"/*
+mkdir -p "$tree"/{algorithms,tests/tools}
+touch "$tree"/{CMakeLists.txt,algorithms/{old,new}.cpp,tests/tools/{old,new}_test.py}
+echo 'set(SOURCES algorithms/old.cpp)' >"$tree/algorithms/sources.cmake"
+echo 'add_script_test(tools/old_test.py)' >"$tree/tests/CMakeLists.txt"
+[[ $("$check" "$tree") == "algorithms/new.cpp: no CMake"*"tests/tools/new_test.py: no CMake"*"2 violations" ]] ||
+  { echo "files that are not listed must fail"; failures=$((failures + 1)); }
+
+rm -rf "${tree:?}"/*
 if "$check" "$tree" >/dev/null 2>&1; then echo "a folder without sources must not pass"; failures=$((failures + 1)); fi
 [ "$failures" -eq 0 ] && echo "all violations caught"

@@ -541,5 +541,10 @@ class AuditTest(Case):
         self.assertIsNone(result["joining"]["classification"], "the classes come from the masks")
 
 
+def all_but_reading():
+    """Returns the tests that CTest runs as masks_test. ReadingTest is masks_test.reading, which also runs under the sanitizers."""
+    return unittest.TestSuite(map(unittest.defaultTestLoader.loadTestsFromTestCase, [one for one in Case.__subclasses__() if one is not ReadingTest]))
+
+
 if __name__ == "__main__":
     unittest.main()

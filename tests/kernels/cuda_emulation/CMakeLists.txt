@@ -1,7 +1,6 @@
 # Compiles the CUDA backend a second time, with the host compiler and against the headers in this folder.
-file(GLOB_RECURSE sources CONFIGURE_DEPENDS *.cpp)
-list(FILTER sources EXCLUDE REGEX "stale_plugin|stand_in_driver")
-add_library(agon_cuda_emulated SHARED ${sources})  # shared, because the NCCL plugin and tests link to it
+# It is shared, because the NCCL plugin and tests link to it.
+add_library(agon_cuda_emulated SHARED blas.cpp cudnn.cpp fibers.cpp nccl.cpp runtime.cpp)
 agon_cuda_sources(agon_cuda_emulated kernel_sources)
 # Sanitizers instrument only the backend's host code; guard bytes around each allocation check the kernels.
 set_source_files_properties(${kernel_sources} PROPERTIES LANGUAGE CXX COMPILE_OPTIONS "-x;c++;-fno-sanitize=all")

@@ -1,9 +1,9 @@
 # The parts above the core. Each has an option AGON_<NAME>, registers itself, and is never included by the core, nor by
 # a part that does not need it; tools/dev/check-includes reads this file and checks that. engine/parts.h names them too.
 option(AGON_PARTS "The default of the option of each part above the core" ON)
-set(AGON_OMITTED "")  # the folders of the parts that are off
+set(AGON_HAS_ALL_PARTS ON)
 
-# agon_part(NAME DESCRIPTION FOLDERS folder... [NEEDS name...])
+# agon_part(NAME DESCRIPTION FOLDERS folder... [NEEDS name...]) adds the option. Only check-includes uses the folders.
 function(agon_part name description)
   cmake_parse_arguments(PARSE_ARGV 2 arg "" "" "FOLDERS;NEEDS")
   option(AGON_${name} "Build ${description}" ${AGON_PARTS})
@@ -13,7 +13,7 @@ function(agon_part name description)
     endif()
   endforeach()
   if(NOT AGON_${name})
-    set(AGON_OMITTED ${AGON_OMITTED} ${arg_FOLDERS} PARENT_SCOPE)
+    set(AGON_HAS_ALL_PARTS OFF PARENT_SCOPE)
   endif()
 endfunction()
 

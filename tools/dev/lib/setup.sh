@@ -330,7 +330,7 @@ install_references() {
     echo "setup: could not install them; the tests that need them will be SKIPPED"
 }
 
-# needs KIND ARGUMENT...: sets `needed` to the labels KIND:... (tests/labels.cmake) of the tests that ctest's arguments select.
+# needs KIND ARGUMENT...: sets `needed` to the labels KIND:... (tests/test_functions.cmake) of the tests that ctest's arguments select.
 needs() { mapfile -t needed < <(ctest --print-labels "${@:2}" | sed -n "s/^ *$1://p"); }
 
 # prepare_tests ARGUMENT...: installs and builds what the tests need that ctest's arguments select.
@@ -358,7 +358,7 @@ use_memory_for_tmp() {
 run_tests() {
   local status=0 log=build/Testing/Temporary/LastTest.log
   use_memory_for_tmp
-  # Scripts use the first Python that has their packages. More slots than cores, because many tests wait (tests/labels.cmake).
+  # Scripts use the first Python that has their packages. More slots than cores, because many tests wait (tests/test_functions.cmake).
   PATH=$PWD/build/references/bin:$PATH CTEST_PARALLEL_LEVEL=${CTEST_PARALLEL_LEVEL:-$((2 * $(nproc) + 1))} "$@" || status=$?
   echo "slowest tests:"
   awk '/^[0-9]+\/[0-9]+ Test: / { name = $3 } /^Test time = / { printf "%6.0f s  %s\n", $4, name }' $log | sort -rn | sed -n 1,10p

@@ -1,0 +1,116 @@
+# Lists the sources of algorithms/. The top-level CMakeLists.txt makes libraries of them.
+
+# Each algorithm registers itself, so this list is the only other place that names its file.
+set(AGON_ALGORITHM_SOURCES
+    algorithms/all_reduce.cpp
+    algorithms/coevolution/cell_logging.cpp
+    algorithms/coevolution/coevolution.cpp
+    algorithms/coevolution/epoch_schedule.cpp
+    algorithms/coevolution/fitness.cpp
+    algorithms/coevolution/mixtures.cpp
+    algorithms/coevolution/mustangs.cpp
+    algorithms/coevolution/population.cpp
+    algorithms/cyclic.cpp
+    algorithms/f2u.cpp
+    algorithms/federated/rounds.cpp
+    algorithms/federated/scheduling.cpp
+    algorithms/fegan.cpp
+    algorithms/fl_gan.cpp
+    algorithms/gossip.cpp
+    algorithms/lipizzaner.cpp
+    algorithms/local.cpp
+    algorithms/md_gan.cpp
+    algorithms/md_gan_async.cpp
+    algorithms/multi_discriminator/class_aware.cpp
+    algorithms/multi_discriminator/feedback.cpp
+    algorithms/multi_discriminator/swaps.cpp
+    algorithms/ren.cpp
+    algorithms/ua_gan.cpp)
+
+set(AGON_LINALG_SOURCES
+    algorithms/linalg/linalg.cpp)
+
+set(AGON_CORE_SOURCES
+    algorithms/core/algorithm.cpp
+    algorithms/core/architectures.cpp
+    algorithms/core/context.cpp
+    algorithms/core/data_shape.cpp
+    algorithms/core/faults.cpp
+    algorithms/core/gan_config.cpp
+    algorithms/core/options.cpp
+    algorithms/core/plugins.cpp
+    algorithms/core/program.cpp
+    algorithms/core/r3gan.cpp
+    algorithms/core/rights.cpp
+    algorithms/core/run_schedule.cpp
+    algorithms/core/shard_setup.cpp
+    algorithms/core/teacher_trainer.cpp
+    algorithms/gan/aggregation.cpp
+    algorithms/gan/gan.cpp
+    algorithms/generator/generator.cpp
+    algorithms/generator/generator_file.cpp
+    algorithms/generator/generator_spec.cpp
+    algorithms/generator/projector.cpp
+    algorithms/generator/supervised.cpp
+    algorithms/generator/teacher.cpp
+    algorithms/objectives/adversarial.cpp
+    algorithms/objectives/l1.cpp
+    algorithms/objectives/objective.cpp
+    algorithms/objectives/penalties.cpp)
+
+set(AGON_METRICS_SOURCES
+    algorithms/metrics/classifier.cpp
+    algorithms/metrics/diagnosis.cpp
+    algorithms/metrics/evaluation.cpp
+    algorithms/metrics/extractor.cpp
+    algorithms/metrics/extractor_cache.cpp
+    algorithms/metrics/inception.cpp
+    algorithms/metrics/metrics.cpp
+    algorithms/metrics/mixture_sampling.cpp
+    algorithms/metrics/mnist_extractor.cpp
+    algorithms/metrics/scores.cpp)
+
+set(AGON_TRAIN_SOURCES
+    algorithms/checkpoint/fingerprint.cpp
+    algorithms/checkpoint/pretrained.cpp
+    algorithms/checkpoint/run_files.cpp
+    algorithms/checkpoint/state_dict.cpp
+    algorithms/conformance/conformance.cpp
+    algorithms/plan/plan.cpp
+    algorithms/presets/complete_settings.cpp
+    algorithms/presets/presets.cpp
+    algorithms/presets/resolve_settings.cpp
+    algorithms/presets/upgrade_config.cpp
+    algorithms/train/checkpointer.cpp
+    algorithms/train/deadline.cpp
+    algorithms/train/membership_manager.cpp
+    algorithms/train/output_generator.cpp
+    algorithms/train/progress_logger.cpp
+    algorithms/train/provenance.cpp
+    algorithms/train/run_evaluator.cpp
+    algorithms/train/run_folder.cpp
+    algorithms/train/run_outputs.cpp
+    algorithms/train/sample_writer.cpp
+    algorithms/train/speed.cpp
+    algorithms/train/summary.cpp
+    algorithms/train/trainer.cpp)
+
+set(AGON_AUTO_SOURCES
+    algorithms/auto/auto_config.cpp
+    algorithms/auto/auto_networks.cpp
+    algorithms/auto/recipes.cpp
+    algorithms/auto/time_budget.cpp)
+
+set(AGON_AUDIT_SOURCES
+    algorithms/audit/audit.cpp
+    algorithms/audit/audit_json.cpp
+    algorithms/audit/copy_search.cpp
+    algorithms/audit/downscale.cpp
+    algorithms/audit/feature_search.cpp
+    algorithms/audit/membership_inference.cpp
+    algorithms/audit/memorization.cpp
+    algorithms/audit/nearest_neighbors.cpp
+    algorithms/audit/predictor.cpp
+    algorithms/audit/probe.cpp
+    algorithms/audit/roc.cpp
+    algorithms/audit/utility.cpp)

@@ -1,0 +1,92 @@
+# Lists the sources of datasets/. The top-level CMakeLists.txt makes libraries of them.
+
+set(AGON_CODEC_SOURCES
+    datasets/image/codecs/codec.cpp
+    datasets/image/codecs/decode.cpp
+    datasets/image/codecs/jpeg.cpp
+    datasets/image/codecs/png.cpp)
+
+set(AGON_IMAGE_SOURCES
+    datasets/duplicates/hash_index.cpp
+    datasets/duplicates/near_duplicates.cpp
+    datasets/image/image.cpp
+    datasets/image/scatter_plot.cpp
+    datasets/synthetic/gaussians.cpp
+    datasets/synthetic/strokes.cpp
+    datasets/synthetic/synthetic.cpp)
+
+set(AGON_IMPORT_CODEC_SOURCES
+    datasets/import/codecs/bmp.cpp
+    datasets/import/codecs/codecs.cpp
+    datasets/import/codecs/gif.cpp
+    datasets/import/codecs/pnm.cpp
+    datasets/import/codecs/stb.cpp)
+
+set(AGON_IMPORT_SOURCES
+    datasets/import/arrays/array_annotations.cpp
+    datasets/import/arrays/array_files.cpp
+    datasets/import/arrays/arrays.cpp
+    datasets/import/arrays/hdf5.cpp
+    datasets/import/layouts/label_tables.cpp
+    datasets/import/masks/coco.cpp
+    datasets/import/masks/mask_decoder.cpp
+    datasets/import/masks/paired_files.cpp
+    datasets/import/steps.cpp)
+
+set(AGON_DATASET_SOURCES
+    datasets/annotations.cpp
+    datasets/class_names.cpp
+    datasets/commands.cpp
+    datasets/data_loader.cpp
+    datasets/dataset.cpp
+    datasets/finding.cpp
+    datasets/float_samples.cpp
+    datasets/formats/archive.cpp
+    datasets/formats/conditions.cpp
+    datasets/formats/links.cpp
+    datasets/formats/masks.cpp
+    datasets/formats/named_array.cpp
+    datasets/formats/npz.cpp
+    datasets/formats/packed.cpp
+    datasets/formats/parallel.cpp
+    datasets/formats/pickle.cpp
+    datasets/formats/reader.cpp
+    datasets/formats/report.cpp
+    datasets/formats/signature.cpp
+    datasets/formats/window.cpp
+    datasets/identifiers.cpp
+    datasets/import_steps.cpp
+    datasets/load.cpp
+    datasets/mixed_folder.cpp
+    datasets/partition/diet.cpp
+    datasets/partition/dirichlet.cpp
+    datasets/partition/iid.cpp
+    datasets/partition/label_shards.cpp
+    datasets/partition/one_class.cpp
+    datasets/partition/partition.cpp
+    datasets/partition/quantity.cpp
+    datasets/partition/shards.cpp
+    datasets/partition/skew.cpp
+    datasets/pixel_info.cpp
+    datasets/read_options.cpp
+    datasets/sample_buffer.cpp
+    datasets/sample_units.cpp
+    datasets/sites.cpp
+    datasets/standard/array_source.cpp
+    datasets/standard/celeba.cpp
+    datasets/standard/cifar.cpp
+    datasets/standard/conventions.cpp
+    datasets/standard/doubts.cpp
+    datasets/standard/file_tree.cpp
+    datasets/standard/folder.cpp
+    datasets/standard/idx.cpp
+    datasets/standard/image_files.cpp
+    datasets/standard/index.cpp
+    datasets/standard/inventory.cpp
+    datasets/standard/listing.cpp
+    datasets/standard/looks.cpp
+    datasets/standard/path_pattern.cpp
+    datasets/standard/path_words.cpp
+    datasets/standard/pattern_layout.cpp
+    datasets/standard/table.cpp
+    datasets/standard/unread_files.cpp)

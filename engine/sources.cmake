@@ -1,0 +1,119 @@
+# Lists the sources of engine/. The top-level CMakeLists.txt makes libraries of them.
+
+set(AGON_IO_SOURCES
+    engine/config/settings.cpp
+    engine/config/toml.cpp
+    engine/io/checksum.cpp
+    engine/io/files.cpp
+    engine/io/folder.cpp
+    engine/io/formats.cpp
+    engine/io/safetensors.cpp
+    engine/io/temporary_file.cpp
+    engine/io/untrusted_json.cpp
+    engine/random.cpp
+    engine/text.cpp)
+
+set(AGON_NN_SOURCES
+    engine/nn/graph/batched_model.cpp
+    engine/nn/graph/executor.cpp
+    engine/nn/graph/frozen_backbone.cpp
+    engine/nn/graph/fusion.cpp
+    engine/nn/graph/gradcheck.cpp
+    engine/nn/graph/init.cpp
+    engine/nn/graph/layer.cpp
+    engine/nn/graph/layer_spec.cpp
+    engine/nn/graph/math.cpp
+    engine/nn/graph/model_file.cpp
+    engine/nn/graph/model_hub.cpp
+    engine/nn/graph/model_limits.cpp
+    engine/nn/graph/network.cpp
+    engine/nn/graph/onnx.cpp
+    engine/nn/graph/onnx_export.cpp
+    engine/nn/graph/self_check.cpp
+    engine/nn/graph/tensor.cpp
+    engine/nn/graph/torch_layout.cpp
+    engine/nn/layers/activation.cpp
+    engine/nn/layers/attention.cpp
+    engine/nn/layers/augment.cpp
+    engine/nn/layers/blur.cpp
+    engine/nn/layers/convolution.cpp
+    engine/nn/layers/dropout.cpp
+    engine/nn/layers/embedding.cpp
+    engine/nn/layers/equalized.cpp
+    engine/nn/layers/linear.cpp
+    engine/nn/layers/merge.cpp
+    engine/nn/layers/minibatch_discrimination.cpp
+    engine/nn/layers/modulated_convolution.cpp
+    engine/nn/layers/moments.cpp
+    engine/nn/layers/noise.cpp
+    engine/nn/layers/normalization.cpp
+    engine/nn/layers/padding.cpp
+    engine/nn/layers/pooling.cpp
+    engine/nn/layers/prelu.cpp
+    engine/nn/layers/projection.cpp
+    engine/nn/layers/resize.cpp
+    engine/nn/layers/shape.cpp
+    engine/nn/layers/spectral_norm.cpp
+    engine/nn/layers/style.cpp
+    engine/nn/layers/worker_one_hot.cpp
+    engine/nn/optim/ema.cpp
+    engine/nn/optim/optimizer.cpp)
+
+set(AGON_AUTOGRAD_SOURCES
+    engine/autograd/inference.cpp
+    engine/autograd/losses.cpp
+    engine/autograd/model.cpp
+    engine/autograd/tape.cpp
+    engine/autograd/value.cpp)
+
+# The gRPC plugin: its protocol, the files that use gRPC's headers, and TLS.
+set(AGON_PROTOCOL_SOURCES
+    engine/comm/grpc/client.cpp
+    engine/comm/grpc/coordinator.cpp
+    engine/comm/grpc/listener.cpp)
+
+set(AGON_GRPC_SOURCES
+    engine/comm/grpc/credentials.cpp
+    engine/comm/grpc/plugin.cpp)
+
+set(AGON_TLS_SOURCES
+    engine/comm/tls/proxy.cpp
+    engine/comm/tls/socket.cpp
+    engine/comm/tls/tls.cpp)
+
+set(AGON_DISTRIBUTED_SOURCES
+    engine/checkpoint/checkpoint_files.cpp
+    engine/checkpoint/checkpoint_reader.cpp
+    engine/checkpoint/checkpoint_writer.cpp
+    engine/checkpoint/loop_checkpoint.cpp
+    engine/checkpoint/run_state.cpp
+    engine/comm/communicator.cpp
+    engine/comm/environment.cpp
+    engine/comm/open.cpp
+    engine/comm/p2p_batch.cpp
+    engine/comm/rendezvous.cpp
+    engine/comm/threads.cpp
+    engine/comm/transport.cpp
+    engine/distributed/accounting.cpp
+    engine/distributed/batch.cpp
+    engine/distributed/compression.cpp
+    engine/distributed/iteration_rng.cpp
+    engine/distributed/membership.cpp
+    engine/distributed/message_batch.cpp
+    engine/distributed/mixing.cpp
+    engine/distributed/replicas.cpp
+    engine/distributed/router.cpp
+    engine/distributed/screening.cpp
+    engine/distributed/state_registry.cpp
+    engine/distributed/training_loop.cpp
+    engine/distributed/world.cpp
+    engine/distributed/world_models.cpp
+    engine/distributed/world_values.cpp
+    engine/sim/comm_stats.cpp
+    engine/sim/cost_trace.cpp
+    engine/sim/link_simulator.cpp
+    engine/sim/simulated_clock.cpp)
+
+set(AGON_PRETRAINED_SOURCES
+    engine/pretrained/hugging_face.cpp
+    engine/pretrained/pretrained_layer.cpp)

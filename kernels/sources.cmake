@@ -1,0 +1,87 @@
+# Lists the sources of kernels/. The top-level CMakeLists.txt makes libraries of them.
+
+set(AGON_RUNTIME_SOURCES
+    kernels/runtime/counting_device.cpp
+    kernels/runtime/log.cpp
+    kernels/runtime/open_device.cpp
+    kernels/runtime/open_plugin.cpp
+    kernels/runtime/profiler.cpp)
+
+set(AGON_CPU_SOURCES
+    kernels/cpu/augment.cpp
+    kernels/cpu/baseline.cpp
+    kernels/cpu/bias_activation.cpp
+    kernels/cpu/compression.cpp
+    kernels/cpu/conv/convolution.cpp
+    kernels/cpu/conv/depthwise.cpp
+    kernels/cpu/conv/dnnl_conv.cpp
+    kernels/cpu/conv/tile_conv.cpp
+    kernels/cpu/conv/tile_weight_grad.cpp
+    kernels/cpu/conv/winograd.cpp
+    kernels/cpu/device.cpp
+    kernels/cpu/embedding.cpp
+    kernels/cpu/gemm/amx.cpp
+    kernels/cpu/gemm/gemm.cpp
+    kernels/cpu/gemm/pack.cpp
+    kernels/cpu/gemm/skinny_gemm.cpp
+    kernels/cpu/load_batch.cpp
+    kernels/cpu/losses.cpp
+    kernels/cpu/map_reduce.cpp
+    kernels/cpu/memory.cpp
+    kernels/cpu/minibatch_discrimination.cpp
+    kernels/cpu/mixing.cpp
+    kernels/cpu/normalization.cpp
+    kernels/cpu/optimizers.cpp
+    kernels/cpu/pooling.cpp
+    kernels/cpu/random.cpp
+    kernels/cpu/resize.cpp
+    kernels/cpu/robust_mixing.cpp
+    kernels/cpu/softmax.cpp
+    kernels/cpu/spectral.cpp
+    kernels/cpu/squeeze_excitation.cpp
+    kernels/cpu/stream.cpp
+    kernels/cpu/transpose.cpp)
+
+set(AGON_CUDA_HOST_SOURCES
+    kernels/cuda/blas.cpp
+    kernels/cuda/conv/convolution.cpp
+    kernels/cuda/conv/cudnn_conv.cpp
+    kernels/cuda/mixing_plan.cpp
+    kernels/cuda/runtime/algo_check.cpp
+    kernels/cuda/runtime/autotuner.cpp
+    kernels/cuda/runtime/check.cpp
+    kernels/cuda/runtime/context.cpp
+    kernels/cuda/runtime/datasets.cpp
+    kernels/cuda/runtime/device.cpp
+    kernels/cuda/runtime/graph.cpp
+    kernels/cuda/runtime/graph_cache.cpp
+    kernels/cuda/runtime/memory.cpp)
+
+set(AGON_CUDA_GEMM_KERNELS
+    kernels/cuda/conv/depthwise.cu
+    kernels/cuda/conv/im2col.cu
+    kernels/cuda/conv/implicit_gemm.cu
+    kernels/cuda/gemm.cu)
+
+set(AGON_CUDA_OTHER_KERNELS
+    kernels/cuda/augment.cu
+    kernels/cuda/batch_norm.cu
+    kernels/cuda/bias_activation.cu
+    kernels/cuda/compression.cu
+    kernels/cuda/embedding.cu
+    kernels/cuda/fill.cu
+    kernels/cuda/layer_norm.cu
+    kernels/cuda/load_batch.cu
+    kernels/cuda/losses.cu
+    kernels/cuda/map_reduce.cu
+    kernels/cuda/minibatch_discrimination.cu
+    kernels/cuda/mixing.cu
+    kernels/cuda/optimizers.cu
+    kernels/cuda/pooling.cu
+    kernels/cuda/random.cu
+    kernels/cuda/resize.cu
+    kernels/cuda/robust_mixing.cu
+    kernels/cuda/softmax.cu
+    kernels/cuda/spectral.cu
+    kernels/cuda/squeeze_excitation.cu
+    kernels/cuda/transpose.cu)
