@@ -5,6 +5,7 @@
 
 #include <algorithm>
 #include <filesystem>
+#include <numeric>
 #include <set>
 #include <string_view>
 #include <unordered_map>
@@ -169,48 +170,76 @@ struct Flaw {
   }
 };
 
+/// Returns true if each channel of `image` has only one value. `plane` and `value` are their sizes in bytes.
+bool has_constant_channels(std::string_view image, size_t plane, size_t value) {
+  if (plane <= value) return false;  // A single pixel says nothing.
+  for (size_t at = 0; at < image.size(); at += plane)
+    if (image.substr(at, plane - value) != image.substr(at + value, plane - value)) return false;
+  return true;
+}
+
+/// Finds exact duplicates, images in both splits, and constant images.
+class FlawFinder {
+ public:
+  /// Compares each image of `split` with all earlier ones. Keeps references to `split` and `name`.
+  void scan(const Dataset& split, const char* name) {
+    const size_t value = split.is_float() ? sizeof(float) : 1;
+    const size_t plane = split.height() * split.width() * value;
+    const size_t bytes = split.channels() * plane;
+    const auto* images = split.is_float() ? reinterpret_cast<const char*>(split.floats())
+                                          : reinterpret_cast<const char*>(split.images());
+    for (int64_t i = 0; i < split.count(); ++i) {
+      const std::string_view image(images + i * bytes, bytes);
+      const Place here{&split, name, i};
+      if (has_constant_channels(image, plane, value)) constant_.add(here.text());
+      const auto [seen, is_new] = first_seen_.try_emplace(image, here);
+      if (!is_new) add_duplicate(here, seen->second);
+    }
+  }
+
+  /// Returns a line for each kind of flaw that was found.
+  std::string warnings() const {
+    std::string text;
+    for (const Flaw& flaw : {duplicates_, relabeled_, leaked_, constant_})
+      if (flaw.count > 0)
+        text +=
+            fmt::format("warning: {}: {}, {}{}\n", flaw.description, flaw.count,
+                        flaw.count > std::ssize(flaw.examples) ? "such as " : "namely ", format_list(flaw.examples));
+    return text;
+  }
+
+ private:
+  /// Says where an image is.
+  struct Place {
+    const Dataset* split;
+    const char* split_name;
+    int64_t index;
+
+    std::string text() const { return fmt::format("{}[{}]", split_name, index); }
+  };
+
+  /// Counts the image `here`, which equals the earlier one at `first`.
+  void add_duplicate(const Place& here, const Place& first) {
+    const std::string pair = here.text() + " = " + first.text();
+    (first.split == here.split ? duplicates_ : leaked_).add(pair);
+    const bool have_labels = here.split->classes() > 0 && first.split->classes() > 0;
+    if (have_labels && here.split->labels()[here.index] != first.split->labels()[first.index]) relabeled_.add(pair);
+  }
+
+  Flaw duplicates_{"duplicates within a split"};
+  Flaw relabeled_{"duplicates with different labels"};
+  Flaw leaked_{"images in both splits, which make test scores too good"};
+  Flaw constant_{"empty or constant images"};
+  std::unordered_map<std::string_view, Place> first_seen_;  // by the bytes of the image
+};
+
 /// Returns warnings about exact duplicates, images in both splits, and constant images.
 std::string flaw_warnings(const DataSource& source) {
   if (source.train.is_points()) return "";
-  Flaw duplicates{"duplicates within a split"}, relabeled{"duplicates with different labels"},
-      leaked{"images in both splits, which make test scores too good"}, constant{"empty or constant images"};
-  struct Place {
-    const Dataset* split;
-    int64_t index;
-  };
-  const auto name = [&](const Place& place) {
-    return fmt::format("{}[{}]", place.split == &source.train ? "train" : "test", place.index);
-  };
-  std::unordered_map<std::string_view, Place> first_seen;
-  for (const Dataset* split : {&source.train, source.test ? &*source.test : nullptr}) {
-    if (!split) continue;
-    const size_t value = split->is_float() ? sizeof(float) : 1, plane = split->height() * split->width() * value;
-    const size_t bytes = split->channels() * plane;
-    const auto* images = split->is_float() ? reinterpret_cast<const char*>(split->floats())
-                                           : reinterpret_cast<const char*>(split->images());
-    for (int64_t i = 0; i < split->count(); ++i) {
-      const std::string_view image(images + i * bytes, bytes);
-      const Place here{split, i};
-      bool is_constant = plane > value;
-      for (size_t at = 0; at < bytes && is_constant; at += plane)
-        is_constant = image.substr(at, plane - value) == image.substr(at + value, plane - value);
-      if (is_constant) constant.add(name(here));
-      const auto [seen, is_new] = first_seen.try_emplace(image, here);
-      if (is_new) continue;
-      const Place& first = seen->second;
-      const std::string pair = name(here) + " = " + name(first);
-      (first.split == split ? duplicates : leaked).add(pair);
-      if (split->classes() > 0 && first.split->classes() > 0 &&
-          split->labels()[i] != first.split->labels()[first.index])
-        relabeled.add(pair);
-    }
-  }
-  std::string text;
-  for (const Flaw& flaw : {duplicates, relabeled, leaked, constant})
-    if (flaw.count > 0)
-      text += fmt::format("warning: {}: {}, {}{}\n", flaw.description, flaw.count,
-                          flaw.count > std::ssize(flaw.examples) ? "such as " : "namely ", format_list(flaw.examples));
-  return text;
+  FlawFinder finder;
+  finder.scan(source.train, "train");
+  if (source.test) finder.scan(*source.test, "test");
+  return finder.warnings();
 }
 
 /// Writes a grid with one row per class. Rows of small classes are padded with white.

@@ -259,6 +259,51 @@ std::vector<uint8_t> common_mask_values(const std::vector<DatasetMetadata>& part
   return common;
 }
 
+/// Returns the index of the attribute `name` in `info`, or the number of its attributes if it has no such one.
+size_t index_of_attribute(const AnnotationInfo& info, const std::string& name) {
+  return std::ranges::find(info.attributes, name, &AnnotationInfo::Attribute::name) - info.attributes.begin();
+}
+
+/// Adds the attributes of `part` that are new to `all`, and merges the kinds of the others.
+void add_attribute_kinds(const AnnotationInfo& part, AnnotationInfo& all) {
+  for (const AnnotationInfo::Attribute& own : part.attributes) {
+    const size_t a = index_of_attribute(all, own.name);
+    if (a == all.attributes.size())
+      all.attributes.push_back({.name = own.name, .low = own.low, .high = own.high, .is_integer = true});
+    check_claim("attributes", static_cast<double>(all.attributes.size()), kMaxAttributes);
+    all.attributes[a].is_number |= own.is_number;
+    all.attributes[a].is_integer &= own.is_integer;
+  }
+}
+
+/// Adds the components and statistics of the part `own` at `place` to `all`, where each deviation is still a mean
+/// square. `labels` are its classes in `all`, and `total` is the number of samples in all parts.
+void add_attribute_statistics(const AnnotationInfo& own, const std::vector<int32_t>& labels, double total,
+                              const std::string& place, AnnotationInfo& all) {
+  using Attribute = AnnotationInfo::Attribute;
+  const size_t first = all.components.size();
+  double share = 0;
+  for (const AnnotationInfo::Component& component : own.components) {
+    all.components.push_back({labels.at(component.label), component.count});
+    share += component.count / total;
+  }
+  for (Attribute& merged : all.attributes) {
+    const size_t a = index_of_attribute(own, merged.name);
+    const bool is_present = a < own.attributes.size();
+    if (!is_present && (merged.is_number || own.attributes.empty()))
+      fail(ErrorCode::kData,
+           "expected the attribute \"{}\" in {} as in the others; add it, or pass --attributes none everywhere",
+           merged.name, place);
+    const Attribute one = is_present ? own.attributes[a] : Attribute();
+    merged.mean += share * one.mean;
+    merged.deviation += share * (one.deviation * one.deviation + one.mean * one.mean);  // the mean square, for now
+    merged.low = std::min(merged.low, one.low);
+    merged.high = std::max(merged.high, one.high);
+    for (size_t c = 0; c < own.components.size(); ++c)
+      all.components[first + c].means.push_back(is_present ? own.components[c].means[a] : 0);
+  }
+}
+
 /// Returns the annotations of all `parts` together, whose labels refer to `classes`. Attributes are matched by name,
 /// and a binary one is 0 in a part that lacks it. Throws Error(kData) if the parts are incompatible.
 AnnotationInfo merge_annotations(const std::vector<DatasetMetadata>& parts, const ClassNames& classes,
@@ -266,48 +311,18 @@ AnnotationInfo merge_annotations(const std::vector<DatasetMetadata>& parts, cons
   using Attribute = AnnotationInfo::Attribute;
   if (parts.size() == 1) return parts.front().annotations;
   AnnotationInfo all{.mask_values = common_mask_values(parts, places)};
-  const auto index_in = [](const AnnotationInfo& info, const std::string& name) -> size_t {
-    return std::ranges::find(info.attributes, name, &Attribute::name) - info.attributes.begin();
-  };
-  double total = 0, components = 0;
+  double total = 0;
+  double components = 0;
   for (const DatasetMetadata& part : parts) {
-    for (const AnnotationInfo::Component& component : part.annotations.components)
-      total += component.count, ++components;
-    for (const Attribute& own : part.annotations.attributes) {
-      const size_t a = index_in(all, own.name);
-      if (a == all.attributes.size())
-        all.attributes.push_back({.name = own.name, .low = own.low, .high = own.high, .is_integer = true});
-      check_claim("attributes", static_cast<double>(all.attributes.size()), kMaxAttributes);
-      all.attributes[a].is_number |= own.is_number;
-      all.attributes[a].is_integer &= own.is_integer;
-    }
+    for (const AnnotationInfo::Component& component : part.annotations.components) total += component.count;
+    components += static_cast<double>(part.annotations.components.size());
+    add_attribute_kinds(part.annotations, all);
   }
   check_claim("combinations of attributes", components, kMaxClaimedClasses);
   for (size_t i = 0; i < parts.size() && !all.attributes.empty(); ++i) {
-    const AnnotationInfo& own = parts[i].annotations;
     const std::vector<int32_t> labels =
         parts[i].classes.empty() ? std::vector{0} : labels_in(parts[i].classes, classes);
-    const size_t first = all.components.size();
-    double share = 0;
-    for (const AnnotationInfo::Component& component : own.components) {
-      all.components.push_back({labels.at(component.label), component.count});
-      share += component.count / total;
-    }
-    for (Attribute& merged : all.attributes) {
-      const size_t a = index_in(own, merged.name);
-      const bool is_present = a < own.attributes.size();
-      if (!is_present && (merged.is_number || own.attributes.empty()))
-        fail(ErrorCode::kData,
-             "expected the attribute \"{}\" in {} as in the others; add it, or pass --attributes none everywhere",
-             merged.name, places[i]);
-      const Attribute one = is_present ? own.attributes[a] : Attribute();
-      merged.mean += share * one.mean;
-      merged.deviation += share * (one.deviation * one.deviation + one.mean * one.mean);  // the mean square, for now
-      merged.low = std::min(merged.low, one.low);
-      merged.high = std::max(merged.high, one.high);
-      for (size_t c = 0; c < own.components.size(); ++c)
-        all.components[first + c].means.push_back(is_present ? own.components[c].means[a] : 0);
-    }
+    add_attribute_statistics(parts[i].annotations, labels, total, places[i], all);
   }
   for (Attribute& merged : all.attributes)
     merged.deviation = std::sqrt(std::max(0.0, merged.deviation - merged.mean * merged.mean));
@@ -512,7 +527,8 @@ Site load_site(const std::string& path, std::string name, ReadOptions options) {
     data.push_back(options.hold_out.value_or(false) ? load_with_test(file, /*seed=*/1, options).train
                                                     : load_data(file, /*seed=*/1, options).train);
   data.front().add_findings(warnings);
-  Site site = make_site(name.empty() ? name_of(path) : name, std::move(data));
+  if (name.empty()) name = name_of(path);
+  Site site = make_site(name, std::move(data));
   DifferenceFinder finder;
   for (size_t n = 0; files.size() > 1 && n < files.size(); ++n) finder.add(metadata_of(site.data[n]), files[n]);
   return site;

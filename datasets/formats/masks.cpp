@@ -104,24 +104,48 @@ void label_by_foreground(RawSource& source) {
                                            : "An image's class says whether its mask has any foreground."});
 }
 
+namespace {
+
+/// Holds the values that a mask channel has outside its class, at ignored pixels, and inside its class.
+template <class T>
+struct MaskChannelLevels {
+  T outside;
+  T ignored;
+  T inside;
+};
+
+/// Returns a table for each mask channel, which gives its level for each value of a mask.
+template <class T>
+std::vector<std::array<T, 256>> mask_channel_tables(const Annotations& annotations,
+                                                    const std::vector<uint8_t>& mask_values,
+                                                    MaskChannelLevels<T> levels) {
+  const int64_t channels = AnnotationInfo{.mask_values = mask_values}.mask_channels();
+  std::vector<std::array<T, 256>> tables(channels);
+  for (int64_t c = 0; c < channels; ++c)
+    for (int value = 0; value < 256; ++value) {
+      const bool is_inside = channels == 1 ? value > 0 : value == mask_values[1 + c];
+      const T level = is_inside ? levels.inside : levels.outside;
+      tables[c][value] = annotations.ignores(static_cast<uint8_t>(value)) ? levels.ignored : level;
+    }
+  return tables;
+}
+
+}  // namespace
+
 Dataset with_mask_channels(const Dataset& data, const std::vector<uint8_t>& mask_values, bool only_masks) {
   const Annotations& annotations = data.annotations();
   if (!annotations.masks || mask_values.empty()) return data;
-  const int64_t area = data.height() * data.width(), size = only_masks ? 0 : data.values_per_item();
+  const int64_t area = data.height() * data.width();
+  const int64_t size = only_masks ? 0 : data.values_per_item();
   const int64_t channels = AnnotationInfo{.mask_values = mask_values}.mask_channels();
   DatasetContents contents = data.contents();
   contents.channels = size / area + channels;
   contents.annotations.masks = nullptr;
   contents.annotations.mask_values.clear();
   contents.checksum = data.checksum();
-  const auto extend = [&]<class T>(const T*& samples, T outside, T ignored, T inside) {
+  const auto extend = [&]<class T>(const T*& samples, MaskChannelLevels<T> levels) {
     const auto all = std::make_shared<SampleBuffer>(data.count() * contents.channels * area * sizeof(T));
-    std::vector<std::array<T, 256>> values(channels);
-    for (int64_t c = 0; c < channels; ++c)
-      for (int value = 0; value < 256; ++value)
-        values[c][value] = annotations.ignores(static_cast<uint8_t>(value))            ? ignored
-                           : (channels == 1 ? value > 0 : value == mask_values[1 + c]) ? inside
-                                                                                       : outside;
+    const std::vector<std::array<T, 256>> values = mask_channel_tables(annotations, mask_values, levels);
     T* to = all->as<T>();
     for (int64_t i = 0; i < data.count(); ++i) {
       to = std::copy_n(samples + i * size, size, to);
@@ -131,8 +155,10 @@ Dataset with_mask_channels(const Dataset& data, const std::vector<uint8_t>& mask
     samples = all->as<T>();
     contents.storage = all;
   };
-  data.is_float() ? extend(contents.floats, -1.f, 0.f, 1.f)
-                  : extend(contents.images, uint8_t{0}, uint8_t{127}, uint8_t{255});
+  if (data.is_float())
+    extend(contents.floats, MaskChannelLevels<float>{.outside = -1.f, .ignored = 0.f, .inside = 1.f});
+  else
+    extend(contents.images, MaskChannelLevels<uint8_t>{.outside = 0, .ignored = 127, .inside = 255});
   return Dataset(std::move(contents));
 }
 

@@ -114,7 +114,8 @@ class NpzCursor {
       check(status);
       if (bytes == 0) continue;
       const std::span block(static_cast<const std::byte*>(data), bytes);
-      if ((size += bytes) > limit)
+      size += bytes;
+      if (size > limit)
         fail(ErrorCode::kData, "{} is corrupt: {} is longer than its header declares", path_, json_text(name()));
       const bool in_file = std::less_equal()(file_.bytes.data(), block.data()) &&
                            std::less_equal()(block.data() + bytes, file_.bytes.data() + file_.bytes.size());
@@ -252,7 +253,7 @@ std::u32string numpy_strings(const std::vector<std::string>& strings) {
       if (const int ones = std::countl_one(c); ones == 1)
         codes.back() = codes.back() << 6 | (c & 0x3f);
       else
-        codes += c & (0x7f >> ones);
+        codes += static_cast<char32_t>(c & (0x7f >> ones));
     }
     longest = std::max(longest, codes.size());
   }

@@ -276,7 +276,8 @@ void apply_classes(const std::vector<std::string>& classes, const std::string& s
 RegisterReader::RegisterReader(Reader reader) {
   auto& list = reader_registry();
   const auto after = [](const Reader& a, const Reader& b) { return a.rank < b.rank; };
-  list.insert(std::upper_bound(list.begin(), list.end(), reader, after), reader);
+  const auto place = std::upper_bound(list.begin(), list.end(), reader, after);
+  list.insert(place, std::move(reader));
 }
 
 const std::vector<Reader>& readers() { return reader_registry(); }
@@ -309,13 +310,10 @@ const Reader& detect_format(const std::filesystem::path& path, const ReadOptions
        path.string(), fmt::join(kinds, "; "), missing_formats());
 }
 
-RawSource read_raw(const Reader& reader, const std::filesystem::path& path, const ReadOptions& options) {
-  for (const int64_t side : {options.size, options.width})
-    if (side < 0 || side > kMaxImageSide)
-      fail(ErrorCode::kUsage, "expected a size from 1 to {} pixels, got {}", kMaxImageSide, side);
-  ReadingReport report(options);
-  finish_replacing(path);
-  check_links_below(path, options);
+namespace {
+
+/// Returns the options with which a reader reads images that are then split into halves; otherwise `options`.
+ReadOptions options_for_whole_images(const ReadOptions& options) {
   ReadOptions whole = options;
   if (options.splits_halves()) {  // The halves are resized one by one.
     whole.default_height = options.size > 0 ? options.size : 64;
@@ -323,9 +321,15 @@ RawSource read_raw(const Reader& reader, const std::filesystem::path& path, cons
     whole.size = whole.width = 0;
     whole.resize = Resize::kStretch;
   }
-  RawSource source = readable([&] { return reader.read(path, whole); });
-  if (Findings& findings = source.train.findings;
-      !reader.kind.empty() && std::ranges::count(findings, Finding::kLayoutName, &Finding::kind) == 0) {
+  return whole;
+}
+
+/// Adds findings that name the layout, unless the reader has done so, and the data in `path` that it has not read.
+void note_layout_and_other_data(const Reader& reader, const std::filesystem::path& path, const ReadOptions& options,
+                                Findings& findings) {
+  const bool is_standard =
+      !reader.kind.empty() && std::ranges::count(findings, Finding::kLayoutName, &Finding::kind) == 0;
+  if (is_standard) {
     if (!options.images.empty())
       fail(ErrorCode::kUsage, "--images applies to folders of images, not to {}; remove it", path.string());
     findings.insert(findings.begin(), {Finding::kLayoutName,
@@ -333,10 +337,11 @@ RawSource read_raw(const Reader& reader, const std::filesystem::path& path, cons
   }
   const OtherData other =
       options.images.empty() ? readable([&] { return find_other_data(path, reader.kind); }) : OtherData();
-  if (!other.message.empty()) source.train.findings.push_back({Finding::kOtherData, other.message});
-  for (RawSplit* split : source.splits())
-    if (!split->keys) split->keys = [original = *split] { return split_keys(original); };
-  select_annotations(source, options);
+  if (!other.message.empty()) findings.push_back({Finding::kOtherData, other.message});
+}
+
+/// Gives the splits of pixels the same channels and the size that `options` ask for, and splits paired halves.
+void convert_channels_and_size(RawSource& source, const ReadOptions& options) {
   const int64_t max = std::max(source.train.channels, source.test ? source.test->channels : 0);
   for (RawSplit* split : source.splits()) {
     if (split->is_float()) continue;
@@ -348,33 +353,68 @@ RawSource read_raw(const Reader& reader, const std::filesystem::path& path, cons
     *split = scaled(std::move(*split), options);
     if (options.splits_halves()) *split = with_last_channels_as_conditions(std::move(*split));
   }
-  if (options.depth > 0 && source.train.pixel_info.depth == 0)
-    fail(ErrorCode::kUsage, "--depth applies to image files without masks, not to {}; remove it", source.train.name);
+}
+
+/// Adds the flipped images, and stacks the conditions onto the images, if `options` ask for that.
+void add_flips_and_conditions(RawSource& source, const ReadOptions& options) {
   for (RawSplit* split : source.splits()) {
     if (options.flip) *split = with_flips(*split);
     if (split->conditions && options.condition_channels > 0)
       *split = with_conditions_stacked(std::move(*split), options.condition_channels);
   }
-  note_copies(options, source.train.findings);
-  label_by_foreground(source);
+}
+
+/// Checks the labels of each split, and numbers them as options.classes lists them.
+void check_and_order_classes(RawSource& source, const ReadOptions& options) {
   for (RawSplit* split : source.splits()) {
     classes_of(split->name, split->count, split->labels, split->class_names);  // checks the labels
     if (!options.classes.empty()) apply_classes(options.classes, split->name, split->labels, split->class_names);
   }
-  if (source.test) check_alike(source.train, source.train.name, *source.test, source.test->name);
-  if (!options.classes.empty() && source.train.labels.empty())
-    fail(ErrorCode::kData, "--classes lists classes, but {} has no labels; remove it", source.train.name);
-  check_window_allowed(source.train.pixel_info, options, path);
+}
 
-  check_for_identifiers(source.train, options);
-  warn_about_classes(source);
-  options.on_read ? options.on_read(source)
-                  : ReadingReport::add(source.train.name, source.train.findings, source.skipped);
+/// Adds a finding for each reason for which files were left out.
+void note_left_out_files(RawSource& source) {
   std::map<std::string, int64_t> counts;  // no names, which may identify patients
   for (const SkippedFile& file : source.skipped) ++counts[file.reason];
   for (const auto& [reason, count] : counts)
     source.train.findings.push_back(
         {Finding::kLeftOut, fmt::format("Left out {} {} ({}).", count, count == 1 ? "file" : "files", reason)});
+}
+
+}  // namespace
+
+RawSource read_raw(const Reader& reader, const std::filesystem::path& path, const ReadOptions& options) {
+  for (const int64_t side : {options.size, options.width})
+    if (side < 0 || side > kMaxImageSide)
+      fail(ErrorCode::kUsage, "expected a size from 1 to {} pixels, got {}", kMaxImageSide, side);
+  ReadingReport report(options);
+  finish_replacing(path);
+  check_links_below(path, options);
+  const ReadOptions whole = options_for_whole_images(options);
+  RawSource source = readable([&] { return reader.read(path, whole); });
+  note_layout_and_other_data(reader, path, options, source.train.findings);
+  for (RawSplit* split : source.splits())
+    if (!split->keys) split->keys = [original = *split] { return split_keys(original); };
+
+  select_annotations(source, options);
+  convert_channels_and_size(source, options);
+  if (options.depth > 0 && source.train.pixel_info.depth == 0)
+    fail(ErrorCode::kUsage, "--depth applies to image files without masks, not to {}; remove it", source.train.name);
+  add_flips_and_conditions(source, options);
+  note_copies(options, source.train.findings);
+  label_by_foreground(source);
+
+  check_and_order_classes(source, options);
+  if (source.test) check_alike(source.train, source.train.name, *source.test, source.test->name);
+  if (!options.classes.empty() && source.train.labels.empty())
+    fail(ErrorCode::kData, "--classes lists classes, but {} has no labels; remove it", source.train.name);
+  check_window_allowed(source.train.pixel_info, options, path);
+  check_for_identifiers(source.train, options);
+  warn_about_classes(source);
+
+  options.on_read ? options.on_read(source)
+                  : ReadingReport::add(source.train.name, source.train.findings, source.skipped);
+  note_left_out_files(source);
   if (source.test) {
     source.test->findings = source.train.findings;
     source.test->pixel_info = source.train.pixel_info;

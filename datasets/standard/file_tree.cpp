@@ -39,7 +39,7 @@ struct OpenFile {
   const int number;
 };
 
-ByteSource source_of(std::shared_ptr<const OpenFile> file, const std::string& path) {
+ByteSource source_of(const std::shared_ptr<const OpenFile>& file, const std::string& path) {
   struct stat status;
   if (file->number < 0 || fstat(file->number, &status) != 0)
     fail(ErrorCode::kData, "cannot read {}: {}", path, std::strerror(errno));

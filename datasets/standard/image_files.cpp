@@ -197,7 +197,8 @@ class ImageSet {
           set_band(frame.values, band, header.channels, stack.values);
           set_band(frame.pixels, band, header.channels, stack.pixels);
         }
-        if ((slice = (slice + 1) % header.stacked) != 0) return;
+        slice = (slice + 1) % header.stacked;
+        if (slice != 0) return;
         frame.values = std::exchange(stack.values, {});
         frame.pixels = std::exchange(stack.pixels, {});
       }
@@ -608,6 +609,55 @@ class ImageSet {
     findings_.push_back({Finding::kPixels, "Each file was mapped to 0..255 by its own percentiles 0.5 and 99.5."});
   }
 
+  /// Holds what the deep frames say about the window that they need.
+  struct WindowEvidence {
+    std::vector<float> sample;         // its order depends on the threads, but not its percentiles
+    std::optional<Window> type_range;  // of the frames without a window; Window() if they differ
+    int64_t with_own = 0;              // number of frames that have a window
+  };
+
+  /// Appends up to `count` color values of frame `index` of `file` to `sample`, at random if it has more. Skips
+  /// padding.
+  static void sample_frame_values(const File& file, int64_t index, const Frame& frame, int64_t count,
+                                  std::vector<float>& sample) {
+    const int64_t channels = file.header.channels;
+    const int64_t colors = channels - has_alpha(file.header);
+    const int64_t values = file.header.height * file.header.width * colors;
+    std::mt19937 random(static_cast<uint32_t>(file.first + index));
+    for (int64_t k = 0; k < std::min(values, count); ++k) {
+      const int64_t i = values <= count ? k : static_cast<int64_t>(random()) % values;
+      if (const float value = frame.values[i / colors * channels + i % colors]; !is_padding(frame, value))
+        sample.push_back(value);
+    }
+  }
+
+  /// Decodes the `deep` frames. Records their own windows, and samples the training frames that have none.
+  WindowEvidence gather_window_evidence(const RawSource& source, int64_t deep) {
+    const bool excludes = !source.test && options_.data_dependent && options_.holds_out();
+    const std::vector<bool> held_out = excludes ? held_out_mask(source.train) : std::vector<bool>();
+    const int64_t per_frame = std::max<int64_t>(16, kWindowSamples / deep);
+    std::mutex guard;
+    WindowEvidence evidence;
+    const auto inspect = [&](const File& file, int64_t index, const Frame& frame) {
+      if (!frame.window) check_may_use_data(options_, file.entry->name);
+      const std::lock_guard lock(guard);
+      if (frame.window) {
+        ++evidence.with_own;
+        info_.window = frame.window;  // note_windows() resets it if there are others
+        ++own_windows_[window_text(*frame.window)];
+        return;
+      }
+      const bool has_same_range = !evidence.type_range || *evidence.type_range == frame.range;
+      evidence.type_range = has_same_range ? frame.range : Window();
+      const bool is_unseen = file.is_test || (!held_out.empty() && held_out[file.first + index]);
+      if (!is_unseen) sample_frame_values(file, index, frame, per_frame, evidence.sample);
+    };
+    for_each_file("choosing the window of", [&](File& file) {
+      if (file.header.deep) decode_or_fail(file, [&](int64_t index, Frame& frame) { inspect(file, index, frame); });
+    });
+    return evidence;
+  }
+
   /// Sets the window of deep frames that have none. Test images, and those that will be held out, do not influence it.
   void choose_window(const RawSource& source) {
     int64_t deep = 0;
@@ -622,47 +672,19 @@ class ImageSet {
     }
     if (options_.window || deep == 0) return;
 
-    const bool excludes = !source.test && options_.data_dependent && options_.holds_out();
-    const std::vector<bool> held_out = excludes ? held_out_mask(source.train) : std::vector<bool>();
-    const int64_t per_frame = std::max<int64_t>(16, kWindowSamples / deep);
-    std::mutex guard;
-    std::vector<float> sample;  // its order depends on the threads, but not its percentiles
-    std::optional<Window> type_range;
-    int64_t with_own = 0;
-    for_each_file("choosing the window of", [&](File& file) {
-      if (!file.header.deep) return;
-      decode_or_fail(file, [&](int64_t index, Frame& frame) {
-        if (!frame.window) check_may_use_data(options_, file.entry->name);
-        const std::lock_guard lock(guard);
-        with_own += frame.window.has_value();
-        if (frame.window) {
-          info_.window = frame.window;  // note_windows() resets it if there are others
-          ++own_windows_[window_text(*frame.window)];
-          return;
-        }
-        type_range = !type_range || *type_range == frame.range ? frame.range : Window();
-        if (file.is_test || (!held_out.empty() && held_out[file.first + index])) return;
-        const int64_t channels = file.header.channels, colors = channels - has_alpha(file.header);
-        const int64_t values = file.header.height * file.header.width * colors;
-        std::mt19937 random(static_cast<uint32_t>(file.first + index));
-        for (int64_t k = 0; k < std::min(values, per_frame); ++k) {
-          const int64_t i = values <= per_frame ? k : static_cast<int64_t>(random()) % values;
-          if (const float value = frame.values[i / colors * channels + i % colors]; !is_padding(frame, value))
-            sample.push_back(value);
-        }
-      });
-    });
-    if (with_own > 0)
+    WindowEvidence evidence = gather_window_evidence(source, deep);
+    if (evidence.with_own > 0)
       findings_.push_back({Finding::kPixels,
                            fmt::format("{} of {} images of more than 8 bits were mapped to 0..255 by their file's own "
                                        "window; --window LOW:HIGH sets one for all.",
-                                       with_own, deep)});
-    if (with_own == deep) return;
-    if (sample.empty())
+                                       evidence.with_own, deep)});
+    if (evidence.with_own == deep) return;
+    if (evidence.sample.empty())
       fail(ErrorCode::kData,
            "only test images of {} have more than 8 bits and no window of their own; pass --window LOW:HIGH",
            listing_.name);
-    window_ = percentile_window(std::move(sample), *type_range, options_, listing_.name, findings_, info_);
+    window_ =
+        percentile_window(std::move(evidence.sample), *evidence.type_range, options_, listing_.name, findings_, info_);
   }
 
   /// Records the window, and findings if the images are not all mapped to pixels in the same way.
@@ -690,6 +712,36 @@ class ImageSet {
     if (info_.has_several_windows) info_.window.reset();
   }
 
+  /// Describes the finite values of a file to which the common window applies, without padding and alpha.
+  struct FileValues {
+    Window range{INFINITY, -INFINITY};
+    int64_t count = 0;
+    int64_t above = 0;  // number of values above the window
+    bool is_inverted = false;
+  };
+
+  /// Decodes a deep `file` and describes its values. Warns once of NaN. Thread-safe.
+  FileValues examine_file_values(const File& file) {
+    const int64_t channels = file.header.channels;
+    const int64_t colors = channels - has_alpha(file.header);
+    FileValues values;
+    decode_or_fail(file, [&](int64_t, Frame& frame) {
+      if (frame.window && !options_.window) return;
+      values.is_inverted = frame.inverted;
+      if (has_nan(frame) && !warned_of_nan_.exchange(true))
+        findings_.push_back(
+            {Finding::kDoubtfulPixels, "a file contains NaN; such values become black", file.entry->name});
+      for (auto pixel = frame.values.begin(); pixel != frame.values.end(); pixel += channels)
+        for (const float value : std::span(pixel, colors)) {
+          if (!std::isfinite(value) || is_padding(frame, value)) continue;
+          values.range = {std::min<double>(values.range.low, value), std::max<double>(values.range.high, value)};
+          ++values.count;
+          values.above += value > window_.high;
+        }
+    });
+    return values;
+  }
+
   /// Records the range of the values that share one window, and warns if it does not suit all of their files. Decodes
   /// only some files of a large dataset.
   void survey_values() {
@@ -703,30 +755,14 @@ class ImageSet {
     int64_t examined = 0, misfits = 0, inverted = 0;
     for_each_file("examining the values in", [&](File& file) {
       if (!file.header.deep || (&file - files_.data()) % step != 0) return;
-      const int64_t channels = file.header.channels, colors = channels - has_alpha(file.header);
-      Window range{INFINITY, -INFINITY};
-      int64_t count = 0, above = 0;
-      bool is_inverted = false;
-      decode_or_fail(file, [&](int64_t, Frame& frame) {
-        if (frame.window && !options_.window) return;
-        is_inverted = frame.inverted;
-        if (has_nan(frame) && !warned_of_nan_.exchange(true))
-          findings_.push_back(
-              {Finding::kDoubtfulPixels, "a file contains NaN; such values become black", file.entry->name});
-        for (auto pixel = frame.values.begin(); pixel != frame.values.end(); pixel += channels)
-          for (const float value : std::span(pixel, colors)) {
-            if (!std::isfinite(value) || is_padding(frame, value)) continue;
-            range = {std::min<double>(range.low, value), std::max<double>(range.high, value)};
-            ++count;
-            above += value > window_.high;
-          }
-      });
-      if (count == 0) return;
+      const FileValues values = examine_file_values(file);
+      if (values.count == 0) return;
+      const bool is_mostly_above = 4 * values.above > 3 * values.count;
       const std::lock_guard lock(guard);
-      all = {std::min(all.low, range.low), std::max(all.high, range.high)};
+      all = {std::min(all.low, values.range.low), std::max(all.high, values.range.high)};
       ++examined;
-      misfits += uses_little_of(range, window_) || 4 * above > 3 * count;
-      inverted += is_inverted;
+      misfits += uses_little_of(values.range, window_) || is_mostly_above;
+      inverted += values.is_inverted;
     });
     if (examined > 0) info_.values = rounded_range(all);
     if (misfits > 0)

@@ -108,7 +108,8 @@ class IndexPaths {
     const std::string& cell = table_.rows[row][column];
     if (!path_in_tree(cell, tree_)) fail_for_file(table_, row, cell, tree_);
     std::string path = find_path(cell);
-    if (FileFinder::Found found; is_image && !has_paths_ && !cell.empty() && !(found = finder().files(cell)).empty()) {
+    const bool may_be_key = is_image && !has_paths_ && !cell.empty();
+    if (const FileFinder::Found found = may_be_key ? finder().files(cell) : FileFinder::Found(); !found.empty()) {
       if (found.size() > 1)
         fail(ErrorCode::kData, "{} in {} may be {} or {}; write its whole path", cell, table_.place(row),
              paths_[found[0]], paths_[found[1]]);
@@ -297,7 +298,8 @@ FileFinder::FileFinder(const std::vector<std::string>& paths, const std::string&
     for (size_t at = 0, slash = 0; slash != path.npos && (at == 0 || is_below(paths[i])); at = slash + 1) {
       const std::string stem(without_image_suffix(path.substr(at)));
       add(files_[path.substr(at)]), add(files_[stem]);
-      if ((slash = path.find('/', at)) != path.npos && at > 0) add(folders_[name_key(path.substr(at, slash - at))]);
+      slash = path.find('/', at);
+      if (slash != path.npos && at > 0) add(folders_[name_key(path.substr(at, slash - at))]);
       if (is_numeric_class(stem)) add(files_["\n" + name_key(stem)]);
     }
   }
@@ -331,26 +333,38 @@ TableColumns::TableColumns(Table& table, const std::vector<size_t>& files, const
                            const ReadOptions& options, bool is_index)
     : table_(table), files_(files) {
   split = split_column(table, files);
-  guessed_group = table.find({"guessed_group"});
-  const bool has_own_groups = is_index && fs::path(table.name).stem() != "metadata";  // which is Hugging Face's
-  if (!options.group_column.empty())
-    group = table.require(options.group_column);
-  else if (const auto usual = table.find(
-               {has_own_groups ? "group" : "patient_id", "patient_id", "patientid", "patient", "subject_id"});
-           is_free(usual))
-    group = usual;
+  choose_group(options, is_index);
+  if (!options.site_column.empty()) site = table.require(options.site_column);
+  const size_t given = table.columns.size();  // Merging one-hot columns adds one.
+  choose_label_and_attributes(table, label_name, options, is_index);
+  // A column "group" that is read as something else is no guess at the patients.
+  if (guessed_group && guessed_group == table.find({"group"}) && is_published(*guessed_group)) guessed_group.reset();
+  check_published_columns(given, options);
+  note_choices(given, options, is_index);
+}
+
+void TableColumns::choose_group(const ReadOptions& options, bool is_index) {
+  guessed_group = table_.find({"guessed_group"});
+  const bool has_own_groups = is_index && fs::path(table_.name).stem() != "metadata";  // which is Hugging Face's
+  const std::optional<size_t> usual =
+      table_.find({has_own_groups ? "group" : "patient_id", "patient_id", "patientid", "patient", "subject_id"});
   // In a dataset's own table, a group may be a visit or an arm of the study.
-  else if (const auto other = table.find({table.find({"file_name"}) ? "group" : "lesion_id", "lesion_id"});
-           is_free(other))
+  const std::optional<size_t> other = table_.find({table_.find({"file_name"}) ? "group" : "lesion_id", "lesion_id"});
+  if (!options.group_column.empty())
+    group = table_.require(options.group_column);
+  else if (is_free(usual))
+    group = usual;
+  else if (is_free(other))
     guessed_group = other;
   if (group && group == guessed_group)
     fail(ErrorCode::kUsage,
          "--group-column is guessed_group, but a guess is never a patient; if each value in {} is one person, rename "
          "the column to group",
-         table.name);
+         table_.name);
+}
 
-  if (!options.site_column.empty()) site = table.require(options.site_column);
-  const size_t given = table.columns.size();
+void TableColumns::choose_label_and_attributes(Table& table, const std::string& label_name, const ReadOptions& options,
+                                               bool is_index) {
   std::vector<size_t> columns = choose_label(table, label_name, !is_index && options.attributes.empty());
   replaces_labels =
       !columns.empty() || (label && table.class_names.empty() && AttributeColumn(table, *label).is_no_class());
@@ -358,39 +372,60 @@ TableColumns::TableColumns(Table& table, const std::vector<size_t>& files, const
   if (options.attributes != "none")
     for (const std::string& name : split_list(options.attributes.substr(options.attributes.rfind(':') + 1)))
       columns.push_back(table.require(name));
-  if (is_index && options.attributes.empty())
-    for (const std::string& name : listed_names(table, kAttributesColumn))
-      if (const auto column = table.find({name + kAttributeSuffix, name});
-          column && (column != label || label_name.empty()))
-        table.columns[columns.emplace_back(*column)] = name;
-  if (label && std::ranges::count(columns, *label) > 0) label.reset(), replaces_labels = true;
+  if (is_index && options.attributes.empty()) {
+    for (const std::string& name : listed_names(table, kAttributesColumn)) {
+      const std::optional<size_t> column = table.find({name + kAttributeSuffix, name});
+      const bool is_named_label = column == label && !label_name.empty();
+      if (!column || is_named_label) continue;
+      columns.push_back(*column);
+      table.columns[*column] = name;
+    }
+  }
+  if (label && std::ranges::count(columns, *label) > 0) {
+    label.reset();
+    replaces_labels = true;
+  }
   if (options.attributes == "none") columns.clear();
   for (const size_t column : columns) attributes_.try_emplace(column, table, column);
+}
 
-  if (guessed_group && guessed_group == table.find({"group"}) &&
-      (guessed_group == label || guessed_group == site || attributes_.contains(*guessed_group)))
-    guessed_group.reset();
+void TableColumns::check_published_columns(size_t given, const ReadOptions& options) const {
+  for (size_t column = 0; column < given; ++column) {
+    if (!is_published(column)) continue;
+    check_may_publish(column);
+    const bool has_listed_classes = column == label && !options.classes.empty();
+    if (has_listed_classes) continue;
+    for (size_t ids = 0; ids < given; ++ids)
+      if (names_patients(table_.columns[ids])) check_against_ids(table_, column, ids);
+  }
+}
 
-  std::vector<std::string> used, unused;
-  for (size_t column = 0; column < given; ++column)
-    if (column == label || column == site || attributes_.contains(column)) {
-      check_may_publish(column);
-      for (size_t ids = 0; ids < given && (column != label || options.classes.empty()); ++ids)
-        if (names_patients(table.columns[ids])) check_against_ids(table, column, ids);
-    } else if (is_free(column) && !table.is_unnamed(column) && given == table.columns.size()) {
-      unused.push_back(table.columns[column]);
-    }
-  for (const auto& [column, attribute] : attributes_)
-    used.push_back(table.columns[column] + (attribute.blanks_mean_no() ? " (a blank means no)" : ""));
-  const std::string file = "in " + fs::path(table.name).filename().string();  // It may be named after a patient.
+std::vector<std::string> TableColumns::unused_columns() const {
+  std::vector<std::string> unused;
+  for (size_t column = 0; column < table_.columns.size(); ++column)
+    if (!is_published(column) && is_free(column) && !table_.is_unnamed(column))
+      unused.push_back(table_.columns[column]);
+  return unused;
+}
+
+void TableColumns::note_choices(size_t given, const ReadOptions& options, bool is_index) {
+  const std::string file = "in " + fs::path(table_.name).filename().string();  // It may be named after a patient.
   const auto note = [&](const std::string& text, const std::string& detail = {}) {
     findings.push_back({Finding::kLayout, text, detail});
   };
-  if (label && *label < given && (!is_index || table.columns[*label] != "label"))
-    note("The labels are from column " + table.columns[*label], file);
+  if (label && *label < given && (!is_index || table_.columns[*label] != "label"))
+    note("The labels are from column " + table_.columns[*label], file);
+
+  std::vector<std::string> used;
+  for (const auto& [column, attribute] : attributes_)
+    used.push_back(table_.columns[column] + (attribute.blanks_mean_no() ? " (a blank means no)" : ""));
   if (!used.empty()) note(fmt::format("The attributes are from {:.300}", format_list(used)), file);
+
+  const bool has_merged_columns = given != table_.columns.size();
+  const std::vector<std::string> unused = has_merged_columns ? std::vector<std::string>() : unused_columns();
+  const bool groups_are_patients = group && names_patients(table_.columns[*group]);
   if (const auto patient = std::ranges::find_if(unused, names_patients);
-      patient != unused.end() && !(group && names_patients(table.columns[*group])))
+      patient != unused.end() && !groups_are_patients)
     note(
         fmt::format("The column {0} seems to name patients, but is not read; to group the images by it, pass "
                     "--group-column {0}",
@@ -398,9 +433,14 @@ TableColumns::TableColumns(Table& table, const std::vector<size_t>& files, const
   if (is_index && !unused.empty())
     note(fmt::format("These columns are not read: {:.300}; --labels, --attributes and --site-column name those to use",
                      format_list(unused)));
-  if (const auto key = group ? group : guessed_group;
-      key && options.group_column.empty() && table.columns[*key] != "group")
-    note(fmt::format("The images of a {} stay on one side of the held-out split", table.columns[*key]));
+
+  const std::optional<size_t> key = group ? group : guessed_group;
+  if (key && options.group_column.empty() && table_.columns[*key] != "group")
+    note(fmt::format("The images of a {} stay on one side of the held-out split", table_.columns[*key]));
+}
+
+bool TableColumns::is_published(size_t column) const {
+  return column == label || column == site || attributes_.contains(column);
 }
 
 bool TableColumns::is_free(std::optional<size_t> column) const {
@@ -410,7 +450,11 @@ bool TableColumns::is_free(std::optional<size_t> column) const {
 
 std::vector<size_t> TableColumns::choose_label(Table& table, const std::string& name, bool may_guess) {
   std::vector<size_t> hot;
-  if (name == "none" || (!name.empty() && (label = table.find({name})))) return hot;
+  if (name == "none") return hot;
+  if (!name.empty()) {
+    label = table.find({name});
+    if (label) return hot;
+  }
   for (const std::string& one : split_list(name)) hot.push_back(table.require(one));
   if (name.empty()) {
     std::vector<size_t> named;
@@ -448,8 +492,7 @@ IndexRow TableColumns::read(size_t i) const try {
   const std::vector<std::string>& cells = table_.rows[i];
   const auto value = [&](std::optional<size_t> column) { return column ? cell_value(cells[*column]) : ""; };
   for (size_t column = 0; column < cells.size(); ++column)  // Such a cell may have swallowed whole rows.
-    if ((column == label || column == site || attributes_.contains(column)) &&
-        cells[column].find_first_of("\r\n") != std::string::npos)
+    if (is_published(column) && cells[column].find_first_of("\r\n") != std::string::npos)
       fail(ErrorCode::kData, "expected one line in the column {} of row {}, found several; look for a stray quote",
            table_.columns[column], table_.numbers[i]);
   // A listed class keeps its name, even one like NA.
@@ -546,63 +589,131 @@ void fail_for_file(const Table& table, size_t row, const std::string& cell, cons
        folder, table.place(row));
 }
 
-Index parse_index(Table table, FileTree tree, const ReadOptions& options) {
+namespace {
+
+/// Warns if --labels or --attributes name another table than the index, which is then not read.
+void warn_about_other_tables(const Table& table, const ReadOptions& options) {
   for (const std::string& flag : {options.labels, options.attributes})
     if (const fs::path file = flag.substr(0, flag.rfind(':'));
         is_table_name(file.string()) && file.filename() != fs::path(table.name).filename())
       log_warning("warning: {} is not read, because {} is a table itself; copy the column into it", file.string(),
                   table.name);
-  std::vector<size_t> files{file_column(table)};
+}
+
+/// Holds the columns of an index that name files, or that only describe the index itself.
+struct ReservedColumns {
+  std::vector<size_t> images;  ///< the image, and then its further contrasts
+  std::optional<size_t> mask;
+  std::optional<size_t> condition;
+  std::optional<size_t> doubt;
+  std::vector<size_t> all;  ///< the image first
+};
+
+/// Finds the reserved columns of an index. Throws Error(kData) if it has no column of images, or no rows.
+ReservedColumns find_reserved_columns(const Table& table) {
+  std::vector<size_t> images{file_column(table)};
   if (table.rows.empty())
     fail(ErrorCode::kData, "expected a row for each image in {}, found only a header", table.name);
-  while (const auto contrast = table.find({fmt::format("file_name_{}", files.size() + 1)})) files.push_back(*contrast);
-  const size_t images = files.size();
-  const std::optional<size_t> mask = mask_column(table), condition = condition_column(table),
-                              doubt = table.find({"doubt"});
-  for (const std::optional<size_t> column :
-       {mask, condition, doubt, table.find({"root"}), table.find({kClassesColumn}), table.find({kAttributesColumn})})
-    if (column) files.push_back(*column);
+  while (const auto contrast = table.find({fmt::format("file_name_{}", images.size() + 1)}))
+    images.push_back(*contrast);
+  ReservedColumns reserved{.images = images,
+                           .mask = mask_column(table),
+                           .condition = condition_column(table),
+                           .doubt = table.find({"doubt"}),
+                           .all = images};
+  for (const std::optional<size_t> column : {reserved.mask, reserved.condition, reserved.doubt, table.find({"root"}),
+                                             table.find({kClassesColumn}), table.find({kAttributesColumn})})
+    if (column) reserved.all.push_back(*column);
+  return reserved;
+}
+
+/// Resolves the files of the rows of an index, and checks that none is named twice.
+class RowFileResolver {
+ public:
+  /// Keeps references to all arguments.
+  RowFileResolver(const Table& table, const ReservedColumns& columns, const ReadOptions& options, Index& index)
+      : table_(table),
+        columns_(columns),
+        options_(options),
+        index_(index),
+        paths_(table, columns.images[0], index.tree, options.follow_links) {}
+
+  /// Sets the files of `row` from row `i` of the table. Returns false if one is missing and the row is skipped.
+  bool resolve(size_t i, IndexRow& row) {
+    const auto is_filled = [&](std::optional<size_t> column) {
+      return column && !cell_value(table_.rows[i][*column]).empty();
+    };
+    bool is_complete = true;
+    const auto file_in = [&](size_t column) {
+      const std::string& cell = table_.rows[i][column];
+      const std::string path = paths_.find(i, column, /*is_image=*/column == columns_.images[0]);
+      if (path.empty()) {
+        if (!options_.skip_bad) fail_for_file(table_, i, cell, index_.tree);
+        if (is_complete) index_.skip(cell, "does not exist");
+        is_complete = false;
+      }
+      check_named_once(path, i, column);
+      return path;
+    };
+    row.file = file_in(columns_.images[0]);
+    for (size_t c = 1; c < columns_.images.size(); ++c) row.contrasts.push_back(file_in(columns_.images[c]));
+    if (options_.masks != "none" && is_filled(columns_.mask)) row.mask = file_in(*columns_.mask);
+    if (is_filled(columns_.condition)) row.condition = file_in(*columns_.condition);
+    return is_complete;
+  }
+
+ private:
+  /// Throws Error(kData) if an earlier cell names the same file. Images may share a mask, but no image is a mask.
+  void check_named_once(const std::string& path, size_t i, size_t column) {
+    const auto [first, is_new] = first_rows_.emplace(paths_.identity(path), i);
+    if (is_new || path.empty()) return;
+    const size_t first_row = first->second;
+    const bool is_shared_mask = column == columns_.mask && first_row != i &&
+                                first->first == paths_.identity(paths_.find(first_row, column, /*is_image=*/false));
+    if (!is_shared_mask)
+      fail(ErrorCode::kData, "{} is named twice, in row {} and in {}; keep one", path, table_.numbers[first_row],
+           table_.place(i));
+  }
+
+  const Table& table_;
+  const ReservedColumns& columns_;
+  const ReadOptions& options_;
+  Index& index_;
+  IndexPaths paths_;
+  std::unordered_map<std::string, size_t> first_rows_;  // by file
+};
+
+}  // namespace
+
+Index parse_index(Table table, FileTree tree, const ReadOptions& options) {
+  warn_about_other_tables(table, options);
+  const ReservedColumns reserved = find_reserved_columns(table);
   const bool may_list_classes = table.find({"label"}) && table.class_names.empty() && options.labels.empty();
   if (may_list_classes) table.class_names = listed_names(table, kClassesColumn);
-  const TableColumns columns(table, files, options.labels.substr(options.labels.rfind(':') + 1), options, true);
+  const TableColumns columns(table, reserved.all, options.labels.substr(options.labels.rfind(':') + 1), options, true);
   Index index{.tree = std::move(tree),
               .class_names = table.class_names,
               .findings = columns.findings,
               .layouts = {Layout::kTable},
               .groups_are_given = true};
-  IndexPaths paths(table, files[0], index.tree, options.follow_links);
-  std::unordered_map<std::string, size_t> seen;               // rows, by file
+  RowFileResolver files(table, reserved, options, index);
   std::map<uint64_t, std::pair<size_t, std::string>> groups;  // the first row and split of each
   for (size_t i = 0; i < table.rows.size(); ++i) {
     const std::vector<std::string>& cells = table.rows[i];
     IndexRow row = columns.read(i);
-    bool is_complete = true;
-    const auto file_in = [&](size_t column) {
-      const std::string path = paths.find(i, column, column == files[0]);
-      if (path.empty() && !options.skip_bad) fail_for_file(table, i, cells[column], index.tree);
-      if (path.empty() && std::exchange(is_complete, false)) index.skip(cells[column], "does not exist");
-      // Images may share a mask, but no image is a mask.
-      if (const auto [first, is_new] = seen.emplace(paths.identity(path), i);
-          !is_new && !path.empty() &&
-          (column != mask || first->second == i ||
-           first->first != paths.identity(paths.find(first->second, *mask, false))))
-        fail(ErrorCode::kData, "{} is named twice, in row {} and in {}; keep one", path, table.numbers[first->second],
-             table.place(i));
-      return path;
-    };
-    row.file = file_in(files[0]);
-    for (size_t c = 1; c < images; ++c) row.contrasts.push_back(file_in(files[c]));
-    if (mask && options.masks != "none" && !cell_value(cells[*mask]).empty()) row.mask = file_in(*mask);
-    if (condition && !cell_value(cells[*condition]).empty()) row.condition = file_in(*condition);
-    if (columns.split && row.split.empty() && !cell_value(cells[*columns.split]).empty())
+    const bool is_complete = files.resolve(i, row);
+    const bool has_unknown_split = columns.split && row.split.empty() && !cell_value(cells[*columns.split]).empty();
+    if (has_unknown_split)
       fail(ErrorCode::kData, "expected the split train, val or test in {}, found \"{:.100}\"", table.place(i),
            cells[*columns.split]);
     // A dataset whose own splits share patients gets a warning instead.
-    if (!row.group.empty() && !row.split.empty() && !(doubt && cells[*doubt] == kSharedGroup))
-      if (const auto& [first, split] = groups.try_emplace(group_key(row), i, row.split).first->second;
-          split.substr(0, 2) != row.split.substr(0, 2))
+    const bool may_span_splits = reserved.doubt && cells[*reserved.doubt] == kSharedGroup;
+    if (!row.group.empty() && !row.split.empty() && !may_span_splits) {
+      const auto& [first, split] = groups.try_emplace(group_key(row), i, row.split).first->second;
+      if (split.substr(0, 2) != row.split.substr(0, 2))
         fail(ErrorCode::kData, "the group \"{}\" is in the split {} in row {}, but in {} in {}; move it to one split",
              cells[*columns.group], split, table.numbers[first], row.split, table.place(i));
+    }
     if (is_complete) index.rows.push_back(std::move(row));
   }
   if (may_list_classes && !lists_its_classes(index)) index.class_names.clear();  // Somebody has changed the labels.
@@ -688,6 +799,92 @@ std::string index_text(const Index& index, const std::string& folder, const std:
   return fmt::format("{}\n", fmt::join(lines, "\n"));
 }
 
+namespace {
+
+/// Throws Error(kData) if more than 5% of the rows of `index` would be left out for a blank attribute.
+void check_few_blank_attributes(const Index& index, const std::vector<Lack>& omissions) {
+  if (const size_t blank = std::ranges::count(omissions, Lack::kAttribute); blank > 1 && 20 * blank > omissions.size())
+    fail(ErrorCode::kData,
+         "expected attributes for the images of {}, but {} of {} have a blank cell, such as {}; fill the cells (with 0 "
+         "if a blank means no), choose other columns with --attributes, or pass --skip-bad to leave these images out",
+         index.tree.name, blank, omissions.size(),
+         index.rows[std::ranges::find(omissions, Lack::kAttribute) - omissions.begin()].file);
+}
+
+/// Holds the distinct names in the rows of an index.
+struct NamesInRows {
+  std::set<std::string> training_labels;
+  std::set<std::string> test_labels;
+  std::set<std::string> sites;
+};
+
+/// Collects the labels and sites of the rows that are not left out.
+NamesInRows names_in_kept_rows(const Index& index, const std::vector<Lack>& omissions) {
+  NamesInRows names;
+  for (size_t i = 0; i < index.rows.size(); ++i) {
+    const IndexRow& row = index.rows[i];
+    if (omissions[i] != Lack::kNothing) continue;
+    if (!row.label.empty()) (is_held_out(row.split) ? names.test_labels : names.training_labels).insert(row.label);
+    if (!row.site.empty()) names.sites.insert(row.site);
+  }
+  return names;
+}
+
+/// Returns the classes of both splits in their order; none if the training split has no labels.
+std::vector<std::string> ordered_index_classes(const Index& index, const NamesInRows& names) {
+  if (names.training_labels.empty()) return {};
+  if (!index.class_names.empty()) return index.class_names;
+  std::set<std::string> labels = names.training_labels;
+  labels.insert(names.test_labels.begin(), names.test_labels.end());
+  return sorted_class_names(labels);
+}
+
+/// Converts `row` to an entry of `files`, with `prefix` before each path. `numbers` are those of the classes.
+ImageFiles::Entry entry_of_row(IndexRow row, const std::string& prefix, const ImageFiles& files,
+                               const std::map<std::string, int32_t>& numbers) {
+  ImageFiles::Entry entry{};
+  entry.name = prefix + row.file;
+  if (!row.mask.empty()) entry.mask = prefix + row.mask;
+  if (!row.condition.empty()) entry.condition = prefix + row.condition;
+  for (const std::string& path : row.contrasts) entry.contrasts.push_back(prefix + path);
+  if (row.attributes)
+    for (const std::string& name : files.attribute_names) entry.attributes.push_back((*row.attributes)[name]);
+  if (numbers.contains(row.label)) entry.label = numbers.at(row.label);
+  entry.group = group_key(row);
+  entry.group_is_stated = !row.group.empty();
+  if (!row.site.empty()) entry.site = std::ranges::lower_bound(files.site_names, row.site) - files.site_names.begin();
+  return entry;
+}
+
+/// Adds findings about sites that look alike, images without a group, and labels that only one split has.
+void note_uneven_rows(ImageFiles& files, const NamesInRows& names, int64_t ungrouped, const ReadOptions& options) {
+  for (const std::string& pair : look_alikes(files.site_names))
+    files.findings.push_back(
+        {Finding::kDoubtfulLabels,
+         fmt::format("{} in column {} are two sites; spell them alike if they are one", pair, options.site_column)});
+  if (ungrouped > 0)
+    files.findings.push_back({Finding::kLayout, fmt::format("{} images have no {}; each is a group of its own",
+                                                            ungrouped, options.group_column)});
+  if (!files.test.empty() && names.training_labels.empty() != names.test_labels.empty())
+    files.findings.push_back(
+        {Finding::kLayout, names.test_labels.empty()
+                               ? "The test split has no labels"
+                               : "The test split's labels are not used, as the training split has none"});
+}
+
+/// Moves the reader of `tree` into `files`. It then takes whole names, and throws the errors found while listing.
+void hand_over_reader(FileTree& tree, ImageFiles& files) {
+  std::map<std::string, std::string> errors;
+  for (const FileTree::File& file : tree.files)
+    if (!file.error.empty()) errors[tree.prefix + file.path] = file.error;
+  files.read = [read = std::move(tree.read), skip = tree.prefix.size(), errors](const std::string& name) {
+    if (errors.contains(name)) fail(ErrorCode::kData, "{} {}", name, errors.at(name));
+    return read(name.substr(skip), SIZE_MAX);
+  };
+}
+
+}  // namespace
+
 ImageFiles image_files_of(Index index, const ReadOptions& options) {
   FileTree& tree = index.tree;
   ReadingReport::add(tree.name, warnings_among(index.findings));       // They may explain an error below.
@@ -695,51 +892,28 @@ ImageFiles image_files_of(Index index, const ReadOptions& options) {
     for (IndexRow& row : index.rows) row.split.clear();
   index.findings.insert(index.findings.begin(), {Finding::kLayoutName, "Layout: " + index.layout_name()});
   const std::vector<Lack> omissions = index.omissions();
-  if (const size_t blank = std::ranges::count(omissions, Lack::kAttribute);
-      !options.skip_bad && blank > 1 && 20 * blank > omissions.size())
-    fail(ErrorCode::kData,
-         "expected attributes for the images of {}, but {} of {} have a blank cell, such as {}; fill the cells (with 0 "
-         "if a blank means no), choose other columns with --attributes, or pass --skip-bad to leave these images out",
-         tree.name, blank, omissions.size(),
-         index.rows[std::ranges::find(omissions, Lack::kAttribute) - omissions.begin()].file);
-  std::set<std::string> labels[2], sites;  // training, held-out
+  if (!options.skip_bad) check_few_blank_attributes(index, omissions);
   for (size_t i = 0; i < index.rows.size(); ++i) {
-    const IndexRow& row = index.rows[i];
-    if (omissions[i] != Lack::kNothing) {
-      index.skip(row.file, lack_text(omissions[i]), omissions[i]);
-      continue;
-    }
-    if (!row.label.empty()) labels[is_held_out(row.split)].insert(row.label);
-    if (!row.site.empty()) sites.insert(row.site);
+    if (omissions[i] == Lack::kNothing) continue;
+    index.skip(index.rows[i].file, lack_text(omissions[i]), omissions[i]);
   }
+
+  const NamesInRows names = names_in_kept_rows(index, omissions);
   ImageFiles files{.name = tree.name,
-                   .site_names = {sites.begin(), sites.end()},
+                   .site_names = {names.sites.begin(), names.sites.end()},
                    .skipped = std::move(tree.skipped),
                    .attribute_names = attribute_names_of(index),
                    .groups_are_given = index.groups_are_given,
                    .class_pattern = index.class_pattern};
-  if (!labels[0].empty()) {
-    labels[0].insert(labels[1].begin(), labels[1].end());
-    files.class_names = index.class_names.empty() ? sorted_class_names(labels[0]) : index.class_names;
-  }
+  files.class_names = ordered_index_classes(index, names);
   std::map<std::string, int32_t> numbers;
   for (const std::string& name : files.class_names) numbers.emplace(name, &name - files.class_names.data());
   int64_t ungrouped = 0;
   for (size_t i = 0; i < index.rows.size(); ++i) {
     if (omissions[i] != Lack::kNothing) continue;
-    IndexRow row = std::move(index.rows[i]);
-    ImageFiles::Entry& entry = (is_held_out(row.split) ? files.test : files.train).emplace_back();
-    entry.name = tree.prefix + row.file;
-    if (!row.mask.empty()) entry.mask = tree.prefix + row.mask;
-    if (!row.condition.empty()) entry.condition = tree.prefix + row.condition;
-    for (const std::string& path : row.contrasts) entry.contrasts.push_back(tree.prefix + path);
-    if (row.attributes)
-      for (const std::string& name : files.attribute_names) entry.attributes.push_back((*row.attributes)[name]);
-    if (numbers.contains(row.label)) entry.label = numbers[row.label];
-    entry.group = group_key(row);
-    entry.group_is_stated = !row.group.empty();
-    if (!row.site.empty()) entry.site = std::ranges::lower_bound(files.site_names, row.site) - files.site_names.begin();
-    ungrouped += entry.group == 0 && !options.group_column.empty();
+    auto& entries = is_held_out(index.rows[i].split) ? files.test : files.train;
+    entries.push_back(entry_of_row(std::move(index.rows[i]), tree.prefix, files, numbers));
+    ungrouped += entries.back().group == 0 && !options.group_column.empty();
   }
   if (files.train.empty())
     fail(ErrorCode::kData, "none of the images in {} is left for training{}", tree.name,
@@ -749,25 +923,9 @@ ImageFiles image_files_of(Index index, const ReadOptions& options) {
     files.train.back().name = tree.prefix + path;
   }
 
-  for (const std::string& pair : look_alikes(files.site_names))
-    index.findings.push_back(
-        {Finding::kDoubtfulLabels,
-         fmt::format("{} in column {} are two sites; spell them alike if they are one", pair, options.site_column)});
-  if (ungrouped > 0)
-    index.findings.push_back({Finding::kLayout, fmt::format("{} images have no {}; each is a group of its own",
-                                                            ungrouped, options.group_column)});
-  if (!files.test.empty() && labels[0].empty() != labels[1].empty())
-    index.findings.push_back(
-        {Finding::kLayout, labels[1].empty() ? "The test split has no labels"
-                                             : "The test split's labels are not used, as the training split has none"});
   files.findings = std::move(index.findings);
-  std::map<std::string, std::string> errors;
-  for (const FileTree::File& file : tree.files)
-    if (!file.error.empty()) errors[tree.prefix + file.path] = file.error;
-  files.read = [read = std::move(tree.read), skip = tree.prefix.size(), errors](const std::string& name) {
-    if (errors.contains(name)) fail(ErrorCode::kData, "{} {}", name, errors.at(name));
-    return read(name.substr(skip), SIZE_MAX);
-  };
+  note_uneven_rows(files, names, ungrouped, options);
+  hand_over_reader(tree, files);
   return files;
 }
 

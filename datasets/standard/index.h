@@ -102,11 +102,24 @@ class TableColumns {
   Findings findings;
 
  private:
+  /// Sets `group` or `guessed_group`.
+  void choose_group(const ReadOptions& options, bool is_index);
+  /// Sets `label`, `replaces_labels` and the attributes. A label column of numbers or lists becomes an attribute.
+  void choose_label_and_attributes(Table& table, const std::string& label_name, const ReadOptions& options,
+                                   bool is_index);
   /// Sets `label`. Returns the columns that `name` lists, if they are not one-hot.
   std::vector<size_t> choose_label(Table& table, const std::string& name, bool may_guess);
   bool is_free(std::optional<size_t> column) const;
   /// Throws Error(kData) if the values of `column` must not become the names of classes, attributes or sites.
   void check_may_publish(size_t column) const;
+  /// Returns true if `column` gives the classes, the sites or an attribute, whose names others get to see.
+  bool is_published(size_t column) const;
+  /// Throws Error(kData) if a published column among the first `given` ones identifies patients or files.
+  void check_published_columns(size_t given, const ReadOptions& options) const;
+  /// Returns the names of the columns that are not read.
+  std::vector<std::string> unused_columns() const;
+  /// Adds findings that say which columns are read, and which are not. The file itself has `given` columns.
+  void note_choices(size_t given, const ReadOptions& options, bool is_index);
 
   const Table& table_;
   const std::vector<size_t> files_;

@@ -103,17 +103,19 @@ std::string split_of_folder(std::string_view name) {
 
 FolderName classify_folder(std::string_view name) {
   FolderName kind = FolderName::kOther;
-  for (const std::string_view one : words_of(name))
-    if (const std::string word = ascii_lower(one); is_among(word, kAuxiliaryWords))
+  for (const std::string_view one : words_of(name)) {
+    const std::string word = ascii_lower(one);
+    const bool is_numbered_series =
+        has_digit(name) && is_among(word, {"group", "scene", "seq", "sequence", "session", "video"});
+    if (is_among(word, kAuxiliaryWords))
       kind = FolderName::kAuxiliary;
     else if (!as_split(word).empty())
       kind = std::max(kind, FolderName::kSplit);
-    else if (is_among(word, kContainerWords))
-      kind = std::max(kind, FolderName::kContainer);
-    else if (has_digit(name) && is_among(word, {"group", "scene", "seq", "sequence", "session", "video"}))
+    else if (is_among(word, kContainerWords) || is_numbered_series)
       kind = std::max(kind, FolderName::kContainer);
     else if (word.size() > 1 && !is_digits(word) && word != "all")
       return FolderName::kOther;
+  }
   return kind;
 }
 

@@ -393,6 +393,36 @@ void renumber(std::vector<ArrayLabel>& labels, const NamedArray& from, const Nam
   }
 }
 
+/// Sets the index of each of the `classes` to its label, which is an index into `names`. Returns the names.
+std::vector<std::string> number_listed_classes(std::map<ArrayLabel, int32_t>& classes, const NamedArray& names,
+                                               const std::string& path) {
+  const int64_t lowest = classes.begin()->first.first;
+  const int64_t highest = classes.rbegin()->first.first;
+  std::vector<std::string> class_names = read_class_names(names, path);
+  if (lowest < 0 || highest >= names.size())
+    fail(ErrorCode::kData, "expected labels from 0 to {} for {} in {}, found {}", names.size() - 1, names.text(), path,
+         lowest < 0 ? lowest : highest);
+  for (auto& [label, index] : classes) index = static_cast<int32_t>(label.first);
+  return class_names;
+}
+
+/// Numbers the `classes` from 0 in the order of their labels. Returns the labels as their names.
+std::vector<std::string> number_unlisted_classes(std::map<ArrayLabel, int32_t>& classes, bool strings,
+                                                 Findings& findings) {
+  const int64_t lowest = classes.begin()->first.first;
+  const int64_t highest = classes.rbegin()->first.first;
+  std::vector<std::string> class_names;
+  for (auto& [label, index] : classes) {
+    index = static_cast<int32_t>(class_names.size());
+    class_names.push_back(strings ? label.second : std::to_string(label.first));
+  }
+  if (!strings && (lowest != 0 || highest != std::ssize(classes) - 1))
+    findings.push_back({Finding::kLayout,
+                        fmt::format("The labels from {} to {} are the names of {} classes, which are numbered from 0.",
+                                    lowest, highest, classes.size())});
+  return class_names;
+}
+
 /// Sets the labels and class names of the splits. `names` lists the classes, and `test_names` those of a test split
 /// that has its own list; either may be null.
 void assign_labels(std::vector<ArraySplit>& splits, const NamedArray* names, const NamedArray* test_names,
@@ -410,25 +440,8 @@ void assign_labels(std::vector<ArraySplit>& splits, const NamedArray* names, con
     if (test_names && &split != &splits[0]) renumber(labels.back(), *test_names, *names, path);
     for (const ArrayLabel& label : labels.back()) classes.emplace(label, 0);
   }
-  const int64_t lowest = classes.begin()->first.first, highest = classes.rbegin()->first.first;
-  std::vector<std::string> class_names;
-  if (names) {
-    class_names = read_class_names(*names, path);
-    if (lowest < 0 || highest >= names->size())
-      fail(ErrorCode::kData, "expected labels from 0 to {} for {} in {}, found {}", names->size() - 1, names->text(),
-           path, lowest < 0 ? lowest : highest);
-    for (auto& [label, index] : classes) index = static_cast<int32_t>(label.first);
-  } else {
-    for (auto& [label, index] : classes) {
-      index = static_cast<int32_t>(class_names.size());
-      class_names.push_back(strings ? label.second : std::to_string(label.first));
-    }
-    if (!strings && (lowest != 0 || highest != std::ssize(classes) - 1))
-      findings.push_back(
-          {Finding::kLayout,
-           fmt::format("The labels from {} to {} are the names of {} classes, which are numbered from 0.", lowest,
-                       highest, classes.size())});
-  }
+  const std::vector<std::string> class_names =
+      names ? number_listed_classes(classes, *names, path) : number_unlisted_classes(classes, strings, findings);
   for (size_t s = 0; s < splits.size(); ++s) {
     for (const ArrayLabel& label : labels[s]) splits[s].raw.labels.push_back(classes[label]);
     if (splits[s].labels) splits[s].raw.class_names = class_names;
@@ -580,6 +593,65 @@ RawSource read_paired_arrays(const std::vector<NamedArray>& arrays, const std::s
   return source;
 }
 
+/// Treats a label array that holds attributes as attributes. Throws Error(kData) if either is an identifier.
+void settle_labels_and_attributes(ChosenArrays& chosen, const std::string& path, const ReadOptions& options) {
+  const bool labels_are_attributes = chosen.labels && !chosen.column && holds_attributes(*chosen.labels, path);
+  if (labels_are_attributes) chosen.attributes.push_back(std::exchange(chosen.labels, nullptr));
+  if (options.attributes == "none") chosen.attributes.clear();
+  for (const NamedArray* array : chosen.attributes) check_not_identifier(array->name, path);
+  if (chosen.labels) check_not_identifier(chosen.labels->name, path);
+}
+
+/// Returns the training split, and then the test split or else the validation split, if there is one.
+std::vector<ArraySplit> find_array_splits(const ChosenArrays& chosen) {
+  std::vector<ArraySplit> splits{{chosen.samples, chosen.labels}};
+  for (const ArrayName::Split split : {ArrayName::kTest, ArrayName::kValidation})
+    if (const NamedArray* test = counterpart(chosen.all, *chosen.samples, split); test && splits.size() == 1)
+      splits.push_back({test, chosen.labels ? counterpart(chosen.all, *chosen.labels, split) : nullptr});
+  return splits;
+}
+
+/// Gives `split` its reader, shape and keys. Throws Error(kData) if its samples are unlike the training samples.
+void open_array_split(ArraySplit& split, const ChosenArrays& chosen, const std::string& path, Findings& findings) {
+  const NamedArray& samples = *chosen.samples;
+  const SampleAxes& axes = chosen.axes;
+  const std::vector<int64_t>& shape = split.samples->shape;
+  const bool is_alike = split.samples->size() >= 1 && split.samples->type.name() == samples.type.name() &&
+                        !shape.empty() &&
+                        std::equal(shape.begin() + 1, shape.end(), samples.shape.begin() + 1, samples.shape.end());
+  if (!is_alike)
+    fail(ErrorCode::kData, "expected test samples like {}, found {} in {}", samples.text(), split.samples->text(),
+         path);
+  if (split.samples != &samples)
+    findings.push_back({Finding::kLayout, fmt::format("The test split is {}{}.", split.samples->text(),
+                                                      chosen.labels && !split.labels ? ", without labels" : "")});
+  split.reader = std::make_shared<const SampleReader>(*split.samples, axes, path);
+  split.raw = {.name = path, .count = shape[0], .channels = axes.channels, .height = axes.height, .width = axes.width};
+  split.raw.keys = [reader = split.reader, channels = axes.channels, path] {
+    return sample_keys(*reader, channels, path);
+  };
+}
+
+/// Returns the array with the test split's own list of classes; null unless both splits have a list.
+const NamedArray* find_test_class_names(const ChosenArrays& chosen) {
+  if (!chosen.class_names) return nullptr;
+  const ArrayList found = arrays_where(chosen.all, [](const NamedArray& array, const ArrayName& name) {
+    return name.split == ArrayName::kTest && name.rest == "classnames" && array.type.is_string();
+  });
+  return found.empty() ? nullptr : found[0];
+}
+
+/// Adds a finding about the arrays that are not `used`. Returns true if they are more than the samples' provenance.
+bool note_unused_arrays(const ChosenArrays& chosen, const ArrayList& used, Findings& findings) {
+  ArrayList unused = chosen.all;
+  std::erase_if(unused, [&](const NamedArray* array) { return std::ranges::count(used, array) > 0; });
+  if (!unused.empty())
+    findings.push_back({Finding::kLayout, fmt::format("Not used: {}{}.", list_arrays(unused),
+                                                      chosen.labels ? "" : "; --labels NAME selects labels")});
+  return std::ranges::any_of(unused,
+                             [](const NamedArray* one) { return one->name != "provenance" || !one->type.is_string(); });
+}
+
 }  // namespace
 
 RawSource read_arrays(const std::vector<NamedArray>& arrays, const std::string& path, const ReadOptions& options) {
@@ -590,66 +662,40 @@ RawSource read_arrays(const std::vector<NamedArray>& arrays, const std::string& 
   if (options.windows_each_file)
     fail(ErrorCode::kUsage, "--window each applies to image files, not to the arrays of {}", path);
   ChosenArrays chosen = choose_arrays(arrays, path, options);
-  ArrayList &all = chosen.all, &attributes = chosen.attributes;
-  const NamedArray &samples = *chosen.samples, *labels = chosen.labels, *masks = chosen.masks;
+  settle_labels_and_attributes(chosen, path, options);
+  const NamedArray& samples = *chosen.samples;
+  const NamedArray* const labels = chosen.labels;
   const SampleAxes& axes = chosen.axes;
-  if (labels && !chosen.column && holds_attributes(*labels, path)) attributes.push_back(std::exchange(labels, nullptr));
-  if (options.attributes == "none") attributes.clear();
-  for (const NamedArray* array : attributes) check_not_identifier(array->name, path);
-  if (labels) check_not_identifier(labels->name, path);
-  std::vector<ArraySplit> splits{{&samples, labels}};
-  for (const ArrayName::Split split : {ArrayName::kTest, ArrayName::kValidation})
-    if (const NamedArray* test = counterpart(all, samples, split); test && splits.size() == 1)
-      splits.push_back({test, labels ? counterpart(all, *labels, split) : nullptr});
+  std::vector<ArraySplit> splits = find_array_splits(chosen);
 
   Findings findings{{Finding::kLayout, fmt::format("The array {} is read as {}{}.", samples.text(), axes.names,
                                                    axes.hint.empty() ? "" : " by assumption; " + axes.hint)}};
   if (labels) findings.push_back({Finding::kLayout, fmt::format("The labels are {}.", labels->text())});
   ArrayList used;
   for (ArraySplit& split : splits) {
-    const std::vector<int64_t>& shape = split.samples->shape;
-    if (split.samples->size() < 1 || split.samples->type.name() != samples.type.name() || shape.empty() ||
-        !std::equal(shape.begin() + 1, shape.end(), samples.shape.begin() + 1, samples.shape.end()))
-      fail(ErrorCode::kData, "expected test samples like {}, found {} in {}", samples.text(), split.samples->text(),
-           path);
-    if (split.samples != &samples)
-      findings.push_back({Finding::kLayout, fmt::format("The test split is {}{}.", split.samples->text(),
-                                                        labels && !split.labels ? ", without labels" : "")});
-    split.reader = std::make_shared<const SampleReader>(*split.samples, axes, path);
-    split.raw = {
-        .name = path, .count = shape[0], .channels = axes.channels, .height = axes.height, .width = axes.width};
-    split.raw.keys = [reader = split.reader, channels = axes.channels, path] {
-      return sample_keys(*reader, channels, path);
-    };
+    open_array_split(split, chosen, path, findings);
     used.insert(used.end(), {split.samples, split.labels});
   }
   const bool pixels = !samples.type.is_float() && axes.is_image();
   pixels ? read_as_pixels(splits, path, options, findings) : read_as_floats(splits, axes, path, options, findings);
   survey_values(splits, axes, options, findings);
   if (labels) {
-    const ArrayList test_names = arrays_where(all, [&](const NamedArray& array, const ArrayName& name) {
-      return name.split == ArrayName::kTest && name.rest == "classnames" && array.type.is_string() &&
-             chosen.class_names;
-    });
-    used.insert(used.end(), {chosen.class_names, test_names.empty() ? nullptr : test_names[0]});
-    assign_labels(splits, chosen.class_names, used.back(), chosen.column, path, findings);
+    const NamedArray* const test_names = find_test_class_names(chosen);
+    used.insert(used.end(), {chosen.class_names, test_names});
+    assign_labels(splits, chosen.class_names, test_names, chosen.column, path, findings);
   }
 
   MaskDecoder decoder(options);
   read_array_annotations(chosen, splits, decoder, path, options, used, findings);
-  if (pixels && !masks && options.masks.empty() && axes.channels > 1)
-    warn_about_mask_channel(*splits[0].reader, axes, findings);
+  const bool may_hide_mask = pixels && !chosen.masks && options.masks.empty() && axes.channels > 1;
+  if (may_hide_mask) warn_about_mask_channel(*splits[0].reader, axes, findings);
 
-  std::erase_if(all, [&](const NamedArray* array) { return std::ranges::count(used, array) > 0; });
-  if (!all.empty())
-    findings.push_back({Finding::kLayout, fmt::format("Not used: {}{}.", list_arrays(all),
-                                                      labels ? "" : "; --labels NAME selects labels")});
+  const bool has_unused_arrays = note_unused_arrays(chosen, used, findings);
   splits[0].raw.findings = std::move(findings);
   RawSource source{.train = std::move(splits[0].raw)};
-  source.has_unused_arrays = std::ranges::any_of(
-      all, [](const NamedArray* one) { return one->name != "provenance" || !one->type.is_string(); });
+  source.has_unused_arrays = has_unused_arrays;
   if (splits.size() > 1) source.test = std::move(splits[1].raw);
-  if (masks) decoder.finish(source);
+  if (chosen.masks) decoder.finish(source);
   return source;
 }
 

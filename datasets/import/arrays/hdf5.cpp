@@ -87,7 +87,7 @@ std::vector<NamedArray> list_hdf5(const std::string& path) {
       std::vector<std::string_view> strings;
       for (std::string_view rest = hdf5_text(output); rest.ends_with('\0');
            rest.remove_prefix(strings.back().size() + 1))
-        strings.push_back(rest.data());
+        strings.push_back(rest.substr(0, rest.find('\0')));
       const NamedArray padded = string_array(array.name, strings, path);
       array.type = padded.type;
       array.load = padded.load;

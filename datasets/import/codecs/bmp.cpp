@@ -25,13 +25,66 @@ struct Bmp {
   std::string_view data;                        ///< the rest of the file, from the first pixel
 
   bool is_rle() const { return compression == kRle8 || compression == kRle4; }
+  bool is_indexed() const { return bits == 1 || bits == 2 || bits == 4 || bits == 8; }
   int64_t row_bytes() const { return (width * bits + 31) / 32 * 4; }
 };
 
+constexpr uint64_t kBmpFileHeaderBytes = 14;  // before the info header, whose size tells its version
+constexpr uint64_t kBmpOs2InfoBytes = 12;
+
+/// Returns true if the compression of `bmp` is known, and suits its bits per pixel.
+bool has_supported_encoding(const Bmp& bmp) {
+  const bool masked = bmp.bits == 16 || bmp.bits == 32;
+  switch (bmp.compression) {
+    case Bmp::kNone:
+      return bmp.is_indexed() || masked || bmp.bits == 24;
+    case Bmp::kRle8:
+      return bmp.bits == 8;
+    case Bmp::kRle4:
+      return bmp.bits == 4;
+    case Bmp::kBitFields:
+      return masked;
+    default:
+      return false;
+  }
+}
+
+/// Sets bmp.masks to those in the file, or to the default ones.
+void read_bmp_bit_fields(Bmp& bmp, uint64_t info_bytes, const DecodeJob& job) {
+  bmp.masks =
+      bmp.bits == 16 ? std::array<uint32_t, 4>{0x7c00, 0x3e0, 0x1f} : std::array<uint32_t, 4>{0xff0000, 0xff00, 0xff};
+  if (bmp.compression == Bmp::kBitFields)
+    for (int c = 0; c < (info_bytes >= 56 ? 4 : 3); ++c)
+      bmp.masks[c] = static_cast<uint32_t>(integer_at(job.file(), 54 + 4 * c, 4));
+  for (const uint32_t mask : bmp.masks) {
+    if (mask == 0) continue;
+    const uint32_t field = mask >> std::countr_zero(mask);
+    if (field > 255 || !std::has_single_bit(field + 1))
+      job.unsupported("bit fields that are not contiguous or have more than 8 bits");
+  }
+}
+
+/// Sets bmp.palette and bmp.gray. Returns the `offset` of the pixels, corrected if it leaves no room for the palette.
+uint64_t read_bmp_palette(Bmp& bmp, std::string_view file, uint64_t info_bytes, uint64_t offset) {
+  const uint64_t headers_end = kBmpFileHeaderBytes + info_bytes;
+  const uint64_t declared = info_bytes >= 40 ? integer_at(file, 46, 4) : 0;
+  const uint64_t entry_bytes = info_bytes == kBmpOs2InfoBytes ? 3 : 4;
+  const uint64_t colors = declared != 0 ? declared : uint64_t{1} << bmp.bits;
+  if (offset == headers_end) offset += colors * entry_bytes;  // some programs do not count the palette
+  bmp.gray = true;
+  for (uint64_t i = 0; i < std::min<uint64_t>(colors, 256) && headers_end + (i + 1) * entry_bytes <= offset; ++i) {
+    auto& color = bmp.palette.emplace_back();
+    for (int c = 0; c < 3; ++c)
+      color[c] = static_cast<uint8_t>(integer_at(file, headers_end + i * entry_bytes + 2 - c, 1));
+    bmp.gray = bmp.gray && color[0] == color[1] && color[1] == color[2];
+  }
+  return offset;
+}
+
 Bmp read_bmp_headers(const DecodeJob& job) {
   const std::string_view file = job.file();
-  const uint64_t info_bytes = integer_at(file, 14, 4), headers_end = 14 + info_bytes;
-  const bool os2 = info_bytes == 12;
+  const uint64_t info_bytes = integer_at(file, kBmpFileHeaderBytes, 4);
+  const bool os2 = info_bytes == kBmpOs2InfoBytes;
   Bmp bmp;
   bmp.width = os2 ? static_cast<int32_t>(integer_at(file, 18, 2)) : static_cast<int32_t>(integer_at(file, 18, 4));
   bmp.height = os2 ? static_cast<int32_t>(integer_at(file, 20, 2)) : static_cast<int32_t>(integer_at(file, 22, 4));
@@ -39,37 +92,14 @@ Bmp read_bmp_headers(const DecodeJob& job) {
   bmp.height = std::abs(bmp.height);
   bmp.bits = static_cast<int>(integer_at(file, os2 ? 24 : 28, 2));
   if (info_bytes >= 40) bmp.compression = integer_at(file, 30, 4);
-  const bool indexed = bmp.bits == 1 || bmp.bits == 2 || bmp.bits == 4 || bmp.bits == 8;
-  const bool masked = bmp.bits == 16 || bmp.bits == 32;
-  if (!(bmp.compression == Bmp::kNone && (indexed || masked || bmp.bits == 24)) &&
-      !(bmp.compression == Bmp::kRle8 && bmp.bits == 8) && !(bmp.compression == Bmp::kRle4 && bmp.bits == 4) &&
-      !(bmp.compression == Bmp::kBitFields && masked))
+  if (!has_supported_encoding(bmp))
     job.unsupported(fmt::format("{} bits per pixel and compression {}", bmp.bits, bmp.compression));
-
-  bmp.masks =
-      bmp.bits == 16 ? std::array<uint32_t, 4>{0x7c00, 0x3e0, 0x1f} : std::array<uint32_t, 4>{0xff0000, 0xff00, 0xff};
-  if (bmp.compression == Bmp::kBitFields)
-    for (int c = 0; c < (info_bytes >= 56 ? 4 : 3); ++c)
-      bmp.masks[c] = static_cast<uint32_t>(integer_at(file, 54 + 4 * c, 4));
-  for (const uint32_t mask : bmp.masks)
-    if (mask != 0 &&
-        (mask >> std::countr_zero(mask) > 255 || !std::has_single_bit((mask >> std::countr_zero(mask)) + 1)))
-      job.unsupported("bit fields that are not contiguous or have more than 8 bits");
+  read_bmp_bit_fields(bmp, info_bytes, job);
 
   uint64_t offset = integer_at(file, 10, 4);
-  if (indexed) {
-    const uint64_t declared = info_bytes >= 40 ? integer_at(file, 46, 4) : 0, entry_bytes = os2 ? 3 : 4;
-    const uint64_t colors = declared != 0 ? declared : uint64_t{1} << bmp.bits;
-    if (offset == headers_end) offset += colors * entry_bytes;  // some programs do not count the palette
-    bmp.gray = true;
-    for (uint64_t i = 0; i < std::min<uint64_t>(colors, 256) && headers_end + (i + 1) * entry_bytes <= offset; ++i) {
-      auto& color = bmp.palette.emplace_back();
-      for (int c = 0; c < 3; ++c)
-        color[c] = static_cast<uint8_t>(integer_at(file, headers_end + i * entry_bytes + 2 - c, 1));
-      bmp.gray = bmp.gray && color[0] == color[1] && color[1] == color[2];
-    }
-  }
-  if (offset < headers_end || offset >= file.size()) job.corrupt("the pixels start outside the file");
+  if (bmp.is_indexed()) offset = read_bmp_palette(bmp, file, info_bytes, offset);
+  if (offset < kBmpFileHeaderBytes + info_bytes || offset >= file.size())
+    job.corrupt("the pixels start outside the file");
   bmp.data = file.substr(offset);
   return bmp;
 }

@@ -21,31 +21,19 @@ int64_t take_pnm_number(std::string_view& text, const DecodeJob& job, size_t max
   return number;
 }
 
-void decode_pnm(DecodeJob& job) {
-  const char kind = job.file()[1];
-  const bool plain = kind <= '3', bitmap = kind == '1' || kind == '4';
-  std::string_view rest = job.file().substr(2);
-  ImageHeader header{.channels = kind == '3' || kind == '6' ? 3 : 1};
-  header.width = take_pnm_number(rest, job);
-  header.height = take_pnm_number(rest, job);
-  const int64_t max = bitmap ? 1 : take_pnm_number(rest, job);
-  if (max < 1 || max > 65535) job.corrupt("the maximum value is not in [1, 65535]");
-  if (rest.empty() || kPnmSpace.find(rest[0]) == rest.npos) job.corrupt("no whitespace after the header");
-  rest.remove_prefix(1);
-  header.deep = max > 255;
-  const bool decode = job.start(header, 8);
+/// Describes how the samples of a PNM file are stored.
+struct PnmEncoding {
+  bool plain = false;   ///< as decimal text
+  bool bitmap = false;  ///< with one bit per pixel
+  int64_t max = 0;
+  int64_t sample_bytes = 0;  ///< unless plain or a bitmap
+  int64_t row_bytes = 0;     ///< unless plain
+};
 
-  const int64_t count = header.height * header.width * header.channels, sample_bytes = header.deep ? 2 : 1;
-  const int64_t row_bytes = bitmap ? (header.width + 7) / 8 : header.width * header.channels * sample_bytes;
-  const int64_t bytes = plain ? count : header.height * row_bytes;
-  if (std::ssize(rest) < bytes) job.corrupt("unexpected end of file");
-  if (!plain && rest.substr(bytes).starts_with(job.file().substr(0, 2))) {
-    header.note = "only the first image of a PNM sequence is read";
-    job.start(header, 8);
-  }
-  if (!decode) return;
-  if (!plain && max == 255) return job.emit({.pixels = std::vector<uint8_t>(rest.begin(), rest.begin() + bytes)});
-
+/// Reads the samples from `rest`, which follows the header. Scales them to 0..255 unless the image is deep.
+Frame read_pnm_frame(std::string_view rest, const ImageHeader& header, PnmEncoding encoding, const DecodeJob& job) {
+  const auto [plain, bitmap, max, sample_bytes, row_bytes] = encoding;
+  const int64_t count = header.height * header.width * header.channels;
   Frame frame{.range = {0, static_cast<double>(max)}};
   for (int64_t i = 0; i < count; ++i) {
     int64_t value;
@@ -63,7 +51,39 @@ void decode_pnm(DecodeJob& job) {
       frame.pixels.push_back(static_cast<uint8_t>(
           std::nearbyint(static_cast<double>(bitmap ? 1 - value : value) / static_cast<double>(max) * 255)));
   }
-  job.emit(std::move(frame));
+  return frame;
+}
+
+void decode_pnm(DecodeJob& job) {
+  const char kind = job.file()[1];
+  const bool plain = kind <= '3';
+  const bool bitmap = kind == '1' || kind == '4';
+  std::string_view rest = job.file().substr(2);
+  ImageHeader header{.channels = kind == '3' || kind == '6' ? 3 : 1};
+  header.width = take_pnm_number(rest, job);
+  header.height = take_pnm_number(rest, job);
+  const int64_t max = bitmap ? 1 : take_pnm_number(rest, job);
+  if (max < 1 || max > 65535) job.corrupt("the maximum value is not in [1, 65535]");
+  if (rest.empty() || kPnmSpace.find(rest[0]) == rest.npos) job.corrupt("no whitespace after the header");
+  rest.remove_prefix(1);
+  header.deep = max > 255;
+  const bool decode = job.start(header, 8);
+
+  const int64_t count = header.height * header.width * header.channels;
+  const int64_t sample_bytes = header.deep ? 2 : 1;
+  const int64_t row_bytes = bitmap ? (header.width + 7) / 8 : header.width * header.channels * sample_bytes;
+  const int64_t bytes = plain ? count : header.height * row_bytes;
+  if (std::ssize(rest) < bytes) job.corrupt("unexpected end of file");
+  const bool has_next_image = !plain && rest.substr(bytes).starts_with(job.file().substr(0, 2));
+  if (has_next_image) {
+    header.note = "only the first image of a PNM sequence is read";
+    job.start(header, 8);
+  }
+  if (!decode) return;
+  if (!plain && max == 255) return job.emit({.pixels = std::vector<uint8_t>(rest.begin(), rest.begin() + bytes)});
+  const PnmEncoding encoding{
+      .plain = plain, .bitmap = bitmap, .max = max, .sample_bytes = sample_bytes, .row_bytes = row_bytes};
+  job.emit(read_pnm_frame(rest, header, encoding, job));
 }
 
 }  // namespace

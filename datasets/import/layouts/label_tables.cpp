@@ -112,23 +112,53 @@ FileFinder::Found images_in_cell(const std::string& cell, const FileFinder& find
   return found;
 }
 
+/// Turns the header of `table` into its first row if it names an image, and numbers the columns from 1.
+void number_columns_if_headerless(Table& table, const FileFinder& finder) {
+  const auto names_image = [&](const std::string& cell) { return !finder.files(cell).empty(); };
+  const auto is_repeated = [&](size_t column) {
+    return !table.rows.empty() && table.rows[0][column] == table.columns[column];
+  };
+  const auto first_image = std::ranges::find_if(table.columns, names_image);
+  if (first_image == table.columns.end() || is_repeated(first_image - table.columns.begin())) return;
+  table.rows.insert(table.rows.begin(), table.columns);
+  table.numbers.insert(table.numbers.begin(), 1);
+  for (size_t column = 0; column < table.columns.size(); ++column) table.columns[column] = std::to_string(column + 1);
+}
+
+/// Returns the values of row `i`, or only a doubt if the row is flawed.
+IndexRow read_row_or_doubt(const Table& table, const TableColumns& columns, size_t i) {
+  IndexRow row;
+  try {
+    if (table.ragged.contains(table.numbers[i]))
+      fail(ErrorCode::kData, "{} has other fields than the header", table.place(i));
+    row = columns.read(i);
+  } catch (const Error& error) {
+    row.doubt = error.what();
+  }
+  return row;
+}
+
+/// Adds a finding for each column that is named like a split, if no split came of it.
+void note_unread_split_columns(const Table& table, const Rows& rows, Index& index) {
+  for (const std::string& name : table.columns) {
+    const bool names_splits = is_among(name_key(name), {"split", "partition", "subset", "set"}) ||
+                              (!split_word(name).empty() && name_key(name).starts_with("is"));
+    const auto lacks_split = [](const auto& one) { return one.second.first.split.empty(); };
+    if (names_splits && !index.has(&IndexRow::split) && std::ranges::all_of(rows, lacks_split))
+      index.findings.push_back({Finding::kUnreadTable,
+                                "a column seems to define splits, but its values are not train, val and test",
+                                fmt::format("{} of {}", name, table.name)});
+  }
+}
+
 /// Returns what `table` says about `images`, and adds its findings to `index`. An image with a flawed row gets only a
 /// doubt. Throws Error(kData) if the table names no image, or lacks a column.
 Rows match_table(Table& table, const TableRequest& request, const ReadOptions& options, const Paths& images,
                  Index& index) {
   const std::string path = request.is_in_tree ? request.path : "";
   const FileFinder finder(images, path);
+  number_columns_if_headerless(table, finder);
   bool by_folder = false;
-  const auto names_image = [&](const std::string& cell) { return !finder.files(cell).empty(); };
-  const auto is_repeated = [&](size_t column) {
-    return !table.rows.empty() && table.rows[0][column] == table.columns[column];
-  };
-  const auto first_image = std::ranges::find_if(table.columns, names_image);
-  if (first_image != table.columns.end() && !is_repeated(first_image - table.columns.begin())) {  // There is no header.
-    table.rows.insert(table.rows.begin(), table.columns);
-    table.numbers.insert(table.numbers.begin(), 1);
-    for (size_t column = 0; column < table.columns.size(); ++column) table.columns[column] = std::to_string(column + 1);
-  }
   const std::optional<size_t> key = key_column(table, finder, request.label, by_folder);
   if (!key) fail(ErrorCode::kData, "expected a column in {} that names the images, such as {}", table.name, images[0]);
   const TableColumns columns(table, {*key}, request.label, options, /*is_index=*/false);
@@ -137,14 +167,7 @@ Rows match_table(Table& table, const TableRequest& request, const ReadOptions& o
   Rows rows;
   Paths unmatched;
   for (size_t i = 0; i < table.rows.size(); ++i) {
-    IndexRow row;
-    try {
-      if (table.ragged.contains(table.numbers[i]))
-        fail(ErrorCode::kData, "{} has other fields than the header", table.place(i));
-      row = columns.read(i);
-    } catch (const Error& error) {
-      row.doubt = error.what();
-    }
+    IndexRow row = read_row_or_doubt(table, columns, i);
     if (!columns.split) row.split = own_split;
     const std::string& cell = table.rows[i][*key];
     const FileFinder::Found found = by_folder ? finder.folder(cell) : images_in_cell(cell, finder, path, images);
@@ -160,15 +183,7 @@ Rows match_table(Table& table, const TableRequest& request, const ReadOptions& o
     }
   }
   add_findings(index.findings, columns.findings);
-  for (const std::string& name : table.columns) {
-    const bool names_splits = is_among(name_key(name), {"split", "partition", "subset", "set"}) ||
-                              (!split_word(name).empty() && name_key(name).starts_with("is"));
-    const auto lacks_split = [](const auto& one) { return one.second.first.split.empty(); };
-    if (names_splits && !index.has(&IndexRow::split) && std::ranges::all_of(rows, lacks_split))
-      index.findings.push_back({Finding::kUnreadTable,
-                                "a column seems to define splits, but its values are not train, val and test",
-                                fmt::format("{} of {}", name, table.name)});
-  }
+  note_unread_split_columns(table, rows, index);
   if (!unmatched.empty())
     index.findings.push_back(
         {Finding::kUnreadTable,
@@ -235,6 +250,28 @@ void copy_cells(std::map<int32_t, IndexRow> rows, Index& index) {
   if (with_splits) index.findings.push_back({Finding::kLayout, "The splits are from the tables"});
 }
 
+/// Reads the requested table, and merges what it says about `images` into `rows`. Throws Error(kData) if it does not
+/// fit.
+void merge_label_table(const TableRequest& request, bool is_one_of_several, const ReadOptions& options,
+                       const Paths& images, Index& index, std::map<int32_t, IndexRow>& rows) {
+  Table table = request.is_in_tree ? read_table(index.tree, request.path, /*keeps_ragged=*/true)
+                                   : parse_table(read_text(request.path), request.path, /*keeps_ragged=*/true);
+  if (request.is_in_tree) std::erase(index.other_files, request.path);
+  if (table.rows.empty() && request.path.ends_with(".json")) return;  // It says that there are no labels.
+  const ReadOptions own =
+      is_one_of_several && is_split_list(request.path) ? without_missing_columns(options, table) : options;
+  for (auto& [image, row] : match_table(table, request, own, images, index))
+    if (const auto [known, is_new] = rows.try_emplace(image, row.first); !is_new)
+      merge_row(known->second, std::move(row.first), images[image]);
+  if (!table.class_names.empty()) index.class_names.clear();
+  for (const std::string& name : table.class_names) index.class_names.push_back(normalized_name(name));
+}
+
+/// Returns true if a table has given `row` a label, a split, attributes or a doubt.
+bool has_table_values(const IndexRow& row) {
+  return !(row.label + row.split + row.doubt).empty() || !row.attribute_cells.empty();
+}
+
 }  // namespace
 
 void read_label_tables(Index& index, const ReadOptions& options) {
@@ -242,35 +279,24 @@ void read_label_tables(Index& index, const ReadOptions& options) {
   const std::vector<TableRequest> requests = requested_tables(options, index);
   std::map<int32_t, IndexRow> rows;
   std::string problem;
-  for (const TableRequest& request : requests) try {
-      Table table = request.is_in_tree ? read_table(index.tree, request.path, /*keeps_ragged=*/true)
-                                       : parse_table(read_text(request.path), request.path, /*keeps_ragged=*/true);
-      if (request.is_in_tree) std::erase(index.other_files, request.path);
-      if (table.rows.empty() && request.path.ends_with(".json")) continue;  // It says that there are no labels.
-      const ReadOptions own =
-          requests.size() > 1 && is_split_list(request.path) ? without_missing_columns(options, table) : options;
-      for (auto& [image, row] : match_table(table, request, own, images, index))
-        if (const auto [known, is_new] = rows.try_emplace(image, row.first); !is_new)
-          merge_row(known->second, std::move(row.first), images[image]);
-      if (!table.class_names.empty()) index.class_names.clear();
-      for (const std::string& name : table.class_names) index.class_names.push_back(normalized_name(name));
+  for (const TableRequest& request : requests) {
+    try {
+      merge_label_table(request, /*is_one_of_several=*/requests.size() > 1, options, images, index, rows);
     } catch (const Error& error) {
       if (request.is_named || base_name(request.path) == "dataset.json") throw;
       if (std::ranges::count(index.other_files, request.path) == 0) index.other_files.push_back(request.path);
       if (problem.empty()) problem = fmt::format(" ({})", error.what());
     }
+  }
   const bool names_labels = !options.labels.empty() && options.labels != "none";
-  const auto says_something = [](const auto& one) {
-    const IndexRow& row = one.second;
-    return !(row.label + row.split + row.doubt).empty() || !row.attribute_cells.empty();
-  };
-  if (rows.empty() && (names_labels || !(options.group_column + options.site_column).empty()))
+  const bool names_groups_or_sites = !options.group_column.empty() || !options.site_column.empty();
+  if (rows.empty() && (names_labels || names_groups_or_sites))
     fail(ErrorCode::kData,
          "expected a table in {} that names the images and has the columns that were given, found none{}; name it with "
          "--labels FILE:COLUMN",
          index.tree.name, problem);
-  if (names_labels && (options.group_column + options.site_column).empty() &&
-      std::ranges::none_of(rows, says_something))
+  const auto says_something = [](const auto& one) { return has_table_values(one.second); };
+  if (names_labels && !names_groups_or_sites && std::ranges::none_of(rows, says_something))
     fail(ErrorCode::kData, "no column of {} is obviously the label; name it, as in --labels {}", requests[0].path,
          shell_quote(options.labels + ":COLUMN"));
   index.layouts.insert(Layout::kTable);

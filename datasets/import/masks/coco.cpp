@@ -22,7 +22,8 @@ class Budget {
  public:
   explicit Budget(int64_t pixels) : left_((1 << 20) + 16 * pixels) {}
   void spend(int64_t steps) {
-    if ((left_ -= steps) < 0) fail(ErrorCode::kData, "its shapes are far longer or larger than the image");
+    left_ -= steps;
+    if (left_ < 0) fail(ErrorCode::kData, "its shapes are far longer or larger than the image");
   }
 
  private:
@@ -192,6 +193,61 @@ FileBytes mask_file(const File::Image& image, const std::map<std::string, int>& 
   return {std::as_bytes(std::span(*file)), file};
 }
 
+/// Names the image whose mask is to be drawn.
+struct MaskSource {
+  const File::Image* image = nullptr;  ///< null if the COCO file does not list it exactly once
+  std::string path;                    ///< of the image file
+};
+
+/// Parses the COCO files that the entries of `files` name as masks into `parsed`, and gives each such entry a mask name
+/// of its own. Returns the sources by these names; they point into `parsed`.
+std::map<std::string, MaskSource> find_mask_sources(ImageFiles& files, std::map<std::string, File>& parsed) {
+  std::map<std::string, MaskSource> sources;
+  for (auto* entries : {&files.train, &files.test})
+    for (ImageFiles::Entry& entry : *entries) {
+      if (!entry.mask.ends_with(".json")) continue;
+      try {
+        if (!parsed.contains(entry.mask)) parsed.emplace(entry.mask, files.read(entry.mask));
+        const File::Image* image = parsed.at(entry.mask).find(entry.name);
+        entry.mask = fmt::format("the mask of {} in {}", entry.name, entry.mask);
+        sources[entry.mask] = {image, entry.name};
+      } catch (const std::exception& error) {
+        fail(ErrorCode::kData, "cannot read COCO annotations from {}: {:.200}", entry.mask, error.what());
+      }
+    }
+  return sources;
+}
+
+/// Records the names of the categories with these `values` in `files`. Throws Error(kData) if there are too many.
+void declare_categories(const std::map<std::string, int>& values, const ReadOptions& options, ImageFiles& files) {
+  std::vector<std::string> names;
+  for (const auto& [name, value] : values) names.push_back(fmt::format("{}:{}", value, name));
+  std::ranges::sort(names, {}, [](const std::string& name) { return std::stoi(name); });
+  const bool has_too_high_value = !names.empty() && std::stoi(names.back()) >= kIgnoredPixel;
+  const bool has_too_many = std::ssize(names) >= kMaxMaskClasses && !options.mask_threshold;
+  if (has_too_high_value || has_too_many)
+    fail(ErrorCode::kData,
+         "expected at most {} categories in {}, found {}: {:.600}; choose some as in --mask-classes 0,{}, or merge all "
+         "with --mask-threshold 1",
+         kMaxMaskClasses - 1, files.name, names.size(), format_list(names), std::stoi(names[0]));
+  if (!options.mask_threshold) files.pixel_info.mask_classes = names_text(names);
+  files.findings.push_back(
+      {Finding::kMasks, fmt::format("The masks are drawn from COCO annotations of {:.1000}", format_list(names))});
+}
+
+/// Returns the mask of `source` as a PGM file, after checking its listed size against the image that `read` yields.
+FileBytes checked_mask_file(const MaskSource& source, const std::map<std::string, int>& values,
+                            const std::function<FileBytes(const std::string&)>& read) {
+  if (!source.image) fail(ErrorCode::kData, "the image is not listed exactly once");
+  const double listed_pixels = source.image->height * source.image->width;
+  if (listed_pixels > 1 << 16) {  // Drawing takes long, so the size must be true.
+    const ImageHeader header = read_image_header(read(source.path).bytes, source.path);
+    if (16. * header.height * header.width < listed_pixels)
+      fail(ErrorCode::kData, "the image is far smaller than its listed size");
+  }
+  return mask_file(*source.image, values);
+}
+
 }  // namespace
 }  // namespace coco
 
@@ -234,51 +290,25 @@ bool pair_coco_masks(Index& index, const std::string& path, const std::string& s
 
 void draw_coco_masks(ImageFiles& files, const ReadOptions& options) {
   const auto parsed = std::make_shared<std::map<std::string, coco::File>>();
-  std::map<std::string, std::pair<const coco::File::Image*, std::string>>
-      images;  // with their files, by the name of their mask
-  for (auto* entries : {&files.train, &files.test})
-    for (ImageFiles::Entry& entry : *entries) try {
-        if (!entry.mask.ends_with(".json")) continue;
-        if (!parsed->contains(entry.mask)) parsed->emplace(entry.mask, files.read(entry.mask));
-        const coco::File::Image* image = parsed->at(entry.mask).find(entry.name);
-        images[entry.mask = fmt::format("the mask of {} in {}", entry.name, entry.mask)] = {image, entry.name};
-      } catch (const std::exception& error) {
-        fail(ErrorCode::kData, "cannot read COCO annotations from {}: {:.200}", entry.mask, error.what());
-      }
-  if (images.empty()) return;
+  const std::map<std::string, coco::MaskSource> sources = coco::find_mask_sources(files, *parsed);
+  if (sources.empty()) return;
   std::map<std::string, int> values = coco::number_categories(*parsed);
   if (!options.mask_classes.empty())
     std::erase_if(values, [&](const auto& one) {
       return std::ranges::count(options.mask_classes, one.second) == 0 &&
              std::ranges::count(options.mask_ignore, one.second) == 0;
     });
-  std::vector<std::string> names;
-  for (const auto& [name, value] : values) names.push_back(fmt::format("{}:{}", value, name));
-  std::ranges::sort(names, {}, [](const std::string& name) { return std::stoi(name); });
-  if (!names.empty() &&
-      (std::stoi(names.back()) >= kIgnoredPixel || (std::ssize(names) >= kMaxMaskClasses && !options.mask_threshold)))
-    fail(ErrorCode::kData,
-         "expected at most {} categories in {}, found {}: {:.600}; choose some as in --mask-classes 0,{}, or merge all "
-         "with --mask-threshold 1",
-         kMaxMaskClasses - 1, files.name, names.size(), format_list(names), std::stoi(names[0]));
-  if (!options.mask_threshold) files.pixel_info.mask_classes = names_text(names);
-  files.findings.push_back(
-      {Finding::kMasks, fmt::format("The masks are drawn from COCO annotations of {:.1000}", format_list(names))});
+  coco::declare_categories(values, options, files);
   for (const auto& [path, file] : *parsed)
     if (file.unused > 0)
       files.findings.push_back(
           {Finding::kDoubtfulMasks,
            fmt::format("{} COCO annotations have no shape or no image, and count as background", file.unused), path});
-  files.read = [read = std::move(files.read), parsed, images, values](const std::string& name) {
-    if (!images.contains(name)) return read(name);
+  // `parsed` is captured because `sources` points into it.
+  files.read = [read = std::move(files.read), parsed, sources, values](const std::string& name) {
+    if (!sources.contains(name)) return read(name);
     try {
-      const auto& [image, path] = images.at(name);
-      if (!image) fail(ErrorCode::kData, "the image is not listed exactly once");
-      if (image->height * image->width > 1 << 16)  // Drawing takes long, so the size must be true.
-        if (const ImageHeader header = read_image_header(read(path).bytes, path);
-            16. * header.height * header.width < image->height * image->width)
-          fail(ErrorCode::kData, "the image is far smaller than its listed size");
-      return coco::mask_file(*image, values);
+      return coco::checked_mask_file(sources.at(name), values, read);
     } catch (const std::exception& error) {
       fail(ErrorCode::kData, "cannot draw {}: {:.200}", name, error.what());
     }

@@ -82,6 +82,31 @@ bool has_soft_edges(std::span<const double> values, int64_t width) {
   return levels.count() > 8 && (levels >> 250).any() && is_noisy_binary(values, width);
 }
 
+/// Converts a value of the mask `where` to an integer. Throws Error(kData) if it is none.
+int32_t integer_mask_value(double value, const std::string& where) {
+  if (value != std::floor(value) || std::abs(value) >= 2 * kFirstColor)
+    fail(ErrorCode::kData, "expected integer classes in the mask {}, found {:g}; {}", where, value, kThresholdAdvice);
+  return static_cast<int32_t>(value);
+}
+
+/// Returns true if 255 stands beside low class numbers in the sorted `values`, so that it may be no class.
+bool has_odd_white(const std::vector<int32_t>& values) {
+  // Lower values are numbers of classes, and not grays that are meant to be seen.
+  constexpr int32_t kDarkestLevel = 50;
+  return values.size() > 2 && values.back() == 255 && values.end()[-2] < kDarkestLevel;
+}
+
+/// Returns a finding that lists the values `found`, and their `classes` if those differ.
+Finding mask_values_finding(const std::vector<int32_t>& found, const std::map<int32_t, uint8_t>& classes) {
+  std::vector<int32_t> numbers;
+  for (const int32_t value : found) numbers.push_back(classes.at(value));
+  return {found.size() == 1 ? Finding::kDoubtfulMasks : Finding::kMasks,
+          found.back() == 0
+              ? "All masks are empty."
+              : fmt::format("The masks have the values {}{}; 0 is the background.", mask_values_text(found),
+                            numbers == found ? "" : ", read as " + mask_values_text(numbers))};
+}
+
 }  // namespace
 
 MaskDecoder::MaskDecoder(const ReadOptions& options, std::vector<int32_t> declared_ignore)
@@ -107,26 +132,61 @@ uint8_t MaskDecoder::code_of(int32_t value, const std::string& where) {
   return entry->second;
 }
 
-std::vector<uint8_t> MaskDecoder::decode(std::span<const double> values, int64_t width, bool is_lossy,
-                                         const std::string& where) {
-  const std::optional<double> threshold = options_.mask_threshold;
-  is_lossy &= !threshold;
+bool MaskDecoder::needs_rounding(std::span<const double> values, int64_t width, bool is_lossy,
+                                 const std::string& where) const {
+  if (options_.mask_threshold) return false;
   if (is_lossy && !is_noisy_binary(values, width))
     fail(ErrorCode::kData,
          "{} is a JPEG file and not white on black, so its classes cannot be told from noise; save the masks as PNG, "
          "name them with --conditions if they are photos, or {}",
          where, kThresholdAdvice);
-  is_lossy = is_lossy || (!threshold && options_.mask_ignore.empty() &&
-                          std::ranges::all_of(options_.mask_classes, [](int32_t value) { return value % 255 == 0; }) &&
-                          has_soft_edges(values, width));
+  if (is_lossy) return true;
+  const bool may_be_binary = options_.mask_ignore.empty() &&
+                             std::ranges::all_of(options_.mask_classes, [](int32_t value) { return value % 255 == 0; });
+  return may_be_binary && has_soft_edges(values, width);
+}
+
+std::array<MaskDecoder::Use, 256> MaskDecoder::count_uses(const std::vector<uint8_t>& mask, int64_t width) {
+  std::array<Use, 256> uses;
+  for (int64_t p = 0, end; p < std::ssize(mask); p = end) {
+    Use& use = uses[mask[p]];
+    for (end = p + 1; end < std::ssize(mask) && mask[end] == mask[p];) ++end;
+    use.pixels += end - p;
+    for (int64_t i = p + 1; i + 1 < end && !use.has_area; ++i) use.has_area = is_inside_area(mask, i, width);
+  }
+  return uses;
+}
+
+void MaskDecoder::record_mask(const std::array<Use, 256>& uses, const std::map<int32_t, uint8_t>& own, bool is_rounded,
+                              const std::string& where) {
+  const std::lock_guard lock(mutex_);
+  // Resizing such masks would take long, only for finish() to refuse them.
+  if (std::ssize(own) > 2 * kMaxMaskClasses) {
+    std::vector<int32_t> found;
+    for (const auto& [value, code] : own) found.push_back(value);
+    refuse("the dataset, such as " + where + ",", found, "which may be soft edges or numbered instances",
+           /*are_soft=*/true);
+  }
+  lossy_ += is_rounded;
+  ++masks_;
+  for (size_t code = 0; code < uses.size(); ++code) {
+    uses_[code].pixels += uses[code].pixels;
+    uses_[code].masks += uses[code].pixels > 0;
+    uses_[code].has_area |= uses[code].has_area;
+  }
+  if (own.contains(255)) white_beside_ += own.size() - own.count(0) > 1 ? 1 : -1;
+}
+
+std::vector<uint8_t> MaskDecoder::decode(std::span<const double> values, int64_t width, bool is_lossy,
+                                         const std::string& where) {
+  const std::optional<double> threshold = options_.mask_threshold;
+  const bool is_rounded = needs_rounding(values, width, is_lossy, where);
   std::map<int32_t, uint8_t> own;  // codes by value
   const auto decode_value = [&](double value) -> uint8_t {
     if (threshold && !std::isnan(value) && std::ranges::count(ignore_, value) == 0)
       return mask_level(value) >= *threshold;
-    if (is_lossy) value = mask_level(value) >= 128 ? 255 : 0;
-    if (value != std::floor(value) || std::abs(value) >= 2 * kFirstColor)
-      fail(ErrorCode::kData, "expected integer classes in the mask {}, found {:g}; {}", where, value, kThresholdAdvice);
-    const auto [entry, is_new] = own.try_emplace(static_cast<int32_t>(value));
+    if (is_rounded) value = mask_level(value) >= 128 ? 255 : 0;
+    const auto [entry, is_new] = own.try_emplace(integer_mask_value(value, where));
     if (is_new && own.size() > 256)
       fail(ErrorCode::kData,
            "expected at most {} classes in the mask {}, found more values, as soft edges or numbered instances have; "
@@ -138,29 +198,7 @@ std::vector<uint8_t> MaskDecoder::decode(std::span<const double> values, int64_t
   std::vector<uint8_t> mask(values.size());
   for (size_t p = 0; p < mask.size(); ++p)
     mask[p] = p > 0 && values[p] == values[p - 1] ? mask[p - 1] : decode_value(values[p]);
-  std::array<Use, 256> uses;
-  for (int64_t p = 0, end; p < std::ssize(mask); p = end) {
-    Use& use = uses[mask[p]];
-    for (end = p + 1; end < std::ssize(mask) && mask[end] == mask[p];) ++end;
-    use.pixels += end - p;
-    for (int64_t i = p + 1; i + 1 < end && !use.has_area; ++i) use.has_area = is_inside_area(mask, i, width);
-  }
-  const std::lock_guard lock(mutex_);
-  if (std::ssize(own) >
-      2 * kMaxMaskClasses) {  // Resizing such masks would take long, only for finish() to refuse them.
-    std::vector<int32_t> found;
-    for (const auto& [value, code] : own) found.push_back(value);
-    refuse("the dataset, such as " + where + ",", found, "which may be soft edges or numbered instances",
-           /*are_soft=*/true);
-  }
-  lossy_ += is_lossy;
-  ++masks_;
-  for (size_t code = 0; code < uses.size(); ++code) {
-    uses_[code].pixels += uses[code].pixels;
-    uses_[code].masks += uses[code].pixels > 0;
-    uses_[code].has_area |= uses[code].has_area;
-  }
-  if (own.contains(255)) white_beside_ += own.size() - own.count(0) > 1 ? 1 : -1;
+  record_mask(count_uses(mask, width), own, is_rounded, where);
   return mask;
 }
 
@@ -210,10 +248,46 @@ void MaskDecoder::refuse(const std::string& source, std::vector<int32_t> found, 
   throw DoubtError(problem, fmt::format("To {}, pass {}", purpose, fmt::join(quoted, " ")), purpose, flags);
 }
 
-std::map<int32_t, uint8_t> MaskDecoder::guess_classes(RawSplit& train, std::set<int32_t>& ignored) const {
+void MaskDecoder::check_values_are_obvious(RawSplit& train, const std::vector<int32_t>& found) const {
   constexpr size_t kMaxLevelsBelowWhite = 8;
-  constexpr int32_t kDarkestLevel =
-      50;  // Lower values are numbers of classes, and not grays that are meant to be seen.
+  const bool are_declared = !train.pixel_info.mask_classes.empty();
+  if (found.empty()) fail(ErrorCode::kData, "expected annotated pixels in the masks of {}, found none", train.name);
+  const auto has_area = [&](int32_t value) { return uses_[codes_.at(value)].has_area; };
+  const bool are_too_many = std::ssize(found) > kMaxMaskClasses;
+  const bool are_many_grays = found.back() == 255 && found.size() > kMaxLevelsBelowWhite;
+  if (are_too_many || are_many_grays)
+    refuse(train.name, found, "which may be soft edges or numbered instances",
+           /*are_soft=*/are_too_many || !std::ranges::all_of(found, has_area));
+  if (found.front() != 0 && !are_declared) refuse(train.name, found, "so that the background is not obvious");
+  const bool seems_inverted = found.size() == 2 && !are_declared && pixels_of(found[1]) > 3 * pixels_of(0);
+  if (seems_inverted) {
+    const std::string doubt =
+        fmt::format("{}% of the pixels are foreground, which --mask-classes '{}' confirms",
+                    100 * pixels_of(found[1]) / (pixels_of(found[1]) + pixels_of(0)), mask_values_text(found));
+    if (!options_.keeps_generated) refuse(train.name, found, "and " + doubt);
+    train.findings.push_back(
+        {Finding::kDoubtfulMasks, doubt + "; for black on white, list the two the other way round"});
+  }
+}
+
+std::map<int32_t, uint8_t> MaskDecoder::number_values(RawSplit& train, const std::vector<int32_t>& found,
+                                                      const std::set<int32_t>& ignored) const {
+  std::map<int32_t, uint8_t> classes;
+  for (int index = 0; index < kMaxMaskClasses && found.back() >= kFirstColor; ++index)
+    if (std::ranges::count(found, voc_color(index)) > 0) classes[voc_color(index)] = static_cast<uint8_t>(index);
+  // Two colors are a binary mask, unless it has the borders of Pascal VOC.
+  const bool is_binary = found.size() == 2 && !ignored.contains(voc_color(255));
+  const bool has_voc_palette = classes.size() >= found.size() && !is_binary;
+  if (has_voc_palette) return classes;
+
+  const bool is_too_high = found.back() >= (ignored.empty() ? 256 : kIgnoredPixel);
+  if (is_too_high && found.size() > 2) refuse(train.name, found, "whose order is not obvious");
+  for (const int32_t value : found) classes[value] = static_cast<uint8_t>(is_too_high ? value > 0 : value);
+  if (found.back() > 255) train.pixel_info.mask_foreground = mask_values_text(std::array{found.back()});
+  return classes;
+}
+
+std::map<int32_t, uint8_t> MaskDecoder::guess_classes(RawSplit& train, std::set<int32_t>& ignored) const {
   std::vector<int32_t> found;
   for (const auto& [value, code] : codes_)
     if (!ignored.contains(value)) found.push_back(value);
@@ -225,49 +299,22 @@ std::map<int32_t, uint8_t> MaskDecoder::guess_classes(RawSplit& train, std::set<
     ignore_if([](int32_t value) { return std::ranges::count(kVoidValues, value) > 0; });
   const bool are_declared = !train.pixel_info.mask_classes.empty();
   const std::vector<int32_t> strays = are_declared ? std::vector<int32_t>() : take_strays(found);
-  const bool white_is_odd = found.size() > 2 && found.back() == 255 && found.end()[-2] < kDarkestLevel;
+  const bool white_is_odd = has_odd_white(found);
   if (white_is_odd && white_beside_ > 0) ignore_if([](int32_t value) { return value == 255; });
 
-  if (found.empty()) fail(ErrorCode::kData, "expected annotated pixels in the masks of {}, found none", train.name);
-  const auto has_area = [&](int32_t value) { return uses_[codes_.at(value)].has_area; };
-  if (std::ssize(found) > kMaxMaskClasses || (found.back() == 255 && found.size() > kMaxLevelsBelowWhite))
-    refuse(train.name, found, "which may be soft edges or numbered instances",
-           std::ssize(found) > kMaxMaskClasses || !std::ranges::all_of(found, has_area));
-  if (found.front() != 0 && !are_declared) refuse(train.name, found, "so that the background is not obvious");
-  if (found.size() == 2 && !are_declared && pixels_of(found[1]) > 3 * pixels_of(0)) {
-    const std::string doubt =
-        fmt::format("{}% of the pixels are foreground, which --mask-classes '{}' confirms",
-                    100 * pixels_of(found[1]) / (pixels_of(found[1]) + pixels_of(0)), mask_values_text(found));
-    if (!options_.keeps_generated) refuse(train.name, found, "and " + doubt);
-    train.findings.push_back(
-        {Finding::kDoubtfulMasks, doubt + "; for black on white, list the two the other way round"});
-  }
+  check_values_are_obvious(train, found);
   if (white_is_odd && found.back() == 255)
     refuse(train.name, found, "of which 255 may be a class, a border to ignore, or the same as 1", found.size() == 3);
 
-  std::map<int32_t, uint8_t> classes;
   const bool can_ignore = found.size() == 2 || found.back() != kIgnoredPixel;
   if (can_ignore) ignored.insert(strays.begin(), strays.end());
-  for (int index = 0; index < kMaxMaskClasses && found.back() >= kFirstColor; ++index)
-    if (std::ranges::count(found, voc_color(index)) > 0) classes[voc_color(index)] = static_cast<uint8_t>(index);
-  if (classes.size() < found.size() || (found.size() == 2 && !ignored.contains(voc_color(255)))) {
-    const bool is_too_high = found.back() >= (ignored.empty() ? 256 : kIgnoredPixel);
-    if (is_too_high && found.size() > 2) refuse(train.name, found, "whose order is not obvious");
-    for (const int32_t value : found) classes[value] = static_cast<uint8_t>(is_too_high ? value > 0 : value);
-    if (found.back() > 255) train.pixel_info.mask_foreground = mask_values_text(std::array{found.back()});
-  }
+  std::map<int32_t, uint8_t> classes = number_values(train, found, ignored);
   if (!can_ignore && !strays.empty()) {
     for (const int32_t value : strays) classes[value] = 0;
     train.findings.push_back({Finding::kMasks, fmt::format("A few stray pixels with {:.100} count as background.",
                                                            mask_values_text(strays))});
   }
-  std::vector<int32_t> numbers;
-  for (const int32_t value : found) numbers.push_back(classes[value]);
-  train.findings.push_back(
-      {found.size() == 1 ? Finding::kDoubtfulMasks : Finding::kMasks,
-       found.back() == 0 ? "All masks are empty."
-                         : fmt::format("The masks have the values {}{}; 0 is the background.", mask_values_text(found),
-                                       numbers == found ? "" : ", read as " + mask_values_text(numbers))});
+  train.findings.push_back(mask_values_finding(found, classes));
   return classes;
 }
 

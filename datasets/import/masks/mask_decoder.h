@@ -33,6 +33,13 @@ class MaskDecoder {
   };
 
   uint8_t code_of(int32_t value, const std::string& where);
+  /// Returns true if a mask is to be rounded to black and white. Throws Error(kData) if a lossy one has other classes.
+  bool needs_rounding(std::span<const double> values, int64_t width, bool is_lossy, const std::string& where) const;
+  /// Returns where each code occurs in one mask.
+  static std::array<Use, 256> count_uses(const std::vector<uint8_t>& mask, int64_t width);
+  /// Adds one mask to the totals; `own` has its codes by value. Thread-safe. Refuses a mask with far too many values.
+  void record_mask(const std::array<Use, 256>& uses, const std::map<int32_t, uint8_t>& own, bool is_rounded,
+                   const std::string& where);
   /// Returns the number of pixels with `value`, in all masks so far.
   int64_t pixels_of(int32_t value) const { return uses_[codes_.at(value)].pixels; }
   /// Removes the values from `found` that only a few scattered pixels have, and returns them.
@@ -40,6 +47,11 @@ class MaskDecoder {
   /// Throws a DoubtError for masks with the values `found`, and advises the most frequent one as the background.
   [[noreturn]] void refuse(const std::string& source, std::vector<int32_t> found, const std::string& doubt,
                            bool are_soft = false) const;
+  /// Refuses the sorted values `found` if they may be no classes, or if the background is not obvious.
+  void check_values_are_obvious(RawSplit& train, const std::vector<int32_t>& found) const;
+  /// Returns the class of each value in `found`: its index in Pascal VOC's palette, itself, or 1 for one high value.
+  std::map<int32_t, uint8_t> number_values(RawSplit& train, const std::vector<int32_t>& found,
+                                           const std::set<int32_t>& ignored) const;
   /// Returns the class of each value that has one, and adds the others to `ignored`.
   std::map<int32_t, uint8_t> guess_classes(RawSplit& train, std::set<int32_t>& ignored) const;
 

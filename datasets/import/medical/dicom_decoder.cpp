@@ -267,7 +267,7 @@ std::string decode_rle(std::string_view frame, int64_t pixels, int samples, int 
     require(begin >= 64 && begin <= end && end <= frame.size(), DicomStatus::kUndecodable);
     std::string plane;
     for (std::string_view rest = frame.substr(begin, end - begin); rest.size() >= 2;) {  // PackBits
-      const int code = static_cast<int8_t>(rest[0]);
+      const int code = static_cast<int8_t>(rest[0]);  // NOLINT(bugprone-signed-char-misuse): the codes are signed.
       if (code >= 0) plane += rest.substr(1, code + 1);
       if (code < 0 && code != -128) plane.append(1 - code, rest[1]);
       rest.remove_prefix(std::min<size_t>(code >= 0 ? code + 2 : code == -128 ? 1 : 2, rest.size()));

@@ -150,7 +150,7 @@ bool read_dataset(const char* path, const char* name, int out) {
     std::string text;
     if (check(H5Tis_variable_str(type))) {
       std::vector<char*> strings(count);
-      read(strings.data());
+      read(static_cast<void*>(strings.data()));
       for (const char* one : strings) (text += one ? one : "") += '\0';
     } else {
       std::vector<char> padded(count * size);

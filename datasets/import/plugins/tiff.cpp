@@ -163,6 +163,8 @@ Page describe_page(const TiffFile& file) {
     case PHOTOMETRIC_SEPARATED:
       page.colors = 4;
       break;
+    default:  // check_supported() refuses a page without colors.
+      break;
   }
   uint16_t count = 0, *extra = nullptr;
   if (page.colors == 4 || page.samples <= page.colors) return page;
@@ -187,48 +189,98 @@ void check_supported(const Page& page, const DecodeJob& job) {
     job.unsupported("an unusual sample format");
 }
 
-/// Returns the samples [height, width, page.used_samples()] of the current page, from its strips or tiles.
-template <class T>
-std::vector<T> read_samples(TiffFile& file, const Page& page, const DecodeJob& job) {
-  TIFF* tiff = file.get();
-  const bool tiled = TIFFIsTiled(tiff), planar = file.tag<uint16_t>(TIFFTAG_PLANARCONFIG) == PLANARCONFIG_SEPARATE;
+/// Describes the blocks in which a page is stored: strips or tiles.
+struct BlockLayout {
+  bool tiled = false;
+  int64_t height = 0;
+  int64_t width = 0;
+  int64_t planes = 0;       ///< blocks to read at each position
+  int64_t interleaved = 0;  ///< samples per pixel in one block
+  int64_t row_bytes = 0;
+};
+
+/// Reads the layout of the current page. Throws Error(kData) if its blocks are empty or too large.
+BlockLayout read_block_layout(const TiffFile& file, const Page& page, const DecodeJob& job) {
+  const bool tiled = TIFFIsTiled(file.get());
+  const bool planar = file.tag<uint16_t>(TIFFTAG_PLANARCONFIG) == PLANARCONFIG_SEPARATE;
   const int64_t block_width = tiled ? file.tag<uint32_t>(TIFFTAG_TILEWIDTH) : page.width;
   const int64_t block_height = tiled ? file.tag<uint32_t>(TIFFTAG_TILELENGTH)
                                      : std::min<int64_t>(file.tag<uint32_t>(TIFFTAG_ROWSPERSTRIP), page.height);
   if (block_width < 1 || block_height < 1 || block_height > (page.height * page.width + kMaxTileSlack) / block_width)
     job.corrupt("invalid size of strips or tiles");
-  const int64_t used = page.used_samples(), interleaved = planar ? 1 : page.samples;
+  const int64_t interleaved = planar ? 1 : page.samples;
   const int64_t row_bytes = (block_width * interleaved * page.type.bits + 7) / 8;
   if (row_bytes * block_height > kMaxAllocation) job.unsupported("strips or tiles of more than 1 GiB");
+  return {.tiled = tiled,
+          .height = block_height,
+          .width = block_width,
+          .planes = planar ? page.used_samples() : 1,
+          .interleaved = interleaved,
+          .row_bytes = row_bytes};
+}
+
+/// Says which part of a page one block holds.
+struct BlockPlace {
+  int64_t top = 0;
+  int64_t left = 0;
+  int64_t rows = 0;     ///< inside the page
+  int64_t columns = 0;  ///< inside the page
+  uint16_t plane = 0;
+};
+
+/// Decompresses the strip or tile at `place` into `block`.
+void read_tiff_block(TiffFile& file, const BlockLayout& layout, const BlockPlace& place, char* block) {
+  TIFF* tiff = file.get();
+  const auto x = static_cast<uint32_t>(place.left);
+  const auto y = static_cast<uint32_t>(place.top);
+  const int64_t size = (layout.tiled ? layout.height : place.rows) * layout.row_bytes;
+  file.read_checked([&] {
+    if (layout.tiled)
+      return TIFFReadEncodedTile(tiff, TIFFComputeTile(tiff, x, y, 0, place.plane), block, size) == size;
+    return TIFFReadEncodedStrip(tiff, TIFFComputeStrip(tiff, y, place.plane), block, size) == size;
+  });
+}
+
+/// Copies the used samples of `block` to their `place` in `samples` [height, width, page.used_samples()].
+template <class T>
+void unpack_tiff_block(const char* block, const BlockLayout& layout, const BlockPlace& place, const Page& page,
+                       std::vector<T>& samples) {
+  const int64_t used = page.used_samples();
+  const int64_t interleaved = layout.interleaved;
+  for (int64_t row = 0; row < place.rows; ++row) {
+    T* to = &samples[((place.top + row) * page.width + place.left) * used + place.plane];
+    int64_t c = 0;
+    for_each_sample(block + row * layout.row_bytes, page.type, place.columns * interleaved, [&](int64_t, double value) {
+      if (c < used) to[c] = static_cast<T>(value);
+      if (++c == interleaved) {
+        c = 0;
+        to += used;
+      }
+    });
+  }
+}
+
+/// Returns the samples [height, width, page.used_samples()] of the current page, from its strips or tiles.
+template <class T>
+std::vector<T> read_samples(TiffFile& file, const Page& page, const DecodeJob& job) {
+  const BlockLayout layout = read_block_layout(file, page, job);
   // Unlike a vector, calloc() takes no memory for data that turn out to be missing.
-  const std::unique_ptr<char, decltype(&std::free)> block(static_cast<char*>(std::calloc(block_height, row_bytes)),
-                                                          std::free);
+  const std::unique_ptr<char, decltype(&std::free)> block(
+      static_cast<char*>(std::calloc(layout.height, layout.row_bytes)), std::free);
   if (!block) throw std::bad_alloc();
 
   std::vector<T> samples;
-  for (int64_t top = 0; top < page.height; top += block_height)
-    for (int64_t left = 0; left < page.width; left += block_width)
-      for (uint16_t plane = 0; plane < (planar ? used : 1); ++plane) {
-        const int64_t rows = std::min(block_height, page.height - top),
-                      columns = std::min(block_width, page.width - left);
-        const int64_t size = (tiled ? block_height : rows) * row_bytes;
-        file.read_checked([&] {
-          const auto x = static_cast<uint32_t>(left), y = static_cast<uint32_t>(top);
-          const uint32_t index = tiled ? TIFFComputeTile(tiff, x, y, 0, plane) : TIFFComputeStrip(tiff, y, plane);
-          return (tiled ? TIFFReadEncodedTile : TIFFReadEncodedStrip)(tiff, index, block.get(), size) == size;
-        });
-        samples.resize((top + rows) * page.width * used);
-        for (int64_t row = 0; row < rows; ++row) {
-          T* to = &samples[((top + row) * page.width + left) * used + plane];
-          int64_t c = 0;
-          for_each_sample(block.get() + row * row_bytes, page.type, columns * interleaved, [&](int64_t, double value) {
-            if (c < used) to[c] = static_cast<T>(value);
-            if (++c == interleaved) {
-              c = 0;
-              to += used;
-            }
-          });
-        }
+  for (int64_t top = 0; top < page.height; top += layout.height)
+    for (int64_t left = 0; left < page.width; left += layout.width)
+      for (int64_t plane = 0; plane < layout.planes; ++plane) {
+        const BlockPlace place{.top = top,
+                               .left = left,
+                               .rows = std::min(layout.height, page.height - top),
+                               .columns = std::min(layout.width, page.width - left),
+                               .plane = static_cast<uint16_t>(plane)};
+        read_tiff_block(file, layout, place, block.get());
+        samples.resize((top + place.rows) * page.width * page.used_samples());
+        unpack_tiff_block(block.get(), layout, place, page, samples);
       }
   return samples;
 }
