@@ -74,7 +74,7 @@ const Value& checked_target(const char* loss, const Value& input, const Value& t
   if (sizes_of(input) != sizes_of(target))
     fail(ErrorCode::kUsage, "{} expected a target of {}, like its input, got {}", loss, shape_text(input),
          shape_text(target));
-  return target;
+  return target;  // NOLINT(bugprone-return-const-ref-from-parameter): callers use it within the expression
 }
 
 /// Returns the operation for the logits of `own`, without its outputs. Its gradient is the sum over the samples.

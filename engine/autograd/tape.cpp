@@ -91,6 +91,109 @@ BackwardContext context_of(const TapeEntry& entry, std::vector<Gradient> gradien
   return c;
 }
 
+/// Holds the arguments and the state of one call of backpropagate().
+class Backpropagation {
+ public:
+  Backpropagation(const Value& output, const Value& input, const std::set<const ModelImpl*>& models, bool may_step)
+      : output_(output),
+        tape_(*output.impl().tape),
+        target_(input.defined() ? &input.impl() : nullptr),
+        models_(models),
+        may_step_(may_step),
+        order_(topological_order(output.impl().node.get())) {}
+
+  /// Finds the nodes through which gradients must pass. Throws Error(kUsage) if they cannot. Computes nothing.
+  void plan() {
+    for (const TapeNode* node : order_) {
+      if (!is_on_path(*node)) continue;
+      check_passable(*node, models_.contains(node->entry.model.get()));
+      gradients_[node].resize(node->outputs);
+      ++calls_[node->entry.model.get()];
+    }
+    for (const ModelImpl* model : models_)
+      if (!calls_.contains(model))
+        fail(ErrorCode::kUsage, "the loss does not depend on the {}; look for a detach() or a NoGradGuard in between",
+             model->name());
+    if (!is_needed(output_))
+      fail(ErrorCode::kUsage,
+           "grad() expected an output that was computed from its input; look for a detach() or a NoGradGuard in "
+           "between");
+  }
+
+  /// Runs the rules of the planned nodes, the last one first. Returns the gradient of the input, if there is one.
+  const Gradient& run() {
+    // A model on the server follows the mean of the workers' losses. If all are there, the mean is taken at once, which
+    // lets a reduction apply it.
+    mean_ = 1 / static_cast<double>(tape_.participants);
+    averages_first_ =
+        !models_.empty() && std::ranges::all_of(models_, [&](const ModelImpl* model) { return is_elsewhere(*model); });
+    const bool is_number = tensor_of(output_).size_per_replica() == 1;
+    accumulate(sum_of(output_), {is_number ? tape_.one() : full_like(output_, 1), averages_first_ ? mean_ : 1});
+    for (auto node = order_.rbegin(); node != order_.rend(); ++node)
+      if (gradients_.contains(*node)) run_rule(**node);
+    return result_;
+  }
+
+ private:
+  /// Returns whether the gradient of `x` is wanted, or leads to one that is.
+  bool is_needed(const Value& x) const { return &x.impl() == target_ || gradients_.contains(x.impl().node.get()); }
+
+  /// Returns whether any input of `entry` is_needed().
+  bool has_needed_input(const TapeEntry& entry) const {
+    return std::ranges::any_of(entry.inputs, [&](const Value& x) { return is_needed(x); });
+  }
+
+  /// Returns whether `node` may lie between the output and a wanted gradient. Its inputs must already be planned.
+  bool is_on_path(const TapeNode& node) const {
+    const bool is_cut = node.entry.inputs.empty();
+    const bool may_hide_target =
+        target_ && is_cut && target_->iteration != tape_.iteration && &node != target_->node.get();
+    const bool depends_on_models = std::ranges::find_first_of(node.models, models_) != node.models.end();
+    return may_hide_target || has_needed_input(node.entry) || depends_on_models;
+  }
+
+  /// Returns whether `model` is in another place than the output, as the server's is for a loss of the workers.
+  bool is_elsewhere(const ModelImpl& model) const { return model.tape.get() != &tape_; }
+
+  /// Returns the sum of the gradients that have reached `x` so far.
+  Gradient& sum_of(const Value& x) {
+    return &x.impl() == target_ ? result_ : gradients_.at(x.impl().node.get())[x.impl().index];
+  }
+
+  /// Runs the rule of `node`, and adds its results to the gradients of the node's inputs.
+  void run_rule(const TapeNode& node) {
+    const TapeEntry& entry = node.entry;
+    BackwardContext c = context_of(entry, std::move(gradients_[&node]));
+    for (const Value& x : entry.inputs) c.needs.push_back(is_needed(x));
+    if (models_.contains(entry.model.get())) request_weight_gradient(entry, c);
+    std::vector<Value> dx = entry.rule(c);
+    c.dy.clear();
+    for (size_t i = 0; i < entry.inputs.size(); ++i)
+      if (c.needs[i]) accumulate(sum_of(entry.inputs[i]), {std::move(dx[i]), c.scale * c.factors[i]});
+  }
+
+  /// Asks the rule for the gradient of its model's weights, and to apply it at once if nothing else needs them.
+  void request_weight_gradient(const TapeEntry& entry, BackwardContext& c) const {
+    const ModelImpl& model = *entry.model;
+    const bool averages_now = is_elsewhere(model) && !averages_first_;
+    c.weight_scale = averages_now ? c.scale * mean_ : c.scale;
+    const bool is_whole_gradient = calls_.at(&model) == 1 && !model.has_gradients;
+    c.fuses_step = may_step_ && entry.can_fuse_step && is_whole_gradient && !has_needed_input(entry);
+  }
+
+  const Value& output_;
+  Tape& tape_;
+  const ValueImpl* const target_;  // the input; null if only the models get gradients
+  const std::set<const ModelImpl*>& models_;
+  const bool may_step_;
+  const std::vector<TapeNode*> order_;
+  std::map<const TapeNode*, std::vector<Gradient>> gradients_;  // of the outputs of the nodes that need them
+  std::map<const ModelImpl*, int> calls_;                       // how many of these nodes each model has
+  double mean_ = 1;                                             // turns a sum over the workers into their mean
+  bool averages_first_ = false;                                 // mean_ is part of the output's gradient
+  Gradient result_;                                             // of target_
+};
+
 }  // namespace
 
 NoGradGuard::NoGradGuard() : was_enabled_(std::exchange(is_recording, false)) {}
@@ -115,7 +218,7 @@ void TapeNode::cut() {
 }
 
 Tape::Tape(std::shared_ptr<Device> device, int64_t replicas, bool intra_op, const RandomKey& key)
-    : no_scratch_(device, 0), math{*device, replicas, intra_op, no_scratch_}, device_(device), key_(key) {
+    : no_scratch_(device, 0), math{*device, replicas, intra_op, no_scratch_}, device_(std::move(device)), key_(key) {
   resize(replicas);
 }
 
@@ -389,58 +492,11 @@ Tape& tape_of(std::string_view call, const std::vector<Value>& values, Tape* exp
 }
 
 Value backpropagate(const Value& output, const Value& input, const std::set<const ModelImpl*>& models, bool may_step) {
-  Tape& tape = *output.impl().tape;
-  const ValueImpl* const target = input.defined() ? &input.impl() : nullptr;
-  const std::vector<TapeNode*> order = topological_order(output.impl().node.get());
-  std::map<const TapeNode*, std::vector<Gradient>> gradients;  // of the outputs of the nodes that need them
-  std::map<const ModelImpl*, int> calls;
-  const auto is_needed = [&](const Value& x) { return &x.impl() == target || gradients.contains(x.impl().node.get()); };
-  for (const TapeNode* node : order) {
-    const bool may_hide_target =
-        target && node->entry.inputs.empty() && target->iteration != tape.iteration && node != target->node.get();
-    if (!may_hide_target && std::ranges::none_of(node->entry.inputs, is_needed) &&
-        std::ranges::find_first_of(node->models, models) == node->models.end())
-      continue;
-    check_passable(*node, models.contains(node->entry.model.get()));
-    gradients[node].resize(node->outputs);
-    ++calls[node->entry.model.get()];
-  }
-  for (const ModelImpl* model : models)
-    if (!calls.contains(model))
-      fail(ErrorCode::kUsage, "the loss does not depend on the {}; look for a detach() or a NoGradGuard in between",
-           model->name());
-  if (!is_needed(output))
-    fail(ErrorCode::kUsage,
-         "grad() expected an output that was computed from its input; look for a detach() or a NoGradGuard in between");
-
-  const RecordingMode mode(/*records=*/target != nullptr);
-  Gradient result;
-  const auto sum_of = [&](const Value& x) -> Gradient& {
-    return &x.impl() == target ? result : gradients.at(x.impl().node.get())[x.impl().index];
-  };
-  // A model on the server follows the mean of the workers' losses. If all are there, the mean is taken at once, which
-  // lets a reduction apply it.
-  const auto is_elsewhere = [&](const ModelImpl* model) { return model->tape.get() != &tape; };
-  const double mean = 1 / static_cast<double>(tape.participants);
-  const bool averages_first = !models.empty() && std::ranges::all_of(models, is_elsewhere);
-  const bool is_number = tensor_of(output).size_per_replica() == 1;
-  accumulate(sum_of(output), {is_number ? tape.one() : full_like(output, 1), averages_first ? mean : 1});
-  for (auto node = order.rbegin(); node != order.rend(); ++node) {
-    if (!gradients.contains(*node)) continue;
-    const TapeEntry& entry = (*node)->entry;
-    BackwardContext c = context_of(entry, std::move(gradients[*node]));
-    for (const Value& x : entry.inputs) c.needs.push_back(is_needed(x));
-    if (const ModelImpl* model = entry.model.get(); models.contains(model)) {
-      c.weight_scale = is_elsewhere(model) && !averages_first ? c.scale * mean : c.scale;
-      c.fuses_step = may_step && entry.can_fuse_step && calls[model] == 1 && !model->has_gradients &&
-                     std::ranges::none_of(entry.inputs, is_needed);
-    }
-    std::vector<Value> dx = entry.rule(c);
-    c.dy.clear();
-    for (size_t i = 0; i < entry.inputs.size(); ++i)
-      if (c.needs[i]) accumulate(sum_of(entry.inputs[i]), {std::move(dx[i]), c.scale * c.factors[i]});
-  }
-  if (!target) return {};
+  Backpropagation pass(output, input, models, may_step);
+  pass.plan();
+  const RecordingMode mode(/*records=*/input.defined());
+  const Gradient& result = pass.run();
+  if (!input.defined()) return {};
   if (result.value.impl().is_one) return full_like(input, result.scale);
   return static_cast<float>(result.scale) == 1 ? result.value : result.value * result.scale;
 }

@@ -27,7 +27,7 @@ Sizes broadcast_sizes(const Value& a, const Value& b) {
 }
 
 /// Records that y is a rearrangement of x, whose gradient `adjoint` returns.
-Value rearranged(const Value& x, const Value& y, std::function<Value(const Value& dy)> adjoint) {
+Value rearranged(const Value& x, const Value& y, const std::function<Value(const Value& dy)>& adjoint) {
   y.impl().is_probability = x.impl().is_probability;
   y.impl().origin = x.impl().origin;
   return x.impl().tape->record({y},

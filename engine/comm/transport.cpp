@@ -191,7 +191,7 @@ std::shared_ptr<Transport> open_transport(const std::string& kind, std::shared_p
     fail(ErrorCode::kUsage, "the transport is \"nccl\", but {}; to do without NCCL, set it to \"host\"", obstacle);
   if (!obstacle.empty() && queue && processes->rank() == 0)
     log_warning("sending tensors through host memory instead of NCCL, because {}", obstacle);
-  return host_transport(device, processes);
+  return host_transport(std::move(device), std::move(processes));
 }
 
 std::string nccl_obstacle(const std::map<int, NcclStatus>& statuses) {

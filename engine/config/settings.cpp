@@ -66,6 +66,96 @@ OrWord<Number> number_or_word(const json& value) {
   return {.value = value.get<Number>()};
 }
 
+/// Checks one value against the declaration of its key. Each check throws Error(kUsage) if it fails.
+class SettingValue {
+ public:
+  /// Takes a value from the place `where`, which is empty if the program itself sets it.
+  SettingValue(const Settings::Option& option, json value, const std::string& where)
+      : option_(option), value_(std::move(value)), where_(where) {}
+
+  /// Returns the value in the canonical form of a key whose default is `model`. Call it once.
+  json take_as(const json& model) {
+    check_encoding();
+    if (is_choice()) return std::move(value_);
+    if (model.is_string()) check_string();
+    if (model.is_boolean() && !value_.is_boolean()) reject("true or false" + or_choices());
+    if (model.is_array() && !value_.is_array()) reject("a list, [...]");
+    if (model.is_object() && !value_.is_object()) reject("a table, {...}");
+    if (model.is_number_integer()) convert_to_integer();
+    if (model.is_number_float()) convert_to_double();
+    if (value_.is_number()) check_range();
+    return std::move(value_);
+  }
+
+ private:
+  /// Rejects a string that could not be written to a file. Those that the program sets never are.
+  void check_encoding() const {
+    const bool is_users_string = value_.is_string() && !where_.empty();
+    if (is_users_string && !is_utf8(value_.get<std::string>()))
+      reject("a UTF-8 string", "; rename the file or use a symbolic link to it");
+  }
+
+  /// Returns whether the value is one of the key's choices.
+  bool is_choice() const {
+    return value_.is_string() && std::ranges::count(option_.choices, value_.get<std::string>()) > 0;
+  }
+
+  /// Checks a value that is not one of the choices for a key whose type is string.
+  void check_string() const {
+    const bool has_choices = !option_.choices.empty();
+    if (!value_.is_string()) reject(has_choices ? quoted_choices() : "a quoted string");
+    if (has_choices)
+      reject(quoted_choices(),
+             fmt::format("; did you mean \"{}\"?", nearest(value_.get<std::string>().substr(0, 200), option_.choices)));
+  }
+
+  /// Makes the value an integer. Accepts 5e4 for 50000.
+  void convert_to_integer() {
+    if (value_.is_number_float()) {
+      const double number = value_.get<double>();
+      const bool is_exact_integer = std::trunc(number) == number && std::abs(number) <= 0x1p53;
+      const bool is_too_large = std::isfinite(number) && std::abs(number) > 0x1p53;
+      if (is_too_large) reject("an integer of at most 9007199254740992" + or_choices());
+      if (is_exact_integer) value_ = static_cast<int64_t>(number);
+    }
+    if (!value_.is_number_integer()) reject("an integer" + or_choices());
+  }
+
+  /// Makes the value a finite double.
+  void convert_to_double() {
+    if (!value_.is_number()) reject("a number" + or_choices());
+    const double number = value_.get<double>();
+    if (!std::isfinite(number)) reject("a finite number" + or_choices());
+    value_ = number;
+  }
+
+  /// Rejects a number outside the key's range.
+  void check_range() const {
+    if (value_.get<double>() < option_.range.min) reject(fmt::format("at least {}", option_.range.min));
+    if (value_.get<double>() > option_.range.max) reject(fmt::format("at most {}", option_.range.max));
+  }
+
+  /// Lists the choices for a message: "a", "b" or "c".
+  std::string quoted_choices() const {
+    std::vector<std::string> words;
+    for (const std::string& choice : option_.choices) words.push_back('"' + choice + '"');
+    return format_list(words, "or");
+  }
+
+  /// Lists the choices, if there are any, as alternatives to the type that a message has just named.
+  std::string or_choices() const { return option_.choices.empty() ? "" : " or " + quoted_choices(); }
+
+  /// Throws the error that says what was `expected` instead of the value.
+  [[noreturn]] void reject(const std::string& expected, const std::string& hint = "") const {
+    const std::string place = where_.empty() ? "" : " (" + where_ + ")";
+    fail(ErrorCode::kUsage, "{} is {}, expected {}{}{}", option_.key, shown(value_), expected, place, hint);
+  }
+
+  const Settings::Option& option_;
+  json value_;
+  const std::string& where_;
+};
+
 }  // namespace
 
 struct Settings::Impl {
@@ -120,48 +210,7 @@ struct Settings::Impl {
   /// Returns the value in the canonical form of its key. Throws Error(kUsage) if it has the wrong type.
   json checked(const std::string& key, json value, const std::string& where) const {
     const json& model = find(key).fallback;
-    const auto& choices = option(key).choices;
-    const Range range = option(key).range;
-    const std::string place = where.empty() ? "" : " (" + where + ")";
-    const auto reject = [&](const std::string& expected, const std::string& hint = "") {
-      fail(ErrorCode::kUsage, "{} is {}, expected {}{}{}", key, shown(value), expected, place, hint);
-    };
-    std::vector<std::string> words;
-    for (const auto& choice : choices) words.push_back('"' + choice + '"');
-    const std::string or_word = words.empty() ? "" : " or " + format_list(words, "or");
-
-    if (value.is_string() && !where.empty() &&
-        !is_utf8(value.get<std::string>()))  // Values that the program sets are never written to a file.
-      reject("a UTF-8 string", "; rename the file or use a symbolic link to it");
-    if (value.is_string() && !choices.empty()) {
-      const auto text = value.get<std::string>();
-      if (std::find(choices.begin(), choices.end(), text) != choices.end()) return value;
-      if (model.is_string())
-        reject(format_list(words, "or"), fmt::format("; did you mean \"{}\"?", nearest(text.substr(0, 200), choices)));
-    }
-    if (model.is_boolean() && !value.is_boolean()) reject("true or false" + or_word);
-    if (model.is_string() && !value.is_string()) reject(choices.empty() ? "a quoted string" : format_list(words, "or"));
-    if (model.is_array() && !value.is_array()) reject("a list, [...]");
-    if (model.is_object() && !value.is_object()) reject("a table, {...}");
-    if (model.is_number_integer()) {
-      if (value.is_number_float()) {  // Accept 5e4 for 50000.
-        const double number = value.get<double>();
-        if (std::trunc(number) == number && std::abs(number) <= 0x1p53)
-          value = static_cast<int64_t>(number);
-        else if (std::isfinite(number) && std::abs(number) > 0x1p53)
-          reject("an integer of at most 9007199254740992" + or_word);
-      }
-      if (!value.is_number_integer()) reject("an integer" + or_word);
-    }
-    if (model.is_number_float()) {
-      if (!value.is_number()) reject("a number" + or_word);
-      const double number = value.get<double>();
-      if (!std::isfinite(number)) reject("a finite number" + or_word);
-      value = number;
-    }
-    if (value.is_number() && value.get<double>() < range.min) reject(fmt::format("at least {}", range.min));
-    if (value.is_number() && value.get<double>() > range.max) reject(fmt::format("at most {}", range.max));
-    return value;
+    return SettingValue(option(key), std::move(value), where).take_as(model);
   }
 
   void put(const std::string& key, json value, const std::string& where) {

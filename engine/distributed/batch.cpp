@@ -30,7 +30,7 @@ BatchBuffer::BatchBuffer(std::shared_ptr<Device> device, int64_t replicas, int64
                          std::optional<Shape> condition)
     : x_(device, replicas, batch, shape) {
   if (labeled) y_ = LabelBuffer(device, replicas, batch);
-  if (condition) condition_ = TensorBuffer(device, replicas, batch, *condition);
+  if (condition) condition_ = TensorBuffer(std::move(device), replicas, batch, *condition);
 }
 
 }  // namespace agon

@@ -76,6 +76,7 @@ Mixing Mixing::gossip(const std::vector<int64_t>& target) {
   return Mixing(std::move(rows));
 }
 
+// NOLINTNEXTLINE(bugprone-exception-escape): this is MD-GAN's SWAP(), not a swap of two objects
 Mixing Mixing::swap(const std::vector<int64_t>& target) {
   std::vector<int64_t> source(target.size());
   std::iota(source.begin(), source.end(), 0);

@@ -92,7 +92,7 @@ void aggregate(Device& device, const Aggregation& aggregation, int64_t count, St
                StridedPtr<float> out, std::shared_ptr<const ops::Mix::Rows> matrix) {
   using Rule = ops::RobustMix::Rule;
   if (aggregation.rule == Aggregation::Rule::kMean)
-    device.run(ops::Mix{count, in, out, matrix});
+    device.run(ops::Mix{count, in, out, std::move(matrix)});
   else
     device.run(ops::RobustMix{.rule = aggregation.rule == Aggregation::Rule::kMedian        ? Rule::kMedian
                                       : aggregation.rule == Aggregation::Rule::kTrimmedMean ? Rule::kTrimmedMean
@@ -100,7 +100,7 @@ void aggregate(Device& device, const Aggregation& aggregation, int64_t count, St
                               .count = count,
                               .in = in,
                               .out = out,
-                              .matrix = matrix,
+                              .matrix = std::move(matrix),
                               .tolerate = aggregation.tolerate});
 }
 

@@ -96,7 +96,7 @@ class WorldTape final : public Tape {
 };
 
 /// Returns `shape`. Throws Error(kUsage) for {n}, which is a column of pixels, but looks like a vector.
-const Shape& unambiguous(const Shape& shape) {
+Shape unambiguous(const Shape& shape) {
   if (shape.height > 1 && shape.height == shape.size())
     fail(ErrorCode::kUsage, "got the shape {{{0}}}; write {{.channels = {0}}}, and reshape() that if you mean a height",
          shape.height);
@@ -346,6 +346,7 @@ void TrainingLoop::declare(const std::string& description, const std::string& op
   add_to_digest(calls, description + options);
 }
 
+// NOLINTNEXTLINE(performance-unnecessary-value-param): runs once for each model
 Model TrainingLoop::add_model(std::shared_ptr<const Network> network, ModelOptions options, Place place) {
   if (!network || !network->differentiates_all_inputs() || network->layer_list().empty())
     fail(ErrorCode::kUsage, "expected a network from sequential() or make_network()");

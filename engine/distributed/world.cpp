@@ -48,6 +48,95 @@ void catch_stop_signals() {
   }
 }
 
+/// Moves the batches of one World::scatter() into the buffers of the workers.
+class BatchDelivery {
+ public:
+  BatchDelivery(World& world, const Batch& batches, const std::vector<ScatterTarget>& targets, bool labeled)
+      : world_(world), batches_(batches), targets_(targets), labeled_(labeled) {}
+
+  /// Copies the batches to the workers that share the server's rank. Only that rank calls it.
+  void deliver_on_server() const {
+    copy_to_local_workers(batches_, [](int64_t batch) { return batch; });
+  }
+
+  /// Sends each other rank the batches that its workers need, and copies them to these workers. Collective.
+  void deliver_to_other_ranks(const Compression& compression) const {
+    const std::vector<std::set<int64_t>> needed = batches_by_rank();
+    const int rank = world_.processes().rank();
+    const std::set<int64_t>& own = needed[rank];
+    const Batch received = staging_batch(std::ssize(own));
+    MessageBatch messages = world_.router().messages(compression);
+    for (int to = 1; to < world_.processes().size(); ++to)
+      for_each_buffer([&](auto buffer_of, int64_t columns) {
+        for (int64_t row = 0; const int64_t batch : needed[to])
+          messages.add(kRoot, world_.is_server() ? buffer_of(batches_).at(batch) : nullptr, to,
+                       to == rank ? buffer_of(received).at(row++) : nullptr, layout().batch, columns);
+      });
+    messages.scatter();
+    if (!world_.is_server())
+      copy_to_local_workers(received, [&](int64_t batch) { return std::distance(own.begin(), own.find(batch)); });
+  }
+
+ private:
+  /// Returns a tensor with the dimensions that all batches have.
+  const Tensor& layout() const { return targets_.front().to.x; }
+
+  /// Returns which batch owners()[owner] gets for `target`.
+  int64_t batch_for(int64_t owner, const ScatterTarget& target) const {
+    const int64_t k = std::max<int64_t>(1, batches_.x.replicas);  // a single batch has no replica on the other ranks
+    return batch_of(owner, target.shift, k);
+  }
+
+  /// Returns the batches that each rank must receive: each one once, however many of its workers need it.
+  std::vector<std::set<int64_t>> batches_by_rank() const {
+    const Membership& membership = world_.membership();
+    std::vector<std::set<int64_t>> needed(world_.processes().size());
+    for (const ScatterTarget& target : targets_)
+      for (int64_t owner = 0; owner < std::ssize(membership.owners()); ++owner)
+        if (const int to = membership.owner_rank(owner); to != kRoot) needed[to].insert(batch_for(owner, target));
+    return needed;
+  }
+
+  /// Reserves memory in which this rank receives `count` batches.
+  Batch staging_batch(int64_t count) const {
+    Router& router = world_.router();
+    const int64_t b = layout().batch;
+    const int64_t floats = layout().size_per_replica();
+    return {{router.staging<float>(count * floats), count, b, layout().shape, floats},
+            {labeled_ ? router.staging<int32_t>(count * b) : nullptr, count, b, b}};
+  }
+
+  /// Calls function(buffer_of, columns) for each buffer [k, b, columns] of a batch: the samples, then any labels.
+  template <class Function>
+  void for_each_buffer(const Function& function) const {
+    function([](const Batch& batch) { return batch.x.block(); }, layout().row_size());
+    if (labeled_) function([](const Batch& batch) { return batch.y.block(); }, int64_t{1});
+  }
+
+  /// Copies batches to this rank's workers. row_of(batch) is the row of `from` that holds a batch.
+  template <class RowOf>
+  void copy_to_local_workers(const Batch& from, const RowOf& row_of) const {
+    const Membership& membership = world_.membership();
+    for (const ScatterTarget& target : targets_) {
+      std::vector<int64_t> source;
+      for (const int64_t worker : membership.local_workers())
+        source.push_back(row_of(batch_for(membership.owner_index(worker), target)));
+      if (source.empty()) return;
+      const auto rows = selection(source);
+      const Batch to = target.to.replicas(0, std::ssize(source));
+      for_each_buffer([&](auto buffer_of, int64_t columns) {
+        if (buffer_of(from))
+          select_rows(world_.device(), layout().batch * columns, buffer_of(from), buffer_of(to), rows);
+      });
+    }
+  }
+
+  World& world_;
+  const Batch& batches_;  // [k, b, ...] on the server
+  const std::vector<ScatterTarget>& targets_;
+  const bool labeled_;
+};
+
 }  // namespace
 
 World::World(std::shared_ptr<Device> device, int64_t workers, uint64_t seed, const WorldOptions& options)
@@ -143,61 +232,18 @@ void World::scatter(const Batch& batches, const std::vector<ScatterTarget>& targ
     if (is_server() && batches.x.size_per_replica() != target.to.x.size_per_replica())
       fail(ErrorCode::kUsage, "scatter() expected batches of {} values, the size of the workers' buffers, got {}",
            target.to.x.size_per_replica(), batches.x.size_per_replica());
-  const std::vector<int64_t>& owners = membership_.owners();
-  const int64_t k = std::max<int64_t>(1, batches.x.replicas);  // a single batch has no replica on the other ranks
-  const int rank = processes_->rank();
-  const Tensor& shape = targets.front().to.x;
   labeled = labeled || batches.y || targets.front().to.y;  // a rank may have only one of the two
 
-  // Calls function(buffer_of, columns) for each buffer [k, b, columns] of a batch.
-  const auto for_each_buffer = [&](auto function) {
-    function([](const Batch& batch) { return batch.x.block(); }, shape.row_size());
-    if (labeled) function([](const Batch& batch) { return batch.y.block(); }, int64_t{1});
-  };
-  // Copies the batches at hand to the local workers. row_of(batch) is the row of `from` that holds a batch.
-  const auto distribute = [&](const Batch& from, auto row_of) {
-    for (const ScatterTarget& target : targets) {
-      std::vector<int64_t> source;
-      for (const int64_t worker : membership_.local_workers())
-        source.push_back(row_of(batch_of(membership_.owner_index(worker), target.shift, k)));
-      if (source.empty()) return;
-      const auto rows = selection(source);
-      const Batch to = target.to.replicas(0, std::ssize(source));
-      for_each_buffer([&](auto buffer_of, int64_t columns) {
-        if (buffer_of(from)) select_rows(*device_, shape.batch * columns, buffer_of(from), buffer_of(to), rows);
-      });
-    }
-  };
-  if (is_server()) distribute(batches, [](int64_t batch) { return batch; });
+  const BatchDelivery delivery(*this, batches, targets, labeled);
+  if (is_server()) delivery.deliver_on_server();
   device_->set_exclusive(false);
-
-  if (is_distributed()) {
-    // A rank receives each batch once, however many of its workers need it.
-    std::vector<std::set<int64_t>> needed(processes_->size());
-    for (const ScatterTarget& target : targets)
-      for (int64_t r = 0; r < std::ssize(owners); ++r)
-        if (const int to = membership_.owner_rank(r); to != kRoot) needed[to].insert(batch_of(r, target.shift, k));
-    const int64_t count = std::ssize(needed[rank]), b = shape.batch, floats = shape.size_per_replica();
-    const Batch received{{router_->staging<float>(count * floats), count, b, shape.shape, floats},
-                         {labeled ? router_->staging<int32_t>(count * b) : nullptr, count, b, b}};
-    MessageBatch messages = router_->messages(compression);
-    for (int to = 1; to < processes_->size(); ++to)
-      for_each_buffer([&](auto buffer_of, int64_t columns) {
-        for (int64_t row = 0; const int64_t batch : needed[to])
-          messages.add(kRoot, is_server() ? buffer_of(batches).at(batch) : nullptr, to,
-                       to == rank ? buffer_of(received).at(row++) : nullptr, b, columns);
-      });
-    messages.scatter();
-    if (!is_server())
-      distribute(received,
-                 [&](int64_t batch) { return std::distance(needed[rank].begin(), needed[rank].find(batch)); });
-  }
+  if (is_distributed()) delivery.deliver_to_other_ranks(compression);
 
   const int64_t local = std::ssize(membership_.local_workers());
   for (const ScatterTarget& target : targets) {
     // Workers on the server's rank must see the same lossy values as remote ones.
     if (is_server() && local > 0) compression.round_trip(*device_, Batch{target.to.x, {}}.replicas(0, local).x);
-    accounting_.record_scatter(owners, target.to.x, labeled, compression);
+    accounting_.record_scatter(membership_.owners(), target.to.x, labeled, compression);
   }
 }
 

@@ -327,6 +327,7 @@ class World {
     }
     processes_->broadcast(all.data(), all.size() * sizeof(T));
     for (const T value : all)
+      // NOLINTNEXTLINE(bugprone-suspicious-memory-comparison): the fallback may be NaN
       if (!is_valid(value) && std::memcmp(&value, &valid.fallback, sizeof(T)) != 0)
         throw InvalidState(fmt::format("expected {} from {} to {}, got {} from the server", valid.subject, valid.min,
                                        valid.max, value));

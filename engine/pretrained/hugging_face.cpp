@@ -95,7 +95,8 @@ class CachedModel {
     const std::string home = env_or("HF_HOME", env_or("XDG_CACHE_HOME", env_var("HOME") + "/.cache") + "/huggingface");
     folder_ = env_or("HF_HUB_CACHE", home + "/hub") + "/models--" + std::string(name).replace(name.find('/'), 1, "--");
     std::error_code ignored;
-    if ((is_local_ = std::filesystem::is_directory(name, ignored))) folder_ = name;
+    is_local_ = std::filesystem::is_directory(name, ignored);
+    if (is_local_) folder_ = name;
   }
 
   std::string path(const char* file) const {

@@ -73,11 +73,11 @@ class Backbone {
     if (is("resnet", {"18", "34", "50", "101", "152"}))
       resnet();
     else if (is("mobilenetv3_small_", {"050", "075", "100"}))
-      mobile_net({2, 2, 2, 1, 2, 1}, 2, "hardswish", "relu", "hardsigmoid");
+      mobile_net({2, 2, 2, 1, 2, 1}, 2, "hardswish", {.squeeze = "relu", .gate = "hardsigmoid"});
     else if (is("mobilenetv3_large_", {"075", "100"}))
-      mobile_net({1, 2, 2, 2, 1, 2, 1}, 3, "hardswish", "relu", "hardsigmoid");
+      mobile_net({1, 2, 2, 2, 1, 2, 1}, 3, "hardswish", {.squeeze = "relu", .gate = "hardsigmoid"});
     else if (is("efficientnet_b", {"0", "1", "2", "3", "4"}))
-      mobile_net({1, 2, 2, 2, 1, 2, 1}, 0, "silu", "silu", "sigmoid");
+      mobile_net({1, 2, 2, 2, 1, 2, 1}, 0, "silu", {.squeeze = "silu", .gate = "sigmoid"});
     else if (name == "dinov2" && !config_.value("use_swiglu_ffn", false))
       dinov2();
     else
@@ -89,6 +89,12 @@ class Backbone {
   }
 
  private:
+  /// Names the two activations of squeeze-and-excitation.
+  struct Excitation {
+    const char* squeeze;
+    const char* gate;
+  };
+
   // ---- Architectures --------------------------------------------------------------------------------------------
 
   /// He et al. 2016, with the stride in the 3 x 3 convolution.
@@ -113,9 +119,9 @@ class Backbone {
   }
 
   /// MobileNetV3 (Howard et al. 2019) and EfficientNet (Tan & Le 2019). Each group of blocks has one of `strides`, and
-  /// the first `relu_groups` use ReLU. Squeeze-and-excitation uses the activations `squeeze` and `gate`.
-  void mobile_net(const std::vector<int64_t>& strides, size_t relu_groups, const char* activation, const char* squeeze,
-                  const char* gate) {
+  /// the first `relu_groups` use ReLU.
+  void mobile_net(const std::vector<int64_t>& strides, size_t relu_groups, const char* activation,
+                  const Excitation& excitation) {
     if (is_wanted()) {
       normalize(config_.at("pretrained_cfg"));
       x_ = add(activation, {conv(x_, "conv_stem", "bn1", 2)});
@@ -125,23 +131,33 @@ class Backbone {
       if (!is_wanted()) continue;
       const char* const f = group < relu_groups ? "relu" : activation;
       for (const std::string& p : blocks(fmt::format("blocks.{}.", group), "bn1.weight")) {
-        if (file_.contains(p + "conv.weight")) {
-          x_ = add(f, {conv(x_, p + "conv", p + "bn1")});
-          continue;
-        }
-        const bool expands = file_.contains(p + "conv_pwl.weight");
+        const bool is_plain_convolution = file_.contains(p + "conv.weight");
         const int64_t stride = p.ends_with(".0.") ? strides[group] : 1;
-        Value y = expands ? add(f, {conv(x_, p + "conv_pw", p + "bn1")}) : x_;
-        y = add(f, {conv(y, p + "conv_dw", p + (expands ? "bn2" : "bn1"), stride)});
-        if (file_.contains(p + "se.conv_reduce.weight")) {
-          const Value mean = add("adaptive_avg_pool2d", {y}, {{"output_size", 1}});
-          y = add("mul",
-                  {y, add(gate, {conv(add(squeeze, {conv(mean, p + "se.conv_reduce")}), p + "se.conv_expand")})});
-        }
-        y = conv(y, p + (expands ? "conv_pwl" : "conv_pw"), p + (expands ? "bn3" : "bn2"));
-        x_ = stride == 1 && graph_.shape(y) == graph_.shape(x_) ? add("add", {y, x_}) : y;
+        if (is_plain_convolution)
+          x_ = add(f, {conv(x_, p + "conv", p + "bn1")});
+        else
+          inverted_residual(p, stride, f, excitation);
       }
     }
+  }
+
+  /// Adds the block with the prefix `p`: an optional expansion, a depthwise convolution, and a projection.
+  void inverted_residual(const std::string& p, int64_t stride, const char* activation, const Excitation& excitation) {
+    const bool expands = file_.contains(p + "conv_pwl.weight");
+    Value y = expands ? add(activation, {conv(x_, p + "conv_pw", p + "bn1")}) : x_;
+    y = add(activation, {conv(y, p + "conv_dw", p + (expands ? "bn2" : "bn1"), stride)});
+    if (file_.contains(p + "se.conv_reduce.weight")) y = squeeze_and_excite(y, p, excitation);
+    y = conv(y, p + (expands ? "conv_pwl" : "conv_pw"), p + (expands ? "bn3" : "bn2"));
+    const bool has_skip = stride == 1 && graph_.shape(y) == graph_.shape(x_);
+    x_ = has_skip ? add("add", {y, x_}) : y;
+  }
+
+  /// Scales each channel of `x` by a gate that is computed from the means of all channels (Hu et al. 2018).
+  Value squeeze_and_excite(Value x, const std::string& p, const Excitation& excitation) {
+    const Value mean = add("adaptive_avg_pool2d", {x}, {{"output_size", 1}});
+    const Value squeezed = add(excitation.squeeze, {conv(mean, p + "se.conv_reduce")});
+    const Value gate = add(excitation.gate, {conv(squeezed, p + "se.conv_expand")});
+    return add("mul", {x, gate});
   }
 
   /// Oquab et al. 2024. Stage 0 makes the tokens, and each later one has a quarter of the blocks.

@@ -30,9 +30,37 @@ struct Operand {
   int id;  // DNNL_ARG_*
 };
 
+/// Spreads the replicas over the threads: they either share each replica, or take one each.
+struct ReplicaLoop {
+  int64_t replicas;
+  int threads;
+  bool by_replica;
+
+  /// Sets the number of threads that oneDNN uses for one replica.
+  void set_threads() const { omp_set_num_threads(by_replica ? 1 : threads); }
+
+  /// Calls body(r) for each replica.
+  template <class Body>
+  void run(const Body& body) const {
+    set_threads();
+    if (by_replica) {
+#pragma omp parallel for num_threads(threads)
+      for (int64_t r = 0; r < replicas; ++r) body(r);
+    } else {
+      for (int64_t r = 0; r < replicas; ++r) body(r);
+    }
+  }
+
+  /// Returns a function that calls run() with a copy of `body`.
+  template <class Body>
+  std::function<void()> operator()(const Body& body) const {
+    return [loop = *this, body] { loop.run(body); };
+  }
+};
+
 /// Returns the baseline that runs `chosen` on the operands, one of which is the `output`.
 Baseline bind_operands(const dnnl::primitive_desc& chosen, const ops::Convolution& op, const Operand& x,
-                       const Operand& w, const Operand& y, const Operand& output, const auto& each_replica) {
+                       const Operand& w, const Operand& y, const Operand& output, const ReplicaLoop& each_replica) {
   using namespace dnnl;
   std::vector<std::unordered_map<int, memory>> arguments(op.replicas);
   // Allocates oneDNN's copy of an operand, and returns the function that fills it or, for the output, reads it.
@@ -68,76 +96,141 @@ Baseline bind_operands(const dnnl::primitive_desc& chosen, const ops::Convolutio
   return baseline;
 }
 
+/// Describes one pass of a convolution to oneDNN. Its operands start as the matrices of a dense layer.
+class BaselinePass {
+ public:
+  explicit BaselinePass(const ops::Convolution& op)
+      : op_(op),
+        pass_(static_cast<int>(op.direction)),
+        bf16_(op.precision == Precision::kBf16),
+        x_{{op.batch, op.in_channels}, Tag::ab, op.x, pass_ == 1 ? DNNL_ARG_DIFF_SRC : DNNL_ARG_SRC},
+        w_{{op.out_channels, op.in_channels}, Tag::ba, op.w, pass_ == 2 ? DNNL_ARG_DIFF_WEIGHTS : DNNL_ARG_WEIGHTS},
+        y_{{op.batch, op.out_channels}, Tag::ab, op.y, pass_ == 0 ? DNNL_ARG_DST : DNNL_ARG_DIFF_DST} {
+    attributes_.set_scratchpad_mode(dnnl::scratchpad_mode::user);
+  }
+
+  /// Returns a convolution whose activations are `blocked` as oneDNN prefers, or else NHWC.
+  Baseline as_convolution(bool blocked, const ReplicaLoop& each_replica) {
+    using namespace dnnl;
+    const int64_t in = op_.in_channels;
+    const int64_t out = op_.out_channels;
+    const int64_t G = op_.groups;
+    x_ = {{op_.batch, in, op_.height, op_.width}, Tag::nhwc, op_.x, x_.id};
+    y_ = {{op_.batch, out, op_.out_height, op_.out_width}, Tag::nhwc, op_.y, y_.id};
+    w_ = {{out / G, in / G, op_.kernel.height, op_.kernel.width}, G > 1 ? Tag::hwigo : Tag::hwio, op_.w, w_.id};
+    if (G > 1) w_.dims.insert(w_.dims.begin(), G);
+    const Tag layout = blocked ? Tag::any : Tag::nhwc;
+    const auto kind = blocked ? algorithm::convolution_auto : algorithm::convolution_direct;
+    const memory::dims strides{op_.stride, op_.stride};
+    const memory::dims pads{op_.pad.height, op_.pad.width};
+    const auto forward =
+        dnnl_describe<convolution_forward>(attributes_, prop_kind::forward_training, kind, hint(x_, layout), hint(w_),
+                                           hint(y_, layout), strides, pads, pads);
+    const primitive_desc chosen =
+        describe_pass<convolution_forward, convolution_backward_data, convolution_backward_weights>(
+            pass_, attributes_, forward, kind, desc(x_, layout), desc(w_), desc(y_, layout), strides, pads, pads);
+    return bind_if_optimized(chosen, each_replica);
+  }
+
+  /// Returns an inner product, which is oneDNN's dense layer.
+  Baseline as_inner_product(const ReplicaLoop& each_replica) {
+    using namespace dnnl;
+    const auto forward =
+        dnnl_describe<inner_product_forward>(attributes_, prop_kind::forward_training, hint(x_), hint(w_), hint(y_));
+    const primitive_desc chosen =
+        describe_pass<inner_product_forward, inner_product_backward_data, inner_product_backward_weights>(
+            pass_, attributes_, forward, desc(x_), desc(w_), desc(y_));
+    return bind_if_optimized(chosen, each_replica);
+  }
+
+  /// Returns a matmul primitive for output = a b.
+  Baseline as_matmul(const ReplicaLoop& each_replica) {
+    transpose_factors();
+    Operand& a = left_factor();
+    Operand& b = right_factor();
+    a.id = DNNL_ARG_SRC;
+    b.id = DNNL_ARG_WEIGHTS;
+    output().id = DNNL_ARG_DST;
+    const dnnl::primitive_desc chosen =
+        dnnl_describe<dnnl::matmul>(attributes_, desc(a, a.layout), desc(b), desc(output(), Tag::ab));
+    return bind_if_optimized(chosen, each_replica);
+  }
+
+  /// Returns calls of sgemm for output = a b.
+  Baseline as_sgemm(const ReplicaLoop& each_replica) {
+    transpose_factors();
+    const StridedPtr<float> a = left_factor().data;
+    const StridedPtr<float> b = right_factor().data;
+    const StridedPtr<float> c = output().data;
+    const int64_t m = left_factor().dims[0];
+    const int64_t k = left_factor().dims[1];
+    const int64_t n = right_factor().dims[1];
+    const bool transposes_a = pass_ == 2;
+    const bool transposes_b = pass_ == 1;
+    const int64_t lda = transposes_a ? m : k;
+    const int64_t ldb = op_.out_channels;
+    const auto sgemm = [=](int64_t r) {
+      dnnl_sgemm(transposes_a ? 'T' : 'N', transposes_b ? 'T' : 'N', m, n, k, 1, a.at(r), lda, b.at(r), ldb, 0, c.at(r),
+                 n);
+    };
+    return {each_replica(sgemm), [] {}, stop_threads};
+  }
+
+ private:
+  Operand& output() { return pass_ == 0 ? y_ : pass_ == 1 ? x_ : w_; }
+  Operand& left_factor() { return pass_ == 1 ? y_ : x_; }
+  Operand& right_factor() { return pass_ == 2 ? y_ : w_; }
+
+  /// Views the operands so that output() is left_factor() times right_factor().
+  void transpose_factors() {
+    if (pass_ != 1) w_ = {{op_.in_channels, op_.out_channels}, Tag::ab, op_.w};
+    if (pass_ == 2) x_ = {{op_.in_channels, op_.batch}, Tag::ba, op_.x};
+  }
+
+  /// Describes an operand of this pass. The output is always fp32.
+  Desc desc(const Operand& operand, Tag layout = Tag::any) {
+    return Desc(operand.dims, bf16_ && &operand != &output() ? Type::bf16 : Type::f32, layout);
+  }
+
+  /// Describes an operand of the forward pass that oneDNN takes as a hint for the backward ones.
+  Desc hint(const Operand& operand, Tag layout = Tag::any) const {
+    return Desc(operand.dims, bf16_ ? Type::bf16 : Type::f32, layout);
+  }
+
+  /// Returns the baseline that runs `chosen`, or an empty one if that is only oneDNN's reference code.
+  Baseline bind_if_optimized(const dnnl::primitive_desc& chosen, const ReplicaLoop& each_replica) {
+    if (std::string_view(chosen.impl_info_str()).starts_with("ref")) return {};
+    return bind_operands(chosen, op_, x_, w_, y_, output(), each_replica);
+  }
+
+  const ops::Convolution& op_;
+  const int pass_;  // as in describe_pass()
+  const bool bf16_;
+  Operand x_;
+  Operand w_;
+  Operand y_;
+  dnnl::primitive_attr attributes_;
+};
+
 }  // namespace
 
 Baseline dnnl_baseline(const ops::Convolution& op, int threads, int variant) try {
-  using namespace dnnl;
-  const int pass = static_cast<int>(op.direction), method = variant / 2;
-  const bool by_replica = variant % 2, bf16 = op.precision == Precision::kBf16;
+  const int method = variant / 2;
+  const bool by_replica = variant % 2;
   const bool dense =
       op.height * op.width * op.out_height * op.out_width * op.kernel.area() * op.groups == 1 && op.pad == Size2d(0);
-  if ((by_replica && (op.replicas == 1 || threads == 1)) || (method == 2 && (!dense || bf16))) return {};
-  omp_set_num_threads(by_replica ? 1 : threads);
-  const auto each_replica = [=](auto body) {
-    return [=] {
-      omp_set_num_threads(by_replica ? 1 : threads);
-      if (by_replica) {
-#pragma omp parallel for num_threads(threads)
-        for (int64_t r = 0; r < op.replicas; ++r) body(r);
-      } else {
-        for (int64_t r = 0; r < op.replicas; ++r) body(r);
-      }
-    };
-  };
+  const bool can_split_replicas = op.replicas != 1 && threads != 1;
+  const bool can_use_sgemm = dense && op.precision != Precision::kBf16;
+  if (by_replica && !can_split_replicas) return {};
+  if (method == 2 && !can_use_sgemm) return {};
 
-  const int64_t B = op.batch, in = op.in_channels, out = op.out_channels, G = op.groups;
-  Operand x{{B, in}, Tag::ab, op.x, pass == 1 ? DNNL_ARG_DIFF_SRC : DNNL_ARG_SRC};
-  Operand w{{out, in}, Tag::ba, op.w, pass == 2 ? DNNL_ARG_DIFF_WEIGHTS : DNNL_ARG_WEIGHTS};
-  Operand y{{B, out}, Tag::ab, op.y, pass == 0 ? DNNL_ARG_DST : DNNL_ARG_DIFF_DST};
-  Operand& output = pass == 0 ? y : pass == 1 ? x : w;
-  const auto desc = [&](const Operand& operand, Tag layout = Tag::any) {
-    return Desc(operand.dims, bf16 && &operand != &output ? Type::bf16 : Type::f32, layout);
-  };
-  const auto hint = [&](const Operand& operand, Tag layout = Tag::any) {
-    return Desc(operand.dims, bf16 ? Type::bf16 : Type::f32, layout);
-  };
-  primitive_attr attributes;
-  attributes.set_scratchpad_mode(scratchpad_mode::user);
-  primitive_desc chosen;
-  if (!dense) {
-    x = {{B, in, op.height, op.width}, Tag::nhwc, op.x, x.id};
-    y = {{B, out, op.out_height, op.out_width}, Tag::nhwc, op.y, y.id};
-    w = {{out / G, in / G, op.kernel.height, op.kernel.width}, G > 1 ? Tag::hwigo : Tag::hwio, op.w, w.id};
-    if (G > 1) w.dims.insert(w.dims.begin(), G);
-    const Tag layout = method == 0 ? Tag::any : Tag::nhwc;
-    const auto kind = method == 0 ? algorithm::convolution_auto : algorithm::convolution_direct;
-    const memory::dims strides{op.stride, op.stride}, pads{op.pad.height, op.pad.width};
-    const auto forward = dnnl_describe<convolution_forward>(
-        attributes, prop_kind::forward_training, kind, hint(x, layout), hint(w), hint(y, layout), strides, pads, pads);
-    chosen = describe_pass<convolution_forward, convolution_backward_data, convolution_backward_weights>(
-        pass, attributes, forward, kind, desc(x, layout), desc(w), desc(y, layout), strides, pads, pads);
-  } else if (method == 0) {
-    const auto forward =
-        dnnl_describe<inner_product_forward>(attributes, prop_kind::forward_training, hint(x), hint(w), hint(y));
-    chosen = describe_pass<inner_product_forward, inner_product_backward_data, inner_product_backward_weights>(
-        pass, attributes, forward, desc(x), desc(w), desc(y));
-  } else {  // output = a b
-    if (pass != 1) w = {{in, out}, Tag::ab, op.w};
-    if (pass == 2) x = {{in, B}, Tag::ba, op.x};
-    Operand &a = pass == 1 ? y : x, &b = pass == 2 ? y : w;
-    const auto sgemm = [=, m = a.dims[0], k = a.dims[1], n = b.dims[1]](int64_t r) {
-      dnnl_sgemm(pass == 2 ? 'T' : 'N', pass == 1 ? 'T' : 'N', m, n, k, 1, a.data.at(r), pass == 2 ? m : k,
-                 b.data.at(r), out, 0, output.data.at(r), n);
-    };
-    if (method == 2) return {each_replica(sgemm), [] {}, stop_threads};
-    a.id = DNNL_ARG_SRC;
-    b.id = DNNL_ARG_WEIGHTS;
-    output.id = DNNL_ARG_DST;
-    chosen = dnnl_describe<matmul>(attributes, desc(a, a.layout), desc(b), desc(output, Tag::ab));
-  }
-  if (std::string_view(chosen.impl_info_str()).starts_with("ref")) return {};
-
-  return bind_operands(chosen, op, x, w, y, output, each_replica);
+  const ReplicaLoop each_replica{op.replicas, threads, by_replica};
+  each_replica.set_threads();
+  BaselinePass pass(op);
+  if (!dense) return pass.as_convolution(/*blocked=*/method == 0, each_replica);
+  if (method == 0) return pass.as_inner_product(each_replica);
+  if (method == 2) return pass.as_sgemm(each_replica);
+  return pass.as_matmul(each_replica);
 } catch (const dnnl::error&) {
   return {};
 }

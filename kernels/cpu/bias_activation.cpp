@@ -33,6 +33,7 @@ Vector derivative(Activation f, float slope, Vector at) {
 }  // namespace
 #endif
 
+// NOLINTNEXTLINE(readability-function-cognitive-complexity): each case inlines its own vector loop
 void ReplicaEpilogue::rows(std::span<float* const> rows, int64_t first, int64_t count) const {
   if (count == 0) return;
   const Epilogue e = e_;  // A local copy stays in registers.

@@ -52,7 +52,7 @@ void compute_row(const ops::Mix::Rows& matrix, int64_t row, const StridedPtr<con
 /// blocks of all rows go through scratch memory first, because rows read each other.
 template <class T, class ComputeRow>
 void mix(Stream& stream, int64_t count, const StridedPtr<const T>& in, const StridedPtr<T>& out,
-         const std::shared_ptr<const ops::Mix::Rows>& matrix, ComputeRow compute_row) {
+         const std::shared_ptr<const ops::Mix::Rows>& matrix, const ComputeRow& compute_row) {
   static_assert(sizeof(T) == sizeof(float));
   const bool in_place = in.data == out.data;
   const auto plan = std::make_shared<const Plan>(make_plan(*matrix, in_place));

@@ -17,6 +17,7 @@ class Strips {
 
   /// Fills strip n with value(column).
   template <class Value>
+  // NOLINTNEXTLINE(performance-unnecessary-value-param): stores to the strip cannot alias a copy
   void set(int64_t n, Value value) {
     float* row = data_ + n * width_;
     for (int64_t j = 0; j < cols_; ++j) row[j] = static_cast<float>(value(j));

@@ -20,6 +20,7 @@ struct Band {
   }
 
   /// Maps from [outer, sources, inner] to [outer, targets, inner].
+  // NOLINTNEXTLINE(readability-function-cognitive-complexity): vectorized loops that rely on __restrict
   void apply(const float* __restrict from, float* __restrict to, int64_t outer, int64_t inner) const {
     constexpr int64_t kMinVectorized = 8;
 #if AGON_TILES

@@ -6,33 +6,41 @@
 #include "kernels/cpu/rows.h"
 
 namespace agon::cpu {
+namespace {
 
-void enqueue(Stream& stream, const ops::SqueezeExcitation& op) {
+/// Queues the sums over the pixels into arrays.pooled: the means of x or, in the backward pass, the logits' gradients.
+void pool_channels(Stream& stream, const ops::SqueezeExcitation& op, const ExcitationArrays& arrays) {
   using formulas::Hardswish;
-  const ExcitationArrays arrays(op);
-  const int64_t R = op.replicas, B = op.batch, C = op.channels, size = op.pixels * C;
+  const int64_t R = op.replicas;
+  const int64_t B = op.batch;
+  const int64_t C = op.channels;
+  const int64_t size = op.pixels * C;
   const float mean = 1.f / static_cast<float>(op.pixels);
-
-  const RowSums sums = sum_rows(
-      stream, {R, B, op.pixels, C}, 1, op.intra_op,
-      [=](int64_t r, int64_t b, int64_t begin, int64_t end, float* total) {
-        each_strip(begin, end, C, [&](int64_t first, int64_t count) {
-          const float *const x = op.x.at(r) + b * size + first, *const dy =
-                                                                    op.dy ? op.dy.at(r) + b * size + first : nullptr;
-          float* __restrict sum = total;
-          if (dy)
-            for (int64_t i = 0; i < count; ++i) sum[i] = std::fma(dy[i], x[i], sum[i]);
-          else
-            for (int64_t i = 0; i < count; ++i) sum[i] += x[i];
-        });
-      });
+  const RowSums sums = sum_rows(stream, {R, B, op.pixels, C}, 1, op.intra_op,
+                                [=](int64_t r, int64_t b, int64_t begin, int64_t end, float* total) {
+                                  each_strip(begin, end, C, [&](int64_t first, int64_t count) {
+                                    const float* const x = op.x.at(r) + b * size + first;
+                                    const float* const dy = op.dy ? op.dy.at(r) + b * size + first : nullptr;
+                                    float* __restrict sum = total;
+                                    if (dy)
+                                      for (int64_t i = 0; i < count; ++i) sum[i] = std::fma(dy[i], x[i], sum[i]);
+                                    else
+                                      for (int64_t i = 0; i < count; ++i) sum[i] += x[i];
+                                  });
+                                });
   each_item(stream, R, B, false, [=](int64_t r, int64_t b) {
     const float* const logits = arrays.logits.at(r) + b * C;
     for (int64_t c = 0; c < C; ++c)
       arrays.pooled.at(r)[b * C + c] =
           static_cast<float>(sums.at(r, b)[c]) * (op.dy ? Hardswish::gate_slope(logits[c]) : mean);
   });
+}
 
+/// Queues the two dense layers between arrays.pooled and the gates' logits, or their backward pass.
+void run_gate_layers(Stream& stream, const ops::SqueezeExcitation& op, const ExcitationArrays& arrays) {
+  const int64_t R = op.replicas;
+  const int64_t B = op.batch;
+  const int64_t C = op.channels;
   const auto multiply = [&](StridedPtr<float> from, StridedPtr<const float> w, StridedPtr<float> to, bool widens,
                             Epilogue epilogue) {
     enqueue(stream, ops::Gemm{R, B, widens ? C : op.hidden, widens ? op.hidden : C, false, bool{op.dy}, from, w, to,
@@ -45,8 +53,15 @@ void enqueue(Stream& stream, const ops::SqueezeExcitation& op) {
     multiply(arrays.pooled, op.w1, arrays.hidden, false, {op.b1, Activation::kRelu});
     multiply(arrays.hidden, op.w2, arrays.logits, true, {op.b2});
   }
+}
 
-  each_item(stream, R, B, op.intra_op, [=](int64_t r, int64_t b) {
+/// Queues the product of x with the gates or, in the backward pass, that of dy plus the gradient through the means.
+void apply_gates(Stream& stream, const ops::SqueezeExcitation& op, const ExcitationArrays& arrays) {
+  using formulas::Hardswish;
+  const int64_t C = op.channels;
+  const int64_t size = op.pixels * C;
+  const float mean = 1.f / static_cast<float>(op.pixels);
+  each_item(stream, op.replicas, op.batch, op.intra_op, [=](int64_t r, int64_t b) {
     const int64_t width = strip_width(C);
     float *const gate = scratch(kStripSlot, 2 * width), *const shift = gate + width;
     for (int64_t i = 0; i < width; i += C)
@@ -62,6 +77,15 @@ void enqueue(Stream& stream, const ops::SqueezeExcitation& op) {
     });
     ReplicaEpilogue(op.epilogue, op.result, r).matrix(result, op.pixels, C);
   });
+}
+
+}  // namespace
+
+void enqueue(Stream& stream, const ops::SqueezeExcitation& op) {
+  const ExcitationArrays arrays(op);
+  pool_channels(stream, op, arrays);
+  run_gate_layers(stream, op, arrays);
+  apply_gates(stream, op, arrays);
 }
 
 }  // namespace agon::cpu

@@ -56,7 +56,10 @@ std::string no_gpu_reason() {
 
 /// Returns the number of devices of a kind. Sets `reason` if there are none.
 int count(const std::string& kind, std::string& reason) {
-  if (kind == "cuda" && !(reason = no_gpu_reason()).empty()) return 0;
+  if (kind == "cuda") {
+    reason = no_gpu_reason();
+    if (!reason.empty()) return 0;
+  }
   const Plugin& found = plugin(kind);
   reason = found.reason;
   return found.entry ? found.entry->count(reason) : 0;

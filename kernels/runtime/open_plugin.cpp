@@ -85,10 +85,11 @@ void* open_library(const fs::path& path, int mode, std::string& reason) {
     const std::string missing = reason.substr(0, end);
     bool found = false;
     if (searched.insert(missing).second)
-      for (const fs::path& folder : vendor_folders())
+      for (const fs::path& folder : vendor_folders()) {
         // Once it is loaded, the dynamic loader resolves its soname to this copy.
-        if (fs::exists(folder / missing) && (found = open_library(folder / missing, RTLD_NOW | RTLD_LOCAL, reason)))
-          break;
+        found = fs::exists(folder / missing) && open_library(folder / missing, RTLD_NOW | RTLD_LOCAL, reason);
+        if (found) break;
+      }
     if (found) continue;
     reason = fmt::format(
         "it needs {}, which was not found (searched the system library path, the CUDA toolkit, conda and python3's "

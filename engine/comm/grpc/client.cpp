@@ -300,17 +300,46 @@ const char* Client::apply(const wire::Start& start) {
   return nullptr;
 }
 
-const char* Client::apply(ServerFrame& frame) {
-  const auto find_link = [&](const auto& route) {
-    const bool is_current = route.generation() == generation_ || route.generation() == failures_;
-    return is_current && is_between(route.peer(), 0, size_ - 1) ? &links_[{route.generation(), route.peer()}] : nullptr;
-  };
-  // Data may have been overtaken by the Failure frame that ends its generation.
-  if (frame.has_data() && is_between(frame.data().generation(), 0, failures_ - 1) && !find_link(frame.data()))
-    return nullptr;
+Client::Link* Client::find_link(const auto& route) {
+  const bool is_current = route.generation() == generation_ || route.generation() == failures_;
+  return is_current && is_between(route.peer(), 0, size_ - 1) ? &links_[{route.generation(), route.peer()}] : nullptr;
+}
+
+const char* Client::apply(wire::Data& data) {
+  Link* const link = find_link(data);
+  const int64_t cost = window_cost(data);
+  if (!link || cost == 0) return "malformed data";
+  int64_t total = cost;
+  if (is_site())
+    for (const auto& [key, other] : links_) total += other.buffered;
+  const bool is_window_full = link->buffered + link->consumed >= window_bytes(size_);
+  if (is_window_full || total > kMaxInboxBytes) return "more data than this process has asked for";
+  link->buffered += cost;
+  for (std::string& chunk : *data.mutable_chunks()) link->inbox.push_back(std::move(chunk));
+  return nullptr;
+}
+
+const char* Client::apply(const wire::Credit& credit) {
+  Link* const link = find_link(credit);
+  if (!link || link->sent < window_bytes(size_) / 2) return "credit for data that it has not received";
+  link->sent -= window_bytes(size_) / 2;
+  return nullptr;
+}
+
+bool Client::is_in_order(const ServerFrame& frame) const {
+  const bool awaits_accept = !payload_ && !is_root_;
+  if (awaits_accept) return frame.has_accept();
+  if (frame.has_accept()) return false;
   const bool precedes_run = frame.has_start() || frame.has_backoff();
-  if (frame.has_accept() != (!payload_ && !is_root_) || (!frame.has_accept() && precedes_run != (size_ == 0)))
-    return "a frame that is malformed or out of order";
+  return precedes_run == (size_ == 0);
+}
+
+const char* Client::apply(ServerFrame& frame) {
+  // Data may have been overtaken by the Failure frame that ends its generation.
+  const bool is_obsolete =
+      frame.has_data() && is_between(frame.data().generation(), 0, failures_ - 1) && !find_link(frame.data());
+  if (is_obsolete) return nullptr;
+  if (!is_in_order(frame)) return "a frame that is malformed or out of order";
   switch (frame.kind_case()) {
     case ServerFrame::kAccept:
       payload_ = frame.accept();
@@ -319,25 +348,10 @@ const char* Client::apply(ServerFrame& frame) {
       return std::exchange(backing_off_, true) || frame.backoff() < 1 ? "an invalid backoff" : nullptr;
     case ServerFrame::kStart:
       return apply(frame.start());
-    case ServerFrame::kData: {
-      Link* const link = find_link(frame.data());
-      const int64_t cost = window_cost(frame.data());
-      if (!link || cost == 0) return "malformed data";
-      int64_t total = cost;
-      if (is_site())
-        for (const auto& [key, other] : links_) total += other.buffered;
-      if (link->buffered + link->consumed >= window_bytes(size_) || total > kMaxInboxBytes)
-        return "more data than this process has asked for";
-      link->buffered += cost;
-      for (std::string& chunk : *frame.mutable_data()->mutable_chunks()) link->inbox.push_back(std::move(chunk));
-      return nullptr;
-    }
-    case ServerFrame::kCredit: {
-      Link* const link = find_link(frame.credit());
-      if (!link || link->sent < window_bytes(size_) / 2) return "credit for data that it has not received";
-      link->sent -= window_bytes(size_) / 2;
-      return nullptr;
-    }
+    case ServerFrame::kData:
+      return apply(*frame.mutable_data());
+    case ServerFrame::kCredit:
+      return apply(frame.credit());
     case ServerFrame::kFailure:
       return apply(frame.failure());
     case ServerFrame::kProgress:  // this rank is one of those whose minimum it is

@@ -75,10 +75,16 @@ class Client : public Communicator {
 
   /// Applies a frame. Returns how it violates the protocol, or null.
   const char* apply(ServerFrame& frame);
-  /// Applies a Start, a Decision or a Failure frame, like apply().
+  /// Applies one kind of frame, like apply().
   const char* apply(const wire::Start& start);
   const char* apply(const wire::Decision& decision);
   const char* apply(const wire::Failure& failure);
+  const char* apply(wire::Data& data);
+  const char* apply(const wire::Credit& credit);
+  /// Returns whether `frame` may come now: first Accept, then Backoff and Start, and then those of the run.
+  bool is_in_order(const ServerFrame& frame) const;
+  /// Returns the link that a Data or Credit frame names, or null if its generation is not current or its rank invalid.
+  Link* find_link(const auto& route);
   /// Ends the connection because the coordinator has sent `violation`, and unlocks `lock`. From then on nothing is
   /// sent, and every call that communicates throws Evicted with the code kData.
   void reject(std::unique_lock<std::mutex>& lock, const std::string& violation);

@@ -330,14 +330,14 @@ bool Coordinator::has_place(const PeerPtr& peer, bool participates) {
 
 bool Coordinator::wait_for_request(std::stop_token stop) {
   std::unique_lock lock(mutex_);
-  return requested_.wait(lock, stop, [&] { return !stopping_ && std::ranges::any_of(peers_, has_request); });
+  return requested_.wait(lock, std::move(stop), [&] { return !stopping_ && std::ranges::any_of(peers_, has_request); });
 }
 
 void Coordinator::review_request() {
   auto lock = enter();
   const auto oldest = std::ranges::find_if(peers_, has_request);
   if (stopping_ || oldest == peers_.end()) return;
-  const PeerPtr peer = *oldest;
+  const PeerPtr peer = *oldest;  // NOLINT(performance-unnecessary-copy-initialization): peers_ may change meanwhile
   JoinRequest request = *peer->request_to_review;
   if (!has_place(peer, request.participates)) return;
   request.run_started = !members_.empty();  // only this thread starts the run
@@ -383,7 +383,8 @@ void Coordinator::accept(const PeerPtr& peer, bool participates, std::string pay
     ServerFrame response;
     response.set_accept(std::move(payload));
     peer->sink->send(std::move(response));
-    if ((peer->is_waiting = participates)) waiting_[name] = peer;
+    peer->is_waiting = participates;
+    if (participates) waiting_[name] = peer;
   }
   if (!members_.empty()) {
     if (!participates) return;
@@ -435,9 +436,12 @@ std::vector<int> Coordinator::admit_waiting(int64_t iteration) {
 
 void Coordinator::advance() {
   if (stopping_) return;
-  int64_t slowest = kMaxIteration, furthest = 0;
-  int highest = 0, unanimous = all_disconnected() ? 0 : UINT8_MAX;
-  bool all_ready = true, all_answered = true;
+  int64_t slowest = kMaxIteration;
+  int64_t furthest = 0;
+  int highest = 0;                                     // the highest request of any member
+  int unanimous = all_disconnected() ? 0 : UINT8_MAX;  // the highest request that all sites support
+  bool all_ready = true;
+  bool all_answered = true;
   for (const PeerPtr& peer : members_) {
     if (!peer) continue;
     slowest = std::min(slowest, peer->progress);
@@ -447,29 +451,43 @@ void Coordinator::advance() {
     all_ready &= !peer->confirmed || peer->ready == generation_;
     all_answered &= peer->iteration >= 0;
   }
-  const int request = launched_ ? highest : root_->request > 0 ? root_->request : unanimous;
+  const int request_with_sites = root_->request > 0 ? root_->request : unanimous;
+  const int request = launched_ ? highest : request_with_sites;
   const bool readmits =
       !all_ready && std::ranges::any_of(waiting_, [&](const auto& site) { return site.second->admitted_at <= now_; });
-  if (slowest >= 0 && slowest != slowest_) broadcast(make_frame(&ServerFrame::set_progress, slowest_ = slowest));
-  if (all_ready && !std::exchange(all_ready_, true)) broadcast(make_frame(&ServerFrame::set_all_ready, true));
-  if (querying_ && all_answered) {
-    querying_ = false;
-    // There is at most one decision per iteration, and no honest rank is further ahead than this.
-    decided_ = std::max(decided_ + 1, std::min(furthest, root_->iteration + 2 * kMaxLead));
-    for (const PeerPtr& peer : members_)
-      if (peer && peer->request <= request) peer->request = 0;
-    ServerFrame frame;
-    frame.mutable_decision()->set_iteration(decided_);
-    frame.mutable_decision()->set_request(request);
-    for (const int rank : admit_waiting(decided_)) frame.mutable_decision()->add_rejoined(rank);
-    broadcast(frame);
-  } else if (!querying_ && (request > 0 || readmits) && slowest >= 0 &&
-             (launched_ || decided_ < root_->progress + 4 * kMaxLead)) {  // sites must not pile up decisions
-    querying_ = true;
-    for (const PeerPtr& peer : members_)
-      if (peer) peer->iteration = -1;
-    broadcast(make_frame(&ServerFrame::set_query, true));
+  if (slowest >= 0 && slowest != slowest_) {
+    slowest_ = slowest;
+    broadcast(make_frame(&ServerFrame::set_progress, slowest));
   }
+  if (all_ready && !std::exchange(all_ready_, true)) broadcast(make_frame(&ServerFrame::set_all_ready, true));
+
+  if (querying_) {
+    if (all_answered) announce_decision(request, furthest);
+    return;
+  }
+  const bool needs_decision = request > 0 || readmits;
+  const bool may_decide = launched_ || decided_ < root_->progress + 4 * kMaxLead;  // sites must not pile up decisions
+  if (needs_decision && slowest >= 0 && may_decide) query_iterations();
+}
+
+void Coordinator::query_iterations() {
+  querying_ = true;
+  for (const PeerPtr& peer : members_)
+    if (peer) peer->iteration = -1;
+  broadcast(make_frame(&ServerFrame::set_query, true));
+}
+
+void Coordinator::announce_decision(int request, int64_t furthest) {
+  querying_ = false;
+  // There is at most one decision per iteration, and no honest rank is further ahead than this.
+  decided_ = std::max(decided_ + 1, std::min(furthest, root_->iteration + 2 * kMaxLead));
+  for (const PeerPtr& peer : members_)
+    if (peer && peer->request <= request) peer->request = 0;
+  ServerFrame frame;
+  frame.mutable_decision()->set_iteration(decided_);
+  frame.mutable_decision()->set_request(request);
+  for (const int rank : admit_waiting(decided_)) frame.mutable_decision()->add_rejoined(rank);
+  broadcast(frame);
 }
 
 // Rank 0 comes last, because its answer to a query may change the members.
@@ -564,6 +582,8 @@ void Coordinator::dismiss(const Peer& peer) {
   peer.sink->send(make_frame(&ServerFrame::set_abort, 0));
 }
 
+// These functions copy `peer`, because they may erase it from the container that the caller has it from.
+// NOLINTBEGIN(performance-unnecessary-value-param)
 void Coordinator::refuse(PeerPtr peer, const std::string& reason, ErrorCode code, const char* prefix) {
   if (audit("refused", *peer, {{"reason", reason}}))
     log_warning("rejected {}: {}", peer->name.empty() ? "the peer at " + peer->address : '"' + peer->name + '"',
@@ -605,6 +625,7 @@ void Coordinator::disconnect(PeerPtr peer, const std::string& reason) {
   if (!launched_) charge_departure(*peer);
   announce_failure(*peer, reason);
 }
+// NOLINTEND(performance-unnecessary-value-param)
 
 void Coordinator::forget(const PeerPtr& peer, const std::string& reason) {
   peer->connected = false;

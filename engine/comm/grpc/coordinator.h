@@ -123,6 +123,10 @@ class Coordinator {
   std::vector<int> admit_waiting(int64_t iteration);
   /// Advances the slowest iteration, the final barrier, and the agreement on requests and rejoins.
   void advance();
+  /// Asks all members for their iteration, so that a decision can name one that none of them has passed.
+  void query_iterations();
+  /// Ends the query: grants `request` and readmits the waiting sites. `furthest` is the highest answer.
+  void announce_decision(int request, int64_t furthest);
   /// Charges `elapsed` to the members that hold up the run, and removes those that exceed Address::stall_timeout.
   void check_stalls(Seconds elapsed);
   /// Tells all ranks to exit, rank 0 last.

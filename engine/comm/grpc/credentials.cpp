@@ -132,6 +132,7 @@ std::string peer_certificates(const grpc::AuthContext& context) {
   return pem;
 }
 
+// NOLINTNEXTLINE(performance-unnecessary-value-param): runs once for each connection
 Connection open_channel(const Address& address, grpc::ChannelArguments arguments) {
   const std::string endpoint = fmt::format("{}:{}", address.host, address.port);
   const std::string prefix = fmt::format("cannot connect to an agon server at {}: ", endpoint);

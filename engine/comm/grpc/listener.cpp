@@ -82,7 +82,7 @@ void Listener::stop_accepting() {
 }
 
 void Listener::start_polling() {
-  thread_ = std::jthread([this](std::stop_token stop) {
+  thread_ = std::jthread([this](const std::stop_token& stop) {
     while (!stop.stop_requested()) poll_once();
   });
 }

@@ -25,8 +25,8 @@ constexpr std::pair<grpc::StatusCode, ErrorCode> kStatuses[] = {
     {grpc::StatusCode::ABORTED, ErrorCode::kRun}};
 
 /// Returns a thread that calls `tick` every kHeartbeatInterval until it is destroyed.
-std::jthread start_ticking(std::function<void()> tick) {
-  return std::jthread([tick](std::stop_token stop) {
+std::jthread start_ticking(const std::function<void()>& tick) {
+  return std::jthread([tick](const std::stop_token& stop) {
     std::mutex mutex;
     std::unique_lock lock(mutex);
     std::condition_variable_any sleep;
@@ -43,7 +43,8 @@ void wait_until(Seconds limit, const auto& ready) {
 /// Implements the coordinator's end of a peer's stream. The peer owns it, and it owns the peer until OnDone().
 class ServerStream final : public Stream<grpc::ServerGenericBidiReactor, ClientFrame, ServerFrame> {
  public:
-  ServerStream(Coordinator& coordinator, Coordinator::PeerPtr peer) : coordinator_(coordinator), peer_(peer) {}
+  ServerStream(Coordinator& coordinator, Coordinator::PeerPtr peer)
+      : coordinator_(coordinator), peer_(std::move(peer)) {}
   using Stream::read;
   void close(const Error& reason) override {
     const auto status = std::ranges::find(kStatuses, reason.code(), [](const auto& pair) { return pair.second; });
@@ -139,7 +140,7 @@ class RootClient final : public Client, public Relay, private grpc::CallbackGene
     if (acceptor_)
       listener_.emplace(options.address, options.sites, hand_over, [this] { return coordinator_.addresses_in_use(); });
     ticker_ = start_ticking([this] { coordinator_.tick(); });
-    reviewer_ = std::jthread([this](std::stop_token stop) {
+    reviewer_ = std::jthread([this](const std::stop_token& stop) {
       while (!stop.stop_requested() && coordinator_.wait_for_request(stop)) coordinator_.review_request();
     });
     if (!credentials_.revocations.empty())
@@ -147,6 +148,7 @@ class RootClient final : public Client, public Relay, private grpc::CallbackGene
         for (const Coordinator::PeerPtr& peer : revocations_.take_revoked()) coordinator_.revoke(peer);
       });
   }
+  // NOLINTNEXTLINE(bugprone-exception-escape): if the server cannot be stopped, the process has to end
   ~RootClient() override { shut_down(Seconds::zero()); }  // sites reconnect, whatever they have missed
 
   void exchange(std::span<const Outgoing> out, std::span<const Incoming> in) override {

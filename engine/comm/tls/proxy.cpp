@@ -114,8 +114,11 @@ Socket open_tunnel(const Proxy& proxy, const std::string& endpoint) {
   socket.send(fmt::format("CONNECT {0} HTTP/1.1\r\nHost: {0}\r\n{1}{2}\r\n", endpoint, proxy.header,
                           proxy.header.empty() ? "" : "\r\n"));
   std::string response;
-  for (std::string byte; !response.ends_with("\r\n\r\n") && response.size() < 65536; response += byte)
-    if ((byte = socket.receive(1)).empty()) break;
+  while (!response.ends_with("\r\n\r\n") && response.size() < 65536) {
+    const std::string byte = socket.receive(1);
+    if (byte.empty()) break;
+    response += byte;
+  }
   int status = 0;
   if (response.empty()) throw ServerUnreachable(ErrorCode::kRun, name + " sent no response");
   if (std::sscanf(response.c_str(), "HTTP/1.%*1d %3d", &status) != 1)

@@ -306,7 +306,8 @@ void probe_tls(const Address& address, Route& route) {
     ERR_clear_error();
     char first_byte = 0;  // in TLS 1.3, only the server's first data shows that it has accepted the certificate
     int result = SSL_connect(tls.get());
-    if (result == 1 && (result = SSL_read(tls.get(), &first_byte, 1)) == 1) return;
+    if (result == 1) result = SSL_read(tls.get(), &first_byte, 1);
+    if (result == 1) return;
     const int error = SSL_get_error(tls.get(), result), reason = ERR_GET_REASON(ERR_peek_error());
     if (!route.server.refusal.empty()) fail(ErrorCode::kUsage, "the server's certificate {}", route.server.refusal);
     if (error == SSL_ERROR_WANT_READ || error == SSL_ERROR_WANT_WRITE)

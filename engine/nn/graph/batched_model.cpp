@@ -33,6 +33,7 @@ struct BatchedModel::Layout : PassLayout {
   PassFlops flops = {};  // counted only if there is a cost trace
 };
 
+// NOLINTNEXTLINE(performance-unnecessary-value-param): one copy of a pointer is nothing beside building a model
 PassFlops count_flops(std::shared_ptr<const Network> network, int64_t batch, int64_t groups) {
   const auto device = std::make_shared<CountingDevice>();
   BatchedModel model(device, network, {});

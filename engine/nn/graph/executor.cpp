@@ -76,6 +76,21 @@ class OffsetPlanner {
   int64_t time_ = 0;
 };
 
+/// Returns whether the gradient of input `i` of `step` takes the buffer of dy, and so needs none of its own.
+bool shares_buffer_with_dy(const Network::Node& step, size_t i) {
+  if (step.has_residual) return i + 1 == step.inputs.size();
+  return step.traits.in_place && i == 0;
+}
+
+/// Replaces the index of each gradient's buffer with its entry of BufferPlanner::offsets().
+void assign_gradient_offsets(PassLayout& layout, const std::vector<int64_t>& offsets) {
+  for (int64_t& buffer : layout.output_gradients) buffer = offsets[buffer];
+  for (PassLayout::Slot& slot : layout.slots)
+    for (int64_t& buffer : slot.dx)
+      if (buffer != PassLayout::kInPlace) buffer = offsets[buffer];
+  layout.gradients = offsets.back();
+}
+
 }  // namespace
 
 PassLayout::PassLayout(const Network& network, int64_t batch, int64_t groups, bool backward)
@@ -132,33 +147,33 @@ void PassLayout::plan_gradients(const Network& network) {
   BufferPlanner planner;
   std::map<size_t, int64_t> sums;      // by storage
   std::map<size_t, Slot*> completers;  // likewise
-  std::vector<int64_t> finished;
+  std::vector<int64_t> finished;       // buffers that are free after the current step
   const auto add = [&](size_t value, int64_t buffer, Slot* completer) {
     const size_t storage = network.values()[value].storage;
     if (sums.contains(storage)) finished.push_back(sums[storage]);
     sums[storage] = buffer;
     completers[storage] = completer;
   };
-  for (const size_t output : network.outputs())
-    add(output, output_gradients.emplace_back(planner.take(batch * network.values()[output].shape.size())), nullptr);
+  const auto take_buffer = [&](size_t value) { return planner.take(batch * network.values()[value].shape.size()); };
+  for (const size_t output : network.outputs()) {
+    output_gradients.push_back(take_buffer(output));
+    add(output, output_gradients.back(), nullptr);
+  }
   for (auto step = network.steps().rbegin(); step != network.steps().rend(); ++step) {
     Slot& slot = slots[step->output];
     const int64_t dy = sums.at(step->output);
-    if (!step->traits.in_place && !step->has_residual) finished.push_back(dy);
+    const bool passes_dy_on = step->traits.in_place || step->has_residual;
+    if (!passes_dy_on) finished.push_back(dy);
     for (size_t i = 0; i < step->inputs.size(); ++i) {
-      const bool is_dy = step->has_residual ? i + 1 == step->inputs.size() : step->traits.in_place && i == 0;
-      slot.dx.push_back(is_dy ? kInPlace : planner.take(batch * network.values()[step->inputs[i]].shape.size()));
+      const bool is_dy = shares_buffer_with_dy(*step, i);
+      slot.dx.push_back(is_dy ? kInPlace : take_buffer(step->inputs[i]));
       add(step->inputs[i], is_dy ? dy : slot.dx.back(), i == 0 ? &slot : nullptr);
     }
     for (const int64_t buffer : std::exchange(finished, {})) planner.release(buffer);
   }
   for (const auto& [storage, slot] : completers)
     if (slot) slot->completes_dx = true;
-  const std::vector<int64_t> offsets = planner.offsets();
-  for (int64_t& buffer : output_gradients) buffer = offsets[buffer];
-  for (Slot& slot : slots)
-    for (int64_t& buffer : slot.dx) buffer = buffer == kInPlace ? kInPlace : offsets[buffer];
-  gradients = offsets.back();
+  assign_gradient_offsets(*this, planner.offsets());
 }
 
 Tensor Executor::tensor(const StridedPtr<float>& memory, int64_t offset, const Shape& shape) const {
@@ -223,56 +238,101 @@ void Executor::forward(const std::function<void(const Network::Node&, LayerConte
   common.device.annotate({});
 }
 
-std::vector<Tensor> Executor::backward(const std::vector<Tensor>& dy, Grads wanted, const Backward& run) const {
-  const std::vector<Network::Value>& values = network.values();
-  const auto is_needed = [&](size_t value) {
-    return (wanted != Grads::kParams && values[value].depends_on_input) ||
-           (wanted != Grads::kInput && values[value].depends_on_weights);
-  };
-  std::vector<StridedPtr<float>> sums(values.size());  // by storage
-  std::vector<bool> has_factor(values.size());         // the sum includes the derivative of the fused activation
-  const auto add_gradient = [&](size_t value, const StridedPtr<float>& gradient) {
-    if (const StridedPtr<float> earlier = std::exchange(sums[values[value].storage], gradient))
+/// Holds the gradients that one call of backward() has summed so far.
+class Executor::BackwardPass {
+ public:
+  BackwardPass(const Executor& executor, Grads wanted)
+      : executor_(executor),
+        values_(executor.network.values()),
+        wanted_(wanted),
+        sums_(values_.size()),
+        has_factor_(values_.size()) {}
+
+  /// Returns whether the gradient of `value` contributes to the wanted ones.
+  bool is_needed(size_t value) const {
+    return (wanted_ != Grads::kParams && values_[value].depends_on_input) ||
+           (wanted_ != Grads::kInput && values_[value].depends_on_weights);
+  }
+
+  /// Adds the earlier gradients of `value` to `gradient`, which holds their sum from now on.
+  void add_gradient(size_t value, const StridedPtr<float>& gradient) {
+    const LayerContext& common = executor_.common;
+    if (const StridedPtr<float> earlier = std::exchange(sums_[values_[value].storage], gradient))
       common.device.run(ops::Axpby{.replicas = common.replicas,
-                                   .count = common.batch * values[value].shape.size(),
+                                   .count = common.batch * values_[value].shape.size(),
                                    .x = earlier,
                                    .y = gradient,
                                    .intra_op = common.intra_op});
-  };
-  for (size_t i = 0; i < network.outputs().size(); ++i)
-    add_gradient(network.outputs()[i], (i < dy.size() ? dy[i] : output_gradient(i)).block());
-
-  for (auto step = network.steps().rbegin(); step != network.steps().rend(); ++step) {
-    if (!is_needed(step->output)) continue;
-    const PassLayout::Slot& slot = layout.slots[step->output];
-    LayerContext c = context(*step);
-    const std::optional<LayerContext> original = primal ? std::optional(primal->context(*step)) : std::nullopt;
-    c.primal = original ? &*original : nullptr;
-    c.dy = tensor(sums[step->output], 0, step->out);
-    if (!has_factor[step->output]) c.dy_factor = derivative(*step);
-    c.dinputs.resize(c.inputs.size());
-    for (size_t i = 0; i < c.dinputs.size(); ++i)
-      if (is_needed(step->inputs[i]))
-        c.dinputs[i] = slot.dx[i] == PassLayout::kInPlace ? tensor(c.dy.block(), 0, c.inputs[i].shape)
-                                                          : tensor(gradients, slot.dx[i], c.inputs[i].shape);
-    c.dx = c.dinputs.front();
-    if (const size_t input = values[step->inputs.front()].storage; c.dx && step->traits.fuses == Fuses::kEpilogue) {
-      c.dx_epilogue.residual = std::exchange(sums[input], {});
-      // A layer that sums the gradient of its bias multiplies by the derivative in that operation.
-      const Network::Node* const before = layout.slots[input].step;
-      has_factor[input] = before && slot.completes_dx &&
-                          (wanted == Grads::kInput || primal || !before->traits.geometry || before->spec.frozen);
-      if (has_factor[input]) c.dx_epilogue.factor = derivative(*before);
-    }
-    run(*step, c);
-    for (size_t i = 0; i < c.dinputs.size(); ++i)
-      if (c.dinputs[i]) add_gradient(step->inputs[i], c.dinputs[i].block());
-    if (step->has_residual && is_needed(step->inputs.back())) add_gradient(step->inputs.back(), c.dy.block());
   }
+
+  /// Calls `run` for `step`, and adds what it computes to the gradients of the step's inputs.
+  void run_step(const Network::Node& step, const Backward& run) {
+    const Executor* const primal = executor_.primal;
+    LayerContext c = executor_.context(step);
+    const std::optional<LayerContext> original = primal ? std::optional(primal->context(step)) : std::nullopt;
+    c.primal = original ? &*original : nullptr;
+    locate_gradients(step, c);
+    if (c.dx && step.traits.fuses == Fuses::kEpilogue) fuse_into_dx(step, c);
+    run(step, c);
+    for (size_t i = 0; i < c.dinputs.size(); ++i)
+      if (c.dinputs[i]) add_gradient(step.inputs[i], c.dinputs[i].block());
+    if (step.has_residual && is_needed(step.inputs.back())) add_gradient(step.inputs.back(), c.dy.block());
+  }
+
+  /// Returns the gradients of the network's inputs, which are null unless they are wanted.
+  std::vector<Tensor> input_gradients() const {
+    std::vector<Tensor> dx(executor_.inputs.size());
+    if (wanted_ == Grads::kParams) return dx;
+    for (size_t i = 0; i < dx.size(); ++i) dx[i] = executor_.tensor(sums_[i], 0, executor_.network.input(i));
+    return dx;
+  }
+
+ private:
+  /// Tells the layer where to read dy, and where to write the gradient of each input that needs one.
+  void locate_gradients(const Network::Node& step, LayerContext& c) const {
+    const PassLayout::Slot& slot = executor_.layout.slots[step.output];
+    c.dy = executor_.tensor(sums_[step.output], 0, step.out);
+    if (!has_factor_[step.output]) c.dy_factor = executor_.derivative(step);
+    c.dinputs.resize(c.inputs.size());
+    for (size_t i = 0; i < c.dinputs.size(); ++i) {
+      if (!is_needed(step.inputs[i])) continue;
+      const bool overwrites_dy = slot.dx[i] == PassLayout::kInPlace;
+      c.dinputs[i] = overwrites_dy ? executor_.tensor(c.dy.block(), 0, c.inputs[i].shape)
+                                   : executor_.tensor(executor_.gradients, slot.dx[i], c.inputs[i].shape);
+    }
+    c.dx = c.dinputs.front();
+  }
+
+  /// Makes the layer add the earlier gradients to dx and, if possible, apply the previous activation's derivative.
+  void fuse_into_dx(const Network::Node& step, LayerContext& c) {
+    const size_t input = values_[step.inputs.front()].storage;
+    c.dx_epilogue.residual = std::exchange(sums_[input], {});
+    const Network::Node* const before = executor_.layout.slots[input].step;
+    const bool completes_dx = executor_.layout.slots[step.output].completes_dx;
+    has_factor_[input] = before && completes_dx && !sums_bias_gradient(*before);
+    if (has_factor_[input]) c.dx_epilogue.factor = executor_.derivative(*before);
+  }
+
+  /// Returns whether `step` may sum the gradient of a bias. That operation also applies its activation's derivative.
+  bool sums_bias_gradient(const Network::Node& step) const {
+    return wanted_ != Grads::kInput && !executor_.primal && step.traits.geometry && !step.spec.frozen;
+  }
+
+  const Executor& executor_;
+  const std::vector<Network::Value>& values_;
+  const Grads wanted_;
+  std::vector<StridedPtr<float>> sums_;  // by storage
+  std::vector<bool> has_factor_;         // the sum includes the derivative of the fused activation
+};
+
+std::vector<Tensor> Executor::backward(const std::vector<Tensor>& dy, Grads wanted, const Backward& run) const {
+  BackwardPass pass(*this, wanted);
+  for (size_t i = 0; i < network.outputs().size(); ++i)
+    pass.add_gradient(network.outputs()[i], (i < dy.size() ? dy[i] : output_gradient(i)).block());
+  for (auto step = network.steps().rbegin(); step != network.steps().rend(); ++step)
+    if (pass.is_needed(step->output)) pass.run_step(*step, run);
   common.device.annotate({});
-  std::vector<Tensor> dx(inputs.size());
-  for (size_t i = 0; i < dx.size() && wanted != Grads::kParams; ++i) dx[i] = tensor(sums[i], 0, network.input(i));
-  return dx;
+  return pass.input_gradients();
 }
 
 Executor::WithGradients Executor::writing_to(const StridedPtr<float>& all) {

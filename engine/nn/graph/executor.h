@@ -83,6 +83,8 @@ struct Executor {
                                     const WithGradients& with_gradients) const;
 
  private:
+  class BackwardPass;
+
   Tensor value(size_t index) const;
   LayerContext context(const Network::Node& step) const;
   /// Returns the derivative of the activation that is fused into `step`, at the inputs of `primal` if that is set.

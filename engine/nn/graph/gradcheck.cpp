@@ -47,6 +47,120 @@ struct Variable {
   std::vector<float> gradient;
 };
 
+/// Compares the gradients of a network's backward pass with central differences of the loss sum(y dy), for random dy.
+class GradientCheck {
+ public:
+  GradientCheck(const std::shared_ptr<Device>& device, const std::shared_ptr<const Network>& network, double tolerance)
+      : device_(*device), network_(*network), tolerance_(tolerance), probe_(device, network, R, B) {}
+
+  /// Throws Error(kUsage) at the first gradient that differs.
+  void run() {
+    randomize();
+    run_backward_passes();
+    for (const Variable& variable : variables()) check_variable(variable);
+  }
+
+ private:
+  static constexpr int64_t R = 2;
+  static constexpr int64_t B = 3;
+  static constexpr int64_t kElements = 32;  // checked in each variable, at most
+
+  /// Perturbs the weights, draws the inputs, and lets the layers' state settle.
+  void randomize() {
+    BatchedModel& model = probe_.model;
+    for (int64_t r = 0; r < R; ++r) {  // A gain of exactly 1 would hide a missing factor.
+      std::vector<float> weights = model.replica_weights(r);
+      for (float& w : weights) w += static_cast<float>(random_.uniform() - 0.5) * (0.1f + std::abs(w));
+      model.set_replica(r, weights, model.replica_state(r));
+    }
+    for (uint32_t i = 0; i < network_.inputs(); ++i) randn(device_, probe_.inputs[i], {.seed = 2, .draw = i});
+    for (int i = 0; i < 100 && network_.state() > 0; ++i) probe_.forward();  // until power iterations have converged
+  }
+
+  /// Draws dy and backpropagates it twice. The second pass finds layers that add to what they should overwrite.
+  void run_backward_passes() {
+    dy_.resize(network_.outputs().size());
+    for (int pass = 0; pass < 2; ++pass) {
+      probe_.forward();
+      for (uint32_t i = 0; i < dy_.size(); ++i)
+        dy_[i] = to_host(device_, randn(device_, probe_.model.output_gradient(i), {.seed = 3, .draw = i}));
+      probe_.model.backward(Grads::kBoth);
+    }
+  }
+
+  /// Returns the trained parameters, the last layer's first, and then the inputs that have a gradient.
+  std::vector<Variable> variables() {
+    BatchedModel& model = probe_.model;
+    std::vector<Variable> all;
+    for (auto node = network_.nodes().rbegin(); node != network_.nodes().rend(); ++node)
+      for (size_t p = 0; p < node->parameters.size(); ++p) {
+        const auto in = [&](StridedPtr<float> arena) {
+          return Tensor{arena.data + node->offsets[p], R, node->parameters[p].size(), {}, arena.stride};
+        };
+        if (node->parameters[p].trained())
+          all.push_back(
+              {node->name_of(node->parameters[p]), in(model.weights()), to_host(device_, in(model.gradients()))});
+      }
+    for (size_t i = 0; i < network_.inputs(); ++i)
+      if (const Tensor dx = model.input_gradient(i))
+        all.push_back({network_.values()[i].name, probe_.inputs[i], to_host(device_, dx)});
+    return all;
+  }
+
+  /// Checks all elements of a small variable, or the last one and a random sample of a large one.
+  void check_variable(const Variable& variable) {
+    const int64_t count = R * variable.values.size_per_replica();
+    const double largest = std::max(std::ranges::max(variable.gradient), -std::ranges::min(variable.gradient));
+    if (count <= kElements) {
+      for (int64_t i = 0; i < count; ++i) check_element(variable, i, largest);
+      return;
+    }
+    check_element(variable, count - 1, largest);
+    for (int64_t k = 1; k < kElements; ++k) check_element(variable, random_.randint(count), largest);
+  }
+
+  /// Checks element `i` of a variable. The tolerance is relative to the `largest` magnitude in its gradient.
+  void check_element(const Variable& variable, int64_t i, double largest) {
+    const int64_t size = variable.values.size_per_replica();
+    float* const element = variable.values.block().at(i / size) + i % size;
+    const float x = to_host<float>(device_, element, 1)[0];
+    const double found = variable.gradient[i];
+    std::vector<double> slopes;
+    const auto agrees = [&](float h) {  // A smaller step may avoid a kink.
+      slopes.push_back((loss_with(element, x + h) - loss_with(element, x - h)) / (double{x + h} - (x - h)));
+      return std::abs(slopes.back() - found) <= tolerance_ * largest + 1e-7 * std::sqrt(squares_) / h;
+    };
+    if (std::ranges::none_of(std::array{1e-2f, 1e-3f, 1e-4f}, agrees))
+      fail(ErrorCode::kUsage,
+           "gradcheck() expected the gradient {:.4g} for element {} of \"{}\" in replica {} of the {}, got {:.4g} "
+           "from backward()",
+           slopes[1], i % size, variable.name, i / size, network_.name(), found);
+    device_.upload(element, &x, sizeof(x));
+  }
+
+  /// Sets `element` in device memory to `value`, and returns the loss. Updates squares_.
+  double loss_with(float* element, float value) {
+    device_.upload(element, &value, sizeof(value));
+    probe_.forward();
+    double loss = 0;
+    squares_ = 0;
+    for (size_t i = 0; i < dy_.size(); ++i)
+      for (size_t j = 0; const double y : to_host(device_, probe_.model.output(i))) {
+        loss += y * dy_[i][j++];
+        squares_ += y * y;
+      }
+    return loss;
+  }
+
+  Device& device_;
+  const Network& network_;
+  const double tolerance_;
+  Probe probe_;
+  HostRandom random_{1, RandomStream::kInit};
+  std::vector<std::vector<float>> dy_;  // for each output
+  double squares_ = 0;                  // of the terms of the last loss, which determine its rounding error
+};
+
 }  // namespace
 
 void check_layers_queue(const std::shared_ptr<const Network>& network) {
@@ -83,75 +197,10 @@ void check_layers_queue(const std::shared_ptr<const Network>& network) {
 }
 
 void gradcheck(const std::shared_ptr<Device>& device, const std::shared_ptr<const Network>& network, double tolerance) {
-  constexpr int64_t R = 2, B = 3, kElements = 32;
   if (!device->holds_data())
     fail(ErrorCode::kUsage, "gradcheck() expected a device that computes, got one for dry runs");
   check_layers_queue(network);
-  Probe probe(device, network, R, B);
-  BatchedModel& model = probe.model;
-  HostRandom random(1, RandomStream::kInit);
-  for (int64_t r = 0; r < R; ++r) {  // A gain of exactly 1 would hide a missing factor.
-    std::vector<float> weights = model.replica_weights(r);
-    for (float& w : weights) w += static_cast<float>(random.uniform() - 0.5) * (0.1f + std::abs(w));
-    model.set_replica(r, weights, model.replica_state(r));
-  }
-  for (uint32_t i = 0; i < network->inputs(); ++i) randn(*device, probe.inputs[i], {.seed = 2, .draw = i});
-  for (int i = 0; i < 100 && network->state() > 0; ++i) probe.forward();  // until power iterations have converged
-
-  std::vector<std::vector<float>> dy(network->outputs().size());
-  for (int pass = 0; pass < 2; ++pass) {  // The second finds layers that add to what they should overwrite.
-    probe.forward();
-    for (uint32_t i = 0; i < dy.size(); ++i)
-      dy[i] = to_host(*device, randn(*device, model.output_gradient(i), {.seed = 3, .draw = i}));
-    model.backward(Grads::kBoth);
-  }
-  std::vector<Variable> variables;
-  for (auto node = network->nodes().rbegin(); node != network->nodes().rend(); ++node)
-    for (size_t p = 0; p < node->parameters.size(); ++p) {
-      const auto in = [&](StridedPtr<float> arena) {
-        return Tensor{arena.data + node->offsets[p], R, node->parameters[p].size(), {}, arena.stride};
-      };
-      if (node->parameters[p].trained())
-        variables.push_back(
-            {node->name_of(node->parameters[p]), in(model.weights()), to_host(*device, in(model.gradients()))});
-    }
-  for (size_t i = 0; i < network->inputs(); ++i)
-    if (const Tensor dx = model.input_gradient(i))
-      variables.push_back({network->values()[i].name, probe.inputs[i], to_host(*device, dx)});
-
-  double squares = 0;  // of the terms of the loss, which determine its rounding error
-  const auto loss_with = [&](float* element, float value) {
-    device->upload(element, &value, sizeof(value));
-    probe.forward();
-    double loss = squares = 0;
-    for (size_t i = 0; i < dy.size(); ++i)
-      for (size_t j = 0; const double y : to_host(*device, model.output(i))) {
-        loss += y * dy[i][j++];
-        squares += y * y;
-      }
-    return loss;
-  };
-  for (const auto& [name, values, gradient] : variables) {
-    const int64_t size = values.size_per_replica();
-    const double largest = std::max(std::ranges::max(gradient), -std::ranges::min(gradient));
-    for (int64_t k = 0; k < std::min(kElements, R * size); ++k) {
-      const int64_t i = R * size <= kElements ? k : k == 0 ? R * size - 1 : random.randint(R * size);
-      float* const element = values.block().at(i / size) + i % size;
-      const float x = to_host<float>(*device, element, 1)[0];
-      const double found = gradient[i];
-      std::vector<double> slopes;
-      const auto agrees = [&](float h) {  // A smaller step may avoid a kink.
-        slopes.push_back((loss_with(element, x + h) - loss_with(element, x - h)) / (double{x + h} - (x - h)));
-        return std::abs(slopes.back() - found) <= tolerance * largest + 1e-7 * std::sqrt(squares) / h;
-      };
-      if (std::ranges::none_of(std::array{1e-2f, 1e-3f, 1e-4f}, agrees))
-        fail(ErrorCode::kUsage,
-             "gradcheck() expected the gradient {:.4g} for element {} of \"{}\" in replica {} of the {}, got {:.4g} "
-             "from backward()",
-             slopes[1], i % size, name, i / size, network->name(), found);
-      device->upload(element, &x, sizeof(x));
-    }
-  }
+  GradientCheck(device, network, tolerance).run();
 }
 
 }  // namespace agon

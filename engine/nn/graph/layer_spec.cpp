@@ -102,6 +102,24 @@ bool parse_common_argument(LayerSpec& spec, const std::string& key, const nlohma
   return true;
 }
 
+/// Reads an argument that holds a list of layers or, if it is "branches", a list of such lists.
+void parse_list_argument(LayerSpec& spec, const std::string& key, const nlohmann::json& value, const std::string& path,
+                         int64_t heads) {
+  const bool nested = key == "branches";
+  const bool is_valid = value.is_array() && (!nested || std::ranges::all_of(value, &nlohmann::json::is_array));
+  if (!is_valid)
+    fail(ErrorCode::kUsage, "{}: \"{}\" is {}, expected a list of {}layers", spec.where, key, json_text(value),
+         nested ? "lists of " : "");
+  if (!nested) {
+    spec.lists[key] = parse_layer_list(value, path + "." + key, heads);
+    return;
+  }
+  for (size_t i = 0; i < value.size(); ++i)
+    spec.lists[fmt::format("{}.{}", key, i)] =
+        parse_layer_list(value[i], fmt::format("{}.{}[{}]", path, key, i), heads);
+}
+
+/// Converts a table such as {layer = "linear", out_features = 512} to a layer, and checks its arguments.
 LayerSpec parse_table(const nlohmann::json& table, const std::string& path, int64_t heads) {
   if (!table.contains("layer") || !table["layer"].is_string())
     fail(ErrorCode::kUsage,
@@ -112,24 +130,19 @@ LayerSpec parse_table(const nlohmann::json& table, const std::string& path, int6
   const LayerKind& kind = layer_kind(type, spec.where);
   spec.table = std::make_shared<nlohmann::json>();
   for (const auto& [key, value] : table.items()) {
-    (*spec.table)[key] = std::ranges::count(kind.list_keys, key) > 0 ? nlohmann::json::array() : value;
+    const bool takes_layers = std::ranges::count(kind.list_keys, key) > 0;
+    (*spec.table)[key] = takes_layers ? nlohmann::json::array() : value;
     if (parse_common_argument(spec, key, value)) continue;
-    if (std::ranges::count(kind.list_keys, key) == 0) {
-      if (value.is_array() && (value.empty() || !value.front().is_number()))
-        fail(ErrorCode::kUsage, "{}: \"{}\" is a list of layers, but {} takes {}", spec.where, key, type,
-             kind.list_keys.empty() ? "none" : format_list(kind.list_keys));
-      if (value == "heads") (*spec.table)[key] = heads;
-      spec.set(key, (*spec.table)[key]);
+    if (takes_layers) {
+      parse_list_argument(spec, key, value, path, heads);
       continue;
     }
-    const bool nested = key == "branches";
-    if (!value.is_array() || (nested && !std::ranges::all_of(value, &nlohmann::json::is_array)))
-      fail(ErrorCode::kUsage, "{}: \"{}\" is {}, expected a list of {}layers", spec.where, key, json_text(value),
-           nested ? "lists of " : "");
-    if (!nested) spec.lists[key] = parse_layer_list(value, path + "." + key, heads);
-    for (size_t i = 0; nested && i < value.size(); ++i)
-      spec.lists[fmt::format("{}.{}", key, i)] =
-          parse_layer_list(value[i], fmt::format("{}.{}[{}]", path, key, i), heads);
+    const bool holds_layers = value.is_array() && (value.empty() || !value.front().is_number());
+    if (holds_layers)
+      fail(ErrorCode::kUsage, "{}: \"{}\" is a list of layers, but {} takes {}", spec.where, key, type,
+           kind.list_keys.empty() ? "none" : format_list(kind.list_keys));
+    if (value == "heads") (*spec.table)[key] = heads;
+    spec.set(key, (*spec.table)[key]);
   }
   spec.check(kind.numbers, kind.texts);
   return spec;

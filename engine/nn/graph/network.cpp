@@ -27,6 +27,13 @@ bool exceeds_size_limit(const std::vector<int64_t>& factors) {
   return product > kLimit;
 }
 
+/// Adds the size of `parameter` to `count`. Returns false if either exceeds the size limit.
+bool add_within_size_limit(int64_t& count, const Parameter& parameter) {
+  if (exceeds_size_limit(parameter.dims)) return false;  // size() could overflow
+  count += parameter.size();
+  return !exceeds_size_limit({count});
+}
+
 /// Returns the name and the shape that each parameter has in PyTorch.
 std::vector<std::string> describe_parameters(const Network& network) {
   std::vector<std::string> texts;
@@ -216,7 +223,8 @@ class Network::Builder final : public GraphBuilder {
            node.spec.where);
     if (node.spec.frozen) traits.random = traits.stateful = traits.outer_product = false;
     node.draw = random_layers_;
-    if ((random_layers_ += traits.random) > kMaxRandomLayers)
+    random_layers_ += traits.random;
+    if (random_layers_ > kMaxRandomLayers)
       fail(ErrorCode::kUsage, "the {} has more than {} random layers", network_.name_, kMaxRandomLayers);
     network_.takes_labels_ |= traits.classes > 0;
 
@@ -238,7 +246,7 @@ class Network::Builder final : public GraphBuilder {
                        : parameter.trained() ? network_.parameters_
                                              : network_.state_;
       node.offsets.push_back(count);
-      if (exceeds_size_limit(parameter.dims) || exceeds_size_limit({count += parameter.size()}))
+      if (!add_within_size_limit(count, parameter))
         fail(ErrorCode::kUsage, "{}: {} weights are too many; the limit is 2^31 per network", node.spec.where,
              fmt::join(parameter.dims, " x "));
       if (!keys_.insert(node.name_of(parameter)).second)

@@ -130,6 +130,7 @@ void sweep(const WindowGemm& p, const Span& down, const Span& across, int64_t lo
 /// Multiplies kernel rows [low, low + rows) of all windows by a panel [rows, words, columns] on AMX tiles. Each block
 /// of windows is packed first, because AMX loads rows with a constant stride.
 template <class T>
+// NOLINTNEXTLINE(readability-function-cognitive-complexity): a tuned loop nest over AMX tiles
 void sweep_amx(const WindowGemm& p, int64_t low, int64_t rows, int64_t words, const T* source, const float* panel,
                int64_t vectors, const Target& target) {
   const int64_t used = words_for<T>(p.taps * p.depth), steps = rows * words / kAmxSide;
@@ -176,6 +177,7 @@ void sweep_amx(const WindowGemm& p, int64_t low, int64_t rows, int64_t words, co
 /// Runs a WindowGemm. pack(u, begin, vectors, to) packs the weights of window row u for a panel of columns.
 /// `in_place`, if not null, holds the weights of the only panel, which then need no packing.
 template <class T, class Pack>
+// NOLINTNEXTLINE(readability-function-cognitive-complexity): a tuned loop nest over tiles
 void multiply(const WindowGemm& p, Columns columns, const T* source, float* target, Pack pack,
               const float* in_place = nullptr) {
   // Processes as many window rows at a time as keep their weights in the L2 cache.

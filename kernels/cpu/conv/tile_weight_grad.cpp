@@ -141,6 +141,7 @@ class AmxOuterProducts {
 
 /// Computes the weight gradient from the padded images x on AMX tiles, which need contiguous runs of y.
 template <class T>
+// NOLINTNEXTLINE(readability-function-cognitive-complexity): a tuned loop nest over AMX tiles
 void amx_weight_grad(const ConvShape& s, Columns columns, const Padding& padding, const float* x, float* w,
                      const float* y, bool accumulate) {
   const int64_t line = padding.line(), pixels = s.out_height * s.out_width, images = words_for<T>(s.batch);
@@ -196,6 +197,7 @@ std::vector<Span> column_spans(const ConvShape& s, bool gaps) {
 }  // namespace
 
 template <class T>
+// NOLINTNEXTLINE(readability-function-cognitive-complexity): a tuned loop nest over tiles
 void tile_weight_grad(const ConvShape& s, Columns columns, const float* x, float* w, const float* y, bool accumulate) {
   Padding padding = if_needed<T>(padded_x(s));
   // A power-of-two pixel stride would cause conflict misses in the L1 cache.

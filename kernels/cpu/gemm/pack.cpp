@@ -207,12 +207,14 @@ void pad_pairs(const Padding& p, const float* from, float* to) {
   });
 }
 
+// NOLINTBEGIN(bugprone-macro-parentheses): T is a type
 #define AGON_PACK(T)                                                                              \
   template void interleave<T>(const float*, const float*, float*, int64_t, int64_t);              \
   template void pack_panel<T>(const float*, int64_t, int64_t, int64_t, int64_t, int64_t, float*); \
   template void transpose<T>(const float*, int64_t, int64_t, int64_t, float*, int64_t);           \
   template void pad<T>(const Padding&, const float*, T*);                                         \
   template void pad_pairs<T>(const Padding&, const float*, float*);
+// NOLINTEND(bugprone-macro-parentheses)
 AGON_PACK(float)
 #if defined(__AVX512BF16__)
 AGON_PACK(Bfloat16)

@@ -313,6 +313,7 @@ void dot_tile(const float* a, const float* const (&b)[N], int64_t k, int64_t ahe
 
 /// Computes the input gradient c = a b^T as dot products of rows.
 template <class T>
+// NOLINTNEXTLINE(readability-function-cognitive-complexity): a tuned loop nest over tiles
 void input_grad(const GemmArgs& p) {
   constexpr int64_t kStep = kVector * kPerWord<T>, kMaxDepth = 512;
   const int64_t vectors = (p.k + kStep - 1) / kStep;
@@ -324,6 +325,7 @@ void input_grad(const GemmArgs& p) {
   });
   // Long rows are processed in parts: a tile of a stays in the L1 cache while a block of b streams from the L2 cache
   // and the next block is prefetched.
+  // NOLINTNEXTLINE(readability-function-cognitive-complexity): a tuned loop nest over tiles
   each_part(vectors, kMaxDepth / kStep, [&](int64_t first, int64_t end) {
     const int64_t at = first * kStep, depth = std::min(end * kStep, p.k) - at;
     const int64_t max = std::max<int64_t>(1, kCacheFloats / 2 / depth / kTileWidth) * kTileWidth;

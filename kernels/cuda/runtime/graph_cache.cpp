@@ -128,8 +128,12 @@ void GraphCache::launch(const std::vector<Operation>& operations) {
 
 void GraphCache::capture(Entry& entry) {
   size_t nodes = 0;
-  for (auto next = entries_.begin(); next != entries_.end();)
-    if (const Iterator old = next++; old->graph && (nodes += old->graph->nodes()) > kMaxNodes) evict(old);
+  for (auto next = entries_.begin(); next != entries_.end();) {
+    const Iterator old = next++;
+    if (!old->graph) continue;
+    nodes += old->graph->nodes();
+    if (nodes > kMaxNodes) evict(old);
+  }
   const std::vector<DeviceMixing> matrices = upload_matrices(entry.operations, entry.matrices);
   try {
     entry.graph.emplace(context_, [&] { launch_all(context_, entry.operations, matrices); });
