@@ -33,7 +33,7 @@ std::function<void(double)> stage_progress(const AuditOptions& options, const st
 }
 
 /// Reports the passes of a feature extractor as one stage, which has `images` images in all.
-ExtractorCallback extractor_progress(const AuditOptions& options, std::string stage, int64_t images) {
+ExtractorCallback extractor_progress(const AuditOptions& options, const std::string& stage, int64_t images) {
   if (!options.on_progress) return {};
   return [&options, stage, images, before = std::make_shared<int64_t>(0)](const ExtractorProgress& now) {
     options.on_progress(stage, std::min(1.0, static_cast<double>(*before + now.step) / static_cast<double>(images)));
@@ -349,11 +349,16 @@ void audit_membership(const std::shared_ptr<Device>& device, Audit& audit, const
   const auto add_note = [&](const std::string& note) {
     audit.membership_note += (audit.membership_note.empty() ? "" : " ") + note;
   };
-  if (has_soft_labels_or_masks(audit.samples) && !(audit.soft_label_attack = attack_students(audit, *all)))
-    add_note("The samples' soft labels or masks were not attacked: these images lack such labels or masks.");
-  if (const auto teacher = teacher_of(run, data.train);
-      teacher && !(audit.teacher_attack = all->attack_networks({*teacher})))
-    add_note("The teacher was not attacked: these images lack the labels or masks that it predicts.");
+  if (has_soft_labels_or_masks(audit.samples)) {
+    audit.soft_label_attack = attack_students(audit, *all);
+    if (!audit.soft_label_attack)
+      add_note("The samples' soft labels or masks were not attacked: these images lack such labels or masks.");
+  }
+  if (const auto teacher = teacher_of(run, data.train)) {
+    audit.teacher_attack = all->attack_networks({*teacher});
+    if (!audit.teacher_attack)
+      add_note("The teacher was not attacked: these images lack the labels or masks that it predicts.");
+  }
   if (run.discriminators.empty()) return;
   const auto labels = discriminator_labels(run, data.train);
   if (!labels)

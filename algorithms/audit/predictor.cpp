@@ -33,6 +33,61 @@ float log_odds(std::span<const float> logits, size_t label) {
   return static_cast<float>(std::log(own / others));
 }
 
+/// Returns the images [first, first + count) of `data` as the input of a network that takes `size` values an image.
+std::vector<float> network_inputs(const Dataset& data, int64_t first, int64_t count, int64_t size) {
+  std::vector<float> x(count * size);
+  for (int64_t i = 0; i < count; ++i) write_network_input(data, first + i, &x[i * size]);
+  return x;
+}
+
+/// Counts the pixels of one channel of a patient's masks.
+struct MaskAreas {
+  double overlap = 0;
+  double predicted = 0;
+  double actual = 0;
+};
+
+/// Adds the pixels of image `index` to `areas` [M + 1], and returns the binary cross-entropy of its `logits` [H, W, M].
+double compare_mask(const Predictor& predictor, const Annotations& truth, int64_t index, const float* logits,
+                    std::vector<MaskAreas>& areas) {
+  const SupervisedTask& task = predictor.network->task();
+  const int64_t M = task.mask_channels;
+  const int64_t pixels = task.image.height * task.image.width;
+  double loss = 0;
+  for (int64_t p = 0; p < pixels; ++p) {
+    const uint8_t value = (*truth.masks)[index * pixels + p];
+    if (truth.ignores(value)) continue;
+    const float* const row = logits + p * M;
+    const float* const best = std::max_element(row, row + M);
+    const bool predicts_foreground = *best > 0;
+    const int64_t channel = predictor.mask_channel(value);
+    if (predicts_foreground) ++areas[best - row].predicted;
+    if (channel >= 0) ++areas[channel].actual;
+    if (predicts_foreground && channel == best - row) ++areas[channel].overlap;
+    for (int64_t m = 0; m < M; ++m)
+      loss += std::max(0.f, m == channel ? -row[m] : row[m]) + std::log1p(std::exp(-std::abs(row[m])));
+  }
+  return loss;
+}
+
+/// Returns each patient's Dice score, averaged over the channels in their masks. Skips patients without foreground.
+PatientScores dice_scores(const std::vector<std::vector<MaskAreas>>& patients) {
+  PatientScores scores;
+  for (const std::vector<MaskAreas>& patient : patients) {
+    double sum = 0;
+    double present = 0;
+    for (const auto& [overlap, predicted, actual] : patient) {
+      if (actual == 0) continue;
+      sum += 2 * overlap / (predicted + actual);
+      ++present;
+    }
+    if (present == 0) continue;
+    scores.sums.push_back(sum / present);
+    scores.weights.push_back(1);
+  }
+  return scores;
+}
+
 }  // namespace
 
 PatientScores PatientScores::accuracy(const std::vector<int32_t>& predictions, const Dataset& data) {
@@ -64,44 +119,27 @@ Predictions Predictor::predict(const Dataset& images) const {
   const Dataset data = Downscaler(images, std::max(image.height, image.width)).apply(images);
   const Annotations& truth = data.annotations();
   const std::vector<int32_t> groups = patients_of(data);
-  struct Areas {
-    double overlap = 0, predicted = 0, actual = 0;
-  };
-  std::vector<std::vector<Areas>> patients(std::ranges::max(groups) + 1, std::vector<Areas>(M + 1));
+  const int64_t pixels = image.height * image.width;
+  std::vector<std::vector<MaskAreas>> patients(std::ranges::max(groups) + 1, std::vector<MaskAreas>(M + 1));
   Predictions result;
   Teacher::Logits logits;
-  for (int64_t i = 0, area = image.height * image.width; i < data.count(); ++i) {
-    if (i % kChunk == 0) {
-      std::vector<float> x(std::min(kChunk, data.count() - i) * image.size());
-      for (int64_t j = 0; j * image.size() < std::ssize(x); ++j) write_network_input(data, i + j, &x[j * image.size()]);
-      logits = network->logits(x);
+  for (int64_t i = 0; i < data.count(); ++i) {
+    const int64_t in_chunk = i % kChunk;
+    if (in_chunk == 0)
+      logits = network->logits(network_inputs(data, i, std::min(kChunk, data.count() - i), image.size()));
+    if (K > 0) {
+      const auto own = std::span(logits.classes).subspan(in_chunk * K, K);
+      result.labels.push_back(labels[std::ranges::max_element(own) - own.begin()]);
+      if (data.classes() > 0)
+        result.class_fit.push_back(log_odds(own, std::ranges::find(labels, data.labels()[i]) - labels.begin()));
     }
-    const auto own = std::span(logits.classes).subspan(i % kChunk * K, K);
-    if (K > 0) result.labels.push_back(labels[std::ranges::max_element(own) - own.begin()]);
-    if (K > 0 && data.classes() > 0)
-      result.class_fit.push_back(log_odds(own, std::ranges::find(labels, data.labels()[i]) - labels.begin()));
-    if (M == 0 || !truth.masks) continue;
-    std::vector<Areas>& areas = patients[groups[i]];
-    double loss = 0;
-    for (int64_t p = 0; p < area; ++p) {
-      if (truth.ignores((*truth.masks)[i * area + p])) continue;
-      const float *const row = &logits.masks[(i % kChunk * area + p) * M], *const best = std::max_element(row, row + M);
-      const int64_t channel = mask_channel((*truth.masks)[i * area + p]);
-      if (*best > 0) ++areas[best - row].predicted;
-      if (channel >= 0) ++areas[channel].actual;
-      if (*best > 0 && channel == best - row) ++areas[channel].overlap;
-      for (int64_t m = 0; m < M; ++m)
-        loss += std::max(0.f, m == channel ? -row[m] : row[m]) + std::log1p(std::exp(-std::abs(row[m])));
+    if (M > 0 && truth.masks) {
+      const double loss = compare_mask(*this, truth, i, &logits.masks[in_chunk * pixels * M], patients[groups[i]]);
+      result.mask_fit.push_back(static_cast<float>(-loss));
     }
-    result.mask_fit.push_back(static_cast<float>(-loss));
   }
   if (!result.class_fit.empty()) result.accuracy = PatientScores::accuracy(result.labels, data);
-  for (const std::vector<Areas>& patient : patients) {
-    double sum = 0, present = 0;
-    for (const auto& [overlap, predicted, actual] : patient)
-      if (actual > 0) sum += 2 * overlap / (predicted + actual), ++present;
-    if (present > 0) result.dice.sums.push_back(sum / present), result.dice.weights.push_back(1);
-  }
+  result.dice = dice_scores(patients);
   return result;
 }
 

@@ -163,7 +163,7 @@ Accuracy accuracy_of(const std::vector<int32_t>& predictions, const std::vector<
   return accuracy;
 }
 
-Utility measure_utility(std::shared_ptr<Device> device, const Dataset& samples, const Dataset& train,
+Utility measure_utility(const std::shared_ptr<Device>& device, const Dataset& samples, const Dataset& train,
                         const Dataset& test, const Partition& workers, const UtilityOptions& options,
                         const std::function<void(double)>& on_progress) {
   const int64_t classes = std::max({train.classes(), test.classes(), samples.classes()});
@@ -199,7 +199,8 @@ Utility measure_utility(std::shared_ptr<Device> device, const Dataset& samples, 
   for (const int32_t n : trained)
     utility.alone.push_back({n, std::ssize(workers.shards[n]), classes_at(n), score(next++->labels)});
   std::ranges::sort(utility.alone, {}, &Utility::Worker::worker);
-  if ((utility.benefit = found.benefit)) {
+  utility.benefit = found.benefit;
+  if (utility.benefit) {
     utility.synthetic = score(found.synthetic.labels);
   } else {
     utility.predicted.resize(classes);
@@ -209,7 +210,7 @@ Utility measure_utility(std::shared_ptr<Device> device, const Dataset& samples, 
   return utility;
 }
 
-std::optional<Benefit> measure_segmentation(std::shared_ptr<Device> device, const Dataset& samples,
+std::optional<Benefit> measure_segmentation(const std::shared_ptr<Device>& device, const Dataset& samples,
                                             const Dataset& train, const Dataset& test, const Partition& workers,
                                             const UtilityOptions& options,
                                             const std::function<void(double)>& on_progress) {

@@ -83,13 +83,13 @@ std::vector<Predictor> train_networks(const std::shared_ptr<Device>& device, con
 /// Workers with a single class need no classifier, and do not count toward options.max_workers.
 ///   train, test: labeled images of at least 4 x 4 pixels;  samples: the same shape, with labels of `train` or none
 ///   workers: indices into `train`; may have no shards
-Utility measure_utility(std::shared_ptr<Device> device, const Dataset& samples, const Dataset& train,
+Utility measure_utility(const std::shared_ptr<Device>& device, const Dataset& samples, const Dataset& train,
                         const Dataset& test, const Partition& workers, const UtilityOptions& options = {},
                         const std::function<void(double fraction)>& on_progress = {});
 
 /// Works like measure_utility(), with a U-Net and Predictions::dice, for images that all have masks. Returns nothing if
 /// the masks of `test` are empty.
-std::optional<Benefit> measure_segmentation(std::shared_ptr<Device> device, const Dataset& samples,
+std::optional<Benefit> measure_segmentation(const std::shared_ptr<Device>& device, const Dataset& samples,
                                             const Dataset& train, const Dataset& test, const Partition& workers,
                                             const UtilityOptions& options,
                                             const std::function<void(double fraction)>& on_progress = {});

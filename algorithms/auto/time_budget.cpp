@@ -127,7 +127,8 @@ double training_flops(Settings settings, const DataShape& data, int64_t gpus) {
     TrainContext context(settings, blank, local_communicator());
     const double own = is_late || !context.gan().split ? share : config_of(settings).discriminator.backbone_start;
     if (own > 0) seconds += own * steps * step_seconds(context);
-    if ((share -= own) <= 0) break;
+    share -= own;
+    if (share <= 0) break;
     settings.set("discriminator.backbone_start=0");
   }
   return efficiency * flops / seconds;
@@ -232,8 +233,9 @@ Settings complete_for_device(Settings settings, const DataShape& data, Communica
 
 const AutoRegistration auto_registration{
     {.complete_settings = complete_for_device,
-     .auto_config = [](Settings settings, const DataShape& data) { return auto_config(settings, data, {}); },
-     .convert_minutes = [](Settings settings, const DataShape& data) { return minutes_to_tflop(settings, data, {}); },
+     .auto_config = [](Settings settings, const DataShape& data) { return auto_config(std::move(settings), data, {}); },
+     .convert_minutes = [](Settings settings,
+                           const DataShape& data) { return minutes_to_tflop(std::move(settings), data, {}); },
      .size_for_budget = largest_size,
      .warnings = budget_warnings}};
 

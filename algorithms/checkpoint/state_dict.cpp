@@ -195,44 +195,76 @@ bool has_name_of(const TorchModule& source, const TorchModule& target) {
 
 using ModulePairs = std::map<const TorchModule*, const TorchModule*>;  // target -> source, in the order of the layers
 
+using ModuleList = std::vector<const TorchModule*>;
+
+/// Returns true if `target` can take the weight of `other`. With `other_classes`, classes and attributes may differ.
+bool module_fits(const TorchModule& target, const TorchModule& other, bool other_classes) {
+  const TorchArray& a = *target.main();
+  const TorchArray& b = *other.main();
+  const bool same_inputs = other_classes && !target.columns.empty() && b.shape.size() == 2 &&
+                           ordinary_inputs(target) == ordinary_inputs(other);
+  if (target.first_class_row < 0) return other_classes ? same_inputs && a.shape[0] == b.shape[0] : a.shape == b.shape;
+  // Rows are compared flattened: DCGAN's last convolution covers its whole input, and equals a dense layer.
+  const bool rows_fit = b.shape.size() > 1 && (same_inputs || row_size(a) == row_size(b));
+  return rows_fit && (other_classes || a.shape[0] == b.shape[0]);
+}
+
+/// Returns true if `source`, an element of `sources`, is marked as a discriminator's head or ends its sequence.
+bool may_be_head(const TorchModule& source, const std::vector<TorchModule>& sources) {
+  const auto follows = [&](const TorchModule& later) { return in_same_sequence(source, later); };
+  return source.first_class_row == 1 || std::none_of(&source + 1, sources.data() + sources.size(), follows);
+}
+
+/// Returns the `targets` without a pair that could swap weights with `target`, including itself.
+ModuleList targets_like(const TorchModule& target, const std::vector<TorchModule>& targets, const ModulePairs& pairs,
+                        bool other_classes) {
+  ModuleList alike;
+  for (const TorchModule& other : targets) {
+    if (pairs.contains(&other)) continue;
+    if (module_fits(target, other, other_classes) && module_fits(other, target, other_classes)) alike.push_back(&other);
+  }
+  return alike;
+}
+
+/// Returns the `sources` that are not `used` and that `target` could take.
+ModuleList sources_for(const TorchModule& target, const std::vector<TorchModule>& sources,
+                       const std::set<const TorchModule*>& used, bool other_classes) {
+  const bool needs_head = other_classes && target.first_class_row > 0;
+  ModuleList candidates;
+  for (const TorchModule& source : sources) {
+    if (used.contains(&source) || !module_fits(target, source, other_classes)) continue;
+    if (!needs_head || may_be_head(source, sources)) candidates.push_back(&source);
+  }
+  return candidates;
+}
+
+/// Picks the candidate at the position that `target` has in `alike`, or else the only one with its name, or else null.
+const TorchModule* choose_source(const TorchModule& target, const ModuleList& alike, ModuleList candidates,
+                                 bool by_order) {
+  if (candidates.empty()) return nullptr;
+  const auto is_in_sequence = [&](const TorchModule* source) { return in_same_sequence(*source, *candidates[0]); };
+  const bool order_decides =
+      by_order && candidates.size() == alike.size() && std::ranges::all_of(candidates, is_in_sequence);
+  if (order_decides) return candidates[std::ranges::find(alike, &target) - alike.begin()];
+  std::erase_if(candidates, [&](const TorchModule* source) { return !has_name_of(*source, target); });
+  return candidates.size() == 1 ? candidates.front() : nullptr;
+}
+
+/// Pairs each target with a source of a fitting shape, by their order if `by_order` allows it, and else by name.
 ModulePairs pair_modules(const std::vector<TorchModule>& targets, const std::vector<TorchModule>& sources,
                          bool by_order) {
   ModulePairs pairs;
   std::set<const TorchModule*> used;
   // Equal shapes come first, so that a layer with other classes or attributes cannot take the module of another layer.
   for (const bool other_classes : {false, true}) {
-    const auto fits = [&](const TorchModule& target, const TorchModule& other) {
-      const TorchArray &a = *target.main(), &b = *other.main();
-      const bool same_inputs = other_classes && !target.columns.empty() && b.shape.size() == 2 &&
-                               ordinary_inputs(target) == ordinary_inputs(other);
-      if (target.first_class_row < 0)
-        return other_classes ? same_inputs && a.shape[0] == b.shape[0] : a.shape == b.shape;
-      // Rows are compared flattened: DCGAN's last convolution covers its whole input, and equals a dense layer.
-      return b.shape.size() > 1 && (same_inputs || row_size(a) == row_size(b)) &&
-             (other_classes || a.shape[0] == b.shape[0]);
-    };
-    const auto is_last = [&](const TorchModule& source) {
-      return std::none_of(&source + 1, sources.data() + sources.size(),
-                          [&](const TorchModule& later) { return in_same_sequence(source, later); });
-    };
     for (const TorchModule& target : targets) {
       if (pairs.contains(&target)) continue;
-      std::vector<const TorchModule*> alike, candidates;
-      for (const TorchModule& other : targets)
-        if (!pairs.contains(&other) && fits(target, other) && fits(other, target)) alike.push_back(&other);
-      for (const TorchModule& source : sources)
-        if (!used.contains(&source) && fits(target, source) &&
-            (!other_classes || target.first_class_row <= 0 || source.first_class_row == 1 || is_last(source)))
-          candidates.push_back(&source);
-      const bool ordered = by_order && !candidates.empty() && candidates.size() == alike.size() &&
-                           std::ranges::all_of(candidates, [&](const auto* source) {
-                             return in_same_sequence(*source, *candidates[0]);
-                           });
-      if (ordered)
-        candidates = {candidates[std::ranges::find(alike, &target) - alike.begin()]};
-      else
-        std::erase_if(candidates, [&](const TorchModule* source) { return !has_name_of(*source, target); });
-      if (candidates.size() == 1) used.insert(pairs[&target] = candidates.front());
+      const ModuleList alike = targets_like(target, targets, pairs, other_classes);
+      const ModuleList candidates = sources_for(target, sources, used, other_classes);
+      const TorchModule* source = choose_source(target, alike, candidates, by_order);
+      if (!source) continue;
+      pairs[&target] = source;
+      used.insert(source);
     }
   }
   return pairs;
@@ -365,6 +397,96 @@ std::vector<TorchArray> index_arrays(const Network& network) {
   return to_torch(network, indices, std::span(indices).subspan(network.parameters()));
 }
 
+/// Describes how one tensor of a file is copied into a tensor of the network.
+struct TensorCopy {
+  const TorchArray* from;
+  const TorchArray* to;             ///< one of index_arrays()
+  int64_t first_class_row;          ///< see TorchModule
+  std::vector<int64_t> rows = {0};  ///< the row of `from` for each row of `to`, or -1; without classes, all is one row
+  std::vector<bool> is_new_column = {};  ///< empty if the inputs are the same
+  double divisor = 0;                    ///< of the values; 0: none
+};
+
+/// Copies the modules of a state dict into LoadedWeights, and records what it has copied and what is new.
+struct ModuleCopier {
+  const StateDict& source;
+  const GeneratorSpec& spec;
+  LoadedWeights& loaded;
+  std::set<const TorchArray*> done = {};  ///< on both sides
+  std::set<int64_t> new_classes = {};
+  std::vector<uint32_t> zeros = {};  ///< indices of new weights that would change what the network computes
+
+  /// Copies each tensor of `module` that fits the tensor of the same name in `target`.
+  void copy_module(const TorchModule& module, const TorchModule& target) {
+    const double sigma = fold_spectral_norm(module, target);
+    const Rearranged rearranged = rearrange(module, target, loaded.warnings);
+    for (const auto& [name, to] : target.tensors) {
+      TensorCopy copy{.from = module.find(name), .to = to, .first_class_row = target.first_class_row};
+      if (!copy.from) continue;
+      if (name == "weight") {
+        copy.divisor = sigma;
+        copy.is_new_column = rearranged.is_new;
+        if (!rearranged.is_new.empty()) copy.from = &rearranged.weight;
+      } else if (name == "bias" && !rearranged.bias.values.empty()) {
+        copy.from = &rearranged.bias;
+      }
+      const TorchArray& from = *copy.from;
+      const bool has_class_rows = target.first_class_row >= 0 && name != "v";
+      const bool fits = has_class_rows ? row_size(from) == row_size(*to) && from.shape[0] == module.main()->shape[0]
+                                       : from.shape == to->shape;
+      if (!fits) continue;
+      if (has_class_rows) copy.rows = match_class_rows(from, target.first_class_row);
+      copy_values(copy, has_class_rows ? row_size(*to) : std::ssize(to->values));
+      done.insert({module.find(name), to});
+    }
+  }
+
+  /// Returns the norm by which PyTorch would divide the weight, if only `module` has spectral normalization, or else 0.
+  double fold_spectral_norm(const TorchModule& module, const TorchModule& target) {
+    const TorchArray* u = module.find("u");
+    const TorchArray* v = module.find("v");
+    if (!u || !v || target.find("u")) return 0;
+    const double sigma = spectral_norm_of(*module.main(), u->values, v->values);
+    if (sigma != 0) done.insert({u, v});
+    return sigma;
+  }
+
+  /// Returns TensorCopy::rows for a tensor with a row for each class, and records the classes that `from` lacks.
+  std::vector<int64_t> match_class_rows(const TorchArray& from, int64_t first_class_row) {
+    std::vector<int64_t> rows(first_class_row, 0);
+    for (const int64_t match : match_classes(spec, source.class_names, from.shape[0] - first_class_row)) {
+      if (match < 0) new_classes.insert(std::ssize(rows) - first_class_row);
+      rows.push_back(match < 0 ? -1 : first_class_row + match);
+    }
+    return rows;
+  }
+
+  /// Copies the values of one tensor, whose rows have `width` values. Throws Error(kData) if one is not finite.
+  void copy_values(const TensorCopy& copy, int64_t width) {
+    const TorchArray& from = *copy.from;
+    for (int64_t i = 0; i < std::ssize(copy.to->values); ++i) {
+      const uint32_t index = std::bit_cast<uint32_t>(copy.to->values[i]);
+      const int64_t row = copy.rows[i / width];
+      if (row < 0) {
+        // A new class is initialized like the others; if there are no others, it starts without an effect.
+        if (from.shape[0] == copy.first_class_row) zeros.push_back(index);
+        continue;
+      }
+      const bool is_new_input = !copy.is_new_column.empty() && copy.is_new_column[i % copy.is_new_column.size()];
+      if (is_new_input) {
+        zeros.push_back(index);
+        continue;
+      }
+      float value = from.values[row * width + i % width];
+      if (copy.divisor != 0) value = static_cast<float>(value / copy.divisor);
+      if (!std::isfinite(value))
+        fail(ErrorCode::kData, "{}: {} holds NaN or infinite values; use weights from before the training diverged",
+             source.origin, from.name);
+      loaded.values[index] = value;
+    }
+  }
+};
+
 /// Adds warnings about the `new_classes`, and about the tensors of either side that are not `done`.
 void warn_of_leftovers(const std::vector<TorchArray>& arrays, const StateDict& source, const GeneratorSpec& spec,
                        std::set<const TorchArray*> done, const std::set<int64_t>& new_classes, LoadedWeights& loaded) {
@@ -409,7 +531,8 @@ StateDict read_state_dict(const SafetensorsFile& file, const std::string& networ
 
 LoadedWeights load_state_dict(const StateDict& source, const Network& network, const GeneratorSpec& spec) {
   const std::vector<TorchArray> arrays = index_arrays(network);
-  std::vector<TorchModule> targets = modules_in_order(arrays), sources = modules_of(source.tensors);
+  std::vector<TorchModule> targets = modules_in_order(arrays);
+  std::vector<TorchModule> sources = modules_of(source.tensors);
   describe_modules(targets, network, spec);
   if (source.network) describe_modules(sources, *source.network, source.spec);
   ModulePairs pairs = pair_modules(targets, sources, /*by_order=*/true);
@@ -422,61 +545,17 @@ LoadedWeights load_state_dict(const StateDict& source, const Network& network, c
 
   LoadedWeights loaded;
   loaded.values.assign(network.parameters() + network.state(), std::numeric_limits<float>::quiet_NaN());
-  std::set<const TorchArray*> done;  // on both sides
-  std::set<int64_t> new_classes;
-  std::vector<uint32_t> zeros;  // indices of new weights that would change what the network computes
-  for (const auto& [target, module] : pairs) {
-    // A layer without spectral normalization gets the weight that PyTorch would have computed.
-    double sigma = 0;
-    if (const TorchArray* u = module->find("u"), *v = module->find("v"); u && v && !target->find("u")) {
-      sigma = spectral_norm_of(*module->main(), u->values, v->values);
-      if (sigma != 0) done.insert({u, v});
-    }
-    const Rearranged other = rearrange(*module, *target, loaded.warnings);
-    for (const auto& [name, to] : target->tensors) {
-      const TorchArray* from = module->find(name);
-      if (!from) continue;
-      const bool has_other_inputs = name == "weight" && !other.is_new.empty();
-      if (has_other_inputs) from = &other.weight;
-      if (name == "bias" && !other.bias.values.empty()) from = &other.bias;
-      std::vector<int64_t> rows = {0};  // the source's row for each row of `to`, or -1
-      int64_t size = std::ssize(to->values);
-      if (target->first_class_row >= 0 && name != "v") {
-        if (row_size(*from) != row_size(*to) || from->shape[0] != module->main()->shape[0]) continue;
-        size = row_size(*to);
-        rows.resize(target->first_class_row);
-        for (const int64_t match : match_classes(spec, source.class_names, from->shape[0] - target->first_class_row)) {
-          if (match < 0) new_classes.insert(std::ssize(rows) - target->first_class_row);
-          rows.push_back(match < 0 ? -1 : target->first_class_row + match);
-        }
-      } else if (from->shape != to->shape) {
-        continue;
-      }
-      for (int64_t i = 0; i < std::ssize(to->values); ++i) {
-        const uint32_t index = std::bit_cast<uint32_t>(to->values[i]);
-        const bool is_new = rows[i / size] < 0 || (has_other_inputs && other.is_new[i % other.is_new.size()]);
-        // A new class is initialized like the others; if there are no others, it starts without an effect.
-        if (is_new && (rows[i / size] >= 0 || from->shape[0] == target->first_class_row)) zeros.push_back(index);
-        if (is_new) continue;
-        float value = from->values[rows[i / size] * size + i % size];
-        if (name == "weight" && sigma != 0) value = static_cast<float>(value / sigma);
-        if (!std::isfinite(value))
-          fail(ErrorCode::kData, "{}: {} holds NaN or infinite values; use weights from before the training diverged",
-               source.origin, from->name);
-        loaded.values[index] = value;
-      }
-      done.insert({module->find(name), to});
-    }
-  }
+  ModuleCopier copier{source, spec, loaded};
+  for (const auto& [target, module] : pairs) copier.copy_module(*module, *target);
 
   const auto count = std::count_if(loaded.values.begin(), loaded.values.begin() + network.parameters(),
                                    [](float value) { return !std::isnan(value); });
   loaded.summary = fmt::format("loaded {} of {} parameters from {}", count, network.parameters(), source.origin);
-  for (const uint32_t index : zeros) loaded.values[index] = 0;
+  for (const uint32_t index : copier.zeros) loaded.values[index] = 0;
   for (const TorchModule& target : targets)
     if (target.is_factor && !pairs.contains(&target))  // The layers after it have learned without it.
       for (const float index : target.main()->values) loaded.values[std::bit_cast<uint32_t>(index)] = 1;
-  warn_of_leftovers(arrays, source, spec, done, new_classes, loaded);
+  warn_of_leftovers(arrays, source, spec, copier.done, copier.new_classes, loaded);
   return loaded;
 }
 

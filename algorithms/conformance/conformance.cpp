@@ -196,7 +196,7 @@ std::string check_processes(const Settings& base, const DataSource& data) {
   Settings settings = base;
   settings.set_text("run.device", "cpu");  // The ranks are threads here, which cannot share a GPU.
   std::vector<std::string> models_of_one;
-  const auto run = [&](std::shared_ptr<Communicator> ranks, std::vector<std::string>& hashes) {
+  const auto run = [&](const std::shared_ptr<Communicator>& ranks, std::vector<std::string>& hashes) {
     Trainer trainer(settings, data, ranks);
     const auto models = std::make_shared<ModelHasher>(trainer);
     trainer.add_observer(models);
@@ -210,7 +210,7 @@ std::string check_processes(const Settings& base, const DataSource& data) {
     Summary several;
     std::vector<std::string> models;
     try {
-      run_as_processes(static_cast<int>(processes), [&](std::shared_ptr<Communicator> ranks) {
+      run_as_processes(static_cast<int>(processes), [&](const std::shared_ptr<Communicator>& ranks) {
         const Summary summary = run(ranks, models);
         if (ranks->rank() == 0) several = summary;
       });

@@ -57,8 +57,8 @@ void check_batches(const GanConfig& gan) {
 
 const RunConfig& TrainContext::config() const { return config_of(settings_); }
 
-TrainContext::TrainContext(const Settings& settings, const DataShape& data, std::shared_ptr<Communicator> processes,
-                           std::shared_ptr<Device> device)
+TrainContext::TrainContext(const Settings& settings, const DataShape& data,
+                           const std::shared_ptr<Communicator>& processes, std::shared_ptr<Device> device)
     : settings_(settings),
       device_(std::move(device)),
       gan_(make_gan_config(settings_, data)),
@@ -73,9 +73,9 @@ TrainContext::TrainContext(const Settings& settings, const DataShape& data, std:
                                    placement_of(settings, gan_.workers, processes->size()), gan_.links);
 }
 
-TrainContext::TrainContext(const Settings& settings, const DataSource& data, std::shared_ptr<Communicator> processes,
-                           std::shared_ptr<Device> device)
-    : TrainContext(settings, shape_of(data), processes, device ? device : open_run_device(settings)) {
+TrainContext::TrainContext(const Settings& settings, const DataSource& data,
+                           const std::shared_ptr<Communicator>& processes, std::shared_ptr<Device> device)
+    : TrainContext(settings, shape_of(data), processes, device ? std::move(device) : open_run_device(settings)) {
   if (data.sites) check_sites(*data.sites, processes->rank());
   processes->enable_fault_tolerance(config().world.timeout);
   world_->set_transport(open_transport(config().world.transport, device_, processes, config().world.stall_timeout),

@@ -21,7 +21,7 @@ class TrainContext {
   /// Partitions `data` and sets up the World over `processes`, on `device` (null: run.device). Throws Error(kUsage) for
   /// invalid settings.
   TrainContext(const Settings& settings, const DataSource& data,
-               std::shared_ptr<Communicator> processes = local_communicator(),
+               const std::shared_ptr<Communicator>& processes = local_communicator(),
                std::shared_ptr<Device> device = nullptr);
   /// Sets up a dry run: all participants in this process, on the counting device, without samples. Throws Error(kUsage)
   /// for invalid settings.
@@ -67,7 +67,7 @@ class TrainContext {
 
  private:
   /// Builds the networks, the World and the state registry, but no shards.
-  TrainContext(const Settings& settings, const DataShape& data, std::shared_ptr<Communicator> processes,
+  TrainContext(const Settings& settings, const DataShape& data, const std::shared_ptr<Communicator>& processes,
                std::shared_ptr<Device> device);
 
   Settings settings_;

@@ -31,6 +31,64 @@ std::vector<Event> parse_events(const nlohmann::json& list, const std::string& k
   return events;
 }
 
+/// Returns the events of world.crash and world.join, ordered by iteration.
+std::vector<Event> parse_listed_events(const RunConfig::World& world, int64_t workers) {
+  std::vector<Event> events = parse_events(world.crash, "world.crash", "lost", workers);
+  for (Event& event : parse_events(world.join, "world.join", "joined", workers)) events.push_back(std::move(event));
+  std::stable_sort(events.begin(), events.end(),
+                   [](const Event& a, const Event& b) { return a.iteration < b.iteration; });
+  return events;
+}
+
+/// Returns for each worker whether it is alive at the start, which it is unless its first event is a join.
+std::vector<bool> alive_at_start(const std::vector<Event>& events, int64_t workers) {
+  std::vector<bool> is_alive(workers, true);
+  std::vector<bool> seen(workers, false);
+  for (const Event& event : events) {
+    if (!seen[event.worker] && event.kind == "joined") is_alive[event.worker] = false;
+    seen[event.worker] = true;
+  }
+  return is_alive;
+}
+
+/// Lists the workers that are alive, in ascending order.
+std::vector<int64_t> living_workers(const std::vector<bool>& is_alive) {
+  std::vector<int64_t> list;
+  for (int64_t worker = 0; worker < std::ssize(is_alive); ++worker)
+    if (is_alive[worker]) list.push_back(worker);
+  return list;
+}
+
+/// Applies a listed crash or join to `is_alive` and returns it, a join with the random worker whose models it copies.
+Event apply_listed_event(Event event, uint64_t seed, std::vector<bool>& is_alive) {
+  const bool joins = event.kind == "joined";
+  if (is_alive[event.worker] == joins)
+    fail(ErrorCode::kUsage,
+         "world.{} lists worker {} at iteration {}, but that worker {}; check world.crash, world.crash_every and "
+         "world.join",
+         joins ? "join" : "crash", event.worker, event.iteration, joins ? "is already alive" : "is not alive then");
+  if (joins) {
+    const std::vector<int64_t> others = living_workers(is_alive);
+    if (others.empty())
+      fail(ErrorCode::kUsage, "world.join lists worker {} at iteration {}, but no worker is left to copy models from",
+           event.worker, event.iteration);
+    HostRandom random(seed, RandomStream::kFaults, static_cast<uint32_t>(event.worker),
+                      static_cast<uint64_t>(event.iteration));
+    event.source = others[random.randint(std::ssize(others))];
+  }
+  is_alive[event.worker] = joins;
+  return event;
+}
+
+/// Removes a random worker from `is_alive`, which must have one, and returns that event.
+Event crash_random_worker(int64_t iteration, uint64_t seed, std::vector<bool>& is_alive) {
+  const std::vector<int64_t> candidates = living_workers(is_alive);
+  HostRandom random(seed, RandomStream::kFaults, kServerRandomId, static_cast<uint64_t>(iteration));
+  const int64_t worker = candidates[random.randint(std::ssize(candidates))];
+  is_alive[worker] = false;
+  return {iteration, worker, "lost"};
+}
+
 }  // namespace
 
 nlohmann::json to_json(const std::vector<Event>& events) {
@@ -56,67 +114,29 @@ std::vector<Event> events_from_json(const UntrustedJson& list, int64_t workers) 
 FaultSchedule::FaultSchedule(const Settings& settings, int64_t workers, int64_t iterations, uint64_t seed)
     : scales_with_run_(!config_of(settings).world.crash_every.word.empty()) {
   const RunConfig::World& world = config_of(settings).world;
-  std::vector<Event> listed_events = parse_events(world.crash, "world.crash", "lost", workers);
-  for (Event& event : parse_events(world.join, "world.join", "joined", workers))
-    listed_events.push_back(std::move(event));
-  std::stable_sort(listed_events.begin(), listed_events.end(),
-                   [](const Event& a, const Event& b) { return a.iteration < b.iteration; });
-
+  const std::vector<Event> listed = parse_listed_events(world, workers);
   // Iterations between random failures; 0: none.
   const int64_t every = scales_with_run_ ? std::max<int64_t>(1, iterations / workers) : world.crash_every.value;
 
-  // A worker whose first event is a join is absent at the start.
-  std::vector<bool> alive(workers, true), seen(static_cast<size_t>(workers), false);
-  for (const Event& event : listed_events) {
-    const auto w = static_cast<size_t>(event.worker);
-    if (!seen[w] && event.kind == "joined") alive[w] = false;
-    seen[w] = true;
-  }
-  const auto alive_now = [&] {
-    std::vector<int64_t> list;
-    for (int64_t w = 0; w < workers; ++w)
-      if (alive[w]) list.push_back(w);
-    return list;
-  };
-  initial_ = alive_now();
+  std::vector<bool> is_alive = alive_at_start(listed, workers);
+  initial_ = living_workers(is_alive);
   if (initial_.empty())
     fail(ErrorCode::kUsage, "world.join makes every worker join later, expected at least one worker from the start");
 
-  size_t next = 0;
-  for (int64_t i = 0;;) {
+  const auto anyone_is_alive = [&] { return !living_workers(is_alive).empty(); };
+  const auto can_crash_at_random = [&] { return every > 0 && anyone_is_alive(); };
+  auto next = listed.begin();
+  int64_t iteration = 0;
+  while (next != listed.end() || can_crash_at_random()) {
     // Advance to the next iteration that has an event.
-    const bool random = every > 0 && !alive_now().empty();
-    if (!random && next >= listed_events.size()) break;
-    const int64_t next_random = random ? (i / every + 1) * every : INT64_MAX;
-    i = next < listed_events.size() ? std::min(listed_events[next].iteration, next_random) : next_random;
-    if (i > iterations) break;
-    for (; next < listed_events.size() && listed_events[next].iteration == i; ++next) {
-      Event event = listed_events[next];
-      const bool joins = event.kind == "joined";
-      if (alive[event.worker] == joins)
-        fail(ErrorCode::kUsage,
-             "world.{} lists worker {} at iteration {}, but that worker {}; check world.crash, world.crash_every and "
-             "world.join",
-             joins ? "join" : "crash", event.worker, i, joins ? "is already alive" : "is not alive then");
-      if (joins) {
-        const std::vector<int64_t> others = alive_now();
-        if (others.empty())
-          fail(ErrorCode::kUsage,
-               "world.join lists worker {} at iteration {}, but no worker is left to copy models from", event.worker,
-               i);
-        HostRandom random(seed, RandomStream::kFaults, static_cast<uint32_t>(event.worker), static_cast<uint64_t>(i));
-        event.source = others[random.randint(static_cast<int64_t>(others.size()))];
-      }
-      alive[event.worker] = joins;
-      events_.push_back(event);
-    }
-    if (i == next_random)
-      if (const std::vector<int64_t> candidates = alive_now(); !candidates.empty()) {
-        HostRandom random(seed, RandomStream::kFaults, kServerRandomId, static_cast<uint64_t>(i));
-        const int64_t worker = candidates[random.randint(static_cast<int64_t>(candidates.size()))];
-        alive[worker] = false;
-        events_.push_back({i, worker, "lost"});
-      }
+    const int64_t next_random = can_crash_at_random() ? (iteration / every + 1) * every : INT64_MAX;
+    const int64_t next_listed = next != listed.end() ? next->iteration : INT64_MAX;
+    iteration = std::min(next_listed, next_random);
+    if (iteration > iterations) break;
+    for (; next != listed.end() && next->iteration == iteration; ++next)
+      events_.push_back(apply_listed_event(*next, seed, is_alive));
+    if (iteration == next_random && anyone_is_alive())
+      events_.push_back(crash_random_worker(iteration, seed, is_alive));
   }
 }
 

@@ -93,43 +93,60 @@ GeneratorWeights Generator::recalibrate(GeneratorWeights weights) {
 }
 
 std::vector<Generator::Record> Generator::prepare(const Draw& draw) {
-  const int64_t count = std::ssize(draw.labels), latent = spec_.latent;
-  if (noise_.view().batch != count) {
-    noise_ = TensorBuffer(device_, 1, count, {1, 1, latent});
-    labels_ = LabelBuffer(device_, 1, count);
-    sample_ids_ = Buffer<uint32_t>(device_, count);
-    iteration_ = Buffer<uint64_t>(device_, 1);
-    if (spec_.condition()) conditions_ = TensorBuffer(device_, 1, count, *spec_.condition());
-    if (spec_.sample != spec_.network->output()) samples_ = TensorBuffer(device_, 1, count, spec_.sample);
-  }
+  const int64_t count = std::ssize(draw.labels);
+  if (noise_.view().batch != count) allocate_buffers(count);
   std::vector<Record> records;
   for (const int32_t label : draw.labels) records.push_back({label});
-  if (const AnnotationInfo& info = spec_.annotations; !info.attributes.empty()) {
-    std::vector<float> values;
-    for (int64_t i = 0; i < count; ++i) {
-      std::vector<float>& own = records[i].attributes =
-          info.draw(spec_.classes > 0 ? draw.labels[i] : -1, fixed_attributes_,
-                    HostRandom(draw.seed, draw.stream, draw.indices[i], draw.iteration, /*draw=*/2));
-      for (size_t a = 0; a < own.size(); ++a) {
-        if (!latents_.attributes.empty() && !fixed_attributes_.contains(a))
-          own[a] = latents_.attributes.at(draw.indices[i] * own.size() + a);
-        values.push_back(info.attributes[a].normalize(own[a]));
-      }
-    }
-    conditions_.set(values);
-  } else if (const std::optional<Shape> shape = spec_.condition()) {
-    if (!spec_.conditions)
-      fail(ErrorCode::kUsage,
-           "the generator needs a condition of {} for each sample; use `agon sample --conditions DATA`", shape->text());
-    std::vector<float> values(count * shape->size());
-    for (int64_t i = 0; i < count; ++i) spec_.conditions(draw.indices[i], &values[i * shape->size()]);
-    conditions_.set(values);
-  }
+  if (!spec_.annotations.attributes.empty())
+    prepare_attributes(draw, records);
+  else if (const std::optional<Shape> shape = spec_.condition())
+    prepare_conditions(draw, *shape);
   // Each sample's index takes the place of the worker in the random key, making it independent of the other samples.
   sample_ids_.set(draw.indices);
   iteration_.set(std::span(&draw.iteration, 1));
   labels_.set(draw.labels);
-  if (latent == 0) return records;
+  if (spec_.latent != 0) prepare_noise(draw, records);
+  return records;
+}
+
+void Generator::allocate_buffers(int64_t count) {
+  noise_ = TensorBuffer(device_, 1, count, {1, 1, spec_.latent});
+  labels_ = LabelBuffer(device_, 1, count);
+  sample_ids_ = Buffer<uint32_t>(device_, count);
+  iteration_ = Buffer<uint64_t>(device_, 1);
+  if (spec_.condition()) conditions_ = TensorBuffer(device_, 1, count, *spec_.condition());
+  if (spec_.sample != spec_.network->output()) samples_ = TensorBuffer(device_, 1, count, spec_.sample);
+}
+
+void Generator::prepare_attributes(const Draw& draw, std::vector<Record>& records) {
+  const AnnotationInfo& info = spec_.annotations;
+  std::vector<float> values;
+  for (int64_t i = 0; i < std::ssize(records); ++i) {
+    std::vector<float>& own = records[i].attributes;
+    own = info.draw(spec_.classes > 0 ? draw.labels[i] : -1, fixed_attributes_,
+                    HostRandom(draw.seed, draw.stream, draw.indices[i], draw.iteration, /*draw=*/2));
+    for (size_t a = 0; a < own.size(); ++a) {
+      const bool comes_with_latents = !latents_.attributes.empty() && !fixed_attributes_.contains(a);
+      if (comes_with_latents) own[a] = latents_.attributes.at(draw.indices[i] * own.size() + a);
+      values.push_back(info.attributes[a].normalize(own[a]));
+    }
+  }
+  conditions_.set(values);
+}
+
+void Generator::prepare_conditions(const Draw& draw, const Shape& shape) {
+  if (!spec_.conditions)
+    fail(ErrorCode::kUsage,
+         "the generator needs a condition of {} for each sample; use `agon sample --conditions DATA`", shape.text());
+  const int64_t count = std::ssize(draw.labels);
+  std::vector<float> values(count * shape.size());
+  for (int64_t i = 0; i < count; ++i) spec_.conditions(draw.indices[i], &values[i * shape.size()]);
+  conditions_.set(values);
+}
+
+void Generator::prepare_noise(const Draw& draw, std::vector<Record>& records) {
+  const int64_t count = std::ssize(draw.labels);
+  const int64_t latent = spec_.latent;
   if (const std::vector<float>& given = latents_.vectors; !given.empty()) {
     const int64_t first = draw.indices.front();
     if ((first + count) * latent > std::ssize(given))
@@ -145,7 +162,6 @@ std::vector<Generator::Record> Generator::prepare(const Draw& draw) {
   }
   const std::vector<float> noise = noise_.host();
   for (int64_t i = 0; i < count; ++i) records[i].latent.assign(&noise[i * latent], &noise[i * latent] + latent);
-  return records;
 }
 
 Latents Generator::draw_latents(const std::vector<int32_t>& labels, uint64_t seed) {

@@ -164,6 +164,14 @@ class Generator {
   void load(const GeneratorWeights& weights);
   /// Prepares the noise, labels and conditions of the next pass, and returns them.
   std::vector<Record> prepare(const Draw& draw);
+  /// Allocates the buffers of a pass with `count` samples.
+  void allocate_buffers(int64_t count);
+  /// Draws the attributes of each sample into `records`, and sets them as the conditions.
+  void prepare_attributes(const Draw& draw, std::vector<Record>& records);
+  /// Reads the condition of each sample, which has `shape`, from SamplingSpec::conditions.
+  void prepare_conditions(const Draw& draw, const Shape& shape);
+  /// Sets the noise to the given latent vectors or to random ones, and copies it into `records`.
+  void prepare_noise(const Draw& draw, std::vector<Record>& records);
   /// Returns the samples of one attempt, and sets their `records`.
   Tensor generate(const Draw& draw, std::vector<Record>& records);
   /// Lets the teacher label `samples`.

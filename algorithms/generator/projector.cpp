@@ -46,7 +46,8 @@ Projector::Projector(std::shared_ptr<Device> device, Generator& generator, const
          generator.members() > 1 ? "is a mixture of several" : "takes an image as its condition");
   model_.set_replica(0, generator.weights().weights, generator.weights().state);
   if (features)
-    features_.emplace(device_, features, ModelOptions{.intra_op = true, .trains = false, .differentiable = true});
+    features_.emplace(device_, std::move(features),
+                      ModelOptions{.intra_op = true, .trains = false, .differentiable = true});
   const int64_t count =
       std::max(std::ssize(labels), std::clamp<int64_t>(kMaxStartValues / spec_.sample.size(), 16, kMaxStarts));
   if (count * std::max(spec_.sample.size(), spec_.latent) > 32 * kMaxStartValues)

@@ -28,7 +28,8 @@ Teacher::Teacher(std::shared_ptr<Device> device, const SupervisedTask& task, Gen
                  std::shared_ptr<const Network> network)
     : task_(task),
       weights_(std::move(weights)),
-      model_(std::move(device), network ? network : task.network("teacher"), {.intra_op = true, .trains = false}) {
+      model_(std::move(device), network ? std::move(network) : task.network("teacher"),
+             {.intra_op = true, .trains = false}) {
   if (!weights_.is_finite())
     throw Diverged("training diverged: a weight of the teacher is NaN or infinite; start again with teacher.steps=0");
   model_.set_replica(0, weights_.weights, weights_.state);

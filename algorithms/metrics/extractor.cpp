@@ -174,7 +174,7 @@ std::shared_ptr<const Network> extractor_network(const ExtractorCard& card) {
 }
 
 FeatureExtractor::FeatureExtractor(std::shared_ptr<Device> device, ExtractorCard card,
-                                   std::shared_ptr<const Network> network)
+                                   const std::shared_ptr<const Network>& network)
     : device_(std::move(device)),
       card_(std::move(card)),
       image_shape_(card_.input),
@@ -189,7 +189,8 @@ FeatureExtractor::FeatureExtractor(std::shared_ptr<Device> device, ExtractorCard
          kMaxFeatures, features);
 }
 
-FeatureExtractor::FeatureExtractor(std::shared_ptr<Device> device, ExtractorCard card, std::span<const float> weights)
+FeatureExtractor::FeatureExtractor(std::shared_ptr<Device> device, const ExtractorCard& card,
+                                   std::span<const float> weights)
     : FeatureExtractor(std::move(device), card, extractor_network(card)) {
   model_->set_replica(0, weights, {});
 }

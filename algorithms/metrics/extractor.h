@@ -78,7 +78,7 @@ class FeatureExtractor {
   };
 
   /// Builds the network of `card` with `weights` [Network::parameters()].
-  FeatureExtractor(std::shared_ptr<Device> device, ExtractorCard card, std::span<const float> weights);
+  FeatureExtractor(std::shared_ptr<Device> device, const ExtractorCard& card, std::span<const float> weights);
   /// Loads a model of find_model(). Images are resized bicubically to `side` pixels, as by Stein et al. (2023). The
   /// features are the class token of DINOv2, or else the mean of the last feature map. Throws Error(kData) on failure.
   static FeatureExtractor pretrained(std::shared_ptr<Device> device, const std::string& model, int64_t side);
@@ -112,7 +112,7 @@ class FeatureExtractor {
   double accuracy(const Dataset& data);
 
  private:
-  FeatureExtractor(std::shared_ptr<Device> device, ExtractorCard card, std::shared_ptr<const Network> network);
+  FeatureExtractor(std::shared_ptr<Device> device, ExtractorCard card, const std::shared_ptr<const Network>& network);
   /// Runs the network on `count` images, of which image(i) returns one, valid until the next call.
   Output run(int64_t count, const std::function<const uint8_t*(int64_t)>& image);
 

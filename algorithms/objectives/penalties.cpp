@@ -25,7 +25,7 @@ Value wgan_gp(const Term::Critic& D, const Samples& real, const Samples& fake) {
 }
 
 TermRegistration penalty(const char* name, bool needs_real_samples, const char* description, const std::string& torch,
-                         decltype(Term::penalty) function) {
+                         const decltype(Term::penalty)& function) {
   return TermRegistration({.name = name,
                            .role = TermKind::Role::kPenalty,
                            .needs_real_samples = needs_real_samples,

@@ -373,8 +373,8 @@ void Trainer::set_checkpoint_folder(const std::string& folder) {
 }
 
 void Trainer::set_extractor_callback(ExtractorCallback callback) {
-  impl_->inputs.extractor_callback = callback;
-  impl_->outputs->set_extractor_output(impl_->inputs.checkpoint_folder, callback);
+  impl_->inputs.extractor_callback = std::move(callback);
+  impl_->outputs->set_extractor_output(impl_->inputs.checkpoint_folder, impl_->inputs.extractor_callback);
 }
 
 void Trainer::set_progress_counter(std::atomic<int64_t>& counter) {

@@ -138,9 +138,10 @@ using Counters = benchmark::UserCounters;
 using LibraryTimer = std::function<double(const std::optional<Arena>& reference, Counters&)>;
 
 /// Registers a row with Google Benchmark. `measure` returns the seconds of one repetition, or throws.
-void register_row(RowOptions& options, const std::string& name, std::function<double(Counters&)> measure);
+void register_row(RowOptions& options, const std::string& name, const std::function<double(Counters&)>& measure);
 /// Registers the row NAME/DEVICE. Before it is timed, all its operands are compared with those on another CPU device.
-void add_row(const Bench& bench, const std::string& name, Work work, RowFactory make, LibraryTimer library = {});
+void add_row(const Bench& bench, const std::string& name, Work work, const RowFactory& make,
+             const LibraryTimer& library = {});
 /// Runs the selected rows, and prints them as a table or in --benchmark_format. Throws Error(kRun) if any failed.
 void run_rows(const RowOptions& options, bool as_table);
 
@@ -157,7 +158,7 @@ inline ops::Optimizer optimizer(Arena& arena, ops::Optimizer::Kind kind, int64_t
 
 /// Registers a row that moves at least `floats` floats. make(arena) returns the operation, whose sizes end the name.
 template <class MakeOp>
-void add_operation(const Bench& bench, const std::string& name, int64_t floats, MakeOp make, double flops = 0) {
+void add_operation(const Bench& bench, const std::string& name, int64_t floats, const MakeOp& make, double flops = 0) {
   Arena dry(meta_device());
   [[maybe_unused]] const auto sizes = make(dry);
   std::string shape;

@@ -78,6 +78,52 @@ double time_collective(Transport& transport, Collective kind, size_t bytes, cons
   return seconds;
 }
 
+/// Opens the device of a rank that is a thread: the CPU, or GPU number `rank` of a `kind` such as "cuda".
+std::shared_ptr<Device> open_rank_device(const std::string& kind, int rank) {
+  return open_device(kind == "cpu" ? kind : fmt::format("{}:{}", kind, rank), 1);
+}
+
+/// Describes how the ranks of some rows communicate.
+struct CollectiveLink {
+  std::shared_ptr<Transport> transport;  ///< between the launched processes; null if the ranks are threads
+  bool is_nccl;
+  std::string device_kind;  ///< "cpu", "cuda", ...
+};
+
+/// Works like time_collective() for `ranks` threads, and returns the seconds and the `counters` of rank 0.
+double time_in_threads(const CollectiveLink& link, int ranks, Collective kind, size_t bytes, const RowOptions& options,
+                       Counters& counters) {
+  double seconds = 0;
+  run_as_processes(ranks, [&](const std::shared_ptr<Communicator>& thread) {
+    const bool is_first = thread->rank() == 0;
+    Counters ignored;
+    const auto transport =
+        open_transport(link.is_nccl ? "nccl" : "host", open_rank_device(link.device_kind, thread->rank()), thread);
+    const double time = time_collective(*transport, kind, bytes, options, is_first ? counters : ignored);
+    if (is_first) seconds = time;
+  });
+  return seconds;
+}
+
+/// Registers a row for each collective that `link` has, each number of `ranks`, and each of the `sizes` in bytes.
+void add_rows_over(RowOptions& options, const CollectiveLink& link, const std::vector<int>& ranks,
+                   const std::vector<size_t>& sizes) {
+  const char* const names[] = {"scatter", "gather", "exchange", "broadcast", "all_reduce"};
+  const int collectives = link.is_nccl ? 5 : 4;
+  const std::string over = link.is_nccl ? "nccl" : link.transport ? options.processes->name() : "threads";
+  for (int index = 0; index < collectives; ++index)
+    for (const int count : ranks)
+      for (const size_t bytes : sizes) {
+        const auto measure = [link, count, kind = Collective(index), bytes, &options](Counters& counters) {
+          if (link.transport) return time_collective(*link.transport, kind, bytes, options, counters);
+          return time_in_threads(link, count, kind, bytes, options, counters);
+        };
+        register_row(options,
+                     fmt::format("{}/{} bytes/ranks{}/{}/{}", names[index], bytes, count, over, link.device_kind),
+                     measure);
+      }
+}
+
 }  // namespace
 
 void add_collective_rows(RowOptions& options, const std::string& device, std::vector<int> ranks,
@@ -92,37 +138,18 @@ void add_collective_rows(RowOptions& options, const std::string& device, std::ve
   if (launched) ranks = {processes->size()};
   const auto own = open_device(device, 1);
   const std::string kind = own->name().substr(0, own->name().find(':'));
-  const auto device_of = [=](int rank) {
-    return open_device(kind == "cpu" ? kind : fmt::format("{}:{}", kind, rank), 1);
-  };
   const int most = std::ranges::max(ranks);
-  if (!launched) device_of(most - 1);  // An unusable device is one error, not one in every row.
+  if (!launched) open_rank_device(kind, most - 1);  // An unusable device is one error, not one in every row.
   for (const size_t bytes : sizes) {
     if (bytes % sizeof(float)) fail(ErrorCode::kUsage, "expected a multiple of 4 for --bytes, found {}", bytes);
     require_memory(*own, fmt::format("--bytes {}", bytes), 1. * most * bytes,
                    3. * most * bytes * (launched ? 1 : most));
   }
-  const char* const names[] = {"scatter", "gather", "exchange", "broadcast", "all_reduce"};
   for (const bool nccl : {true, false}) {
-    const auto transport = launched ? open_transport(nccl ? "auto" : "host", own, processes) : nullptr;
-    if (nccl && (launched ? transport->name() != "nccl" : kind == "cpu")) continue;
-    const std::string over = nccl ? "nccl" : launched ? processes->name() : "threads";
-    for (int index = 0; index < (nccl ? 5 : 4); ++index)
-      for (const int count : ranks)
-        for (const size_t bytes : sizes)
-          register_row(options, fmt::format("{}/{} bytes/ranks{}/{}/{}", names[index], bytes, count, over, kind),
-                       [=, &options](Counters& counters) {
-                         if (launched) return time_collective(*transport, Collective(index), bytes, options, counters);
-                         double seconds = 0;
-                         run_as_processes(count, [&](std::shared_ptr<Communicator> thread) {
-                           Counters ignored;
-                           const auto link = open_transport(nccl ? "nccl" : "host", device_of(thread->rank()), thread);
-                           const double time = time_collective(*link, Collective(index), bytes, options,
-                                                               thread->rank() ? ignored : counters);
-                           if (thread->rank() == 0) seconds = time;
-                         });
-                         return seconds;
-                       });
+    CollectiveLink link{.transport = nullptr, .is_nccl = nccl, .device_kind = kind};
+    if (launched) link.transport = open_transport(nccl ? "auto" : "host", own, processes);
+    const bool lacks_nccl = nccl && (launched ? link.transport->name() != "nccl" : kind == "cpu");
+    if (!lacks_nccl) add_rows_over(options, link, ranks, sizes);
   }
 }
 

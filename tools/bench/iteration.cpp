@@ -184,6 +184,7 @@ IterationTiming iterate(Settings settings, int iterations) {
 
 }  // namespace
 
+// NOLINTNEXTLINE(performance-unnecessary-value-param): the copy gets the number of threads
 void run_iterations(const IterationOptions& run, RowOptions options) {
   const app::SettingsSource source = app::settings_source(run.source);
   std::vector<std::string> overrides = run.assignments;

@@ -50,31 +50,44 @@ Bench open_bench(const std::string& name, RowOptions& options) {
   return bench;
 }
 
+/// Parses a value of `flag`: N or, if `is_pair`, also HxW. Returns height and width, which must be at least `min`.
+std::pair<int64_t, int64_t> parse_axis_value(const std::string& flag, const std::string& value, bool is_pair, int min) {
+  std::smatch match;
+  const bool valid =
+      std::regex_match(value, match, std::regex(is_pair ? R"((\d{1,9})(?:x(\d{1,9}))?)" : R"((\d{1,9}))"));
+  const int64_t first = valid ? std::stoi(match[1]) : -1;
+  const int64_t second = match[2].matched ? std::stoi(match[2]) : first;
+  if (std::min(first, second) < min)
+    fail(ErrorCode::kUsage, "expected {} from {} to 999999999 for {}, found \"{}\"",
+         is_pair ? "N or HxW" : "an integer", min, flag, value);
+  return {first, second};
+}
+
+/// Replaces each of `shapes` with a copy for each of the `values` of `flag`, which sets `member`.
+template <class T>
+void multiply_shapes(std::vector<LayerShape>& shapes, T LayerShape::*member, const std::string& flag,
+                     const std::vector<std::string>& values, int min) {
+  constexpr bool kPair = std::is_same_v<T, Size2d>;
+  if (shapes.size() * values.size() > 10'000)
+    fail(ErrorCode::kUsage, "expected at most 10000 shapes, got {} with {}; shorten the lists",
+         shapes.size() * values.size(), flag);
+  for (LayerShape shape : std::exchange(shapes, {}))
+    for (const std::string& value : values) {
+      const std::pair<int64_t, int64_t> size = parse_axis_value(flag, value, kPair, min);
+      shape.*member = size.first;
+      if constexpr (kPair) (shape.*member).width = size.second;
+      shapes.push_back(shape);
+    }
+}
+
 /// Adds the command for a kind of layer. Each flag takes a list, and multiplies `shapes` by its values.
 void add_layer_command(CLI::App& app, const std::string& kind, std::vector<LayerShape>& shapes) {
   CLI::App* command =
       app.add_subcommand(kind, "Check and time the three passes of this layer; flags take lists: 16,32");
   command->preparse_callback([&shapes, kind](size_t) { shapes = {{kind, 20}}; });
   const auto axis = [&]<class T>(const std::string& flag, T LayerShape::*member, int min, const std::string& help) {
-    const auto sweep = [=, &shapes](const std::vector<std::string>& values) {
-      constexpr bool kPair = std::is_same_v<T, Size2d>;
-      if (shapes.size() * values.size() > 10'000)
-        fail(ErrorCode::kUsage, "expected at most 10000 shapes, got {} with {}; shorten the lists",
-             shapes.size() * values.size(), flag);
-      for (LayerShape shape : std::exchange(shapes, {}))
-        for (const std::string& value : values) {
-          std::smatch match;
-          const bool valid =
-              std::regex_match(value, match, std::regex(kPair ? R"((\d{1,9})(?:x(\d{1,9}))?)" : R"((\d{1,9}))"));
-          const int64_t first = valid ? std::stoi(match[1]) : -1,
-                        second = match[2].matched ? std::stoi(match[2]) : first;
-          if (std::min(first, second) < min)
-            fail(ErrorCode::kUsage, "expected {} from {} to 999999999 for {}, found \"{}\"",
-                 kPair ? "N or HxW" : "an integer", min, flag, value);
-          shape.*member = first;
-          if constexpr (kPair) (shape.*member).width = second;
-          shapes.push_back(shape);
-        }
+    const auto sweep = [&shapes, member, flag, min](const std::vector<std::string>& values) {
+      multiply_shapes(shapes, member, flag, values, min);
     };
     return command->add_option_function<std::vector<std::string>>(flag, sweep, help)->delimiter(',');
   };

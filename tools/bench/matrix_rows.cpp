@@ -35,46 +35,76 @@ ops::Gemm as_gemm(const ops::Convolution& op) {
   return passes[static_cast<int>(op.direction)];
 }
 
+/// Sums `values` [outer, signs, inner] over the middle axis, weighted by `signs`.
+std::vector<double> project_channels(const std::vector<float>& values, const std::vector<double>& signs,
+                                     size_t inner = 1) {
+  std::vector<double> sums(values.size() / signs.size());
+  const float* value = values.data();
+  for (size_t first = 0; first < sums.size(); first += inner)
+    for (const double sign : signs)
+      for (size_t i = 0; i < inner; ++i) sums[first + i] += sign * *value++;
+  return sums;
+}
+
+/// Returns the pixel of x that tap `t` of the kernel reads for pixel `q` of y, or -1 in the padding.
+int64_t input_pixel(const ops::Convolution& op, int64_t q, int64_t t) {
+  const int64_t row = q / op.out_width % op.out_height * op.stride + t / op.kernel.width - op.pad.height;
+  const int64_t col = q % op.out_width * op.stride + t % op.kernel.width - op.pad.width;
+  const bool is_padding = row < 0 || row >= op.height || col < 0 || col >= op.width;
+  return is_padding ? -1 : (q / op.out_width / op.out_height * op.height + row) * op.width + col;
+}
+
+/// Computes the `count` projected outputs of `op` from its two inputs: `data`, which is x or y, and a projected
+/// `factor`.
+std::vector<double> checksums_by_definition(const ops::Convolution& op, const std::vector<float>& data,
+                                            const std::vector<double>& factor, size_t count) {
+  const int64_t G = op.groups;
+  const int64_t in = op.in_channels / G;
+  const int64_t out = op.out_channels / G;
+  const int64_t channels = op.direction == Direction::kInputGrad ? out : in;  // of `data`, in one group
+  std::vector<double> sums(count);
+  for (int64_t q = 0; q < op.batch * op.out_height * op.out_width; ++q)  // q is a pixel of y, and p one of x
+    for (int64_t t = 0; t < op.kernel.area(); ++t) {
+      const int64_t p = input_pixel(op, q, t);
+      if (p < 0) continue;
+      for (int64_t g = 0; g < G; ++g)
+        for (int64_t c = 0; c < channels; ++c)
+          if (op.direction == Direction::kForward)
+            sums[q * G + g] += data[(p * G + g) * in + c] * factor[(t * in + c) * G + g];
+          else if (op.direction == Direction::kInputGrad)
+            sums[p * G + g] += data[(q * G + g) * out + c] * factor[(t * G + g) * out + c];
+          else
+            sums[(t * in + c) * G + g] += data[(p * G + g) * in + c] * factor[q * G + g];
+    }
+  return sums;
+}
+
 /// Checks the output against the definition in double precision, by a random projection (Freivalds 1977): its channels
 /// are summed with random signs, which covers every element at the cost of one channel per group.
 void check_definition(Device& device, const ops::Convolution& op) {
-  const int64_t G = op.groups, in = op.in_channels / G, out = op.out_channels / G, taps = op.kernel.area();
-  const bool forward = op.direction == Direction::kForward, input_grad = op.direction == Direction::kInputGrad;
-  std::vector<double> signs(input_grad ? in : out);
+  const int64_t in = op.in_channels / op.groups;
+  const int64_t out = op.out_channels / op.groups;
+  const int64_t taps = op.kernel.area();
+  std::vector<double> signs(op.direction == Direction::kInputGrad ? in : out);
   std::mt19937 random;
   for (double& sign : signs) sign = random() % 2 ? 1 : -1;
-  // Sums [outer, signs, inner] over its middle axis.
-  const auto project = [&](const std::vector<float>& values, size_t inner = 1) {
-    std::vector<double> sums(values.size() / signs.size());
-    const float* value = values.data();
-    for (size_t first = 0; first < sums.size(); first += inner)
-      for (const double sign : signs)
-        for (size_t i = 0; i < inner; ++i) sums[first + i] += sign * *value++;
-    return sums;
-  };
   for (int64_t r = 0; r < op.replicas; ++r) {
     const auto host = [&](StridedPtr<float> operand) { return to_host(device, operand.at(r), operand.stride); };
-    const std::vector<float> x = host(op.x), w = host(op.w), y = host(op.y);
-    const auto found = project(forward      ? y
-                               : input_grad ? x
-                                            : w),
-               factor = input_grad ? project(w, G * out) : project(forward ? w : y);
-    std::vector<double> expected(found.size());
-    for (int64_t q = 0; q < op.batch * op.out_height * op.out_width; ++q)  // q is a pixel of y, and p one of x
-      for (int64_t t = 0; t < taps; ++t) {
-        const int64_t row = q / op.out_width % op.out_height * op.stride + t / op.kernel.width - op.pad.height;
-        const int64_t col = q % op.out_width * op.stride + t % op.kernel.width - op.pad.width;
-        if (row < 0 || row >= op.height || col < 0 || col >= op.width) continue;
-        const int64_t p = (q / op.out_width / op.out_height * op.height + row) * op.width + col;
-        for (int64_t g = 0; g < G; ++g)
-          for (int64_t c = 0; c < (input_grad ? out : in); ++c)
-            if (forward)
-              expected[q * G + g] += x[(p * G + g) * in + c] * factor[(t * in + c) * G + g];
-            else if (input_grad)
-              expected[p * G + g] += y[(q * G + g) * out + c] * factor[(t * G + g) * out + c];
-            else
-              expected[(t * in + c) * G + g] += x[(p * G + g) * in + c] * factor[q * G + g];
-      }
+    const std::vector<float> x = host(op.x);
+    const std::vector<float> w = host(op.w);
+    const std::vector<float> y = host(op.y);
+    std::vector<double> found;
+    std::vector<double> expected;
+    if (op.direction == Direction::kForward) {
+      found = project_channels(y, signs);
+      expected = checksums_by_definition(op, x, project_channels(w, signs), found.size());
+    } else if (op.direction == Direction::kInputGrad) {
+      found = project_channels(x, signs);
+      expected = checksums_by_definition(op, y, project_channels(w, signs, op.groups * out), found.size());
+    } else {
+      found = project_channels(w, signs);
+      expected = checksums_by_definition(op, x, project_channels(y, signs), found.size());
+    }
     // Rounding errors grow with the root of the number of products, each of which is at most 1.
     const double products = double(y.size()) * double(taps * in) / double(found.size());
     for (size_t i = 0; i < found.size(); ++i)
@@ -108,7 +138,7 @@ LibraryTimer dnnl_timer(const Bench& bench, const ops::Convolution& shape) {
 }
 
 /// Times a row on a device that uses only cuBLAS or cuDNN. That includes permuting the weights to cuDNN's layout.
-LibraryTimer cuda_timer(const Bench& bench, bool linear, Precision precision, RowFactory make) {
+LibraryTimer cuda_timer(const Bench& bench, bool linear, Precision precision, const RowFactory& make) {
   return [=](const std::optional<Arena>& reference, Counters& counters) {
     const std::string library = linear ? "cuBLAS" : "cuDNN";
     Arena arena(linear ? bench.cublas : bench.cudnn);

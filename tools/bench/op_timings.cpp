@@ -99,9 +99,10 @@ class Recorder final : public ForwardingDevice<Recorder> {
 
  private:
   template <class Op>
-  static std::string describe_op(std::string name, const Op& op) {
-    if constexpr (requires { op.replicas; }) name += fmt::format(" R{}", op.replicas);
-    return name + shape_text(op);
+  static std::string describe_op(const std::string& name, const Op& op) {
+    std::string text = name;
+    if constexpr (requires { op.replicas; }) text += fmt::format(" R{}", op.replicas);
+    return text + shape_text(op);
   }
   template <class Op>
   static Work work_of(const Op& op) {

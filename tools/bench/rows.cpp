@@ -34,7 +34,7 @@ class Table final : public benchmark::BenchmarkReporter {
       line += fmt::format(" {:10.2f}", quantile(values));
     }
     if (std::exchange(header_, header) != header) GetOutputStream() << header << "\n";
-    GetOutputStream() << line << "  " << runs[0].run_name.function_name << std::endl;
+    GetOutputStream() << line << "  " << runs[0].run_name.function_name << "\n" << std::flush;
   }
 
  private:
@@ -118,7 +118,7 @@ double Bench::time(Device& on, const std::function<void()>& run, double share) c
   return quantile({times.begin() + warmup, times.end()});
 }
 
-void register_row(RowOptions& options, const std::string& name, std::function<double(Counters&)> measure) {
+void register_row(RowOptions& options, const std::string& name, const std::function<double(Counters&)>& measure) {
   const auto repetition = [&options, name, measure](benchmark::State& state) {
     if (!options.failures.contains(name)) try {
         Counters counters;
@@ -137,7 +137,8 @@ void register_row(RowOptions& options, const std::string& name, std::function<do
   benchmark::RegisterBenchmark(name.c_str(), repetition)->Iterations(1)->UseManualTime()->Unit(benchmark::kMicrosecond);
 }
 
-void add_row(const Bench& bench, const std::string& name, Work work, RowFactory make, LibraryTimer library) {
+void add_row(const Bench& bench, const std::string& name, Work work, const RowFactory& make,
+             const LibraryTimer& library) {
   register_row(*bench.options, name + "/" + bench.device->name(),
                [=, checked = std::make_shared<bool>(!bench.options->check)](Counters& counters) {
                  Arena arena(bench.device);

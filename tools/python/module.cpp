@@ -368,7 +368,7 @@ void bind_commands(nb::module_& module) {
 }  // namespace
 }  // namespace agon::app
 
-NB_MODULE(_core, module) {
+NB_MODULE(_core, module) {  // NOLINT(performance-unnecessary-value-param): nanobind's macro declares it
   using namespace agon;
   using namespace agon::app;
   spdlog::set_default_logger(std::make_shared<spdlog::logger>("agon", std::make_shared<CallerSink>()));
@@ -398,7 +398,7 @@ NB_MODULE(_core, module) {
       .def("__init__",
            [](Frontend* self, std::function<void(const std::string&)> write, int columns) {
              new (self)
-                 Frontend{write, [columns] { return columns; },
+                 Frontend{std::move(write), [columns] { return columns; },
                           [](const std::string& folder) {
                             return fmt::format("resume with the same call and out={}, resume=True", json_text(folder));
                           }};
@@ -408,7 +408,7 @@ NB_MODULE(_core, module) {
       .def("set_sites", set_sites)
       .def("set_observer",
            [](Frontend& self, std::function<void()> notify) {
-             self.observer = std::make_shared<MetricsObserver>(notify);
+             self.observer = std::make_shared<MetricsObserver>(std::move(notify));
            })
       .def("stop", [](Frontend& self) { self.stop = true; })
       .def("cancel", [](Frontend& self) { self.cancel = true; });

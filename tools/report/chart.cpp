@@ -65,59 +65,101 @@ Html figure_header(const ChartOptions& options, double width, double height) {
               width > 1.2 * kWidth ? html(" class=wide") : Html(), options.title, options.note, width, height);
 }
 
-}  // namespace
+/// Returns the half length of the error bar at point `i`, or 0.
+double error_bar(const Series& line, size_t i) { return line.stddevs.empty() ? 0 : line.stddevs[i]; }
 
-Html line_chart(const std::vector<Series>& series, const ChartOptions& options) {
-  double x_min = 0, x_max = 0, y_min = 0, y_max = -1e300;
-  const auto stddev = [](const Series& line, size_t i) { return line.stddevs.empty() ? 0 : line.stddevs[i]; };
+/// Holds the range of a line chart's values. It includes x = 0, and y_min is at most 0.
+struct ChartBounds {
+  static constexpr double kNoValue = -1e300;
+  double x_min = 0;
+  double x_max = 0;
+  double y_min = 0;
+  double y_max = kNoValue;
+};
+
+/// Returns the range of the finite points of `series` and of their error bars.
+ChartBounds chart_bounds(const std::vector<Series>& series) {
+  ChartBounds bounds;
   for (const Series& line : series) {
     for (size_t i = 0; i < line.points.size(); ++i) {
       const auto [x, y] = line.points[i];
       if (!std::isfinite(x) || !std::isfinite(y)) continue;
-      const double bar = stddev(line, i);
-      x_min = std::min(x_min, x);
-      x_max = std::max(x_max, x);
-      y_min = std::min(y_min, y - bar);
-      y_max = std::max(y_max, y + bar);
+      const double bar = error_bar(line, i);
+      bounds.x_min = std::min(bounds.x_min, x);
+      bounds.x_max = std::max(bounds.x_max, x);
+      bounds.y_min = std::min(bounds.y_min, y - bar);
+      bounds.y_max = std::max(bounds.y_max, y + bar);
     }
   }
-  if (y_max == -1e300) return {};
-  const Axis x_axis(x_min, x_max, options.bytes), y_axis(y_min, y_max, options.y_bytes);
-  const double x_length = std::max(x_max - x_min, 1e-300);  // The x axis ends at the last value, not at a tick.
-  const auto px = [&](double x) { return kLeft + (x - x_min) / x_length * (kWidth - kLeft - kRight); };
-  const auto py = [&](double y) { return kHeight - kBottom - y_axis.fraction(y) * (kHeight - kTop - kBottom); };
+  return bounds;
+}
 
-  Html svg = figure_header(options, kWidth, kHeight);
+/// Maps the values of a line chart to SVG coordinates.
+struct PlotArea {
+  ChartBounds bounds;
+  Axis x_axis;
+  Axis y_axis;
+
+  /// Returns the length of the x axis, which ends at the last value, not at a tick.
+  double x_length() const { return std::max(bounds.x_max - bounds.x_min, 1e-300); }
+  double px(double x) const { return kLeft + (x - bounds.x_min) / x_length() * (kWidth - kLeft - kRight); }
+  double py(double y) const { return kHeight - kBottom - y_axis.fraction(y) * (kHeight - kTop - kBottom); }
+};
+
+/// Draws the grid lines, the tick labels and the title of the x axis.
+Html draw_axes(const PlotArea& area, const std::string& x_title) {
+  const auto& [bounds, x_axis, y_axis] = area;
+  Html svg;
   for (double y = y_axis.low; y <= y_axis.high + y_axis.step / 2; y += y_axis.step)
     svg += html(
         "<path class=\"grid\" d=\"M{:.1f} {:.1f}H{:.1f}\"/><text class=\"y\" x=\"{:.1f}\" y=\"{:.1f}\">{}</text>\n",
-        kLeft, py(y), kWidth - kRight, kLeft - 8, py(y) + 4, y_axis.text(y));
-  for (double x = x_axis.low; x <= x_max + x_length * 1e-4; x += x_axis.step) {
-    if (x < x_min - x_length * 1e-4) continue;
-    svg +=
-        html("<text class=\"x\" x=\"{:.1f}\" y=\"{:.1f}\">{}</text>\n", px(x), kHeight - kBottom + 18, x_axis.text(x));
+        kLeft, area.py(y), kWidth - kRight, kLeft - 8, area.py(y) + 4, y_axis.text(y));
+  for (double x = x_axis.low; x <= bounds.x_max + area.x_length() * 1e-4; x += x_axis.step) {
+    if (x < bounds.x_min - area.x_length() * 1e-4) continue;
+    svg += html("<text class=\"x\" x=\"{:.1f}\" y=\"{:.1f}\">{}</text>\n", area.px(x), kHeight - kBottom + 18,
+                x_axis.text(x));
   }
-  svg += html("<text class=\"x title\" x=\"{:.1f}\" y=\"{:.1f}\">{}</text>\n", (kLeft + kWidth - kRight) / 2,
-              kHeight - 4.0, options.x_title);
-  for (const Series& line : series) {
-    std::string path, bars;
-    Html dots;
-    for (size_t i = 0; i < line.points.size(); ++i) {
-      const auto [x, y] = line.points[i];
-      if (!std::isfinite(x) || !std::isfinite(y)) continue;
-      if (const double bar = stddev(line, i); bar > 0)
-        bars += fmt::format("M{:.1f} {:.1f}V{:.1f}", px(x), py(y - bar), py(y + bar));
-      path += fmt::format("{}{:.1f} {:.1f}", path.empty() ? "M" : "L", px(x), py(y));
-      if (line.points.size() <= 120)
-        dots += html("<circle cx=\"{:.1f}\" cy=\"{:.1f}\" r=\"{}\"><title>{}: {} at {}</title></circle>", px(x), py(y),
-                     line.points.size() == 1 ? 4 : 2, line.name, format_number(y),
-                     options.bytes        ? format_bytes(x)
-                     : x == std::round(x) ? format_count(std::llround(x))
-                                          : format_number(x));
-    }
-    if (path.empty()) continue;
-    svg += html("<g class=\"{}\"><path d=\"{}{}\"/>{}</g>\n", css_classes(line.color, line.dashed), path, bars, dots);
+  return svg + html("<text class=\"x title\" x=\"{:.1f}\" y=\"{:.1f}\">{}</text>\n", (kLeft + kWidth - kRight) / 2,
+                    kHeight - 4.0, x_title);
+}
+
+/// Formats the x value of a point for its tooltip.
+std::string tooltip_x(double x, bool is_bytes) {
+  if (is_bytes) return format_bytes(x);
+  return x == std::round(x) ? format_count(std::llround(x)) : format_number(x);
+}
+
+/// Draws a line with its error bars and, if it has few points, a dot with a tooltip for each.
+Html draw_series(const Series& line, const PlotArea& area, const ChartOptions& options) {
+  const bool has_dots = line.points.size() <= 120;
+  const int radius = line.points.size() == 1 ? 4 : 2;
+  std::string path;
+  std::string bars;
+  Html dots;
+  for (size_t i = 0; i < line.points.size(); ++i) {
+    const auto [x, y] = line.points[i];
+    if (!std::isfinite(x) || !std::isfinite(y)) continue;
+    if (const double bar = error_bar(line, i); bar > 0)
+      bars += fmt::format("M{:.1f} {:.1f}V{:.1f}", area.px(x), area.py(y - bar), area.py(y + bar));
+    path += fmt::format("{}{:.1f} {:.1f}", path.empty() ? "M" : "L", area.px(x), area.py(y));
+    if (has_dots)
+      dots += html("<circle cx=\"{:.1f}\" cy=\"{:.1f}\" r=\"{}\"><title>{}: {} at {}</title></circle>", area.px(x),
+                   area.py(y), radius, line.name, format_number(y), tooltip_x(x, options.bytes));
   }
+  if (path.empty()) return {};
+  return html("<g class=\"{}\"><path d=\"{}{}\"/>{}</g>\n", css_classes(line.color, line.dashed), path, bars, dots);
+}
+
+}  // namespace
+
+Html line_chart(const std::vector<Series>& series, const ChartOptions& options) {
+  const ChartBounds bounds = chart_bounds(series);
+  if (bounds.y_max == ChartBounds::kNoValue) return {};
+  const PlotArea area{.bounds = bounds,
+                      .x_axis = Axis(bounds.x_min, bounds.x_max, options.bytes),
+                      .y_axis = Axis(bounds.y_min, bounds.y_max, options.y_bytes)};
+  Html svg = figure_header(options, kWidth, kHeight) + draw_axes(area, options.x_title);
+  for (const Series& line : series) svg += draw_series(line, area, options);
   return svg + html("</svg></figure>\n");
 }
 

@@ -158,34 +158,57 @@ json latest_summary(const RunRecord& run) {
   return summary;
 }
 
-Html result_table(const std::vector<ReportedRun>& runs) {
+/// Returns the scores of a run's last evaluation.
+json last_scores(const ReportedRun& run) {
+  json scores = json::object();
+  for (const json& line : run.record.metrics)
+    if (line.value("kind", "") == "evaluation") scores = line;
+  return scores_of_result(scores);
+}
+
+/// Returns the main scores that at least one of `runs` has.
+std::vector<ScoreKind> shown_scores(const std::vector<ReportedRun>& runs) {
   std::vector<ScoreKind> shown;
-  const auto last_scores = [](const ReportedRun& run) {
-    json scores = json::object();
-    for (const json& line : run.record.metrics)
-      if (line.value("kind", "") == "evaluation") scores = line;
-    return scores_of_result(scores);
-  };
-  for (const ScoreKind& score : kScores)
-    if (!score.detail &&
-        std::ranges::any_of(runs, [&](const auto& run) { return last_scores(run).contains(score.key); }))
-      shown.push_back(score);
-  Html rows = html("<tr><th>run<th>iterations");
-  for (const ScoreKind& score : shown) rows += html("<th>{}", score.title);
-  rows += html("<th>it/s<th>training<th>evaluation<th>bytes sent<th>weights hash\n");
-  for (const ReportedRun& run : runs) {
-    const json summary = latest_summary(run.record), scores = last_scores(run);
-    rows += html("<tr><td>{}<td>{}{}", run.label, format_count(summary.value("iterations", int64_t{0})),
-                 !run.record.failure.empty()                         ? " (failed)"
-                 : summary.value("interrupted", !run.record.summary) ? " (unfinished)"
-                                                                     : "");
-    for (const ScoreKind& score : shown) rows += html("<td>{}", score_cell(scores, score.key));
-    rows += html("<td>{}<td>{}<td>{}<td>{}<td><code>{}</code>\n", cell(summary, "iterations_per_second"),
-                 format_duration(summary.value("seconds_training", -1.0)),
-                 format_duration(summary.value("seconds_evaluating", -1.0)),
-                 summary.contains("bytes") ? format_bytes(summary["bytes"].get<double>()) : "–",
-                 summary.value("weights_hash", "–"));
+  for (const ScoreKind& score : kScores) {
+    const auto has_score = [&](const ReportedRun& run) { return last_scores(run).contains(score.key); };
+    if (!score.detail && std::ranges::any_of(runs, has_score)) shown.push_back(score);
   }
+  return shown;
+}
+
+/// Returns a run's row of result_table(), with a cell for each of the `shown` scores.
+Html result_row(const ReportedRun& run, const std::vector<ScoreKind>& shown) {
+  const json summary = latest_summary(run.record);
+  const json scores = last_scores(run);
+  Html row = html("<tr><td>{}<td>{}", run.label, format_count(summary.value("iterations", int64_t{0})));
+  if (!run.record.failure.empty())
+    row += html(" (failed)");
+  else if (summary.value("interrupted", !run.record.summary))
+    row += html(" (unfinished)");
+  for (const ScoreKind& score : shown) row += html("<td>{}", score_cell(scores, score.key));
+  return row + html("<td>{}<td>{}<td>{}<td>{}<td><code>{}</code>\n", cell(summary, "iterations_per_second"),
+                    format_duration(summary.value("seconds_training", -1.0)),
+                    format_duration(summary.value("seconds_evaluating", -1.0)),
+                    summary.contains("bytes") ? format_bytes(summary["bytes"].get<double>()) : "–",
+                    summary.value("weights_hash", "–"));
+}
+
+/// Returns a paragraph on how a run was last scored, or nothing if it was not.
+Html scoring_note(const ReportedRun& run) {
+  const json scores = last_scores(run);
+  if (!scores.contains("samples")) return {};
+  Html note = html("<p>{}: {} samples", run.label, format_count(scores.value("samples", int64_t{0})));
+  if (scores.contains("extractor"))
+    note += html(" against {} images of the {} split; features: {} (hash {})",
+                 format_count(scores.value("real_samples", int64_t{0})), scores.value("split", "?"),
+                 scores.value("features", scores.value("extractor", "?")), scores.value("extractor_hash", ""));
+  if (const auto unreliable = scores.value("unreliable", std::vector<std::string>{}); !unreliable.empty())
+    note += html("; omitted as unreliable on this dataset: {}", format_list(unreliable));
+  return note + html(".{}</p>\n", run.record.summary ? best_generator(*run.record.summary) : "");
+}
+
+/// Returns the notes below result_table(): why the scores cannot be compared, and each run's failure and scoring.
+Html result_notes(const std::vector<ReportedRun>& runs) {
   Html notes;
   std::vector<json> all;
   for (const ReportedRun& run : runs) all.push_back(last_scores(run));
@@ -193,18 +216,19 @@ Html result_table(const std::vector<ReportedRun>& runs) {
     notes += html("<p class=bad>{}.</p>\n", reason);
   for (const ReportedRun& run : runs) {
     if (!run.record.failure.empty()) notes += html("<p class=bad>{}.</p>\n", run.record.failure);
-    const json scores = last_scores(run);
-    if (!scores.contains("samples")) continue;
-    notes += html("<p>{}: {} samples", run.label, format_count(scores.value("samples", int64_t{0})));
-    if (scores.contains("extractor"))
-      notes += html(" against {} images of the {} split; features: {} (hash {})",
-                    format_count(scores.value("real_samples", int64_t{0})), scores.value("split", "?"),
-                    scores.value("features", scores.value("extractor", "?")), scores.value("extractor_hash", ""));
-    if (const auto unreliable = scores.value("unreliable", std::vector<std::string>{}); !unreliable.empty())
-      notes += html("; omitted as unreliable on this dataset: {}", format_list(unreliable));
-    notes += html(".{}</p>\n", run.record.summary ? best_generator(*run.record.summary) : "");
+    notes += scoring_note(run);
   }
-  return html_table(rows) + notes;
+  return notes;
+}
+
+/// Returns the table of the runs' scores and costs, followed by its notes.
+Html result_table(const std::vector<ReportedRun>& runs) {
+  const std::vector<ScoreKind> shown = shown_scores(runs);
+  Html rows = html("<tr><th>run<th>iterations");
+  for (const ScoreKind& score : shown) rows += html("<th>{}", score.title);
+  rows += html("<th>it/s<th>training<th>evaluation<th>bytes sent<th>weights hash\n");
+  for (const ReportedRun& run : runs) rows += result_row(run, shown);
+  return html_table(rows) + result_notes(runs);
 }
 
 Html image(const std::string& path, const char* kind) {
@@ -295,9 +319,11 @@ Html status_tables(const ReportedRun& run) {
 /// Returns the worker of an event, with the name of its site if it has one.
 std::string worker_cell(const ReportedRun& run, int64_t worker) {
   int64_t end = 0;
-  for (size_t i = 0; run.status && i < run.status->sites.size(); ++i)
-    if (const app::SiteStatus& site = run.status->sites[i]; worker < (end += site.workers))
-      return fmt::format("{} ({})", worker, site.name);
+  for (size_t i = 0; run.status && i < run.status->sites.size(); ++i) {
+    const app::SiteStatus& site = run.status->sites[i];
+    end += site.workers;
+    if (worker < end) return fmt::format("{} ({})", worker, site.name);
+  }
   return std::to_string(worker);
 }
 

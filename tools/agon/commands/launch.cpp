@@ -219,6 +219,71 @@ Environment rendezvous_environment() {
           {"AGON_RUN", fmt::format("{:08x}{:08x}", entropy(), entropy())}};
 }
 
+/// Returns the command line of a rank for the `words` after --. With `is_bench`, the program is agon-bench.
+std::vector<std::string> rank_command(const std::vector<std::string>& words, bool is_bench) {
+  std::error_code error;
+  std::vector<std::string> line = {std::filesystem::read_symlink("/proc/self/exe", error).string()};
+  if (is_bench) {
+    line[0] = std::filesystem::path(line[0]).replace_filename("agon-bench");
+    if (!std::filesystem::exists(line[0]))
+      fail(ErrorCode::kUsage, "there is no {}; build it: cmake --build build --target agon_bench", line[0]);
+  }
+  line.insert(line.end(), words.begin() + is_bench, words.end());
+  return line;
+}
+
+/// Describes the processes that the launcher starts.
+struct ChildPlan {
+  std::vector<std::string> line;       ///< the command line of every child
+  std::vector<Environment> variables;  ///< one entry per child
+};
+
+/// Plans one child, mpirun, which starts `command` for each rank. Warns if the run cannot be fault tolerant.
+ChildPlan plan_mpirun(const std::vector<std::string>& command, int ranks, const Environment& rendezvous) {
+  std::string missing;
+  if (!open_plugin("mpi", kCommunicatorPluginEntry, missing))
+    fail(ErrorCode::kUsage,
+         "{}; install MPI and rebuild agon (cmake --preset default && cmake --build --preset default), or launch "
+         "with --over grpc",
+         missing);
+  std::vector<std::string> line = {"mpirun", "--oversubscribe", "--bind-to", "none", "-n", std::to_string(ranks)};
+  Environment variables = mpirun_environment(ranks);
+  for (auto& [name, value] : variables)  // the user's values take precedence
+    if (const char* set = std::getenv(name.c_str())) value = set;
+  try {
+    rendezvous_plugin();
+    line.insert(line.begin() + 1, "--enable-recovery");
+    variables.insert(variables.end(), rendezvous.begin(), rendezvous.end());
+    variables.emplace_back("OMPI_MCA_orte_enable_recovery", "1");  // Open MPI 5 does not set it
+  } catch (const Error& reason) {
+    print_stderr("agon: warning: fault tolerance is off, so a failed process will end the run: {}\n", reason.what());
+  }
+  line.insert(line.end(), command.begin(), command.end());
+  ChildPlan plan{.line = std::move(line), .variables = {}};
+  plan.variables.push_back(std::move(variables));
+  return plan;
+}
+
+/// Plans a child that runs `command` for each rank.
+ChildPlan plan_own_ranks(const std::vector<std::string>& command, int ranks, const Environment& rendezvous) {
+  ChildPlan plan{.line = command, .variables = {}};
+  for (int rank = 0; rank < ranks; ++rank) {
+    Environment variables = rank_environment(rank, ranks);
+    variables.insert(variables.end(), rendezvous.begin(), rendezvous.end());
+    plan.variables.push_back(std::move(variables));
+  }
+  return plan;
+}
+
+/// Explains why the ranks have ended without reporting an exit code.
+const char* why_no_exit_code(bool by_mpirun) {
+  if (stops.count() > 1)
+    return "they were terminated by a second stop signal; use --resume to continue from the last checkpoint";
+  if (stops.count() > 0) return "they were stopped before training started";
+  return by_mpirun ? "they were killed, or mpirun terminated them" : "they were killed";
+}
+
+/// Starts the ranks, waits for them, and exits with the code that they report.
 void launch(const LaunchArguments& arguments) {
   if (arguments.ranks < 1 || arguments.ranks > kMaxRanks)
     fail(ErrorCode::kUsage, "--ranks is {}, expected the number of processes, 1 to {}", arguments.ranks, kMaxRanks);
@@ -231,41 +296,10 @@ void launch(const LaunchArguments& arguments) {
   const bool by_mpirun = arguments.over == "mpi";
   if (!by_mpirun && arguments.over != "grpc")
     fail(ErrorCode::kUsage, "--over is \"{}\", expected mpi or grpc", arguments.over);
-  std::error_code error;
-  std::vector<std::string> line = {std::filesystem::read_symlink("/proc/self/exe", error).string()};
-  if (bench) line[0] = std::filesystem::path(line[0]).replace_filename("agon-bench");
-  if (bench && !std::filesystem::exists(line[0]))
-    fail(ErrorCode::kUsage, "there is no {}; build it: cmake --build build --target agon_bench", line[0]);
-  line.insert(line.end(), arguments.words.begin() + bench, arguments.words.end());
+  const std::vector<std::string> command = rank_command(arguments.words, bench);
   const Environment rendezvous = rendezvous_environment();
-  std::vector<Environment> variables;  // one entry per child
-  if (by_mpirun) {
-    std::string missing;
-    if (!open_plugin("mpi", kCommunicatorPluginEntry, missing))
-      fail(ErrorCode::kUsage,
-           "{}; install MPI and rebuild agon (cmake --preset default && cmake --build --preset default), or launch "
-           "with --over grpc",
-           missing);
-    const std::string ranks = std::to_string(arguments.ranks);
-    std::vector<std::string> mpirun = {"mpirun", "--oversubscribe", "--bind-to", "none", "-n", ranks};
-    variables = {mpirun_environment(arguments.ranks)};
-    for (auto& [name, value] : variables.front())  // the user's values take precedence
-      if (const char* set = std::getenv(name.c_str())) value = set;
-    try {
-      rendezvous_plugin();
-      mpirun.insert(mpirun.begin() + 1, "--enable-recovery");
-      variables.front().insert(variables.front().end(), rendezvous.begin(), rendezvous.end());
-      variables.front().emplace_back("OMPI_MCA_orte_enable_recovery", "1");  // Open MPI 5 does not set it
-    } catch (const Error& reason) {
-      print_stderr("agon: warning: fault tolerance is off, so a failed process will end the run: {}\n", reason.what());
-    }
-    line.insert(line.begin(), mpirun.begin(), mpirun.end());
-  } else {
-    for (int rank = 0; rank < arguments.ranks; ++rank) {
-      variables.push_back(rank_environment(rank, arguments.ranks));
-      variables.back().insert(variables.back().end(), rendezvous.begin(), rendezvous.end());
-    }
-  }
+  const ChildPlan plan = by_mpirun ? plan_mpirun(command, arguments.ranks, rendezvous)
+                                   : plan_own_ranks(command, arguments.ranks, rendezvous);
   // mpirun --enable-recovery always exits with 0, so the run reports its exit code through an in-memory file.
   const int status = memfd_create("agon-launch", MFD_CLOEXEC);
   if (status < 0) fail(ErrorCode::kRun, "cannot create the in-memory status file: {}", std::strerror(errno));
@@ -275,7 +309,8 @@ void launch(const LaunchArguments& arguments) {
   int exit_code = -1;
   {
     StderrFilter errors;
-    for (const Environment& some : variables) spawn_child(line, some, by_mpirun ? errors.write_fd() : STDERR_FILENO);
+    for (const Environment& some : plan.variables)
+      spawn_child(plan.line, some, by_mpirun ? errors.write_fd() : STDERR_FILENO);
     const pid_t mpirun = children.front();
     exit_code = wait_for_children(status, by_mpirun, errors);
     if (by_mpirun) remove_mpirun_session(mpirun);
@@ -284,12 +319,7 @@ void launch(const LaunchArguments& arguments) {
   if (pread(status, code, sizeof(code) - 1, 0) > 0)  // The ranks have seen only SIGUSR1.
     std::_Exit(std::atoi(code) > 128 && stops.count() > 0 ? stops.exit_code() : std::atoi(code));
   if (exit_code == static_cast<int>(ErrorCode::kUsage)) std::_Exit(exit_code);
-  fail(ErrorCode::kRun, "the processes exited without a result: {}",
-       stops.count() > 1
-           ? "they were terminated by a second stop signal; use --resume to continue from the last checkpoint"
-       : stops.count() > 0 ? "they were stopped before training started"
-       : by_mpirun         ? "they were killed, or mpirun terminated them"
-                           : "they were killed");
+  fail(ErrorCode::kRun, "the processes exited without a result: {}", why_no_exit_code(by_mpirun));
 }
 
 void add_launch(CLI::App& program) {

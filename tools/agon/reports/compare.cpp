@@ -141,9 +141,8 @@ std::vector<ComparedRun> unify_data_paths(std::vector<ComparedRun> runs) {
   return runs;
 }
 
-/// Groups runs into a sweep, where runs that differ only in their seed form one point. Points are labeled with as few
-/// keys as distinguish them, starting with algorithm.name, and with data.path if it differs.
-std::pair<Sweep, std::vector<json>> as_sweep(const std::vector<ComparedRun>& compared) {
+/// Keeps one of the runs with the same settings and seed, if possible one that has not failed, and reports the others.
+std::vector<ComparedRun> distinct_runs(const std::vector<ComparedRun>& compared) {
   std::vector<ComparedRun> runs;
   for (ComparedRun& run : unify_data_paths(compared)) {
     const auto same = std::ranges::find(runs, run.settings, &ComparedRun::settings);
@@ -154,14 +153,32 @@ std::pair<Sweep, std::vector<json>> as_sweep(const std::vector<ComparedRun>& com
     if (same->failed() && !run.failed()) std::swap(*same, run);
     print_stderr("skipping {}: it has the same settings and seed as {}\n", run.label, same->label);
   }
+  return runs;
+}
+
+/// Holds keys of the settings, each with its value in every run.
+using KeyValues = std::vector<std::pair<std::string, std::vector<std::string>>>;
+
+/// Returns the keys but run.seed in which `runs` differ: algorithm.name, those that affect results, and then the rest.
+KeyValues label_candidates(const std::vector<ComparedRun>& runs) {
   std::vector<json> settings;
   for (const ComparedRun& run : runs) settings.push_back(run.settings);
-  auto differing = differing_settings(settings);
+  KeyValues differing = differing_settings(settings);
   std::erase_if(differing, [](const auto& row) { return row.first == "run.seed"; });
   std::stable_partition(differing.begin(), differing.end(),
                         [](const auto& row) { return row.first == "algorithm.name"; });
   std::stable_partition(differing.begin(), differing.end(), [](const auto& row) { return affects_results(row.first); });
+  return differing;
+}
 
+/// Assigns runs to the points of a sweep.
+struct RunGrouping {
+  std::vector<std::string> keys;                 ///< that label the points
+  std::vector<std::vector<std::string>> points;  ///< [runs, keys]: the values of each run
+};
+
+/// Takes each of the `differing` keys in turn as a label if it splits a point, and always takes data.path.
+RunGrouping group_runs(const std::vector<ComparedRun>& runs, const KeyValues& differing) {
   std::vector<std::vector<std::string>> points(runs.size());
   std::vector<std::string> keys;
   const auto count = [](const auto& list) { return std::set(list.begin(), list.end()).size(); };
@@ -174,11 +191,21 @@ std::pair<Sweep, std::vector<json>> as_sweep(const std::vector<ComparedRun>& com
     if (!affects_results(key) && all_distinct()) break;
     auto finer = points;
     for (size_t i = 0; i < runs.size(); ++i) finer[i].push_back(row[i]);
-    if (count(finer) > count(points) || key == "data.path") {
+    const bool splits_a_point = count(finer) > count(points);
+    if (splits_a_point || key == "data.path") {
       points = std::move(finer);
       keys.push_back(key);
     }
   }
+  return {std::move(keys), std::move(points)};
+}
+
+/// Groups runs into a sweep, where runs that differ only in their seed form one point. Points are labeled with as few
+/// keys as distinguish them, starting with algorithm.name, and with data.path if it differs.
+std::pair<Sweep, std::vector<json>> as_sweep(const std::vector<ComparedRun>& compared) {
+  const std::vector<ComparedRun> runs = distinct_runs(compared);
+  const KeyValues differing = label_candidates(runs);
+  const auto [keys, points] = group_runs(runs, differing);
 
   std::vector<std::string> others;
   for (const auto& [key, row] : differing)

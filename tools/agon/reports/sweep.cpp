@@ -246,6 +246,7 @@ void print_plan(const std::vector<SweptRun>& runs, bool as_json) {
     print_stderr("about {} of training on this machine\n", format_duration(seconds));
 }
 
+// NOLINTNEXTLINE(performance-unnecessary-value-param): the copy gets the default of --out
 void sweep(SweepArguments arguments) {
   const auto number = [](const char* name) { return std::atoi(env_var(name).c_str()); };
   if (terminal().processes->size() > 1 ||

@@ -140,24 +140,19 @@ void read_plot(const json& file, const std::string& origin, Sweep& sweep) {
          sweep.score);
 }
 
-}  // namespace
-
-Sweep read_sweep(const std::string& toml, const std::string& origin, const std::vector<std::string>& sets) {
-  const json file = parse_toml(toml, origin);
+/// Throws Error(kUsage) if `file` has a top-level key that a sweep does not know.
+void check_sweep_keys(const json& file, const std::string& origin) {
   const std::vector<std::string> known = {"about", "base", "seeds", "set", "set_for", "grid", "plot", "figure"};
   for (const auto& [key, value] : file.items())
     if (std::find(known.begin(), known.end(), key) == known.end())
       fail(ErrorCode::kUsage, "unknown key {} in {}; did you mean \"{}\"? A sweep file has {}", toml_key(key), origin,
            nearest(key, known), format_list(known));
+}
 
-  Sweep sweep{
-      .name = {}, .origin = origin, .about = string_field(file, "about", origin), .runs = {}, .x = {}, .score = {}};
-  read_plot(file, origin, sweep);
-  const std::vector<std::string> bases = read_bases(file, origin);
-  const std::vector<int64_t> seeds = read_seeds(file.value("seeds", json(1)), origin);
-  Pairs grid = flattened_section(file, "grid", origin);
+/// Validates `grid`, and returns the number of runs if each of its points has `runs_per_point`.
+size_t count_runs(const Pairs& grid, size_t runs_per_point, const std::string& origin) {
   constexpr size_t kMaxRuns = 10000;
-  size_t count = bases.size() * seeds.size();
+  size_t count = runs_per_point;
   for (const auto& [key, values] : grid) {
     if (key == "run.seed") fail(ErrorCode::kUsage, "run.seed is in the grid of {}; use seeds = [...] instead", origin);
     if (!values.is_array() || values.empty())
@@ -167,14 +162,58 @@ Sweep read_sweep(const std::string& toml, const std::string& origin, const std::
   }
   if (count > kMaxRuns)
     fail(ErrorCode::kUsage, "{} expands to more than {} runs; use fewer seeds or a smaller grid", origin, kMaxRuns);
+  return count;
+}
+
+/// Returns true if `grid` varies `key`.
+bool is_in_grid(const std::string& key, const Pairs& grid) {
+  return std::ranges::any_of(grid, [&](const auto& axis) { return axis.first == key; });
+}
+
+/// Throws Error(kUsage) if one of the assignments `sets` fixes the seed or a key of `grid`.
+void check_sets_avoid_grid(const std::vector<std::string>& sets, const Pairs& grid, const std::string& origin) {
   for (const std::string& assignment : sets) {
     const std::string key = assignment.substr(0, assignment.find('='));
     if (key == "run.seed") fail(ErrorCode::kUsage, "{} sets run.seed for each run; change its `seeds` instead", origin);
-    if (std::ranges::any_of(grid, [&](const auto& axis) { return axis.first == key; }))
+    if (is_in_grid(key, grid))
       fail(ErrorCode::kUsage, "{} is in the grid of {}, so it cannot be set for all runs", key, origin);
   }
+}
+
+/// Returns the value of each key at point number `index` of `grid`. The last key varies fastest.
+Pairs grid_point(const Pairs& grid, size_t index) {
+  Pairs point;
+  for (auto axis = grid.rbegin(); axis != grid.rend(); ++axis) {
+    const auto& [key, values] = *axis;
+    point.emplace(point.begin(), key, values[index % values.size()]);
+    index /= values.size();
+  }
+  return point;
+}
+
+/// Returns how the folder names of the runs at `point` begin, such as "skew-50_kappa-1_".
+std::string point_prefix(const Pairs& point) {
+  std::string prefix;
+  for (const auto& [key, value] : point)
+    prefix += folder_name(key.substr(key.rfind('.') + 1)) + "-" + folder_name(assignment_value(value)) + "_";
+  return prefix;
+}
+
+}  // namespace
+
+Sweep read_sweep(const std::string& toml, const std::string& origin, const std::vector<std::string>& sets) {
+  const json file = parse_toml(toml, origin);
+  check_sweep_keys(file, origin);
+  Sweep sweep{
+      .name = {}, .origin = origin, .about = string_field(file, "about", origin), .runs = {}, .x = {}, .score = {}};
+  read_plot(file, origin, sweep);
+  const std::vector<std::string> bases = read_bases(file, origin);
+  const std::vector<int64_t> seeds = read_seeds(file.value("seeds", json(1)), origin);
+  Pairs grid = flattened_section(file, "grid", origin);
+  const size_t count = count_runs(grid, bases.size() * seeds.size(), origin);
+  check_sets_avoid_grid(sets, grid, origin);
   if (bases.size() > 1) grid.insert(grid.begin(), {"base", json(bases)});
-  if (!sweep.x.empty() && std::none_of(grid.begin(), grid.end(), [&](const auto& g) { return g.first == sweep.x; }))
+  if (!sweep.x.empty() && !is_in_grid(sweep.x, grid))
     fail(ErrorCode::kUsage, "plot.x is \"{}\" in {}, which is not in its grid", sweep.x, origin);
 
   std::vector<std::string> common;
@@ -183,16 +222,9 @@ Sweep read_sweep(const std::string& toml, const std::string& origin, const std::
   const auto for_base = read_set_for(file, bases, origin);
   std::set<std::string> names;
   for (size_t index = 0; index < count / seeds.size(); ++index) {
-    SweepRun run{.name = {}, .preset = bases.front(), .assignments = common, .at = {}};
+    SweepRun run{.name = {}, .preset = bases.front(), .assignments = common, .at = grid_point(grid, index)};
     std::vector<std::string> chosen;
-    size_t rest = index;
-    for (auto key = grid.rbegin(); key != grid.rend(); ++key) {  // The last key varies fastest.
-      run.at.insert(run.at.begin(), {key->first, key->second[rest % key->second.size()]});
-      rest /= key->second.size();
-    }
-    std::string name;
     for (const auto& [key, value] : run.at) {
-      name += folder_name(key.substr(key.rfind('.') + 1)) + "-" + folder_name(assignment_value(value)) + "_";
       if (key == "base")
         run.preset = value.get<std::string>();
       else
@@ -201,10 +233,13 @@ Sweep read_sweep(const std::string& toml, const std::string& origin, const std::
     if (const auto own = for_base.find(run.preset); own != for_base.end()) append(run.assignments, own->second);
     append(run.assignments, chosen);
     append(run.assignments, sets);
+    const std::string prefix = point_prefix(run.at);
     for (const int64_t seed : seeds) {
       run.seed = seed;
-      run.name = fmt::format("{}seed-{}", name, seed);  // Truncated names may collide.
-      if (!names.insert(run.name).second) names.insert(run.name = fmt::format("{}point-{}_seed-{}", name, index, seed));
+      run.name = fmt::format("{}seed-{}", prefix, seed);
+      // Truncated names may collide.
+      if (names.contains(run.name)) run.name = fmt::format("{}point-{}_seed-{}", prefix, index, seed);
+      names.insert(run.name);
       sweep.runs.push_back(run);
       sweep.runs.back().assignments.push_back(fmt::format("run.seed={}", seed));
     }

@@ -185,6 +185,65 @@ std::string features_of_points(const std::vector<SweepPoint>& points) {
   return features_of(scores);
 }
 
+/// Holds how the points of a sweep compare with the best one of an evaluation group, in one score.
+struct BestComparison {
+  std::vector<std::string> group;     ///< the labels of the group's points, including the best
+  std::vector<std::string> ties;      ///< the labels of those that do not differ significantly from the best
+  std::vector<std::string> untested;  ///< the labels of those without a p-value
+  size_t tested = 0;                  ///< the number of points with a p-value
+  size_t min_seeds = SIZE_MAX;        ///< in any of the tests
+  size_t max_seeds = 0;
+  bool has_other_groups = false;
+};
+
+/// Sorts the `points` that have `score` by the outcome of their test against `best`.
+BestComparison compare_with_best(const ScoreKind& score, const SweepPoint& best,
+                                 const std::vector<SweepPoint>& points) {
+  BestComparison found;
+  for (const SweepPoint& point : points) {
+    const SweepPoint::Value* value = point.find(score.key);
+    if (!value) continue;
+    if (point.eval_group != best.eval_group) {
+      found.has_other_groups = true;
+      continue;
+    }
+    const std::string label = line_of(point, "");
+    found.group.push_back(label);
+    if (&point == &best) continue;
+    if (!value->p) {
+      found.untested.push_back(label);
+      continue;
+    }
+    ++found.tested;
+    found.min_seeds = std::min(found.min_seeds, value->tested);
+    found.max_seeds = std::max(found.max_seeds, value->tested);
+    if (*value->p >= kSignificanceLevel) found.ties.push_back(label);
+  }
+  return found;
+}
+
+/// Continues the sentence "a paired t-test ..." with its outcome.
+std::string t_test_verdict(const BestComparison& found) {
+  if (found.ties.empty())
+    return fmt::format("finds it significantly better than the others (p < {:g})", kSignificanceLevel);
+  if (found.ties.size() == found.tested)
+    return fmt::format("finds no significant difference from any other (p >= {:g})", kSignificanceLevel);
+  return fmt::format("finds no significant difference from {} (p >= {:g})", fmt::join(found.ties, "; "),
+                     kSignificanceLevel);
+}
+
+/// Says in a sentence which point is best in `score`, and whether that is significant.
+std::string describe_comparison(const ScoreKind& score, const SweepPoint& best, const BestComparison& found) {
+  const std::string among = found.has_other_groups ? fmt::format(" among {}", fmt::join(found.group, "; ")) : "";
+  const std::string seeds = found.min_seeds < found.max_seeds
+                                ? fmt::format("{} to {}", found.min_seeds, found.max_seeds)
+                                : std::to_string(found.max_seeds);
+  const std::string untested =
+      found.untested.empty() ? "" : fmt::format("; not tested: {}", fmt::join(found.untested, "; "));
+  return fmt::format("{} is best with {}{}; a paired t-test over {} seeds {}{}", score.key, line_of(best, ""), among,
+                     seeds, t_test_verdict(found), untested);
+}
+
 }  // namespace
 
 const SweepPoint::Value* SweepPoint::find(const std::string& name) const {
@@ -259,40 +318,14 @@ std::string sweep_table(const Sweep& sweep, const std::vector<SweepPoint>& point
 
 std::vector<std::string> significance_notes(const Sweep& sweep, const std::vector<SweepPoint>& points) {
   std::vector<std::string> messages;
-  bool several = false, any_other_groups = false;
+  bool several = false;
+  bool any_other_groups = false;
   for (const auto& [score, best] : best_points(points)) {
     if (score.detail && score.key != sweep.score) continue;
-    std::vector<std::string> ties, untested, all;
-    bool other_groups = false;
-    size_t tested = 0, min = SIZE_MAX, max = 0;
-    for (const SweepPoint& point : points) {
-      const SweepPoint::Value* value = point.find(score.key);
-      if (value && point.eval_group != best->eval_group) other_groups = true;
-      if (!value || point.eval_group != best->eval_group) continue;
-      all.push_back(line_of(point, ""));
-      if (&point == best) continue;
-      if (!value->p) {
-        untested.push_back(line_of(point, ""));
-        continue;
-      }
-      ++tested;
-      min = std::min(min, value->tested);
-      max = std::max(max, value->tested);
-      if (*value->p >= kSignificanceLevel) ties.push_back(line_of(point, ""));
-    }
-    any_other_groups = any_other_groups || other_groups;
-    if (tested == 0) continue;
-    several = several || tested > 1;
-    messages.push_back(fmt::format(
-        "{} is best with {}{}; a paired t-test over {}{} seeds {}{}", score.key, line_of(*best, ""),
-        other_groups ? fmt::format(" among {}", fmt::join(all, "; ")) : "", min < max ? fmt::format("{} to ", min) : "",
-        max,
-        ties.empty() ? fmt::format("finds it significantly better than the others (p < {:g})", kSignificanceLevel)
-        : ties.size() == tested
-            ? fmt::format("finds no significant difference from any other (p >= {:g})", kSignificanceLevel)
-            : fmt::format("finds no significant difference from {} (p >= {:g})", fmt::join(ties, "; "),
-                          kSignificanceLevel),
-        untested.empty() ? "" : fmt::format("; not tested: {}", fmt::join(untested, "; "))));
+    const BestComparison found = compare_with_best(score, *best, points);
+    if (found.has_other_groups) any_other_groups = true;
+    if (found.tested > 1) several = true;
+    if (found.tested > 0) messages.push_back(describe_comparison(score, *best, found));
   }
   if (any_other_groups)
     messages.emplace_back(
@@ -357,15 +390,31 @@ std::vector<std::string> failure_points(const Sweep& sweep, const std::vector<Sw
 
 namespace {
 
-std::string sweep_csv(const std::vector<SweepPoint>& points) {
-  const std::vector<std::string> names = value_names(points);
-  std::string text;
-  for (const auto& [key, value] : points.front().at) text += csv_cell(key) + ",";
-  text += "runs,failed";
+/// Returns the names of the values that have a p-value at any point.
+std::set<std::string> tested_values(const std::vector<SweepPoint>& points) {
   std::set<std::string> tested;
   for (const SweepPoint& point : points)
     for (const SweepPoint::Value& value : point.values)
       if (value.p) tested.insert(value.name);
+  return tested;
+}
+
+/// Formats the mean, the deviation and, with `has_p_column`, the p-value, each after a comma. `value` may be null.
+std::string csv_cells_of(const SweepPoint::Value* value, bool has_p_column) {
+  const std::string mean = value ? fmt::format("{}", value->mean) : "";
+  const std::string deviation = value && value->by_seed.size() > 1 ? fmt::format("{}", value->stddev) : "";
+  if (!has_p_column) return fmt::format(",{},{}", mean, deviation);
+  const std::string p = value && value->p ? fmt::format("{}", *value->p) : "";
+  return fmt::format(",{},{},{}", mean, deviation, p);
+}
+
+/// Returns the results as a CSV table with a row for each point.
+std::string sweep_csv(const std::vector<SweepPoint>& points) {
+  const std::vector<std::string> names = value_names(points);
+  const std::set<std::string> tested = tested_values(points);
+  std::string text;
+  for (const auto& [key, value] : points.front().at) text += csv_cell(key) + ",";
+  text += "runs,failed";
   for (const std::string& name : names)
     text += fmt::format(",{0},{0}_deviation{1}", name, tested.contains(name) ? "," + name + "_p" : "");
   const bool has_features = !features_of_points(points).empty();
@@ -374,12 +423,7 @@ std::string sweep_csv(const std::vector<SweepPoint>& points) {
     text += "\n";
     for (const auto& [key, value] : point.at) text += (value.is_null() ? "" : csv_cell(format_setting(value))) + ",";
     text += fmt::format("{},{}", point.runs, point.failed);
-    for (const std::string& name : names) {
-      const SweepPoint::Value* value = point.find(name);
-      text += value ? fmt::format(",{},", value->mean) : ",,";
-      if (value && value->by_seed.size() > 1) text += fmt::format("{}", value->stddev);
-      if (tested.contains(name)) text += value && value->p ? fmt::format(",{}", *value->p) : ",";
-    }
+    for (const std::string& name : names) text += csv_cells_of(point.find(name), tested.contains(name));
     if (has_features) text += "," + csv_cell(point.features);
   }
   return text + "\n";
@@ -409,18 +453,8 @@ std::string latex_number(std::string text) {
   return text;
 }
 
-/// Returns the scores as a LaTeX table for the booktabs package.
-std::string sweep_latex(const std::vector<SweepPoint>& points) {
-  std::vector<ScoreKind> scores;
-  for (const ScoreKind& score : kScores)
-    if (!score.detail && std::ranges::any_of(points, [&](const SweepPoint& point) { return point.find(score.key); }))
-      scores.push_back(score);
-  if (scores.empty()) return "% No run has scores.\n";
-  std::map<std::string, std::map<std::string, const SweepPoint*>> leading;  // By score and evaluation group.
-  for (const ScoreKind& score : scores) leading[score.key] = best_by(score, points);
-  const size_t keys = points.front().at.size();
-  const bool unequal = std::ranges::any_of(
-      points, [&](const SweepPoint& point) { return point.failed > 0 || point.runs != points.front().runs; });
+/// Returns the comments that explain the LaTeX table. With `unequal`, the points differ in their numbers of runs.
+std::string latex_comments(const std::vector<SweepPoint>& points, bool unequal) {
   std::string text = unequal ? "% Means and standard deviations over runs that differ in their seeds.\n"
                              : fmt::format("% Means and standard deviations over {} runs that differ in their seeds.\n",
                                            points.front().runs);
@@ -430,38 +464,60 @@ std::string sweep_latex(const std::vector<SweepPoint>& points) {
       "% Dagger: not tested, usually because there are too few common seeds.\n";
   if (const std::string features = features_of_points(points); !features.empty())
     text += fmt::format("% Features of the scores: {}.\n", features);
-  text += fmt::format("\\begin{{tabular}}{{{}{}}}\n\\toprule\n", std::string(keys, 'l'),
-                      std::string(scores.size() + (unequal ? 1 : 0), 'r'));
+  return text;
+}
+
+/// Joins `cells` to a row of a LaTeX table.
+std::string latex_row(const std::vector<std::string>& cells) {
+  return fmt::format("{} \\\\\n", fmt::join(cells, " & "));
+}
+
+/// Begins a LaTeX table whose columns are the grid's keys at `point`, the number of runs if `shows_runs`, and `scores`.
+std::string latex_header(const SweepPoint& point, bool shows_runs, const std::vector<ScoreKind>& scores) {
   std::vector<std::string> cells;
-  const auto end_row = [&] {
-    text += fmt::format("{} \\\\\n", fmt::join(cells, " & "));
-    cells.clear();
-  };
-  for (const auto& [key, value] : points.front().at) cells.push_back(latex_text(key));
-  if (unequal) cells.emplace_back("runs");
+  for (const auto& [key, value] : point.at) cells.push_back(latex_text(key));
+  if (shows_runs) cells.emplace_back("runs");
   for (const ScoreKind& score : scores)
     cells.push_back(latex_text(score.key) + (score.higher_is_better ? " $\\uparrow$" : " $\\downarrow$"));
-  end_row();
-  text += "\\midrule\n";
+  const size_t keys = point.at.size();
+  const std::string alignment = std::string(keys, 'l') + std::string(cells.size() - keys, 'r');
+  return fmt::format("\\begin{{tabular}}{{{}}}\n\\toprule\n{}\\midrule\n", alignment, latex_row(cells));
+}
+
+/// Formats a point's score: bold if it ties with that of `best`, which may be null, and else with a dagger if untested.
+std::string latex_score(const ScoreKind& score, const SweepPoint& point, const SweepPoint* best) {
+  const SweepPoint::Value* value = point.find(score.key);
+  if (!value) return "--";
+  std::string number = latex_number(format_number(value->mean));
+  if (value->by_seed.size() > 1) {
+    const auto [mean, stddev] = format_mean_stddev(value->mean, value->stddev);
+    number = fmt::format("{} \\pm {}", latex_number(mean), latex_number(stddev));
+  }
+  const bool leads = best && (value->mean == best->find(score.key)->mean || value->p.value_or(0) >= kSignificanceLevel);
+  if (leads) return fmt::format("$\\mathbf{{{}}}$", number);
+  return fmt::format("${}{}$", number, value->p ? "" : "{}^\\dagger");
+}
+
+/// Returns the scores as a LaTeX table for the booktabs package.
+std::string sweep_latex(const std::vector<SweepPoint>& points) {
+  std::vector<ScoreKind> scores;
+  for (const ScoreKind& score : kScores)
+    if (!score.detail && std::ranges::any_of(points, [&](const SweepPoint& point) { return point.find(score.key); }))
+      scores.push_back(score);
+  if (scores.empty()) return "% No run has scores.\n";
+  std::map<std::string, std::map<std::string, const SweepPoint*>> leading;  // By score and evaluation group.
+  for (const ScoreKind& score : scores) leading[score.key] = best_by(score, points);
+  const bool unequal = std::ranges::any_of(
+      points, [&](const SweepPoint& point) { return point.failed > 0 || point.runs != points.front().runs; });
+  std::string text = latex_comments(points, unequal) + latex_header(points.front(), /*shows_runs=*/unequal, scores);
   for (const SweepPoint& point : points) {
+    std::vector<std::string> cells;
     for (const auto& [key, value] : point.at) cells.push_back(latex_text(format_setting(value)));
     if (unequal)
       cells.push_back(fmt::format("{}{}", point.runs, point.failed ? fmt::format(" ({} failed)", point.failed) : ""));
-    for (const ScoreKind& score : scores) {
-      const SweepPoint::Value* value = point.find(score.key);
-      std::string number = value ? latex_number(format_number(value->mean)) : "--";
-      if (value && value->by_seed.size() > 1) {
-        const auto [mean, stddev] = format_mean_stddev(value->mean, value->stddev);
-        number = fmt::format("{} \\pm {}", latex_number(mean), latex_number(stddev));
-      }
-      const SweepPoint* const best = leading[score.key][point.eval_group];
-      const bool leads =
-          value && best && (value->mean == best->find(score.key)->mean || value->p.value_or(0) >= kSignificanceLevel);
-      cells.push_back(!value  ? number
-                      : leads ? fmt::format("$\\mathbf{{{}}}$", number)
-                              : fmt::format("${}{}$", number, value->p ? "" : "{}^\\dagger"));
-    }
-    end_row();
+    for (const ScoreKind& score : scores)
+      cells.push_back(latex_score(score, point, leading[score.key][point.eval_group]));
+    text += latex_row(cells);
   }
   return text + "\\bottomrule\n\\end{tabular}\n";
 }

@@ -145,6 +145,51 @@ void update_crl(const std::string& folder, const std::vector<std::string>& certi
   write_atomically(path, sign_crl(folder, revoked, scratch));
 }
 
+/// Throws Error(kUsage) if `folder` has a certificate, key or CRL with one of `names`.
+void check_no_overwrite(const std::string& folder, const std::vector<std::string>& names) {
+  for (const std::string& name : names)
+    for (const char* kind : {".crt", ".key", ".crl"})
+      if (const std::string file = folder + "/" + name + kind; std::filesystem::exists(file))
+        fail(ErrorCode::kUsage, "{} already exists and will not be overwritten; choose another folder", file);
+}
+
+/// Holds the paths of a certificate and of its private key.
+struct CertificateFiles {
+  std::string certificate;
+  std::string key;
+};
+
+/// Adds the certificate and the key of `name` to `draft`, and returns where to write them.
+CertificateFiles stage_certificate(AtomicFileGroup& draft, const std::string& name) {
+  return {draft.path(name + ".crt"), draft.path(name + ".key")};
+}
+
+/// Returns the X.509 extensions that say what the certificate `name` is for: "ca", "server" or a site.
+std::string key_usage(const std::string& name, const std::string& alternative_names) {
+  if (name == "ca") return "keyUsage = critical,keyCertSign,cRLSign";
+  if (name == "server") return "extendedKeyUsage = serverAuth\n" + alternative_names;
+  return "extendedKeyUsage = clientAuth";
+}
+
+/// Writes a new key and the certificate of `name` to `files`, signed by `ca`. The CA's own is self-signed.
+void issue_certificate(const std::string& name, const std::string& usage, const CertificateFiles& files,
+                       const CertificateFiles& ca) {
+  const bool is_ca = name == "ca";
+  const std::string scratch = std::filesystem::path(files.key).parent_path();
+  const std::string request = scratch + "/request";
+  const std::string failure = "cannot create the certificate of " + name;
+  openssl({"req", "-new", "-nodes", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1", "-subj",
+           "/O=agon/CN=" + name, "-keyout", files.key, "-out", request},
+          failure);
+  std::vector<std::string> args = {"-in", request, "-out", files.certificate, "-notext", "-extensions", "extensions"};
+  args.insert(args.end(), {"-startdate", start_of_validity(), "-days", kValidDays, "-keyfile", ca.key});
+  if (is_ca)
+    args.push_back("-selfsign");
+  else
+    args.insert(args.end(), {"-cert", ca.certificate});
+  openssl_ca(scratch, "", fmt::format("basicConstraints = critical,CA:{}\n{}\n", is_ca, usage), args, failure);
+}
+
 /// Creates a CA and all certificates. If `folder` has a CA, adds the sites after its last one, and returns their names.
 std::vector<std::string> make_certificates(const std::string& folder, int sites,
                                            const std::vector<std::string>& hosts) {
@@ -166,31 +211,13 @@ std::vector<std::string> make_certificates(const std::string& folder, int sites,
   std::vector<std::string> names;
   if (!has_ca) names = {"ca", "server"};
   for (int site = last + 1; site <= sites; ++site) names.push_back(fmt::format("site-{}", site));
-  for (const std::string& name : names)
-    for (const char* kind : {".crt", ".key", ".crl"})
-      if (const std::string file = folder + "/" + name + kind; std::filesystem::exists(file))
-        fail(ErrorCode::kUsage, "{} already exists and will not be overwritten; choose another folder", file);
+  check_no_overwrite(folder, names);
   AtomicFileGroup draft(folder);
-  const std::string ca_certificate = has_ca ? folder + "/ca.crt" : draft.path("ca.crt"),
-                    ca_key = has_ca ? folder + "/ca.key" : draft.path("ca.key");
+  const CertificateFiles ca =
+      has_ca ? CertificateFiles{folder + "/ca.crt", folder + "/ca.key"} : stage_certificate(draft, "ca");
   for (const std::string& name : names) {
-    const std::string certificate = name == "ca" ? ca_certificate : draft.path(name + ".crt"),
-                      key = name == "ca" ? ca_key : draft.path(name + ".key");
-    const std::string scratch = std::filesystem::path(key).parent_path(), request = scratch + "/request",
-                      failure = "cannot create the certificate of " + name;
-    openssl({"req", "-new", "-nodes", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1", "-subj",
-             "/O=agon/CN=" + name, "-keyout", key, "-out", request},
-            failure);
-    const std::string usage = name == "ca"       ? "keyUsage = critical,keyCertSign,cRLSign"
-                              : name == "server" ? "extendedKeyUsage = serverAuth\n" + alternative_names
-                                                 : "extendedKeyUsage = clientAuth";
-    std::vector<std::string> args = {"-in", request, "-out", certificate, "-notext", "-extensions", "extensions"};
-    args.insert(args.end(), {"-startdate", start_of_validity(), "-days", kValidDays, "-keyfile", ca_key});
-    if (name == "ca")
-      args.push_back("-selfsign");
-    else
-      args.insert(args.end(), {"-cert", ca_certificate});
-    openssl_ca(scratch, "", fmt::format("basicConstraints = critical,CA:{}\n{}\n", name == "ca", usage), args, failure);
+    const CertificateFiles files = name == "ca" ? ca : stage_certificate(draft, name);
+    issue_certificate(name, key_usage(name, alternative_names), files, ca);
   }
   draft.commit();
   return has_ca ? names : std::vector<std::string>();

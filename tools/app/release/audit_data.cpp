@@ -144,6 +144,28 @@ AuditSource partitioned_data(const Settings& settings, const Provenance& provena
   return source;
 }
 
+/// Opens the data of a run whose `settings` say where they are, unless `path` does.
+AuditSource data_of_local_run(const Settings& settings, const std::optional<Provenance>& provenance,
+                              const std::string& path, const ReadOptions& options, const Frontend& frontend) {
+  const std::string sites = config_of(settings).data.sites;
+  if (sites.empty()) return partitioned_data(settings, provenance.value_or(Provenance()), path, options, frontend);
+  const bool reads_all_sites = path.empty() || fs::exists(sites);
+  return reads_all_sites ? all_sites_data(settings, path, frontend) : site_data(path, options);
+}
+
+/// Loads the images of --unseen like `train`, which was read with `options`.
+Dataset load_unseen(const std::string& path, ReadOptions options, const Dataset& train) {
+  options.labels = options.site_column = options.group_column = "";  // These describe the tables of the training data.
+  if (!matches_images(path, options.images)) {
+    if (!options.images.empty() && options.has_mask_files()) options.masks = "";
+    options.images = options.conditions = "";
+  }
+  options.attributes = "none";
+  options.keeps_rgb = train.channels() > 1;
+  if (!options.keeps_rgb && options.depth == 0) options.channels = 1;
+  return load_data(require_data_path(path), /*seed=*/1, options).train;
+}
+
 /// Compares `real` with what the generator was trained on, and records what the audit therefore cannot know. `folder`
 /// holds the generator.
 void check_provenance(AuditSource& real, const Provenance& provenance, const std::string& folder, bool has_unseen) {
@@ -174,36 +196,22 @@ AuditSource open_audit_data(const std::string& source, const std::optional<Prove
   const std::string run = run_folder_of(source);
   const bool was_served = !run.empty() && !RunFolder::sites_of(run).empty();
   const bool is_of_program = !run.empty() && is_run_of_program(run);
-  if (path.empty() && is_of_program)
-    fail(ErrorCode::kUsage, "{} is the run of a program; pass the images that it trained on with --data", run);
-  if (path.empty() && (run.empty() || was_served))
+  const bool run_knows_data = !run.empty() && !was_served && !is_of_program;
+  if (path.empty() && !run_knows_data) {
+    if (is_of_program)
+      fail(ErrorCode::kUsage, "{} is the run of a program; pass the images that it trained on with --data", run);
     fail(ErrorCode::kUsage, "{}; pass the images that {} trained on with --data",
          was_served ? "the training images stay at the sites" : source + " is not part of a run folder",
          was_served ? "this site" : "the generator was");
+  }
   ReadOptions options = data_options(read_like_run(source, path, reading));
-  if (!run.empty() && !was_served && !is_of_program)
-    options.condition_channels = config_of(settings_of_run(run, reading)).gan.condition_channels;
-  AuditSource real = [&] {
-    if (run.empty() || was_served || is_of_program) return data_without_run(provenance, path, options, frontend);
-    const Settings settings = settings_of_run(run, reading);
-    const std::string sites = config_of(settings).data.sites;
-    if (sites.empty()) return partitioned_data(settings, provenance.value_or(Provenance()), path, options, frontend);
-    return path.empty() || fs::exists(sites) ? all_sites_data(settings, path, frontend) : site_data(path, options);
-  }();
+  if (run_knows_data) options.condition_channels = config_of(settings_of_run(run, reading)).gan.condition_channels;
+  AuditSource real = run_knows_data
+                         ? data_of_local_run(settings_of_run(run, reading), provenance, path, options, frontend)
+                         : data_without_run(provenance, path, options, frontend);
   if (fs::is_directory(real.name) && warning_kinds(real.data.train.findings()).contains(Finding::kOtherData))
     fail_mixed_folder(real.name, {"it holds two, and copies of what is left out would not be found"});
-  if (!unseen.empty()) {
-    ReadOptions like = options;
-    like.labels = like.site_column = like.group_column = "";  // These describe the tables of the training data.
-    if (!matches_images(unseen, like.images)) {
-      if (!like.images.empty() && like.has_mask_files()) like.masks = "";
-      like.images = like.conditions = "";
-    }
-    like.attributes = "none";
-    like.keeps_rgb = real.data.train.channels() > 1;
-    if (!like.keeps_rgb && like.depth == 0) like.channels = 1;
-    real.data.test = load_data(require_data_path(unseen), /*seed=*/1, like).train;
-  }
+  if (!unseen.empty()) real.data.test = load_unseen(unseen, options, real.data.train);
   if (provenance)
     check_provenance(real, *provenance, fs::is_directory(source) ? source : fs::absolute(source).parent_path().string(),
                      !unseen.empty());

@@ -77,9 +77,11 @@ struct StatisticsFile {
     const auto numbers = [&](const NamedArray& array) {
       const ArrayElements elements(array, path);
       std::vector<double> values(array.size());
-      for (int64_t i = 0; i < array.size(); ++i)
-        if (!std::isfinite(values[i] = elements.number(i)))
+      for (int64_t i = 0; i < array.size(); ++i) {
+        values[i] = elements.number(i);
+        if (!std::isfinite(values[i]))
           fail(ErrorCode::kData, "expected finite values in {} of {}, got {}", array.name, path, values[i]);
+      }
       return values;
     };
     return StatisticsFile{statistics_from_moments(numbers(mu), numbers(sigma)),

@@ -173,21 +173,46 @@ std::vector<uint8_t> channels_first(const std::vector<uint8_t>& images, const Sh
   return planar;
 }
 
-/// Gives `generator` the latent vectors that `arguments` select, and returns the label of each sample. Random vectors
-/// that stay as they are drawn are kept only if `keeps_latents`.
-std::vector<int32_t> prepare_inputs(Generator& generator, const SamplingSpec& spec, const SampleArguments& arguments,
-                                    bool keeps_latents, const Frontend& frontend) {
-  const bool is_given = !arguments.latents.empty();
-  if (!arguments.count && !is_given)
+/// Throws Error(kUsage) if --count is missing, or if it, --interpolate or --truncation is out of range.
+void check_input_ranges(const SampleArguments& arguments) {
+  if (!arguments.count && arguments.latents.empty())
     fail(ErrorCode::kUsage,
          "--count is required, unless --latents gives the samples, or image files are translated into a folder");
   if (arguments.count) check_sample_count(*arguments.count);
   check_range("--interpolate", arguments.interpolate, 2, 10'000);
   if (!(arguments.truncation >= 0 && arguments.truncation <= 4))
     fail(ErrorCode::kUsage, "--truncation is {}, expected 0 to 4, such as 0.7", arguments.truncation);
+}
+
+/// Returns the paths of --interpolate: from each of `count` given `inputs` to the next, or else to a new random vector.
+LabeledLatents interpolation_paths(Generator& generator, const LabeledLatents& inputs, int64_t count,
+                                   const SampleArguments& arguments, const Frontend& frontend) {
+  const int64_t steps = *arguments.interpolate;
+  const bool is_given = !arguments.latents.empty();
+  if (is_given && count < 2)
+    fail(ErrorCode::kUsage, "--interpolate needs at least two latent vectors, but {} gives one", arguments.latents);
+  check_sample_count(count * steps);
+  if (!is_given) {
+    LabeledLatents ends = inputs;
+    ends.latents.vectors = generator.draw_latents(inputs.labels, ~arguments.seed).vectors;
+    return interpolate(inputs, ends, steps);
+  }
+  const bool has_several_classes = std::ranges::count(inputs.labels, inputs.labels[0]) < count;
+  if (has_several_classes)
+    frontend.print("agon: the class changes halfway between samples of different classes; --labels sets one for all\n");
+  return interpolate(rows_of(inputs, 0, count - 1), rows_of(inputs, 1, count - 1), steps);
+}
+
+/// Gives `generator` the latent vectors that `arguments` select, and returns the label of each sample. Random vectors
+/// that stay as they are drawn are kept only if `keeps_latents`.
+std::vector<int32_t> prepare_inputs(Generator& generator, const SamplingSpec& spec, const SampleArguments& arguments,
+                                    bool keeps_latents, const Frontend& frontend) {
+  check_input_ranges(arguments);
+  const bool is_given = !arguments.latents.empty();
   const bool needs_latents = is_given || arguments.interpolate;
   const bool has_latents = generator.members() == 1 && spec.latent > 0;
-  if ((needs_latents && !has_latents) || (arguments.truncation != 1 && spec.latent == 0))
+  const bool lacks_latents = (needs_latents && !has_latents) || (arguments.truncation != 1 && spec.latent == 0);
+  if (lacks_latents)
     fail(ErrorCode::kUsage, "expected a generator whose samples follow from a latent vector, but {} {}",
          arguments.source, spec.latent == 0 ? "takes none" : "is a mixture of several generators");
 
@@ -197,26 +222,14 @@ std::vector<int32_t> prepare_inputs(Generator& generator, const SamplingSpec& sp
     inputs.labels = choose_labels(arguments.labels, count, arguments.seed, spec);
   const bool scales_given_latents = needs_latents && !generator.has_truncation_layer();
   if (!scales_given_latents) generator.set_truncation(static_cast<float>(arguments.truncation));
-  if (!needs_latents && !(keeps_latents && has_latents)) return inputs.labels;
+  const bool sets_latents = needs_latents || (keeps_latents && has_latents);
+  if (!sets_latents) return inputs.labels;
 
   const Latents drawn = generator.draw_latents(inputs.labels, arguments.seed);
   if (!is_given) inputs.latents.vectors = drawn.vectors;
   if (inputs.latents.attributes.empty()) inputs.latents.attributes = drawn.attributes;
   if (const int64_t steps = arguments.interpolate.value_or(0); steps > 0) {
-    if (is_given && count < 2)
-      fail(ErrorCode::kUsage, "--interpolate needs at least two latent vectors, but {} gives one", arguments.latents);
-    check_sample_count(count * steps);
-    LabeledLatents ends = inputs;
-    if (is_given) {
-      if (std::ranges::count(inputs.labels, inputs.labels[0]) < count)
-        frontend.print(
-            "agon: the class changes halfway between samples of different classes; --labels sets one for all\n");
-      ends = rows_of(inputs, 1, count - 1);
-      inputs = rows_of(inputs, 0, count - 1);
-    } else {
-      ends.latents.vectors = generator.draw_latents(inputs.labels, ~arguments.seed).vectors;
-    }
-    inputs = interpolate(inputs, ends, steps);
+    inputs = interpolation_paths(generator, inputs, count, arguments, frontend);
     if (const ConditionSource source = spec.conditions)
       generator.set_conditions([source, steps](int64_t index, float* condition) { source(index / steps, condition); });
   }

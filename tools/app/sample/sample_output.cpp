@@ -185,6 +185,45 @@ std::vector<std::string> class_folders(const SamplingSpec& spec) {
   return folders;
 }
 
+/// Returns the folder of an image within the output, with its slash, or "". `folders` are those of class_folders().
+std::string image_subfolder(const SampleOutput& output, const Dataset& samples, const std::vector<std::string>& folders,
+                            int32_t label) {
+  if (output.layout == "nnunet") return "imagesTr/";
+  if (samples.annotations().masks) return "images/";
+  return output.layout == "classes" ? folders[label] : "";
+}
+
+/// Returns the mask of sample `index`. With `is_consecutive`, each value is replaced by its index among the mask
+/// values.
+Raster mask_raster(const Dataset& samples, const SamplingSpec& spec, int64_t index, bool is_consecutive) {
+  const Annotations& annotations = samples.annotations();
+  const std::vector<uint8_t>& values = annotations.mask_values;
+  const int64_t area = samples.height() * samples.width();
+  Raster mask = raster_of(samples, spec, index, 1, 0, 1);
+  mask.type = {};
+  mask.samples.clear();
+  for (const uint8_t value : std::span(*annotations.masks).subspan(index * area, area))
+    mask.samples.push_back(
+        static_cast<char>(is_consecutive ? std::ranges::find(values, value) - values.begin() : value));
+  return mask;
+}
+
+/// Returns the dataset.json of a folder. `rows` has [file, label] for each sample, and the files end in `suffix`.
+nlohmann::json folder_description(const SampleOutput& output, const Dataset& samples, const SamplingSpec& spec,
+                                  const nlohmann::json& rows, const std::string& suffix) {
+  const Annotations& annotations = samples.annotations();
+  nlohmann::json table = {{"labels", nullptr}, {"provenance", spec.provenance}, {"source", kGeneratedSignature}};
+  if (output.layout == "nnunet")
+    table.update(nnunet_description(shown_channels(spec), samples.count(), annotations.mask_values, suffix));
+  else if (spec.classes > 0)
+    table.update({{"labels", rows}, {"class_names", names_of_classes(spec)}});
+  const std::vector<float>& soft = annotations.soft_labels;
+  const size_t K = soft.size() / samples.count();
+  for (size_t first = 0; first < soft.size(); first += K)
+    table["soft_labels"].push_back(std::vector(&soft[first], &soft[first] + K));
+  return table;
+}
+
 /// Writes one file per image, for clean-fid, pytorch-fid and torch-fidelity, and their labels as StyleGAN's
 /// dataset.json. With masks, there are the folders images/ and masks/, or those of nnU-Net, which like PNG images of
 /// other than 1 or 3 channels has a file for each channel. The files appear only when all are written.
@@ -192,9 +231,13 @@ void write_folder(const SampleOutput& output, Dataset samples, const SamplingSpe
   const FileFormat& format = folder_format(output, spec);
   if (&format == &kPngFiles && !source_window(spec)) samples = quantize(samples);
   const Annotations& annotations = samples.annotations();
-  const int64_t count = samples.count(), area = samples.height() * samples.width(), channels = shown_channels(spec);
+  const int64_t count = samples.count();
+  const int64_t channels = shown_channels(spec);
   const bool nnunet = output.layout == "nnunet";
-  const bool splits_channels = nnunet || (annotations.masks && &format == &kPngFiles && channels != 1 && channels != 3);
+  const bool exceeds_png = &format == &kPngFiles && channels != 1 && channels != 3;
+  const bool splits_channels = nnunet || (annotations.masks && exceeds_png);
+  const char* const name_prefix = nnunet ? "sample_" : "";
+  const char* const mask_folder = nnunet ? "labelsTr/" : "masks/";
   const std::string suffix = format.suffixes.front();
   const std::vector<std::string> folders = class_folders(spec);
   AtomicFileGroup draft(output.path);
@@ -208,40 +251,25 @@ void write_folder(const SampleOutput& output, Dataset samples, const SamplingSpe
   auto last_progress = std::chrono::steady_clock::now();
   for (int64_t i = 0; i < count; ++i) {
     const int32_t label = samples.classes() > 0 ? samples.labels()[i] : 0;
-    const std::string name = fmt::format("{}{:07}", nnunet ? "sample_" : "", i);
-    const std::string folder = nnunet                       ? "imagesTr/"
-                               : annotations.masks          ? "images/"
-                               : output.layout == "classes" ? folders[label]
-                                                            : "";
-    files.push_back(folder + name + (splits_channels ? "_0000" : "") + suffix);
-    rows.push_back(nlohmann::json::array({files.back(), label}));
-    if (!splits_channels) write(folder + name, raster_of(samples, spec, i, 1, 0, channels));
-    for (int64_t c = 0; splits_channels && c < channels; ++c)
-      write(fmt::format("{}{}_{:04}", folder, name, c), raster_of(samples, spec, i, 1, c, 1));
-    if (annotations.masks) {
-      Raster mask = raster_of(samples, spec, i, 1, 0, 1);
-      mask.type = {};
-      mask.samples.clear();
-      const std::vector<uint8_t>& values = annotations.mask_values;
-      for (const uint8_t value : std::span(*annotations.masks).subspan(i * area, area))
-        mask.samples.push_back(static_cast<char>(nnunet ? std::ranges::find(values, value) - values.begin() : value));
-      write((nnunet ? "labelsTr/" : "masks/") + name, mask);
+    const std::string name = fmt::format("{}{:07}", name_prefix, i);
+    const std::string stem = image_subfolder(output, samples, folders, label) + name;
+    if (splits_channels) {
+      files.push_back(stem + "_0000" + suffix);
+      for (int64_t c = 0; c < channels; ++c)
+        write(fmt::format("{}_{:04}", stem, c), raster_of(samples, spec, i, 1, c, 1));
+    } else {
+      files.push_back(stem + suffix);
+      write(stem, raster_of(samples, spec, i, 1, 0, channels));
     }
+    rows.push_back(nlohmann::json::array({files.back(), label}));
+    if (annotations.masks) write(mask_folder + name, mask_raster(samples, spec, i, /*is_consecutive=*/nnunet));
     if (const auto now = std::chrono::steady_clock::now(); now - last_progress > std::chrono::seconds(5)) {
       frontend.print("agon: {} of {} images\n", format_count(i + 1), format_count(count));
       last_progress = now;
     }
   }
   if (!annotations.attributes.empty()) draft.write("attributes.csv", attribute_table(files, annotations));
-  nlohmann::json table = {{"labels", nullptr}, {"provenance", spec.provenance}, {"source", kGeneratedSignature}};
-  if (nnunet)
-    table.update(nnunet_description(channels, count, annotations.mask_values, suffix));
-  else if (spec.classes > 0)
-    table.update({{"labels", rows}, {"class_names", names_of_classes(spec)}});
-  const std::vector<float>& soft = annotations.soft_labels;
-  for (size_t first = 0, K = soft.size() / count; first < soft.size(); first += K)
-    table["soft_labels"].push_back(std::vector(&soft[first], &soft[first] + K));
-  draft.write("dataset.json", json_text(table));
+  draft.write("dataset.json", json_text(folder_description(output, samples, spec, rows, suffix)));
   draft.commit();
 }
 

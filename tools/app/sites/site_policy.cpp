@@ -152,7 +152,7 @@ int64_t folder_bytes(const std::string& folder) {
   return total;
 }
 
-Watchdog::Watchdog(const char* resource, int64_t limit, std::function<int64_t()> used, AuditLog log,
+Watchdog::Watchdog(const char* resource, int64_t limit, const std::function<int64_t()>& used, const AuditLog& log,
                    const Frontend& frontend)
     : thread_([=, &frontend](const std::stop_token& stop) {
         for (; !stop.stop_requested(); std::this_thread::sleep_for(std::chrono::milliseconds(20))) {

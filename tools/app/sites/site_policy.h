@@ -72,7 +72,8 @@ int64_t folder_bytes(const std::string& folder);
 class Watchdog {
  public:
   /// Starts comparing `used` with `limit`, both in bytes, 50 times a second. `resource` is "memory" or "disk".
-  Watchdog(const char* resource, int64_t limit, std::function<int64_t()> used, AuditLog log, const Frontend& frontend);
+  Watchdog(const char* resource, int64_t limit, const std::function<int64_t()>& used, const AuditLog& log,
+           const Frontend& frontend);
 
  private:
   std::jthread thread_;

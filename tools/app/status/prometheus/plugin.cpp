@@ -77,6 +77,7 @@ class Endpoint {
   prometheus::Exposer exposer_;
 };
 
+// NOLINTNEXTLINE(performance-unnecessary-value-param): MetricsPlugin::listen fixes the signature
 std::shared_ptr<void> listen(const std::string& address, std::function<RunStatus()> status) try {
   return std::make_shared<Endpoint>(address, status);
 } catch (const std::runtime_error&) {
