@@ -25,6 +25,7 @@ jobs:
           apt-get install -y --no-install-recommends git ca-certificates
           git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - uses: actions/checkout@11d5960a326750d5838078e36cf38b85af677262 # v4.4.0
+        with: {fetch-depth: 2}  # for the step tidy
       - uses: actions/cache@0057852bfaa89a56745cba8c7296529d2fc39830 # v4.3.0
         with:
           path: ~/.cache/ccache
@@ -39,7 +40,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        steps: [fresh bookworm, fresh trixie, fresh testing, fresh rootless, clang, fetch_content, slurm integrations, stress,
+        steps: [fresh bookworm, fresh trixie, fresh testing, fresh rootless, clang tidy, fetch_content, slurm integrations, stress,
                 cpu_levels arm cuda, conda_forge wheel, notebook, asan, tsan fuzz, bundle containers]
     runs-on: ubuntu-latest
     timeout-minutes: 360

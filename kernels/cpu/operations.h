@@ -17,6 +17,7 @@ AGON_OPERATIONS(AGON_DECLARE)
 /// Queues body(replica, begin, end) over `count` elements per replica. With `intra_op`, fixed-size blocks run in
 /// parallel.
 template <class Body>
+// NOLINTNEXTLINE(performance-unnecessary-value-param): the task keeps a copy of the body
 void each_element(Stream& stream, int64_t replicas, int64_t count, bool intra_op, Body body) {
   constexpr int64_t kBlock = 16384;
   const int64_t blocks = intra_op ? (count + kBlock - 1) / kBlock : 1;
@@ -29,6 +30,7 @@ void each_element(Stream& stream, int64_t replicas, int64_t count, bool intra_op
 
 /// Queues body(replica, i) for i = 0 .. count - 1. With `intra_op`, the items run in parallel.
 template <class Body>
+// NOLINTNEXTLINE(performance-unnecessary-value-param): the task keeps a copy of the body
 void each_item(Stream& stream, int64_t replicas, int64_t count, bool intra_op, Body body) {
   stream.add({replicas, intra_op ? count : 1, false, [=](int64_t r, int64_t chunk) {
                 if (intra_op) return body(r, chunk);

@@ -33,6 +33,7 @@ inline int64_t chunk_rows(int64_t cols) { return std::max<int64_t>(1, 16384 / co
 
 /// Queues body(replica, begin, end) over all rows. With `intra_op`, chunks of rows run in parallel.
 template <class Body>
+// NOLINTNEXTLINE(performance-unnecessary-value-param): the task keeps a copy of the body
 void each_row(Stream& stream, int64_t replicas, int64_t rows, int64_t cols, bool intra_op, Body body) {
   const int64_t step = intra_op ? chunk_rows(cols) : std::max<int64_t>(rows, 1);
   stream.add({replicas, (rows + step - 1) / step, false,

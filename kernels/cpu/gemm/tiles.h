@@ -15,7 +15,7 @@ namespace agon::cpu {
 
 /// Counts the elements of T (float or Bfloat16) in a 32-bit word.
 template <class T>
-constexpr int64_t kPerWord = sizeof(float) / sizeof(T);
+constexpr int64_t kPerWord = sizeof(float) / sizeof(T);  // NOLINT(bugprone-sizeof-expression): T may be float
 
 /// Returns sum + a * b; for bf16, each lane adds the dot product of a pair.
 template <class T>

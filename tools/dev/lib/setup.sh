@@ -51,6 +51,7 @@ packages_of() {
     deploy) echo podman crun netavark aardvark-dns catatonit iptables iproute2 procps docker-compose systemd systemd-container ;;
     ccache | debootstrap | gcovr | prometheus) echo "$1" ;;
     pip) echo python3-pip ;;
+    tidy) echo git clang-tidy-19 ;;
     clang) echo clang libomp-dev ;;
     fuzz) echo clang libclang-rt-dev libomp-dev ;;
     arm) echo g++-aarch64-linux-gnu qemu-user ;;
