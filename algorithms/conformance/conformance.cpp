@@ -469,7 +469,7 @@ const std::vector<ConformanceCheck>& conformance_checks() {
        check_checkpoints},
       {"faults", "the plan, processes and checkpoints checks pass when a worker fails and rejoins", check_faults,
        check_failing_worker},
-      {"recipe", "penalties, EMA, schedules, frozen heads and a teacher work, on any processes and after resuming",
+      {"recipe", "penalties, EMA, schedules, a frozen backbone and a teacher work, on any processes and after resuming",
        check_recipe},
       {"deadline", "the learning rates follow a schedule that a deadline has shortened", check_deadline},
       {"learning", "the generator learns the ring dataset", check_learning}};

@@ -228,7 +228,7 @@ struct RunConfig {
                                          "same number (lazy regularization; StyleGAN2 uses 16).");
     std::string backbone = keys.text(
         "backbone", "auto",
-        "Pretrained model on whose frozen features the automatic discriminator gets heads: a name on the Hugging Face "
+        "Pretrained model whose frozen features the automatic feature discriminators read: a name on the Hugging Face "
         "Hub, a folder, none, or auto, which means MobileNetV3 for images from 32 x 32 pixels "
         "on, if it can be had.");
     double backbone_start = keys.number("backbone_start", 0, {0, 1},

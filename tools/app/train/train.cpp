@@ -140,7 +140,7 @@ Settings settings_to_resume(const TrainArguments& arguments, const std::string& 
          json_text(recorded), json_text(algorithm));
   check_config_complete(settings, text, config, overrides_of(arguments));
   if (!keep_backbone_start(settings, before) && is_served)  // Sites agree to the settings before the timing.
-    fail(ErrorCode::kUsage, "this budget could switch off the discriminator's heads; extend {} with --iterations",
+    fail(ErrorCode::kUsage, "this budget could switch off the feature discriminators; extend {} with --iterations",
          folder);
   // Compare file names only, because the file may have moved.
   const auto name_of = [](const std::filesystem::path& path) { return (path / "").parent_path().filename(); };
