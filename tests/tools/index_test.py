@@ -615,7 +615,8 @@ class Doubts(Case):
             flags = ["--images", stem, "--skip-bad", *["--masks", stem + "_mask"] * with_masks]
             if pick.random() < 0.4:
                 flags += ["--labels", "t.csv:label"]
-                pandas.DataFrame(table, columns=["file", "label", pick.choice(["patient_id", "other"])]).to_csv(f"{seed}/t.csv", errors="surrogateescape")
+                pandas.DataFrame(table, columns=["file", "label", pick.choice(["patient_id", "other"])], dtype=object).to_csv(
+                    f"{seed}/t.csv", errors="surrogateescape")
             with self.subTest(seed=seed):
                 self.agon(f"data index {seed} {shlex.join(flags)} --out {seed}.csv")
                 results, said = [], []
