@@ -242,7 +242,7 @@ FeatureExtractor FeatureExtractor::read(std::shared_ptr<Device> device, const Sa
   } catch (const Error& error) {
     fail(ErrorCode::kData, "the feature extractor file {} is corrupt: {}", path, error.what());
   }
-  return FeatureExtractor(std::move(device), std::move(card), weights);
+  return FeatureExtractor(std::move(device), card, weights);
 }
 
 void FeatureExtractor::save(const std::string& path) const {
@@ -456,7 +456,7 @@ FeatureExtractor train_extractor(std::shared_ptr<Device> device, const DataSourc
   card.layers = json_text(extractor_layers(card.input, card.classes));
   const std::vector<float> weights = truncate_logits(*extractor_network(card), model);
   card.accuracy = FeatureExtractor(device, card, weights).accuracy(test_set);
-  return FeatureExtractor(std::move(device), std::move(card), weights);
+  return FeatureExtractor(std::move(device), card, weights);
 }
 
 }  // namespace agon

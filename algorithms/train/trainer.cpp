@@ -55,13 +55,13 @@ struct Trainer::Impl {
     std::atomic<int64_t>* progress_counter = nullptr;
   };
 
-  Impl(const Settings& run_settings, const DataSource& run_data, std::shared_ptr<Communicator> ranks,
+  Impl(const Settings& run_settings, const DataSource& run_data, const std::shared_ptr<Communicator>& ranks,
        bool rolls_back = false)
       : inputs{ranks},
         rolled_back(rolls_back),
         settings(choose_settings(run_settings, run_data, *ranks)),
         data(run_data),
-        context(settings, data, std::move(ranks)),
+        context(settings, data, ranks),
         algorithm(make_algorithm(context)),
         fingerprint(run_fingerprint(settings, context, data)),
         outputs(make_outputs(context, *algorithm, data, observers)),
