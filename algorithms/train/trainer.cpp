@@ -360,8 +360,8 @@ struct Trainer::Impl {
   int64_t evaluated_at = -1;
 };
 
-Trainer::Trainer(const Settings& settings, const DataSource& data, std::shared_ptr<Communicator> processes)
-    : impl_(std::make_unique<Impl>(settings, data, std::move(processes))) {}
+Trainer::Trainer(const Settings& settings, const DataSource& data, const std::shared_ptr<Communicator>& processes)
+    : impl_(std::make_unique<Impl>(settings, data, processes)) {}
 Trainer::~Trainer() = default;
 
 void Trainer::add_observer(std::shared_ptr<Observer> observer) { impl_->observers.push_back(std::move(observer)); }

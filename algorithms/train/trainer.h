@@ -34,7 +34,7 @@ class Trainer {
  public:
   /// Builds the models and checks that settings, data and ranks agree. Throws Error(kUsage) or Error(kData).
   Trainer(const Settings& settings, const DataSource& data,
-          std::shared_ptr<Communicator> processes = local_communicator());
+          const std::shared_ptr<Communicator>& processes = local_communicator());
   ~Trainer();
 
   /// Adds an observer. Observers are called in the order in which they were added.

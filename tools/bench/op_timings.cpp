@@ -100,7 +100,7 @@ class Recorder final : public ForwardingDevice<Recorder> {
  private:
   template <class Op>
   static std::string describe_op(const std::string& name, const Op& op) {
-    std::string text = name;
+    std::string text = name;  // NOLINT(performance-unnecessary-copy-initialization): some ops append to it
     if constexpr (requires { op.replicas; }) text += fmt::format(" R{}", op.replicas);
     return text + shape_text(op);
   }

@@ -396,9 +396,9 @@ NB_MODULE(_core, module) {  // NOLINT(performance-unnecessary-value-param): nano
 
   nb::class_<Frontend>(module, "Frontend")
       .def("__init__",
-           [](Frontend* self, std::function<void(const std::string&)> write, int columns) {
+           [](Frontend* self, const std::function<void(const std::string&)>& write, int columns) {
              new (self)
-                 Frontend{std::move(write), [columns] { return columns; },
+                 Frontend{write, [columns] { return columns; },
                           [](const std::string& folder) {
                             return fmt::format("resume with the same call and out={}, resume=True", json_text(folder));
                           }};
