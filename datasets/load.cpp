@@ -172,9 +172,8 @@ DataSource with_options(DataSource source, const std::string& path, const ReadOp
     if (source.test) source.test = with_classes(*source.test, options);
   }
   const bool lacks_sites = !options.site_column.empty() && train.annotations().sites.empty();
-  if (options.window || options.windows_each_file ||
-      !(options.labels + options.group_column + options.images + options.conditions).empty() || lacks_sites ||
-      options.mask_threshold || !options.mask_classes.empty())
+  if (options.has_window() || !(options.labels + options.group_column + options.images + options.conditions).empty() ||
+      lacks_sites || options.mask_threshold || !options.mask_classes.empty())
     log_warning(
         "{} is already converted, so --window, --labels, --mask-classes, --mask-threshold, patterns and columns have "
         "no effect on it",

@@ -32,7 +32,8 @@ int64_t parse_side(std::string_view side, const std::string& size) {
   return pixels;
 }
 
-Window parse_window(const std::string& text) {
+WindowOption parse_window(const std::string& text) {
+  if (text == "each") return WindowOfEachFile();
   const size_t colon = text.find(':');
   const Window window{parse_double(text.substr(0, colon)), parse_double(text.substr(colon + 1))};
   if (!std::isfinite(window.high - window.low) || window.low >= window.high)
@@ -191,8 +192,7 @@ ReadOptions read_options(const Keys& keys) {
     fail(ErrorCode::kUsage, "--resize random-crop needs the size of the patches; add --size, such as --size 64");
   if (options.depth > 0 && options.channels > 0)
     fail(ErrorCode::kUsage, "--depth makes the slices of a volume its channels; remove --channels");
-  options.windows_each_file = window == "each";
-  if (!window.empty() && !options.windows_each_file) options.window = parse_window(window);
+  if (!window.empty()) options.window = parse_window(window);
   if (hold_out != "auto") options.hold_out = hold_out == "yes";
   return options;
 }

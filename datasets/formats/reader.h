@@ -5,6 +5,7 @@
 #include <optional>
 #include <span>
 #include <string>
+#include <variant>
 #include <vector>
 
 #include "datasets/dataset.h"
@@ -17,22 +18,26 @@ struct RawSource;
 /// Limits ReadOptions::size and width, in pixels.
 constexpr int64_t kMaxImageSide = 4096;
 
+/// Stands for --window each, which maps each file by its own percentiles.
+struct WindowOfEachFile {};
+/// Holds the value of --window. Without one, values of more than 8 bits get their file's window, or one from the data.
+using WindowOption = std::variant<std::monostate, Window, WindowOfEachFile>;
+
 /// Holds the options with which a dataset is read.
 struct ReadOptions {
-  int64_t size = 0;                ///< height in pixels; 0: keep, unless sizes are mixed (celeba: 128)
-  int64_t width = 0;               ///< pixels; 0: the same as `size`
-  std::optional<Resize> resize;    ///< see resize()
-  int64_t channels = 0;            ///< 1: gray, 3: RGB, 4: RGB and alpha; 0: all bands, or RGB if any image is in color
-  std::optional<Window> window;    ///< for values of more than 8 bits; default: the file's own, or from the data
-  bool windows_each_file = false;  ///< by its own percentiles, instead of `window`
-  bool data_dependent = true;      ///< false for sites: the window must not be computed from the data
-  bool skip_bad = false;           ///< leave out files that cannot be read, instead of failing
-  std::string labels;              ///< FILE:COLUMN of a table, "none", or an attribute of CelebA
-  std::string group_column;        ///< column whose values, such as patients, stay on one side of the held-out split
-  std::string site_column;         ///< column that names each image's site
-  int slice_axis = 2;              ///< NIfTI: the axis along which a volume is cut into images
-  int64_t default_height = 0;      ///< pixels, for images of mixed sizes without `size`; 0: chosen by the reader
-  int64_t default_width = 0;       ///< pixels
+  int64_t size = 0;              ///< height in pixels; 0: keep, unless sizes are mixed (celeba: 128)
+  int64_t width = 0;             ///< pixels; 0: the same as `size`
+  std::optional<Resize> resize;  ///< see resize()
+  int64_t channels = 0;          ///< 1: gray, 3: RGB, 4: RGB and alpha; 0: all bands, or RGB if any image is in color
+  WindowOption window;           ///< maps values to pixels
+  bool data_dependent = true;    ///< false for sites: the window must not be computed from the data
+  bool skip_bad = false;         ///< leave out files that cannot be read, instead of failing
+  std::string labels;            ///< FILE:COLUMN of a table, "none", or an attribute of CelebA
+  std::string group_column;      ///< column whose values, such as patients, stay on one side of the held-out split
+  std::string site_column;       ///< column that names each image's site
+  int slice_axis = 2;            ///< NIfTI: the axis along which a volume is cut into images
+  int64_t default_height = 0;    ///< pixels, for images of mixed sizes without `size`; 0: chosen by the reader
+  int64_t default_width = 0;     ///< pixels
   /// Receives the findings and skipped files of a source, which are logged if this is null.
   std::function<void(const RawSource&)> on_read;
   std::vector<std::string> classes;      ///< names of all classes, in the order of their labels; empty: from the data
@@ -56,6 +61,12 @@ struct ReadOptions {
   int64_t condition_channels = 0;    ///< gan.condition_channels; unless 0, conditions become the images' last channels
   int64_t crop_step = 1;             ///< pixels between the places at which a patch may begin; see crop_step_of()
 
+  /// Returns true if --window was given, with either kind of value.
+  bool has_window() const { return !std::holds_alternative<std::monostate>(window); }
+  /// Returns the window of --window LOW:HIGH, or null.
+  const Window* fixed_window() const { return std::get_if<Window>(&window); }
+  /// Returns true for --window each.
+  bool windows_each_file() const { return std::holds_alternative<WindowOfEachFile>(window); }
   /// Returns true if `masks` says where they are, in files or arrays of their own.
   bool has_mask_files() const { return !masks.empty() && masks != "none" && masks != "last-channel"; }
   /// Returns true if each file holds a pair side by side.

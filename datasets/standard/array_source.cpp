@@ -22,7 +22,7 @@ constexpr std::string_view kHdf5Magic = "\x89HDF\r\n\x1a\n";
 /// Reads a packed file and its test split, for converting them again.
 RawSource read_packed_splits(const std::string& path, const ReadOptions& options) {
   const Dataset train = read_packed(path);
-  if (train.is_float() || options.window || options.windows_each_file || !options.labels.empty())
+  if (train.is_float() || options.has_window() || !options.labels.empty())
     fail(ErrorCode::kUsage, "{} is already converted; only the size and the channels of packed images can be changed",
          path);
   const std::string test = test_sibling(path);

@@ -662,15 +662,16 @@ class ImageSet {
   void choose_window(const RawSource& source) {
     int64_t deep = 0;
     for (const File& file : files_) deep += file.header.deep ? file.header.frames : 0;
-    if (options_.windows_each_file) return window_each_file();
-    if (options_.window) {
-      window_ = *options_.window;
+    if (options_.windows_each_file()) return window_each_file();
+    if (const Window* fixed = options_.fixed_window()) {
+      window_ = *fixed;
       findings_.push_back(
           {Finding::kPixels, deep > 0 ? fmt::format("Values of more than 8 bits were mapped to 0..255 by --window {}.",
                                                     window_text(window_))
                                       : "--window has no effect, because no image has more than 8 bits."});
+      return;
     }
-    if (options_.window || deep == 0) return;
+    if (deep == 0) return;
 
     WindowEvidence evidence = gather_window_evidence(source, deep);
     if (evidence.with_own > 0)
@@ -690,7 +691,7 @@ class ImageSet {
   /// Records the window, and findings if the images are not all mapped to pixels in the same way.
   void note_windows() {
     const auto deep = std::ranges::count_if(files_, [](const File& file) { return file.header.deep; });
-    if (deep == 0 || options_.windows_each_file) return;
+    if (deep == 0 || options_.windows_each_file()) return;
     if (deep < std::ssize(files_))
       findings_.push_back(
           {Finding::kDoubtfulPixels,
@@ -726,7 +727,7 @@ class ImageSet {
     const int64_t colors = channels - has_alpha(file.header);
     FileValues values;
     decode_or_fail(file, [&](int64_t, Frame& frame) {
-      if (frame.window && !options_.window) return;
+      if (frame.window && !options_.fixed_window()) return;
       values.is_inverted = frame.inverted;
       if (has_nan(frame) && !warned_of_nan_.exchange(true))
         findings_.push_back(
@@ -876,7 +877,7 @@ class ImageSet {
 
   /// Returns the pixels of a deep frame.
   std::vector<uint8_t> apply_window(const File& file, const Frame& frame) {
-    const Window window = file.window.value_or(options_.window || !frame.window ? window_ : *frame.window);
+    const Window window = file.window.value_or(options_.fixed_window() || !frame.window ? window_ : *frame.window);
     std::vector<uint8_t> pixels(frame.values.size());
     const Window mapping = frame.inverted ? Window{window.high, window.low} : window;
     std::ranges::transform(frame.values, pixels.begin(), [&](float value) {

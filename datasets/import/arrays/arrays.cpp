@@ -208,7 +208,7 @@ std::vector<Window> float_windows(const std::vector<Window>& ranges, const Eleme
                                     why, lies_within(all, window) ? "" : "; values outside are clipped")});
     return std::vector(ranges.size(), window);
   };
-  if (options.window) return common(*options.window, "--window");
+  if (const Window* window = options.fixed_window()) return common(*window, "--window");
   if (type.bytes == 1) return common(byte_range(type), "the range of their type");
   if (!options.data_dependent && lies_within(all, {-1, 1})) return common({-1, 1}, "the default window");
   check_may_use_data(options, path);
@@ -260,7 +260,7 @@ Window pixel_window(std::vector<ArraySplit>& splits, const std::string& path, co
   };
   if (type.bytes == 1)
     return type.kind == ElementType::kUnsigned ? byte_range(type) : fixed(byte_range(type), "the range of their type");
-  if (options.window) return fixed(*options.window, "--window");
+  if (const Window* window = options.fixed_window()) return fixed(*window, "--window");
   if (lies_within(overall_range(channel_ranges(splits, path)), {0, 255})) return fixed({0, 255}, "there are no others");
   const SampleReader& train = *splits[0].reader;
   const int64_t values = train.count() * train.size(), step = values / kWindowSamples + 1;
@@ -278,7 +278,7 @@ void read_as_pixels(std::vector<ArraySplit>& splits, const std::string& path, co
                     Findings& findings) {
   const Window window = pixel_window(splits, path, options, findings);
   const bool deep = splits[0].samples->type.bytes > 1;
-  if (options.window && !deep)
+  if (options.fixed_window() && !deep)
     findings.push_back({Finding::kPixels, "--window has no effect, because the images have 8 bits."});
   if (deep && window != Window{0, 255}) splits[0].raw.pixel_info.window = window;
   for (ArraySplit& split : splits) {
@@ -314,7 +314,7 @@ void survey_values(std::vector<ArraySplit>& splits, const SampleAxes& axes, cons
              {.values = rounded_range(all)}, "the training split",
              {.values = rounded_range(overall_range(sample_ranges(*splits[1].reader)))}, "its test split"))
       findings.push_back({Finding::kDoubtfulPixels, difference});
-  if (type.kind == ElementType::kBool || !(axes.is_image() || options.window)) return;
+  if (type.kind == ElementType::kBool || !(axes.is_image() || options.fixed_window())) return;
   const Window window = splits[0].raw.is_float() ? overall_range(splits[0].raw.windows)
                                                  : splits[0].raw.pixel_info.window.value_or(byte_range({}));
   const auto narrow = std::ranges::count_if(ranges, [&](const Window& range) { return uses_little_of(range, window); });
@@ -659,7 +659,7 @@ RawSource read_arrays(const std::vector<NamedArray>& arrays, const std::string& 
     return read_paired_arrays(arrays, path, options);
   if (!options.site_column.empty())
     fail(ErrorCode::kUsage, "--site-column applies to image files with a table, not to the arrays of {}", path);
-  if (options.windows_each_file)
+  if (options.windows_each_file())
     fail(ErrorCode::kUsage, "--window each applies to image files, not to the arrays of {}", path);
   ChosenArrays chosen = choose_arrays(arrays, path, options);
   settle_labels_and_attributes(chosen, path, options);

@@ -116,7 +116,7 @@ class ConditionReader {
                           (has_size ? arguments_.size : fmt::format("{}x{}", input_.height, input_.width)));
     std::ranges::copy(arguments_.reading, std::back_inserter(assignments));
     options_ = data_options(assignments);
-    options_.window = spec_.pixels.window;
+    if (spec_.pixels.window) options_.window = *spec_.pixels.window;
     options_.hold_out = false;
     pattern_ = std::exchange(options_.images, "");
     const std::string data = recorded("path"), half = recorded("paired");
@@ -191,7 +191,7 @@ class ConditionReader {
     check_is_single(header, name);
     ReadOptions options = options_;
     options.channels = channels_of(header);
-    if (!header.deep) options.window.reset();
+    if (!header.deep && options.fixed_window()) options.window = std::monostate();
     const auto read = [&](const std::filesystem::path&, const ReadOptions& with) {
       ImageFiles files{.name = tree->name,
                        .train = {{.name = name, .mask = mask_values_.empty() ? "" : name}},

@@ -180,7 +180,7 @@ std::optional<Dataset> load_samples(const std::string& source, const Dataset& re
   if (real_pixels.depth > 0 && detect_format(source).kind == "folder") options.depth = real.channels();
   if (real_pixels.slice_axis != PixelInfo().slice_axis) options.slice_axis = real_pixels.slice_axis;
   const std::optional<Window> window = real_pixels.window;
-  if (window && needs_window(source, options)) options.window = window;
+  if (window && !options.windows_each_file() && needs_window(source, options)) options.window = *window;
   const bool is_packed = is_packed_file(source, options);
   if (doubts && is_packed && has_other_tensors(source))
     doubts->push_back("The samples come with other tensors, which were not audited. Remove them.");
