@@ -128,6 +128,16 @@ class BuiltIn(Case):
         self.agon("sample c --conditions two.safetensors --count 2 --out grid.png")
         self.assertIn("gan.condition_channels=3", self.agon(f"train net.toml --data two.safetensors {SHORT}2 --set gan.condition_channels=1", 2))
 
+    def test_conditions_get_the_window_of_training(self):
+        for i in range(12):
+            save(f"dim/in/{i}.png", photo() // 4), save(f"dim/out/{i}.png", photo())
+        reading = "--images out/{id} --conditions in/{id} --window each --size 16 --hold-out no"
+        self.agon(f"data convert dim dim.safetensors {reading}")
+        self.agon(f"train net.toml --data dim {reading} {SHORT}2")
+        for conditions, out in ("dim/in", "files.npy"), ("dim.safetensors", "packed.npy"):
+            self.agon(f"sample run2 --count 12 --conditions {conditions} --out {out}")
+        self.assertEqual(*(sorted(x.tobytes() for x in np.load(out)) for out in ("files.npy", "packed.npy")))
+
     def test_other_sizes_and_other_files(self):
         save("mixed/a.png", wide := photo(20, 36))
         save("mixed/a.tif", photo(9, 7))

@@ -116,7 +116,10 @@ class ConditionReader {
                           (has_size ? arguments_.size : fmt::format("{}x{}", input_.height, input_.width)));
     std::ranges::copy(arguments_.reading, std::back_inserter(assignments));
     options_ = data_options(assignments);
-    if (spec_.pixels.window) options_.window = *spec_.pixels.window;
+    if (spec_.pixels.window)
+      options_.window = *spec_.pixels.window;
+    else if (recorded("window") == "each")
+      options_.window = WindowOfEachFile();
     options_.hold_out = false;
     pattern_ = std::exchange(options_.images, "");
     const std::string data = recorded("path"), half = recorded("paired");
