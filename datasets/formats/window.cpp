@@ -12,6 +12,27 @@ namespace {
 constexpr const char* kWhyNotFromData =
     "sites cannot use a window from the data, which differs between sites and leaks information";
 
+/// Returns the percentiles 0.5 and 99.5 of `sample`, or its extremes if those are equal, and what it has chosen.
+/// Reorders `sample`, which must be finite and not empty.
+std::pair<Window, const char*> sample_percentiles(std::vector<float>& sample) {
+  const auto ranked = [&](auto position) {
+    std::nth_element(sample.begin(), position, sample.end());
+    return static_cast<double>(*position);
+  };
+  const auto without = [&](std::ptrdiff_t outliers) {
+    return Window{ranked(sample.begin() + outliers), ranked(sample.end() - 1 - outliers)};
+  };
+  const Window window = without(std::ssize(sample) / 200);
+  if (window.low < window.high) return {window, "percentiles 0.5 and 99.5"};
+  return {without(0), "minimum and maximum"};  // sparse data, such as masks
+}
+
+/// Returns `window`, with a positive width if it has none.
+Window with_positive_width(Window window) {
+  if (window.low == window.high) window.high += std::max(1.0, std::abs(window.low));
+  return window;
+}
+
 }  // namespace
 
 bool uses_little_of(const Window& range, const Window& window) {
@@ -40,26 +61,13 @@ Window percentile_window(std::vector<float> sample, const Window& type_range, co
   info.window_is_from_data = true;
   std::erase_if(sample, [](float value) { return !std::isfinite(value); });
   if (sample.empty()) fail(ErrorCode::kData, "expected finite values in {}, found only NaN or infinity", source);
-  const auto without = [&](std::ptrdiff_t outliers) {
-    const auto ranked = [&](auto position) {
-      std::nth_element(sample.begin(), position, sample.end());
-      return static_cast<double>(*position);
-    };
-    return Window{ranked(sample.begin() + outliers), ranked(sample.end() - 1 - outliers)};
-  };
-  Window window = without(std::ssize(sample) / 200);
-  const char* choice = "percentiles 0.5 and 99.5";
-  if (window.low == window.high) {  // sparse data, such as masks
-    window = without(0);
-    choice = "minimum and maximum";
-  }
+  auto [window, choice] = sample_percentiles(sample);
   const double range = type_range.high - type_range.low;
   if (range > 0 && (window.high - window.low >= 0.9 * range || window.low == window.high)) {
     window = type_range;
     choice = "the whole range of their type";
-  } else if (window.low == window.high) {
-    window.high += std::max(1.0, std::abs(window.low));
   }
+  window = with_positive_width(window);
   findings.push_back(
       {Finding::kPixels,
        fmt::format("Values of more than 8 bits were mapped to 0..255 by the window {} ({}), computed from the data; "
@@ -68,11 +76,7 @@ Window percentile_window(std::vector<float> sample, const Window& type_range, co
   return window;
 }
 
-Window own_window(std::vector<float> sample) {
-  Findings findings;
-  PixelInfo info;
-  return percentile_window(std::move(sample), {}, {}, "a file", findings, info);
-}
+Window own_window(std::vector<float> sample) { return with_positive_width(sample_percentiles(sample).first); }
 
 double cropped_fraction(int64_t height, int64_t width, const ReadOptions& options) {
   if (options.size == 0 || options.resize) return 0;
