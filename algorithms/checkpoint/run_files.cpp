@@ -30,7 +30,7 @@ std::string fallback_generator(const std::string& path) {
 
 void check_formats(const std::string& folder) {
   std::vector<fs::path> files;
-  for (const char* name : {"config.toml", "reading.toml", "config.json", "status.json", "summary.json",
+  for (const char* name : {"config.toml", "reading.toml", "config.json", kStatusFile, "summary.json",
                            "generator.safetensors", "model.safetensors", kBestGeneratorFile, kTeacherFile})
     files.push_back(Folder(folder) / name);
   std::error_code ignored;

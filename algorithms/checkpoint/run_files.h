@@ -1,4 +1,4 @@
-// Finds the generator in a run folder.
+// Names files of a run folder, and finds the generator in it.
 #pragma once
 
 #include <string>
@@ -9,6 +9,10 @@ namespace agon {
 constexpr const char* kBestGeneratorFile = "generator-best.safetensors";
 /// Names the empty file that marks a run folder whose training has ended with Diverged.
 constexpr const char* kDivergedFile = ".diverged";
+/// Names the file in which a process keeps its status, for `agon status`.
+constexpr const char* kStatusFile = "status.json";
+/// Names the file that a process locks while it keeps kStatusFile.
+constexpr const char* kStatusLockFile = "status.lock";
 
 /// Returns the file of a run's best generator if the run has since collapsed or diverged, and "" otherwise.
 std::string fallback_generator(const std::string& path);

@@ -147,8 +147,8 @@ void prune_best_snapshots(const Folder& checkpoints) {
 /// Returns whether `entry` may have been left by a run that failed before it wrote config.toml.
 bool is_leftover(const fs::directory_entry& entry) {
   const std::string name = entry.path().filename().string();
-  if (name == ".lock" || name == kRunIdFile || name == kSitesFile || name == "audit.jsonl" || name == "status.json" ||
-      name == "status.lock" || name == ".offer" || (name.starts_with(".") && name.ends_with(".partial")))
+  if (name == ".lock" || name == kRunIdFile || name == kSitesFile || name == "audit.jsonl" || name == kStatusFile ||
+      name == kStatusLockFile || name == ".offer" || (name.starts_with(".") && name.ends_with(".partial")))
     return true;
   std::error_code ignored;
   if ((name != "samples" && name != "checkpoints") || entry.is_symlink(ignored) || !entry.is_directory(ignored))

@@ -5,6 +5,7 @@
 #include <map>
 #include <set>
 
+#include "algorithms/checkpoint/run_files.h"
 #include "engine/config/toml.h"
 #include "engine/io/files.h"
 #include "engine/io/folder.h"
@@ -370,12 +371,12 @@ ReportedRun run_without_metrics(const std::string& path, const app::RunStatus& s
 
 ReportedRun load_reported_run(const std::string& path, ShapeCache& shapes, const app::Frontend& frontend) {
   const auto has = [&](const char* name) { return Folder(path).has(name); };
-  if (!has("metrics.jsonl") && (has(app::kStatusFile) || has("consent")))
+  if (!has("metrics.jsonl") && (has(kStatusFile) || has("consent")))
     if (const app::RunStatus status = app::read_status(path); status.role == "site" || !has("config.toml"))
       return run_without_metrics(path, status);
   ReportedRun run{.record = read_record(path)};
   try {
-    if (has(app::kStatusFile)) run.status = app::read_status(path);
+    if (has(kStatusFile)) run.status = app::read_status(path);
   } catch (const Error& error) {
     frontend.print("agon: warning: {}\n", error.what());
   }

@@ -9,6 +9,7 @@
 #include <memory>
 #include <thread>
 
+#include "algorithms/checkpoint/run_files.h"
 #include "engine/io/files.h"
 #include "engine/io/folder.h"
 #include "engine/parts.h"
@@ -24,7 +25,7 @@ namespace {
 
 /// Returns true if a process keeps its status in the folder, or holds its lock and has not written its final summary.
 bool is_running(const std::string& run) {
-  if (is_locked(Folder(run) / app::kStatusLockFile)) return app::read_status(run).is_live();
+  if (is_locked(Folder(run) / kStatusLockFile)) return app::read_status(run).is_live();
   if (!Folder(run).is_locked()) return false;
   return !Folder(run).has("summary.json") || read_summary(run).value("interrupted", true);
 }

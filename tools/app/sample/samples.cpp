@@ -6,6 +6,7 @@
 #include <nlohmann/json.hpp>
 #include <set>
 
+#include "algorithms/checkpoint/run_files.h"
 #include "datasets/float_samples.h"
 #include "datasets/formats/packed.h"
 #include "datasets/formats/window.h"
@@ -155,7 +156,7 @@ bool has_other_tensors(const std::string& path) {
 bool holds_generator(const std::string& source) {
   const std::filesystem::path path(source);
   if (const Folder folder(source); is_directory(path))
-    return folder.has("config.toml") || folder.has("status.lock") || folder.has("generator.safetensors") ||
+    return folder.has("config.toml") || folder.has(kStatusLockFile) || folder.has("generator.safetensors") ||
            folder.has("model.safetensors");
   if (path.extension() != ".safetensors") return false;
   const FileKind kind = SafetensorsFile::open(source).kind();

@@ -8,6 +8,7 @@
 #include <filesystem>
 #include <nlohmann/json.hpp>
 
+#include "algorithms/checkpoint/run_files.h"
 #include "engine/config/toml.h"
 #include "engine/io/files.h"
 #include "engine/io/folder.h"

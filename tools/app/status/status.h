@@ -9,9 +9,6 @@
 
 namespace agon::app {
 
-/// Names the file in which a process keeps its RunStatus, and the file that it locks meanwhile.
-inline constexpr const char *kStatusFile = "status.json", *kStatusLockFile = "status.lock";
-
 /// Describes one site of a run.
 struct SiteStatus {
   std::string name;

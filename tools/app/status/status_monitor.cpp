@@ -6,6 +6,7 @@
 #include <filesystem>
 #include <nlohmann/json.hpp>
 
+#include "algorithms/checkpoint/run_files.h"
 #include "algorithms/core/context.h"
 #include "algorithms/core/options.h"
 #include "engine/io/folder.h"
