@@ -274,15 +274,22 @@ void check_flaws(const Index& index, const ReadOptions& options) {
                    "leave such files out, if the patterns are right", {"--skip-bad"});
 }
 
-/// Throws Error(kData) if the files seem to hold pairs, and nobody has said whether they do.
-void check_halves(const Index& index, const ReadOptions& options) {
+/// Throws Error(kData) if the files seem to hold pairs side by side, and nobody has said whether they do. Adds a
+/// warning for pairs one above the other, which no option reads.
+void check_halves(Index& index, const ReadOptions& options) {
   const bool has_partners = index.has(&IndexRow::mask) || index.has(&IndexRow::condition);
-  if (options.paired.empty() && !options.keeps_generated && !has_partners &&
-      are_side_by_side(index.tree, index.files()))
+  if (!options.paired.empty() || options.keeps_generated || has_partners) return;
+  const Paths files = index.files();
+  if (are_side_by_side(index.tree, files))
     fail(ErrorCode::kData,
          "the files in {}, such as {}, seem to hold two images side by side; name the half that is the condition of "
          "the other with --paired left or --paired right, or pass --paired no if each file is one image",
          index.tree.name, index.rows.front().file);
+  if (are_stacked_pairs(index.tree, files))
+    index.findings.push_back({Finding::kDoubtfulPixels,
+                              "the files seem to hold two images, one above the other, but each is read as one; save "
+                              "the halves in two folders for --images and --conditions, or pass --paired no",
+                              "such as " + index.rows.front().file});
 }
 
 }  // namespace

@@ -95,23 +95,26 @@ double pairing_score(const FileTree& tree, const Paths& a, const Paths& b, size_
   return paired / deviation / std::sqrt(n);
 }
 
-/// Returns true if the halves of the image at `path` seem to be two images.
-bool has_two_halves(const FileTree& tree, const std::string& path) try {
+/// Returns true if the halves of the image at `path` seem to be two images. Halves that are `stacked` are examined as
+/// the left and the right half of the transposed image.
+bool has_two_halves(const FileTree& tree, const std::string& path, bool stacked) try {
   constexpr int64_t kMaxPixels = 1 << 24, kMinWidth = 32;
   const FileBytes file = tree.read(path, SIZE_MAX);
   if (image_format(file.bytes) == "DICOM") return false;
   const ImageHeader header = read_image_header(file.bytes, path);
-  const int64_t H = header.height, W = header.width, C = header.channels;
+  const int64_t H = stacked ? header.width : header.height, W = stacked ? header.height : header.width;
+  const int64_t C = header.channels;
   if (header.deep || header.frames != 1 || W % 2 != 0 || W < kMinWidth || 2 * W < 3 * H || H * W > kMaxPixels)
     return false;
   std::vector<uint8_t> pixels;
   decode_frames(file.bytes, path, {}, [&](Frame& frame) { pixels = std::move(frame.pixels); });
   if (std::ssize(pixels) != H * W * C) return false;
 
+  const auto pixel_at = [&](int64_t y, int64_t x) { return &pixels[(stacked ? x * H + y : y * W + x) * C]; };
   const auto step_at = [&](int64_t x) {  // the mean difference from the column to the left
     double sum = 0;
     for (int64_t y = 0; y < H; ++y)
-      for (int64_t at = (y * W + x) * C; at < (y * W + x + 1) * C; ++at) sum += std::abs(pixels[at] - pixels[at - C]);
+      for (int64_t c = 0; c < C; ++c) sum += std::abs(pixel_at(y, x)[c] - pixel_at(y, x - 1)[c]);
     return sum / (H * C);
   };
   const auto steps_at = [&](int64_t distance) { return (step_at(W / 2 - distance) + step_at(W / 2 + distance)) / 2; };
@@ -120,7 +123,8 @@ bool has_two_halves(const FileTree& tree, const std::string& path) try {
 
   int64_t colored[2] = {};  // pixels in the left and the right half
   for (int64_t p = 0; p < H * W && C >= 3; ++p) {
-    const auto [low, high] = std::minmax({pixels[p * C], pixels[p * C + 1], pixels[p * C + 2]});
+    const uint8_t* const pixel = pixel_at(p / W, p % W);
+    const auto [low, high] = std::minmax({pixel[0], pixel[1], pixel[2]});
     colored[p % W >= W / 2] += high - low > 12;
   }
   const auto [fewer, more] = std::minmax(colored[0], colored[1]);
@@ -129,14 +133,23 @@ bool has_two_halves(const FileTree& tree, const std::string& path) try {
   return false;
 }
 
-}  // namespace
-
-bool are_side_by_side(const FileTree& tree, const Paths& paths) {
+/// Returns true if has_two_halves() holds for two thirds of a sample of `paths`.
+bool most_have_two_halves(const FileTree& tree, const Paths& paths, bool stacked) {
   const size_t count = std::min<size_t>(paths.size(), 16);
   size_t misses = 0;
   for (size_t i = 0; i < count && 3 * misses <= count; ++i)
-    misses += !has_two_halves(tree, paths[i * paths.size() / count]);
+    misses += !has_two_halves(tree, paths[i * paths.size() / count], stacked);
   return count >= 4 && 3 * misses <= count;
+}
+
+}  // namespace
+
+bool are_side_by_side(const FileTree& tree, const Paths& paths) {
+  return most_have_two_halves(tree, paths, /*stacked=*/false);
+}
+
+bool are_stacked_pairs(const FileTree& tree, const Paths& paths) {
+  return most_have_two_halves(tree, paths, /*stacked=*/true);
 }
 
 std::map<Look, Paths> sample_looks(const FileTree& tree, const Paths& paths, size_t count) {

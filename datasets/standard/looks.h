@@ -19,6 +19,8 @@ bool are_photos(const FileTree& tree, const Paths& paths);
 /// Returns true if most of a sample of `paths` hold two images side by side: they have a seam in the middle, or one
 /// half is gray and the other in color.
 bool are_side_by_side(const FileTree& tree, const Paths& paths);
+/// Works like are_side_by_side() for two images one above the other.
+bool are_stacked_pairs(const FileTree& tree, const Paths& paths);
 
 /// Returns true if a[i] and b[i] show the same thing, perhaps in different modalities: in a sample of the pairs, their
 /// mutual information (Viola and Wells 1997) is far above that of a[i] and b[j].

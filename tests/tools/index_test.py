@@ -438,6 +438,14 @@ class Pairs(Case):
         self.assertTrue(any(line.repeat(zoom, 0).tobytes() in shown for zoom in range(1, 9)))
         self.agon(f"train --data d --paired right {FAST} --out run", 0, "conditions are not used")
 
+    def test_two_images_one_above_the_other(self):
+        for i in range(6):
+            Image.fromarray(np.vstack([scene(i), scene(10 + i)])).save(new(f"d/{i}.png"))
+            scene(i, 2 * SIDE, SIDE).save(new(f"tall/{i}.jpg"), quality=20)
+        self.read("d", "one above the other")
+        for source in "d --paired no", "tall":
+            self.assertNotIn("one above the other", self.agon(f"data info {source}"))
+
 
 class Doubts(Case):
     def test_plain_class_folders_never_stop(self):
