@@ -112,6 +112,7 @@ std::string doubt_loose_masks(const FileTree& tree, const Rows& rows) {
 
 const Words kPatientWords = {"patient", "pat", "pid", "subject", "subj", "sub", "participant", "case"},
             kPartWords = {"study", "series", "part", "chunk", "shard", "batch", "fold", "subset"};
+const Words kNumberedClassWords = {"class", "cls", "category", "obj", "object"};
 
 /// Returns the first of `counted` that a number follows in `name`, with that number; empty if there is none.
 std::string numbered_word(std::string_view name, const Words& counted) {
@@ -120,6 +121,14 @@ std::string numbered_word(std::string_view name, const Words& counted) {
     if (is_among(ascii_lower(words[i]), counted) && has_digit(words[i + 1]))
       return fmt::format("{}{}", words[i], words[i + 1]);
   return {};
+}
+
+/// Returns true if the file names give several numbers to one of `counted`, and most numbers have several files.
+bool names_number_sets(const Rows& rows, const Words& counted) {
+  std::unordered_map<std::string, size_t> sets;  // their numbers of files
+  for (const IndexRow& row : rows) ++sets[numbered_word(stem_of(row.file), counted)];
+  const auto has_several = [](const auto& set) { return !set.first.empty() && set.second > 1; };
+  return sets.size() > 1 && 2 * std::ranges::count_if(sets, has_several) > std::ssize(sets);
 }
 
 /// Returns true for the folders of patients, studies and parts of a download, such as sub-01 and images_part_2.
@@ -231,15 +240,18 @@ std::string doubt_omissions(const Index& index, const std::vector<Lack>& omissio
 }  // namespace
 
 void note_unread_names(Index& index, const ReadOptions& options) {
+  if ((options.images + options.labels).empty() && !index.has(&IndexRow::label) && !index.has(&IndexRow::mask) &&
+      names_number_sets(index.rows, kNumberedClassWords))
+    index.findings.push_back({Finding::kDoubtfulLabels,
+                              "the file names seem to number classes, but the images are read without labels; write "
+                              "{class} for that number, as in --images 'obj{class:d}_*', or pass --labels none",
+                              "such as " + index.rows.front().file});
   if (index.has(&IndexRow::split)) return;
   if (const std::string doubt = options.images.empty() ? "" : doubt_unread_splits(index.rows); !doubt.empty())
     index.findings.push_back(
         {Finding::kLayout, "The pattern has no {split}, so the dataset's own splits are mixed", doubt});
   if (!options.holds_out() || index.has(&IndexRow::group) || index.layouts.contains(Layout::kDicom)) return;
-  std::unordered_map<std::string, size_t> patients;  // their numbers of images
-  for (const IndexRow& row : index.rows) ++patients[numbered_word(stem_of(row.file), kPatientWords)];
-  const auto has_several = [](const auto& patient) { return !patient.first.empty() && patient.second > 1; };
-  if (patients.size() > 1 && 2 * std::ranges::count_if(patients, has_several) > std::ssize(patients))
+  if (names_number_sets(index.rows, kPatientWords))
     index.findings.push_back({Finding::kSplitsOverlap,
                               "the file names seem to number patients, whose images may be on both sides of the "
                               "held-out split; write {group} for that part of the names in --images",

@@ -10,7 +10,7 @@ namespace agon {
 /// for images that are versions or masks of others.
 void find_doubts(Index& index, const ReadOptions& options, bool compares_images);
 
-/// Adds to index.findings the splits and patients that the paths seem to name, but the rows do not have.
+/// Adds to index.findings the classes, splits and patients that the paths seem to name, but the rows do not have.
 void note_unread_names(Index& index, const ReadOptions& options);
 
 /// Adds to index.doubts the archives, tables, lists and annotations among Index::other_files.

@@ -338,6 +338,17 @@ class Patterns(Case):
         for source in "d --images '{split}/{class}/*'", "e --images '{class}/{group}_*'", "e --hold-out no":
             self.assertNotRegex(self.agon(f"data info {source}"), "has no {split}|number patients")
 
+    def test_classes_that_file_names_number_are_pointed_out(self):
+        for i in range(40):
+            photo(f"d/obj{i // 10}__{i % 10}.png", i)
+            photo(f"e/object_{i}.png", i)
+            photo(f"f/{2007 + i // 10}_{i:06}.png", i)
+        self.read("d", "seem to number classes", "--images 'obj{class:d}_*'")
+        advised = "d --images 'obj{class:d}_*'"
+        self.assertEqual(sorted(set(self.read(advised)[0]["names"])), list("0123"))
+        for source in advised, "d --labels none", "e", "f":
+            self.assertNotIn("number classes", self.agon(f"data info {source}"))
+
     def test_names_in_paths_and_of_tables_are_not_recorded(self):
         for i in range(40):
             photo(f"d/{(name := f'Marker_{chr(65 + i // 2)}')}_{i}.png", i)
