@@ -386,7 +386,7 @@ Scores Evaluator::Impl::score_images(const FeatureExtractor::Output& output, con
     for (const auto& [name, statistics] : class_statistics(output, classes))
       if (real_by_class.contains(name))
         distances.push_back(s.fd_by_class[name] = frechet_distance(statistics, real_by_class.at(name)));
-    if (!distances.empty()) s.intra_fd = mean_of(distances);
+    if (distances.size() > 1) s.intra_fd = mean_of(distances);
   }
   s.mark_unreliable(base.unreliable);
   return s;

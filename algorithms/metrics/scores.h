@@ -40,7 +40,7 @@ struct Scores {
   std::optional<double> recall;        ///< see PrecisionRecall
   std::optional<double> density;       ///< see PrecisionRecall
   std::optional<double> coverage;      ///< see PrecisionRecall
-  std::optional<double> intra_fd;      ///< mean of fd_by_class (Miyato & Koyama 2018)
+  std::optional<double> intra_fd;      ///< mean of fd_by_class, if that has several (Miyato & Koyama 2018)
   std::optional<int64_t> modes;        ///< point data: number of modes covered
   std::optional<int64_t> modes_total;  ///< point data: number of modes
   std::optional<double> high_quality;  ///< point data: fraction within 3 standard deviations of a mode

@@ -167,6 +167,12 @@ class Scores(Case):
         self.assertEqual(sorted(right["fd_by_class"]), ["0", "1", "2"])
         self.assertGreater(wrong["intra_fd"], 20 * right["intra_fd"])
 
+    def test_one_class_has_no_mean_over_classes(self):
+        np.savez("one.npz", x=self.fake, y=np.where(np.arange(len(self.fake)) < 3, self.labels, 0))
+        scores = self.score(samples="one.npz")
+        self.assertEqual(list(scores["fd_by_class"]), ["0"])
+        self.assertNotIn("intra_fd", scores)
+
     def test_features_of_real_images_are_computed_once(self):
         self.environment["AGON_CACHE"] = "own-cache"
         first = self.score()["fd"]

@@ -33,9 +33,8 @@ void print_scores(const Scores& scores) {
                  error == scores.standard_error.end() ? "" : "± " + format_number(error->second), score.title,
                  score.note);
   }
-  if (scores.intra_fd)
-    for (const auto& [name, distance] : scores.fd_by_class)
-      print_stdout("  fd of class {}: {}\n", name, format_number(distance));
+  for (const auto& [name, distance] : scores.fd_by_class)
+    print_stdout("  fd of class {}: {}\n", name, format_number(distance));
 }
 
 /// Adds the options of agon sample that choose the generator's inputs.
