@@ -127,7 +127,9 @@ class GradientCheck {
     const double found = variable.gradient[i];
     std::vector<double> slopes;
     const auto agrees = [&](float h) {  // A smaller step may avoid a kink.
-      slopes.push_back((loss_with(element, x + h) - loss_with(element, x - h)) / (double{x + h} - (x - h)));
+      const double above = loss_with(element, x + h);
+      const double below = loss_with(element, x - h);
+      slopes.push_back((above - below) / (double{x + h} - (x - h)));
       return std::abs(slopes.back() - found) <= tolerance_ * largest + 1e-7 * std::sqrt(squares_) / h;
     };
     if (std::ranges::none_of(std::array{1e-2f, 1e-3f, 1e-4f}, agrees))
