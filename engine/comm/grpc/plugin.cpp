@@ -148,8 +148,13 @@ class RootClient final : public Client, public Relay, private grpc::CallbackGene
         for (const Coordinator::PeerPtr& peer : revocations_.take_revoked()) coordinator_.revoke(peer);
       });
   }
-  // NOLINTNEXTLINE(bugprone-exception-escape): if the server cannot be stopped, the process has to end
-  ~RootClient() override { shut_down(Seconds::zero()); }  // sites reconnect, whatever they have missed
+  ~RootClient() override {
+    try {
+      shut_down(Seconds::zero());  // Sites reconnect, whatever they have missed.
+    } catch (...) {  // The run has ended anyway, but gRPC's destructor would wait for the open streams forever.
+      if (server_) server_->Shutdown(std::chrono::system_clock::now());
+    }
+  }
 
   void exchange(std::span<const Outgoing> out, std::span<const Incoming> in) override {
     std::vector<Message> messages;
