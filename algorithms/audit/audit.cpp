@@ -19,7 +19,7 @@ namespace agon {
 namespace {
 
 constexpr int64_t kAuditSide = 64;  // larger images are downscaled, which bounds time and memory
-constexpr int64_t kAuditSamples = 20'000, kMinAuditSamples = 2'000, kCheckedSamples = 5'000;
+constexpr int64_t kAuditSamples = 20'000, kCheckedSamples = 5'000;
 constexpr double kSamplingFlops = 2e12;
 constexpr int64_t kMinSamplesPerClass = 5;  // rare classes are the likeliest to be memorized
 constexpr int64_t kFewTestImages = 100;

@@ -27,6 +27,9 @@ constexpr const char* kNearCopiesNote =
     "on "
     "one image of each such set, and hold out whole sets.";
 
+/// Is the smallest number of samples that an audit draws by default.
+constexpr int64_t kMinAuditSamples = 2'000;
+
 /// Holds the real images of an audit.
 struct AuditData {
   Dataset train;                          ///< all available images that the generator was trained on

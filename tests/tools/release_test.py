@@ -94,6 +94,24 @@ class Claims(Case):
         os.remove("run/verdict.json")
         self.agon(f"release run --data copies.npz {AUDIT} --out release", 5)  # The audit finds the copies again.
 
+    def test_fewer_samples_improve_no_verdict(self):
+        random = np.random.default_rng(1)
+        for name in "data", "unseen":
+            np.savez(name, images=random.integers(0, 256, (400, 8, 8), np.uint8), labels=np.arange(400) % 2)
+        self.agon(f"{TRAIN} run.evaluate_every=0 --data data.npz --hold-out no --workers 1 --out run")
+        few, many = f"--unseen unseen.npz {AUDIT}", AUDIT.replace("--samples 100", "--samples 2000")
+
+        self.assertEqual(self.agon(f"audit run {few} --json")["verdict"], "pass")
+        self.assertIn("so few samples", self.agon(f"release run {few} --fail-on review --out release", 5))
+
+        self.assertEqual(self.agon(f"audit run {many} --json")["verdict"], "review")  # There are no unseen images.
+        for words, code in (f"audit run {few}", 0), (f"release run {few} --fail-on review --out release", 5):
+            self.assertIn("2,000 samples gave the verdict review", self.agon(words, code))
+        self.assertIn("verdict is review", self.agon("export run --out model/"))
+
+        self.assertEqual(self.agon(f"audit run --unseen unseen.npz {many} --json")["verdict"], "pass")
+        self.assertEqual(self.agon(f"release run {few} --out release --json")["verdict"], "pass")
+
 
 class Teachers(Case):
     def train(self, name, contrast, count, steps):

@@ -48,7 +48,7 @@ json verdict_record(const Generator& generator, const Audit& audit) {
   json record = {{"weights_hash", weights_hash(generator.weights())},
                  {"teacher_hash", teacher_hash(generator)},
                  {"verdict", name(audit.verdict)},
-                 {"samples", audit.memorization.matches.size()},
+                 {"samples", audit.samples.count()},
                  {"reasons", json::array()}};
   for (const Audit::Reason& reason : audit.reasons) record["reasons"].push_back(reason.text);
   return record;
@@ -85,6 +85,33 @@ json stored_verdict(const Folder& folder, const Generator& generator) {
 bool has_failed(const Folder& folder, const Generator& generator) {
   const json record = stored_verdict(folder, generator);
   return !record.is_null() && record.at("verdict") == name(Verdict::kFail);
+}
+
+/// Returns the number of samples behind a result of stored_verdict(); 0 if it is null.
+int64_t audited_samples(const json& record) {
+  return record.contains("samples") && record.at("samples").is_number_integer() ? record.at("samples").get<int64_t>()
+                                                                                : 0;
+}
+
+/// Returns why a result of stored_verdict() overrules `audit`, or "". It does if it is "review", and has more samples.
+std::string earlier_review_text(const json& record, const Audit& audit) {
+  if (audited_samples(record) <= audit.samples.count() || record.at("verdict") != name(Verdict::kReview)) return "";
+  const json& reasons = record.at("reasons");
+  return fmt::format(
+      "An earlier audit of {} samples gave the verdict review, which stands until agon audit passes with as many.{}",
+      format_count(audited_samples(record)),
+      !reasons.empty() && reasons.front().is_string() ? " " + one_line(reasons.front().get<std::string>()) : "");
+}
+
+/// Adds reasons to the `audit` of a release, so that few samples cannot improve its verdict. `record` is the
+/// stored_verdict() of its generator.
+void add_sample_count_reasons(Audit& audit, const json& record) {
+  if (const std::string text = earlier_review_text(record, audit); !text.empty())
+    audit.add_reason(Verdict::kReview, text);
+  if (std::max(audit.samples.count(), audited_samples(record)) < kMinAuditSamples)
+    audit.add_reason(Verdict::kReview, fmt::format("An audit of so few samples can miss a leak of the generator. Raise "
+                                                   "--samples to at least {}, or run agon audit on the run first.",
+                                                   kMinAuditSamples));
 }
 
 std::string earlier_failure_text(const Folder& folder) {
@@ -274,6 +301,7 @@ AuditResult write_audited_release(Generator& generator, AuditArguments arguments
   arguments.layout = output.layout;
   arguments.out = draft.path() / "audit.html";
   AuditResult result = audit(arguments, frontend, &generator);
+  add_sample_count_reasons(result.audit, stored_verdict(folder_holding(arguments.source), generator));
   if (!run_failure(arguments.source).is_null())
     result.audit.add_reason(Verdict::kReview,
                             "The check at the end of training found the generator or its teacher unusable.");
@@ -337,8 +365,13 @@ void record_verdict(const std::string& source, const Generator& generator, const
   if (!folder.has("config.toml") && read_site_note(folder.path()).empty()) return;
   read_json_file(folder / kVerdictFile);  // Throws for a newer one, which must stay.
   if (audit.verdict != Verdict::kFail && has_failed(folder, generator))
-    frontend.print("agon: warning: {}\n", earlier_failure_text(folder));
-  else
+    return frontend.print("agon: warning: {}\n", earlier_failure_text(folder));
+  // An audit of fewer samples replaces the record only with a worse verdict.
+  const json earlier = audit.verdict == Verdict::kFail ? json() : stored_verdict(folder, generator);
+  const std::string review = earlier_review_text(earlier, audit);
+  if (audit.verdict == Verdict::kPass && !review.empty()) frontend.print("agon: warning: {}\n", review);
+  const bool is_worse = audit.verdict > (review.empty() ? Verdict::kPass : Verdict::kReview);
+  if (is_worse || audit.samples.count() >= audited_samples(earlier))
     folder.write(kVerdictFile, json_text(with_format(FileKind::kVerdict, verdict_record(generator, audit))) + "\n");
 } catch (const Error& error) {
   frontend.print("agon: warning: a model card will not have this verdict: {}\n", error.what());

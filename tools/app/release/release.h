@@ -12,8 +12,8 @@ namespace agon::app {
 nlohmann::json model_config(const SamplingSpec& spec);
 
 /// Records the verdict of an audit of `generator` in the run's or site's folder that holds `source`, for save_model().
-/// Keeps an earlier "fail" of the same weights. Does nothing if there is no such folder, and only warns if it cannot be
-/// written.
+/// Keeps an earlier "fail" of the same weights, and a verdict from more samples unless the new one is worse. Does
+/// nothing if there is no such folder, and only warns if it cannot be written.
 void record_verdict(const std::string& source, const Generator& generator, const Audit& audit,
                     const Frontend& frontend);
 
@@ -46,7 +46,8 @@ struct ReleaseResult {
 ///
 /// The generator is audited first. The folder holds the audited samples that are not copies, and audit.html
 /// without images. It holds the teacher only if the attack on that finds no leak; see ModelFolderOptions. Throws
-/// Error(kVerdict) if this or an earlier verdict is "fail", or if it reaches `arguments.fail_on`.
+/// Error(kVerdict) if this or an earlier verdict is "fail", or if it reaches `arguments.fail_on`. The verdict is at
+/// best "review" if an earlier audit of more samples says so, or if no audit has had kMinAuditSamples.
 ReleaseResult release(AuditArguments arguments, const std::string& folder, const ModelFolderOptions& options,
                       const AuditPageWriter& write_page, const Frontend& frontend);
 
