@@ -1,5 +1,7 @@
 #include "datasets/standard/looks.h"
 
+#include <algorithm>
+#include <array>
 #include <cmath>
 #include <numbers>
 #include <utility>
