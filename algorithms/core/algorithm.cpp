@@ -135,15 +135,16 @@ const AlgorithmKind& algorithm_kind(const std::string& name) {
     if (!found->second.make) fail(ErrorCode::kUsage, "two algorithms are named \"{}\"; rename yours", name);
     return found->second;
   }
+  const std::string shown = name.substr(0, 100);  // The name may come from a foreign file.
   if (main_kind)
     fail(ErrorCode::kUsage, "expected the algorithm \"{}\", the only one of this program, got \"{}\"", main_kind->name,
-         name);
+         shown);
   if (name == "dp-merf") fail_without_privacy("the algorithm dp-merf");
   std::vector<std::string> names;
   for (const auto& [known, kind] : registry()) names.push_back(known);
   fail(ErrorCode::kUsage,
        "unknown algorithm \"{}\"; did you mean \"{}\"? Available: {}. A run of another program needs that program",
-       name, nearest(name, names), format_list(names));
+       shown, nearest(shown, names), format_list(names));
 }
 
 const AlgorithmKind& algorithm_of(const Settings& settings) {

@@ -108,7 +108,12 @@ Settings with_algorithm(const Settings& settings, const std::string& name) {
 
 Settings resolve_settings(const std::string& toml, const std::string& origin, const std::vector<std::string>& overrides,
                           const std::string& origin_of_overrides) {
-  const std::vector<TomlText> texts = with_bases(upgrade_config(toml, origin, ConfigUse::kStart), origin);
+  return resolve_upgraded(upgrade_config(toml, origin, ConfigUse::kStart), origin, overrides, origin_of_overrides);
+}
+
+Settings resolve_upgraded(const std::string& toml, const std::string& origin, const std::vector<std::string>& overrides,
+                          const std::string& origin_of_overrides) {
+  const std::vector<TomlText> texts = with_bases(toml, origin);
   // The set of keys depends on the algorithm, which may come from a plugin, so read these two keys first.
   Settings naming = common_settings();
   for (const TomlText& text : texts) {

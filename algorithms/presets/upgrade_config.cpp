@@ -57,7 +57,7 @@ std::string upgrade_config(const std::string& text, const std::string& origin, C
   const bool has_plugins = !stored.value("/run/plugins"_json_pointer, json()).empty();
   if (const json name = stored.value("/algorithm/name"_json_pointer, json());
       name.is_string() && !has_plugins && use != ConfigUse::kInspect)
-    algorithm_kind(name.get<std::string>().substr(0, 100));  // Throws for the run of another program.
+    algorithm_kind(name.get<std::string>());  // Throws for the run of another program.
   for (const auto& [section, keys] : stored.items())
     for (const auto& [name, value] : keys.items()) {
       const std::string key = section + "." + name;

@@ -2,6 +2,9 @@
 #pragma once
 
 #include <string>
+#include <vector>
+
+#include "engine/config/settings.h"
 
 namespace agon {
 
@@ -16,5 +19,9 @@ enum class ConfigUse {
 /// Such a key gives a warning with kInspect, and else Error(kUsage), naming `origin`; a private run always the latter.
 /// Throws RefusedFile for a newer file.
 std::string upgrade_config(const std::string& text, const std::string& origin, ConfigUse use);
+
+/// Works like resolve_settings() for a preset or a result of upgrade_config(), which needs no further upgrade.
+Settings resolve_upgraded(const std::string& toml, const std::string& origin, const std::vector<std::string>& overrides,
+                          const std::string& origin_of_overrides = "--set");
 
 }  // namespace agon

@@ -158,14 +158,15 @@ SettingsSource settings_source(const std::string& name) {
     return {upgrade_config(read_text(config), config, ConfigUse::kResume), config,
             (fs::absolute(path) / "").lexically_normal().parent_path().filename().string()};
   }
-  if (fs::exists(path, ignored)) return {read_text(name), name, path.stem().string()};
+  if (fs::exists(path, ignored))
+    return {upgrade_config(read_text(name), name, ConfigUse::kStart), name, path.stem().string()};
   if (path.extension() == ".toml") fail(ErrorCode::kUsage, "the settings file {} does not exist", name);
   preset(name);  // Throws, and suggests the closest name.
   return {};
 }
 
 Settings settings_of_source(const SettingsSource& source, const std::vector<std::string>& overrides) {
-  Settings settings = resolve_settings(source.text, source.origin, overrides);
+  Settings settings = resolve_upgraded(source.text, source.origin, overrides);
   download_assigned_models(settings, overrides);
   return settings;
 }
@@ -184,10 +185,14 @@ Settings settings_of_run(const std::string& folder, std::vector<std::string> ove
 
 Settings settings_of_config(const std::string& text, const std::string& config,
                             const std::vector<std::string>& overrides) {
-  std::vector<std::string> all = overrides;
-  const fs::path data = config_of(resolve_settings(text, config, overrides)).data.path;
-  if (data.is_absolute() && !path_exists(data)) all.insert(all.begin(), "data.path=" + data.filename().string());
-  Settings settings = settings_of_source({text, config}, all);
+  Settings settings = resolve_upgraded(text, config, overrides);
+  const fs::path data = config_of(settings).data.path;
+  if (const bool has_moved = data.is_absolute() && !path_exists(data); has_moved) {
+    std::vector<std::string> by_name = {"data.path=" + data.filename().string()};
+    by_name.insert(by_name.end(), overrides.begin(), overrides.end());
+    settings = resolve_upgraded(text, config, by_name);
+  }
+  download_assigned_models(settings, overrides);
   locate_data(settings);
   return settings;
 }

@@ -18,7 +18,7 @@ namespace agon::app {
 
 /// Holds an unparsed settings file.
 struct SettingsSource {
-  std::string text;    ///< TOML text.
+  std::string text;    ///< TOML text, already upgraded; see upgrade_config().
   std::string origin;  ///< File name or "preset NAME", for error messages.
   std::string name;    ///< Preset name, folder name or file stem; names the default run folder.
 };
@@ -36,7 +36,7 @@ Settings settings_of_run(const std::string& folder, const std::vector<std::strin
 /// Works like the above, and adds Frontend::rights if the run needs a right to read its data.
 Settings settings_of_run(const std::string& folder, std::vector<std::string> overrides, const Frontend& frontend);
 
-/// Works like settings_of_run(), given the `text` of the file `config`.
+/// Works like settings_of_run(), given the upgraded `text` of the file `config`.
 Settings settings_of_config(const std::string& text, const std::string& config,
                             const std::vector<std::string>& overrides);
 

@@ -17,6 +17,7 @@
 
 #include "algorithms/plan/plan.h"
 #include "algorithms/presets/presets.h"
+#include "algorithms/presets/upgrade_config.h"
 #include "engine/comm/communicator.h"
 #include "engine/io/files.h"
 #include "engine/io/folder.h"
@@ -267,7 +268,7 @@ void sweep(SweepArguments arguments) {
     with_run_context(sweep, run, [&] {
       const SettingsSource source = settings_source(run.preset);
       SweptRun swept{run, Folder(arguments.out) / run.name,
-                     resolve_settings(source.text, source.origin, run.assignments, "the sweep"),
+                     resolve_upgraded(source.text, source.origin, run.assignments, "the sweep"),
                      arguments.only.empty() || std::ranges::count(arguments.only, run.name) > 0};
       download_assigned_models(swept.settings, sets);  // The run's other assignments come from the sweep's file.
       if (const std::vector<DataRight> rights = ungranted_rights(swept.settings, sets); !rights.empty())
