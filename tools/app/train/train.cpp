@@ -80,6 +80,20 @@ SettingsSource source_of(const SettingsArguments& arguments) {
   return main_program() ? SettingsSource{"", "the defaults", main_program()->name} : settings_source("auto");
 }
 
+/// Holds the settings that the arguments name, and their source.
+struct NamedSettings {
+  SettingsSource source;
+  Settings settings;
+};
+
+/// Reads the source that the arguments name, and applies their overrides.
+NamedSettings read_named_settings(const SettingsArguments& arguments) {
+  const SettingsSource source = source_of(arguments);
+  Settings settings = settings_of_source(source, overrides_of(arguments));
+  locate_data(settings);
+  return {source, std::move(settings)};
+}
+
 /// Returns whether there is nothing to train on unless the arguments name it.
 bool lacks_default_data() {
   return !main_program() || resolve_settings("", "the defaults", {}).text("data.path").empty();
@@ -116,58 +130,65 @@ std::string config_to_resume(const std::string& folder, Communicator& processes)
                         ConfigUse::kResume);
 }
 
-/// Converts the new budget of a resumed `run` to iterations, if keep_backbone_start() needs them. Collective.
-void convert_new_budget(PreparedRun& run, const DataSource& data, Communicator& processes) {
-  if (!run.resumes || config_of(run.settings).run.iterations.word.empty()) return;
-  const Settings before =
-      settings_of_config(config_to_resume(run.folder, processes), Folder(run.folder) / "config.toml", {});
-  if (keep_backbone_start(run.settings, before)) return;
-  run.settings = complete_settings(run.settings, shape_of(data), processes);
-  keep_backbone_start(run.settings, before);
-}
-
-/// Returns the settings for resuming: the run's config.toml (`text`) with the overrides. A preset among the
-/// arguments is not applied, but must name the same algorithm and networks.
-Settings settings_to_resume(const TrainArguments& arguments, const std::string& folder, const std::string& text,
-                            bool is_served, const Frontend& frontend) {
-  const std::string config = Folder(folder) / "config.toml";
-  Settings settings = settings_of_config(text, config, overrides_of(arguments));
-  const Settings before = settings_of_config(text, config, {});
-  const nlohmann::json algorithm = settings.raw("algorithm.name"),
+/// Reads the run in `folder` for resuming. Its settings are its config.toml with the overrides. Collective.
+PreparedRun read_resumed_run(const TrainArguments& arguments, const std::string& folder, bool is_served,
+                             const Frontend& frontend) {
+  const std::string config = Folder(folder) / "config.toml", text = config_to_resume(folder, *frontend.processes);
+  PreparedRun run{folder, settings_of_config(text, config, overrides_of(arguments)), /*resumes=*/true, arguments.quiet};
+  const Settings& before = run.previous.emplace(settings_of_config(text, config, {}));
+  const nlohmann::json algorithm = run.settings.raw("algorithm.name"),
                        recorded = parse_toml(text, config).value("/algorithm/name"_json_pointer, algorithm);
   if (algorithm != recorded)
     fail(ErrorCode::kUsage, "{} was started with algorithm.name = {}; choose another --out to train {}", folder,
          json_text(recorded), json_text(algorithm));
-  check_config_complete(settings, text, config, overrides_of(arguments));
-  if (!keep_backbone_start(settings, before) && is_served)  // Sites agree to the settings before the timing.
+  check_config_complete(run.settings, text, config, overrides_of(arguments));
+  run.has_open_backbone_start = !keep_backbone_start(run.settings, before);
+  if (run.has_open_backbone_start && is_served)  // Sites agree to the settings before the timing.
     fail(ErrorCode::kUsage, "this budget could switch off the feature discriminators; extend {} with --iterations",
          folder);
   // Compare file names only, because the file may have moved.
   const auto name_of = [](const std::filesystem::path& path) { return (path / "").parent_path().filename(); };
   for (const char* key : {"generator.init_from", "discriminator.init_from"})
-    if (name_of(settings.text(key)) != name_of(before.text(key)))
+    if (name_of(run.settings.text(key)) != name_of(before.text(key)))
       fail(ErrorCode::kUsage, "{} applies only to new runs, but {} has already started; choose another --out", key,
            folder);
-  if (arguments.source.empty()) return settings;
-  const SettingsSource source = settings_source(arguments.source);
-  Settings named = settings_of_source(source, overrides_of(arguments));
-  locate_data(named);
+  return run;
+}
+
+/// Throws Error(kUsage) unless the `named` settings have the algorithm and the networks of the resumed `run`. They are
+/// not applied. `argument` is what has named them.
+void check_same_networks(const PreparedRun& run, const NamedSettings& named, const std::string& argument) {
   for (const char* key :
-       {"algorithm.name", "generator.net", "generator.layers", "discriminator.net", "discriminator.layers"})
-    if (settings.raw(key) != named.raw(key) && !(needs_auto_config(named) && !named.is_set(key)))
+       {"algorithm.name", "generator.net", "generator.layers", "discriminator.net", "discriminator.layers"}) {
+    const bool is_left_to_auto = needs_auto_config(named.settings) && !named.settings.is_set(key);
+    if (!is_left_to_auto && run.settings.raw(key) != named.settings.raw(key))
       fail(ErrorCode::kUsage, "{} was started with {} = {}, but {} sets {}; choose another --out, or resume without {}",
-           folder, key, json_text(settings.raw(key)), source.origin, json_text(named.raw(key)), arguments.source);
-  if (arguments.quiet || frontend.processes->rank() != 0 || needs_auto_config(named)) return settings;
+           run.folder, key, json_text(run.settings.raw(key)), named.source.origin, json_text(named.settings.raw(key)),
+           argument);
+  }
+}
+
+/// Prints the `settings` that a resumed run keeps although the `named` ones differ.
+void print_kept_settings(const Settings& settings, const NamedSettings& named, const Frontend& frontend) {
+  if (needs_auto_config(named.settings)) return;
   // These routinely differ from the preset, because --data or the sites determine them.
   const std::set<std::string> determined_elsewhere = {"data.path", "world.workers", "world.ranks", "world.transport"};
   for (const Settings::Option& option : settings.options()) {
     const std::string& key = option.key;
     if (determined_elsewhere.contains(key)) continue;
-    if (named.has(key) && named.raw(key) != settings.raw(key))
+    if (named.settings.has(key) && named.settings.raw(key) != settings.raw(key))
       frontend.print("agon: keeping the run's {} = {}, although {} sets {}\n", key, json_text(settings.raw(key)),
-                     source.origin, json_text(named.raw(key)));
+                     named.source.origin, json_text(named.settings.raw(key)));
   }
-  return settings;
+}
+
+/// Prints those of the `assignments` that change the recorded settings of a resumed `run`.
+void print_changed_settings(const PreparedRun& run, std::vector<std::string> assignments, const Frontend& frontend) {
+  std::erase_if(assignments, [&](const std::string& assignment) {
+    const std::string key = trimmed(assignment.substr(0, assignment.find('=')));
+    return run.previous->has(key) && run.settings.has(key) && run.previous->raw(key) == run.settings.raw(key);
+  });
+  if (!assignments.empty()) frontend.print("agon: resuming with changed settings: {}\n", format_list(assignments));
 }
 
 /// Loads the latest checkpoint. A run that was killed before its first checkpoint starts from scratch.
@@ -209,28 +230,11 @@ bool names_training_data(const TrainArguments& arguments) {
   });
 }
 
-/// Returns the settings with which `arguments` start a run, and sets `arguments.out` if it is empty.
-Settings settings_to_start(TrainArguments& arguments) {
-  const SettingsSource source = source_of(arguments);
-  Settings settings = settings_of_source(source, overrides_of(arguments));
-  locate_data(settings);
-  if (!arguments.out.empty()) return settings;
-  const bool is_run = source.origin == (std::filesystem::path(arguments.source) / "config.toml").string();
-  arguments.out = arguments.resume && is_run  // Resume in place.
-                      ? arguments.source
-                      : fmt::format("runs/{}-{}", source.name, config_of(settings).run.seed);
-  return settings;
-}
-
-/// Prints the assignments with which `settings` differ from those of the run that is resumed.
-void print_changed_settings(const TrainArguments& arguments, const Settings& settings, const Frontend& frontend) {
-  const Settings before = settings_of_run(arguments.out);
-  std::vector<std::string> changes = arguments.assignments;
-  std::erase_if(changes, [&](const std::string& assignment) {
-    const std::string key = trimmed(assignment.substr(0, assignment.find('=')));
-    return before.has(key) && settings.has(key) && before.raw(key) == settings.raw(key);
-  });
-  if (!changes.empty()) frontend.print("agon: resuming with changed settings: {}\n", format_list(changes));
+/// Returns the run folder for `arguments` that have no --out.
+std::string default_folder(const TrainArguments& arguments, const NamedSettings& named) {
+  const bool is_run = named.source.origin == (std::filesystem::path(arguments.source) / "config.toml").string();
+  if (arguments.resume && is_run) return arguments.source;  // Resume in place.
+  return fmt::format("runs/{}-{}", named.source.name, config_of(named.settings).run.seed);
 }
 
 void print_outcome(const PreparedRun& run, const Summary& summary, const Frontend& frontend) {
@@ -305,8 +309,7 @@ PlanResult plan_run(const SettingsArguments& arguments, const Frontend& frontend
 }
 
 std::pair<Settings, DataSource> settings_and_data(const SettingsArguments& arguments, const Frontend& frontend) {
-  Settings settings = settings_of_source(source_of(arguments), overrides_of(arguments));
-  locate_data(settings);
+  const Settings settings = read_named_settings(arguments).settings;
   return {settings, open_data(settings, frontend)};
 }
 
@@ -315,7 +318,10 @@ TrainResult train(const TrainArguments& arguments, Frontend& frontend) {
   frontend.on_stoppable(run.folder);
   choose_size(run.settings, frontend, *frontend.processes);
   const DataSource data = open_data(run.settings, frontend);
-  convert_new_budget(run, data, *frontend.processes);
+  if (run.has_open_backbone_start) {
+    run.settings = complete_settings(run.settings, shape_of(data), *frontend.processes);
+    keep_backbone_start(run.settings, *run.previous);
+  }
   return train_and_report(run, data, frontend);
 }
 
@@ -324,30 +330,36 @@ void PreparedRun::open_folder() {
   record = std::make_shared<RunFolder>(folder, resumes);
 }
 
-PreparedRun prepare_run(TrainArguments arguments, const Frontend& frontend, bool is_served) {
+PreparedRun prepare_run(const TrainArguments& arguments, const Frontend& frontend, bool is_served) {
   const bool can_start =
       is_served || !arguments.source.empty() || names_training_data(arguments) || !lacks_default_data();
   const bool names_run = arguments.resume && !arguments.out.empty();
   if (!can_start && !names_run)
     fail(ErrorCode::kUsage, "agon train expects {}, or --resume with --out RUN", ways_to_start());
-  std::optional<Settings> settings;
-  if (!names_run || !arguments.source.empty()) settings = settings_to_start(arguments);
+  const bool has_source = !arguments.source.empty();
+  std::optional<NamedSettings> named;  // A run that resumes by --out alone needs none.
+  if (has_source || !names_run) named = read_named_settings(arguments);
+  const std::string folder = arguments.out.empty() ? default_folder(arguments, *named) : arguments.out;
+
   // Rank 0 checks for an existing run and broadcasts the answer, before any rank starts a new one.
-  Communicator& processes = *frontend.processes;
-  const bool is_root = processes.rank() == 0;
-  const FolderState state = is_root ? folder_state(arguments.out) : FolderState::kEmpty;
+  const bool is_root = frontend.processes->rank() == 0;
+  const FolderState state = is_root ? folder_state(folder) : FolderState::kEmpty;
   const bool exists = state == FolderState::kUnfinished || state == FolderState::kFinished;
-  const bool resumes = processes.broadcast(arguments.resume && exists) != 0;
-  if (resumes) {
-    settings =
-        settings_to_resume(arguments, arguments.out, config_to_resume(arguments.out, processes), is_served, frontend);
-    if (is_root && !arguments.quiet) print_changed_settings(arguments, *settings, frontend);
-  } else if (!can_start) {
-    fail(ErrorCode::kUsage, "there is no run in {} to resume; pass {} to start one", arguments.out, ways_to_start());
-  } else if (!settings) {
-    settings = settings_to_start(arguments);
+  const bool resumes = frontend.processes->broadcast(arguments.resume && exists) != 0;
+  if (!resumes) {
+    if (!can_start)
+      fail(ErrorCode::kUsage, "there is no run in {} to resume; pass {} to start one", folder, ways_to_start());
+    if (!named) named = read_named_settings(arguments);
+    return {folder, std::move(named->settings), /*resumes=*/false, arguments.quiet};
   }
-  return {arguments.out, std::move(*settings), resumes, arguments.quiet};
+
+  PreparedRun run = read_resumed_run(arguments, folder, is_served, frontend);
+  if (has_source) check_same_networks(run, *named, arguments.source);
+  if (is_root && !arguments.quiet) {
+    if (has_source) print_kept_settings(run.settings, *named, frontend);
+    print_changed_settings(run, arguments.assignments, frontend);
+  }
+  return run;
 }
 
 TrainResult train_and_report(const PreparedRun& run, const DataSource& data, Frontend& frontend) {

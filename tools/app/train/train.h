@@ -66,6 +66,8 @@ struct PreparedRun {
   std::vector<std::shared_ptr<Observer>> observers = {};  ///< Called after the run folder.
   bool is_monitored = false;                              ///< One of `observers` keeps the status for `agon status`.
   std::shared_ptr<RunFolder> record = {};                 ///< Null until open_folder().
+  std::optional<Settings> previous = {};  ///< The config.toml that prepare_run() has read, if the run resumes.
+  bool has_open_backbone_start = false;   ///< discriminator.backbone_start must follow a new budget's iterations.
 
   /// Creates and locks the run folder, which train_into() otherwise does once the models are built. Rank 0 only.
   void open_folder();
@@ -73,7 +75,7 @@ struct PreparedRun {
 
 /// Determines the folder and the settings of a run, and whether it resumes. A run that `is_served` gets its data from
 /// sites. Collective.
-PreparedRun prepare_run(TrainArguments arguments, const Frontend& frontend, bool is_served = false);
+PreparedRun prepare_run(const TrainArguments& arguments, const Frontend& frontend, bool is_served = false);
 
 /// Trains `run` on `data`, into its folder. Collective.
 Summary train_into(const PreparedRun& run, const DataSource& data, Frontend& frontend);
