@@ -82,6 +82,7 @@ set(AGON_TRAIN_SOURCES
     algorithms/presets/resolve_settings.cpp
     algorithms/presets/upgrade_config.cpp
     algorithms/train/checkpointer.cpp
+    algorithms/train/choose_settings.cpp
     algorithms/train/deadline.cpp
     algorithms/train/membership_manager.cpp
     algorithms/train/output_generator.cpp

@@ -37,6 +37,11 @@ bool needs_auto_config(const Settings& settings) {
          is_open(settings, "discriminator");
 }
 
+bool is_complete(const Settings& settings, const DataShape& data) {
+  const bool has_site_workers = data.workers.empty() || config_of(settings).world.workers == std::ssize(data.workers);
+  return has_site_workers && !needs_auto_config(settings);
+}
+
 Settings complete_settings(Settings settings, const DataShape& data, Communicator& processes) {
   set_site_workers(settings, data);
   return needs_auto_config(settings) ? auto_rules_or_fail().complete_settings(settings, data, processes) : settings;

@@ -19,6 +19,8 @@ inline constexpr int64_t kRecipeVersion = 4;
 bool is_open(const Settings& settings, const std::string& network);
 /// Returns whether `settings` leave a network or run.iterations to the rules.
 bool needs_auto_config(const Settings& settings);
+/// Returns whether complete_settings() would leave `settings` as they are. Applies no rule, so it is cheap.
+bool is_complete(const Settings& settings, const DataShape& data);
 
 /// Returns `settings` with nothing left to choose, for `data` and for run.device on each of `processes`. This is the
 /// last step that changes a run's settings. With data at sites, world.workers becomes their number of workers. Without

@@ -9,9 +9,8 @@
 
 #include "algorithms/checkpoint/fingerprint.h"
 #include "algorithms/core/options.h"
-#include "algorithms/plan/plan.h"
-#include "algorithms/presets/complete_settings.h"
 #include "algorithms/train/checkpointer.h"
+#include "algorithms/train/choose_settings.h"
 #include "algorithms/train/deadline.h"
 #include "algorithms/train/membership_manager.h"
 #include "algorithms/train/progress_logger.h"
@@ -23,23 +22,6 @@
 #include "kernels/runtime/log.h"
 
 namespace agon {
-
-namespace {
-
-/// Returns complete_settings(). Warns if what it chooses does not fit in memory.
-Settings choose_settings(const Settings& open, const DataSource& data, Communicator& processes) {
-  const DataShape shape = shape_of(data);
-  const Settings settings = complete_settings(open, shape, processes);
-  if (!needs_auto_config(open) || processes.rank() > 0) return settings;
-  const DeviceProperties device = open_device(config_of(settings).run.device, 1)->properties();
-  if (const std::string warning =
-          memory_warning(settings, plan_memory(settings, shape, device), device, processes.size());
-      !warning.empty())
-    log_warning("warning: {}", warning);
-  return settings;
-}
-
-}  // namespace
 
 // Every rank runs this code. Most steps contain collectives, so they must happen in the same order on all ranks.
 struct Trainer::Impl {
@@ -55,11 +37,12 @@ struct Trainer::Impl {
     std::atomic<int64_t>* progress_counter = nullptr;
   };
 
+  /// Builds the run from complete settings.
   Impl(const Settings& run_settings, const DataSource& run_data, const std::shared_ptr<Communicator>& ranks,
        bool rolls_back = false)
       : inputs{ranks},
         rolled_back(rolls_back),
-        settings(choose_settings(run_settings, run_data, *ranks)),
+        settings(run_settings),
         data(run_data),
         context(settings, data, ranks),
         algorithm(make_algorithm(context)),
@@ -360,8 +343,11 @@ struct Trainer::Impl {
   int64_t evaluated_at = -1;
 };
 
-Trainer::Trainer(const Settings& settings, const DataSource& data, const std::shared_ptr<Communicator>& processes)
-    : impl_(std::make_unique<Impl>(settings, data, processes)) {}
+Trainer::Trainer(const Settings& settings, const DataSource& data, const std::shared_ptr<Communicator>& processes) {
+  const DataShape shape = shape_of(data);
+  impl_ = std::make_unique<Impl>(is_complete(settings, shape) ? settings : choose_settings(settings, shape, *processes),
+                                 data, processes);
+}
 Trainer::~Trainer() = default;
 
 void Trainer::add_observer(std::shared_ptr<Observer> observer) { impl_->observers.push_back(std::move(observer)); }

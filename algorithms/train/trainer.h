@@ -32,7 +32,8 @@ struct ExtractorProgress;
 /// resume_from(), step(), fit() and generator() are collective.
 class Trainer {
  public:
-  /// Builds the models and checks that settings, data and ranks agree. Throws Error(kUsage) or Error(kData).
+  /// Builds the models and checks that settings, data and ranks agree. Settings that are still "auto" get their values
+  /// from the data; see settings(). Throws Error(kUsage) or Error(kData).
   Trainer(const Settings& settings, const DataSource& data,
           const std::shared_ptr<Communicator>& processes = local_communicator());
   ~Trainer();

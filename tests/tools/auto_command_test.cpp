@@ -1,5 +1,9 @@
 // Tests `agon train`, `plan` and `serve` without a preset, end to end.
+#include "algorithms/presets/complete_settings.h"
 #include "tests/support/command_line.h"
+#include "tests/support/refused.h"
+#include "tools/app/sources.h"
+#include "tools/app/train/train.h"
 
 namespace agon::command_line {
 namespace auto_command_test {
@@ -41,6 +45,39 @@ TEST_F(AutoCommand, ConfigRepeatsTheRun) {
   EXPECT_EQ(result("agon train runs/auto-1/config.toml --out again --json")["weights_hash"], summary["weights_hash"]);
   EXPECT_EQ(result(kTrain + "--workers 3 --set run.tflop=0.001 --resume")["weights_hash"], summary["weights_hash"]);
   EXPECT_GT(result(kTrain + "--set run.tflop=0.002 --resume")["iterations"], summary["iterations"]);
+}
+
+/// Keeps the settings with which a Trainer begins.
+struct SettingsRecorder : Observer {
+  void on_train_begin(const Trainer& trainer) override { settings = trainer.settings(); }
+  Settings settings;
+};
+
+TEST_F(AutoCommand, SettingsAreChosenOnceAndRecorded) {
+  app::TrainArguments arguments;
+  arguments.data = folder_ / "small.safetensors";
+  arguments.out = folder_ / "run";
+  arguments.device = "cpu";
+  arguments.assignments = {"run.tflop=0.001", "run.threads=1", "run.evaluate_every=0", "discriminator.backbone=none"};
+  const auto recorder = std::make_shared<SettingsRecorder>();
+  app::Frontend frontend;
+  frontend.observer = recorder;
+
+  // Neither the step before the choice nor the one behind it chooses anything.
+  const app::PreparedRun request = app::prepare_run(arguments, frontend);
+  const DataSource data = app::open_data(request.settings);
+  EXPECT_FALSE(is_complete(request.settings, shape_of(data)));
+  const auto train_without_choice = [&] { app::train_into(request, data, frontend); };
+  expect_refused({{"open settings", train_without_choice, "expected complete settings", ErrorCode::kUsage}});
+
+  app::train(arguments, frontend);
+  const std::string used = recorder->settings.to_toml(/*with_descriptions=*/true);
+  EXPECT_TRUE(is_complete(recorder->settings, shape_of(data)));
+  EXPECT_TRUE(contents(folder_ / "run/config.toml").ends_with(used));
+
+  // A user's Trainer makes the same choice, and leaves complete settings as they are.
+  EXPECT_EQ(Trainer(request.settings, data).settings().to_toml(/*with_descriptions=*/true), used);
+  EXPECT_EQ(Trainer(recorder->settings, data).settings().to_toml(/*with_descriptions=*/true), used);
 }
 
 TEST_F(AutoCommand, ResumingKeepsTheBudgetInMinutes) {

@@ -173,8 +173,11 @@ bool train_all(const Sweep& sweep, std::vector<SweptRun>& runs, SharedData& data
       with_run_context(sweep, swept.run, [&] {
         fs::remove(failure_file(swept.folder));
         const bool resumes = folder_state(swept.folder) == FolderState::kUnfinished;
-        const Summary result =
-            train_into({swept.folder, swept.settings, resumes, quiet}, data.of(swept.settings), terminal());
+        const DataSource& source = data.of(swept.settings);
+        // Only world.workers can still be open: sites determine it.
+        const PreparedRun run{swept.folder, auto_config(swept.settings, shape_of(source)), resumes, quiet};
+        run.check_folder();
+        const Summary result = train_into(run, source, terminal());
         interrupted = result.interrupted;
         swept.summary = read_summary(swept.folder);
         if (!interrupted) fs::remove_all(checkpoint_folder(swept.folder));  // Save disk space.

@@ -14,6 +14,7 @@
 #include "algorithms/presets/complete_settings.h"
 #include "algorithms/presets/presets.h"
 #include "algorithms/presets/upgrade_config.h"
+#include "algorithms/train/choose_settings.h"
 #include "algorithms/train/membership_manager.h"
 #include "datasets/formats/reader.h"
 #include "datasets/formats/report.h"
@@ -314,19 +315,29 @@ std::pair<Settings, DataSource> settings_and_data(const SettingsArguments& argum
 }
 
 TrainResult train(const TrainArguments& arguments, Frontend& frontend) {
+  // Read the request.
   PreparedRun run = prepare_run(arguments, frontend);
   frontend.on_stoppable(run.folder);
+
+  // Load the data, at a size that suits the budget.
   choose_size(run.settings, frontend, *frontend.processes);
   const DataSource data = open_data(run.settings, frontend);
-  if (run.has_open_backbone_start) {
-    run.settings = complete_settings(run.settings, shape_of(data), *frontend.processes);
-    keep_backbone_start(run.settings, *run.previous);
-  }
+  run.check_folder();
+
+  // Choose everything that the settings leave open.
+  run.settings = choose_settings(run.settings, shape_of(data), *frontend.processes);
+  if (run.has_open_backbone_start) keep_backbone_start(run.settings, *run.previous);
+
+  // Train. From here on, the settings are only read.
   return train_and_report(run, data, frontend);
 }
 
-void PreparedRun::open_folder() {
+void PreparedRun::check_folder() const {
   if (!resumes) check_outside_dataset(folder, settings);
+}
+
+void PreparedRun::open_folder() {
+  check_folder();
   record = std::make_shared<RunFolder>(folder, resumes);
 }
 
@@ -402,7 +413,9 @@ Summary train_into(const PreparedRun& run, const DataSource& data, Frontend& fro
       if (frontend.stop) frontend.progress = -1;
     }
   } at_end{frontend};
-  if (!run.resumes) check_outside_dataset(run.folder, run.settings);
+  const DataShape shape = shape_of(data);
+  if (!is_complete(run.settings, shape))
+    fail(ErrorCode::kUsage, "expected complete settings for the run in {}; call choose_settings() first", run.folder);
   Trainer trainer(run.settings, data, frontend.processes);
   trainer.open_input_files(run.resumes);                 // Fail before the run folder is created.
   const bool is_root = frontend.processes->rank() == 0;  // Only rank 0 writes the run folder.
@@ -412,7 +425,7 @@ Summary train_into(const PreparedRun& run, const DataSource& data, Frontend& fro
   trainer.set_progress_counter(frontend.progress);
   if (run.resumes) resume(trainer, run.folder, prints, frontend);
   if (is_root)
-    for (const std::string& warning : auto_config_warnings(trainer.settings(), shape_of(data)))
+    for (const std::string& warning : auto_config_warnings(run.settings, shape))
       if (frontend.warned.insert(warning).second) frontend.print("warning: {}\n", warning);
   if (prints && frontend.processes->name() == "mpi" && std::getenv("OMPI_COMM_WORLD_SIZE") &&
       !std::getenv("OMPI_MCA_orte_enable_recovery"))

@@ -69,15 +69,18 @@ struct PreparedRun {
   std::optional<Settings> previous = {};  ///< The config.toml that prepare_run() has read, if the run resumes.
   bool has_open_backbone_start = false;   ///< discriminator.backbone_start must follow a new budget's iterations.
 
-  /// Creates and locks the run folder, which train_into() otherwise does once the models are built. Rank 0 only.
+  /// Throws Error(kUsage) if the folder of a new run is inside its image folder.
+  void check_folder() const;
+  /// Checks the run folder, and creates and locks it, which train_into() otherwise does once the models are built.
+  /// Rank 0 only.
   void open_folder();
 };
 
-/// Determines the folder and the settings of a run, and whether it resumes. A run that `is_served` gets its data from
-/// sites. Collective.
+/// Determines the folder and the settings of a run, and whether it resumes. What is "auto" stays so. A run that
+/// `is_served` gets its data from sites. Collective.
 PreparedRun prepare_run(const TrainArguments& arguments, const Frontend& frontend, bool is_served = false);
 
-/// Trains `run` on `data`, into its folder. Collective.
+/// Trains `run` on `data`, into its folder. Its settings must be complete; see is_complete(). Collective.
 Summary train_into(const PreparedRun& run, const DataSource& data, Frontend& frontend);
 
 /// Works like train_into(), but also records a failure in the run folder, and prints the outcome.

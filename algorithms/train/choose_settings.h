@@ -1,0 +1,12 @@
+// The step of a run in which `auto` gets its values.
+#pragma once
+
+#include "algorithms/presets/complete_settings.h"
+
+namespace agon {
+
+/// Returns complete_settings() for a run that is about to train. Warns if what it chooses does not fit in memory.
+/// Collective.
+Settings choose_settings(const Settings& open, const DataShape& data, Communicator& processes);
+
+}  // namespace agon
