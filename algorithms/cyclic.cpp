@@ -17,13 +17,12 @@ namespace {
 struct CyclicOptions {
   Keys keys;
   Precision model_precision = read_model_bits(keys);
-  double oversampling = read_oversampling(keys);
 };
 
 class Cyclic final : public Algorithm {
  public:
   explicit Cyclic(TrainContext& context) : Algorithm(context) {
-    if (gan.conditional()) oversample(options.oversampling);
+    if (gan.conditional()) oversample();
   }
 
   void iterate() override {
@@ -61,9 +60,9 @@ class Cyclic final : public Algorithm {
   }
 
   /// Repeats the images of rare classes, and declares the resulting frequencies.
-  void oversample(double exponent) {
+  void oversample() {
     const std::vector<std::vector<int64_t>>& counts = context().shards().class_counts();
-    const std::vector<int64_t> repeats = repeat_factors(counts, exponent);
+    const std::vector<int64_t> repeats = repeat_factors(counts);
     context().shards().sort_by_class(repeats);
     std::vector<double> frequencies(repeats.size());
     for (int64_t n = 0; n < gan.workers; ++n) {

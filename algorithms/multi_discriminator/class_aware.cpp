@@ -45,13 +45,8 @@ Shards shards_of_labels(std::shared_ptr<Device> device, const ClassCounts& count
 
 }  // namespace
 
-double read_oversampling(const Keys& keys) {
-  return keys.number("algorithm.oversampling", 0.5, {0, 1},
-                     "Exponent with which class-aware scatter and cyclic oversample rare classes, at most tenfold: 0 "
-                     "keeps the class frequencies, and 1 balances them.");
-}
-
-std::vector<int64_t> repeat_factors(const ClassCounts& counts, double exponent) {
+std::vector<int64_t> repeat_factors(const ClassCounts& counts) {
+  constexpr double kExponent = 0.5;
   constexpr int64_t kMaxRepeats = 10;
   std::vector<double> pooled(counts.front().size());
   for (const std::vector<int64_t>& worker : counts)
@@ -59,7 +54,7 @@ std::vector<int64_t> repeat_factors(const ClassCounts& counts, double exponent) 
   const double largest = std::ranges::max(pooled);
   std::vector<int64_t> repeats;
   for (const double count : pooled)
-    repeats.push_back(std::min<int64_t>(kMaxRepeats, std::lround(std::pow(largest / std::max(count, 1.0), exponent))));
+    repeats.push_back(std::min<int64_t>(kMaxRepeats, std::lround(std::pow(largest / std::max(count, 1.0), kExponent))));
   return repeats;
 }
 
@@ -79,7 +74,7 @@ ClassAwareScatter::ClassAwareScatter(TrainContext& context) : context_(context) 
     if (const int64_t size = gan.shard_sizes[n]; gan.count_scale(n) < 1 && size > kMaxCappedImages)
       for (int64_t& count : counts[n]) count = (count * kMaxCappedImages + size - 1) / size;
   const std::vector<int64_t> distinct = sizes_of(counts);
-  const std::vector<int64_t> repeats = repeat_factors(counts, context.settings().get<BatchOptions>().oversampling);
+  const std::vector<int64_t> repeats = repeat_factors(counts);
   context.shards().sort_by_class(repeats);
   for (std::vector<int64_t>& worker : counts)
     std::ranges::transform(worker, repeats, worker.begin(), std::multiplies());

@@ -7,13 +7,10 @@
 
 namespace agon {
 
-/// Declares and reads algorithm.oversampling.
-double read_oversampling(const Keys& keys);
-
-/// Returns how often each class's images occur in an epoch, given `counts` [workers][classes]: (largest class / this
-/// class) ^ `exponent`, rounded, as in repeat factor sampling (Gupta et al. 2019). A limit keeps a handful of images
-/// from being memorized.
-std::vector<int64_t> repeat_factors(const std::vector<std::vector<int64_t>>& counts, double exponent);
+/// Returns how often each class's images occur in an epoch, given `counts` [workers][classes]: the square root of
+/// (largest class / this class), rounded, as in repeat factor sampling (Gupta et al. 2019). A limit keeps a handful of
+/// images from being memorized.
+std::vector<int64_t> repeat_factors(const std::vector<std::vector<int64_t>>& counts);
 
 /// Holds the keys that say which generated batches a worker receives.
 struct BatchOptions {
@@ -26,7 +23,6 @@ struct BatchOptions {
                                  "How generated batches reach the workers: two of algorithm.kappa batches with uniform "
                                  "labels, as in the paper (round-robin), or one batch per worker with the labels of "
                                  "its own data, and feedback weighted by shard size (class-aware).") == "class-aware";
-  double oversampling = read_oversampling(keys);
 };
 
 /// Implements class-aware scatter, which makes MD-GAN work on non-IID data.
@@ -39,7 +35,7 @@ struct BatchOptions {
 /// same influence as any other, and the generator learns the pooled distribution.
 class ClassAwareScatter {
  public:
-  /// Sorts the workers' shards by class and repeats the images of rare classes as algorithm.oversampling says. Throws
+  /// Sorts the workers' shards by class and repeats the images of rare classes by repeat_factors(). Throws
   /// Error(kUsage) with robust aggregation.
   explicit ClassAwareScatter(TrainContext& context);
 

@@ -35,11 +35,15 @@ bool asks_for_privacy(const json& config) {
   return !privacy.empty();
 }
 
-/// Upgrades the section `data` of a build that had no path patterns. Its former keys remain only if they were set.
-void upgrade_to_patterns(json& data) {
-  if (data["accept_layout"] == false) data.erase("accept_layout");
-  if (data.value("exclude", json()) == "") data.erase("exclude");
-  for (const char* key : {"images", "conditions"}) data.emplace(key, "");
+/// Erases the keys of development builds that no longer exist, if their values are those that now always apply.
+void erase_removed_keys(json& config) {
+  const auto erase = [&](const char* section, const char* name, const json& value) {
+    const auto keys = config.find(section);
+    if (keys != config.end() && keys->contains(name) && keys->at(name) == value) keys->erase(name);
+  };
+  erase("algorithm", "oversampling", 0.5);
+  erase("data", "accept_layout", false);
+  erase("data", "exclude", "");
 }
 
 }  // namespace
@@ -51,7 +55,9 @@ std::string upgrade_config(const std::string& text, const std::string& origin, C
   if (asks_for_privacy(stored)) fail_without_privacy("the run of " + origin);
   json table = stored;
   table.erase("privacy");
-  if (table.contains("/data/accept_layout"_json_pointer)) upgrade_to_patterns(table["data"]);
+  if (table.contains("/data/accept_layout"_json_pointer))  // Its build had no path patterns.
+    for (const char* key : {"images", "conditions"}) table["data"].emplace(key, "");
+  erase_removed_keys(table);
 
   const std::vector<std::string> known = keys_of_all_algorithms();
   const bool has_plugins = !stored.value("/run/plugins"_json_pointer, json()).empty();

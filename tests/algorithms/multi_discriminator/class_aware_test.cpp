@@ -59,16 +59,13 @@ TEST(ClassAwareScatter, GeneratedLabelsEqualThoseOfTheRealBatch) {
 }
 
 TEST(ClassAwareScatter, OversamplesRareClassesAtMostTenfold) {
-  const auto epoch = [](const char* oversampling, int iterations) {
-    Scattered run({400, 100, 25, 1}, {"world.workers=1", "algorithm.batch_size=1", oversampling});
-    std::vector<int64_t> seen(4);
-    for (int i = 1; i < iterations; ++i) run.context.world().next_iteration();  // iteration 0 is not drawn
-    for (int i = 0; i < iterations; ++i) ++seen[run.next().second.front()];
-    EXPECT_EQ(run.scatter.feedback_weights(), std::vector<double>{static_cast<double>(iterations)});
-    return seen;
-  };
-  EXPECT_EQ(epoch("algorithm.oversampling=0", 526), (std::vector<int64_t>{400, 100, 25, 1}));
-  EXPECT_EQ(epoch("algorithm.oversampling=0.5", 710), (std::vector<int64_t>{400, 200, 100, 10}));
+  constexpr int kEpoch = 710;  // iterations
+  Scattered run({400, 100, 25, 1}, {"world.workers=1", "algorithm.batch_size=1"});
+  std::vector<int64_t> seen(4);
+  for (int i = 1; i < kEpoch; ++i) run.context.world().next_iteration();  // iteration 0 is not drawn
+  for (int i = 0; i < kEpoch; ++i) ++seen[run.next().second.front()];
+  EXPECT_EQ(run.scatter.feedback_weights(), std::vector<double>{static_cast<double>(kEpoch)});
+  EXPECT_EQ(seen, (std::vector<int64_t>{400, 200, 100, 10}));
 }
 
 TEST(ClassAwareScatter, SendsOneBatchPerWorker) {

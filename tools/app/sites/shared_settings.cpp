@@ -40,7 +40,7 @@ const std::map<std::string, std::string>& shared_keys() {
        "name batch_size local_steps aggregation asynchronous attack attack_scale byzantine_tolerance byzantine_workers "
        "client_fraction compress_batches compress_feedback data_parallel discriminators "
        "fitness_batches generator_steps kappa mixture_sigma model_bits mustangs optimizer_state "
-       "oversampling rate_mutation rate_probability reference_impl round_epochs round_iterations scatter schedule "
+       "rate_mutation rate_probability reference_impl round_epochs round_iterations scatter schedule "
        "server_batch skip_discriminator swap swap_epochs swap_optimizer_state topk_fraction tournament "
        "workers_per_chunk"}};
   return keys;
