@@ -104,7 +104,7 @@ double training_flops(Settings settings, const DataShape& data, int64_t gpus) {
     settings.set_integer("world.workers", (config_of(settings).world.workers + gpus - 1) / gpus);
     efficiency = 0.8;  // for communication
   }
-  for (const char* assignment : {"data.partition=iid", "world.ranks=[]", "world.server=auto", "world.transport=host"})
+  for (const char* assignment : {"data.partition=iid", "world.ranks=[]", "world.transport=host"})
     settings.set(assignment);
   const int64_t count = config_of(settings).world.workers * config_of(settings).algorithm.batch_size;
   const DataSource blank{.train = blank_dataset(data, count)};

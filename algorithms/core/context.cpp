@@ -28,8 +28,7 @@ Placement placement_of(const Settings& settings, int64_t workers, int processes)
       fail(ErrorCode::kUsage, "world.ranks contains {}, expected integer ranks such as [0, 0, 1, 2]", json_text(rank));
     ranks.push_back(rank.get<int64_t>());
   }
-  return ranks.empty() ? place_evenly(workers, processes, config_of(settings).world.server)
-                       : place_listed(ranks, workers, processes);
+  return ranks.empty() ? place_evenly(workers, processes) : place_listed(ranks, workers, processes);
 }
 
 /// Enables screening if world.screening asks for it. Without sites, every worker counts as one.

@@ -20,10 +20,6 @@ inline constexpr int64_t kMaxSteps = 250;
 inline constexpr Choice<Precision> kPrecisionChoices[] = {
     {"fp32", Precision::kFp32}, {"tf32", Precision::kTf32}, {"bf16", Precision::kBf16}};
 
-/// Lists the values of world.server.
-inline constexpr Choice<ServerPlacement> kServerChoices[] = {
-    {"auto", ServerPlacement::kAuto}, {"shared", ServerPlacement::kShared}, {"alone", ServerPlacement::kAlone}};
-
 /// Lists the values of generator.init and discriminator.init.
 inline constexpr Choice<Init> kInitChoices[] = {
     {"glorot", Init::kGlorot}, {"torch", Init::kTorch}, {"normal", Init::kNormal}};
@@ -110,12 +106,10 @@ struct RunConfig {
     int64_t workers = keys.integer(
         "world.workers", 10, {1, 1 << 20},
         "Number of workers N, each of which has one shard of the data; independent of the number of processes.");
-    ServerPlacement server = keys.choice("world.server", "auto", kServerChoices,
-                                         "Whether rank 0 runs the server together with workers (shared) or by itself "
-                                         "(alone); auto chooses alone if there is one more process than workers.");
     nlohmann::json ranks = keys.list("world.ranks",
                                      "Rank of the process that runs each worker, such as `[0, 0, 1, 2]`; an empty list "
-                                     "spreads the workers evenly according to world.server.");
+                                     "spreads the workers evenly, and leaves rank 0 to the server if there is one "
+                                     "more process than workers.");
     std::string transport =
         keys.choice("world.transport", "auto", {"auto", "host", "nccl"},
                     "Transport for device tensors between processes: through host memory (host) or directly between "

@@ -162,8 +162,8 @@ bool is_leftover(const fs::directory_entry& entry) {
 bool affects_results(const std::string& key) {
   static const std::set<std::string> keys = {"run.threads",        "run.log_every",        "run.sample_every",
                                              "run.evaluate_every", "run.checkpoint_every", "run.keep_checkpoints",
-                                             "world.server",       "world.ranks",          "world.transport",
-                                             "world.timeout",      "world.all_reduce",     "world.stall_timeout"};
+                                             "world.ranks",        "world.transport",      "world.timeout",
+                                             "world.all_reduce",   "world.stall_timeout"};
   return !keys.contains(key);
 }
 

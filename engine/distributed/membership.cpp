@@ -16,14 +16,12 @@ void check_worker_ids(std::vector<int64_t> list, int64_t workers) {
 
 }  // namespace
 
-Placement place_evenly(int64_t workers, int processes, ServerPlacement server) {
-  const bool alone =
-      processes > 1 && (server == ServerPlacement::kAlone || (server == ServerPlacement::kAuto && processes > workers));
-  const int first = alone ? 1 : 0;
+Placement place_evenly(int64_t workers, int processes) {
+  const int first = processes > 1 && processes > workers ? 1 : 0;  // the first rank with workers
   if (processes - first > workers)
     fail(ErrorCode::kUsage,
          "the run has {} processes, but only a server and {} worker{}; start at most {} or use more workers", processes,
-         workers, workers == 1 ? "" : "s", workers + (server == ServerPlacement::kShared ? 0 : 1));
+         workers, workers == 1 ? "" : "s", workers + 1);
   Placement placement;
   for (int64_t n = 0; n < workers; ++n)
     placement.worker.push_back(first + static_cast<int>(n * (processes - first) / workers));

@@ -13,15 +13,9 @@ struct Placement {
   std::vector<int> worker;  ///< [N], the rank of each worker
 };
 
-/// Selects whether the server shares rank 0 with workers (`world.server`).
-enum class ServerPlacement {
-  kAuto,    ///< kAlone if there are N + 1 processes, otherwise kShared
-  kShared,  ///< rank 0 runs the server and some workers
-  kAlone,   ///< rank 0 runs only the server, unless it is the only rank
-};
-
-/// Assigns contiguous, equally sized groups of workers to the ranks. Throws Error(kUsage) if a rank would be idle.
-Placement place_evenly(int64_t workers, int processes, ServerPlacement server);
+/// Assigns contiguous, equally sized groups of workers to the ranks. With N + 1 processes, rank 0 runs only the server.
+/// Throws Error(kUsage) if a rank would be idle.
+Placement place_evenly(int64_t workers, int processes);
 
 /// Assigns worker n to ranks[n] (`world.ranks`); a single process runs all workers regardless. Throws Error(kUsage) if
 /// the list has the wrong length, names a rank that does not exist, or leaves a rank idle.

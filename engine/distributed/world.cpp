@@ -141,7 +141,7 @@ class BatchDelivery {
 
 World::World(std::shared_ptr<Device> device, int64_t workers, uint64_t seed, const WorldOptions& options)
     : World(std::move(device), seed, processes_of(options),
-            place_evenly(checked_workers(workers), processes_of(options)->size(), ServerPlacement::kAuto),
+            place_evenly(checked_workers(workers), processes_of(options)->size()),
             std::make_shared<LinkSimulator>(LinkSimulator::Options{}, checked_workers(workers), seed)) {
   const bool is_known = options.transport == "auto" || options.transport == "host" || options.transport == "nccl";
   if (!is_known || !(options.timeout >= 0.1 && options.timeout <= 86400) || !(options.stall_timeout > 0))

@@ -89,12 +89,12 @@ TEST_F(Processes, MatchSingleProcessBitwise) {
                                            "world.crash='[\"3:1\", \"7:0\"]' --set world.join='[\"9:1\"]'"},
         Row{"md-gan-strokes-mlp", images +
                                       "--set algorithm.compress_batches=int8 --set algorithm.compress_feedback=top-k "
-                                      "--set algorithm.topk_fraction=0.05 --set world.server=alone"},
+                                      "--set algorithm.topk_fraction=0.05 --set world.ranks=[1,1,1,2,2]"},
         Row{"md-gan-strokes-mlp", images +
                                       "--set algorithm.compress_batches=bf16 --set algorithm.compress_feedback=int8 "
                                       "--set world.crash='[\"4:3\"]'"},
-        Row{"md-gan-strokes-mlp", images + "--set algorithm.kappa=2 --set world.server=alone"},
-        Row{"md-gan-strokes-mlp", images + "--set algorithm.scatter=class-aware --set world.server=alone --set "
+        Row{"md-gan-strokes-mlp", images + "--set algorithm.kappa=2 --set world.ranks=[1,1,1,2,2]"},
+        Row{"md-gan-strokes-mlp", images + "--set algorithm.scatter=class-aware --set world.ranks=[1,1,1,2,2] --set "
                                            "world.crash='[\"3:1\", \"7:0\"]' --set world.join='[\"9:1\"]'"},
         Row{"md-gan-ring-mlp",
             "--set algorithm.discriminators=3 --set algorithm.swap_optimizer_state=transfer --set "
@@ -122,7 +122,7 @@ TEST_F(Processes, MatchSingleProcessBitwise) {
         Row{"ua-gan-strokes-mlp",
             images + "--set data.partition=skew --set data.skew=60 --set world.ranks=[2,1,0,1,2] --set "
                      "world.crash='[\"4:3\"]' --set world.join='[\"9:1\"]'"},
-        Row{"f2u-ring-mlp", "--set world.server=alone"},
+        Row{"f2u-ring-mlp", "--set world.ranks=[1,1,1,2,2]"},
         Row{"f2u-ring-mlp", "--set algorithm.name=cyclic --set algorithm.model_bits=16", kMany},
         Row{"fegan-ring-mlp", "--set algorithm.round_iterations=3 --set algorithm.client_fraction=0.4", kMany},
         Row{"lipizzaner-ring-mlp", grid + "--set algorithm.rate_mutation=0.3 --set algorithm.mixture_sigma=0.3", kMany},

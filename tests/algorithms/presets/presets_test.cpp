@@ -75,6 +75,7 @@ const std::map<std::string, RemovedKey> kRemovedKeys = {
     {"sim.server_power", {"46.0"}},
     {"sim.straggler_chance", {"0.0"}},
     {"sim.straggler_slowdown", {"10.0"}},
+    {"world.server", {"\"auto\""}},
 };
 
 // The hashes come from the version in which each of these presets was a file of its own.
@@ -229,8 +230,6 @@ TEST(Settings, ChoicesSelectTheirEnumerators) {
   expect(md_gan, "run.precision", "fp32", kPrecisionChoices, Precision::kFp32);
   expect(md_gan, "run.precision", "tf32", kPrecisionChoices, Precision::kTf32);
   expect(md_gan, "run.precision", "bf16", kPrecisionChoices, Precision::kBf16);
-  expect(md_gan, "world.server", "shared", kServerChoices, ServerPlacement::kShared);
-  expect(md_gan, "world.server", "alone", kServerChoices, ServerPlacement::kAlone);
   expect(md_gan, "sim.kind", "cell", kSimChoices, LinkSimulator::Kind::kCell);
   expect(md_gan, "generator.init", "torch", kInitChoices, Init::kTorch);
   expect(md_gan, "generator.init", "normal", kInitChoices, Init::kNormal);

@@ -210,7 +210,7 @@ TEST_F(Nccl, CollectivesMatchOneGpuBitwise) {
   const std::string ren = "algorithm.name=ren-parallel";
   for (const Row& row : std::vector<Row>{
            {kRing, {}, "scatter gather"},
-           {kRing, {"world.server=alone", "algorithm.kappa=3"}, "scatter gather"},
+           {kRing, {"world.ranks=[1,1,1,2,2,2]", "algorithm.kappa=3"}, "scatter gather"},
            {kRing, {}, "send", 22501},
            {kRing, {"world.ranks=[0,1,2,1,2,2]", "algorithm.kappa=6"}, "send"},  // unequal counts
            {kRing, {"algorithm.swap_epochs=0.1"}, "scatter gather send"},
@@ -230,9 +230,9 @@ TEST_F(Nccl, CollectivesMatchOneGpuBitwise) {
 }
 
 TEST_F(Nccl, AllReduceDiffersFromTheOrderedSumOnlyByRounding) {
-  for (const char* server : {"world.server=shared", "world.server=alone"}) {
+  for (const char* ranks : {"world.ranks=[0,0,1,1,2,2]", "world.ranks=[1,1,1,2,2,2]"}) {
     // Unlike Adam, SGD shows the scale of the gradients.
-    const std::vector<std::string> settings = {"algorithm.name=all-reduce", server, "generator.optimizer=sgd",
+    const std::vector<std::string> settings = {"algorithm.name=all-reduce", ranks, "generator.optimizer=sgd",
                                                "generator.learning_rate=0.1"};
     const std::vector<float> one = train_on(1, kRing, settings).generator,
                              three = train_on(3, kRing, settings).generator;

@@ -11,22 +11,17 @@ namespace placement_test {
 struct Row {
   int64_t workers;
   int processes;
-  ServerPlacement server;
   std::vector<int> worker;  ///< expected rank of each worker
 };
 
 TEST(Placement, SpreadsWorkersEvenly) {
-  using enum ServerPlacement;
-  for (const Row& row : std::vector<Row>{{3, 1, kAuto, {0, 0, 0}},
-                                         {3, 1, kAlone, {0, 0, 0}},
-                                         {5, 2, kAuto, {0, 0, 0, 1, 1}},
-                                         {5, 2, kAlone, {1, 1, 1, 1, 1}},
-                                         {5, 3, kShared, {0, 0, 1, 1, 2}},
-                                         {5, 5, kAuto, {0, 1, 2, 3, 4}},
-                                         {5, 6, kAuto, {1, 2, 3, 4, 5}},
-                                         {5, 4, kAlone, {1, 1, 2, 2, 3}},
-                                         {1, 2, kAuto, {1}}}) {
-    const Placement placement = place_evenly(row.workers, row.processes, row.server);
+  for (const Row& row : std::vector<Row>{{3, 1, {0, 0, 0}},
+                                         {5, 2, {0, 0, 0, 1, 1}},
+                                         {5, 3, {0, 0, 1, 1, 2}},
+                                         {5, 5, {0, 1, 2, 3, 4}},
+                                         {5, 6, {1, 2, 3, 4, 5}},
+                                         {1, 2, {1}}}) {
+    const Placement placement = place_evenly(row.workers, row.processes);
     EXPECT_EQ(placement.worker, row.worker) << row.workers << " workers, " << row.processes << " processes";
   }
 }
@@ -58,10 +53,7 @@ TEST(Placement, FollowsTheListedRanks) {
 }
 
 TEST(Placement, RejectsIdleProcesses) {
-  using enum ServerPlacement;
-  expect_refused(
-      {{"more processes than participants", [] { place_evenly(5, 7, kAuto); }, "at most 6", ErrorCode::kUsage},
-       {"a server that must share", [] { place_evenly(5, 6, kShared); }, "at most 5", ErrorCode::kUsage}});
+  expect_refused({{"more processes than participants", [] { place_evenly(5, 7); }, "at most 6", ErrorCode::kUsage}});
 }
 
 }  // namespace placement_test

@@ -28,7 +28,7 @@ const std::map<std::string, std::string>& shared_keys() {
       {"run",
        "iterations tflop recipe minutes rescheduled seed precision evaluate_every log_every sample_every "
        "checkpoint_every"},
-      {"world", "workers server ranks transport all_reduce timeout stall_timeout screening crash_every crash join"},
+      {"world", "workers ranks transport all_reduce timeout stall_timeout screening crash_every crash join"},
       {"gan", "latent_dim conditional condition_channels loss terms burn_in shared_init"},
       {"generator", model + " ema_decay"},
       {"discriminator", model + " penalty penalty_weight penalty_every backbone backbone_start feature_cache"},
