@@ -62,7 +62,6 @@ struct RowOptions {
   double seconds = 0.02;  ///< Duration of a repetition.
   bool cold = false;      ///< Evict the caches before each call.
   bool check = true;      ///< Check the outputs.
-  bool library = true;    ///< Also time the vendor's library.
   std::shared_ptr<Communicator> processes = local_communicator();
   std::map<std::string, std::string> failures;  ///< Error messages by row.
   std::vector<double> waiting;                  ///< The `waiting%` of each repetition that has a speedup.
@@ -255,8 +254,8 @@ struct IterationOptions {
 /// Times training iterations on random data. Prints the time beside the roofline, and the memory beside the plan.
 void run_iterations(const IterationOptions& run, RowOptions options);
 
-/// Prints the rows that differ by more than `percent` between two result files. Returns the number that are broken,
-/// missing, or slower beyond the spread of their repetitions. Throws Error(kData) for an invalid file.
-int compare(const std::string& before, const std::string& after, double percent);
+/// Prints the rows that differ by more than 5% between two result files. Returns the number that are broken, missing,
+/// or slower beyond the spread of their repetitions. Throws Error(kData) for an invalid file.
+int compare(const std::string& before, const std::string& after);
 
 }  // namespace agon::bench

@@ -70,7 +70,7 @@ double time_collective(Transport& transport, Collective kind, size_t bytes, cons
   counters["algbw GB/s"] = bandwidth;
   counters["busbw GB/s"] = bandwidth * (in_parts ? remote : kind == Collective::kAllReduce ? 2 * remote : 1);
   auto* const plain = dynamic_cast<PlainCollectives*>(&processes);
-  if (plain && options.library && transport.device()->reads_host_memory()) {
+  if (plain && transport.device()->reads_host_memory()) {
     const double theirs = measure([&] { plain->run_plain(kind, data, static_cast<int>(bytes)); });
     counters["MPI us"] = 1e6 * theirs;
     counters["speedup"] = theirs / seconds;

@@ -55,7 +55,8 @@ std::map<std::string, Repetitions> read_times(const std::string& path) {
 
 }  // namespace
 
-int compare(const std::string& before, const std::string& after, double percent) {
+int compare(const std::string& before, const std::string& after) {
+  constexpr double kPercent = 5;
   constexpr size_t kMinRepetitions = 5;
   auto old_rows = read_times(before), new_rows = read_times(after);
   std::map<std::string, int> counts;
@@ -75,7 +76,7 @@ int compare(const std::string& before, const std::string& after, double percent)
       fail(ErrorCode::kData,
            "expected at least {} repetitions of {}, found {}; raise --benchmark_repetitions or --iterations",
            kMinRepetitions, name, count);
-    const double limit = 1 + percent / 100, factor = quantile(times) / quantile(old);
+    const double limit = 1 + kPercent / 100, factor = quantile(times) / quantile(old);
     report(std::max(factor, 1 / factor) <= limit ? "same"
            : exceeds(row, old_rows[name], limit) ? "slower"
            : exceeds(old_rows[name], row, limit) ? "faster"
@@ -84,7 +85,7 @@ int compare(const std::string& before, const std::string& after, double percent)
                        100 * noise(times), quantile(old), 100 * noise(old), name));
   }
   fmt::print("{} slower by more than {}%, {} broken, {} missing; {} faster, {} the same, {} too noisy to tell\n",
-             counts["slower"], percent, counts["broken"], counts["missing"], counts["faster"], counts["same"],
+             counts["slower"], kPercent, counts["broken"], counts["missing"], counts["faster"], counts["same"],
              counts["noisy"]);
   return counts["slower"] + counts["broken"] + counts["missing"];
 }

@@ -32,7 +32,7 @@ Bench open_bench(const std::string& name, RowOptions& options) {
   Bench bench{device, measure_roofline(*device), &options};
   if (bench.is_cpu()) {
     benchmark::AddCustomContext("cpu library", cpu::libraries());
-  } else if (options.library) {
+  } else {
     bench.cublas = open_restricted(device->name(), "cublas");
     bench.cudnn = open_restricted(device->name(), "cudnn");
   }
@@ -176,7 +176,6 @@ int run(int argc, char** argv, RowOptions& options) {
   std::string device_name = "all";
   std::vector<std::string> files, precisions{"fp32"};
   std::vector<int64_t> replicas{1}, counts;
-  double percent = 5;
   app.add_option("--device", device_name, "Device: all (default), auto, cpu, cuda or cuda:K");
   app.add_option("--threads", options.threads, "Number of CPU threads (default: all cores)")
       ->check(CLI::Range(0, 4096));
@@ -189,11 +188,9 @@ int run(int argc, char** argv, RowOptions& options) {
   app.add_option("--benchmark_min_time", options.seconds, "Seconds per repetition (default: 0.02)");
   app.add_flag("--cold", options.cold, "Evict the caches before each call of a kernel");
   app.add_flag("!--no-check", options.check, "Do not check the outputs");
-  app.add_flag("!--no-library", options.library, "Do not time the vendor's library");
   app.add_option("--compare", files,
                  "Compare OLD.json with NEW.json; exit with 1 if a row is slower, broken or missing")
       ->expected(2);
-  app.add_option("--percent", percent, "Threshold of --compare, in percent (default: 5)")->check(CLI::Range(0., 1e6));
   std::vector<LayerShape> shapes;
   for (const char* kind : {"conv2d", "conv_transpose2d", "linear"}) add_layer_command(app, kind, shapes);
   app.add_subcommand("adam", "Check and time an Adam step")
@@ -216,7 +213,7 @@ int run(int argc, char** argv, RowOptions& options) {
   if (collectives->parsed()) options.processes = open_communicator();
   const std::vector<std::string> flags = app.remaining(true);
   initialize(argv[0], flags, *options.processes);
-  if (!files.empty()) return compare(files[0], files[1], percent) > 0 ? 1 : 0;
+  if (!files.empty()) return compare(files[0], files[1]) > 0 ? 1 : 0;
   if (command->parsed()) {
     run_iterations(iteration, options);
     return 0;

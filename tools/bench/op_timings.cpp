@@ -137,7 +137,7 @@ void add_scaled(OpTiming& sum, const OpTiming& part, double factor) {
 std::vector<OpTiming> time_operations(const Bench& bench, const IterationRunner& iterate, bool by_layer) {
   const auto recorder = std::make_shared<Recorder>(bench.device);
   std::map<std::string, OpTiming> parts;
-  const bool compares = !by_layer && bench.is_cpu() && bench.options->library;
+  const bool compares = !by_layer && bench.is_cpu();
   std::map<std::string, OpTiming> calls;  // one of each distinct operation
   double iterations = -1;
   iterate(recorder, [&] {

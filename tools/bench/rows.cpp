@@ -157,7 +157,7 @@ void add_row(const Bench& bench, const std::string& name, Work work, const RowFa
                  if (work.flops > 0) counters["GFLOP/s"] = 1e-9 * work.flops / seconds;
                  counters["GB/s"] = 1e-9 * work.bytes / seconds;
                  counters["roofline%"] = 100 * bench.roofline.seconds(work) / seconds;
-                 if (const double theirs = library && bench.options->library ? library(reference, counters) : 0)
+                 if (const double theirs = library ? library(reference, counters) : 0)
                    counters["speedup"] = theirs / seconds;
                  return seconds;
                });
