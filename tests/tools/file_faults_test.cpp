@@ -210,13 +210,12 @@ TEST_F(FileFaults, ReplacingLeavesTheOldFilesOrTheNewOnes) {
   struct Row {
     std::string command, reader;  ///< `command` ends before a number that changes its files.
   };
-  ASSERT_EQ(run("agon data synth ring few.safetensors --count 99 --test-count 9").code, 0);
+  ASSERT_EQ(run("agon data synth ring few.safetensors --count 99").code, 0);
   for (const std::string seed : {"1", "2"})
     ASSERT_EQ(run("agon train " + kSmall + "--iterations 1 --quiet --out from" + seed + " --seed " + seed).code, 0);
   for (const Row& row :
        {Row{"agon data split few.safetensors run --workers 3 --seed ", "agon data info run/worker-1.safetensors"},
-        Row{"agon data synth ring run/ring.safetensors --count 99 --test-count 9 --seed ",
-            "agon data info run/ring.safetensors"},
+        Row{"agon data synth ring run/ring.safetensors --count 99 --seed ", "agon data info run/ring.safetensors"},
         Row{"agon export --out run/ from", "agon sample run --count 9 --out run.png"}}) {
     SCOPED_TRACE(row.command);
     const auto files = [&] {

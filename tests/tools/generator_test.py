@@ -78,7 +78,7 @@ class Case(unittest.TestCase):
 class Latents(Case):
     def setUp(self):
         super().setUp()
-        self.agon("data synth strokes strokes.safetensors --count 300 --test-count 60")
+        self.agon("data synth strokes strokes.safetensors --count 300")
 
     def test_saved_given_truncated_and_interpolated(self):
         self.train("strokes.safetensors")

@@ -79,7 +79,7 @@ struct Row {
 };
 
 TEST_F(Processes, MatchSingleProcessBitwise) {
-  ASSERT_EQ(run("agon data synth strokes small.safetensors --count 600 --test-count 20").code, 0);
+  ASSERT_EQ(run("agon data synth strokes small.safetensors --count 600").code, 0);
   const std::string images = "--data small.safetensors --set run.evaluate_every=0 ";
   const std::string grid = "--set algorithm.fitness_batches=2 --set data.fraction=0.004 ";
   for (const Row& row :

@@ -32,13 +32,6 @@ void print_files(const std::vector<std::string>& files) {
   for (const std::string& file : files) print_stdout("wrote {}\n", file);
 }
 
-const Dataset& chosen_split(const DataSource& source, const std::string& name) {
-  if (name == "train") return source.train;
-  if (name != "test") fail(ErrorCode::kUsage, "--split is {}, expected train or test", name);
-  if (!source.test) fail(ErrorCode::kData, "this dataset has no test split; use --split train");
-  return *source.test;
-}
-
 /// Checks that the packed dataset `destination` and its test split may be written.
 void check_destination(const std::string& destination, const std::string& source = "") {
   if (!destination.ends_with(".safetensors")) return;  // Writing reports it.
@@ -143,7 +136,7 @@ void add_data_info(CLI::App& data) {
 
 void add_preview(CLI::App& data) {
   struct Arguments {
-    std::string source, out, split = "train";
+    std::string source, out;
     std::vector<std::string> assignments;
   };
   const auto arguments = std::make_shared<Arguments>();
@@ -152,13 +145,12 @@ void add_preview(CLI::App& data) {
   command->add_option("DATA", arguments->source, "Dataset file or folder, or a built-in dataset: strokes, ring, grid")
       ->required();
   command->add_option("OUT,--out", arguments->out, "Output PNG file")->type_name("FILE")->check(writable)->required();
-  command->add_option("--split", arguments->split, "Split to show: train (default) or test")->type_name("SPLIT");
   add_read_options(*command, arguments->assignments);
   add_force_flag(*command);
   command->callback([arguments] {
     check_may_replace(arguments->out, terminal(), {arguments->source});
     const DataSource source = open_dataset(arguments->source, data_options(arguments->assignments));
-    preview(chosen_split(source, arguments->split), arguments->out);
+    preview(source.train, arguments->out);
     print_stdout("{}\nwrote {}\n", overview(source), arguments->out);
   });
 }
@@ -176,8 +168,6 @@ void add_synth(CLI::App& data) {
       ->check(writable)
       ->required();
   add_integer_option(*command, "--count", arguments->options.count, 1, "Number of training samples")->type_name("N");
-  add_integer_option(*command, "--test-count", arguments->options.test_count, 1, "Number of test samples")
-      ->type_name("N");
   add_seed_option(*command, arguments->options.seed, "Random seed (default: 1)");
   add_force_flag(*command);
   command->footer("Example:\n  agon data synth strokes strokes.safetensors --count 60000");
