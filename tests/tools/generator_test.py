@@ -146,16 +146,15 @@ class Sources(Case):
             tifffile.imwrite(new(f"ct/{i}.tif"), noise(16, 12, high=1400, dtype=np.int16) - 1000)
         self.train("ct --window=-1000:400")
         values = self.sample("--count 20")["arr_0"][..., 0]
-        pixels = self.sample("--count 20 --8-bit")["arr_0"][..., 0]
+        self.agon("sample run --count 20 --out pixels.safetensors")
+        pixels = self.read("pixels.safetensors")["images"][:, 0]
         np.testing.assert_allclose(values, pixels / 255 * 1400 - 1000, atol=1400 / 255 / 2 + 0.01)
         self.assertGreater(len(np.unique(values.round())), 256)
-        for out in ("x.tif", "x.nii.gz", "out/", "nifti/ --format nifti"):
+        for out in ("x.tif", "x.nii.gz", "out/"):
             self.agon(f"sample run --count 20 --out {out}")
-        for found in (tifffile.imread("x.tif")[3], nibabel.load("x.nii.gz").dataobj[..., 3], tifffile.imread("out/0000003.tif"),
-                      nibabel.load("nifti/0000003.nii.gz").dataobj[..., 0]):
+        for found in (tifffile.imread("x.tif")[3], nibabel.load("x.nii.gz").dataobj[..., 3], tifffile.imread("out/0000003.tif")):
             self.assertEqual(found.dtype, np.int16)
             np.testing.assert_allclose(found, values[3], atol=0.501)
-        self.assertIn("cannot hold", self.agon("sample run --count 2 --format png --out png/", 2))
         for samples in ("out", "x.nii.gz"):  # The audit reads samples with the window of the real images.
             self.assertEqual(self.exact_copies(samples, "out --window=-1000:400 --hold-out no"), 20)
 

@@ -96,7 +96,7 @@ class BuiltIn(Case):
         for conditions in "new.safetensors", "new":
             self.agon(f"sample run --count 12 --conditions {conditions} --out all.npy --force")
             self.assertEqual(sorted(x[..., :3].tobytes() for x in np.load("all.npy")), sorted(x.tobytes() for x in found.values()))
-        self.agon("sample run --count 2 --conditions new.safetensors --format png --out numbered/")
+        self.agon("sample run --count 2 --conditions new.safetensors --out numbered/")
         self.assertEqual(np.array(Image.open("numbered/0000001.png")).shape, (16, 16, 3))
 
     def test_takes_the_condition_of_pairs(self):

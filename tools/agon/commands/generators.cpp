@@ -101,12 +101,6 @@ void add_sample(CLI::App& program) {
                    "Write a folder for each class, as torchvision's ImageFolder reads them, or images and masks as "
                    "nnU-Net v2 does")
       ->type_name("classes|nnunet");
-  command
-      ->add_option("--format", arguments->format,
-                   "Format of a folder's files (default: NIfTI for volumes, PNG if it holds the values, and else TIFF)")
-      ->type_name("png|tiff|nifti");
-  command->add_flag("--8-bit", arguments->eight_bit,
-                    "Write pixels from 0 to 255, also if the training images had more than 8 bits");
   command->add_flag("--no-teacher", arguments->no_teacher,
                     "Do without the run's teacher: samples keep the class that is asked for, and get neither masks nor "
                     "soft labels");

@@ -246,7 +246,6 @@ std::span<const float> kept_latents(const Generator& generator) {
 
 /// Returns `spec` as files show its samples. The bands of paired data count the condition too, which they leave out.
 SamplingSpec as_written(SamplingSpec spec, const SampleArguments& arguments) {
-  if (arguments.eight_bit) spec.pixels.window.reset();
   if (!arguments.conditions.empty() && spec.pixels.bands != spec.sample.channels - spec.condition_channels)
     spec.pixels.bands = 0;
   return spec;
@@ -328,7 +327,7 @@ void translate_into(const std::string& out, SampleArguments arguments, const Fro
   parse_attributes(arguments.attributes, spec.annotations, frontend);  // refuses any
   if (!arguments.layout.empty())
     fail(ErrorCode::kUsage, "translated images keep the folders of their inputs; remove --layout");
-  const SampleOutput output{.path = out, .format = arguments.format};
+  const SampleOutput output{.path = out};
   check_output(output, spec, /*count=*/1, frontend);
   if (arguments.count) check_sample_count(*arguments.count);
   const std::vector<ConditionImage> images = list_condition_images(
@@ -360,7 +359,7 @@ void translate_into(const std::string& out, SampleArguments arguments, const Fro
         fail(ErrorCode::kRun, "the model outputs NaN or infinite pixels for {}: its training has diverged", stem);
       const int64_t round = (first - 1) / std::ssize(images);
       const std::string name = round == 0 ? stem : take_numbered_name(stem, round + 1, names);
-      const EncodedImage file = encode_sample(output, std::move(planes), spec);
+      const EncodedImage file = encode_sample(std::move(planes), spec);
       draft.write(name + file.suffix, file.bytes);
     }
     if (const auto now = std::chrono::steady_clock::now(); now - last_progress > std::chrono::seconds(5)) {
@@ -573,7 +572,7 @@ void sample_into(const std::string& out, const SampleArguments& arguments, const
   if (is_index)
     frontend.print("agon: --labels {} is the index, from 0, of the class \"{}\"\n", choice, names[labels.front()]);
 
-  SampleOutput output{out, arguments.layout, arguments.format};
+  SampleOutput output{out, arguments.layout};
   output.latents = kept_latents(generator);
   if (arguments.interpolate && out.ends_with(".webp")) {
     output.frames = arguments.latents.empty() ? *arguments.interpolate : count;
@@ -586,8 +585,7 @@ void sample_into(const std::string& out, const SampleArguments& arguments, const
   }
   check_output(output, spec, count, frontend);
   const Dataset samples =
-      generate_samples(generator, labels, arguments.seed, arguments.eight_bit || !keeps_source_values(out),
-                       "samples of " + arguments.source);
+      generate_samples(generator, labels, arguments.seed, !keeps_source_values(out), "samples of " + arguments.source);
   warn_of_rejections(labels, samples, spec, arguments, frontend);
   if (spec.classes > 0 && samples.labels() != labels) output.latent_labels = labels;
   write_samples(output, samples, spec, frontend);

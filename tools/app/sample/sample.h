@@ -33,9 +33,8 @@ struct SampleArguments {
   /// Number of samples on each path: from each of `latents` to the next, or else from each of `count` samples to
   /// another one of its class.
   std::optional<int64_t> interpolate = {};
-  bool eight_bit = false;   ///< Return pixels, also if the source had more than 8 bits.
+  bool eight_bit = false;   ///< Makes sample() return pixels, also if the source had more than 8 bits.
   std::string layout = "";  ///< See SampleOutput.
-  std::string format = "";  ///< See SampleOutput.
   bool no_teacher = false;  ///< Keep the classes that are asked for, without masks and soft labels.
 };
 

@@ -35,12 +35,11 @@ constexpr int64_t kMaxGridImages = 10000;
 
 /// Describes a format of image files.
 struct FileFormat {
-  std::string_view option;  ///< for SampleOutput::format
-  const char* codec;        ///< for encode_image()
+  const char* codec;  ///< for encode_image()
   std::vector<std::string> suffixes;
 };
-const FileFormat kPngFiles{"png", "PNG", {".png"}}, kTiffFiles{"tiff", "TIFF", {".tif", ".tiff"}},
-    kNiftiFiles{"nifti", "NIfTI", {".nii.gz", ".nii"}};
+const FileFormat kPngFiles{"PNG", {".png"}}, kTiffFiles{"TIFF", {".tif", ".tiff"}},
+    kNiftiFiles{"NIfTI", {".nii.gz", ".nii"}};
 
 /// Returns the format in which the file `path` holds all samples as a stack, or null.
 const FileFormat* stack_format(const std::string& path) {
@@ -65,21 +64,13 @@ SampleType source_type(const SamplingSpec& spec) {
   return {SampleType::kFloat, 32};
 }
 
-/// Returns the format of a folder's files. Throws Error(kUsage) if the one that is asked for does not fit.
-const FileFormat& folder_format(const SampleOutput& output, const SamplingSpec& spec) {
+/// Returns the format of a folder's files: NIfTI for volumes, PNG if it holds the samples, and else TIFF.
+const FileFormat& folder_format(const SamplingSpec& spec) {
+  if (is_volume(spec)) return kNiftiFiles;
   const bool has_masks = !spec.annotations.mask_values.empty();  // Each channel may then have its own file.
-  const bool fits_channels = !is_volume(spec) && (has_masks || spec.pixels.is_color_or_gray(shown_channels(spec)));
+  const bool fits_channels = has_masks || spec.pixels.is_color_or_gray(shown_channels(spec));
   const bool fits_values = !source_window(spec) || source_type(spec).kind == SampleType::kUnsigned;
-  if (output.format.empty())
-    return is_volume(spec) ? kNiftiFiles : fits_channels && fits_values ? kPngFiles : kTiffFiles;
-  if (output.format == "png" && !(fits_channels && fits_values))
-    fail(
-        ErrorCode::kUsage, "PNG files cannot hold {}; pass --format tiff or nifti{}",
-        fits_channels ? "values in the window " + window_text(*spec.pixels.window) : "samples of " + spec.sample.text(),
-        fits_channels ? ", or --8-bit" : "");
-  for (const FileFormat* format : {&kPngFiles, &kTiffFiles, &kNiftiFiles})
-    if (output.format == format->option) return *format;
-  fail(ErrorCode::kUsage, "--format is {}, expected png, tiff or nifti", output.format);
+  return fits_channels && fits_values ? kPngFiles : kTiffFiles;
 }
 
 /// Appends a value of the `type` that source_type() has chosen.
@@ -228,7 +219,7 @@ nlohmann::json folder_description(const SampleOutput& output, const Dataset& sam
 /// dataset.json. With masks, there are the folders images/ and masks/, or those of nnU-Net, which like PNG images of
 /// other than 1 or 3 channels has a file for each channel. The files appear only when all are written.
 void write_folder(const SampleOutput& output, Dataset samples, const SamplingSpec& spec, const Frontend& frontend) {
-  const FileFormat& format = folder_format(output, spec);
+  const FileFormat& format = folder_format(spec);
   if (&format == &kPngFiles && !source_window(spec)) samples = quantize(samples);
   const Annotations& annotations = samples.annotations();
   const int64_t count = samples.count();
@@ -370,7 +361,6 @@ void check_folder(const SampleOutput& output, const SamplingSpec& spec, const Fr
   if (output.layout == "classes" && (spec.classes == 0 || has_masks))
     fail(ErrorCode::kUsage, "--layout classes needs classes and no masks, but this generator has {}; remove it",
          has_masks ? "masks" : "no classes");
-  folder_format(output, spec);
   if (std::filesystem::is_directory(output.path) && has_images(output.path))
     fail(ErrorCode::kUsage, "{} already contains images, which would be mixed with the new ones; choose another folder",
          output.path);
@@ -407,9 +397,7 @@ void check_output(const SampleOutput& output, const SamplingSpec& spec, int64_t 
   if (!output.layout.empty() && output.layout != "nnunet" && output.layout != "classes")
     fail(ErrorCode::kUsage, "--layout is {}, expected classes or nnunet", output.layout);
   if (is("/")) return check_folder(output, spec, frontend);
-  if (!output.layout.empty() || !output.format.empty())
-    fail(ErrorCode::kUsage, "{} writes a folder; end --out in /",
-         output.layout.empty() ? "--format " + output.format : "--layout " + output.layout);
+  if (!output.layout.empty()) fail(ErrorCode::kUsage, "--layout {} writes a folder; end --out in /", output.layout);
   if (is(".safetensors")) check_no_test_split(path, "a set of samples");
   if (is(".webp") && output.frames == 0)
     fail(ErrorCode::kUsage, "--out is {}, which is an animation; add --interpolate N, or write a .png file", path);
@@ -421,7 +409,7 @@ void check_output(const SampleOutput& output, const SamplingSpec& spec, int64_t 
          count, format_count(kMaxGridImages));
 }
 
-EncodedImage encode_sample(const SampleOutput& output, std::vector<float> planes, const SamplingSpec& spec) {
+EncodedImage encode_sample(std::vector<float> planes, const SamplingSpec& spec) {
   const auto [height, width, channels] = spec.sample;
   for (float& value : planes) value = std::clamp(value, -1.f, 1.f);
   DatasetContents contents{.name = "the sample",
@@ -436,7 +424,7 @@ EncodedImage encode_sample(const SampleOutput& output, std::vector<float> planes
   Raster raster = raster_of(window ? sample : quantize(sample), spec, 0, 1, 0, channels);
   raster.is_generated = true;
   raster.compressed = true;
-  const FileFormat& format = folder_format(output, spec);
+  const FileFormat& format = folder_format(spec);
   return {format.suffixes.front(), encode_image(format.codec, raster)};
 }
 

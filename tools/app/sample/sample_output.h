@@ -15,8 +15,6 @@ namespace agon::app {
 struct SampleOutput {
   std::string path;         ///< A file, whose suffix selects the format, or a folder that ends in "/".
   std::string layout = "";  ///< Of a folder: "", "classes" or "nnunet".
-  std::string format =
-      "";  ///< Of a folder's files: "png", "tiff", "nifti", or "" for the first that holds the samples.
   GridOptions grid = {};
   int64_t frames = 0;                   ///< Of an animation. Each tile of its grid shows this many consecutive samples.
   std::span<const float> latents = {};  ///< [count, latent] for an .npz file; may be empty.
@@ -42,8 +40,8 @@ struct EncodedImage {
   std::string bytes;
 };
 
-/// Returns one sample [C, H, W] of `spec`, with finite values, as a file for the folder `output`.
-EncodedImage encode_sample(const SampleOutput& output, std::vector<float> planes, const SamplingSpec& spec);
+/// Returns one sample [C, H, W] of `spec`, with finite values, as a file for a folder of samples.
+EncodedImage encode_sample(std::vector<float> planes, const SamplingSpec& spec);
 
 /// Writes `samples` of `spec` atomically, after check_output(). Floats are written in the units of their windows.
 /// Throws Error(kRun) on failure.
