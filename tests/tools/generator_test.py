@@ -277,7 +277,7 @@ class OutputsTest(Case):
             "sample run --count 1 --interpolate 3 --out a.webp", "sample run --count 1 --out b.png",
             "project run b.png --steps 1 --out c.npz", "eval run --data data.npz --extractor random --samples 20 --save-stats d.npz",
             "export run --out a.onnx", "report run --out a.html",
-            f"audit run {AUDIT} --out b.html", f"audit run {AUDIT} --without-copies e.npz", "data preview data.npz c.png",
+            f"audit run {AUDIT} --out b.html", "data preview data.npz c.png",
             "data convert data.npz b.safetensors", "extractor --data data.npz --epochs 1 --out c.safetensors")]
         rows += [("data synth ring d.safetensors --count 9", "d-test.safetensors"), ("compare run --out t", "t.csv"),
                  ("compare run --out t", "t.tex"), ("data split data.npz parts --workers 2", "parts/worker-1.safetensors"),

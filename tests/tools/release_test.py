@@ -77,7 +77,8 @@ class Claims(Case):
 
         def verdict(provenance, data):
             write_tensors("g.safetensors", tensors, {**metadata, "provenance": json.dumps(provenance) if provenance else ""})
-            return self.agon(f"audit g.safetensors --data {data} {AUDIT} --without-copies clean.npz --json")["verdict"]
+            said = self.agon(f"release g.safetensors --data {data} {AUDIT} --fail-on review --out release", 5)  # It draws samples.npy again.
+            return said.split("verdict is ")[1].split(":")[0]
 
         claimed, private = {**recorded, "privacy": CLAIM}, {**recorded, "privacy": CLAIM, "data": []}
         # Without unseen images, membership is not measured.
@@ -86,7 +87,7 @@ class Claims(Case):
         self.assertEqual([verdict(one, "copied.npz") for one in (None, private)], ["fail"] * 2)
 
         np.savez("copies.npz", images=np.concatenate([images, np.load("samples.npy")[..., 0]]), labels=np.arange(300) % 2)
-        self.assertEqual(self.agon(f"audit run --data copies.npz {AUDIT} --without-copies clean.npz --json")["verdict"], "fail")
+        self.assertIn("verdict is fail", self.agon(f"release run --data copies.npz {AUDIT} --out release", 5))
         write_tensors("run/generator.safetensors", tensors, {**metadata, "provenance": json.dumps(claimed)})
         self.agon("sample run --count 2 --out x.safetensors")
         self.assertNotIn(b"epsilon", Path("x.safetensors").read_bytes())

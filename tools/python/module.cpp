@@ -301,7 +301,6 @@ void bind_arguments(nb::module_& module) {
       .def("read_with", read_with<AuditArguments>)
       .def_rw("out", &AuditArguments::out)
       .def_rw("no_images", &AuditArguments::no_images)
-      .def_rw("without_copies", &AuditArguments::without_copies)
       .def_rw("fail_on", &AuditArguments::fail_on)
       .def_rw("extractor", &AuditArguments::extractor)
       .def_rw("samples", &AuditArguments::samples)

@@ -12,11 +12,6 @@ namespace {
 void print_audit(const AuditResult& result, bool no_images) {
   print_stdout("{}wrote {}{}\n", audit_summary(result.audit), result.page,
                no_images ? "" : "; it shows real training images, so do not release it");
-  if (!result.filtered) return;
-  if (const auto& [path, kept, total] = *result.filtered; kept > 0)
-    print_stdout("wrote {} with the {} of {} samples that are not copies; audit it again\n", path, kept, total);
-  else
-    print_stdout("did not write {}: all samples are copies\n", path);
 }
 
 void print_release(const std::string& folder, const AuditResult& found) {
@@ -71,13 +66,9 @@ void add_audit(CLI::App& program) {
       "Leave all images, paths, and names of classes and sites out of the page, so that it can be shared");
   command->add_option("--fail-on", arguments->fail_on, "Exit with code 5 if the verdict is this one or worse")
       ->type_name("review|fail");
-  command
-      ->add_option("--without-copies", arguments->without_copies,
-                   "Write the samples that do not count as copies, as .safetensors, .npz, or a folder that ends in /")
-      ->type_name("PATH");
   add_integer_option(*command, "--samples", arguments->samples,
                      "Number of samples to generate and check (default: 20,000, of which 5,000 are checked for "
-                     "copies; fewer for a costly generator; 5,000 with --without-copies)")
+                     "copies; fewer for a costly generator)")
       ->type_name("N");
   add_audit_options(command, arguments.get());
   const auto as_json = add_json_flag(*command, "Print the result as JSON on one line");

@@ -8,7 +8,6 @@
 #include "algorithms/train/run_folder.h"
 #include "datasets/float_samples.h"
 #include "datasets/formats/packed.h"
-#include "datasets/standard/folder.h"
 #include "engine/io/folder.h"
 #include "engine/nn/graph/model_hub.h"
 #include "engine/text.h"
@@ -37,22 +36,6 @@ std::string audit_page_path(const AuditArguments& arguments) {
     fail(ErrorCode::kUsage, "--out is {}, expected a name that ends in .html", out);
   check_writable(out);
   return out;
-}
-
-void check_without_copies(const AuditArguments& arguments) {
-  const std::string& path = arguments.without_copies;
-  if (path.empty()) return;
-  check_writable(path);
-  if (!path.ends_with(".safetensors") && !path.ends_with(".npz") && !path.ends_with('/'))
-    fail(ErrorCode::kUsage, "--without-copies is {}, expected a name that ends in .safetensors, .npz or /", path);
-  std::error_code ignored;
-  const bool overwrites =
-      std::ranges::any_of(std::array{arguments.source, arguments.data, arguments.unseen},
-                          [&](const std::string& input) { return std::filesystem::equivalent(path, input, ignored); });
-  if (overwrites || (std::filesystem::is_directory(path) && has_images(path)))
-    fail(ErrorCode::kUsage,
-         "--without-copies {} would overwrite an input or mix with other images; choose another path", path);
-  if (path.ends_with(".safetensors")) check_no_test_split(path, "a set of samples");
 }
 
 /// Writes the samples that do not count as copies, and returns their number. Writes nothing if there are none.
@@ -123,9 +106,7 @@ AuditResult audit(const AuditArguments& arguments, const Frontend& frontend, Gen
   check_arguments(arguments);
   if (!std::filesystem::exists(arguments.source)) generator_file(arguments.source);  // Throws "not found".
   const std::string out = audit_page_path(arguments);
-  check_without_copies(arguments);
   check_may_replace(out, frontend);
-  check_may_replace(arguments.without_copies, frontend, datasets_of(arguments.source));
   const auto device = open_device(arguments.device, static_cast<int>(arguments.threads));
   const std::string recorded = stored_provenance(arguments.source);
   const std::optional<Provenance> provenance = Provenance::parse(recorded, arguments.source);

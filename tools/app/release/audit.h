@@ -15,7 +15,7 @@ struct AuditArguments {
   std::vector<std::string> reading;  ///< key=value, for read_keys(); overrides how the run read its data.
   std::string out;                   ///< Path of the page; by default audit.html, in the run folder if there is one.
   bool no_images = false;            ///< Leave images, paths and names out of the page.
-  std::string without_copies;        ///< Where to write the samples that are not copies; may be empty.
+  std::string without_copies;        ///< Where release() has the samples written that are not copies; else empty.
   std::string layout;                ///< Of `without_copies`; see SampleOutput.
   std::string fail_on;               ///< "review", "fail" or empty; see check_verdict().
   std::string extractor;             ///< A pretrained model, or "none"; by default default_extractor().

@@ -241,7 +241,7 @@ class Generator:
             fail_on: The verdict from which on AuditError is raised.
             no_images: Leave images and names out of the report, which otherwise shows real training images.
             out: Path of the report; by default `audit.html` in the run folder.
-            **options: Further flags of `agon audit`, such as `without_copies="samples.npz"`.
+            **options: Further flags of `agon audit`, such as `unseen="held-out/"`.
 
         Raises:
             AuditError: If the verdict is at least `fail_on`.
