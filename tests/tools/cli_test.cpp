@@ -541,22 +541,6 @@ TEST_F(Cli, RunFolderKeepsItsContract) {
   for (const char* seconds : {"seconds_training", "seconds_evaluating"}) EXPECT_GT(longer[seconds], before[seconds]);
 }
 
-TEST_F(Cli, AReportFollowsARunUntilItHasEnded) {
-  ASSERT_EQ(run("agon train " + kSmall + "--iterations 5 --quiet --out run").code, 0);
-  json summary = json::parse(contents(folder_ / "run/summary.json"));
-  summary["interrupted"] = true;  // as after a checkpoint
-  std::ofstream(folder_ / "run/summary.json") << summary;
-  std::optional<FileLock> trains(std::in_place, folder_ / "run/.lock", FileLock::IfTaken::kFail);
-  const pid_t report = start("agon report run --out r.html --follow");
-  const auto reloads = [&] { return contents(folder_ / "r.html").find("http-equiv=refresh") != std::string::npos; };
-  EXPECT_TRUE(wait_for(reloads));
-  EXPECT_FALSE(has_ended(report));
-  trains.reset();  // finished, interrupted or killed
-  EXPECT_TRUE(wait_for([&] { return has_ended(report); }));
-  EXPECT_EQ(finish(report).code, 0);
-  EXPECT_FALSE(reloads());
-}
-
 TEST_F(Cli, ReportShowsUnfinishedAndFailedRuns) {
   ASSERT_EQ(run("agon train " + kSmall + "--iterations 2 --quiet --out run").code, 0);
   json summary = json::parse(contents(folder_ / "run/summary.json"));

@@ -4,7 +4,6 @@
     dashboard_test.py BUILD     a folder with bin/agon; exit code 77: no Selenium, Chromium or chromedriver here
 """
 import base64
-import fcntl
 import json
 import os
 import pathlib
@@ -38,7 +37,6 @@ GRID = ["lipizzaner-ring-mlp", "--quiet", "--set", "run.threads=1", "world.worke
         "algorithm.fitness_batches=1", "algorithm.rate_mutation=0.05", "algorithm.mixture_sigma=0.2", "eval.samples=200",
         "run.evaluate_every=2", "run.sample_every=2"]
 CELL_METRICS = ("loss_generator", "loss_discriminator", "learning_rate_generator", "learning_rate_discriminator")
-# Reads the page in one call, which a reload cannot split.
 READ_PAGE = """
 const all = (selector, root = document) => [...root.querySelectorAll(selector)];
 if (document.readyState === "loading") throw new Error("still loading");
@@ -148,7 +146,7 @@ class Dashboard(unittest.TestCase):
         return self.wait_for(self.read)
 
     def wait_for(self, condition):
-        """Returns the first true result. Repeats a command that a reload has interrupted."""
+        """Returns the first true result. Repeats a command that fails while the page is loading."""
         return WebDriverWait(self.browser, TIMEOUT, 0.05, [WebDriverException]).until(lambda _: condition())
 
     def assert_shows(self, texts, values):
@@ -207,35 +205,6 @@ class Dashboard(unittest.TestCase):
         self.assert_shows(self.choose(4, 6, "high_quality")["values"], [rankings[6][cell]["high_quality"] for cell in range(6)])
         shown = self.choose(4, 1, "high_quality")
         self.assertEqual((shown["values"], shown["image"]), (["–"] * 6, None))
-
-    def test_selection_survives_follow(self):
-        run = self.copy("live")
-        lines = lines_of(run)
-        (run / "summary.json").unlink()
-        shutil.rmtree(run / "cells")
-
-        def train_to(epoch):
-            write_lines(run, [line for line in lines if line["iteration"] <= epoch])
-
-        def selection_with(epochs):
-            return self.wait_for(lambda: (shown := self.read())["epochs"] == epochs and (shown["cell"], shown["epoch"], shown["metric"]))
-
-        train_to(4)
-        with open(run / ".lock", "w", encoding="utf-8") as lock:
-            fcntl.flock(lock, fcntl.LOCK_EX)  # as a trainer does
-            with subprocess.Popen([AGON, "report", run, "--out", self.page, "--follow"], stdout=subprocess.DEVNULL) as report:
-                try:
-                    self.wait_for(self.page.exists)
-                    self.browser.get(self.page.as_uri())
-                    self.choose(5, 2, "loss_discriminator")
-                    train_to(5)
-                    self.assertEqual(selection_with(epochs=5), (5, 2, "loss_discriminator"))
-                    self.choose(1, 5, "modes")
-                    train_to(6)
-                    report.terminate()  # It writes the page a last time.
-                    self.assertEqual(selection_with(epochs=6), (1, 6, "modes"))  # At its end, the slider follows the run.
-                finally:
-                    report.kill()
 
     def test_failed_cell(self):
         run = self.folder / "crash"

@@ -359,8 +359,7 @@ void bind_commands(nb::module_& module) {
     });
   });
   module.def("report_page", [](const Frontend& frontend, const std::string& folder) {
-    cli::ShapeCache shapes;
-    return released(&frontend, [&] { return cli::report_page(cli::read_runs({folder}, shapes, frontend)); });
+    return released(&frontend, [&] { return cli::report_page(cli::read_runs({folder}, frontend)); });
   });
 }
 

@@ -15,7 +15,7 @@ namespace {
 
 using nlohmann::json;
 
-// These limits keep the page small enough to reload every few seconds.
+// These limits keep the page small enough to load quickly.
 constexpr int64_t kMaxDashboardCells = 1 << 14;
 constexpr size_t kMaxCellRecords = 20'000;        // per kind of line
 constexpr size_t kMaxCellImageBytes = 8'000'000;  // per run

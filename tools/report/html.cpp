@@ -27,22 +27,21 @@ std::string_view html_detail::escaped(const Html& markup) { return markup.markup
 
 Html html_table(const Html& rows) { return html("<div class=scroll><table>{}</table></div>\n", rows); }
 
-std::string html_page(const std::string& title, const Html& body, int reload) {
+std::string html_page(const std::string& title, const Html& body) {
   // Trusted Types make browsers refuse innerHTML and its like.
   const Html policy = html(
       "default-src 'none'; img-src data:; style-src 'unsafe-inline'; script-src 'sha256-{}'; base-uri 'none'; "
       "form-action 'none'; require-trusted-types-for 'script'",
       base64(std::string(kDashboardScriptHash)));
-  const Html refresh = reload > 0 ? html("<meta http-equiv=refresh content=\"{}\">", reload) : Html();
   const Html page = html(R"html(<!doctype html>
 <html lang=en><head><meta charset=utf-8>
 <meta http-equiv=Content-Security-Policy content="{0}">
-<meta name=viewport content="width=device-width"><meta name=color-scheme content="light dark">{1}
-<title>{2} – agon</title><style>{3}</style></head><body>
-<h1>{2}</h1>
-{4}</body></html>
+<meta name=viewport content="width=device-width"><meta name=color-scheme content="light dark">
+<title>{1} – agon</title><style>{2}</style></head><body>
+<h1>{1}</h1>
+{3}</body></html>
 )html",
-                         policy, refresh, title, kPageStyle, body);
+                         policy, title, kPageStyle, body);
   return page.markup();
 }
 

@@ -79,9 +79,9 @@ Html html_row(const Cells&... cells) {
 /// Wraps `rows` in a table that scrolls if it is too wide.
 Html html_table(const Html& rows);
 
-/// Wraps `body` in a page with agon's style sheet. Browsers reload it every `reload` seconds, or never if 0.
+/// Wraps `body` in a page with agon's style sheet.
 /// Its Content-Security-Policy allows no request, and no script but kDashboardScript.
-std::string html_page(const std::string& title, const Html& body, int reload = 0);
+std::string html_page(const std::string& title, const Html& body);
 
 /// Encodes `bytes` in Base64, for embedding an image in a page.
 std::string base64(const std::string& bytes);

@@ -343,6 +343,9 @@ Html section(const std::string& title, const Html& body) {
   return body.empty() ? body : html("<h2>{}</h2>\n{}", title, body);
 }
 
+/// Caches dataset shapes by path, because reading them is slow.
+using ShapeCache = std::map<std::string, DataShape>;
+
 /// Returns the shape of a run's training data. A server knows it from the metadata of its sites.
 DataShape training_shape(const std::string& path, const Settings& settings, ShapeCache& shapes,
                          const app::Frontend& frontend) {
@@ -400,8 +403,8 @@ ReportedRun load_reported_run(const std::string& path, ShapeCache& shapes, const
 
 }  // namespace
 
-std::vector<ReportedRun> read_runs(const std::vector<std::string>& paths, ShapeCache& shapes,
-                                   const app::Frontend& frontend) {
+std::vector<ReportedRun> read_runs(const std::vector<std::string>& paths, const app::Frontend& frontend) {
+  ShapeCache shapes;
   std::vector<ReportedRun> runs;
   std::set<std::string> labels;
   for (const std::string& path : paths) {
@@ -427,7 +430,7 @@ std::vector<std::pair<std::string, std::vector<std::string>>> differing_settings
   return differing;
 }
 
-std::string report_page(const std::vector<ReportedRun>& runs, int reload) {
+std::string report_page(const std::vector<ReportedRun>& runs) {
   std::vector<std::string> labels;
   Html all_statuses, all_images, all_traffic, all_events, configs;
   for (const ReportedRun& run : runs) {
@@ -453,7 +456,7 @@ std::string report_page(const std::vector<ReportedRun>& runs, int reload) {
   page += section("Workers lost and joined", all_events);
   if (runs.size() > 1) page += section("Settings that differ", settings_table(runs));
   page += section("All settings", configs);
-  return html_page(title, page, reload);
+  return html_page(title, page);
 }
 
 }  // namespace agon::cli

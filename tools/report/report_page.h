@@ -1,7 +1,6 @@
 // Builds the HTML page of `agon report`.
 #pragma once
 
-#include <map>
 #include <optional>
 #include <string>
 #include <vector>
@@ -26,12 +25,8 @@ struct ReportedRun {
   bool has_metrics = true;  ///< False for a site, and for a server that has not trained yet. They have only a status.
 };
 
-/// Caches dataset shapes by path, because reading them is slow.
-using ShapeCache = std::map<std::string, DataShape>;
-
 /// Reads the run folders at `paths`, and plans their runs. Throws Error(kData) if one is not a run folder.
-std::vector<ReportedRun> read_runs(const std::vector<std::string>& paths, ShapeCache& shapes,
-                                   const app::Frontend& frontend);
+std::vector<ReportedRun> read_runs(const std::vector<std::string>& paths, const app::Frontend& frontend);
 
 /// Returns the keys whose values differ between runs, each with its TOML value in every run ("–" if a run lacks it).
 std::vector<std::pair<std::string, std::vector<std::string>>> differing_settings(
@@ -39,6 +34,6 @@ std::vector<std::pair<std::string, std::vector<std::string>>> differing_settings
 
 /// Returns a self-contained HTML report: inline SVG charts, embedded images, light and dark themes. Only Lipizzaner's
 /// dashboard has a script.
-std::string report_page(const std::vector<ReportedRun>& runs, int reload = 0);
+std::string report_page(const std::vector<ReportedRun>& runs);
 
 }  // namespace agon::cli

@@ -67,18 +67,9 @@
     const epochs = [...new Set(allFrames.map(frame => frame[0]))].sort((a, b) => a - b), last = epochs[epochs.length - 1];
     const slider = find("input"), menu = find("select"), grid = find(".cells");
 
-    // The selection outlives the reloads of --follow. While its epoch is null, the slider follows the run.
-    const storageKey = `agon ${location.pathname} ${find("h3").textContent}`;
-    const selection = {cell: 0, epoch: null, metric: null};
-    try {
-      Object.assign(selection, JSON.parse(sessionStorage.getItem(storageKey)));
-    } catch {}  // The browser may deny storage.
-    if (!(selection.cell < data.rows * data.columns)) selection.cell = 0;
+    const selection = {cell: 0, epoch: last, metric: null};
     function select(change) {
       Object.assign(selection, change);
-      try {
-        sessionStorage.setItem(storageKey, JSON.stringify(selection));
-      } catch {}
       draw();
     }
 
@@ -112,7 +103,7 @@
     }
 
     function draw() {
-      const index = Math.max(0, epochs.filter(epoch => epoch <= (selection.epoch ?? last)).length - 1);
+      const index = Math.max(0, epochs.filter(epoch => epoch <= selection.epoch).length - 1);
       const metric = data.metrics.find(metric => metric.key === selection.metric) ?? data.metrics[0];
       slider.value = index;
       slider.setAttribute("aria-valuetext", epochs[index]);
@@ -124,7 +115,7 @@
 
     slider.max = epochs.length - 1;
     slider.autocomplete = menu.autocomplete = "off";  // Otherwise browsers restore their own values after a reload.
-    slider.oninput = () => select({epoch: slider.value === slider.max ? null : epochs[slider.value]});
+    slider.oninput = () => select({epoch: epochs[slider.value]});
     menu.append(...data.metrics.map(metric => new Option(metric.title, metric.key)));
     menu.onchange = () => select({metric: menu.value});
     grid.style.gridTemplateColumns = `repeat(${data.columns}, 1fr)`;
