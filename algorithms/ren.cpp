@@ -22,7 +22,6 @@ struct RenOptions {
   int64_t server_batch =
       keys.integer("algorithm.server_batch", 0, {0, 1 << 20},
                    "Batch size M of the server's generator steps, in samples; 0 uses algorithm.batch_size.");
-  double deadline = read_deadline(keys);
   Precision model_precision = read_model_bits(keys);
   ScheduleOptions schedule{keys};
   AggregationOptions aggregation{keys};
@@ -65,20 +64,14 @@ class Ren final : public Algorithm {
     }
   }
 
-  /// Averages the discriminators of S, without late uploads (footnote 1), and broadcasts the result (Algorithm 2). The
-  /// weights are the batch sizes m_k, which are b for every device regardless of its shard size.
+  /// Averages the discriminators of S, and broadcasts the result (Algorithm 2). The weights are the batch sizes m_k,
+  /// which are b for every device regardless of its shard size.
   void average(const std::vector<int64_t>& S) {
-    const int64_t floats = device_D.batched().model_floats(/*with_optimizer_state=*/false);
-    const std::vector<int64_t> in_time =
-        trace().enforce_deadline(S, floats * (options.model_precision == Precision::kBf16 ? 2 : 4));
-    if (in_time.empty())  // phi is unchanged
-      return world.broadcast(D, device_D, options.model_precision);
     std::vector<double> weights;
     const auto m_k = static_cast<double>(gan.batch);
-    for (const int64_t k : workers().alive())
-      weights.push_back(std::binary_search(in_time.begin(), in_time.end(), k) ? m_k : 0);
+    for (const int64_t k : workers().alive()) weights.push_back(std::binary_search(S.begin(), S.end(), k) ? m_k : 0);
     world.average(device_D, Mixing::average(workers().size(), weights), D,
-                  {.precision = options.model_precision, .aggregation = aggregation.over(std::ssize(in_time))});
+                  {.precision = options.model_precision, .aggregation = aggregation.over(std::ssize(S))});
   }
 
   /// Runs n_g generator steps against the global discriminator (Algorithm 3). Reuses the noise of the scheduled devices

@@ -51,7 +51,6 @@ LinkSimulator::Options sim_options(const Keys& keys) {
       .spread = keys.number(
           "sim.spread", 0, {0, 0.99},
           "Largest fraction by which a worker's simulated speed differs from sim.worker_flops; drawn once per worker."),
-      .deadline = read_deadline(keys.read_only()),
       .bandwidth = keys.number("sim.bandwidth", 1e8, kRate,
                                "Simulated bandwidth of a worker's wired link, in bit/s per direction."),
       .server_bandwidth = keys.number("sim.server_bandwidth", 1e9, kRate,
@@ -62,12 +61,6 @@ LinkSimulator::Options sim_options(const Keys& keys) {
                                     "Bandwidth of the wireless cell, in Hz, shared among concurrent senders."),
       .fading = keys.flag("sim.fading", false,
                           "Whether channels in the wireless cell vary between iterations by Rayleigh fading.")};
-}
-
-double read_deadline(const Keys& keys) {
-  return keys.number("sim.deadline", 0, {0, 1e9},
-                     "Time limit of a round in simulated seconds; uploads that miss it are left out of the average, "
-                     "and 0 means no limit.");
 }
 
 Precision read_model_bits(const Keys& keys) {

@@ -43,8 +43,6 @@ PartitionOptions partition_options(const Keys& keys, uint64_t seed);
 OptimizerOptions optimizer_options(const Keys& keys);
 /// Declares the simulated machines and links (sim.*).
 LinkSimulator::Options sim_options(const Keys& keys);
-/// Declares sim.deadline, in seconds, for algorithms that call CostTrace::enforce_deadline().
-double read_deadline(const Keys& keys);
 /// Declares algorithm.model_bits, for algorithms that send models through the server, and returns their precision.
 /// Throws Error(kUsage) unless it is 16 or 32.
 Precision read_model_bits(const Keys& keys);

@@ -44,6 +44,7 @@ void erase_removed_keys(json& config) {
   erase("algorithm", "oversampling", 0.5);
   erase("data", "accept_layout", false);
   erase("data", "exclude", "");
+  erase("sim", "deadline", 0);
   erase("world", "server", "auto");
 }
 

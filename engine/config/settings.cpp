@@ -416,12 +416,6 @@ json Keys::value(Settings::Option option, const json& fallback) const {
   return fallback;
 }
 
-Keys Keys::read_only() const {
-  Keys keys = *this;
-  keys.options_ = nullptr;
-  return keys;
-}
-
 Keys Keys::section(const char* name) const {
   Keys keys = *this;
   keys.section_ = name;

@@ -142,8 +142,6 @@ class Keys {
   explicit Keys(std::vector<Settings::Option>& options) : options_(&options) {}
   /// Returns a Keys that prefixes names with "`name`.", for a struct that serves several sections.
   Keys section(const char* name) const;
-  /// Returns a Keys that declares nothing, for keys that only some algorithms declare.
-  Keys read_only() const;
 
   /// Declares a boolean.
   bool flag(const char* key, bool fallback, const char* description) const;

@@ -113,21 +113,6 @@ double CostTrace::arrival_time(int64_t worker, int64_t bytes) {
   return clock_.ready(worker) + 8.0 * static_cast<double>(bytes) / rate;
 }
 
-std::vector<int64_t> CostTrace::enforce_deadline(const std::vector<int64_t>& workers, int64_t bytes) {
-  const LinkSimulator& network = clock_.network();
-  if (network.options().deadline <= 0) return workers;
-  flush();
-  mark_change_at(iteration_ + 1);  // other workers may be late then
-  std::vector<int64_t> on_time, late;
-  for (const int64_t worker : workers) {
-    const bool arrives =
-        network.meets_deadline(worker, iteration_, clock_.computed(worker), bytes, std::ssize(workers));
-    (arrives ? on_time : late).push_back(worker);
-  }
-  clock_.wait_until_deadline(late);
-  return on_time;
-}
-
 // The JSON keys are part of the checkpoint format.
 nlohmann::json CostTrace::to_json() const {
   return {{"ledger", comm_stats_.entries_json()}, {"clock", clock_.to_json()}};

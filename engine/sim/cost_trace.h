@@ -69,9 +69,6 @@ class CostTrace {
   /// Returns the simulated time in seconds at which `bytes` from `worker` would reach the server over an idle network.
   /// Marks the iteration as asynchronous.
   double arrival_time(int64_t worker, int64_t bytes);
-  /// Returns the `workers` whose concurrent uploads of `bytes` meet `sim.deadline`. If any miss it, they drop out and
-  /// the server waits until the deadline.
-  std::vector<int64_t> enforce_deadline(const std::vector<int64_t>& workers, int64_t bytes);
 
   // `agon plan` runs only one of each series of identical iterations. These functions tell it where a series ends.
 

@@ -68,12 +68,4 @@ double LinkSimulator::mean_rate(int64_t worker, Direction direction, int64_t con
   return sum / kParts;
 }
 
-bool LinkSimulator::meets_deadline(int64_t worker, int64_t iteration, double seconds, int64_t bytes,
-                                   int64_t concurrent) const {
-  if (options_.deadline <= 0) return true;
-  const double latency = cell() ? 0 : options_.latency;
-  return seconds + latency + 8.0 * static_cast<double>(bytes) / rate(worker, iteration, Direction::kUp, concurrent) <=
-         options_.deadline;
-}
-
 }  // namespace agon

@@ -24,7 +24,6 @@ class LinkSimulator {
     double worker_flops = 1e11;  ///< FLOP/s
     double server_flops = 1e12;  ///< FLOP/s
     double spread = 0;           ///< each worker's speed is scaled by a fixed factor in [1 - spread, 1 + spread]
-    double deadline = 0;         ///< seconds from the start of a round to the end of an upload; 0 for none
 
     double bandwidth = 100e6;       ///< bit/s of a worker's link, in each direction
     double server_bandwidth = 1e9;  ///< bit/s of the server's link, in each direction
@@ -58,9 +57,6 @@ class LinkSimulator {
   double rate(int64_t worker, int64_t iteration, Direction direction, int64_t concurrent) const;
   /// Returns the expectation of rate() over the fading.
   double mean_rate(int64_t worker, Direction direction, int64_t concurrent) const;
-  /// Returns true if `worker` meets the deadline when it computes for `seconds` and then uploads `bytes` as one of
-  /// `concurrent` senders.
-  bool meets_deadline(int64_t worker, int64_t iteration, double seconds, int64_t bytes, int64_t concurrent) const;
 
  private:
   /// Returns gain() without fading.

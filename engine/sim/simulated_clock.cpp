@@ -33,11 +33,8 @@ SimulatedClock::SimulatedClock(std::shared_ptr<const LinkSimulator> network)
 
 void SimulatedClock::advance(const ComputeEvent& event, int64_t /*iteration*/) {
   if (event.flops == 0) return;
-  for (const int64_t participant : *event.participants) {
-    const double seconds = network_->compute_seconds(participant, event.flops);
-    times_of(participant).ready += seconds;
-    times_of(participant).computed += seconds;
-  }
+  for (const int64_t participant : *event.participants)
+    times_of(participant).ready += network_->compute_seconds(participant, event.flops);
 }
 
 void SimulatedClock::advance(const Exchange& exchange, int64_t iteration) {
@@ -87,17 +84,9 @@ void SimulatedClock::advance(const Exchange& exchange, int64_t iteration) {
   for (const auto& [to, arrival] : arrivals) times_of(to).ready = std::max(times_of(to).ready, arrival);
 }
 
-void SimulatedClock::wait_until_deadline(const std::vector<int64_t>& late) {
-  if (late.empty()) return;
-  const double deadline = seconds_ + network_->options().deadline;
-  for (const int64_t worker : late) times_of(worker).ready = deadline;
-  times_of(kServer).ready = std::max(times_of(kServer).ready, deadline);
-}
-
 void SimulatedClock::finish(const std::vector<int64_t>& awaited) {
   seconds_ = std::max(seconds_, times_of(kServer).ready);
   for (const int64_t worker : awaited) seconds_ = std::max(seconds_, times_of(worker).ready);
-  for (Times& times : times_) times.computed = 0;
 }
 
 void SimulatedClock::extrapolate(const SimulatedClock& earlier, double factor) {

@@ -28,8 +28,6 @@ class SimulatedClock {
   void advance(const ComputeEvent& event, int64_t iteration);
   /// Advances the clock of each receiver to the arrival of its last message.
   void advance(const Exchange& exchange, int64_t iteration);
-  /// Makes the server wait until the iteration's deadline, at which the `late` workers give up. No-op if none is late.
-  void wait_until_deadline(const std::vector<int64_t>& late);
   /// Ends the iteration at the time when the server and all `awaited` workers are done.
   void finish(const std::vector<int64_t>& awaited);
   /// Advances every clock by `factor` times its progress since `earlier`, a previous copy of this object.
@@ -39,8 +37,6 @@ class SimulatedClock {
   double seconds() const { return seconds_; }
   /// Returns the time in seconds at which `participant` completes everything recorded so far.
   double ready(int64_t participant) const { return times_[participant + 1].ready; }
-  /// Returns the seconds that `participant` has spent computing since the last iteration ended.
-  double computed(int64_t participant) const { return times_[participant + 1].computed; }
 
   /// Serializes the clocks for a checkpoint.
   nlohmann::json to_json() const;
@@ -53,7 +49,6 @@ class SimulatedClock {
     double ready = 0;     ///< end of its computing and waiting
     double sends = 0;     ///< time until which its outgoing link is busy
     double receives = 0;  ///< time until which its incoming link is busy
-    double computed = 0;  ///< compute time in this iteration
   };
   /// Returns the clocks of a worker or of kServer.
   Times& times_of(int64_t participant) { return times_[participant + 1]; }

@@ -263,17 +263,6 @@ TEST(Ren, SerialAndParallelDiffer) {
   EXPECT_NE(hash("ren-serial"), hash("ren-parallel"));
 }
 
-TEST(Ren, LateDevicesReceiveTheGlobalDiscriminator) {
-  const Settings s = settings_of(kRing, {"algorithm.name=ren-serial", "sim.deadline=1e-9"});  // all are late
-  Trainer trainer(s, data_of(s)), fresh(s, data_of(s));
-  trainer.fit();
-  const std::vector<float> phi = fresh.context().state().models().at("discriminator")->replica_weights(0);
-  const auto models = trainer.context().state().models();
-  EXPECT_EQ(models.at("discriminator")->replica_weights(0), phi);
-  for (int64_t k = 0; k < s.integer("world.workers"); ++k)
-    EXPECT_EQ(models.at("discriminators")->replica_weights(k), phi) << k;
-}
-
 /// Checks UA-GAN and F2U against their papers' generator objectives, with a learning rate large enough to distinguish
 /// them.
 TEST(WeightedFeedback, FollowsThePapersObjectives) {

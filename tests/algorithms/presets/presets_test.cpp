@@ -70,6 +70,7 @@ const std::map<std::string, RemovedKey> kRemovedKeys = {
     {"privacy.max_grad_norm", {"0.0"}},
     {"privacy.noise_multiplier", {"0.0"}},
     {"sim.cell_radius", {"300.0"}},
+    {"sim.deadline", {"0.0", "algorithm.generator_steps"}},
     {"sim.device_power", {"24.0"}},
     {"sim.noise_density", {"-174.0"}},
     {"sim.server_power", {"46.0"}},

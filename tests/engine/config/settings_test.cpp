@@ -147,7 +147,6 @@ struct Typed {
   OrWord<int64_t> kappa = keys.integer_or({"log"}, "algorithm.kappa", 1, {1}, "k");
   int bits = keys.choice("run.precision", "fp32", kBits, "arithmetic");
   Part generator{keys.section("generator")};
-  bool optional = keys.read_only().flag("algorithm.optional", true, "of some algorithms");
 };
 
 Settings typed(const std::vector<Settings::Option>& defaults = {}) {
@@ -169,7 +168,6 @@ TEST(Settings, AStructDeclaresAndReadsItsKeys) {
   EXPECT_EQ(after.kappa.word, "log");
   EXPECT_EQ(after.bits, 16);
   EXPECT_EQ(after.generator.rate, 1.0);
-  EXPECT_TRUE(after.optional);
   EXPECT_EQ(before.bits, 32);
   settings.declare({{"algorithm.batch_size", "30"}});
   EXPECT_EQ(settings.get<Typed>().batch, 30);

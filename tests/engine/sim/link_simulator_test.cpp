@@ -68,13 +68,6 @@ TEST(LinkSimulator, SpeedsSpread) {
   EXPECT_EQ(model.compute_seconds(kServer, 1e12), 1.0);
 }
 
-TEST(LinkSimulator, Deadline) {
-  const LinkSimulator model({.deadline = 2, .bandwidth = 8e6, .server_bandwidth = 8e9, .latency = 0.25}, 4, 1);
-  EXPECT_TRUE(model.meets_deadline(0, 1, 0.7, 1'000'000, 4)) << "0.7 s of compute, 0.25 s of latency, 1 s of transfer";
-  EXPECT_FALSE(model.meets_deadline(0, 1, 0.8, 1'000'000, 4));
-  EXPECT_TRUE(LinkSimulator({}, 4, 1).meets_deadline(0, 1, 1e9, 1'000'000'000, 4)) << "no deadline";
-}
-
 ComputeEvent computed(std::vector<int64_t> participants, double flops) {
   return {std::make_shared<const std::vector<int64_t>>(std::move(participants)), "generator", flops};
 }
@@ -104,7 +97,6 @@ TEST(SimulatedClock, WaitsForMessagesOnly) {
     Exchange feedback;
     for (int64_t n : {0, 1}) feedback.messages.push_back({MessageKind::kFeedback, n, kServer, 1'000'000});
     clock.advance(computed({0}, 2e6), iteration);
-    EXPECT_NEAR(clock.computed(0), 2, 1e-9);
     clock.advance(feedback, iteration);
     clock.finish(all);
   };
@@ -144,7 +136,7 @@ TEST(SimulatedClock, CellSharesItsBandAndBroadcastsOnce) {
 
 TEST(CostTrace, RecordsComputeAndMessagesPerParticipant) {
   CostTrace trace(std::make_shared<LinkSimulator>(
-      LinkSimulator::Options{.worker_flops = 1e3, .server_flops = 1e3, .deadline = 4, .latency = 0}, 3, 1));
+      LinkSimulator::Options{.worker_flops = 1e3, .server_flops = 1e3, .latency = 0}, 3, 1));
   trace.set_active_workers({0, 1, 2});
   trace.begin(1);
   trace.record_compute(/*by_server=*/true, "generator", 1000, 0);
@@ -159,21 +151,18 @@ TEST(CostTrace, RecordsComputeAndMessagesPerParticipant) {
   EXPECT_EQ(std::get<Exchange>(trace.entries()[2]).messages.size(), 2u);
   trace.set_active_workers({1});
   trace.record_compute(false, "discriminator", 3000, 0);
-  EXPECT_EQ(trace.enforce_deadline({0, 1}, 1), std::vector<int64_t>{0}) << "they need 2 s and 5 s; the deadline is 4 s";
   trace.finish({0, 1, 2});
   EXPECT_EQ(trace.comm_stats().flops(kServer), 1000);
   EXPECT_EQ(trace.comm_stats().flops(1), 5000);
   EXPECT_EQ(trace.comm_stats().flops(), 1000 + 2000 + 5000 + 2000);
   EXPECT_EQ(trace.comm_stats().total(MessageKind::kFeedback), (Traffic{8, 2}));
-  EXPECT_NEAR(trace.clock().seconds(), 4, 1e-3) << "the iteration ends at the deadline";
+  EXPECT_NEAR(trace.clock().seconds(), 5, 1e-3) << "worker 1 computes for 5 s";
 }
 
 TEST(LinkSimulator, FromSettings) {
   const LinkSimulator::Options o =
-      sim_options(settings_of(kRing, {"algorithm.name=ren-serial", "sim.kind=cell", "sim.deadline=3", "sim.fading=true",
-                                      "sim.cell_bandwidth=10"}));
+      sim_options(settings_of(kRing, {"sim.kind=cell", "sim.fading=true", "sim.cell_bandwidth=10"}));
   EXPECT_EQ(o.kind, LinkSimulator::Kind::kCell);
-  EXPECT_EQ(o.deadline, 3);
   EXPECT_TRUE(o.fading);
   EXPECT_EQ(o.cell_bandwidth, 10);
   EXPECT_THROW(sim_options(settings_of(kRing, {"sim.bandwidth=0"})), Error);

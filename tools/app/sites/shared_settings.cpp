@@ -34,8 +34,7 @@ const std::map<std::string, std::string>& shared_keys() {
       {"discriminator", model + " penalty penalty_weight penalty_every backbone backbone_start feature_cache"},
       {"teacher", "steps"},
       {"eval", "samples size extended"},
-      {"sim",
-       "kind worker_flops server_flops spread deadline bandwidth server_bandwidth latency cell_bandwidth fading"},
+      {"sim", "kind worker_flops server_flops spread bandwidth server_bandwidth latency cell_bandwidth fading"},
       {"algorithm",
        "name batch_size local_steps aggregation asynchronous attack attack_scale byzantine_tolerance byzantine_workers "
        "client_fraction compress_batches compress_feedback data_parallel discriminators "
