@@ -1,8 +1,7 @@
 // Lipizzaner: spatial coevolution of GANs on a toroidal grid (Schmiedlechner, Ng, Al-Dujaili, Hemberg & O'Reilly 2018;
 // Al-Dujaili, Schmiedlechner, Hemberg & O'Reilly 2018).
 //
-// Each cell is a worker with its own generator u and discriminator v. One iteration is one epoch of every cell, or
-// with algorithm.asynchronous, of the cells that are ready for one.
+// Each cell is a worker with its own generator u and discriminator v. One iteration is one epoch of every cell.
 #include "algorithms/coevolution/cell_logging.h"
 #include "algorithms/coevolution/mixtures.h"
 #include "algorithms/coevolution/mustangs.h"
@@ -18,8 +17,7 @@ class Lipizzaner final : public Algorithm {
         gan(context),
         options_(context.settings(), gan.workers),
         batches_(epoch_iterations(gan.mean_shard_size(), 1, gan.batch)),
-        schedule_(context, options_),
-        fitness_(context, options_, schedule_),
+        fitness_(context, options_),
         U_(context, options_, fitness_,
            {"generators", gan.generator.network, gan.generator_options, Draw::kTournamentG, Draw::kRatesG}),
         V_(context, options_, fitness_,
@@ -30,16 +28,15 @@ class Lipizzaner final : public Algorithm {
   /// Runs steps 1 to 4 of section 3.
   void iterate() override {
     // Step 1: each cell gathers the generators and discriminators of its neighborhood. The initial ones follow from the
-    // seed. Synchronous cells sent the later ones at the end of the previous epoch; asynchronous cells fetch them now.
-    schedule_.begin();
-    if (options_.asynchronous && world.iteration() > 1) trace().one_sided([&] { record_exchange(); });
+    // seed. The cells sent the later ones at the end of the previous epoch.
     fitness_.begin_epoch(batches_);
     const Term::Loss loss = options_.mustangs ? draw_mustangs_loss(world, fitness_) : Term::Loss();
     U_.gather();
     V_.gather();
+    const BatchedModel &U = U_.members().batched(), &V = V_.members().batched();
 
     // Step 2: evaluate every generator against every discriminator of each neighborhood.
-    const FitnessEvaluator::Fitness members = fitness_.evaluate_neighborhoods(U_.versions(), V_.versions());
+    const FitnessEvaluator::Fitness members = fitness_.evaluate_neighborhoods(U, V);
 
     // Step 3: select u and v by tournament, and train them against each other with mutating learning rates.
     U_.select(members.u);
@@ -54,11 +51,10 @@ class Lipizzaner final : public Algorithm {
       train_discriminators(t / (options_.skip + 1));
     }
     const FitnessEvaluator::Fitness trained =
-        fitness_.evaluate_pairs(U_.selected().batched(), V_.selected().batched(), U_.versions(), V_.versions());
-    ema_.replace(U_.replace(members.u, trained.u, schedule_));
-    V_.replace(members.v, trained.v, schedule_);
-    if (!options_.asynchronous) trace().concurrently([&] { record_exchange(); });
-    schedule_.end();
+        fitness_.evaluate_pairs(U_.selected().batched(), V_.selected().batched(), U, V);
+    ema_.replace(U_.replace(members.u, trained.u));
+    V_.replace(members.v, trained.v);
+    trace().concurrently([&] { record_exchange(); });
 
     // Step 4: evolve the weights of each neighborhood's generator mixture.
     mixtures_.evolve(fitness_.now(), [&](int64_t r) { return fitness_.host_random(r, Draw::kMixture); });
@@ -92,10 +88,10 @@ class Lipizzaner final : public Algorithm {
     fitness_.advance_tick();
   }
 
-  /// Records that the training cells receive their neighbors' u and v, with optimizer state and learning rates.
+  /// Records that the cells receive their neighbors' u and v, with optimizer state and learning rates.
   void record_exchange() {
     constexpr int64_t kControlBytes = 4 * 4;
-    const Neighbors all = schedule_.neighborhoods();
+    const Neighbors all = options_.neighborhoods(workers().alive());
     world.accounting().record_neighbor_exchange(U_.members().batched(), all, MessageKind::kGenerators);
     world.accounting().record_neighbor_exchange(V_.members().batched(), all, MessageKind::kDiscriminators);
     world.accounting().record_neighbor_exchange(all, kControlBytes, MessageKind::kControl);
@@ -104,7 +100,6 @@ class Lipizzaner final : public Algorithm {
   Gan gan;
   const LipizzanerOptions options_;
   const int64_t batches_;  // per epoch
-  EpochSchedule schedule_;
   FitnessEvaluator fitness_;
   Population U_, V_;  // generators and discriminators
   EpochEma ema_;

@@ -5,7 +5,6 @@ set(AGON_ALGORITHM_SOURCES
     algorithms/all_reduce.cpp
     algorithms/coevolution/cell_logging.cpp
     algorithms/coevolution/coevolution.cpp
-    algorithms/coevolution/epoch_schedule.cpp
     algorithms/coevolution/fitness.cpp
     algorithms/coevolution/mixtures.cpp
     algorithms/coevolution/mustangs.cpp

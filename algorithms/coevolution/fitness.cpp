@@ -17,13 +17,11 @@ struct FitnessEvaluator::Sums {
   static int64_t count(int64_t candidates, int64_t opponents) { return 2 * candidates * opponents + candidates + 1; }
 };
 
-FitnessEvaluator::FitnessEvaluator(TrainContext& context, const LipizzanerOptions& options,
-                                   const EpochSchedule& schedule)
+FitnessEvaluator::FitnessEvaluator(TrainContext& context, const LipizzanerOptions& options)
     : context_(context),
       world_(context.world()),
       gan_(context.gan()),
       options_(options),
-      schedule_(schedule),
       opponent_u_(add_opponents("rival generators", gan_.generator.network, gan_.generator_options, false)),
       opponent_v_(add_opponents("rival discriminators", gan_.discriminator, gan_.discriminator_options, true)),
       noise_(context.device(), cells(), gan_.batch, {1, 1, gan_.generator.latent}, gan_.conditional()),
@@ -48,14 +46,7 @@ Model FitnessEvaluator::add_opponents(const char* name, std::shared_ptr<const Ne
 
 void FitnessEvaluator::begin_epoch(int64_t batches) {
   const Membership& workers = world_.membership();
-  const Neighbors replicas = workers.replicas_of(options_.neighborhoods(workers.alive()));
-  neighborhoods_.assign(replicas.size(), {});
-  for (size_t r = 0; r < replicas.size(); ++r) {
-    const int64_t cell = workers.local_workers()[r];
-    const std::vector<int64_t> ids = options_.torus.neighborhood(cell, workers.alive(), options_.reference_impl);
-    for (size_t i = 0; i < ids.size(); ++i)
-      neighborhoods_[r].push_back({replicas[r][i], schedule_.sees_newest(cell, ids[i])});
-  }
+  neighborhoods_ = workers.replicas_of(options_.neighborhoods(workers.alive()));
   now_ = static_cast<uint64_t>(world_.iteration()) << 24;
   tick_.set(std::span<const uint64_t>(&now_, 1));
   const auto before_first = static_cast<uint64_t>(world_.iteration() * batches - 1);
@@ -146,18 +137,15 @@ void FitnessEvaluator::accumulate_real_losses(BatchedModel& v, float* sums) {
   }
 }
 
-void FitnessEvaluator::load(const Members& members, const std::vector<int64_t>& positions, BatchedModel& to,
+void FitnessEvaluator::load(const BatchedModel& members, const std::vector<int64_t>& positions, BatchedModel& to,
                             bool with_optimizer_state) const {
-  std::vector<int64_t> newest(cells(), -1), previous(cells(), -1);  // -1 copies nothing
-  for (int64_t r = 0; r < cells(); ++r) {
-    const Neighbor& member = neighborhoods_[r][positions[r] < std::ssize(neighborhoods_[r]) ? positions[r] : 0];
-    (member.is_newest ? newest : previous)[r] = member.replica;
-  }
-  copy_replicas(*members.newest, to, newest, with_optimizer_state);
-  if (members.previous) copy_replicas(*members.previous, to, previous, with_optimizer_state);
+  std::vector<int64_t> sources;
+  for (int64_t r = 0; r < cells(); ++r)
+    sources.push_back(neighborhoods_[r][positions[r] < std::ssize(neighborhoods_[r]) ? positions[r] : 0]);
+  copy_replicas(members, to, sources, with_optimizer_state);
 }
 
-void FitnessEvaluator::load_opponents(const Members& members, int64_t position, BatchedModel& to) const {
+void FitnessEvaluator::load_opponents(const BatchedModel& members, int64_t position, BatchedModel& to) const {
   load(members, std::vector<int64_t>(cells(), position), to, /*with_optimizer_state=*/false);
 }
 
@@ -169,8 +157,8 @@ FitnessEvaluator::Sums FitnessEvaluator::zeroed_sums(int64_t candidates, int64_t
   return {candidates, opponents, u, v, real, real + candidates * N};
 }
 
-FitnessEvaluator::Fitness FitnessEvaluator::evaluate_neighborhoods(const Members& generators,
-                                                                   const Members& discriminators) {
+FitnessEvaluator::Fitness FitnessEvaluator::evaluate_neighborhoods(const BatchedModel& generators,
+                                                                   const BatchedModel& discriminators) {
   const int64_t n = largest_neighborhood(), N = cells();
   const Sums sums = zeroed_sums(n, n);
   for (int64_t j = 0; j < n; ++j) {
@@ -185,8 +173,9 @@ FitnessEvaluator::Fitness FitnessEvaluator::evaluate_neighborhoods(const Members
   return fitness(sums);
 }
 
-FitnessEvaluator::Fitness FitnessEvaluator::evaluate_pairs(BatchedModel& u, BatchedModel& v, const Members& generators,
-                                                           const Members& discriminators) {
+FitnessEvaluator::Fitness FitnessEvaluator::evaluate_pairs(BatchedModel& u, BatchedModel& v,
+                                                           const BatchedModel& generators,
+                                                           const BatchedModel& discriminators) {
   const int64_t n = largest_neighborhood(), N = cells();
   const Sums sums = zeroed_sums(1, n);
   accumulate_real_losses(v, sums.v_real);

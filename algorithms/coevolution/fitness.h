@@ -3,19 +3,13 @@
 #include <optional>
 #include <vector>
 
-#include "algorithms/coevolution/epoch_schedule.h"
+#include "algorithms/coevolution/lipizzaner_options.h"
 #include "algorithms/gan/gan.h"
 
 namespace agon {
 
 /// Names the independent host random streams of a cell.
 enum class Draw : uint32_t { kTournamentG, kTournamentD, kMixture, kLoss, kRatesG, kRatesD };
-
-/// Points to the members of a population: the local cells' replicas, followed by halo replicas of their neighbors.
-struct Members {
-  BatchedModel* newest;    ///< after each cell's last epoch
-  BatchedModel* previous;  ///< before that epoch; null if the cells are synchronous
-};
 
 /// Evaluates generators against discriminators for all N local cells at once; gan.loss is their fitness
 /// (Schmiedlechner et al. 2018), without penalties and heads. An epoch has many forward passes, so random numbers are
@@ -24,13 +18,14 @@ class FitnessEvaluator {
  public:
   /// Allocates the opponents and buffers. Throws Error(kUsage) unless Objective::pointwise_loss() exists, and for
   /// tensors as conditions and gan.burn_in.
-  FitnessEvaluator(TrainContext& context, const LipizzanerOptions& options, const EpochSchedule& schedule);
+  FitnessEvaluator(TrainContext& context, const LipizzanerOptions& options);
 
   /// Starts an epoch of `batches` training batches per cell.
   void begin_epoch(int64_t batches);
-  /// Copies member `positions[r]` of local cell r's neighborhood to replica r of `to`, in the version that the cell
-  /// sees. Position 0, and any beyond the neighborhood, is the cell itself.
-  void load(const Members& members, const std::vector<int64_t>& positions, BatchedModel& to,
+  /// Copies member `positions[r]` of local cell r's neighborhood to replica r of `to`. `members` holds the local cells'
+  /// replicas, followed by halo replicas of their neighbors. Position 0, and any beyond the neighborhood, is the cell
+  /// itself.
+  void load(const BatchedModel& members, const std::vector<int64_t>& positions, BatchedModel& to,
             bool with_optimizer_state) const;
   /// Returns N, the number of local cells.
   int64_t cells() const { return std::ssize(world_.membership().local_workers()); }
@@ -64,9 +59,10 @@ class FitnessEvaluator {
     Losses v;  ///< discriminators
   };
   /// Evaluates every generator of each neighborhood against every discriminator of it.
-  Fitness evaluate_neighborhoods(const Members& generators, const Members& discriminators);
+  Fitness evaluate_neighborhoods(const BatchedModel& generators, const BatchedModel& discriminators);
   /// Evaluates each cell's trained `u` and `v` against the same opponents and real samples as evaluate_neighborhoods().
-  Fitness evaluate_pairs(BatchedModel& u, BatchedModel& v, const Members& generators, const Members& discriminators);
+  Fitness evaluate_pairs(BatchedModel& u, BatchedModel& v, const BatchedModel& generators,
+                         const BatchedModel& discriminators);
 
   /// Returns N frozen scratch generators, to be overwritten with each cell's opponent.
   const Model& opponent_generators() const { return opponent_u_; }
@@ -89,7 +85,7 @@ class FitnessEvaluator {
   Fitness fitness(const Sums& sums) const;
   void accumulate_fake_losses(BatchedModel& u, BatchedModel& v, float* sums_u, float* sums_v);
   void accumulate_real_losses(BatchedModel& v, float* sums);
-  void load_opponents(const Members& members, int64_t position, BatchedModel& to) const;
+  void load_opponents(const BatchedModel& members, int64_t position, BatchedModel& to) const;
   int64_t largest_neighborhood() const { return options_.largest_neighborhood(world_.membership().alive()); }
 
   TrainContext& context_;
@@ -97,7 +93,6 @@ class FitnessEvaluator {
   const GanConfig& gan_;
   ops::GanLoss loss_;  // only `kind` and `classes` are set
   const LipizzanerOptions& options_;
-  const EpochSchedule& schedule_;
   const Model opponent_u_, opponent_v_;
   BatchBuffer noise_, real_;       // [N, b]
   TensorBuffer scratch_gradient_;  // [N, b]: receives loss gradients that are not needed
@@ -107,11 +102,7 @@ class FitnessEvaluator {
   Buffer<uint64_t> batch_number_;
   Buffer<uint32_t> first_cell_;  // [N] zeros
   uint64_t now_ = 0;
-  struct Neighbor {
-    int64_t replica;  // of Members
-    bool is_newest;   // false: the cell sees Members::previous
-  };
-  std::vector<std::vector<Neighbor>> neighborhoods_;  // of each local cell
+  Neighbors neighborhoods_;  // of each local cell, as replicas of the members
 };
 
 }  // namespace agon

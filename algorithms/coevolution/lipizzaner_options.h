@@ -11,9 +11,6 @@ namespace agon {
 /// Holds Lipizzaner's keys.
 struct LipizzanerKeys {
   Keys keys;
-  bool asynchronous = keys.flag("algorithm.asynchronous", false,
-                                "Whether each cell starts its next epoch without waiting for its neighbors, in "
-                                "simulated time; slow cells then skip some iterations.");
   int64_t tournament = keys.integer(
       "algorithm.tournament", 2, {1},
       "Number of neighborhood members in the tournament that selects which generator and discriminator a cell trains.");

@@ -13,27 +13,24 @@ Population::Population(TrainContext& context, const LipizzanerOptions& options,
       options_(options),
       fitness_evaluator_(fitness_evaluator),
       kind_(std::move(kind)),
-      newest_(add_members(context, kind_.name)),
-      members_{&newest_.batched(),
-               options.asynchronous ? &add_members(context, "previous " + kind_.name).batched() : nullptr},
+      members_(add_members(context)),
       selected_(context.add_model("trained " + kind_.name, kind_.network, kind_.options, Place::kWorkers,
                                   world_.membership().local_workers(), StateRegistry::Lifetime::kIteration)) {}
 
-Model Population::add_members(TrainContext& context, const std::string& name) const {
+Model Population::add_members(TrainContext& context) const {
   std::vector<int64_t> cells = world_.membership().local_workers();
   for (const int64_t neighbor : world_.membership().halo_workers(options_.neighborhoods(world_.membership().alive())))
     cells.push_back(neighbor);
   ModelOptions options = kind_.options;
   options.shared_init = options.shared_init || options_.reference_impl;
   options.optimizer.schedule = {};  // Members keep their mutated rates.
-  const Model members = context.add_model(name, kind_.network, options, Place::kWorkers, cells);
+  const Model members = context.add_model(kind_.name, kind_.network, options, Place::kWorkers, cells);
   members.batched().set_replicas(fitness_evaluator_.cells());
   return members;
 }
 
 void Population::gather() {
-  for (BatchedModel* version : {members_.newest, members_.previous})
-    if (version) update_halo(world_, options_.neighborhoods(world_.membership().alive()), *version);
+  update_halo(world_, options_.neighborhoods(world_.membership().alive()), members_.batched());
 }
 
 void Population::select(const FitnessEvaluator::Losses& members) {
@@ -45,7 +42,7 @@ void Population::select(const FitnessEvaluator::Losses& members) {
     winners.push_back(tournament(members[cell], options_.tournament, random));
     randoms_.push_back(fitness_evaluator_.host_random(r, kind_.rates));
   }
-  fitness_evaluator_.load(members_, winners, selected_.batched(), /*with_optimizer_state=*/true);
+  fitness_evaluator_.load(members_.batched(), winners, selected_.batched(), /*with_optimizer_state=*/true);
   const std::vector<float> rates = selected_.batched().optimizer().learning_rates();
   rates_.assign(rates.begin(), rates.end());
 }
@@ -66,20 +63,17 @@ const Model& Population::prepare_step() {
 }
 
 std::vector<int64_t> Population::replace(const FitnessEvaluator::Losses& members,
-                                         const FitnessEvaluator::Losses& selected, const EpochSchedule& schedule) {
+                                         const FitnessEvaluator::Losses& selected) {
   constexpr int64_t kKeepMember = -1;
-  std::vector<int64_t> trained, successors;
+  std::vector<int64_t> successors;
   losses_.clear();
   for (size_t cell = 0; cell < members.size(); ++cell) {
-    const bool trains = schedule.trains(world_.membership().local_workers()[cell]);
-    const bool better = trains && (members[cell].size() == 1 || selected[cell].front() < members[cell].front());
-    trained.push_back(trains ? static_cast<int64_t>(cell) : kKeepMember);
+    const bool better = members[cell].size() == 1 || selected[cell].front() < members[cell].front();
     successors.push_back(better ? static_cast<int64_t>(cell) : kKeepMember);
     losses_[world_.membership().local_workers()[cell]] = (better ? selected : members)[cell].front();
   }
   selected_.batched().optimizer().set_learning_rates(std::vector<float>(rates_.begin(), rates_.end()));
-  if (members_.previous) copy_replicas(*members_.newest, *members_.previous, trained, /*with_optimizer_state=*/true);
-  copy_replicas(selected_.batched(), *members_.newest, successors, /*with_optimizer_state=*/true);
+  copy_replicas(selected_.batched(), members_.batched(), successors, /*with_optimizer_state=*/true);
   return successors;
 }
 

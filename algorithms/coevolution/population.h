@@ -27,9 +27,7 @@ class Population {
              Kind kind);
 
   /// Returns the local cells' members. Halo replicas of neighbors in other processes are stored after them.
-  const Model& members() const { return newest_; }
-  /// Returns all versions of the members that a neighbor may see.
-  const Members& versions() const { return members_; }
+  const Model& members() const { return members_; }
   /// Returns the N models that the local cells train.
   const Model& selected() const { return selected_; }
 
@@ -42,22 +40,20 @@ class Population {
   /// Applies the current learning rates, as the optimizer's schedule scales them, and returns selected().
   const Model& prepare_step();
   /// Replaces each member by the trained model if that has a lower loss. A cell without neighbors always replaces it,
-  /// and so trains a plain GAN. Cells that do not train according to `schedule` are left unchanged.
+  /// and so trains a plain GAN.
   /// Returns what it has passed to copy_replicas(): each local cell's index if it was replaced, and else -1.
-  std::vector<int64_t> replace(const FitnessEvaluator::Losses& members, const FitnessEvaluator::Losses& selected,
-                               const EpochSchedule& schedule);
+  std::vector<int64_t> replace(const FitnessEvaluator::Losses& members, const FitnessEvaluator::Losses& selected);
   /// Returns the loss of the member of local `cell` at the last replace(), or NaN if the cell was not part of it.
   double loss_of(int64_t cell) const;
 
  private:
-  Model add_members(TrainContext& context, const std::string& name) const;
+  Model add_members(TrainContext& context) const;
 
   World& world_;
   const LipizzanerOptions& options_;
   const FitnessEvaluator& fitness_evaluator_;
   const Kind kind_;
-  const Model newest_;
-  const Members members_;
+  const Model members_;
   const Model selected_;
   std::vector<double> rates_;         // [N] current learning rates
   std::vector<HostRandom> randoms_;   // [N] for their next mutations

@@ -41,6 +41,7 @@ void erase_removed_keys(json& config) {
     const auto keys = config.find(section);
     if (keys != config.end() && keys->contains(name) && keys->at(name) == value) keys->erase(name);
   };
+  erase("algorithm", "asynchronous", false);
   erase("algorithm", "oversampling", 0.5);
   erase("data", "accept_layout", false);
   erase("data", "exclude", "");

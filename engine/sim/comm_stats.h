@@ -66,7 +66,6 @@ struct Transfer {
 struct Exchange {
   std::vector<Transfer> messages;
   bool broadcast = false;  ///< the server sends the same payload to all, so one radio transmission suffices
-  bool one_sided = false;  ///< each receiver fetches its messages when it is ready, without waiting for their senders
 
   bool operator==(const Exchange&) const = default;
 };

@@ -56,15 +56,6 @@ class CostTrace {
     const Exchange all = *std::exchange(group_, std::nullopt);
     record_send(all.messages, all.broadcast);
   }
-  /// Calls `body` and records all messages that it sends as one-sided reads, like MPI_Get: each starts when its
-  /// receiver is ready, even if the sender is still computing.
-  template <class Body>
-  void one_sided(Body body) {
-    group_ = Exchange{.one_sided = true};
-    body();
-    if (Exchange all = *std::exchange(group_, std::nullopt); !all.messages.empty()) entries_.push_back(std::move(all));
-    flush();
-  }
 
   /// Returns the simulated time in seconds at which `bytes` from `worker` would reach the server over an idle network.
   /// Marks the iteration as asynchronous.
@@ -117,7 +108,7 @@ class CostTrace {
   int64_t next_change_ = 0;
   int64_t period_ = 0;
   std::shared_ptr<const std::vector<int64_t>> active_workers_ = std::make_shared<const std::vector<int64_t>>();
-  std::optional<Exchange> group_;  // collects messages inside concurrently() and one_sided()
+  std::optional<Exchange> group_;  // collects messages inside concurrently()
   bool paused_ = false;
   bool synchronous_ = true;
   bool due_ = false;

@@ -41,9 +41,7 @@ void SimulatedClock::advance(const Exchange& exchange, int64_t iteration) {
   const LinkSimulator& network = *network_;
   std::vector<const Transfer*> messages;
   for (const Transfer& message : exchange.messages) messages.push_back(&message);
-  const auto start = [&](const Transfer* message) {
-    return times_of(exchange.one_sided ? message->to : message->from).ready;
-  };
+  const auto start = [&](const Transfer* message) { return times_of(message->from).ready; };
   std::ranges::stable_sort(messages, {}, start);
   const Concurrency concurrent(network.cell() ? exchange.messages : std::vector<Transfer>{});
   double slowest = 0;  // bit/s of the slowest receiver of a broadcast

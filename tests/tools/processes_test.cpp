@@ -126,10 +126,6 @@ TEST_F(Processes, MatchSingleProcessBitwise) {
         Row{"f2u-ring-mlp", "--set algorithm.name=cyclic --set algorithm.model_bits=16", kMany},
         Row{"fegan-ring-mlp", "--set algorithm.round_iterations=3 --set algorithm.client_fraction=0.4", kMany},
         Row{"lipizzaner-ring-mlp", grid + "--set algorithm.rate_mutation=0.3 --set algorithm.mixture_sigma=0.3", kMany},
-        Row{"lipizzaner-ring-mlp", grid +
-                                       "--set world.workers=6 --set algorithm.asynchronous=true --set sim.spread=0.8 "
-                                       "--set sim.worker_flops=1e7 --set world.ranks=[0,2,1,1,0,2] "
-                                       "--set world.crash='[\"3:1\"]' --set world.join='[\"6:1\"]'"},
         Row{"lipizzaner-ring-mlp", grid + "--set world.workers=6 --set algorithm.mustangs=true "
                                           "--set world.ranks=[0,2,1,1,0,2] --set world.crash='[\"3:1\", \"8:5\"]' "
                                           "--set world.join='[\"5:1\"]'"}}) {

@@ -14,12 +14,6 @@ using namespace training;
 /// Holds one participant's model, with its optimizer state.
 using Model = std::unique_ptr<BatchedModel>;
 
-/// Describes one epoch of an asynchronous cell.
-struct Epoch {
-  int64_t cell, iteration;
-  double start, end;  // simulated seconds
-};
-
 class SequentialLipizzaner {
  public:
   SequentialLipizzaner(const Settings& settings, const DataSource& data)
@@ -43,32 +37,6 @@ class SequentialLipizzaner {
     std::vector<Model> next_G, next_D;
     for (int64_t c = 0; c < gan_.workers; ++c) epoch(c, next_G, next_D);
     G_ = std::move(next_G), D_ = std::move(next_D);
-  }
-
-  /// Runs the epochs of asynchronous cells one at a time. In the order of simulated time, a cell publishes its networks
-  /// when an epoch ends, and reads the published ones when it starts the next. Returns the number of reads that missed
-  /// a neighbor's epoch from an earlier iteration.
-  int64_t replay(std::vector<Epoch> epochs) {
-    std::ranges::stable_sort(epochs, {}, &Epoch::start);
-    std::vector<Model> next_G, next_D;
-    std::map<size_t, Epoch> running;  // by index into next_G
-    const auto publish_until = [&](double now) {
-      for (const auto& [i, epoch] : running)
-        if (epoch.end <= now) G_[epoch.cell] = std::move(next_G[i]), D_[epoch.cell] = std::move(next_D[i]);
-      std::erase_if(running, [&](const auto& entry) { return entry.second.end <= now; });
-    };
-    int64_t stale = 0;
-    for (const Epoch& next : epochs) {
-      publish_until(next.start);
-      stale +=
-          std::ranges::count_if(running, [&](const auto& entry) { return entry.second.iteration < next.iteration; });
-      while (context_.world().iteration() < next.iteration) context_.world().next_iteration();
-      EXPECT_EQ(context_.world().iteration(), next.iteration) << "an iteration ran an epoch ahead of simulated time";
-      running[next_G.size()] = next;
-      epoch(next.cell, next_G, next_D);
-    }
-    publish_until(INFINITY);
-    return stale;
   }
 
   const BatchedModel& G(int64_t cell) const { return *G_[cell]; }
@@ -353,53 +321,6 @@ TEST(Lipizzaner, EqualsCellsThatActOneByOne) {
   }
   EXPECT_GT(replaced, 0) << "the cases must cover both replacing and keeping a member";
   EXPECT_GT(kept, 0);
-}
-
-/// Runs all iterations of `algorithm`, and returns the epochs that the simulated clock has recorded.
-std::vector<Epoch> run_epochs(Algorithm& algorithm, TrainContext& context) {
-  std::vector<Epoch> epochs;
-  const std::vector<int64_t> cells = context.membership().alive();
-  for (int64_t i = 1; i <= context.settings().integer("run.iterations"); ++i) {
-    const SimulatedClock before = context.trace().clock();
-    context.world().next_iteration();
-    algorithm.run_iteration();
-    context.trace().finish(cells);
-    for (const int64_t cell : cells)
-      if (const double end = context.trace().clock().ready(cell); end > before.ready(cell))
-        epochs.push_back({cell, i, before.ready(cell), end});
-  }
-  return epochs;
-}
-
-TEST(Lipizzaner, AsynchronousCellsEqualAnEventSimulation) {
-  const Settings s = grid(kRing, {"world.workers=9", "algorithm.asynchronous=true", "run.iterations=8",
-                                  "sim.worker_flops=1e7", "sim.spread=0.8"});
-  const DataSource data = data_of(s, 90);  // two batches for each cell
-  TrainContext context(s, data);
-  const auto algorithm = make_algorithm(context);
-  const std::vector<Epoch> epochs = run_epochs(*algorithm, context);
-  EXPECT_LT(epochs.size(), 9u * 8) << "slow cells must skip iterations";
-  SequentialLipizzaner reference(s, data);
-  EXPECT_GT(reference.replay(epochs), 0) << "the case must cover reading an older version";
-  const auto models = context.state().models();
-  for (int64_t c = 0; c < 9; ++c) {
-    EXPECT_EQ(models.at("generators")->replica_weights(c), reference.G(c).replica_weights(0)) << "u of " << c;
-    EXPECT_EQ(models.at("discriminators")->replica_weights(c), reference.D(c).replica_weights(0)) << "v of " << c;
-  }
-}
-
-TEST(Lipizzaner, OnlySynchronousCellsWaitForSlowNeighbors) {
-  for (const bool asynchronous : {false, true}) {
-    const Settings s = grid(kRing, {"world.workers=4", fmt::format("algorithm.asynchronous={}", asynchronous),
-                                    "run.iterations=6", "sim.worker_flops=1e3", "sim.spread=0.8"});
-    const DataSource data = data_of(s, 40);
-    TrainContext context(s, data);
-    const auto algorithm = make_algorithm(context);
-    std::vector<double> flops;  // that a cell could compute in the time of each epoch
-    for (const Epoch& epoch : run_epochs(*algorithm, context))
-      flops.push_back((epoch.end - epoch.start) / context.trace().clock().network().compute_seconds(epoch.cell, 1));
-    EXPECT_EQ(std::ranges::max(flops) < 1.01 * std::ranges::min(flops), asynchronous) << testing::PrintToString(flops);
-  }
 }
 
 TEST(Lipizzaner, MixturesChangeOnlyOnImprovement) {

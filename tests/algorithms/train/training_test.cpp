@@ -166,8 +166,6 @@ const std::vector<Run>& runs() {
       {"local", kRing, {"algorithm.name=local", "gan.loss=hinge"}},
       {"standalone", kRing, {"algorithm.name=standalone", "world.workers=1", "gan.loss=least-squares"}},
       {"lipizzaner_1x1", kRing, plus(kGrid, {"world.workers=1"})},
-      {"lipizzaner_asynchronous", kRing,
-       plus(kGrid, {"world.workers=6", "algorithm.asynchronous=true", "sim.spread=0.8", "sim.worker_flops=1e7"})},
       {"lipizzaner_mustangs_3x4_dieting", kRing,
        plus(kGrid, {"world.workers=12", "algorithm.mustangs=true", "data.partition=diet", "data.fraction=0.3"})},
       {"lipizzaner_reference_impl", kRing,

@@ -36,7 +36,7 @@ const std::map<std::string, std::string>& shared_keys() {
       {"eval", "samples size extended"},
       {"sim", "kind worker_flops server_flops spread bandwidth server_bandwidth latency cell_bandwidth fading"},
       {"algorithm",
-       "name batch_size local_steps aggregation asynchronous attack attack_scale byzantine_tolerance byzantine_workers "
+       "name batch_size local_steps aggregation attack attack_scale byzantine_tolerance byzantine_workers "
        "client_fraction compress_batches compress_feedback data_parallel discriminators "
        "fitness_batches generator_steps kappa mixture_sigma model_bits mustangs optimizer_state "
        "rate_mutation rate_probability reference_impl round_epochs round_iterations scatter schedule "
