@@ -5,7 +5,11 @@ The ```sh blocks of a page run in order, as one `bash -e` script, in a fresh fol
 `agon` on the PATH is this script, which shortens training and calls the real program. A block after the line
 `<!-- not run: REASON -->` is not executed, but its agon commands and flags must exist.
 A block after the line `<!-- from: FILE -->` must be a part of that file, apart from its indentation.
+
+Each key in docs/reference/keys.md, and each flag in docs/reference/commands.md and of agon-bench, must be used by a preset,
+a guide or an experiment. Pass these two pages to check only that.
 """
+import collections
 import json
 import os
 import pathlib
@@ -19,10 +23,36 @@ import tempfile
 import time
 import zlib
 
+try:
+    import tomllib
+except ImportError:  # before Python 3.11
+    from pip._vendor import tomli as tomllib
+
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 TIMEOUT = 240  # seconds per page
 ITERATIONS = 4
 PAGES_BESIDE_CODE = ("README.md", "kernels/cpu/README.md", "tools/examples/stylegan2.md")
+# The presets, the guides and the experiments. The reference does not count, because it lists everything.
+USERS_OF_OPTIONS = """
+    algorithms/presets/**/*.toml algorithms/auto/auto_*.cpp algorithms/auto/recipes.cpp tools/examples/**/*
+    README.md docs/tutorial.md docs/*.ipynb docs/how-to/*.md docs/concepts/*.md docs/results/*.md
+    algorithms/experiments/**/*.toml tools/experiments/*.py tools/experiments/reports/*.md
+    tools/device-check tools/dev/lib/device-check/* tools/deploy/*""".split()
+# The options that stay although none of these uses them, and why.
+UNUSED_OPTIONS = {
+    "run.plugins": "A run writes this record for itself.",
+    "run.rescheduled": "A run writes this record for itself.",
+    "run.device": "--device sets it.",
+    "world.ranks": "agon serve records in it which site runs each worker.",
+    "generator.epsilon": "It is a basic argument of Adam, which comparisons with PyTorch and between devices must raise.",
+    "discriminator.feature_cache": "It limits memory, and lets agon check and the tests reach the uncached path with small data.",
+    "eval.size": "The audit sets it, and the tests need it to run pretrained models quickly.",
+    "--extractor-size": "It sets eval.size, which must match that of saved statistics.",
+    "--epochs": "The tests need it to train a feature extractor quickly.",
+    "--force": "It is the only way to replace a file that agon did not write.",
+    "--label": "It is the only remedy if agon project has too many classes to search.",
+    "--save-stats": "Scripts depend on it to exchange statistics with other implementations of FID.",
+}
 
 
 def run_shortened(arguments):
@@ -97,6 +127,65 @@ def stale_excerpts(text):
             yield f"this block is not in {name}; copy it from there:\n{block}"
 
 
+def dotted_keys(table, prefix=""):
+    """Yields the full name of each value in a TOML table."""
+    for name, value in table.items():
+        yield from dotted_keys(value, f"{prefix}{name}.") if isinstance(value, dict) else [prefix + name]
+
+
+def text_with_options(path):
+    """Returns the text of a file in which to search for keys and flags. In C++, these are only the string literals."""
+    text = path.read_text(errors="replace")
+    if path.suffix == ".cpp":
+        return " ".join(re.findall(r'"(?:\\.|[^"\\\n])*"', text))
+    return " ".join([text, *dotted_keys(tomllib.loads(text))]) if path.suffix == ".toml" else text
+
+
+def commands_by_flag(page, bench):
+    """Returns the last word of each command that has a flag, from the reference `page` and the help of agon-bench."""
+    def help_of(*words):
+        return subprocess.run([bench, *words, "--help"], capture_output=True, text=True, timeout=60, check=True).stdout
+
+    commands = collections.defaultdict(set)
+    for section in re.split(r"(?m)^#{2,} ", page)[1:]:
+        for flag in re.findall(r"(?m)^\| [^|]*?(--\w[\w-]*)", section):
+            commands[flag].add(section.split("\n")[0].split()[-1])
+    for text in help_of(), *map(help_of, re.findall(r"(?m)^  (\w+)  ", help_of())):
+        for flag in re.findall(r"(?m)^ +(--\w[\w-]*)", text):
+            commands[flag].add("bench")
+    return commands
+
+
+def unused_options(page, agon):
+    """Yields an error for each key or flag on a page of the reference that is used nowhere, and for each stale exception."""
+    texts = [text_with_options(path) for pattern in USERS_OF_OPTIONS for path in ROOT.glob(pattern) if path.is_file()]
+    keys = set(re.findall(r"(?m)^\| `(\w+\.\w+)`", (ROOT / "docs/reference/keys.md").read_text()))
+
+    def has_key(key):
+        """Counts the flag of a data.* key as that key, and the same key of both networks as one."""
+        section, name = key.split(".")
+        pattern = rf"{'(generator|discriminator)' if section in ('generator', 'discriminator') else section}\.{name}(?![\w(])"
+        if section == "data":
+            pattern += rf"|--{name.replace('_', '-')}(?![\w-])"
+        return any(re.search(pattern, text) for text in texts)
+
+    def has_flag(flag, commands):
+        """Counts only files that also name one of the `commands`, because other programs have flags of the same names."""
+        return any(re.search(rf"{flag}(?![\w-])", text) and re.search(rf"\b({'|'.join(commands)})\b", text) for text in texts)
+
+    if page.name == "keys.md":
+        used = {key: has_key(key) for key in keys if key.replace("discriminator.", "generator.") not in keys - {key}}
+    else:
+        flags = commands_by_flag(page.read_text(), agon + "-bench")
+        used = {flag: has_flag(flag, commands) for flag, commands in flags.items() if "data." + flag[2:].replace("-", "_") not in keys}
+    for name in sorted(used):
+        if not used[name] and name not in UNUSED_OPTIONS:
+            yield f"no preset, guide or experiment uses {name}; remove it, or show it where a reader needs it"
+    for name in UNUSED_OPTIONS:
+        if name.startswith("--") == (page.name != "keys.md") and used.get(name, True):
+            yield f"{name} is used or no longer exists; remove it from UNUSED_OPTIONS"
+
+
 def run_page(page, shared, environment):
     """Returns the errors of one page, and the number of blocks that were run."""
     errors, script = [*stale_excerpts(page.read_text())], []
@@ -142,10 +231,13 @@ def main():
         for page in pages:
             start = time.monotonic()
             errors, blocks = run_page(page, shared, environment)
-            if errors or blocks:
+            lists_options = page.name in ("keys.md", "commands.md")
+            if lists_options:
+                errors += unused_options(page, environment["AGON_UNDER_TEST"])
+            if errors or blocks or lists_options:
                 print(f"{'FAILED' if errors else 'ok':6} {time.monotonic() - start:5.1f} s  {blocks:2} blocks  {page}", *errors, sep="\n", flush=True)
             failed += bool(errors)
-            total += blocks
+            total += blocks + lists_options
     return failed > 0 or total == 0
 
 
