@@ -25,6 +25,7 @@
 #include "tools/agon/commands/commands.h"
 #include "tools/agon/commands/layers.h"
 #include "tools/agon/commands/options.h"
+#include "tools/agon/reports/stable_names.h"
 #include "tools/app/outputs.h"
 
 namespace agon::cli {
@@ -81,6 +82,36 @@ std::string page(const std::string& title, const std::string& body) {
                      body.substr(0, body.find_last_not_of('\n') + 1));
 }
 
+constexpr const char* kStabilityNote =
+    "Names that are marked **stable** [keep working in later releases](compatibility.md). Experimental ones may change "
+    "or disappear in any release.\n\n";
+
+/// Returns the cell for the column "Status".
+std::string stability(bool is_stable) { return is_stable ? "**stable**" : "experimental"; }
+
+/// Returns whether `name` is among `names`, which are separated by spaces.
+bool is_listed(std::string_view names, const std::string& name) {
+  return fmt::format(" {} ", names).find(" " + name + " ") != std::string::npos;
+}
+
+/// Returns the entry of the command `path` ("agon data"), or null if the command is experimental.
+const StableCommand* find_stable_command(std::string_view path) {
+  for (const StableCommand& command : kStableCommands)
+    if (command.name == path) return &command;
+  return nullptr;
+}
+
+/// Returns whether `option` of the command `path` is stable.
+bool is_stable_argument(const std::string& path, const CLI::Option& option) {
+  const StableCommand* const command = find_stable_command(path);
+  if (!command) return false;
+  if (option.get_lnames().empty()) return true;  // positional
+  std::string name = option.get_lnames().front();
+  if (option.get_group() != kReadingGroup) return is_listed(command->flags, "--" + name);
+  std::ranges::replace(name, '-', '_');
+  return is_listed(kStableKeys, "data." + name);
+}
+
 std::string key_type(const Settings::Option& option) {
   const nlohmann::json value = parse_toml("value = " + option.value, option.key).at("value");
   if (value.is_boolean()) return "bool";
@@ -99,16 +130,17 @@ std::string key_table(const std::vector<Settings::Option>& options) {
   std::vector<Cells> rows;
   for (const Settings::Option& option : options) {
     const std::string choices = option.choices.empty() ? "" : " Choices: " + code_list(option.choices) + ".";
-    rows.push_back({code(option.key), key_type(option), code(option.value),
-                    sentence(option.description) + range_text(option.range) + choices});
+    rows.push_back({code(option.key), stability(is_listed(kStableKeys, option.key)), key_type(option),
+                    code(option.value), sentence(option.description) + range_text(option.range) + choices});
   }
-  return table({"Key", "Type", "Default", "Description"}, rows);
+  return table({"Key", "Status", "Type", "Default", "Description"}, rows);
 }
 
 std::string keys_page() {
   std::string body =
       "A key `section.name` is set in a TOML file, or with `--set section.name=value`. Presets override the defaults "
       "below; `agon presets NAME --all` prints the resolved values.\n\n";
+  body += kStabilityNote;
   std::vector<Settings::Option> shared = run_options();
   for (const Settings::Option& option : evaluation_options()) shared.push_back(option);
   Cells sections;
@@ -181,12 +213,12 @@ std::string command_section(const CLI::App& command, const std::string& path) {
       reads_data = true;
       continue;
     }
-    arguments.push_back(
-        {argument_name(*option), sentence(option->get_description()) + (option->get_required() ? " Required." : "")});
+    arguments.push_back({argument_name(*option), stability(is_stable_argument(path, *option)),
+                         sentence(option->get_description()) + (option->get_required() ? " Required." : "")});
   }
   if (reads_data)
-    arguments.push_back(
-        {"reading flags", "Those of [`agon data convert`](#agon-data-convert) that are `data.*` keys."});
+    arguments.push_back({"reading flags", find_stable_command(path) ? "as listed there" : stability(false),
+                         "Those of [`agon data convert`](#agon-data-convert) that are `data.*` keys."});
   if (has_optional_flags) usage += " [OPTIONS]";
   if (!subcommands.empty()) usage += " COMMAND";
 
@@ -196,12 +228,16 @@ std::string command_section(const CLI::App& command, const std::string& path) {
     const std::string name = path + " " + subcommand->get_name();
     std::string anchor = name;
     std::ranges::replace(anchor, ' ', '-');
-    index.push_back({fmt::format("[{}](#{})", code(name), anchor), sentence(subcommand->get_description())});
+    index.push_back({fmt::format("[{}](#{})", code(name), anchor), stability(find_stable_command(name) != nullptr),
+                     sentence(subcommand->get_description())});
     sections +=
         fmt::format("{} {}\n\n{}", command.get_parent() ? "###" : "##", name, command_section(*subcommand, name));
   }
-  return fmt::format("{}\n\n```text\n{}\n```\n\n", sentence(command.get_description()), usage) +
-         table({"Command", "Description"}, index) + table({"Argument", "Description"}, arguments) +
+  const std::string status = command.get_parent()
+                                 ? "This command is " + stability(find_stable_command(path) != nullptr) + ".\n\n"
+                                 : kStabilityNote;
+  return fmt::format("{}\n\n{}```text\n{}\n```\n\n", sentence(command.get_description()), status, usage) +
+         table({"Command", "Status", "Description"}, index) + table({"Argument", "Status", "Description"}, arguments) +
          footer_text(command.get_footer()) + sections;
 }
 
@@ -224,7 +260,9 @@ std::string layer_list_toml(const std::string& key, const std::string& json_laye
 std::string layers_page() {
   std::string body =
       "A network is a list of layers in `generator.layers` or `discriminator.layers`; see [Define your own "
-      "networks](../how-to/own-networks.md). `agon layers NAME` prints one entry of this page.\n\n## Layers\n\n";
+      "networks](../how-to/own-networks.md). `agon layers NAME` prints one entry of this page.\n\nLayers and "
+      "architectures are [experimental](compatibility.md), except as the stable presets use them. Saved models keep "
+      "loading in any case.\n\n## Layers\n\n";
   for (const auto& [name, kind] : layer_kinds()) {
     Cells arguments = kind.numbers;
     arguments.insert(arguments.end(), kind.texts.begin(), kind.texts.end());
@@ -268,8 +306,9 @@ std::string part_table(const std::string& heading, const std::vector<PresetPart>
 
 std::string preset_table(const std::vector<Preset>& list) {
   std::vector<Cells> rows;
-  for (const Preset& entry : list) rows.push_back({code(entry.name), prose(entry.about)});
-  return table({"Name", "Description"}, rows);
+  for (const Preset& entry : list)
+    rows.push_back({code(entry.name), stability(is_listed(kStablePresets, entry.name)), prose(entry.about)});
+  return table({"Name", "Status", "Description"}, rows);
 }
 
 std::string presets_page() {
@@ -277,8 +316,8 @@ std::string presets_page() {
   return page("Presets",
               "A preset is a built-in settings file. Most are named `ALGORITHM-DATA-NET`, such as `md-gan-mnist-mlp`; "
               "variants from the papers add a suffix. `agon presets NAME` prints one as TOML.\n\n" +
-                  part_table("Algorithms", parts.algorithms) + part_table("Data", parts.data) +
-                  part_table("Networks", parts.networks) +
+                  std::string(kStabilityNote) + part_table("Algorithms", parts.algorithms) +
+                  part_table("Data", parts.data) + part_table("Networks", parts.networks) +
                   "## Built-in sweeps\n\nRun one with `agon sweep NAME`; see [Sweeps](../how-to/sweeps.md).\n\n" +
                   preset_table(sweep_presets()) +
                   "## All presets\n\nN is the number of workers, and b is the batch size.\n\n" +
