@@ -246,7 +246,7 @@ add_python_test(integrations_test
 
 # The scripts that run the program.
 add_script_test(algorithms/presets/reference_runs_test.py)
-add_unittest(compatibility/compatibility_test.py LABELS build:save_critic)
+add_unittest(compatibility/compatibility_test.py LABELS build:agon_bench build:save_critic)
 add_script_test(docs/docs_test.py
                 LABELS build:agon_bench build:emulated_devices build:layer_and_term build:md_gan_weighted pip:onnx)
 add_unittest(tools/arrays_test.py LABELS hostile)
