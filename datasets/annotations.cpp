@@ -46,7 +46,7 @@ AnnotationInfo::Attribute describe_attribute(const Annotations& annotations, siz
 
 }  // namespace
 
-std::vector<int32_t> number_groups(const std::vector<uint64_t>& keys) {
+std::vector<int32_t> detail::number_groups(const std::vector<uint64_t>& keys) {
   std::map<uint64_t, int32_t> numbers;
   std::vector<int32_t> groups;
   int32_t next = 0;
@@ -72,7 +72,7 @@ Annotations Annotations::subset(std::span<const int32_t> indices, int64_t count)
   }
   std::vector<uint64_t> keys;
   for (const int32_t group : rows_at(groups, indices, count)) keys.push_back(uint64_t{1} + group);
-  part.groups = number_groups(keys);
+  part.groups = detail::number_groups(keys);
   return part;
 }
 

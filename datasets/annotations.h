@@ -44,8 +44,12 @@ struct Annotations {
   std::vector<std::vector<int32_t>> positions_by_group(std::span<const int32_t> indices) const;
 };
 
+namespace detail {
+
 /// Returns Annotations::groups for samples that have these `keys`. A sample with the key 0 is a group of its own.
 std::vector<int32_t> number_groups(const std::vector<uint64_t>& keys);
+
+}  // namespace detail
 
 /// Describes the masks and the attributes of a dataset, without any one sample.
 struct AnnotationInfo {

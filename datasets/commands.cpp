@@ -21,6 +21,7 @@
 #include "datasets/image/scatter_plot.h"
 #include "datasets/standard/inventory.h"
 #include "datasets/standard/listing.h"
+#include "datasets/warnings.h"
 #include "engine/io/folder.h"
 #include "engine/text.h"
 #include "kernels/error.h"

@@ -8,6 +8,8 @@
 #include "datasets/image/image.h"
 #include "datasets/partition/shards.h"
 #include "datasets/sites.h"
+#include "engine/distributed/collectives.h"
+#include "engine/distributed/iteration_rng.h"
 #include "engine/distributed/training_loop.h"
 #include "engine/diverged.h"
 #include "engine/io/checksum.h"
@@ -144,13 +146,13 @@ DataLoader DataLoader::of_sites(World& world, const std::vector<std::string>& pa
     lengths.push_back(std::ssize(texts.emplace_back(site.metadata.to_json())));
   }
   world.loop().check_agreement("of_sites()");
-  const int64_t length = std::clamp<int64_t>(std::ranges::max(world.all_gather(lengths)), 1, 1 << 24);
+  const int64_t length = std::clamp<int64_t>(std::ranges::max(collectives::all_gather(world, lengths)), 1, 1 << 24);
   std::vector<char> padded;
   for (std::string& text : texts) {
     text.resize(length, ' ');
     padded.insert(padded.end(), text.begin(), text.end());
   }
-  padded = world.all_gather(padded, length);
+  padded = collectives::all_gather(world, padded, length);
   for (size_t n = 0; n < sites.size(); ++n)
     sites[n].metadata = DatasetMetadata::from_json(std::string(&padded[n * length], length));
   const DataSource source = sites_data_source(std::move(sites), nullptr);

@@ -1,6 +1,7 @@
 // Data and images for training loops. They need agon::agon.
 #pragma once
 
+#include "datasets/dataset.h"
 #include "datasets/partition/partition.h"
 #include "engine/engine.h"
 

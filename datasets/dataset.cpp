@@ -77,8 +77,8 @@ void check_annotations(const DatasetContents& contents) {
 
 }  // namespace
 
-int64_t classes_of(const std::string& source, int64_t count, const std::vector<int32_t>& labels,
-                   const std::vector<std::string>& names) {
+int64_t detail::classes_of(const std::string& source, int64_t count, const std::vector<int32_t>& labels,
+                           const std::vector<std::string>& names) {
   if (labels.empty()) return 0;
   if (static_cast<int64_t>(labels.size()) != count)
     fail(ErrorCode::kData, "expected {} labels in {}, found {}", count, source, labels.size());
@@ -107,7 +107,7 @@ Dataset::Dataset(DatasetContents contents) : contents_(std::move(contents)) {
 
   check_annotations(contents_);
   for (std::string& one : contents_.class_names) one = normalized_name(one);
-  classes_ = classes_of(name, count(), contents_.labels, contents_.class_names);
+  classes_ = detail::classes_of(name, count(), contents_.labels, contents_.class_names);
   checksum_ = contents_.checksum ? *contents_.checksum : fingerprint(contents_);
 }
 

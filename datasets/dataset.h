@@ -16,9 +16,9 @@ class Dataset;
 
 /// Holds the arguments from which a Dataset is constructed. Set either `images` or `floats`.
 struct DatasetContents {
-  std::string name;   ///< the source, for messages
-  int64_t count = 0;  ///< number of samples
-  int64_t channels = 0;
+  std::string name;                      ///< the source, for messages
+  int64_t count = 0;                     ///< number of samples
+  int64_t channels = 0;                  ///< 1 for gray images, 3 for RGB, or the features of a vector
   int64_t height = 0;                    ///< pixels
   int64_t width = 0;                     ///< pixels
   const uint8_t* images = nullptr;       ///< [count, channels, height, width]
@@ -37,10 +37,14 @@ struct DatasetContents {
   std::shared_ptr<const Dataset> conditions;  ///< `count` uint8 images of any size, one for each sample; or null
 };
 
+namespace detail {
+
 /// Returns the number of classes: the size of `names`, or else the highest label + 1, or 0 without labels. Throws
 /// Error(kData), naming `source`, if a label is out of range or there are not `count` labels.
 int64_t classes_of(const std::string& source, int64_t count, const std::vector<int32_t>& labels,
                    const std::vector<std::string>& names);
+
+}  // namespace detail
 
 /// Holds one split of a dataset: uint8 images or float32 samples [count, channels, height, width], with optional labels
 /// in [0, classes) and Annotations. Copies share the underlying memory.
@@ -57,9 +61,11 @@ class Dataset {
   const std::string& name() const { return contents_.name; }
   /// Returns the number of samples.
   int64_t count() const { return contents_.count; }
-  /// Returns one dimension of a sample [channels, height, width].
+  /// Returns the channels of a sample.
   int64_t channels() const { return contents_.channels; }
+  /// Returns the height of a sample, in pixels.
   int64_t height() const { return contents_.height; }
+  /// Returns the width of a sample, in pixels.
   int64_t width() const { return contents_.width; }
   /// Returns the number of values in one sample.
   int64_t values_per_item() const { return channels() * height() * width(); }

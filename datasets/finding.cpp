@@ -3,6 +3,7 @@
 #include <algorithm>
 #include <nlohmann/json.hpp>
 
+#include "datasets/warnings.h"
 #include "engine/text.h"
 
 namespace agon {

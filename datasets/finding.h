@@ -1,11 +1,8 @@
 // What reading a dataset has found: notes on how it was read, and warnings.
 #pragma once
 
-#include <set>
 #include <string>
 #include <vector>
-
-#include "engine/io/untrusted_json.h"
 
 namespace agon {
 
@@ -48,27 +45,10 @@ struct Finding {
   std::string message() const;
 };
 
+/// Lists the findings of a dataset, in the order in which they were made.
 using Findings = std::vector<Finding>;
-using WarningKinds = std::set<Finding::Kind>;
-
-/// Returns "note" or "warning".
-const char* name(Severity severity);
-/// Returns a fixed sentence on a kind of warning, which is fit for a model card.
-const char* warning_text(Finding::Kind kind);
 
 /// Appends those of `more` whose kind and text `findings` does not have yet.
 void add_findings(Findings& findings, const Findings& more);
-/// Returns the kinds of the warnings among `findings`.
-WarningKinds warning_kinds(const Findings& findings);
-
-/// Returns the names of `kinds`, as files and messages store them.
-std::vector<std::string> warning_names(const WarningKinds& kinds);
-/// Parses a list of warning_names(). Throws Error(kData) if it is invalid.
-WarningKinds parse_warning_kinds(const UntrustedJson& names);
-
-/// Returns a JSON list of {kind, severity, text}.
-std::string findings_json(const Findings& findings);
-/// Parses the result of findings_json(). Throws Error(kData) if it is invalid.
-Findings parse_findings(const UntrustedJson& list);
 
 }  // namespace agon

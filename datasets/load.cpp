@@ -15,6 +15,7 @@
 #include "datasets/formats/window.h"
 #include "datasets/held_out.h"
 #include "datasets/identifiers.h"
+#include "datasets/pixel_text.h"
 #include "datasets/sites.h"
 #include "datasets/synthetic/synthetic.h"
 #include "engine/io/checksum.h"
@@ -300,7 +301,7 @@ RawSource hold_out(RawSource source, const ReadOptions& options, const StoreSpli
     return source;
   }
   // Name all classes now, because the highest label may end up in only one of the splits.
-  const int64_t classes = classes_of(all.name, all.count, all.labels, all.class_names);
+  const int64_t classes = detail::classes_of(all.name, all.count, all.labels, all.class_names);
   for (int64_t c = std::ssize(all.class_names); c < classes; ++c) all.class_names.push_back(std::to_string(c));
   RawSource split = stored(divided(all, chosen), store);
   NearDuplicates near = find_near_duplicates(split.train, *split.test);

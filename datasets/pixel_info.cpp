@@ -9,6 +9,7 @@
 #include <nlohmann/json.hpp>
 
 #include "datasets/image/image.h"
+#include "datasets/pixel_text.h"
 #include "engine/io/checksum.h"
 #include "engine/io/untrusted_json.h"
 #include "engine/text.h"

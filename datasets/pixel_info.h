@@ -1,4 +1,4 @@
-// Records what the pixels of a dataset mean, and finds the differences between datasets that are used together.
+// Records what the pixels of a dataset mean.
 #pragma once
 
 #include <cstdint>
@@ -17,9 +17,6 @@ struct Window {
   bool operator==(const Window&) const = default;
 };
 
-/// Formats a window as --window takes it.
-std::string window_text(const Window& window);
-
 /// Selects how an image is fitted to another aspect ratio.
 enum class Resize {
   kCrop,        ///< keep the center, like PIL.ImageOps.fit()
@@ -27,9 +24,6 @@ enum class Resize {
   kStretch,     ///< change the aspect ratio, like PIL.Image.resize()
   kRandomCrop,  ///< keep the scale, and cut out patches with random_crop(); resize() treats it as kCrop
 };
-
-/// Returns a mode as --resize takes it.
-const char* resize_name(Resize mode);
 
 /// Describes how the samples of a dataset relate to its source. Packed files, generators and sites record it.
 struct PixelInfo {
@@ -69,17 +63,5 @@ struct PixelInfo {
   /// Parses untrusted output of to_json(), or "". Throws Error(kData), naming `source`, if it is invalid.
   static PixelInfo from_json(const std::string& text, const std::string& source);
 };
-
-/// Rounds a range to two significant digits, so that it reveals no single value.
-Window rounded_range(const Window& range);
-/// Formats names for a PixelInfo, in lowercase. A list that is long or not ASCII is cut, and ends in its hash.
-std::string names_text(const std::vector<std::string>& names);
-
-/// Returns one message for each property in which two datasets differ so much that equal pixels mean different things.
-std::vector<std::string> pixel_differences(const PixelInfo& one, const std::string& one_place, const PixelInfo& other,
-                                           const std::string& other_place);
-/// Logs each of pixel_differences() as a warning.
-void warn_about_pixels(const PixelInfo& one, const std::string& one_place, const PixelInfo& other,
-                       const std::string& other_place);
 
 }  // namespace agon

@@ -19,6 +19,7 @@
 #include "datasets/formats/signature.h"
 #include "datasets/held_out.h"
 #include "datasets/mixed_folder.h"
+#include "datasets/pixel_text.h"
 #include "engine/io/files.h"
 #include "engine/text.h"
 #include "kernels/error.h"
@@ -102,7 +103,7 @@ Annotations concatenate_annotations(const std::vector<Dataset>& parts, int64_t c
     }
   }
   if (std::ranges::max(keys) == 0) return all;
-  all.groups = number_groups(keys);
+  all.groups = detail::number_groups(keys);
   all.groups_are_guessed = std::ranges::any_of(parts, [](const Dataset& part) {
     return part.annotations().groups.empty() || part.annotations().groups_are_guessed;
   });

@@ -9,6 +9,7 @@
 #include "datasets/formats/reader.h"
 #include "datasets/partition/partition.h"
 #include "datasets/sample_units.h"
+#include "datasets/warnings.h"
 #include "engine/nn/graph/tensor.h"
 
 namespace agon {

@@ -3,6 +3,5 @@
 
 #include "engine/autograd/inference.h"
 #include "engine/autograd/losses.h"
-#include "engine/distributed/state_registry.h"
 #include "engine/distributed/world.h"
 #include "engine/nn/graph/gradcheck.h"

@@ -4,7 +4,7 @@
 #include <functional>
 #include <utility>
 
-#include "kernels/ops.h"
+#include "kernels/types.h"
 
 namespace agon {
 

@@ -96,18 +96,19 @@ set(AGON_DISTRIBUTED_SOURCES
     engine/comm/transport.cpp
     engine/distributed/accounting.cpp
     engine/distributed/batch.cpp
+    engine/distributed/batch_collectives.cpp
     engine/distributed/compression.cpp
     engine/distributed/iteration_rng.cpp
     engine/distributed/membership.cpp
     engine/distributed/message_batch.cpp
     engine/distributed/mixing.cpp
+    engine/distributed/model_collectives.cpp
     engine/distributed/replicas.cpp
     engine/distributed/router.cpp
     engine/distributed/screening.cpp
     engine/distributed/state_registry.cpp
     engine/distributed/training_loop.cpp
     engine/distributed/world.cpp
-    engine/distributed/world_models.cpp
     engine/distributed/world_values.cpp
     engine/sim/comm_stats.cpp
     engine/sim/cost_trace.cpp

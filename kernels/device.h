@@ -1,6 +1,6 @@
 #pragma once
 
-// The interface between the engine and its backends: Device, open_device() and Buffer.
+// The interface between the engine and its backends: Device and Buffer.
 
 #include <cstddef>
 #include <memory>
@@ -10,6 +10,7 @@
 #include <vector>
 
 #include "kernels/error.h"
+#include "kernels/open_device.h"
 #include "kernels/ops.h"
 
 namespace agon {
@@ -82,26 +83,6 @@ class Device {
   AGON_OPERATIONS(AGON_DECLARE)
 #undef AGON_DECLARE
 };
-
-/// Opens a device by name. Throws Error(kUsage) if the name is invalid or the device is unavailable.
-///   "cpu"     uses `threads` threads; 0 divides the cores among the ranks on this machine
-///   "cuda"    the GPU of the local rank, or the first GPU without a launcher
-///   "cuda:K"  GPU number K
-///   "auto"    "cuda" if it opens, else "cpu", with a warning if an NVIDIA driver is installed
-std::shared_ptr<Device> open_device(const std::string& name, int threads = 0);
-
-/// Returns a device for dry runs, which has no memory and computes nothing, like PyTorch's "meta" device.
-std::shared_ptr<Device> meta_device();
-
-/// Describes an entry of list_devices().
-struct DeviceInfo {
-  std::string name;         ///< as open_device() accepts it
-  std::string description;  ///< the hardware, or the reason why the device is unusable
-  bool usable;              ///< false for a backend without devices
-};
-
-/// Lists the devices of this machine, the CPU first. A backend without devices has one unusable entry.
-std::vector<DeviceInfo> list_devices();
 
 /// Downloads `count` elements into a vector. Blocks until the queued operations have run.
 template <class T>

@@ -36,6 +36,7 @@ inline std::string terminal_text(const std::string& text) {
 /// type.
 class Error : public std::runtime_error {
  public:
+  /// Creates an error. Control characters in `message` become "?".
   Error(ErrorCode code, const std::string& message) : std::runtime_error(terminal_text(message)), code_(code) {}
   /// Returns the class of the error.
   ErrorCode code() const { return code_; }

@@ -20,6 +20,8 @@
 #include <type_traits>
 #include <vector>
 
+#include "kernels/types.h"
+
 #ifdef __CUDACC__
 #define AGON_DEVICE_INLINE __host__ __device__ inline
 #else
@@ -56,13 +58,6 @@ struct Size2d {
   auto operator<=>(const Size2d&) const = default;
 };
 
-/// Selects how GEMMs and convolutions round their operands. Accumulation and all other operations use fp32.
-enum class Precision {
-  kFp32,  ///< no rounding
-  kTf32,  ///< 10 mantissa bits on tensor cores; fp32 elsewhere
-  kBf16,  ///< bfloat16, round to nearest even, on the CPU; tf32 on a GPU
-};
-
 /// Selects an element-wise activation function (see kernels/common/formulas.h).
 enum class Activation { kNone, kRelu, kLeakyRelu, kTanh, kSigmoid, kElu, kHardswish };
 
@@ -84,17 +79,6 @@ enum class Function {
   kSoftplus,
   kSaturate,  ///< replaces infinities with the largest finite numbers
   kTanh
-};
-
-/// Identifies a sequence of counter-based random numbers. Each number is a pure function of (seed, stream, worker,
-/// iteration, draw, element); see kernels/common/philox.h.
-struct RandomKey {
-  uint64_t seed = 0;                    ///< seed of the run
-  uint32_t stream = 0;                  ///< purpose of the numbers, such as latents or dropout; at most 255
-  uint32_t draw = 0;                    ///< index of the draw within this stream and iteration; at most 65534
-  const uint32_t* workers = nullptr;    ///< [R] worker id of each replica, on the device; null uses the replica index
-  const uint64_t* iteration = nullptr;  ///< iteration counter on the device; null means 0
-  bool operator==(const RandomKey&) const = default;
 };
 
 /// Describes the derivative of an activation, as a factor on a gradient.
@@ -596,17 +580,6 @@ struct MinibatchDiscriminationGrad {
   bool operator==(const MinibatchDiscriminationGrad&) const = default;
 };
 
-/// Selects the adversarial loss. With l the logit and D = sigmoid(l), the losses on real data, on generated data and of
-/// the generator are:
-enum class GanLossKind {
-  kNonSaturating,       ///< -log D,  -log(1 - D),  -log D (Goodfellow et al. 2014)
-  kMinimax,             ///< -log D,  -log(1 - D),  log(1 - D) (Goodfellow et al. 2014)
-  kLeastSquares,        ///< (l - 1)^2 / 2,  l^2 / 2,  (l - 1)^2 / 2 (Mao et al. 2017)
-  kHinge,               ///< max(0, 1 - l),  max(0, 1 + l),  -l (Lim & Ye 2017)
-  kWasserstein,         ///< -l,  l,  -l (Arjovsky et al. 2017)
-  kSquaredProbability,  ///< (1 - D)^2,  D^2,  (1 - D)^2 (Toutouh et al. 2019)
-};
-
 /// Selects a term of the GAN objective.
 enum class GanRole {
   kReal,       ///< discriminator's loss on real data
@@ -884,6 +857,17 @@ struct LoadBatch {
   bool operator==(const LoadBatch&) const = default;
 };
 
+/// Holds a sparse matrix in CSR format, on the host.
+struct SparseRows {
+  std::vector<int64_t> begin;   ///< [rows + 1] offsets into `column` and `weight`
+  std::vector<int64_t> column;  ///< [entries]
+  std::vector<float> weight;    ///< [entries]
+
+  /// Returns the number of rows.
+  int64_t rows() const { return static_cast<int64_t>(begin.size()) - 1; }
+  bool operator==(const SparseRows&) const = default;
+};
+
 /// Applies a sparse mixing matrix M: out[i] = sum over j of M[i][j] in[j], with terms added in the order listed.
 /// A swap is a permutation matrix, FedAvg has equal rows, and gossip is sparse. An empty row leaves out[i] unchanged.
 struct Mix {
@@ -891,16 +875,7 @@ struct Mix {
   StridedPtr<const float> in;  ///< [columns of M, count]
   StridedPtr<float> out;       ///< [rows of M, count] output; may alias `in`
 
-  /// Holds a sparse matrix in CSR format, on the host.
-  struct Rows {
-    std::vector<int64_t> begin;   ///< [rows + 1] offsets into `column` and `weight`
-    std::vector<int64_t> column;  ///< [entries]
-    std::vector<float> weight;    ///< [entries]
-
-    /// Returns the number of rows.
-    int64_t rows() const { return static_cast<int64_t>(begin.size()) - 1; }
-    bool operator==(const Rows&) const = default;
-  };
+  using Rows = SparseRows;
   std::shared_ptr<const Rows> matrix;  ///< M
 
   bool operator==(const Mix& other) const {

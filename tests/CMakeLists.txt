@@ -249,6 +249,7 @@ add_script_test(algorithms/presets/reference_runs_test.py)
 add_unittest(compatibility/compatibility_test.py LABELS build:agon_bench build:save_critic)
 add_script_test(docs/docs_test.py
                 LABELS build:agon_bench build:emulated_devices build:layer_and_term build:md_gan_weighted pip:onnx)
+add_unittest(docs/public_api_test.py WITHOUT_AGON LABELS pip:cxxheaderparser)
 add_unittest(tools/arrays_test.py LABELS hostile)
 add_unittest(tools/conventions_test.py LABELS release apt:torch apt:torchvision pip:datasets)
 add_unittest(tools/dashboard_test.py LABELS apt:browser)

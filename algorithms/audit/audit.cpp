@@ -13,6 +13,7 @@
 #include "datasets/formats/masks.h"
 #include "datasets/formats/packed.h"
 #include "datasets/held_out.h"
+#include "datasets/partition/partitioner.h"
 #include "engine/text.h"
 
 namespace agon {

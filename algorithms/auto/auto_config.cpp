@@ -8,7 +8,9 @@
 
 #include "algorithms/auto/auto_rules.h"
 #include "algorithms/core/algorithm.h"
+#include "algorithms/core/make_gan_config.h"
 #include "algorithms/core/options.h"
+#include "algorithms/core/registry.h"
 #include "algorithms/plan/plan.h"
 #include "algorithms/presets/resolve_settings.h"
 #include "engine/config/toml.h"
@@ -230,7 +232,7 @@ double planned_epochs(const Settings& settings, const DataShape& data) {
 Settings auto_config(Settings settings, const DataShape& data, const Hardware& hardware) {
   if (!needs_auto_config(settings)) return settings;
   if (!settings.is_set("algorithm.name") && is_open(settings, "discriminator") && prefers_cyclic(settings, data))
-    settings = with_algorithm(settings, "cyclic");
+    settings = detail::with_algorithm(settings, "cyclic");
   const RunConfig& given = config_of(settings);
   const bool chooses_teacher = given.teacher.steps.word == "auto";
   const Problem problem{.data = data,

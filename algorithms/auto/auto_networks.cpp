@@ -5,6 +5,7 @@
 
 #include "algorithms/auto/auto_rules.h"
 #include "algorithms/checkpoint/pretrained.h"
+#include "engine/nn/graph/node.h"
 
 namespace agon::auto_rules {
 namespace {

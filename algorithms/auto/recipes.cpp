@@ -5,8 +5,10 @@
 
 #include "algorithms/auto/auto_rules.h"
 #include "algorithms/core/algorithm.h"
+#include "algorithms/core/make_gan_config.h"
 #include "algorithms/core/options.h"
 #include "algorithms/core/r3gan.h"
+#include "algorithms/core/registry.h"
 #include "algorithms/gan/aggregation.h"
 #include "algorithms/metrics/extractor.h"
 #include "algorithms/multi_discriminator/class_aware.h"

@@ -6,8 +6,11 @@
 #include "algorithms/auto/auto_rules.h"
 #include "algorithms/checkpoint/pretrained.h"
 #include "algorithms/core/algorithm.h"
+#include "algorithms/core/make_gan_config.h"
 #include "algorithms/core/options.h"
+#include "algorithms/core/registry.h"
 #include "algorithms/train/stopwatch.h"
+#include "engine/nn/graph/batched_model.h"
 #include "engine/nn/graph/frozen_backbone.h"
 #include "engine/text.h"
 

@@ -8,6 +8,7 @@
 
 #include "algorithms/core/algorithm.h"
 #include "algorithms/core/options.h"
+#include "algorithms/core/registry.h"
 #include "datasets/sites.h"
 #include "engine/distributed/training_loop.h"
 #include "engine/text.h"

@@ -8,6 +8,7 @@
 #include "algorithms/checkpoint/state_dict.h"
 #include "algorithms/core/context.h"
 #include "datasets/finding.h"
+#include "datasets/warnings.h"
 
 namespace agon {
 

@@ -13,6 +13,7 @@
 #include <set>
 #include <utility>
 
+#include "engine/nn/graph/node.h"
 #include "engine/text.h"
 
 namespace agon {

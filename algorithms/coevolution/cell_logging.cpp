@@ -3,6 +3,8 @@
 #include <cmath>
 #include <limits>
 
+#include "engine/distributed/collectives.h"
+
 namespace agon {
 
 std::vector<CellMetrics> gather_cell_metrics(const World& world, const Population& generators,
@@ -18,7 +20,7 @@ std::vector<CellMetrics> gather_cell_metrics(const World& world, const Populatio
     for (const double value :
          {generators.loss_of(local[r]), discriminators.loss_of(local[r]), double{rates_u[r]}, double{rates_v[r]}})
       values.push_back(std::isfinite(value) ? value : kAbsent);
-  values = world.all_gather(std::move(values), kPerCell, {"cell metrics", -kAbsent, kAbsent, kAbsent});
+  values = collectives::all_gather(world, std::move(values), kPerCell, {"cell metrics", -kAbsent, kAbsent, kAbsent});
 
   std::vector<CellMetrics> cells;
   for (const GeneratorMixture& mixture : mixtures) {

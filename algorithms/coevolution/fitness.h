@@ -5,6 +5,8 @@
 
 #include "algorithms/coevolution/lipizzaner_options.h"
 #include "algorithms/gan/gan.h"
+#include "engine/distributed/batch.h"
+#include "engine/nn/graph/batched_model.h"
 
 namespace agon {
 

@@ -5,6 +5,7 @@
 #include "algorithms/coevolution/coevolution.h"
 #include "algorithms/core/options.h"
 #include "datasets/read_options.h"
+#include "engine/distributed/membership.h"
 
 namespace agon {
 

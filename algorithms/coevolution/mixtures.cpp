@@ -6,6 +6,7 @@
 #include <numeric>
 
 #include "algorithms/metrics/mixture_sampling.h"
+#include "engine/distributed/collectives.h"
 
 namespace agon {
 
@@ -34,14 +35,14 @@ void Mixtures::evolve(uint64_t tick, const std::function<HostRandom(int64_t r)>&
     samples.insert(samples.end(), rows.values.begin(), rows.values.end());
   }
   constexpr float kMaxFeature = 1e9f;
-  samples = world_.all_gather(std::move(samples), blank.count * blank.width,
-                              {"sample features", -kMaxFeature, kMaxFeature, 0.f});
+  samples = collectives::all_gather(world_, std::move(samples), blank.count * blank.width,
+                                    {"sample features", -kMaxFeature, kMaxFeature, 0.f});
 
   constexpr int64_t kWidth = std::tuple_size_v<Weights>;
   std::vector<double> weights;  // [cell][kWidth]
   for (int64_t r = 0; r < std::ssize(local); ++r)
     std::ranges::copy(evolved(mixture_of(local[r]), samples, draws(r)), std::back_inserter(weights));
-  weights = world_.all_gather(std::move(weights), kWidth, {"mixture weights", 0.0, 1.0, 0.0});
+  weights = collectives::all_gather(world_, std::move(weights), kWidth, {"mixture weights", 0.0, 1.0, 0.0});
   for (int64_t cell : world_.membership().alive()) {
     GeneratorMixture& now = by_cell_[cell] = mixture_of(cell);
     const auto sent = weights.begin() + kWidth * world_.membership().owner_index(cell);

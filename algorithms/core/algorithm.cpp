@@ -2,6 +2,7 @@
 #include "algorithms/core/algorithm.h"
 
 #include "algorithms/core/options.h"
+#include "algorithms/core/registry.h"
 #include "algorithms/core/teacher_trainer.h"
 #include "engine/comm/communicator.h"
 #include "engine/distributed/replicas.h"
@@ -67,6 +68,10 @@ void Algorithm::init_ema() {
                      original.on_server() ? Place::kServer : Place::kWorkers, workers().local_workers())
           .batched();
   ema_ = std::make_unique<Ema>(average, original, decay, context_.gan().burn_in());
+}
+
+int64_t Algorithm::num_generators() const {
+  return eval_generators().batched().on_server() ? 1 : std::ssize(workers().owners());
 }
 
 GeneratorWeights Algorithm::generator_weights(int64_t index) const {

@@ -16,8 +16,10 @@ class Ema;
 class Evaluator;
 class TeacherTrainer;
 
-/// Name the metrics that progress lines and reports show as the two losses.
-inline constexpr const char *kDiscriminatorLoss = "loss_discriminator", *kGeneratorLoss = "loss_generator";
+/// Names the metric that progress lines and reports show as the discriminator's loss; see World::add_metric().
+inline constexpr const char* kDiscriminatorLoss = "loss_discriminator";
+/// Names the metric that they show as the generator's loss.
+inline constexpr const char* kGeneratorLoss = "loss_generator";
 
 /// Describes a change of membership, simulated or real, or a message that the screening has dropped.
 struct Event {
@@ -42,9 +44,6 @@ struct CellMetrics {
   std::vector<double> mixture_weights;                ///< one per member
 };
 
-/// Creates the algorithm named by algorithm.name. Throws Error(kUsage) for an unknown name or unsupported settings.
-std::unique_ptr<Algorithm> make_algorithm(TrainContext& context);
-
 /// Defines the interface of a distributed GAN training algorithm.
 ///
 /// An algorithm is one file that follows its paper, and contains no device, rank or file handling. iterate() is the
@@ -64,9 +63,7 @@ class Algorithm {
   /// Returns the generators to evaluate, sample and save: the server's (MD-GAN's, FL-GAN's average) or one per worker.
   virtual Model eval_generators() const = 0;
   /// Returns the number of distinct generators in eval_generators(), over all processes.
-  virtual int64_t num_generators() const {
-    return eval_generators().batched().on_server() ? 1 : std::ssize(workers().owners());
-  }
+  virtual int64_t num_generators() const;
   /// Returns the weights of generator `index` (its EMA, if generator.ema_decay is set) in the server's process, and
   /// empty weights elsewhere. Collective. Generators are fetched one at a time to bound memory.
   GeneratorWeights generator_weights(int64_t index) const;
@@ -141,17 +138,8 @@ std::unique_ptr<Algorithm> make(TrainContext& context) {
 /// Registers an algorithm when the program or plugin loads:
 ///   const AlgorithmRegistration registration{{"md-gan", ...}};
 struct AlgorithmRegistration {
+  /// Adds `kind` to the registry.
   explicit AlgorithmRegistration(AlgorithmKind kind);
 };
-/// Makes the Program `kind` the default algorithm of this process, and the only one.
-void set_main_program(AlgorithmKind kind);
-/// Returns the argument of set_main_program(), or null.
-const AlgorithmKind* main_program();
-/// Returns all registered algorithms by name.
-const std::map<std::string, AlgorithmKind>& algorithm_kinds();
-/// Returns the algorithm called `name`. Throws Error(kUsage), suggesting the closest name, if there is none.
-const AlgorithmKind& algorithm_kind(const std::string& name);
-/// Returns the algorithm that algorithm.name selects. Throws like algorithm_kind().
-const AlgorithmKind& algorithm_of(const Settings& settings);
 
 }  // namespace agon

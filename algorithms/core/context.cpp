@@ -5,10 +5,14 @@
 #include <utility>
 
 #include "algorithms/core/algorithm.h"
+#include "algorithms/core/make_gan_config.h"
 #include "algorithms/core/options.h"
+#include "algorithms/core/registry.h"
 #include "algorithms/core/shard_setup.h"
 #include "datasets/sites.h"
 #include "engine/comm/transport.h"
+#include "engine/distributed/collectives.h"
+#include "engine/distributed/placement.h"
 #include "engine/distributed/training_loop.h"
 #include "engine/text.h"
 #include "kernels/runtime/counting_device.h"

@@ -6,12 +6,16 @@
 #include "algorithms/core/run_schedule.h"
 #include "datasets/dataset.h"
 #include "datasets/partition/shards.h"
+#include "engine/comm/communicator.h"
 #include "engine/config/settings.h"
+#include "engine/distributed/accounting.h"
+#include "engine/distributed/iteration_rng.h"
 #include "engine/distributed/state_registry.h"
 #include "engine/distributed/world.h"
 
 namespace agon {
 
+struct DataShape;
 struct RunConfig;
 
 /// Owns everything that an algorithm uses: settings, networks, data shards, the World and the state registry. It takes

@@ -7,9 +7,12 @@
 
 #include "algorithms/core/algorithm.h"
 #include "algorithms/core/data_shape.h"
+#include "algorithms/core/make_gan_config.h"
 #include "algorithms/core/options.h"
+#include "algorithms/core/registry.h"
 #include "engine/nn/graph/frozen_backbone.h"
 #include "engine/nn/graph/init.h"
+#include "engine/nn/graph/layer_list.h"
 #include "engine/nn/graph/model_hub.h"
 #include "engine/nn/graph/torch_layout.h"
 #include "engine/text.h"
@@ -24,7 +27,7 @@ std::vector<TermSpec> terms_of(const RunConfig& config) {
     terms.push_back({{fmt::format("discriminator.penalty \"{}\"", D.penalty),
                       {{"weight", D.penalty_weight}, {"every", D.penalty_every}}},
                      D.penalty});
-  std::ranges::copy(parse_terms(config.gan.terms, "gan.terms"), std::back_inserter(terms));
+  std::ranges::copy(detail::parse_terms(config.gan.terms, "gan.terms"), std::back_inserter(terms));
   return terms;
 }
 
@@ -122,7 +125,7 @@ void check_generator_output(const GeneratorSpec& spec, const Shape& shape) {
                "for this shape, or resize the images with --size and --channels");
 }
 
-std::optional<TeacherConfig> teacher_config(const Settings& settings, const DataShape& data) {
+std::shared_ptr<const TeacherConfig> teacher_config(const Settings& settings, const DataShape& data) {
   const RunConfig& config = config_of(settings);
   GeneratorSpec labeled{.class_names = data.class_names, .annotations = data.annotations};
   const bool has_classes = is_conditional(settings, data.classes) && data.classes > 1;
@@ -131,7 +134,7 @@ std::optional<TeacherConfig> teacher_config(const Settings& settings, const Data
   const int64_t steps = config.teacher.steps.word.empty() ? config.teacher.steps.value
                         : task.mask_channels > 0          ? std::min<int64_t>(iterations_of(settings), 1000)
                                                           : 0;
-  if (steps == 0) return std::nullopt;
+  if (steps == 0) return nullptr;
   if (data.sample.flat() || task.classes + task.mask_channels == 0)
     fail(ErrorCode::kUsage,
          "teacher.steps is set, but a teacher needs images with masks, or with several classes that the generator "
@@ -139,8 +142,8 @@ std::optional<TeacherConfig> teacher_config(const Settings& settings, const Data
   // All workers together take 96 images in a step, and fewer if these are larger than 64 x 64.
   const double side = std::sqrt(static_cast<double>(data.sample.height * data.sample.width));
   const int64_t images = std::llround(std::clamp(96 * 64 / side, 24., 96.));
-  return TeacherConfig{task, task.network("teacher"), steps,
-                       std::clamp<int64_t>(images / model_owners(settings), 4, 32)};
+  const int64_t batch = std::clamp<int64_t>(images / model_owners(settings), 4, 32);
+  return std::make_shared<const TeacherConfig>(TeacherConfig{task, task.network("teacher"), steps, batch});
 }
 
 /// Returns GeneratorSpec::class_frequencies. They are rounded, because the generator's file holds them.
@@ -258,14 +261,14 @@ GanConfig make_gan_config(const Settings& settings, const DataShape& data) {
 
   gan.teacher = teacher_config(settings, data);
   const GeneratorSpec& spec = gan.generator =
-      make_generator_spec(settings, data, classes, gan.teacher.has_value(), gan.generator_options);
+      make_generator_spec(settings, data, classes, gan.teacher != nullptr, gan.generator_options);
   check_backbone(settings, classes);
   const std::vector<TermSpec> terms = terms_of(config);
   std::vector<Network::Input> inputs{{"input", gan.sample()}};
   if (spec.condition()) inputs.push_back({"condition", *spec.condition()});
   check_reads_condition(layer_list(settings, "discriminator"), "discriminator", spec);
   gan.discriminator = build_network(settings, "discriminator", layer_list(settings, "discriminator"), inputs, classes,
-                                    gan.discriminator_options, has_penalty(terms));
+                                    gan.discriminator_options, detail::has_penalty(terms));
   for (const Network* network : {spec.network.get(), gan.discriminator.get()}) {
     const Network::Node* const flat_batch_norm =
         network->find([](const Network::Node& node) { return node.in.flat() && node.traits.batch_statistics; });
@@ -305,7 +308,7 @@ int64_t model_owners(const Settings& settings) {
 
 double teacher_flops(const Settings& settings, const DataShape& data) {
   if (algorithm_of(settings).is_program) return 0;
-  const std::optional<TeacherConfig> teacher = teacher_config(settings, data);
+  const auto teacher = teacher_config(settings, data);
   if (!teacher) return 0;
   const PassFlops pass = count_flops(teacher->network, teacher->batch);
   return static_cast<double>(teacher->steps * model_owners(settings)) *

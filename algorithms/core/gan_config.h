@@ -2,12 +2,10 @@
 #pragma once
 
 #include <memory>
-#include <optional>
 #include <string>
 #include <vector>
 
 #include "algorithms/generator/generator_spec.h"
-#include "algorithms/generator/supervised.h"
 #include "algorithms/objectives/objective.h"
 #include "engine/config/settings.h"
 #include "engine/sim/link_simulator.h"
@@ -15,17 +13,7 @@
 namespace agon {
 
 struct BackboneSplit;
-struct DataShape;
-
-/// Describes the teacher of a run; see TeacherTrainer.
-struct TeacherConfig {
-  static constexpr int64_t kMinSteps = 100;  ///< for masks and labels that are of any use
-
-  SupervisedTask task;
-  std::shared_ptr<const Network> network;
-  int64_t steps;  ///< of each worker
-  int64_t batch;  ///< images per step and worker
-};
+struct TeacherConfig;
 
 /// Holds the networks, the loss and the hyperparameters that all algorithms share.
 struct GanConfig {
@@ -35,9 +23,9 @@ struct GanConfig {
   Objective objective;
   /// Holds the discriminator's parts if its passes can share frozen features, because no penalty depends on them.
   std::shared_ptr<const BackboneSplit> split;
-  int64_t backbone_start = 1;  ///< first iteration that computes more than BackboneSplit::beside
-  int64_t feature_cache = 0;   ///< discriminator.feature_cache, in bytes
-  std::optional<TeacherConfig> teacher;
+  int64_t backbone_start = 1;                    ///< first iteration that computes more than BackboneSplit::beside
+  int64_t feature_cache = 0;                     ///< discriminator.feature_cache, in bytes
+  std::shared_ptr<const TeacherConfig> teacher;  ///< null without a teacher
   Precision precision;
   int64_t batch;        ///< b, samples per batch
   int64_t local_steps;  ///< L, discriminator steps per iteration
@@ -65,20 +53,8 @@ struct GanConfig {
   int64_t cached_bytes_per_sample() const;
 };
 
-/// Builds the networks for `data`. Leaves shard_sizes empty. Throws Error(kUsage) if generator, discriminator and data
-/// do not fit together.
-GanConfig make_gan_config(const Settings& settings, const DataShape& data);
-
-/// Returns the number of workers that hold models at a time.
-int64_t model_owners(const Settings& settings);
-/// Returns the FLOPs with which all workers together train the teacher of a run, or 0 if it has none.
-double teacher_flops(const Settings& settings, const DataShape& data);
-
 /// Converts E `epochs` over shards of m = `mean_shard` samples to iterations: max(1, floor(m E / b)), or 0 (never) for
 /// E = 0.
 int64_t epoch_iterations(double mean_shard, double epochs, int64_t batch);
-
-/// Returns the layers that name a pretrained model, in a list and in those nested in it.
-std::vector<LayerSpec> layers_with_models(const std::vector<LayerSpec>& layers);
 
 }  // namespace agon

@@ -2,12 +2,13 @@
 
 #include "algorithms/core/architectures.h"
 #include "datasets/read_options.h"
+#include "engine/nn/graph/layer_list.h"
 #include "engine/nn/graph/network.h"
 #include "engine/text.h"
 
 namespace agon {
 
-PartitionOptions partition_options(const Keys& keys, uint64_t seed) {
+PartitionOptions detail::partition_options(const Keys& keys, uint64_t seed) {
   return {.kind = keys.choice("data.partition", "iid", partition_kinds(),
                               "Method that partitions the data among the workers: iid, or one of the non-IID splits."),
           .skew = keys.number("data.skew", 0, {0, 100},
@@ -22,10 +23,11 @@ PartitionOptions partition_options(const Keys& keys, uint64_t seed) {
           .seed = seed};
 }
 
-OptimizerOptions optimizer_options(const Keys& keys) {
+OptimizerOptions detail::optimizer_options(const Keys& keys) {
   constexpr Range kDecay{0, 1.0 - 1e-7};  // also below 1 as a float
   return {
-      .kind = keys.choice("optimizer", "adam", kOptimizerChoices, "Optimizer that updates this network's weights."),
+      .kind =
+          keys.choice("optimizer", "adam", detail::kOptimizerChoices, "Optimizer that updates this network's weights."),
       .learning_rate = keys.number("learning_rate", 2e-4, {0, 1e3},
                                    "Learning rate of the optimizer, before the schedule is applied."),
       .beta1 = keys.number("beta1", 0.5, kDecay, "Decay rate of Adam's first moment estimate."),
@@ -36,15 +38,15 @@ OptimizerOptions optimizer_options(const Keys& keys) {
           "weight_clip", 0, {0, 1e6},
           "Bound to which the magnitude of every weight is clipped after each step, as in WGAN; 0 disables clipping."),
       .schedule = {
-          .kind = keys.choice("schedule", "constant", kLrScheduleChoices,
+          .kind = keys.choice("schedule", "constant", detail::kLrScheduleChoices,
                               "Learning rate schedule: constant, or linear or cosine decay to 0 at run.iterations.")}};
 }
 
-LinkSimulator::Options sim_options(const Keys& keys) {
+LinkSimulator::Options detail::sim_options(const Keys& keys) {
   constexpr Range kRate{1, 1e18};
   return {
       .kind = keys.choice(
-          "sim.kind", "links", kSimChoices,
+          "sim.kind", "links", detail::kSimChoices,
           "Network model for simulated time: wired links, or the wireless cell of Ren et al. (2021, section IV)."),
       .worker_flops = keys.number("sim.worker_flops", 1e11, kRate, "Simulated compute speed of a worker, in FLOP/s."),
       .server_flops = keys.number("sim.server_flops", 1e12, kRate, "Simulated compute speed of the server, in FLOP/s."),
@@ -73,7 +75,7 @@ Precision read_model_bits(const Keys& keys) {
 
 const RunConfig& config_of(const Settings& settings) { return settings.get<RunConfig>(); }
 
-std::vector<Settings::Option> run_options() { return keys_of<RunConfig>(read_keys()); }
+std::vector<Settings::Option> detail::run_options() { return keys_of<RunConfig>(read_keys()); }
 
 int64_t iterations_of(const Settings& settings) {
   const OrWord<int64_t>& iterations = config_of(settings).run.iterations;
@@ -81,13 +83,13 @@ int64_t iterations_of(const Settings& settings) {
   return iterations.value;
 }
 
-Partition partition_of_run(const Settings& settings, const Dataset& train) {
+Partition detail::partition_of_run(const Settings& settings, const Dataset& train) {
   const RunConfig& config = config_of(settings);
   return partition(train.labels(), train.count(), train.classes(), config.world.workers, config.data.partition);
 }
 
-std::vector<std::string> penalty_names() {
-  std::vector<std::string> names = term_names(TermKind::Role::kPenalty);
+std::vector<std::string> detail::penalty_names() {
+  std::vector<std::string> names = detail::term_names(TermKind::Role::kPenalty);
   names.insert(names.begin(), "none");
   return names;
 }

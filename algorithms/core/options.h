@@ -6,15 +6,18 @@
 #include "algorithms/objectives/term.h"
 #include "datasets/partition/partition.h"
 #include "engine/config/settings.h"
-#include "engine/distributed/world.h"
-#include "engine/nn/graph/batched_model.h"
+#include "engine/nn/model_options.h"
 #include "engine/sim/link_simulator.h"
 
 namespace agon {
 
+class Dataset;
+
 /// Limits the optimizer steps per network and iteration, because each needs its own random keys. A key has room for
 /// 2^16 / Network::kMaxRandomLayers steps.
 inline constexpr int64_t kMaxSteps = 250;
+
+namespace detail {
 
 /// Lists the values of run.precision.
 inline constexpr Choice<Precision> kPrecisionChoices[] = {
@@ -43,12 +46,14 @@ PartitionOptions partition_options(const Keys& keys, uint64_t seed);
 OptimizerOptions optimizer_options(const Keys& keys);
 /// Declares the simulated machines and links (sim.*).
 LinkSimulator::Options sim_options(const Keys& keys);
+/// Returns the values of discriminator.penalty.
+std::vector<std::string> penalty_names();
+
+}  // namespace detail
+
 /// Declares algorithm.model_bits, for algorithms that send models through the server, and returns their precision.
 /// Throws Error(kUsage) unless it is 16 or 32.
 Precision read_model_bits(const Keys& keys);
-
-/// Returns the values of discriminator.penalty.
-std::vector<std::string> penalty_names();
 
 /// Holds the values of the keys that all algorithms share, by section. See config_of().
 struct RunConfig {
@@ -76,7 +81,7 @@ struct RunConfig {
         "run.device", "auto",
         "Device to train on: auto, cpu, cuda or cuda:K; with cuda, each process on a machine takes a GPU of its own.");
     Choice<Precision> precision =
-        keys.choice("run.precision", "fp32", kPrecisionChoices,
+        keys.choice("run.precision", "fp32", detail::kPrecisionChoices,
                     "Precision of the matrix multiplications in dense and convolution "
                     "layers. tf32 means fp32 except on GPUs from compute capability 8.0, where automatic settings "
                     "choose it; bf16 is for CPUs and means tf32 on GPUs.");
@@ -148,7 +153,7 @@ struct RunConfig {
     std::string sites = keys.text("data.sites", "",
                                   "Folder with one dataset (file or folder) per site; the workers then train on these, "
                                   "and data.path is used only for evaluation.");
-    PartitionOptions partition = partition_options(keys, seed);
+    PartitionOptions partition = detail::partition_options(keys, seed);
   };
 
   struct Gan {
@@ -163,7 +168,7 @@ struct RunConfig {
         keys.integer("gan.condition_channels", 0, {0, 1 << 16},
                      "Number of channels of the input \"condition\" of both networks, as in pix2pix: the "
                      "data's conditions, or else the last channels of each sample.");
-    std::string loss = keys.choice("gan.loss", "non-saturating", term_names(TermKind::Role::kAdversarial),
+    std::string loss = keys.choice("gan.loss", "non-saturating", detail::term_names(TermKind::Role::kAdversarial),
                                    "Adversarial loss; minimax is the log(1 - D) of the MD-GAN paper, and "
                                    "relativistic pairs each generated sample with a real one.");
     nlohmann::json terms = keys.list("gan.terms",
@@ -187,7 +192,7 @@ struct RunConfig {
         keys.list("layers",
                   "Custom list of layers that replaces `net`, such as `[\"linear 512\", "
                   "\"leaky_relu 0.2\", {layer = \"conv2d\", out_channels = 16, kernel_size = 3}]`.");
-    Init init = keys.choice("init", "glorot", kInitChoices,
+    Init init = keys.choice("init", "glorot", detail::kInitChoices,
                             "Weight initialization: Glorot uniform as in Keras (glorot), PyTorch's default (torch), or "
                             "normal with standard deviation 0.02 as in DCGAN (normal).");
     std::string init_from =
@@ -198,7 +203,7 @@ struct RunConfig {
         keys.text("frozen_weights", "",
                   "PyTorch state_dict (FILE.safetensors) with the weights of the layers that have `frozen = true`, "
                   "which each process reads itself; empty initializes them as `init` says.");
-    OptimizerOptions optimizer = optimizer_options(keys);
+    OptimizerOptions optimizer = detail::optimizer_options(keys);
   };
 
   struct Generator : Model {
@@ -210,7 +215,7 @@ struct RunConfig {
 
   struct Discriminator : Model {
     std::string penalty =
-        keys.choice("penalty", "none", penalty_names(),
+        keys.choice("penalty", "none", detail::penalty_names(),
                     "Gradient penalty on the discriminator: the squared input gradient norm at real samples (r1), "
                     "generated samples (r2) or both (r1r2), or its squared distance from 1 at interpolates (wgan-gp).");
     double penalty_weight = keys.number("penalty_weight", 10, {0, 1e9},
@@ -260,7 +265,7 @@ struct RunConfig {
   Generator generator{{keys.section("generator")}};
   Discriminator discriminator{{keys.section("discriminator")}};
   Teacher teacher{keys};
-  LinkSimulator::Options sim = sim_options(keys);
+  LinkSimulator::Options sim = detail::sim_options(keys);
   Algorithm algorithm{keys};
 
   /// Returns the section `name`, which is "generator" or "discriminator".
@@ -272,14 +277,18 @@ struct RunConfig {
 /// Returns settings.get<RunConfig>().
 const RunConfig& config_of(const Settings& settings);
 
+namespace detail {
+
 /// Returns the declarations of RunConfig and of read_keys().
 std::vector<Settings::Option> run_options();
 
-/// Returns run.iterations. Throws Error(kUsage) if it is still "auto".
-int64_t iterations_of(const Settings& settings);
-
 /// Returns the shards that a run with `settings` makes of `train`.
 Partition partition_of_run(const Settings& settings, const Dataset& train);
+
+}  // namespace detail
+
+/// Returns run.iterations. Throws Error(kUsage) if it is still "auto".
+int64_t iterations_of(const Settings& settings);
 
 /// Returns the layers of `network` ("generator" or "discriminator"): its `layers` key or, if that is empty, those of
 /// its `net`.

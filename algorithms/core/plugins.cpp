@@ -6,7 +6,9 @@
 #include <filesystem>
 
 #include "algorithms/core/algorithm.h"
+#include "algorithms/core/registry.h"
 #include "engine/io/files.h"
+#include "engine/nn/graph/layer_list.h"
 #include "engine/text.h"
 
 namespace agon {
@@ -43,7 +45,7 @@ void load_plugin(const std::string& file) {
          "LayerRegistration or a TermRegistration, and links to agon::agon",
          file);
   if (std::find(opened().begin(), opened().end(), path) != opened().end()) return;
-  const auto registered = [] { return algorithm_kinds().size() + layer_kinds().size() + term_kinds().size(); };
+  const auto registered = [] { return algorithm_kinds().size() + layer_kinds().size() + detail::term_kinds().size(); };
   const size_t before = registered();
   void* library = dlopen(path.c_str(), RTLD_NOW | RTLD_LOCAL);
   if (!library) {

@@ -4,8 +4,10 @@
 #include <nlohmann/json.hpp>
 
 #include "algorithms/core/gan_config.h"
+#include "algorithms/core/make_gan_config.h"
 #include "algorithms/core/options.h"
 #include "algorithms/core/plugins.h"
+#include "engine/nn/graph/layer_list.h"
 #include "engine/nn/graph/model_hub.h"
 #include "engine/text.h"
 

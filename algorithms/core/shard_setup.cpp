@@ -65,7 +65,7 @@ std::unique_ptr<Shards> make_shards(const TrainContext& context, const DataSourc
   if (const auto& sites = data.sites)
     return upload_shards(context, sites->local_dataset(), sites->partition(), sites->all().workers,
                          sites->all().conditions);
-  Partition split = partition_of_run(context.settings(), data.train);
+  Partition split = detail::partition_of_run(context.settings(), data.train);
   std::vector<std::vector<int64_t>> class_counts = split.class_counts(data.train.labels(), data.train.classes());
   for (int64_t worker = 0; worker < context.gan().workers; ++worker)  // as at sites, a process has only its own shards
     if (context.membership().rank_of(worker) != context.world().processes().rank()) split.shards[worker].clear();

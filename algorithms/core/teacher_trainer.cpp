@@ -3,6 +3,7 @@
 #include <algorithm>
 
 #include "algorithms/core/options.h"
+#include "engine/distributed/collectives.h"
 
 namespace agon {
 namespace {
@@ -29,7 +30,7 @@ Model add_teachers(TrainContext& context, Place place, StateRegistry::Lifetime l
 
 TeacherTrainer::TeacherTrainer(TrainContext& context)
     : context_(context),
-      config_(context.gan().teacher.value()),
+      config_(*context.gan().teacher),
       is_roaming_(context.membership().roaming()),
       teachers_(add_teachers(context, Place::kWorkers,
                              is_roaming_ ? StateRegistry::Lifetime::kIteration : StateRegistry::Lifetime::kRun)),
@@ -54,7 +55,7 @@ void TeacherTrainer::run_round(int64_t round) {
   World& world = context_.world();
   const SupervisedTask& task = config_.task;
   if (is_roaming_) {
-    world.broadcast(average_, local_, MessageKind::kTeachers, Precision::kBf16);
+    collectives::broadcast(world, average_, local_, MessageKind::kTeachers, Precision::kBf16);
     local_.optimizer().reset();
   }
   for (int64_t l = 0; l < std::min(kRoundSteps, config_.steps - round * kRoundSteps); ++l) {
@@ -75,8 +76,8 @@ void TeacherTrainer::run_round(int64_t round) {
     supervised_step(teachers_, task, batch, key(RandomStream::kAugmentation), round * kRoundSteps + l, config_.steps);
   }
   const std::vector<int64_t>& owners = world.membership().owners();
-  world.average(local_, Mixing::average(std::ssize(owners), context_.gan().sample_counts(owners)), average_,
-                MessageKind::kTeachers, {.precision = Precision::kBf16});
+  collectives::average(world, local_, Mixing::average(std::ssize(owners), context_.gan().sample_counts(owners)),
+                       average_, MessageKind::kTeachers, {.precision = Precision::kBf16});
 }
 
 GeneratorWeights TeacherTrainer::weights() const {

@@ -1,6 +1,8 @@
 #pragma once
 
 #include "algorithms/core/context.h"
+#include "algorithms/core/make_gan_config.h"
+#include "engine/nn/graph/batched_model.h"
 
 namespace agon {
 

@@ -3,6 +3,8 @@
 
 #include <algorithm>
 
+#include "engine/nn/graph/batched_model.h"
+
 namespace agon {
 namespace {
 

@@ -7,17 +7,21 @@
 
 namespace agon {
 
+namespace detail {
+
 /// Lists the values of algorithm.aggregation.
 inline constexpr Choice<Aggregation::Rule> kAggregationChoices[] = {{"mean", Aggregation::Rule::kMean},
                                                                     {"median", Aggregation::Rule::kMedian},
                                                                     {"trimmed-mean", Aggregation::Rule::kTrimmedMean},
                                                                     {"krum", Aggregation::Rule::kKrum}};
 
+}  // namespace detail
+
 /// Holds the keys of RobustAggregation.
 struct AggregationOptions {
   Keys keys;
   Choice<Aggregation::Rule> rule = keys.choice(
-      "algorithm.aggregation", "mean", kAggregationChoices,
+      "algorithm.aggregation", "mean", detail::kAggregationChoices,
       "Rule by which the server aggregates the feedback on one batch, or the models of a round: the mean, or the "
       "Byzantine-robust coordinate-wise median, trimmed mean or Krum, which weight all workers equally.");
   int64_t tolerance = keys.integer("algorithm.byzantine_tolerance", 0, {0, 1 << 20},

@@ -2,6 +2,7 @@
 
 #include <numeric>
 
+#include "algorithms/core/registry.h"
 #include "engine/autograd/tape.h"
 #include "engine/io/checksum.h"
 #include "engine/nn/graph/frozen_backbone.h"

@@ -5,6 +5,7 @@
 #include <numeric>
 #include <utility>
 
+#include "algorithms/generator/teacher.h"
 #include "datasets/dataset.h"
 #include "datasets/formats/masks.h"
 #include "engine/diverged.h"
@@ -27,6 +28,10 @@ uint8_t to_pixel(float value) {
 }
 
 }  // namespace
+
+Generator::Generator(Generator&&) noexcept = default;
+Generator& Generator::operator=(Generator&&) noexcept = default;
+Generator::~Generator() = default;
 
 Generator::Generator(std::shared_ptr<Device> device, SamplingSpec spec)
     : device_(std::move(device)), spec_(std::move(spec)) {
@@ -329,7 +334,7 @@ std::vector<uint8_t> Generator::images(const std::vector<int32_t>& labels, uint6
   return images;
 }
 
-ConditionSource conditions_of(const Dataset& data, const GeneratorSpec& spec) {
+ConditionSource detail::conditions_of(const Dataset& data, const GeneratorSpec& spec) {
   const int64_t channels = spec.condition_channels;
   if (channels == 0 || data.count() == 0) return {};
   return [data, channels](int64_t index, float* condition) {

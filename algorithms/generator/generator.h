@@ -8,13 +8,13 @@
 #include <vector>
 
 #include "algorithms/generator/generator_spec.h"
-#include "algorithms/generator/teacher.h"
 #include "datasets/pixel_info.h"
 #include "datasets/sample_units.h"
 
 namespace agon {
 
 class Dataset;
+class Teacher;
 
 /// Writes the condition [H, W, channels] of sample number `index`, on the host.
 using ConditionSource = std::function<void(int64_t index, float* condition)>;
@@ -54,6 +54,9 @@ class Generator {
  public:
   /// Creates a generator; call set() before using it.
   Generator(std::shared_ptr<Device> device, SamplingSpec spec);
+  Generator(Generator&&) noexcept;
+  Generator& operator=(Generator&&) noexcept;
+  ~Generator();
   /// Loads a generator.safetensors. Throws Error(kData) if the file is of another kind, corrupt or inconsistent, or
   /// if it asks for more memory than its size justifies; see check_untrusted(). Loads its teacher from the same folder,
   /// and warns if that is missing. Without its teacher, a generator has neither masks nor soft labels.
@@ -200,9 +203,13 @@ class Generator {
   Buffer<uint64_t> iteration_;   // [1]
 };
 
+namespace detail {
+
 /// Returns the last channels of the samples of `data` in turn. Returns nothing if `spec` needs none, or `data` are
 /// empty.
 ConditionSource conditions_of(const Dataset& data, const GeneratorSpec& spec);
+
+}  // namespace detail
 
 /// Returns the XXH64 hash of the weights and state, as 16 hex digits.
 std::string weights_hash(const GeneratorWeights& weights);

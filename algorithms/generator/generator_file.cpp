@@ -6,8 +6,10 @@
 #include <numeric>
 
 #include "algorithms/generator/generator.h"
+#include "algorithms/generator/teacher.h"
 #include "engine/io/folder.h"
 #include "engine/io/safetensors.h"
+#include "engine/nn/graph/layer_list.h"
 #include "engine/nn/graph/model_file.h"
 #include "engine/nn/graph/model_limits.h"
 #include "engine/nn/graph/onnx_export.h"

@@ -4,6 +4,7 @@
 #include <cmath>
 
 #include "datasets/formats/masks.h"
+#include "engine/nn/graph/batched_model.h"
 
 namespace agon {
 

@@ -7,9 +7,15 @@
 #include <vector>
 
 #include "datasets/annotations.h"
-#include "engine/nn/graph/batched_model.h"
+#include "engine/nn/graph/network.h"
+#include "engine/nn/graph/tensor.h"
+#include "engine/nn/graph/weights.h"
+#include "engine/nn/model_options.h"
 
 namespace agon {
+
+class BatchedModel;
+struct PassOptions;
 
 /// Describes a generator's network, its inputs and its outputs.
 struct GeneratorSpec {
@@ -36,7 +42,7 @@ struct GeneratorSpec {
   /// Returns the network's inputs: "input", the latent vector, and "condition", as far as it has them.
   std::vector<Network::Input> inputs() const;
   /// Runs a forward pass of a `model` of the network, with those of `latents` and `condition` that it takes.
-  Tensor forward(BatchedModel& model, const Tensor& latents, const Tensor& condition, BatchedModel::Pass pass) const;
+  Tensor forward(BatchedModel& model, const Tensor& latents, const Tensor& condition, PassOptions pass) const;
 };
 
 /// Describes a mixture of a run's generators: a sample comes from members[i] with probability weights[i].

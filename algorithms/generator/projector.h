@@ -6,6 +6,7 @@
 #include <vector>
 
 #include "algorithms/generator/generator.h"
+#include "engine/nn/graph/batched_model.h"
 
 namespace agon {
 

@@ -7,6 +7,7 @@
 
 #include "engine/autograd/losses.h"
 #include "engine/autograd/tape.h"
+#include "engine/nn/graph/layer_list.h"
 
 namespace agon {
 

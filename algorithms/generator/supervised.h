@@ -2,6 +2,7 @@
 #pragma once
 
 #include "engine/autograd/model.h"
+#include "engine/nn/graph/tensor.h"
 
 namespace agon {
 

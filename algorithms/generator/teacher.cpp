@@ -7,6 +7,7 @@
 #include "datasets/annotations.h"
 #include "engine/diverged.h"
 #include "engine/io/untrusted_json.h"
+#include "engine/nn/graph/layer_list.h"
 #include "engine/nn/graph/model_file.h"
 #include "engine/nn/graph/model_limits.h"
 #include "engine/nn/graph/onnx_export.h"

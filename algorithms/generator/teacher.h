@@ -5,6 +5,7 @@
 #include <vector>
 
 #include "algorithms/generator/supervised.h"
+#include "engine/nn/graph/batched_model.h"
 
 namespace agon {
 

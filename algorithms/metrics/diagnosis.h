@@ -6,6 +6,7 @@
 #include <vector>
 
 #include "algorithms/generator/generator.h"
+#include "algorithms/generator/teacher.h"
 #include "datasets/dataset.h"
 
 namespace agon {

@@ -12,6 +12,7 @@
 #include "engine/io/checksum.h"
 #include "engine/io/safetensors.h"
 #include "engine/nn/graph/init.h"
+#include "engine/nn/graph/layer_list.h"
 #include "engine/nn/graph/model_hub.h"
 #include "engine/nn/graph/model_limits.h"
 #include "engine/nn/graph/torch_layout.h"

@@ -6,6 +6,7 @@
 
 #include "algorithms/gan/aggregation.h"
 #include "engine/autograd/tape.h"
+#include "engine/distributed/batch.h"
 
 namespace agon {
 namespace {

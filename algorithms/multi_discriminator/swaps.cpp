@@ -3,6 +3,7 @@
 #include <algorithm>
 
 #include "algorithms/core/options.h"
+#include "engine/nn/graph/batched_model.h"
 
 namespace agon {
 namespace {

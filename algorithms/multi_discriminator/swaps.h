@@ -6,6 +6,8 @@
 
 namespace agon {
 
+namespace detail {
+
 /// Lists the values of algorithm.swap.
 inline constexpr Choice<SwapKind> kSwapChoices[] = {{"derangement", SwapKind::kDerangement},
                                                     {"pairwise", SwapKind::kPairwise},
@@ -16,6 +18,8 @@ inline constexpr Choice<SwapKind> kSwapChoices[] = {{"derangement", SwapKind::kD
 inline constexpr Choice<OptimizerState> kSwapOptimizerStateChoices[] = {
     {"keep", OptimizerState::kKeep}, {"transfer", OptimizerState::kTransfer}, {"reset", OptimizerState::kReset}};
 
+}  // namespace detail
+
 /// Holds the keys of Swaps.
 struct SwapOptions {
   Keys keys;
@@ -24,12 +28,13 @@ struct SwapOptions {
       "Number of local epochs E between discriminator swaps, counting one batch per iteration; 0 disables swaps.",
       /*trial_value=*/"0.5");
   SwapKind kind =
-      keys.choice("algorithm.swap", "derangement", kSwapChoices,
+      keys.choice("algorithm.swap", "derangement", detail::kSwapChoices,
                   "Where discriminators go in a swap if every worker has one: along a random cycle (derangement), "
                   "within random pairs, to the next worker (ring), or to independently drawn workers (uniform).");
-  OptimizerState optimizer_state = keys.choice("algorithm.swap_optimizer_state", "keep", kSwapOptimizerStateChoices,
-                                               "What happens to a discriminator's optimizer state in a swap: the "
-                                               "worker keeps it, it is transferred with the weights, or it is reset.");
+  OptimizerState optimizer_state =
+      keys.choice("algorithm.swap_optimizer_state", "keep", detail::kSwapOptimizerStateChoices,
+                  "What happens to a discriminator's optimizer state in a swap: the "
+                  "worker keeps it, it is transferred with the weights, or it is reset.");
 };
 
 /// Moves discriminators between workers: SWAP() in Algorithm 1 of Hardy et al. 2019. If there are fewer

@@ -5,6 +5,7 @@
 #include <nlohmann/json.hpp>
 #include <sstream>
 
+#include "engine/nn/graph/node.h"
 #include "engine/text.h"
 
 namespace agon {
@@ -18,10 +19,10 @@ std::map<std::string, TermKind>& term_registry() {
 }
 
 const TermKind& term_kind(const TermSpec& spec) {
-  const auto found = term_kinds().find(spec.type);
-  if (found == term_kinds().end()) {
+  const auto found = detail::term_kinds().find(spec.type);
+  if (found == detail::term_kinds().end()) {
     std::vector<std::string> names;
-    for (const auto& [name, kind] : term_kinds()) names.push_back(name);
+    for (const auto& [name, kind] : detail::term_kinds()) names.push_back(name);
     fail(ErrorCode::kUsage, "{}: unknown term \"{}\"; did you mean \"{}\"?", spec.where, spec.type,
          nearest(spec.type, names));
   }
@@ -71,16 +72,16 @@ TermRegistration::TermRegistration(TermKind kind) {
   if (!is_new) entry->second.make = nullptr;  // term_kind() reports the duplicate
 }
 
-const std::map<std::string, TermKind>& term_kinds() { return term_registry(); }
+const std::map<std::string, TermKind>& detail::term_kinds() { return term_registry(); }
 
-std::vector<std::string> term_names(TermKind::Role role) {
+std::vector<std::string> detail::term_names(TermKind::Role role) {
   std::vector<std::string> names;
-  for (const auto& [name, kind] : term_kinds())
+  for (const auto& [name, kind] : detail::term_kinds())
     if (kind.role == role) names.push_back(name);
   return names;
 }
 
-std::vector<TermSpec> parse_terms(const nlohmann::json& list, const std::string& key) {
+std::vector<TermSpec> detail::parse_terms(const nlohmann::json& list, const std::string& key) {
   if (constexpr size_t kMaxTerms = 64; list.size() > kMaxTerms)
     fail(ErrorCode::kUsage, "{} has {} terms, expected at most {}", key, list.size(), kMaxTerms);
   std::vector<TermSpec> specs;
@@ -104,7 +105,7 @@ std::vector<TermSpec> parse_terms(const nlohmann::json& list, const std::string&
   return specs;
 }
 
-bool has_penalty(const std::vector<TermSpec>& terms) {
+bool detail::has_penalty(const std::vector<TermSpec>& terms) {
   return std::ranges::any_of(terms, [](const TermSpec& spec) { return term_kind(spec).role == TermRole::kPenalty; });
 }
 

@@ -10,12 +10,16 @@ struct TermSpec : Arguments {
   std::string type;  ///< registered name
 };
 
+namespace detail {
+
 /// Parses a list of terms. Entries are strings ("l1", or "l1 100" with the weight) or tables. `key` names the list in
 /// error messages. Throws Error(kUsage) if an entry is malformed.
 std::vector<TermSpec> parse_terms(const nlohmann::json& list, const std::string& key);
 
 /// Returns true if one of `terms` is a penalty, which needs NetworkOptions::twice_differentiable.
 bool has_penalty(const std::vector<TermSpec>& terms);
+
+}  // namespace detail
 
 /// Holds the weighted sum of terms that trains a GAN. It is immutable.
 class Objective {

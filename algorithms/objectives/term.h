@@ -53,10 +53,14 @@ struct TermRegistration {
   explicit TermRegistration(TermKind kind);
 };
 
+namespace detail {
+
 /// Returns the registered types of terms by name.
 const std::map<std::string, TermKind>& term_kinds();
 
 /// Returns the names of the terms that have `role`.
 std::vector<std::string> term_names(TermKind::Role role);
+
+}  // namespace detail
 
 }  // namespace agon

@@ -8,8 +8,10 @@
 #include "algorithms/checkpoint/pretrained.h"
 #include "algorithms/core/algorithm.h"
 #include "algorithms/core/faults.h"
+#include "algorithms/core/make_gan_config.h"
 #include "algorithms/core/options.h"
 #include "algorithms/core/program.h"
+#include "algorithms/core/registry.h"
 #include "algorithms/metrics/extractor.h"
 #include "engine/distributed/training_loop.h"
 #include "kernels/available_cores.h"
@@ -50,7 +52,7 @@ class WeightedStats {
   /// Returns the bytes that one participant sends and receives, by message kind.
   json sides(int64_t participant) const {
     json list = json::object();
-    for (const MessageKind kind : kMessageKinds)
+    for (const MessageKind kind : detail::kMessageKinds)
       if (const auto found = traffic_.find({kind, participant}); found != traffic_.end())
         list[name(kind)] = {{"received_bytes", std::llround(found->second.received.bytes)},
                             {"sent_bytes", std::llround(found->second.sent.bytes)}};

@@ -5,6 +5,7 @@
 
 #include "algorithms/core/algorithm.h"
 #include "algorithms/core/options.h"
+#include "algorithms/core/registry.h"
 #include "engine/parts.h"
 
 namespace agon {

@@ -48,7 +48,7 @@ std::string format_settings(const json& settings) {
     if (settings.contains(section) && settings[section].is_object() && std::ranges::count(sections, section) == 0)
       sections.push_back(section);
   };
-  for (const Settings::Option& option : run_options()) add(option.key.substr(0, option.key.find('.')));
+  for (const Settings::Option& option : detail::run_options()) add(option.key.substr(0, option.key.find('.')));
   std::string toml;
   for (const auto& [key, value] : settings.items()) {
     add(key);

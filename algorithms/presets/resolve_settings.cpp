@@ -5,6 +5,7 @@
 #include "algorithms/core/algorithm.h"
 #include "algorithms/core/options.h"
 #include "algorithms/core/plugins.h"
+#include "algorithms/core/registry.h"
 #include "algorithms/core/rights.h"
 #include "algorithms/metrics/evaluation.h"
 #include "algorithms/presets/presets.h"
@@ -18,7 +19,7 @@ namespace {
 /// Returns the defaults of the keys that all algorithms have.
 Settings common_settings() {
   Settings settings;
-  settings.declare(run_options());
+  settings.declare(detail::run_options());
   settings.declare(evaluation_options());
   if (main_program()) settings.declare({{"algorithm.name", to_toml(main_program()->name)}});
   return settings;
@@ -96,7 +97,7 @@ Settings default_settings(const AlgorithmKind& algorithm) {
 
 }  // namespace
 
-Settings with_algorithm(const Settings& settings, const std::string& name) {
+Settings detail::with_algorithm(const Settings& settings, const std::string& name) {
   Settings result = default_settings(algorithm_kind(name));
   for (const Settings::Option& option : settings.options())
     if (settings.is_set(option.key))

@@ -14,7 +14,11 @@ namespace agon {
 Settings resolve_settings(const std::string& toml, const std::string& origin, const std::vector<std::string>& overrides,
                           const std::string& origin_of_overrides = "--set");
 
+namespace detail {
+
 /// Returns `settings` with the keys and defaults of the algorithm `name`. Values that were set stay.
 Settings with_algorithm(const Settings& settings, const std::string& name);
+
+}  // namespace detail
 
 }  // namespace agon

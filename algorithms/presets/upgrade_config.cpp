@@ -4,6 +4,7 @@
 
 #include "algorithms/core/algorithm.h"
 #include "algorithms/core/options.h"
+#include "algorithms/core/registry.h"
 #include "algorithms/metrics/evaluation.h"
 #include "engine/config/toml.h"
 #include "engine/parts.h"
@@ -20,7 +21,7 @@ std::vector<std::string> keys_of_all_algorithms() {
   const auto add = [&](const std::vector<Settings::Option>& options) {
     for (const Settings::Option& option : options) keys.push_back(option.key);
   };
-  add(run_options());
+  add(detail::run_options());
   add(evaluation_options());
   for (const auto& [name, kind] : algorithm_kinds()) add(kind.options);
   return keys;

@@ -6,6 +6,7 @@
 #include "algorithms/core/options.h"
 #include "engine/checkpoint/run_state.h"
 #include "engine/comm/communicator.h"
+#include "engine/distributed/collectives.h"
 #include "engine/distributed/screening.h"
 #include "engine/io/checksum.h"
 #include "engine/text.h"
@@ -82,7 +83,7 @@ std::vector<int64_t> MembershipManager::resynchronize(const std::string& advice)
       const RunState state = RunState::broadcast(context_.world(), context_.is_site());
       std::vector<int64_t> removed, alive;
       for (int64_t worker = 0; worker < context_.gan().workers; ++worker) {
-        const bool is_gone = any_about(world, worker, !workers.is_alive(worker));
+        const bool is_gone = collectives::any_about(world, worker, !workers.is_alive(worker));
         if (is_gone) removed.push_back(worker);
         if (!is_gone || workers.is_alive(worker)) alive.push_back(worker);
       }

@@ -61,9 +61,13 @@ struct Summary {
   nlohmann::json to_json() const;
 };
 
+namespace detail {
+
 /// Returns a summary with the fields that follow from the context and the first generator's weights. Wall times,
 /// scores and events are left for the caller to fill in.
 Summary summarize(TrainContext& context, const GeneratorWeights& generator);
+
+}  // namespace detail
 
 /// Refers to the models that a run has produced.
 struct TrainedModels {

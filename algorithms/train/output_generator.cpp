@@ -3,6 +3,7 @@
 #include <algorithm>
 #include <utility>
 
+#include "algorithms/core/make_gan_config.h"
 #include "algorithms/train/provenance.h"
 #include "datasets/float_samples.h"
 #include "datasets/sites.h"
@@ -20,7 +21,7 @@ SamplingSpec OutputGenerator::spec() const {
   spec.units = data_.sites ? data_.sites->all().units : units_of(data_.train);
   spec.pixels = released_pixel_info(data_);
   const Dataset& local = data_.sites ? data_.sites->local_dataset() : data_.train;
-  spec.conditions = conditions_of(data_.test ? *data_.test : local, spec);
+  spec.conditions = detail::conditions_of(data_.test ? *data_.test : local, spec);
   return spec;
 }
 

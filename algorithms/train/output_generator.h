@@ -7,6 +7,8 @@
 
 #include "algorithms/core/algorithm.h"
 #include "algorithms/generator/generator.h"
+#include "algorithms/generator/teacher.h"
+#include "datasets/warnings.h"
 
 namespace agon {
 

@@ -3,9 +3,12 @@
 #include <bit>
 #include <nlohmann/json.hpp>
 
+#include "algorithms/core/make_gan_config.h"
+#include "algorithms/core/registry.h"
 #include "algorithms/metrics/diagnosis.h"
 #include "algorithms/metrics/evaluation.h"
 #include "datasets/sites.h"
+#include "engine/distributed/collectives.h"
 #include "engine/text.h"
 
 namespace agon {
@@ -43,7 +46,8 @@ std::vector<DiagnosedSite> inspect_sites(const TrainContext& context, const Site
     sites.push_back(std::move(site));
   }
   const auto max = static_cast<int32_t>(std::max<int64_t>(100, gan.generator.classes));
-  values = context.world().all_gather<int32_t>(values, Values().size(), {"results of the final check", -1, max, -1});
+  values = collectives::all_gather<int32_t>(context.world(), values, Values().size(),
+                                            {"results of the final check", -1, max, -1});
   for (auto row = values.begin(); const int64_t worker : context.membership().owners()) {
     Values report;
     for (int32_t& value : report) value = *row++;

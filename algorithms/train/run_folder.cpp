@@ -14,6 +14,7 @@
 
 #include "algorithms/checkpoint/run_files.h"
 #include "algorithms/core/context.h"
+#include "algorithms/generator/teacher.h"
 #include "datasets/image/scatter_plot.h"
 #include "datasets/sites.h"
 #include "engine/checkpoint/checkpoint_files.h"

@@ -52,7 +52,7 @@ class GanOutputs final : public RunOutputs {
           context_.world().iteration());
     RunResult result;
     result.generator = output_.gather();
-    result.summary = summarize(context_, first);
+    result.summary = detail::summarize(context_, first);
     evaluator_.add_to(result.summary);
     return result;
   }
@@ -150,7 +150,7 @@ class ProgramOutputs final : public RunOutputs {
       all.weights.insert(all.weights.end(), weights.weights.begin(), weights.weights.end());
       all.state.insert(all.state.end(), weights.state.begin(), weights.state.end());
     }
-    result.summary = summarize(context_, all);
+    result.summary = detail::summarize(context_, all);
     return result;
   }
 

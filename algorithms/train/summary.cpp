@@ -7,6 +7,7 @@
 
 #include "algorithms/checkpoint/run_files.h"
 #include "algorithms/core/options.h"
+#include "algorithms/generator/teacher.h"
 #include "algorithms/plan/plan.h"
 #include "engine/comm/transport.h"
 #include "engine/io/folder.h"
@@ -54,7 +55,7 @@ std::string TrainedModels::save(const Folder& folder) const {
   return folder / (of_program.front().name + ".safetensors");
 }
 
-Summary summarize(TrainContext& context, const GeneratorWeights& generator) {
+Summary detail::summarize(TrainContext& context, const GeneratorWeights& generator) {
   const GanConfig& gan = context.gan();
   Summary summary;
   summary.iterations = context.world().iteration();

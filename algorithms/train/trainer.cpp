@@ -9,6 +9,7 @@
 
 #include "algorithms/checkpoint/fingerprint.h"
 #include "algorithms/core/options.h"
+#include "algorithms/core/registry.h"
 #include "algorithms/train/checkpointer.h"
 #include "algorithms/train/choose_settings.h"
 #include "algorithms/train/deadline.h"

@@ -9,6 +9,7 @@
 
 #include "datasets/float_samples.h"
 #include "datasets/formats/links.h"
+#include "datasets/warnings.h"
 #include "engine/io/untrusted_json.h"
 #include "engine/text.h"
 #include "kernels/error.h"

@@ -367,7 +367,7 @@ void add_flips_and_conditions(RawSource& source, const ReadOptions& options) {
 /// Checks the labels of each split, and numbers them as options.classes lists them.
 void check_and_order_classes(RawSource& source, const ReadOptions& options) {
   for (RawSplit* split : source.splits()) {
-    classes_of(split->name, split->count, split->labels, split->class_names);  // checks the labels
+    detail::classes_of(split->name, split->count, split->labels, split->class_names);  // checks the labels
     if (!options.classes.empty()) apply_classes(options.classes, split->name, split->labels, split->class_names);
   }
 }

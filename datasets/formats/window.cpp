@@ -4,6 +4,7 @@
 #include <algorithm>
 #include <cmath>
 
+#include "datasets/pixel_text.h"
 #include "kernels/error.h"
 
 namespace agon {

@@ -3,6 +3,7 @@
 #include <cmath>
 
 #include "datasets/partition/partition.h"
+#include "datasets/partition/partitioner.h"
 #include "kernels/error.h"
 
 namespace agon {

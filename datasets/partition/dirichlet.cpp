@@ -2,6 +2,7 @@
 // (Yurochkin et al. 2019; Li et al. 2022); a small alpha concentrates a class on one worker. Proportions are redrawn
 // until every worker has smallest_shard samples. All samples are used.
 #include "datasets/partition/partition.h"
+#include "datasets/partition/partitioner.h"
 
 namespace agon {
 namespace {

@@ -1,6 +1,7 @@
 // "iid": a random split into equal shards of m = floor(count / N) samples, as in MD-GAN (Hardy et al. 2019, section
 // III). Up to N - 1 samples are left unused.
 #include "datasets/partition/partition.h"
+#include "datasets/partition/partitioner.h"
 
 namespace agon {
 namespace {

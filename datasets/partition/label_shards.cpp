@@ -5,6 +5,7 @@
 #include <numeric>
 
 #include "datasets/partition/partition.h"
+#include "datasets/partition/partitioner.h"
 #include "kernels/error.h"
 
 namespace agon {

@@ -1,6 +1,7 @@
 // "one-class": the extreme non-IID split. Worker n holds only class n mod C, as in the one-digit-per-machine experiment
 // of Hardy et al. (2018). Workers of the same class divide it evenly; empty classes are skipped. All samples are used.
 #include "datasets/partition/partition.h"
+#include "datasets/partition/partitioner.h"
 #include "kernels/error.h"
 
 namespace agon {

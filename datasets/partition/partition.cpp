@@ -6,6 +6,7 @@
 #include <limits>
 #include <numeric>
 
+#include "datasets/partition/partitioner.h"
 #include "engine/text.h"
 #include "kernels/error.h"
 

@@ -1,6 +1,7 @@
 // "quantity": quantity skew (Li et al. 2022). Shards are random samples whose sizes are drawn from Dir(alpha), redrawn
 // until every worker has smallest_shard samples. All samples are used.
 #include "datasets/partition/partition.h"
+#include "datasets/partition/partitioner.h"
 
 namespace agon {
 namespace {

@@ -4,6 +4,8 @@
 #include <cmath>
 #include <numeric>
 
+#include "engine/distributed/batch.h"
+#include "engine/nn/graph/batched_model.h"
 #include "kernels/runtime/log.h"
 
 namespace agon {

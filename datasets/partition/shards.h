@@ -6,9 +6,12 @@
 
 #include "datasets/dataset.h"
 #include "datasets/partition/partition.h"
-#include "engine/distributed/world.h"
+#include "engine/nn/graph/tensor.h"
 
 namespace agon {
+
+class Network;
+struct Batch;
 
 /// Returns each worker's number of samples, given `class_counts` [workers][classes].
 std::vector<int64_t> sizes_of(const std::vector<std::vector<int64_t>>& class_counts);

@@ -2,6 +2,7 @@
 // rises linearly from 1/N at skew 0 to 1 at skew 100; the others divide the rest evenly. The last class stays balanced,
 // as in the paper. All samples are used.
 #include "datasets/partition/partition.h"
+#include "datasets/partition/partitioner.h"
 #include "kernels/error.h"
 
 namespace agon {

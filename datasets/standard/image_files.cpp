@@ -20,6 +20,7 @@
 #include "datasets/held_out.h"
 #include "datasets/image/decode.h"
 #include "datasets/image/image.h"
+#include "datasets/pixel_text.h"
 #include "engine/io/checksum.h"
 #include "engine/text.h"
 #include "kernels/error.h"
@@ -1012,7 +1013,7 @@ Annotations annotations_of(const ImageFiles& files, std::span<const ImageFiles::
       annotations.attributes.insert(annotations.attributes.end(), entry.attributes.begin(), entry.attributes.end());
   }
   if (!annotations.sites.empty()) annotations.site_names = files.site_names;
-  if (has_groups) annotations.groups = number_groups(keys);
+  if (has_groups) annotations.groups = detail::number_groups(keys);
   annotations.groups_are_guessed = has_groups && !std::ranges::all_of(entries, &ImageFiles::Entry::group_is_stated);
   if (has_attributes)
     annotations.attribute_names = files.attribute_names;

@@ -3,7 +3,7 @@
 #pragma once
 
 #include "engine/autograd/value.h"
-#include "kernels/ops.h"
+#include "kernels/types.h"
 
 namespace agon {
 

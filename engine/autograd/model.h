@@ -1,11 +1,16 @@
 // A network with its weights and its optimizer, as a function of Values.
 #pragma once
 
+#include <concepts>
+
 #include "engine/autograd/value.h"
-#include "engine/nn/graph/batched_model.h"
+#include "engine/nn/graph/network.h"
+#include "engine/nn/model_options.h"
+#include "kernels/open_device.h"
 
 namespace agon {
 
+class BatchedModel;
 class Tape;
 struct ModelImpl;
 
@@ -22,14 +27,8 @@ struct CallOptions {
 /// World::server_model() or World::worker_model(). Copies refer to the same weights. Mistakes throw Error(kUsage).
 class Model {
  public:
-  /// Puts `batched` on a tape. Not a part of the public API.
-  Model(std::shared_ptr<Tape> tape, BatchedModel& batched);
-  /// Puts `batched` on a tape of its own, whose random layers get `key`. Not a part of the public API.
-  explicit Model(BatchedModel& batched, const RandomKey& key = {});
   Model(const Model&) = default;
   Model& operator=(const Model&) = default;
-  /// Returns the implementation. Not a part of the public API.
-  ModelImpl& impl() const;
 
   /// Applies the network, and returns the output of its last layer. See outputs().
   template <std::same_as<Value>... Values>
@@ -37,8 +36,8 @@ class Model {
     return outputs({inputs...}).front();
   }
   /// Applies the network to its `inputs` [B, ...], followed by labels [B] if a layer takes classes. Returns all
-  /// Network::outputs(). Each call has its own batch statistics and random numbers. Images may have any height and
-  /// width for which the layers need the same parameters.
+  /// outputs: that of the last layer, then those of the layers with output=true. Each call has its own batch statistics
+  /// and random numbers. Images may have any height and width for which the layers need the same parameters.
   std::vector<Value> outputs(std::vector<Value> inputs, const CallOptions& options = {}) const;
   /// Applies a network with one input to each of several `batches` of equal size, with separate batch statistics. This
   /// is one pass, which saves time and memory if the batches are small.
@@ -86,8 +85,17 @@ class Model {
   /// tensors under `prefix` count, and a prefix that they share is ignored. Collective. Throws Error(kData) if they do
   /// not fit.
   void load(const std::string& path, const std::string& prefix = "") const;
+
+  /// @cond INTERNAL
+  /// Puts `batched` on a tape.
+  Model(std::shared_ptr<Tape> tape, BatchedModel& batched);
+  /// Puts `batched` on a tape of its own, whose random layers get `key`.
+  explicit Model(BatchedModel& batched, const RandomKey& key = {});
+  /// Returns the implementation.
+  ModelImpl& impl() const;
   /// Returns the replicas in this process. The tape does not notice what is changed through them.
   BatchedModel& batched() const;
+  /// @endcond
 
  private:
   std::shared_ptr<ModelImpl> impl_;

@@ -246,7 +246,7 @@ Value Tape::empty(int64_t batch, const Shape& shape, int64_t spare) {
   Block& block = blocks_[index];
   const std::shared_ptr<void> memory(
       &block, [tape = shared_from_this(), index](void*) { tape->free_.emplace(tape->blocks_[index].floats, index); });
-  const int64_t stride = replica_stride(block.floats);
+  const int64_t stride = detail::replica_stride(block.floats);
   if (block.replicas < math.replicas) {
     block.memory = Buffer<float>(device_, math.replicas * stride);
     block.replicas = math.replicas;

@@ -6,7 +6,7 @@
 #include <optional>
 #include <vector>
 
-#include "engine/nn/graph/tensor.h"
+#include "engine/nn/graph/shape.h"
 
 namespace agon {
 
@@ -34,10 +34,6 @@ class Value {
  public:
   /// Creates an undefined value, any use of which throws Error(kUsage).
   Value() = default;
-  /// Wraps an implementation. Not a part of the public API.
-  explicit Value(std::shared_ptr<ValueImpl> impl) : impl_(std::move(impl)) {}
-  /// Returns the implementation. Not a part of the public API.
-  ValueImpl& impl() const;
 
   /// Returns false for an undefined value.
   bool defined() const { return impl_ != nullptr; }
@@ -109,6 +105,13 @@ class Value {
   /// Returns the one-hot vectors [B, classes] of labels.
   Value one_hot() const;
 
+  /// @cond INTERNAL
+  /// Wraps an implementation.
+  explicit Value(std::shared_ptr<ValueImpl> impl) : impl_(std::move(impl)) {}
+  /// Returns the implementation.
+  ValueImpl& impl() const;
+  /// @endcond
+
  private:
   std::shared_ptr<ValueImpl> impl_;
 };
@@ -145,8 +148,9 @@ inline Value operator-(const Value& a) { return a * -1; }
 Value operator/(const Value& a, const Value& b);
 Value operator/(double a, const Value& b);
 inline Value operator/(const Value& a, double b) { return a * (1 / b); }
-/// Returns a constant that is 1 where the comparison holds, and 0 elsewhere.
+/// Returns a constant that is 1 where `a` is greater than `b`, and 0 elsewhere.
 Value operator>(const Value& a, double b);
+/// Returns a constant that is 1 where `a` is less than `b`, and 0 elsewhere.
 inline Value operator<(const Value& a, double b) { return -a > -b; }
 
 /// Multiplies the K channels of each pixel of `a` [B, H, W, K] by a matrix, and returns [B, H, W, M]. `b` is either one

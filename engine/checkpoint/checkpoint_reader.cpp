@@ -11,6 +11,7 @@
 #include "engine/checkpoint/checkpoint_format.h"
 #include "engine/checkpoint/run_state.h"
 #include "engine/comm/communicator.h"
+#include "engine/distributed/collectives.h"
 #include "engine/io/folder.h"
 #include "engine/io/safetensors.h"
 #include "engine/text.h"
@@ -301,7 +302,7 @@ bool find_workers_without_state(const World& world, bool part_missing, std::vect
   without_state.clear();
   bool can_continue = workers.alive().empty();
   for (const int64_t worker : workers.alive()) {
-    if (any_about(world, worker, part_missing && workers.rank_of(worker) == processes.rank()))
+    if (collectives::any_about(world, worker, part_missing && workers.rank_of(worker) == processes.rank()))
       without_state.push_back(worker);
     else if (processes.is_connected(workers.rank_of(worker)))
       can_continue = true;

@@ -12,6 +12,7 @@
 #include "engine/checkpoint/checkpoint_format.h"
 #include "engine/checkpoint/run_state.h"
 #include "engine/comm/communicator.h"
+#include "engine/distributed/collectives.h"
 #include "engine/distributed/screening.h"
 #include "engine/diverged.h"
 #include "engine/io/checksum.h"
@@ -72,7 +73,8 @@ template <class T>
 std::vector<T> all_gather_replicas(std::vector<T> values, const BatchedModel& model, const World& world,
                                    const std::string& subject, T fallback) {
   if (world.is_distributed() && !model.on_server())
-    return world.all_gather<T>(std::move(values), 1, {subject, 0, std::numeric_limits<T>::max(), fallback});
+    return collectives::all_gather<T>(world, std::move(values), 1,
+                                      {subject, 0, std::numeric_limits<T>::max(), fallback});
   values.resize(model.replicas());
   return values;
 }

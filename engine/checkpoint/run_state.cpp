@@ -3,6 +3,8 @@
 #include <algorithm>
 
 #include "engine/checkpoint/checkpoint_format.h"
+#include "engine/distributed/iteration_rng.h"
+#include "engine/sim/cost_trace.h"
 #include "engine/text.h"
 
 namespace agon {

@@ -123,15 +123,4 @@ std::shared_ptr<Communicator> open_communicator();
 /// exit.
 std::shared_ptr<Communicator> default_communicator();
 
-/// Holds the entry points of a communicator plugin (libagon_mpi.so), which is loaded only for multi-process runs.
-struct CommunicatorPlugin {
-  const char* abi;  ///< AGON_PLUGIN_ABI of the plugin's build
-  /// Opens the communicator. `control` detects failures and carries no data; without it, any failure ends the run.
-  std::shared_ptr<Communicator> (*open)(std::shared_ptr<Communicator> control);
-  /// Returns the names and versions of the libraries that the plugin uses.
-  std::string (*libraries)();
-};
-/// Names the exported function that returns the CommunicatorPlugin.
-inline constexpr const char* kCommunicatorPluginEntry = "agon_communicator_plugin";
-
 }  // namespace agon

@@ -2,6 +2,7 @@
 #include <cstdlib>
 
 #include "engine/comm/environment.h"
+#include "engine/comm/transport.h"
 #include "kernels/error.h"
 #include "kernels/runtime/plugin.h"
 

@@ -246,7 +246,7 @@ Settings::Settings(Settings&&) noexcept = default;
 Settings& Settings::operator=(Settings&&) noexcept = default;
 Settings::~Settings() = default;
 
-void merge_options(std::vector<Settings::Option>& options, const std::vector<Settings::Option>& defaults) {
+void detail::merge_options(std::vector<Settings::Option>& options, const std::vector<Settings::Option>& defaults) {
   for (const Settings::Option& option : defaults) {
     const auto known = std::ranges::find(options, option.key, &Settings::Option::key);
     if (known == options.end()) {
@@ -264,7 +264,7 @@ void Settings::declare(const std::vector<Option>& options) {
   for (const Option& option : options) {
     const json fallback = parse_toml(
         "value = " + option.value, "the default of " + option.key + " (TOML, in which a string needs quotes)")["value"];
-    merge_options(impl_->options, {option});
+    detail::merge_options(impl_->options, {option});
     const bool is_word = fallback.is_string() && std::isfinite(option.range.min);  // see Keys::integer_or()
     const auto [entry, is_new] =
         impl_->values.try_emplace(option.key, Impl::Value{is_word ? json(0) : fallback, fallback});

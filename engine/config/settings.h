@@ -16,15 +16,15 @@ namespace agon {
 
 /// Bounds a numeric key, inclusively.
 struct Range {
-  double min = -INFINITY;
-  double max = INFINITY;
+  double min = -INFINITY;  ///< lowest value
+  double max = INFINITY;   ///< highest value
 };
 
 /// Pairs a string that a key accepts with the enumerator that it selects.
 template <class Enum>
 struct Choice {
-  std::string_view name;
-  Enum value;
+  std::string_view name;  ///< as users write it
+  Enum value;             ///< what it selects
 
   constexpr operator Enum() const { return value; }
 };
@@ -183,15 +183,19 @@ class Keys {
   const char* section_ = nullptr;
 };
 
+namespace detail {
+
 /// Appends each of `defaults` to `options`, or merges it like Settings::declare() if its key is there.
 void merge_options(std::vector<Settings::Option>& options, const std::vector<Settings::Option>& defaults);
+
+}  // namespace detail
 
 /// Returns the declarations of `Struct`, merged with `defaults`: new defaults for its keys or for shared ones.
 template <class Struct>
 std::vector<Settings::Option> keys_of(const std::vector<Settings::Option>& defaults = {}) {
   std::vector<Settings::Option> options;
   [[maybe_unused]] const Struct declared{Keys(options)};
-  merge_options(options, defaults);
+  detail::merge_options(options, defaults);
   return options;
 }
 

@@ -2,6 +2,7 @@
 
 #include <algorithm>
 
+#include "engine/nn/graph/batched_model.h"
 #include "kernels/common/mixing.h"
 
 namespace agon {

@@ -7,16 +7,12 @@
 #include "engine/distributed/compression.h"
 #include "engine/distributed/membership.h"
 #include "engine/distributed/mixing.h"
-#include "engine/nn/graph/batched_model.h"
+#include "engine/nn/graph/tensor.h"
 #include "engine/sim/cost_trace.h"
 
 namespace agon {
 
-/// Selects how models travel between workers.
-enum class Route {
-  kPeers,   ///< directly from worker to worker, as in gossip
-  kServer,  ///< up to the server and back down, as in FedAvg
-};
+class BatchedModel;
 
 /// Translates each collective of World into the messages it would take if every participant had its own machine, and
 /// records them in a CostTrace. Moves no data. Every rank makes the same calls, so the counts do not depend on the

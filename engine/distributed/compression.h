@@ -1,11 +1,12 @@
 #pragma once
 
 #include <cstddef>
-
-#include "engine/nn/graph/tensor.h"
-#include "kernels/device.h"
+#include <cstdint>
 
 namespace agon {
+
+class Device;
+struct Tensor;
 
 /// Describes the lossy compression of generated batches and feedback. Receivers see the lossy values even in a single
 /// process, so results do not depend on the placement of workers.
@@ -18,11 +19,13 @@ struct Compression {
     kTopK,  ///< the largest magnitudes of each sample, 8 bytes each (index and value); the rest become 0
   };
 
-  Kind kind = Kind::kNone;
-  double fraction = 1;  ///< fraction of each sample's values that kTopK keeps
+  Kind kind = Kind::kNone;  ///< the codec
+  double fraction = 1;      ///< fraction of each sample's values that kTopK keeps
 
   /// Returns the size in bytes of a message with `samples` samples of `values` floats each.
   int64_t bytes(int64_t samples, int64_t values) const;
+
+  /// @cond INTERNAL
   /// Compresses and decompresses x [R, B, ...] in place.
   void round_trip(Device& device, const Tensor& x) const;
   /// Queues the compression of x [rows, cols] into `message`, bytes(rows, cols) bytes of device memory.
@@ -30,12 +33,7 @@ struct Compression {
   /// Queues the decompression of `message` into x [rows, cols]. The result is bitwise identical to that of
   /// round_trip(), except that with kInt8 a row that contains a NaN becomes all NaN.
   void unpack(Device& device, const std::byte* message, int64_t rows, int64_t cols, float* x) const;
-
- private:
-  /// Returns how many of a sample's `values` kTopK keeps: at least 1.
-  int64_t kept(int64_t values) const;
-  /// Returns the device's codec for a kind other than kNone.
-  ops::Compress::Codec codec() const;
+  /// @endcond
 };
 
 }  // namespace agon

@@ -2,6 +2,8 @@
 
 #include <numeric>
 
+#include "engine/distributed/placement.h"
+
 namespace agon {
 namespace {
 

@@ -9,6 +9,11 @@
 
 namespace agon {
 
+Mixing::Mixing(ops::Mix::Rows rows)
+    : rows_(std::make_shared<const ops::Mix::Rows>(std::move(rows))), mean_(std::make_shared<const ops::Mix::Rows>()) {}
+
+int64_t Mixing::workers() const { return rows_->rows(); }
+
 Mixing Mixing::matrix(const std::vector<std::vector<double>>& rows) {
   ops::Mix::Rows sparse{.begin = {0}};
   for (const std::vector<double>& row : rows) {
@@ -58,7 +63,7 @@ Mixing Mixing::average(int64_t workers, const std::vector<double>& weights, cons
     rows.begin.push_back(std::ssize(rows.column));
   }
   Mixing matrix(std::move(rows));
-  matrix.mean_ = std::move(mean);
+  matrix.mean_ = std::make_shared<const ops::Mix::Rows>(std::move(mean));
   return matrix;
 }
 
@@ -103,7 +108,7 @@ std::vector<int64_t> gossip_targets(int64_t workers, HostRandom& random, const s
   return target;
 }
 
-std::vector<int64_t> swap_targets(SwapKind kind, int64_t workers, HostRandom& random) {
+std::vector<int64_t> detail::swap_targets(SwapKind kind, int64_t workers, HostRandom& random) {
   std::vector<int64_t> target(workers), order(workers);
   std::iota(target.begin(), target.end(), 0);
   std::iota(order.begin(), order.end(), 0);

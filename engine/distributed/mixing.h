@@ -6,9 +6,12 @@
 #include <vector>
 
 #include "engine/random.h"
-#include "kernels/ops.h"
 
 namespace agon {
+
+namespace ops {
+struct SparseRows;
+}  // namespace ops
 
 /// Holds the sparse mixing matrix M of theta' = M theta (see World::mix()). Row i gives the model of worker i
 /// afterwards: a swap is a permutation, FedAvg has equal rows, gossip is sparse. Rows of the identity cost nothing.
@@ -33,24 +36,33 @@ class Mixing {
   static Mixing swap(const std::vector<int64_t>& target);
 
   /// Returns the number of rows.
-  int64_t workers() const { return rows_->rows(); }
+  int64_t workers() const;
+
+  /// @cond INTERNAL
   /// Returns true if worker `row` keeps its model unchanged.
   bool identity_row(int64_t row) const;
   /// Returns the matrix in compressed sparse row (CSR) form.
-  const ops::Mix::Rows& rows() const { return *rows_; }
+  const ops::SparseRows& rows() const { return *rows_; }
   /// Returns rows() with shared ownership, for ops::Mix.
-  std::shared_ptr<const ops::Mix::Rows> shared_rows() const { return rows_; }
+  std::shared_ptr<const ops::SparseRows> shared_rows() const { return rows_; }
   /// Returns the only row of the mean if this comes from average(), even if no worker receives it; otherwise no rows.
-  const ops::Mix::Rows& mean() const { return mean_; }
+  const ops::SparseRows& mean() const { return *mean_; }
   /// Returns the (sender, receiver) pairs of models that swap() sends but the receiver discards. They count as traffic.
   const std::vector<std::pair<int64_t, int64_t>>& overwritten() const { return overwritten_; }
+  /// @endcond
 
  private:
-  explicit Mixing(ops::Mix::Rows rows) : rows_(std::make_shared<const ops::Mix::Rows>(std::move(rows))) {}
+  explicit Mixing(ops::SparseRows rows);
 
-  std::shared_ptr<const ops::Mix::Rows> rows_;
-  ops::Mix::Rows mean_;
+  std::shared_ptr<const ops::SparseRows> rows_;
+  std::shared_ptr<const ops::SparseRows> mean_;
   std::vector<std::pair<int64_t, int64_t>> overwritten_;
+};
+
+/// Selects how models travel between workers.
+enum class Route {
+  kPeers,   ///< directly from worker to worker, as in gossip
+  kServer,  ///< up to the server and back down, as in FedAvg
 };
 
 /// Selects how MD-GAN interprets "a random worker" when swapping discriminators (Algorithm 1, line 18).
@@ -65,7 +77,11 @@ enum class SwapKind {
 /// taken[i], if given, unless there is no alternative.
 std::vector<int64_t> gossip_targets(int64_t workers, HostRandom& random, const std::vector<int64_t>& taken = {});
 
+namespace detail {
+
 /// Draws for each worker i the receiver of its discriminator, or i if it sends none.
 std::vector<int64_t> swap_targets(SwapKind kind, int64_t workers, HostRandom& random);
+
+}  // namespace detail
 
 }  // namespace agon

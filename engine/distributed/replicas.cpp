@@ -2,6 +2,7 @@
 
 #include <algorithm>
 
+#include "engine/distributed/accounting.h"
 #include "engine/distributed/router.h"
 #include "engine/distributed/screening.h"
 

@@ -3,6 +3,7 @@
 #include <algorithm>
 #include <map>
 
+#include "engine/distributed/iteration_rng.h"
 #include "kernels/common/mixing.h"
 
 namespace agon {

@@ -6,6 +6,7 @@
 
 #include "engine/distributed/message_batch.h"
 #include "engine/distributed/world.h"
+#include "engine/nn/graph/batched_model.h"
 
 namespace agon {
 

@@ -6,8 +6,10 @@
 #include <numeric>
 #include <utility>
 
+#include "engine/distributed/collectives.h"
 #include "engine/distributed/replicas.h"
 #include "engine/distributed/training_loop.h"
+#include "engine/sim/cost_trace.h"
 
 namespace agon {
 namespace {
@@ -22,6 +24,15 @@ void erase_replica(BatchedModel& model, int64_t replica) {
 }
 
 }  // namespace
+
+struct StateRegistry::Entry {
+  std::string name;
+  BatchedModel model;
+  Lifetime lifetime;
+};
+
+StateRegistry::StateRegistry(World& world) : world_(world) {}
+StateRegistry::~StateRegistry() = default;
 
 BatchedModel& StateRegistry::add_model(const std::string& name, std::shared_ptr<const Network> network,
                                        ModelOptions options, Place place, std::vector<int64_t> workers,
@@ -143,9 +154,9 @@ StateRegistry::Sums StateRegistry::sums_of(const MetricSums& metric) const {
   sums.values.resize(local);
   std::vector<int64_t> passes(local, 0);
   if (local > 0) passes[0] = sums.passes;
-  passes = world_.all_gather<int64_t>(passes, 1, {"loss counts", 0, int64_t{1} << 32, 0});
+  passes = collectives::all_gather<int64_t>(world_, passes, 1, {"loss counts", 0, int64_t{1} << 32, 0});
   constexpr float kMax = std::numeric_limits<float>::max();
-  return {world_.all_gather<float>(sums.values, 1, {"losses", -kMax, kMax, NAN}),
+  return {collectives::all_gather<float>(world_, sums.values, 1, {"losses", -kMax, kMax, NAN}),
           std::accumulate(passes.begin(), passes.end(), int64_t{0})};
 }
 

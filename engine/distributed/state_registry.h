@@ -2,6 +2,7 @@
 
 #include <deque>
 #include <functional>
+#include <list>
 #include <map>
 #include <optional>
 #include <string>
@@ -11,8 +12,13 @@
 #include <nlohmann/json.hpp>
 
 #include "engine/distributed/world.h"
+#include "engine/io/untrusted_json.h"
+#include "engine/nn/graph/tensor.h"
 
 namespace agon {
+
+class ReplicaSlice;
+struct ModelMemory;
 
 /// Holds the state of a Metric.
 struct MetricSums {
@@ -31,7 +37,8 @@ struct MetricSums {
 class StateRegistry {
  public:
   /// Keeps a reference to `world`, which must outlive the registry.
-  explicit StateRegistry(World& world) : world_(world) {}
+  explicit StateRegistry(World& world);
+  ~StateRegistry();
   StateRegistry(const StateRegistry&) = delete;
 
   /// Says whether a model lasts for the whole run and is checkpointed, or is scratch space that each iteration
@@ -120,14 +127,10 @@ class StateRegistry {
   void restore(const UntrustedJson& values);
 
   /// Returns the memory use of the registered models and the tapes: all of them, or only the workers'.
-  BatchedModel::Memory memory(bool with_server = true) const;
+  ModelMemory memory(bool with_server = true) const;
 
  private:
-  struct Entry {
-    std::string name;
-    BatchedModel model;
-    Lifetime lifetime;
-  };
+  struct Entry;
   struct Value {
     std::function<nlohmann::json()> save;
     std::function<void(const UntrustedJson&)> restore;
@@ -143,7 +146,7 @@ class StateRegistry {
   void realign_rows(const std::vector<int64_t>& local_before);
 
   World& world_;
-  std::deque<Entry> models_;
+  std::list<Entry> models_;
   std::vector<Rows> rows_;
   std::map<std::string, Value> values_;
   std::deque<MetricSums> metrics_;

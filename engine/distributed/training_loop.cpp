@@ -14,6 +14,9 @@
 #include <cstring>
 #include <mutex>
 #include <set>
+#include "engine/distributed/collectives.h"
+#include "engine/distributed/iteration_rng.h"
+#include "engine/sim/cost_trace.h"
 #include "kernels/runtime/profiler.h"
 
 namespace agon {
@@ -48,7 +51,7 @@ class WorldTape final : public Tape {
     if (!on_server && value.impl().origin) world_.loop().note_outgoing(value, "everybody");
     std::vector<float> values = Tape::read(value);
     world_.transport().check_failures();
-    if (!on_server) return world_.all_gather(std::move(values), x.size_per_replica());
+    if (!on_server) return collectives::all_gather(world_, std::move(values), x.size_per_replica());
     return from_root(std::move(values), x.size_per_replica());
   }
 
@@ -498,7 +501,7 @@ Value World::from_workers(int64_t batch, const Shape& shape,
 
 KeySource World::worker_keys(uint32_t draw) {
   return [this, draw](RandomStream stream) {
-    return rng_.worker_key(stream, draw, loop().tape(Place::kWorkers).scope().first);
+    return rng_->worker_key(stream, draw, loop().tape(Place::kWorkers).scope().first);
   };
 }
 
@@ -522,10 +525,10 @@ void World::on(std::vector<int64_t> workers, const std::function<void()>& body, 
   check_no_gradients();
   const ActiveWorkers active(*this, workers);
   // Every call of `body` begins with the same counts, and so ends with the same, however many calls a process makes.
-  const std::tuple before{rng_.draw_counts(), own.positions, tape.history};
+  const std::tuple before{rng_->draw_counts(), own.positions, tape.history};
   const bool is_everybody = workers == membership_.owners() && chunk <= 0;
   for (bool is_repeat = false; TapeScope scope : scopes_of(membership_, workers, chunk)) {
-    rng_.draw_counts() = std::get<0>(before);
+    rng_->draw_counts() = std::get<0>(before);
     std::ranges::copy(std::get<1>(before), own.positions.begin());
     tape.history = std::get<2>(before);
     trace().pause(std::exchange(is_repeat, true));
@@ -554,16 +557,19 @@ Variable World::register_buffer(const std::string& name, const Value& initial) {
 
 Tensor Variable::active_rows() const {
   tape_->check_open();
-  return Batch{rows_, {}}.replicas(tape_->scope().first, tape_->scope().replicas).x;
+  return Batch{*rows_, {}}.replicas(tape_->scope().first, tape_->scope().replicas).x;
 }
 
-Value Variable::get() const { return tape_->copy(active_rows(), rows_.batch, rows_.shape); }
+Value Variable::get() const {
+  const Tensor rows = active_rows();
+  return tape_->copy(rows, rows.batch, rows.shape);
+}
 
 void Variable::set(const Value& value) const {
   tape_of("a buffer", {value}, tape_.get()).check_can_compute();
   tape_->check_may_change("setting a buffer");
-  if (value.batch() != rows_.batch || value.shape() != rows_.shape)
-    fail(ErrorCode::kUsage, "expected [{}, {}] for a buffer, got {}", rows_.batch, rows_.shape.text(),
+  if (value.batch() != rows_->batch || value.shape() != rows_->shape)
+    fail(ErrorCode::kUsage, "expected [{}, {}] for a buffer, got {}", rows_->batch, rows_->shape.text(),
          shape_text(value));
   tape_->math.assign(active_rows(), tensor_of(value));
   ++tape_->changes;

@@ -1,29 +1,21 @@
-// World's collectives on batches, feedback and host values. See world_models.cpp for those on models.
+// The life of a World. See world_values.cpp for its collectives, and training_loop.cpp for its models and values.
 #include "engine/distributed/world.h"
 
-#include <algorithm>
 #include <atomic>
 #include <csignal>
-#include <cstring>
 #include <mutex>
-#include <numeric>
-#include <set>
 
-#include "engine/comm/p2p_batch.h"
-#include "engine/comm/relay.h"
+#include "engine/distributed/accounting.h"
+#include "engine/distributed/collectives.h"
+#include "engine/distributed/iteration_rng.h"
+#include "engine/distributed/placement.h"
 #include "engine/distributed/router.h"
 #include "engine/distributed/screening.h"
 #include "engine/distributed/training_loop.h"
-#include "kernels/common/mixing.h"
 #include "kernels/runtime/log.h"
 
 namespace agon {
 namespace {
-
-constexpr int kRoot = Membership::server_rank();
-
-/// Returns which of `batches` batches owners()[owner] gets. The paper's formula counts workers from 1.
-int64_t batch_of(int64_t owner, int64_t shift, int64_t batches) { return (owner + 1 + shift) % batches; }
 
 int64_t checked_workers(int64_t workers) {
   if (workers < 1 || workers >= kServerRandomId)
@@ -47,95 +39,6 @@ void catch_stop_signals() {
     if (sigaction(signal, nullptr, &now) == 0 && now.sa_handler != SIG_IGN) sigaction(signal, &action, nullptr);
   }
 }
-
-/// Moves the batches of one World::scatter() into the buffers of the workers.
-class BatchDelivery {
- public:
-  BatchDelivery(World& world, const Batch& batches, const std::vector<ScatterTarget>& targets, bool labeled)
-      : world_(world), batches_(batches), targets_(targets), labeled_(labeled) {}
-
-  /// Copies the batches to the workers that share the server's rank. Only that rank calls it.
-  void deliver_on_server() const {
-    copy_to_local_workers(batches_, [](int64_t batch) { return batch; });
-  }
-
-  /// Sends each other rank the batches that its workers need, and copies them to these workers. Collective.
-  void deliver_to_other_ranks(const Compression& compression) const {
-    const std::vector<std::set<int64_t>> needed = batches_by_rank();
-    const int rank = world_.processes().rank();
-    const std::set<int64_t>& own = needed[rank];
-    const Batch received = staging_batch(std::ssize(own));
-    MessageBatch messages = world_.router().messages(compression);
-    for (int to = 1; to < world_.processes().size(); ++to)
-      for_each_buffer([&](auto buffer_of, int64_t columns) {
-        for (int64_t row = 0; const int64_t batch : needed[to])
-          messages.add(kRoot, world_.is_server() ? buffer_of(batches_).at(batch) : nullptr, to,
-                       to == rank ? buffer_of(received).at(row++) : nullptr, layout().batch, columns);
-      });
-    messages.scatter();
-    if (!world_.is_server())
-      copy_to_local_workers(received, [&](int64_t batch) { return std::distance(own.begin(), own.find(batch)); });
-  }
-
- private:
-  /// Returns a tensor with the dimensions that all batches have.
-  const Tensor& layout() const { return targets_.front().to.x; }
-
-  /// Returns which batch owners()[owner] gets for `target`.
-  int64_t batch_for(int64_t owner, const ScatterTarget& target) const {
-    const int64_t k = std::max<int64_t>(1, batches_.x.replicas);  // a single batch has no replica on the other ranks
-    return batch_of(owner, target.shift, k);
-  }
-
-  /// Returns the batches that each rank must receive: each one once, however many of its workers need it.
-  std::vector<std::set<int64_t>> batches_by_rank() const {
-    const Membership& membership = world_.membership();
-    std::vector<std::set<int64_t>> needed(world_.processes().size());
-    for (const ScatterTarget& target : targets_)
-      for (int64_t owner = 0; owner < std::ssize(membership.owners()); ++owner)
-        if (const int to = membership.owner_rank(owner); to != kRoot) needed[to].insert(batch_for(owner, target));
-    return needed;
-  }
-
-  /// Reserves memory in which this rank receives `count` batches.
-  Batch staging_batch(int64_t count) const {
-    Router& router = world_.router();
-    const int64_t b = layout().batch;
-    const int64_t floats = layout().size_per_replica();
-    return {{router.staging<float>(count * floats), count, b, layout().shape, floats},
-            {labeled_ ? router.staging<int32_t>(count * b) : nullptr, count, b, b}};
-  }
-
-  /// Calls function(buffer_of, columns) for each buffer [k, b, columns] of a batch: the samples, then any labels.
-  template <class Function>
-  void for_each_buffer(const Function& function) const {
-    function([](const Batch& batch) { return batch.x.block(); }, layout().row_size());
-    if (labeled_) function([](const Batch& batch) { return batch.y.block(); }, int64_t{1});
-  }
-
-  /// Copies batches to this rank's workers. row_of(batch) is the row of `from` that holds a batch.
-  template <class RowOf>
-  void copy_to_local_workers(const Batch& from, const RowOf& row_of) const {
-    const Membership& membership = world_.membership();
-    for (const ScatterTarget& target : targets_) {
-      std::vector<int64_t> source;
-      for (const int64_t worker : membership.local_workers())
-        source.push_back(row_of(batch_for(membership.owner_index(worker), target)));
-      if (source.empty()) return;
-      const auto rows = selection(source);
-      const Batch to = target.to.replicas(0, std::ssize(source));
-      for_each_buffer([&](auto buffer_of, int64_t columns) {
-        if (buffer_of(from))
-          select_rows(world_.device(), layout().batch * columns, buffer_of(from), buffer_of(to), rows);
-      });
-    }
-  }
-
-  World& world_;
-  const Batch& batches_;  // [k, b, ...] on the server
-  const std::vector<ScatterTarget>& targets_;
-  const bool labeled_;
-};
 
 }  // namespace
 
@@ -162,8 +65,8 @@ World::World(std::shared_ptr<Device> device, uint64_t seed, std::shared_ptr<Comm
     : device_(std::move(device)),
       processes_(std::move(processes)),
       membership_(std::move(placement), processes_->rank(), processes_->size()),
-      rng_(device_, seed, membership_.workers()),
-      accounting_(membership_, std::move(network)),
+      rng_(std::make_unique<IterationRng>(device_, seed, membership_.workers())),
+      accounting_(std::make_unique<Accounting>(membership_, std::move(network))),
       transport_(host_transport(device_, processes_)),
       router_(std::make_unique<Router>(*this)),
       state_(std::make_unique<StateRegistry>(*this)),
@@ -186,10 +89,18 @@ void World::set_alive(std::vector<int64_t> alive) {
 
 void World::set_owners(std::vector<int64_t> owners) {
   membership_.set_owners(std::move(owners));
-  rng_.set_local_workers(membership_.local_workers());
+  rng_->set_local_workers(membership_.local_workers());
   trace().set_active_workers(membership_.owners());
   loop_->follow_membership();
 }
+
+int64_t World::iteration() const { return rng_->iteration(); }
+
+bool World::every(int64_t period) { return trace().due(period); }
+
+CostTrace& World::trace() { return accounting_->trace(); }
+
+const CommStats& World::comm_stats() const { return accounting_->trace().comm_stats(); }
 
 void World::next_iteration() {
   if (loop_->may_resume)
@@ -205,7 +116,7 @@ bool World::next_iteration(int64_t last) {
     return false;
   }
   loop_->begin_iteration(iteration() + 1);
-  rng_.advance();
+  rng_->advance();
   trace().begin(iteration());
   return true;
 }
@@ -222,158 +133,6 @@ bool World::stop_requested() {
 
 void World::enable_screening(std::vector<std::string> sites) {
   screening_ = std::make_unique<Screening>(std::move(sites));
-}
-
-void World::record_drop(int64_t worker, const std::string& subject) const { screening_->record_drop(worker, subject); }
-
-void World::scatter(const Batch& batches, const std::vector<ScatterTarget>& targets, const Compression& compression,
-                    bool labeled) {
-  for (const ScatterTarget& target : targets)
-    if (is_server() && batches.x.size_per_replica() != target.to.x.size_per_replica())
-      fail(ErrorCode::kUsage, "scatter() expected batches of {} values, the size of the workers' buffers, got {}",
-           target.to.x.size_per_replica(), batches.x.size_per_replica());
-  labeled = labeled || batches.y || targets.front().to.y;  // a rank may have only one of the two
-
-  const BatchDelivery delivery(*this, batches, targets, labeled);
-  if (is_server()) delivery.deliver_on_server();
-  device_->set_exclusive(false);
-  if (is_distributed()) delivery.deliver_to_other_ranks(compression);
-
-  const int64_t local = std::ssize(membership_.local_workers());
-  for (const ScatterTarget& target : targets) {
-    // Workers on the server's rank must see the same lossy values as remote ones.
-    if (is_server() && local > 0) compression.round_trip(*device_, Batch{target.to.x, {}}.replicas(0, local).x);
-    accounting_.record_scatter(membership_.owners(), target.to.x, labeled, compression);
-  }
-}
-
-Tensor World::upload_feedback(const Tensor& feedback, const Tensor& out, const ReduceOptions& options) {
-  const int64_t N = std::ssize(membership_.owners());
-  const int64_t floats = feedback.size_per_replica();
-  if (is_server() && floats != out.size_per_replica())
-    fail(ErrorCode::kUsage, "expected {} feedback values per worker, the size of the server's buffer, got {}",
-         out.size_per_replica(), floats);
-  // Remote workers compress while packing the message.
-  if (feedback.replicas > 0 && is_server()) options.compression.round_trip(*device_, feedback);
-  accounting_.record_gather(membership_.owners(), feedback, options.compression);
-
-  Tensor all = feedback;
-  if (is_distributed()) {
-    if (is_server()) all = {router_->staging<float>(N * floats), N, feedback.batch, feedback.shape, floats};
-    const auto local_row = [&](int64_t owner) {
-      const Replica replica = membership_.replica_of(membership_.owners().at(owner));
-      return replica ? replica_rows(feedback).at(replica.index()) : nullptr;
-    };
-    MessageBatch messages = router_->messages(options.compression);
-    for (int64_t r = 0; r < N; ++r)
-      messages.add(membership_.owner_rank(r), local_row(r), kRoot, is_server() ? all.data + r * floats : nullptr,
-                   feedback.batch, feedback.row_size());
-    messages.gather();
-  }
-  if (is_server()) device_->set_exclusive(true);  // the workers are idle until the next scatter()
-  return all;
-}
-
-std::vector<bool> World::gather(const Tensor& feedback, const Tensor& out) {
-  std::vector<int64_t> identity(membership_.owners().size());
-  std::iota(identity.begin(), identity.end(), 0);
-  if (is_server() && out.replicas < std::ssize(identity))
-    fail(ErrorCode::kUsage, "gather() expected an output with a replica for each of {} workers, got {}",
-         identity.size(), out.replicas);
-  const Tensor all = upload_feedback(feedback, out, {});
-  if (is_server()) device_->run(ops::Mix{out.size_per_replica(), all.block(), out.block(), selection(identity)});
-  return router_->screen_gradients("feedback", membership_.owners(), out.block(), out.size_per_replica());
-}
-
-void World::reduce(const Tensor& feedback, int64_t shift, float scale, const Tensor& sums, int64_t batches,
-                   const ReduceOptions& options) {
-  const int64_t N = std::ssize(membership_.owners());
-  const std::vector<double>& weights = options.weights;
-  const double total = std::accumulate(weights.begin(), weights.end(), 0.0);
-  if (shift < 0) fail(ErrorCode::kUsage, "reduce() expected a shift of at least 0, got {}", shift);
-  if (!weights.empty() && std::ssize(weights) != N)
-    fail(ErrorCode::kUsage, "reduce() expected one weight for each of {} workers, got {}", N, weights.size());
-  if (!weights.empty() && !(total > 0))
-    fail(ErrorCode::kUsage, "reduce() expected the weights of the {} workers to have a positive sum, got {}", N, total);
-  const Tensor all = upload_feedback(feedback, sums, options);
-  if (!is_server()) return;
-  const std::vector<bool> accepted =
-      router_->screen_gradients("feedback", membership_.owners(), all.block(), all.size_per_replica());
-
-  auto rows = std::make_shared<ops::Mix::Rows>();
-  bool has_empty_row = false;  // a batch that no worker received
-  const double mean = total / static_cast<double>(N);
-  for (int64_t k = 0; k < sums.replicas; ++k) {
-    rows->begin.push_back(std::ssize(rows->column));
-    for (int64_t r = 0; r < N; ++r)
-      if (batch_of(r, shift, batches) == k && accepted[r]) {
-        rows->column.push_back(r);
-        rows->weight.push_back(weights.empty() ? scale : scale * static_cast<float>(weights.at(r) / mean));
-      }
-    has_empty_row = has_empty_row || rows->begin.back() == std::ssize(rows->column);
-  }
-  rows->begin.push_back(std::ssize(rows->column));
-  if (has_empty_row)
-    device_->run(ops::Fill{.replicas = sums.replicas, .count = sums.size_per_replica(), .y = sums.block()});
-  aggregate(*device_, options.aggregation, sums.size_per_replica(), all.block(), sums.block(), rows);
-}
-
-void World::send(int64_t worker, const Batch& batch, bool labeled, const Batch& to) {
-  const int rank = membership_.rank_of(worker);
-  P2PBatch p2p(*transport_);
-  p2p.add(kRoot, batch.x.data, rank, to.x.data, static_cast<size_t>(to.x.size_per_replica()) * sizeof(float));
-  if (labeled) p2p.add(kRoot, batch.y.data, rank, to.y.data, static_cast<size_t>(to.x.batch) * sizeof(int32_t));
-  p2p.run();
-  accounting_.record_scatter({worker}, to.x, labeled, {});
-}
-
-Tensor World::recv(int64_t worker, const Tensor& feedback) {
-  accounting_.record_gather({worker}, feedback, {});
-  const int rank = membership_.rank_of(worker);
-  if (rank == kRoot && !screening_) return feedback;
-  const int64_t floats = feedback.size_per_replica();
-  float* const received = is_server() ? router_->staging<float>(floats) : nullptr;
-  P2PBatch p2p(*transport_);
-  p2p.add(rank, feedback.data, kRoot, received, static_cast<size_t>(floats) * sizeof(float));
-  p2p.run();
-  router_->screen_gradients("feedback", {worker}, {received, floats}, floats);
-  return is_server() ? Tensor{received, 1, feedback.batch, feedback.shape, floats} : feedback;
-}
-
-void World::all_gather_bytes(const void* values, void* all, size_t bytes, bool to_server_only) const {
-  if (loop_->program_code == TrainingLoop::ProgramCode::kMethod)
-    loop_->note_outgoing("computed values that are read on the host, to everybody");
-  std::vector<Communicator::Outgoing> out;
-  std::vector<Communicator::Incoming> in;
-  const auto* next_local = static_cast<const std::byte*>(values);
-  for (int64_t r = 0; r < std::ssize(membership_.owners()); ++r) {
-    std::byte* const slot = static_cast<std::byte*>(all) + static_cast<size_t>(r) * bytes;
-    const int from = membership_.owner_rank(r);
-    if (!to_server_only) expect_from(*processes_, from, bytes);
-    if (from != processes_->rank()) {
-      if (is_server() || !to_server_only) in.push_back({from, slot, bytes});
-      continue;
-    }
-    std::memcpy(slot, next_local, bytes);
-    next_local += bytes;
-    for (int to = 0; to < (to_server_only ? 1 : processes_->size()); ++to)
-      if (to != processes_->rank() && processes_->is_connected(to)) out.push_back({to, slot, bytes});
-  }
-  if (is_distributed()) processes_->exchange(out, in);
-}
-
-bool any_about(const World& world, int64_t worker, bool flag) {
-  Communicator& processes = world.processes();
-  if (!world.screening()) return processes.any(flag);
-  uint8_t claim = flag;
-  std::vector<Communicator::Outgoing> out;
-  std::vector<Communicator::Incoming> in;
-  if (const int rank = world.membership().rank_of(worker); rank != 0 && processes.is_connected(rank)) {
-    if (world.is_server()) in.push_back({rank, &claim, 1});
-    if (processes.rank() == rank) out.push_back({0, &claim, 1});
-    processes.exchange(out, in);
-  }
-  return processes.broadcast(int64_t{flag || claim}) != 0;
 }
 
 }  // namespace agon

@@ -1,4 +1,5 @@
 // World's collectives on Values and Models. They check their arguments, and call those below the tape.
+#include "engine/distributed/collectives.h"
 #include "engine/distributed/training_loop.h"
 
 #include <cmath>
@@ -100,7 +101,7 @@ std::vector<Samples> World::scatter(const Samples& x, const ScatterOptions& give
     images.push_back(parts.emplace_back(empty_like(workers, x, x.images.batch() / k)).images);
     targets.push_back({shift, batch_of(parts.back())});
   }
-  scatter(batch_of(x).as_replicas(k), targets, options.compression, x.labels.defined());
+  collectives::scatter(*this, batch_of(x).as_replicas(k), targets, options.compression, x.labels.defined());
   const auto rule = [this, options](BackwardContext& c) {
     const double scale = c.records ? 1 : std::exchange(c.scale, 1);  // The reduction applies it for free.
     Value sum;
@@ -127,7 +128,8 @@ Value World::reduce(Value feedback, int64_t shift, double scale, const ScatterOp
   Tape& server = loop().tape(Place::kServer);
   const int64_t k = options.batches;
   const Value sums = server.empty(k * sent.batch(), sent.shape());
-  reduce(tensor_of(sent), shift, static_cast<float>(scale), batch_of({sums}).as_replicas(k).x, k, backward);
+  collectives::reduce(*this, tensor_of(sent), shift, static_cast<float>(scale), batch_of({sums}).as_replicas(k).x, k,
+                      backward);
   const bool is_plain =
       !is_compressed && backward.weights.empty() && backward.aggregation.rule == Aggregation::Rule::kMean;
   const auto rule = [this, k, shift](const BackwardContext& c) {
@@ -152,7 +154,7 @@ Value World::gather(const Value& x, std::vector<bool>* accepted) {
   const int64_t N = std::ssize(membership_.owners());
   Tape& server = loop().tape(Place::kServer);
   const Value y = empty_like(server, {x}, N * x.batch()).images;
-  const std::vector<bool> found = gather(tensor_of(x), batch_of({y}).as_replicas(N).x);
+  const std::vector<bool> found = collectives::gather(*this, tensor_of(x), batch_of({y}).as_replicas(N).x);
   if (accepted) *accepted = found;
   return server.record({y}, {{x}, [this](const BackwardContext& c) { return std::vector{scatter(c.dy[0])}; }});
 }
@@ -166,7 +168,7 @@ Samples World::send(int64_t worker, const Samples& x) {
     received = empty_like(loop().tape(Place::kWorkers), x, x.images.batch());
     to = batch_of(received);
   });
-  send(worker, batch_of(x), x.labels.defined(), to);
+  collectives::send(*this, worker, batch_of(x), x.labels.defined(), to);
   return received;
 }
 
@@ -176,13 +178,13 @@ Value World::recv(int64_t worker, const Value& x) {
   loop().note_outgoing(x, "the server");
   Tensor from;
   on({worker}, [&] { from = tensor_of(x); });
-  return loop().tape(Place::kServer).copy(recv(worker, from), x.batch(), x.shape());
+  return loop().tape(Place::kServer).copy(collectives::recv(*this, worker, from), x.batch(), x.shape());
 }
 
 void World::exchange(const Model& model, SwapKind kind, OptimizerState optimizer_state) {
   loop().tape(Place::kWorkers).note(8 * static_cast<int>(kind) + static_cast<int>(optimizer_state));
   note_weights(loop(), model, "the server and other sites", optimizer_state == OptimizerState::kTransfer);
-  exchange(receiver(loop(), "exchange()", model), kind, optimizer_state);
+  collectives::exchange(*this, receiver(loop(), "exchange()", model), kind, optimizer_state);
   if (loop().is_own) device_->flush();
 }
 
@@ -191,8 +193,8 @@ void World::mix(const Model& model, const Mixing& matrix, const MixOptions& opti
     fail(ErrorCode::kUsage, "mix() sends bfloat16 only by way of the server; set .route = Route::kServer");
   note(loop().tape(Place::kWorkers), matrix);
   note_weights(loop(), model, "the server and other sites", options.optimizer_state == OptimizerState::kTransfer);
-  mix(receiver(loop(), "mix()", model), matrix, kind_of(model), options.route, options.optimizer_state,
-      options.precision);
+  collectives::mix(*this, receiver(loop(), "mix()", model), matrix, kind_of(model), options.route,
+                   options.optimizer_state, options.precision);
 }
 
 void World::average(const Model& model, const std::vector<double>& weights) {
@@ -205,7 +207,8 @@ void World::average(const Model& model, const Mixing& matrix, const Model& serve
   note(loop().tape(Place::kWorkers), matrix);
   note_weights(loop(), model, "the server", options.with_optimizer_state);
   BatchedModel& models = receiver(loop(), "average()", model);
-  average(models, matrix, receiver(loop(), "average()", server, Place::kServer), kind_of(model), options);
+  collectives::average(*this, models, matrix, receiver(loop(), "average()", server, Place::kServer), kind_of(model),
+                       options);
 }
 
 void World::all_reduce(const Model& model) {
@@ -214,25 +217,26 @@ void World::all_reduce(const Model& model) {
     fail(ErrorCode::kUsage, "the {} has no gradients; call all_reduce() between backward(loss) and step()",
          impl.name());
   loop().note_outgoing(fmt::format("the gradients of the {}, to everybody", impl.name()));
-  all_reduce(impl.batched);
+  collectives::all_reduce(*this, impl.batched);
 }
 
 void World::broadcast(const Model& server, const Model& model, Precision precision) {
   const BatchedModel& source = begin_collective(loop(), "broadcast()", server, Place::kServer).batched;
-  broadcast(source, receiver(loop(), "broadcast()", model), kind_of(model), precision);
+  collectives::broadcast(*this, source, receiver(loop(), "broadcast()", model), kind_of(model), precision);
 }
 
 void World::send(int64_t worker, const Model& server, const Model& model, Precision precision) {
   loop().tape(Place::kWorkers).note(static_cast<double>(worker));
   BatchedModel& source = begin_collective(loop(), "send()", server, Place::kServer).batched;
-  send(worker, source, receiver(loop(), "send()", model), kind_of(model), precision);
+  collectives::send(*this, worker, source, receiver(loop(), "send()", model), kind_of(model), precision);
 }
 
 void World::recv(int64_t worker, const Model& model, const Model& server, Precision precision) {
   loop().tape(Place::kWorkers).note(static_cast<double>(worker));
   BatchedModel& source = begin_collective(loop(), "recv()", model).batched;
   note_weights(loop(), model, "the server");
-  recv(worker, source, receiver(loop(), "recv()", server, Place::kServer), kind_of(model), precision);
+  collectives::recv(*this, worker, source, receiver(loop(), "recv()", server, Place::kServer), kind_of(model),
+                    precision);
 }
 
 }  // namespace agon

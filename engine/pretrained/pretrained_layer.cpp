@@ -5,6 +5,7 @@
 
 #include "engine/io/safetensors.h"
 #include "engine/nn/graph/layer.h"
+#include "engine/nn/graph/model_hub.h"
 #include "engine/text.h"
 
 namespace agon {

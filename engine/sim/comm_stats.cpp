@@ -103,7 +103,7 @@ double CommStats::busiest_worker_flops(const std::string& network) const {
 
 nlohmann::json CommStats::to_json() const {
   nlohmann::json json = nlohmann::json::object();
-  for (MessageKind kind : kMessageKinds)
+  for (MessageKind kind : detail::kMessageKinds)
     if (const Traffic traffic = total(kind); traffic.messages > 0)
       json[name(kind)] = {{"bytes", traffic.bytes}, {"messages", traffic.messages}};
   return json;
@@ -119,7 +119,7 @@ nlohmann::json CommStats::entries_json() const {
 }
 
 void CommStats::restore(const UntrustedJson& entries, int64_t workers) {
-  constexpr int64_t kKinds = std::ssize(kMessageKinds), kMaxNetworks = 64;
+  constexpr int64_t kKinds = std::ssize(detail::kMessageKinds), kMaxNetworks = 64;
   // The sum of all counters must not overflow.
   const int64_t max = INT64_MAX / (4 * kKinds * (workers + 1));
   entries_.clear();

@@ -26,11 +26,17 @@ enum class MessageKind {
   kStatistics,  ///< unused, but checkpoints store these numbers
   kTeachers
 };
+
+namespace detail {
+
 /// Lists every MessageKind.
 inline constexpr std::array kMessageKinds = {
     MessageKind::kBatches,        MessageKind::kLabels,     MessageKind::kFeedback,
     MessageKind::kDiscriminators, MessageKind::kGenerators, MessageKind::kControl,
     MessageKind::kGradients,      MessageKind::kStatistics, MessageKind::kTeachers};
+
+}  // namespace detail
+
 /// Returns the name used in reports: "batches", "labels", "feedback", ...
 std::string name(MessageKind kind);
 

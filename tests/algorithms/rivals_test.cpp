@@ -4,6 +4,8 @@
 
 #include "algorithms/federated/scheduling.h"
 #include "algorithms/multi_discriminator/feedback.h"
+#include "engine/distributed/collectives.h"
+#include "engine/nn/graph/layer_list.h"
 #include "kernels/runtime/counting_device.h"
 #include "tests/algorithms/sequential_reference.h"
 
@@ -90,7 +92,7 @@ TEST(Gossip, MatricesByHand) {
   const auto network = std::make_shared<Network>(
       "generator", Shape{1, 1, 4}, parse_layers(nlohmann::json::parse(R"(["linear 2"])"), "generator", 1));
   BatchedModel models(device, network, {.replicas = 4});
-  world.mix(models, M, MessageKind::kGenerators, Route::kPeers, OptimizerState::kKeep);
+  collectives::mix(world, models, M, MessageKind::kGenerators, Route::kPeers, OptimizerState::kKeep);
   std::set<std::pair<int64_t, int64_t>> pairs;
   for (const CostTrace::Entry& entry : world.trace().entries())
     for (const Transfer& transfer : std::get<Exchange>(entry).messages) {

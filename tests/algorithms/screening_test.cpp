@@ -9,6 +9,7 @@
 #include "datasets/sites.h"
 #include "engine/checkpoint/checkpoint_files.h"
 #include "engine/comm/threads.h"
+#include "engine/distributed/collectives.h"
 #include "engine/io/safetensors.h"
 #include "kernels/runtime/log.h"
 #include "tests/support/refused.h"
@@ -342,8 +343,8 @@ TEST_F(Screened, FedAvgAggregatesRobustly) {
     for (int64_t r = 0; const float update : {1.f, 2.f, 90.f, 3.f, 4.f})
       models.set_replica(r++, std::vector(41, 100 + update), {});
     context.world().next_iteration();
-    context.world().average(models, Mixing::average(5), server, MessageKind::kDiscriminators,
-                            {.aggregation = aggregation});
+    collectives::average(context.world(), models, Mixing::average(5), server, MessageKind::kDiscriminators,
+                         {.aggregation = aggregation});
     EXPECT_EQ(models.replica_weights(2), server.replica_weights(0));
     return server.replica_weights(0)[7] - 100;
   };

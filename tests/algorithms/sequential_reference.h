@@ -6,6 +6,7 @@
 #include <optional>
 
 #include "algorithms/core/context.h"
+#include "engine/distributed/batch.h"
 #include "tests/support/training.h"
 
 namespace agon::training {
@@ -58,7 +59,7 @@ class SequentialReference {
 
     if (swap_every == 0 || i % swap_every != 0) return;
     HostRandom random(gan_.seed, RandomStream::kMixing, kServerRandomId, static_cast<uint64_t>(i));
-    const std::vector<int64_t> target = swap_targets(SwapKind::kDerangement, N_, random);
+    const std::vector<int64_t> target = detail::swap_targets(SwapKind::kDerangement, N_, random);
     std::vector<GeneratorWeights> theta;
     for (const ModelPtr& D : D_) theta.push_back({D->replica_weights(0), D->replica_state(0)});
     for (int64_t n = 0; n < N_; ++n) D_[target[n]]->set_replica(0, theta[n].weights, theta[n].state);

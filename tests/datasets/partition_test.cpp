@@ -5,6 +5,7 @@
 #include <cmath>
 #include <set>
 
+#include "datasets/partition/partitioner.h"
 #include "tests/support/refused.h"
 
 namespace agon {

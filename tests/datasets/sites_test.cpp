@@ -1,9 +1,11 @@
 // Site datasets: worker numbering, compatibility checks, run manifests and checkpoint parts.
 #include "datasets/sites.h"
 
+#include "algorithms/core/registry.h"
 #include "datasets/commands.h"
 #include "datasets/formats/packed.h"
 #include "engine/comm/threads.h"
+#include "engine/distributed/batch.h"
 #include "engine/text.h"
 #include "tests/support/training.h"
 #include "tools/app/sites/registration.h"

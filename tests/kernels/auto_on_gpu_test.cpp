@@ -1,5 +1,6 @@
 // Compares what users run on a GPU with the CPU: the preset `auto`, with autotuned libraries inside CUDA graphs.
 // Without AGON_TEST_DEVICE it runs on the emulated GPU, with small images.
+#include "algorithms/core/registry.h"
 #include "algorithms/metrics/extractor.h"
 #include "algorithms/presets/complete_settings.h"
 #include "algorithms/presets/presets.h"

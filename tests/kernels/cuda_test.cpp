@@ -7,9 +7,11 @@
 #include <filesystem>
 #include <fstream>
 
+#include "algorithms/core/registry.h"
 #include "algorithms/presets/complete_settings.h"
 #include "algorithms/presets/presets.h"
 #include "datasets/data_loader.h"
+#include "engine/distributed/batch.h"
 #include "kernels/cuda/mixing_plan.h"
 #include "kernels/error.h"
 #include "kernels/runtime/log.h"

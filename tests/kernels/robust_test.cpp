@@ -7,6 +7,7 @@
 #include <numeric>
 
 #include "engine/distributed/compression.h"
+#include "engine/nn/graph/tensor.h"
 #include "tests/kernels/guarded.h"
 
 namespace agon {

@@ -5,6 +5,7 @@
 #include <set>
 
 #include "algorithms/auto/auto_config.h"
+#include "algorithms/core/registry.h"
 #include "algorithms/metrics/extractor.h"
 #include "algorithms/presets/presets.h"
 #include "engine/comm/threads.h"

@@ -12,6 +12,7 @@
 #include "algorithms/plan/plan.h"
 #include "algorithms/train/trainer.h"
 #include "datasets/synthetic/synthetic.h"
+#include "engine/nn/graph/batched_model.h"
 #include "tests/support/data_files.h"
 #include "tests/support/devices.h"
 

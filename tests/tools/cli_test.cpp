@@ -6,6 +6,7 @@
 #include "engine/io/files.h"
 #include "engine/io/safetensors.h"
 #include "engine/nn/graph/layer.h"
+#include "engine/nn/graph/layer_list.h"
 #include "tests/support/command_line.h"
 
 namespace agon::command_line {
@@ -419,7 +420,7 @@ TEST_F(Cli, ScoresNameTheirFeatures) {
 
 TEST_F(Cli, LayersDescribesEverythingItLists) {
   for (const auto& [layer, kind] : layer_kinds()) EXPECT_EQ(run("agon layers " + layer).code, 0) << layer;
-  for (const Settings::Option& option : run_options())
+  for (const Settings::Option& option : detail::run_options())
     for (const char* key : {"gan.loss", "discriminator.penalty", "generator.optimizer", "generator.schedule"})
       for (const std::string& word : option.key == key ? option.choices : std::vector<std::string>{})
         EXPECT_TRUE(word == "none" ||

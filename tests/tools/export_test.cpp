@@ -12,6 +12,7 @@
 
 #include "algorithms/core/context.h"
 #include "algorithms/core/data_shape.h"
+#include "algorithms/core/make_gan_config.h"
 #include "algorithms/core/options.h"
 #include "algorithms/generator/generator.h"
 #include "algorithms/presets/presets.h"
@@ -20,6 +21,7 @@
 #include "engine/autograd/inference.h"
 #include "engine/config/toml.h"
 #include "engine/io/safetensors.h"
+#include "engine/nn/graph/layer_list.h"
 #include "engine/nn/graph/torch_layout.h"
 #include "tests/support/data_files.h"
 #include "tests/support/penalty.h"

@@ -1,5 +1,6 @@
 // agon serve and agon join on this machine: results, admission of sites, and fault tolerance.
 #include "algorithms/core/algorithm.h"
+#include "algorithms/core/registry.h"
 #include "algorithms/presets/resolve_settings.h"
 #include "engine/checkpoint/checkpoint_files.h"
 #include "tests/support/command_line.h"

@@ -9,6 +9,7 @@
 #include "algorithms/checkpoint/run_files.h"
 #include "algorithms/core/algorithm.h"
 #include "algorithms/core/options.h"
+#include "algorithms/core/registry.h"
 #include "algorithms/core/rights.h"
 #include "algorithms/presets/presets.h"
 #include "algorithms/presets/upgrade_config.h"
@@ -395,7 +396,7 @@ DataShape data_shape(const Settings& settings, const Frontend& frontend, int64_t
   if (median_side) *median_side = split->median_side;
   const RawSplit* const pairs = split->conditions.get();
   return {.sample = {split->height, split->width, split->channels},
-          .classes = classes_of(split->name, split->count, split->labels, split->class_names),
+          .classes = detail::classes_of(split->name, split->count, split->labels, split->class_names),
           .count = split->count,
           .value_bytes = split->is_float() ? 4 : 1,
           .class_names = split->class_names,

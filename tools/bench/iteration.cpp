@@ -10,6 +10,7 @@
 
 #include "algorithms/core/algorithm.h"
 #include "algorithms/core/context.h"
+#include "algorithms/core/registry.h"
 #include "algorithms/plan/plan.h"
 #include "algorithms/presets/complete_settings.h"
 #include "algorithms/train/trainer.h"

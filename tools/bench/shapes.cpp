@@ -4,9 +4,11 @@
 #include <nlohmann/json.hpp>
 
 #include "algorithms/core/context.h"
+#include "algorithms/core/make_gan_config.h"
 #include "algorithms/core/options.h"
 #include "algorithms/presets/complete_settings.h"
 #include "algorithms/train/trainer.h"
+#include "engine/nn/graph/node.h"
 #include "kernels/runtime/log.h"
 #include "tools/app/sources.h"
 

@@ -15,6 +15,7 @@
 #include <nlohmann/json.hpp>
 
 #include "algorithms/core/plugins.h"
+#include "algorithms/core/registry.h"
 #include "algorithms/presets/presets.h"
 #include "algorithms/train/run_folder.h"
 #include "datasets/held_out.h"
@@ -175,7 +176,7 @@ void read_with(Arguments& arguments, const std::string& assignment) {
 
 std::vector<std::string> keys() {
   std::vector<std::string> all;
-  for (const auto& options : {run_options(), evaluation_options()})
+  for (const auto& options : {detail::run_options(), evaluation_options()})
     for (const Settings::Option& option : options) all.push_back(option.key);
   for (const auto& [name, kind] : algorithm_kinds())
     for (const Settings::Option& option : kind.options) all.push_back(option.key);

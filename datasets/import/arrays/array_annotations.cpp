@@ -136,7 +136,7 @@ void read_groups(const NamedArray& array, RawSplit& split, const std::string& pa
         array.type.is_string() ? name_key(elements.string(n)) : fmt::format("{}", elements.number(n));
     keys.push_back(checksum64(name.data(), name.size()));
   }
-  split.annotations.groups = number_groups(keys);
+  split.annotations.groups = detail::number_groups(keys);
   split.keys = [keys] { return keys; };
 }
 

@@ -20,6 +20,7 @@
 #include "datasets/identifiers.h"
 #include "datasets/import/arrays/array_annotations.h"
 #include "datasets/import/masks/mask_decoder.h"
+#include "datasets/pixel_text.h"
 #include "engine/io/checksum.h"
 #include "engine/text.h"
 #include "kernels/error.h"

@@ -6,6 +6,7 @@
 
 #include "datasets/class_names.h"
 #include "datasets/image/decode.h"
+#include "datasets/pixel_text.h"
 #include "engine/text.h"
 #include "kernels/error.h"
 

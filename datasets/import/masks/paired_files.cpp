@@ -14,6 +14,7 @@
 #include "datasets/image/decode.h"
 #include "datasets/import/masks/coco.h"
 #include "datasets/import/masks/mask_decoder.h"
+#include "datasets/pixel_text.h"
 #include "engine/io/checksum.h"
 #include "engine/text.h"
 #include "kernels/error.h"

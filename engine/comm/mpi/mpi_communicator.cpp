@@ -14,6 +14,7 @@
 #include "engine/comm/communicator.h"
 #include "engine/comm/environment.h"
 #include "engine/comm/plain_collectives.h"
+#include "engine/comm/transport.h"
 #include "kernels/error.h"
 
 namespace agon {

@@ -16,7 +16,7 @@ namespace {
 void copy_arena_rows(Device& device, const ReplicaRows<float>& to, const ReplicaRows<float>& from, int64_t floats) {
   if (from.replicas == 0 || floats == 0) return;
   device.copy(to.data, from.data,
-              static_cast<size_t>((from.replicas - 1) * replica_stride(floats) + floats) * sizeof(float));
+              static_cast<size_t>((from.replicas - 1) * detail::replica_stride(floats) + floats) * sizeof(float));
 }
 
 }  // namespace
@@ -90,14 +90,14 @@ StridedPtr<float> BatchedModel::reserve(Buffer<float>& buffer, int64_t count, in
   const int64_t reserved = buffer.size() - (capacity_ - 1) * all_rows(buffer).stride;
   if (capacity_ > 0 && count > reserved) {
     buffer = {};  // The old and the new memory need not exist at once.
-    buffer = Buffer<float>(device_, (capacity_ - 1) * replica_stride(count) + count);
+    buffer = Buffer<float>(device_, (capacity_ - 1) * detail::replica_stride(count) + count);
     memory_.*category += capacity_ * (count - reserved) * static_cast<int64_t>(sizeof(float));
   }
   return active_rows(buffer);
 }
 
 ReplicaRows<float> BatchedModel::all_rows(const Buffer<float>& buffer) const {
-  return {{buffer.data(), buffer ? replica_stride(buffer.size() / capacity_) : 0}, capacity_};
+  return {{buffer.data(), buffer ? detail::replica_stride(buffer.size() / capacity_) : 0}, capacity_};
 }
 
 StridedPtr<float> BatchedModel::active_rows(const Buffer<float>& buffer) const {

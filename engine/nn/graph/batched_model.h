@@ -5,7 +5,8 @@
 #include <string>
 #include <vector>
 
-#include "engine/nn/graph/network.h"
+#include "engine/nn/graph/node.h"
+#include "engine/nn/graph/weights.h"
 #include "engine/nn/optim/optimizer.h"
 #include "engine/random.h"
 
@@ -13,38 +14,6 @@ namespace agon {
 
 class CostTrace;
 struct Executor;
-
-/// Selects the weight initialization.
-enum class Init {
-  kGlorot,  ///< uniform in +-sqrt(6 / (fan_in + fan_out)), zero biases (Keras's default, used by MD-GAN's authors)
-  kTorch,   ///< weights and biases uniform in +-1 / sqrt(fan_in) (PyTorch's default)
-  kNormal,  ///< normal with standard deviation 0.02, zero biases (DCGAN)
-};
-
-/// Configures a BatchedModel.
-struct ModelOptions {
-  int64_t replicas = 1;   ///< R, in this process; may be 0
-  bool intra_op = false;  ///< parallelize within each operation; for models that have one replica in the whole run
-  Precision precision = Precision::kFp32;  ///< GEMM and convolution precision; weights are always stored in fp32
-  OptimizerOptions optimizer;
-  Init init = Init::kGlorot;
-  uint64_t seed = 0;            ///< seeds the initial weights
-  uint32_t init_stream = 0;     ///< gives different networks independent initial weights
-  bool shared_init = true;      ///< all replicas start from the same weights
-  bool trains = true;           ///< false: evaluation only, without gradients or optimizer state
-  bool differentiable = false;  ///< allows input gradients although `trains` is false, and in evaluation mode
-  bool on_server = false;       ///< the server's model: only the server's process has a replica
-  CostTrace* trace = nullptr;   ///< if set, records every pass and step, even in a process without replicas
-};
-
-/// Holds a host copy of one replica of a model, usually a generator.
-struct GeneratorWeights {
-  std::vector<float> weights;  ///< [Network::parameters()]
-  std::vector<float> state;    ///< [Network::state()], buffers such as BatchNorm running statistics
-
-  /// Returns false if a value is NaN or infinite.
-  bool is_finite() const;
-};
 
 /// Holds the FLOPs of one replica's passes.
 struct PassFlops {
@@ -54,6 +23,36 @@ struct PassFlops {
 
 /// Counts the FLOPs of passes over `batch` samples by a dry run, which computes no values.
 PassFlops count_flops(std::shared_ptr<const Network> network, int64_t batch = 1, int64_t groups = 1);
+
+/// Configures one forward pass of a BatchedModel.
+struct PassOptions {
+  int64_t groups = 1;               ///< equal parts of the batch with separate batch statistics
+  bool training = true;             ///< false: PyTorch's eval() mode
+  float calibration_momentum = 0;   ///< see LayerContext::calibration_momentum
+  float augmentation = 1;           ///< see LayerContext::augmentation
+  float truncation = 1;             ///< see LayerContext::truncation
+  Labels labels = {};               ///< [R, B]; required if the network takes labels
+  RandomKey key = {};               ///< for dropout and augmentation
+  std::vector<Tensor> inputs = {};  ///< [R or 1, B, ...] the network's inputs after the first; a surplus is ignored
+  /// If set, this part of network() runs in its place. The backward pass leaves the other layers' gradients alone.
+  std::shared_ptr<const Network> part = nullptr;
+  bool saves_activations = true;       ///< false: layers reuse each other's memory, and no backward pass can follow
+  bool has_all_losses = false;         ///< the caller will write every output_gradient(), so they need not start at 0
+  StridedPtr<float> activations = {};  ///< [R, PassMemory::activations]; if set, the pass keeps its activations there
+  StridedPtr<float> gradients = {};    ///< [R, PassMemory::gradients]; the backward pass needs it with `activations`
+  std::vector<Tensor> output_gradients = {};  ///< see Executor::output_gradients
+  StridedPtr<float> state = {};               ///< [R, S]; if set, it replaces state()
+};
+
+/// Holds device memory use, in bytes, without the padding between replicas.
+struct ModelMemory {
+  int64_t weights;      ///< including the state and, in the first model to use them, frozen parameters
+  int64_t gradients;    ///< of the weights
+  int64_t moments;      ///< optimizer state
+  int64_t activations;  ///< for the largest pass so far
+  /// Returns the sum.
+  int64_t total() const { return weights + gradients + moments + activations; }
+};
 
 /// Holds R replicas of one network on a device, like torch.func.stack_module_state. A pass queues each layer's
 /// operations once for all replicas. With zero replicas, passes compute nothing, so every process can run the same
@@ -99,25 +98,7 @@ class BatchedModel {
 
   // Forward and backward.
 
-  /// Configures one forward pass.
-  struct Pass {
-    int64_t groups = 1;               ///< equal parts of the batch with separate batch statistics
-    bool training = true;             ///< false: PyTorch's eval() mode
-    float calibration_momentum = 0;   ///< see LayerContext::calibration_momentum
-    float augmentation = 1;           ///< see LayerContext::augmentation
-    float truncation = 1;             ///< see LayerContext::truncation
-    Labels labels = {};               ///< [R, B]; required if the network takes labels
-    RandomKey key = {};               ///< for dropout and augmentation
-    std::vector<Tensor> inputs = {};  ///< [R or 1, B, ...] the network's inputs after the first; a surplus is ignored
-    /// If set, this part of network() runs in its place. The backward pass leaves the other layers' gradients alone.
-    std::shared_ptr<const Network> part = nullptr;
-    bool saves_activations = true;       ///< false: layers reuse each other's memory, and no backward pass can follow
-    bool has_all_losses = false;         ///< the caller will write every output_gradient(), so they need not start at 0
-    StridedPtr<float> activations = {};  ///< [R, PassMemory::activations]; if set, the pass keeps its activations there
-    StridedPtr<float> gradients = {};    ///< [R, PassMemory::gradients]; the backward pass needs it with `activations`
-    std::vector<Tensor> output_gradients = {};  ///< see Executor::output_gradients
-    StridedPtr<float> state = {};               ///< [R, S]; if set, it replaces state()
-  };
+  using Pass = PassOptions;
   /// Runs a forward pass. A single input is broadcast to all replicas. The result is valid until the next forward pass.
   ///   x [R or 1, B, input] -> [R, B, output], the first output
   /// Throws Error(kUsage) if the shapes do not match or labels are missing.
@@ -190,15 +171,7 @@ class BatchedModel {
   /// Copies replica `from` over replica `to`, including its optimizer state.
   void copy_replica(int64_t from, int64_t to);
 
-  /// Holds device memory use, in bytes, without the padding between replicas.
-  struct Memory {
-    int64_t weights;      ///< including the state and, in the first model to use them, frozen parameters
-    int64_t gradients;    ///< of the weights
-    int64_t moments;      ///< optimizer state
-    int64_t activations;  ///< for the largest pass so far
-    /// Returns the sum.
-    int64_t total() const { return weights + gradients + moments + activations; }
-  };
+  using Memory = ModelMemory;
   /// Returns the memory allocated so far by the model and its training parts.
   Memory memory() const { return memory_; }
 

@@ -5,6 +5,7 @@
 #include <vector>
 
 #include "engine/nn/graph/network.h"
+#include "engine/nn/graph/node.h"
 
 namespace agon {
 

@@ -3,6 +3,8 @@
 #include <algorithm>
 #include <set>
 
+#include "engine/nn/graph/node.h"
+
 namespace agon {
 
 std::optional<BackboneSplit> BackboneSplit::of(const std::shared_ptr<const Network>& network) {

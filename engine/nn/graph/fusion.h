@@ -2,6 +2,7 @@
 #pragma once
 
 #include "engine/nn/graph/network.h"
+#include "engine/nn/graph/node.h"
 
 namespace agon {
 

@@ -5,6 +5,7 @@
 
 #include "engine/nn/graph/batched_model.h"
 #include "engine/nn/graph/executor.h"
+#include "engine/nn/graph/self_check.h"
 #include "kernels/runtime/counting_device.h"
 
 namespace agon {

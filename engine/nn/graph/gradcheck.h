@@ -12,7 +12,4 @@ namespace agon {
 void gradcheck(const std::shared_ptr<Device>& device, const std::shared_ptr<const Network>& network,
                double tolerance = 0.01);
 
-/// Throws Error(kUsage) if a layer writes to device memory while it is called, instead of queuing operations.
-void check_layers_queue(const std::shared_ptr<const Network>& network);
-
 }  // namespace agon

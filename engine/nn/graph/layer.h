@@ -13,6 +13,7 @@
 
 namespace agon {
 
+struct ModelFiles;
 struct OnnxContext;
 
 /// Selects the gradients of a backward pass. A discriminator's feedback needs only kInput, its own update only kParams.
@@ -291,11 +292,5 @@ struct LayerRegistration {
   /// Adds `kind` to the registry. A duplicate name is reported when that layer is used.
   explicit LayerRegistration(LayerKind kind);
 };
-
-/// Returns the registered layer types by name.
-const std::map<std::string, LayerKind>& layer_kinds();
-
-/// Returns a layer type. Throws Error(kUsage), naming `where` and suggesting the closest match, if it is unknown.
-const LayerKind& layer_kind(const std::string& type, const std::string& where);
 
 }  // namespace agon

@@ -7,6 +7,7 @@
 
 #include "engine/config/toml.h"
 #include "engine/nn/graph/layer.h"
+#include "engine/nn/graph/layer_list.h"
 #include "engine/text.h"
 
 namespace agon {

@@ -44,13 +44,6 @@ struct Arguments {
   size_t choice(const std::string& key, const std::vector<std::string>& choices) const;
 };
 
-/// Holds the paths of a pretrained model's files.
-struct ModelFiles {
-  std::string name;     ///< as it was asked for
-  std::string config;   ///< config.json
-  std::string weights;  ///< model.safetensors
-};
-
 /// Holds one parsed entry of a layer list, such as {layer = "conv2d", out_channels = 16, kernel_size = 3}.
 struct LayerSpec : Arguments {
   /// Creates a spec that takes the output of the previous layer.
@@ -76,16 +69,5 @@ struct LayerSpec : Arguments {
   std::vector<Shape> shapes;  ///< of all its inputs
   Shape in;                   ///< of its first input
 };
-
-/// Returns the list of tables that one entry of a layer list stands for. An entry is a table, such as {layer =
-/// "conv2d", out_channels = 16, kernel_size = 3}, or a text as make_network() describes it. Throws Error(kUsage), which
-/// names `where`, if a text is malformed.
-nlohmann::json layer_tables(const nlohmann::json& entry, const std::string& where);
-
-/// Parses a layer list, whose tables may contain nested lists. The word "heads" stands for the number `heads`, and
-/// `network` and the entries' `places` in a file appear in error messages. Throws Error(kUsage) if an entry is
-/// malformed.
-std::vector<LayerSpec> parse_layers(const nlohmann::json& list, const std::string& network, int64_t heads,
-                                    const std::vector<std::string>& places = {});
 
 }  // namespace agon

@@ -48,7 +48,7 @@ StridedPtr<float> Scratch::take(int64_t floats) {
   if (used_ == buffers_.size()) buffers_.emplace_back();
   Buffer<float>& buffer = buffers_[used_++];
   if (model_) return model_->reserve(buffer, floats, &BatchedModel::Memory::activations);
-  if (const int64_t size = replicas_ * replica_stride(floats); buffer.size() < size)
+  if (const int64_t size = replicas_ * detail::replica_stride(floats); buffer.size() < size)
     buffer = Buffer<float>(device_, size);
   return {buffer.data(), buffer ? buffer.size() / replicas_ : 0};
 }

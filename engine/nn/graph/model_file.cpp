@@ -6,6 +6,8 @@
 
 #include "engine/io/untrusted_json.h"
 #include "engine/nn/graph/blur_filter.h"
+#include "engine/nn/graph/layer_list.h"
+#include "engine/nn/graph/model_hub.h"
 #include "engine/nn/graph/model_limits.h"
 #include "engine/nn/graph/torch_layout.h"
 #include "engine/text.h"

@@ -11,6 +11,13 @@
 
 namespace agon {
 
+/// Holds the paths of a pretrained model's files.
+struct ModelFiles {
+  std::string name;     ///< as it was asked for
+  std::string config;   ///< config.json
+  std::string weights;  ///< model.safetensors
+};
+
 /// Returns true if `name` has the form OWNER/MODEL.
 bool is_hub_name(const std::string& name);
 

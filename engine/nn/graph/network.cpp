@@ -11,6 +11,7 @@
 #include "engine/io/checksum.h"
 #include "engine/nn/graph/fusion.h"
 #include "engine/nn/graph/init.h"
+#include "engine/nn/graph/layer_list.h"
 #include "engine/nn/graph/model_hub.h"
 #include "engine/nn/graph/model_limits.h"
 #include "engine/nn/graph/torch_layout.h"
@@ -370,6 +371,19 @@ Activation Network::final_activation(size_t output) const {
 
 bool Network::outputs_probabilities(size_t output) const {
   return final_activation(output) == Activation::kSigmoid || final_traits(output).sums_to_one;
+}
+
+Network::Network(const Network&) = default;
+Network::~Network() = default;
+
+size_t Network::inputs() const { return values_.size() - nodes_.size(); }
+
+const Network::Node* Network::producer(size_t value) const {
+  return value < inputs() ? nullptr : &nodes_[value - inputs()];
+}
+
+bool Network::is_curved() const {
+  return find([](const Node& node) { return node.traits.curvature == Curvature::kCurved; });
 }
 
 const Network::Node* Network::find(const std::function<bool(const Node&)>& predicate) const {

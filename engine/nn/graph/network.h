@@ -1,22 +1,22 @@
 #pragma once
 
 #include <functional>
+#include <map>
 #include <memory>
 #include <string>
 #include <vector>
 
-#include "engine/nn/graph/layer.h"
+#include "engine/nn/graph/shape.h"
 
 namespace agon {
 
-/// Describes the half-open range [begin, end) of a replica's weights.
-struct WeightRange {
-  int64_t begin = 0;
-  int64_t end = 0;
-
-  /// Returns the number of weights.
-  int64_t size() const { return end - begin; }
-};
+class Device;
+struct LayerSpec;
+struct LayerTraits;
+struct ModelFiles;
+enum class Activation;
+template <class T>
+class Buffer;
 
 class Network;
 
@@ -35,19 +35,41 @@ struct NetworkOptions {
 };
 
 /// Describes an architecture: a validated static graph of layers with named inputs and outputs, their shapes and their
-/// parameter offsets. It is immutable and holds no trained weights; those belong to a BatchedModel.
+/// parameter offsets. Get one from sequential() or make_network(). It is immutable and holds no trained weights; those
+/// belong to a Model.
 class Network {
  public:
-  /// Limits the number of random layers: each pass reserves this many random draws.
-  static constexpr uint32_t kMaxRandomLayers = 256;
-  /// Limits the number of layers.
-  static constexpr size_t kMaxLayers = 2048;
-
   /// Names an input of the network.
   struct Input {
     std::string name;
     Shape shape;  ///< of one sample
   };
+
+  /// Returns the name.
+  const std::string& name() const { return name_; }
+  /// Returns the number of inputs.
+  size_t inputs() const;
+  /// Returns the shape of one sample of an input.
+  const Shape& input(size_t index = 0) const { return values_[index].shape; }
+  /// Returns the shape of one sample of an output.
+  const Shape& output(size_t index = 0) const { return values_[outputs_[index]].shape; }
+  /// Returns true if a forward pass needs class labels.
+  bool takes_labels() const { return takes_labels_; }
+  /// Returns NetworkOptions::twice_differentiable.
+  bool twice_differentiable() const { return options_.twice_differentiable; }
+
+  /// Returns P, the number of trainable floats per replica.
+  int64_t parameters() const { return parameters_; }
+  /// Returns S, the number of floats per replica in buffers such as running statistics.
+  int64_t state() const { return state_; }
+  /// Returns F, the number of floats in the parameters and buffers of frozen layers.
+  int64_t frozen() const { return frozen_; }
+
+  /// @cond INTERNAL
+  /// Limits the number of random layers: each pass reserves this many random draws.
+  static constexpr uint32_t kMaxRandomLayers = 256;
+  /// Limits the number of layers.
+  static constexpr size_t kMaxLayers = 2048;
 
   /// Describes an input of the network or the output of a layer.
   struct Value {
@@ -57,31 +79,7 @@ class Network {
     bool depends_on_input = false;    ///< on an input that gets a gradient
     bool depends_on_weights = false;  ///< on a trained parameter
   };
-
-  /// Holds one layer together with its position in the network.
-  struct Node {
-    std::shared_ptr<Layer> layer;
-    LayerSpec spec;                     ///< without its nested lists
-    std::vector<size_t> inputs;         ///< indices into values()
-    size_t output;                      ///< index into values()
-    Shape in;                           ///< shape of one sample of the first input
-    Shape out;                          ///< output shape of one sample
-    LayerTraits traits;                 ///< of the layer
-    uint32_t draw;                      ///< number of random layers before this one
-    std::vector<Parameter> parameters;  ///< and buffers
-    std::vector<int64_t> offsets;       ///< start of each parameter in its arena (weights, state or frozen), in floats
-    bool has_residual = false;          ///< of a step: the last input is added to the layer's output
-    std::pair<Activation, float> activation = {};  ///< of a step: what is applied after that, with its slope
-
-    /// Returns the parameter's key in PyTorch's state_dict, such as "3.weight".
-    std::string name_of(const Parameter& parameter) const { return spec.prefix + parameter.name; }
-    /// Returns the range of the layer's trained parameters, from number `first` on.
-    WeightRange weights(size_t first = 0) const;
-    /// Returns the weights whose gradients are stored during Optimizer::backward_and_step().
-    WeightRange unfused_weights() const { return weights(traits.outer_product ? 1 : 0); }
-    /// Returns LayerContext::gradients for `memory` [R, range.size()]. Parameters outside `range` get null.
-    std::vector<StridedPtr<float>> gradient_views(const StridedPtr<float>& memory, const WeightRange& range) const;
-  };
+  struct Node;  // in node.h
 
   /// Builds the layers and infers their shapes. The first layer takes the first input unless it names another. `name`,
   /// such as "generator", appears in error messages. Throws Error(kUsage) for an invalid layer, shapes that do not fit,
@@ -101,17 +99,11 @@ class Network {
   /// Builds the same layers for inputs of other `shapes`, with the same parameters at the same offsets; see
   /// BatchedModel::Pass::part. Throws Error(kUsage) if a layer cannot take them, or would need other parameters.
   std::shared_ptr<const Network> resized(const std::vector<Shape>& shapes) const;
+  Network(const Network&);
+  ~Network();
 
-  /// Returns the name.
-  const std::string& name() const { return name_; }
-  /// Returns the number of inputs.
-  size_t inputs() const { return values_.size() - nodes_.size(); }
-  /// Returns the shape of one sample of an input.
-  const Shape& input(size_t index = 0) const { return values_[index].shape; }
   /// Returns the outputs, as indices into values(): the last layer's, then those of the layers marked as outputs.
   const std::vector<size_t>& outputs() const { return outputs_; }
-  /// Returns the shape of one sample of an output.
-  const Shape& output(size_t index = 0) const { return values_[outputs_[index]].shape; }
   /// Returns the inputs, followed by the output of each node.
   const std::vector<Value>& values() const { return values_; }
   /// Returns the layers, each after those that it reads. Nested lists are flattened.
@@ -120,33 +112,20 @@ class Network {
   /// inside such a group are never computed.
   const std::vector<Node>& steps() const { return steps_; }
   /// Returns the node whose output is values()[value], or null for an input.
-  const Node* producer(size_t value) const { return value < inputs() ? nullptr : &nodes_[value - inputs()]; }
+  const Node* producer(size_t value) const;
   /// Returns the activation that produces an output, disregarding layers that only rearrange it.
   Activation final_activation(size_t output = 0) const;
   /// Returns true if a sigmoid or a softmax produces an output, in the same way.
   bool outputs_probabilities(size_t output) const;
   /// Returns true if a layer has Curvature::kCurved.
-  bool is_curved() const {
-    return find([](const Node& node) { return node.traits.curvature == Curvature::kCurved; });
-  }
+  bool is_curved() const;
   /// Returns the first node that satisfies `predicate`, or null.
   const Node* find(const std::function<bool(const Node&)>& predicate) const;
-  /// Returns true if a forward pass needs class labels.
-  bool takes_labels() const { return takes_labels_; }
-  /// Returns NetworkOptions::twice_differentiable.
-  bool twice_differentiable() const { return options_.twice_differentiable; }
-
   /// Returns NetworkOptions::differentiates_all_inputs.
   bool differentiates_all_inputs() const { return options_.differentiates_all_inputs; }
   /// Returns the layers as a JSON list of tables with all their options, including the defaults. It is empty for a
   /// part, and for layers that are not from parse_layers().
   const std::string& layer_list() const { return layer_list_; }
-  /// Returns P, the number of trainable floats per replica.
-  int64_t parameters() const { return parameters_; }
-  /// Returns S, the number of floats per replica in buffers such as running statistics.
-  int64_t state() const { return state_; }
-  /// Returns F, the number of floats in the parameters and buffers of frozen layers.
-  int64_t frozen() const { return frozen_; }
   /// Returns how many of the P parameters belong to class embeddings, which are reported separately.
   int64_t table_parameters() const;
   /// Loads the frozen parameters [F].
@@ -157,6 +136,7 @@ class Network {
   /// Returns a text that identifies the layer types, connections and shapes, and the frozen parameters' values.
   /// Checkpoints store it to detect a changed architecture.
   std::string fingerprint() const;
+  /// @endcond
 
  private:
   class Builder;
@@ -180,8 +160,10 @@ class Network {
 /// Builds a network with named inputs, all of which get gradients. A layer is written as its name in the reference, the
 /// value of its first option, and further options; semicolons separate layers:
 ///   "conv2d 64 kernel_size=3,5 bias=false name=skip; relu"    "cat inputs=skip,mask"
-/// A layer with nested lists is a TOML table, as in the reference. Throws Error(kUsage) like Network's constructor, and
-/// for a shape such as {3, 64, 64}, which has its channels first.
+/// A layer with nested lists is a TOML table, as in the reference. The first layer takes the first input unless it
+/// names another. `name`, such as "generator", appears in error messages. Throws Error(kUsage) for an invalid layer,
+/// shapes that do not fit, an unknown name, a cycle, an input or a layer that is not used, and a shape such as {3, 64,
+/// 64}, which has its channels first.
 std::shared_ptr<const Network> make_network(const std::string& name, const std::vector<Network::Input>& inputs,
                                             const std::vector<std::string>& layers, NetworkOptions options = {});
 

@@ -10,4 +10,7 @@ namespace agon {
 /// replicas do not fit.
 void self_check(const BatchedModel& model);
 
+/// Throws Error(kUsage) if a layer writes to device memory while it is called, instead of queuing operations.
+void check_layers_queue(const std::shared_ptr<const Network>& network);
+
 }  // namespace agon

@@ -2,7 +2,7 @@
 
 namespace agon {
 
-void check_rows(int64_t begin, int64_t count, int64_t batch) {
+void detail::check_rows(int64_t begin, int64_t count, int64_t batch) {
   if (begin < 0 || count < 0 || count > batch - begin)
     fail(ErrorCode::kUsage, "rows(begin, count) expected at most the {} samples of the batch, got {} from {}", batch,
          count, begin);

@@ -3,33 +3,21 @@
 #include <cstdint>
 #include <string>
 
+#include "engine/nn/graph/shape.h"
 #include "kernels/device.h"
 #include "kernels/error.h"
 
 namespace agon {
 
-/// Describes the shape of one sample, channels last (HWC). A feature vector is 1 x 1 x features.
-struct Shape {
-  int64_t height = 1;
-  int64_t width = 1;
-  int64_t channels = 1;
-
-  /// Returns the number of values.
-  int64_t size() const { return height * width * channels; }
-  /// Returns true for a feature vector.
-  bool flat() const { return height == 1 && width == 1; }
-  bool operator==(const Shape&) const = default;
-  /// Formats the shape for messages: "28x28x1" or "100 features".
-  std::string text() const {
-    return flat() ? fmt::format("{} features", channels) : fmt::format("{}x{}x{}", height, width, channels);
-  }
-};
+namespace detail {
 
 /// Rounds a number of floats up to 128 bytes, a GPU's cache line, so that all replicas are aligned like the first.
 constexpr int64_t replica_stride(int64_t floats) { return (floats + 31) / 32 * 32; }
 
 /// Throws Error(kUsage) unless a batch of `batch` samples has the rows [begin, begin + count).
 void check_rows(int64_t begin, int64_t count, int64_t batch);
+
+}  // namespace detail
 
 /// Refers to fp32 samples [R, B, H, W, C] on a device, without owning them. Each replica's samples are contiguous.
 struct Tensor {
@@ -49,7 +37,7 @@ struct Tensor {
   StridedPtr<float> block() const { return {data, stride}; }
   /// Returns a view of samples [begin, begin + count) of each replica, like x.narrow(1, begin, count).
   Tensor rows(int64_t begin, int64_t count) const {
-    if (data) check_rows(begin, count, batch);
+    if (data) detail::check_rows(begin, count, batch);
     return {data ? data + begin * shape.size() : nullptr, replicas, count, shape, stride};
   }
 };
@@ -67,7 +55,7 @@ struct Labels {
   StridedPtr<int32_t> block() const { return {data, stride}; }
   /// Returns a view of labels [begin, begin + count) of each replica.
   Labels rows(int64_t begin, int64_t count) const {
-    if (data) check_rows(begin, count, batch);
+    if (data) detail::check_rows(begin, count, batch);
     return {data + begin, replicas, count, stride};
   }
 };

@@ -3,6 +3,8 @@
 #include <algorithm>
 #include <cmath>
 
+#include "engine/nn/graph/node.h"
+
 namespace agon {
 namespace {
 

@@ -5,6 +5,7 @@
 #include <vector>
 
 #include "engine/io/safetensors.h"
+#include "engine/nn/graph/layer.h"
 #include "engine/nn/graph/network.h"
 
 namespace agon {

@@ -4,6 +4,7 @@
 #include <cmath>
 
 #include "engine/nn/graph/layer.h"
+#include "engine/nn/graph/layer_list.h"
 #include "engine/nn/graph/onnx.h"
 #include "engine/nn/graph/torch_layout.h"
 

@@ -4,6 +4,7 @@
 // share one ordinary convolution:
 //   s = affine(w)                                    [B, Cin], the style
 //   y = d conv(x s),  d = 1 / sqrt(s^2 A + epsilon)  [B, Cout], where A [Cin, Cout] sums W^2 over the kernel
+#include "engine/nn/graph/layer_list.h"
 #include "engine/nn/layers/noise.h"
 #include "engine/nn/layers/part_spec.h"
 #include "engine/nn/layers/rearrangement.h"

@@ -4,59 +4,14 @@
 #include <vector>
 
 #include "engine/nn/graph/tensor.h"
+#include "engine/nn/model_options.h"
 
 namespace agon {
 
 class BatchedModel;
 
-/// Describes R3GAN's burn-in (Huang et al. 2024), over which several hyperparameters follow half a cosine.
-struct BurnIn {
-  int64_t iterations = 0;  ///< 0: none
-
-  /// Returns the factor at `iteration`, counted from 1, that goes from `first` to `last`, or 1 without a burn-in. It
-  /// changes at most 256 times, so that most iterations can replay a CUDA graph.
-  double factor(int64_t iteration, double first, double last) const;
-};
-
-/// Describes a learning-rate schedule: a constant rate or a decay to zero.
-struct LrSchedule {
-  /// Selects the shape.
-  enum class Kind { kConstant, kLinear, kCosine };
-
-  Kind kind = Kind::kConstant;
-  int64_t iterations = 0;  ///< length of the run; a decay reaches zero just after the last iteration
-  BurnIn burn_in = {};     ///< also lowers the rate to a quarter, and Adam's 1 - beta2 to a tenth
-
-  /// Returns true if the rate depends on the iteration.
-  bool varies() const { return kind != Kind::kConstant || burn_in.iterations > 0; }
-  /// Returns the learning rate at `iteration`, counted from 1, for a peak rate of `base_rate`.
-  double rate(double base_rate, int64_t iteration) const;
-};
-
-/// Selects the update rule, as in torch.optim.
-enum class OptimizerKind { kAdam, kSgd, kRmsProp };
-
 /// Returns "adam", "sgd" or "rmsprop", the names used in configurations and checkpoints.
 const char* optimizer_name(OptimizerKind kind);
-
-/// Holds the hyperparameters of an Optimizer.
-struct OptimizerOptions {
-  OptimizerKind kind = OptimizerKind::kAdam;
-  double learning_rate = 2e-4;          ///< peak rate of the schedule
-  double beta1 = 0.5;                   ///< Adam only
-  double beta2 = 0.999;                 ///< Adam only
-  double epsilon = 1e-8;                ///< Adam and RMSprop
-  double momentum = 0.0;                ///< SGD only
-  double weight_clip = 0.0;             ///< if positive, clamps the weights to +-weight_clip after each step (WGAN)
-  double weight_decay = 0.0;            ///< adds this multiple of each weight to its gradient, as in torch.optim
-  bool decoupled_weight_decay = false;  ///< multiplies the weights by 1 - rate * weight_decay instead, as AdamW does
-  LrSchedule schedule = {};
-
-  /// Returns the scheduled learning rate at `iteration`, counted from 1.
-  double learning_rate_at(int64_t iteration) const { return schedule.rate(learning_rate, iteration); }
-  /// Returns the number of state values per weight: 2 for Adam, 1 for RMSprop and SGD with momentum, otherwise 0.
-  int moments() const;
-};
 
 /// Updates the weights of a BatchedModel with Adam, SGD or RMSprop. Every replica has its own moments, step count and
 /// learning rate. This state travels with its replica (swaps, checkpoints, migration), so the optimizer stays attached

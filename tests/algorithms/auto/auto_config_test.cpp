@@ -6,6 +6,8 @@
 #include <fstream>
 #include <set>
 
+#include "algorithms/core/make_gan_config.h"
+#include "algorithms/core/registry.h"
 #include "algorithms/plan/plan.h"
 #include "algorithms/presets/presets.h"
 #include "algorithms/train/trainer.h"

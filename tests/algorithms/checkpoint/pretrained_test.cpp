@@ -5,10 +5,12 @@
 
 #include "algorithms/conformance/conformance.h"
 #include "algorithms/core/data_shape.h"
+#include "algorithms/core/registry.h"
 #include "algorithms/train/run_folder.h"
 #include "algorithms/train/trainer.h"
 #include "engine/checkpoint/checkpoint_files.h"
 #include "engine/comm/threads.h"
+#include "engine/nn/graph/batched_model.h"
 #include "tests/support/data_files.h"
 #include "tests/support/python.h"
 

@@ -2,8 +2,10 @@
 // of its neighbors'. Also tests the evolution and ranking of mixtures.
 #include "algorithms/coevolution/mixtures.h"
 #include "algorithms/core/context.h"
+#include "algorithms/core/registry.h"
 #include "algorithms/metrics/evaluation.h"
 #include "algorithms/metrics/mixture_sampling.h"
+#include "engine/distributed/batch.h"
 #include "tests/support/training.h"
 
 namespace agon {

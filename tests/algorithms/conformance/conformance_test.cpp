@@ -1,5 +1,6 @@
 // Runs the conformance checks on every built-in algorithm, and tests the errors that faulty algorithms get.
 #include "algorithms/conformance/conformance.h"
+#include "algorithms/core/registry.h"
 #include "algorithms/gan/gan.h"
 #include "engine/distributed/training_loop.h"
 #include "tests/support/refused.h"

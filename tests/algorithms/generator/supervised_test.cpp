@@ -5,6 +5,8 @@
 #include <nlohmann/json.hpp>
 
 #include "engine/engine.h"
+#include "engine/nn/graph/batched_model.h"
+#include "engine/nn/graph/layer_list.h"
 #include "tests/support/devices.h"
 
 namespace agon {

@@ -5,6 +5,7 @@
 #include <filesystem>
 #include <fstream>
 
+#include "algorithms/core/make_gan_config.h"
 #include "algorithms/plan/plan.h"
 #include "algorithms/presets/resolve_settings.h"
 #include "algorithms/train/trainer.h"

@@ -12,6 +12,7 @@
 
 #include "algorithms/train/trainer.h"
 #include "datasets/formats/reader.h"
+#include "engine/nn/graph/layer_list.h"
 #include "tests/algorithms/metrics/strokes_extractor.h"
 #include "tests/support/data_files.h"
 

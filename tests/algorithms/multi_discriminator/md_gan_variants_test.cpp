@@ -5,6 +5,7 @@
 #include "algorithms/metrics/metrics.h"
 #include "algorithms/multi_discriminator/feedback.h"
 #include "algorithms/multi_discriminator/swaps.h"
+#include "engine/distributed/collectives.h"
 #include "tests/algorithms/sequential_reference.h"
 
 namespace agon {
@@ -155,7 +156,7 @@ TEST(ByzantineWorkers, RobustAggregationIgnoresThem) {
   TensorBuffer feedback(device, 5, 1, {1, 1, 1}), sum(device, 1, 1, {1, 1, 1});
   const auto merged = [&](Aggregation::Rule rule) {
     feedback.set(std::vector<float>{1, 2, -1e6f, 3, 4});
-    world.reduce(feedback, 0, 0.2f, sum, 1, {.aggregation = {rule, 1}});
+    collectives::reduce(world, feedback, 0, 0.2f, sum, 1, {.aggregation = {rule, 1}});
     return sum.host()[0];
   };
   EXPECT_NEAR(merged(Aggregation::Rule::kMean), 0.2 * (10 - 1e6), 1);

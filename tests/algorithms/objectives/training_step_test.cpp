@@ -9,6 +9,7 @@
 #include "algorithms/presets/resolve_settings.h"
 #include "engine/config/toml.h"
 #include "engine/io/files.h"
+#include "engine/nn/graph/batched_model.h"
 #include "engine/nn/graph/torch_layout.h"
 #include "tests/support/data_files.h"
 #include "tests/support/python.h"

@@ -5,6 +5,7 @@
 #include <set>
 
 #include "algorithms/core/faults.h"
+#include "algorithms/core/registry.h"
 #include "algorithms/train/run_folder.h"
 #include "engine/checkpoint/checkpoint_files.h"
 #include "engine/comm/threads.h"

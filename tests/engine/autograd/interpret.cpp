@@ -2,6 +2,7 @@
 // prints a line with what was computed, and saves the second worker's models before and after their step.
 #include <fstream>
 #include <iostream>
+#include <nlohmann/json.hpp>
 
 #include "engine/engine.h"
 #include "engine/text.h"

@@ -2,6 +2,7 @@
 #include <gtest/gtest.h>
 
 #include "engine/comm/communicator.h"
+#include "engine/comm/transport.h"
 #include "kernels/runtime/plugin.h"
 #include "tests/support/command_line.h"
 

@@ -3,6 +3,7 @@
 #include <gtest/gtest.h>
 
 #include "engine/distributed/membership.h"
+#include "engine/distributed/placement.h"
 #include "tests/support/refused.h"
 
 namespace agon {

@@ -11,8 +11,10 @@
 #include "datasets/image/image.h"
 #include "engine/autograd/tape.h"
 #include "engine/comm/threads.h"
+#include "engine/distributed/collectives.h"
 #include "engine/distributed/training_loop.h"
 #include "engine/io/safetensors.h"
+#include "engine/sim/comm_stats.h"
 #include "tests/support/data_files.h"
 #include "tests/support/devices.h"
 #include "tests/support/refused.h"
@@ -473,10 +475,10 @@ TEST(TrainingLoop, MistakesBelowTheTapeAreErrors) {
       B(world.shared_device(), large, {2});
   const TensorBuffer x(world.shared_device(), 2, 4, kPair);
   constexpr MessageKind kKind = MessageKind::kGenerators;
-  EXPECT_MISTAKE("the same network", world.broadcast(server, A, kKind));
-  EXPECT_MISTAKE("the same network", world.average(A, Mixing::average(2), server, kKind));
-  EXPECT_MISTAKE("a model of the server", world.broadcast(B, B, kKind));
-  EXPECT_MISTAKE("a model of the workers", world.all_reduce(server));
+  EXPECT_MISTAKE("the same network", collectives::broadcast(world, server, A, kKind));
+  EXPECT_MISTAKE("the same network", collectives::average(world, A, Mixing::average(2), server, kKind));
+  EXPECT_MISTAKE("a model of the server", collectives::broadcast(world, B, B, kKind));
+  EXPECT_MISTAKE("a model of the workers", collectives::all_reduce(world, server));
   EXPECT_MISTAKE("the same network", B.copy_from(A, 0, 2));
   EXPECT_MISTAKE("got 4 from 2", x.view().rows(2, 4));
   EXPECT_MISTAKE("before a forward pass", A.output());

@@ -8,6 +8,9 @@
 #include <set>
 
 #include "algorithms/linalg/linalg.h"
+#include "engine/distributed/collectives.h"
+#include "engine/distributed/iteration_rng.h"
+#include "engine/nn/graph/layer_list.h"
 #include "engine/nn/graph/torch_layout.h"
 #include "tests/support/devices.h"
 
@@ -60,7 +63,7 @@ TEST(World, ScatterFollowsThePapersFormula) {
     const Generated fake(device, row.k);
     BatchBuffer buffer(device, row.workers, kBatch, kSample, true);
     const Batch to = buffer.view(row.workers);
-    world.scatter(fake.batch, {{row.shift, to}});
+    collectives::scatter(world, fake.batch, {{row.shift, to}});
     for (int64_t n = 0; n < row.workers; ++n) {
       const int64_t j = row.batch_of_worker[n];
       EXPECT_EQ(host(*device, to.x.data + n * to.x.stride, kBatchFloats),
@@ -97,7 +100,7 @@ TEST(World, ReduceSumsInWorkerOrder) {
     std::vector<double> weights;  // worker n has weight n
     for (int64_t n = 1; n <= row.workers && row.weighted; ++n) weights.push_back(static_cast<double>(n));
     const double mean = static_cast<double>(row.workers + 1) / 2;
-    world.reduce(feedback, row.shift, kScale, sums, row.k, {.weights = weights});
+    collectives::reduce(world, feedback, row.shift, kScale, sums, row.k, {.weights = weights});
     const std::vector<float> found = sums.host();
     for (int64_t j = 0; j < row.outputs; ++j)
       for (int64_t i = 0; i < kBatchFloats; ++i) {
@@ -121,12 +124,12 @@ TEST(World, GatherKeepsEachWorkersFeedback) {
   const Generated feedback(device, 3);
   TensorBuffer out(device, 4, kBatch, kSample), too_small(device, 2, kBatch, kSample);
   world.next_iteration();
-  world.gather(feedback.batch.x, out);
+  collectives::gather(world, feedback.batch.x, out);
   EXPECT_EQ(host(*device, out.view().data, 3 * kBatchFloats), host(*device, feedback.batch.x.data, 3 * kBatchFloats));
   EXPECT_EQ(world.comm_stats().received(MessageKind::kFeedback, kServer), (Traffic{3 * kBatchFloats * 4, 3}));
   EXPECT_EQ(world.comm_stats().sent(MessageKind::kFeedback, 1), Traffic{});
-  EXPECT_THROW(world.gather(feedback.batch.x, too_small), Error);
-  EXPECT_THROW(world.reduce(feedback.batch.x, /*shift=*/-1, 1.f, out, 3), Error);
+  EXPECT_THROW(collectives::gather(world, feedback.batch.x, too_small), Error);
+  EXPECT_THROW(collectives::reduce(world, feedback.batch.x, /*shift=*/-1, 1.f, out, 3), Error);
 }
 
 TEST(World, ReduceMatchesScatter) {
@@ -135,9 +138,9 @@ TEST(World, ReduceMatchesScatter) {
   World world(device, 7, 1);
   const Generated fake(device, 3);
   BatchBuffer buffer(device, 7, kBatch, kSample, true);
-  world.scatter(fake.batch, {{0, buffer.view(7)}});
+  collectives::scatter(world, fake.batch, {{0, buffer.view(7)}});
   TensorBuffer sums(device, 3, kBatch, kSample);
-  world.reduce(buffer.view(7).x, 0, 1.f, sums, 3);
+  collectives::reduce(world, buffer.view(7).x, 0, 1.f, sums, 3);
   const std::vector<float> found = sums.host(), sent = host(*device, fake.batch.x.data, 3 * kBatchFloats);
   const int64_t receivers[] = {2, 3, 2};  // workers 3, 6; 1, 4, 7; 2, 5
   for (int64_t j = 0; j < 3; ++j)
@@ -158,7 +161,7 @@ TEST(World, AliveWorkersGetConsecutiveReplicas) {
       << "random keys use the worker ID, not the replica index";
   const Generated fake(device, 2);
   BatchBuffer buffer(device, 5, kBatch, kSample, true);
-  world.scatter(fake.batch, {{0, buffer.view(3)}});
+  collectives::scatter(world, fake.batch, {{0, buffer.view(3)}});
   EXPECT_EQ(world.comm_stats().received(MessageKind::kBatches, 4).messages, 1);
   EXPECT_EQ(world.comm_stats().received(MessageKind::kBatches, 2).messages, 0);
   world.set_alive({});
@@ -220,7 +223,8 @@ TEST(World, SwapsExactly) {
     World world(device, 4, 1);
     Models models(device, 4);
     const Models before(device, 4);
-    world.mix(models.model, Mixing::permutation(source), MessageKind::kDiscriminators, Route::kPeers, optimizer_state);
+    collectives::mix(world, models.model, Mixing::permutation(source), MessageKind::kDiscriminators, Route::kPeers,
+                     optimizer_state);
     for (int64_t r = 0; r < 4; ++r) {
       const int64_t from = source[r];
       EXPECT_EQ(models.arena(0, r), before.arena(0, from)) << "weights";
@@ -251,7 +255,8 @@ TEST(World, AveragesThroughTheServer) {
   World world(device, 4, 1);
   world.set_alive({0, 2, 3});
   Models models(device, 3);
-  world.mix(models.model, Mixing::average(3), MessageKind::kGenerators, Route::kServer, OptimizerState::kKeep);
+  collectives::mix(world, models.model, Mixing::average(3), MessageKind::kGenerators, Route::kServer,
+                   OptimizerState::kKeep);
   const Models before(device, 3);
   for (int64_t r = 0; r < 3; ++r) {
     const std::vector<float> mean = models.arena(0, r);
@@ -276,7 +281,8 @@ TEST(World, AveragingRecomputesSingularVectors) {
       std::make_shared<Network>("discriminator", Shape{1, 1, 6}, parse_layers(layers, "discriminator", 1));
   BatchedModel model(device, network, {.replicas = 3, .seed = 4, .shared_init = false});
   World world(device, 3, 1);
-  world.mix(model, Mixing::average(3), MessageKind::kDiscriminators, Route::kServer, OptimizerState::kKeep);
+  collectives::mix(world, model, Mixing::average(3), MessageKind::kDiscriminators, Route::kServer,
+                   OptimizerState::kKeep);
   for (const int64_t r : {0, 2}) {
     std::map<std::string, Eigen::MatrixXf> arrays;  // [inputs, outputs], column-major
     for (const TorchArray& array : to_torch(*network, model.replica_weights(r), model.replica_state(r)))
@@ -294,7 +300,8 @@ TEST(World, AverageOfOneGoesToTheServerAndBack) {
   World world(device, 1, 1);
   Models models(device, 1);
   const Models before(device, 1);
-  world.mix(models.model, Mixing::average(1), MessageKind::kGenerators, Route::kServer, OptimizerState::kReset);
+  collectives::mix(world, models.model, Mixing::average(1), MessageKind::kGenerators, Route::kServer,
+                   OptimizerState::kReset);
   EXPECT_EQ(models.arena(0, 0), before.arena(0, 0));
   EXPECT_EQ(world.comm_stats().total(), (Traffic{2 * 4 * kModel, 2}));
 }
@@ -322,7 +329,7 @@ TEST(Swap, DerangementsAreOneCycle) {
   for (int64_t workers = 2; workers <= 20; ++workers)
     for (uint64_t iteration = 0; iteration < 50; ++iteration) {
       HostRandom random(1, RandomStream::kMixing, kServerRandomId, iteration);
-      const std::vector<int64_t> target = swap_targets(SwapKind::kDerangement, workers, random);
+      const std::vector<int64_t> target = detail::swap_targets(SwapKind::kDerangement, workers, random);
       ASSERT_TRUE(is_permutation(target));
       int64_t length = 0;
       for (int64_t at = 0; length == 0 || at != 0; ++length) at = target[at];
@@ -334,7 +341,7 @@ TEST(Swap, EveryCycleIsDrawn) {
   std::set<std::vector<int64_t>> seen;
   for (uint64_t iteration = 0; iteration < 200; ++iteration) {
     HostRandom random(1, RandomStream::kMixing, kServerRandomId, iteration);
-    seen.insert(swap_targets(SwapKind::kDerangement, 4, random));
+    seen.insert(detail::swap_targets(SwapKind::kDerangement, 4, random));
   }
   EXPECT_EQ(seen.size(), 6u);  // (4 - 1)! cycles
 }
@@ -342,7 +349,7 @@ TEST(Swap, EveryCycleIsDrawn) {
 TEST(Swap, PairsExchange) {
   for (int64_t workers = 2; workers <= 9; ++workers) {
     HostRandom random(1, RandomStream::kMixing, kServerRandomId, static_cast<uint64_t>(workers));
-    const std::vector<int64_t> target = swap_targets(SwapKind::kPairwise, workers, random);
+    const std::vector<int64_t> target = detail::swap_targets(SwapKind::kPairwise, workers, random);
     ASSERT_TRUE(is_permutation(target));
     int64_t unpaired = 0;
     for (int64_t i = 0; i < workers; ++i) {
@@ -362,16 +369,16 @@ TEST(Swap, KeepsTheLastModelReceived) {
 
 TEST(Swap, RingAndUniform) {
   HostRandom random(1, RandomStream::kMixing);
-  EXPECT_EQ(swap_targets(SwapKind::kRing, 4, random), (std::vector<int64_t>{1, 2, 3, 0}));
+  EXPECT_EQ(detail::swap_targets(SwapKind::kRing, 4, random), (std::vector<int64_t>{1, 2, 3, 0}));
   bool collided = false;
   for (int turn = 0; turn < 100; ++turn) {
-    const std::vector<int64_t> target = swap_targets(SwapKind::kUniform, 5, random);
+    const std::vector<int64_t> target = detail::swap_targets(SwapKind::kUniform, 5, random);
     for (int64_t i = 0; i < 5; ++i) EXPECT_TRUE(target[i] >= 0 && target[i] < 5 && target[i] != i);
     collided = collided || !is_permutation(target);
   }
   EXPECT_TRUE(collided) << "with random targets a discriminator is sometimes overwritten";
   for (const SwapKind kind : {SwapKind::kDerangement, SwapKind::kPairwise, SwapKind::kRing, SwapKind::kUniform})
-    EXPECT_EQ(swap_targets(kind, 1, random), std::vector<int64_t>{0});
+    EXPECT_EQ(detail::swap_targets(kind, 1, random), std::vector<int64_t>{0});
 }
 
 TEST(CommStats, FindsTheBusiestWorker) {

@@ -6,6 +6,7 @@
 
 #include "engine/io/files.h"
 #include "engine/nn/graph/batched_model.h"
+#include "engine/nn/graph/layer_list.h"
 #include "engine/nn/graph/model_hub.h"
 #include "tests/support/folders.h"
 

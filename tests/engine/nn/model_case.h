@@ -10,6 +10,7 @@
 #include <random>
 
 #include "engine/nn/graph/batched_model.h"
+#include "engine/nn/graph/layer_list.h"
 #include "tests/engine/nn/reference_network.h"
 #include "tests/support/devices.h"
 

@@ -10,10 +10,12 @@
 #include "algorithms/core/architectures.h"
 #include "algorithms/core/context.h"
 #include "algorithms/core/data_shape.h"
+#include "algorithms/core/make_gan_config.h"
 #include "algorithms/core/options.h"
 #include "algorithms/presets/resolve_settings.h"
 #include "engine/config/toml.h"
 #include "engine/nn/graph/batched_model.h"
+#include "engine/nn/graph/layer_list.h"
 #include "tests/support/refused.h"
 
 namespace agon {

@@ -10,6 +10,7 @@
 #include <vector>
 
 #include "engine/nn/graph/network.h"
+#include "engine/nn/graph/node.h"
 
 namespace agon::reference {
 

@@ -161,11 +161,11 @@ TEST(CostTrace, RecordsComputeAndMessagesPerParticipant) {
 
 TEST(LinkSimulator, FromSettings) {
   const LinkSimulator::Options o =
-      sim_options(settings_of(kRing, {"sim.kind=cell", "sim.fading=true", "sim.cell_bandwidth=10"}));
+      detail::sim_options(settings_of(kRing, {"sim.kind=cell", "sim.fading=true", "sim.cell_bandwidth=10"}));
   EXPECT_EQ(o.kind, LinkSimulator::Kind::kCell);
   EXPECT_TRUE(o.fading);
   EXPECT_EQ(o.cell_bandwidth, 10);
-  EXPECT_THROW(sim_options(settings_of(kRing, {"sim.bandwidth=0"})), Error);
+  EXPECT_THROW(detail::sim_options(settings_of(kRing, {"sim.bandwidth=0"})), Error);
   EXPECT_THROW(settings_of(kRing, {"sim.kind=tube"}), Error);
 }
 

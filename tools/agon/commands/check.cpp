@@ -7,6 +7,7 @@
 #include <memory>
 
 #include "algorithms/conformance/conformance.h"
+#include "algorithms/core/registry.h"
 #include "algorithms/train/trainer.h"
 #include "kernels/error.h"
 #include "tools/agon/commands/commands.h"

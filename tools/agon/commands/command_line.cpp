@@ -6,6 +6,7 @@
 #include <optional>
 
 #include "algorithms/core/algorithm.h"
+#include "algorithms/core/registry.h"
 #include "engine/io/formats.h"
 #include "engine/parts.h"
 #include "engine/text.h"

@@ -3,6 +3,7 @@
 
 #include "algorithms/core/algorithm.h"
 #include "algorithms/core/architectures.h"
+#include "algorithms/core/registry.h"
 #include "datasets/formats/reader.h"
 #include "datasets/image/decode.h"
 #include "datasets/partition/partition.h"

@@ -23,6 +23,7 @@
 #include <utility>
 
 #include "engine/comm/environment.h"
+#include "engine/comm/transport.h"
 #include "kernels/available_cores.h"
 #include "kernels/error.h"
 #include "kernels/runtime/plugin.h"

@@ -7,6 +7,7 @@
 
 #include "algorithms/core/options.h"
 #include "engine/nn/graph/layer.h"
+#include "engine/nn/graph/layer_list.h"
 #include "engine/text.h"
 #include "tools/agon/commands/commands.h"
 #include "tools/agon/commands/terminal.h"
@@ -16,7 +17,7 @@ namespace agon::cli {
 const std::vector<KeyEquivalents>& torch_equivalents() {
   const auto terms = [](TermKind::Role role, const std::vector<std::string>& keys) {
     std::vector<TorchEquivalent> values;
-    for (const auto& [name, kind] : term_kinds())
+    for (const auto& [name, kind] : detail::term_kinds())
       if (kind.role == role) values.push_back({name, keys, kind.torch, kind.description});
     return values;
   };
@@ -43,7 +44,7 @@ const std::vector<KeyEquivalents>& torch_equivalents() {
 }
 
 Settings::Option run_option(const std::string& key) {
-  const std::vector<Settings::Option> options = run_options();
+  const std::vector<Settings::Option> options = detail::run_options();
   return *std::find_if(options.begin(), options.end(), [&](const auto& option) { return option.key == key; });
 }
 

@@ -18,6 +18,7 @@
 #include <system_error>
 #include <thread>
 
+#include "algorithms/core/registry.h"
 #include "datasets/formats/doubt.h"
 #include "engine/comm/communicator.h"
 #include "engine/comm/environment.h"

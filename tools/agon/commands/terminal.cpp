@@ -11,6 +11,7 @@
 #include <thread>
 
 #include "algorithms/core/algorithm.h"
+#include "algorithms/core/registry.h"
 #include "engine/comm/communicator.h"
 #include "engine/comm/environment.h"
 #include "kernels/error.h"

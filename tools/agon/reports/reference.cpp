@@ -16,11 +16,13 @@
 #include "algorithms/core/algorithm.h"
 #include "algorithms/core/architectures.h"
 #include "algorithms/core/options.h"
+#include "algorithms/core/registry.h"
 #include "algorithms/metrics/evaluation.h"
 #include "algorithms/presets/presets.h"
 #include "engine/config/toml.h"
 #include "engine/io/files.h"
 #include "engine/nn/graph/layer.h"
+#include "engine/nn/graph/layer_list.h"
 #include "engine/nn/graph/network.h"
 #include "tools/agon/commands/commands.h"
 #include "tools/agon/commands/layers.h"
@@ -141,7 +143,7 @@ std::string keys_page() {
       "A key `section.name` is set in a TOML file, or with `--set section.name=value`. Presets override the defaults "
       "below; `agon presets NAME --all` prints the resolved values.\n\n";
   body += kStabilityNote;
-  std::vector<Settings::Option> shared = run_options();
+  std::vector<Settings::Option> shared = detail::run_options();
   for (const Settings::Option& option : evaluation_options()) shared.push_back(option);
   Cells sections;
   for (const Settings::Option& option : shared)

@@ -1,5 +1,6 @@
 // agon serve and agon join.
 #include "algorithms/core/options.h"
+#include "algorithms/core/registry.h"
 #include "engine/text.h"
 #include "tools/agon/commands/commands.h"
 #include "tools/agon/commands/options.h"

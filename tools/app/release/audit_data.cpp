@@ -140,7 +140,7 @@ AuditSource partitioned_data(const Settings& settings, const Provenance& provena
     source.data = pooled_data(*data.sites), source.data.test = data.test;
   else if (const int64_t workers = config_of(settings).world.workers;
            workers > 1 || config_of(settings).data.partition.kind == "diet")
-    source.data.workers = partition_of_run(settings, train);
+    source.data.workers = detail::partition_of_run(settings, train);
   return source;
 }
 

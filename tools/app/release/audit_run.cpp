@@ -6,6 +6,7 @@
 #include <nlohmann/json.hpp>
 
 #include "algorithms/core/context.h"
+#include "algorithms/core/make_gan_config.h"
 #include "algorithms/train/run_folder.h"
 #include "engine/checkpoint/checkpoint_files.h"
 #include "engine/checkpoint/checkpoint_format.h"

@@ -6,6 +6,7 @@
 
 #include "algorithms/checkpoint/run_files.h"
 #include "algorithms/train/run_folder.h"
+#include "datasets/pixel_text.h"
 #include "engine/io/files.h"
 #include "engine/io/folder.h"
 #include "engine/io/formats.h"

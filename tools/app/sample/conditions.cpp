@@ -214,7 +214,7 @@ class ConditionReader {
       const auto decode = [split, frame, shape, mask_values = mask_values_] {
         const Dataset image = with_mask_channels(in_memory(subset(*split, {frame})), mask_values);
         std::vector<float> values(shape.size());
-        conditions_of(image, {.condition_channels = shape.channels})(0, values.data());
+        detail::conditions_of(image, {.condition_channels = shape.channels})(0, values.data());
         return values;
       };
       images.push_back({stem + (split->count > 1 ? fmt::format("_{:04}", frame) : ""), shape, decode});

@@ -15,6 +15,7 @@
 #include "datasets/class_names.h"
 #include "datasets/float_samples.h"
 #include "datasets/formats/npz.h"
+#include "datasets/pixel_text.h"
 #include "datasets/read_options.h"
 #include "engine/io/files.h"
 #include "engine/nn/graph/model_hub.h"
@@ -214,7 +215,7 @@ Scores evaluate(const EvalArguments& arguments, const Frontend& frontend) {
   check_comparable(data.train, generator->spec());
   warn_about_other_data(run_folder_of(arguments.source), generator->spec(), data.train);
   const DataSource real = rescale(data, generator->spec().units);
-  generator->set_conditions(conditions_of(real.test ? *real.test : real.train, generator->spec()));
+  generator->set_conditions(detail::conditions_of(real.test ? *real.test : real.train, generator->spec()));
   return make_evaluator(real)->evaluate(*generator, arguments.seed, 0);
 }
 

@@ -11,6 +11,7 @@
 #include "datasets/float_samples.h"
 #include "datasets/formats/npz.h"
 #include "engine/io/files.h"
+#include "engine/nn/graph/layer_list.h"
 #include "engine/nn/graph/model_hub.h"
 #include "engine/text.h"
 #include "tools/app/errors.h"

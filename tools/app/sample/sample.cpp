@@ -393,7 +393,7 @@ ConditionSource read_conditions(const SampleArguments& arguments, const Sampling
   if (shape != spec.sample && (has_units || shape != spec.condition()))
     fail(ErrorCode::kData, "expected samples of {}{} in {}, got {}", spec.sample.text(),
          has_units ? "" : " or conditions of " + spec.condition()->text(), arguments.conditions, shape.text());
-  return conditions_of(rescale(data, spec.units).train, spec);
+  return detail::conditions_of(rescale(data, spec.units).train, spec);
 }
 
 }  // namespace

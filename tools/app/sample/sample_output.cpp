@@ -19,6 +19,7 @@
 #include "datasets/formats/signature.h"
 #include "datasets/image/encode.h"
 #include "datasets/image/scatter_plot.h"
+#include "datasets/pixel_text.h"
 #include "datasets/standard/folder.h"
 #include "datasets/standard/table.h"
 #include "engine/io/files.h"

@@ -12,6 +12,7 @@
 #include "datasets/formats/window.h"
 #include "datasets/held_out.h"
 #include "datasets/image/image.h"
+#include "datasets/pixel_text.h"
 #include "datasets/standard/file_tree.h"
 #include "engine/io/files.h"
 #include "engine/io/folder.h"

@@ -13,6 +13,7 @@
 
 #include "algorithms/checkpoint/run_files.h"
 #include "algorithms/core/options.h"
+#include "algorithms/core/registry.h"
 #include "algorithms/presets/complete_settings.h"
 #include "engine/comm/rendezvous.h"
 #include "engine/config/toml.h"

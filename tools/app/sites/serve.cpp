@@ -14,6 +14,7 @@
 #include <tuple>
 
 #include "algorithms/checkpoint/pretrained.h"
+#include "algorithms/core/make_gan_config.h"
 #include "algorithms/core/options.h"
 #include "algorithms/presets/complete_settings.h"
 #include "algorithms/train/membership_manager.h"

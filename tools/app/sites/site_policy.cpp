@@ -11,6 +11,7 @@
 #include "algorithms/checkpoint/run_files.h"
 #include "algorithms/core/algorithm.h"
 #include "algorithms/core/options.h"
+#include "algorithms/core/registry.h"
 #include "algorithms/plan/plan.h"
 #include "algorithms/presets/resolve_settings.h"
 #include "engine/config/toml.h"

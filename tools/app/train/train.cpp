@@ -10,6 +10,7 @@
 #include "algorithms/checkpoint/run_files.h"
 #include "algorithms/core/algorithm.h"
 #include "algorithms/core/options.h"
+#include "algorithms/core/registry.h"
 #include "algorithms/plan/plan.h"
 #include "algorithms/presets/complete_settings.h"
 #include "algorithms/presets/presets.h"

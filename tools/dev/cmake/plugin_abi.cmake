@@ -13,8 +13,8 @@ function(agon_abi result)
 endfunction()
 
 # Device and transport plugins report this ABI string when they are loaded.
-agon_abi(backend_abi kernels/device.h kernels/error.h kernels/ops.h kernels/runtime/plugin.h kernels/runtime/gpu_assignment.h
-                     engine/comm/transport.h engine/comm/communicator.h engine/comm/rendezvous.h)
+agon_abi(backend_abi kernels/device.h kernels/error.h kernels/ops.h kernels/types.h kernels/runtime/plugin.h
+                     kernels/runtime/gpu_assignment.h engine/comm/transport.h engine/comm/communicator.h engine/comm/rendezvous.h)
 set(AGON_PLUGIN_ABI "${PROJECT_VERSION} (${backend_abi})")
 
 # Plugins (agon --plugin) use the public headers. The constructors of their registrations have a symbol version, so the

@@ -3,7 +3,9 @@
 set(AGON_PUBLIC_HEADERS
     kernels/device.h
     kernels/error.h
+    kernels/open_device.h
     kernels/ops.h
+    kernels/types.h
     engine/autograd/inference.h
     engine/autograd/losses.h
     engine/autograd/model.h
@@ -11,7 +13,6 @@ set(AGON_PUBLIC_HEADERS
     engine/comm/communicator.h
     engine/config/settings.h
     engine/distributed/accounting.h
-    engine/distributed/batch.h
     engine/distributed/compression.h
     engine/distributed/iteration_rng.h
     engine/distributed/membership.h
@@ -20,15 +21,16 @@ set(AGON_PUBLIC_HEADERS
     engine/distributed/world.h
     engine/engine.h
     engine/io/untrusted_json.h
-    engine/nn/graph/batched_model.h
     engine/nn/graph/gradcheck.h
     engine/nn/graph/layer.h
     engine/nn/graph/layer_spec.h
     engine/nn/graph/math.h
     engine/nn/graph/network.h
     engine/nn/graph/onnx.h
+    engine/nn/graph/shape.h
     engine/nn/graph/tensor.h
-    engine/nn/optim/optimizer.h
+    engine/nn/graph/weights.h
+    engine/nn/model_options.h
     engine/random.h
     engine/sim/comm_stats.h
     engine/sim/cost_trace.h
@@ -53,15 +55,12 @@ set(AGON_PUBLIC_HEADERS
     algorithms/gan/gan.h
     algorithms/generator/generator.h
     algorithms/generator/generator_spec.h
-    algorithms/generator/supervised.h
-    algorithms/generator/teacher.h
     algorithms/metrics/scores.h
     algorithms/multi_discriminator/swaps.h
     algorithms/objectives/objective.h
     algorithms/objectives/term.h
     algorithms/presets/resolve_settings.h
     algorithms/train/observer.h
-    algorithms/train/run_folder.h
     algorithms/train/trainer.h
     tools/program.h
 )

@@ -22,5 +22,6 @@ def on_post_build(config):
         SORT_MEMBER_DOCS = NO
         STRIP_FROM_INC_PATH = .
         MACRO_EXPANSION = YES
+        EXCLUDE_SYMBOLS = agon::detail
     """
     subprocess.run(["doxygen", "-"], input=settings, text=True, cwd=ROOT, check=True)

@@ -3,6 +3,8 @@
 #include <sine.h>
 
 #include "engine/engine.h"
+#include "engine/nn/graph/layer.h"
+#include "engine/sim/comm_stats.h"
 
 using namespace agon;
 

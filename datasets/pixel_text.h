@@ -1,0 +1,29 @@
+// Formats what the pixels of a dataset mean, and words the differences between datasets that are used together.
+#pragma once
+
+#include <string>
+#include <vector>
+
+#include "datasets/pixel_info.h"
+
+namespace agon {
+
+/// Formats a window as --window takes it.
+std::string window_text(const Window& window);
+
+/// Returns a mode as --resize takes it.
+const char* resize_name(Resize mode);
+
+/// Rounds a range to two significant digits, so that it reveals no single value.
+Window rounded_range(const Window& range);
+/// Formats names for a PixelInfo, in lowercase. A list that is long or not ASCII is cut, and ends in its hash.
+std::string names_text(const std::vector<std::string>& names);
+
+/// Returns one message for each property in which two datasets differ so much that equal pixels mean different things.
+std::vector<std::string> pixel_differences(const PixelInfo& one, const std::string& one_place, const PixelInfo& other,
+                                           const std::string& other_place);
+/// Logs each of pixel_differences() as a warning.
+void warn_about_pixels(const PixelInfo& one, const std::string& one_place, const PixelInfo& other,
+                       const std::string& other_place);
+
+}  // namespace agon

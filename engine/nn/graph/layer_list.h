@@ -1,0 +1,30 @@
+// Parses lists of layers, and looks up their types.
+#pragma once
+
+#include <map>
+#include <nlohmann/json.hpp>
+#include <string>
+#include <vector>
+
+#include "engine/nn/graph/layer.h"
+
+namespace agon {
+
+/// Returns the list of tables that one entry of a layer list stands for. An entry is a table, such as {layer =
+/// "conv2d", out_channels = 16, kernel_size = 3}, or a text as make_network() describes it. Throws Error(kUsage), which
+/// names `where`, if a text is malformed.
+nlohmann::json layer_tables(const nlohmann::json& entry, const std::string& where);
+
+/// Parses a layer list, whose tables may contain nested lists. The word "heads" stands for the number `heads`, and
+/// `network` and the entries' `places` in a file appear in error messages. Throws Error(kUsage) if an entry is
+/// malformed.
+std::vector<LayerSpec> parse_layers(const nlohmann::json& list, const std::string& network, int64_t heads,
+                                    const std::vector<std::string>& places = {});
+
+/// Returns the registered layer types by name.
+const std::map<std::string, LayerKind>& layer_kinds();
+
+/// Returns a layer type. Throws Error(kUsage), naming `where` and suggesting the closest match, if it is unknown.
+const LayerKind& layer_kind(const std::string& type, const std::string& where);
+
+}  // namespace agon
