@@ -24,15 +24,16 @@ inline int affinity_cores() {
   return static_cast<int>(std::max(1u, std::thread::hardware_concurrency()));
 }
 
-/// Returns the smallest limit of a `controller` in this process's cgroup and that group's visible ancestors, in cgroup
-/// v1 or v2, or infinity. `read(folder, v2)` returns one group's limit, which counts if it is positive. `proc` is the
-/// folder with the process's files `cgroup` and `mountinfo`.
+/// Returns the tightest limit that a cgroup `controller` ("cpu" or "memory") puts on this process, or infinity. Checks
+/// the process's cgroup and its visible ancestors, in cgroup v1 and v2. `read(folder, v2)` returns the limit of one
+/// cgroup; a value of 0 or less means no limit. `proc` is the folder with the process's files `cgroup` and `mountinfo`.
 inline double cgroup_limit(const std::string& proc, const std::string& controller,
                            double (*read)(const std::filesystem::path& folder, bool v2)) {
   namespace fs = std::filesystem;
   const auto is_listed = [&](const std::string& list) {
     return ("," + list + ",").find("," + controller + ",") != std::string::npos;
   };
+  // Find the process's cgroup in each version of the hierarchy.
   fs::path group_v1, group_v2;
   std::ifstream groups(proc + "/cgroup");  // ID:CONTROLLERS:PATH
   for (std::string id, controllers, path;
@@ -41,6 +42,7 @@ inline double cgroup_limit(const std::string& proc, const std::string& controlle
     if (is_listed(controllers)) group_v1 = path;
   }
 
+  // Find where the hierarchies are mounted, and walk from each mount point down to the process's cgroup.
   double smallest = std::numeric_limits<double>::infinity();
   const auto visit = [&](const fs::path& folder, bool v2) {
     if (const double limit = read(folder, v2); limit > 0) smallest = std::min(smallest, limit);
@@ -59,7 +61,8 @@ inline double cgroup_limit(const std::string& proc, const std::string& controlle
     // A container mounts only its own part of the hierarchy, which starts at `root`.
     for (const fs::path& name : (v2 ? group_v2 : group_v1).lexically_relative(root)) {
       if (name == "." || name == "..") break;
-      visit(folder /= name, v2);
+      folder /= name;
+      visit(folder, v2);
     }
   }
   return smallest;

@@ -20,7 +20,7 @@ struct DeviceProperties {
   int64_t multiprocessors = 0;     ///< 40 on a T4, 132 on an H100
   int64_t compute_capability = 0;  ///< 75 for 7.5
   int64_t memory = 0;              ///< bytes
-  bool deterministic = false;      ///< AGON_CUDA_ALGO asks for results that do not depend on the placement
+  bool deterministic = false;  ///< AGON_CUDA_ALGO selects kernels whose results do not depend on where a worker runs
 
   /// Returns true for a GPU.
   bool is_gpu() const { return multiprocessors > 0; }
@@ -36,9 +36,10 @@ class Device {
   virtual std::string name() const = 0;
   /// Returns a human-readable description of the hardware.
   virtual std::string description() const = 0;
-  /// Returns the size and the generation of a GPU.
+  /// Returns a GPU's multiprocessor count, compute capability and memory, or zeros for another device.
   virtual DeviceProperties properties() const { return {}; }
-  /// Tells the device whether all other ranks are waiting for this one. The CPU then borrows their cores.
+  /// Tells the device whether all other ranks are waiting for this rank. While they are, the CPU backend also uses
+  /// their cores.
   virtual void set_exclusive(bool /*exclusive*/) {}
   /// Names the layer that the following operations belong to, for profilers; empty between layers.
   virtual void annotate(std::string_view /*layer*/) {}
@@ -49,9 +50,10 @@ class Device {
   /// throws its error.
   virtual void release(void* memory) noexcept = 0;
 
-  /// Returns the address by which ops::LoadBatch, and nothing else, reads `samples` [count, sample_bytes] of the host.
-  /// A GPU keeps a copy until other allocations need the room, and then streams each batch, with the same results. The
-  /// samples must not change, and the result must not outlive the device.
+  /// Makes a dataset in host memory, `samples` [count, sample_bytes], available to ops::LoadBatch. Returns the pointer
+  /// to pass to that operation; no other operation may read it. A GPU keeps a copy of the dataset while it has room,
+  /// and otherwise streams each batch from the host, with the same results. The samples must not change, and the
+  /// returned pointer must not outlive the device.
   virtual std::shared_ptr<const void> map_dataset(std::shared_ptr<const void> samples, int64_t /*count*/,
                                                   size_t /*sample_bytes*/) {
     return samples;

@@ -32,8 +32,8 @@ inline std::string terminal_text(const std::string& text) {
   return safe;
 }
 
-/// Holds a message for the user (expected, got, where, what to do) and an error code. This is agon's only exception
-/// type.
+/// Is the exception that agon throws. It holds an error code and a message for the user, which says what was expected,
+/// what was found, and what to do.
 class Error : public std::runtime_error {
  public:
   /// Creates an error. Control characters in `message` become "?".

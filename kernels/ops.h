@@ -30,7 +30,8 @@
 
 namespace agon {
 
-/// Points to one contiguous block of device memory per replica.
+/// Points to an array in device memory that has one contiguous block for each replica of a network. The block of
+/// replica r starts at data + r * stride.
 template <class T>
 struct StridedPtr {
   T* data = nullptr;   ///< block of replica 0
@@ -81,7 +82,8 @@ enum class Function {
   kTanh
 };
 
-/// Describes the derivative of an activation, as a factor on a gradient.
+/// Describes the backward pass of an activation f: a gradient is multiplied element-wise by f', which is computed from
+/// the values in `at`.
 struct ActivationGrad {
   StridedPtr<const float> at;                 ///< the activation's output, or for kHardswish its input
   Activation activation = Activation::kNone;  ///< kNone: the factor is 1
@@ -92,8 +94,9 @@ struct ActivationGrad {
   bool operator==(const ActivationGrad&) const = default;
 };
 
-/// Describes the element-wise work that is fused into a GEMM or convolution: y <- f(y + bias + residual) factor.
-/// The arrays other than the bias have the shape of y, and must not alias it.
+/// Describes the element-wise work that is fused into a GEMM or convolution with the output y:
+///   y <- f(y + bias + residual) * factor
+/// All arrays except the bias have the shape of y, and must not alias y.
 struct Epilogue {
   StridedPtr<const float> bias;               ///< [R, output columns], optional
   Activation activation = Activation::kNone;  ///< f
@@ -147,9 +150,10 @@ struct BatchedGemm {
   bool operator==(const BatchedGemm&) const = default;
 };
 
-/// Computes y = alpha * sum of f(a) b over strided arrays of five axes. A stride of 0 broadcasts a or b along that
-/// axis, and in y it sums over the axis, in a fixed order. This covers permutations, broadcasting products, reductions
-/// and activations whose derivative depends on the input. Without a sum, y may be a or b, with the same strides.
+/// Computes y = alpha * sum(f(a) * b) over strided arrays with five axes. A stride of 0 in a or b broadcasts that input
+/// along the axis. A stride of 0 in y sums over the axis, in a fixed order. This one operation covers permutations,
+/// broadcasting products, reductions and element-wise functions. If nothing is summed, y may alias a or b, with the
+/// same strides.
 struct MapReduce {
   static constexpr int kRank = 5;
   /// Holds one number per axis.
@@ -286,8 +290,8 @@ struct LayerNorm {
   StridedPtr<float> saved;        ///< [R, rows, groups, 2] output: mean, 1 / sqrt(var + epsilon)
   float epsilon = 1e-5f;          ///< added to the variance
   bool intra_op = false;          ///< intra-op parallelism
-  int64_t pixels = 1;             ///< per row
-  int64_t groups = 1;             ///< of consecutive channels; divides cols
+  int64_t pixels = 1;             ///< pixels per row; 1 for vectors
+  int64_t groups = 1;             ///< groups of consecutive channels; divides cols
   bool operator==(const LayerNorm&) const = default;
 };
 
@@ -305,13 +309,13 @@ struct LayerNormGrad {
   StridedPtr<float> dgamma;       ///< [R, cols] output, optional
   StridedPtr<float> dbeta;        ///< [R, cols] output, null exactly if dgamma is
   bool intra_op = false;          ///< intra-op parallelism
-  int64_t pixels = 1;             ///< per row
-  int64_t groups = 1;             ///< of consecutive channels; divides cols
+  int64_t pixels = 1;             ///< pixels per row; 1 for vectors
+  int64_t groups = 1;             ///< groups of consecutive channels; divides cols
   bool operator==(const LayerNormGrad&) const = default;
 };
 
 /// Applies MobileNetV3's squeeze-and-excitation block (Hu et al. 2018), or computes its input gradient:
-///   y = x hardsigmoid(relu(mean of x over the pixels w1 + b1) w2 + b2)
+///   y = x hardsigmoid(relu(m w1 + b1) w2 + b2),  where m is the mean of x over the pixels
 struct SqueezeExcitation {
   int64_t replicas;                 ///< R
   int64_t batch;                    ///< B
@@ -323,10 +327,10 @@ struct SqueezeExcitation {
   StridedPtr<const float> b1;       ///< [R, hidden]
   StridedPtr<const float> w2;       ///< [R, hidden, C]
   StridedPtr<const float> b2;       ///< [R, C]
-  StridedPtr<float> saved;          ///< [R, 2 B (C + hidden)] workspace, of which the gradient needs the forward pass's
+  StridedPtr<float> saved;          ///< [R, 2 B (C + hidden)] written by the forward pass, for the backward pass
   StridedPtr<float> result;         ///< [R, B, pixels, C] output: y, or the gradient of x if dy is given
   StridedPtr<const float> dy = {};  ///< [R, B, pixels, C], optional
-  Epilogue epilogue = {};           ///< of the result
+  Epilogue epilogue = {};           ///< applied to `result`
   bool intra_op = false;            ///< intra-op parallelism
   bool operator==(const SqueezeExcitation&) const = default;
 };
@@ -387,7 +391,8 @@ struct Pool {
   StridedPtr<const float> x;  ///< [R, B, H, W, C]
   StridedPtr<float> y;        ///< [R, B, H', W', C] output
   bool intra_op = false;      ///< intra-op parallelism
-  /// [R, B, H, W, C], optional, for kMax: y is then its value at the first maximum of x, a Jacobian-vector product.
+  /// [R, B, H, W, C], optional, only for kMax. If given, y receives the value of `tangent` at the first maximum of each
+  /// window of x. That is the Jacobian-vector product of max pooling.
   StridedPtr<const float> tangent = {};
   bool operator==(const Pool&) const = default;
 };
@@ -760,11 +765,11 @@ struct Optimizer {
   float scale = 1.f;                      ///< multiplies the gradient
   float clip = 0.f;                       ///< if positive, clamps w to [-clip, clip] afterwards (WGAN weight clipping)
 
-  /// Returns the optimizer for the weights from index `begin` on.
+  /// Returns a copy whose w, m and v start at weight number `begin`.
   Optimizer from(int64_t begin) const {
     Optimizer rest = *this;
-    for (StridedPtr<float>* all : {&rest.w, &rest.m, &rest.v})
-      if (*all) all->data += begin;
+    for (StridedPtr<float>* array : {&rest.w, &rest.m, &rest.v})
+      if (*array) array->data += begin;
     return rest;
   }
   bool operator==(const Optimizer&) const = default;
@@ -884,7 +889,8 @@ struct Mix {
   }
 };
 
-/// Copies vectors of integers, such as labels, between replicas: Mix for a matrix that selects one column per row.
+/// Copies vectors of integers, such as labels, between replicas: out[i] = in[j], where j is the only column in row i of
+/// the matrix. It is the integer version of Mix.
 struct Select {
   int64_t count;                            ///< elements per vector
   StridedPtr<const int32_t> in;             ///< [columns of M, count]
@@ -897,8 +903,8 @@ struct Select {
   }
 };
 
-/// Performs Byzantine-robust aggregation: out[i] is the sum of row i's weights times a robust average of the n vectors
-/// that the row refers to. NaN counts as the largest value. An empty row leaves out[i] unchanged.
+/// Performs Byzantine-robust aggregation. Row i of the matrix lists n input vectors; out[i] is their robust average,
+/// times the sum of the row's weights. NaN counts as the largest value. An empty row leaves out[i] unchanged.
 struct RobustMix {
   /// Selects the aggregation rule.
   enum class Rule {
@@ -944,9 +950,11 @@ struct Compress {
   StridedPtr<float> x;  ///< [R, rows, cols], updated in place
   int64_t keep = 0;     ///< k of kTopK
   RandomKey key = {};   ///< determines the rounding of kBf16Stochastic
-  /// [R, rows, row bytes], optional, of any alignment: receives encode(x), and x is left unchanged. A row is `cols`
-  /// bfloat16 values (kBf16), a float scale and `cols` int8 values (kInt8), or `keep` pairs of an int32 index and a
-  /// float (kTopK). Not for kBf16Stochastic.
+  /// [R, rows, row bytes] output, optional, of any alignment. If given, it receives encode(x), and x is left unchanged.
+  /// kBf16Stochastic does not support it. A packed row holds:
+  ///   kBf16  `cols` bfloat16 values
+  ///   kInt8  a float scale, then `cols` int8 values
+  ///   kTopK  `keep` pairs of an int32 index and a float
   std::byte* packed = nullptr;
   bool operator==(const Compress&) const = default;
 };
@@ -983,7 +991,7 @@ struct Advance {
   bool operator==(const Advance&) const = default;
 };
 
-/// Runs a kernel that is not a part of agon; see LayerContext::launch().
+/// Runs a user's own kernel; see LayerContext::launch().
 struct Custom {
   int64_t replicas;                                                 ///< R
   std::shared_ptr<const void> kernel;                               ///< its arguments

@@ -25,8 +25,8 @@ struct RandomKey {
 
 namespace ops {
 
-/// Selects the adversarial loss. With l the logit and D = sigmoid(l), the losses on real data, on generated data and of
-/// the generator are:
+/// Selects the adversarial loss. With l the logit and D = sigmoid(l), each entry lists three formulas: the
+/// discriminator's loss on real data, its loss on generated data, and the generator's loss.
 enum class GanLossKind {
   kNonSaturating,       ///< -log D,  -log(1 - D),  -log D (Goodfellow et al. 2014)
   kMinimax,             ///< -log D,  -log(1 - D),  log(1 - D) (Goodfellow et al. 2014)

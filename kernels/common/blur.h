@@ -6,8 +6,8 @@
 
 namespace agon {
 
-/// Describes both directions of ops::Blur in one way: insert zeros between the pixels, pad, filter, and drop pixels.
-/// The filter is symmetric, so the transposed map has the same one.
+/// Describes the forward and the backward pass of ops::Blur as the same four steps: insert zeros between the pixels,
+/// pad, filter, and drop pixels. The filter is symmetric, so both passes use the same one.
 struct BlurGeometry {
   explicit BlurGeometry(const ops::Blur& op) {
     const Size2d x(op.height, op.width), y(op.blurred(op.height), op.blurred(op.width));
@@ -18,12 +18,13 @@ struct BlurGeometry {
     pad = op.backwards ? op.order - op.pad : op.pad;
   }
 
-  /// Returns the row or column of the source, below `side`, that a `tap` of the filter reads for that of the target at
-  /// `index`. Returns -1 if it reads a zero.
+  /// Returns the source row that filter tap `tap` reads for target row `index`, or -1 if the tap falls on padding or on
+  /// an inserted zero. `side` is the number of source rows. Works likewise for columns.
   AGON_DEVICE_INLINE int64_t source_index(int64_t index, int64_t tap, int64_t side) const {
     const int64_t position = index * down + tap - pad;
     if (position < 0 || position >= side * up) return -1;
-    return up == 1 ? position : (position & 1) ? -1 : position >> 1;
+    if (up == 1) return position;
+    return (position & 1) ? -1 : position >> 1;
   }
 
   Size2d source;  ///< pixels

@@ -15,7 +15,7 @@ inline ops::BiasActivation epilogue_of(const ops::Convolution& op) {
   return {op.replicas, op.batch * op.out_height * op.out_width, op.out_channels, op.y, op.epilogue, op.intra_op};
 }
 
-/// Returns the product that writes w u, or w^T v, to the workspace.
+/// Returns the GEMM of one half of a power iteration. It writes w u, or w^T v if `transposed`, to op.workspace.
 inline ops::Gemm power_iteration_product(const ops::SpectralNorm& op, bool transposed) {
   return {.replicas = op.replicas,
           .m = transposed ? op.cols : op.rows,
@@ -34,12 +34,16 @@ struct ExcitationArrays {
     const auto at = [&](int64_t columns) {
       return StridedPtr<float>{op.saved.data + op.batch * columns, op.saved.stride};
     };
-    logits = at(0), pooled = at(op.channels), hidden = at(2 * op.channels), dhidden = at(2 * op.channels + op.hidden);
+    logits = at(0);
+    pooled = at(op.channels);
+    hidden = at(2 * op.channels);
+    dhidden = at(2 * op.channels + op.hidden);
   }
 
   StridedPtr<float> logits;  ///< [R, B, C] the arguments of the hard sigmoid
-  StridedPtr<float>
-      pooled;  ///< [R, B, C] the means of x; in the backward pass, the gradient of the logits, then theirs
+  /// [R, B, C] the means of x. The backward pass reuses it for the gradient of the logits, and then for that of the
+  /// means.
+  StridedPtr<float> pooled;
   StridedPtr<float> hidden;   ///< [R, B, hidden] after the ReLU
   StridedPtr<float> dhidden;  ///< [R, B, hidden] the gradient before the ReLU
 };

@@ -11,7 +11,7 @@ namespace agon {
 /// Holds an exception until a device's next call can throw it.
 class DeferredError {
  public:
-  /// Prints an error that was never thrown, unless another one is on its way.
+  /// Prints a pending error to stderr, unless the stack is already unwinding because of another exception.
   ~DeferredError() {
     if (std::uncaught_exceptions() == 0) try {
         rethrow();
@@ -22,7 +22,7 @@ class DeferredError {
       }
   }
 
-  /// Calls `work` unless an error is pending, and keeps what it throws.
+  /// Calls `work` unless an error is pending. An exception from `work` becomes the pending error.
   template <class Work>
   void run(const Work& work) noexcept {
     if (!error_) try {
@@ -31,7 +31,7 @@ class DeferredError {
         error_ = std::current_exception();
       }
   }
-  /// Throws the pending error, if any, once.
+  /// Throws the pending error, if any, and clears it.
   void rethrow() {
     if (error_) std::rethrow_exception(std::exchange(error_, nullptr));
   }

@@ -29,12 +29,13 @@ struct ExpParts {
   float rest;     ///< expm1 of the reduced argument, |reduced| <= ln(2) / 2
 };
 
-/// Performs the range reduction for x in [-104, 89].
+/// Splits exp(x) into 2^power (1 + rest), for x in [-104, 89].
 AGON_DEVICE_INLINE ExpParts exp_parts(float x) {
   constexpr float kRound = 12582912.f;  // 1.5 * 2^23: adding it leaves the rounded integer in the low bits
   const float shifted = std::fma(x, 1.44269504f, kRound);
   const float n = shifted - kRound;
   const float r = std::fma(n, 2.12194440e-4f, std::fma(n, -0.693359375f, x));  // ln 2 in two parts
+  // r = x - n ln 2 is small, so a polynomial approximates it: expm1(r) = r + r^2 p(r).
   float p = 1.9875691500e-4f;
   p = std::fma(p, r, 1.3981999507e-3f);
   p = std::fma(p, r, 8.3334519073e-3f);
@@ -64,6 +65,8 @@ AGON_DEVICE_INLINE float expm1(float x) {
 /// Returns the natural logarithm of a positive, normal number. NaN and infinity pass through.
 AGON_DEVICE_INLINE float log(float x) {
   constexpr int32_t kRootHalf = 0x3f3504f3;  // sqrt(1/2): the mantissa is taken from [sqrt(1/2), sqrt(2))
+  // Split x into 2^n (1 + f). Then log x = n ln 2 + log(1 + f), with ln 2 in two parts and log(1 + f) = f - f^2 / 2 +
+  // f^3 p(f) for a polynomial p.
   const int32_t offset = std::bit_cast<int32_t>(x) - kRootHalf;
   const float n = static_cast<float>(offset >> 23);
   const float f = std::bit_cast<float>((offset & 0x7fffff) + kRootHalf) - 1.f;
@@ -144,7 +147,7 @@ struct Hardswish {
   AGON_DEVICE_INLINE float derivative(float x) const { return std::fma(x, gate_slope(x), gate(x)); }
 };
 
-/// Calls use(f) with the functor of an activation.
+/// Calls use(f), where f is the functor of `activation`. A loop inside `use` is then compiled once per activation.
 template <class Use>
 void with_activation(Activation activation, float slope, Use use) {
   switch (activation) {
@@ -199,7 +202,8 @@ AGON_DEVICE_INLINE ValueAndGrad minus_log_real(float l) { return {softplus(-l), 
 /// Returns -log(1 - sigmoid(l)), the binary cross-entropy with target "fake".
 AGON_DEVICE_INLINE ValueAndGrad minus_log_fake(float l) { return {softplus(l), sigmoid(l)}; }
 
-/// Returns the adversarial loss of the logit l (see ops::GanLossKind).
+/// Returns the adversarial loss of one logit l, and its derivative. `role` selects the term; ops::GanLossKind lists the
+/// formulas.
 AGON_DEVICE_INLINE ValueAndGrad gan_loss(ops::GanLossKind kind, ops::GanRole role, float l) {
   using ops::GanLossKind, ops::GanRole;
   const bool fake = role == GanRole::kFake, generator = role == GanRole::kGenerator;
@@ -236,8 +240,8 @@ AGON_DEVICE_INLINE float pair_weighted(const ops::GanLoss& op, float value) {
   return op.paired_logits && op.role != ops::GanRole::kGenerator ? value / 2 : value;
 }
 
-/// Returns the penalty of a sample whose input gradient g has this norm. The derivative of the batch mean with respect
-/// to g is `grad` times g.
+/// Returns the penalty of one sample, given the `norm` of its input gradient g. The result's `grad` is a factor: the
+/// derivative of the batch's mean penalty with respect to g is grad * g.
 AGON_DEVICE_INLINE ValueAndGrad gradient_penalty(const ops::GradientPenalty& op, double norm) {
   const double excess = norm - op.target, factor = op.target == 0.f ? 1 : norm > 0 ? excess / norm : 0;
   return {static_cast<float>(op.weight * excess * excess / 2),
@@ -251,12 +255,15 @@ AGON_DEVICE_INLINE double softmax_cross_entropy(const float* logits, int64_t cla
   float largest = logits[0];
   for (int64_t c = 1; c < classes; ++c) largest = larger(largest, logits[c]);
   float sum = 0.f;
-  for (int64_t c = 0; c < classes; ++c) sum += gradient[c] = exp(logits[c] - largest);
+  for (int64_t c = 0; c < classes; ++c) {
+    gradient[c] = exp(logits[c] - largest);
+    sum += gradient[c];
+  }
   for (int64_t c = 0; c < classes; ++c) gradient[c] = scale * (gradient[c] / sum - (c == label ? 1.f : 0.f));
   return static_cast<double>(log(sum)) + largest - logits[label];
 }
 
-/// Computes sample b of replica r of a OneHot.
+/// Writes the one-hot vector of sample b of replica r or, with op.argmax, derives the sample's label from its vector.
 AGON_DEVICE_INLINE void one_hot(const ops::OneHot& op, int64_t r, int64_t b) {
   float* const x = op.x.at(r) + b * op.classes;
   int32_t& label = op.labels.at(r)[b];
@@ -320,7 +327,7 @@ AGON_DEVICE_INLINE float adam_correction(float beta2, int32_t t) {
   return static_cast<float>(1 / std::sqrt(1 - std::pow(static_cast<double>(beta2), static_cast<double>(t))));
 }
 
-/// Calls use.operator()<kind>().
+/// Calls the generic lambda `use` with the optimizer's `kind` as its template argument.
 template <class Use>
 AGON_DEVICE_INLINE void with_kind(ops::Optimizer::Kind kind, const Use& use) {
   using Kind = ops::Optimizer::Kind;
@@ -339,8 +346,8 @@ AGON_DEVICE_INLINE void with_kind(ops::Optimizer::Kind kind, const Use& use) {
 /// Returns a uniform number in [0, 1), a multiple of 2^-24.
 AGON_DEVICE_INLINE float uniform(uint32_t bits) { return static_cast<float>(bits >> 8) * 0x1p-24f; }
 
-/// Rounds x to bfloat16 with stochastic rounding: adds 16 random bits below the result, then truncates. `words` is the
-/// Philox block number / 8, which serves eight elements.
+/// Rounds x stochastically to bfloat16: adds 16 random bits below the bits that are kept, then truncates. `number` is
+/// the index of x in its array, and `words` is Philox block number / 8, which has the random bits of eight elements.
 AGON_DEVICE_INLINE float bfloat16_stochastic(float x, const uint32_t (&words)[4], int64_t number) {
   const uint32_t random_bits = words[number % 8 / 2] >> number % 2 * 16 & 0xffffu;
   const uint32_t bits = std::bit_cast<uint32_t>(x), infinite = 0x7f800000u;  // exponent of inf and NaN
@@ -362,9 +369,10 @@ struct NormalPair {
 AGON_DEVICE_INLINE float normal_radius(uint32_t bits) {
   return std::sqrt(-2.f * log(std::fma(static_cast<float>(bits), 0x1p-32f, 0x1p-33f)));
 }
-/// Completes the Box-Muller transform for a given radius.
+/// Returns radius * (cos, sin) of the angle angle_bits / 2^32 turns, the second half of the Box-Muller transform.
 AGON_DEVICE_INLINE NormalPair normal_pair_at(float radius, uint32_t angle_bits) {
-  // The angle is angle_bits / 2^32 turns, reduced to a quadrant and at most an eighth of a turn from its axis.
+  // Split the angle into a number of quarter turns and a rest `a` of at most an eighth of a turn, in radians.
+  // Polynomials give the sine and cosine of `a`, and the quarter turns swap and negate them.
   const uint32_t quadrant = (angle_bits + 0x20000000u) >> 30;
   const float a = static_cast<float>(static_cast<int32_t>(angle_bits - (quadrant << 30))) * 1.46291807927e-9f;
   const float z = a * a;
@@ -376,8 +384,8 @@ AGON_DEVICE_INLINE NormalPair normal_pair_at(float radius, uint32_t angle_bits) 
                z, 1.f);
   const bool swapped = quadrant & 1;
   const float c = swapped ? -sine : cosine, s = swapped ? cosine : sine;
-  const float half_turn = quadrant & 2 ? -radius : radius;
-  return {half_turn * c, half_turn * s};
+  const float signed_radius = quadrant & 2 ? -radius : radius;
+  return {signed_radius * c, signed_radius * s};
 }
 /// Returns two standard normal numbers (Box & Muller 1958).
 AGON_DEVICE_INLINE NormalPair normal_pair(uint32_t radius_bits, uint32_t angle_bits) {

@@ -7,8 +7,9 @@
 
 namespace agon::formulas {
 
-/// Returns the standard normal distribution function, within 3e-7 (Abramowitz & Stegun 1964, formula 26.2.19).
+/// Returns the standard normal CDF, with an absolute error below 3e-7 (Abramowitz & Stegun 1964, formula 26.2.19).
 AGON_DEVICE_INLINE float normal_cdf(float x) {
+  // The tail probability is 0.5 / (1 + p)^16, where p is a polynomial in |x|. Four squarings give the 16th power.
   const float z = absolute(x);
   float p = 5.3830e-6f;
   p = std::fma(p, z, 4.88906e-5f);
@@ -23,7 +24,8 @@ AGON_DEVICE_INLINE float normal_cdf(float x) {
   return x < 0.f ? tail : 1.f - tail;
 }
 
-/// Returns derivative number `order` (0, 1 or 2) of a function at x. With constant selectors it has no branches.
+/// Returns f(x), f'(x) or f''(x) for `order` 0, 1 or 2. If `function` and `order` are compile-time constants, the
+/// switch disappears, so that a loop around the call vectorizes.
 [[gnu::always_inline]] AGON_DEVICE_INLINE float evaluate(Function function, int order, float x) {
   const auto select = [order](float value, float first, float second) {
     return order == 0 ? value : order == 1 ? first : second;
@@ -60,6 +62,7 @@ AGON_DEVICE_INLINE float normal_cdf(float x) {
     case Function::kLog: {
       constexpr float kInfinity = std::numeric_limits<float>::infinity(),
                       kNan = std::numeric_limits<float>::quiet_NaN();
+      // log() needs a normal number, so a denormal is scaled by 2^24, and 24 ln 2 is subtracted.
       const bool is_denormal = x < std::numeric_limits<float>::min();
       const float y = log(absolute(is_denormal ? x * 0x1p24f : x)) - (is_denormal ? 16.6355323f : 0.f),
                   inverse = 1.f / x;

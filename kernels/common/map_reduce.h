@@ -28,6 +28,7 @@ struct LoopNest {
       if (axis.size == 1) continue;
       sums_last = axis.y == 0;
       std::vector<LoopAxis>& axes = sums_last ? summed : kept;
+      // Merge with the previous axis if its strides continue this axis in all three operands.
       if (!axes.empty() && axes.back().a == axis.a * axis.size && axes.back().b == axis.b * axis.size &&
           axes.back().y == axis.y * axis.size) {
         axis.size *= axes.back().size;

@@ -11,9 +11,11 @@
 
 namespace agon::packing {
 
-/// Returns the size of one packed row of `cols` values.
+/// Returns the bytes of one packed row of `cols` values (see ops::Compress::packed).
 AGON_DEVICE_INLINE int64_t row_bytes(ops::Compress::Codec codec, int64_t cols, int64_t keep) {
-  return codec == ops::Compress::Codec::kInt8 ? 4 + cols : codec == ops::Compress::Codec::kTopK ? 8 * keep : 2 * cols;
+  if (codec == ops::Compress::Codec::kInt8) return 4 + cols;  // a float step, and an int8 per value
+  if (codec == ops::Compress::Codec::kTopK) return 8 * keep;  // an int32 index and a float per kept value
+  return 2 * cols;                                            // a bfloat16 per value
 }
 
 /// Writes a value to an address of any alignment.
@@ -30,13 +32,14 @@ AGON_DEVICE_INLINE T load(const std::byte* from) {
   return value;
 }
 
-/// Returns the multiple of `step` that is nearest to `value`, from -127 to 127, or 0 if that is undefined.
+/// Returns round(value / step), clamped to [-127, 127]. Returns 0 if `step` is not positive or the quotient is NaN.
 AGON_DEVICE_INLINE int8_t int8_level(float value, float step) {
   const float level = step > 0.f ? rintf(value / step) : 0.f;
   return static_cast<int8_t>(level > 127.f ? 127.f : level >= -127.f ? level : level < -127.f ? -127.f : 0.f);
 }
 
-/// Writes to x [cols] what entry `i` of a packed row encodes: value i, or with kTopK the i-th kept value.
+/// Decodes entry `i` of a packed row into x [cols]. Entry i is value i or, with kTopK, the i-th pair of an index and a
+/// value.
 AGON_DEVICE_INLINE void unpack(ops::Compress::Codec codec, const std::byte* row, int64_t i, float* x, int64_t cols) {
   if (codec == ops::Compress::Codec::kInt8) {
     x[i] = static_cast<float>(load<int8_t>(row + 4 + i)) * load<float>(row);

@@ -39,7 +39,7 @@ class ResizeAxis {
     }
     return widest;
   }
-  /// Returns the sources of a target, and writes their weights [bandwidth()].
+  /// Returns the range of source pixels that a target pixel reads, and writes their normalized `weights` [bandwidth()].
   AGON_DEVICE_INLINE Range row(int32_t target, float* weights) const {
     const Range range = sources_of(target);
     const float total = backwards_ ? 0.f : total_weight(target);
@@ -57,7 +57,7 @@ class ResizeAxis {
   AGON_DEVICE_INLINE float center(int32_t o) const { return scale_ * (static_cast<float>(o) + 0.5f); }
   AGON_DEVICE_INLINE int32_t clamp(int32_t i) const { return i < 0 ? 0 : i < in_ ? i : in_ - 1; }
 
-  /// Returns the pixels under the filter of o, which may reach beyond the image.
+  /// Returns the input pixels that the filter of output pixel o covers. The range may extend beyond the image.
   AGON_DEVICE_INLINE Range support(int32_t o) const {
     if (mode_ == Mode::kNearest) {
       const auto i = static_cast<int32_t>(static_cast<float>(o) * scale_);
@@ -70,11 +70,13 @@ class ResizeAxis {
     return {static_cast<int32_t>(std::floor(center(o) - reach + 0.5f)),
             static_cast<int32_t>(std::floor(center(o) + reach + 0.5f))};
   }
+  /// Returns support(o), clamped to the image.
   AGON_DEVICE_INLINE Range window(int32_t o) const {
     const Range range = support(o);
     return {clamp(range.begin), clamp(range.end - 1) + 1};
   }
-  /// Returns the first o whose window ends after pixel i, or begins after it. Windows move monotonically.
+  /// Returns the first output pixel whose window ends (if `by_end`) or begins after input pixel i. Windows move
+  /// monotonically, so this is a binary search.
   AGON_DEVICE_INLINE int32_t first_after(int32_t i, bool by_end) const {
     int32_t low = 0;
     for (int32_t high = out_; low < high;) {
@@ -99,8 +101,8 @@ class ResizeAxis {
     if (d < 1.f) return ((a + 2.f) * d - (a + 3.f)) * d * d + 1.f;
     return d < 2.f ? a * (d - 1.f) * (d - 2.f) * (d - 2.f) : 0.f;
   }
-  /// Returns the unnormalized weight of a pixel in the window of o. With antialiasing the filter is cut off at the
-  /// border; without, the border is replicated.
+  /// Returns the unnormalized weight of input pixel i in output pixel o. With antialiasing, the filter is cut off at
+  /// the border. Without it, the border pixel is replicated, and so collects the weights of all taps beyond it.
   AGON_DEVICE_INLINE float weight(int32_t o, int32_t i) const {
     if (mode_ == Mode::kNearest || mode_ == Mode::kArea) return 1.f;
     if (antialias_) return filter(o, i);

@@ -54,7 +54,7 @@ class Shuffle {
   uint32_t keys_[kRounds];
 };
 
-/// Reserves a draw index for the round keys, since a shuffle belongs to an epoch and not to a draw.
+/// Is the value of RandomKey::draw that is reserved for the keys of shuffles, so that they collide with no other draw.
 inline constexpr uint32_t kShuffleDraw = 0xffff;
 
 /// Returns the order in which `worker` reads its `count` samples during an epoch.

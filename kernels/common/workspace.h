@@ -8,28 +8,31 @@
 
 namespace agon::workspace {
 
-inline constexpr int64_t kBlasBytes = int64_t{32} << 20;  ///< NVIDIA's size for Hopper
+inline constexpr int64_t kBlasBytes = int64_t{32} << 20;  ///< cuBLAS's workspace, as NVIDIA recommends for Hopper
 inline constexpr int64_t kMaxBytes = int64_t{256} << 20;  ///< the limit for copies of operands
 
-/// Returns the limit of cuDNN's workspace. Its deterministic engines for tensor cores need copies of their operands.
+/// Returns the most bytes that cuDNN's workspace may take on a GPU with `gpu_memory` bytes. The limit is generous,
+/// because cuDNN's deterministic tensor-core algorithms copy their operands.
 inline int64_t cudnn_bytes(int64_t gpu_memory) { return gpu_memory / 12; }
 
-/// Returns the bytes that must stay free beside a dataset on a GPU, for graphs and the libraries' code. Evicting a
-/// small dataset would gain little, so it asks for no more than its own size.
+/// Returns the bytes that must stay free on a GPU that holds a dataset, for CUDA graphs and the libraries' code: 1 GiB,
+/// but no more than the dataset's size, because evicting a small dataset would free little.
 inline int64_t headroom(int64_t dataset_bytes) { return std::min(dataset_bytes, int64_t{1} << 30); }
 
-/// Returns true if x is its own matrix of patches, so that the convolution is a GEMM.
+/// Returns true for an ungrouped 1 x 1 convolution without stride or padding, which is a plain GEMM.
 inline bool is_pointwise(const ops::Convolution& op) {
   return op.kernel.area() == 1 && op.stride == 1 && op.pad.height == 0 && op.pad.width == 0 && op.groups == 1;
 }
 
-/// Returns the bytes of the patches [R, B H' W', Kh Kw Cin] of im2col, or 0 if it needs or allows none.
+/// Returns the bytes of im2col's patches [R, B H' W', Kh Kw Cin]. Returns 0 if the convolution is pointwise and needs
+/// no patches, or if im2col cannot be used because of groups or kMaxBytes.
 inline int64_t im2col_bytes(const ops::Convolution& op) {
   const int64_t bytes = 4 * op.replicas * op.batch * op.out_height * op.out_width * op.kernel.area() * op.in_channels;
   return op.groups == 1 && !is_pointwise(op) && bytes <= kMaxBytes ? bytes : 0;
 }
 
-/// Returns the bytes of x and y with the replicas as groups of channels, or 0 if they cannot be computed that way.
+/// Returns the bytes of the copies of x and y that are needed to run all replicas as one grouped convolution. Returns 0
+/// if there is only one replica, or if the copies would exceed kMaxBytes.
 inline int64_t grouped_bytes(const ops::Convolution& op) {
   const int64_t bytes = 4 * op.replicas * op.batch *
                         (op.height * op.width * op.in_channels + op.out_height * op.out_width * op.out_channels);

@@ -13,6 +13,7 @@ template <class Visit>
 void each_kept_run(const ops::Augment& op, const Augmentation& params, Visit visit) {
   const int64_t begin = std::max<int64_t>(0, params.right), end = std::min(op.width, op.width + params.right);
   for (int64_t i = std::max<int64_t>(0, params.down); i < std::min(op.height, op.height + params.down); ++i) {
+    // Visits columns [j, stop) of row i. A row that crosses the cutout has one run on each side of it.
     const auto run = [&](int64_t j, int64_t stop) {
       if (j >= stop) return;
       visit(((i - params.down) * op.width + j - params.right) * op.channels, (i * op.width + j) * op.channels,
@@ -53,13 +54,14 @@ float mean_of(const float* x, int64_t count) {
 
 void enqueue(Stream& stream, const ops::Augment& op) {
   check_key(op.key);
-  stream.add({op.replicas, op.batch, false, [op](int64_t r, int64_t b) {
+  stream.add({op.replicas, op.batch, /*cross_replica=*/false, [op](int64_t r, int64_t b) {
                 using Direction = ops::Augment::Direction;
                 const int64_t size = op.height * op.width * op.channels;
                 const Augmentation params(op, RandomWords(op.key, r), b);
                 const float* const x = op.x.at(r) + b * size;
                 float* const y = op.y.at(r) + b * size;
                 std::fill_n(y, size, 0.f);
+                // The backward pass applies the steps in reverse order: it undoes the translation, and then jitters.
                 if (op.direction == Direction::kBackward) {
                   each_kept_run(op, params, [&](int64_t original, int64_t augmented, int64_t pixels) {
                     std::copy_n(x + augmented, pixels * op.channels, y + original);
@@ -76,7 +78,7 @@ void enqueue(Stream& stream, const ops::Augment& op) {
 
 void enqueue(Stream& stream, const ops::AugmentPipe& op) {
   check_key(op.key);
-  stream.add({op.replicas, op.batch, false, [op](int64_t r, int64_t b) {
+  stream.add({op.replicas, op.batch, /*cross_replica=*/false, [op](int64_t r, int64_t b) {
                 const int64_t first = b * op.height * op.width * op.channels;
                 const AugmentPipeline pipeline(op, r, b);
                 float* y = op.y.at(r) + first;
@@ -88,17 +90,17 @@ void enqueue(Stream& stream, const ops::AugmentPipe& op) {
 
 void enqueue(Stream& stream, const ops::RandomAffine& op) {
   check_key(op.key);
-  stream.add({op.replicas, op.batch, false, [op](int64_t r, int64_t b) {
+  stream.add({op.replicas, op.batch, /*cross_replica=*/false, [op](int64_t r, int64_t b) {
                 const int64_t C = op.channels, size = op.height * op.width * C;
                 const RandomWords words(op.key, r);
                 const AffineMap map(op, words, b);
-                std::vector<float> g(C);
-                for (int64_t c = 0; c < C; ++c) g[c] = AffineMap::curvature(op, words, b, c);
+                std::vector<float> curvatures(C);
+                for (int64_t c = 0; c < C; ++c) curvatures[c] = AffineMap::curvature(op, words, b, c);
                 float* y = op.y.at(r) + b * size;
                 for (int64_t row = 0; row < op.height; ++row)
                   for (int64_t col = 0; col < op.width; ++col) {
                     const float* const x = op.x.at(r) + b * size + map.source(row, col) * C;
-                    for (int64_t c = 0; c < C; ++c) *y++ = AffineMap::tone(x[c], g[c]);
+                    for (int64_t c = 0; c < C; ++c) *y++ = AffineMap::tone(x[c], curvatures[c]);
                   }
               }});
 }

@@ -30,7 +30,8 @@ struct Operand {
   int id;  // DNNL_ARG_*
 };
 
-/// Spreads the replicas over the threads: they either share each replica, or take one each.
+/// Runs the replicas on `threads` threads. With `by_replica`, each replica runs on one thread; otherwise all threads
+/// work on one replica at a time.
 struct ReplicaLoop {
   int64_t replicas;
   int threads;
@@ -58,12 +59,14 @@ struct ReplicaLoop {
   }
 };
 
-/// Returns the baseline that runs `chosen` on the operands, one of which is the `output`.
+/// Returns a Baseline that runs the oneDNN primitive `chosen` on x, w and y. `output` is the one of these that is
+/// written. The inputs are converted to oneDNN's preferred layouts now, so that run() does not include the conversion.
 Baseline bind_operands(const dnnl::primitive_desc& chosen, const ops::Convolution& op, const Operand& x,
                        const Operand& w, const Operand& y, const Operand& output, const ReplicaLoop& each_replica) {
   using namespace dnnl;
   std::vector<std::unordered_map<int, memory>> arguments(op.replicas);
-  // Allocates oneDNN's copy of an operand, and returns the function that fills it or, for the output, reads it.
+  // Allocates oneDNN's copy of an operand for each replica. Returns a function that converts an input to that copy, or
+  // the output from it.
   const auto bind = [&](const Operand& operand) -> std::function<void()> {
     const Desc plain(operand.dims, Type::f32, operand.layout), best = chosen.query_md(query::exec_arg_md, operand.id);
     std::vector<std::array<memory, 2>> copies;  // from, to
@@ -96,7 +99,8 @@ Baseline bind_operands(const dnnl::primitive_desc& chosen, const ops::Convolutio
   return baseline;
 }
 
-/// Describes one pass of a convolution to oneDNN. Its operands start as the matrices of a dense layer.
+/// Describes one pass of a convolution to oneDNN, as one of several primitives. The operands are first described as the
+/// matrices of a dense layer; as_convolution() replaces that description.
 class BaselinePass {
  public:
   explicit BaselinePass(const ops::Convolution& op)
@@ -215,6 +219,8 @@ class BaselinePass {
 }  // namespace
 
 Baseline dnnl_baseline(const ops::Convolution& op, int threads, int variant) try {
+  // Methods 0 and 1 are convolutions with blocked and NHWC activations. For a dense layer, methods 0, 1 and 2 are an
+  // inner product, a matmul and sgemm.
   const int method = variant / 2;
   const bool by_replica = variant % 2;
   const bool dense =

@@ -17,8 +17,9 @@ struct Baseline {
   std::function<void()> finish;           ///< stores the output in agon's layout, and stops OpenMP's spinning threads
 };
 
-/// Prepares one of the Baseline::kVariants ways to run `op` on `threads` threads, which share each replica or take one
-/// each. A convolution has blocked or NHWC activations. One of single pixels is an inner product, a matmul or an sgemm.
+/// Prepares oneDNN to run `op` on `threads` threads. `variant`, below Baseline::kVariants, selects the primitive, the
+/// layout, and whether the threads share each replica or take one each. A convolution of 1 x 1 images is treated as a
+/// dense layer. The result's `run` is empty if the variant does not apply.
 Baseline dnnl_baseline(const ops::Convolution& op, int threads, int variant);
 
 }  // namespace agon::cpu

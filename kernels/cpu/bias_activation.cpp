@@ -9,7 +9,8 @@ namespace agon::cpu {
 #if AGON_TILES
 namespace {
 
-/// Returns true for the activations that are written in vectors below, with the rounding of formulas.h.
+/// Returns true for the piecewise polynomial activations, which have vector versions below. These round exactly like
+/// those in formulas.h.
 bool is_piecewise(Activation f) { return f != Activation::kTanh && f != Activation::kSigmoid && f != Activation::kElu; }
 
 Vector hardsigmoid(Vector x) {
@@ -41,6 +42,8 @@ void ReplicaEpilogue::rows(std::span<float* const> rows, int64_t first, int64_t 
   if (is_piecewise(e.activation) && is_piecewise(e.factor.activation)) {
     constexpr int64_t kAhead = 512;  // floats; the hardware prefetcher stops at each page
     const Lanes last = lanes((count - 1) % kVector + 1);
+    // Applies the activation f, and multiplies by the derivative of the activation g. `has_terms` tells whether there
+    // is a bias or a residual, and `keeps` whether the preactivation is stored.
     const auto run = [&](Activation f, Activation g, bool has_terms, bool keeps) __attribute__((always_inline)) {
       for (float* const y : rows) {
         const auto step = [&, at = y - output_ ](int64_t i, Lanes in) __attribute__((always_inline)) {
@@ -71,6 +74,7 @@ void ReplicaEpilogue::rows(std::span<float* const> rows, int64_t first, int64_t 
     return;
   }
 #endif
+  // The general case takes one pass over the row for each part of the epilogue.
   for (float* const y : rows) {
     const int64_t at = y - output_;
     for (const float* term : {e.bias ? e.bias.data + first : nullptr, e.residual ? e.residual.data + at : nullptr})
@@ -89,6 +93,7 @@ void ReplicaEpilogue::rows(std::span<float* const> rows, int64_t first, int64_t 
 void ReplicaEpilogue::matrix(float* y, int64_t rows, int64_t cols) const {
   if (!*this) return;
   if (!e_.bias) return row(y, 0, rows * cols);
+  // Repeating the bias along a strip of several rows lets narrow matrices use long vector loops.
   ReplicaEpilogue strip = *this;
   float* const bias = scratch(kParameterSlot, strip_width(cols));
   fill_strip(bias, e_.bias.data, cols);
@@ -115,6 +120,7 @@ void enqueue(Stream& stream, const ops::BiasActivationGrad& op) {
       });
       return;
     }
+    // With a bias, one pass both scales dy by the derivative and sums it over the rows.
     constexpr bool kActive = !std::is_same_v<decltype(f), formulas::Identity>;
     const RowShape shape{op.replicas, 1, op.rows, op.cols};
     const auto add = [op, f](int64_t r, int64_t, int64_t begin, int64_t end, float* total) {
@@ -131,7 +137,7 @@ void enqueue(Stream& stream, const ops::BiasActivationGrad& op) {
       });
     };
     const RowSums sums = sum_rows(stream, shape, 1, op.intra_op, add);
-    stream.add({op.replicas, 1, false, [=](int64_t r, int64_t) {
+    stream.add({op.replicas, 1, /*cross_replica=*/false, [=](int64_t r, int64_t) {
                   const double* sum = sums.at(r, 0);
                   for (int64_t i = 0; i < op.cols; ++i) op.dbias.at(r)[i] = static_cast<float>(sum[i]);
                 }});

@@ -39,6 +39,8 @@ void keep_largest(const float* from, float* to, int64_t count, int64_t keep) {
   for (size_t i = 0; i < indices.size(); ++i) to[indices[i]] = kept[i];
 }
 
+/// Rounds x [count] stochastically to bfloat16. `first` is the index of x[0] in its array, which selects the random
+/// bits.
 void round_stochastic(const RandomWords& words, int64_t first, float* x, int64_t count) {
   PhiloxBlock block{};
   for (int64_t i = first; i < first + count; ++i) {
@@ -47,6 +49,7 @@ void round_stochastic(const RandomWords& words, int64_t first, float* x, int64_t
   }
 }
 
+/// Compresses one row and decompresses it again. `to` may alias `from`.
 void round_trip(const ops::Compress& op, const float* from, float* to) {
   switch (op.codec) {
     case Codec::kBf16:
@@ -63,6 +66,7 @@ void round_trip(const ops::Compress& op, const float* from, float* to) {
   }
 }
 
+/// Encodes one row x [cols] in the layout of ops::Compress::packed.
 void pack_row(const ops::Compress& op, const float* x, std::byte* to) {
   if (op.codec == Codec::kInt8) {
     const float step = int8_step(x, op.cols);
@@ -92,7 +96,7 @@ void enqueue(Stream& stream, const ops::Compress& op) {
                         [op](int64_t r, int64_t begin, int64_t end) {
                           round_stochastic(RandomWords(op.key, 0), begin, op.x.at(r) + begin, end - begin);
                         });
-  stream.add({op.replicas, 1, false, [op](int64_t r, int64_t) {
+  stream.add({op.replicas, 1, /*cross_replica=*/false, [op](int64_t r, int64_t) {
                 for (int64_t row = 0; row < op.rows; ++row) {
                   float* const x = op.x.at(r) + row * op.cols;
                   if (op.packed)
@@ -104,7 +108,7 @@ void enqueue(Stream& stream, const ops::Compress& op) {
 }
 
 void enqueue(Stream& stream, const ops::Decompress& op) {
-  stream.add({1, 1, false, [op](int64_t, int64_t) {
+  stream.add({1, 1, /*cross_replica=*/false, [op](int64_t, int64_t) {
                 for (int64_t row = 0; row < op.rows; ++row)
                   unpack_row(op.codec, op.packed + row * packing::row_bytes(op.codec, op.cols, op.keep), op.cols,
                              op.keep, op.x + row * op.cols);

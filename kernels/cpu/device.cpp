@@ -34,6 +34,7 @@ std::string processor_name() {
   return "unknown processor";
 }
 
+/// Returns the names of the relevant instruction sets that this processor supports, or "baseline".
 std::string instruction_sets() {
   std::string sets;
 #if defined(__x86_64__)
@@ -76,16 +77,17 @@ class CpuDevice final : public Device {
     constexpr size_t kLine = 64, kPage = 4096, kHugePage = 2 << 20;
     // Blocks start at different page offsets to avoid 4K aliasing, where a load stalls behind a store whose address has
     // the same low twelve bits. This matters for the optimizers, which stream through several arrays.
-    const size_t skip = kLine + blocks_++ * 17 * kLine % kPage;
-    const size_t page = bytes < kHugePage ? kLine : kHugePage, whole = (skip + bytes + page - 1) / page * page;
-    void* const begin = std::aligned_alloc(page, whole);
+    const size_t offset = kLine + blocks_++ * 17 * kLine % kPage;
+    const size_t alignment = bytes < kHugePage ? kLine : kHugePage,
+                 total_bytes = (offset + bytes + alignment - 1) / alignment * alignment;
+    void* const begin = std::aligned_alloc(alignment, total_bytes);
     if (!begin)
       fail(ErrorCode::kRun, "out of memory: cannot allocate {} bytes; use fewer workers or a smaller batch", bytes);
 #ifdef MADV_HUGEPAGE
-    if (page == kHugePage) madvise(begin, whole, MADV_HUGEPAGE);  // only a hint; failure is harmless
+    if (alignment == kHugePage) madvise(begin, total_bytes, MADV_HUGEPAGE);  // only a hint; failure is harmless
 #endif
-    std::memset(begin, 0, whole);
-    void* const memory = static_cast<std::byte*>(begin) + skip;
+    std::memset(begin, 0, total_bytes);
+    void* const memory = static_cast<std::byte*>(begin) + offset;
     static_cast<void**>(memory)[-1] = begin;  // for release()
     return memory;
   }
@@ -103,7 +105,7 @@ class CpuDevice final : public Device {
     if (bytes > 0) std::memcpy(to, from, bytes);  // an empty array may be null
   }
   void copy(void* to, const void* from, size_t bytes) override {
-    stream().add({1, 1, true, [=](int64_t, int64_t) {
+    stream().add({1, 1, /*cross_replica=*/true, [=](int64_t, int64_t) {
                     if (bytes > 0) std::memmove(to, from, bytes);
                   }});
   }
@@ -133,8 +135,8 @@ class CpuDevice final : public Device {
 namespace cpu {
 
 std::shared_ptr<Device> open(int threads) {
-  // The local ranks share the CPU quota. They also share the cores, unless the launcher has bound each to its own,
-  // which `agon launch` never does.
+  // With threads = 0, this rank takes its share of the machine. The local ranks always share the CPU quota. They also
+  // share the cores, unless the launcher has pinned each rank to its own cores, which `agon launch` never does.
   const int cores = available_cores(), ranks = local_world_size();
   const bool pinned = affinity_cores() < sysconf(_SC_NPROCESSORS_ONLN) && !std::getenv("AGON_LAUNCH_STATUS");
   const int processes = pinned ? 1 : ranks;

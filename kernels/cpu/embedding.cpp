@@ -10,7 +10,7 @@
 namespace agon::cpu {
 namespace {
 
-constexpr int64_t kFloatSumRows = 256;
+constexpr int64_t kFloatSumRows = 256;  // most rows that are summed in float; longer sums continue in double
 
 /// Returns the label of sample b of replica r. Throws Error(kData) if it is out of range.
 template <class Op>
@@ -31,9 +31,11 @@ void repeat(const float* row, int64_t cols, float* strip, int64_t width) {
   for (int64_t i = 0; i < width; i += cols) std::copy_n(row, cols, strip + i);
 }
 
-/// Computes dx for rows [begin, end) of one sample, and their sums [2, cols] of dy * x and of dy.
+/// Runs the backward pass for rows [begin, end), which belong to one sample. Writes their dx, and their column sums of
+/// dy * x and of dy to `sums` [2, cols].
 void backward_rows(const ops::EmbeddingGrad& op, int64_t r, int64_t begin, int64_t end, float* sums) {
   const int64_t width = pixel_strip(op), cols = op.cols, row = label_of(op, r, begin / op.pixels) * cols;
+  // Three strips of several rows each: the sums of dy * x, the sums of dy, and the label's repeated row of the table.
   float *const gain = scratch(kStripSlot, 3 * width), *const shift = gain + width, *const table = shift + width;
   std::fill_n(gain, 2 * width, 0.f);
   if (op.dx) repeat(op.table.at(r) + row, cols, table, width);
@@ -52,6 +54,7 @@ void backward_rows(const ops::EmbeddingGrad& op, int64_t r, int64_t begin, int64
       for (int64_t i = 0; i < count; ++i) dx[i] = dy[i] * table[i];
     }
   }
+  // Add up the rows within the strips.
   std::fill_n(sums, 2 * cols, 0.f);
   for (int64_t first = 0; first < width; first += cols)
     for (int64_t i = 0; i < cols; ++i) {
@@ -66,6 +69,7 @@ void enqueue(Stream& stream, const ops::Embedding& op) {
   each_row(stream, op.replicas, op.batch, op.cols, op.intra_op, [op](int64_t r, int64_t begin, int64_t end) {
     const int64_t width = pixel_strip(op);
     float *const gain = scratch(kParameterSlot, 2 * width), *const shift = gain + width;
+    // Each sample's rows of the table and of the shift are repeated along a strip, so that the inner loop is long.
     for (int64_t sample = begin / op.pixels; sample * op.pixels < end; ++sample) {
       const int64_t row = label_of(op, r, sample) * op.cols, stop = std::min(end, (sample + 1) * op.pixels) * op.cols;
       repeat(op.table.at(r) + row, op.cols, gain, width);
@@ -83,8 +87,9 @@ void enqueue(Stream& stream, const ops::Embedding& op) {
   });
 }
 
-/// With conditional_batch_norm a sample has many pixels. Short runs of them are summed in float and in parallel. One
-/// thread then adds these sums in double, because samples share rows of the table.
+/// Queues the gradients of an embedding in two stages. First, runs of up to kFloatSumRows pixels of a sample are summed
+/// in float, in parallel. Then one thread adds each run's sums to the row of its label, in double, because several
+/// samples may have the same label.
 void enqueue(Stream& stream, const ops::EmbeddingGrad& op) {
   const int64_t sample_runs = (op.pixels + kFloatSumRows - 1) / kFloatSumRows,
                 runs = op.batch / op.pixels * sample_runs;
@@ -98,7 +103,7 @@ void enqueue(Stream& stream, const ops::EmbeddingGrad& op) {
       backward_rows(op, r, first, std::min(first + kFloatSumRows, (sample + 1) * op.pixels), sums_of(r, run));
     }
   });
-  stream.add({op.replicas, 1, false, [=](int64_t r, int64_t) {
+  stream.add({op.replicas, 1, /*cross_replica=*/false, [=](int64_t r, int64_t) {
                 const auto reduce = [&](int64_t offset, float* to) {
                   std::vector<double> total(op.classes * op.cols);
                   for (int64_t run = 0; run < runs; ++run) {
@@ -113,7 +118,7 @@ void enqueue(Stream& stream, const ops::EmbeddingGrad& op) {
 }
 
 void enqueue(Stream& stream, const ops::Projection& op) {
-  stream.add({op.replicas, 1, false, [op](int64_t r, int64_t) {
+  stream.add({op.replicas, 1, /*cross_replica=*/false, [op](int64_t r, int64_t) {
                 for (int64_t b = 0; b < op.batch; ++b) {
                   float *x = op.x.at(r) + b * (1 + op.classes), *y = op.y.at(r) + b;
                   float& class_logit = x[1 + label_of(op, r, b)];
@@ -122,7 +127,8 @@ void enqueue(Stream& stream, const ops::Projection& op) {
                     continue;
                   }
                   std::fill_n(x, 1 + op.classes, 0.f);
-                  x[0] = class_logit = *y;
+                  class_logit = *y;
+                  x[0] = class_logit;
                 }
               }});
 }

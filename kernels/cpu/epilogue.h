@@ -13,7 +13,8 @@ namespace agon::cpu {
 class ReplicaEpilogue {
  public:
   ReplicaEpilogue() = default;
-  /// Takes the epilogue of the array `output`, into which all further pointers must point.
+  /// Selects one replica's part of `epilogue`. All pointers that are later passed to the methods must point into that
+  /// replica's block of `output`, because their offsets also locate the residual and the other arrays.
   ReplicaEpilogue(const Epilogue& epilogue, const StridedPtr<float>& output, int64_t replica)
       : e_(epilogue), output_(output.at(replica)) {
     for (auto* array : {&e_.bias, &e_.residual, &e_.factor.at})
@@ -23,16 +24,18 @@ class ReplicaEpilogue {
   /// Returns true unless the epilogue is the identity.
   explicit operator bool() const { return static_cast<bool>(e_); }
 
-  /// Processes columns first .. first + count - 1 of some rows, whose pointers are to column `first`.
+  /// Applies the epilogue to columns first .. first + count - 1 of some rows. Each pointer in `rows` points to column
+  /// `first`.
   void rows(std::span<float* const> rows, int64_t first, int64_t count) const;
-  /// Processes these columns of one row.
+  /// Works like rows(), for a single row.
   void row(float* y, int64_t first, int64_t count) const { rows({&y, 1}, first, count); }
   /// Processes a contiguous matrix y [rows, cols].
   void matrix(float* y, int64_t rows, int64_t cols) const;
 
 #if AGON_TILES
-  /// Adds the bias to a tile in registers, whose columns start at `first`, and applies ReLU or leaky ReLU if they come
-  /// next. The rest is left to remainder(). `last` masks the last vector of each row.
+  /// Applies the first part of the epilogue to a tile in registers, whose columns start at `first`: the bias, and then
+  /// ReLU or leaky ReLU unless there is a residual or a preactivation output. remainder() returns the other part.
+  /// `last` masks the last vector of each row.
   template <int M, int N>
   [[gnu::always_inline]] void tile(Vector (&y)[M][N], int64_t first, Lanes last) const {
     AGON_UNROLL for (unsigned j = 0; j < N; ++j) {
@@ -47,7 +50,7 @@ class ReplicaEpilogue {
       AGON_UNROLL for (unsigned i = 0; i < M * N; ++i) y[i / N][i % N] = leaky_relu(y[i / N][i % N], splat(e_.slope));
     }
   }
-  /// Prefetches what rows() will access beside `rows`, so that it arrives while these are computed.
+  /// Prefetches the extra array that rows() will access for these rows, so that it arrives while the rows are computed.
   [[gnu::always_inline]] void prefetch(std::span<float* const> rows, int64_t count) const {
     const float* const array = e_.factor          ? e_.factor.at.data
                                : e_.preactivation ? e_.preactivation.data

@@ -17,6 +17,7 @@ void unpack(const uint8_t* from, float* __restrict to, int64_t pixels, int64_t a
       to[p * channels + c] = std::fma(static_cast<float>(from[c * pixels + p]), scale, shift);
 }
 
+/// Converts sample number `sample` of the dataset from [C, H, W] to floats `to` [H, W, C].
 void load_sample(const ops::LoadBatch& op, int64_t sample, float* to) {
   const int64_t pixels = op.height * op.width, size = op.channels * pixels;
   if (op.points) {
@@ -34,13 +35,15 @@ void load_sample(const ops::LoadBatch& op, int64_t sample, float* to) {
 }  // namespace
 
 void enqueue(Stream& stream, const ops::LoadBatch& op) {
-  stream.add({op.replicas, 1, false, [op](int64_t r, int64_t) {
+  stream.add({op.replicas, 1, /*cross_replica=*/false, [op](int64_t r, int64_t) {
                 const uint32_t worker = op.key.workers ? op.key.workers[r] : static_cast<uint32_t>(r);
                 const uint64_t iteration = op.key.iteration ? *op.key.iteration : 0;
                 const int32_t* shard = op.indices + op.begin[worker];
                 const int64_t samples = op.begin[worker + 1] - op.begin[worker];
                 if (samples <= 0) fail_empty_shard(worker);
 
+                // A position counts all samples that the worker has drawn so far. It gives the epoch, and the place in
+                // that epoch's shuffle. A batch may cross into the next epoch.
                 const uint64_t first = (iteration * op.draws + op.key.draw) * static_cast<uint64_t>(op.batch);
                 const auto order_of = [&](uint64_t epoch) {
                   return epoch_order(op.key.seed, op.key.stream, worker, epoch, static_cast<uint32_t>(samples));
@@ -49,8 +52,10 @@ void enqueue(Stream& stream, const ops::LoadBatch& op) {
                 Shuffle order = order_of(epoch);
                 for (int64_t i = 0; i < op.batch; ++i) {
                   const uint64_t position = first + static_cast<uint64_t>(i);
-                  if (position / static_cast<uint64_t>(samples) != epoch)
-                    order = order_of(epoch = position / static_cast<uint64_t>(samples));
+                  if (position / static_cast<uint64_t>(samples) != epoch) {
+                    epoch = position / static_cast<uint64_t>(samples);
+                    order = order_of(epoch);
+                  }
                   const int64_t sample = shard[order(static_cast<uint32_t>(position % static_cast<uint64_t>(samples)))];
                   load_sample(op, sample, op.x.at(r) + i * op.channels * op.height * op.width);
                   if (op.y) op.y.at(r)[i] = op.labels ? op.labels[sample] : 0;

@@ -20,16 +20,18 @@ void add_mean(const StridedPtr<float>& loss, int64_t replica, double total, int6
 }  // namespace
 
 void enqueue(Stream& stream, const ops::GanLoss& op) {
-  stream.add({op.replicas, 1, false, [op](int64_t r, int64_t) {
+  stream.add({op.replicas, 1, /*cross_replica=*/false, [op](int64_t r, int64_t) {
                 double total = 0;
                 for (int64_t b = 0; b < op.batch; ++b) {
                   const int64_t row = b * (1 + op.classes);
                   const float* logits = op.logits.at(r) + row;
                   float* gradient = op.dlogits.at(r) + row;
+                  // Column 0 is the real/fake logit. A relativistic loss subtracts the logit of the paired sample.
                   const float paired = op.paired_logits ? op.paired_logits.at(r)[row] : 0.f;
                   const formulas::ValueAndGrad adversarial = formulas::gan_loss(op.kind, op.role, logits[0] - paired);
                   gradient[0] = op.scale * adversarial.grad;
                   total += formulas::pair_weighted(op, adversarial.value);
+                  // The other columns are the logits of the auxiliary classifier.
                   if (op.classes == 0) continue;
                   const int32_t label = checked(op.labels.at(r)[b], op.classes);
                   total += formulas::softmax_cross_entropy(logits + 1, op.classes, label, op.scale, gradient + 1);
@@ -40,7 +42,7 @@ void enqueue(Stream& stream, const ops::GanLoss& op) {
 }
 
 void enqueue(Stream& stream, const ops::GradientPenalty& op) {
-  stream.add({op.replicas, 1, false, [op](int64_t r, int64_t) {
+  stream.add({op.replicas, 1, /*cross_replica=*/false, [op](int64_t r, int64_t) {
                 double total = 0;
                 for (int64_t b = 0; b < op.batch; ++b) {
                   const float* g = op.g.at(r) + b * op.cols;
@@ -56,7 +58,7 @@ void enqueue(Stream& stream, const ops::GradientPenalty& op) {
 }
 
 void enqueue(Stream& stream, const ops::OneHot& op) {
-  stream.add({op.replicas, 1, false, [op](int64_t r, int64_t) {
+  stream.add({op.replicas, 1, /*cross_replica=*/false, [op](int64_t r, int64_t) {
                 for (int64_t b = 0; b < op.batch; ++b) formulas::one_hot(op, r, b);
               }});
 }

@@ -18,6 +18,8 @@ constexpr int64_t kTileSize = 2048;  // elements
 /// Computes y [count] = f(x [count]), possibly in place.
 using Map = void (*)(const float* x, float* y, int64_t count);
 
+/// Returns the loop that evaluates a function or one of its derivatives. A table holds one compiled loop for each pair
+/// of a function and an order, so that each loop vectorizes.
 Map map_of(Function function, int derivative) {
   constexpr size_t kOrders = 3, kFunctions = static_cast<size_t>(Function::kTanh) + 1;
   static constexpr auto kMaps = []<size_t... kIndex>(std::index_sequence<kIndex...>) {
@@ -43,10 +45,13 @@ class TileReader {
  public:
   explicit TileReader(const float* data) : data_(data) {}
 
+  /// Returns the tile as a contiguous array: the input itself if possible, or else a copy, which is valid until the
+  /// next call.
   const float* read(const View& view) {
     const float* __restrict from = data_ + view.offset;
     if (view.contiguous()) return from;
-    if (std::exchange(copied_, view) == view) return copy_;
+    if (copied_ == view) return copy_;
+    copied_ = view;
     const int64_t cols = view.cols, stride = view.col_stride;
     float* __restrict to = copy_;
     for (int64_t i = 0; i < view.rows; ++i, from += view.row_stride, to += cols) {
@@ -82,6 +87,8 @@ class TiledLoops {
       axes.pop_back();
       return last;
     };
+    // The innermost axis gives the columns of a tile. The rows come from a summed axis if the columns are kept and
+    // there is a sum, and otherwise from a kept axis.
     cols_ = pop(nest_.sums_last ? nest_.summed : nest_.kept);
     rows_ = pop(sums_rows() ? nest_.summed : nest_.kept);
     tile_cols_ = std::min(cols_.size, kTileSize);
@@ -99,7 +106,8 @@ class TiledLoops {
   void run(int64_t r, int64_t begin, int64_t end) const {
     TileReader a(op_.a.at(r)), b(op_.b.at(r));
     alignas(64) float buffer[kTileSize];
-    const auto terms = [&](const Tile& tile, float* to) {  // returns f(a) b, in `to` unless it is a itself
+    // Returns the values f(a) * b of a tile. They are written to `to`, unless they are simply those of a.
+    const auto terms = [&](const Tile& tile, float* to) {
       const int64_t count = tile.rows * tile.cols;
       const float* values = a.read({tile.a, tile.rows, tile.cols, rows_.a, cols_.a});
       if (map_) {
@@ -116,11 +124,13 @@ class TiledLoops {
       const Tile tile = move({}, index, false);
       const View view{tile.y, tile.rows, tile.cols, rows_.y, cols_.y};
       float* const y = op_.y.at(r) + tile.y;
+      // Without a sum, the values go straight into y if that needs no scaling, accumulation or stride.
       if (!sums_) {
         const bool direct = view.contiguous() && !op_.accumulate && op_.alpha == 1.f;
         if (const float* values = terms(tile, direct ? y : buffer); !direct || values != y) write(values, y, view);
         continue;
       }
+      // With a sum, add up all tiles along the summed axes, and reduce each over its columns or its rows.
       double total[kTileSize];
       std::fill_n(total, view.size(), 0.);
       for (int64_t s = 0, count = tiles(true); s < count; ++s) {
@@ -147,7 +157,7 @@ class TiledLoops {
            (nest_.sums_last == summed ? col_tiles_ : 1);
   }
 
-  /// Moves a tile to position `index` along those axes.
+  /// Returns `tile`, moved to tile number `index` along the summed axes, or along the kept ones.
   Tile move(Tile tile, int64_t index, bool summed) const {
     const auto advance = [&](const LoopAxis& axis, int64_t pieces, int64_t step) {
       const int64_t first = index % pieces * step;
@@ -176,7 +186,10 @@ class TiledLoops {
           for (int64_t j = 0; j < view.cols; ++j) y[j * stride] = alpha * values[j];
       }
     };
-    view.col_stride == 1 ? each(1) : each(view.col_stride);
+    if (view.col_stride == 1)
+      each(1);  // A constant stride lets the loops vectorize.
+    else
+      each(view.col_stride);
   }
 
   ops::MapReduce op_;

@@ -7,7 +7,8 @@
 namespace agon::cpu {
 
 void enqueue(Stream& stream, const ops::Fill& op) {
-  stream.add({op.replicas, 1, false, [op](int64_t r, int64_t) { std::fill_n(op.y.at(r), op.count, op.value); }});
+  stream.add({op.replicas, 1, /*cross_replica=*/false,
+              [op](int64_t r, int64_t) { std::fill_n(op.y.at(r), op.count, op.value); }});
 }
 
 void enqueue(Stream& stream, const ops::Axpby& op) {
@@ -28,11 +29,11 @@ void enqueue(Stream& stream, const ops::Axpby& op) {
 }
 
 void enqueue(Stream& stream, const ops::Advance& op) {
-  stream.add({1, 1, true, [op](int64_t, int64_t) { ++*op.counter; }});
+  stream.add({1, 1, /*cross_replica=*/true, [op](int64_t, int64_t) { ++*op.counter; }});
 }
 
 void enqueue(Stream& stream, const ops::Custom& op) {
-  stream.add({op.replicas, 1, false, [op](int64_t r, int64_t) { op.cpu(op.kernel.get(), r); }});
+  stream.add({op.replicas, 1, /*cross_replica=*/false, [op](int64_t r, int64_t) { op.cpu(op.kernel.get(), r); }});
 }
 
 }  // namespace agon::cpu

@@ -8,8 +8,8 @@
 namespace agon::cpu {
 namespace {
 
-/// Holds one group's projections as [batch, dims, kernels], so that the loops over pairs vectorize, with scratch memory
-/// for one pair's similarities [kernels] and for `more` values per sample.
+/// Holds one group's projections m, transposed to [batch, dims, kernels] so that the loops over kernels vectorize. Also
+/// provides scratch memory for the similarities [kernels] of one pair, and for `more` floats per sample.
 class Samples {
  public:
   template <class Op>
@@ -45,7 +45,8 @@ class Samples {
   float *data_, *similarity_, *more_;
 };
 
-/// Accumulates the gradients da and db of a pair with similarities c, for one dimension of all kernels.
+/// Adds one pair of samples' contribution to the gradients da and db of their projections a and b, for one dimension of
+/// all kernels. c holds the pair's similarities, and doa and dob the two samples' output gradients.
 void add_pair(const float* a, const float* b, const float* c, const float* doa, const float* dob, float* __restrict da,
               float* __restrict db, int64_t kernels) {
   for (int64_t k = 0; k < kernels; ++k) {
@@ -63,6 +64,8 @@ void enqueue(Stream& stream, const ops::MinibatchDiscrimination& op) {
     const Samples samples(op, r, g, 0);
     const float* x = op.x.at(r) + g * op.batch * op.features;
     float* y = op.y.at(r) + g * op.batch * cols;
+    // Each row of y is a copy of x, followed by the sums of similarities. Each pair of samples adds to both of its
+    // rows.
     for (int64_t i = 0; i < op.batch; ++i) {
       std::copy_n(x + i * op.features, op.features, y + i * cols);
       std::fill_n(y + i * cols + op.features, op.kernels, 0.f);
@@ -79,7 +82,9 @@ void enqueue(Stream& stream, const ops::MinibatchDiscrimination& op) {
   });
 }
 
-/// c_ijk occurs in o_ik and in o_jk, so dm_ikd = sum over j of -(do_ik + do_jk) c_ijk sign(m_ikd - m_jkd).
+/// Queues the gradients of minibatch discrimination. The similarity c_ijk of samples i and j occurs in the outputs o_ik
+/// and o_jk, so
+///   dm_ikd = -sum over j of (do_ik + do_jk) c_ijk sign(m_ikd - m_jkd)
 void enqueue(Stream& stream, const ops::MinibatchDiscriminationGrad& op) {
   each_item(stream, op.replicas, op.groups, op.intra_op, [op](int64_t r, int64_t g) {
     const int64_t cols = op.features + op.kernels, size = op.kernels * op.dims;
@@ -99,6 +104,7 @@ void enqueue(Stream& stream, const ops::MinibatchDiscriminationGrad& op) {
           add_pair(samples[0] + at_i, samples[0] + at_j, c, doi, doj, gradient + at_i, gradient + at_j, op.kernels);
         }
       }
+    // Transpose the gradient back to [batch, kernels, dims].
     float* dm = op.dm.at(r) + g * op.batch * size;
     for (int64_t i = 0; i < op.batch; ++i)
       for (int64_t k = 0; k < op.kernels; ++k)

@@ -25,12 +25,14 @@ Plan make_plan(const ops::Mix::Rows& matrix, bool in_place) {
     if (keeps_row(matrix, i, in_place)) continue;
     const auto same = std::find_if(plan.rows.begin(), plan.rows.end(),
                                    [&](const Plan::Row& row) { return same_terms(matrix, row.index, i); });
+    // If no earlier row has the same terms, `same_as` is the new row's own position.
     plan.rows.push_back({i, same - plan.rows.begin()});
   }
   return plan;
 }
 
-/// Computes elements offset .. offset + count - 1 of one row of M in.
+/// Computes elements offset .. offset + count - 1 of one output vector: the weighted sum of the input vectors that the
+/// matrix's `row` lists.
 void compute_row(const ops::Mix::Rows& matrix, int64_t row, const StridedPtr<const float>& in, int64_t offset,
                  int64_t count, float* out) {
   const int64_t first = matrix.begin[row], last = matrix.begin[row + 1];
@@ -48,8 +50,9 @@ void compute_row(const ops::Mix::Rows& matrix, int64_t row, const StridedPtr<con
   }
 }
 
-/// Queues the mixing in blocks of elements; compute_row(row, offset, count, to) writes one row's block. In place, the
-/// blocks of all rows go through scratch memory first, because rows read each other.
+/// Queues out = M in, in blocks of elements that run in parallel. compute_row(row, offset, count, to) must write one
+/// block of one output vector. If `out` aliases `in`, the blocks of all rows go to scratch memory first, because a row
+/// may read a vector that another row overwrites.
 template <class T, class ComputeRow>
 void mix(Stream& stream, int64_t count, const StridedPtr<const T>& in, const StridedPtr<T>& out,
          const std::shared_ptr<const ops::Mix::Rows>& matrix, const ComputeRow& compute_row) {
@@ -60,7 +63,7 @@ void mix(Stream& stream, int64_t count, const StridedPtr<const T>& in, const Str
   if (rows == 0) return;
   const int64_t block = std::clamp<int64_t>(65536 / rows / 64 * 64, 256, 4096);  // all rows' blocks fit in cache
 
-  stream.add({1, (count + block - 1) / block, true, [=](int64_t, int64_t chunk) {
+  stream.add({1, (count + block - 1) / block, /*cross_replica=*/true, [=](int64_t, int64_t chunk) {
                 const int64_t offset = chunk * block, size = std::min(block, count - offset);
                 const auto target = [&](int64_t i) { return out.at(plan->rows[i].index) + offset; };
                 T* scratch_rows = in_place ? reinterpret_cast<T*>(scratch(kMixSlot, rows * block)) : nullptr;

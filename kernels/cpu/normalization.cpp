@@ -45,6 +45,7 @@ T* saved_of(const StridedPtr<T>& saved, const Op& op, int64_t r, int64_t g, int6
 /// two-pass algorithm to avoid cancellation.
 void batch_statistics(Stream& stream, const ops::BatchNorm& op) {
   const RowShape shape{op.replicas, op.groups, op.rows, op.cols};
+  // First pass: the mean of each channel.
   const RowSums sum =
       sum_rows(stream, shape, 1, op.intra_op, [op](int64_t r, int64_t g, int64_t begin, int64_t end, float* total) {
         const float* base = group_of(op.x, op, r, g);
@@ -54,12 +55,13 @@ void batch_statistics(Stream& stream, const ops::BatchNorm& op) {
           for (int64_t i = 0; i < count; ++i) s[i] += x[i];
         });
       });
-  stream.add({op.replicas, 1, false, [=](int64_t r, int64_t) {
+  stream.add({op.replicas, 1, /*cross_replica=*/false, [=](int64_t r, int64_t) {
                 for (int64_t g = 0; g < op.groups; ++g)
                   for (int64_t j = 0; j < op.cols; ++j)
                     saved_of(op.saved, op, r, g, 0)[j] =
                         static_cast<float>(sum.at(r, g)[j] / static_cast<double>(op.rows));
               }});
+  // Second pass: the squared deviations from the mean.
   const RowSums squares =
       sum_rows(stream, shape, 1, op.intra_op, [op](int64_t r, int64_t g, int64_t begin, int64_t end, float* total) {
         Strips mean(1, op.cols);
@@ -72,7 +74,7 @@ void batch_statistics(Stream& stream, const ops::BatchNorm& op) {
           for (int64_t i = 0; i < count; ++i) s[i] = std::fma(x[i] - m[i], x[i] - m[i], s[i]);
         });
       });
-  stream.add({op.replicas, 1, false, [=](int64_t r, int64_t) {
+  stream.add({op.replicas, 1, /*cross_replica=*/false, [=](int64_t r, int64_t) {
                 const double n = static_cast<double>(op.rows), momentum = op.momentum;
                 for (int64_t g = 0; g < op.groups; ++g)
                   for (int64_t j = 0; j < op.cols; ++j) {
@@ -93,7 +95,8 @@ void each_group(int64_t rows, int64_t begin, int64_t end, Body body) {
     body(g, std::max<int64_t>(begin - g * rows, 0), std::min(end - g * rows, rows));
 }
 
-/// Works on one image [pixels, cols] of a group normalization, whose statistics are sums of sums over each channel.
+/// Provides the loops of group normalization over one image [pixels, cols]. A group's statistics are computed in two
+/// steps: sums() adds over the pixels of each channel, and means() over the channels of each group.
 template <class Op>
 class ImageGroups {
  public:
@@ -117,7 +120,7 @@ class ImageGroups {
   }
   /// Returns the sums [cols] of value(element, position in its strip) over the pixels.
   std::vector<double> sums(auto value) const {
-    constexpr int64_t kStrips = 64;  // that are summed in float
+    constexpr int64_t kStrips = 64;  // strips that are summed in float, before the sum continues in double
     const int64_t width = strip_width(op_.cols), step = kStrips * (width / op_.cols);
     std::vector<double> total(op_.cols);
     float* __restrict strip = scratch(kStripSlot, width);
@@ -132,7 +135,8 @@ class ImageGroups {
     }
     return total;
   }
-  /// Replaces the sums [cols], each times its weight if there are any, by the mean of their group.
+  /// Returns, for each channel, the mean over its group, given the channels' `sums` [cols] over the pixels. If
+  /// `weights` [cols] is given, each sum is multiplied by its weight first.
   std::vector<double> means(std::vector<double> sums, const float* weights = nullptr) const {
     for (int64_t first = 0; first < op_.cols; first += width_) {
       const double sum =
@@ -148,29 +152,38 @@ class ImageGroups {
   decltype(Op::saved.data) saved_;
 };
 
+/// Queues group normalization, one image per work item. In the lambdas, e is the index of an element in the image, and
+/// i its position in a strip of per-channel parameters.
 void enqueue_group_norm(Stream& stream, const ops::LayerNorm& op) {
   each_item(stream, op.replicas, op.rows, op.intra_op, [op](int64_t r, int64_t row) {
     const ImageGroups image(op, r, row);
     Strips strips(3, op.cols);
     const float *const x = image.of(op.x), *const mean = strips[0], *const scale = strips[1], *const beta = strips[2];
-    std::vector<double> means = image.means(image.sums([=](int64_t e, int64_t) { return x[e]; }));
+    const std::vector<double> means = image.means(image.sums([=](int64_t e, int64_t) { return x[e]; }));
     strips.set(0, [&](int64_t j) { return means[j]; });
-    means = image.means(image.sums([=](int64_t e, int64_t i) { return (x[e] - mean[i]) * (x[e] - mean[i]); }));
+    // `factors` first holds the variance of each channel's group, which the loop replaces by 1 / sqrt(var + epsilon).
+    std::vector<double> factors =
+        image.means(image.sums([=](int64_t e, int64_t i) { return (x[e] - mean[i]) * (x[e] - mean[i]); }));
     for (int64_t j = 0; j < op.cols; j += op.cols / op.groups) {
+      const auto inverse = static_cast<float>(1 / std::sqrt(factors[j] + op.epsilon));
       image.saved(j, 0) = mean[j];
-      std::fill_n(&means[j], op.cols / op.groups,
-                  image.saved(j, 1) = static_cast<float>(1 / std::sqrt(means[j] + op.epsilon)));
+      image.saved(j, 1) = inverse;
+      std::fill_n(&factors[j], op.cols / op.groups, inverse);
     }
-    strips.set(1, [&](int64_t j) { return means[j] * op.gamma.at(r)[j]; });
+    strips.set(1, [&](int64_t j) { return factors[j] * op.gamma.at(r)[j]; });
     strips.set(2, [&](int64_t j) { return op.beta.at(r)[j]; });
     image.each([=, y = image.of(op.y)](int64_t e, int64_t i) { y[e] = std::fma(x[e] - mean[i], scale[i], beta[i]); });
   });
 }
 
+/// Queues the gradients of group normalization, one image per work item. With h the normalized input, dh = gamma dy and
+/// means over a group:
+///   dx = (dh - mean(dh) - h mean(dh h)) / sqrt(var + epsilon)
 void enqueue_group_norm(Stream& stream, const ops::LayerNormGrad& op) {
-  const RowSums parts(op.replicas, op.rows, 1, 2 * op.cols);  // of dbeta and dgamma
+  const RowSums parts(op.replicas, op.rows, 1, 2 * op.cols);  // each image's contribution to dbeta and dgamma
   each_item(stream, op.replicas, op.rows, op.intra_op, [=](int64_t r, int64_t row) {
     const ImageGroups image(op, r, row);
+    // The strips hold the mean, the inverse standard deviation, -mean(dh), -mean(dh h) and gamma of each channel.
     Strips strips(5, op.cols);
     for (const int64_t which : {0, 1}) strips.set(which, [&](int64_t j) { return image.saved(j, which); });
     const float *const x = image.of(op.x), *const dy = image.of(op.dy), *const mean = strips[0],
@@ -189,7 +202,7 @@ void enqueue_group_norm(Stream& stream, const ops::LayerNormGrad& op) {
     });
   });
   if (!op.dgamma) return;
-  stream.add({op.replicas, 1, false, [=](int64_t r, int64_t) {
+  stream.add({op.replicas, 1, /*cross_replica=*/false, [=](int64_t r, int64_t) {
                 double* const total = parts.at(r, 0);
                 for (int64_t row = 1; row < op.rows; ++row)
                   for (int64_t j = 0; j < 2 * op.cols; ++j) total[j] += parts.at(r, row)[j];
@@ -204,6 +217,7 @@ void enqueue(Stream& stream, const ops::BatchNorm& op) {
   if (op.training) batch_statistics(stream, op);
   each_row(stream, op.replicas, op.groups * op.rows, op.cols, op.intra_op, [op](int64_t r, int64_t begin, int64_t end) {
     each_group(op.rows, begin, end, [&](int64_t g, int64_t begin, int64_t end) {
+      // y = f((x - mean) * scale + beta). The three strips hold mean, scale = gamma / sqrt(var + epsilon), and beta.
       Strips parameters(3, op.cols);
       parameters.set(
           0, [&](int64_t j) { return op.training ? saved_of(op.saved, op, r, g, 0)[j] : op.running_mean.at(r)[j]; });
@@ -227,8 +241,9 @@ void enqueue(Stream& stream, const ops::BatchNorm& op) {
       });
     });
   });
+  // In evaluation, `saved` receives the running statistics.
   if (!op.training && op.saved) {
-    stream.add({op.replicas, 1, false, [op](int64_t r, int64_t) {
+    stream.add({op.replicas, 1, /*cross_replica=*/false, [op](int64_t r, int64_t) {
                   for (int64_t g = 0; g < op.groups; ++g)
                     for (int64_t j = 0; j < op.cols; ++j) {
                       const double variance = static_cast<double>(op.running_var.at(r)[j]) + op.epsilon;
@@ -239,8 +254,9 @@ void enqueue(Stream& stream, const ops::BatchNorm& op) {
   }
 }
 
-/// With h = (x - mean) * inverse:  dbeta = sum dy,  dgamma = sum dy h,
-/// dx = gamma * inverse * (dy - dbeta / rows - h * dgamma / rows), each over the group's rows.
+/// Queues the gradients of batch normalization. With inverse = 1 / sqrt(var + epsilon), h = (x - mean) * inverse and
+/// sums over the rows of a group:
+///   dbeta = sum dy,  dgamma = sum dy h,  dx = gamma * inverse * (dy - dbeta / rows - h * dgamma / rows)
 void enqueue(Stream& stream, const ops::BatchNormGrad& op) {
   const RowShape shape{op.replicas, op.groups, op.rows, op.cols};
   const RowSums sums =
@@ -261,7 +277,7 @@ void enqueue(Stream& stream, const ops::BatchNormGrad& op) {
         });
       });
   if (op.dgamma) {
-    stream.add({op.replicas, 1, false, [=](int64_t r, int64_t) {
+    stream.add({op.replicas, 1, /*cross_replica=*/false, [=](int64_t r, int64_t) {
                   for (int64_t j = 0; j < op.cols; ++j) {
                     double dbeta = 0, dgamma = 0;
                     for (int64_t g = 0; g < op.groups; ++g) {
@@ -278,19 +294,20 @@ void enqueue(Stream& stream, const ops::BatchNormGrad& op) {
     each_group(op.rows, begin, end, [&](int64_t g, int64_t begin, int64_t end) {
       const float *mean = saved_of(op.saved, op, r, g, 0), *inverse = saved_of(op.saved, op, r, g, 1);
       const double *sum = sums.at(r, g), n = static_cast<double>(op.rows);
+      // dx = scale * ((x - center) * tilt + dy - mean(dy)), where tilt = -inverse * mean(dy h).
       Strips parameters(4, op.cols);
       parameters.set(0, [&](int64_t j) { return mean[j]; });
       parameters.set(1, [&](int64_t j) { return sum[j] / n; });
       parameters.set(2, [&](int64_t j) { return -inverse[j] * sum[op.cols + j] / n; });
       parameters.set(3, [&](int64_t j) { return op.gamma ? op.gamma.at(r)[j] * inverse[j] : inverse[j]; });
       const float *x_base = group_of(op.x, op, r, g), *dy_base = group_of(op.dy, op, r, g);
-      const float *center = parameters[0], *dbeta = parameters[1], *tilt = parameters[2], *scale = parameters[3];
+      const float *center = parameters[0], *mean_dy = parameters[1], *tilt = parameters[2], *scale = parameters[3];
       float* to = group_of(op.dx, op, r, g);
       each_strip(begin, end, op.cols, [=](int64_t first, int64_t count) {
         const float *x = x_base + first, *dy = dy_base + first;
         float* dx = to + first;
 #pragma GCC ivdep  // dx may be dy
-        for (int64_t i = 0; i < count; ++i) dx[i] = scale[i] * std::fma(x[i] - center[i], tilt[i], dy[i] - dbeta[i]);
+        for (int64_t i = 0; i < count; ++i) dx[i] = scale[i] * std::fma(x[i] - center[i], tilt[i], dy[i] - mean_dy[i]);
       });
     });
   });
@@ -314,7 +331,8 @@ void enqueue(Stream& stream, const ops::LayerNorm& op) {
   });
 }
 
-/// Uses the formulas of BatchNormGrad with sums within a row; only dgamma and dbeta are summed across rows.
+/// Queues the gradients of layer normalization (see ops::LayerNormGrad for the formulas). dgamma and dbeta are sums
+/// over the rows, whereas each row of dx depends only on that row.
 void enqueue(Stream& stream, const ops::LayerNormGrad& op) {
   if (op.pixels * op.groups > 1) return enqueue_group_norm(stream, op);
   if (op.dgamma) {
@@ -331,7 +349,7 @@ void enqueue(Stream& stream, const ops::LayerNormGrad& op) {
             }
           }
         });
-    stream.add({op.replicas, 1, false, [=](int64_t r, int64_t) {
+    stream.add({op.replicas, 1, /*cross_replica=*/false, [=](int64_t r, int64_t) {
                   for (int64_t j = 0; j < op.cols; ++j) {
                     op.dbeta.at(r)[j] = static_cast<float>(sums.at(r, 0)[j]);
                     op.dgamma.at(r)[j] = static_cast<float>(sums.at(r, 0)[op.cols + j]);

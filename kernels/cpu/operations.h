@@ -21,7 +21,7 @@ template <class Body>
 void each_element(Stream& stream, int64_t replicas, int64_t count, bool intra_op, Body body) {
   constexpr int64_t kBlock = 16384;
   const int64_t blocks = intra_op ? (count + kBlock - 1) / kBlock : 1;
-  stream.add({replicas, blocks, false, [=](int64_t r, int64_t chunk) {
+  stream.add({replicas, blocks, /*cross_replica=*/false, [=](int64_t r, int64_t chunk) {
                 const int64_t begin = blocks == 1 ? 0 : chunk * kBlock;
                 const int64_t end = blocks == 1 ? count : std::min(count, begin + kBlock);
                 body(r, begin, end);
@@ -32,13 +32,14 @@ void each_element(Stream& stream, int64_t replicas, int64_t count, bool intra_op
 template <class Body>
 // NOLINTNEXTLINE(performance-unnecessary-value-param): the task keeps a copy of the body
 void each_item(Stream& stream, int64_t replicas, int64_t count, bool intra_op, Body body) {
-  stream.add({replicas, intra_op ? count : 1, false, [=](int64_t r, int64_t chunk) {
+  stream.add({replicas, intra_op ? count : 1, /*cross_replica=*/false, [=](int64_t r, int64_t chunk) {
                 if (intra_op) return body(r, chunk);
                 for (int64_t i = 0; i < count; ++i) body(r, i);
               }});
 }
 
-/// Holds the parts of a sum [R, count] that chunks compute in parallel. The first writes to the sum itself.
+/// Holds the partial results of a sum [R, count] whose chunks are computed in parallel. Chunk 0 writes directly to the
+/// sum, and each other chunk to a buffer of its own.
 class PartialSums {
  public:
   PartialSums(StridedPtr<float> sum, int64_t replicas, int64_t chunks, int64_t count)

@@ -26,18 +26,19 @@ Stepper::Stepper(const ops::Optimizer& o, int64_t r)
 
 /// Prefetches into the L1 cache. Always inlined, because GCC removes calls to functions that only prefetch.
 [[gnu::always_inline]] inline void Stepper::prefetch(int64_t begin, int64_t count) const {
-  for (const float* all : {w_, m_, v_})
-    for (int64_t i = 0; all && i < count; i += kLine) __builtin_prefetch(all + begin + i, 1);
+  for (const float* array : {w_, m_, v_})
+    for (int64_t i = 0; array && i < count; i += kLine) __builtin_prefetch(array + begin + i, 1);
 }
 
 void Stepper::step(int64_t begin, int64_t count, const float* g) const {
   // The first block is shortened so that the others start on a cache line. w, m and v have the same alignment.
   constexpr int64_t kBlock = 128, kAhead = 4 * kBlock;
-  const int64_t skew = offset_in_line(w_ + begin);
-  for (int64_t end = begin + count, some = kBlock - skew; begin < end; begin += some, g += some, some = kBlock) {
-    some = std::min(some, end - begin);
-    prefetch(begin + kAhead, some);
-    update(begin, some, g);
+  const int64_t misalignment = offset_in_line(w_ + begin);
+  for (int64_t end = begin + count, size = kBlock - misalignment; begin < end;
+       begin += size, g += size, size = kBlock) {
+    size = std::min(size, end - begin);
+    prefetch(begin + kAhead, size);
+    update(begin, size, g);
   }
 }
 
@@ -47,7 +48,7 @@ void Stepper::update(int64_t begin, int64_t count, const float* __restrict g) co
   float* __restrict m = m_ ? m_ + begin : nullptr;
   float* __restrict v = v_ ? v_ + begin : nullptr;
   using Kind = ops::Optimizer::Kind;
-  float none = 0.f;
+  float none = 0.f;  // stands in for a moment that the optimizer does not have
   switch (optimizer_.kind) {
     case Kind::kAdam:
       for (int64_t i = 0; i < count; ++i) formula.update<Kind::kAdam>(w[i], g[i], m[i], v[i]);
@@ -88,7 +89,7 @@ void enqueue(Stream& stream, const ops::Step& op) {
 }
 
 void enqueue(Stream& stream, const ops::Count& op) {
-  stream.add({op.replicas, 1, false, [n = op.n](int64_t r, int64_t) { ++*n.at(r); }});
+  stream.add({op.replicas, 1, /*cross_replica=*/false, [n = op.n](int64_t r, int64_t) { ++*n.at(r); }});
 }
 
 }  // namespace agon::cpu

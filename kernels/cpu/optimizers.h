@@ -37,13 +37,16 @@ class InterleavedStep {
   /// Starts the step and paces it to be nearly done after `calls` calls of advance(). finish() must follow.
   InterleavedStep(const Stepper& stepper, int64_t begin, int64_t count, const float* g, int64_t calls);
 
-  /// Updates the cache lines of weights that are due.
+  /// Performs one call's share of the step. Each call earns `rate_` cache lines of weights, which may be a fraction,
+  /// and updates the whole lines that have been earned.
   [[gnu::always_inline]] void advance() {
     constexpr int64_t kAhead = 16 * kLine;
     for (due_ += rate_; due_ >= kOne && done_ + kLine <= count_; due_ -= kOne, done_ += kLine) {
       float* __restrict w = w_ + done_, * __restrict m = m_ + done_, * __restrict v = v_ + done_;
       const float* __restrict g = g_ + done_;
-      __builtin_prefetch(w + kAhead), __builtin_prefetch(m + kAhead), __builtin_prefetch(v + kAhead);
+      __builtin_prefetch(w + kAhead);
+      __builtin_prefetch(m + kAhead);
+      __builtin_prefetch(v + kAhead);
       const formulas::OptimizerStep formula = stepper_->formula_;
 #pragma omp simd
       for (int i = 0; i < kLine; ++i) formula.update<ops::Optimizer::Kind::kAdam>(w[i], g[i], m[i], v[i]);
@@ -56,8 +59,7 @@ class InterleavedStep {
   static constexpr int64_t kOne = 256;
 
   const Stepper* stepper_;
-  /// offset by begin_
-  const float* g_;
+  const float* g_;      // gradients, from weight begin_ on
   float *w_, *m_, *v_;  // from weight begin_ on
   int64_t begin_, count_, done_;
   int64_t rate_, due_ = 0;  // cache lines per call, and lines due; fixed point with unit kOne

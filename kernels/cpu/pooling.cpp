@@ -31,13 +31,15 @@ float window_size(const Op& op, Window window) {
   return pixels;
 }
 
-/// Returns the sum of kOrder + 1 values, weighted by binomial coefficients. `last` is the last of them.
+/// Returns the sum of kOrder + 1 values with the weights [1, 1], [1, 2, 1] or [1, 3, 3, 1]. Order 1 ignores `second`
+/// and `third`, and order 2 ignores `third`.
 template <int kOrder>
 float binomial_sum(float first, float second, float third, float last) {
   return kOrder == 1 ? first + last : std::fma(float{kOrder}, kOrder == 2 ? second : second + third, first + last);
 }
 
-/// Blurs image b of replica r, first along the columns and then along the rows.
+/// Blurs image b of replica r, or computes its input gradient. The filter is separable, so each target row takes a
+/// vertical pass into `sums`, and then a horizontal pass.
 template <int kOrder>
 void blur(const ops::Blur& op, int64_t r, int64_t b) {
   const BlurGeometry g(op);
@@ -57,12 +59,14 @@ void blur(const ops::Blur& op, int64_t r, int64_t b) {
       return index < 0 ? zeros : source + index * line;
     };
     const float *const first = row(0), *const second = row(1), *const third = row(2), *const last = row(kOrder);
+    // The vertical pass combines kOrder + 1 source rows.
     for (int64_t begin = 0; begin < line; begin += source_run) {
       float* const inside = sums + g.pad * C + begin * (g.up - 1);
 #pragma GCC ivdep
       for (int64_t j = begin; j < begin + source_run; ++j)
         inside[j] = binomial_sum<kOrder>(first[j], second[j], third[j], last[j]);
     }
+    // The horizontal pass combines kOrder + 1 neighboring pixels, which are C floats apart.
     for (int64_t begin = 0; begin < target_line; begin += target_run) {
       const float* const s = sums + begin * (g.down - 1);
       for (int64_t j = begin; j < begin + target_run; ++j)
@@ -71,7 +75,8 @@ void blur(const ops::Blur& op, int64_t r, int64_t b) {
   }
 }
 
-/// Writes the tangent at the first maximum of each window.
+/// Computes the Jacobian-vector product of max pooling for one image: y is the value of `tangent` at the first maximum
+/// of each window of x.
 void max_tangent(const ops::Pool& op, const float* x, const float* tangent, float* y) {
   const int64_t channels = op.channels;
   float* const largest = scratch(kParameterSlot, channels);
@@ -123,28 +128,29 @@ void enqueue(Stream& stream, const ops::PoolGrad& op) {
     const int64_t channels = op.channels, in_size = op.height * op.width * channels;
     const int64_t out_size = op.out_height * op.out_width * channels;
     const float *x = op.x.at(r) + b * in_size, *y = op.y.at(r) + b * out_size, *dy = op.dy.at(r) + b * out_size;
-    float *dx = op.dx.at(r) + b * in_size, *open = scratch(kParameterSlot, channels);
+    float *dx = op.dx.at(r) + b * in_size, *buffer = scratch(kParameterSlot, channels);
     std::fill_n(dx, in_size, 0.f);
     each_window(op, [&](int64_t out, auto window) {
-      float* __restrict rest = open;  // gradient not yet routed to an input
+      float* __restrict unrouted = buffer;  // gradient not yet routed to an input
       if (op.kind == ops::Pool::Kind::kMax) {
+        // The first input that equals the maximum takes the whole gradient, and leaves 0 for later ties.
         const float* __restrict largest = y + out;
-        std::copy_n(dy + out, channels, rest);
+        std::copy_n(dy + out, channels, unrouted);
         window([&](int64_t in) {
           const float* __restrict from = x + in;
           float* __restrict to = dx + in;
           for (int64_t c = 0; c < channels; ++c) {
-            const bool hit = from[c] == largest[c];
-            to[c] += hit ? rest[c] : 0.f;
-            rest[c] = hit ? 0.f : rest[c];
+            const bool is_maximum = from[c] == largest[c];
+            to[c] += is_maximum ? unrouted[c] : 0.f;
+            unrouted[c] = is_maximum ? 0.f : unrouted[c];
           }
         });
       } else {
         const float pixels = window_size(op, window);
-        for (int64_t c = 0; c < channels; ++c) rest[c] = dy[out + c] / pixels;
+        for (int64_t c = 0; c < channels; ++c) unrouted[c] = dy[out + c] / pixels;
         window([&](int64_t in) {
           float* __restrict to = dx + in;
-          for (int64_t c = 0; c < channels; ++c) to[c] += rest[c];
+          for (int64_t c = 0; c < channels; ++c) to[c] += unrouted[c];
         });
       }
     });
@@ -163,6 +169,7 @@ void enqueue(Stream& stream, const ops::Upsample& op) {
     const float* x = op.x.at(r) + b * size;
     float* y = op.y.at(r) + b * size * f * f;
     const int64_t channels = op.channels, line = out_width * channels;
+    // Repeat each pixel f times to fill one output row, and then copy that row f - 1 times.
     for (int64_t i = 0; i < op.height; ++i, y += f * line) {
       float* to = y;
       for (int64_t j = 0; j < op.width; ++j, x += channels)
@@ -179,6 +186,7 @@ void enqueue(Stream& stream, const ops::UpsampleGrad& op) {
     float* dx = op.dx.at(r) + b * size;
     std::fill_n(dx, size, 0.f);
     const int64_t channels = op.channels;
+    // Row i of dy belongs to row i / f of dx, and f consecutive pixels add to the same pixel.
     for (int64_t i = 0; i < op.height * f; ++i) {
       float* __restrict to = dx + i / f * op.width * channels;
       const float* __restrict from = dy + i * out_width * channels;

@@ -36,25 +36,27 @@ Lanes upper(Lanes x) { return x >> 32; }
 #endif
 /// Sets how many Philox blocks are generated at once, into to[word][block].
 constexpr int kBlocksAtOnce = 32, kLanes = AGON_TILES / 64;
-/// Interleaves as many vectors as fit in registers, to hide the latency of the multiplications.
+/// Sets how many vectors are interleaved to hide the latency of the multiplications: as many as fit in registers.
 constexpr int kVectors = AGON_TILES / 128;
+/// Computes kLanes * kVectors consecutive Philox blocks from block `first` on, into to[word][block]. It is philox()
+/// with one block in each 64-bit lane.
 void make_some_blocks(const RandomWords& words, uint32_t first, uint32_t (*to)[kBlocksAtOnce]) {
-  const auto all = [](uint32_t word) { return Lanes{} + word; };
+  const auto broadcast = [](uint32_t word) { return Lanes{} + word; };
   Lanes a[kVectors], b[kVectors], c[kVectors], d[kVectors];
   for (int v = 0; v < kVectors; ++v) {
     a[v] = kNumbers + (first + static_cast<uint32_t>(kLanes * v));
-    b[v] = all(words.words[0]);
-    c[v] = all(words.words[1]);
-    d[v] = all(words.words[2]);
+    b[v] = broadcast(words.words[0]);
+    c[v] = broadcast(words.words[1]);
+    d[v] = broadcast(words.words[2]);
   }
   uint32_t key_low = static_cast<uint32_t>(words.seed), key_high = static_cast<uint32_t>(words.seed >> 32);
 #pragma GCC unroll 10
   for (int round = 0; round < 10; ++round) {
 #pragma GCC unroll 4
     for (int v = 0; v < kVectors; ++v) {
-      const Lanes p = multiply_32(a[v], all(kPhiloxFactorA)), q = multiply_32(c[v], all(kPhiloxFactorC));
-      a[v] = upper(q) ^ b[v] ^ all(key_low);
-      c[v] = upper(p) ^ d[v] ^ all(key_high);
+      const Lanes p = multiply_32(a[v], broadcast(kPhiloxFactorA)), q = multiply_32(c[v], broadcast(kPhiloxFactorC));
+      a[v] = upper(q) ^ b[v] ^ broadcast(key_low);
+      c[v] = upper(p) ^ d[v] ^ broadcast(key_high);
       b[v] = q;
       d[v] = p;
     }
@@ -76,8 +78,9 @@ void make_blocks(const RandomWords& words, uint32_t first, uint32_t (&to)[4][kBl
 #pragma GCC diagnostic pop
 #endif
 
-/// Writes elements begin .. end - 1 of a draw; `begin` must be a multiple of 4. make(block, numbers) converts one
-/// Philox block to four numbers.
+/// Writes random numbers begin .. end - 1 of the sequence `words` to `to`; `begin` must be a multiple of 4. make(block,
+/// numbers) converts one Philox block to four numbers, and with vector instructions also kBlocksAtOnce blocks at a
+/// time.
 template <class Make>
 void draw(const RandomWords& words, int64_t begin, int64_t end, float* __restrict to, Make make) {
   const int64_t blocks = (end - begin) / 4, rest = (end - begin) % 4;
@@ -152,7 +155,7 @@ void enqueue(Stream& stream, const ops::RandomFill& op) {
 
 void enqueue(Stream& stream, const ops::RandomLabels& op) {
   check_key(op.key);
-  stream.add({op.replicas, 1, false, [op](int64_t r, int64_t) {
+  stream.add({op.replicas, 1, /*cross_replica=*/false, [op](int64_t r, int64_t) {
                 const RandomWords words(op.key, r);
                 for (int64_t i = 0; i < op.count; ++i)
                   op.y.at(r)[i] =
@@ -180,7 +183,7 @@ void enqueue(Stream& stream, const ops::Dropout& op) {
 
 void enqueue(Stream& stream, const ops::Blend& op) {
   check_key(op.key);
-  stream.add({op.replicas, 1, false, [op](int64_t r, int64_t) {
+  stream.add({op.replicas, 1, /*cross_replica=*/false, [op](int64_t r, int64_t) {
                 const RandomWords words(op.key, r);
                 for (int64_t b = 0; b < op.batch; ++b) {
                   const float u = formulas::uniform(words.block(static_cast<uint32_t>(b / 4)).word[b % 4]);

@@ -8,7 +8,8 @@
 namespace agon::cpu {
 namespace {
 
-/// Holds the band matrix of one axis.
+/// Holds the resizing filter of one axis: for each target pixel, the range of source pixels that it reads, and their
+/// weights.
 struct Band {
   int64_t sources, targets, width;
   std::vector<ResizeAxis::Range> ranges;  // [targets]
@@ -19,12 +20,13 @@ struct Band {
     for (int32_t t = 0; t < targets; ++t) ranges.push_back(axis.row(t, weights.data() + t * width));
   }
 
-  /// Maps from [outer, sources, inner] to [outer, targets, inner].
+  /// Resizes the middle axis of `from` [outer, sources, inner] into `to` [outer, targets, inner].
   // NOLINTNEXTLINE(readability-function-cognitive-complexity): vectorized loops that rely on __restrict
   void apply(const float* __restrict from, float* __restrict to, int64_t outer, int64_t inner) const {
     constexpr int64_t kMinVectorized = 8;
 #if AGON_TILES
-    // A pixel of few channels is one vector, and several lines share the weights.
+    // With few channels (`inner`), a pixel fits into one masked vector, and kLines lines are resized together so that
+    // they share the loads of the weights. The loop after this one takes the remaining lines.
     for (constexpr int kLines = 8; inner < kMinVectorized && inner <= kVector && outer >= kLines;
          outer -= kLines, from += kLines * sources * inner, to += kLines * targets * inner) {
       const Lanes pixel = lanes(inner);

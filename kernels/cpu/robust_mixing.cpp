@@ -32,10 +32,11 @@ double squared_distance(const float* a, const float* b, int64_t count) {
   return std::isnan(sum) ? std::numeric_limits<double>::infinity() : sum;
 }
 
-/// Returns the index of the input that is closest to its nearest neighbors; the first one on ties.
+/// Returns the index of the input that Krum selects (Blanchard et al. 2017): the one with the smallest sum of squared
+/// distances to its n - tolerate - 2 nearest neighbors, and the first on ties. Each input has `count` elements.
 int64_t krum(const std::vector<const float*>& inputs, int64_t count, int64_t tolerate) {
   const auto n = static_cast<int64_t>(inputs.size());
-  const int64_t near = std::max<int64_t>(1, n - tolerate - 2);
+  const int64_t neighbors = std::max<int64_t>(1, n - tolerate - 2);
   int64_t best = 0;
   double min_score = std::numeric_limits<double>::infinity();
   for (int64_t i = 0; i < n; ++i) {
@@ -44,7 +45,7 @@ int64_t krum(const std::vector<const float*>& inputs, int64_t count, int64_t tol
       if (j != i) distances.push_back(squared_distance(inputs[i], inputs[j], count));
     std::sort(distances.begin(), distances.end());
     double score = 0;
-    for (int64_t j = 0; j < std::min(near, n - 1); ++j) score += distances[j];
+    for (int64_t j = 0; j < std::min(neighbors, n - 1); ++j) score += distances[j];
     if (score < min_score) {
       min_score = score;
       best = i;
@@ -57,9 +58,10 @@ int64_t krum(const std::vector<const float*>& inputs, int64_t count, int64_t tol
 
 void enqueue(Stream& stream, const ops::RobustMix& op) {
   constexpr int64_t kBlock = 1024;
-  const bool choose = op.rule == Rule::kKrum;
-  const int64_t chunks = choose ? 1 : (op.count + kBlock - 1) / kBlock;
-  stream.add({op.matrix->rows(), chunks, true, [op, choose](int64_t row, int64_t chunk) {
+  // Krum compares whole vectors, so each row is one work item. The other rules work on each coordinate separately.
+  const bool is_krum = op.rule == Rule::kKrum;
+  const int64_t chunks = is_krum ? 1 : (op.count + kBlock - 1) / kBlock;
+  stream.add({op.matrix->rows(), chunks, /*cross_replica=*/true, [op, is_krum](int64_t row, int64_t chunk) {
                 const auto first = static_cast<size_t>(op.matrix->begin[row]);
                 const auto last = static_cast<size_t>(op.matrix->begin[row + 1]);
                 if (first == last) return;
@@ -71,7 +73,7 @@ void enqueue(Stream& stream, const ops::RobustMix& op) {
                 }
                 const float scale = static_cast<float>(weight);
                 float* out = op.out.at(row);
-                if (choose) {
+                if (is_krum) {
                   const float* chosen = inputs[krum(inputs, op.count, op.tolerate)];
                   for (int64_t i = 0; i < op.count; ++i) out[i] = scale * chosen[i];
                   return;

@@ -36,7 +36,7 @@ template <class Body>
 // NOLINTNEXTLINE(performance-unnecessary-value-param): the task keeps a copy of the body
 void each_row(Stream& stream, int64_t replicas, int64_t rows, int64_t cols, bool intra_op, Body body) {
   const int64_t step = intra_op ? chunk_rows(cols) : std::max<int64_t>(rows, 1);
-  stream.add({replicas, (rows + step - 1) / step, false,
+  stream.add({replicas, (rows + step - 1) / step, /*cross_replica=*/false,
               [=](int64_t r, int64_t c) { body(r, c * step, std::min(rows, (c + 1) * step)); }});
 }
 
@@ -80,12 +80,15 @@ struct RowShape {
   int64_t cols;      ///< columns
 };
 
-/// Queues `sums` reductions over the rows of each group. add(replica, group, begin, end, total) must add rows begin ..
-/// end - 1 to total[sum * strip_width + position in the strip]. Short runs of rows are summed in float and their sums
-/// in double. The order depends only on the shape, not on `intra_op`.
+/// Queues `sums` separate column sums over the rows of each group, and returns the object that will hold them.
+///
+/// add(replica, group, begin, end, total) must add rows [begin, end) to `total` [sums, strip_width(cols)], strip by
+/// strip. These short sums are in float, and are then added in double. The order of summation depends only on the
+/// shape, not on `intra_op`.
 template <class Add>
 RowSums sum_rows(Stream& stream, const RowShape& shape, int64_t sums, bool intra_op, Add add) {
   const int64_t cols = shape.cols, rows = shape.rows, groups = shape.groups, width = strip_width(cols);
+  // A block of 64 strips is summed in float. A chunk, the work item of a thread, has `step` rows in whole blocks.
   const int64_t block = 64 * (width / cols);
   const int64_t step = (chunk_rows(cols) + block - 1) / block * block;
   const int64_t chunks = std::max<int64_t>(1, (rows + step - 1) / step);
@@ -111,10 +114,10 @@ RowSums sum_rows(Stream& stream, const RowShape& shape, int64_t sums, bool intra
         for (int64_t i = 0; i < size; ++i) result.at(r, group)[i] += result.at(r, group, chunk)[i];
   };
   if (intra_op) {
-    stream.add({shape.replicas, groups * chunks, false, sum_chunk});
-    if (chunks > 1) stream.add({shape.replicas, 1, false, combine});
+    stream.add({shape.replicas, groups * chunks, /*cross_replica=*/false, sum_chunk});
+    if (chunks > 1) stream.add({shape.replicas, 1, /*cross_replica=*/false, combine});
   } else {
-    stream.add({shape.replicas, 1, false, [=](int64_t r, int64_t) {
+    stream.add({shape.replicas, 1, /*cross_replica=*/false, [=](int64_t r, int64_t) {
                   for (int64_t piece = 0; piece < groups * chunks; ++piece) sum_chunk(r, piece);
                   combine(r, 0);
                 }});

@@ -6,7 +6,8 @@
 namespace agon::cpu {
 namespace {
 
-/// Returns the maximum of x [count]. It compares integers of the same order, because that reduction vectorizes.
+/// Returns the maximum of x [count]. The floats are mapped to integers that sort in the same order, because the
+/// compiler vectorizes an integer maximum, but not a floating-point one.
 float maximum(const float* x, int64_t count) {
   const auto flip = [](int32_t bits) { return bits ^ (bits >> 31 & INT32_MAX); };
   int32_t largest = INT32_MIN;

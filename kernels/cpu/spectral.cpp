@@ -30,23 +30,26 @@ void normalize(const float* x, float* y, int64_t count) {
 }  // namespace
 
 void enqueue(Stream& stream, const ops::SpectralNorm& op) {
+  // Power iteration: u <- w^T v / |w^T v|, then v <- w u / |w u|. The GEMMs leave their products in the workspace.
   if (op.updates) {
     enqueue(stream, power_iteration_product(op, /*transposed=*/true));
-    stream.add(
-        {op.replicas, 1, false, [op](int64_t r, int64_t) { normalize(op.workspace.at(r), op.u.at(r), op.cols); }});
+    stream.add({op.replicas, 1, /*cross_replica=*/false,
+                [op](int64_t r, int64_t) { normalize(op.workspace.at(r), op.u.at(r), op.cols); }});
   }
   enqueue(stream, power_iteration_product(op, /*transposed=*/false));
-  stream.add({op.replicas, 1, false, [op](int64_t r, int64_t) {
+  stream.add({op.replicas, 1, /*cross_replica=*/false, [op](int64_t r, int64_t) {
                 if (op.updates) normalize(op.workspace.at(r), op.v.at(r), op.rows);
-                const float sigma = *op.sigma.at(r) = static_cast<float>(dot(op.workspace.at(r), op.v.at(r), op.rows));
-                const float *const w = op.w.at(r), factor = sigma == 0.f ? 1.f : 1.f / sigma;
+                const auto sigma = static_cast<float>(dot(op.workspace.at(r), op.v.at(r), op.rows));  // v^T w u
+                *op.sigma.at(r) = sigma;
+                const float* const w = op.w.at(r);
+                const float factor = sigma == 0.f ? 1.f : 1.f / sigma;
                 float* const y = op.y.at(r);
                 for (int64_t i = 0, count = op.rows * op.cols; i < count; ++i) y[i] = w[i] * factor;
               }});
 }
 
 void enqueue(Stream& stream, const ops::SpectralGrad& op) {
-  stream.add({op.replicas, 1, false, [op](int64_t r, int64_t) {
+  stream.add({op.replicas, 1, /*cross_replica=*/false, [op](int64_t r, int64_t) {
                 const float *u = op.u.at(r), *v = op.v.at(r), factor = 1.f / *op.sigma.at(r);
                 float* g = op.g.at(r);
                 const auto g_dot_y = static_cast<float>(dot(g, op.y.at(r), op.rows * op.cols));

@@ -15,7 +15,7 @@ void pool_channels(Stream& stream, const ops::SqueezeExcitation& op, const Excit
   const int64_t B = op.batch;
   const int64_t C = op.channels;
   const int64_t size = op.pixels * C;
-  const float mean = 1.f / static_cast<float>(op.pixels);
+  const float inverse_pixels = 1.f / static_cast<float>(op.pixels);
   const RowSums sums = sum_rows(stream, {R, B, op.pixels, C}, 1, op.intra_op,
                                 [=](int64_t r, int64_t b, int64_t begin, int64_t end, float* total) {
                                   each_strip(begin, end, C, [&](int64_t first, int64_t count) {
@@ -32,7 +32,7 @@ void pool_channels(Stream& stream, const ops::SqueezeExcitation& op, const Excit
     const float* const logits = arrays.logits.at(r) + b * C;
     for (int64_t c = 0; c < C; ++c)
       arrays.pooled.at(r)[b * C + c] =
-          static_cast<float>(sums.at(r, b)[c]) * (op.dy ? Hardswish::gate_slope(logits[c]) : mean);
+          static_cast<float>(sums.at(r, b)[c]) * (op.dy ? Hardswish::gate_slope(logits[c]) : inverse_pixels);
   });
 }
 
@@ -41,33 +41,42 @@ void run_gate_layers(Stream& stream, const ops::SqueezeExcitation& op, const Exc
   const int64_t R = op.replicas;
   const int64_t B = op.batch;
   const int64_t C = op.channels;
+  // Queues to = from w, with w transposed in the backward pass. `widens` maps from the hidden units to the C channels.
   const auto multiply = [&](StridedPtr<float> from, StridedPtr<const float> w, StridedPtr<float> to, bool widens,
                             Epilogue epilogue) {
-    enqueue(stream, ops::Gemm{R, B, widens ? C : op.hidden, widens ? op.hidden : C, false, bool{op.dy}, from, w, to,
-                              false, Precision::kFp32, op.intra_op, epilogue});
+    enqueue(stream, ops::Gemm{.replicas = R,
+                              .m = B,
+                              .n = widens ? C : op.hidden,
+                              .k = widens ? op.hidden : C,
+                              .transpose_b = bool{op.dy},
+                              .a = from,
+                              .b = w,
+                              .c = to,
+                              .intra_op = op.intra_op,
+                              .epilogue = epilogue});
   };
   if (op.dy) {
-    multiply(arrays.pooled, op.w2, arrays.dhidden, false, {.factor = {arrays.hidden, Activation::kRelu}});
-    multiply(arrays.dhidden, op.w1, arrays.pooled, true, {});
+    multiply(arrays.pooled, op.w2, arrays.dhidden, /*widens=*/false, {.factor = {arrays.hidden, Activation::kRelu}});
+    multiply(arrays.dhidden, op.w1, arrays.pooled, /*widens=*/true, {});
   } else {
-    multiply(arrays.pooled, op.w1, arrays.hidden, false, {op.b1, Activation::kRelu});
-    multiply(arrays.hidden, op.w2, arrays.logits, true, {op.b2});
+    multiply(arrays.pooled, op.w1, arrays.hidden, /*widens=*/false, {op.b1, Activation::kRelu});
+    multiply(arrays.hidden, op.w2, arrays.logits, /*widens=*/true, {op.b2});
   }
 }
 
-/// Queues the product of x with the gates or, in the backward pass, that of dy plus the gradient through the means.
+/// Queues result = x * gate or, in the backward pass, result = dy * gate + the gradient through the means.
 void apply_gates(Stream& stream, const ops::SqueezeExcitation& op, const ExcitationArrays& arrays) {
   using formulas::Hardswish;
   const int64_t C = op.channels;
   const int64_t size = op.pixels * C;
-  const float mean = 1.f / static_cast<float>(op.pixels);
+  const float inverse_pixels = 1.f / static_cast<float>(op.pixels);
   each_item(stream, op.replicas, op.batch, op.intra_op, [=](int64_t r, int64_t b) {
     const int64_t width = strip_width(C);
     float *const gate = scratch(kStripSlot, 2 * width), *const shift = gate + width;
     for (int64_t i = 0; i < width; i += C)
       for (int64_t c = 0; c < C; ++c) {
         gate[i + c] = Hardswish::gate(arrays.logits.at(r)[b * C + c]);
-        shift[i + c] = op.dy ? mean * arrays.pooled.at(r)[b * C + c] : 0.f;
+        shift[i + c] = op.dy ? inverse_pixels * arrays.pooled.at(r)[b * C + c] : 0.f;
       }
     float* const result = op.result.at(r) + b * size;
     each_strip(0, op.pixels, C, [&](int64_t first, int64_t count) {

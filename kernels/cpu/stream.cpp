@@ -71,6 +71,7 @@ class Scratch {
   ~Scratch() {
     for (const Slot& slot : slots_) std::free(slot.memory);
   }
+  /// Returns slot `index`, after replacing its memory if that holds fewer than `floats` elements.
   float* get(int index, int64_t floats) {
     if (index >= static_cast<int>(slots_.size())) slots_.resize(static_cast<size_t>(index) + 1);
     Slot& slot = slots_[index];
@@ -93,8 +94,9 @@ class Scratch {
   std::vector<Slot> slots_;
 };
 
-/// Distributes the replicas of consecutive tasks among threads. A thread takes a replica through all tasks, except that
-/// the last few replicas take turns, so that the threads finish together.
+/// Distributes the replicas of consecutive tasks among threads. A thread normally takes one replica through all tasks.
+/// Once fewer replicas are waiting than there are threads, it runs only an eighth of the tasks and puts the replica
+/// back, so that the threads finish at about the same time.
 class ReplicaScheduler {
  public:
   ReplicaScheduler(std::span<const Task> tasks, int64_t threads) : tasks_(tasks), threads_(threads) {
@@ -145,7 +147,7 @@ class Stream::Pool {
     helpers_.reserve(threads);
     try {
       while (this->threads() < threads) helpers_.emplace_back([this] { helper_loop(); });
-    } catch (const std::system_error&) {
+    } catch (const std::system_error&) {  // Continue with the threads that have started.
     }
   }
   ~Pool() {
@@ -183,8 +185,9 @@ class Stream::Pool {
     start_.notify_all();
   }
 
-  /// Claims pieces by incrementing the ticket until none are left. A late thread claims a piece of the current region
-  /// or none. `piece_` stays valid until every claimed piece is done.
+  /// Runs pieces of the current region until none are left. A thread claims a piece by incrementing `ticket_`, which
+  /// holds the number of pieces in its high half and the next piece in its low half. A thread that wakes late therefore
+  /// claims a piece of the current region, or none. `piece_` stays valid until every claimed piece is done.
   void work() {
     for (uint64_t ticket = ticket_.load(std::memory_order_acquire);;) {
       const uint64_t count = ticket >> 32, index = ticket & 0xffffffffu;
@@ -201,6 +204,8 @@ class Stream::Pool {
     }
   }
 
+  /// Runs on each helper thread: waits for the next region, first by spinning and then asleep, and works on it. wake()
+  /// announces a region by incrementing `generation_`.
   void helper_loop() {
     omp_set_num_threads(1);  // no nested parallelism in oneDNN
     for (uint64_t seen = 0;;) {
@@ -257,6 +262,8 @@ void Stream::flush() {
   for (size_t begin = 0, end; begin < queue.size(); begin = end) {
     const Task& first = queue[begin];
     end = begin + 1;
+    // With enough replicas for all threads, a run of tasks with the same replicas is processed replica by replica.
+    // Otherwise all threads share the work items of one task.
     if (!first.cross_replica && first.replicas > 1 && first.replicas >= threads) {
       while (end < queue.size() && !queue[end].cross_replica && queue[end].replicas == first.replicas) ++end;
       ReplicaScheduler scheduler({&first, end - begin}, threads);

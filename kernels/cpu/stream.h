@@ -25,7 +25,7 @@ struct Task {
 /// threads.
 class Stream {
  public:
-  /// Starts `threads` threads. While the process is exclusive, it uses `max_threads` instead.
+  /// Creates a pool of `threads` threads. In exclusive mode, while the other ranks wait, it uses `max_threads` instead.
   Stream(int threads, int max_threads);
   ~Stream();
   Stream(const Stream&) = delete;

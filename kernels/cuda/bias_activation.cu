@@ -15,7 +15,7 @@ struct Forward {
   __device__ void operator()(int64_t r, uint32_t pack) const {
     const uint32_t i = pack * kWidth;
     Pack<kWidth> values[] = {Pack<kWidth>::load(output.c.at(r) + i)};
-    output.store(r, cols.remainder(i), {int64_t{i}}, {kWidth}, true, values);
+    output.store(r, cols.remainder(i), {int64_t{i}}, {kWidth}, /*packed=*/true, values);
   }
 };
 
@@ -50,8 +50,10 @@ struct BackwardAndBias {
     chunk.sum<kSums>(sums, [&](int64_t row) {
       const int64_t e = row * op.cols + chunk.col;
       float d = op.dy.at(chunk.r)[e];
-      if (op.activation != Activation::kNone)
-        op.dy.at(chunk.r)[e] = d *= activation_derivative(op.activation, op.slope, op.y.at(chunk.r)[e]);
+      if (op.activation != Activation::kNone) {
+        d *= activation_derivative(op.activation, op.slope, op.y.at(chunk.r)[e]);
+        op.dy.at(chunk.r)[e] = d;
+      }
       sums[0] += d;
     });
   }
@@ -68,7 +70,8 @@ void launch(Context& context, const ops::BiasActivation& op) {
   const int64_t count = op.rows * op.cols;
   if (count == 0) return;
   check_count(count);
-  const GemmOutput output{op.y, false, op.epilogue};
+  const GemmOutput output{.c = op.y, .accumulate = false, .epilogue = op.epilogue};
+  // A thread takes four floats if they are aligned. With a bias, the four must also lie in the same row.
   if (output.packs(op.epilogue.bias ? op.cols : count))
     launch_each_index(context, op.replicas, count / 4, Forward<4>{output, Divisor(op.cols)});
   else

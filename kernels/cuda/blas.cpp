@@ -16,6 +16,7 @@ void blas_gemm(Context& context, const ops::Gemm& p) {
   const cublasComputeType_t compute =
       p.precision == Precision::kTf32 ? CUBLAS_COMPUTE_32F_FAST_TF32 : CUBLAS_COMPUTE_32F;
   constexpr int64_t kMaxBatch = 1 << 15;
+  // cuBLAS is column-major, so this call computes C^T = B^T A^T: b comes before a, and n before m.
   for (int64_t first = 0; first < p.replicas; first += kMaxBatch)
     check(cublasGemmStridedBatchedEx(
               context.blas(), p.transpose_b ? CUBLAS_OP_T : CUBLAS_OP_N, p.transpose_a ? CUBLAS_OP_T : CUBLAS_OP_N,

@@ -12,6 +12,7 @@ template <class T>
 __device__ T block_sum(T value) {
   __shared__ T shared[kThreads];
   shared[threadIdx.x] = value;
+  // Tree reduction: in each round, the lower half of the remaining threads adds the values of the upper half.
   for (unsigned half = blockDim.x / 2; half > 0; half /= 2) {
     __syncthreads();
     if (threadIdx.x < half) shared[threadIdx.x] += shared[threadIdx.x + half];

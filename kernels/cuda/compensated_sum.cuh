@@ -8,7 +8,8 @@
 
 namespace agon::cuda {
 
-/// Adds floats with an error that hardly grows with their number: each rounding error joins the next term (Kahan 1965).
+/// Adds floats by Kahan summation (Kahan 1965): the rounding error of each addition is added to the next term, so the
+/// total error hardly grows with the number of terms.
 class CompensatedSum {
  public:
   AGON_DEVICE_INLINE void operator+=(float term) {

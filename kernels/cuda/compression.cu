@@ -10,7 +10,8 @@
 namespace agon::cuda {
 namespace {
 
-/// Accesses one row; write() stores the decoded value of an element.
+/// Gives access to one row of an ops::Compress. write() replaces an element by its decoded value, unless the row is
+/// being packed into a message.
 struct Row {
   float* x;
   int64_t cols;
@@ -41,12 +42,16 @@ __device__ T block_reduce(T value, Combine combine) {
   return result;
 }
 
-__device__ float rounded_to_bf16(float value) {  // to nearest, ties to even
+/// Rounds to the nearest bfloat16, ties to even. NaN stays NaN.
+__device__ float rounded_to_bf16(float value) {
   const uint32_t bits = std::bit_cast<uint32_t>(value);
-  const uint32_t kept = (bits & 0x7fffffffu) > 0x7f800000u ? bits | 0x400000u : bits + 0x7fffu + (bits >> 16 & 1u);
+  const bool is_nan = (bits & 0x7fffffffu) > 0x7f800000u;
+  const uint32_t kept = is_nan ? bits | 0x400000u : bits + 0x7fffu + (bits >> 16 & 1u);
   return std::bit_cast<float>(kept & 0xffff0000u);
 }
 
+/// Quantizes a row to multiples of step = max |x| / 127, with all threads of the block. A packed row holds the step as
+/// a float, and then one int8 for each value.
 __device__ void compress_int8(const Row& row) {
   const auto larger = [](float a, float b) { return formulas::larger(a, b); };
   float largest = 0.f;
@@ -56,6 +61,7 @@ __device__ void compress_int8(const Row& row) {
   for (int64_t i = threadIdx.x; i < row.cols; i += blockDim.x) {
     const float sent = row.x[i];
     if (row.packed) packing::store(row.packed + 4 + i, packing::int8_level(sent, step));
+    // Adding 0 turns -0 into +0, as a round trip through int8 would. Multiplying by 0 keeps a NaN.
     row.write(i, step > 0.f ? (rintf(sent / step) + 0.f) * step : 0.f * sent + 0.f);
   }
 }
@@ -77,6 +83,7 @@ __device__ int64_t count_from(const Row& row, uint32_t min_magnitude) {
 __device__ int block_inclusive_scan(int value) {
   __shared__ int shared[kThreads];
   shared[threadIdx.x] = value;
+  // Hillis-Steele scan: each round doubles the number of values in a thread's sum.
   for (unsigned distance = 1; distance < blockDim.x; distance *= 2) {
     __syncthreads();
     const int before = threadIdx.x >= distance ? shared[threadIdx.x - distance] : 0;
@@ -88,27 +95,30 @@ __device__ int block_inclusive_scan(int value) {
   return sum;
 }
 
+/// Keeps the `keep` values of largest magnitude in a row, with all threads of the block. A packed row holds 8 bytes for
+/// each kept value: its int32 index, and the float.
 __device__ void compress_top_k(const Row& row, int64_t keep) {
   // Finds the keep-th largest magnitude by radix selection, from the highest bit down.
   uint32_t threshold = 0;
   for (int bit = 30; bit >= 0; --bit)
     if (count_from(row, threshold | 1u << bit) >= keep) threshold |= 1u << bit;
   // On ties at the threshold, the first values are kept.
-  int64_t equals = keep - count_from(row, threshold + 1);
+  int64_t ties_to_keep = keep - count_from(row, threshold + 1);
   int64_t stored = 0;  // entries in row.packed
+  // Each thread takes one value of each stretch of blockDim.x values. Prefix sums number the ties and the kept values.
   for (int64_t begin = 0; begin < row.cols; begin += blockDim.x) {
     const int64_t i = begin + threadIdx.x;
-    const float sent = i < row.cols ? row.x[i] : 0.f;
-    const bool equal = i < row.cols && magnitude(sent) == threshold;
-    const int number = block_inclusive_scan(equal ? 1 : 0);
-    const bool kept = magnitude(sent) > threshold || (equal && number <= equals);
-    if (i < row.cols) row.write(i, kept ? sent : 0.f);
-    equals -= block_reduce(equal ? 1 : 0, [](int a, int b) { return a + b; });
+    const float value = i < row.cols ? row.x[i] : 0.f;
+    const bool is_tie = i < row.cols && magnitude(value) == threshold;
+    const int tie_number = block_inclusive_scan(is_tie ? 1 : 0);
+    const bool kept = magnitude(value) > threshold || (is_tie && tie_number <= ties_to_keep);
+    if (i < row.cols) row.write(i, kept ? value : 0.f);
+    ties_to_keep -= block_reduce(is_tie ? 1 : 0, [](int a, int b) { return a + b; });
     if (!row.packed) continue;
     const int64_t entry = stored + block_inclusive_scan(kept ? 1 : 0) - 1;
     if (kept) {
       packing::store(row.packed + 8 * entry, static_cast<int32_t>(i));
-      packing::store(row.packed + 8 * entry + 4, sent);
+      packing::store(row.packed + 8 * entry + 4, value);
     }
     stored += block_reduce(kept ? 1 : 0, [](int a, int b) { return a + b; });
   }
@@ -126,7 +136,7 @@ __global__ void __launch_bounds__(kThreads) compress(ops::Compress op) {
   }
 }
 
-/// Rounds element by element, so that long rows are not confined to one block.
+/// Rounds one element to bfloat16. It needs no reduction over the row, so a long row can use many blocks.
 struct CompressBf16 {
   ops::Compress op;
   __device__ void operator()(int64_t r, uint32_t i) const {
@@ -139,6 +149,7 @@ struct CompressBf16 {
   }
 };
 
+/// Rounds one element stochastically to bfloat16. One Philox block has the random bits for eight elements.
 struct CompressStochastic {
   ops::Compress op;
   __device__ void operator()(int64_t r, uint32_t i) const {
@@ -148,6 +159,7 @@ struct CompressStochastic {
   }
 };
 
+/// Decodes entry i of a packed row.
 struct DecompressEntry {
   ops::Decompress op;
   __device__ void operator()(int64_t row, uint32_t i) const {

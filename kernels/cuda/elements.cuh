@@ -30,8 +30,8 @@ struct Pack {
     else
       *to = value[0];
   }
-  /// Loads the first `count` floats of a pack, if any, and zeroes the rest. `packed` uses one access, which requires an
-  /// aligned pack that is either whole or empty.
+  /// Loads the first `count` floats of a pack, and zeroes the rest. If `packed` is true, it uses one access, so the
+  /// pack must be aligned and either whole or empty (count <= 0).
   static AGON_DEVICE_INLINE Pack load(const float* from, int count, bool packed) {
     Pack pack{};
     if (packed) {
@@ -42,7 +42,7 @@ struct Pack {
     }
     return pack;
   }
-  /// Stores the first `count` floats in the same way.
+  /// Stores the first `count` floats. `packed` has the same meaning as in load().
   AGON_DEVICE_INLINE void store(float* to, int count, bool packed) const {
     if (packed) {
       if (count > 0) store(to);
@@ -79,16 +79,19 @@ inline bool packs_match(std::initializer_list<Packed> operands) {
   return true;
 }
 
-/// Calls body.replica(r).run<kWidth>(i) for all elements of each replica. body.anchor(r) must return the address of
-/// element 0 of any packed operand.
+/// Runs an element-wise operation on `count` elements of each replica. `body` must have two methods:
+///   replica(r)  returns an object whose run<kWidth>(i) processes the elements i .. i + kWidth - 1 of replica r
+///   anchor(r)   returns the address of element 0 of any operand, from which the alignment is derived
+/// With kPacked, threads process four elements at a time.
 template <bool kPacked, class Body>
 __global__ void __launch_bounds__(kThreads) each_element(int64_t replicas, int64_t count, Body body) {
   for (int64_t r = blockIdx.y; r < replicas; r += gridDim.y) {
     const auto replica = body.replica(r);
     const int64_t step = static_cast<int64_t>(gridDim.x) * blockDim.x;
     if constexpr (kPacked) {
-      const int64_t misplaced = static_cast<int64_t>(reinterpret_cast<uintptr_t>(body.anchor(r)) / 4 % 4);
-      int64_t head = (4 - misplaced) % 4;
+      // `head` counts the elements before the first 16-byte boundary, and `tail` is the first one after the last pack.
+      const int64_t misalignment = static_cast<int64_t>(reinterpret_cast<uintptr_t>(body.anchor(r)) / 4 % 4);
+      int64_t head = (4 - misalignment) % 4;
       if (head > count) head = count;
       const int64_t packs = (count - head) / 4, tail = head + packs * 4;
       for (int64_t p = AGON_THREAD_X; p < packs; p += step) replica.template run<4>(head + 4 * p);

@@ -16,6 +16,7 @@ __device__ int64_t label_of(const Op& op, int64_t r, int64_t b, DeviceError* dev
   return -1;
 }
 
+/// Computes element e of y = table[label] x + shift[label].
 struct Embedding {
   ops::Embedding op;
   Divisor cols, pixels;
@@ -29,12 +30,13 @@ struct Embedding {
   }
 };
 
-/// Uses one thread per table element, which scans the batch in order, followed by one thread per element of dx.
+/// Computes one element of the gradients. Each of the first `table_size` threads computes one element of dtable and
+/// dshift, by scanning the batch in order. Each further thread computes one element of dx.
 struct EmbeddingGrad {
   ops::EmbeddingGrad op;
   Divisor cols, pixels;
   uint32_t table_size;  // 0 without dtable
-  Update update;        // of the table by a fused ops::Step; without one its weights are null
+  Update update;        // the optimizer of a fused ops::Step on the table; its weights are null if there is none
   DeviceError* device_error;
 
   __device__ void operator()(int64_t r, uint32_t e) const {
@@ -45,19 +47,19 @@ struct EmbeddingGrad {
       if (label >= 0) op.dx.at(r)[e] = dy[e] * op.table.at(r)[label * op.cols + cols.remainder(e)];
       return;
     }
-    const int64_t own = cols.quotient(e), col = cols.remainder(e);
-    CompensatedSum sum, shift;
+    const int64_t table_row = cols.quotient(e), col = cols.remainder(e);
+    CompensatedSum table_grad, shift_grad;
     for (int64_t sample = 0; sample < op.batch / op.pixels; ++sample) {
-      if (label_of(op, r, sample, device_error) != own) continue;
+      if (label_of(op, r, sample, device_error) != table_row) continue;
       for (int64_t b = sample * op.pixels; b < (sample + 1) * op.pixels; ++b) {
         const float grad = dy[b * op.cols + col];
-        sum += grad * op.x.at(r)[b * op.cols + col];
-        shift += grad;
+        table_grad += grad * op.x.at(r)[b * op.cols + col];
+        shift_grad += grad;
       }
     }
-    op.dtable.at(r)[e] = sum.value();
-    if (op.dshift) op.dshift.at(r)[e] = shift.value();
-    if (update.o.w) update.at(r).step(e, Pack<1>{{sum.value()}});
+    op.dtable.at(r)[e] = table_grad.value();
+    if (op.dshift) op.dshift.at(r)[e] = shift_grad.value();
+    if (update.o.w) update.at(r).step(e, Pack<1>{{table_grad.value()}});
   }
 };
 
@@ -76,18 +78,22 @@ struct TableGradOfImages {
       sums[1] += dy[pixel * op.cols];
     });
   }
+  /// Adds up the sums of the samples of each class, for channel `col`.
   __device__ void finish(int64_t r, int64_t col, const RowTotals<kSums>& totals) const {
-    for (int64_t own = 0; own < op.classes; ++own) {
-      CompensatedSum sum, shift;
+    for (int64_t table_row = 0; table_row < op.classes; ++table_row) {
+      CompensatedSum table_grad, shift_grad;
       for (int64_t sample = 0; sample < samples; ++sample)
-        if (label_of(op, r, sample, device_error) == own) sum += totals.of(sample, 0), shift += totals.of(sample, 1);
-      op.dtable.at(r)[own * op.cols + col] = sum.value();
-      if (op.dshift) op.dshift.at(r)[own * op.cols + col] = shift.value();
+        if (label_of(op, r, sample, device_error) == table_row) {
+          table_grad += totals.of(sample, 0);
+          shift_grad += totals.of(sample, 1);
+        }
+      op.dtable.at(r)[table_row * op.cols + col] = table_grad.value();
+      if (op.dshift) op.dshift.at(r)[table_row * op.cols + col] = shift_grad.value();
     }
   }
 };
 
-/// Uses one thread per sample.
+/// Computes the projection discriminator's logit of sample b or, in the backward pass, the gradient of its row of x.
 struct Projection {
   ops::Projection op;
   DeviceError* device_error;
@@ -113,14 +119,17 @@ void launch(Context& context, const ops::Embedding& op) {
 void launch(Context& context, const ops::EmbeddingGrad& op) { launch(context, op, ops::Step{}); }
 
 void launch(Context& context, const ops::EmbeddingGrad& op, const ops::Step& step) {
-  constexpr int64_t kMaxClasses = 32;  // With more, the table alone has enough threads.
-  if (const int64_t samples = op.batch / op.pixels;
-      op.dtable && op.pixels >= 16 && op.classes <= kMaxClasses && samples > 0) {
+  // One thread per table element is too few if the table is small and the samples are images. Then a reduction over the
+  // pixels computes the table's gradient, and dx and the optimizer step take launches of their own.
+  constexpr int64_t kMaxClasses = 32;
+  constexpr int64_t kMinPixels = 16;
+  const int64_t samples = op.batch / op.pixels;
+  if (op.dtable && op.pixels >= kMinPixels && op.classes <= kMaxClasses && samples > 0) {
     sum_rows(context, {op.replicas, samples, op.pixels, op.cols},
              TableGradOfImages{op, samples, context.device_error()});
-    ops::EmbeddingGrad rest = op;
-    rest.dtable = rest.dshift = {};
-    launch(context, rest);
+    ops::EmbeddingGrad input_grad_only = op;
+    input_grad_only.dtable = input_grad_only.dshift = {};
+    launch(context, input_grad_only);
     if (step.replicas > 0) launch(context, step);
     return;
   }

@@ -8,7 +8,7 @@
 
 namespace agon::cuda {
 
-/// Returns f'(x) as a function of ActivationGrad::at, dispatching per element as formulas::activate() does.
+/// Returns the derivative of an activation, given its output y (for kHardswish, its input).
 AGON_DEVICE_INLINE float activation_derivative(Activation activation, float slope, float y) {
   switch (activation) {
     case Activation::kNone:
@@ -41,12 +41,14 @@ struct GemmOutput {
            is_packed(epilogue.factor.at, run);
   }
 
-  /// Writes up to kWidth columns, from `col` on, of kRows rows of replica r. Row i has count[i] of them, at offset[i]
-  /// in c. Issues all loads before the first store, since the compiler must assume that they alias.
+  /// Applies the epilogue to a thread's sums [kRows, kWidth] and writes them to replica r of c. The sums start at
+  /// column `col`. Row i goes to offset[i] in c, and only its first count[i] values are valid. `packed` enables 16-byte
+  /// accesses.
   template <int kWidth, int kRows>
   __device__ void store(int64_t r, int64_t col, const int64_t (&offset)[kRows], const int (&count)[kRows], bool packed,
                         Pack<kWidth> (&sum)[kRows]) const {
     using P = Pack<kWidth>;
+    // Combines the sums with the same elements of another array. All rows are loaded first, so that the loads overlap.
     const auto combine = [&](const float* from, auto operation) {
       P loaded[kRows];
       for (int i = 0; i < kRows; ++i) loaded[i] = P::load(from + offset[i], count[i], packed);

@@ -19,6 +19,7 @@ struct Fill {
   AGON_DEVICE_INLINE const float* anchor(int64_t r) const { return op.y.at(r); }
 };
 
+/// Computes y <- a y + b x on contiguous arrays, as a body of each_element.
 struct Axpby {
   ops::Axpby op;
   struct Replica {
@@ -91,8 +92,8 @@ void launch(Context& context, const ops::Axpby& op) {
 void launch(Context& context, const ops::Advance& op) { launch_kernel(context, advance, dim3(1), dim3(1), op.counter); }
 
 void launch_copy(Context& context, void* to, const void* from, size_t bytes) {
-  const auto words = [](const void* address) { return reinterpret_cast<uintptr_t>(address) % 4 == 0; };
-  if (bytes % 4 == 0 && words(to) && words(from)) {
+  const auto is_word_aligned = [](const void* address) { return reinterpret_cast<uintptr_t>(address) % 4 == 0; };
+  if (bytes % 4 == 0 && is_word_aligned(to) && is_word_aligned(from)) {
     const CopyWords body{static_cast<float*>(to), static_cast<const float*>(from)};
     launch_each_element(context, 1, static_cast<int64_t>(bytes / 4),
                         {StridedPtr<float>{body.to, 0}, StridedPtr<const float>{body.from, 0}}, body);

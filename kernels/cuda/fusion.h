@@ -12,14 +12,16 @@ namespace agon::cuda {
 inline bool can_fuse(const ops::Count& count, const ops::BiasActivationGrad& grad) {
   return grad.dbias && grad.cols > 0 && grad.replicas == count.replicas;
 }
-/// Queues the first bias gradient of a backward pass, which also advances the optimizer's step counts.
+/// Queues a BiasActivationGrad and the increment of the optimizer's step counts as one launch. This pair occurs at the
+/// start of a backward pass.
 void launch(Context& context, const ops::Count& count, const ops::BiasActivationGrad& grad);
 
 inline bool can_fuse(const ops::EmbeddingGrad& grad, const ops::Step& step) {
   return !grad.dx && step.g.data == grad.dtable.data && step.g.stride == grad.dtable.stride &&
          step.replicas == grad.replicas && step.count == grad.classes * grad.cols;
 }
-/// Queues the gradient of a network's first layer, if that is an embedding, and the optimizer step of its table.
+/// Queues the gradient of an embedding table and the optimizer step on that table together. This pair occurs if the
+/// embedding is a network's first layer, which needs no input gradient.
 void launch(Context& context, const ops::EmbeddingGrad& grad, const ops::Step& step);
 
 inline bool can_fuse(const ops::GanLoss& real, const ops::GanLoss& fake) {
@@ -30,7 +32,7 @@ inline bool can_fuse(const ops::GanLoss& real, const ops::GanLoss& fake) {
 void launch(Context& context, const ops::GanLoss& real, const ops::GanLoss& fake);
 
 inline bool can_fuse(const ops::RandomFill& latents, const ops::RandomLabels& labels) {
-  // The labels may get the memory of latents that were never used.
+  // If the latents are never read, their memory may be reused for the labels. One launch would then race on it.
   return latents.replicas == labels.replicas && static_cast<void*>(latents.y.data) != labels.y.data;
 }
 /// Queues the sampling of a generator's latents and labels.

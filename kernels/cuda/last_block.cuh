@@ -6,9 +6,9 @@
 
 namespace agon::cuda {
 
-/// Returns true in the last of `blocks` blocks to call it with this counter (see Context::counters()). That block can
-/// read what the others wrote before their calls. No block waits, and the counter ends at zero again. All threads of a
-/// block must call it.
+/// Returns true in the block that is the last of `blocks` blocks to call this function with `counter` (see
+/// Context::counters()). That block can read what the other blocks wrote before their calls, and so finish a reduction.
+/// No block waits, and the counter is reset to zero. All threads of a block must call it.
 __device__ inline bool is_last_block(uint32_t* counter, uint32_t blocks) {
   __shared__ bool last;
   __threadfence();

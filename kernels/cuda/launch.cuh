@@ -25,6 +25,12 @@ void launch_kernel(Context& context, void (*kernel)(Parameters...), dim3 grid, d
   check(cudaLaunchKernelEx(&config, kernel, static_cast<Parameters>(arguments)...), "launching a kernel");
 }
 
+/// Holds the result of Divisor::divmod().
+struct DivmodResult {
+  uint32_t quotient;   ///< n / divisor
+  uint32_t remainder;  ///< n % divisor
+};
+
 /// Divides by an invariant integer with a multiplication and a shift (Granlund & Montgomery 1994). Dividends must be
 /// below 2^31.
 class Divisor {
@@ -39,11 +45,11 @@ class Divisor {
   }
   /// Returns n % divisor.
   AGON_DEVICE_INLINE uint32_t remainder(uint32_t n) const { return n - quotient(n) * divisor_; }
-  /// Returns n % divisor and replaces n with n / divisor, which peels the innermost index off a flat index.
-  AGON_DEVICE_INLINE uint32_t divmod(uint32_t& n) const {
-    const uint32_t q = quotient(n), r = n - q * divisor_;
-    n = q;
-    return r;
+  /// Returns n / divisor and n % divisor, like Python's divmod(). Use it to split a flat index into an outer and an
+  /// inner index: `const auto [row, col] = width.divmod(pixel);`
+  AGON_DEVICE_INLINE DivmodResult divmod(uint32_t n) const {
+    const uint32_t q = quotient(n);
+    return {.quotient = q, .remainder = n - q * divisor_};
   }
   /// Returns the divisor.
   AGON_DEVICE_INLINE uint32_t value() const { return divisor_; }

@@ -7,7 +7,7 @@
 namespace agon::cuda {
 namespace {
 
-constexpr int64_t kLongRow = 2048;
+constexpr int64_t kLongRow = 2048;  // A group with at least this many values gets a whole block instead of a warp.
 
 /// Returns the mean of value(i) over i < count to the kLanes threads of a row.
 template <int64_t kLanes, class Value>
@@ -21,7 +21,8 @@ __device__ float row_mean(int64_t count, Value value) {
   }
 }
 
-/// Locates the values that share their statistics: the channels of a group, at all pixels of a row.
+/// Locates the values of each normalization group: `width` consecutive channels, at all pixels of one row of x [rows,
+/// pixels, cols]. A group is identified by its flat index in [rows, groups].
 struct Groups {
   Divisor groups, width;
   uint32_t cols, pixels;
@@ -35,17 +36,18 @@ struct Groups {
   }
   /// Returns the number of values in a group.
   AGON_DEVICE_INLINE int64_t size() const { return pixels * width.value(); }
-  /// Returns the channel of value i of a group, which counts through all rows.
+  /// Returns the channel of value i of a group.
   AGON_DEVICE_INLINE uint32_t channel(int64_t group, int64_t i) const {
     return groups.remainder(static_cast<uint32_t>(group)) * width.value() + width.remainder(static_cast<uint32_t>(i));
   }
-  /// Returns its offset in the replica.
+  /// Returns the offset of value i of a group within one replica of x.
   AGON_DEVICE_INLINE uint32_t at(int64_t group, int64_t i) const {
     return (groups.quotient(static_cast<uint32_t>(group)) * pixels + width.quotient(static_cast<uint32_t>(i))) * cols +
            channel(group, i);
   }
 };
 
+/// Normalizes one group with kLanes threads, and saves its mean and inverse standard deviation.
 template <int64_t kLanes>
 struct LayerNormForward {
   ops::LayerNorm op;
@@ -66,7 +68,8 @@ struct LayerNormForward {
   }
 };
 
-/// Computes dx as batch normalization does, with sums within a group.
+/// Computes dx = (dh - mean(dh) - h mean(dh h)) / sqrt(var + epsilon) for one group, with kLanes threads. h is the
+/// normalized input, and dh = gamma dy.
 template <int64_t kLanes>
 struct LayerNormInputGradient {
   ops::LayerNormGrad op;
@@ -89,6 +92,8 @@ struct ParameterGradients {
   Divisor pixels, width;
 
   __device__ void sum(const RowChunk& chunk, float* sums) const {
+    // op.saved is [rows, groups, 2]: the mean and the inverse standard deviation. `first` is this channel's group in
+    // row 0.
     const float* const first = op.saved.at(chunk.r) + width.quotient(static_cast<uint32_t>(chunk.col)) * 2;
     const float *const x = op.x.at(chunk.r) + chunk.col, *const dy = op.dy.at(chunk.r) + chunk.col;
     chunk.sum<kSums>(sums, [&](int64_t pixel) {
@@ -104,6 +109,7 @@ struct ParameterGradients {
   }
 };
 
+/// Launches Body for each group, with a whole block if the groups are large and with a warp otherwise.
 template <template <int64_t> class Body, class Op>
 void launch_rows(Context& context, const Op& op) {
   const Groups groups(op);

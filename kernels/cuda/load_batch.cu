@@ -7,7 +7,7 @@
 namespace agon::cuda {
 namespace {
 
-constexpr int64_t kBlockValues = 8 * kThreads;  // of one sample
+constexpr int64_t kBlockValues = 8 * kThreads;  // values of one sample that a block loads
 
 /// Returns the dataset index of sample i of replica r's batch. Reports a DeviceError and returns -1 for an empty shard.
 __device__ int64_t chosen(const ops::LoadBatch& op, int64_t r, int64_t i, DeviceError* device_error) {
@@ -19,6 +19,7 @@ __device__ int64_t chosen(const ops::LoadBatch& op, int64_t r, int64_t i, Device
     return -1;
   }
   const auto count = static_cast<uint64_t>(samples);
+  // The position counts all samples that the worker has drawn so far. It gives the epoch, and the place in its shuffle.
   const uint64_t position =
       (iteration * op.draws + op.key.draw) * static_cast<uint64_t>(op.batch) + static_cast<uint64_t>(i);
   const Shuffle order =
@@ -26,7 +27,9 @@ __device__ int64_t chosen(const ops::LoadBatch& op, int64_t r, int64_t i, Device
   return op.indices[op.begin[worker] + order(static_cast<uint32_t>(position % count))];
 }
 
-/// Loads a part of a sample per block. blockIdx.x selects both. Without op.begin, it loads the samples in their order.
+/// Converts samples from the dataset's layout [C, H, W] to channels-last floats. A sample is split into `parts`,
+/// and blockIdx.x is a flat index in [B, parts]. If op.begin is null, the samples are read in order instead of
+/// being drawn from the shards.
 __global__ void __launch_bounds__(kThreads)
     load_batch(ops::LoadBatch op, Divisor channels, Divisor parts, DeviceError* device_error) {
   __shared__ int64_t sample;
@@ -35,6 +38,7 @@ __global__ void __launch_bounds__(kThreads)
                 end = begin + kBlockValues < size ? begin + kBlockValues : size;
   for (int64_t r = blockIdx.y; r < op.replicas; r += gridDim.y) {
     __syncthreads();  // the previous replica's sample has been read
+    // One thread chooses the sample for the whole block. The block of the first part also writes the label.
     if (threadIdx.x == 0) {
       sample = op.begin ? chosen(op, r, i, device_error) : r * op.batch + i;
       if (op.y && sample >= 0 && begin == 0) op.y.at(r)[i] = op.labels ? op.labels[sample] : 0;
@@ -43,8 +47,8 @@ __global__ void __launch_bounds__(kThreads)
     if (sample < 0) continue;
     float* to = op.x.at(r) + i * size;
     for (int64_t e = begin + threadIdx.x; e < end; e += blockDim.x) {  // [C, pixels] -> [pixels, C]
-      auto pixel = static_cast<uint32_t>(e);
-      const int64_t from = sample * size + channels.divmod(pixel) * pixels + pixel;
+      const auto [pixel, channel] = channels.divmod(static_cast<uint32_t>(e));
+      const int64_t from = sample * size + channel * pixels + pixel;
       to[e] = op.points ? op.points[from] : std::fma(static_cast<float>(op.images[from]), op.scale, op.shift);
     }
   }
@@ -58,7 +62,8 @@ void load(Context& context, const ops::LoadBatch& op) {
                 dim3(kThreads), op, Divisor(op.channels), Divisor(parts), context.device_error());
 }
 
-/// Writes the labels of a part [replicas, batch] of the batches, and its indices as a MappedDataset::request.
+/// Draws the samples for a part [replicas, batch] of the batches of a streamed dataset. Writes their labels to op.y,
+/// and their indices to `request` (see MappedDataset::request), from which the host learns what to copy.
 struct Request {
   ops::LoadBatch op;
   int64_t first_replica, replicas, first_sample, batch;
@@ -73,7 +78,7 @@ struct Request {
   }
 };
 
-/// Returns `op` reading from `samples`.
+/// Returns a copy of `op` whose dataset is at `samples`.
 ops::LoadBatch reading(ops::LoadBatch op, const void* samples) {
   if (op.points)
     op.points = static_cast<const float*>(samples);
@@ -82,8 +87,9 @@ ops::LoadBatch reading(ops::LoadBatch op, const void* samples) {
   return op;
 }
 
-/// Loads batches in parts that fit into the staging buffer. The GPU chooses the samples and the host copies them, both
-/// in stream order, so that a graph can replay it.
+/// Loads batches from a dataset in host memory, in parts that fit into the staging buffer. For each part, the GPU draws
+/// the indices, the host copies those samples into the buffer, and the GPU converts them. All three steps are queued on
+/// the stream, so that a CUDA graph can replay them.
 void stream_batches(Context& context, const ops::LoadBatch& op, const MappedDataset& dataset) {
   const int64_t max_replicas = std::max<int64_t>(1, dataset.capacity / op.batch);
   ops::LoadBatch part = reading(op, dataset.staged);

@@ -8,12 +8,14 @@
 namespace agon::cuda {
 namespace {
 
+/// Returns true if the label is in range. Otherwise reports a DeviceError.
 __device__ bool is_class(int32_t label, int64_t classes, DeviceError* device_error) {
   if (label >= 0 && label < classes) return true;
   report_error(device_error, DeviceError::kHeadLabel, label, classes);
   return false;
 }
 
+/// Adds total / batch to the loss of replica r, if `loss` is given.
 __device__ void add_mean(const StridedPtr<float>& loss, int64_t r, double total, int64_t batch) {
   if (loss && threadIdx.x == 0) *loss.at(r) += static_cast<float>(total / static_cast<double>(batch));
 }
@@ -25,10 +27,12 @@ __device__ void gan_loss_term(const ops::GanLoss& op, int64_t r, DeviceError* de
     const int64_t row = b * (1 + op.classes);
     const float* logits = op.logits.at(r) + row;
     float* gradient = op.dlogits.at(r) + row;
+    // Column 0 is the real/fake logit. A relativistic loss subtracts the logit of the paired sample.
     const float paired = op.paired_logits ? op.paired_logits.at(r)[row] : 0.f;
     const formulas::ValueAndGrad adversarial = formulas::gan_loss(op.kind, op.role, logits[0] - paired);
     gradient[0] = op.scale * adversarial.grad;
     total += formulas::pair_weighted(op, adversarial.value);
+    // The other columns are the logits of the auxiliary classifier.
     if (op.classes == 0) continue;
     const int32_t label = op.labels.at(r)[b];
     if (!is_class(label, op.classes, device_error)) continue;
@@ -38,7 +42,7 @@ __device__ void gan_loss_term(const ops::GanLoss& op, int64_t r, DeviceError* de
   add_mean(op.loss, r, block_sum(total), op.batch);
 }
 
-/// Computes one term and then another, unless that has no replicas.
+/// Computes one or two terms of the GAN loss, with one block per replica. `second` is skipped if it has no replicas.
 __global__ void __launch_bounds__(kThreads)
     gan_loss(ops::GanLoss first, ops::GanLoss second, DeviceError* device_error) {
   for (int64_t r = blockIdx.x; r < first.replicas; r += gridDim.x) {
@@ -47,7 +51,8 @@ __global__ void __launch_bounds__(kThreads)
   }
 }
 
-/// Computes penalties [R, B] from |g|^2, with the samples as the replicas of sum_rows().
+/// Computes the gradient penalty of each sample from |g|^2, into penalties [R, B]. For sum_rows(), each sample is a
+/// replica.
 struct Penalties {
   static constexpr int kSums = 1;
   ops::GradientPenalty op;
@@ -55,8 +60,7 @@ struct Penalties {
   formulas::ValueAndGrad* penalties;
 
   __device__ void sum(const RowChunk& chunk, float* sums) const {
-    auto r = static_cast<uint32_t>(chunk.r);
-    const int64_t b = batch.divmod(r);
+    const auto [r, b] = batch.divmod(static_cast<uint32_t>(chunk.r));
     const float* g = op.g.at(r) + b * op.cols;
     chunk.sum<kSums>(sums, [&](int64_t i) { sums[0] = std::fma(g[i], g[i], sums[0]); });
   }
@@ -72,11 +76,11 @@ struct GradientPenalty {
   const formulas::ValueAndGrad* penalties;
 
   __device__ void operator()(int64_t r, uint32_t i) const {
-    const formulas::ValueAndGrad* own = penalties + r * op.batch;
-    op.dg.at(r)[i] = own[cols.quotient(i)].grad * op.g.at(r)[i];
+    const formulas::ValueAndGrad* of_sample = penalties + r * op.batch;
+    op.dg.at(r)[i] = of_sample[cols.quotient(i)].grad * op.g.at(r)[i];
     if (i > 0 || !op.value) return;
     CompensatedSum total;
-    for (int64_t b = 0; b < op.batch; ++b) total += own[b].value;
+    for (int64_t b = 0; b < op.batch; ++b) total += of_sample[b].value;
     *op.value.at(r) += total.value() / static_cast<float>(op.batch);
   }
 };
@@ -106,6 +110,7 @@ void launch(Context& context, const ops::GanLoss& op) { launch(context, op, ops:
 void launch(Context& context, const ops::GradientPenalty& op) {
   const RowShape shape{op.replicas * op.batch, 1, op.cols, 1};
   if (shape.replicas == 0) return;
+  // sum_rows() uses the start of the workspace for its partial sums. The penalties, two floats each, follow them.
   const int64_t partial = partial_row_sums<Penalties>(shape);
   auto* penalties =
       reinterpret_cast<formulas::ValueAndGrad*>(context.scratch_of<float>(partial + 2 * shape.replicas) + partial);

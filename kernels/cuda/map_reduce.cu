@@ -19,13 +19,14 @@ class NestIndexer {
     for (auto axis = axes.rbegin(); axis != axes.rend(); ++axis)
       levels_[rank_++] = {Divisor(axis->size), {narrow(axis->a), narrow(axis->b), narrow(axis->y)}};
   }
-  /// Returns the offsets of an iteration, counted from `at`.
+  /// Returns `at` plus the offsets in a, b and y of the loop iteration with this flat index.
   __device__ Offsets locate(int64_t iteration, Offsets at = {}) const {
     auto rest = static_cast<uint32_t>(iteration);
 #pragma unroll
     for (int i = 0; i < ops::MapReduce::kRank; ++i) {
       if (i >= rank_) break;
-      const uint32_t n = levels_[i].size.divmod(rest);
+      const auto [outer, n] = levels_[i].size.divmod(rest);  // n is the index along this axis
+      rest = outer;
       const Offsets& stride = levels_[i].stride;
       at = {at.a + n * stride.a, at.b + n * stride.b, at.y + n * stride.y};
     }
@@ -60,6 +61,7 @@ struct Terms {
   }
 };
 
+/// Computes one output per thread.
 struct SumByThread {
   Terms terms;
   __device__ void operator()(int64_t r, uint32_t index) const {
@@ -70,6 +72,7 @@ struct SumByThread {
   }
 };
 
+/// Computes one output per warp.
 struct SumByWarp {
   Terms terms;
   __device__ void operator()(int64_t r, int64_t index) const {
@@ -79,7 +82,7 @@ struct SumByWarp {
   }
 };
 
-/// Treats the outputs as the columns of sum_rows(), and the terms as its rows.
+/// Computes long sums with several blocks. For sum_rows(), each output is a column and each term a row.
 struct SumByBlocks {
   static constexpr int kSums = 1;
   Terms terms;
@@ -100,12 +103,14 @@ void launch(Context& context, const ops::MapReduce& op) {
   const int64_t outputs = iterations(nest.kept), count = iterations(nest.summed);
   check_count(outputs);
   check_count(count);
+  // The largest offset in each operand must fit into 32 bits.
   for (const auto& strides : {op.a_strides, op.b ? op.b_strides : op.a_strides, op.y_strides}) {
     int64_t last = 0;
     for (int i = 0; i < ops::MapReduce::kRank; ++i) last += (op.sizes.of[i] - 1) * strides.of[i];
     check_count(last + 1);
   }
   const Terms terms{op, NestIndexer(nest.kept), NestIndexer(nest.summed), count};
+  // A short sum takes one thread, a moderate sum along the innermost axis takes a warp, and any other takes blocks.
   if (count <= kMaxPerThread)
     launch_each_index(context, op.replicas, outputs, SumByThread{terms});
   else if (nest.sums_last && count <= kMaxPerWarp)

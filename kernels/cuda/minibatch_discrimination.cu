@@ -19,12 +19,13 @@ struct MinibatchForward {
   Divisor cols, batch;  // cols = features + kernels
 
   AGON_DEVICE_INLINE void operator()(int64_t r, uint32_t e) const {
-    uint32_t sample = e;
-    const int64_t col = cols.divmod(sample);
+    const auto [sample, col] = cols.divmod(e);  // y is [G B, features + kernels]
     if (col < op.features) {
       op.y.at(r)[e] = op.x.at(r)[sample * op.features + col];
       return;
     }
+    // The sample is number i in its group. `group` points to the projection m_0k of the group's first sample, and the
+    // projections of consecutive samples are `size` floats apart.
     const int64_t size = op.kernels * op.dims, k = col - op.features;
     const uint32_t i = batch.remainder(sample);
     const float* group = op.m.at(r) + (sample - i) * size + k * op.dims;
@@ -35,7 +36,9 @@ struct MinibatchForward {
   }
 };
 
-/// c_ijk occurs in o_ik and in o_jk, so dm_ikd = sum over j of -(do_ik + do_jk) c_ijk sign(m_ikd - m_jkd).
+/// Computes one element of dm or, in the threads after those, copies one element of dy to dx. The similarity c_ijk of
+/// samples i and j occurs in the outputs o_ik and o_jk, so
+///   dm_ikd = -sum over j of (do_ik + do_jk) c_ijk sign(m_ikd - m_jkd)
 struct MinibatchBackward {
   ops::MinibatchDiscriminationGrad op;
   Divisor dims, kernels, batch, features;
@@ -45,22 +48,22 @@ struct MinibatchBackward {
     const int64_t cols = op.features + op.kernels, size = op.kernels * op.dims;
     if (e >= projections) {
       e -= projections;
-      uint32_t sample = e;
-      const int64_t col = features.divmod(sample);
+      const auto [sample, col] = features.divmod(e);
       op.dx.at(r)[e] = op.dy.at(r)[sample * cols + col];
       return;
     }
-    uint32_t sample = e;
-    const int64_t d = dims.divmod(sample), k = kernels.divmod(sample);
+    // e is a flat index in [G B, kernels, dims]. The sample is number i in its group.
+    const auto [projection, d] = dims.divmod(e);
+    const auto [sample, k] = kernels.divmod(projection);
     const uint32_t i = batch.remainder(sample);
     const float* group = op.m.at(r) + (sample - i) * size + k * op.dims;
     const float* grads = op.dy.at(r) + (sample - i) * cols + op.features + k;
-    const float* own = group + i * size;
+    const float* m_i = group + i * size;
     float sum = 0.f;
     for (int64_t j = 0; j < op.batch; ++j) {
       if (j == i) continue;
-      const float* other = group + j * size;
-      sum -= (grads[i * cols] + grads[j * cols]) * similarity(own, other, op.dims) * formulas::sign(own[d] - other[d]);
+      const float* m_j = group + j * size;
+      sum -= (grads[i * cols] + grads[j * cols]) * similarity(m_i, m_j, op.dims) * formulas::sign(m_i[d] - m_j[d]);
     }
     op.dm.at(r)[e] = sum;
   }

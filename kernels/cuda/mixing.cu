@@ -14,6 +14,7 @@ AGON_DEVICE_INLINE Pack<kWidth> sum_of(const DeviceMixing& m, const StridedPtr<c
   for (int64_t term = first; term < last; ++term) {
     const Pack<kWidth> from = Pack<kWidth>::load(in.at(m.column[term]) + i);
     const float weight = m.weight[term];
+    // A first term of weight 1 is copied without arithmetic, which keeps the bits of integers (see ops::Select).
     for (int lane = 0; lane < kWidth; ++lane)
       sum[lane] =
           term == first ? (weight == 1.f ? from[lane] : weight * from[lane]) : std::fma(weight, from[lane], sum[lane]);
@@ -28,12 +29,13 @@ struct SelectedLabels {
   StridedPtr<int32_t> out;
 };
 
-/// Computes the changing rows into memory that no row reads.
+/// Computes each row that the matrix changes into `out`, which must not alias `in`. For each_element, each such row is
+/// a replica.
 struct MixOutOfPlace {
   DeviceMixing m;
   StridedPtr<const float> in;
   StridedPtr<float> out;
-  bool listed;  // `out` holds only the changing rows, compacted
+  bool is_compact;  // `out` holds only the changing rows, compacted
   SelectedLabels labels = {};
 
   struct Row {
@@ -49,13 +51,14 @@ struct MixOutOfPlace {
         labels.out.at(target)[j] = labels.in.at(m.column[first])[j];
     }
   };
-  AGON_DEVICE_INLINE float* to(int64_t n) const { return out.at(listed ? n : m.target[n]); }
+  AGON_DEVICE_INLINE float* to(int64_t n) const { return out.at(is_compact ? n : m.target[n]); }
   AGON_DEVICE_INLINE Row replica(int64_t n) const {
     return {m, in, to(n), m.begin[n], m.begin[n + 1], m.target[n], labels};
   }
   AGON_DEVICE_INLINE const float* anchor(int64_t n) const { return to(n); }
 };
 
+/// Copies the compacted rows that MixOutOfPlace has computed to their places in `out`.
 struct CopyBack {
   DeviceMixing m;
   StridedPtr<float> from, out;
@@ -84,7 +87,8 @@ struct Broadcast {
   AGON_DEVICE_INLINE const float* anchor(int64_t) const { return x.data; }
 };
 
-/// Applies one cycle of a permutation: saves the first row, then moves each successor up.
+/// Applies a permutation in place, cycle by cycle. Each row of a cycle receives the next one, and the last row receives
+/// the saved first one.
 struct Rotate {
   DeviceMixing m;
   StridedPtr<float> x;
@@ -96,7 +100,7 @@ struct Rotate {
     AGON_DEVICE_INLINE void run(int64_t i) const {
       using P = Pack<kWidth>;
       constexpr int kAhead = 8;  // loads in flight; the compiler cannot move them past the stores
-      const P aside = P::load(x.at(m.column[first]) + i);
+      const P first_row = P::load(x.at(m.column[first]) + i);
       for (int64_t t = first; t + 1 < last; t += kAhead) {
         P next[kAhead];
         for (int a = 0; a < kAhead; ++a)
@@ -104,7 +108,7 @@ struct Rotate {
         for (int a = 0; a < kAhead; ++a)
           if (t + 1 + a < last) next[a].store(x.at(m.column[t + a]) + i);
       }
-      aside.store(x.at(m.column[last - 1]) + i);
+      first_row.store(x.at(m.column[last - 1]) + i);
     }
   };
   AGON_DEVICE_INLINE Cycle replica(int64_t c) const { return {m, x, m.begin[c], m.begin[c + 1]}; }
@@ -119,6 +123,7 @@ void launch_rows(Context& context, int64_t rows, int64_t count, const StridedPtr
   launch_each_element(context, rows, count, packed, body);
 }
 
+/// Queues out = M in for vectors of `count` floats, with the kernel that the plan of M (context.mixing) selects.
 void mix(Context& context, int64_t count, const StridedPtr<const float>& in, const StridedPtr<float>& out,
          const SelectedLabels& labels = {}) {
   const DeviceMixing& m = context.mixing;
@@ -134,14 +139,14 @@ void mix(Context& context, int64_t count, const StridedPtr<const float>& in, con
     case Route::kViaWorkspace: {
       // Works in chunks, so that the workspace stays small and in the L2 cache.
       constexpr int64_t kFloats = int64_t{1} << 22;
-      const int64_t piece = ceil_div(std::min(count, std::max<int64_t>(1024, kFloats / m.rows)), 4) * 4;
-      const StridedPtr<float> mixed{context.scratch_of<float>(m.rows * piece), piece};
-      for (int64_t begin = 0; begin < count; begin += piece) {
-        const int64_t some = std::min(piece, count - begin);
+      const int64_t chunk_size = ceil_div(std::min(count, std::max<int64_t>(1024, kFloats / m.rows)), 4) * 4;
+      const StridedPtr<float> mixed{context.scratch_of<float>(m.rows * chunk_size), chunk_size};
+      for (int64_t begin = 0; begin < count; begin += chunk_size) {
+        const int64_t size = std::min(chunk_size, count - begin);
         const StridedPtr<const float> from{in.data + begin, in.stride};
         const StridedPtr<float> to{out.data + begin, out.stride};
-        launch_rows(context, m.rows, some, from, mixed, MixOutOfPlace{m, from, mixed, true});
-        launch_rows(context, m.rows, some, mixed, to, CopyBack{m, mixed, to});
+        launch_rows(context, m.rows, size, from, mixed, MixOutOfPlace{m, from, mixed, true});
+        launch_rows(context, m.rows, size, mixed, to, CopyBack{m, mixed, to});
       }
       return;
     }

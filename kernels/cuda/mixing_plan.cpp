@@ -19,6 +19,7 @@ bool permutes(const ops::Mix::Rows& matrix) {
   return true;
 }
 
+/// Returns the plan for an in-place permutation, which lists the cycles that contain the `changing` rows.
 MixingPlan along_cycles(const ops::Mix::Rows& matrix, const std::vector<int32_t>& changing) {
   MixingPlan plan{.route = Route::kRotate, .begin = {0}};
   std::vector<bool> done(matrix.rows(), false);
@@ -36,6 +37,7 @@ MixingPlan along_cycles(const ops::Mix::Rows& matrix, const std::vector<int32_t>
 }  // namespace
 
 MixingPlan make_mixing_plan(const ops::Mix::Rows& matrix, bool in_place) {
+  // Find the rows that change, and whether all of them receive the same sum.
   std::vector<int32_t> changing;
   bool all_same = true;
   for (int64_t i = 0; i < matrix.rows(); ++i) {
@@ -47,6 +49,7 @@ MixingPlan make_mixing_plan(const ops::Mix::Rows& matrix, bool in_place) {
   if (in_place && permutes(matrix)) return along_cycles(matrix, changing);
 
   MixingPlan plan{.begin = {0}};
+  // Appends a row of the matrix to the plan's CSR arrays.
   const auto add_terms = [&](int64_t row) {
     for (int64_t e = matrix.begin[row]; e < matrix.begin[row + 1]; ++e) {
       plan.column.push_back(static_cast<int32_t>(matrix.column[e]));

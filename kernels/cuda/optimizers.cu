@@ -5,6 +5,7 @@
 namespace agon::cuda {
 namespace {
 
+/// Applies an optimizer step with the gradients g, as a body of each_element.
 struct Step {
   Update update;
   StridedPtr<const float> g;
@@ -21,7 +22,7 @@ struct Step {
   AGON_DEVICE_INLINE const float* anchor(int64_t r) const { return g.at(r); }
 };
 
-constexpr int kSide = 64;  // of dense_step's tiles
+constexpr int kSide = 64;  // rows and columns of a tile of weights in dense_step
 
 /// Updates one tile of weights per block, with the gradient x^T dy in registers. The biases, which follow the weights
 /// in memory, form an extra row of tiles. blockIdx.x selects the tile and y the replica, counted from `first`.
@@ -32,12 +33,14 @@ __global__ void __launch_bounds__(kThreads)
   const int64_t r = first + blockIdx.y;
   const auto in = static_cast<uint32_t>(op.in), out = static_cast<uint32_t>(op.out);
   const uint32_t row0 = col_tiles.quotient(blockIdx.x) * kSide, col0 = col_tiles.remainder(blockIdx.x) * kSide;
-  const bool biases = row0 >= in;
-  const uint32_t row = (biases ? in : row0) + Tile::row(), col = col0 + Tile::col();
+  const bool is_bias_tile = row0 >= in;
+  const uint32_t row = (is_bias_tile ? in : row0) + Tile::row(), col = col0 + Tile::col();
+  // count[i] is the number of columns from `col` to the end of this thread's row i, or 0 if that row does not exist.
   int count[Tile::kRows];
-  for (int i = 0; i < Tile::kRows; ++i) count[i] = row + i < in + (biases ? 1 : 0) ? static_cast<int>(out - col) : 0;
+  for (int i = 0; i < Tile::kRows; ++i)
+    count[i] = row + i < in + (is_bias_tile ? 1 : 0) ? static_cast<int>(out - col) : 0;
   Tile g;
-  if (biases)
+  if (is_bias_tile)
     g.sum[0] = Pack<4>::load(op.dbias.at(r) + col, count[0], false);
   else
     g.multiply(Loader({op.x.at(r), in}, row0, in, packed.a), Loader({op.dy.at(r), out}, col0, out, packed.b), 0,
@@ -66,7 +69,11 @@ void launch(Context& context, const ops::DenseStep& op) {
                        is_packed(o.w, op.out) && is_packed(o.m, op.out) && is_packed(o.v, op.out)};
   const int64_t col_tiles = ceil_div(op.out, kSide), row_tiles = ceil_div(op.in, kSide) + (op.dbias ? 1 : 0);
   const int64_t weights = op.in * op.out, tiles = row_tiles * col_tiles;
-  if (op.rows >= 512 && tiles < 64) {  // Split-K pays more than the fusion.
+  // A long sum into few tiles would leave most of the GPU idle. A separate GEMM, which can split the sum among blocks
+  // (split-K), then gains more than the fusion saves. Its partial sums precede the gradient in the workspace.
+  constexpr int64_t kManyRows = 512;
+  constexpr int64_t kFewTiles = 64;
+  if (op.rows >= kManyRows && tiles < kFewTiles) {
     const int64_t partial =
         std::min(kMaxPartial, op.replicas * ceil_div(op.rows, 128) * op.in * ceil_div(op.out, 4) * 4);
     const StridedPtr<float> g{context.scratch_of<float>(partial + op.replicas * weights) + partial, weights};

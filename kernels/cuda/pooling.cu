@@ -13,11 +13,14 @@ namespace {
 struct Coord {
   int64_t c, w, h, b;
 };
+/// Splits a flat index in [B, H, W, C] into its coordinates.
 struct ImageIndexer {
   Divisor channels, width, height;
   AGON_DEVICE_INLINE Coord coord(uint32_t element) const {
-    const int64_t c = channels.divmod(element), w = width.divmod(element), h = height.divmod(element);
-    return {c, w, h, element};
+    const auto [pixel, c] = channels.divmod(element);
+    const auto [batch_row, w] = width.divmod(pixel);
+    const auto [b, h] = height.divmod(batch_row);
+    return {.c = c, .w = w, .h = h, .b = b};
   }
 };
 
@@ -41,6 +44,8 @@ struct Window {
   }
 };
 
+/// Computes element e of y: the maximum or the average of its window. With op.tangent, max pooling writes the tangent
+/// at the position of the maximum instead.
 struct Pool {
   ops::Pool op;
   ImageIndexer out;
@@ -48,23 +53,24 @@ struct Pool {
     const Coord p = out.coord(e);
     const Window window(op, p.h, p.w);
     const auto index = [&](int64_t u, int64_t v) { return ((p.b * op.height + u) * op.width + v) * op.channels + p.c; };
-    const bool maximum = op.kind == ops::Pool::Kind::kMax;
-    float result = maximum ? -std::numeric_limits<float>::infinity() : 0.f;
-    int64_t largest = index(window.top, window.left);
+    const bool is_max_pool = op.kind == ops::Pool::Kind::kMax;
+    float result = is_max_pool ? -std::numeric_limits<float>::infinity() : 0.f;
+    int64_t argmax = index(window.top, window.left);
     for (int64_t u = window.top; u < window.bottom; ++u)
       for (int64_t v = window.left; v < window.right; ++v) {
         const float value = op.x.at(r)[index(u, v)];
-        if (!maximum) {
+        if (!is_max_pool) {
           result += value;
         } else if (!(value <= result)) {  // a NaN replaces the running maximum
           result = value;
-          largest = index(u, v);
+          argmax = index(u, v);
         }
       }
-    op.y.at(r)[e] = !maximum ? result / window.size(op) : op.tangent ? op.tangent.at(r)[largest] : result;
+    op.y.at(r)[e] = !is_max_pool ? result / window.size(op) : op.tangent ? op.tangent.at(r)[argmax] : result;
   }
 };
 
+/// Computes element e of dx by summing over the windows that contain it.
 struct PoolGrad {
   ops::PoolGrad op;
   ImageIndexer in;
@@ -82,7 +88,7 @@ struct PoolGrad {
   }
   AGON_DEVICE_INLINE int64_t strides(int64_t pixels) const { return stride.quotient(static_cast<uint32_t>(pixels)); }
   AGON_DEVICE_INLINE int64_t first(int64_t h) const { return strides(max_of(h + op.pad - op.kernel + op.stride, 0)); }
-  /// Returns the part of dy at window (i, j) that goes to the element at p.
+  /// Returns the part of the gradient of window (i, j) that goes to the input element at p.
   AGON_DEVICE_INLINE float contribution(int64_t r, const Coord& p, int64_t i, int64_t j) const {
     const Window window(op, i, j);
     const int64_t out = ((p.b * op.out_height + i) * op.out_width + j) * op.channels + p.c;
@@ -98,6 +104,7 @@ struct PoolGrad {
   }
 };
 
+/// Computes element e of the blurred image, or of the input gradient.
 struct Blur {
   ops::Blur op;
   BlurGeometry g;
@@ -105,6 +112,7 @@ struct Blur {
   AGON_DEVICE_INLINE void operator()(int64_t r, uint32_t e) const {
     const Coord p = target.coord(e);
     const float* const source = (op.backwards ? op.y : op.x).at(r) + p.b * g.source.area() * op.channels + p.c;
+    // The binomial filters are [1, 1], [1, 2, 1] and [1, 3, 3, 1], so the 2-D weights add up to 4^order.
     const auto weight = [&](int64_t tap) { return tap == 0 || tap == op.order ? 1.f : static_cast<float>(op.order); };
     float sum = 0.f;
     for (int64_t u = 0; u <= op.order; ++u) {
@@ -129,6 +137,7 @@ struct Upsample {
   }
 };
 
+/// Computes element e of dx, the sum of an f x f block of dy.
 struct UpsampleGrad {
   ops::UpsampleGrad op;
   ImageIndexer in;

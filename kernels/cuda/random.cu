@@ -18,7 +18,8 @@ AGON_DEVICE_INLINE Four normals(const PhiloxBlock& block) {
   return {{p.first, p.second, q.first, q.second}};
 }
 
-/// Computes the Philox blocks of a RandomFill, followed by those of a RandomLabels. Either may be empty.
+/// Draws four numbers per thread, from one Philox block. The first `fill_blocks` threads draw the normal numbers of
+/// `fill`, and the others draw `labels`. Either operation may be empty.
 struct Sample {
   ops::RandomFill fill;
   ops::RandomLabels labels;

@@ -6,7 +6,8 @@
 namespace agon::cuda {
 namespace {
 
-/// Holds the band matrix of one axis, in the workspace.
+/// Holds the resizing filter of one axis in the workspace: for each target pixel, the range of source pixels that it
+/// reads, and their weights.
 struct Band {
   ResizeAxis axis;
   int64_t width = axis.bandwidth();
@@ -22,6 +23,7 @@ struct Band {
   AGON_DEVICE_INLINE void fill(int32_t target) const { ranges[target] = axis.row(target, weights + target * width); }
 };
 
+/// Computes the filter of one target row and one target column per thread.
 struct Tabulate {
   Band rows, cols;
   AGON_DEVICE_INLINE void operator()(int64_t, uint32_t index) const {
@@ -31,6 +33,7 @@ struct Tabulate {
   }
 };
 
+/// Computes one element of the target as a weighted sum over a rectangle of source pixels.
 struct Resize {
   StridedPtr<const float> from;
   StridedPtr<float> to;
@@ -38,17 +41,20 @@ struct Resize {
   Divisor channels, width, height;  // of the target
 
   AGON_DEVICE_INLINE void operator()(int64_t r, uint32_t e) const {
-    uint32_t sample = e;
-    const int64_t c = channels.divmod(sample), j = width.divmod(sample), i = height.divmod(sample);
+    // e is a flat index in [B, height, width, C]. The target pixel is (i, j).
+    const auto [target_pixel, c] = channels.divmod(e);
+    const auto [batch_row, j] = width.divmod(target_pixel);
+    const auto [sample, i] = height.divmod(batch_row);
     const ResizeAxis::Range vertical = rows.ranges[i], horizontal = cols.ranges[j];
-    const int64_t pixel = channels.value(), line = pixel * cols.axis.sources();
-    const float* image = from.at(r) + line * rows.axis.sources() * sample + c;
+    const int64_t pixel_stride = channels.value(), row_stride = pixel_stride * cols.axis.sources();
+    const float* image = from.at(r) + row_stride * rows.axis.sources() * sample + c;
     float sum = 0.f;
     for (int32_t u = vertical.begin; u < vertical.end; ++u) {
-      float row = 0.f;
+      float row_sum = 0.f;
       for (int32_t v = horizontal.begin; v < horizontal.end; ++v)
-        row = std::fma(cols.weights[j * cols.width + v - horizontal.begin], image[u * line + v * pixel], row);
-      sum = std::fma(rows.weights[i * rows.width + u - vertical.begin], row, sum);
+        row_sum = std::fma(cols.weights[j * cols.width + v - horizontal.begin],
+                           image[u * row_stride + v * pixel_stride], row_sum);
+      sum = std::fma(rows.weights[i * rows.width + u - vertical.begin], row_sum, sum);
     }
     to.at(r)[e] = sum;
   }
@@ -57,7 +63,7 @@ struct Resize {
 }  // namespace
 
 void launch(Context& context, const ops::Resize& op) {
-  // Global average pooling has too few outputs for one thread each.
+  // Global average pooling has too few outputs for one thread each, so it runs as a reduction over the pixels.
   if (const int64_t pixels = op.height * op.width, C = op.channels;
       op.mode == ops::Resize::Mode::kArea && !op.backwards && op.out_height * op.out_width == 1 && op.batch > 0)
     return launch(context, ops::MapReduce{.replicas = op.replicas,
@@ -67,6 +73,7 @@ void launch(Context& context, const ops::Resize& op) {
                                           .y = op.y,
                                           .y_strides = {0, 0, C, 0, 1},
                                           .alpha = 1.f / static_cast<float>(pixels)});
+  // One launch tabulates the filters of both axes in the workspace, and a second one applies them.
   Band rows{ResizeAxis(op, op.height, op.out_height)}, cols{ResizeAxis(op, op.width, op.out_width)};
   float* const memory = context.scratch_of<float>(rows.size() + cols.size());
   rows.place(memory);

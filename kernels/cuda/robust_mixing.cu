@@ -32,6 +32,7 @@ struct TrimmedMean {
 
   __device__ void operator()(int64_t row, uint32_t i) const {
     const int64_t first = m.begin[row], n = m.begin[row + 1] - first, max_drop = (n - 1) / 2;
+    // The `drop` smallest and largest of the n inputs are left out. Dropping as many as possible gives the median.
     const int64_t drop = rule == Rule::kMedian || tolerate > max_drop ? max_drop : tolerate;
     const auto value_of = [&](int64_t e) { return in.at(m.column[first + e])[i]; };
     CompensatedSum sum;
@@ -44,6 +45,7 @@ struct TrimmedMean {
   }
 };
 
+/// Returns the row of the mixing matrix that contains entry number `term`.
 __device__ int64_t row_of(const DeviceMixing& m, int64_t term) {
   int64_t row = 0;
   while (m.begin[row + 1] <= term) ++row;
@@ -73,14 +75,15 @@ struct Score {
 
   __device__ void operator()(int64_t, uint32_t e) const {
     const int64_t row = row_of(m, e), first = m.begin[row], last = m.begin[row + 1], others = last - first - 1;
-    const int64_t wanted = others - tolerate - 1 < 1 ? 1 : others - tolerate - 1,
-                  near = wanted < others ? wanted : others;
-    const float* from = distances + e * m.terms;
+    // Of n inputs, Krum counts the n - tolerate - 2 nearest neighbors, but at least one.
+    const int64_t wanted = others - tolerate - 1 < 1 ? 1 : others - tolerate - 1;
+    const int64_t neighbors = wanted < others ? wanted : others;
+    const float* distance_to = distances + e * m.terms;
     CompensatedSum score;
     for (int64_t f = first; f < last; ++f) {
       int64_t rank = 0;
-      for (int64_t g = first; g < last; ++g) rank += g != e && before(from[g], g, from[f], f) ? 1 : 0;
-      if (f != e && rank < near) score += from[f];
+      for (int64_t g = first; g < last; ++g) rank += g != e && before(distance_to[g], g, distance_to[f], f) ? 1 : 0;
+      if (f != e && rank < neighbors) score += distance_to[f];
     }
     scores[e] = score.value();
   }
@@ -103,6 +106,7 @@ struct Choose {
   }
 };
 
+/// Copies the input that Krum has chosen for a row to its output, times the sum of the row's weights.
 struct CopyChosen {
   StridedPtr<const float> in;
   StridedPtr<float> out;
@@ -121,6 +125,7 @@ void launch(Context& context, const ops::RobustMix& op) {
   if (m.route == Route::kNone) return;
   if (op.rule != Rule::kKrum)
     return launch_each_index(context, m.rows, op.count, TrimmedMean{op.rule, op.in, op.out, op.tolerate, m});
+  // Krum takes four launches: the pairwise distances, each input's score, each row's best input, and the copy.
   float* distances = context.scratch_of<float>(m.terms * m.terms + m.terms + m.rows);
   float* scores = distances + m.terms * m.terms;
   auto* chosen = reinterpret_cast<int32_t*>(scores + m.terms);

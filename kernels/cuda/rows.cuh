@@ -75,8 +75,8 @@ __device__ inline void reduce_over_y(float* sums) {
   __syncthreads();  // before shared memory is reused
 }
 
-/// Calls finish(col, sum of term(row, col) over the rows) for each column, within one block of two dimensions. Its
-/// threads see each other's results afterwards.
+/// Sums term(row, col) over the rows within one 2-D block, and calls finish(col, sum) once for each column. All threads
+/// of the block must call it, and afterwards they all see what finish() wrote.
 template <class Term, class Finish>
 __device__ void block_column_sums(int64_t rows, int64_t cols, Term term, Finish finish) {
   for (int64_t first = 0; first < cols; first += blockDim.x) {
@@ -100,7 +100,8 @@ struct RowChunk {
   int64_t end;    ///< past the last row
   bool inside;    ///< false beyond the last column
 
-  /// Calls add(row), which adds to sums [kSums], for the thread's rows. Then replaces the sums by those of the chunk.
+  /// Calls add(row) for this thread's rows; `add` must add to sums [kSums]. Then reduces over the block, so that `sums`
+  /// holds the totals of the whole chunk.
   template <int kSums, class Add>
   __device__ void sum(float* sums, Add add) const {
     if (inside)
@@ -109,8 +110,9 @@ struct RowChunk {
   }
 };
 
-/// Writes each chunk's sums to partial [replicas, groups, chunks, kSums, cols]. The last block to finish a replica's
-/// tile of columns completes them. counters is [replicas, tiles].
+/// Sums one chunk of rows of one tile of columns per block, into partial [replicas, groups, chunks, kSums, cols]. The
+/// last block to finish a tile calls reduction.finish() for its columns; counters [replicas, tiles] identify that
+/// block.
 template <class Reduction>
 __global__ void __launch_bounds__(kThreads)
     sum_row_chunks(RowShape shape, RowPartition partition, Reduction reduction, float* partial, uint32_t* counters) {
@@ -140,8 +142,9 @@ int64_t partial_row_sums(const RowShape& shape) {
   return shape.replicas * shape.groups * RowPartition(shape).chunks * Reduction::kSums * shape.cols;
 }
 
-/// Queues Reduction::kSums sums over rows, as one launch. All threads call reduction.sum(chunk, sums) with zeroed sums;
-/// afterwards one thread per column calls reduction.finish(r, col, totals).
+/// Queues Reduction::kSums sums over the rows of each column, as one launch. `reduction` must have two methods:
+///   sum(chunk, sums)        sums a RowChunk into the zeroed sums [kSums]; all threads call it
+///   finish(r, col, totals)  receives the RowTotals of a column; one thread per column calls it
 template <class Reduction>
 void sum_rows(Context& context, const RowShape& shape, const Reduction& reduction) {
   if (shape.replicas == 0 || shape.cols == 0) return;

@@ -5,11 +5,13 @@
 namespace agon::cuda {
 namespace {
 
+/// Computes the softmax of one row with one warp.
 struct Softmax {
   ops::Softmax op;
   __device__ void operator()(int64_t r, int64_t row) const {
     const float* x = op.x.at(r) + row * op.cols;
     float* y = op.y.at(r) + row * op.cols;
+    // Subtracting the row's maximum prevents overflow. Each lane finds its own maximum, and shuffles combine them.
     float largest = -std::numeric_limits<float>::infinity();
     for (int64_t i = threadIdx.x; i < op.cols; i += kWarp) largest = formulas::larger(largest, x[i]);
     for (int mask = kWarp / 2; mask > 0; mask /= 2)

@@ -5,7 +5,11 @@
 namespace agon::cuda {
 namespace {
 
-/// Selects steps of spectral_norm, as bits.
+/// Selects the steps that the kernel spectral_norm performs, as a bit mask:
+///   kProducts  computes w^T v and w u in the kernel; without it, a GEMM has written the product to the workspace
+///   kUpdateU   u <- w^T v / |w^T v|
+///   kSigma     v <- w u / |w u| if op.updates, and sigma = v^T w u
+///   kDivide    y = w / sigma
 enum Steps : unsigned { kProducts = 1, kUpdateU = 2, kSigma = 4, kDivide = 8 };
 
 AGON_DEVICE_INLINE float normalized(const ops::SpectralNorm& op, int64_t r, int64_t i) {
@@ -13,37 +17,39 @@ AGON_DEVICE_INLINE float normalized(const ops::SpectralNorm& op, int64_t r, int6
   return op.w.at(r)[i] * (sigma == 0.f ? 1.f : 1.f / sigma);
 }
 
-/// Runs some steps for each replica in one block of two dimensions. Without kProducts, the workspace holds them.
+/// Runs the selected `steps` of spectral normalization (see Steps), with one 2-D block per replica.
 __global__ void __launch_bounds__(kThreads) spectral_norm(ops::SpectralNorm op, unsigned steps) {
   __shared__ float result;
   const int64_t thread = threadIdx.y * blockDim.x + threadIdx.x;
   for (int64_t r = blockIdx.x; r < op.replicas; r += gridDim.x) {
     const float* const w = op.w.at(r);
     float *const u = op.u.at(r), *const v = op.v.at(r), *const product = op.workspace.at(r);
-    const auto keep = [=](int64_t i, float sum) { product[i] = sum; };
-    const auto dot = [&](const float* vector, int64_t count) {  // with the product
+    const auto store_product = [=](int64_t i, float sum) { product[i] = sum; };
+    // Returns the dot product of `vector` and `product` to all threads.
+    const auto dot_with_product = [&](const float* vector, int64_t count) {
       block_column_sums(
           count, 1, [=](int64_t i, int64_t) { return product[i] * vector[i]; },
           [&](int64_t, float sum) { result = sum; });
       return result;
     };
-    const auto update = [&](float* vector, int64_t count) {
-      const float norm = std::sqrt(dot(product, count));
+    // Sets `vector` to product / |product|.
+    const auto normalize_into = [&](float* vector, int64_t count) {
+      const float norm = std::sqrt(dot_with_product(product, count));
       for (int64_t i = thread; i < count; i += kThreads) vector[i] = product[i] / (norm > 1e-12f ? norm : 1e-12f);
       __syncthreads();
     };
     if (steps & kUpdateU) {
       if (steps & kProducts)
         block_column_sums(
-            op.rows, op.cols, [&](int64_t i, int64_t j) { return v[i] * w[i * op.cols + j]; }, keep);
-      update(u, op.cols);
+            op.rows, op.cols, [&](int64_t i, int64_t j) { return v[i] * w[i * op.cols + j]; }, store_product);
+      normalize_into(u, op.cols);
     }
     if (steps & kSigma) {
       if (steps & kProducts)
         block_column_sums(
-            op.cols, op.rows, [&](int64_t j, int64_t i) { return u[j] * w[i * op.cols + j]; }, keep);
-      if (op.updates) update(v, op.rows);
-      if (const float sigma = dot(v, op.rows); thread == 0) *op.sigma.at(r) = sigma;
+            op.cols, op.rows, [&](int64_t j, int64_t i) { return u[j] * w[i * op.cols + j]; }, store_product);
+      if (op.updates) normalize_into(v, op.rows);
+      if (const float sigma = dot_with_product(v, op.rows); thread == 0) *op.sigma.at(r) = sigma;
       __syncthreads();
     }
     if (steps & kDivide)
@@ -68,6 +74,7 @@ struct Dot {
   __device__ void finish(int64_t r, int64_t, const RowTotals<kSums>& totals) const { dot[r] = totals.of(0, 0); }
 };
 
+/// Computes one element of g <- (g - <g, y> v u^T) / sigma.
 struct ProjectGradient {
   ops::SpectralGrad op;
   Divisor cols;
@@ -87,6 +94,7 @@ void launch(Context& context, const ops::SpectralNorm& op) {
   const auto run = [&](unsigned steps) {
     launch_kernel(context, spectral_norm, dim3(grid_rows(op.replicas)), dim3(32, kThreads / 32), op, steps);
   };
+  // A small matrix takes one launch. For a large one, GEMMs compute the products, and many blocks share the division.
   if (op.rows * op.cols <= kMaxInOneBlock) return run(kProducts | (op.updates ? kUpdateU : 0u) | kSigma | kDivide);
   if (op.updates) {
     launch(context, power_iteration_product(op, /*transposed=*/true));

@@ -7,15 +7,17 @@ namespace {
 
 using formulas::Hardswish;
 
+/// Names the three sums of the forward pass, and the three of the backward pass, each by its result.
 enum class Stage { kMean, kHidden, kLogits, kLogitsGrad, kHiddenGrad, kMeanGrad };
 
-/// Computes one of the ExcitationArrays, with a sample in each group.
+/// Computes one stage of the block with sum_rows(), for which each sample is a group.
 struct Excite {
   static constexpr int kSums = 1;
   ops::SqueezeExcitation op;
   ExcitationArrays arrays;
   Stage stage;
 
+  /// Returns term `row` of the sum for output `col` of sample b. The sums run over pixels, channels or hidden units.
   __device__ float term(int64_t r, int64_t b, int64_t row, int64_t col) const {
     const int64_t C = op.channels, H = op.hidden, value = (b * op.pixels + row) * C + col;
     switch (stage) {
@@ -29,13 +31,14 @@ struct Excite {
         return op.dy.at(r)[value] * op.x.at(r)[value];
       case Stage::kHiddenGrad:
         return arrays.pooled.at(r)[b * C + row] * op.w2.at(r)[col * C + row];
-      default:
+      default:  // kMeanGrad
         return arrays.dhidden.at(r)[b * H + row] * op.w1.at(r)[col * H + row];
     }
   }
   __device__ void sum(const RowChunk& chunk, float* sums) const {
     chunk.sum<kSums>(sums, [&](int64_t row) { sums[0] += term(chunk.r, chunk.g, row, chunk.col); });
   }
+  /// Applies the stage's scale, bias, activation or derivative to output `col` of each sample, and stores it.
   __device__ void finish(int64_t r, int64_t col, const RowTotals<kSums>& totals) const {
     for (int64_t b = 0; b < op.batch; ++b) {
       const float sum = totals.of(b, 0);
@@ -56,14 +59,14 @@ struct Excite {
         case Stage::kHiddenGrad:
           arrays.dhidden.at(r)[i] = sum * formulas::Relu{}.derivative(arrays.hidden.at(r)[i]);
           break;
-        default:
+        default:  // kMeanGrad
           arrays.pooled.at(r)[i] = sum;
       }
     }
   }
 };
 
-/// Computes x gate, or dy gate plus the gradient through the mean.
+/// Computes element e of y = x * gate or, in the backward pass, of dx = dy * gate + the gradient through the mean.
 struct ApplyGates {
   ops::SqueezeExcitation op;
   ExcitationArrays arrays;
@@ -71,11 +74,12 @@ struct ApplyGates {
   GemmOutput output;
 
   __device__ void operator()(int64_t r, uint32_t e) const {
-    uint32_t pixel = e;
-    const int64_t c = channels.divmod(pixel), own = pixels.quotient(pixel) * op.channels + c;
-    const float shift = op.dy ? arrays.pooled.at(r)[own] / static_cast<float>(op.pixels) : 0.f;
-    Pack<1> value[] = {{std::fma((op.dy ? op.dy : op.x).at(r)[e], Hardswish::gate(arrays.logits.at(r)[own]), shift)}};
-    output.store(r, c, {int64_t{e}}, {1}, false, value);
+    const auto [pixel, c] = channels.divmod(e);
+    const int64_t gate_index = pixels.quotient(pixel) * op.channels + c;
+    const float shift = op.dy ? arrays.pooled.at(r)[gate_index] / static_cast<float>(op.pixels) : 0.f;
+    Pack<1> value[] = {
+        {std::fma((op.dy ? op.dy : op.x).at(r)[e], Hardswish::gate(arrays.logits.at(r)[gate_index]), shift)}};
+    output.store(r, c, {int64_t{e}}, {1}, /*packed=*/false, value);
   }
 };
 

@@ -21,22 +21,23 @@ struct Stepper {
   __device__ void step(int64_t first, int64_t pitch, const int (&count)[kRows], bool packed,
                        const Pack<kWidth> (&g)[kRows]) const {
     using P = Pack<kWidth>;
-    P pw[kRows], pm[kRows] = {}, pv[kRows] = {};
+    P weights[kRows], first_moments[kRows] = {}, second_moments[kRows] = {};
 #pragma unroll
     for (int i = 0; i < kRows; ++i) {
-      pw[i] = P::load(w + first + i * pitch, count[i], packed);
-      if (m) pm[i] = P::load(m + first + i * pitch, count[i], packed);
-      if (v) pv[i] = P::load(v + first + i * pitch, count[i], packed);
+      weights[i] = P::load(w + first + i * pitch, count[i], packed);
+      if (m) first_moments[i] = P::load(m + first + i * pitch, count[i], packed);
+      if (v) second_moments[i] = P::load(v + first + i * pitch, count[i], packed);
     }
 #pragma unroll
     for (int i = 0; i < kRows; ++i) {
       if (count[i] <= 0) break;
       formulas::with_kind(kind, [&]<ops::Optimizer::Kind kKind>() {
-        for (int j = 0; j < kWidth; ++j) formula.update<kKind>(pw[i][j], g[i][j], pm[i][j], pv[i][j]);
+        for (int j = 0; j < kWidth; ++j)
+          formula.update<kKind>(weights[i][j], g[i][j], first_moments[i][j], second_moments[i][j]);
       });
-      pw[i].store(w + first + i * pitch, count[i], packed);
-      if (m) pm[i].store(m + first + i * pitch, count[i], packed);
-      if (v) pv[i].store(v + first + i * pitch, count[i], packed);
+      weights[i].store(w + first + i * pitch, count[i], packed);
+      if (m) first_moments[i].store(m + first + i * pitch, count[i], packed);
+      if (v) second_moments[i].store(v + first + i * pitch, count[i], packed);
     }
   }
   /// Updates kWidth aligned weights from index `first` on.
@@ -55,7 +56,7 @@ struct Update {
 
   explicit Update(const ops::Optimizer& o) : o(o), log_beta1(std::log(o.beta1)), log_beta2(std::log(o.beta2)) {}
 
-  /// Returns the Stepper of a replica.
+  /// Returns the Stepper of replica r, with Adam's bias corrections for that replica's step count.
   AGON_DEVICE_INLINE Stepper at(int64_t r) const {
     float rate = *o.learning_rate.at(r), correction = 1.f;
     if (o.kind == ops::Optimizer::Kind::kAdam) {

@@ -42,7 +42,8 @@ struct MatrixOperand {
   AGON_DEVICE_INLINE const float* at(int64_t line, int64_t depth) const { return data + line + depth; }
 };
 
-/// Moves kLines x kK tiles of an operand from global to shared memory, through registers.
+/// Moves kLines x kK tiles of a GEMM operand from global to shared memory, through registers. A line is a row of A or a
+/// column of B. Each thread moves kEach packs of four floats.
 template <int kLines, class Operand>
 class TileLoader {
  public:
@@ -60,6 +61,7 @@ class TileLoader {
     for (int n = 0; n < kEach; ++n) {
       next_[n] = {};
       if (pack(n) >= kPacks) continue;
+      // Calls use(address) for float number `lane` of the pack, unless that is outside the matrix or in the padding.
       const auto if_inside = [&](uint32_t lane, auto use) {
         const uint32_t i = first_ + line(n) + (kDense ? lane : 0), k = begin + depth(n) + (kDense ? 0 : lane);
         if (i >= lines_ || k >= end) return;
@@ -76,7 +78,7 @@ class TileLoader {
     }
   }
 
-  /// Stores the loaded values.
+  /// Writes the values that load() has fetched to the shared-memory tile [kK, lines].
   __device__ void store(Shared& tile) {
 #pragma unroll
     for (int n = 0; n < kEach; ++n) {
@@ -121,6 +123,8 @@ struct ThreadTile {
   __device__ void multiply(TileLoader<kM, A> a, TileLoader<kN, B> b, uint32_t begin, uint32_t end) {
     alignas(16) __shared__ float tile_a[kK][kM + 4];
     alignas(16) __shared__ float tile_b[kK][kN + 4];
+    // The loop is software-pipelined. Each pass starts to load the tiles at k0 into registers, multiplies the previous
+    // tiles from shared memory, and then moves the new tiles there.
     for (uint32_t k0 = begin;; k0 += kK) {
       a.load(k0, end);  // in flight while the previous step is multiplied
       b.load(k0, end);
@@ -182,8 +186,10 @@ __global__ void __launch_bounds__(kThreads)
 
   constexpr int kRows = ThreadTile<kM, kN>::kRows;
   const uint32_t row = row0 + tile.row(), col = col0 + tile.col();
+  // count[i] is the number of columns from `col` to the end of this thread's row i, or 0 if that row does not exist.
   int count[kRows];
   for (int i = 0; i < kRows; ++i) count[i] = row + i < matrix.rows ? static_cast<int>(matrix.cols - col) : 0;
+  // With split-K, each block stores the sums of its slice. The last block to finish adds all slices in order.
   if (split_k.count > 1) {
     const int64_t size = gemm.rows * split_k.cols;
     float* partial = split_k.partial + size * split_k.count * blockIdx.z + row * split_k.cols + col;
@@ -202,7 +208,9 @@ __global__ void __launch_bounds__(kThreads)
   gemm.output.store(matrix.replica, matrix.first_col + col, offset, count, gemm.packed.c, tile.sum);
 }
 
-/// Chooses enough slices to give each matrix kBlocks blocks if they remain long, or else fewer and shorter ones.
+/// Chooses into how many slices to split the reduction (split-K), so that a matrix with few tiles still fills the GPU.
+/// Aims at kBlocks blocks per matrix with slices of at least kLongDepth terms, or at kFewBlocks blocks with slices of
+/// at least kMinDepth terms, whichever gives more slices.
 inline SplitK choose_split_k(const TileGemm& gemm, int64_t tiles) {
   constexpr int64_t kBlocks = 192, kLongDepth = 256, kFewBlocks = 64, kMinDepth = 128;
   const int64_t wanted = std::max({int64_t{1}, std::min(kBlocks / tiles, gemm.depth / kLongDepth),
@@ -212,7 +220,8 @@ inline SplitK choose_split_k(const TileGemm& gemm, int64_t tiles) {
           ceil_div(gemm.cols, 4) * 4, nullptr, nullptr};
 }
 
-/// Launches the GEMM with kM x kN tiles.
+/// Launches a batched GEMM with kM x kN tiles. Takes several launches if the batch exceeds the limit of the grid or of
+/// the workspace.
 template <int kM, int kN, class Problem>
 void launch_tiles(Context& context, const TileGemm& gemm, const Problem& problem) {
   const int64_t row_tiles = ceil_div(gemm.rows, kM), tiles = row_tiles * ceil_div(gemm.cols, kN);

@@ -13,12 +13,13 @@ __global__ void __launch_bounds__(kTile* kDepth)
     transpose_tile(int64_t replicas, int64_t batch, int64_t rows, int64_t cols, StridedPtr<const float> x,
                    StridedPtr<float> y) {
   __shared__ float tile[kTile][kTile + 1];  // the extra column avoids bank conflicts
-  const int64_t across = (cols + kTile - 1) / kTile;
-  const int64_t row = blockIdx.x / across * kTile, col = blockIdx.x % across * kTile;
+  const int64_t tiles_per_row = (cols + kTile - 1) / kTile;
+  const int64_t row = blockIdx.x / tiles_per_row * kTile, col = blockIdx.x % tiles_per_row * kTile;
   for (int64_t r = blockIdx.z; r < replicas; r += gridDim.z)
     for (int64_t b = blockIdx.y; b < batch; b += gridDim.y) {
       const float* from = x.at(r) + b * rows * cols;
       float* to = y.at(r) + b * rows * cols;
+      // Going through shared memory lets neighboring threads both read and write neighboring addresses.
       for (int64_t i = threadIdx.y; i < kTile; i += kDepth)
         if (row + i < rows && col + threadIdx.x < cols)
           tile[i][threadIdx.x] = from[(row + i) * cols + col + threadIdx.x];

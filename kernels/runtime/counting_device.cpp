@@ -21,7 +21,7 @@ Cost gemm_cost(int64_t multiply_adds, int64_t elements) {
 
 int64_t if_given(const void* operand, int64_t elements) { return operand ? elements : 0; }
 
-/// Returns the elements that an epilogue accesses beside its output [rows, cols].
+/// Returns the number of elements that an epilogue reads or writes, not counting its output [rows, cols].
 int64_t accesses(const Epilogue& e, int64_t rows, int64_t cols) {
   return if_given(e.bias.data, cols) + rows * cols * (bool{e.residual} + bool{e.preactivation} + bool{e.factor});
 }
@@ -58,12 +58,13 @@ Cost cost(const ops::MapReduce& o) {
 }
 Cost cost(const ops::Convolution& o) {
   const int64_t weights = o.kernel.area() * o.in_channels / o.groups * o.out_channels,
-                map = o.batch * o.out_height * o.out_width;
+                out_pixels = o.batch * o.out_height * o.out_width;
   const bool forward = o.direction == ops::Convolution::Direction::kForward;
-  const int64_t fused = forward ? accesses(o.epilogue, map, o.out_channels)
-                                : accesses(o.epilogue, o.batch * o.height * o.width, o.in_channels);
-  return gemm_cost(o.replicas * map * weights, o.replicas * (o.batch * o.height * o.width * o.in_channels + weights +
-                                                             fused + map * o.out_channels));
+  const int64_t epilogue_accesses = forward ? accesses(o.epilogue, out_pixels, o.out_channels)
+                                            : accesses(o.epilogue, o.batch * o.height * o.width, o.in_channels);
+  return gemm_cost(o.replicas * out_pixels * weights,
+                   o.replicas * (o.batch * o.height * o.width * o.in_channels + weights + epilogue_accesses +
+                                 out_pixels * o.out_channels));
 }
 Cost cost(const ops::BiasActivation& o) {
   return memory_cost(o.replicas * (2 * o.rows * o.cols + accesses(o.epilogue, o.rows, o.cols)));
@@ -169,7 +170,8 @@ void* CountingDevice::allocate(size_t bytes) {
   constexpr size_t kAlignment = 64;
   void* const memory = reinterpret_cast<void*>(next_);
   next_ += (bytes + kAlignment - 1) / kAlignment * kAlignment;
-  allocated_ += sizes_[memory] = static_cast<int64_t>(bytes);
+  sizes_[memory] = static_cast<int64_t>(bytes);
+  allocated_ += static_cast<int64_t>(bytes);
   return memory;
 }
 

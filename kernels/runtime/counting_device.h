@@ -43,7 +43,7 @@ class CountingDevice : public Device {
   std::string name() const override { return "counting"; }
   std::string description() const override { return "counts operations without running them"; }
   DeviceProperties properties() const override { return properties_; }
-  /// Makes the engine queue what it would for a device with these `properties`.
+  /// Makes properties() return `properties`, so that the engine queues the same operations as on that GPU.
   void imitate(const DeviceProperties& properties) { properties_ = properties; }
 
   void* allocate(size_t bytes) override;

@@ -9,8 +9,8 @@
 
 namespace agon {
 
-/// Returns what to do about a missing libcuda.so.1, or nothing if the machine has no NVIDIA GPU. Reads /dev and /sys
-/// below `root`.
+/// Returns advice for an error message, for the case that libcuda.so.1 cannot be loaded. Returns nothing if the machine
+/// has no NVIDIA GPU. Reads /dev and /sys below `root`.
 inline std::optional<std::string> missing_driver(const std::filesystem::path& root = "/") {
   std::error_code ignored;
   if (std::filesystem::exists(root / "dev/nvidiactl", ignored))

@@ -48,7 +48,8 @@ bool has_driver() {
   return loaded;
 }
 
-/// Returns why there can be no GPU, or "". This avoids loading the plugin and its 200 MB of libraries in vain.
+/// Returns the reason why no GPU can be used, or "" if there may be one. This check avoids loading the CUDA plugin and
+/// its 200 MB of libraries on machines without a GPU.
 std::string no_gpu_reason() {
   if (gpus_are_hidden()) return "CUDA_VISIBLE_DEVICES is empty";
   return has_driver() ? "" : missing_driver().value_or("this machine has no NVIDIA driver");
@@ -115,6 +116,7 @@ std::optional<NativeQueue> native_queue(Device& wrapped) {
   return plugin(kind).entry->queue(device);
 }
 
+/// Opens a device as open_device() does, but without the profiler.
 static std::shared_ptr<Device> open_unwrapped(const std::string& name, int threads) {
   if (threads < 0) fail(ErrorCode::kUsage, "expected 0 threads (all cores) or a positive number, got {}", threads);
   if (name == "auto") return open_best(threads);

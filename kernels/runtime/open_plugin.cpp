@@ -57,7 +57,7 @@ const std::vector<fs::path>& vendor_folders() {
   return folders;
 }
 
-/// Returns a hint for the error message if another version of a missing library is installed.
+/// Returns text to append to an error message if another version of a missing library is installed, or else "".
 std::string other_versions(const std::string& library) {
   const std::string stem = library.substr(0, library.find(".so") + 3) + ".";
   std::error_code ignored;
@@ -68,7 +68,8 @@ std::string other_versions(const std::string& library) {
   return {};
 }
 
-/// Returns a hint for the error message if a plugin of the Python package misses one of NVIDIA's libraries.
+/// Returns advice to append to an error message if the missing `library` is one of NVIDIA's and `plugin` was installed
+/// with agon's Python package. Otherwise returns "".
 std::string install_hint(const fs::path& plugin, const std::string& library) {
   const bool from_nvidia = library.starts_with("libcu") || library.starts_with("libnccl");
   const bool in_package = fs::exists(plugin.parent_path() / "../__main__.py");
@@ -77,7 +78,9 @@ std::string install_hint(const fs::path& plugin, const std::string& library) {
 
 /// Calls dlopen(), loading missing dependencies from vendor_folders(). Returns null and sets `reason` on failure.
 void* open_library(const fs::path& path, int mode, std::string& reason) {
-  for (std::set<std::string> searched;;) {
+  // dlopen() names one missing dependency at a time. Load that dependency and retry, but search for each only once.
+  std::set<std::string> searched;
+  while (true) {
     if (void* library = dlopen(path.c_str(), mode)) return library;
     reason = dlerror();
     const size_t end = reason.find(": cannot open shared object file");
@@ -99,7 +102,8 @@ void* open_library(const fs::path& path, int mode, std::string& reason) {
   }
 }
 
-/// Returns why a plugin does not exist, and what to do. CMake leaves its reason in the plugin's place.
+/// Returns why the plugin at `path` does not exist, and what to do. If CMake skipped the plugin, it has written the
+/// reason to a file with the extension ".skipped".
 std::string why_missing(fs::path path) {
   std::string reason;
   if (std::getline(std::ifstream(path.replace_extension(".skipped")), reason)) return reason;
@@ -122,6 +126,7 @@ const void* open_plugin(const std::string& kind, const char* entry_name, std::st
     return reject(fmt::format("this build of agon has no {} plugin ({})", kind, why_missing(path)));
   void* library = open_library(path, RTLD_NOW | (symbols == PluginSymbols::kGlobal ? RTLD_GLOBAL : RTLD_LOCAL), reason);
   if (!library) return reject(fmt::format("the {} plugin cannot be opened: {}", kind, reason));
+  // The entry point returns a struct whose first member is the ABI string, which must match this program's.
   auto* entry = reinterpret_cast<PluginEntry*>(dlsym(library, entry_name));
   const void* plugin = entry ? entry() : nullptr;
   const char* abi = plugin ? *static_cast<const char* const*>(plugin) : nullptr;

@@ -38,6 +38,7 @@ class Profile {
   }
   ~Profile() {
     if (events_.empty()) return;
+    // Only rank 0 prints a table. The other ranks put their number into the name of their trace.
     if (rank_ == 0)
       print_table();
     else
@@ -48,22 +49,26 @@ class Profile {
                : fmt::format("Cannot write {}: {}", path_, std::strerror(errno)));
   }
 
-  /// Sets the rank, unless an iteration has been recorded under another.
+  /// Sets the rank under which the profile is reported. Has no effect once an operation has been recorded.
   void set_rank(int rank) {
     const std::lock_guard lock(mutex_);
     if (events_.empty()) rank_ = rank;
   }
 
+  /// Adds an operation to the totals of its layer, and to the trace unless that is full.
   void add(Event event) {
     const std::lock_guard lock(mutex_);
     if (event.iteration != last_iteration_) {
       last_iteration_ = event.iteration;
-      if (++iterations_ == 2) layers_.clear();  // The first iteration allocates memory and tunes kernels.
+      ++iterations_;
+      // The totals leave out the first iteration, which allocates memory and tunes kernels.
+      if (iterations_ == 2) layers_.clear();
     }
     Total& total = layers_[event.layer];
     total.seconds += std::chrono::duration<double>(event.end - event.begin).count();
     total.flops += event.flops;
-    if (constexpr size_t kMaxEvents = 100'000; events_.size() < kMaxEvents) events_.push_back(std::move(event));
+    constexpr size_t kMaxEvents = 100'000;
+    if (events_.size() < kMaxEvents) events_.push_back(std::move(event));
   }
 
  private:
@@ -73,6 +78,7 @@ class Profile {
 
   static void print(const std::string& line) { std::fputs((terminal_text(line) + "\n").c_str(), stderr); }
 
+  /// Prints the mean time per iteration of each layer to stderr, the slowest first.
   void print_table() const {
     std::vector<std::pair<std::string, Total>> rows(layers_.begin(), layers_.end());
     std::ranges::sort(rows, std::greater(), [](const auto& row) { return row.second.seconds; });
@@ -91,7 +97,7 @@ class Profile {
                         layer.empty() ? "outside the layers" : layer));
   }
 
-  /// Returns nested spans for the iterations, the layers and the operations.
+  /// Returns the events in Chrome's trace format, as nested spans for the iterations, the layers and the operations.
   nlohmann::json trace() const {
     nlohmann::json spans = nlohmann::json::array();
     const auto add_span = [&](const std::string& name, const char* category, size_t first, size_t last) {
@@ -104,6 +110,7 @@ class Profile {
                        {"ts", nanoseconds(events_[first].begin - events_.front().begin) / 1e3},
                        {"dur", nanoseconds(events_[last].end - events_[first].begin) / 1e3}});
     };
+    // At the first event of an iteration or a layer, look ahead for its last event, and add a span over all of them.
     for (size_t i = 0, end_of_iteration = 0, end_of_layer = 0; i < events_.size(); ++i) {
       const Event& event = events_[i];
       if (i == end_of_iteration) {

@@ -6,9 +6,10 @@
 
 namespace agon {
 
-/// Returns `device` itself unless AGON_PROFILE is set. Otherwise wraps it in a device that waits for each operation and
-/// times it. When the process ends, it prints the time of each layer, and writes the file as a trace in Chrome's JSON
-/// format, which Perfetto opens. Throws Error(kUsage) if the file cannot be created.
+/// Returns `device` itself unless AGON_PROFILE is set. Otherwise returns a wrapper that waits for each operation and
+/// times it. When the process ends, the profiler prints the time of each layer, and writes a trace in Chrome's JSON
+/// format, which Perfetto opens, to the file that AGON_PROFILE names. Throws Error(kUsage) if that file cannot be
+/// created.
 std::shared_ptr<Device> with_profiler(std::shared_ptr<Device> device);
 
 /// Returns the device that with_profiler() has wrapped, or else `device`.

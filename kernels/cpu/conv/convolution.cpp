@@ -23,17 +23,19 @@ struct Partition {
   int64_t end(int64_t chunk) const { return std::min(size, begin(chunk) + step); }
 };
 
+/// Decides how to split a convolution among threads: by samples or by output columns, and into how many chunks. Without
+/// `intra_op`, there is a single chunk.
 Partition make_partition(const ConvShape& s, bool intra_op) {
   const int64_t vectors = all_columns(s).end;
   const bool weight_grad = s.direction == Direction::kWeightGrad;
   constexpr int64_t kMaxChunks = 8;
-  // Chunks of samples each pack all weights or sum their own copy of the gradient, whereas chunks of columns each read
-  // the whole input.
+  // When splitting by samples, every chunk packs all weights, or sums its own copy of their gradient. When splitting by
+  // columns, every chunk reads the whole input. Choose the split that repeats less work.
   const int64_t activations = s.x_count() + s.y_count();
   const bool by_columns = weight_grad ? !intra_op || s.batch == 1 || kMaxChunks * s.w_count() > activations
                                       : has_tiles() && vectors >= 4 && s.w_count() > activations;
   const int64_t size = by_columns ? vectors : s.batch;
-  constexpr int64_t kMinWork = 1 << 17;  // multiply-adds that repay waking another thread
+  constexpr int64_t kMinWork = 1 << 17;  // multiply-adds below which a second thread does not pay
   const bool tiny = has_tiles() && s.height * s.width == 1 && s.batch * s.w_count() < kMinWork;
   if (!intra_op || (tiny && (by_columns || !weight_grad))) return {by_columns, size, size};
   if (by_columns) {
@@ -65,8 +67,9 @@ struct Plan {
   }
 };
 
-/// Computes the weight gradient of output channels [begin, begin + plan.shape.out_channels) out of `channels`, in
-/// builds without tiled kernels.
+/// Computes the weight gradient for a slice of the `channels` output channels, which starts at `begin` and has
+/// plan.shape.out_channels channels. oneDNN needs contiguous operands, so the slices of y and w go through scratch
+/// memory.
 void run_slice(const Plan& plan, int64_t channels, int64_t begin, float* x, float* w, float* y) {
   const ConvShape& s = plan.shape;
   const int64_t pixels = s.batch * s.out_height * s.out_width, taps = s.kernel.area() * s.in_channels;
@@ -107,6 +110,7 @@ void enqueue_groups(Stream& stream, const ops::Convolution& op) {
   s.in_channels /= op.groups;
   s.out_channels /= op.groups;
   const Plan plan(s);
+  // Copies a group's channels of the two inputs to contiguous memory, convolves them, and copies the result back.
   const auto convolve = [=](int64_t r, int64_t group) {
     const GroupPart x(kGroupX, op.x.at(r), s.x_count(), op.in_channels, s.in_channels, group),
         w(kGroupW, op.w.at(r), s.w_count(), op.out_channels, s.out_channels, group),
@@ -121,8 +125,9 @@ void enqueue_groups(Stream& stream, const ops::Convolution& op) {
   enqueue(stream, epilogue_of(op));
 }
 
-/// Returns the matrix product that a pointwise convolution of few pixels equals, if the skinny GEMM can compute it.
-/// That reads the weights in place, whereas packing them would take longer than multiplying.
+/// Returns the equivalent GEMM if `op` is a 1 x 1 convolution of few pixels that the skinny GEMM can compute, or else
+/// nothing. The skinny GEMM reads the weights in place; with so few pixels, packing them would take longer than
+/// multiplying.
 std::optional<ops::Gemm> as_skinny_gemm(const ops::Convolution& op) {
   constexpr int64_t kMaxPixels = 32;
   const bool forward = op.direction == Direction::kForward;
@@ -153,33 +158,36 @@ void enqueue(Stream& stream, const ops::Convolution& op) {
   if (op.groups > 1) return enqueue_groups(stream, op);
   if (const std::optional<ops::Gemm> gemm = as_skinny_gemm(op)) return enqueue(stream, *gemm);
   const ConvShape whole = ConvShape::of(op);
-  const Partition pieces = make_partition(whole, op.intra_op);
-  const bool tiles = has_tiles(), whole_shape = tiles && pieces.by_columns;
-  const auto part = [&](int64_t chunk) {
+  const Partition partition = make_partition(whole, op.intra_op);
+  const bool tiles = has_tiles(), selects_columns = tiles && partition.by_columns;
+  // The tiled kernels take the whole shape and a range of columns (in units of 16). oneDNN needs the shape of the
+  // slice.
+  const auto shape_of_chunk = [&](int64_t chunk) {
     ConvShape s = whole;
-    if (!pieces.by_columns)
-      s.batch = pieces.end(chunk) - pieces.begin(chunk);
+    if (!partition.by_columns)
+      s.batch = partition.end(chunk) - partition.begin(chunk);
     else if (!tiles)
-      s.out_channels = std::min(s.out_channels, pieces.end(chunk) * 16) - pieces.begin(chunk) * 16;
+      s.out_channels = std::min(s.out_channels, partition.end(chunk) * 16) - partition.begin(chunk) * 16;
     return s;
   };
   // All chunks but the last have the same shape.
-  const Plan first(part(0)), last(part(pieces.chunks() - 1));
-  const bool sums_chunks = op.direction == Direction::kWeightGrad && !pieces.by_columns;
-  const PartialSums sums(op.w, op.replicas, sums_chunks ? pieces.chunks() : 1, whole.w_count());
+  const Plan first(shape_of_chunk(0)), last(shape_of_chunk(partition.chunks() - 1));
+  // If a weight gradient is split by samples, each chunk computes a partial sum, and these are added at the end.
+  const bool sums_chunks = op.direction == Direction::kWeightGrad && !partition.by_columns;
+  const PartialSums sums(op.w, op.replicas, sums_chunks ? partition.chunks() : 1, whole.w_count());
 
-  stream.add({op.replicas, pieces.chunks(), false, [=](int64_t r, int64_t chunk) {
-                const Plan& plan = chunk == pieces.chunks() - 1 ? last : first;
+  stream.add({op.replicas, partition.chunks(), /*cross_replica=*/false, [=](int64_t r, int64_t chunk) {
+                const Plan& plan = chunk == partition.chunks() - 1 ? last : first;
                 float *const x = op.x.at(r), *const y = op.y.at(r);
                 float* const w = sums.of(r, sums_chunks ? chunk : 0);
-                const int64_t begin = pieces.begin(chunk);
+                const int64_t begin = partition.begin(chunk);
                 const ReplicaEpilogue epilogue(op.epilogue, epilogue_of(op).y, r);
-                if (whole_shape)
-                  plan.run({begin, pieces.end(chunk)}, x, w, y, epilogue);
-                else if (!pieces.by_columns)
+                if (selects_columns)
+                  plan.run({begin, partition.end(chunk)}, x, w, y, epilogue);
+                else if (!partition.by_columns)
                   plan.run(all_columns(plan.shape), x + begin * (whole.x_count() / whole.batch), w,
                            y + begin * (whole.y_count() / whole.batch), epilogue);
-                else if (pieces.chunks() == 1)
+                else if (partition.chunks() == 1)
                   plan.run(all_columns(plan.shape), x, w, y);
                 else
                   run_slice(plan, whole.out_channels, begin * 16, x, w, y);

@@ -17,8 +17,8 @@ using Direction = ops::Convolution::Direction;
 
 constexpr int kMaxTile = 6;  // pixels, or taps of the weight gradient; each has two vectors of sums
 
-/// Describes how the pixels of one axis of the target image read the source image. The target is y, or x in the input
-/// gradient, where only every stride-th pixel uses the same taps.
+/// Describes, along one axis, which source pixels and filter taps each target pixel uses. The target is y and the
+/// source x, or the reverse in the input gradient. There, only every stride-th target pixel uses the same taps.
 struct Axis {
   /// Holds equally spaced pixels with the same taps.
   struct Span {
@@ -38,6 +38,8 @@ struct Axis {
     target_step = tap_step = transposed ? op.stride : 1;
     source_step = transposed ? 1 : op.stride;
     tap_direction = transposed ? -1 : 1;
+    // For each target pixel t, skip the taps that fall before the image and count those inside it. Then extend the
+    // previous span if it has the same taps, or start a new span.
     for (int64_t phase = 0; phase < target_step; ++phase)
       for (int64_t t = phase; t < targets; t += target_step) {
         Span span{t, 1, transposed ? (t + pad) % op.stride : 0, 0,
@@ -52,7 +54,7 @@ struct Axis {
       }
   }
 
-  /// Returns the part of a span among the pixels [begin, end).
+  /// Returns the part of a span whose target pixels lie in [begin, end).
   Span clip(Span span, int64_t begin, int64_t end) const {
     const auto before = [&](int64_t t) {
       return std::clamp((t - span.target + target_step - 1) / target_step, int64_t{0}, span.count);
@@ -63,11 +65,11 @@ struct Axis {
   }
 };
 
-/// Holds the offsets of a tap from a pixel's first tap in the source, and in the weights.
+/// Holds two offsets of a filter tap: in the source image, relative to the first tap, and in the weights.
 struct Tap {
   int64_t source, weight;
 };
-/// Holds the offsets of a pixel's first tap in the source, and of the pixel in the target.
+/// Holds two offsets of a target pixel: that of its first tap in the source image, and its own in the target image.
 struct Pixel {
   int64_t source, target;
 };
@@ -77,7 +79,8 @@ struct Region {
   std::vector<Pixel> pixels;
 };
 
-/// Prefetches the next band of an image while a band is filtered; the hardware misses the pattern of the microkernels.
+/// Prefetches the next band of rows of an image while the current band is filtered. The hardware prefetcher does not
+/// recognize the access pattern of the microkernels.
 struct Prefetcher {
   const float* next;
   int64_t rate;  // elements per element of the target
@@ -99,10 +102,12 @@ template <int M, class Tile>
   for (; c < channels; c += kVector) tile.template operator()<1>(c, lanes(channels - c));
 }
 
-/// Calls tile<M>(first item) for equal groups of M <= kMaxTile out of `count` items.
+/// Splits `count` items into groups of at most kMaxTile, and calls tile<M>(first item) with each group's size M as a
+/// compile-time constant.
 template <class Tile>
 void each_group(int64_t count, Tile tile) {
   for (int64_t first = 0; first < count;) {
+    // The last two groups share their items evenly, to avoid a very small one. The fold expression turns `size` into M.
     const int64_t rest = count - first, size = rest >= 2 * kMaxTile ? kMaxTile : rest > kMaxTile ? rest / 2 : rest;
     [&]<int... kLess>(std::integer_sequence<int, kLess...>) {
       ((size == kLess + 1 ? tile.template operator()<kLess + 1>(first) : void()), ...);
@@ -112,7 +117,8 @@ void each_group(int64_t count, Tile tile) {
   }
 }
 
-/// Computes all channels of M pixels of the target. `ahead` is null, or prefetches the source and the target.
+/// Computes all channels of M target pixels that have the same `taps`, with the sums in registers. `ahead` is null, or
+/// points to two Prefetchers, for the source and the target.
 template <int M>
 [[gnu::noinline]] void filter_pixels(const Pixel* pixels, const std::vector<Tap>& taps, int64_t channels,
                                      const float* source, const float* w, float* target,
@@ -140,7 +146,7 @@ template <int M>
       });
 }
 
-/// Adds the products of x and dy at some pixels to all channels of M taps of dw.
+/// Accumulates the weight gradient of M taps: for all channels, adds the sum of x * dy over `pixels` to dw.
 template <int M>
 [[gnu::noinline]] void correlate_taps(const Tap* taps, const std::vector<Pixel>& pixels, int64_t channels,
                                       const float* x, const float* dy, float* dw) {
@@ -182,7 +188,8 @@ class Depthwise {
   /// Returns the number of bands in the batch.
   int64_t bands() const { return op_.batch * bands_; }
 
-  /// Computes a band of the target, or adds its part of the weight gradient to dw.
+  /// Computes one band of rows of one target image of replica r. If `dw` is given, it instead adds that band's
+  /// contribution to the weight gradient dw.
   void run(int64_t r, int64_t band, float* dw = nullptr) const {
     const int64_t channels = op_.in_channels, sample = band / bands_, begin = band % bands_ * band_rows_;
     const int64_t sources = rows_.sources * cols_.sources * channels;
@@ -190,6 +197,7 @@ class Depthwise {
     const bool transposed = op_.direction == Direction::kInputGrad;
     const float* const source = rounded(kScratchA, (transposed ? op_.y : op_.x).at(r) + sample * sources, sources);
     float* const target = (transposed ? op_.x : op_.y).at(r) + sample * targets;
+    // The source is multiplied by dy for the weight gradient, and by the weights otherwise.
     const float* const factor =
         dw ? rounded(kScratchB, target, targets) : rounded(kScratchB, op_.w.at(r), op_.kernel.area() * channels);
     const ReplicaEpilogue epilogue(op_.epilogue, transposed ? op_.x : op_.y, r), remainder = epilogue.remainder();
@@ -201,6 +209,7 @@ class Depthwise {
                           {target + end * line, 1}};
     thread_local Region reused;
     Region& region = reused;
+    // Each pair of a row span and a column span is a rectangle of pixels with the same taps.
     for (const Axis::Span& whole : rows_.spans) {
       const Axis::Span rows = rows_.clip(whole, begin, end);
       if (rows.count == 0) continue;
@@ -222,6 +231,7 @@ class Depthwise {
   }
 
  private:
+  /// Returns `from` or, in bf16, a rounded copy in scratch memory.
   const float* rounded(int slot, const float* from, int64_t count) const {
     if (op_.precision != Precision::kBf16) return from;
     float* const to = scratch(slot, count);
@@ -229,7 +239,7 @@ class Depthwise {
     return to;
   }
 
-  /// Lists the taps and pixels of a rectangle.
+  /// Fills `region` with the offsets of the taps and the pixels of the rectangle `rows` x `cols`.
   void describe(const Axis::Span& rows, const Axis::Span& cols, Region& region) const {
     const int64_t channels = op_.in_channels;
     region.taps.resize(rows.taps * cols.taps);
@@ -259,6 +269,7 @@ void enqueue_depthwise(Stream& stream, const ops::Convolution& op) {
   const Depthwise plan(op);
   if (op.direction != Direction::kWeightGrad)
     return each_item(stream, op.replicas, plan.bands(), op.intra_op, [plan](int64_t r, int64_t i) { plan.run(r, i); });
+  // For the weight gradient, each chunk sums some bands into its own copy of dw, and the copies are added at the end.
   constexpr int64_t kMaxChunks = 8;
   const int64_t count = op.kernel.area() * op.in_channels;
   const int64_t chunks = op.intra_op ? std::clamp(plan.bands(), int64_t{1}, kMaxChunks) : 1;

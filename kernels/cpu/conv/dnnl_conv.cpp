@@ -42,6 +42,7 @@ DnnlConv::DnnlConv(const ConvShape& s, bool emulates_bf16) : shape_(s), emulates
   using tag = memory::format_tag;
   constexpr auto kF32 = memory::data_type::f32;
   const auto operand = s.precision == Precision::kBf16 && !emulates_bf16 ? memory::data_type::bf16 : kF32;
+  // An operand is fp32 in the direction in which it is the output. The inputs have the type `operand`.
   const auto type = [&](Direction output) { return s.direction == output ? kF32 : operand; };
 
   const auto image = [&](memory::data_type t) {
@@ -64,6 +65,8 @@ DnnlConv::DnnlConv(const ConvShape& s, bool emulates_bf16) : shape_(s), emulates
   const auto forward = dnnl_describe<convolution_forward>(
       attributes, prop_kind::forward_training, kDirect, is_forward ? x : image(operand),
       is_forward ? w : weights(operand), is_forward ? y : map(operand), strides, pads, pads);
+  // Records the weight layout and the scratchpad that oneDNN has chosen, and whether it fell back to its reference
+  // code.
   const auto keep = [&](const auto& desc, const memory::desc& chosen) {
     w_ = chosen;
     scratchpad_ = desc.scratchpad_desc();
@@ -85,6 +88,7 @@ DnnlConv::DnnlConv(const ConvShape& s, bool emulates_bf16) : shape_(s), emulates
   }
   x_ = x;
   y_ = y;
+  // Prepare the conversion of the weights to oneDNN's layout, or of their gradient from it.
   plain_ = memory::desc({s.out_channels, s.in_channels, s.kernel.height, s.kernel.width}, kF32, tag::hwio);
   const memory plain(plain_, dnnl_engine(), nullptr), packed(w_, dnnl_engine(), nullptr);
   if (s.direction == Direction::kWeightGrad)
@@ -94,6 +98,7 @@ DnnlConv::DnnlConv(const ConvShape& s, bool emulates_bf16) : shape_(s), emulates
 }
 
 std::shared_ptr<const DnnlConv> DnnlConv::make(const ConvShape& shape) {
+  // Use oneDNN's own primitive, unless it is for bf16 and is missing or slow. Then emulate bf16 in fp32.
   const bool bf16 = shape.precision == Precision::kBf16;
   try {
     if (const std::shared_ptr<const DnnlConv> native(new DnnlConv(shape, false)); !bf16 || native->is_optimized())
@@ -127,18 +132,19 @@ dnnl::memory DnnlConv::activations(int slot, const dnnl::memory::desc& desc, Dir
 }
 
 void DnnlConv::run(float* x, float* w, float* y) const {
-  const bool weight_grad = shape_.direction == Direction::kWeightGrad, as_is = w_ == plain_;
+  const bool weight_grad = shape_.direction == Direction::kWeightGrad, has_same_layout = w_ == plain_;
   dnnl::memory plain = dnnl_memory(plain_, rounded(kScratchD, Direction::kWeightGrad, w, shape_.w_count()));
   dnnl::memory packed =
-      as_is ? plain : dnnl_memory(w_, scratch(kScratchA, static_cast<int64_t>(w_.get_size() / sizeof(float)) + 1));
-  if (!weight_grad && !as_is) pack_.execute(dnnl_stream(), plain, packed);
+      has_same_layout ? plain
+                      : dnnl_memory(w_, scratch(kScratchA, static_cast<int64_t>(w_.get_size() / sizeof(float)) + 1));
+  if (!weight_grad && !has_same_layout) pack_.execute(dnnl_stream(), plain, packed);
 
   const auto [image, weights, map] = arguments(shape_.direction);
   primitive_.execute(dnnl_stream(), {{image, activations(kScratchB, x_, Direction::kInputGrad, x)},
                                      {weights, packed},
                                      {map, activations(kScratchC, y_, Direction::kForward, y)},
                                      {DNNL_ARG_SCRATCHPAD, dnnl_scratchpad(scratchpad_)}});
-  if (weight_grad && !as_is) unpack_.execute(dnnl_stream(), packed, plain);
+  if (weight_grad && !has_same_layout) unpack_.execute(dnnl_stream(), packed, plain);
 }
 
 }  // namespace agon::cpu

@@ -22,8 +22,8 @@ class DnnlConv {
  private:
   DnnlConv(const ConvShape& shape, bool emulates_bf16);
   static std::shared_ptr<const DnnlConv> make(const ConvShape& shape);
-  /// Returns an operand, or a copy that is rounded to emulate bf16. `output` is the direction in which it is the
-  /// output.
+  /// Returns a copy of an input that is rounded to bf16 precision if bf16 is emulated, and otherwise `from`. `output`
+  /// names the direction in which this operand is written; in that direction it is not copied.
   const float* rounded(int slot, ops::Convolution::Direction output, const float* from, int64_t count) const;
   /// Wraps x or y for oneDNN, converting it to bf16 if needed.
   dnnl::memory activations(int slot, const dnnl::memory::desc& desc, ops::Convolution::Direction output,

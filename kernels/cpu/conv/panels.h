@@ -19,13 +19,13 @@ inline int64_t parts(int64_t count, int64_t max) { return (count + max - 1) / ma
 /// Splits 0 .. count - 1 into nearly equal parts of at most `max` and calls part(begin, end) for each.
 template <class Part>
 void each_part(int64_t count, int64_t max, const Part& part) {
-  const int64_t all = parts(count, max);
-  if (all == 0) return;
-  // Part p begins at count * p / all, which is computed incrementally because divisions are slow.
-  const int64_t size = count / all, rest = count % all;
+  const int64_t part_count = parts(count, max);
+  if (part_count == 0) return;
+  // Part p begins at count * p / part_count, which is computed incrementally because divisions are slow.
+  const int64_t size = count / part_count, rest = count % part_count;
   for (int64_t begin = 0, end = size, carry = rest; begin < count; begin = end, end += size, carry += rest) {
-    if (carry >= all) {
-      carry -= all;
+    if (carry >= part_count) {
+      carry -= part_count;
       ++end;
     }
     part(begin, end);
@@ -65,8 +65,8 @@ inline Lanes last_lanes(int64_t columns, int64_t begin, int64_t vectors) {
   return lanes(columns - (begin + vectors - 1) * kVector);
 }
 
-/// Describes windows [begin, end) along one axis whose taps [low, high) lie inside the image and the rest in the
-/// padding.
+/// Describes a run of convolution windows [begin, end) along one axis. In each of them, the filter taps [low, high) lie
+/// inside the image, and the other taps lie in the padding.
 struct Span {
   int64_t begin;  ///< first window
   int64_t end;    ///< one past the last window
@@ -94,8 +94,8 @@ bool uses_amx() {
   return kPerWord<T> == 2 && has_amx();
 }
 
-/// Returns true if taps in the padding are skipped. That does not pay with a small `depth`, a depth that would split a
-/// bf16 pair, or AMX.
+/// Returns true if the kernels skip the taps in the padding instead of multiplying by zeros. `depth` is the number of
+/// channels per tap. They do not skip with few channels, with an odd number of channels in bf16, or with AMX.
 template <class T>
 bool skips_padding(int64_t depth) {
   constexpr int64_t kMinDepth = 8;
@@ -109,7 +109,7 @@ std::vector<Span> spans_of(int64_t depth, int64_t count, int64_t first, int64_t 
   return spans(count, first, step, taps, size);
 }
 
-/// Returns `padding`, or no padding if it would never be read, which saves a copy.
+/// Returns `p`, or no padding if the kernels skip the padding anyway, which saves a copy of the image.
 template <class T>
 Padding if_needed(const Padding& p) {
   if (!skips_padding<T>(p.channels)) return p;

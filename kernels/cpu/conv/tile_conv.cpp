@@ -24,8 +24,9 @@ bool has_tiles() {
 
 namespace {
 
-/// Returns true if the convolution is computed as its adjoint. With stride 1 the sums are the same if the kernel is
-/// flipped and its channel axes are swapped. This avoids idle lanes when there are few output channels.
+/// Returns true if the convolution is computed as its adjoint, which swaps the roles of the input and output channels.
+/// With stride 1, flipping the kernel then gives the same sums. This avoids idle vector lanes if there are few output
+/// channels.
 bool is_flipped([[maybe_unused]] const ConvShape& s) {
 #if AGON_TILES
   return s.precision == Precision::kFp32 && s.direction != ops::Convolution::Direction::kInputGrad && s.stride == 1 &&
@@ -36,6 +37,7 @@ bool is_flipped([[maybe_unused]] const ConvShape& s) {
 #endif
 }
 
+/// Returns the number of channels along which the result is vectorized (see Columns).
 int64_t result_channels(const ConvShape& s) {
   using Direction = ops::Convolution::Direction;
   const bool of_image =
@@ -80,8 +82,8 @@ struct Target {
   ReplicaEpilogue epilogue;  // set only for the last part of a sum
 };
 
-/// Multiplies kernel rows [low, low + rows) of the windows in two spans by a panel [rows, panel_row] of weights that
-/// starts at tap (low, 0).
+/// Computes the rectangle of windows `down` x `across` for one panel of output columns, using only the kernel rows
+/// [low, low + rows). `panel` [rows, panel_row] holds the packed weights from tap (low, 0) on.
 template <class T>
 void sweep(const WindowGemm& p, const Span& down, const Span& across, int64_t low, int64_t rows, const T* source,
            const float* panel, int64_t panel_row, int64_t vectors, const Target& target) {
@@ -92,7 +94,8 @@ void sweep(const WindowGemm& p, const Span& down, const Span& across, int64_t lo
   const ReplicaEpilogue remainder = target.epilogue.remainder();
   const bool has_remainder{remainder};
 
-  // Addresses are queued in groups of fixed size, which vectorizes; the surplus of a group is overwritten by the next.
+  // The addresses of the windows and their results are collected in a queue, which run() hands to the microkernel in
+  // tiles. They are written kGroup at a time, which vectorizes; the next group overwrites any surplus.
   constexpr int64_t kQueue = 256, kGroup = 8;
   const T* window[kQueue + kGroup];
   float* result[kQueue + kGroup];
@@ -138,10 +141,12 @@ void sweep_amx(const WindowGemm& p, int64_t low, int64_t rows, int64_t words, co
   float* const windows = scratch(kScratchE, kAmxBlock * pitch);
   alignas(64) float sums[kAmxBlock * kAmxBlock];
   const int64_t down = p.down.front().end, across = p.across.front().end, count = p.batch * down * across;
+  // (b, i, j) is the image, row and column of the next window.
   int64_t b = 0, i = 0, j = 0;
   for (int64_t begin = 0; begin < count; begin += kAmxBlock) {
     const int64_t some = std::min(kAmxBlock, count - begin);
     float* result[kAmxBlock];
+    // Copy the next `some` windows to rows of `windows`, padded with zeros to whole tiles.
     for (int64_t m = 0; m < some; ++m) {
       const T* const window = source + p.origin + p.from.at(b, i, j) + low * p.row_stride;
       result[m] = target.first + p.to.at(b, i, j);
@@ -158,6 +163,7 @@ void sweep_amx(const WindowGemm& p, int64_t low, int64_t rows, int64_t words, co
         for (int64_t d = 0; d < words; d += kAmxSide, to += kAmxSide)
           store(to, load(lanes(used - d), reinterpret_cast<const float*>(window + u * p.row_stride) + d));
     }
+    // Multiply them by two vectors of columns at a time, and write or add the sums to the results.
     for (int64_t v = 0; v < vectors; v += 2) {
       const int n = v + 1 < vectors ? 2 : 1;
       amx_multiply(some > kAmxSide ? 2 : 1, n, {windows, pitch, kAmxSide},
@@ -188,6 +194,8 @@ void multiply(const WindowGemm& p, Columns columns, const T* source, float* targ
     const int64_t max = std::max<int64_t>(1, kCacheFloats / std::max<int64_t>(1, row_floats));
     float* const packed = scratch(kScratchA, std::min(max, p.rows) * row_floats + kVector);
     const int64_t first = begin * kVector;
+    // Describes the output of one pass. `accumulate` adds to earlier passes, and the `complete` pass applies the
+    // epilogue.
     const auto part = [&](bool accumulate, bool complete) {
       return Target{target + first,
                     first,
@@ -196,6 +204,7 @@ void multiply(const WindowGemm& p, Columns columns, const T* source, float* targ
                     accumulate,
                     complete ? p.epilogue : ReplicaEpilogue()};
     };
+    // Each pass packs the weights of window rows [u, end), and multiplies all windows by them.
     for (int64_t u = 0; u == 0 || u < p.rows; u += max) {
       const int64_t end = std::min(u + max, p.rows);
       const float* const panel = in_place ? in_place + u * row_floats : packed;
@@ -230,33 +239,36 @@ const T* padded(const Padding& padding, const float* from) {
   return to;
 }
 
+/// Computes the forward pass as an implicit GEMM, in which each pixel of y is a window of x times the weights.
 template <class T>
 void forward(const ConvShape& s, Columns columns, const float* x, const float* w, float* y,
              const ReplicaEpilogue& epilogue) {
   const Padding padding = if_needed<T>(padded_x(s));
   const int64_t line = padding.padded_width * s.in_channels, row = s.kernel.width * s.in_channels;
-  const WindowGemm gemm{s.batch,
-                        spans_of<T>(s.in_channels, s.out_height, -s.pad.height, s.stride, s.kernel.height, s.height),
-                        spans_of<T>(s.in_channels, s.out_width, -s.pad.width, s.stride, s.kernel.width, s.width),
-                        (padding.top - s.pad.height) * line + (padding.left - s.pad.width) * s.in_channels,
-                        {padding.padded_height * line, s.stride * line, s.stride * s.in_channels},
-                        s.kernel.height,
-                        line,
-                        s.kernel.width,
-                        s.in_channels,
-                        s.out_channels,
-                        {s.out_height * s.out_width * s.out_channels, s.out_width * s.out_channels, s.out_channels},
-                        epilogue};
+  const WindowGemm gemm{
+      .batch = s.batch,
+      .down = spans_of<T>(s.in_channels, s.out_height, -s.pad.height, s.stride, s.kernel.height, s.height),
+      .across = spans_of<T>(s.in_channels, s.out_width, -s.pad.width, s.stride, s.kernel.width, s.width),
+      .origin = (padding.top - s.pad.height) * line + (padding.left - s.pad.width) * s.in_channels,
+      .from = {padding.padded_height * line, s.stride * line, s.stride * s.in_channels},
+      .rows = s.kernel.height,
+      .row_stride = line,
+      .taps = s.kernel.width,
+      .depth = s.in_channels,
+      .columns = s.out_channels,
+      .to = {s.out_height * s.out_width * s.out_channels, s.out_width * s.out_channels, s.out_channels},
+      .epilogue = epilogue};
   const auto pack = [&](int64_t u, int64_t begin, int64_t vectors, float* to) {
     pack_panel<T>(w + u * row * s.out_channels, row, s.out_channels, s.out_channels, begin * kVector, vectors, to);
   };
   const int64_t vectors = columns.end - columns.begin;
+  // If the fp32 weights are exactly one panel wide, they already have the packed layout.
   const bool is_panel = kPerWord<T> == 1 && vectors <= kTileVectors && vectors * kVector == s.out_channels;
   multiply<T>(gemm, columns, padded<T>(padding, x), y, pack, is_panel ? w : nullptr);
 }
 
-/// Describes one phase of one axis of the input gradient. Pixel origin + i * stride of x, for i < count, depends on the
-/// `length` pixels of y from first + i on.
+/// Describes one phase of the input gradient along one axis: the pixels origin + i * stride of x, for i < count, which
+/// all use the same filter taps. The i-th of them depends on `length` pixels of y, from pixel first + i on.
 struct Phase {
   int64_t origin, count, first, length;
   int64_t first_tap;  // meets the first pixel of a window; the taps of the following pixels decrease by the stride
@@ -277,8 +289,9 @@ std::vector<Phase> phases(int64_t size, int64_t kernel, int64_t pad, int64_t str
   return list;
 }
 
-/// Packs a panel of `taps` transposed matrices [columns, depth], which are `step` floats apart, into to [words_for(taps
-/// * depth), kVector * vectors].
+/// Packs one panel of weights for the input gradient. Transposes `taps` matrices [columns, depth], which are `step`
+/// floats apart, and writes `vectors` vectors of columns, from vector `begin` on:
+///   to [words_for(taps * depth), kVector * vectors]
 template <class T>
 void pack_transposed(const float* w, int64_t taps, int64_t step, int64_t columns, int64_t depth, int64_t begin,
                      int64_t vectors, float* to) {
@@ -294,16 +307,25 @@ void pack_transposed(const float* w, int64_t taps, int64_t step, int64_t columns
   if (straddle) pack_panel<T>(plain, taps * depth, width, width, 0, vectors, to);
 }
 
-/// Computes the input gradient as one GEMM with Cin columns for each of the stride^2 pixel phases.
+/// Computes the input gradient. The pixels of x fall into stride^2 phases, each of which uses its own subset of the
+/// filter taps. Each phase is one implicit GEMM over y, with Cin columns.
 template <class T>
 void input_grad(const ConvShape& s, Columns columns, float* x, const float* w, const float* y,
                 const ReplicaEpilogue& epilogue) {
   const std::vector<Phase> down = phases(s.height, s.kernel.height, s.pad.height, s.stride),
                            across = phases(s.width, s.kernel.width, s.pad.width, s.stride);
+  // Pad y so that the windows of all phases lie inside it.
   Padding padding{s.batch, s.out_height, s.out_width, s.out_channels};
-  int64_t bottom = s.out_height, right = s.out_width;
-  for (const Phase& h : down) padding.top = std::max(padding.top, -h.first), bottom = std::max(bottom, h.end());
-  for (const Phase& v : across) padding.left = std::max(padding.left, -v.first), right = std::max(right, v.end());
+  int64_t bottom = s.out_height;
+  int64_t right = s.out_width;
+  for (const Phase& h : down) {
+    padding.top = std::max(padding.top, -h.first);
+    bottom = std::max(bottom, h.end());
+  }
+  for (const Phase& v : across) {
+    padding.left = std::max(padding.left, -v.first);
+    right = std::max(right, v.end());
+  }
   padding.padded_height = padding.top + bottom;
   padding.padded_width = padding.left + right;
   padding = if_needed<T>(padding);
@@ -312,18 +334,18 @@ void input_grad(const ConvShape& s, Columns columns, float* x, const float* w, c
   const int64_t line = padding.line(), row = s.width * s.in_channels, matrix = s.in_channels * s.out_channels;
   for (const Phase& h : down)
     for (const Phase& v : across) {
-      const WindowGemm gemm{s.batch,
-                            spans_of<T>(s.out_channels, h.count, h.first, 1, h.length, s.out_height),
-                            spans_of<T>(s.out_channels, v.count, v.first, 1, v.length, s.out_width),
-                            (h.first + padding.top) * line + (v.first + padding.left) * s.out_channels,
-                            {padding.padded_height * line, line, s.out_channels},
-                            h.length,
-                            line,
-                            v.length,
-                            s.out_channels,
-                            s.in_channels,
-                            {s.height * row, s.stride * row, s.stride * s.in_channels},
-                            epilogue};
+      const WindowGemm gemm{.batch = s.batch,
+                            .down = spans_of<T>(s.out_channels, h.count, h.first, 1, h.length, s.out_height),
+                            .across = spans_of<T>(s.out_channels, v.count, v.first, 1, v.length, s.out_width),
+                            .origin = (h.first + padding.top) * line + (v.first + padding.left) * s.out_channels,
+                            .from = {padding.padded_height * line, line, s.out_channels},
+                            .rows = h.length,
+                            .row_stride = line,
+                            .taps = v.length,
+                            .depth = s.out_channels,
+                            .columns = s.in_channels,
+                            .to = {s.height * row, s.stride * row, s.stride * s.in_channels},
+                            .epilogue = epilogue};
       const auto pack = [&](int64_t u, int64_t begin, int64_t vectors, float* to) {
         const int64_t tap = (h.first_tap - u * s.stride) * s.kernel.width + v.first_tap;
         pack_transposed<T>(w + tap * matrix, v.length, -s.stride * matrix, s.in_channels, s.out_channels, begin,
@@ -343,6 +365,7 @@ void col2im(const ConvShape& s, const float* patches, int64_t ld, float* x) {
   std::vector<Term> terms;
   const int64_t row = s.width * s.in_channels, run = s.kernel.width * s.in_channels, line = s.out_width * ld;
   for (int64_t first = 0; first < row; first += kVector) {
+    // List the patch columns j that overlap this vector of a row of x, and the lanes that each covers.
     terms.clear();
     for (int64_t j = 0; j < s.out_width; ++j)
       if (const int64_t lane = (j * s.stride - s.pad.width) * s.in_channels - first; lane < kVector && lane + run > 0)
@@ -360,6 +383,7 @@ void col2im(const ConvShape& s, const float* patches, int64_t ld, float* x) {
           sum = plus(sum, part);
         }
         store(x + (b * s.height + h) * row + first, inside, sum);
+        // Keep last = (h + pad) / stride and tap = (h + pad) % stride up to date without dividing.
         if (++tap < s.stride) continue;
         tap = 0;
         ++last;
@@ -396,7 +420,8 @@ void input_grad_by_patches(const ConvShape& s, float* x, const float* w, const f
   epilogue.matrix(x, s.batch * s.height * s.width, s.in_channels);
 }
 
-/// Returns true if input_grad_by_blocks() applies, and is the fastest. That was measured only with AVX-512.
+/// Returns true if input_grad_by_blocks() supports this shape and is the fastest kernel for it. Its speed was measured
+/// only with AVX-512, so other builds do not use it.
 bool has_blocks(const ConvShape& s) {
   return AGON_TILES == 512 && s.stride == 2 && std::max(s.kernel.height, s.kernel.width) <= 4 && s.kernel.area() >= 9 &&
          s.in_channels >= 3 && 2 * s.in_channels <= kVector && skips_padding<float>(s.out_channels) &&
@@ -408,6 +433,7 @@ bool has_blocks(const ConvShape& s) {
 void input_grad_by_blocks(const ConvShape& s, float* x, const float* w, const float* y,
                           const ReplicaEpilogue& epilogue) {
   const int64_t C = s.in_channels, depth = s.out_channels, vectors = parts(4 * C, kVector), ld = vectors * kVector;
+  // Rearrange the weights as [2 x 2 pixels of y, Cout, 2 x 2 pixels of x, Cin], with zeros for missing taps.
   float* const panel = scratch(kScratchD, 4 * depth * ld);
   std::fill_n(panel, 4 * depth * ld, 0.f);
   for (int64_t kh = 0; kh < s.kernel.height; ++kh)
@@ -420,6 +446,7 @@ void input_grad_by_blocks(const ConvShape& s, float* x, const float* w, const fl
   const int64_t band = std::max<int64_t>(1, kBandFloats / (across * ld));
   float *const blocks = scratch(kScratchC, band * across * ld), *const padded_row = scratch(kScratchE, 2 * across * C);
   const Lanes pair = lanes(2 * C);
+  // For each band of rows, a GEMM computes the blocks, which are then interleaved into the rows of x.
   for (int64_t b = 0; b < s.batch; ++b, x += s.height * row, y += s.out_height * line)
     each_part(parts(s.height + s.pad.height, 2), band, [&](int64_t first, int64_t end) {
       const WindowGemm gemm{.batch = 1,
@@ -451,6 +478,7 @@ void input_grad_by_blocks(const ConvShape& s, float* x, const float* w, const fl
 void mix_colors(const ConvShape& s, float* x, const float* w, float* y, const ReplicaEpilogue& epilogue) {
   const bool forward = s.direction == Direction::kForward;
   const int64_t pixels = s.batch * s.height * s.width;
+  // m[output channel][input channel] is the transpose of w in the forward pass, and w itself in the input gradient.
   float m[3][3];
   for (int i = 0; i < 9; ++i) m[i / 3][i % 3] = w[forward ? i % 3 * 3 + i / 3 : i];
   const float* __restrict from = forward ? x : y;
@@ -461,7 +489,8 @@ void mix_colors(const ConvShape& s, float* x, const float* w, float* y, const Re
   epilogue.matrix(to, pixels, 3);
 }
 
-/// Returns the shape of at most `max` images from `begin` on, and advances x and y to them.
+/// Returns the shape of a sub-batch of at most `max` images, from image `begin` on. Advances the pointers x and y to
+/// that image.
 ConvShape images_of(ConvShape s, int64_t begin, int64_t max, float*& x, float*& y) {
   x += begin * (s.x_count() / s.batch);
   y += begin * (s.y_count() / s.batch);
@@ -469,6 +498,8 @@ ConvShape images_of(ConvShape s, int64_t begin, int64_t max, float*& x, float*& 
   return s;
 }
 
+/// Selects the kernel for a shape, and runs it on sub-batches that fit the cache. T is float or Bfloat16, and the
+/// specialized kernels exist only for float (kPerWord<T> == 1).
 template <class T>
 void convolve(const ConvShape& s, Columns columns, float* x, float* w, float* y, const ReplicaEpilogue& epilogue) {
   if (kPerWord<T> == 1 && s.direction == Direction::kInputGrad && has_blocks(s))
@@ -488,6 +519,7 @@ void convolve(const ConvShape& s, Columns columns, float* x, float* w, float* y,
   const bool weight_grad = s.direction == Direction::kWeightGrad;
   const int64_t fitting = kCacheFloats * s.batch / (s.x_count() + s.y_count());
   const int64_t max = parts(s.batch, parts(s.batch, std::max(fitting, parts(min_pixels, s.out_height * s.out_width))));
+  // In bf16, the weight gradient packs pairs of images, so the step is rounded up to an even number.
   const int64_t step = std::max(kPerWord<T>, words_for<T>(max) * kPerWord<T>);
   for (int64_t begin = 0; begin < s.batch; begin += step) {
     float *some_x = x, *some_y = y;
@@ -508,20 +540,21 @@ void convolve(const ConvShape& s, Columns columns, float* x, float* w, float* y,
 void convolve_flipped(const ConvShape& s, Columns columns, float* x, float* w, float* y,
                       const ReplicaEpilogue& epilogue) {
   const bool weight_grad = s.direction == Direction::kWeightGrad;
-  const ConvShape flipped{weight_grad ? s.direction : Direction::kInputGrad,
-                          s.batch,
-                          s.out_height,
-                          s.out_width,
-                          s.out_channels,
-                          s.height,
-                          s.width,
-                          s.in_channels,
-                          s.kernel,
-                          1,
-                          {s.kernel.height - 1 - s.pad.height, s.kernel.width - 1 - s.pad.width},
-                          s.precision};
+  const ConvShape flipped{.direction = weight_grad ? s.direction : Direction::kInputGrad,
+                          .batch = s.batch,
+                          .height = s.out_height,
+                          .width = s.out_width,
+                          .in_channels = s.out_channels,
+                          .out_height = s.height,
+                          .out_width = s.width,
+                          .out_channels = s.in_channels,
+                          .kernel = s.kernel,
+                          .stride = 1,
+                          .pad = {s.kernel.height - 1 - s.pad.height, s.kernel.width - 1 - s.pad.width},
+                          .precision = s.precision};
   float* const weights = scratch(kScratchFlipped, s.w_count());
-  const auto each_weight = [&](int64_t begin, int64_t end, const auto& visit) {  // input channels [begin, end)
+  // Calls visit(element of w, its place in the flipped `weights`) for the input channels [begin, end).
+  const auto each_weight = [&](int64_t begin, int64_t end, const auto& visit) {
     for (int64_t tap = 0; tap < s.kernel.area(); ++tap)
       for (int64_t i = begin; i < end; ++i)
         for (int64_t o = 0; o < s.out_channels; ++o)
@@ -554,6 +587,7 @@ void tile_convolution(const ConvShape& s, Columns columns, float* x, float* w, f
     return convolve<Bfloat16>(s, columns, x, w, y, epilogue);
   }
 #endif
+  // Without bf16 instructions, compute in fp32 on rounded copies of the two inputs.
   const auto rounded = [&](Direction output, MatrixScratch slot, float* from, int64_t floats) {
     if (s.direction == output) return from;
     float* const to = scratch(slot, floats);

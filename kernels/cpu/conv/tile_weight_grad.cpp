@@ -12,9 +12,9 @@
 namespace agon::cpu {
 namespace {
 
-/// Calls visit(b, i, j) for the pixels of y in the order of the reduction; for bf16, b counts pairs of images. With
-/// `by_column`, the pixels for which a tap lies inside the image form contiguous runs; otherwise the order is that of
-/// y.
+/// Calls visit(image, row, column) for each pixel of y, in the order in which the weight gradient sums them. For bf16,
+/// `images` counts pairs of images. The order is that of memory or, with `by_column`, column by column, so that the
+/// pixels for which a tap lies inside the image form long runs.
 template <class Visit>
 void each_pixel(int64_t images, int64_t height, int64_t width, bool by_column, const Visit& visit) {
   if (by_column) {
@@ -61,9 +61,10 @@ MapPanel map_panel(const ConvShape& s, const float* y, int64_t first, int64_t wi
   return {copy, s.out_channels};
 }
 
-/// Computes a weight gradient whose kernel rows have only `words` <= kShortRow words, as with one input channel. A tile
-/// spans several kernel rows, because the sums of one would not hide the latency of an FMA.
-constexpr int kShortRow = 4;
+constexpr int kShortRow = 4;  // largest Kw * Cin for add_short_rows()
+
+/// Adds `count` outer products to a weight gradient with Kw * Cin <= kShortRow, as with one input channel. A tile spans
+/// U kernel rows of M weights, because the sums of one row would be too few to hide the latency of an FMA.
 template <class T>
 void add_short_rows(const ConvShape& s, const float* x, int64_t line, const float* y, const Factors* factors,
                     int64_t count, int64_t vectors, float* w, Lanes last) {
@@ -112,6 +113,7 @@ class AmxOuterProducts {
     for (int64_t m = 0; m < rows; m += kAmxBlock) {
       const int64_t some = std::min(kAmxBlock, rows - m);
       const Lanes low = lanes(some), high = lanes(std::max<int64_t>(0, some - kVector));
+      // Gather rows m .. m + some - 1 of each window of x into a block [count, kAmxBlock].
       for (int64_t t = 0; t < count; ++t) {
         const float* const from = x + windows[t] + m;
         store(some_x + t * kAmxBlock, load(low, from));
@@ -161,6 +163,7 @@ void amx_weight_grad(const ConvShape& s, Columns columns, const Padding& padding
     const Lanes last = last_lanes(s.out_channels, begin, vectors);
     for (int64_t kh = 0; kh < s.kernel.height; ++kh)
       for (int64_t kw = 0; kw < taps; ++kw) {
+        // `more` is true once w holds sums of this tap, to which further runs of pixels must be added.
         bool more = accumulate;
         const auto add = [&](int64_t pixel, int64_t count) {
           amx.add(x + kh * line + kw * padding.pitch, windows.data() + pixel, pixel, count, rows,
@@ -181,8 +184,8 @@ void amx_weight_grad(const ConvShape& s, Columns columns, const Padding& padding
   });
 }
 
-/// Groups the columns of y by the taps of a kernel row that they meet. The taps of a span are contiguous in x, so with
-/// gaps between the pixels each span has one tap.
+/// Groups the columns of y by the taps of a kernel row that fall inside the image. The taps of a span must be
+/// contiguous in x, so each span has only one tap if the padded x has `gaps` between its pixels.
 template <class T>
 std::vector<Span> column_spans(const ConvShape& s, bool gaps) {
   if (!gaps) return spans_of<T>(s.in_channels, s.out_width, -s.pad.width, s.stride, s.kernel.width, s.width);
@@ -200,7 +203,8 @@ template <class T>
 // NOLINTNEXTLINE(readability-function-cognitive-complexity): a tuned loop nest over tiles
 void tile_weight_grad(const ConvShape& s, Columns columns, const float* x, float* w, const float* y, bool accumulate) {
   Padding padding = if_needed<T>(padded_x(s));
-  // A power-of-two pixel stride would cause conflict misses in the L1 cache.
+  // A power-of-two pixel stride would cause conflict misses in the L1 cache, so the copy of x gets gaps between its
+  // pixels.
   const bool gaps = s.in_channels % 64 == 0;
   if (gaps) padding.pitch += 16;
   const int64_t line = padding.line(), pitch = padding.pitch, images = words_for<T>(s.batch);
@@ -211,6 +215,8 @@ void tile_weight_grad(const ConvShape& s, Columns columns, const float* x, float
   }
   if (uses_amx<T>()) return amx_weight_grad<T>(s, columns, padding, x, w, y, accumulate);
 
+  // The gradient is a sum of outer products, one for each pixel of y: its window in x times its channels in y.
+  // `factors` lists the offsets of these two factors.
   const std::vector<Span> spans = column_spans<T>(s, gaps);
   const auto factors = std::make_unique_for_overwrite<Factors[]>(images * s.out_height * s.out_width + kFactorsAhead);
   const int64_t row_words = s.kernel.width * s.in_channels;
@@ -218,7 +224,7 @@ void tile_weight_grad(const ConvShape& s, Columns columns, const float* x, float
     const int64_t width = vectors * kVector, first = begin * kVector, max = kPanelFloats / width;
     const MapPanel panel = map_panel<T>(s, y, first, width);
     const Lanes last = last_lanes(s.out_channels, begin, vectors);
-    // Lists the factors of tap (kh, across.low) for some pixels of each image, and returns their number.
+    // Fills `factors` for tap (kh, across.low) and the pixels `down` x `across` of each image. Returns their number.
     const auto list_factors = [&](int64_t kh, PixelsUnder down, const Span across) {
       const int64_t step = s.stride * pitch, row = panel.pitch, count = across.end - across.begin;
       const int64_t column = (across.begin * s.stride + across.low - s.pad.width + padding.left) * pitch;
@@ -238,6 +244,7 @@ void tile_weight_grad(const ConvShape& s, Columns columns, const float* x, float
       std::fill_n(next, kFactorsAhead, Factors{});
       return next - factors.get();
     };
+    // Zeroes this panel's columns in rows [begin, end) of w [Kh Kw Cin, Cout], unless the gradient is accumulated.
     const auto zero_rows = [&](int64_t begin, int64_t end) {
       for (int64_t m = begin; m < end && !accumulate; ++m)
         for (int64_t v = 0; v < vectors; ++v)

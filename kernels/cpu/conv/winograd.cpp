@@ -71,6 +71,8 @@ struct Points {
     }
 
    private:
+    /// Evaluates the polynomial with the coefficients w at +-near or +-far, into to[0] and to[1]. The values are scaled
+    /// by the denominators of the interpolation, so that Result need not divide.
     template <bool kIsNear>
     static void put(const Vector* w, Vector* to) {
       constexpr float kPoint = kIsNear ? kNear : kFar, kSquare = kIsNear ? kNear2 : kFar2;
@@ -86,6 +88,8 @@ struct Points {
   template <int kCount>
   struct Result {
     static constexpr int kFrom = kSide, kTo = kCount;
+    /// Combines the products p [kSide]. Even outputs use the sums of the values at +-near and +-far, odd outputs their
+    /// differences. The value at infinity affects only the last output.
     static void apply(const Vector* p, Vector* to) {
       const Vector* const pair = kHasZero ? p + 1 : p;
       const Vector near = plus(pair[0], pair[1]), far = plus(pair[2], pair[3]);
@@ -160,14 +164,15 @@ struct Tiles {
     part.full_down = std::clamp<int64_t>(full_down - begin, 0, rows);
     return part;
   }
-  /// Returns the index of the first tile of each kind: tiles without their last column, whole ones, those without their
-  /// last row, and those without both. In this order, the tiles that need a point are contiguous.
+  /// Returns the index of the first tile of each of four kinds, by which tiles are numbered: (0) those whose last
+  /// column is outside the output, (1) whole tiles, (2) those whose last row is outside, (3) those with both outside.
+  /// In this order, the tiles that need an interpolation point are contiguous (see needing()).
   std::array<int64_t, 4> kinds() const {
     const int64_t tall = batch * full_down * across;
     return {0, tall - batch * full_down * full_across, tall, tall + batch * (down - full_down) * full_across};
   }
-  /// Returns the range of tiles that need a point. The last point along an axis, infinity, affects only the last pixel,
-  /// so the other tiles' sums at this point are left undefined.
+  /// Returns the range [begin, end) of the tiles that need an interpolation point. The last point along an axis,
+  /// infinity, affects only a tile's last pixel, so tiles that lack this pixel skip the point.
   template <int kSide>
   std::pair<int64_t, int64_t> needing(int point) const {
     const bool last_row = point / kSide == kSide - 1, last_column = point % kSide == kSide - 1;
@@ -194,6 +199,7 @@ struct Tiles {
     constexpr int kSize = Line::kFrom;
     const std::vector<float> border(end);
     each(kSize, [&](int64_t t, int64_t at, int64_t top, int64_t bottom, int64_t left, int64_t right) {
+      // The pixels of a tile that lie outside the image point to `border`, which holds zeros.
       const float* pixels[kSize * kSize];
       AGON_UNROLL_ALL for (unsigned i = 0; i < kSize; ++i) AGON_UNROLL_ALL for (unsigned j = 0; j < kSize; ++j) {
         const bool inside = i >= top && i < bottom && j >= left && j < right;
@@ -225,7 +231,8 @@ Tiles whole_images(int64_t batch, int64_t height, int64_t width, int64_t channel
 }
 Tiles map_of(const ConvShape& s) { return whole_images(s.batch, s.out_height, s.out_width, s.out_channels); }
 
-/// Returns the stride^2 phases of the input x.
+/// Splits the input x into its stride^2 phases. Phase (i, j) has every stride-th pixel from row i and column j on, and
+/// the filter taps that apply to those pixels.
 template <int kTaps>
 std::vector<Source<kTaps>> sources_of(const ConvShape& s) {
   const Tiles x = whole_images(s.batch, s.height, s.width, s.in_channels);
@@ -308,7 +315,7 @@ class Panel {
   int64_t rows(int64_t block) const { return std::min(kBlock, depth_ - begin(block)); }
   float* at(int64_t tap, int64_t row) const { return block_ + (tap * kBlock + row) * width; }
 
-  /// Reads one of the kPoints slices of a block, and prefetches the next.
+  /// Copies one of the kPoints slices of a block of weights from w into the buffer, and prefetches the next slice.
   void read(const float* w, int64_t block, int slice) const {
     const int64_t rows = this->rows(block), lines = flipped_ ? kVector : rows;
     if (const float* const next = slice_of(w, block, slice + 1))
@@ -323,7 +330,8 @@ class Panel {
     else
       for (int64_t i = 0; i < rows; ++i) store(to + i * width, from ? load(lanes(columns), from + i * row_) : zero());
   }
-  /// Writes or accumulates one of the kPoints slices of a gradient, and prefetches the next.
+  /// Writes or adds one of the kPoints slices of a block of the weight gradient from the buffer to w, and prefetches
+  /// the next slice.
   void write(float* w, int64_t block, int slice, bool accumulate) const {
     const int64_t rows = this->rows(block);
     if (const float* const next = slice_of(w, block, slice + 1))
@@ -374,7 +382,8 @@ class Panel {
 
 constexpr auto kKeepSums = [](auto&) {};
 
-/// Computes sums (+)= values x kernel over `depth` channels at each point, calling background(point) first.
+/// Computes one GEMM for each interpolation point: sums [tiles, columns] (+)= values [tiles, depth] kernel [depth,
+/// columns]. Calls background(point) before each GEMM, so that memory-bound work overlaps with the arithmetic.
 template <int kSide, int kPoints, class Background>
 void multiply(const Values<kPoints>& values, const Tiles& tiles, int64_t depth, const Values<kPoints>& kernel,
               int64_t vectors, const Values<kPoints>& sums, bool accumulate, const Background& background) {
@@ -393,7 +402,8 @@ void multiply(const Values<kPoints>& values, const Tiles& tiles, int64_t depth, 
   }
 }
 
-/// Computes the sum of all sources, each convolved with its weights, into `result`.
+/// Convolves each source with its weights and writes the sum to `result`, whose tiles `to` describes. The input tiles
+/// are transformed once, and the output channels are computed panel by panel.
 template <int kTaps>
 void correlate_at_once(const ConvShape& s, Columns columns, const std::vector<Source<kTaps>>& sources,
                        const float* images, const float* w, const Tiles& to, float* result,
@@ -405,6 +415,7 @@ void correlate_at_once(const ConvShape& s, Columns columns, const std::vector<So
     Values<P::kCount> kernel(nullptr, panel.rows(0), panel.width), sums(nullptr, to.count(), panel.width);
     kernel.first = scratch(kScratchA, kernel.count());
     sums.first = scratch(kScratchC, sums.count());
+    // For each block of input channels, transform its weights and multiply, while the next block's weights are read.
     for (int p = 0; p < P::kCount; ++p) panel.read(w, 0, p);
     for (int64_t b = 0; b < panel.blocks(); ++b) {
       const int64_t rows = panel.rows(b);
@@ -413,6 +424,7 @@ void correlate_at_once(const ConvShape& s, Columns columns, const std::vector<So
         if (b + 1 < panel.blocks()) panel.read(w, b + 1, p);
       });
     }
+    // Transform each tile's sums back to pixels, apply the epilogue, and store the pixels that lie inside the image.
     to.each(kTile, [&](int64_t t, int64_t first, int64_t, int64_t bottom, int64_t, int64_t right) {
       const auto at = [&](int64_t i, int64_t j) { return result + first + i * to.row + j * to.pixel + panel.first; };
       for (int64_t v = 0; v < vectors; ++v) {
@@ -454,13 +466,17 @@ void input_grad(const ConvShape& s, Columns columns, float* x, const float* w, c
                 const ReplicaEpilogue& epilogue) {
   for (const Source<kTaps>& source : sources_of<kTaps>(s)) {
     Tiles to = source.tiles, map = map_of(s);
-    to.cover(to.height, to.width), map.cover(to.height, to.width);
+    to.cover(to.height, to.width);
+    map.cover(to.height, to.width);
+    // The padding moves from x, which is now the output, to y.
     map.top = kTaps - 1 - std::exchange(to.top, 0);
     map.left = kTaps - 1 - std::exchange(to.left, 0);
     correlate<kTaps>(s, columns, {{map, source.taps}}, y, w, to, x, epilogue);
   }
 }
 
+/// Computes the weight gradient. Transforms the tiles of x and of y (described by `map`), sums their outer products
+/// over the tiles at each interpolation point, and transforms the sums back to filter taps.
 template <int kTaps>
 void weight_grad(const ConvShape& s, Columns columns, const std::vector<Source<kTaps>>& sources, const float* x,
                  float* w, const Tiles& map, const float* y, bool accumulate) {
@@ -478,6 +494,7 @@ void weight_grad(const ConvShape& s, Columns columns, const std::vector<Source<k
     map.transform_all<typename P::template Weights<kTile>>(
         y, panel.first, panel.first + panel.count,
         [&](int64_t t, int64_t c, const Vector* values) { factors.put(t, c - panel.first, values); });
+    // Each block of input channels is computed while the previous block's gradient is written to w.
     for (int64_t b = 0; b < panel.blocks(); ++b) {
       const int64_t rows = panel.rows(b);
       const Values<P::kCount> block = values.block(b);
@@ -500,6 +517,7 @@ void weight_grad(const ConvShape& s, Columns columns, const std::vector<Source<k
   });
 }
 
+/// Runs the pass that s.direction selects, for kTaps x kTaps filter taps per phase.
 template <int kTaps>
 void convolve(const ConvShape& s, Columns columns, float* x, float* w, float* y, bool accumulate,
               const ReplicaEpilogue& epilogue) {
@@ -530,6 +548,7 @@ int64_t winograd_images(const ConvShape& s) {
   constexpr int64_t kMinChannels = 16, kMaxTiles = 48;
   if (s.precision == Precision::kBf16) return 0;  // the transforms would change the rounded operands
   const int64_t taps = taps_of(s);
+  // The kernel must be square with 2 or 3 taps per phase, and there must be enough channels to amortize the transforms.
   if (s.kernel != Size2d(s.kernel.height) || s.stride > 2 || taps < 2 || taps > 3 || s.pad.height >= s.kernel.height ||
       s.pad.width >= s.kernel.width || std::min(s.in_channels, s.out_channels) < kMinChannels)
     return 0;
@@ -538,8 +557,9 @@ int64_t winograd_images(const ConvShape& s) {
   const int64_t plain = plain_products(s.out_height, s.stride, s.kernel.height, s.height, s.pad.height) *
                         plain_products(s.out_width, s.stride, s.kernel.width, s.width, s.pad.width);
   const int64_t images = std::max<int64_t>(1, kMaxTiles / tiles);
-  // Measured cost of a multiplication, relative to direct convolution. The transforms of the images are amortized over
-  // the channels, and those of the weights over the tiles. The direct weight gradient also slows down with few of them.
+  // `cost` is the measured time of one Winograd multiplication, in multiplications of the direct convolution. The
+  // transforms of the images are amortized over the channels, and those of the weights over the tiles. The weight
+  // gradient omits this term, because its direct kernel also slows down with few channels or tiles.
   const double transforms =
       12. / double(s.in_channels) + 12. / double(s.out_channels) + 10. / double(tiles * std::min(images, s.batch));
   const double cost = 1.5 + (s.direction == Direction::kWeightGrad ? 0 : transforms);

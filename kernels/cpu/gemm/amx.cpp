@@ -15,10 +15,15 @@ struct alignas(64) Configuration {
   uint8_t rows[16] = {};
 
   Configuration() {
-    for (int tile = 0; tile < 8; ++tile) row_bytes[tile] = 64, rows[tile] = kAmxSide;
+    for (int tile = 0; tile < 8; ++tile) {
+      row_bytes[tile] = 64;
+      rows[tile] = kAmxSide;
+    }
   }
 };
 
+/// Computes M x N tiles of c = a b, with M and N being 1 or 2. Tile registers 0 to 3 hold the sums, 4 and 5 the tiles
+/// of a, and 6 and 7 the tiles of b.
 template <int M, int N>
 void multiply(const AmxOperand& a, const AmxOperand& b, int64_t steps, float* c) {
   constexpr int64_t kWord = sizeof(float);
@@ -53,6 +58,7 @@ void multiply(const AmxOperand& a, const AmxOperand& b, int64_t steps, float* c)
 bool has_amx() { return has_avx512_bf16(); }
 #else
 bool has_amx() {
+  // CPUID leaf 7 tells whether the processor has AMX. Linux also requires a process to ask for the tile registers.
   static const bool granted = [] {
     constexpr long kRequestPermission = 0x1023, kTileData = 18;  // ARCH_REQ_XCOMP_PERM, XFEATURE_XTILEDATA
     unsigned eax = 7, ebx = 0, ecx = 0, edx = 0;

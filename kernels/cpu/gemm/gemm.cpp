@@ -45,18 +45,18 @@ struct Partition {
 /// Returns the arguments of the GEMM that computes one block of C.
 GemmArgs gemm_args(const ops::Gemm& op, const OutputBlock& block, int64_t replica) {
   const int64_t lda = op.transpose_a ? op.m : op.k, ldb = op.transpose_b ? op.k : op.n;
-  return {block.m,
-          block.n,
-          op.k,
-          op.transpose_a,
-          op.transpose_b,
-          op.accumulate,
-          op.a.at(replica) + (op.transpose_a ? block.row : block.row * lda),
-          op.b.at(replica) + (op.transpose_b ? block.col * ldb : block.col),
-          op.c.at(replica) + block.row * op.n + block.col,
-          lda,
-          ldb,
-          op.n};
+  return {.m = block.m,
+          .n = block.n,
+          .k = op.k,
+          .transpose_a = op.transpose_a,
+          .transpose_b = op.transpose_b,
+          .accumulate = op.accumulate,
+          .a = op.a.at(replica) + (op.transpose_a ? block.row : block.row * lda),
+          .b = op.b.at(replica) + (op.transpose_b ? block.col * ldb : block.col),
+          .c = op.c.at(replica) + block.row * op.n + block.col,
+          .lda = lda,
+          .ldb = ldb,
+          .ldc = op.n};
 }
 
 void multiply_fp32(const GemmArgs& p) {
@@ -86,6 +86,7 @@ struct Bf16Matmul {
     return cache.get(shape, make);
   }
 
+  /// Creates the primitive for a shape. Returns null if oneDNN has no bf16 matmul for this processor.
   static std::shared_ptr<const Bf16Matmul> make(const Bf16Shape& s) try {
     using dnnl::memory;
     constexpr auto kBf16 = memory::data_type::bf16, kF32 = memory::data_type::f32;
@@ -128,6 +129,7 @@ T* rounded(int slot, const float* from, int64_t rows, int64_t cols, int64_t ld, 
   return to;
 }
 
+/// Computes a GEMM on operands that are rounded to bfloat16: with oneDNN's bf16 matmul or, if `plan` is null, in fp32.
 void multiply_bf16(GemmArgs p, const Bf16Matmul* plan) {
   // Converts only the parts of the operands that this block of C needs.
   const int64_t a_rows = p.transpose_a ? p.k : p.m, a_cols = p.transpose_a ? p.m : p.k;
@@ -155,10 +157,11 @@ int64_t useful_chunks(const Stream& stream, int64_t replicas) {
 class GemmPlan {
  public:
   GemmPlan(const Stream& stream, const ops::Gemm& op) : whole_(op), partition_(op), skinny_(is_skinny(op)) {
-    // Each chunk packs an operand again, so fewer are faster. Only the skinny GEMM's may follow the number of threads:
-    // oneDNN chooses its order of summation by the shape of the chunk.
+    // Each chunk packs an operand again, so fewer chunks are faster. Only for the skinny GEMM may their number depend
+    // on the thread count, because oneDNN's order of summation, and so its rounding, depends on the shape of the chunk.
     if (skinny_) partition_.chunks = std::min(partition_.chunks, useful_chunks(stream, op.replicas));
     if (op.precision != Precision::kBf16 || skinny_ || !has_native_bf16()) return;
+    // Native bf16 needs a oneDNN primitive for the shape of each chunk.
     for (int64_t chunk = 0; chunk < partition_.chunks; ++chunk) {
       const OutputBlock block = partition_.block(chunk);
       plans_.push_back(
@@ -189,7 +192,7 @@ class GemmPlan {
 
 void enqueue(Stream& stream, const ops::Gemm& op) {
   const GemmPlan plan(stream, op);
-  stream.add({op.replicas, plan.partition().chunks, false, [=](int64_t r, int64_t chunk) {
+  stream.add({op.replicas, plan.partition().chunks, /*cross_replica=*/false, [=](int64_t r, int64_t chunk) {
                 const OutputBlock block = plan.partition().block(chunk);
                 const GemmArgs gemm = gemm_args(op, block, r);
                 plan.run(chunk, gemm);
@@ -236,21 +239,23 @@ void enqueue(Stream& stream, const ops::DenseStep& op) {
                            .precision = op.precision,
                            .intra_op = op.intra_op};
   const GemmPlan plan(stream, gradient);
-  const bool in_place = op.precision == Precision::kFp32 && plan.skinny();
+  // The skinny GEMM updates the weights while it computes their gradient. Any other kernel writes a block of the
+  // gradient to scratch memory first.
+  const bool is_fused = op.precision == Precision::kFp32 && plan.skinny();
   Partition partition = plan.partition();
-  if (in_place && op.intra_op) {  // whole rows are contiguous; the result is independent of the partition
+  if (is_fused && op.intra_op) {  // whole rows are contiguous; the result is independent of the partition
     constexpr int64_t kMinWeights = 1 << 15, kMaxChunks = 16;
-    const int64_t max = std::min({kMaxChunks, (op.in + 15) / 16, useful_chunks(stream, op.replicas)});
+    const int64_t max_chunks = std::min({kMaxChunks, (op.in + 15) / 16, useful_chunks(stream, op.replicas)});
     partition.by_rows = true;
-    partition.chunks = std::clamp(op.in * op.out / kMinWeights, int64_t{1}, max);
+    partition.chunks = std::clamp(op.in * op.out / kMinWeights, int64_t{1}, max_chunks);
   }
-  stream.add({op.replicas, partition.chunks, false, [=](int64_t r, int64_t chunk) {
+  stream.add({op.replicas, partition.chunks, /*cross_replica=*/false, [=](int64_t r, int64_t chunk) {
                 const Stepper stepper(op.optimizer, r);
                 if (op.dbias && chunk == 0) stepper.step(op.in * op.out, op.out, op.dbias.at(r));
                 const OutputBlock block = partition.block(chunk);
                 const int64_t first = block.row * op.out + block.col;
                 GemmArgs gemm = gemm_args(gradient, block, r);
-                if (in_place) return skinny_gemm_step(gemm, first, stepper);
+                if (is_fused) return skinny_gemm_step(gemm, first, stepper);
                 gemm.c = scratch(kGradientSlot, block.m * op.out);
                 plan.run(chunk, gemm);
                 for (int64_t l = 0; l < block.m; ++l) stepper.step(first + l * op.out, block.n, gemm.c + l * op.out);

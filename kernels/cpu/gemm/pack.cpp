@@ -122,6 +122,8 @@ void interleave(const float* even, const float* odd, float* to, int64_t count, i
   int64_t i = 0;
   if constexpr (kPerWord<T> == 1)
     for (; i + kVector <= count; i += kVector) store(to + i, load_to_register(even + i));
+  // The remaining vectors are masked: lanes from `count` on are read as zeros, and lanes from `width` on are not
+  // written.
   for (; i < width; i += kVector) {
     const Lanes in = lanes(std::max<int64_t>(0, count - i)), out = lanes(width - i);
     Vector words = load(in, even + i);
@@ -154,6 +156,7 @@ void transpose(const float* from, int64_t rows, int64_t columns, int64_t from_ld
   for (int64_t i = 0; i < rows; i += kVector)
     for (int64_t j = 0; j < words; j += kVector) {
       const int64_t height = std::min(kVector, rows - i), width = std::min(kVector, words - j);
+      // A full square is transposed in registers, and a partial one at the edge element by element.
       if (height == kVector && (j + kVector) * kPerWord<T> <= columns) {
         transpose_square<T>(from + i * from_ld + j * kPerWord<T>, from_ld, to + j * to_ld + i, to_ld);
         continue;
@@ -196,6 +199,7 @@ void pad_pairs(const Padding& p, const float* from, float* to) {
   each_padded_row(p, words_for<T>(p.batch), [&](int64_t b, int64_t h, int64_t row) {
     float* const target = to + (b * p.padded_height + h) * line;
     if (row < 0) return fill_zeros(target, line);
+    // For bf16, `even` and `odd` are this row in two consecutive images. For float, `odd` is ignored.
     const int64_t image = b * kPerWord<T>;
     const float* const even = from + (image * p.height + row) * inside;
     const float* const odd = image + 1 < p.batch ? even + p.height * inside : nullptr;

@@ -34,9 +34,9 @@ void each_tile(int64_t rows, const Tile& tile) {
 /// Calls strip.operator()<N>(j, mask of the last vector) for columns j .. j + N kVector - 1 of a matrix.
 template <class Strip>
 void each_strip(int64_t columns, const Strip& strip) {
-  const int64_t all = (columns + kVector - 1) / kVector;
-  for (int64_t begin = 0; begin < all; begin += kTileWidth) {
-    const int64_t vectors = std::min<int64_t>(kTileWidth, all - begin);
+  const int64_t total_vectors = (columns + kVector - 1) / kVector;
+  for (int64_t begin = 0; begin < total_vectors; begin += kTileWidth) {
+    const int64_t vectors = std::min<int64_t>(kTileWidth, total_vectors - begin);
     with_width<kTileWidth>(
         vectors, [&]<int N>() { strip.template operator()<N>(begin * kVector, last_lanes(columns, begin, N)); });
   }
@@ -106,6 +106,7 @@ void gemm_batch_in_lanes(const GemmArgs& p) {
   constexpr int64_t kRows = 96, kColumns = 512;  // block of b; two fit in the L2 cache
   constexpr int64_t kResults = kTransposed ? kRows : kColumns, kDepth = kTransposed ? kColumns : kRows;
   const int64_t result_step = kTransposed ? p.ldb : 1, depth_step = kTransposed ? 1 : p.ldb;
+  // Returns a Prefetcher for the block of b that starts at output column j and at position t of the reduction.
   const auto prefetcher = [&](int64_t j, int64_t t, int64_t calls) {
     const int64_t results = std::clamp<int64_t>(p.n - j, 0, kResults), depth = std::min(kDepth, p.k - t);
     return Prefetcher(p.b + j * result_step + t * depth_step, kTransposed ? results : depth,
@@ -159,9 +160,9 @@ void strip_tile(const float* a, int64_t count, Strip strip, float* copy, float* 
   store(sum, row, last);
 }
 
-/// Computes the forward pass c = a b. Within each block of b's rows, every strip of columns is multiplied by all rows
-/// of a. The first tile packs the strip for the others, because b's rows are often a power of two apart and conflict in
-/// the L1 cache.
+/// Computes the forward pass c = a b. The rows of b are processed in blocks, and each block in strips of columns, which
+/// are multiplied by all tiles of a. The first tile also packs the strip for the other tiles, because b's rows are
+/// often a power of two apart and would conflict in the L1 cache.
 void forward(const GemmArgs& p) {
   float* const packed = scratch(kScratchC, p.m * p.k);  // tiles of a, [k, M] each
   each_tile(p.m, [&]<int M>(int64_t i) {
@@ -172,21 +173,21 @@ void forward(const GemmArgs& p) {
   // rows, and for larger batches, the next strip is prefetched instead.
   constexpr int64_t kMinDepth = 32, kMaxDepth = 256, kFew = 32;
   const int64_t fitting = kCacheFloats / 2 / p.n;
-  const bool whole = p.n == p.ldb && p.m <= kFew && fitting >= kMinDepth;
+  const bool prefetches_blocks = p.n == p.ldb && p.m <= kFew && fitting >= kMinDepth;
   float* const copy = scratch(kScratchD, kMaxDepth * kTileWidth * kVector);
-  each_part(p.k, whole ? std::min(fitting, kMaxDepth) : kMaxDepth, [&](int64_t begin, int64_t end) {
+  each_part(p.k, prefetches_blocks ? std::min(fitting, kMaxDepth) : kMaxDepth, [&](int64_t begin, int64_t end) {
     const int64_t depth = end - begin;
     const float *block = p.b + begin * p.ldb, *next = p.b + end * p.ldb;
     each_strip(p.n, [&]<int N>(int64_t j, Lanes last) {
       constexpr int64_t kWidth = N * kVector;
-      const Strip ahead = whole ? Strip{next + j * depth, kLine} : Strip{block + j + kWidth, p.ldb};
-      const bool beyond = j + kWidth > p.n;  // full vectors would read past the last row
-      if (beyond) pack_panel<float>(block, depth, p.n, p.ldb, j, N, copy);
+      const Strip ahead = prefetches_blocks ? Strip{next + j * depth, kLine} : Strip{block + j + kWidth, p.ldb};
+      const bool is_partial = j + kWidth > p.n;  // full vectors would read past the last row
+      if (is_partial) pack_panel<float>(block, depth, p.n, p.ldb, j, N, copy);
       each_tile(p.m, [&]<int M>(int64_t i) {
         const float* const a = packed + i * p.k + begin * M;
         float* const to = p.c + i * p.ldc + j;
         const bool accumulate = p.accumulate || begin > 0;
-        if (i == 0 && !beyond)
+        if (i == 0 && !is_partial)
           strip_tile<M, N, true>(a, depth, {block + j, p.ldb}, copy, to, p.ldc, accumulate, last, ahead);
         else
           strip_tile<M, N, false>(a, depth, {copy, kWidth}, nullptr, to, p.ldc, accumulate, last, ahead);
@@ -216,6 +217,7 @@ class OuterProducts {
   template <class Background>
   void sum(int64_t first, float* to, Background& background) const {
     const int64_t height = rows(first);
+    // Copy this block's columns of a to `factors_`, and then multiply them by each packed strip of b.
     for (int64_t i = 0; i < height; i += kVector) {
       const Lanes some = lanes(height - i);
       for (int64_t t = 0; t < p_.k; ++t)
@@ -246,7 +248,8 @@ void weight_grad(const GemmArgs& p) {
   }
 }
 
-/// Computes c = a b or a^T b for a single column, which would fill only one lane of a tile. Sums in the tiles' order.
+/// Computes c = a b or a^T b where c is a single column, which would fill only one lane of a vector. Sums in the same
+/// order as the tiled kernels.
 void single_column(const GemmArgs& p) {
   if (!p.accumulate) std::fill_n(p.c, p.m, 0.f);
   if (p.transpose_a) {
@@ -337,7 +340,8 @@ void input_grad(const GemmArgs& p) {
           const float* rows[kTileWidth];
           for (int64_t l = 0; l < kTileWidth; ++l) rows[l] = p.b + (j + std::min(l, columns - 1)) * p.ldb + at;
           Four result[M];
-          // The tiles take turns to prefetch the next block. The others prefetch their own next rows.
+          // The tiles of a take turns to prefetch rows of the next block of b. When it is not its turn, a tile
+          // prefetches the rows that it reads next.
           const int64_t ahead = turn >= i && turn < i + M ? max : kTileWidth;
           if (turn += kTileRows; turn >= p.m) turn = 0;
           dot_tile<T>(packed + (i * vectors + first * M) * kVector, rows, depth, ahead * p.ldb, result);
@@ -359,6 +363,7 @@ void input_grad(const GemmArgs& p) {
 /// Computes any of the three passes in bf16 on AMX tiles, as a convolution of one-pixel images.
 void gemm_as_convolution(const GemmArgs& p) {
   using Direction = ops::Convolution::Direction;
+  // The images are 1 x 1 pixels, and the kernel is 1 x 1 with stride 1 and no padding.
   const auto shape = [](Direction direction, int64_t batch, int64_t in, int64_t out) {
     return ConvShape{direction, batch, 1, 1, in, 1, 1, out, 1, 1, 0, Precision::kBf16};
   };
@@ -384,6 +389,7 @@ void tile_gemm(GemmArgs p) {
     return;
   }
   if (!p.transpose_b) return p.transpose_a ? weight_grad(p) : forward(p);
+  // No kernel takes two transposed operands, so transpose a into scratch memory.
   if (p.transpose_a) {
     float* const rows = scratch(kScratchE, p.m * p.k);
     transpose<float>(p.a, p.k, p.m, p.lda, rows, p.k);
@@ -397,21 +403,23 @@ void tile_gemm(GemmArgs p) {
 bool is_skinny([[maybe_unused]] const ops::Gemm& op) {
 #if AGON_TILES
   constexpr int64_t kMaxRows = 64;          // larger batches amortize packing the weights
-  constexpr int64_t kMaxForwardRows = 512;  // the same limit for the forward pass
-  constexpr int64_t kMaxTinyRows = 8;       // and with AVX-512
+  constexpr int64_t kMaxForwardRows = 512;  // limit for the forward pass without AVX-512
+  constexpr int64_t kMaxTinyRows = 8;       // limit for the forward pass with AVX-512
   constexpr int64_t kMaxSums = 256;         // longer sums of outer products amortize packing the operands
   constexpr int64_t kMinSum = 64;           // shorter dot products do not amortize the horizontal sums
   constexpr int64_t kMaxCached = 1 << 20;   // with more weights, oneDNN's packing is memory-bound
-  // With AVX-512, oneDNN's forward pass is as fast beyond that. bf16 instructions exist only with AVX-512.
-  const bool fp32 = op.precision == Precision::kFp32, outer_products = AGON_TILES < 512 && fp32;
+  const bool fp32 = op.precision == Precision::kFp32;
   if (op.k == 0 || op.n == 0) return false;
+  // bf16 on AMX runs as a convolution, which needs whole matrices and overwrites its output.
   if (!fp32 && has_amx()) return !op.intra_op && !op.accumulate && !(op.transpose_a && op.transpose_b);
+  // A transposed b is an input gradient, and a transposed a is a weight gradient.
   if (op.transpose_b) return !op.transpose_a && op.m <= kMaxRows && op.k >= kMinSum && (fp32 || has_fast_bf16());
   if (op.transpose_a) return fp32 && op.k <= kMaxSums;
+  // The rest is the forward pass. With AVX-512, oneDNN is as fast, except for large weights or tiny batches.
   if (fills_lanes(op) && op.k * op.n > kMaxCached) return true;
   if (AGON_TILES == 512 && fp32 && op.m <= kMaxTinyRows) return true;
   // A narrower matrix would be packed entirely.
-  return outer_products && op.m <= kMaxForwardRows && op.n >= kTileWidth * kVector;
+  return AGON_TILES < 512 && fp32 && op.m <= kMaxForwardRows && op.n >= kTileWidth * kVector;
 #else
   return false;
 #endif
@@ -437,7 +445,8 @@ void skinny_gemm_step([[maybe_unused]] const GemmArgs& p, [[maybe_unused]] int64
     InterleavedStep step(stepper, first, count, previous, products.calls(row));
     products.sum(row, gradient, step);
     step.finish();
-    first += std::exchange(count, products.rows(row) * p.n);
+    first += count;
+    count = products.rows(row) * p.n;
     std::swap(gradient, previous);
   }
   stepper.step(first, count, previous);

@@ -112,6 +112,7 @@ template <class T, int M, int N, class Finish>
   start(sum, to, accumulate, last);
   const T* a[M];
   AGON_UNROLL for (unsigned i = 0; i < M; ++i) a[i] = source[i];
+  // Adds the outer product of one word of each window, at offset `at`, with the N vectors of weights at w.
   const auto step = [&](const float* w, int64_t at) __attribute__((always_inline)) {
     add_outer<T>(sum, w, [&](int i) { return broadcast_word(a[i] + at); });
   };
@@ -149,7 +150,8 @@ struct Factors {
   int64_t y;  ///< first of the N vectors
 };
 
-/// Counts the factors beyond its last one that outer_tile() reads, to prefetch x; the hardware misses its pattern.
+/// Sets how many entries of `factors` outer_tile() looks ahead to prefetch x. The array must have this many extra
+/// entries.
 constexpr int64_t kFactorsAhead = 6;
 
 /// Sums `count` outer products of U rows of x, which have M words and are `line` apart, with N vectors of y:

@@ -11,11 +11,13 @@
 namespace agon::cuda {
 
 std::vector<Algo> convolution_algos(Context& context, const ops::Convolution& op) {
+  // agon's own kernel supports every shape, and is the default. im2col and cuDNN are added if they support this shape.
   const auto own_kernel = is_depthwise(op) ? convolve_depthwise : convolve_implicit_gemm;
   std::vector<Algo> algos{{"implicit", [&, own_kernel] { own_kernel(context, op); }}};
   if (workspace::is_pointwise(op) || workspace::im2col_bytes(op) > 0)
     algos.push_back({"im2col", [&] {
                        convolve_im2col(context, op);
+                       // convolve_im2col() applies the epilogue of an input gradient itself.
                        if (op.direction != ops::Convolution::Direction::kInputGrad) launch(context, epilogue_of(op));
                      }});
   for (const auto& [name, grouped] : {std::pair{"cudnn", false}, {"cudnn-grouped", true}})

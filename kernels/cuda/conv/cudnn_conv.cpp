@@ -40,7 +40,7 @@ namespace {
 
 using Direction = ops::Convolution::Direction;
 
-constexpr int64_t kMaxReplicas = 16;  // that get a call each
+constexpr int64_t kMaxReplicas = 16;  // limit for calling cuDNN once per replica
 
 void check(cudnnStatus_t status, const char* action) {
   if (status != CUDNN_STATUS_SUCCESS)
@@ -66,6 +66,7 @@ class CudnnPlan {
 
  private:
   CudnnPlan() = default;
+  /// Asks cuDNN for its algorithms for this direction, and selects one with select_first(). Returns false if none fits.
   bool choose(cudnnHandle_t cudnn, size_t max_workspace);
   /// Selects the first algorithm in cuDNN's heuristic order that is deterministic, respects the precision and fits in
   /// `max_workspace` bytes. Returns false if there is none.
@@ -85,24 +86,27 @@ std::unique_ptr<CudnnPlan> CudnnPlan::make(cudnnHandle_t cudnn, const ops::Convo
   std::unique_ptr<CudnnPlan> plan(new CudnnPlan);
   plan->direction_ = op.direction;
   plan->precision_ = op.precision;
-  const auto i = [](int64_t n) { return static_cast<int>(n); };
-  const auto done = [](cudnnStatus_t status) { return status == CUDNN_STATUS_SUCCESS; };
+  const auto to_int = [](int64_t n) { return static_cast<int>(n); };
+  const auto succeeded = [](cudnnStatus_t status) { return status == CUDNN_STATUS_SUCCESS; };
   // CUDNN_DEFAULT_MATH allows tf32, but no lower precision.
   const cudnnMathType_t math = op.precision == Precision::kTf32 ? CUDNN_DEFAULT_MATH : CUDNN_FMA_MATH;
   // If cuDNN rejects a descriptor, the other algorithms take over.
   const bool described =
-      done(cudnnCreateTensorDescriptor(&plan->x_)) && done(cudnnCreateTensorDescriptor(&plan->y_)) &&
-      done(cudnnCreateFilterDescriptor(&plan->w_)) && done(cudnnCreateConvolutionDescriptor(&plan->convolution_)) &&
-      done(cudnnSetTensor4dDescriptor(plan->x_, CUDNN_TENSOR_NHWC, CUDNN_DATA_FLOAT, i(op.batch), i(op.in_channels),
-                                      i(op.height), i(op.width))) &&
-      done(cudnnSetTensor4dDescriptor(plan->y_, CUDNN_TENSOR_NHWC, CUDNN_DATA_FLOAT, i(op.batch), i(op.out_channels),
-                                      i(op.out_height), i(op.out_width))) &&
-      done(cudnnSetFilter4dDescriptor(plan->w_, CUDNN_DATA_FLOAT, CUDNN_TENSOR_NHWC, i(op.out_channels),
-                                      i(op.in_channels / op.groups), i(op.kernel.height), i(op.kernel.width))) &&
-      done(cudnnSetConvolution2dDescriptor(plan->convolution_, i(op.pad.height), i(op.pad.width), i(op.stride),
-                                           i(op.stride), 1, 1, CUDNN_CROSS_CORRELATION, CUDNN_DATA_FLOAT)) &&
-      done(cudnnSetConvolutionGroupCount(plan->convolution_, i(op.groups))) &&
-      done(cudnnSetConvolutionMathType(plan->convolution_, math));
+      succeeded(cudnnCreateTensorDescriptor(&plan->x_)) && succeeded(cudnnCreateTensorDescriptor(&plan->y_)) &&
+      succeeded(cudnnCreateFilterDescriptor(&plan->w_)) &&
+      succeeded(cudnnCreateConvolutionDescriptor(&plan->convolution_)) &&
+      succeeded(cudnnSetTensor4dDescriptor(plan->x_, CUDNN_TENSOR_NHWC, CUDNN_DATA_FLOAT, to_int(op.batch),
+                                           to_int(op.in_channels), to_int(op.height), to_int(op.width))) &&
+      succeeded(cudnnSetTensor4dDescriptor(plan->y_, CUDNN_TENSOR_NHWC, CUDNN_DATA_FLOAT, to_int(op.batch),
+                                           to_int(op.out_channels), to_int(op.out_height), to_int(op.out_width))) &&
+      succeeded(cudnnSetFilter4dDescriptor(plan->w_, CUDNN_DATA_FLOAT, CUDNN_TENSOR_NHWC, to_int(op.out_channels),
+                                           to_int(op.in_channels / op.groups), to_int(op.kernel.height),
+                                           to_int(op.kernel.width))) &&
+      succeeded(cudnnSetConvolution2dDescriptor(plan->convolution_, to_int(op.pad.height), to_int(op.pad.width),
+                                                to_int(op.stride), to_int(op.stride), 1, 1, CUDNN_CROSS_CORRELATION,
+                                                CUDNN_DATA_FLOAT)) &&
+      succeeded(cudnnSetConvolutionGroupCount(plan->convolution_, to_int(op.groups))) &&
+      succeeded(cudnnSetConvolutionMathType(plan->convolution_, math));
   return described && plan->choose(cudnn, max_workspace) ? std::move(plan) : nullptr;
 }
 
@@ -119,11 +123,12 @@ bool CudnnPlan::select_first(const Performance* found, int count, size_t max_wor
     if (found[i].status != CUDNN_STATUS_SUCCESS || found[i].determinism != CUDNN_DETERMINISTIC) continue;
     // Each algorithm comes with its math type. ALLOW_CONVERSION would round to 16 bits, so it is excluded.
     const cudnnMathType_t math = found[i].mathType;
-    const bool exact = math == CUDNN_FMA_MATH || math == CUDNN_DEFAULT_MATH;
+    const bool is_plain_math = math == CUDNN_FMA_MATH || math == CUDNN_DEFAULT_MATH;
+    // In tf32, algorithms for tensor cores are allowed too, and the descriptor takes the algorithm's math type.
     if (precision_ == Precision::kTf32) {
-      if (!exact && math != CUDNN_TENSOR_OP_MATH) continue;
+      if (!is_plain_math && math != CUDNN_TENSOR_OP_MATH) continue;
       if (cudnnSetConvolutionMathType(convolution_, math) != CUDNN_STATUS_SUCCESS) continue;
-    } else if (!exact) {
+    } else if (!is_plain_math) {
       continue;
     }
     if (workspace_of(found[i].algo, &workspace_) != CUDNN_STATUS_SUCCESS || workspace_ > max_workspace) continue;
@@ -190,13 +195,16 @@ void CudnnPlan::run(cudnnHandle_t cudnn, float* x, float* w, float* y, void* wor
   }
 }
 
-/// Queues a convolution replica by replica, transposing the weights to or from cuDNN's layout.
+/// Queues a convolution as one cuDNN call per replica. agon stores weights as [Kh Kw Cin, Cout] and cuDNN as [Cout, Kh
+/// Kw Cin], so the weights are transposed before the calls, or their gradient after them.
 void convolve_cudnn(Context& context, cudnnHandle_t cudnn, const CudnnPlan& plan, const ops::Convolution& op) {
-  const int64_t taps = op.kernel.area() * op.in_channels / op.groups, count = (taps * op.out_channels + 63) / 64 * 64;
-  const size_t weights = static_cast<size_t>(op.replicas * count) * sizeof(float);
-  auto* w = static_cast<float*>(context.scratch(weights + plan.workspace()));
-  void* workspace = reinterpret_cast<char*>(w) + weights;
-  const StridedPtr<float> transposed{w, count};
+  const int64_t taps = op.kernel.area() * op.in_channels / op.groups;
+  // The scratch memory holds the transposed weights of each replica, aligned to 64 floats, and then cuDNN's workspace.
+  const int64_t replica_floats = (taps * op.out_channels + 63) / 64 * 64;
+  const size_t weight_bytes = static_cast<size_t>(op.replicas * replica_floats) * sizeof(float);
+  auto* w = static_cast<float*>(context.scratch(weight_bytes + plan.workspace()));
+  void* workspace = reinterpret_cast<char*>(w) + weight_bytes;
+  const StridedPtr<float> transposed{w, replica_floats};
   const bool reads_weights = op.direction != Direction::kWeightGrad;
   if (reads_weights) transpose(context, op.replicas, 1, taps, op.out_channels, op.w, transposed);
   for (int64_t r = 0; r < op.replicas; ++r) plan.run(cudnn, op.x.at(r), transposed.at(r), op.y.at(r), workspace);
@@ -207,37 +215,46 @@ void convolve_cudnn(Context& context, cudnnHandle_t cudnn, const CudnnPlan& plan
 ops::Convolution as_groups(ops::Convolution op) {
   op.in_channels *= op.replicas;
   op.out_channels *= op.replicas;
-  op.groups *= std::exchange(op.replicas, 1);
+  op.groups *= op.replicas;
+  op.replicas = 1;
   return op;
 }
 
-/// Queues a convolution as one call. Permutes x and y between [R, pixels, C] and [pixels, R, C].
+/// Queues the convolutions of all replicas as one grouped cuDNN call. That call needs x and y as [pixels, R, C] instead
+/// of [R, pixels, C], so the operands go through copies in scratch memory.
 void convolve_grouped(Context& context, cudnnHandle_t cudnn, const CudnnPlan& plan, const ops::Convolution& op) {
   const int64_t R = op.replicas, taps = op.kernel.area() * op.in_channels / op.groups, weights = taps * op.out_channels;
   const int64_t x_pixels = op.batch * op.height * op.width, y_pixels = op.batch * op.out_height * op.out_width;
+  // The scratch memory holds w, x, y and cuDNN's workspace, each aligned to 64 floats.
   const auto aligned = [&](int64_t floats) { return (R * floats + 63) / 64 * 64; };
   const int64_t x_at = aligned(weights), y_at = x_at + aligned(x_pixels * op.in_channels),
                 end = y_at + aligned(y_pixels * op.out_channels);
   auto* w = static_cast<float*>(context.scratch(static_cast<size_t>(end) * sizeof(float) + plan.workspace()));
-  const auto permute = [&](const StridedPtr<float>& own, float* grouped, int64_t pixels, int64_t C, bool is_output) {
-    const StridedPtr<float> other{grouped, C};
-    launch(context, is_output ? ops::Axpby{R, C, other, own, /*a=*/0.f, 1.f, false, pixels, R * C, C}
-                              : ops::Axpby{R, C, own, other, /*a=*/0.f, 1.f, false, pixels, C, R * C});
+  // Copies x or y from agon's layout to the grouped one, or back if it is the output. Axpby with a = 0 is a strided
+  // copy.
+  const auto permute = [&](const StridedPtr<float>& original, float* grouped, int64_t pixels, int64_t C,
+                           bool is_output) {
+    const StridedPtr<float> copy{grouped, C};
+    launch(context, is_output
+                        ? ops::Axpby{R, C, copy, original, /*a=*/0.f, /*b=*/1.f, /*intra_op=*/false, pixels, R * C, C}
+                        : ops::Axpby{R, C, original, copy, /*a=*/0.f, /*b=*/1.f, /*intra_op=*/false, pixels, C, R * C});
   };
-  const auto move = [&](bool output) {
-    if (output == (op.direction == Direction::kInputGrad)) permute(op.x, w + x_at, x_pixels, op.in_channels, output);
-    if (output == (op.direction == Direction::kForward)) permute(op.y, w + y_at, y_pixels, op.out_channels, output);
-    if (output != (op.direction == Direction::kWeightGrad)) return;
-    const StridedPtr<float> transposed{w, weights};
-    output ? transpose(context, R, 1, op.out_channels, taps, transposed, op.w)
-           : transpose(context, R, 1, taps, op.out_channels, op.w, transposed);
-  };
-  move(/*output=*/false);
+  const bool writes_x = op.direction == Direction::kInputGrad;
+  const bool writes_y = op.direction == Direction::kForward;
+  const bool writes_w = op.direction == Direction::kWeightGrad;
+  const StridedPtr<float> transposed{w, weights};
+
+  if (!writes_x) permute(op.x, w + x_at, x_pixels, op.in_channels, /*is_output=*/false);
+  if (!writes_y) permute(op.y, w + y_at, y_pixels, op.out_channels, /*is_output=*/false);
+  if (!writes_w) transpose(context, R, 1, taps, op.out_channels, op.w, transposed);
   plan.run(cudnn, w + x_at, w, w + y_at, w + end);
-  move(/*output=*/true);
+  if (writes_x) permute(op.x, w + x_at, x_pixels, op.in_channels, /*is_output=*/true);
+  if (writes_y) permute(op.y, w + y_at, y_pixels, op.out_channels, /*is_output=*/true);
+  if (writes_w) transpose(context, R, 1, op.out_channels, taps, transposed, op.w);
 }
 
-/// Returns a handle for `stream`, or null with a warning.
+/// Creates a cuDNN handle for `stream`. Logs a warning and returns null if cuDNN was built for another major version of
+/// CUDA, or fails to initialize.
 cudnnHandle_t create_handle(cudaStream_t stream) {
   cudnnHandle_t handle = nullptr;
   // The builds for CUDA 12 and 13 have the same file names, but each loads its own version of cuBLAS.
@@ -279,8 +296,10 @@ std::function<void()> Cudnn::prepare(Context& context, const ops::Convolution& o
   const auto aligned = [](const StridedPtr<float>& block) {
     return reinterpret_cast<uintptr_t>(block.data) % 16 == 0 && block.stride % 4 == 0;
   };
-  if (grouped ? workspace::grouped_bytes(op) == 0 : op.replicas > kMaxReplicas || !aligned(op.x) || !aligned(op.y))
-    return nullptr;
+  const bool is_supported =
+      grouped ? workspace::grouped_bytes(op) != 0 : op.replicas <= kMaxReplicas && aligned(op.x) && aligned(op.y);
+  if (!is_supported) return nullptr;
+  // The handle and the plan of each shape are created on first use, but never during a graph capture.
   if (!state_ && !context.capturing) {
     state_ = std::make_shared<State>();
     state_->handle = create_handle(context.stream());

@@ -8,27 +8,34 @@ namespace {
 
 using Direction = ops::Convolution::Direction;
 
-/// Computes four channels of one pixel of y, or of x if kTransposed.
+/// Computes four channels of one output pixel of a depthwise convolution. The output is y or, with kTransposed, the
+/// input gradient x.
 template <bool kTransposed>
 struct Filter {
   ops::Convolution op;
   GemmOutput output;
   bool packed, packed_weights;
-  Divisor packs, width, height, stride;
+  Divisor packs, width, height, stride;  // `packs` counts the groups of four channels in a pixel
 
-  /// Returns the pixel of the other image that a tap reads along one axis, or a negative number.
+  /// Returns the row (or column) of the input that a filter tap reads for row `target` of the output. Returns a
+  /// negative number if there is none.
   AGON_DEVICE_INLINE int64_t source(int64_t target, int64_t tap, int64_t pad) const {
     if constexpr (!kTransposed) return target * op.stride - pad + tap;
     if (target + pad < tap) return -1;
-    auto pixel = static_cast<uint32_t>(target + pad - tap);
-    return stride.divmod(pixel) == 0 ? int64_t{pixel} : -1;
+    const auto [pixel, remainder] = stride.divmod(static_cast<uint32_t>(target + pad - tap));
+    return remainder == 0 ? int64_t{pixel} : -1;
   }
   __device__ void operator()(int64_t r, uint32_t index) const {
-    const int64_t channels = op.in_channels, c = 4 * packs.divmod(index), offset[] = {index * channels + c};
-    const int64_t j = width.divmod(index), i = height.divmod(index);
+    // `index` is a flat index in [B, height, width, packs]. The output pixel is (i, j), and c is the first channel.
+    const auto [pixel, pack] = packs.divmod(index);
+    const auto [batch_row, j] = width.divmod(pixel);
+    const auto [sample, i] = height.divmod(batch_row);
+    const int64_t channels = op.in_channels;
+    const int64_t c = 4 * pack;
+    const int64_t offset[] = {pixel * channels + c};
     const int64_t rows = kTransposed ? op.out_height : op.height, cols = kTransposed ? op.out_width : op.width;
-    const float* image = (kTransposed ? op.y : op.x).at(r) + index * rows * cols * channels + c;
-    const int count[] = {static_cast<int>(channels - c)};
+    const float* image = (kTransposed ? op.y : op.x).at(r) + sample * rows * cols * channels + c;
+    const int count[] = {static_cast<int>(channels - c)};  // may be below 4 in the last pack
     Pack<4> sum[1] = {};
     for (int64_t kh = 0; kh < op.kernel.height; ++kh) {
       const int64_t u = source(i, kh, op.pad.height);
@@ -46,23 +53,28 @@ struct Filter {
   }
 };
 
-/// Treats the weights as the columns of sum_rows(), and the pixels of y as its rows.
+/// Computes the weight gradient, a sum over the pixels of y. For sum_rows(), each weight is a column and each pixel a
+/// row.
 struct WeightGradient {
   static constexpr int kSums = 1;
   ops::Convolution op;
   Divisor channels, kernel_width, width, height;
 
   __device__ void sum(const RowChunk& chunk, float* sums) const {
-    auto kh = static_cast<uint32_t>(chunk.col);
-    const uint32_t c = channels.divmod(kh), kw = kernel_width.divmod(kh);
+    // The column is the flat index of a weight in [Kh, Kw, C].
+    const auto [tap, c] = channels.divmod(static_cast<uint32_t>(chunk.col));
+    const auto [kh, kw] = kernel_width.divmod(tap);
     const float *const x = op.x.at(chunk.r) + c, *const dy = op.y.at(chunk.r) + c;
     // Coordinates have 32 bits to save registers. In the top and left padding they wrap around to large numbers.
     const auto top = static_cast<uint32_t>(kh - op.pad.height), left = static_cast<uint32_t>(kw - op.pad.width);
     const auto rows = static_cast<uint32_t>(op.height), cols = static_cast<uint32_t>(op.width);
     const auto stride = static_cast<uint32_t>(op.stride);
     chunk.sum<kSums>(sums, [&](int64_t pixel) {
-      auto sample = static_cast<uint32_t>(pixel);
-      const uint32_t v = width.divmod(sample) * stride + left, u = height.divmod(sample) * stride + top;
+      // Through this weight, pixel (i, j) of y reads pixel (u, v) of x, unless that is in the padding.
+      const auto [batch_row, j] = width.divmod(static_cast<uint32_t>(pixel));
+      const auto [sample, i] = height.divmod(batch_row);
+      const uint32_t v = j * stride + left;
+      const uint32_t u = i * stride + top;
       if (u >= rows || v >= cols) return;
       const int64_t source = (sample * rows + u) * cols + v;
       sums[0] = std::fma(x[source * channels.value()], dy[pixel * channels.value()], sums[0]);
@@ -73,6 +85,7 @@ struct WeightGradient {
   }
 };
 
+/// Launches the forward pass or, with kTransposed, the input gradient, with one thread per four channels of a pixel.
 template <bool kTransposed>
 void filter(Context& context, const ops::Convolution& op, const GemmOutput& output) {
   const int64_t channels = op.in_channels, packs = ceil_div(channels, 4);
@@ -88,6 +101,7 @@ void filter(Context& context, const ops::Convolution& op, const GemmOutput& outp
 void convolve_depthwise(Context& context, const ops::Convolution& op) {
   if (op.direction == Direction::kForward) return filter<false>(context, op, output_of(op));
   if (op.direction == Direction::kInputGrad) return filter<true>(context, op, output_of(op));
+  // The weight gradient is a sum over all output pixels.
   const int64_t pixels = op.batch * op.out_height * op.out_width;
   check_count(std::max(pixels, op.batch * op.height * op.width));
   sum_rows(context, {op.replicas, 1, pixels, op.kernel.area() * op.in_channels},

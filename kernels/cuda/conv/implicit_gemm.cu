@@ -6,8 +6,9 @@
 namespace agon::cuda {
 namespace {
 
-/// Locates a window in a batch of images, or an element within a window; their sum locates the element in the batch.
-/// Negative values wrap around.
+/// Holds the position of a convolution window in a batch of images, or of an element relative to its window. Adding the
+/// two gives the element's position in the batch. Negative values wrap around, so one unsigned comparison detects the
+/// padding on both sides.
 struct Position {
   uint32_t row, col, offset;
 };
@@ -60,13 +61,18 @@ struct Patches : Images {
   static constexpr bool kDenseLines = kTransposed;
   const Geometry& g;
 
+  /// Returns the top left corner in x of the window of `pixel`, a flat index in [B, H', W'].
   AGON_DEVICE_INLINE Position window(uint32_t pixel) const {
-    const uint32_t col = g.out_width.divmod(pixel), row = g.out_height.divmod(pixel), step = g.stride.value();
-    return position(pixel, row * step - narrow(g.op.pad.height), col * step - narrow(g.op.pad.width), 0);
+    const auto [batch_row, col] = g.out_width.divmod(pixel);
+    const auto [sample, row] = g.out_height.divmod(batch_row);
+    const uint32_t step = g.stride.value();
+    return position(sample, row * step - narrow(g.op.pad.height), col * step - narrow(g.op.pad.width), 0);
   }
+  /// Returns the position within a window of `element`, a flat index in [Kh, Kw, Cin].
   AGON_DEVICE_INLINE Position tap(uint32_t element) const {
-    const uint32_t channel = g.in.divmod(element), col = g.kernel_width.divmod(element);
-    return position(0, element, col, channel);
+    const auto [kernel_pixel, channel] = g.in.divmod(element);
+    const auto [row, col] = g.kernel_width.divmod(kernel_pixel);
+    return position(0, row, col, channel);
   }
   AGON_DEVICE_INLINE Position line(uint32_t i) const { return kTransposed ? tap(i) : window(i); }
   AGON_DEVICE_INLINE Position depth(uint32_t k) const { return kTransposed ? window(k) : tap(k); }
@@ -86,21 +92,22 @@ struct PatchGemm {
     int64_t replica, first_col;
     AGON_DEVICE_INLINE int64_t c_row(uint32_t i) const { return i * b.leading; }
   };
+  /// Returns the operands of GEMM number z, a flat index in [R, groups].
   AGON_DEVICE_INLINE Matrix at(int64_t z) const {
-    uint32_t r = narrow(z);
-    const uint32_t group = g.groups.divmod(r), first_col = group * g.out.value();
-    return {kWeightGrad ? g.taps() : g.pixels(),
-            g.out.value(),
-            kWeightGrad ? g.pixels() : g.taps(),
-            {g.x(r, group), g},
-            {(kWeightGrad ? g.op.y.at(r) : g.op.w.at(r)) + first_col, g.op.out_channels},
-            r,
-            first_col};
+    const auto [r, group] = g.groups.divmod(narrow(z));
+    const uint32_t first_col = group * g.out.value();
+    return {/*rows=*/kWeightGrad ? g.taps() : g.pixels(),
+            /*cols=*/g.out.value(),
+            /*depth=*/kWeightGrad ? g.pixels() : g.taps(),
+            /*a=*/{g.x(r, group), g},
+            /*b=*/{(kWeightGrad ? g.op.y.at(r) : g.op.w.at(r)) + first_col, g.op.out_channels},
+            /*replica=*/r,
+            /*first_col=*/first_col};
   }
 };
 
-/// Describes a phase of x along one axis: pixels first, first + stride, ... and taps tap, tap + stride, ... Its i-th
-/// pixel and t-th tap meet at position i + shift - t of y.
+/// Describes one phase of x along one axis. A phase is the set of pixels first, first + stride, ..., which all use the
+/// same filter taps: tap, tap + stride, ... Through its t-th tap, its i-th pixel reads pixel i + shift - t of y.
 struct Axis {
   uint32_t first, pixels, tap, taps, shift;
 
@@ -112,7 +119,7 @@ struct Axis {
         shift(stride.quotient(phase + narrow(pad))) {}
 };
 
-/// Holds the index arithmetic of one phase.
+/// Holds the index arithmetic of one two-dimensional phase: a vertical one (`down`) and a horizontal one (`across`).
 struct Phase {
   const Geometry& g;
   Axis down, across;
@@ -127,8 +134,8 @@ struct Phase {
   }
   /// Splits a position in the reduction into its channel of y and its tap within the phase.
   AGON_DEVICE_INLINE Index tap(uint32_t k) const {
-    const uint32_t channel = g.out.divmod(k);
-    return {channel, k / across.taps, k % across.taps};
+    const auto [flat_tap, channel] = g.out.divmod(k);
+    return {channel, flat_tap / across.taps, flat_tap % across.taps};
   }
 };
 
@@ -177,20 +184,22 @@ struct InputGrad {
       return phase.g.x(0, 0).position(sample, phase.down.first + row * step, phase.across.first + col * step, 0).offset;
     }
   };
+  /// Returns the operands of GEMM number z, a flat index in [R, groups, vertical phases, horizontal phases].
   AGON_DEVICE_INLINE Matrix at(int64_t z) const {
     const ops::Convolution& op = g.op;
-    uint32_t r = narrow(z);
-    const uint32_t col = g.stride.divmod(r), row = g.stride.divmod(r), group = g.groups.divmod(r);
+    const auto [flat_phase_row, col] = g.stride.divmod(narrow(z));
+    const auto [flat_group, row] = g.stride.divmod(flat_phase_row);
+    const auto [r, group] = g.groups.divmod(flat_group);
     const Phase phase{g, Axis(g.stride, row, op.height, op.kernel.height, op.pad.height),
                       Axis(g.stride, col, op.width, op.kernel.width, op.pad.width)};
     const uint32_t channel = group * g.out.value();
-    return {narrow(op.batch) * phase.down.pixels * phase.across.pixels,
-            g.in.value(),
-            phase.down.taps * phase.across.taps * g.out.value(),
-            {{op.y.at(r) + channel, narrow(op.out_height), narrow(op.out_width), narrow(op.out_channels)}, phase},
-            {{op.w.at(r) + channel, op.out_channels}, phase},
-            r,
-            group * g.in.value()};
+    return {/*rows=*/narrow(op.batch) * phase.down.pixels * phase.across.pixels,
+            /*cols=*/g.in.value(),
+            /*depth=*/phase.down.taps * phase.across.taps * g.out.value(),
+            /*a=*/{{op.y.at(r) + channel, narrow(op.out_height), narrow(op.out_width), narrow(op.out_channels)}, phase},
+            /*b=*/{{op.w.at(r) + channel, op.out_channels}, phase},
+            /*replica=*/r,
+            /*first_col=*/group * g.in.value()};
   }
 };
 
@@ -203,18 +212,21 @@ void convolve_implicit_gemm(Context& context, const ops::Convolution& op) {
   check_count(op.batch * op.height * op.width * op.in_channels);
   const Geometry geometry(op);
   const int64_t in = geometry.in.value(), out = geometry.out.value(), taps = op.kernel.area() * in;
-  const bool x = is_packed(op.x, in), w = is_packed(op.w, out), y = is_packed(op.y, out);
+  const bool x_packed = is_packed(op.x, in), w_packed = is_packed(op.w, out), y_packed = is_packed(op.y, out);
   const GemmOutput output = output_of(op);
+  // Each case passes the number of GEMMs, their sizes m, n and k, and which operands allow 16-byte accesses.
   switch (op.direction) {
     case Direction::kForward:
-      return run_tiles(context, {gemms, pixels, out, taps, {x, w, output.packs(out)}, output},
+      return run_tiles(context, {gemms, pixels, out, taps, {x_packed, w_packed, output.packs(out)}, output},
                        PatchGemm<false>{geometry});
     case Direction::kWeightGrad:
-      return run_tiles(context, {gemms, taps, out, pixels, {x, y, w}, output}, PatchGemm<true>{geometry});
+      return run_tiles(context, {gemms, taps, out, pixels, {x_packed, y_packed, w_packed}, output},
+                       PatchGemm<true>{geometry});
     case Direction::kInputGrad: {
+      // There is one GEMM for each of the stride^2 phases. These are the sizes of the largest.
       const int64_t s = op.stride, rows = op.batch * ceil_div(op.height, s) * ceil_div(op.width, s);
       const int64_t depth = ceil_div(op.kernel.height, s) * ceil_div(op.kernel.width, s) * out;
-      return run_tiles(context, {gemms * s * s, rows, in, depth, {y, w, output.packs(in)}, output},
+      return run_tiles(context, {gemms * s * s, rows, in, depth, {y_packed, w_packed, output.packs(in)}, output},
                        InputGrad{geometry});
     }
   }

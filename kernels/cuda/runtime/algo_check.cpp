@@ -17,13 +17,15 @@ namespace {
 using enum ops::Convolution::Direction;
 
 constexpr int64_t kShift = 64;          // floats between the inputs of replicas, which overlap to save memory
-constexpr int64_t kMaxTerms = 1 << 20;  // nonzero ones in a sum; each is at most 9, and fp32 is exact up to 2^24
+constexpr int64_t kMaxTerms = 1 << 20;  // nonzero terms per sum; each is at most 9, and fp32 is exact up to 2^24
 constexpr double kVariance = 5;         // of -3, -1, 1 and 3
 
-/// Holds an endless sequence of -3, -1, 1 and 3. Two with different prime periods are independent at every offset.
+/// Holds a test operand: a periodic, pseudo-random sequence of -3, -1, 1 and 3. Two operands with different prime
+/// periods are independent at every offset.
 class Operand {
  public:
-  /// Mixes in zeros if a sum has over kMaxTerms `terms`.
+  /// Draws one period. If a sum has more than kMaxTerms `terms`, some values are left zero, so that the sum stays
+  /// exact.
   Operand(uint32_t period, int64_t terms) : values_(period) {
     const double density = std::sqrt(static_cast<double>(kMaxTerms) / static_cast<double>(terms));
     std::mt19937 random(period);
@@ -35,7 +37,7 @@ class Operand {
   int64_t at(int64_t replica, int64_t i) const {
     return static_cast<int64_t>(values_[(replica * kShift + i) % values_.size()]);
   }
-  /// Writes the first `count` elements to the device.
+  /// Writes the first `count` elements to the device: uploads one period, and doubles it by copies on the device.
   void write(float* to, int64_t count, cudaStream_t stream) const {
     int64_t done = std::min(count, std::ssize(values_));
     upload_async(to, values_.data(), done * sizeof(float), stream);
@@ -49,25 +51,31 @@ class Operand {
   std::vector<float> values_;
 };
 
-/// Describes a product c of a and b: their floats per replica, and the mean number of terms of a sum.
+/// Holds the sizes of a product c of a and b: the floats per replica of each array, and the mean number of terms in an
+/// element of c.
 struct Extent {
   int64_t a, b, c, terms;
 };
 
-/// Makes `op` compute c from a and b, without an epilogue.
+/// Points `op` at the inputs a and b and the output c, and removes its epilogue. Returns the sizes of the three arrays.
 Extent rebind(ops::Gemm& op, StridedPtr<float> a, StridedPtr<float> b, StridedPtr<float> c) {
   op = {op.replicas, op.m, op.n, op.k, op.transpose_a, op.transpose_b, a, b, c, /*accumulate=*/false, op.precision};
   return {op.m * op.k, op.k * op.n, op.m * op.n, op.k};
 }
 
-/// The inputs a and b are x and w, y and w, or x and y.
+/// Works like the overload above. The inputs a and b are x and w in the forward pass, y and w in the input gradient,
+/// and x and y in the weight gradient.
 Extent rebind(ops::Convolution& op, StridedPtr<float> a, StridedPtr<float> b, StridedPtr<float> c) {
   const int64_t taps = op.kernel.area() * op.in_channels / op.groups,
                 outputs = op.batch * op.out_height * op.out_width * op.out_channels;
   std::array operands{std::pair{&op.x, op.batch * op.height * op.width * op.in_channels},
                       std::pair{&op.w, taps * op.out_channels}, std::pair{&op.y, outputs}};
-  std::swap(operands[2], operands[op.direction == kInputGrad ? 0 : op.direction == kWeightGrad ? 1 : 2]);
-  std::tie(*operands[0].first, *operands[1].first, *operands[2].first) = std::tuple(a, b, c);
+  // Move the output to the end of the list (x, w, y).
+  if (op.direction == kInputGrad) std::swap(operands[2], operands[0]);
+  if (op.direction == kWeightGrad) std::swap(operands[2], operands[1]);
+  *operands[0].first = a;
+  *operands[1].first = b;
+  *operands[2].first = c;
   op.epilogue = {};
   return {operands[0].second, operands[1].second, operands[2].second, outputs * taps / operands[2].second};
 }
@@ -80,6 +88,8 @@ void for_each_term(const ops::Gemm& op, int64_t index, const Term& term) {
     term(op.transpose_a ? l * op.m + i : i * op.k + l, op.transpose_b ? j * op.k + l : l * op.n + j);
 }
 
+/// Calls term(index in a, index in b) for each product that contributes to element `index` of a convolution's output. a
+/// and b are the inputs as rebind() assigns them.
 template <class Term>
 void for_each_term(const ops::Convolution& op, int64_t index, const Term& term) {
   const int64_t Cin = op.in_channels, Cout = op.out_channels, group_in = Cin / op.groups, group_out = Cout / op.groups;
@@ -91,11 +101,14 @@ void for_each_term(const ops::Convolution& op, int64_t index, const Term& term) 
     return is_inside ? (pixel / (op.out_height * op.out_width) * op.height + row) * op.width + col : -1;
   };
   if (op.direction == kForward) {
+    // `index` is in y [pixels, Cout]. Sum over the taps, and over the input channels of the group.
     const int64_t out = index % Cout, first = out / group_out * group_in;
     for (int64_t tap = 0; tap < op.kernel.area(); ++tap)
       if (const int64_t from = source(index / Cout, tap); from >= 0)
         for (int64_t c = 0; c < group_in; ++c) term(from * Cin + first + c, (tap * group_in + c) * Cout + out);
   } else if (op.direction == kInputGrad) {
+    // `index` is in x [pixels, Cin]. Sum over the pixels (i, j) of y that read this pixel, and over the group's
+    // outputs.
     const int64_t from = index / Cin, in = index % Cin, first = in / group_in * group_out;
     const int64_t sample = from / (op.height * op.width), row = from / op.width % op.height, col = from % op.width;
     for (int64_t tap = 0; tap < op.kernel.area(); ++tap) {
@@ -107,6 +120,7 @@ void for_each_term(const ops::Convolution& op, int64_t index, const Term& term) 
         term(pixel * Cout + out, (tap * group_in + in % group_in) * Cout + out);
     }
   } else {
+    // `index` is in w [taps, Cin / groups, Cout]. Sum over all pixels of y.
     const int64_t out = index % Cout, in = out / group_out * group_in + index / Cout % group_in;
     for (int64_t pixel = 0; pixel < op.batch * op.out_height * op.out_width; ++pixel)
       if (const int64_t from = source(pixel, index / Cout / group_in); from >= 0)
@@ -114,7 +128,8 @@ void for_each_term(const ops::Convolution& op, int64_t index, const Term& term) 
   }
 }
 
-/// Selects all of `count` floats or, if they are many, 64 windows from the first to the last.
+/// Selects which of `count` output floats are downloaded and compared: all of them up to 2^20, and otherwise 64 evenly
+/// spaced windows of 2^14 floats.
 class Windows {
  public:
   explicit Windows(int64_t count) : count_(count), size_(count > 1 << 20 ? 1 << 14 : count) {}
@@ -137,28 +152,35 @@ class Windows {
   int64_t count_, size_;
 };
 
-/// Returns the positions at which to judge `results`: the first, the middle and the last, and where two differ most.
+/// Returns the positions at which to compare `results` with the exact value: the first, the middle and the last, and
+/// for each pair of algorithms the position of their largest difference. Skips positions for which is_output() is
+/// false.
 std::set<size_t> positions_to_judge(const std::map<std::string, std::vector<float>>& results,
                                     const std::function<bool(size_t)>& is_output) {
   const size_t count = results.begin()->second.size();
   std::set<size_t> positions{0, count / 2, count - 1};
-  for (auto one = results.begin(); one != results.end(); ++one)
-    for (auto other = std::next(one); other != results.end(); ++other) {
+  for (auto left = results.begin(); left != results.end(); ++left)
+    for (auto right = std::next(left); right != results.end(); ++right) {
       size_t worst = 0;
       float largest = 0;
-      for (size_t i = 0; i < count && !std::isnan(largest); ++i)
-        if (const float difference = std::abs(one->second[i] - other->second[i]);
-            !(difference <= largest) && is_output(i))
-          std::tie(worst, largest) = std::pair(i, difference);
+      for (size_t i = 0; i < count && !std::isnan(largest); ++i) {
+        const float difference = std::abs(left->second[i] - right->second[i]);
+        const bool is_larger_or_nan = !(difference <= largest);
+        if (is_larger_or_nan && is_output(i)) {
+          worst = i;
+          largest = difference;
+        }
+      }
       positions.insert(worst);
     }
   std::erase_if(positions, std::not_fn(is_output));
   return positions;
 }
 
-/// Returns the error that an algorithm may have. Only cuDNN may round, because its Winograd and FFT engines transform
-/// the operands. Their errors are in proportion to the standard deviation of a sum: a simulation of F(4x4, 3x3) gave at
-/// most 0.00004 of it in fp32, and 0.04 in tf32.
+/// Returns the absolute error that an algorithm may have in a sum of `terms` products. It is 0 except for cuDNN, whose
+/// Winograd and FFT engines round when they transform the operands. Their error is proportional to the standard
+/// deviation of the sum: in a simulation of F(4x4, 3x3), at most 0.00004 times that deviation in fp32, and 0.04 times
+/// in tf32.
 double tolerance(const std::string& algo, Precision precision, int64_t terms) {
   if (!algo.starts_with("cudnn")) return 0;
   const double deviation = kVariance * std::sqrt(static_cast<double>(std::clamp<int64_t>(terms, 1, kMaxTerms)));
@@ -171,6 +193,7 @@ template <class Op>
 std::set<std::string> find_wrong_algos(Op op, std::vector<Algo> (*algos_of)(Context&, const Op&), Context& context) {
   const Extent extent = rebind(op, {}, {}, {});
   if (op.replicas * extent.c == 0) return {};
+  // Allocate the two inputs and the output in one block, and fill the inputs with small integers.
   const auto floats_of = [&](int64_t input) { return (input / kShift + op.replicas) * kShift; };
   const int64_t a_floats = floats_of(extent.a), b_floats = floats_of(extent.b), stride = (extent.c + 3) / 4 * 4,
                 c_floats = (op.replicas - 1) * stride + extent.c;
@@ -187,17 +210,19 @@ std::set<std::string> find_wrong_algos(Op op, std::vector<Algo> (*algos_of)(Cont
   a.write(operands.get(), a_floats, context.stream());
   b.write(operands.get() + a_floats, b_floats, context.stream());
 
+  // Run each algorithm on an output that is filled with NaN, and download its result.
   const Windows windows(c_floats);
   std::map<std::string, std::vector<float>> results;
   for (const Algo& algo : algos_of(context, op)) try {
       check(cudaMemsetAsync(c, 0xff, c_floats * sizeof(float), context.stream()), "autotuning");  // NaN
       algo.run();
       results[algo.name] = windows.read(c, context.stream());
-    } catch (const Error&) {  // The timing reports it.
+    } catch (const Error&) {  // The autotuner reports the failure when it times this algorithm.
       check(cudaStreamSynchronize(context.stream()), "autotuning");
     }
   if (results.empty()) return {};
 
+  // Compare the results with exact integer sums at a few positions.
   std::set<std::string> wrong;
   for (const size_t i : positions_to_judge(results, [&](size_t at) { return windows.index(at) % stride < extent.c; })) {
     const int64_t replica = windows.index(i) / stride;

@@ -37,11 +37,12 @@ float time_of(const Algo& algo, Context& context) {
   algo.run();
   check(cudaEventRecord(end, context.stream()), "autotuning");
   check(cudaEventSynchronize(end), "autotuning");
-  const float once = milliseconds_between(start, end);
+  const float eager_milliseconds = milliseconds_between(start, end);
   const Graph graph(context, [&] {  // throws if the algo cannot be captured
-    for (int i = 0; i < (once > kLongMilliseconds ? 1 : kRuns); ++i) algo.run();
+    for (int i = 0; i < (eager_milliseconds > kLongMilliseconds ? 1 : kRuns); ++i) algo.run();
   });
-  if (once > kLongMilliseconds) return once;
+  if (eager_milliseconds > kLongMilliseconds) return eager_milliseconds;
+  // Time kLaunches replays of the graph, each between two events, and take the fastest.
   std::array<Event, kLaunches + 1> events;
   graph.launch();  // keeps the GPU busy while the timed launches are queued
   for (const Event& event : events) {
@@ -63,7 +64,8 @@ std::string names_of(const std::vector<Algo>& algos) {
 }  // namespace
 
 void check_algo_variable() {
-  const std::string value = env_var("AGON_CUDA_ALGO"), name = value.substr(0, value.size() - value.ends_with('!'));
+  const std::string value = env_var("AGON_CUDA_ALGO");
+  const std::string name = value.ends_with('!') ? value.substr(0, value.size() - 1) : value;
   constexpr std::array kNames{"tiles", "cublas", "implicit", "im2col", "cudnn", "cudnn-grouped"};
   if (!value.empty() && std::find(kNames.begin(), kNames.end(), name) == kNames.end())
     fail(ErrorCode::kUsage, "AGON_CUDA_ALGO is \"{}\", expected one of {}; unset it to use autotuning", value,
@@ -88,7 +90,7 @@ void Autotuner::read() {
 }
 
 void Autotuner::autotune(const std::string& shape, const std::vector<Algo>& algos, Context& context) {
-  constexpr float kDefaultAdvantage = 0.9f;
+  constexpr float kDefaultAdvantage = 0.9f;  // Another algorithm must be 10% faster to replace the first, the default.
   const Algo* best = &algos.front();
   float shortest = std::numeric_limits<float>::infinity();
   std::vector<std::string> results;
@@ -124,18 +126,24 @@ void Autotuner::run(const std::string& shape, const Op& op, std::vector<Algo> (*
   const auto named = [&](const std::string& name) {
     return std::find_if(algos.begin(), algos.end(), [&](const Algo& algo) { return algo.name == name; });
   };
-  const bool only = preferred_.ends_with('!');
-  if (const auto algo = named(preferred_.substr(0, preferred_.size() - only)); algo != algos.end()) return algo->run();
-  if (only)
+  // AGON_CUDA_ALGO overrides the autotuning. A trailing "!" forbids falling back to another algorithm.
+  const bool is_required = preferred_.ends_with('!');
+  const std::string preferred_name = preferred_.substr(0, preferred_.size() - (is_required ? 1 : 0));
+  if (const auto algo = named(preferred_name); algo != algos.end()) return algo->run();
+  if (is_required)
     fail(ErrorCode::kUsage, "AGON_CUDA_ALGO is \"{}\", but that algorithm cannot compute \"{}\"; available: {}",
          preferred_, shape, names_of(algos));
   if (algos.size() == 1 || !preferred_.empty()) return algos.front().run();
-  if (!context.capturing && !wrong_.contains(shape) && is_self_check_enabled())
-    for (const std::string& name : wrong_[shape] = find_wrong_algos(op, algos_of, context))
+
+  // Check the results once per shape, and drop the algorithms that are wrong.
+  if (!context.capturing && !wrong_.contains(shape) && is_self_check_enabled()) {
+    wrong_[shape] = find_wrong_algos(op, algos_of, context);
+    for (const std::string& name : wrong_[shape])
       log_warning(
           "warning: the autotuner drops {} for {}, because its result is wrong; please report this with the "
           "output of `agon info`",
           name, shape);
+  }
   if (const auto wrong = wrong_.find(shape); wrong != wrong_.end())
     std::erase_if(algos, [&](const Algo& algo) { return wrong->second.contains(algo.name); });
   if (algos.empty())
@@ -143,6 +151,8 @@ void Autotuner::run(const std::string& shape, const Op& op, std::vector<Algo> (*
          "self-check failed: every algorithm for {} gives a wrong result; try another GPU or driver, or the device "
          "\"cpu\"",
          shape);
+
+  // Run the fastest algorithm, after timing them if the shape is new. Without a timing, run the default.
   bool may_autotune = !context.capturing;
   if constexpr (requires { op.accumulate; }) may_autotune &= !op.accumulate;  // Timing would accumulate repeatedly.
   const std::string choice = shape + " by " + names_of(algos);  // the candidates are part of the cache key

@@ -31,9 +31,10 @@ class Autotuner {
   /// Loads the cache file for `device`, a string that identifies the GPU model and cuDNN version.
   explicit Autotuner(const std::string& device);
 
-  /// Runs the best of algos_of(op), for an ops::Gemm or an ops::Convolution. On the first use of a `shape` outside a
-  /// capture, drops those whose results are wrong, with a warning, and times the others. The first is the default, and
-  /// loses only to one that is at least 10% faster. Throws Error(kRun) if all are wrong.
+  /// Runs the fastest of algos_of(op), for an ops::Gemm or an ops::Convolution. On the first use of a `shape` outside a
+  /// graph capture, it drops the algorithms whose results are wrong, with a warning, and times the others. The first
+  /// algorithm is the default, and is replaced only by one that is at least 10% faster. Throws Error(kRun) if all
+  /// algorithms are wrong.
   template <class Op>
   void run(const std::string& shape, const Op& op, std::vector<Algo> (*algos_of)(Context&, const Op&),
            Context& context);
@@ -46,14 +47,16 @@ class Autotuner {
   bool is_deterministic() const { return preferred_.starts_with("tiles"); }
 
  private:
-  /// Times `algos`, and records the fastest. Warns of one that fails; the next run then times them again.
+  /// Times `algos`, and records the fastest in memory and in the cache file. Skips an algorithm that throws, with a
+  /// warning.
   void autotune(const std::string& shape, const std::vector<Algo>& algos, Context& context);
+  /// Adds the choices in the cache file to `known_`.
   void read();
 
   std::string preferred_, path_;
   std::map<std::string, std::string> known_;
-  std::map<std::string, std::set<std::string>> wrong_;  // algorithms, by each shape that was checked
-  std::set<std::string> failed_;                        // algorithms that have been warned of
+  std::map<std::string, std::set<std::string>> wrong_;  // for each checked shape, the algorithms with wrong results
+  std::set<std::string> failed_;                        // algorithms whose failure has been logged
 };
 
 /// Throws Error(kUsage) if AGON_CUDA_ALGO names no algorithm.

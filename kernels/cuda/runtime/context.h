@@ -41,7 +41,8 @@ class Context {
   const Autotuner& autotuner() const { return autotuner_; }
 
   /// Returns a workspace that is valid until the next operation, 256-byte aligned and uninitialized. Throws Error(kRun)
-  /// if it must grow during a capture; it does not, because every operation runs eagerly first.
+  /// if the workspace must grow during a graph capture. That should not happen, because each operation runs eagerly
+  /// first.
   void* scratch(size_t bytes);
   /// Returns scratch() as `count` elements of T.
   template <class T>

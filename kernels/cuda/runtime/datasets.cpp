@@ -18,13 +18,14 @@ size_t free_bytes() {
   return available;
 }
 
-/// Runs on a thread of the driver, which may not call CUDA.
+/// Copies the samples that the GPU has requested into the staging buffer of `argument`, a MappedDataset. Runs on a
+/// thread of the driver, so it must not call CUDA.
 void copy_requested_samples(void* argument) {
   const auto& dataset = *static_cast<const MappedDataset*>(argument);
   const auto* samples = static_cast<const std::byte*>(dataset.host.get());
   const size_t bytes = dataset.sample_bytes;
   for (int32_t i = 0; i < dataset.request[0]; ++i)
-    if (const int32_t sample = dataset.request[1 + i]; sample >= 0)  // The kernel has reported an empty shard.
+    if (const int32_t sample = dataset.request[1 + i]; sample >= 0)  // -1 marks an empty shard
       std::memcpy(dataset.staged + i * bytes, samples + sample * bytes, bytes);
 }
 
@@ -74,6 +75,7 @@ void Datasets::make_room(size_t bytes) {
 void Datasets::start_streaming(MappedDataset& dataset) const {
   constexpr size_t kStagingBytes = 16 << 20;  // WSL2 can pin no more than 0.5 to 1 GB
   const int64_t capacity = std::clamp<int64_t>(kStagingBytes / dataset.sample_bytes, 1, dataset.count);
+  // One pinned block holds the request (1 + capacity integers, rounded up to a multiple of 64), and then the samples.
   const size_t request_bytes = (capacity / 64 + 1) * 64 * sizeof(int32_t);
   const size_t bytes = request_bytes + capacity * dataset.sample_bytes;
   void* pinned = nullptr;

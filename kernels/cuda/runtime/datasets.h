@@ -12,7 +12,8 @@
 
 namespace agon::cuda {
 
-/// Holds the samples from Device::map_dataset(). ops::LoadBatch has the address of this struct in place of theirs.
+/// Holds a dataset that was passed to Device::map_dataset(). In ops::LoadBatch, the pointer `images` or `points` is the
+/// address of this struct, not of the samples.
 struct MappedDataset {
   std::shared_ptr<const void> host;  ///< [count, sample_bytes], pageable
   int64_t count;
@@ -47,7 +48,7 @@ class Datasets {
   void remove(const MappedDataset* dataset) noexcept;
   /// Returns the dataset that `op` reads, or null if it reads ordinary device memory.
   MappedDataset* find(const ops::LoadBatch& op);
-  /// Returns how many datasets were removed. Each time invalidates the addresses in captured graphs.
+  /// Returns how many datasets have been removed. Each removal invalidates the addresses in captured graphs.
   int removals() const { return removals_; }
 
  private:
@@ -55,6 +56,7 @@ class Datasets {
   bool has_room(size_t bytes);
   /// Evicts datasets, the largest first, until `bytes` can be allocated beside the others.
   void make_room(size_t bytes);
+  /// Allocates the dataset's pinned staging buffer. Throws Error(kRun) if the host cannot pin that memory.
   void start_streaming(MappedDataset& dataset) const;
 
   CachingAllocator& memory_;

@@ -33,7 +33,8 @@ std::string description_of(int index) {
                      runtime / 1000, runtime / 10 % 100);
 }
 
-/// Tensors are stored in fp32, so bf16 would convert both operands for every call, and could not use cuDNN.
+/// Returns tf32, which replaces bf16 on a GPU, and warns once. Tensors are stored in fp32, so bf16 would convert both
+/// operands for every call, and could not use cuDNN.
 Precision instead_of_bf16() {
   static std::once_flag warned;
   std::call_once(warned, [] { log_warning("the precision \"bf16\" is for CPUs; computing in tf32 on this GPU"); });
@@ -118,6 +119,7 @@ class CudaDevice final : public Device {
 #undef AGON_DEFINE
 
  private:
+  /// Validates an operation and appends it to the queue. Each check applies to the operations that have its field.
   template <class Op>
   void add(Op op) {
     deferred_.rethrow();
@@ -133,6 +135,7 @@ class CudaDevice final : public Device {
     queue_.emplace_back(std::move(op));
   }
 
+  /// Uploads the dataset that `op` reads, or prepares to stream it, if this is its first use.
   void place_dataset(const ops::LoadBatch& op) {
     MappedDataset* dataset = context_.datasets().find(op);
     if (!dataset || dataset->is_placed()) return;
@@ -140,7 +143,7 @@ class CudaDevice final : public Device {
     context_.datasets().place(*dataset, context_.stream());
   }
 
-  /// Keeps the host at most a few lists ahead of the GPU, so that a request to stop takes effect promptly.
+  /// Keeps the host at most four flushes ahead of the GPU, so that a request to stop takes effect promptly.
   void throttle() {
     const Event& event = events_[lists_++ % std::size(events_)];
     check(cudaEventSynchronize(event), "synchronizing");  // waits for the last list that used this event
@@ -152,6 +155,7 @@ class CudaDevice final : public Device {
     check_device_error();
   }
 
+  /// Throws the error that a kernel has reported about invalid data, if any, and clears it.
   void check_device_error() {
     if (context_.device_error()->kind == DeviceError::kNone) return;
     const DeviceError device_error = std::exchange(*context_.device_error(), DeviceError{});
@@ -177,6 +181,7 @@ class CudaDevice final : public Device {
   size_t lists_ = 0;
 };
 
+/// Returns the number of GPUs. If there are none, sets `reason` to an explanation for the user.
 int count(std::string& reason) {
   check_algo_variable();
   int devices = 0;
@@ -199,17 +204,20 @@ int count(std::string& reason) {
   return 0;
 }
 
+/// Throws Error(kUsage) for a GPU whose architecture the plugin was not compiled for, with the command that rebuilds
+/// it.
 [[noreturn]] void fail_without_code(int index, int architecture, const std::string& reason) {
-  const bool dropped = CUDART_VERSION >= 13000 && architecture < 75;
+  const bool needs_cuda_12 = CUDART_VERSION >= 13000 && architecture < 75;
   fail(ErrorCode::kUsage,
        "{}:{} needs code for sm_{}, but the CUDA plugin was compiled for sm_{} ({}); rebuild with `{}`, or use "
        "the device \"cpu\"",
        AGON_CUDA_KIND, index, architecture, fmt::join(kArchitectures, ", sm_"), reason,
-       dropped ? "AGON_CONDA=1 tools/quickstart"
-               : fmt::format("cmake --preset default -DAGON_CUDA_ARCHITECTURES={} && tools/quickstart", architecture));
+       needs_cuda_12
+           ? "AGON_CONDA=1 tools/quickstart"
+           : fmt::format("cmake --preset default -DAGON_CUDA_ARCHITECTURES={} && tools/quickstart", architecture));
 }
 
-/// Opens a GPU. An unusable GPU is a usage error (kUsage), not a failed run.
+/// Opens GPU number `index`. Throws Error(kUsage) if it is full, cannot be opened, or has no code in this plugin.
 std::shared_ptr<Device> open(int index) {
   constexpr size_t kMinFreeBytes = size_t{512} << 20;  // needed by the driver and the libraries alone
   size_t available = 0, total = 0;
@@ -230,9 +238,10 @@ std::shared_ptr<Device> open(int index) {
   if (architecture < kArchitectures.front())  // cuBLAS might fail first, with a vaguer message
     fail_without_code(index, architecture, "the GPU is older");
   auto device = std::make_shared<CudaDevice>(index);
-  const Buffer<float> one(device, 1);
+  // Launch a trivial kernel, which fails if the plugin has no code that this GPU can run.
+  const Buffer<float> probe(device, 1);
   try {
-    device->run(ops::Fill{1, 1, {one.data(), 0}});
+    device->run(ops::Fill{1, 1, {probe.data(), 0}});
     device->flush();
   } catch (const Error& failure) {
     if (failure.code() != ErrorCode::kUsage) throw;

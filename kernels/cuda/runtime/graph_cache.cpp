@@ -15,7 +15,7 @@ namespace agon::cuda {
 namespace {
 
 constexpr size_t kMaxEntries = 512;    // asynchronous MD-GAN needs three lists per worker
-constexpr size_t kMaxNodes = 1 << 15;  // beside the latest graph; NVIDIA estimates 10 KB for each
+constexpr size_t kMaxNodes = 1 << 15;  // in all graphs but the newest; NVIDIA estimates 10 KB per node
 constexpr size_t kMinPrefix = 8;       // shortest common prefix worth its own graph launch
 
 bool mixes(const Operation& operation) {
@@ -23,6 +23,7 @@ bool mixes(const Operation& operation) {
          std::holds_alternative<ops::RobustMix>(operation);
 }
 
+/// Returns the plan for an operation's mixing matrix, or nothing if it has no such matrix.
 std::optional<MixingPlan> plan_of(const Operation& operation) {
   if (const auto* mix = std::get_if<ops::Mix>(&operation))
     return make_mixing_plan(*mix->matrix, mix->in.data == mix->out.data);
@@ -53,12 +54,13 @@ bool launch_fused(Context& context, const Operation& a, const Operation& b) {
 
 /// Launches operations in order, fusing pairs where possible. matrices[i] belongs to the i-th mixing operation.
 void launch_all(Context& context, const std::vector<Operation>& operations, const std::vector<DeviceMixing>& matrices) {
-  size_t next = 0;
+  size_t next_matrix = 0;
   for (size_t i = 0; i < operations.size(); ++i) {
     const Operation& operation = operations[i];
-    if (mixes(operation)) context.mixing = matrices[next++];
+    if (mixes(operation)) context.mixing = matrices[next_matrix++];
     if (i + 1 < operations.size() && launch_fused(context, operation, operations[i + 1])) {
-      if (mixes(operations[++i])) ++next;
+      ++i;  // The second operation of the pair has been launched too, so skip it and its matrix.
+      if (mixes(operations[i])) ++next_matrix;
       continue;
     }
     std::visit(
@@ -127,6 +129,7 @@ void GraphCache::launch(const std::vector<Operation>& operations) {
 }
 
 void GraphCache::capture(Entry& entry) {
+  // Evict the least recently used graphs whose nodes exceed the limit.
   size_t nodes = 0;
   for (auto next = entries_.begin(); next != entries_.end();) {
     const Iterator old = next++;
@@ -148,6 +151,7 @@ void GraphCache::capture(Entry& entry) {
 
 void GraphCache::run(std::vector<Operation> operations) {
   if (!enabled_) return launch(operations);
+  // Graphs hold device addresses, so they are invalid once memory has moved.
   const auto drop_stale_graphs = [&] {
     if (generation_ == context_.generation()) return;
     clear();
@@ -155,17 +159,20 @@ void GraphCache::run(std::vector<Operation> operations) {
   };
   while (!operations.empty()) {
     drop_stale_graphs();
+    // Find the longest cached list that the operations start with. A mere prefix counts only if it has a graph.
     Iterator known = entries_.end();
     size_t length = 0;
     for (auto entry = entries_.begin(); entry != entries_.end(); ++entry) {
       const std::vector<Operation>& list = entry->operations;
-      const bool whole = list.size() == operations.size(), part = entry->graph && list.size() >= kMinPrefix;
-      if (list.size() > operations.size() || list.size() <= length || !(whole || part)) continue;
+      const bool has_same_size = list.size() == operations.size(),
+                 is_usable_prefix = entry->graph && list.size() >= kMinPrefix;
+      if (list.size() > operations.size() || list.size() <= length || !(has_same_size || is_usable_prefix)) continue;
       if (std::equal(list.begin(), list.end(), operations.begin())) {
         known = entry;
         length = list.size();
       }
     }
+    // A new list runs eagerly, and is remembered.
     if (known == entries_.end()) {
       launch(operations);
       drop_stale_graphs();  // the launch may have moved the workspace
@@ -173,6 +180,7 @@ void GraphCache::run(std::vector<Operation> operations) {
       if (entries_.size() > kMaxEntries) evict(std::prev(entries_.end()));
       return;
     }
+    // A known list becomes the most recently used one, is captured if it has no graph yet, and is replayed.
     entries_.splice(entries_.begin(), entries_, known);
     if (!known->graph && !known->eager) capture(*known);
     if (!known->graph) return launch(operations);

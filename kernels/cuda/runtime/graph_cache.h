@@ -51,9 +51,12 @@ class GraphCache {
   };
   using Iterator = std::list<Entry>::iterator;
 
+  /// Launches the operations eagerly, without a graph.
   void launch(const std::vector<Operation>& operations);
+  /// Captures the entry's operations as a graph. If that fails, logs a warning and marks the entry as eager.
   void capture(Entry& entry);
   void evict(Iterator entry);
+  /// Uploads the plan of each mixing operation, in order, and appends the allocated blocks to `memory`.
   std::vector<DeviceMixing> upload_matrices(const std::vector<Operation>& operations, std::vector<void*>& memory);
 
   Context& context_;

@@ -34,6 +34,8 @@ void CachingAllocator::trim() {
 void* CachingAllocator::allocate(size_t bytes) {
   const size_t size = (bytes + 255) / 256 * 256;
   void* memory = nullptr;
+  // Reuse a cached block of exactly this size. Otherwise ask the driver, and if it is out of memory, free the cache and
+  // retry.
   if (const auto found = idle_.find(size); found != idle_.end()) {
     memory = found->second;
     idle_.erase(found);

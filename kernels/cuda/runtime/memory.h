@@ -33,7 +33,7 @@ class CachingAllocator {
   size_t allocated() const { return allocated_; }
   /// Returns the bytes obtained from the driver: those in use and those cached.
   size_t reserved() const { return reserved_; }
-  /// Returns how often the cache was emptied. Each time invalidates the addresses in captured graphs.
+  /// Returns how often trim() has run. Each call invalidates the addresses in captured graphs.
   int trims() const { return trims_; }
   /// Waits for the device, and frees the cached blocks.
   void trim();
