@@ -32,7 +32,8 @@ enum class RandomStream : uint32_t {
   kTeacherSamples = 20,    ///< order of the real data that the teacher trains on
 };
 
-/// Returns the key of a stream, for a call that must repeat certain random numbers. If it is empty, they are new ones.
+/// Supplies the random key for each stream, for a call that must reproduce particular random numbers. An empty
+/// KeySource means that the call draws new numbers.
 using KeySource = std::function<RandomKey(RandomStream)>;
 
 /// Identifies the server in random keys, where workers are 0, 1, 2, ...

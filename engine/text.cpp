@@ -13,16 +13,19 @@ namespace agon {
 
 int64_t edit_distance(std::string_view a, std::string_view b) {
   // Optimal string alignment distance. Only the last three rows of the table are kept.
-  std::vector<int64_t> two_above(b.size() + 1), above(b.size() + 1), row(b.size() + 1);
+  std::vector<int64_t> two_above(b.size() + 1);
+  std::vector<int64_t> above(b.size() + 1);
+  std::vector<int64_t> row(b.size() + 1);
   for (size_t j = 0; j <= b.size(); ++j) row[j] = static_cast<int64_t>(j);
   for (size_t i = 1; i <= a.size(); ++i) {
     two_above.swap(above);
     above.swap(row);
     row[0] = static_cast<int64_t>(i);
     for (size_t j = 1; j <= b.size(); ++j) {
-      row[j] = std::min({above[j] + 1, row[j - 1] + 1, above[j - 1] + (a[i - 1] != b[j - 1])});
-      if (i > 1 && j > 1 && a[i - 1] == b[j - 2] && a[i - 2] == b[j - 1])
-        row[j] = std::min(row[j], two_above[j - 2] + 1);
+      const int64_t substitution_cost = a[i - 1] == b[j - 1] ? 0 : 1;
+      row[j] = std::min({above[j] + 1, row[j - 1] + 1, above[j - 1] + substitution_cost});
+      const bool is_transposition = i > 1 && j > 1 && a[i - 1] == b[j - 2] && a[i - 2] == b[j - 1];
+      if (is_transposition) row[j] = std::min(row[j], two_above[j - 2] + 1);
     }
   }
   return row[b.size()];
@@ -47,6 +50,7 @@ std::string format_list(const std::vector<std::string>& items, std::string_view 
 std::string shell_quote(const std::string& text) {
   constexpr const char* kPlain = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789_-+=.,/:@%";
   if (!text.empty() && text.find_first_not_of(kPlain) == std::string::npos) return text;
+  // Text with control characters or invalid UTF-8 needs the form $'...', with octal escapes.
   if (one_line(text) != text) {
     std::string escaped = "$'";
     for (const unsigned char byte : text)
@@ -114,7 +118,8 @@ std::string_view within_max_depth(std::string_view text) {
     if (c == '"') is_in_string = !is_in_string;
     if (is_in_string && c == '\\') ++i;
     if (is_in_string) continue;
-    depth += (c == '[' || c == '{') - (c == ']' || c == '}');
+    if (c == '[' || c == '{') ++depth;
+    if (c == ']' || c == '}') --depth;
     if (depth > kMaxJsonDepth) return text.substr(0, i);
   }
   return text;

@@ -51,8 +51,8 @@ nlohmann::json try_parse_json(std::string_view text);
 nlohmann::json parse_untrusted_json(const std::string& text);
 /// Returns `text` with invalid UTF-8 replaced by U+FFFD, as json_text() would store it.
 std::string utf8_text(const std::string& text);
-/// Returns `text` as one line of valid UTF-8 without control characters. Use it for what is stored or sent, and for a
-/// peer's text, which must not add lines to a log. Other text is filtered where it is printed; see terminal_text().
+/// Returns `text` as one line of valid UTF-8 without control characters. Use it for text that is stored or sent, and
+/// for text from a peer, which could otherwise forge lines in a log. For printing, see terminal_text().
 std::string one_line(const std::string& text);
 
 }  // namespace agon

@@ -5,10 +5,10 @@
 
 namespace agon {
 
-/// Loads the network and the weights in a file of Model::save() or of a run. The model is in evaluation mode, gives no
-/// gradients, and frees its memory with its last copy. It takes values from from_host() and from other loaded models on
-/// the same `device`, in this thread. Throws Error(kData) if the file is corrupt or of another kind, names a pretrained
-/// model, or describes a network that needs more memory or work than its size justifies.
+/// Loads a model from a file that Model::save() or a training run has written. The model is in evaluation mode and
+/// computes no gradients. Its inputs must come from from_host() or from other loaded models, on the same `device` and
+/// in this thread. Throws Error(kData) if the file is corrupt or no model file, refers to a pretrained model, or
+/// describes a network that needs implausibly much memory or work for the file's size.
 Model load_model(const std::shared_ptr<Device>& device, const std::string& path);
 
 /// Returns `values` as a constant [batch, shape] for the models that load_model() has put on `device`. Images with

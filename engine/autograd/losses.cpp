@@ -5,19 +5,21 @@
 namespace agon {
 namespace {
 
-/// Queues the operations that write a loss [R], unless that is null, and the gradient of each of its inputs.
+/// Queues the operations that write the loss (one float per replica; skipped if `loss` is null) and its gradient with
+/// respect to each input.
 using LossKernel = std::function<void(const StridedPtr<float>& loss, const std::vector<Tensor>& gradients)>;
 
-/// Runs `kernel`, and returns the gradients. They adjoin, so that concatenating them copies nothing.
+/// Runs `kernel`, and returns the gradient of each input. The gradients are adjacent in one block of memory, so that
+/// concatenating them needs no copy.
 std::vector<Value> run_kernel(const std::vector<Value>& inputs, const LossKernel& kernel,
                               const StridedPtr<float>& loss) {
   Tape& tape = *inputs[0].impl().tape;
   const Tensor x = tensor_of(inputs[0]);
-  const Value all = tape.empty(std::ssize(inputs) * x.batch, x.shape);
+  const Value block = tape.empty(std::ssize(inputs) * x.batch, x.shape);
   std::vector<Value> gradients;
   std::vector<Tensor> tensors;
   for (int64_t i = 0; i < std::ssize(inputs); ++i) {
-    const Value& gradient = gradients.emplace_back(tape.view(all, i * x.size_per_replica(), x.batch, x.shape));
+    const Value& gradient = gradients.emplace_back(tape.view(block, i * x.size_per_replica(), x.batch, x.shape));
     gradient.impl().has_own_elements = true;
     tensors.push_back(tensor_of(gradient));
   }
@@ -25,8 +27,9 @@ std::vector<Value> run_kernel(const std::vector<Value>& inputs, const LossKernel
   return gradients;
 }
 
-/// Returns the loss that `kernel` computes of `inputs`, which have equal sizes. Its gradients are `scale` times those
-/// that the kernel writes. The first backward pass may overwrite these, so a later one runs the kernel again.
+/// Returns the loss that `kernel` computes from `inputs`, which have equal sizes. The kernel also writes the gradients,
+/// which the backward rule multiplies by `scale`. The first backward pass may overwrite the saved gradients, so later
+/// backward passes run the kernel again.
 Value fused_loss(const std::vector<Value>& inputs, const LossKernel& kernel, double scale = 1) {
   Tape& tape = tape_of("a loss", inputs);
   const Value loss = tape.empty(1, {});
@@ -45,8 +48,11 @@ Value fused_loss(const std::vector<Value>& inputs, const LossKernel& kernel, dou
   return tape.record({loss}, {inputs, std::move(rule)});
 }
 
+/// Returns the mean hinge loss or binary cross-entropy of `logits` whose samples are all real or all generated.
 Value adversarial_loss(const Value& logits, ops::GanLossKind kind, bool is_real) {
-  if (constexpr int64_t kMaxFused = 1 << 14; tensor_of(logits).size_per_replica() > kMaxFused) {  // one block on a GPU
+  // The fused kernel uses only one thread block on a GPU, so large inputs take separate operations.
+  constexpr int64_t kMaxFused = 1 << 14;
+  if (tensor_of(logits).size_per_replica() > kMaxFused) {
     const Value errors = logits * (is_real ? -1 : 1);
     return (kind == ops::GanLossKind::kHinge ? (errors + 1).relu() : errors.softplus()).mean();
   }
@@ -77,17 +83,21 @@ const Value& checked_target(const char* loss, const Value& input, const Value& t
   return target;  // NOLINT(bugprone-return-const-ref-from-parameter): callers use it within the expression
 }
 
-/// Returns the operation for the logits of `own`, without its outputs. Its gradient is the sum over the samples.
-ops::GanLoss gan_loss(const AdversarialLoss& loss, ops::GanRole role, const Samples& own, const Samples& other) {
-  check_are_logits("an adversarial loss", own.images);
-  const Tensor logits = tensor_of(own.images);
-  const int64_t patches = logits.shape.height * logits.shape.width, classes = logits.shape.channels - 1;
-  if (classes > 0 &&
-      (patches > 1 || !own.labels.defined() || own.labels.classes() != classes || own.labels.batch() != logits.batch))
+/// Builds the loss operation for the logits in `scored.images`. The caller sets its outputs, `loss` and `dlogits`. A
+/// relativistic loss compares the logits with those in `paired`. The gradient is not yet divided by the batch size.
+ops::GanLoss gan_loss(const AdversarialLoss& loss, ops::GanRole role, const Samples& scored, const Samples& paired) {
+  check_are_logits("an adversarial loss", scored.images);
+  const Tensor logits = tensor_of(scored.images);
+  const int64_t patches = logits.shape.height * logits.shape.width;
+  const int64_t classes = logits.shape.channels - 1;  // Channels after the first are an auxiliary classifier's.
+  const auto has_matching_labels = [&] {
+    return scored.labels.defined() && scored.labels.classes() == classes && scored.labels.batch() == logits.batch;
+  };
+  if (classes > 0 && (patches > 1 || !has_matching_labels()))
     fail(ErrorCode::kUsage,
          "an adversarial loss expected one channel, or 1 + classes features and labels, got {} and {}",
-         shape_text(own.images), own.labels.defined() ? shape_text(own.labels) : "no labels");
-  if (classes > 0) tape_of("an adversarial loss", {own.images, own.labels});
+         shape_text(scored.images), scored.labels.defined() ? shape_text(scored.labels) : "no labels");
+  if (classes > 0) tape_of("an adversarial loss", {scored.images, scored.labels});
   ops::GanLoss op{.kind = loss.kind,
                   .role = role,
                   .replicas = logits.replicas,
@@ -96,9 +106,9 @@ ops::GanLoss gan_loss(const AdversarialLoss& loss, ops::GanRole role, const Samp
                   .logits = logits.block(),
                   .scale = 1.f / static_cast<float>(patches),
                   .accumulate = role == ops::GanRole::kFake};
-  if (classes > 0) op.labels = labels_of(own.labels).block();
+  if (classes > 0) op.labels = labels_of(scored.labels).block();
   if (loss.relativistic)
-    op.paired_logits = tensor_of(checked_target("a relativistic loss", own.images, other.images)).block();
+    op.paired_logits = tensor_of(checked_target("a relativistic loss", scored.images, paired.images)).block();
   return op;
 }
 
@@ -108,6 +118,7 @@ Value bce_with_logits(const Value& logits, double target) {
   check_are_logits("bce_with_logits()", logits);
   if (!(target >= 0 && target <= 1))
     fail(ErrorCode::kUsage, "bce_with_logits() expected a target in [0, 1], got {}", target);
+  // For a soft target t, the loss is softplus(x) - t x: the loss for the target 0, minus t x.
   const Value hard = adversarial_loss(logits, ops::GanLossKind::kNonSaturating, target == 1);
   return target == 0 || target == 1 ? hard : hard - target * logits.mean();
 }
@@ -148,17 +159,24 @@ Value gradient_penalty(const Value& output, const Value& input, double target) {
     Tape& tape = *gradient.impl().tape;
     const Tensor g = tensor_of(gradient);
     if (loss) tape.run(ops::Fill{g.replicas, 1, loss});
-    tape.run(ops::GradientPenalty{g.replicas, g.batch, g.row_size(), g.block(), dg[0].block(), loss, /*weight=*/2,
-                                  static_cast<float>(target)});
+    tape.run(ops::GradientPenalty{.replicas = g.replicas,
+                                  .batch = g.batch,
+                                  .cols = g.row_size(),
+                                  .g = g.block(),
+                                  .dg = dg[0].block(),
+                                  .value = loss,
+                                  .weight = 2,
+                                  .target = static_cast<float>(target)});
   });
 }
 
 Value AdversarialLoss::discriminator(const Samples& real, const Samples& fake) const {
   checked_target("an adversarial loss", real.images, fake.images);
   const auto kernel = [self = *this, real, fake](const StridedPtr<float>& loss, const std::vector<Tensor>& gradients) {
-    std::array both{gan_loss(self, ops::GanRole::kReal, real, fake), gan_loss(self, ops::GanRole::kFake, fake, real)};
-    for (size_t i = 0; ops::GanLoss & op : both) {
-      op.dlogits = gradients[i++].block();
+    std::array terms{gan_loss(self, ops::GanRole::kReal, real, fake), gan_loss(self, ops::GanRole::kFake, fake, real)};
+    for (size_t i = 0; i < terms.size(); ++i) {
+      ops::GanLoss& op = terms[i];
+      op.dlogits = gradients[i].block();
       op.loss = loss;
       op.scale /= static_cast<float>(real.images.batch());
       real.images.impl().tape->run(op);
@@ -167,7 +185,8 @@ Value AdversarialLoss::discriminator(const Samples& real, const Samples& fake) c
   return fused_loss({real.images, fake.images}, kernel);
 }
 
-// The kernel writes each sample's own gradient, which is what MD-GAN's workers send.
+// The kernel writes the gradient of each sample's own loss, which is what MD-GAN's workers send. The factor 1 / batch
+// of the mean is therefore passed to fused_loss() separately.
 Value AdversarialLoss::generator(const Samples& real, const Samples& fake) const {
   const auto kernel = [self = *this, real, fake](const StridedPtr<float>& loss, const std::vector<Tensor>& gradients) {
     ops::GanLoss op = gan_loss(self, ops::GanRole::kGenerator, fake, real);

@@ -30,7 +30,7 @@ Value mse_loss(const Value& input, const Value& target);
 /// in R1 and R2 (Mescheder et al. 2018).
 Value gradient_penalty(const Value& output, const Value& input, double target);
 
-/// Describes one of the usual pairs of adversarial losses. Each loss and its gradient take one operation.
+/// Describes one of the usual pairs of adversarial losses. A fused kernel computes each loss with its gradient.
 ///
 /// The `images` of its arguments are the discriminator's logits: one per sample or per patch, or [b, 1 + classes] with
 /// an auxiliary classifier (Odena et al. 2017), whose cross-entropy with the `labels` is added.
@@ -40,7 +40,7 @@ struct AdversarialLoss {
 
   /// Returns the discriminator's loss.
   Value discriminator(const Samples& real, const Samples& fake) const;
-  /// Returns the generator's loss. It reads `real` only if it is relativistic, and as a constant.
+  /// Returns the generator's loss. Only a relativistic loss reads `real`, and no gradient flows to `real`.
   Value generator(const Samples& real, const Samples& fake) const;
 };
 

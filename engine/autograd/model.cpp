@@ -20,20 +20,29 @@ int64_t own_parameters(const Network& network) {
   return count;
 }
 
-/// Adds `scale` times the gradients [R, P] that `compute` writes to those of `model`. It writes all of them only if it
-/// `is_complete`.
+/// Accumulates weight gradients: adds `scale` times the gradients [replicas, parameters] that `compute` writes to the
+/// gradients of `model`. Pass `is_complete` if `compute` writes every element; otherwise its buffer is zeroed first.
 void add_gradients(ModelImpl& model, double scale, bool is_complete,
                    const std::function<void(const StridedPtr<float>&)>& compute) {
   Tape& tape = *model.tape;
-  const int64_t R = tape.math.replicas, P = model.batched.network().parameters();
+  const int64_t R = tape.math.replicas;
+  const int64_t P = model.batched.network().parameters();
+  // The first term is written directly to the model's gradients. Later terms go to a temporary, and are then added.
   const bool is_first = !std::exchange(model.has_gradients, true);
   if (is_first) model.gradient_scale = scale;
   const Value term = is_first ? Value() : tape.empty(P, {});
-  const StridedPtr<float> sums = model.batched.gradients(), to = is_first ? sums : tensor_of(term).block();
+  const StridedPtr<float> sums = model.batched.gradients();
+  const StridedPtr<float> to = is_first ? sums : tensor_of(term).block();
   if (!is_complete) tape.run(ops::Fill{R, P, to});
   if (R > 0) compute(to);
   if (!is_first)
-    tape.run(ops::Axpby{R, P, to, sums, 1, static_cast<float>(scale / model.gradient_scale), model.batched.intra_op()});
+    tape.run(ops::Axpby{.replicas = R,
+                        .count = P,
+                        .x = to,
+                        .y = sums,
+                        .a = 1,
+                        .b = static_cast<float>(scale / model.gradient_scale),
+                        .intra_op = model.batched.intra_op()});
 }
 
 /// Returns true if `x` was computed by a model that may get gradients.
@@ -61,24 +70,27 @@ struct ModelCall : std::enable_shared_from_this<ModelCall> {
       pass.key = tape.next_key(RandomStream::kDropout);
   }
 
+  /// Runs the network, records the call on the tape, and returns the network's outputs.
   std::vector<Value> forward(const std::vector<Value>& inputs, const Value& labels) {
     x = tensor_of(inputs[0]);
     for (size_t i = 1; i < inputs.size(); ++i) pass.inputs.push_back(tensor_of(inputs[i]));
     pass.labels = labels_of(saved.emplace_back(labels));
-    // In evaluation mode, and without a model that trains before it, only grad() can ask for a backward pass.
+    // Save the activations only if a backward pass is likely: in training mode, or if an input comes from a model that
+    // trains. Otherwise only grad() can ask for one, and backward() then recomputes them.
     const bool allows_backward = is_grad_enabled() && batched.is_differentiable();
-    const Value activations =
-        run(allows_backward && (pass.training || std::ranges::any_of(inputs, depends_on_training)));
+    const bool saves_activations =
+        allows_backward && (pass.training || std::ranges::any_of(inputs, depends_on_training));
+    const Value activations = run(saves_activations);
     std::vector<Value> y;
     for (size_t i = 0; i < network.outputs().size(); ++i) {
       y.push_back(part_of(activations, batched.output(i), network.output(i)));
       y.back().impl().is_probability = network.outputs_probabilities(i);
     }
-    if (allows_backward && backward_reads_buffers()) {  // Later calls change them.
+    if (allows_backward && backward_reads_buffers()) {  // Copy the buffers, which later calls may change.
       pass.state = tensor_of(saved.emplace_back(workspace(network.state()))).block();
       tape.math.assign({pass.state, {network.state()}}, View(batched.state(), {network.state()}));
     }
-    tape.changes += pass.training && network.state() > 0;
+    if (pass.training && network.state() > 0) ++tape.changes;  // The pass has updated the buffers.
     if (batched.is_differentiable())
       record(y, {.inputs = inputs,
                  .rule = std::bind_front(&ModelCall::backward, shared_from_this()),
@@ -91,8 +103,8 @@ struct ModelCall : std::enable_shared_from_this<ModelCall> {
     return y;
   }
 
-  /// Runs the layers. If it `saves` their activations, it returns the block that holds them and the outputs. Otherwise
-  /// the outputs are in the model's own memory until its next pass.
+  /// Runs the layers. With `saves`, returns a new block of memory that holds the activations and the outputs. Otherwise
+  /// returns an undefined value, and the outputs stay in the model's workspace until its next pass.
   Value run(bool saves) {
     pass.saves_activations = saves;
     Value activations;
@@ -105,6 +117,8 @@ struct ModelCall : std::enable_shared_from_this<ModelCall> {
     return activations;
   }
 
+  /// Implements the backward rule of forward(): returns the gradients of the inputs, and accumulates or applies those
+  /// of the weights. If the result may be differentiated again, records double_backward() as its rule.
   std::vector<Value> backward(BackwardContext& c) {
     if (!pass.saves_activations) run(/*saves=*/true);
     const Value gradients = workspace(memory.gradients);
@@ -125,14 +139,16 @@ struct ModelCall : std::enable_shared_from_this<ModelCall> {
     const std::vector<Value> dx = input_gradients(c, found, {});
     std::vector<Value> arguments = c.inputs;
     for (const Value& dy : c.dy) arguments.push_back(dy.defined() ? dy : tape.borrow({}));
-    const std::string obstacle = !network.twice_differentiable() ? "pass {.twice_differentiable = true} to sequential()"
-                                 : !pass.training && network.state() > 0 ? "call train() first"
-                                                                         : "";
+    std::string remedy;  // stays empty if the gradient can be differentiated
+    if (!network.twice_differentiable())
+      remedy = "pass {.twice_differentiable = true} to sequential()";
+    else if (!pass.training && network.state() > 0)
+      remedy = "call train() first";
     record(dx, {.inputs = arguments,
                 .rule = std::bind_front(&ModelCall::double_backward, shared_from_this()),
-                .obstacle = obstacle.empty() ? ""
-                                             : fmt::format("cannot differentiate a gradient of the {}; {}",
-                                                           network.name(), obstacle)});
+                .obstacle = remedy.empty() ? ""
+                                           : fmt::format("cannot differentiate a gradient of the {}; {}",
+                                                         network.name(), remedy)});
     return dx;
   }
 
@@ -142,17 +158,20 @@ struct ModelCall : std::enable_shared_from_this<ModelCall> {
   /// the gradient of e^T J r with r held constant. J r is a forward pass of r through the linearized network. The
   /// weights enter it directly, and through the inputs of the layers whose Jacobians vary.
   std::vector<Value> double_backward(BackwardContext& c) {
-    const Value gradients = workspace(memory.gradients), activations = workspace(memory.activations);
+    const Value gradients = workspace(memory.gradients);
+    const Value activations = workspace(memory.activations);
     select(gradients, {});
     const Grads wanted = wanted_by(c);
     const size_t inputs = network.inputs();
     const bool is_curved = network.is_curved();
     const PassFlops& flops = batched.pass_flops();
+    // The cost is one forward pass and one backward pass, plus a second backward pass if the Jacobian varies.
     batched.record_compute(flops.forward + (1 + is_curved) * flops.backward[static_cast<int>(wanted)], 2 + is_curved);
     std::vector<Value> tangents;
     for (size_t i = 0; i < inputs; ++i) tangents.push_back(c.dy[i].defined() ? c.dy[i] : full_like(c.inputs[i], 0));
     std::vector<Tensor> found(c.inputs.size());
     Executor::Curvatures curvatures;
+    // Compute J r, and backpropagate e through that linearized pass.
     with_weight_gradients(c, /*is_complete=*/false, [&](const Executor::WithGradients& with_gradients) {
       const Executor primal = batched.executor();
       Executor linearized = primal;
@@ -165,6 +184,7 @@ struct ModelCall : std::enable_shared_from_this<ModelCall> {
       curvatures = linearized.double_backward(batched.math(model->scratch), wanted, with_gradients);
       for (size_t i = inputs; i < found.size(); ++i) found[i] = linearized.output(i - inputs);
     });
+    // Backpropagate what has reached the inputs of the layers whose Jacobians vary through the ordinary network.
     if (is_curved)
       with_weight_gradients(c, covers_all_weights(), [&](const Executor::WithGradients& with_gradients) {
         set_output_gradients({});
@@ -180,12 +200,15 @@ struct ModelCall : std::enable_shared_from_this<ModelCall> {
 
   /// Returns `tensor` as a view of `block` if it lies there, and as a copy otherwise.
   Value part_of(const Value& block, const Tensor& tensor, const Shape& shape) const {
-    const Tensor all = block.defined() ? tensor_of(block) : Tensor();
-    const bool is_inside = all && !std::less()(tensor.data, all.data) && std::less()(tensor.data, all.data + all.batch);
-    return is_inside ? tape.view(block, tensor.data - all.data, x.batch, shape) : tape.copy(tensor, x.batch, shape);
+    const Tensor whole = block.defined() ? tensor_of(block) : Tensor();
+    const float* const start = tensor.data;
+    // A workspace() is a batch of single floats, so `whole.batch` is its length.
+    const bool is_inside = whole && !std::less()(start, whole.data) && std::less()(start, whole.data + whole.batch);
+    return is_inside ? tape.view(block, start - whole.data, x.batch, shape) : tape.copy(tensor, x.batch, shape);
   }
 
-  /// Returns false if the only buffers are those of batch norm in training, which saves its own statistics.
+  /// Returns true if the backward pass reads a layer's buffers. Batch norm in training mode does not, because it saves
+  /// the statistics of its batch.
   bool backward_reads_buffers() const {
     return network.find([&](const Network::Node& node) {
       const auto is_buffer = [](const Parameter& parameter) { return !parameter.trained() && !parameter.frozen; };
@@ -206,23 +229,28 @@ struct ModelCall : std::enable_shared_from_this<ModelCall> {
   Grads wanted_by(const BackwardContext& c) const {
     bool needs_input = false;
     for (size_t i = 0; i < network.inputs(); ++i) needs_input |= c.needs[i];
-    return !c.weight_scale ? Grads::kInput : needs_input ? Grads::kBoth : Grads::kParams;
+    if (!c.weight_scale) return Grads::kInput;
+    return needs_input ? Grads::kBoth : Grads::kParams;
   }
 
-  /// Prepares a backward pass, which works in `gradients`, and in those of `dy` that it may overwrite.
+  /// Makes this call the model's current pass, with `gradients` as the workspace of its backward pass. Output gradients
+  /// in `dy` that nothing else refers to are used in place, which saves a copy.
   void select(const Value& gradients, std::span<const Value> dy) const {
     BatchedModel::Pass backward = pass;
     backward.gradients = tensor_of(gradients).block();
-    for (const Value& one : dy)
-      backward.output_gradients.push_back(one.defined() && is_exclusive(one) ? tensor_of(one) : Tensor());
+    for (const Value& gradient : dy) {
+      const bool may_overwrite = gradient.defined() && is_exclusive(gradient);
+      backward.output_gradients.push_back(may_overwrite ? tensor_of(gradient) : Tensor());
+    }
     batched.select(x, backward);
   }
 
-  /// Copies `dy` to where the backward pass reads it, unless it is there. Missing ones are 0.
+  /// Copies the output gradients `dy` into the buffers that the backward pass reads, unless they are already there.
+  /// Missing gradients are set to zero.
   void set_output_gradients(std::span<const Value> dy) const {
     for (size_t i = 0; i < network.outputs().size() && x.replicas > 0; ++i) {
-      const Tensor to = batched.output_gradient(i),
-                   from = i < dy.size() && dy[i].defined() ? tensor_of(dy[i]) : Tensor();
+      const Tensor to = batched.output_gradient(i);
+      const Tensor from = i < dy.size() && dy[i].defined() ? tensor_of(dy[i]) : Tensor();
       if (!from)
         tape.run(ops::Fill{x.replicas, to.size_per_replica(), to.block()});
       else if (from.data != to.data)
@@ -230,7 +258,8 @@ struct ModelCall : std::enable_shared_from_this<ModelCall> {
     }
   }
 
-  /// Returns the needed ones of the gradients that a backward pass has `found`, as views of `block` if that is defined.
+  /// Wraps the input gradients that a backward pass has `found` as Values: views if they lie in `block`, and copies
+  /// otherwise. Gradients that `c` does not need stay undefined.
   std::vector<Value> input_gradients(const BackwardContext& c, const std::vector<Tensor>& found,
                                      const Value& block) const {
     std::vector<Value> dx(found.size());
@@ -263,13 +292,15 @@ struct ModelCall : std::enable_shared_from_this<ModelCall> {
   std::vector<Value> saved;  // the memory that `pass` refers to
 };
 
-/// Returns the network of `model` for `inputs` if they are images of another size than its own, and otherwise null.
+/// Returns the network of `model`, rebuilt for the image size of `inputs`. Returns null if the inputs have the original
+/// size, or if they differ in more than height and width. The most recently used sizes are cached.
 std::shared_ptr<const Network> resized_network(ModelImpl& model, const std::vector<Value>& inputs) {
-  const Network& own = model.batched.network();
-  if (inputs.size() < own.inputs()) return nullptr;
+  const Network& original = model.batched.network();
+  if (inputs.size() < original.inputs()) return nullptr;
   std::vector<Shape> shapes;
-  for (size_t i = 0; i < own.inputs(); ++i) {
-    const Shape found = inputs[i].shape(), usual = own.input(i);
+  for (size_t i = 0; i < original.inputs(); ++i) {
+    const Shape found = inputs[i].shape();
+    const Shape usual = original.input(i);
     if (found.channels != usual.channels || found.flat() != usual.flat()) return nullptr;  // check_inputs() explains
     shapes.push_back(found);
   }
@@ -278,7 +309,7 @@ std::shared_ptr<const Network> resized_network(ModelImpl& model, const std::vect
     while (i < shapes.size() && shapes[i] == network.input(i)) ++i;
     return i;
   };
-  const size_t changed = first_mismatch(own);
+  const size_t changed = first_mismatch(original);
   if (changed == shapes.size()) return nullptr;
 
   auto& cache = model.resized;
@@ -289,36 +320,43 @@ std::shared_ptr<const Network> resized_network(ModelImpl& model, const std::vect
     return cache.front();
   }
   try {
-    cache.push_front(own.resized(shapes));
+    cache.push_front(original.resized(shapes));
   } catch (const Error& error) {
     fail(error.code(), "expected [{}, {}] as the {} of the {}, got {}, a size that its layers cannot take: {}",
-         inputs[changed].batch(), own.input(changed).text(), own.values()[changed].name, model.name(),
+         inputs[changed].batch(), original.input(changed).text(), original.values()[changed].name, model.name(),
          shape_text(inputs[changed]), error.what());
   }
-  if (constexpr size_t kMaxSizes = 4; cache.size() > kMaxSizes) cache.pop_back();  // enough for several scales
+  constexpr size_t kMaxSizes = 4;  // enough for several scales
+  if (cache.size() > kMaxSizes) cache.pop_back();
   return cache.front();
 }
 
+/// Throws Error(kUsage) unless `inputs`, with the labels last, have the number, place and shapes that `network` takes.
 void check_inputs(const ModelImpl& model, const Network& network, const std::vector<Value>& inputs, int64_t groups) {
   if (inputs.size() != network.inputs() + network.takes_labels())
     fail(ErrorCode::kUsage, "the {} expected {} input(s){}, got {} value(s)", model.name(), network.inputs(),
          network.takes_labels() ? " and labels" : "", inputs.size());
   tape_of("the " + model.name(), inputs, model.tape.get());
   const int64_t batch = inputs[0].batch();
-  for (size_t i = 0; i < network.inputs(); ++i)
-    if (const Shape found = inputs[i].shape(), shape = network.input(i); found != shape || inputs[i].batch() != batch)
-      fail(ErrorCode::kUsage, "expected [{}, {}] as the {} of the {}, got {}{}", batch, shape.text(),
-           network.values()[i].name, model.name(), shape_text(inputs[i]),
-           inputs[i].classes() > 0 ? "; call one_hot() on them"
-           : found != shape && found.size() == shape.size()
-               ? "; a shape is {height, width, channels}, and reshape() changes it"
-               : "");
+  for (size_t i = 0; i < network.inputs(); ++i) {
+    const Shape found = inputs[i].shape();
+    const Shape expected = network.input(i);
+    if (found == expected && inputs[i].batch() == batch) continue;
+    const char* advice = "";
+    if (inputs[i].classes() > 0)
+      advice = "; call one_hot() on them";
+    else if (found != expected && found.size() == expected.size())
+      advice = "; a shape is {height, width, channels}, and reshape() changes it";
+    fail(ErrorCode::kUsage, "expected [{}, {}] as the {} of the {}, got {}{}", batch, expected.text(),
+         network.values()[i].name, model.name(), shape_text(inputs[i]), advice);
+  }
   for (const Network::Node& node : network.nodes()) {
     const Value& labels = inputs.back();
     if (node.traits.classes > 0 && (labels.classes() != node.traits.classes || labels.batch() != batch))
       fail(ErrorCode::kUsage, "expected {} labels of {} classes for the {}, got {}{}", batch, node.traits.classes,
            model.name(), shape_text(labels), labels.classes() == 0 ? "; call argmax() on one-hot vectors" : "");
-    if (node.traits.batch_statistics && model.training && node.in.flat() && batch == groups)
+    const bool has_one_value_per_channel = node.in.flat() && batch == groups;
+    if (node.traits.batch_statistics && model.training && has_one_value_per_channel)
       fail(ErrorCode::kUsage, "{} expected more than one value per channel in training; use a larger batch, or eval()",
            node.spec.where);
   }
@@ -329,10 +367,10 @@ void check_inputs(const ModelImpl& model, const Network& network, const std::vec
 size_t value_named(const Network& network, const std::string& name) {
   std::vector<std::string> names;
   for (size_t i = 0; i < network.values().size(); ++i) {
-    const std::string& own = network.values()[i].name;
-    if (own.empty()) continue;
-    if (own == name) return i;
-    names.push_back(own);
+    const std::string& candidate = network.values()[i].name;
+    if (candidate.empty()) continue;
+    if (candidate == name) return i;
+    names.push_back(candidate);
   }
   fail(ErrorCode::kUsage, "the {} has no layer or input named \"{}\"; did you mean \"{}\"?", network.name(), name,
        nearest(name, names));
@@ -342,6 +380,7 @@ size_t value_named(const Network& network, const std::string& name) {
 void check_depends_only_on(const Network& network, size_t to, size_t from) {
   const std::string& input = network.values()[from].name;
   if (to <= from) fail(ErrorCode::kUsage, "part() expected an output after \"{}\" in the {}", input, network.name());
+  // Walk the graph backward from `to`, the latest value first. Every path must end at `from`.
   std::set<size_t> needed{to};
   while (!needed.empty()) {
     const size_t value = needed.extract(std::prev(needed.end())).value();
@@ -399,23 +438,29 @@ void check_can_step(const ModelImpl& model) {
          model.name(), optimizer.position(), schedule.iterations);
 }
 
-/// Lets the EMAs of `model` follow a change of its weights by `call`, or start anew if it `copies`.
+/// Updates the EMAs of `model`, and their EMAs in turn, after `call` has changed its weights. With `copies`, the EMAs
+/// restart from a copy of the new weights.
 void update_averages(ModelImpl& model, const char* call, bool copies) {
   for (auto& [average, ema] : model.averages) {
     average.impl().change_weights(call);
-    copies ? ema_update(average.batched(), model.batched, 0) : ema.update(model.batched, model.tape->iteration);
+    if (copies)
+      ema_update(average.batched(), model.batched, 0);
+    else
+      ema.update(model.batched, model.tape->iteration);
     average.impl().has_stale_buffers = !copies && has_buffers_of_weights(model.batched.network());
     update_averages(average.impl(), call, copies);
   }
 }
 
-/// Takes the step, unless it was fused into the backward pass.
+/// Takes the optimizer step, unless the backward pass has already applied it, and updates the EMAs.
 void finish_step(ModelImpl& model) {
   if (std::exchange(model.has_gradients, false)) model.batched.optimizer().step(model.gradient_scale);
   model.change_weights("step()");
   update_averages(model, "step()", /*copies=*/false);
 }
 
+/// Checks the arguments of backward() or step(), and backpropagates `loss` to `models`. With `steps`, the backward pass
+/// may apply the optimizer step itself.
 void backpropagate_loss(const std::vector<Model>& models, const Value& loss, bool steps) {
   if (tensor_of(loss).size_per_replica() != 1)
     fail(ErrorCode::kUsage, "expected a loss with one element, got {}; take its mean()", shape_text(loss));
@@ -423,7 +468,9 @@ void backpropagate_loss(const std::vector<Model>& models, const Value& loss, boo
   for (const Model& model : models) {
     check_trains(model.impl());
     if (steps) check_can_step(model.impl());
-    if (model.impl().has_gradients && loss.impl().node && model.impl().last_loss.lock() == loss.impl().node)
+    const bool has_used_loss =
+        model.impl().has_gradients && loss.impl().node && model.impl().last_loss.lock() == loss.impl().node;
+    if (has_used_loss)
       fail(ErrorCode::kUsage,
            "the {} already has the gradients of this loss; after backward(loss), call step() without it",
            model.impl().name());
@@ -468,15 +515,17 @@ ModelImpl& Model::impl() const {
 
 BatchedModel& Model::batched() const { return impl().batched; }
 
-std::vector<Value> Model::outputs(std::vector<Value> inputs, const CallOptions& given) const {
-  CallOptions options = given;
-  if (!given.part) options.part = resized_network(impl(), inputs);
+std::vector<Value> Model::outputs(std::vector<Value> inputs, const CallOptions& requested) const {
+  CallOptions options = requested;
+  if (!requested.part) options.part = resized_network(impl(), inputs);
   const Network& network = options.part ? *options.part : batched().network();
   check_inputs(impl(), network, inputs, options.groups);
   const Value labels = network.takes_labels() ? inputs.back() : Value();
   inputs.resize(network.inputs());
+  // Add the model and its mode to the hash that detects ranks which run different computations.
   impl_->tape->note(static_cast<double>(2 * impl_->number + impl_->training));
-  const bool can_fuse_step = options.part == given.part;  // A fused step is planned for the network's own size.
+  // The optimizer step can be fused into the backward pass only if the network was not resized.
+  const bool can_fuse_step = options.part == requested.part;
   return std::make_shared<ModelCall>(impl_, options, can_fuse_step)->forward(inputs, labels);
 }
 
@@ -490,15 +539,15 @@ std::vector<Value> Model::each(const std::vector<Value>& batches) const {
 
 std::function<Value(const Value&)> Model::part(const std::string& input, const std::string& output) const {
   const std::shared_ptr<const Network> whole = batched().shared_network();
-  const size_t from = value_named(*whole, input),
-               to = output.empty() ? whole->outputs()[0] : value_named(*whole, output);
+  const size_t from = value_named(*whole, input);
+  const size_t to = output.empty() ? whole->outputs()[0] : value_named(*whole, output);
   check_depends_only_on(*whole, to, from);
-  const std::vector<size_t> given = from == 0 ? std::vector<size_t>() : std::vector{from};
-  const auto layers = std::make_shared<Network>(whole, std::vector{to}, given);
+  const std::vector<size_t> extra_inputs = from == 0 ? std::vector<size_t>() : std::vector{from};
+  const auto layers = std::make_shared<Network>(whole, std::vector{to}, extra_inputs);
   return [model = *this, layers](const Value& x) {
     std::vector<Value> inputs{x};
-    if (layers->inputs() > 1)  // A part always begins with the network's first input, which this one does not read.
-      inputs.insert(inputs.begin(), model.impl().tape->empty(x.batch(), layers->input()));
+    // Every part takes the network's first input. A part that starts later does not read it, so pass a placeholder.
+    if (layers->inputs() > 1) inputs.insert(inputs.begin(), model.impl().tape->empty(x.batch(), layers->input()));
     return model.outputs(inputs, {.part = layers}).front();
   };
 }
@@ -571,6 +620,7 @@ void Model::update_bn(int64_t passes, const std::function<void()>& call) const {
   if (passes < 1) fail(ErrorCode::kUsage, "update_bn() expected at least 1 pass, got {}", passes);
   impl().change_weights("update_bn()");
   batched().find_singular_vectors();
+  // Ends the calibration mode on return, also if `call` throws.
   const std::shared_ptr<void> guard(nullptr, [this](void*) { impl_->calibration_momentum = 0; });
   for (int64_t pass = 1; pass <= passes; ++pass) {
     impl_->calibration_momentum = 1.f / static_cast<float>(pass);  // the cumulative mean

@@ -20,7 +20,7 @@ struct CallOptions {
   double augmentation = 1;  ///< multiplies the probability of augment_pipe
   /// If set, this part of the model's network runs in its place, and the inputs and outputs are those of the part.
   std::shared_ptr<const Network> part = nullptr;
-  std::optional<RandomKey> key = {};  ///< of random layers; by default, each call gets new numbers
+  std::optional<RandomKey> key = {};  ///< seeds the random layers; by default, each call gets a new key
 };
 
 /// Refers to a model on the server, or to one on each worker, like a torch.nn.Module with its optimizer. Get one from
@@ -42,10 +42,10 @@ class Model {
   /// Applies a network with one input to each of several `batches` of equal size, with separate batch statistics. This
   /// is one pass, which saves time and memory if the batches are small.
   std::vector<Value> each(const std::vector<Value>& batches) const;
-  /// Returns the function that applies only the layers from the value named `input` to that named `output`, such as
-  /// StyleGAN's mapping network. These are names of layers or inputs; an empty `output` is the last layer's. It takes
-  /// only the size for which the network was built. Throws Error(kUsage) if a name is unknown, or if those layers need
-  /// another input or labels.
+  /// Returns a function that runs a slice of the network, such as StyleGAN's mapping network. `input` and `output` name
+  /// the input or the layers at whose outputs the slice starts and ends; an empty `output` means the last layer. The
+  /// function accepts only the image size for which the network was built. Throws Error(kUsage) if a name is unknown,
+  /// or if the slice needs another input or labels.
   std::function<Value(const Value&)> part(const std::string& input, const std::string& output = "") const;
   /// Selects training mode, which is the default for a model that trains, or evaluation mode.
   void train(bool training = true) const;
@@ -72,18 +72,18 @@ class Model {
   void set_gradients(const Value& gradients) const;
   /// Replaces the weights and buffers with those of `other`, which has the same network and place.
   void copy_from(const Model& other) const;
-  /// Recomputes the statistics of batch norm as their mean over `passes` runs of `call`, which must call this model
-  /// once with inputs like those of training, and the vectors of spectral norm. An EMA needs this before it is used,
-  /// like torch.optim.swa_utils.update_bn.
+  /// Recomputes the running statistics of batch norm and the singular vectors of spectral norm, like
+  /// torch.optim.swa_utils.update_bn. An EMA needs this before it is used. The statistics are averaged over `passes`
+  /// runs of `call`, each of which must call this model once, with inputs like those of training.
   void update_bn(int64_t passes, const std::function<void()>& call) const;
 
   /// Writes the server's model, or that of `worker`, on rank 0. The file is a state_dict in the safetensors format,
   /// which load(), PyTorch and, for a generator, agon's commands open. Collective for a model of the workers. Throws
   /// Error(kRun) if a weight is not finite or the file cannot be written.
   void save(const std::string& path, int64_t worker = 0) const;
-  /// Sets all replicas and their EMAs from a safetensors file on rank 0, like load_state_dict(strict=True). Only the
-  /// tensors under `prefix` count, and a prefix that they share is ignored. Collective. Throws Error(kData) if they do
-  /// not fit.
+  /// Loads a safetensors file on rank 0 into all replicas and their EMAs, like load_state_dict(strict=True). Reads only
+  /// the tensors whose names begin with `prefix`, and strips a further prefix that they all share. Collective. Throws
+  /// Error(kData) if the tensors do not match the network.
   void load(const std::string& path, const std::string& prefix = "") const;
 
   /// @cond INTERNAL
@@ -101,10 +101,11 @@ class Model {
   std::shared_ptr<ModelImpl> impl_;
 };
 
-/// Adds the gradient of `loss`, which has one element, to those of `models` and of no other. If the loss is on the
-/// workers, each worker's model gets the gradient of their sum, and the server's that of their mean. A loss can be used
-/// again until weights on its way change. Collective if that way has a collective. Throws Error(kUsage) if the loss
-/// does not depend on a model, or only through an earlier iteration or earlier weights.
+/// Accumulates the gradient of the scalar `loss` in `models`, and in no other model. If the loss is on the workers, a
+/// worker's model gets the gradient of the sum of their losses, and a server's model that of their mean. A loss can be
+/// backpropagated again until weights that it depends on change. Collective if the loss was computed through a
+/// collective. Throws Error(kUsage) if the loss does not depend on one of the models, or depends on it only through an
+/// earlier iteration or through weights that have since changed.
 void backward(const std::vector<Model>& models, const Value& loss);
 
 /// Calls backward(), and then Model::step() for each of `models`.

@@ -27,15 +27,18 @@ class RecordingMode {
 std::vector<TapeNode*> topological_order(TapeNode* root) {
   std::vector<TapeNode*> order;
   std::set<TapeNode*> seen{nullptr};
-  std::vector<std::pair<TapeNode*, size_t>> path;
+  std::vector<std::pair<TapeNode*, size_t>> path;  // depth-first stack of nodes, each with its next input to visit
   if (root) path.emplace_back(root, 0);
   while (!path.empty()) {
     auto& [node, next] = path.back();
     if (next == node->entry.inputs.size()) {
       order.push_back(node);
       path.pop_back();
-    } else if (TapeNode* const input = node->entry.inputs[next++].impl().node.get(); seen.insert(input).second) {
-      path.emplace_back(input, 0);
+    } else {
+      TapeNode* const input = node->entry.inputs[next].impl().node.get();
+      ++next;
+      const bool is_new = seen.insert(input).second;
+      if (is_new) path.emplace_back(input, 0);
     }
   }
   return order;
@@ -67,10 +70,12 @@ struct Gradient {
   double scale = 1;
 };
 
-/// Adds `term` to `sum`, in place if nobody else can see that.
+/// Adds `term` to `sum`. Works in place unless the addition is recorded or another value shares the sum's memory.
 void accumulate(Gradient& sum, Gradient term) {
-  if (constexpr double kLimit = 1e12; !(std::abs(term.scale) < kLimit && std::abs(term.scale) > 1 / kLimit))
-    term = {term.value * term.scale};  // The ratio of two scales must be finite.
+  // Multiply an extreme scale into its value, so that the ratios of scales below stay finite.
+  constexpr double kLimit = 1e12;
+  const bool has_moderate_scale = std::abs(term.scale) < kLimit && std::abs(term.scale) > 1 / kLimit;
+  if (!has_moderate_scale) term = {term.value * term.scale};
   if (!sum.value.defined()) {
     sum = std::move(term);
   } else if (is_recording) {
@@ -82,9 +87,10 @@ void accumulate(Gradient& sum, Gradient term) {
   }
 }
 
-/// Returns the arguments of a rule, in which all gradients have the scale of the first.
+/// Returns the arguments for the backward rule of `entry`. A rule takes one scale for all of its output `gradients`, so
+/// they are rescaled to the scale of the first defined one.
 BackwardContext context_of(const TapeEntry& entry, std::vector<Gradient> gradients) {
-  const auto first = std::ranges::find_if(gradients, [](const Gradient& one) { return one.value.defined(); });
+  const auto first = std::ranges::find_if(gradients, [](const Gradient& gradient) { return gradient.value.defined(); });
   BackwardContext c{.inputs = entry.inputs, .scale = first->scale, .records = is_recording};
   for (auto& [value, scale] : gradients)
     c.dy.push_back(value.defined() && scale != c.scale ? value * (scale / c.scale) : std::move(value));
@@ -122,8 +128,8 @@ class Backpropagation {
 
   /// Runs the rules of the planned nodes, the last one first. Returns the gradient of the input, if there is one.
   const Gradient& run() {
-    // A model on the server follows the mean of the workers' losses. If all are there, the mean is taken at once, which
-    // lets a reduction apply it.
+    // A model on the server minimizes the mean of the workers' losses. If all models are on the server, the factor 1 /
+    // workers goes into the initial gradient, so that the reduction over the workers can apply it.
     mean_ = 1 / static_cast<double>(tape_.participants);
     averages_first_ =
         !models_.empty() && std::ranges::all_of(models_, [&](const ModelImpl* model) { return is_elsewhere(*model); });
@@ -146,6 +152,8 @@ class Backpropagation {
   /// Returns whether `node` may lie between the output and a wanted gradient. Its inputs must already be planned.
   bool is_on_path(const TapeNode& node) const {
     const bool is_cut = node.entry.inputs.empty();
+    // A cut node has lost its inputs, so a target from an earlier iteration may lie behind it. Counting the node as on
+    // the path makes plan() report that.
     const bool may_hide_target =
         target_ && is_cut && target_->iteration != tape_.iteration && &node != target_->node.get();
     const bool depends_on_models = std::ranges::find_first_of(node.models, models_) != node.models.end();
@@ -172,7 +180,8 @@ class Backpropagation {
       if (c.needs[i]) accumulate(sum_of(entry.inputs[i]), {std::move(dx[i]), c.scale * c.factors[i]});
   }
 
-  /// Asks the rule for the gradient of its model's weights, and to apply it at once if nothing else needs them.
+  /// Asks the rule for the gradient of its model's weights. The rule also applies the optimizer step if this call gives
+  /// the whole gradient and no input needs one.
   void request_weight_gradient(const TapeEntry& entry, BackwardContext& c) const {
     const ModelImpl& model = *entry.model;
     const bool averages_now = is_elsewhere(model) && !averages_first_;
@@ -187,11 +196,11 @@ class Backpropagation {
   const std::set<const ModelImpl*>& models_;
   const bool may_step_;
   const std::vector<TapeNode*> order_;
-  std::map<const TapeNode*, std::vector<Gradient>> gradients_;  // of the outputs of the nodes that need them
-  std::map<const ModelImpl*, int> calls_;                       // how many of these nodes each model has
+  std::map<const TapeNode*, std::vector<Gradient>> gradients_;  // output gradients of each planned node
+  std::map<const ModelImpl*, int> calls_;                       // number of planned nodes for each model
   double mean_ = 1;                                             // turns a sum over the workers into their mean
   bool averages_first_ = false;                                 // mean_ is part of the output's gradient
-  Gradient result_;                                             // of target_
+  Gradient result_;                                             // gradient of target_
 };
 
 }  // namespace
@@ -203,16 +212,21 @@ bool is_grad_enabled() { return is_recording; }
 
 TapeNode::~TapeNode() { cut(); }
 
-// Only the outermost call frees entries, because recursion would overflow the stack in a long chain.
+// Destroying an entry may destroy the nodes of its inputs, which calls cut() again. That recursion would overflow the
+// stack in a long chain, so nested calls only queue their entries, and the outermost call destroys them.
 void TapeNode::cut() {
   thread_local std::vector<TapeEntry>* pending = nullptr;
   tape->nodes_.erase(this);
-  std::vector<TapeEntry> own;
-  (pending ? *pending : own).push_back(std::exchange(entry, {}));
-  if (pending) return;
-  for (pending = &own; !own.empty();) {
-    const TapeEntry last = std::move(own.back());
-    own.pop_back();
+  if (pending) {
+    pending->push_back(std::exchange(entry, {}));
+    return;
+  }
+  std::vector<TapeEntry> queue;
+  queue.push_back(std::exchange(entry, {}));
+  pending = &queue;
+  while (!queue.empty()) {
+    const TapeEntry last = std::move(queue.back());  // destroyed after pop_back(), when the queue may grow again
+    queue.pop_back();
   }
   pending = nullptr;
 }
@@ -222,16 +236,17 @@ Tape::Tape(std::shared_ptr<Device> device, int64_t replicas, bool intra_op, cons
   resize(replicas);
 }
 
-// Of the blocks that fit, it takes the oldest and not the smallest, so that the second iteration repeats the choices of
-// the first.
+// Among the free blocks of up to twice the requested size, takes the oldest (lowest index) rather than the smallest, so
+// that the second iteration gets the same addresses as the first.
 size_t Tape::take_block(int64_t floats) {
   const auto smallest = free_.lower_bound({floats, 0});
   auto oldest = free_.end();
+  // free_ is sorted by (size, index), so it suffices to visit the first block of each size.
   for (auto fit = smallest; fit != free_.end() && fit->first <= 2 * floats;
        fit = free_.lower_bound({fit->first + 1, 0}))
     if (oldest == free_.end() || fit->second < oldest->second) oldest = fit;
   if (oldest != free_.end()) return free_.extract(oldest).value().second;
-  // A small value that has just outgrown its block probably grows on, as by repeated cat().
+  // If a free block is less than 10% too small, the value is probably growing, as by repeated cat(): reserve 50% more.
   const bool grows = smallest != free_.begin() && 10 * std::prev(smallest)->first > 9 * floats;
   blocks_.push_back({grows ? floats + floats / 2 : floats});
   return blocks_.size() - 1;
@@ -244,6 +259,7 @@ Value Tape::empty(int64_t batch, const Shape& shape, int64_t spare) {
     fail(ErrorCode::kUsage, "expected positive sizes and at most 2^40 elements, got [{}, {}]", batch, shape.text());
   const size_t index = take_block((batch + spare) * shape.size());
   Block& block = blocks_[index];
+  // When the last value that uses the block is destroyed, the deleter returns the block to the pool.
   const std::shared_ptr<void> memory(
       &block, [tape = shared_from_this(), index](void*) { tape->free_.emplace(tape->blocks_[index].floats, index); });
   const int64_t stride = detail::replica_stride(block.floats);
@@ -283,9 +299,10 @@ Value Tape::borrow(const Labels& labels, int64_t batch, int64_t classes) {
 }
 
 Value Tape::view(const Value& x, int64_t offset, int64_t batch, const Shape& shape) {
-  const Tensor all = memory_of(x);
-  const Value y = borrow({all ? all.data + offset : nullptr, all.replicas, batch, shape, all.stride});
-  ValueImpl &source = x.impl(), &impl = y.impl();
+  const Tensor base = memory_of(x);
+  const Value y = borrow({base ? base.data + offset : nullptr, base.replicas, batch, shape, base.stride});
+  ValueImpl& source = x.impl();
+  ValueImpl& impl = y.impl();
   source.has_own_elements = false;
   impl.memory = source.memory;
   impl.block_floats = source.block_floats;
@@ -293,6 +310,7 @@ Value Tape::view(const Value& x, int64_t offset, int64_t batch, const Shape& sha
   impl.is_one = source.is_one;
   impl.is_probability = source.is_probability;
   if (!pins_memory(y)) return y;
+  // Remember a small view of a large block, so that begin_iteration() can copy it out and release the block.
   if (pinning_.size() == pinning_.capacity()) std::erase_if(pinning_, std::mem_fn(&std::weak_ptr<ValueImpl>::expired));
   pinning_.push_back(impl.weak_from_this());
   return y;
@@ -334,9 +352,10 @@ Value Tape::copy(const Value& x) {
 
 void Tape::assign(const Value& to, const Value& from) {
   if (from.classes() == 0) return math.assign(tensor_of(to), tensor_of(from));
-  std::vector<int64_t> all(math.replicas);
-  std::iota(all.begin(), all.end(), 0);
-  run(ops::Select{from.batch(), labels_of(from).block(), labels_of(to).block(), selection(all)});
+  // Labels are integers, which ops::Select copies.
+  std::vector<int64_t> replicas(math.replicas);
+  std::iota(replicas.begin(), replicas.end(), 0);
+  run(ops::Select{from.batch(), labels_of(from).block(), labels_of(to).block(), selection(replicas)});
 }
 
 Value Tape::record(const std::vector<Value>& outputs, TapeEntry entry) {
@@ -354,7 +373,10 @@ Value Tape::record(const std::vector<Value>& outputs, TapeEntry entry) {
     if (const auto& before = input.impl().node) node->models.insert(before->models.begin(), before->models.end());
   node->entry = std::move(entry);
   for (const Value& output : outputs) {
-    if (output.defined()) std::tie(output.impl().node, output.impl().index) = std::pair(node, node->outputs);
+    if (output.defined()) {
+      output.impl().node = node;
+      output.impl().index = node->outputs;
+    }
     ++node->outputs;
   }
   nodes_.insert(node.get());
@@ -364,6 +386,7 @@ Value Tape::record(const std::vector<Value>& outputs, TapeEntry entry) {
 void Tape::begin_iteration(int64_t number) {
   while (!nodes_.empty()) (*nodes_.begin())->cut();
   thread_ = std::this_thread::get_id();
+  // Move the small views that outlive the iteration into blocks of their own, to release the large blocks.
   for (const std::weak_ptr<ValueImpl>& kept : std::exchange(pinning_, {})) {
     const std::shared_ptr<ValueImpl> impl = kept.lock();
     if (!impl || impl->scope != whole_.id) continue;
@@ -382,7 +405,10 @@ void Tape::enter(const TapeScope& scope) {
   math.replicas = scope.replicas;
 }
 
-void Tape::resize(int64_t replicas) { enter(whole_ = {new_scope_id(), 0, replicas}); }
+void Tape::resize(int64_t replicas) {
+  whole_ = {.id = new_scope_id(), .first = 0, .replicas = replicas};
+  enter(whole_);
+}
 
 void Tape::check_can_compute() const {
   if (is_suspended)
@@ -406,6 +432,8 @@ void Tape::check_open() const {
 }
 
 void Tape::note(double number) {
+  // The multipliers are those of SplitMix64. `history` depends on the order of the calls. `digest` is a sum over
+  // numbers rounded to float, so it depends neither on their order nor on their last bits.
   history = (std::rotl(history, 23) ^ std::bit_cast<uint64_t>(number)) * 0x9e3779b97f4a7c15 + 1;
   const uint64_t bits = (std::bit_cast<uint32_t>(static_cast<float>(number)) + uint64_t{1}) * 0x9e3779b97f4a7c15;
   digest += (bits ^ bits >> 29) * 0xbf58476d1ce4e5b9;
@@ -438,6 +466,7 @@ Tensor memory_of(const Value& x) {
          "got {}, which was computed for other workers: within world.on(), or before a worker failed or joined; keep "
          "what must last in world.register_buffer()",
          shape_text(x));
+  // The value exists for all local replicas, but the tape computes for only some of them: return their rows.
   tensor.data = scope.replicas > 0 ? replica_rows(tensor).slice(scope.first, scope.replicas).data : nullptr;
   tensor.replicas = scope.replicas;
   return tensor;
@@ -474,19 +503,19 @@ Tape& tape_of(std::string_view call, const std::vector<Value>& values, Tape* exp
   if (values.empty()) fail(ErrorCode::kUsage, "{} expected at least one value, got none", call);
   Tape& tape = expected ? *expected : *values.front().impl().tape;
   for (const Value& value : values) {
-    const Tape& own = *value.impl().tape;
-    if (&own != &tape && (own.is_standalone || tape.is_standalone))
+    const Tape& actual = *value.impl().tape;
+    if (&actual != &tape && (actual.is_standalone || tape.is_standalone))
       fail(ErrorCode::kUsage,
            "{} got {} from elsewhere: a model from load_model() takes only values of its own device and thread, and "
            "none of a World; pass one device to load_model() and from_host(), or load() the file into a model of the "
            "World",
            call, shape_text(value));
-    if (own.on_server != tape.on_server)
+    if (actual.on_server != tape.on_server)
       fail(ErrorCode::kUsage, "{} expected a value on the {}, got {} on the {}", call,
            tape.on_server ? "server" : "workers", shape_text(value),
-           own.on_server ? "server; scatter() or broadcast() it, or create it with Place::kWorkers"
-                         : "workers; gather() it");
-    if (&own != &tape) fail(ErrorCode::kUsage, "{} got a value of another World", call);
+           actual.on_server ? "server; scatter() or broadcast() it, or create it with Place::kWorkers"
+                            : "workers; gather() it");
+    if (&actual != &tape) fail(ErrorCode::kUsage, "{} got a value of another World", call);
   }
   return tape;
 }

@@ -13,7 +13,7 @@
 
 namespace agon {
 
-/// Holds B, H, W and C.
+/// Holds the sizes of a value: batch, height, width and channels.
 using Sizes = std::array<int64_t, 4>;
 
 /// Holds the arguments of a backward rule.
@@ -22,26 +22,26 @@ using Sizes = std::array<int64_t, 4>;
 /// beside them as `scale` until an operation can apply them for free. Every rule is linear, so most can ignore that.
 struct BackwardContext {
   const std::vector<Value>& inputs;
-  std::vector<Value> dy;    ///< for each output; undefined where none has arrived
+  std::vector<Value> dy;    ///< gradient of each output; undefined if none has arrived
   double scale;             ///< multiplies `dy`, and what the rule returns; the rule may change it
   std::vector<bool> needs;  ///< for each input, whether its gradient is wanted
-  bool records;             ///< the result may be differentiated
-  std::vector<double> factors = std::vector(inputs.size(), 1.0);  ///< further ones, which the rule sets for each input
-  std::optional<double> weight_scale = {};                        ///< multiplies the weights' gradient, if wanted
-  bool fuses_step = false;  ///< nothing else needs the weights, and the rule must update them
+  bool records;             ///< true if the backward pass is recorded, for a second derivative
+  std::vector<double> factors = std::vector(inputs.size(), 1.0);  ///< extra scale of each input's gradient
+  std::optional<double> weight_scale = {};                        ///< scale of the weight gradients; empty: skip them
+  bool fuses_step = false;  ///< true if the rule must also apply the optimizer step
 };
 
 /// Describes how some values were computed.
 struct TapeEntry {
   std::vector<Value> inputs;
   std::function<std::vector<Value>(BackwardContext&)> rule;  ///< returns the gradients of the inputs
-  std::shared_ptr<ModelImpl> model = {};                     ///< whose weights the rule reads
+  std::shared_ptr<ModelImpl> model = {};                     ///< the model whose weights the rule reads, or null
   bool can_fuse_step = false;
-  std::string obstacle = {};         ///< why no gradient can pass, if so
-  std::string weight_obstacle = {};  ///< why the weights can get none, if so
+  std::string obstacle = {};         ///< if not empty, the error message for backpropagating through this entry
+  std::string weight_obstacle = {};  ///< if not empty, the error message for requesting weight gradients
 };
 
-/// Holds an entry for as long as a value needs it.
+/// Represents one node of the autograd graph, like a grad_fn in PyTorch. Its output values keep it alive.
 struct TapeNode {
   ~TapeNode();
   /// Frees the inputs and the saved activations. No gradient can pass afterwards.
@@ -50,32 +50,33 @@ struct TapeNode {
   std::shared_ptr<Tape> tape;
   TapeEntry entry;
   size_t outputs = 0;
-  int64_t scope = 0;                  ///< TapeScope::id at the time
-  int64_t version = 0;                ///< of entry.model at the time
-  std::set<const ModelImpl*> models;  ///< on which the outputs depend
+  int64_t scope = 0;                  ///< TapeScope::id when the node was recorded
+  int64_t version = 0;                ///< ModelImpl::version of entry.model when the node was recorded
+  std::set<const ModelImpl*> models;  ///< the models on which the outputs depend
 };
 
 /// Holds what copies of a Value share.
 struct ValueImpl : std::enable_shared_from_this<ValueImpl> {
   std::shared_ptr<Tape> tape;
   Tensor tensor;
-  std::shared_ptr<void> memory;    ///< returns to the tape's pool
-  int64_t block_floats = 0;        ///< per replica in `memory`
-  int64_t spare_floats = 0;        ///< that follow `tensor` in `memory`, and to which cat() may append
-  int64_t iteration = 0;           ///< in which it was made
-  int64_t scope = 0;               ///< TapeScope::id at the time
+  std::shared_ptr<void> memory;    ///< keeps the block alive, and then returns it to the tape's pool
+  int64_t block_floats = 0;        ///< size of the block, in floats per replica
+  int64_t spare_floats = 0;        ///< unused floats after `tensor`, to which cat() may append
+  int64_t iteration = 0;           ///< the iteration in which the value was created
+  int64_t scope = 0;               ///< TapeScope::id when the value was created
   int64_t classes = 0;             ///< positive for labels, whose memory holds int32
   std::shared_ptr<TapeNode> node;  ///< null for a constant
-  size_t index = 0;                ///< among the node's outputs
-  bool has_own_elements = false;   ///< no other ValueImpl refers to them
+  size_t index = 0;                ///< position among the outputs of `node`
+  bool has_own_elements = false;   ///< true if no other ValueImpl refers to the same elements
   bool is_one = false;             ///< comes from Tape::one()
-  const char* origin = nullptr;    ///< names what a DataLoader has read, such as "masks"; also if rearranged
+  const char* origin = nullptr;    ///< what a DataLoader read it as, such as "masks"; kept by reshaping
   bool is_probability = false;     ///< comes from a sigmoid or a softmax
 };
 
 /// Holds what copies of a Model share.
 struct ModelImpl {
-  /// Notes that `call` is about to replace the weights. Throws Error(kUsage) if gradients are pending.
+  /// Increments `version`, because the function named `call` is about to change the weights. Throws Error(kUsage) if
+  /// the model has gradients that were not applied yet.
   void change_weights(const char* call);
   /// Throws Error(kUsage) if this is an EMA that needs Model::update_bn().
   void check_buffers() const;
@@ -89,44 +90,46 @@ struct ModelImpl {
   double gradient_scale = 1;  ///< multiplies BatchedModel::gradients()
   int64_t version = 0;
   const char* changed_by = "";
-  int64_t number = 0;  ///< among the models of its World
+  int64_t number = 0;  ///< index among the models of its World
   std::weak_ptr<TapeNode> last_loss = {};
   std::list<std::pair<Model, Ema>> averages = {};
-  bool has_stale_buffers = false;                          ///< it is an EMA, whose batch statistics are not its own
+  bool has_stale_buffers = false;                          ///< true for an EMA that needs Model::update_bn()
   float calibration_momentum = 0;                          ///< see Model::update_bn()
-  Scratch scratch{batched};                                ///< of second derivatives
-  std::list<std::shared_ptr<const Network>> resized = {};  ///< for the last few other image sizes, the latest first
-  std::unique_ptr<BatchedModel> owned = {};                ///< `batched`, unless that belongs to somebody else
+  Scratch scratch{batched};                                ///< temporary memory for second derivatives
+  std::list<std::shared_ptr<const Network>> resized = {};  ///< networks for other image sizes, most recent first
+  std::unique_ptr<BatchedModel> owned = {};                ///< owns `batched` for a standalone model; else null
 };
 
 /// Describes the replicas that a tape computes for.
 struct TapeScope {
-  /// Tells scopes apart. One that consists of a single worker has -1 - worker, so that it can be entered again.
+  /// Identifies the scope. The scope of a single worker has the ID -1 - worker, so that its values are still valid when
+  /// it is entered again.
   int64_t id = 0;
-  int64_t first = 0;  ///< among the local workers
+  int64_t first = 0;  ///< index of the first replica among this process's workers
   int64_t replicas = 0;
 };
 
-/// Makes and records the values of one place, and owns their memory. Equal sequences of calls use equal addresses, so
-/// that a GPU can replay them. A World has two tapes.
+/// Creates the values of the server or of the workers, records how they were computed, and owns their memory. A World
+/// has one tape for each of the two. The same sequence of calls uses the same addresses, so that a GPU can replay it.
 class Tape : public std::enable_shared_from_this<Tape> {
-  Scratch no_scratch_;  // `math` needs one before it
+  Scratch no_scratch_;  // empty; declared first because `math` refers to it
 
  public:
   /// Creates a tape for `replicas` replicas, which a shared_ptr must own. Random layers get `key`.
   Tape(std::shared_ptr<Device> device, int64_t replicas, bool intra_op, const RandomKey& key = {});
   virtual ~Tape() = default;
 
-  /// Returns a constant whose elements the caller writes. Behind it, there is room for `spare` more samples.
+  /// Returns an uninitialized constant [batch, shape], like torch.empty. Reserves room for `spare` more samples after
+  /// it, into which cat() can append without copying.
   Value empty(int64_t batch, const Shape& shape, int64_t spare = 0);
   Value empty(const Sizes& s) { return empty(s[0], {s[1], s[2], s[3]}); }
   /// Returns labels that the caller writes, like empty().
   Value empty_labels(int64_t batch, int64_t classes, int64_t spare = 0);
-  /// Returns a constant with equal elements.
+  /// Returns a constant filled with `value`, like torch.full.
   Value full(const Sizes& sizes, double value);
   /// Returns the number 1 without queuing an operation.
   Value one();
-  /// Returns a constant that refers to `tensor`, which must not change meanwhile.
+  /// Wraps `tensor` as a constant without copying. The tensor must not change while the constant is in use.
   Value borrow(const Tensor& tensor);
   /// Returns a constant that refers to `batch` labels, like borrow().
   Value borrow(const Labels& labels, int64_t batch, int64_t classes);
@@ -146,9 +149,9 @@ class Tape : public std::enable_shared_from_this<Tape> {
     if (math.replicas > 0) math.device.run(operation);
   }
 
-  /// Cuts all nodes, and resets the counts of this iteration.
+  /// Starts iteration `number`: frees the autograd graph of the previous iteration, and resets `changes`.
   void begin_iteration(int64_t number);
-  /// Returns the replicas for which it computes now.
+  /// Returns the replicas for which the tape currently computes.
   const TapeScope& scope() const { return scope_; }
   /// Returns the scope of all local replicas.
   const TapeScope& whole() const { return whole_; }
@@ -160,20 +163,20 @@ class Tape : public std::enable_shared_from_this<Tape> {
   void resize(int64_t replicas);
   /// Throws Error(kUsage) if the World is gone.
   void check_open() const;
-  /// Throws Error(kUsage) if it must not compute now, or not in this thread.
+  /// Throws Error(kUsage) if the tape is suspended, or if it belongs to another thread.
   void check_can_compute() const;
   /// Throws Error(kUsage) if the tape `is_read_only`, so that `call` must not change a model, a buffer or a metric.
   void check_may_change(std::string_view call) const;
-  /// Adds a number to `history` and `digest`.
+  /// Mixes `number`, which describes an operation, into the hashes `history` and `digest`.
   void note(double number);
   /// Returns the size of the pool in bytes.
   int64_t memory() const;
 
-  /// Returns a key for new random numbers, or that of `keys`.
+  /// Returns the key for the next random draw: from `keys` if that is set, and otherwise from new_key().
   RandomKey next_key(RandomStream stream) { return keys ? keys(stream) : new_key(stream); }
   /// Returns the elements of all replicas on all ranks.
   virtual std::vector<float> read(const Value& x);
-  /// Returns a replica on the rank that writes files, and nothing elsewhere.
+  /// Returns the weights and buffers of the replica of `worker` on the rank that writes files, and nothing elsewhere.
   virtual std::optional<GeneratorWeights> fetch(const BatchedModel& model, int64_t worker);
   /// Sets all replicas to what `read` returns on the rank that reads files.
   virtual void distribute(BatchedModel& model, const std::function<GeneratorWeights()>& read);
@@ -182,16 +185,16 @@ class Tape : public std::enable_shared_from_this<Tape> {
   KeySource keys;            ///< see KeyOverride
   int64_t participants = 1;  ///< replicas on all ranks
   bool on_server = false;
-  bool is_standalone = false;  ///< it holds the models of load_model(), and has no World
+  bool is_standalone = false;  ///< true for the tape of load_model(), which has no World
   bool is_open = true;
-  bool is_suspended = false;  ///< it is the server's, within World::on()
-  bool is_read_only = false;  ///< within TrainingLoop::preview()
-  bool is_in_loop = false;    ///< of a World
+  bool is_suspended = false;  ///< true for the server's tape within World::on()
+  bool is_read_only = false;  ///< true within TrainingLoop::preview()
+  bool is_in_loop = false;    ///< true once a World's training loop has begun
   int64_t iteration = 1;      ///< 0 before a World's loop begins
-  int64_t changes = 0;        ///< of models and buffers in this iteration
-  uint64_t history = 0;       ///< hash of what was computed, by which ranks are compared
-  /// Is a hash like `history` by which programs are compared. It ignores what may depend on the compiler: the order
-  /// of the operations, and the last bits of constants.
+  int64_t changes = 0;        ///< number of changes to models and buffers in this iteration
+  uint64_t history = 0;       ///< hash of the operations so far, to detect ranks that diverge
+  /// Hashes the operations like `history`, but for comparing different builds of a program. It ignores what may depend
+  /// on the compiler: the order of the operations, and the last bits of constants.
   uint64_t digest = 0;
 
  private:
@@ -214,7 +217,7 @@ class Tape : public std::enable_shared_from_this<Tape> {
   Buffer<float> one_;
   std::deque<Block> blocks_;
   std::set<std::pair<int64_t, size_t>> free_;      // floats, and index into blocks_
-  std::set<TapeNode*> nodes_;                      // that are not cut
+  std::set<TapeNode*> nodes_;                      // the nodes that have not been cut
   std::vector<std::weak_ptr<ValueImpl>> pinning_;  // this iteration's values for which pins_memory() is true
 };
 
@@ -257,11 +260,13 @@ std::string shape_text(const Value& x);
 /// Returns the tape of `values`. Throws Error(kUsage), naming `call`, unless it is the same for all, and `expected` if
 /// given.
 Tape& tape_of(std::string_view call, const std::vector<Value>& values, Tape* expected = nullptr);
-/// Converts from memory in the order of `format`, or to it. Throws Error(kUsage) if it matters but is not given.
+/// Reorders the elements of `x` from channels last to `format` if `to_format` is true, and back otherwise. Throws
+/// Error(kUsage) if `format` is empty although `x` holds images with several channels.
 Value convert_format(const Value& x, std::optional<MemoryFormat> format, bool to_format);
 
-/// Backpropagates from the sum of `output`. Returns the gradient of `input`, if that is defined. Adds to the gradients
-/// of `models` or, where it `may_step` and can, updates one at once. Checks everything before it changes anything.
+/// Backpropagates from the sum of `output`, and accumulates the weight gradients of `models`. Returns the gradient of
+/// `input` if that is defined. With `may_step`, a model's optimizer step may be fused into the backward pass. Validates
+/// the whole graph before it changes anything.
 Value backpropagate(const Value& output, const Value& input, const std::set<const ModelImpl*>& models, bool may_step);
 
 }  // namespace agon

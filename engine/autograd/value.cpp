@@ -26,7 +26,8 @@ Sizes broadcast_sizes(const Value& a, const Value& b) {
   return sizes;
 }
 
-/// Records that y is a rearrangement of x, whose gradient `adjoint` returns.
+/// Records on the tape that `y` is a rearrangement of the elements of `x`, and returns `y`. `adjoint` maps the gradient
+/// of `y` to the gradient of `x`.
 Value rearranged(const Value& x, const Value& y, const std::function<Value(const Value& dy)>& adjoint) {
   y.impl().is_probability = x.impl().is_probability;
   y.impl().origin = x.impl().origin;
@@ -42,27 +43,42 @@ Value reinterpret(const Value& x, int64_t batch, const Shape& shape) {
 
 /// Describes `batch` products op(a) op(b) of [m, k] and [k, n] matrices, where op optionally transposes.
 struct MatrixProduct {
-  int64_t batch, m, n, k;
-  bool transpose_a = false, transpose_b = false;
+  int64_t batch;
+  int64_t m;
+  int64_t n;
+  int64_t k;
+  bool transpose_a = false;
+  bool transpose_b = false;
 };
 
-/// Returns the product as a value of `sizes`. Its derivatives are such products too.
+/// Computes the matrix product `p` of `a` and `b`, and returns it with the given `sizes`. The backward rule calls this
+/// function too, so the product can be differentiated any number of times.
 Value multiply(const Value& a, const Value& b, const MatrixProduct& p, const Sizes& sizes) {
   Tape& tape = tape_of("matmul()", {a, b});
   const Value y = tape.empty(sizes);
   const auto queue = [&](auto op) {
     op.replicas = tape.math.replicas;
-    std::tie(op.m, op.n, op.k, op.transpose_a, op.transpose_b) = std::tie(p.m, p.n, p.k, p.transpose_a, p.transpose_b);
+    op.m = p.m;
+    op.n = p.n;
+    op.k = p.k;
+    op.transpose_a = p.transpose_a;
+    op.transpose_b = p.transpose_b;
     op.a = tensor_of(a).block();
     op.b = tensor_of(b).block();
     op.c = tensor_of(y).block();
     op.intra_op = tape.math.intra_op;
     tape.run(op);
   };
-  p.batch == 1 ? queue(ops::Gemm{}) : queue(ops::BatchedGemm{.batch = p.batch});
+  if (p.batch == 1)
+    queue(ops::Gemm{});
+  else
+    queue(ops::BatchedGemm{.batch = p.batch});
   tape.note(static_cast<double>(p.k));
   const auto rule = [p](const BackwardContext& c) {
-    const Value &first = c.inputs[0], &second = c.inputs[1], &dy = c.dy[0];
+    const Value& first = c.inputs[0];
+    const Value& second = c.inputs[1];
+    const Value& dy = c.dy[0];
+    // For y = a b, da = dy b^T and db = a^T dy. An operand that is stored transposed gets the transpose of that.
     std::vector<Value> dx(2);
     if (c.needs[0])
       dx[0] = p.transpose_a ? multiply(second, dy, {p.batch, p.k, p.m, p.n, p.transpose_b, true}, sizes_of(first))
@@ -91,12 +107,13 @@ struct Pointwise {
 
 Value sum_or_expand(const Value& x, const Sizes& sizes);
 
-/// Returns f(a) b, broadcast or summed to `sizes`. An undefined b is 1. This is ops::MapReduce, and so are its
-/// gradients.
+/// Returns the element-wise product f(a) * b, broadcast or summed to `sizes`. An undefined `b` counts as 1. The result
+/// and each of its gradients are computed by ops::MapReduce.
 Value map_reduce(const Pointwise& f, const Value& a, const Value& b, const Sizes& sizes) {
   const bool is_linear = f.function == Function::kIdentity;
   const Tensor first = tensor_of(a);
-  if (is_linear && f.alpha == 1 && !b.defined() && sizes == sizes_of(a)) return reinterpret(a, a.batch(), a.shape());
+  const bool is_unchanged = is_linear && f.alpha == 1 && !b.defined() && sizes == sizes_of(a);
+  if (is_unchanged) return reinterpret(a, a.batch(), a.shape());
   const std::vector<Value> inputs = b.defined() ? std::vector{a, b} : std::vector{a};
   Tape& tape = tape_of("a product", inputs);
   const Value y = tape.empty(sizes);
@@ -107,6 +124,7 @@ Value map_reduce(const Pointwise& f, const Value& a, const Value& b, const Sizes
     const Value& dy = c.dy[0];
     c.scale *= f.alpha;
     std::vector<Value> dx(2);
+    // da = f'(a) * b * dy and db = f(a) * dy, each summed or broadcast to the shape of its input.
     if (is_linear && !b.defined())
       dx[0] = sum_or_expand(dy, sizes_of(a));
     else if (c.needs[0] && is_linear)
@@ -129,16 +147,19 @@ Value sum_or_expand(const Value& x, const Sizes& sizes) {
 
 /// Returns true if `second` begins where `first` ends, in the same block of memory.
 bool is_followed_by(const Value& first, const Value& second) {
-  const Tensor a = memory_of(first), b = memory_of(second);
+  const Tensor a = memory_of(first);
+  const Tensor b = memory_of(second);
   return a && first.impl().memory && first.impl().memory == second.impl().memory &&
          a.data + a.size_per_replica() == b.data;
 }
 
-/// Returns the elements of `values`, one after the other, as `sizes`. Copies only those that are not yet in place.
+/// Concatenates the memory of `values` into one value of `sizes`. Copies nothing if the values are already adjacent,
+/// and does not copy the first value if the others fit into the spare room after it.
 Value join(Tape& tape, const std::vector<Value>& values, const Sizes& sizes) {
   const auto [B, H, W, C] = sizes;
   const Value& first = values.front();
-  if (std::ranges::adjacent_find(values, std::not_fn(is_followed_by)) == values.end()) {
+  const bool are_adjacent = std::ranges::adjacent_find(values, std::not_fn(is_followed_by)) == values.end();
+  if (are_adjacent) {
     const bool are_exclusive = std::ranges::all_of(values, is_exclusive);
     const Value y = tape.view(first, 0, B, {H, W, C});
     for (const Value& x : values) x.impl().has_own_elements = false;
@@ -151,7 +172,8 @@ Value join(Tape& tape, const std::vector<Value>& values, const Sizes& sizes) {
   const Value y = appends ? tape.view(first, 0, B, {H, W, C}) : tape.empty(sizes);
   y.impl().classes = first.classes();
   if (!appends) offset = 0;
-  for (const Value& x : values | std::views::drop(appends)) {
+  for (size_t i = appends ? 1 : 0; i < values.size(); ++i) {
+    const Value& x = values[i];
     tape.assign(tape.view(y, offset, x.batch(), x.shape()), x);
     offset += memory_of(x).size_per_replica();
   }
@@ -238,8 +260,8 @@ Value Value::narrow(Dim dim, int64_t start, int64_t length) const {
   if (start < 0 || length < 1 || start > size - length)
     fail(ErrorCode::kUsage, "narrow() expected a part of {} elements, got {} from index {} in {}", size, length, start,
          shape_text(*this));
-  const auto with_length = [dim, all = sizes_of(*this)](int64_t count) {
-    Sizes sizes = all;
+  const auto with_length = [dim, original = sizes_of(*this)](int64_t count) {
+    Sizes sizes = original;
     sizes[axis_of(dim)] = count;
     return sizes;
   };
@@ -247,6 +269,7 @@ Value Value::narrow(Dim dim, int64_t start, int64_t length) const {
   if (length == size) return reinterpret(*this, batch(), shape());
   tape->note(static_cast<double>(4 * start + axis_of(dim)));
   const auto [B, H, W, C] = with_length(length);
+  // A contiguous slice is a view, and any other a copy. The backward rule pads the gradient with zeros.
   const bool is_view = is_outermost(sizes_of(*this), dim);
   const Value y =
       is_view ? tape->view(*this, start * (B * H * W * C / length), B, {H, W, C}) : tape->empty(B, {H, W, C});
@@ -290,6 +313,7 @@ Value cat(const std::vector<Value>& values, Dim dim) {
   Sizes sizes = sizes_of(values[0]);
   sizes[axis] = starts.back();
   tape.note(static_cast<double>(axis));
+  // join() can often avoid copies if each input is a contiguous part of the result. Otherwise, copy slice by slice.
   const bool is_contiguous = is_outermost(sizes, dim);
   const Value y = is_contiguous ? join(tape, values, sizes) : tape.empty(sizes);
   y.impl().is_probability = false;
@@ -360,7 +384,9 @@ Value Value::var(const std::vector<Dim>& dims, int64_t correction) const {
 }
 
 Value Value::norm(const std::vector<Dim>& dims) const {
-  const Value squares = map_reduce({}, *this, *this, reduced_sizes(*this, dims)), is_positive = squares > 0;
+  const Value squares = map_reduce({}, *this, *this, reduced_sizes(*this, dims));
+  const Value is_positive = squares > 0;
+  // Replace zeros with 1 under the root, whose derivative at 0 is infinite, and mask them in the result.
   return (squares + (1 - is_positive)).sqrt() * is_positive;
 }
 
@@ -381,6 +407,7 @@ Value Value::pow(double exponent) const {
   if (exponent == 1) return *this * 1;
   if (std::fmod(exponent, 2) == 0) return square().pow(exponent / 2);
   if (std::fmod(exponent, 2) == 1) return *this * pow(exponent - 1);
+  // A fractional power is exp(exponent * log(x)). Replace zeros with 1 in the logarithm, and mask them in the result.
   const Value is_nonzero = abs() > 0;
   return ((*this + (1 - is_nonzero)).log() * exponent).exp() * is_nonzero;
 }
@@ -394,12 +421,17 @@ Value Value::clamp(double min, double max) const {
          (below * std::max(min, -kLargest) + above * std::min(max, kLargest));
 }
 
-// The mean under the softmax is within log(C) of the maximum, so subtracting it avoids overflow as that would.
+// To avoid overflow in exp(), subtracts the softmax-weighted mean of the logits in place of their maximum. The two
+// differ by at most log(C).
 Value Value::log_softmax() const {
   Tape& tape = *impl().tape;
   const auto [B, H, W, C] = sizes_of(*this);
   const Value weights = tape.empty(B, shape());
-  tape.run(ops::Softmax{tape.math.replicas, B * H * W, C, tensor_of(*this).block(), tensor_of(weights).block()});
+  tape.run(ops::Softmax{.replicas = tape.math.replicas,
+                        .rows = B * H * W,
+                        .cols = C,
+                        .x = tensor_of(*this).block(),
+                        .y = tensor_of(weights).block()});
   const Value shifted =
       *this - map_reduce({}, weights, map_elements({Function::kSaturate}, *this), {B, H, W, 1}).detach();
   return shifted - map_reduce({Function::kExp}, shifted, {}, {B, H, W, 1}).log();
@@ -428,8 +460,12 @@ Value Value::argmax() const {
     fail(ErrorCode::kUsage, "argmax() expected vectors, got {}; reshape() them", shape_text(*this));
   Tape& tape = *impl().tape;
   const Value labels = tape.empty_labels(batch(), shape().channels);
-  tape.run(ops::OneHot{tape.math.replicas, batch(), shape().channels, labels_of(labels).block(),
-                       tensor_of(*this).block(), /*argmax=*/true});
+  tape.run(ops::OneHot{.replicas = tape.math.replicas,
+                       .batch = batch(),
+                       .classes = shape().channels,
+                       .labels = labels_of(labels).block(),
+                       .x = tensor_of(*this).block(),
+                       .argmax = true});
   return labels;
 }
 
@@ -437,7 +473,11 @@ Value Value::one_hot() const {
   Tape& tape = *impl().tape;
   const Labels labels = labels_of(*this);
   const Value y = tape.empty(batch(), {.channels = classes()});
-  tape.run(ops::OneHot{tape.math.replicas, batch(), classes(), labels.block(), tensor_of(y).block()});
+  tape.run(ops::OneHot{.replicas = tape.math.replicas,
+                       .batch = batch(),
+                       .classes = classes(),
+                       .labels = labels.block(),
+                       .x = tensor_of(y).block()});
   return y;
 }
 
@@ -481,9 +521,15 @@ Value randn_like(const Value& like) {
 
 Value rand_like(const Value& like) {
   Tape& tape = *like.impl().tape;
-  const Value ones = full_like(like, 1), y = full_like(like, 0);
-  tape.run(ops::Blend{tape.math.replicas, tensor_of(y).size_per_replica(), 1, tensor_of(ones).block(),
-                      tensor_of(y).block(), tape.next_key(RandomStream::kBlend)});
+  // Blending ones with zeros by a uniform random weight for each element yields that weight.
+  const Value ones = full_like(like, 1);
+  const Value y = full_like(like, 0);
+  tape.run(ops::Blend{.replicas = tape.math.replicas,
+                      .batch = tensor_of(y).size_per_replica(),
+                      .cols = 1,
+                      .x = tensor_of(ones).block(),
+                      .y = tensor_of(y).block(),
+                      .key = tape.next_key(RandomStream::kBlend)});
   return y;
 }
 

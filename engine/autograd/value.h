@@ -63,15 +63,16 @@ class Value {
   /// Swaps two dimensions.
   Value transpose(Dim first, Dim second) const;
 
-  /// Sums over `dims`, which keep the size 1, or else over all.
+  /// Sums over `dims`, or over all dimensions if `dims` is empty. Reduced dimensions keep the size 1 (keepdim=True).
   Value sum(const std::vector<Dim>& dims = {}) const;
-  /// Averages like sum().
+  /// Returns the mean over `dims`, which work as in sum().
   Value mean(const std::vector<Dim>& dims = {}) const;
-  /// Returns the variance like sum(), with the divisor n - `correction`.
+  /// Returns the variance over `dims`, which work as in sum(). The divisor for n elements is n - `correction`.
   Value var(const std::vector<Dim>& dims = {}, int64_t correction = 1) const;
-  /// Returns the maximum of finite elements like sum(). In a tie, the first one gets the gradient.
+  /// Returns the maximum over `dims`, which work as in sum(). The elements must be finite. In a tie, the first maximum
+  /// gets the gradient.
   Value max(const std::vector<Dim>& dims = {}) const;
-  /// Returns the Euclidean norm like sum(). Its gradient at 0 is 0.
+  /// Returns the Euclidean norm over `dims`, which work as in sum(). Its gradient at 0 is 0.
   Value norm(const std::vector<Dim>& dims = {}) const;
 
   /// Returns |x|.
@@ -100,7 +101,7 @@ class Value {
   Value log_softmax() const;
   /// Returns the softmax over the channels.
   Value softmax() const;
-  /// Returns the labels [B] of the largest features of vectors [B, classes]; the first ones in a tie.
+  /// Returns the index of the largest element of each vector [B, classes], as labels [B]. The first wins a tie.
   Value argmax() const;
   /// Returns the one-hot vectors [B, classes] of labels.
   Value one_hot() const;
@@ -116,7 +117,7 @@ class Value {
   std::shared_ptr<ValueImpl> impl_;
 };
 
-/// Holds a batch of real or generated samples. What they lack is undefined.
+/// Holds a batch of real or generated samples. Fields that the data do not have are undefined values.
 struct Samples {
   Value images = {};      ///< [b, H, W, C] in [-1, 1]
   Value labels = {};      ///< [b], integers
@@ -158,9 +159,9 @@ inline Value operator<(const Value& a, double b) { return -a > -b; }
 Value matmul(const Value& a, const Value& b);
 /// Concatenates `values` along `dim`. Their other dimensions must be equal.
 Value cat(const std::vector<Value>& values, Dim dim);
-/// Concatenates the batches of all that `first` and `second` both have.
+/// Concatenates two batches field by field. A field that either of them lacks is undefined in the result.
 Samples cat(const Samples& first, const Samples& second);
-/// Returns a constant with the shape and the place of `like`.
+/// Returns a constant filled with `value`, with the shape and the place (server or workers) of `like`.
 Value full_like(const Value& like, double value);
 /// Returns new standard normal numbers with the shape and the place of `like`.
 Value randn_like(const Value& like);
@@ -182,7 +183,7 @@ class NoGradGuard {
 
 /// Returns the gradient of the sum of `output` with respect to `input`, like torch.autograd.grad(create_graph=True). A
 /// loss may use it if the networks in between are NetworkOptions::twice_differentiable. Throws Error(kUsage) unless
-/// `output` was computed from `input` in this iteration. Collective if the way between them has a collective.
+/// `output` was computed from `input` in this iteration. Collective if that computation includes a collective.
 Value grad(const Value& output, const Value& input);
 /// Returns `x`, whose gradient g becomes hook(g) on its way back, like torch.Tensor.register_hook. Throws Error(kUsage)
 /// in the backward pass if the hook changes the shape or the place.

@@ -48,8 +48,8 @@ struct CheckpointTarget {
 
 /// Loads the checkpoint at `path`. If it is damaged, appends the reason to `damaged` and returns false; the target is
 /// then unusable until another checkpoint is loaded. Collective: every rank must call it.
-/// Throws Error(kData) if the checkpoint belongs to another run, and InvalidState at a site whose server describes it
-/// in a way that the settings do not permit.
+/// Throws Error(kData) if the checkpoint belongs to another run. A site throws InvalidState if the server's description
+/// of the checkpoint contradicts the run's settings.
 bool read_checkpoint(const std::string& path, const CheckpointTarget& target, std::vector<std::string>& damaged);
 
 /// Loads the newest intact checkpoint in `folder` and returns its path, or "" if there is no checkpoint. Appends what

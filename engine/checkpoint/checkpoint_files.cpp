@@ -63,45 +63,55 @@ std::vector<std::string> list_checkpoints(const std::string& folder) {
 }
 
 void free_disk_space(const std::string& folder, const std::string& previous, int64_t keep) {
-  const std::vector<std::string> all = list_checkpoints(folder), files = list_checkpoint_files(folder);
-  if (std::ssize(all) < std::max<int64_t>(keep, 2) || all.back() != previous) return;
+  const std::vector<std::string> checkpoints = list_checkpoints(folder);
+  const std::vector<std::string> files = list_checkpoint_files(folder);
+  const bool can_spare_oldest = std::ssize(checkpoints) >= std::max<int64_t>(keep, 2) && checkpoints.back() == previous;
+  if (!can_spare_oldest) return;
+  // Assume that the next checkpoint is as large as the previous one.
   std::error_code ignored;
   uintmax_t needed = 0;
   for (const std::string& file : files)
     if (checkpoint_stem(file) == checkpoint_stem(previous)) needed += fs::file_size(file, ignored);
   if (fs::space(folder, ignored).available >= needed) return;
   for (const std::string& file : files)
-    if (checkpoint_stem(file) == checkpoint_stem(all.front())) fs::remove(file, ignored);
+    if (checkpoint_stem(file) == checkpoint_stem(checkpoints.front())) fs::remove(file, ignored);
 }
 
 void prune_checkpoints(const std::string& newest, int64_t keep, int processes) {
   const std::string folder = fs::path(newest).parent_path().string();
-  const std::vector<std::string> all = list_checkpoints(folder);
-  const auto last = std::find(all.begin(), all.end(), newest) - all.begin();
-  if (last == std::ssize(all)) return;  // Another program has removed it.
+  const std::vector<std::string> checkpoints = list_checkpoints(folder);
+  const auto newest_index = std::ranges::find(checkpoints, newest) - checkpoints.begin();
+  if (newest_index == std::ssize(checkpoints)) return;  // Another program has removed it.
   std::set<std::string> kept;
-  for (std::ptrdiff_t i = std::max<std::ptrdiff_t>(0, last - keep + 1); i <= last; ++i)
-    kept.insert(checkpoint_stem(all[i]));
+  for (std::ptrdiff_t i = std::max<std::ptrdiff_t>(0, newest_index - keep + 1); i <= newest_index; ++i)
+    kept.insert(checkpoint_stem(checkpoints[i]));
   std::error_code ignored;  // A leftover old checkpoint is harmless.
-  for (const std::string& file : list_checkpoint_files(folder))
-    if (!kept.count(checkpoint_stem(file)) ||
-        (checkpoint_stem(file) == checkpoint_stem(newest) && is_part(file) && !is_part(file, processes)))
-      fs::remove(file, ignored);
+  for (const std::string& file : list_checkpoint_files(folder)) {
+    // A run with another number of processes may have left parts for the same iteration.
+    const bool is_stale_part =
+        checkpoint_stem(file) == checkpoint_stem(newest) && is_part(file) && !is_part(file, processes);
+    if (!kept.contains(checkpoint_stem(file)) || is_stale_part) fs::remove(file, ignored);
+  }
   remove_partial_files(folder, ".partial");
 }
 
 void prune_parts(const std::string& newest, int64_t keep_from, int64_t keep) {
   const fs::path file(newest);
-  const std::string folder = file.parent_path().string(), name = file.filename().string();
-  std::error_code ignored;
-  std::vector<std::string> own = list_checkpoint_files(folder);
-  std::erase_if(own, [&](const std::string& path) {
-    return !path.ends_with(name.substr(name.find('.'))) || fs::exists(checkpoint_path(folder, iteration_of(path)));
+  const std::string folder = file.parent_path().string();
+  const std::string name = file.filename().string();
+  const std::string suffix = name.substr(name.find('.'));  // such as ".part-2-of-3.safetensors"
+  // List this rank's parts, oldest first. Those beside a main file are left to prune_checkpoints() on rank 0.
+  std::vector<std::string> parts = list_checkpoint_files(folder);
+  std::erase_if(parts, [&](const std::string& path) {
+    return !path.ends_with(suffix) || fs::exists(checkpoint_path(folder, iteration_of(path)));
   });
-  const int64_t last = std::ranges::find(own, file.string()) - own.begin();
-  for (int64_t i = 0; i < std::ssize(own); ++i)
-    if (iteration_of(own[i]) < keep_from || i > last || i < last - keep) fs::remove(own[i], ignored);
-  remove_partial_files(folder, name.substr(name.find('.')) + ".partial");
+  const int64_t newest_index = std::ranges::find(parts, file.string()) - parts.begin();
+  std::error_code ignored;
+  for (int64_t i = 0; i < std::ssize(parts); ++i) {
+    const bool is_too_old = iteration_of(parts[i]) < keep_from || i < newest_index - keep;
+    if (is_too_old || i > newest_index) fs::remove(parts[i], ignored);
+  }
+  remove_partial_files(folder, suffix + ".partial");
 }
 
 }  // namespace agon

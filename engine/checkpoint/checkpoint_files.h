@@ -24,16 +24,16 @@ int64_t iteration_of(const std::string& path);
 /// Returns the paths of the main files in `folder`, oldest first.
 std::vector<std::string> list_checkpoints(const std::string& folder);
 
-/// Removes the oldest checkpoint early if the disk has no space for the next one, which would replace it anyway. Does
-/// nothing unless `previous`, which is known to be intact, is the newest checkpoint and remains.
+/// Removes the oldest checkpoint if the disk has no space for the next one, and writing that would remove the oldest
+/// anyway. Does nothing unless `previous`, which is known to be intact, is the newest checkpoint and would remain.
 void free_disk_space(const std::string& folder, const std::string& previous, int64_t keep);
 
 /// Removes everything except the last `keep` checkpoints up to `newest` and their parts. Also removes partial files,
 /// and parts of `newest` that were written by another number of `processes`.
 void prune_checkpoints(const std::string& newest, int64_t keep, int processes);
 
-/// Removes a rank's old parts from a folder that it does not share with rank 0: those before iteration `keep_from`,
-/// those after the part `newest`, and all but `keep` before it, so that a site controls its own disk usage.
+/// Removes a rank's old parts from a folder that it does not share with rank 0. Keeps the part `newest` and at most
+/// `keep` earlier ones, none of them before iteration `keep_from`. With `keep`, a site limits its own disk usage.
 void prune_parts(const std::string& newest, int64_t keep_from, int64_t keep);
 
 }  // namespace agon

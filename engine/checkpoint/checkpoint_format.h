@@ -17,7 +17,8 @@ inline constexpr const char* kOwners = "hosts";           ///< Membership::owner
 inline constexpr const char* kTrace = "journal";          ///< CostTrace::to_json().
 inline constexpr const char* kOptimizers = "optimisers";  ///< optimizer_json() of each model that trains.
 
-/// Returns what a model's optimizer state and learning rates depend on, so that a run can resume with other settings.
+/// Returns an optimizer's kind and current learning rate. A checkpoint stores them, so that a resumed run can tell
+/// whether its settings have changed them.
 inline nlohmann::json optimizer_json(const OptimizerOptions& optimizer, int64_t iteration) {
   return {{"moments", optimizer.moments() > 0 ? optimizer_name(optimizer.kind) : "none"},
           {"rate", optimizer.learning_rate_at(iteration)}};

@@ -73,8 +73,10 @@ class CheckpointReader {
     if (parts.empty() && !workers.empty()) open_main_file();
     for (const UntrustedJson& part : parts) {
       const std::vector<int64_t> stored = part.at("workers").worker_ids(membership.workers());
-      if (std::ranges::find_first_of(stored, workers) == stored.end()) continue;
-      const std::string name = part.at("file").text(200), checksum = part.at("checksum").text(100);
+      const bool has_local_worker = std::ranges::find_first_of(stored, workers) != stored.end();
+      if (!has_local_worker) continue;
+      const std::string name = part.at("file").text(200);  // empty for rank 0, whose workers are in the main file
+      const std::string checksum = part.at("checksum").text(100);
       const int64_t index = name.empty() ? kMainFile : std::ssize(parts_);
       if (name.empty()) {
         open_main_file();
@@ -85,7 +87,8 @@ class CheckpointReader {
         if (file.kind() != FileKind::kCheckpointPart || file.metadata("checksum") != checksum)
           fail(ErrorCode::kData, "{} does not match the part that the checkpoint {} lists", path, path_);
       }
-      for (int64_t row = 0; row < std::ssize(stored); ++row) locations_[stored[row]] = {index, row, std::ssize(stored)};
+      for (int64_t row = 0; row < std::ssize(stored); ++row)
+        locations_[stored[row]] = {.part = index, .row = row, .rows = std::ssize(stored)};
     }
   }
 
@@ -93,6 +96,7 @@ class CheckpointReader {
   /// [rows * count].
   const std::byte* worker_row(const std::string& name, const Membership& workers, int64_t worker, int64_t count,
                               bool flat) const {
+    // Without parts, the main file holds the rows of all workers in order.
     const auto found = locations_.find(worker);
     const RowLocation at = found != locations_.end()
                                ? found->second
@@ -118,23 +122,24 @@ class CheckpointReader {
     main_file_->verify();
   }
 
-  /// Returns rank 0's result of read_header(), or throws its error. Collective.
+  /// Calls read_header() on rank 0, and returns its result on every rank. If it fails, every rank throws
+  /// IncompatibleCheckpoint or DamagedCheckpoint. Collective.
   UntrustedJson broadcast_header(const CheckpointTarget& target) {
     const World& world = target.world;
-    nlohmann::json own;
+    nlohmann::json outcome;  // the header, or an error under the key "foreign" or "damaged"
     try {
-      if (world.is_server()) own = read_header(target);
+      if (world.is_server()) outcome = read_header(target);
     } catch (const IncompatibleCheckpoint& error) {
-      own = {{"foreign", error.what()}};
+      outcome = {{"foreign", error.what()}};
     } catch (const RefusedFile& error) {
-      own = {{"foreign", error.what()}};
+      outcome = {{"foreign", error.what()}};
     } catch (const nlohmann::json::exception& error) {
-      own = {{"damaged", damaged_metadata_message(path_, error)}};
+      outcome = {{"damaged", damaged_metadata_message(path_, error)}};
     } catch (const Error& error) {
       if (error.code() == ErrorCode::kRun) throw;  // Not caused by the file.
-      own = {{"damaged", error.what()}};
+      outcome = {{"damaged", error.what()}};
     }
-    const UntrustedJson header = UntrustedJson::parse(world.processes().broadcast(json_text(own)),
+    const UntrustedJson header = UntrustedJson::parse(world.processes().broadcast(json_text(outcome)),
                                                       target.is_site ? "the server's checkpoint" : path_);
     constexpr size_t kMaxMessage = 1 << 16;
     if (header.contains("foreign"))
@@ -198,10 +203,13 @@ class CheckpointReader {
   std::map<int64_t, RowLocation> locations_;  ///< By worker. Without parts, the main file has all owners in order.
 };
 
-/// Loads the local replicas of a model and their optimizer state. If `part_missing`, the workers' arenas are skipped.
+/// Loads the local replicas of a model and their optimizer state. If `part_missing`, this rank's file could not be
+/// read, and the weights and moments of its workers are not loaded.
 void read_model(const CheckpointReader& checkpoint, const std::string& name, BatchedModel& model, const World& world,
                 int64_t iteration, bool part_missing) {
   const Membership& workers = world.membership();
+  // With several processes, now or when the checkpoint was written, each worker's row has to be looked up. Otherwise
+  // the main file has all replicas in order.
   const bool by_worker = !model.on_server() && (world.is_distributed() || checkpoint.has_parts());
   std::vector<int64_t> local;  // Index of each local replica among the replicas of all ranks.
   if (by_worker) {
@@ -233,13 +241,15 @@ void read_model(const CheckpointReader& checkpoint, const std::string& name, Bat
   }
   if (!model.trains()) return;
 
+  // Restore the step counts and learning rates, which the header lists for the replicas of all ranks.
+  constexpr int32_t kMaxSteps = INT32_MAX / 4 * 3;  // leaves room to count on without overflow
   const int64_t replicas = local.empty() ? 0 : std::ranges::max(local) + 1;
-  const std::vector<UntrustedJson> all_steps = checkpoint.step_counts(name, replicas),
-                                   all_rates = checkpoint.learning_rates(name, replicas);
+  const std::vector<UntrustedJson> all_steps = checkpoint.step_counts(name, replicas);
+  const std::vector<UntrustedJson> all_rates = checkpoint.learning_rates(name, replicas);
   std::vector<int32_t> steps = model.optimizer().step_counts();
   std::vector<float> rates = model.optimizer().learning_rates();
   for (size_t r = 0; r < local.size(); ++r) {
-    steps[r] = static_cast<int32_t>(all_steps[local[r]].integer(0, INT32_MAX / 4 * 3));
+    steps[r] = static_cast<int32_t>(all_steps[local[r]].integer(0, kMaxSteps));
     rates[r] = static_cast<float>(all_rates[local[r]].number(0, std::numeric_limits<float>::max()));
   }
   model.optimizer().set_step_counts(steps);
@@ -247,7 +257,7 @@ void read_model(const CheckpointReader& checkpoint, const std::string& name, Bat
   const double old_rate = saved.at("rate").number(0, 1e30);
   if (new_rate != old_rate)
     for (float& rate : rates) {
-      // A rate that the algorithm has mutated is scaled. Any other is replaced.
+      // The settings have changed the learning rate. Scale a rate that the algorithm has adapted; replace any other.
       const bool mutated = old_rate > 0 && rate != static_cast<float>(old_rate);
       rate = static_cast<float>(mutated ? rate * (new_rate / old_rate) : new_rate);
     }
@@ -294,8 +304,8 @@ std::string read_local_state(const std::string& path, const CheckpointTarget& ta
   return part_error;
 }
 
-/// Sets `without_state` to the workers whose part is missing on any rank. Returns false if there are alive workers, but
-/// none that is connected and has models to copy. Collective.
+/// Sets `without_state` to the workers whose ranks could not read their part of the checkpoint. Returns whether the run
+/// can continue: false if workers are alive, but no connected one has loaded models that others could copy. Collective.
 bool find_workers_without_state(const World& world, bool part_missing, std::vector<int64_t>& without_state) {
   Communicator& processes = world.processes();
   const Membership& workers = world.membership();
@@ -322,7 +332,7 @@ bool read_checkpoint(const std::string& path, const CheckpointTarget& target, st
   } catch (const nlohmann::json::exception& error) {
     damaged.push_back(damaged_metadata_message(path, error));
   } catch (const InvalidState& error) {
-    if (target.is_site) throw;  // It must not answer a server that lies.
+    if (target.is_site) throw;  // The server has sent invalid data, so the site stops communicating with it.
     damaged.push_back(fmt::format("damaged metadata: {}", error.what()));
   } catch (const IncompatibleCheckpoint&) {
     throw;
@@ -333,7 +343,9 @@ bool read_checkpoint(const std::string& path, const CheckpointTarget& target, st
     if (error.code() != ErrorCode::kData) throw;  // Not caused by the file.
     damaged.push_back(error.what());
   }
-  if (world.screening() && target.workers_without_state) {  // A site can do without its part, and so has no veto.
+  // Agree on whether the checkpoint counts as loaded. With untrusted sites, only the server decides, because a site can
+  // continue without its part. Otherwise every rank must have loaded it.
+  if (world.screening() && target.workers_without_state) {
     if (!world.processes().broadcast(int64_t{loaded})) {
       if (loaded) damaged.push_back(fmt::format("{} is damaged on the server", path));
       return false;

@@ -45,7 +45,7 @@ void stream_floats(const World& world, const float* from, int64_t count, const s
   }
 }
 
-/// Adds the arenas of a model's replicas on this rank, each as a tensor [R, count].
+/// Adds each array of `model` (weights, state, optimizer moments) to `writer`, as a tensor [local replicas, count].
 void add_model(SafetensorsWriter& writer, const std::string& name, const BatchedModel& model, const World& world) {
   const int64_t R =
       world.is_distributed() && !model.on_server() ? std::ssize(world.membership().local_workers()) : model.replicas();
@@ -73,8 +73,9 @@ template <class T>
 std::vector<T> all_gather_replicas(std::vector<T> values, const BatchedModel& model, const World& world,
                                    const std::string& subject, T fallback) {
   if (world.is_distributed() && !model.on_server())
-    return collectives::all_gather<T>(world, std::move(values), 1,
-                                      {subject, 0, std::numeric_limits<T>::max(), fallback});
+    return collectives::all_gather<T>(
+        world, std::move(values), /*per_worker=*/1,
+        {.subject = subject, .min = 0, .max = std::numeric_limits<T>::max(), .fallback = fallback});
   values.resize(model.replicas());
   return values;
 }
@@ -100,47 +101,52 @@ struct PartStatus {
 static_assert(sizeof(PartStatus) == 512,
               "PartStatus is sent as raw bytes: bump kProtocolVersion if its layout changes");
 
-/// Terminates an untrusted error text, and replaces its control characters, which a terminal would interpret.
+/// Null-terminates an untrusted error text, and replaces its control characters, which a terminal would interpret.
 void sanitize_error(PartStatus& status) {
   status.error[sizeof(status.error) - 1] = '\0';
-  for (char* c = status.error; *c; ++c)
-    if (std::iscntrl(static_cast<unsigned char>(*c)) || (*c == '\xc2' && static_cast<unsigned char>(c[1]) < 0xa0))
-      *c = '?';
+  for (char* c = status.error; *c; ++c) {
+    const bool starts_c1_control = *c == '\xc2' && static_cast<unsigned char>(c[1]) < 0xa0;  // U+0080 to U+009F
+    if (std::iscntrl(static_cast<unsigned char>(*c)) || starts_c1_control) *c = '?';
+  }
 }
 
 /// Gathers the status of every rank on rank 0, and returns them by rank. On every rank, element 0 is rank 0's status
 /// with the first error that any rank reported. Collective.
-std::vector<PartStatus> exchange_status(const World& world, const PartStatus& own) {
+std::vector<PartStatus> exchange_status(const World& world, const PartStatus& local) {
   Communicator& processes = world.processes();
-  std::vector<PartStatus> all(processes.size());
-  all.front() = own;
+  std::vector<PartStatus> statuses(processes.size());
+  statuses.front() = local;
+  // There are two rounds: every rank sends its status to rank 0, and rank 0 answers with the overall outcome.
   PartStatus outcome;
   std::vector<Communicator::Outgoing> status_sends, outcome_sends;
   std::vector<Communicator::Incoming> status_receives, outcome_receives;
   if (processes.rank() != 0) {
-    status_sends.push_back({0, &own, sizeof(own)});
+    status_sends.push_back({0, &local, sizeof(local)});
     outcome_receives.push_back({0, &outcome, sizeof(outcome)});
   } else {
     for (int rank = 1; rank < processes.size(); ++rank) {
       if (!processes.is_connected(rank)) continue;
-      status_receives.push_back({rank, &all[rank], sizeof(PartStatus)});
+      status_receives.push_back({rank, &statuses[rank], sizeof(PartStatus)});
       outcome_sends.push_back({rank, &outcome, sizeof(outcome)});
     }
   }
   processes.exchange(status_sends, status_receives);
-  for (PartStatus& status : all) {
+  const auto has_error = [](const PartStatus& status) { return status.error[0] != '\0'; };
+  for (PartStatus& status : statuses) {
     sanitize_error(status);
-    if (!*outcome.error) outcome = status;
+    if (!has_error(outcome)) outcome = status;
   }
-  for (const int64_t worker : world.membership().owners())  // An operator must know which site has stopped the run.
-    if (const int rank = world.membership().rank_of(worker); world.screening() && rank != 0 && *all[rank].error)
+  for (const int64_t worker : world.membership().owners()) {  // An operator must know which site has stopped the run.
+    const int rank = world.membership().rank_of(worker);
+    if (world.screening() && rank != 0 && has_error(statuses[rank]))
       log_warning("{} cannot write its part of the checkpoint", world.screening()->site_of(worker));
-  outcome.checksum = own.checksum;
-  outcome.keep_from = own.keep_from;
+  }
+  outcome.checksum = local.checksum;
+  outcome.keep_from = local.keep_from;
   processes.exchange(outcome_sends, outcome_receives);
   outcome.error[sizeof(outcome.error) - 1] = '\0';  // The server is untrusted too.
-  all.front() = outcome;
-  return all;
+  statuses.front() = outcome;
+  return statuses;
 }
 
 /// Writes the parts of all ranks except rank 0, whose workers are in the main file. Returns the main file's index of
@@ -157,7 +163,8 @@ nlohmann::json write_parts(const std::string& path, World& world, const std::str
   }
   processes.barrier();  // Rank 0 must have finished its previous cleanup, which removes partial files.
   std::error_code ignored;
-  const bool is_new = !fs::exists(own_part, ignored);  // Otherwise an earlier checkpoint of this iteration needs it.
+  // If the part exists, an earlier checkpoint of this iteration lists it, so it must not be removed after an error.
+  const bool is_new = !fs::exists(own_part, ignored);
   if (!world.is_server() && !world.membership().local_workers().empty()) {
     try {
       status.checksum = write_part(own_part, world, fingerprint);
@@ -199,20 +206,20 @@ std::string write_checkpoint(const std::string& folder, World& world, const Chec
     free_disk_space(folder, info.previous, keep);
   }
   SafetensorsWriter writer(FileKind::kCheckpoint);
-  std::map<std::string, std::vector<int32_t>> steps;  // The writer points into these two until it has written.
+  // The writer keeps pointers into `steps` and `rates`, so they must live until write().
+  std::map<std::string, std::vector<int32_t>> steps;
   std::map<std::string, std::vector<float>> rates;
   nlohmann::json optimizers = nlohmann::json::object();
   for (const auto& [name, model] : world.state().models()) {
     add_model(writer, name, *model, world);
     if (!model->trains()) continue;
     optimizers[name] = checkpoint_format::optimizer_json(model->optimizer().options(), world.iteration());
-    const auto& step = steps[name] =
-        all_gather_replicas(model->optimizer().step_counts(), *model, world, "step counts", 0);
-    const auto& rate = rates[name] =
-        all_gather_replicas(model->optimizer().learning_rates(), *model, world, "learning rates",
-                            static_cast<float>(model->optimizer().options().learning_rate));
-    writer.add(name + ".steps", "I32", {std::ssize(step)}, step.data());
-    writer.add(name + ".learning_rates", "F32", {std::ssize(rate)}, rate.data());
+    const auto initial_rate = static_cast<float>(model->optimizer().options().learning_rate);
+    steps[name] = all_gather_replicas(model->optimizer().step_counts(), *model, world, "step counts", /*fallback=*/0);
+    rates[name] = all_gather_replicas(model->optimizer().learning_rates(), *model, world, "learning rates",
+                                      /*fallback=*/initial_rate);
+    writer.add(name + ".steps", "I32", {std::ssize(steps[name])}, steps[name].data());
+    writer.add(name + ".learning_rates", "F32", {std::ssize(rates[name])}, rates[name].data());
   }
   for (const StateRegistry::Rows& rows : world.state().rows()) add_rows(writer, rows, world);
   const nlohmann::json losses = world.state().metrics();

@@ -29,7 +29,7 @@ RunState::RunState(const UntrustedJson& saved, World& world, bool is_site)
   const int64_t models = world.state().allows_rejoin() ? world.membership().workers() : world.state().fixed_models();
   if (owners_.empty() || std::ssize(owners_) > models)
     owners.reject(fmt::format("1 to {} workers that hold a model", models));
-  if (alive_.empty()) return;  // The owners are those of the last models.
+  if (alive_.empty()) return;  // All workers have failed, and owners_ still lists those that last held a model.
   if (models == world.membership().workers() && owners_ != alive_)
     owners.reject("that every alive worker holds a model");
   if (!std::ranges::all_of(owners_, [&](int64_t worker) { return std::ranges::binary_search(alive_, worker); }))
@@ -47,7 +47,7 @@ void RunState::restore() const try {
   world_.state().restore(saved_.at("algorithm"));
 } catch (const Error& error) {
   if (error.code() != ErrorCode::kUsage || !is_site_) throw;
-  throw InvalidState(error.what());  // The site has agreed to the server's settings.
+  throw InvalidState(error.what());  // A site runs with the server's settings, so a mismatch is the server's fault.
 }
 
 void RunState::reject_workers(const std::string& expected) const {

@@ -11,13 +11,14 @@ namespace agon {
 /// Holds the state that all ranks share between two iterations, apart from the models. It is what a rank takes over
 /// from rank 0 on a resume, a rejoin or a failure, and the only way for a server to change a site's membership.
 ///
-/// An object exists only if the rank's own settings permit it: the owners are alive, there are as many as the algorithm
-/// has models, and each local one has a replica.
+/// The constructor validates the state against the rank's own settings: the workers that hold a model must be alive,
+/// and there must be no more of them than the algorithm has models.
 class RunState {
  public:
   /// Returns the state of `world` as JSON, whose keys are part of the checkpoint format.
   static nlohmann::json save(World& world);
-  /// Parses the output of save(). Throws InvalidState unless `world` permits it. `is_site` is as in CheckpointTarget.
+  /// Parses the output of save(). Throws InvalidState if it contradicts the settings of `world`. Set `is_site` if this
+  /// process is a site, which does not trust the server.
   RunState(const UntrustedJson& saved, World& world, bool is_site);
   /// Returns the state of rank 0. Collective. Throws like the constructor.
   static RunState broadcast(World& world, bool is_site);

@@ -23,11 +23,12 @@ void Communicator::broadcast(void* data, size_t bytes) {
   if (size() == 1) return;
   std::vector<Outgoing> out;
   std::vector<Incoming> in;
-  if (rank() != 0)
-    in.push_back({0, data, bytes});
-  else
+  if (rank() != 0) {
+    in.push_back({.from = 0, .data = data, .bytes = bytes});
+  } else {
     for (int to = 1; to < size(); ++to)
-      if (is_connected(to)) out.push_back({to, data, bytes});
+      if (is_connected(to)) out.push_back({.to = to, .data = data, .bytes = bytes});
+  }
   exchange(out, in);
 }
 
@@ -40,13 +41,16 @@ uint8_t Communicator::all_reduce_max(uint8_t value) {
   std::vector<Outgoing> out;
   std::vector<Incoming> in;
   std::vector<uint8_t> received(size());
-  if (rank() != 0)
-    out.push_back({0, &value, 1});
-  else
+  // Rank 0 gathers the values, and broadcasts their maximum.
+  if (rank() != 0) {
+    out.push_back({.to = 0, .data = &value, .bytes = 1});
+  } else {
     for (int from = 1; from < size(); ++from)
-      if (is_connected(from)) in.push_back({from, &received[from], 1});
+      if (is_connected(from)) in.push_back({.from = from, .data = &received[from], .bytes = 1});
+  }
   if (size() > 1) exchange(out, in);
-  return static_cast<uint8_t>(broadcast(std::max(value, *std::max_element(received.begin(), received.end()))));
+  const uint8_t maximum = std::max(value, std::ranges::max(received));
+  return static_cast<uint8_t>(broadcast(maximum));
 }
 
 }  // namespace agon

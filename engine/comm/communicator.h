@@ -119,8 +119,8 @@ std::shared_ptr<Communicator> local_communicator();
 /// out.
 std::shared_ptr<Communicator> open_communicator();
 
-/// Returns the result of one open_communicator() for the whole program, whose wait_for_root() runs at a successful
-/// exit.
+/// Returns the communicator that the whole program shares, and opens it with open_communicator() on the first call.
+/// When the program exits successfully, it calls wait_for_root().
 std::shared_ptr<Communicator> default_communicator();
 
 }  // namespace agon

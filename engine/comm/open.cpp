@@ -19,6 +19,7 @@ class LocalCommunicator final : public Communicator {
   void abort(int exit_code) override { std::_Exit(exit_code); }
 };
 
+/// Loads the MPI plugin and opens its communicator. `control`, which may be null, detects failed ranks for it.
 std::shared_ptr<Communicator> open_mpi(std::shared_ptr<Communicator> control) {
   std::string reason;
   // MPI's own plugins resolve libmpi's symbols in the global namespace.

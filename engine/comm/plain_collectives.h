@@ -4,10 +4,12 @@
 
 namespace agon {
 
-/// Gives agon-bench the collectives of a communicator's library, as a baseline. They detect no failures.
+/// Exposes the native collectives of a backend's library, such as MPI_Scatter, as a baseline for agon-bench. They do
+/// not detect failures.
 class PlainCollectives {
  public:
-  /// Selects a collective. kExchange sends the buffer's first message to the next rank, and receives its second.
+  /// Selects a collective. kExchange is a ring: each rank sends the first message in its buffer to the next rank, and
+  /// receives the previous rank's as the second message.
   enum class Kind { kScatter, kGather, kExchange, kBroadcast, kAllReduce };
 
   virtual ~PlainCollectives() = default;

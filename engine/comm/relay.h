@@ -7,8 +7,8 @@
 
 namespace agon {
 
-/// Marks a Communicator through which all messages pass: rank 0 over gRPC. It delivers a site's message only once its
-/// own schedule calls for it, so every collective in which two other ranks exchange messages must announce them to it.
+/// Marks the Communicator that relays all messages, which is rank 0's in the gRPC backend. It forwards a site's message
+/// only if it expects it, so a collective must announce any messages between two other ranks with expect().
 class Relay {
  public:
   /// Describes a message.

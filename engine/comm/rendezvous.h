@@ -29,8 +29,8 @@ inline bool is_localhost(const std::string& host) {
 /// Records how a site has disturbed a run.
 struct SiteConduct {
   int offenses = 0;          ///< removals for violating the protocol or stalling
-  double interruptions = 0;  ///< departures from the run that are not yet forgiven
-  double stalled = 0;        ///< seconds for which it held up the run before departures, and is not yet forgiven
+  double interruptions = 0;  ///< number of times it has left the run; decreases while it takes part
+  double stalled = 0;        ///< seconds for which it has held up the run before leaving; decreases while it takes part
   std::chrono::steady_clock::time_point backoff_end;  ///< when it may rejoin
 };
 
@@ -49,13 +49,13 @@ struct Address {
   /// for the answer to its join request.
   double stall_timeout = 300;
   double start_timeout = 0;  ///< seconds for which open_server() waits for the sites; 0: without a limit
-  AuditCallback audit = [](const std::string&, const nlohmann::json&) {};  ///< of connections, refusals and traffic
-  double rejoin_delay = 1;  ///< seconds that a site waits after its second interruption; doubles with each further one
+  AuditCallback audit = [](const std::string&, const nlohmann::json&) {};  ///< logs connections, refusals and traffic
+  double rejoin_delay = 1;  ///< seconds until a site may rejoin after leaving twice; doubles with each further time
   /// Holds the server's record of each site. Copies share it, so that a ban still holds when open_server() is called
   /// again.
   std::shared_ptr<std::map<std::string, SiteConduct>> conduct = std::make_shared<std::map<std::string, SiteConduct>>();
-  /// Returns whether the operator has asked the server to stop, on any thread. If so, Communicator::abort() makes the
-  /// sites throw RunEnded instead of RootFailure.
+  /// Returns whether the operator has asked the server to stop. If so, Communicator::abort() makes the sites throw
+  /// RunEnded instead of RootFailure. May be called on any thread.
   std::function<bool()> stop_requested = [] { return false; };
 };
 

@@ -34,7 +34,7 @@ class Transport {
   /// Returns true if transfers are only queued. A failure is then reported by a later call, after the device may have
   /// computed with buffers that were never delivered: the device's memory and this transport must be discarded.
   virtual bool is_asynchronous() const { return false; }
-  /// Throws if a queued transfer has failed. Results that were downloaded before a call that returns are valid.
+  /// Throws if a queued transfer has failed. If it returns, all results that were downloaded before the call are valid.
   virtual void check_failures() {}
 
   /// Runs `ops` concurrently. Each op must be non-empty and connect two different ranks.
@@ -67,8 +67,8 @@ class Transport {
 std::shared_ptr<Transport> host_transport(std::shared_ptr<Device> device, std::shared_ptr<Communicator> processes);
 
 /// Opens the transport named by `kind` (world.transport): "host", "nccl", or "auto", which selects NCCL if every rank
-/// has its own GPU, and warns if GPUs have to do without it. Collective. Throws Error(kUsage) if "nccl" is requested
-/// but unavailable. NCCL throws Error(kRun) if connecting, or a transfer, takes more than `timeout` seconds.
+/// has its own GPU, and otherwise "host" (with a warning on GPUs). Collective. Throws Error(kUsage) if "nccl" is
+/// requested but unavailable. NCCL throws Error(kRun) if connecting, or a transfer, takes more than `timeout` seconds.
 std::shared_ptr<Transport> open_transport(const std::string& kind, std::shared_ptr<Device> device,
                                           std::shared_ptr<Communicator> processes, double timeout = 300);
 

@@ -36,8 +36,9 @@ std::string to_toml_lines(const json& value) {
 std::string shown(const json& value) {
   std::string text = to_toml(value);
   if (text.size() > 60) {
-    size_t end = 57;  // Do not cut within a UTF-8 character.
-    while (end > 0 && (static_cast<unsigned char>(text[end]) & 0xc0) == 0x80) --end;
+    const auto is_utf8_continuation = [](char c) { return (static_cast<unsigned char>(c) & 0xc0) == 0x80; };
+    size_t end = 57;  // Leave room for "...", and do not cut within a UTF-8 character.
+    while (end > 0 && is_utf8_continuation(text[end])) --end;
     text = text.substr(0, end) + "...";
   }
   return text;
@@ -73,7 +74,8 @@ class SettingValue {
   SettingValue(const Settings::Option& option, json value, const std::string& where)
       : option_(option), value_(std::move(value)), where_(where) {}
 
-  /// Returns the value in the canonical form of a key whose default is `model`. Call it once.
+  /// Checks the value against the type of `model`, the key's default, and returns it converted to that type. Moves the
+  /// value out, so call it only once.
   json take_as(const json& model) {
     check_encoding();
     if (is_choice()) return std::move(value_);
@@ -88,7 +90,8 @@ class SettingValue {
   }
 
  private:
-  /// Rejects a string that could not be written to a file. Those that the program sets never are.
+  /// Rejects a user's string that is not UTF-8, because it could not be written to a TOML file. Strings that the
+  /// program sets are not checked.
   void check_encoding() const {
     const bool is_users_string = value_.is_string() && !where_.empty();
     if (is_users_string && !is_utf8(value_.get<std::string>()))
@@ -163,7 +166,7 @@ struct Settings::Impl {
     json fallback;  ///< The first default, which determines the type.
     json current;
     bool set = false;                      ///< True once a file, the command line or the program has set the key.
-    std::vector<std::string> places = {};  // of the entries of a list
+    std::vector<std::string> places = {};  ///< For a list from TOML, the file and line of each entry.
   };
 
   std::vector<Option> options;
@@ -186,16 +189,19 @@ struct Settings::Impl {
   /// Returns the key that the user most likely meant, or "" if none is close. The same name in another section is
   /// preferred to the nearest spelling.
   std::string nearest_key(const std::string& key) const {
-    std::vector<std::string> keys, same_name;
+    std::vector<std::string> keys;
+    std::vector<std::string> same_name;
     for (const auto& option : options) {
       keys.push_back(option.key);
       if (name_of(option.key) == name_of(key)) same_name.push_back(option.key);
     }
     if (!same_name.empty()) return nearest(key, same_name);
     const std::string best = nearest(key, keys);
-    return 2 * edit_distance(key, best) > static_cast<int64_t>(key.size()) ? "" : best;
+    const bool is_close = 2 * edit_distance(key, best) <= static_cast<int64_t>(key.size());
+    return is_close ? best : "";
   }
 
+  /// Throws Error(kUsage) for an undeclared key. `where` is the place that sets it, or empty if the code uses it.
   [[noreturn]] void unknown(const std::string& key, const std::string& where) const {
     if (key.starts_with("privacy.")) fail_without_privacy(fmt::format("the key {} in {}", shown(key), where));
     const std::string best = nearest_key(key.size() > 200 ? key.substr(0, 200) : key);
@@ -213,6 +219,7 @@ struct Settings::Impl {
     return SettingValue(option(key), std::move(value), where).take_as(model);
   }
 
+  /// Checks `value` and assigns it to `key`. `where` names its origin in messages, and is empty if the program sets it.
   void put(const std::string& key, json value, const std::string& where) {
     if (withdrawn.contains(key)) {
       if (where.empty()) return;
@@ -265,11 +272,14 @@ void Settings::declare(const std::vector<Option>& options) {
     const json fallback = parse_toml(
         "value = " + option.value, "the default of " + option.key + " (TOML, in which a string needs quotes)")["value"];
     detail::merge_options(impl_->options, {option});
-    const bool is_word = fallback.is_string() && std::isfinite(option.range.min);  // see Keys::integer_or()
-    const auto [entry, is_new] =
-        impl_->values.try_emplace(option.key, Impl::Value{is_word ? json(0) : fallback, fallback});
-    if (Impl::Value& value = entry->second; !is_new)
-      value.current = impl_->checked(option.key, value.set ? value.current : fallback, "");
+    // A numeric key may have a word such as "auto" as its default (see Keys::integer_or()). Its type is then integer.
+    const bool is_word = fallback.is_string() && std::isfinite(option.range.min);
+    const auto [entry, is_new] = impl_->values.try_emplace(
+        option.key, Impl::Value{.fallback = is_word ? json(0) : fallback, .current = fallback});
+    if (is_new) continue;
+    // The key is declared again. Keep a value that was set, and otherwise take the new default.
+    Impl::Value& value = entry->second;
+    value.current = impl_->checked(option.key, value.set ? value.current : fallback, /*where=*/"");
   }
 }
 
@@ -295,7 +305,8 @@ void Settings::read_toml(std::string_view text, const std::string& origin, bool 
         fail(ErrorCode::kUsage, "{} is {}, expected a quoted string ({})", section, shown(keys), place(section));
       continue;
     }
-    if (impl_->values.contains(section) || !keys.is_object()) {
+    const bool is_top_level_key = impl_->values.contains(section) || !keys.is_object();  // as opposed to a [section]
+    if (is_top_level_key) {
       impl_->put(section, keys, place(section));
       continue;
     }
@@ -306,7 +317,8 @@ void Settings::read_toml(std::string_view text, const std::string& origin, bool 
       const std::string key = section + "." + name;
       if (quiet && impl_->ignored.contains(key)) continue;
       impl_->put(key, value, place(key));
-      for (size_t i = 0; value.is_array() && has(key) && i < value.size(); ++i)
+      if (!value.is_array() || !has(key)) continue;
+      for (size_t i = 0; i < value.size(); ++i)  // Remember the line of each entry, for error messages.
         impl_->values[key].places.push_back(place(fmt::format("{}[{}]", key, i)));
     }
   }
@@ -387,6 +399,7 @@ std::string Settings::to_toml(bool with_descriptions) const {
     const std::string section = section_of(option.key);
     if (std::find(sections.begin(), sections.end(), section) == sections.end()) sections.push_back(section);
   }
+  // TOML requires the keys without a section to come first.
   std::stable_partition(sections.begin(), sections.end(), [](const std::string& s) { return s.empty(); });
   std::string text;
   for (const auto& section : sections) {
@@ -409,9 +422,10 @@ json Keys::value(Settings::Option option, const json& fallback) const {
   if (section_) option.key = fmt::format("{}.{}", section_, option.key);
   if (settings_) return settings_->has(option.key) ? settings_->raw(option.key) : fallback;
   option.value = to_toml(fallback);
-  if (fallback.is_number_float() && fallback > 1e6)  // 1e+12 reads better than its digits.
-    if (std::string brief = fmt::format("{:g}", fallback.get<double>()); parse_double(brief) == fallback.get<double>())
-      option.value = brief;
+  if (fallback.is_number_float() && fallback > 1e6) {  // Write a large default as 1e+12, if that is exact.
+    const std::string brief = fmt::format("{:g}", fallback.get<double>());
+    if (parse_double(brief) == fallback.get<double>()) option.value = brief;
+  }
   if (options_) options_->push_back(std::move(option));
   return fallback;
 }

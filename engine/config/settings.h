@@ -66,8 +66,8 @@ class Settings {
   void declare(const std::vector<Option>& options);
   /// Adds keys that are accepted with a warning but have no effect, such as those of another algorithm.
   void declare_ignored(const std::vector<Option>& options);
-  /// Takes a key out of options(). It keeps its value: files and assignments that set it are refused, and set_integer()
-  /// and set_text() ignore it.
+  /// Removes a key from options(), and freezes its value. A file or assignment that sets the key is then an error, and
+  /// set_integer() and set_text() have no effect on it.
   void withdraw(const std::string& key);
 
   /// Reads values from a TOML text. `origin` (a file name) appears in error messages, with line numbers. If `quiet`,
@@ -80,8 +80,8 @@ class Settings {
   /// Sets a string key.
   void set_text(const std::string& key, const std::string& value);
 
-  /// Returns the values as a `Struct`, whose first member is a Keys. It is parsed on the first call after a change. The
-  /// result lives as long as these settings, but does not follow their later changes. Thread-safe.
+  /// Returns the values as a `Struct`, whose first member is a Keys. The struct is cached until a value changes. The
+  /// reference stays valid as long as these settings, but does not reflect later changes. Thread-safe.
   template <class Struct>
   const Struct& get() const {
     return *static_cast<const Struct*>(
@@ -100,11 +100,11 @@ class Settings {
   std::string text(const std::string& key) const;
   /// Returns the value as JSON. Use it for lists and tables, such as generator.layers.
   const nlohmann::json& raw(const std::string& key) const;
-  /// Returns the place of each entry of a list, such as "my.toml line 12", or nothing unless it was read from TOML.
+  /// Returns where each entry of a list was written, such as "my.toml line 12". Empty unless the list came from TOML.
   const std::vector<std::string>& places(const std::string& key) const;
-  /// Records that a file has asked for a right which the caller has not granted; `error` says how to grant it.
+  /// Records that a settings file needs a permission that the user has not granted. `error` says how to grant it.
   void set_missing_right(std::string error);
-  /// Returns the argument of set_missing_right(), or "". No data may be read by these settings unless it is empty.
+  /// Returns the message of set_missing_right(), or "". Unless it is empty, do not read data with these settings.
   const std::string& missing_right() const;
   /// Returns true if the key is declared.
   bool has(const std::string& key) const;
@@ -145,7 +145,7 @@ class Keys {
 
   /// Declares a boolean.
   bool flag(const char* key, bool fallback, const char* description) const;
-  /// Declares an integer. See Settings::Option::trial_value.
+  /// Declares an integer. `trial_value`, if not empty, replaces the default in the short runs of `agon check`.
   int64_t integer(const char* key, int64_t fallback, Range range, const char* description,
                   const char* trial_value = "") const;
   /// Declares a finite floating-point number.
@@ -174,6 +174,7 @@ class Keys {
   }
 
  private:
+  /// Returns the key's value when reading settings. When declaring keys, appends `option` and returns `fallback`.
   nlohmann::json value(Settings::Option option, const nlohmann::json& fallback) const;
   size_t index(const char* key, const char* fallback, const std::string_view* names, size_t count,
                const char* description) const;
@@ -185,7 +186,7 @@ class Keys {
 
 namespace detail {
 
-/// Appends each of `defaults` to `options`, or merges it like Settings::declare() if its key is there.
+/// Appends each of `defaults` to `options`. An existing key is updated as in Settings::declare().
 void merge_options(std::vector<Settings::Option>& options, const std::vector<Settings::Option>& defaults);
 
 }  // namespace detail

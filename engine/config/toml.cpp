@@ -28,11 +28,13 @@ constexpr int kMaxNesting = 32;
 
 // ---- TOML -> JSON ---------------------------------------------------------------------------------------------------
 
-/// Converts a parsed document to JSON. `key` is the node's path, cut to its first two levels.
+/// Converts a parsed TOML document to JSON, and records the line numbers of its keys in `lines`, if that is not null.
 class Reader {
  public:
   Reader(const std::string& origin, std::map<std::string, int>* lines) : origin_(origin), lines_(lines) {}
 
+  /// Converts `node` recursively. `depth` is 0 for the document, 1 for a section, 2 for a key in a section, and higher
+  /// within a value. `key` is the node's path down to depth 2, such as "section.key".
   json read(const toml::node& node, const std::string& key, int depth) const {
     const auto line = static_cast<int>(node.source().begin.line);
     if (depth > kMaxNesting)
@@ -47,6 +49,7 @@ class Reader {
     if (const auto* value = node.as_boolean()) return value->get();
     if (const auto* array = node.as_array()) {
       json list = json::array();
+      // The items of a list have at least depth 3, so that they are not taken for sections or keys.
       for (const auto& item : *array) list.push_back(read(item, key, std::max(depth + 1, 3)));
       return list;
     }
@@ -54,7 +57,9 @@ class Reader {
       json object = json::object();
       for (const auto& [part, item] : *table) {
         const std::string name(part.str());
-        object[name] = read(item, depth == 0 ? name : depth == 1 ? key + "." + name : key, depth + 1);
+        std::string path = depth == 0 ? name : key;
+        if (depth == 1) path += "." + name;
+        object[name] = read(item, path, depth + 1);
       }
       return object;
     }
@@ -70,13 +75,13 @@ class Reader {
 /// Returns the position after the string literal that starts at `at`. The parser reports unterminated strings.
 size_t after_string(std::string_view text, size_t at) {
   const char quote = text[at];
-  const bool lines = text.substr(at, 3) == std::string(3, quote);  // Multi-line string.
-  for (size_t i = at + (lines ? 3 : 1); i < text.size(); ++i) {
+  const bool is_multiline = text.substr(at, 3) == std::string(3, quote);
+  for (size_t i = at + (is_multiline ? 3 : 1); i < text.size(); ++i) {
     if (text[i] == '\\' && quote == '"') {
-      ++i;
-    } else if (!lines && (text[i] == quote || text[i] == '\n')) {
+      ++i;  // Skip the escaped character.
+    } else if (!is_multiline && (text[i] == quote || text[i] == '\n')) {
       return i + 1;
-    } else if (lines && text.substr(i, 3) == std::string(3, quote)) {
+    } else if (is_multiline && text.substr(i, 3) == std::string(3, quote)) {
       i += 3;
       while (i < text.size() && text[i] == quote) ++i;  // Up to two more quotes belong to the string.
       return i;
@@ -91,8 +96,9 @@ void check_bounds(std::string_view text, const std::string& origin) {
   if (text.size() > kMaxBytes)
     fail(ErrorCode::kUsage, "{} has {} bytes, expected settings of at most {}", origin, text.size(), kMaxBytes);
   const auto line = [&](size_t at) { return 1 + std::count(text.begin(), text.begin() + at, '\n'); };
-  int dots = 0;
-  for (size_t i = text.starts_with("\xef\xbb\xbf") ? 3 : 0; i < text.size();) {
+  int dots = 0;                                         // in the current key
+  size_t i = text.starts_with("\xef\xbb\xbf") ? 3 : 0;  // Skip a UTF-8 byte order mark.
+  while (i < text.size()) {
     const char c = text[i];
     if (c == '#') {
       i = std::min(text.find('\n', i), text.size());
@@ -106,8 +112,9 @@ void check_bounds(std::string_view text, const std::string& origin) {
       fail(ErrorCode::kUsage,
            "{} line {} is not valid TOML: non-ASCII characters are allowed only in strings and comments", origin,
            line(i));
-    if (c == '\n' || c == ',' || c == '=' || c == '{' || c == '[') dots = 0;
-    if (c == '.' && ++dots > kMaxDotsInKey)
+    if (c == '\n' || c == ',' || c == '=' || c == '{' || c == '[') dots = 0;  // A new key or value begins.
+    if (c == '.') ++dots;
+    if (dots > kMaxDotsInKey)
       fail(ErrorCode::kUsage, "{} line {} has a key of more than {} parts, expected section.name", origin, line(i),
            kMaxDotsInKey);
     ++i;
@@ -116,6 +123,7 @@ void check_bounds(std::string_view text, const std::string& origin) {
 
 // ---- JSON -> TOML ---------------------------------------------------------------------------------------------------
 
+/// Returns `text` as a quoted TOML string, with quotes, backslashes and control characters escaped.
 std::string toml_string(const std::string& text) {
   std::string quoted = "\"";
   for (const char c : text) {
@@ -151,6 +159,7 @@ json parse_toml(std::string_view text, const std::string& origin, std::map<std::
     const FileFormat stated = read_format(table, origin);
     if (format) *format = stated;
     if (stated.kind != FileKind::kConfig) return table;
+    // Remove the keys that describe the file's format, because they are not settings.
     const json header = with_format(stated.kind, nullptr);
     for (const auto& [key, value] : header.items()) table.erase(key);
     return table;

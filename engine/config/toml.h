@@ -12,10 +12,11 @@ namespace agon {
 
 /// Parses a TOML text into JSON; integers become int64 and other numbers double. `lines` receives the 1-based line
 /// number of each "section", "section.key" and "section.key[index]". Throws Error(kUsage), naming `origin`, if the text
-/// is invalid or too large. The keys of with_format() are checked by read_format(), and moved to `format`.
+/// is invalid or too large. The keys that state the file's format and version (see with_format()) are checked, removed
+/// from the result, and returned in `format`.
 nlohmann::json parse_toml(std::string_view text, const std::string& origin, std::map<std::string, int>* lines = nullptr,
                           FileFormat* format = nullptr);
-/// Returns the lines with which agon begins a file of settings that it keeps.
+/// Returns the lines that state the format and version at the top of a settings file that agon writes.
 std::string config_header();
 
 /// Formats a JSON value as TOML on one line. Numbers read back bitwise identical.

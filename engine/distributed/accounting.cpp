@@ -47,13 +47,16 @@ void Accounting::record_all_reduce(int64_t floats) {
   const std::vector<int64_t>& owners = membership_.owners();
   const int64_t N = std::ssize(owners);
   if (N < 2) return;
-  const auto chunk = [&](int64_t n) { return floats / N + (n % N < floats % N ? 1 : 0); };
+  // The gradients are split into N chunks, and the first floats % N chunks get one value more than the others.
+  const auto chunk_size = [&](int64_t n) { return floats / N + (n % N < floats % N ? 1 : 0); };
+  const int64_t ring_steps = 2 * (N - 1);
   std::vector<Transfer> sent;
   // Worker n sends every chunk but n + 1 in the reduce-scatter phase, and every chunk but n + 2 in the all-gather
   // phase.
-  for (int64_t n = 0; n < N; ++n)
-    sent.push_back({MessageKind::kGradients, owners[n], owners[(n + 1) % N],
-                    message_bytes(2 * floats - chunk(n + 1) - chunk(n + 2)), 2 * (N - 1)});
+  for (int64_t n = 0; n < N; ++n) {
+    const int64_t floats_sent = 2 * floats - chunk_size(n + 1) - chunk_size(n + 2);
+    sent.push_back({MessageKind::kGradients, owners[n], owners[(n + 1) % N], message_bytes(floats_sent), ring_steps});
+  }
   trace_.record_send(std::move(sent));
 }
 
@@ -62,27 +65,31 @@ void Accounting::record_mix(const Mixing& matrix, int64_t floats, Precision prec
   const ops::Mix::Rows& rows = matrix.rows();
   const int64_t bytes = message_bytes(floats, precision);
   std::vector<Transfer> sent;
-  std::vector<bool> sends(owners.size(), false);
-  int64_t first = -1;
-  bool equal_rows = true;
+  std::vector<bool> uploads(owners.size(), false);
+  int64_t first_receiver = -1;
+  bool all_get_same_model = true;
+  // Row i of the matrix lists the workers j whose models make up the new model of worker i.
   for (int64_t i = 0; i < matrix.workers(); ++i) {
     // Via the server, even a worker that gets its own model back receives a message.
     const bool receives = route == Route::kServer ? rows.begin[i + 1] > rows.begin[i] : !matrix.identity_row(i);
     if (!receives) continue;
-    if (first < 0) first = i;
-    equal_rows = equal_rows && same_terms(rows, first, i);
+    if (first_receiver < 0) first_receiver = i;
+    all_get_same_model = all_get_same_model && same_terms(rows, first_receiver, i);
     for (int64_t e = rows.begin[i]; e < rows.begin[i + 1]; ++e) {
       const int64_t j = rows.column[e];
       if (route == Route::kPeers && j != i) sent.push_back({kind, owners[j], owners[i], bytes});
-      sends[j] = true;
+      uploads[j] = true;
     }
     if (route == Route::kServer) sent.push_back({kind, kServer, owners[i], bytes});
   }
-  for (const int64_t j : matrix.mean().column) sends[j] = true;  // also if only the server gets the mean
+  // The models of an average are uploaded even if no worker receives the result.
+  for (const int64_t j : matrix.mean().column) uploads[j] = true;
+  // In a swap, a model that its receiver discards has still been sent.
   for (const auto& [from, to] : matrix.overwritten()) sent.push_back({kind, owners[from], owners[to], bytes});
-  for (int64_t j = 0; route == Route::kServer && j < std::ssize(owners); ++j)
-    if (sends[j]) sent.push_back({kind, owners[j], kServer, bytes});
-  trace_.record_send(std::move(sent), /*broadcast=*/equal_rows && route == Route::kServer);
+  if (route == Route::kServer)
+    for (int64_t j = 0; j < std::ssize(owners); ++j)
+      if (uploads[j]) sent.push_back({kind, owners[j], kServer, bytes});
+  trace_.record_send(std::move(sent), /*broadcast=*/all_get_same_model && route == Route::kServer);
 }
 
 void Accounting::record_migration(const std::vector<int64_t>& new_owners, int64_t floats) {

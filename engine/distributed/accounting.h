@@ -32,22 +32,23 @@ class Accounting {
                       const Compression& compression);
   /// Records one message with the shape of a replica of `feedback` from each of `workers` to the server.
   void record_gather(const std::vector<int64_t>& workers, const Tensor& feedback, const Compression& compression);
-  /// Records one broadcast of `floats` values at `precision` from the server to all model owners.
+  /// Records one broadcast of `floats` values at `precision` from the server to all workers that hold a model.
   void record_broadcast(int64_t floats, Precision precision, MessageKind kind);
   /// Records one model of `floats` values at `precision` between two participants.
   void record_model(int64_t from, int64_t to, int64_t floats, Precision precision, MessageKind kind);
-  /// Records a ring all-reduce of `floats` gradients: each of the N model owners sends 2 (N - 1) chunks to the next
-  /// (Patarasuk & Yuan 2009).
+  /// Records a ring all-reduce of `floats` gradients among the N workers that hold a model. Each worker sends
+  /// 2 (N - 1) chunks to the next one in the ring (Patarasuk & Yuan 2009).
   void record_all_reduce(int64_t floats);
   /// Records the models of `floats` values each that `matrix` moves along `route`. The server's reply counts as a
   /// broadcast if all receivers get the same model.
   void record_mix(const Mixing& matrix, int64_t floats, Precision precision, MessageKind kind, Route route);
-  /// Records a discriminator of `floats` values from each current owner to the new owner at its index, if they differ.
+  /// Records that discriminator i, of `floats` values, moves from its current worker to worker new_owners[i]. A
+  /// discriminator that stays with its worker costs nothing.
   void record_migration(const std::vector<int64_t>& new_owners, int64_t floats);
-  /// Records `bytes` to every model owner from each of its neighbors.
+  /// Records that every worker with a model receives a message of `bytes` bytes from each of its neighbors.
   void record_neighbor_exchange(const Neighbors& neighbors, int64_t bytes, MessageKind kind);
-  /// Records a model with its optimizer state to every model owner from each of its neighbors. update_halo()
-  /// makes the copies.
+  /// Records that every worker with a model receives the model and optimizer state of each of its neighbors. The
+  /// copies themselves are made by update_halo().
   void record_neighbor_exchange(const BatchedModel& models, const Neighbors& neighbors, MessageKind kind);
 
   /// Returns the worker whose upload of `bytes` would reach the server first in simulated time. Ties go to the earliest

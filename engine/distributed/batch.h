@@ -27,8 +27,8 @@ class BatchBuffer {
  public:
   /// Creates an empty buffer.
   BatchBuffer() = default;
-  /// Allocates samples [replicas, batch, shape] with, if `labeled`, labels [replicas, batch], and with conditions if
-  /// they have a shape.
+  /// Allocates samples [replicas, batch, shape]. Also allocates labels [replicas, batch] if `labeled` is true, and
+  /// conditions [replicas, batch, *condition] if that shape is given.
   BatchBuffer(std::shared_ptr<Device> device, int64_t replicas, int64_t batch, Shape shape, bool labeled,
               std::optional<Shape> condition = {});
 

@@ -18,7 +18,8 @@ namespace {
 
 constexpr int kRoot = Membership::server_rank();
 
-/// Returns which of `batches` batches owners()[owner] gets. The paper's formula counts workers from 1.
+/// Returns the index of the batch that worker number `owner` (an index into Membership::owners()) receives. This is
+/// MD-GAN's (n + shift) mod k, in which the workers n are counted from 1.
 int64_t batch_of(int64_t owner, int64_t shift, int64_t batches) { return (owner + 1 + shift) % batches; }
 
 /// Moves the batches of one scatter() into the buffers of the workers.
@@ -36,25 +37,31 @@ class BatchDelivery {
   void deliver_to_other_ranks(const Compression& compression) const {
     const std::vector<std::set<int64_t>> needed = batches_by_rank();
     const int rank = world_.processes().rank();
-    const std::set<int64_t>& own = needed[rank];
-    const Batch received = staging_batch(std::ssize(own));
+    const std::set<int64_t>& needed_here = needed[rank];
+    const Batch received = staging_batch(std::ssize(needed_here));
+    // Every rank lists all messages, with null pointers for the memory of other ranks.
     MessageBatch messages = world_.router().messages(compression);
     for (int to = 1; to < world_.processes().size(); ++to)
       for_each_buffer([&](auto buffer_of, int64_t columns) {
-        for (int64_t row = 0; const int64_t batch : needed[to])
-          messages.add(kRoot, world_.is_server() ? buffer_of(batches_).at(batch) : nullptr, to,
-                       to == rank ? buffer_of(received).at(row++) : nullptr, layout().batch, columns);
+        int64_t next_row = 0;
+        for (const int64_t batch : needed[to]) {
+          auto* const source = world_.is_server() ? buffer_of(batches_).at(batch) : nullptr;
+          auto* const target = to == rank ? buffer_of(received).at(next_row++) : nullptr;
+          messages.add(kRoot, source, to, target, layout().batch, columns);
+        }
       });
     messages.scatter();
-    if (!world_.is_server())
-      copy_to_local_workers(received, [&](int64_t batch) { return std::distance(own.begin(), own.find(batch)); });
+    if (world_.is_server()) return;
+    // `received` holds the batches in the order of `needed_here`.
+    const auto row_of = [&](int64_t batch) { return std::distance(needed_here.begin(), needed_here.find(batch)); };
+    copy_to_local_workers(received, row_of);
   }
 
  private:
   /// Returns a tensor with the dimensions that all batches have.
   const Tensor& layout() const { return targets_.front().to.x; }
 
-  /// Returns which batch owners()[owner] gets for `target`.
+  /// Returns the index of the batch that worker number `owner` (see batch_of()) receives for `target`.
   int64_t batch_for(int64_t owner, const ScatterTarget& target) const {
     const int64_t k = std::max<int64_t>(1, batches_.x.replicas);  // a single batch has no replica on the other ranks
     return batch_of(owner, target.shift, k);
@@ -75,8 +82,8 @@ class BatchDelivery {
     Router& router = world_.router();
     const int64_t b = layout().batch;
     const int64_t floats = layout().size_per_replica();
-    return {{router.staging<float>(count * floats), count, b, layout().shape, floats},
-            {labeled_ ? router.staging<int32_t>(count * b) : nullptr, count, b, b}};
+    return {.x = {router.staging<float>(count * floats), count, b, layout().shape, floats},
+            .y = {labeled_ ? router.staging<int32_t>(count * b) : nullptr, count, b, b}};
   }
 
   /// Calls function(buffer_of, columns) for each buffer [k, b, columns] of a batch: the samples, then any labels.
@@ -91,15 +98,15 @@ class BatchDelivery {
   void copy_to_local_workers(const Batch& from, const RowOf& row_of) const {
     const Membership& membership = world_.membership();
     for (const ScatterTarget& target : targets_) {
-      std::vector<int64_t> source;
+      std::vector<int64_t> source_rows;  // [local workers]
       for (const int64_t worker : membership.local_workers())
-        source.push_back(row_of(batch_for(membership.owner_index(worker), target)));
-      if (source.empty()) return;
-      const auto rows = selection(source);
-      const Batch to = target.to.replicas(0, std::ssize(source));
+        source_rows.push_back(row_of(batch_for(membership.owner_index(worker), target)));
+      if (source_rows.empty()) return;
+      const auto selection_matrix = selection(source_rows);
+      const Batch to = target.to.replicas(0, std::ssize(source_rows));
       for_each_buffer([&](auto buffer_of, int64_t columns) {
         if (buffer_of(from))
-          select_rows(world_.device(), layout().batch * columns, buffer_of(from), buffer_of(to), rows);
+          select_rows(world_.device(), layout().batch * columns, buffer_of(from), buffer_of(to), selection_matrix);
       });
     }
   }
@@ -110,32 +117,35 @@ class BatchDelivery {
   const bool labeled_;
 };
 
-/// Compresses, records and sends the feedback of all workers. Returns it as [workers, b, ...] on the server.
+/// Sends the feedback of all workers to the server, compressed as `options` specify, and records the traffic. Returns
+/// the feedback as [workers, b, ...] on the server. `out` is not written: it only gives the size that the server
+/// expects.
 Tensor upload_feedback(World& world, const Tensor& feedback, const Tensor& out, const ReduceOptions& options) {
   const int64_t N = std::ssize(world.membership().owners());
   const int64_t floats = feedback.size_per_replica();
   if (world.is_server() && floats != out.size_per_replica())
     fail(ErrorCode::kUsage, "expected {} feedback values per worker, the size of the server's buffer, got {}",
          out.size_per_replica(), floats);
-  // Remote workers compress while packing the message.
+  // Workers on the server's rank send no message, so they apply the lossy compression in place.
   if (feedback.replicas > 0 && world.is_server()) options.compression.round_trip(world.device(), feedback);
   world.accounting().record_gather(world.membership().owners(), feedback, options.compression);
 
-  Tensor all = feedback;
+  Tensor gathered = feedback;  // In a single process, all feedback is already in place.
   if (world.is_distributed()) {
-    if (world.is_server()) all = {world.router().staging<float>(N * floats), N, feedback.batch, feedback.shape, floats};
-    const auto local_row = [&](int64_t owner) {
-      const Replica replica = world.membership().replica_of(world.membership().owners().at(owner));
-      return replica ? replica_rows(feedback).at(replica.index()) : nullptr;
-    };
+    if (world.is_server())
+      gathered = {world.router().staging<float>(N * floats), N, feedback.batch, feedback.shape, floats};
+    // Every rank lists all messages, with null pointers for the memory of other ranks.
     MessageBatch messages = world.router().messages(options.compression);
-    for (int64_t r = 0; r < N; ++r)
-      messages.add(world.membership().owner_rank(r), local_row(r), kRoot,
-                   world.is_server() ? all.data + r * floats : nullptr, feedback.batch, feedback.row_size());
+    for (int64_t n = 0; n < N; ++n) {
+      const Replica replica = world.membership().replica_of(world.membership().owners().at(n));
+      const float* const source = replica ? replica_rows(feedback).at(replica.index()) : nullptr;
+      float* const target = world.is_server() ? gathered.data + n * floats : nullptr;
+      messages.add(world.membership().owner_rank(n), source, kRoot, target, feedback.batch, feedback.row_size());
+    }
     messages.gather();
   }
   if (world.is_server()) world.device().set_exclusive(true);  // the workers are idle until the next scatter()
-  return all;
+  return gathered;
 }
 
 }  // namespace
@@ -146,18 +156,19 @@ void scatter(World& world, const Batch& batches, const std::vector<ScatterTarget
     if (world.is_server() && batches.x.size_per_replica() != target.to.x.size_per_replica())
       fail(ErrorCode::kUsage, "scatter() expected batches of {} values, the size of the workers' buffers, got {}",
            target.to.x.size_per_replica(), batches.x.size_per_replica());
-  labeled = labeled || batches.y || targets.front().to.y;  // a rank may have only one of the two
+  // Only the server's rank has the source labels, and only ranks with workers have buffers to receive them.
+  labeled = labeled || batches.y || targets.front().to.y;
 
   const BatchDelivery delivery(world, batches, targets, labeled);
   if (world.is_server()) delivery.deliver_on_server();
-  world.device().set_exclusive(false);
+  world.device().set_exclusive(false);  // the workers, which were idle, compute again from here on
   if (world.is_distributed()) delivery.deliver_to_other_ranks(compression);
 
-  const int64_t local = std::ssize(world.membership().local_workers());
+  const int64_t local_workers = std::ssize(world.membership().local_workers());
   for (const ScatterTarget& target : targets) {
     // Workers on the server's rank must see the same lossy values as remote ones.
-    if (world.is_server() && local > 0)
-      compression.round_trip(world.device(), Batch{target.to.x, {}}.replicas(0, local).x);
+    if (world.is_server() && local_workers > 0)
+      compression.round_trip(world.device(), Batch{target.to.x, {}}.replicas(0, local_workers).x);
     world.accounting().record_scatter(world.membership().owners(), target.to.x, labeled, compression);
   }
 }
@@ -168,9 +179,9 @@ std::vector<bool> gather(World& world, const Tensor& feedback, const Tensor& out
   if (world.is_server() && out.replicas < std::ssize(identity))
     fail(ErrorCode::kUsage, "gather() expected an output with a replica for each of {} workers, got {}",
          identity.size(), out.replicas);
-  const Tensor all = upload_feedback(world, feedback, out, {});
-  if (world.is_server())
-    world.device().run(ops::Mix{out.size_per_replica(), all.block(), out.block(), selection(identity)});
+  const Tensor gathered = upload_feedback(world, feedback, out, {});
+  if (world.is_server())  // Multiplying by the identity matrix copies each worker's row to `out`.
+    world.device().run(ops::Mix{out.size_per_replica(), gathered.block(), out.block(), selection(identity)});
   return world.router().screen_gradients("feedback", world.membership().owners(), out.block(), out.size_per_replica());
 }
 
@@ -184,27 +195,28 @@ void reduce(World& world, const Tensor& feedback, int64_t shift, float scale, co
     fail(ErrorCode::kUsage, "reduce() expected one weight for each of {} workers, got {}", N, weights.size());
   if (!weights.empty() && !(total > 0))
     fail(ErrorCode::kUsage, "reduce() expected the weights of the {} workers to have a positive sum, got {}", N, total);
-  const Tensor all = upload_feedback(world, feedback, sums, options);
+  const Tensor gathered = upload_feedback(world, feedback, sums, options);
   if (!world.is_server()) return;
-  const std::vector<bool> accepted =
-      world.router().screen_gradients("feedback", world.membership().owners(), all.block(), all.size_per_replica());
+  const std::vector<bool> accepted = world.router().screen_gradients("feedback", world.membership().owners(),
+                                                                     gathered.block(), gathered.size_per_replica());
 
-  auto rows = std::make_shared<ops::Mix::Rows>();
-  bool has_empty_row = false;  // a batch that no worker received
-  const double mean = total / static_cast<double>(N);
+  // Build a sparse matrix [batches, workers] whose row k sums the accepted feedback on batch k.
+  auto matrix = std::make_shared<ops::Mix::Rows>();
+  bool has_batch_without_feedback = false;
+  const double mean_weight = total / static_cast<double>(N);
   for (int64_t k = 0; k < sums.replicas; ++k) {
-    rows->begin.push_back(std::ssize(rows->column));
-    for (int64_t r = 0; r < N; ++r)
-      if (batch_of(r, shift, batches) == k && accepted[r]) {
-        rows->column.push_back(r);
-        rows->weight.push_back(weights.empty() ? scale : scale * static_cast<float>(weights.at(r) / mean));
-      }
-    has_empty_row = has_empty_row || rows->begin.back() == std::ssize(rows->column);
+    matrix->begin.push_back(std::ssize(matrix->column));
+    for (int64_t n = 0; n < N; ++n) {
+      if (batch_of(n, shift, batches) != k || !accepted[n]) continue;
+      matrix->column.push_back(n);
+      matrix->weight.push_back(weights.empty() ? scale : scale * static_cast<float>(weights.at(n) / mean_weight));
+    }
+    if (matrix->begin.back() == std::ssize(matrix->column)) has_batch_without_feedback = true;
   }
-  rows->begin.push_back(std::ssize(rows->column));
-  if (has_empty_row)
+  matrix->begin.push_back(std::ssize(matrix->column));
+  if (has_batch_without_feedback)  // aggregate() does not write the sums of empty rows, so zero them first.
     world.device().run(ops::Fill{.replicas = sums.replicas, .count = sums.size_per_replica(), .y = sums.block()});
-  aggregate(world.device(), options.aggregation, sums.size_per_replica(), all.block(), sums.block(), rows);
+  aggregate(world.device(), options.aggregation, sums.size_per_replica(), gathered.block(), sums.block(), matrix);
 }
 
 void send(World& world, int64_t worker, const Batch& batch, bool labeled, const Batch& to) {
@@ -219,6 +231,7 @@ void send(World& world, int64_t worker, const Batch& batch, bool labeled, const 
 Tensor recv(World& world, int64_t worker, const Tensor& feedback) {
   world.accounting().record_gather({worker}, feedback, {});
   const int rank = world.membership().rank_of(worker);
+  // Feedback on the server's rank needs no copy, unless screening (the check for NaN and infinity) may zero it.
   if (rank == kRoot && !world.screening()) return feedback;
   const int64_t floats = feedback.size_per_replica();
   float* const received = world.is_server() ? world.router().staging<float>(floats) : nullptr;
@@ -229,23 +242,26 @@ Tensor recv(World& world, int64_t worker, const Tensor& feedback) {
   return world.is_server() ? Tensor{received, 1, feedback.batch, feedback.shape, floats} : feedback;
 }
 
-void all_gather_bytes(const World& world, const void* values, void* all, size_t bytes, bool to_server_only) {
+void all_gather_bytes(const World& world, const void* values, void* gathered, size_t bytes, bool to_server_only) {
   if (world.loop().program_code == TrainingLoop::ProgramCode::kMethod)
     world.loop().note_outgoing("computed values that are read on the host, to everybody");
   std::vector<Communicator::Outgoing> out;
   std::vector<Communicator::Incoming> in;
   const auto* next_local = static_cast<const std::byte*>(values);
-  for (int64_t r = 0; r < std::ssize(world.membership().owners()); ++r) {
-    std::byte* const slot = static_cast<std::byte*>(all) + static_cast<size_t>(r) * bytes;
-    const int from = world.membership().owner_rank(r);
-    if (!to_server_only) expect_from(world.processes(), from, bytes);
+  const bool receives_here = world.is_server() || !to_server_only;
+  const int receiving_ranks = to_server_only ? 1 : world.processes().size();
+  // Each worker has a slot in `gathered`. Receive the slots of remote workers; fill and send those of local workers.
+  for (int64_t n = 0; n < std::ssize(world.membership().owners()); ++n) {
+    std::byte* const slot = static_cast<std::byte*>(gathered) + static_cast<size_t>(n) * bytes;
+    const int from = world.membership().owner_rank(n);
+    if (!to_server_only) expect_from(world.processes(), from, bytes);  // lets rank 0 relay the message
     if (from != world.processes().rank()) {
-      if (world.is_server() || !to_server_only) in.push_back({from, slot, bytes});
+      if (receives_here) in.push_back({from, slot, bytes});
       continue;
     }
     std::memcpy(slot, next_local, bytes);
     next_local += bytes;
-    for (int to = 0; to < (to_server_only ? 1 : world.processes().size()); ++to)
+    for (int to = 0; to < receiving_ranks; ++to)
       if (to != world.processes().rank() && world.processes().is_connected(to)) out.push_back({to, slot, bytes});
   }
   if (world.is_distributed()) world.processes().exchange(out, in);
@@ -254,15 +270,17 @@ void all_gather_bytes(const World& world, const void* values, void* all, size_t 
 bool any_about(const World& world, int64_t worker, bool flag) {
   Communicator& processes = world.processes();
   if (!world.screening()) return processes.any(flag);
-  uint8_t claim = flag;
+  // The ranks are not trusted, so the server asks only the rank that runs `worker`, and broadcasts the result.
+  uint8_t worker_flag = flag;
   std::vector<Communicator::Outgoing> out;
   std::vector<Communicator::Incoming> in;
-  if (const int rank = world.membership().rank_of(worker); rank != 0 && processes.is_connected(rank)) {
-    if (world.is_server()) in.push_back({rank, &claim, 1});
-    if (processes.rank() == rank) out.push_back({0, &claim, 1});
+  const int worker_rank = world.membership().rank_of(worker);
+  if (worker_rank != kRoot && processes.is_connected(worker_rank)) {
+    if (world.is_server()) in.push_back({.from = worker_rank, .data = &worker_flag, .bytes = 1});
+    if (processes.rank() == worker_rank) out.push_back({.to = kRoot, .data = &worker_flag, .bytes = 1});
     processes.exchange(out, in);
   }
-  return processes.broadcast(int64_t{flag || claim}) != 0;
+  return processes.broadcast(int64_t{flag || worker_flag}) != 0;
 }
 
 }  // namespace agon::collectives

@@ -18,7 +18,9 @@ int64_t kept_values(double fraction, int64_t values) {
 ops::Compress::Codec codec_of(Compression::Kind kind) {
   using Kind = Compression::Kind;
   using Codec = ops::Compress::Codec;
-  return kind == Kind::kBf16 ? Codec::kBf16 : kind == Kind::kInt8 ? Codec::kInt8 : Codec::kTopK;
+  if (kind == Kind::kBf16) return Codec::kBf16;
+  if (kind == Kind::kInt8) return Codec::kInt8;
+  return Codec::kTopK;
 }
 
 }  // namespace

@@ -36,16 +36,16 @@ void IterationRng::set_iteration(int64_t iteration) {
 
 void IterationRng::with_iteration(int64_t iteration, const std::function<void()>& body) {
   const int64_t current = iteration_;
-  const DrawCounts counts = std::exchange(draw_counts_, {});
+  const DrawCounts saved_counts = std::exchange(draw_counts_, {});
   if (iteration != current) set_iteration(iteration);
   try {
     body();
-  } catch (const ProcessFailure&) {  // Training continues after this error, and after no other.
+  } catch (const ProcessFailure&) {  // Training survives only this error, so only it requires restoring the counter.
     set_iteration(current);
     throw;
   }
   if (iteration != current) set_iteration(current);
-  draw_counts_ = counts;
+  draw_counts_ = saved_counts;
 }
 
 void IterationRng::with_fixed_numbers(const std::function<void()>& body) {
@@ -57,12 +57,13 @@ void IterationRng::with_fixed_numbers(const std::function<void()>& body) {
 }
 
 void IterationRng::for_steps(int64_t steps, const std::function<void(int64_t)>& body) {
+  // Let the device's counter number the steps of the whole run, so that every step gets other random numbers.
   device_iteration_.set(std::vector{static_cast<uint64_t>(iteration_ * steps)});
-  const DrawCounts before = draw_counts_;
+  const DrawCounts counts_before = draw_counts_;
   counts_steps_ = true;
   try {
     for (int64_t l = 0; l < steps; ++l) {
-      draw_counts_ = before;
+      draw_counts_ = counts_before;  // Every step uses the same keys, and so queues the same operations.
       body(l);
       device_->run(ops::Advance{device_iteration_.data()});
       device_->flush();
@@ -72,9 +73,10 @@ void IterationRng::for_steps(int64_t steps, const std::function<void(int64_t)>& 
     throw;
   }
   counts_steps_ = false;
-  const DrawCounts after = draw_counts_;
+  // Put the iteration back into the device's counter, but keep the draw counts, which set_iteration() clears.
+  const DrawCounts counts_after = draw_counts_;
   set_iteration(iteration_);
-  draw_counts_ = after;
+  draw_counts_ = counts_after;
 }
 
 RandomKey IterationRng::key(RandomStream stream, uint32_t draw, const uint32_t* ids) const {
@@ -82,10 +84,13 @@ RandomKey IterationRng::key(RandomStream stream, uint32_t draw, const uint32_t* 
 }
 
 RandomKey IterationRng::next(RandomKey key, bool on_server) {
-  constexpr int64_t kDraws = 255;  // A pass needs Network::kMaxRandomLayers values of RandomKey::draw.
+  // RandomKey::draw has room for only so many draws, because a forward pass needs Network::kMaxRandomLayers values of
+  // it. After that many, the draws start again from 0 with another seed.
+  constexpr int64_t kDrawsPerSeed = 255;
+  constexpr uint64_t kSeedIncrement = 0x9e3779b97f4a7c15;  // 2^64 / golden ratio, as in SplitMix64
   const int64_t count = draw_counts_[{static_cast<RandomStream>(key.stream), on_server}]++;
-  key.draw = static_cast<uint32_t>(count % kDraws);
-  key.seed += 0x9e3779b97f4a7c15 * static_cast<uint64_t>(count / kDraws);
+  key.draw = static_cast<uint32_t>(count % kDrawsPerSeed);
+  key.seed += kSeedIncrement * static_cast<uint64_t>(count / kDrawsPerSeed);
   return key;
 }
 

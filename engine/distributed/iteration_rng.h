@@ -29,16 +29,17 @@ class IterationRng {
   int64_t iteration() const { return iteration_; }
   /// Increments the counter on the host and on the device. Called by World::next_iteration().
   void advance();
-  /// Sets the counter, e.g. when resuming from a checkpoint, and begins to count its draws anew.
+  /// Sets the iteration counter, e.g. when resuming from a checkpoint, and resets the draw counts.
   void set_iteration(int64_t iteration);
-  /// Calls `body` with the random numbers of another iteration, from its first draws on.
+  /// Calls `body` with the random numbers of `iteration`, as if that had just begun, and then restores the counter.
   void with_iteration(int64_t iteration, const std::function<void()>& body);
   /// Calls `body` with keys that give the same numbers in every iteration.
   void with_fixed_numbers(const std::function<void()>& body);
-  /// Calls body(l) for l = 0 .. steps - 1, while the counter on the device counts these steps. They then queue equal
-  /// operations, which a GPU replays from one small graph.
+  /// Calls body(l) for l = 0 .. steps - 1, and advances the device's counter after each step. All steps can therefore
+  /// use the same keys and queue identical operations, which a GPU replays from one small CUDA graph.
   void for_steps(int64_t steps, const std::function<void(int64_t l)>& body);
-  /// Returns the `draws` of Shards::sample() for one batch in each of an iteration's `steps`.
+  /// Returns the `draws` argument of Shards::sample() for an iteration that takes one batch in each of `steps` steps.
+  /// That is `steps`, or 1 within for_steps(), where the device's counter already advances with each step.
   uint32_t draws(int64_t steps) const { return counts_steps_ ? 1 : static_cast<uint32_t>(steps); }
 
   /// Returns the key of the server's next draw from `stream` in this iteration.
@@ -56,7 +57,7 @@ class IterationRng {
   RandomKey worker_key(RandomStream stream, uint32_t draw = 0, int64_t first = 0) const;
   /// Returns the key for the draws of one worker, which need not be local.
   RandomKey key_for_worker(int64_t worker, RandomStream stream, uint32_t draw = 0) const;
-  /// Returns the keys of one worker's draw number `draw`, for a server that repeats it.
+  /// Returns the keys of draw number `draw` of `worker`, so that the server can reproduce its random numbers.
   KeySource keys_of_worker(int64_t worker, uint32_t draw) const {
     return [=, this](RandomStream stream) { return key_for_worker(worker, stream, draw); };
   }

@@ -11,7 +11,8 @@ namespace {
 /// the server.
 void check_worker_ids(std::vector<int64_t> list, int64_t workers) {
   std::ranges::sort(list);
-  if (!list.empty() && (list.front() < 0 || list.back() >= workers || std::ranges::adjacent_find(list) != list.end()))
+  const bool has_duplicates = std::ranges::adjacent_find(list) != list.end();
+  if (!list.empty() && (list.front() < 0 || list.back() >= workers || has_duplicates))
     fail(ErrorCode::kData, "expected distinct worker IDs from 0 to {}, got {} IDs from {} to {}", workers - 1,
          list.size(), list.front(), list.back());
 }
@@ -19,14 +20,16 @@ void check_worker_ids(std::vector<int64_t> list, int64_t workers) {
 }  // namespace
 
 Placement place_evenly(int64_t workers, int processes) {
-  const int first = processes > 1 && processes > workers ? 1 : 0;  // the first rank with workers
-  if (processes - first > workers)
+  // With more processes than workers, rank 0 runs only the server.
+  const int first_worker_rank = processes > 1 && processes > workers ? 1 : 0;
+  const int worker_ranks = processes - first_worker_rank;
+  if (worker_ranks > workers)
     fail(ErrorCode::kUsage,
          "the run has {} processes, but only a server and {} worker{}; start at most {} or use more workers", processes,
          workers, workers == 1 ? "" : "s", workers + 1);
   Placement placement;
   for (int64_t n = 0; n < workers; ++n)
-    placement.worker.push_back(first + static_cast<int>(n * (processes - first) / workers));
+    placement.worker.push_back(first_worker_rank + static_cast<int>(n * worker_ranks / workers));
   return placement;
 }
 
@@ -50,14 +53,15 @@ Placement place_listed(const std::vector<int64_t>& ranks, int64_t workers, int p
 
 Membership::Membership(Placement placement, int rank, int processes)
     : placement_(std::move(placement)), rank_(rank), processes_(processes) {
-  std::vector<int64_t> all(placement_.worker.size());
-  std::iota(all.begin(), all.end(), 0);
-  set_alive(std::move(all));
+  std::vector<int64_t> worker_ids(placement_.worker.size());
+  std::iota(worker_ids.begin(), worker_ids.end(), 0);
+  set_alive(std::move(worker_ids));
 }
 
 void Membership::set_alive(std::vector<int64_t> alive) {
   check_worker_ids(alive, workers());
   std::ranges::sort(alive);
+  // Normally every alive worker holds a model. If there are fewer models than workers, the survivors keep theirs.
   std::vector<int64_t> owners = alive;
   if (roaming()) {
     owners = owners_;
@@ -84,26 +88,28 @@ void Membership::set_owners(std::vector<int64_t> owners) {
 }
 
 std::vector<int64_t> Membership::halo_workers(const Neighbors& neighbors, int rank) const {
-  std::vector<int64_t> list;
-  for (size_t r = 0; r < owners().size(); ++r)
-    if (rank_of(owners()[r]) == rank)
-      for (int64_t other : neighbors[r])
-        if (owner_rank(other) != rank) list.push_back(owners()[other]);
-  std::sort(list.begin(), list.end());
-  list.erase(std::unique(list.begin(), list.end()), list.end());
-  return list;
+  std::vector<int64_t> remote_neighbors;
+  for (size_t index = 0; index < owners().size(); ++index) {
+    if (rank_of(owners()[index]) != rank) continue;
+    for (const int64_t neighbor : neighbors[index])
+      if (owner_rank(neighbor) != rank) remote_neighbors.push_back(owners()[neighbor]);
+  }
+  std::sort(remote_neighbors.begin(), remote_neighbors.end());
+  remote_neighbors.erase(std::unique(remote_neighbors.begin(), remote_neighbors.end()), remote_neighbors.end());
+  return remote_neighbors;
 }
 
 Neighbors Membership::replicas_of(const Neighbors& neighbors) const {
-  std::vector<int64_t> by_replica = local_workers();
-  for (const int64_t worker : halo_workers(neighbors)) by_replica.push_back(worker);
-  Neighbors local;
+  // The replicas are those of the local workers, followed by the copies of their remote neighbors (the halo).
+  std::vector<int64_t> worker_of_replica = local_workers();
+  for (const int64_t worker : halo_workers(neighbors)) worker_of_replica.push_back(worker);
+  Neighbors neighbor_replicas;
   for (const int64_t worker : local_workers()) {
-    std::vector<int64_t>& list = local.emplace_back(neighbors[owner_index(worker)]);
-    for (int64_t& other : list)
-      other = std::find(by_replica.begin(), by_replica.end(), owners()[other]) - by_replica.begin();
+    std::vector<int64_t>& list = neighbor_replicas.emplace_back(neighbors[owner_index(worker)]);
+    for (int64_t& neighbor : list)  // from an index into owners() to a replica index
+      neighbor = std::ranges::find(worker_of_replica, owners()[neighbor]) - worker_of_replica.begin();
   }
-  return local;
+  return neighbor_replicas;
 }
 
 }  // namespace agon

@@ -35,8 +35,8 @@ class Replica {
   int64_t index_ = -1;
 };
 
-/// Describes a communication graph: element i lists the neighbors of the i-th model owner, starting with i itself.
-/// All values are indices into Membership::owners().
+/// Describes a communication graph: element i lists the neighbors of worker i, starting with i itself. Workers are
+/// given as indices into Membership::owners(), the list of the workers that hold a model.
 using Neighbors = std::vector<std::vector<int64_t>>;
 
 /// Tracks which workers take part in a run and on which rank each one runs.
@@ -66,7 +66,7 @@ class Membership {
   /// Returns the index of `worker` in owners(), or -1 if it holds no model.
   int64_t owner_index(int64_t worker) const { return owner_index_[checked(worker)]; }
 
-  /// Returns the owners on this rank. Replica r of a batched model belongs to local_workers()[r].
+  /// Returns the IDs of this rank's workers that hold a model. Replica r of a batched model belongs to element r.
   const std::vector<int64_t>& local_workers() const { return local_workers_; }
   /// Returns the number of workers that run on this rank, alive or not.
   int64_t workers_of_rank() const { return std::ranges::count(placement_.worker, rank_); }
@@ -86,9 +86,10 @@ class Membership {
   /// Returns the halo of this rank: the sorted IDs of the remote workers that are neighbors of local ones. Copies of
   /// their models (halo replicas) follow the replicas of local_workers(). Empty in a single process.
   std::vector<int64_t> halo_workers(const Neighbors& neighbors) const { return halo_workers(neighbors, rank_); }
-  /// Returns the halo of `rank`.
+  /// Returns the sorted IDs of the workers that do not run on `rank`, but are neighbors of a worker that does.
   std::vector<int64_t> halo_workers(const Neighbors& neighbors, int rank) const;
-  /// Returns the neighbors of each local worker as replica indices into a batched model with halo replicas.
+  /// Returns the neighbors of each local worker as replica indices. A remote neighbor is represented by the local copy
+  /// of its model; see halo_workers().
   Neighbors replicas_of(const Neighbors& neighbors) const;
 
   /// Sets the alive workers (sorted) and removes the others from owners(). If `alive` is empty, owners() is unchanged,

@@ -7,36 +7,45 @@
 namespace agon {
 
 void MessageBatch::run_rooted(void (Transport::*collective)(std::byte*, std::span<const size_t>)) {
+  // One end of every message is rank 0, so the larger rank is the other end.
   const auto peer = [](const Message& message) { return std::max(message.from, message.to); };
-  std::vector<size_t> bytes(transport_.processes().size());
+  std::vector<size_t> bytes(transport_.processes().size());  // by rank, the size of its part of the buffer
   for (const Message& message : messages_) bytes[peer(message)] += message.bytes();
   // Rank 0's own part is not used. It is as large as the others, because ncclScatter and ncclGather need equal parts.
   bytes[0] = 0;
-  bytes[0] = std::ranges::max(bytes);
+  const size_t largest_part = std::ranges::max(bytes);
+  bytes[0] = largest_part;
+
+  // Rank 0's buffer holds the parts of all ranks, one after another. Any other rank's holds only its own part.
   std::vector<size_t> offsets(bytes.size());
   if (rank_ == 0) std::exclusive_scan(bytes.begin(), bytes.end(), offsets.begin(), size_t{0});
   std::byte* const buffer = reserve(rank_ == 0 ? offsets.back() + bytes.back() : bytes[rank_]);
   for (Message& message : messages_) {
-    if ((message.from == rank_) == (message.to == rank_)) continue;
+    const bool enters_or_leaves_rank = (message.from == rank_) != (message.to == rank_);
+    if (!enters_or_leaves_rank) continue;
     message.packed = buffer + offsets[peer(message)];
     offsets[peer(message)] += message.bytes();
   }
   pack();
-  if (bytes[0] > 0) (transport_.*collective)(buffer, bytes);
+  if (largest_part > 0) (transport_.*collective)(buffer, bytes);
   unpack();
 }
 
 void MessageBatch::broadcast() {
+  // The transport's broadcast reaches every rank. If some rank is not a receiver, send point to point instead.
   if (messages_.empty() || messages_.size() + 1 < connected_ranks(transport_.processes()).size()) return exchange();
-  Message own = rank_ == 0 ? messages_.front() : *std::ranges::find(messages_, rank_, &Message::to);
-  if (own.is_compressed()) own.packed = reserve(own.bytes());
-  messages_ = {own};
+  // All messages have the same content, so each rank needs to handle only one.
+  Message message = rank_ == 0 ? messages_.front() : *std::ranges::find(messages_, rank_, &Message::to);
+  if (message.is_compressed()) message.packed = reserve(message.bytes());
+  messages_ = {message};
   pack();
-  transport_.broadcast(own.packed ? own.packed : rank_ == 0 ? const_cast<void*>(own.source) : own.target, own.bytes());
+  void* const uncompressed = rank_ == 0 ? const_cast<void*>(message.source) : message.target;
+  transport_.broadcast(message.packed ? message.packed : uncompressed, message.bytes());
   unpack();
 }
 
 void MessageBatch::exchange() {
+  // Compressed messages pass through storage_. The others travel directly from their source to their target.
   const auto needs_packing = [&](const Message& message) {
     return message.is_compressed() && (message.from == rank_ || message.to == rank_);
   };
@@ -46,9 +55,13 @@ void MessageBatch::exchange() {
   std::vector<P2POp> ops;
   for (Message& message : messages_) {
     if (message.from == message.to || message.bytes() == 0) continue;
-    if (needs_packing(message)) message.packed = std::exchange(next, next + message.bytes());
-    ops.push_back({message.from, message.packed ? message.packed : message.source, message.to,
-                   message.packed ? message.packed : message.target, message.bytes()});
+    if (needs_packing(message)) {
+      message.packed = next;
+      next += message.bytes();
+    }
+    const void* const source = message.packed ? message.packed : message.source;
+    void* const target = message.packed ? message.packed : message.target;
+    ops.push_back({message.from, source, message.to, target, message.bytes()});
   }
   pack();
   if (!ops.empty()) transport_.batch_send_recv(ops);
@@ -62,25 +75,29 @@ std::byte* MessageBatch::reserve(size_t bytes) {
 }
 
 std::vector<MessageBatch::Message> MessageBatch::coalesced(bool outgoing) const {
-  const auto continues = [&](const Message& a, const Message& b) {
-    const auto follows = [&](const void* first, const void* second, size_t bytes) {
-      return first ? static_cast<const std::byte*>(first) + bytes == second : !second;
-    };
-    const size_t unpacked = static_cast<size_t>(a.rows * a.cols) * sizeof(float);
-    return a.cols == b.cols && a.compression.kind == b.compression.kind && follows(a.packed, b.packed, a.bytes()) &&
-           (!outgoing || follows(a.source, b.source, unpacked)) &&
-           (a.to != rank_ || follows(a.target, b.target, unpacked));
+  // Returns whether `second` begins where the `bytes` bytes at `first` end, or both are null.
+  const auto is_adjacent = [](const void* first, const void* second, size_t bytes) {
+    return first ? static_cast<const std::byte*>(first) + bytes == second : !second;
   };
-  std::vector<Message> list;
+  // Returns whether `b` has the format of `a`, and directly follows `a` in every buffer that this rank accesses.
+  const auto can_merge = [&](const Message& a, const Message& b) {
+    if (a.cols != b.cols || a.compression.kind != b.compression.kind) return false;
+    const size_t unpacked_bytes = static_cast<size_t>(a.rows * a.cols) * sizeof(float);
+    if (outgoing && !is_adjacent(a.source, b.source, unpacked_bytes)) return false;
+    if (a.to == rank_ && !is_adjacent(a.target, b.target, unpacked_bytes)) return false;
+    return is_adjacent(a.packed, b.packed, a.bytes());
+  };
+  std::vector<Message> merged;
   for (const Message& message : messages_) {
+    if ((outgoing ? message.from : message.to) != rank_) continue;
     const bool is_local_copy = outgoing && message.from == message.to && message.source != message.target;
-    if ((outgoing ? message.from : message.to) != rank_ || !(message.packed || is_local_copy)) continue;
-    if (!list.empty() && continues(list.back(), message))
-      list.back().rows += message.rows;
+    if (!message.packed && !is_local_copy) continue;  // nothing to pack, unpack or copy
+    if (!merged.empty() && can_merge(merged.back(), message))
+      merged.back().rows += message.rows;
     else
-      list.push_back(message);
+      merged.push_back(message);
   }
-  return list;
+  return merged;
 }
 
 void MessageBatch::pack() {

@@ -55,10 +55,12 @@ class MessageBatch {
     bool is_compressed() const { return compression.kind != Compression::Kind::kNone; }
   };
 
+  /// Packs the messages into one part per rank, runs `collective` (a scatter from or a gather to rank 0), and unpacks.
   void run_rooted(void (Transport::*collective)(std::byte*, std::span<const size_t>));
   /// Returns the start of storage_, which has at least `bytes` bytes.
   std::byte* reserve(size_t bytes);
-  /// Returns the messages that this rank sends (or receives), with those that are adjacent in memory joined.
+  /// Returns the messages that this rank must pack (if `outgoing`) or unpack. Messages that are adjacent in memory are
+  /// merged, so that one device operation handles them.
   std::vector<Message> coalesced(bool outgoing) const;
   /// Queues the packing of outgoing messages, and the copies within this rank.
   void pack();

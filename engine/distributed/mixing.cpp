@@ -39,22 +39,24 @@ Mixing Mixing::permutation(const std::vector<int64_t>& source) {
 }
 
 Mixing Mixing::average(int64_t workers, const std::vector<double>& weights, const std::vector<bool>& receives) {
-  for (const auto given : {std::ssize(weights), std::ssize(receives)})
-    if (given > 0 && given != workers)
-      fail(ErrorCode::kUsage, "Mixing::average() expected one entry for each of {} workers, got {}", workers, given);
+  for (const auto length : {std::ssize(weights), std::ssize(receives)})
+    if (length > 0 && length != workers)
+      fail(ErrorCode::kUsage, "Mixing::average() expected one entry for each of {} workers, got {}", workers, length);
   const auto weight = [&](int64_t j) { return weights.empty() ? 1.0 : weights[j]; };
   double total = 0;
   for (int64_t j = 0; j < workers; ++j) total += weight(j);
   if (!(total > 0))
     fail(ErrorCode::kUsage, "Mixing::average() expected the weights of the {} workers to have a positive sum, got {}",
          workers, total);
-  ops::Mix::Rows mean, rows{.begin = {0}};
+  ops::Mix::Rows mean;  // a single sparse row of the normalized weights
   for (int64_t j = 0; j < workers; ++j)
     if (weight(j) > 0) {
       mean.column.push_back(j);
       mean.weight.push_back(static_cast<float>(weight(j) / total));
     }
   mean.begin = {0, std::ssize(mean.column)};
+  // Every receiver's row is a copy of the mean. The other rows stay empty, so their workers keep their models.
+  ops::Mix::Rows rows{.begin = {0}};
   for (int64_t i = 0; i < workers; ++i) {
     if (receives.empty() || receives[i]) {
       std::ranges::copy(mean.column, std::back_inserter(rows.column));
@@ -71,11 +73,13 @@ Mixing Mixing::gossip(const std::vector<int64_t>& target) {
   ops::Mix::Rows rows{.begin = {0}};
   const auto workers = static_cast<int64_t>(target.size());
   for (int64_t i = 0; i < workers; ++i) {
+    // Row i has equal weights for worker i itself and for every worker that sends to it.
     rows.column.push_back(i);
     for (int64_t j = 0; j < workers; ++j)
       if (j != i && target[j] == i) rows.column.push_back(j);
     const auto end = static_cast<int64_t>(rows.column.size());
-    rows.weight.resize(rows.column.size(), 1.f / static_cast<float>(end - rows.begin.back()));
+    const int64_t terms = end - rows.begin.back();
+    rows.weight.resize(rows.column.size(), 1.f / static_cast<float>(terms));
     rows.begin.push_back(end);
   }
   return Mixing(std::move(rows));
@@ -83,13 +87,16 @@ Mixing Mixing::gossip(const std::vector<int64_t>& target) {
 
 // NOLINTNEXTLINE(bugprone-exception-escape): this is MD-GAN's SWAP(), not a swap of two objects
 Mixing Mixing::swap(const std::vector<int64_t>& target) {
+  // Invert `target`: source[j] is the last worker that sends to j, or j itself if nobody does.
   std::vector<int64_t> source(target.size());
   std::iota(source.begin(), source.end(), 0);
   for (int64_t i = 0; i < std::ssize(target); ++i)
     if (target[i] != i) source[target[i]] = i;
   Mixing mixing = permutation(source);
-  for (int64_t i = 0; i < std::ssize(target); ++i)
-    if (target[i] != i && source[target[i]] != i) mixing.overwritten_.emplace_back(i, target[i]);
+  for (int64_t i = 0; i < std::ssize(target); ++i) {
+    const bool is_discarded = target[i] != i && source[target[i]] != i;  // a later sender has the same target
+    if (is_discarded) mixing.overwritten_.emplace_back(i, target[i]);
+  }
   return mixing;
 }
 
@@ -98,18 +105,25 @@ bool Mixing::identity_row(int64_t row) const { return keeps_row(*rows_, row, /*i
 std::vector<int64_t> gossip_targets(int64_t workers, HostRandom& random, const std::vector<int64_t>& taken) {
   std::vector<int64_t> target;
   for (int64_t i = 0; i < workers; ++i) {
+    if (workers < 2) {  // A single worker has nobody else to send to.
+      target.push_back(0);
+      continue;
+    }
     std::vector<int64_t> excluded{i};
     if (!taken.empty() && workers > 2) excluded.push_back(taken[i]);
     std::sort(excluded.begin(), excluded.end());
-    int64_t other = workers < 2 ? 0 : random.randint(workers - std::ssize(excluded));
-    for (const int64_t skipped : excluded) other += workers > 1 && other >= skipped ? 1 : 0;
+    // Draw uniformly among the allowed workers, and turn that position into an index by skipping the excluded ones.
+    int64_t other = random.randint(workers - std::ssize(excluded));
+    for (const int64_t skipped : excluded)
+      if (other >= skipped) ++other;
     target.push_back(other);
   }
   return target;
 }
 
 std::vector<int64_t> detail::swap_targets(SwapKind kind, int64_t workers, HostRandom& random) {
-  std::vector<int64_t> target(workers), order(workers);
+  std::vector<int64_t> target(workers);
+  std::vector<int64_t> order(workers);
   std::iota(target.begin(), target.end(), 0);
   std::iota(order.begin(), order.end(), 0);
   if (workers < 2) return target;

@@ -45,7 +45,7 @@ class Mixing {
   const ops::SparseRows& rows() const { return *rows_; }
   /// Returns rows() with shared ownership, for ops::Mix.
   std::shared_ptr<const ops::SparseRows> shared_rows() const { return rows_; }
-  /// Returns the only row of the mean if this comes from average(), even if no worker receives it; otherwise no rows.
+  /// Returns the weights of the mean as a single row if the matrix comes from average(), and no rows otherwise.
   const ops::SparseRows& mean() const { return *mean_; }
   /// Returns the (sender, receiver) pairs of models that swap() sends but the receiver discards. They count as traffic.
   const std::vector<std::pair<int64_t, int64_t>>& overwritten() const { return overwritten_; }

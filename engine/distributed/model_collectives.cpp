@@ -1,4 +1,4 @@
-// The collectives on the replicas of models. Router has the stages that they consist of.
+// The collectives on the replicas of models. They are built from the stages in router.h: screen, combine and deliver.
 #include "engine/distributed/collectives.h"
 
 #include <algorithm>
@@ -13,7 +13,7 @@
 namespace agon::collectives {
 namespace {
 
-/// Throws Error(kUsage) unless the workers hold `models`.
+/// Throws Error(kUsage) if `models` belongs to the server instead of the workers. `call` names the caller.
 void check_workers_model(const char* call, const BatchedModel& models) {
   if (models.on_server())
     fail(ErrorCode::kUsage, "{}() expected a model of the workers, got the server's {}", call, models.network().name());
@@ -22,13 +22,15 @@ void check_workers_model(const char* call, const BatchedModel& models) {
 /// Throws Error(kUsage) unless `call` can copy between the server's model `server` and the workers' `models`.
 void check_pair(const char* call, const BatchedModel& server, const BatchedModel& models) {
   check_workers_model(call, models);
-  const Network &one = server.network(), &other = models.network();
+  const Network& server_network = server.network();
+  const Network& worker_network = models.network();
   if (!server.on_server())
-    fail(ErrorCode::kUsage, "{}() expected a model of the server, got the workers' {}", call, one.name());
-  if (one.parameters() != other.parameters() || one.state() != other.state())
+    fail(ErrorCode::kUsage, "{}() expected a model of the server, got the workers' {}", call, server_network.name());
+  if (server_network.parameters() != worker_network.parameters() || server_network.state() != worker_network.state())
     fail(ErrorCode::kUsage,
-         "{}() expected the same network on both sides, got the {} and the {}, with {} and {} values", call, one.name(),
-         other.name(), one.parameters() + one.state(), other.parameters() + other.state());
+         "{}() expected the same network on both sides, got the {} and the {}, with {} and {} values", call,
+         server_network.name(), worker_network.name(), server_network.parameters() + server_network.state(),
+         worker_network.parameters() + worker_network.state());
 }
 
 /// Throws Error(kUsage) unless `matrix` can be applied to `models`.
@@ -47,7 +49,8 @@ void reset_changed(BatchedModel& models, const ops::Mix::Rows& matrix, const Mem
   const ModelArrays arrays = ModelArrays::of(models, /*with_optimizer_state=*/true);
   std::vector<int32_t> steps = models.optimizer().step_counts();
   for (int64_t r = 0; r < std::ssize(membership.local_workers()); ++r) {
-    if (keeps_row(matrix, membership.owner_index(membership.local_workers()[r]), /*in_place=*/true)) continue;
+    const int64_t matrix_row = membership.owner_index(membership.local_workers()[r]);
+    if (keeps_row(matrix, matrix_row, /*in_place=*/true)) continue;
     for (const auto& [rows, count] : {arrays.moment1, arrays.moment2})
       if (count > 0) models.device().run(ops::Fill{.replicas = 1, .count = count, .y = {rows.at(r), count}});
     steps.at(r) = 0;
@@ -66,21 +69,23 @@ void exchange(World& world, BatchedModel& models, SwapKind kind, OptimizerState 
 void mix(World& world, BatchedModel& models, const Mixing& matrix, MessageKind kind, Route route,
          OptimizerState optimizer_state, Precision precision) {
   check_mixing(models, matrix, world.membership());
-  const bool transfers = optimizer_state == OptimizerState::kTransfer;
-  const std::vector<int64_t>& begin = matrix.rows().begin;
-  const bool averages =
-      std::ranges::adjacent_find(begin, [](int64_t a, int64_t b) { return b - a > 1; }) != begin.end();
-  const ModelArrays arrays = ModelArrays::of(models, transfers);
+  const bool with_optimizer_state = optimizer_state == OptimizerState::kTransfer;
+  // The matrix averages models if some row has several terms. Otherwise it only copies them.
+  const std::vector<int64_t>& row_starts = matrix.rows().begin;
+  const auto has_several_terms = [](int64_t row_begin, int64_t row_end) { return row_end - row_begin > 1; };
+  const bool averages = std::ranges::adjacent_find(row_starts, has_several_terms) != row_starts.end();
+  const ModelArrays arrays = ModelArrays::of(models, with_optimizer_state);
 
+  // With untrusted workers, the server first takes copies of the models, and removes invalid ones from the matrix.
   Router::Models sent = world.router().of_owners(arrays, precision);
-  const std::shared_ptr<const ops::Mix::Rows> accepted = world.router().screen_mixing(sent, models, matrix);
-  std::optional<int> root;
-  if (route == Route::kServer && !sent.is_copy) root = Membership::server_rank();
-  world.router().mix(sent, arrays, accepted, averages, root);
+  const std::shared_ptr<const ops::Mix::Rows> valid_matrix = world.router().screen_mixing(sent, models, matrix);
+  std::optional<int> summing_rank;
+  if (route == Route::kServer && !sent.is_copy) summing_rank = Membership::server_rank();
+  world.router().mix(sent, arrays, valid_matrix, averages, summing_rank);
 
-  if (averages) models.find_singular_vectors();
-  if (optimizer_state == OptimizerState::kReset) reset_changed(models, *accepted, world.membership());
-  world.accounting().record_mix(matrix, models.model_floats(transfers), precision, kind, route);
+  if (averages) models.find_singular_vectors();  // Averaged singular vectors do not fit the averaged weights.
+  if (optimizer_state == OptimizerState::kReset) reset_changed(models, *valid_matrix, world.membership());
+  world.accounting().record_mix(matrix, models.model_floats(with_optimizer_state), precision, kind, route);
 }
 
 void average(World& world, BatchedModel& models, const Mixing& matrix, BatchedModel& server, MessageKind kind,
@@ -89,15 +94,18 @@ void average(World& world, BatchedModel& models, const Mixing& matrix, BatchedMo
   check_mixing(models, matrix, world.membership());
   const ops::Mix::Rows& rows = matrix.rows();
   std::vector<Router::Target> receivers;
-  for (int64_t i = 0; i < matrix.workers(); ++i)
-    if (rows.begin[i + 1] > rows.begin[i])
-      receivers.push_back({0, world.router().location_of(world.membership().owners()[i])});
+  for (int64_t i = 0; i < matrix.workers(); ++i) {
+    const bool receives_mean = rows.begin[i + 1] > rows.begin[i];
+    if (receives_mean)
+      receivers.push_back({.model = 0, .to = world.router().location_of(world.membership().owners()[i])});
+  }
   const std::vector<int64_t>& senders = matrix.mean().column;
   const int64_t terms = std::ssize(senders);
   if (terms == 0) fail(ErrorCode::kUsage, "average() expected a matrix from Mixing::average(); use mix() for others");
   const ModelArrays arrays = ModelArrays::of(models, options.with_optimizer_state);
   const ModelArrays last_average = ModelArrays::of(server, /*with_optimizer_state=*/false);
 
+  // Average only the models that the server accepts as valid, and renormalize their weights if it has dropped any.
   Router::Models sent = world.router().of_owners(arrays, options.precision);
   const std::vector<bool> accepted = world.router().screen(sent, senders, models);
   ops::Mix::Rows mean;
@@ -106,21 +114,27 @@ void average(World& world, BatchedModel& models, const Mixing& matrix, BatchedMo
       mean.column.push_back(senders[e]);
       mean.weight.push_back(matrix.mean().weight[e]);
     }
-  if (const float total = std::accumulate(mean.weight.begin(), mean.weight.end(), 0.f); std::ssize(mean.column) < terms)
+  if (std::ssize(mean.column) < terms) {
+    const float total = std::accumulate(mean.weight.begin(), mean.weight.end(), 0.f);
     for (float& weight : mean.weight) weight /= total;
-  if (mean.column.empty()) {  // The last average takes the first sender's place, with new optimizer state.
+  }
+  // If all models were dropped, keep the previous average: put it, with new optimizer state, in the first sender's row.
+  if (mean.column.empty()) {
     reinitialize(models, sent.arrays, 0);
     copy_rows(world.device(), last_average, sent.arrays, {0});
     mean.column = {senders.front()};
     mean.weight = {1.f};
   }
   mean.begin = {0, std::ssize(mean.column)};
+
+  // Compute the mean on the server, store it in the server's model, and send it to the receivers.
   const Router::Models result = world.router().combine(sent, mean, {Membership::server_rank()}, options.aggregation);
   if (world.is_server()) copy_rows(world.device(), result.arrays, last_average, {0});
   world.router().deliver(result, arrays, receivers);
 
-  if (terms > 1 || world.screening() ||
-      options.aggregation.rule != Aggregation::Rule::kMean) {  // unless it is a plain copy
+  // Spectral normalization needs new singular vectors, unless the mean is just a copy of one model.
+  const bool is_plain_copy = terms == 1 && !world.screening() && options.aggregation.rule == Aggregation::Rule::kMean;
+  if (!is_plain_copy) {
     models.find_singular_vectors();
     server.find_singular_vectors();
   }
@@ -133,9 +147,12 @@ void send(World& world, int64_t worker, BatchedModel& server, BatchedModel& mode
   check_pair("send", server, models);
   const ModelArrays from = ModelArrays::of(server, /*with_optimizer_state=*/false);
   world.router().round_to(precision, Router::Leg::kDownload, from, server.replicas());
-  world.router().deliver(
-      {.arrays = from, .at = {{Membership::server_rank(), 0}}, .precision = precision, .is_copy = true},
-      ModelArrays::of(models, /*with_optimizer_state=*/false), {{0, world.router().location_of(worker)}});
+  const Router::Models sent{.arrays = from,
+                            .at = {{.rank = Membership::server_rank(), .replica = 0}},
+                            .precision = precision,
+                            .is_copy = true};
+  world.router().deliver(sent, ModelArrays::of(models, /*with_optimizer_state=*/false),
+                         {{.model = 0, .to = world.router().location_of(worker)}});
   world.accounting().record_model(kServer, worker, models.model_floats(/*with_optimizer_state=*/false), precision,
                                   kind);
 }
@@ -146,6 +163,7 @@ void recv(World& world, int64_t worker, BatchedModel& models, BatchedModel& serv
   const int64_t sender = world.membership().owner_index(worker);
   Router::Models sent = world.router().of_owners(ModelArrays::of(models, /*with_optimizer_state=*/false), precision);
   const bool accepted = world.router().screen(sent, {sender}, models).front();
+  // A "sum" of this one model, computed on the server, brings the model there.
   const Router::Models received = world.router().combine(sent, *selection({sender}), {Membership::server_rank()});
   if (world.is_server() && accepted)
     copy_rows(world.device(), received.arrays, ModelArrays::of(server, /*with_optimizer_state=*/false), {0});
@@ -155,34 +173,43 @@ void recv(World& world, int64_t worker, BatchedModel& models, BatchedModel& serv
 
 void all_reduce(World& world, BatchedModel& models) {
   check_workers_model("all_reduce", models);
-  const int64_t P = models.network().parameters();
-  const int64_t N = std::ssize(world.membership().owners());
+  const int64_t parameters = models.network().parameters();
+  const int64_t workers = std::ssize(world.membership().owners());
   const ReplicaRows<float> gradients(models.gradients(), models.replicas());
-  const ModelArrays arrays{.weights = {gradients, P}};
+  const ModelArrays arrays{.weights = {gradients, parameters}};  // The router moves gradients as if they were weights.
   Router::Models sent = world.router().of_owners(arrays);
   world.router().screen_gradients(models.network().name() + " gradients", sent);
-  if (sent.is_copy || world.all_reduce_order() == AllReduceOrder::kOrdered || !world.transport().has_all_reduce()) {
-    world.router().mix(sent, arrays, Mixing::average(N).shared_rows(), /*averages=*/true,
-                       world.membership().owner_rank(0));
-  } else {  // each rank contributes the terms of its own workers
-    const int64_t local = std::ssize(world.membership().local_workers());
-    const StridedPtr<float> mean{world.router().staging<float>(P), P};
-    ops::Mix::Rows terms{{0, local}, std::vector<int64_t>(local), std::vector(local, 1.f / static_cast<float>(N))};
-    std::iota(terms.column.begin(), terms.column.end(), 0);
-    if (local > 0)
-      world.device().run(ops::Mix{P, gradients, mean, std::make_shared<const ops::Mix::Rows>(std::move(terms))});
+  // `is_copy` means that the server has collected the gradients to check them, so it also sums them.
+  const bool sums_in_worker_order =
+      sent.is_copy || world.all_reduce_order() == AllReduceOrder::kOrdered || !world.transport().has_all_reduce();
+  if (sums_in_worker_order) {
+    world.router().mix(sent, arrays, Mixing::average(workers).shared_rows(), /*averages=*/true,
+                       /*root=*/world.membership().owner_rank(0));
+  } else {
+    // Each rank sums its own workers' share of the mean, and the transport sums over the ranks.
+    const int64_t local_workers = std::ssize(world.membership().local_workers());
+    const StridedPtr<float> mean{world.router().staging<float>(parameters), parameters};
+    ops::Mix::Rows share{.begin = {0, local_workers},
+                         .column = std::vector<int64_t>(local_workers),
+                         .weight = std::vector(local_workers, 1.f / static_cast<float>(workers))};
+    std::iota(share.column.begin(), share.column.end(), 0);
+    if (local_workers > 0)
+      world.device().run(
+          ops::Mix{parameters, gradients, mean, std::make_shared<const ops::Mix::Rows>(std::move(share))});
     else
-      world.device().run(ops::Fill{1, P, mean});
-    world.transport().all_reduce(mean.data, P);
-    if (local > 0) world.device().run(ops::Mix{P, mean, gradients, selection(std::vector<int64_t>(local, 0))});
+      world.device().run(ops::Fill{.replicas = 1, .count = parameters, .y = mean});
+    world.transport().all_reduce(mean.data, parameters);
+    if (local_workers > 0)  // Copy the mean to every local replica.
+      world.device().run(ops::Mix{parameters, mean, gradients, selection(std::vector<int64_t>(local_workers, 0))});
   }
-  world.accounting().record_all_reduce(P);
+  world.accounting().record_all_reduce(parameters);
 }
 
 void broadcast(World& world, const BatchedModel& server, BatchedModel& models, MessageKind kind, Precision precision) {
   check_pair("broadcast", server, models);
-  const auto copies = selection(std::vector<int64_t>(models.replicas(), 0));
-  const ModelArrays from = ModelArrays::of(server, false), to = ModelArrays::of(models, false);
+  const auto copy_first_row = selection(std::vector<int64_t>(models.replicas(), 0));
+  const ModelArrays from = ModelArrays::of(server, /*with_optimizer_state=*/false);
+  const ModelArrays to = ModelArrays::of(models, /*with_optimizer_state=*/false);
   std::set<int> receivers;
   for (const int64_t worker : world.membership().owners()) receivers.insert(world.membership().rank_of(worker));
   receivers.erase(Membership::server_rank());
@@ -191,8 +218,8 @@ void broadcast(World& world, const BatchedModel& server, BatchedModel& models, M
     if (count == 0 || (to.*array).count == 0) continue;
     const ReplicaRows<float>& target = (to.*array).rows;
     StridedPtr<float> source{(from.*array).rows.data, count};
-    if (world.is_server() && world.is_distributed() &&
-        precision == Precision::kBf16) {  // round a copy, not the server's model
+    // Round a copy to bfloat16 before sending, so that the server's own model keeps its precision.
+    if (world.is_server() && world.is_distributed() && precision == Precision::kBf16) {
       source.data = world.router().staging<float>(count);
       world.device().copy(source.data, (from.*array).rows.data, static_cast<size_t>(count) * sizeof(float));
       world.router().round_to(precision, Router::Leg::kDownload, {.weights = {{source, 1}, count}}, 1);
@@ -203,8 +230,10 @@ void broadcast(World& world, const BatchedModel& server, BatchedModel& models, M
       messages.add(Membership::server_rank(), source.data, rank,
                    rank == world.processes().rank() ? target.at(0) : nullptr, 1, count);
     messages.broadcast();
-    if (models.replicas() > (world.is_server() ? 0 : 1))
-      world.device().run(ops::Mix{count, world.is_server() ? source : StridedPtr<float>(target), target, copies});
+    // Fill the local replicas: on the server's rank from its model, and elsewhere from the first replica.
+    const int64_t filled_replicas = world.is_server() ? 0 : 1;
+    const StridedPtr<float> local_source = world.is_server() ? source : StridedPtr<float>(target);
+    if (models.replicas() > filled_replicas) world.device().run(ops::Mix{count, local_source, target, copy_first_row});
   }
   world.router().round_to(precision, Router::Leg::kDownload, to, models.replicas());
   world.accounting().record_broadcast(models.model_floats(/*with_optimizer_state=*/false), precision, kind);

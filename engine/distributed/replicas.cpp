@@ -9,7 +9,8 @@
 namespace agon {
 namespace {
 
-/// Returns the weights and state that `worker` sends to the server, and empty vectors on the other ranks.
+/// Sends the weights and state of the model of `worker` to the server. Returns them on the server's rank, and empty
+/// vectors on the other ranks. Collective.
 GeneratorWeights receive_weights(const World& world, const BatchedModel& models, int64_t worker) {
   const Replica replica = world.membership().replica_of(worker);
   GeneratorWeights weights;
@@ -20,8 +21,8 @@ GeneratorWeights receive_weights(const World& world, const BatchedModel& models,
   std::vector<Communicator::Incoming> in;
   for (std::vector<float>* values : {&weights.weights, &weights.state}) {
     if (world.is_server()) {
-      values->resize(
-          static_cast<size_t>(values == &weights.weights ? models.network().parameters() : models.network().state()));
+      const int64_t count = values == &weights.weights ? models.network().parameters() : models.network().state();
+      values->resize(static_cast<size_t>(count));
       in.push_back({rank, values->data(), values->size() * sizeof(float)});
     } else if (replica) {
       out.push_back({Membership::server_rank(), values->data(), values->size() * sizeof(float)});
@@ -40,11 +41,16 @@ void copy_replicas(const BatchedModel& from, BatchedModel& to, const std::vector
 }
 
 void copy_model(World& world, BatchedModel& models, int64_t from, Replica source, int64_t to, Replica target) {
-  const ModelArrays arrays = ModelArrays::of(models, true, /*with_rates=*/!world.screening());
-  Router::Models sent{arrays, {{world.membership().rank_of(from), source}}, {from}};
+  // Untrusted workers do not pass on their learning rates.
+  const ModelArrays arrays = ModelArrays::of(models, /*with_optimizer_state=*/true, /*with_rates=*/!world.screening());
+  Router::Models sent{
+      .arrays = arrays, .at = {{.rank = world.membership().rank_of(from), .replica = source}}, .workers = {from}};
   world.router().screen_or_replace(sent, models);
-  world.router().deliver(sent, arrays, {{0, {world.membership().rank_of(to), target}}});
-  if (!target || !models.trains() || arrays.rates.count > 0) return;
+  world.router().deliver(sent, arrays,
+                         {{.model = 0, .to = {.rank = world.membership().rank_of(to), .replica = target}}});
+  // If the learning rate was not copied, the receiver takes it from the optimizer's options.
+  const bool needs_learning_rate = target && models.trains() && arrays.rates.count == 0;
+  if (!needs_learning_rate) return;
   const auto rate = static_cast<float>(models.optimizer().options().learning_rate);
   world.device().upload(models.optimizer().learning_rates_ptr().at(target.index()), &rate, sizeof(rate));
 }
@@ -52,10 +58,11 @@ void copy_model(World& world, BatchedModel& models, int64_t from, Replica source
 void migrate_models(World& world, BatchedModel& models, std::vector<int64_t> new_owners, bool with_optimizer_state) {
   const ModelArrays arrays = ModelArrays::of(models, with_optimizer_state, /*with_rates=*/!world.screening());
   std::vector<Router::Target> targets;
-  int64_t arriving = 0;
+  int64_t arriving = 0;  // number of models that this rank will hold
   for (const int64_t worker : new_owners) {
     const int rank = world.membership().rank_of(worker);
-    targets.push_back({std::ssize(targets), {rank, rank == world.processes().rank() ? arriving++ : -1}});
+    const Replica replica = rank == world.processes().rank() ? arriving++ : -1;
+    targets.push_back({.model = std::ssize(targets), .to = {.rank = rank, .replica = replica}});
   }
   Router::Models sent = world.router().of_owners(arrays);
   world.router().screen_or_replace(sent, models);
@@ -66,27 +73,35 @@ void migrate_models(World& world, BatchedModel& models, std::vector<int64_t> new
 }
 
 void update_halo(World& world, const Neighbors& neighbors, BatchedModel& models) {
-  const Membership& workers = world.membership();
-  const ModelArrays arrays = ModelArrays::of(models, true, /*with_rates=*/true);
+  const Membership& membership = world.membership();
+  const ModelArrays arrays = ModelArrays::of(models, /*with_optimizer_state=*/true, /*with_rates=*/true);
   Router::Models sent = world.router().of_owners(arrays);
-  // The owners get their screened models back, because neighbors in the same process read them directly.
+  // Each worker gets its own model back, because the server may have replaced an invalid one, and neighbors in the same
+  // process read the model directly.
   std::vector<Router::Target> targets;
-  for (const Router::Location& own : sent.at) targets.push_back({std::ssize(targets), own});
-  for (int to = 0; to < world.processes().size(); ++to)
-    for (int64_t slot = std::ssize(workers.local_workers()); const int64_t worker : workers.halo_workers(neighbors, to))
-      targets.push_back({workers.owner_index(worker), {to, slot++}});
+  for (const Router::Location& origin : sent.at) targets.push_back({.model = std::ssize(targets), .to = origin});
+  // Each rank gets copies of its workers' remote neighbors, in the replicas after those of its own workers.
+  for (int rank = 0; rank < world.processes().size(); ++rank) {
+    int64_t next_replica = std::ssize(membership.local_workers());
+    for (const int64_t worker : membership.halo_workers(neighbors, rank))
+      targets.push_back({.model = membership.owner_index(worker), .to = {.rank = rank, .replica = next_replica++}});
+  }
   world.router().screen_or_replace(sent, models);
   world.router().deliver(sent, arrays, targets);
 }
 
 GeneratorWeights fetch_model(const World& world, const BatchedModel& models, int64_t worker) {
   if (!world.screening()) return receive_weights(world, models, worker);
+  // Workers are untrusted: try one after another, beginning with `worker`, until one sends a finite model.
   const std::vector<int64_t>& owners = world.membership().owners();
   GeneratorWeights weights;
   for (size_t i = 0; i < owners.size(); ++i) {
-    const int64_t candidate = owners[(static_cast<size_t>(world.membership().owner_index(worker)) + i) % owners.size()];
+    const size_t index = (static_cast<size_t>(world.membership().owner_index(worker)) + i) % owners.size();
+    const int64_t candidate = owners[index];
     weights = receive_weights(world, models, candidate);
-    if (world.processes().broadcast(int64_t{all_finite(weights.weights) && all_finite(weights.state)})) break;
+    const bool is_finite = all_finite(weights.weights) && all_finite(weights.state);
+    const bool server_accepts = world.processes().broadcast(int64_t{is_finite}) != 0;
+    if (server_accepts) break;
     if (world.is_server()) world.screening()->record_drop(candidate, models.network().name() + " weights");
   }
   return weights;

@@ -20,17 +20,18 @@ void copy_replicas(const BatchedModel& from, BatchedModel& to, const std::vector
                    bool with_optimizer_state);
 
 /// Copies the model and optimizer state of worker `from` to worker `to`. `source` and `target` are their replicas on
-/// this rank, if any. Not recorded.
+/// this rank, if any. The copy does not count as simulated traffic.
 void copy_model(World& world, BatchedModel& models, int64_t from, Replica source, int64_t to, Replica target);
-/// Moves the i-th discriminator from its owner to new_owners[i], records that, and updates World::membership() and the
-/// replicas of `models`.
+/// Moves the i-th discriminator from its current worker to worker new_owners[i], and records the traffic. Updates
+/// World::membership() and the number of replicas of `models` to match.
 void migrate_models(World& world, BatchedModel& models, std::vector<int64_t> new_owners, bool with_optimizer_state);
 /// Performs the neighbor (halo) exchange: copies the models and optimizer state of Membership::halo_workers() to the
-/// halo replicas of `models`. Not recorded; see Accounting::record_neighbor_exchange().
+/// halo replicas of `models`. Records no traffic; Accounting::record_neighbor_exchange() does that.
 void update_halo(World& world, const Neighbors& neighbors, BatchedModel& models);
 
-/// Returns the model of `worker` on the server's rank, and empty vectors on the others. Not recorded. If screening
-/// drops it, returns the next owner's; if it drops all, the last one's.
+/// Returns the model of `worker` on the server's rank, and empty vectors on the other ranks. Records no traffic.
+/// If workers are untrusted (World::enable_screening()) and the model is not finite, tries the following workers in
+/// turn. If no model is finite, returns the last one tried.
 GeneratorWeights fetch_model(const World& world, const BatchedModel& models, int64_t worker);
 
 }  // namespace agon

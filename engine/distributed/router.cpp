@@ -17,7 +17,8 @@ std::shared_ptr<const ops::Mix::Rows> first_terms(const ops::Mix::Rows& matrix) 
   return selection(source);
 }
 
-/// Queues to = `matrix` from for each array that both have. A row takes the step count of its first term.
+/// Queues the product to = `matrix` * from, for each array that both `from` and `to` have. The optimizer's integer step
+/// counts are not averaged: each result takes the step count of the first model in its sum.
 void multiply(Device& device, const std::shared_ptr<const ops::Mix::Rows>& matrix, const ModelArrays& from,
               const ModelArrays& to, const Aggregation& aggregation = {}) {
   ModelArrays::for_each(
@@ -73,10 +74,11 @@ void copy_rows(Device& device, const ModelArrays& from, const ModelArrays& to, c
 void reinitialize(const BatchedModel& models, const ModelArrays& arrays, int64_t row) {
   const BatchedModel fresh(models.shared_device(), models.shared_network(),
                            {.optimizer = models.optimizer().options(), .trains = models.trains()});
-  std::vector<int64_t> source(row, -1);
+  std::vector<int64_t> source(row, -1);  // -1 leaves the rows before `row` unchanged
   source.push_back(0);
-  copy_rows(models.device(), ModelArrays::of(fresh, true, true), arrays, source);
-  models.device().synchronize();
+  copy_rows(models.device(), ModelArrays::of(fresh, /*with_optimizer_state=*/true, /*with_rates=*/true), arrays,
+            source);
+  models.device().synchronize();  // before `fresh` is freed
 }
 
 void select_rows(Device& device, int64_t count, StridedPtr<const float> in, StridedPtr<float> out,
@@ -92,17 +94,19 @@ void select_rows(Device& device, int64_t count, StridedPtr<const int32_t> in, St
 void aggregate(Device& device, const Aggregation& aggregation, int64_t count, StridedPtr<const float> in,
                StridedPtr<float> out, std::shared_ptr<const ops::Mix::Rows> matrix) {
   using Rule = ops::RobustMix::Rule;
-  if (aggregation.rule == Aggregation::Rule::kMean)
+  if (aggregation.rule == Aggregation::Rule::kMean) {
     device.run(ops::Mix{count, in, out, std::move(matrix)});
-  else
-    device.run(ops::RobustMix{.rule = aggregation.rule == Aggregation::Rule::kMedian        ? Rule::kMedian
-                                      : aggregation.rule == Aggregation::Rule::kTrimmedMean ? Rule::kTrimmedMean
-                                                                                            : Rule::kKrum,
-                              .count = count,
-                              .in = in,
-                              .out = out,
-                              .matrix = std::move(matrix),
-                              .tolerate = aggregation.tolerate});
+    return;
+  }
+  Rule rule = Rule::kKrum;
+  if (aggregation.rule == Aggregation::Rule::kMedian) rule = Rule::kMedian;
+  if (aggregation.rule == Aggregation::Rule::kTrimmedMean) rule = Rule::kTrimmedMean;
+  device.run(ops::RobustMix{.rule = rule,
+                            .count = count,
+                            .in = in,
+                            .out = out,
+                            .matrix = std::move(matrix),
+                            .tolerate = aggregation.tolerate});
 }
 
 // ---- Building blocks ------------------------------------------------------------------------------------------------
@@ -121,13 +125,16 @@ void Router::round_to(Precision precision, Leg leg, const ModelArrays& arrays, i
 }
 
 ModelArrays Router::allocate(Storage& storage, ModelArrays like, int64_t rows) {
-  std::tuple<int64_t, int64_t> total;  // floats and integers
+  // Count the values of each type, reserve one block per type, and lay the arrays out in it one after another.
+  int64_t floats = 0;
+  int64_t integers = 0;
   ModelArrays::for_each(
       [&]<class T>(const ModelArrays::Array<T>& array) {
-        std::get<std::is_integral_v<T>>(total) += rows * array.count;
+        int64_t& total = std::is_integral_v<T> ? integers : floats;
+        total += rows * array.count;
       },
       like);
-  std::tuple next{reserve<float>(storage, std::get<0>(total)), reserve<int32_t>(storage, std::get<1>(total))};
+  std::tuple next{reserve<float>(storage, floats), reserve<int32_t>(storage, integers)};
   ModelArrays::for_each(
       [&]<class T>(ModelArrays::Array<T>& array) {
         array.rows = {{std::get<T*>(next), array.count}, rows};
@@ -139,14 +146,18 @@ ModelArrays Router::allocate(Storage& storage, ModelArrays like, int64_t rows) {
 
 ModelArrays Router::transfer(const ModelArrays& from, const std::vector<Location>& at,
                              const std::vector<Request>& requests, Storage& storage, Precision precision) {
-  const ModelArrays copies = allocate(storage, from, std::ranges::count(requests, rank(), &Request::rank));
+  const int64_t local_requests = std::ranges::count(requests, rank(), &Request::rank);
+  const ModelArrays copies = allocate(storage, from, local_requests);
   MessageBatch batch = messages(precision);
   ModelArrays::for_each(
       [&](const auto& source, const auto& target) {
-        for (int64_t row = 0; const Request& request : requests) {
-          const Location& location = at.at(request.model);
-          batch.add(location.rank, location.rank == rank() ? source.rows.at(location.replica.index()) : nullptr,
-                    request.rank, request.rank == rank() ? target.rows.at(row++) : nullptr, 1, source.count);
+        // Every rank lists all messages, with null pointers for the memory of other ranks.
+        int64_t next_row = 0;
+        for (const Request& request : requests) {
+          const Location& origin = at.at(request.model);
+          auto* const source_row = origin.rank == rank() ? source.rows.at(origin.replica.index()) : nullptr;
+          auto* const target_row = request.rank == rank() ? target.rows.at(next_row++) : nullptr;
+          batch.add(origin.rank, source_row, request.rank, target_row, /*rows=*/1, source.count);
         }
       },
       from, copies);
@@ -162,7 +173,7 @@ Router::Location Router::location_of(int64_t worker) const {
 
 Router::Models Router::of_owners(const ModelArrays& arrays, Precision precision) {
   round_to(precision, Leg::kUpload, arrays, std::ssize(world_.membership().local_workers()));
-  Models models{arrays, {}, world_.membership().owners(), precision};
+  Models models{.arrays = arrays, .at = {}, .workers = world_.membership().owners(), .precision = precision};
   for (const int64_t worker : models.workers) models.at.push_back(location_of(worker));
   return models;
 }
@@ -178,80 +189,94 @@ void Router::move_to_server(Models& models, const std::vector<int64_t>& senders)
 
 Router::Models Router::combine(const Models& models, const ops::Mix::Rows& matrix, const std::vector<int>& ranks,
                                const Aggregation& aggregation) {
+  // List which rank needs which model for its sums: sorted by rank, and without duplicates.
   std::vector<Request> requests;
   for (int64_t i = 0; i < matrix.rows(); ++i)
     for (int64_t e = matrix.begin[i]; e < matrix.begin[i + 1]; ++e) requests.push_back({ranks[i], matrix.column[e]});
   std::ranges::sort(requests);
   requests.erase(std::unique(requests.begin(), requests.end()), requests.end());
-  const auto place_of = [&](Request request) { return std::ranges::lower_bound(requests, request) - requests.begin(); };
-  const bool moves =
+  const auto index_of = [&](Request request) { return std::ranges::lower_bound(requests, request) - requests.begin(); };
+  const auto first_request_of = [&](int requester) { return index_of({.rank = requester, .model = 0}); };
+  const bool needs_transfer =
       std::ranges::any_of(requests, [&](Request request) { return models.at.at(request.model).rank != request.rank; });
 
-  // The submatrix that this rank computes reads the models where they are, or else this rank's copies of them.
+  // Extract the rows that this rank computes. Their columns refer to the copies that transfer() returns or, if no model
+  // has to change ranks, to the local replicas.
   Models sums{.precision = models.precision, .is_copy = true};
-  const auto own = std::make_shared<ops::Mix::Rows>(ops::Mix::Rows{.begin = {0}});
+  const auto local_matrix = std::make_shared<ops::Mix::Rows>(ops::Mix::Rows{.begin = {0}});
   for (int64_t i = 0; i < matrix.rows(); ++i) {
-    sums.at.push_back({ranks[i], ranks[i] == rank() ? own->rows() : -1});
+    sums.at.push_back({.rank = ranks[i], .replica = ranks[i] == rank() ? local_matrix->rows() : -1});
     if (ranks[i] != rank()) continue;
     for (int64_t e = matrix.begin[i]; e < matrix.begin[i + 1]; ++e) {
-      const int64_t j = matrix.column[e];
-      own->column.push_back(moves ? place_of({rank(), j}) - place_of({rank(), 0}) : models.at[j].replica.index());
-      own->weight.push_back(matrix.weight[e]);
+      const int64_t model = matrix.column[e];
+      const int64_t local_row =
+          needs_transfer ? index_of({rank(), model}) - first_request_of(rank()) : models.at[model].replica.index();
+      local_matrix->column.push_back(local_row);
+      local_matrix->weight.push_back(matrix.weight[e]);
     }
-    own->begin.push_back(std::ssize(own->column));
+    local_matrix->begin.push_back(std::ssize(local_matrix->column));
   }
-  sums.arrays = allocate(sums_, models.arrays, own->rows());
+  sums.arrays = allocate(sums_, models.arrays, local_matrix->rows());
 
-  // Models travel in chunks, so that no rank holds more than a part of the others' models. Every chunk costs a round
-  // trip, so a few large chunks are much faster between distant sites. Krum compares whole arrays.
-  int64_t width = 0, arrays = 0, most_models = 1;
+  // Models travel in chunks of columns, which bounds the memory for the copies. Every chunk costs a round trip, so the
+  // chunks are large. Robust rules are not chunked, because Krum compares whole arrays.
+  int64_t longest_array = 0;
+  int64_t array_count = 0;
   ModelArrays::for_each(
       [&](const auto& array) {
-        width = std::max(width, array.count);
-        ++arrays;
+        longest_array = std::max(longest_array, array.count);
+        ++array_count;
       },
       models.arrays);
-  for (const int to : ranks) most_models = std::max<int64_t>(most_models, place_of({to + 1, 0}) - place_of({to, 0}));
-  constexpr int64_t kMinChunk = 1 << 18, kMaxStagedFloats = 1 << 24;
-  const int64_t chunk = moves && aggregation.rule == Aggregation::Rule::kMean
-                            ? std::max(kMinChunk, kMaxStagedFloats / most_models) / arrays
-                            : width;
-  for (int64_t begin = 0; begin < width; begin += chunk) {
+  int64_t max_models_per_rank = 1;
+  for (const int to : ranks)
+    max_models_per_rank = std::max<int64_t>(max_models_per_rank, first_request_of(to + 1) - first_request_of(to));
+  constexpr int64_t kMinChunkFloats = 1 << 18;   // per model
+  constexpr int64_t kMaxStagedFloats = 1 << 24;  // per rank
+  const bool is_chunked = needs_transfer && aggregation.rule == Aggregation::Rule::kMean;
+  const int64_t chunk =
+      is_chunked ? std::max(kMinChunkFloats, kMaxStagedFloats / max_models_per_rank) / array_count : longest_array;
+  for (int64_t begin = 0; begin < longest_array; begin += chunk) {
     ModelArrays terms = columns_of(models.arrays, begin, chunk);
-    if (moves) terms = transfer(terms, models.at, requests, staging_, models.precision);
-    if (own->rows() > 0)
-      multiply(world_.device(), own, first_rows(terms, std::ranges::max(own->column) + 1),
+    if (needs_transfer) terms = transfer(terms, models.at, requests, staging_, models.precision);
+    if (local_matrix->rows() > 0)
+      multiply(world_.device(), local_matrix, first_rows(terms, std::ranges::max(local_matrix->column) + 1),
                columns_of(sums.arrays, begin, chunk), aggregation);
   }
-  round_to(models.precision, Leg::kDownload, sums.arrays, own->rows());
+  round_to(models.precision, Leg::kDownload, sums.arrays, local_matrix->rows());
   return sums;
 }
 
 void Router::deliver(const Models& models, const ModelArrays& to, const std::vector<Target>& targets, bool atomic) {
-  // A copy on the receiver's rank is read where it is. Any other model waits in pending_, unless it stays in its place.
-  const auto is_at_hand = [&](const Target& target) {
+  // First receive the models into a temporary buffer, so that no replica is overwritten before it has been sent. That
+  // is unnecessary for a model that stays in its replica, or of which the receiver's rank already has a separate copy.
+  const auto needs_buffering = [&](const Target& target) {
     const Location& from = models.at.at(target.model);
-    return from.rank == target.to.rank && (models.is_copy || from.replica == target.to.replica);
+    if (from.rank != target.to.rank) return true;
+    return !models.is_copy && from.replica != target.to.replica;
   };
-  std::map<Request, int64_t> pending_row;
+  std::map<Request, int64_t> pending_row;  // the row in `pending` for this rank's requests, and -1 for the others
   for (const Target& target : targets)
-    if (!is_at_hand(target)) pending_row[{target.to.rank, target.model}] = -1;
+    if (needs_buffering(target)) pending_row[{target.to.rank, target.model}] = -1;
   std::vector<Request> requests;
-  for (int64_t next = 0; auto& [request, row] : pending_row) {
+  int64_t next_row = 0;
+  for (auto& [request, row] : pending_row) {
     requests.push_back(request);
-    if (request.rank == rank()) row = next++;
+    if (request.rank == rank()) row = next_row++;
   }
   const ModelArrays pending = transfer(models.arrays, models.at, requests, pending_, models.precision);
   if (atomic) world_.processes().barrier();
 
-  std::vector<int64_t> from_pending, from_copies;  // by replica of `to`
+  // Then overwrite the local replicas. These lists give the source row for each replica of `to`, or -1 for none.
+  std::vector<int64_t> from_pending;
+  std::vector<int64_t> from_copies;
   const auto assign = [](std::vector<int64_t>& source, Replica replica, int64_t row) {
     if (std::ssize(source) <= replica.index()) source.resize(replica.index() + 1, -1);
     source[replica.index()] = row;
   };
   for (const Target& target : targets) {
     if (target.to.rank != rank()) continue;
-    if (!is_at_hand(target))
+    if (needs_buffering(target))
       assign(from_pending, target.to.replica, pending_row.at({rank(), target.model}));
     else if (models.is_copy)
       assign(from_copies, target.to.replica, models.at[target.model].replica.index());
@@ -262,28 +287,36 @@ void Router::deliver(const Models& models, const ModelArrays& to, const std::vec
 
 void Router::mix(const Models& models, const ModelArrays& to, const std::shared_ptr<const ops::Mix::Rows>& matrix,
                  bool averages, std::optional<int> root) {
-  if (!models.is_copy && !world_.is_distributed()) {  // All replicas are here, and need no second copy.
+  if (!models.is_copy && !world_.is_distributed()) {  // All replicas are in this process, so mix them in place.
     multiply(world_.device(), matrix, to, to);
     return round_to(models.precision, Leg::kDownload, to, matrix->rows());
   }
+  // Plan the distinct sums, the rank that computes each, and which sum (or copied model) each worker receives.
   ops::Mix::Rows sums{.begin = {0}};
-  std::vector<int> ranks;
+  std::vector<int> summing_ranks;
   std::vector<Target> targets;
-  for (int64_t i = 0, previous = -1; i < matrix->rows(); ++i) {
+  int64_t previous_row = -1;
+  for (int64_t i = 0; i < matrix->rows(); ++i) {
     if (keeps_row(*matrix, i, /*in_place=*/!models.is_copy)) continue;
     const Location receiver = location_of(world_.membership().owners().at(i));
-    if (averages && !(root && previous >= 0 && same_terms(*matrix, previous, i))) {
-      for (int64_t e = matrix->begin[i]; e < matrix->begin[i + 1]; ++e) {
-        sums.column.push_back(matrix->column[e]);
-        sums.weight.push_back(matrix->weight[e]);
+    if (averages) {
+      const bool reuses_previous_sum = root && previous_row >= 0 && same_terms(*matrix, previous_row, i);
+      if (!reuses_previous_sum) {
+        for (int64_t e = matrix->begin[i]; e < matrix->begin[i + 1]; ++e) {
+          sums.column.push_back(matrix->column[e]);
+          sums.weight.push_back(matrix->weight[e]);
+        }
+        sums.begin.push_back(std::ssize(sums.column));
+        summing_ranks.push_back(models.is_copy ? Membership::server_rank() : root.value_or(receiver.rank));
       }
-      sums.begin.push_back(std::ssize(sums.column));
-      ranks.push_back(models.is_copy ? Membership::server_rank() : root.value_or(receiver.rank));
+      targets.push_back({.model = sums.rows() - 1, .to = receiver});
+    } else {
+      const int64_t copied_model = matrix->column[matrix->begin[i]];  // the only term of row i
+      targets.push_back({.model = copied_model, .to = receiver});
     }
-    targets.push_back({averages ? sums.rows() - 1 : matrix->column[matrix->begin[i]], receiver});
-    previous = i;
+    previous_row = i;
   }
-  deliver(averages ? combine(models, sums, ranks) : models, to, targets);
+  deliver(averages ? combine(models, sums, summing_ranks) : models, to, targets);
 }
 
 }  // namespace agon

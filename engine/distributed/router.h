@@ -12,7 +12,7 @@ namespace agon {
 
 /// Refers to the arrays of several models in device memory. Each array has one row per model.
 struct ModelArrays {
-  /// Refers to `count` values per model. The array is absent if that is 0.
+  /// Refers to one array with `count` values per model. A count of 0 means that the models do not have this array.
   template <class T>
   struct Array {
     ReplicaRows<T> rows = {};
@@ -20,15 +20,17 @@ struct ModelArrays {
   };
   Array<float> weights = {}, state = {}, moment1 = {}, moment2 = {};
   Array<int32_t> steps = {};  ///< the optimizer's step counts, which are neither rounded nor averaged
-  Array<float> rates = {};    ///< its learning rates; only for models that are copied in fp32
+  Array<float> rates = {};    ///< the optimizer's learning rates; only for models that are copied in fp32
 
   /// Returns the weights and state of `models` and, if they train, the requested parts of their optimizer.
   static ModelArrays of(const BatchedModel& models, bool with_optimizer_state, bool with_rates = false);
-  /// Calls function(arrays.weights...), and likewise for each other array that all the arguments have.
+  /// Calls `function` once for each kind of array (weights, state, ...) that is present in all of `arrays`, with that
+  /// array of each argument. For example, for_each(f, a, b) calls f(a.weights, b.weights), f(a.state, b.state), ...
   template <class Function, class... Arrays>
   static void for_each(Function function, Arrays&... arrays) {
     const auto call = [&](auto member) {
-      if ((((arrays.*member).count > 0) && ...)) function(arrays.*member...);
+      const bool is_present_in_all = (((arrays.*member).count > 0) && ...);
+      if (is_present_in_all) function(arrays.*member...);
     };
     std::apply([&](auto... members) { (call(members), ...); },
                std::tuple{&ModelArrays::weights, &ModelArrays::state, &ModelArrays::moment1, &ModelArrays::moment2,
@@ -45,22 +47,24 @@ void reinitialize(const BatchedModel& models, const ModelArrays& arrays, int64_t
 /// Returns whether none of the `values` in host memory is NaN or infinite.
 bool all_finite(std::span<const float> values);
 
-/// Queues out = `matrix` in, for a matrix from selection() and rows of `count` values.
+/// Queues the copies out[r] = in[source[r]], where `matrix` is selection(source). Rows have `count` values.
 void select_rows(Device& device, int64_t count, StridedPtr<const float> in, StridedPtr<float> out,
                  std::shared_ptr<const ops::Mix::Rows> matrix);
 void select_rows(Device& device, int64_t count, StridedPtr<const int32_t> in, StridedPtr<int32_t> out,
                  std::shared_ptr<const ops::Mix::Rows> matrix);
-/// Queues out = `matrix` in for rows of `count` values, with the sums replaced as `aggregation` says.
+/// Queues the product out = `matrix` * in, for rows of `count` values. If `aggregation` selects a Byzantine-robust
+/// rule, such as the median, that rule takes the place of each weighted sum.
 void aggregate(Device& device, const Aggregation& aggregation, int64_t count, StridedPtr<const float> in,
                StridedPtr<float> out, std::shared_ptr<const ops::Mix::Rows> matrix);
 
-/// Moves the data of World's collectives, and records nothing. Models take one route, of three stages:
+/// Moves the data of World's collectives between ranks. Accounting counts the traffic separately. Models pass through
+/// up to three stages:
 ///
-///   screen    moves the senders' models to the server, which drops invalid ones; does nothing without screening
-///   combine   brings the models of each sum to one rank, which computes it; left out if models are only copied
+///   screen    moves the senders' models to the server, which drops invalid ones; only after World::enable_screening()
+///   combine   brings the models of each weighted sum to one rank, which computes it; skipped if models are only copied
 ///   deliver   sends the results to their receivers
 ///
-/// A stage takes the models from wherever the last one has left them. The stages are collective.
+/// A stage takes the models from wherever the previous stage has left them. The stages are collective.
 class Router {
  public:
   /// Identifies a row of ModelArrays on some rank.
@@ -68,20 +72,21 @@ class Router {
     int rank;
     Replica replica;  ///< valid on `rank` only
   };
-  /// Describes where some models are. They are valid until the stage that produced them runs again.
+  /// Describes a set of models that are spread over the ranks. If a stage has returned them, their memory is valid
+  /// until that stage runs again.
   struct Models {
-    ModelArrays arrays;                      ///< this rank's part
-    std::vector<Location> at;                ///< [models]
-    std::vector<int64_t> workers = {};       ///< [models], who has sent each; empty for sums
-    Precision precision = Precision::kFp32;  ///< in which they travel; they are rounded to it
-    bool is_copy = false;                    ///< whether `arrays` is the router's memory
+    ModelArrays arrays;                      ///< the memory of the models that are on this rank
+    std::vector<Location> at;                ///< [models], where each model is
+    std::vector<int64_t> workers = {};       ///< [models], the worker that has sent each model; empty for sums
+    Precision precision = Precision::kFp32;  ///< the models are rounded to this precision, and sent in it
+    bool is_copy = false;                    ///< whether `arrays` is separate memory, and not the workers' replicas
   };
   /// Describes where deliver() puts a model.
   struct Target {
     int64_t model;  ///< index into Models::at
     Location to;
   };
-  /// Selects the random draw of stochastic rounding.
+  /// Says whether models travel to or from the server. Stochastic rounding uses other random numbers for each.
   enum class Leg : uint32_t { kUpload, kDownload };
 
   /// Keeps a reference to `world`, which must outlive it.
@@ -89,19 +94,22 @@ class Router {
 
   /// Returns where the replica of `worker` is.
   Location location_of(int64_t worker) const;
-  /// Returns the models of all owners, whose local replicas are `arrays`, after rounding those to `precision`.
+  /// Rounds the local replicas `arrays` to `precision`, and returns where the models of all workers are.
   Models of_owners(const ModelArrays& arrays, Precision precision = Precision::kFp32);
 
   // Stage 1 (screening.cpp). Only the server learns what is dropped, unless stated otherwise.
 
-  /// Screens the `senders` among `models`, which are replicas of `like`, and returns which of them are accepted.
+  /// Moves the models with the indices `senders` to the server, and returns which of them are valid, e.g. free of NaNs.
+  /// `like` gives their network and optimizer. Without World::enable_screening(), moves nothing and accepts all.
   std::vector<bool> screen(Models& models, const std::vector<int64_t>& senders, const BatchedModel& like);
-  /// Screens all `models`, and replaces those that are dropped with newly initialized ones.
+  /// Checks all `models` as screen() does, and replaces the invalid ones with newly initialized models.
   void screen_or_replace(Models& models, const BatchedModel& like);
-  /// Screens the models that `matrix` sends, and returns it without the terms that are dropped. The row of a worker
-  /// for which no other model is left becomes empty on every rank.
+  /// Checks the models that `matrix` sends as screen() does, and returns the matrix without the invalid ones. If a
+  /// worker would receive no valid model from another worker, its row becomes empty on every rank, so it keeps its own
+  /// model.
   std::shared_ptr<const ops::Mix::Rows> screen_mixing(Models& models, const BatchedModel& like, const Mixing& matrix);
-  /// Zeroes the gradients in ModelArrays::weights that are not finite.
+  /// Moves the workers' gradients, which are stored as ModelArrays::weights, to the server, and zeroes each worker's
+  /// gradients if any of them is not finite. Does nothing without World::enable_screening().
   void screen_gradients(const std::string& subject, Models& gradients);
   /// Zeroes the server's `rows` [senders, count] that are not finite, and returns which are kept. Not a collective.
   std::vector<bool> screen_gradients(const std::string& subject, const std::vector<int64_t>& senders,
@@ -109,16 +117,18 @@ class Router {
 
   // Stages 2 and 3.
 
-  /// Returns `matrix` times `models`. Row i, which must not be empty, is computed on ranks[i] and takes
-  /// the step count of its first term.
+  /// Returns the weighted sums `matrix` * `models`. Sum i must have at least one term, and is computed on ranks[i]. It
+  /// takes the optimizer's step count from the model of its first term.
   Models combine(const Models& models, const ops::Mix::Rows& matrix, const std::vector<int>& ranks,
                  const Aggregation& aggregation = {});
-  /// Copies `models` to the `targets` in `to`. A rank receives each model once, and overwrites none until all have
-  /// arrived, because a rank may fail in between. If `atomic`, no rank does so until all can.
+  /// Copies `models` to the rows of `to` that `targets` name. Because a peer may fail meanwhile, a rank overwrites no
+  /// row until all its models have arrived. If `atomic`, it also waits until all other ranks have received theirs.
   void deliver(const Models& models, const ModelArrays& to, const std::vector<Target>& targets, bool atomic = false);
-  /// Runs both stages for a `matrix` with a row for each owner's replica in `to`. Unless it `averages`, each row has at
-  /// most one term. Sums are computed on the server after screening, else on `root`, else by their receivers. With a
-  /// `root`, adjacent equal rows are computed once, so all ranks must then have the same matrix.
+  /// Computes `matrix` * `models` with combine(), and writes row i to worker i's replica in `to` with deliver().
+  ///   averages: false if each row has at most one term, so that models are only copied
+  ///   root: the rank that computes the sums. If it is given, adjacent equal rows are computed once, so all ranks must
+  ///     have the same matrix. Without it, each receiver computes its own sum.
+  /// If screen() has moved the models to the server, the server computes all sums.
   void mix(const Models& models, const ModelArrays& to, const std::shared_ptr<const ops::Mix::Rows>& matrix,
            bool averages, std::optional<int> root);
 
@@ -140,7 +150,7 @@ class Router {
 
  private:
   using Storage = std::tuple<Buffer<float>, Buffer<int32_t>>;
-  /// Asks for a copy of a model on a rank.
+  /// Says that `rank` needs a copy of the model with the index `model`.
   struct Request {
     int rank;
     int64_t model;
@@ -154,13 +164,13 @@ class Router {
     if (buffer.size() < count) buffer = Buffer<T>(world_.shared_device(), count);
     return buffer.data();
   }
-  /// Returns `rows` rows of the same arrays as `like`, in `storage`.
+  /// Returns arrays with the widths of those in `like`, and `rows` rows each, whose memory is in `storage`.
   ModelArrays allocate(Storage& storage, ModelArrays like, int64_t rows);
-  /// Serves the `requests` for the models `from` that are `at` these locations. Returns this rank's copies, in the
-  /// order of its requests and in `storage`.
+  /// Sends each requested model to the rank that requests it. `from` holds this rank's models, and `at` says where
+  /// every model is. Returns the copies that this rank receives, in `storage` and in the order of its requests.
   ModelArrays transfer(const ModelArrays& from, const std::vector<Location>& at, const std::vector<Request>& requests,
                        Storage& storage, Precision precision);
-  /// Moves the `senders` among `models` to the server, in this order. The others become unavailable.
+  /// Moves the models with the indices `senders` to the server, in this order. The other models become unavailable.
   void move_to_server(Models& models, const std::vector<int64_t>& senders);
   int rank() const { return world_.processes().rank(); }
 

@@ -1,4 +1,4 @@
-// The first stage of the route: what a worker sends goes to the server, which drops it if it is invalid.
+// Screening: the server checks what untrusted workers send, and drops it if it is invalid, e.g. if it contains a NaN.
 #include "engine/distributed/screening.h"
 
 #include <algorithm>
@@ -28,40 +28,48 @@ class HostRow {
   std::span<const float> values_;
 };
 
-/// Returns whether spectral normalization can go on from `state`. It divides by sigma = v^T W u, so vectors or weights
-/// that are zero would become NaN at the next worker.
+/// Returns whether the singular vectors u and v in `state` are usable for spectral normalization. That divides by
+/// sigma = v^T W u, so zero vectors or weights would produce NaNs at the worker that receives the model.
 bool has_valid_singular_vectors(const Network& network, std::span<const float> weights, std::span<const float> state) {
-  const auto is_unit = [](std::span<const float> x) {
+  const auto is_roughly_unit = [](std::span<const float> x) {
     return std::abs(std::inner_product(x.begin(), x.end(), x.begin(), 0.0) - 1) < 0.5;
   };
-  for (const Network::Node& node : network.nodes())
-    for (size_t i = 0, weight = 0; i < node.parameters.size() && !node.spec.frozen; ++i) {
-      if (node.parameters[i].role == Parameter::Role::kWeight) weight = i;
+  for (const Network::Node& node : network.nodes()) {
+    if (node.spec.frozen) continue;
+    size_t weight_index = 0;  // A node lists each weight matrix before its u, and v directly after u.
+    for (size_t i = 0; i < node.parameters.size(); ++i) {
+      if (node.parameters[i].role == Parameter::Role::kWeight) weight_index = i;
       if (node.parameters[i].role != Parameter::Role::kSingularU) continue;
-      const auto u = state.subspan(node.offsets[i], node.parameters[i].size()),
-                 v = state.subspan(node.offsets[i + 1], node.parameters[i + 1].size());
-      const float* const W = weights.data() + node.offsets[weight];  // [v.size(), u.size()]
+      const auto u = state.subspan(node.offsets[i], node.parameters[i].size());
+      const auto v = state.subspan(node.offsets[i + 1], node.parameters[i + 1].size());
+      const float* const W = weights.data() + node.offsets[weight_index];  // [v.size(), u.size()]
       double sigma = 0;
       for (size_t row = 0; row < v.size(); ++row)
         sigma += v[row] * std::inner_product(u.begin(), u.end(), W + row * u.size(), 0.0);
-      if (!is_unit(u) || !is_unit(v) || std::abs(sigma) < 1e-9) return false;
+      if (!is_roughly_unit(u) || !is_roughly_unit(v) || std::abs(sigma) < 1e-9) return false;
     }
+  }
   return true;
 }
 
-/// Returns whether training can go on from row `row` of `arrays`, which holds a replica of `like`.
+/// Returns whether the model in row `row` of `arrays` can be trained further: its values are finite, and its optimizer
+/// state and singular vectors are plausible. `like` gives its network and optimizer.
 bool is_valid_model(const BatchedModel& like, const ModelArrays& arrays, int64_t row) {
   Device& device = like.device();
-  const HostRow weights(device, arrays.weights, row), state(device, arrays.state, row),
-      moment1(device, arrays.moment1, row), moment2(device, arrays.moment2, row), rate(device, arrays.rates, row);
+  const HostRow weights(device, arrays.weights, row);
+  const HostRow state(device, arrays.state, row);
+  const HostRow moment1(device, arrays.moment1, row);
+  const HostRow moment2(device, arrays.moment2, row);
+  const HostRow rate(device, arrays.rates, row);
   for (const HostRow* array : {&weights, &state, &moment1, &moment2, &rate})
     if (!all_finite(array->values())) return false;
+  // Neither the mean squared gradients, which RMSProp keeps in moment1, nor the learning rate may be negative.
   const HostRow& squares = like.optimizer().options().kind == OptimizerKind::kRmsProp ? moment1 : moment2;
   for (const HostRow* array : {&squares, &rate})
     if (std::ranges::any_of(array->values(), [](float value) { return value < 0; })) return false;
   const int32_t steps = arrays.steps.count > 0 ? to_host<int32_t>(device, arrays.steps.rows.at(row), 1).front() : 0;
-  return steps >= 0 && steps <= INT32_MAX / 2 &&
-         has_valid_singular_vectors(like.network(), weights.values(), state.values());
+  const bool is_step_count_valid = steps >= 0 && steps <= INT32_MAX / 2;  // leaves room to count on without overflow
+  return is_step_count_valid && has_valid_singular_vectors(like.network(), weights.values(), state.values());
 }
 
 /// Returns the indices of all `models`.
@@ -75,9 +83,11 @@ std::vector<int64_t> all_of_them(const Router::Models& models) {
 
 void Screening::record_drop(int64_t worker, const std::string& subject) {
   const int64_t count = ++counts_[{worker, subject}];
-  int64_t leading = count;
-  while (leading % 10 == 0) leading /= 10;
-  if (leading != 1) return;
+  // Report only the 1st, 10th, 100th, ... drop, so that a broken worker cannot flood the log.
+  int64_t without_trailing_zeros = count;
+  while (without_trailing_zeros % 10 == 0) without_trailing_zeros /= 10;
+  const bool is_power_of_ten = without_trailing_zeros == 1;
+  if (!is_power_of_ten) return;
   incidents_.push_back(
       {worker, "sent non-finite or invalid " + subject + (count > 1 ? fmt::format(" {} times", count) : "")});
 }
@@ -109,7 +119,8 @@ std::vector<bool> Router::screen(Models& models, const std::vector<int64_t>& sen
   std::vector<bool> accepted(senders.size(), true);
   if (!world_.screening()) return accepted;
   move_to_server(models, senders);
-  for (int64_t r = 0; world_.is_server() && r < std::ssize(senders); ++r) {
+  if (!world_.is_server()) return accepted;
+  for (int64_t r = 0; r < std::ssize(senders); ++r) {
     accepted[r] = is_valid_model(like, models.arrays, r);
     if (!accepted[r])
       world_.screening()->record_drop(models.workers.at(senders[r]), like.network().name() + " weights");
@@ -127,32 +138,41 @@ std::shared_ptr<const ops::Mix::Rows> Router::screen_mixing(Models& models, cons
                                                             const Mixing& matrix) {
   if (!world_.screening()) return matrix.shared_rows();
   const ops::Mix::Rows& rows = matrix.rows();
-  std::vector<int64_t> receivers, senders, place(models.at.size(), -1);  // place: by owner, its index in `senders`
+  // Find the workers whose model changes, and the models that they need, and let the server check those.
+  std::vector<int64_t> receivers;
+  std::vector<int64_t> senders;
+  std::vector<int64_t> sender_index(models.at.size(), -1);  // by model, its index in `senders`
   for (int64_t i = 0; i < matrix.workers(); ++i) {
     if (matrix.identity_row(i)) continue;
     receivers.push_back(i);
     for (int64_t e = rows.begin[i]; e < rows.begin[i + 1]; ++e)
-      if (const int64_t j = rows.column[e]; place[j] < 0) {
-        place[j] = std::ssize(senders);
+      if (const int64_t j = rows.column[e]; sender_index[j] < 0) {
+        sender_index[j] = std::ssize(senders);
         senders.push_back(j);
       }
   }
   if (receivers.empty()) return matrix.shared_rows();
   const std::vector<bool> accepted = screen(models, senders, like);
-  const auto is_dropped = [&](int64_t j) { return !accepted[place[j]]; };
+  const auto is_dropped = [&](int64_t j) { return !accepted[sender_index[j]]; };
 
-  std::vector<uint8_t> changes(receivers.size(), false);
-  for (size_t r = 0; world_.is_server() && r < receivers.size(); ++r)
-    for (int64_t i = receivers[r], e = rows.begin[i]; e < rows.begin[i + 1]; ++e)
-      if (rows.column[e] != i && !is_dropped(rows.column[e])) changes[r] = true;
-  world_.processes().broadcast(changes.data(), changes.size());
+  // Only the server knows what it has dropped, so it tells all ranks which receivers still get another worker's model.
+  std::vector<uint8_t> gets_model(receivers.size(), false);
+  if (world_.is_server())
+    for (size_t r = 0; r < receivers.size(); ++r) {
+      const int64_t i = receivers[r];
+      for (int64_t e = rows.begin[i]; e < rows.begin[i + 1]; ++e)
+        if (rows.column[e] != i && !is_dropped(rows.column[e])) gets_model[r] = true;
+    }
+  world_.processes().broadcast(gets_model.data(), gets_model.size());
 
-  ops::Mix::Rows kept;  // The terms that remain of a row keep its sum.
+  // Copy the rows of those receivers without the dropped terms, and rescale each row to its original sum.
+  ops::Mix::Rows kept;
   for (size_t r = 0; r < receivers.size(); ++r) {
-    if (!changes[r]) continue;
+    if (!gets_model[r]) continue;
     const int64_t i = receivers[r];
-    kept.begin.resize(i + 1, std::ssize(kept.column));
-    float total = 0, remaining = 0;
+    kept.begin.resize(i + 1, std::ssize(kept.column));  // The rows that were skipped stay empty.
+    float total = 0;
+    float remaining = 0;
     for (int64_t e = rows.begin[i]; e < rows.begin[i + 1]; ++e) {
       total += rows.weight[e];
       if (is_dropped(rows.column[e])) continue;

@@ -10,7 +10,8 @@ namespace agon {
 
 /// Records on the server which messages it has dropped because they were invalid, as with a NaN.
 ///
-/// It blames nobody: a worker may send NaN because of a model that it has received. Finite values are never judged.
+/// A dropped message does not prove that its sender is at fault: a worker may send NaN because of a model that it has
+/// received. Values that are valid but wrong are not detected.
 class Screening {
  public:
   /// Creates an empty record. `sites` [N] names each worker's site.
@@ -23,7 +24,7 @@ class Screening {
   };
   /// Records that a message of `worker` was dropped. `subject` names it, as in "feedback".
   void record_drop(int64_t worker, const std::string& subject);
-  /// Returns the incidents since the last call: the 1st, 10th, 100th ... of each worker and subject.
+  /// Returns the incidents since the last call. Only the 1st, 10th, 100th, ... drop per worker and subject is reported.
   std::vector<Incident> take_incidents() { return std::exchange(incidents_, {}); }
 
   /// Returns the name of the site of `worker`.

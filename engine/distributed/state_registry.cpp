@@ -40,7 +40,7 @@ BatchedModel& StateRegistry::add_model(const std::string& name, std::shared_ptr<
   for (const Entry& entry : models_)
     if (entry.name == name) fail(ErrorCode::kUsage, "two models are registered as \"{}\"; rename one of them", name);
   options.on_server = place == Place::kServer;
-  if (options.on_server) workers.assign(world_.is_server() ? 1 : 0, 0);
+  if (options.on_server) workers.assign(world_.is_server() ? 1 : 0, 0);  // one replica on rank 0, and none elsewhere
   options.replicas = std::ssize(workers);
   options.intra_op |= options.on_server || world_.membership().workers() == 1;
   options.trace = &world_.trace();
@@ -121,9 +121,9 @@ std::map<std::string, BatchedModel*> StateRegistry::models() {
 }
 
 nlohmann::json StateRegistry::values() const {
-  nlohmann::json all = nlohmann::json::object();
-  for (const auto& [name, value] : values_) all[name] = UntrustedJson::encode_non_finite(value.save());
-  return all;
+  nlohmann::json saved = nlohmann::json::object();
+  for (const auto& [name, value] : values_) saved[name] = UntrustedJson::encode_non_finite(value.save());
+  return saved;
 }
 
 void StateRegistry::restore(const UntrustedJson& values) {
@@ -149,21 +149,26 @@ BatchedModel::Memory StateRegistry::memory(bool with_server) const {
 
 StateRegistry::Sums StateRegistry::sums_of(const MetricSums& metric) const {
   Sums sums{metric.sums.host(), metric.terms};
-  if (metric.on_server || !(world_.is_distributed() || world_.screening())) return sums;
-  const size_t local = world_.membership().local_workers().size();
-  sums.values.resize(local);
-  std::vector<int64_t> passes(local, 0);
-  if (local > 0) passes[0] = sums.passes;
-  passes = collectives::all_gather<int64_t>(world_, passes, 1, {"loss counts", 0, int64_t{1} << 32, 0});
+  const bool needs_gather = !metric.on_server && (world_.is_distributed() || world_.screening());
+  if (!needs_gather) return sums;
+  const size_t local_workers = world_.membership().local_workers().size();
+  sums.values.resize(local_workers);
+  // A rank has one count of terms for all its workers, which it reports as that of its first worker.
+  std::vector<int64_t> passes(local_workers, 0);
+  if (local_workers > 0) passes[0] = sums.passes;
+  passes = collectives::all_gather<int64_t>(
+      world_, passes, /*per_worker=*/1, {.subject = "loss counts", .min = 0, .max = int64_t{1} << 32, .fallback = 0});
   constexpr float kMax = std::numeric_limits<float>::max();
-  return {collectives::all_gather<float>(world_, sums.values, 1, {"losses", -kMax, kMax, NAN}),
+  return {collectives::all_gather<float>(world_, sums.values, /*per_worker=*/1,
+                                         {.subject = "losses", .min = -kMax, .max = kMax, .fallback = NAN}),
           std::accumulate(passes.begin(), passes.end(), int64_t{0})};
 }
 
 void StateRegistry::drain(MetricSums& metric) {
   Sums sums = sums_of(metric);
   const auto is_dropped = [](float sum) { return std::isnan(sum); };
-  // The mean is over the workers whose losses were accepted. If none was, training has diverged.
+  // The server replaces invalid losses of untrusted workers with NaN. Leave those workers out of the mean, unless all
+  // losses are NaN: then training has diverged, and the mean must show it.
   if (world_.screening() && !metric.on_server && !std::ranges::all_of(sums.values, is_dropped)) {
     const int64_t workers = std::ssize(sums.values);
     std::erase_if(sums.values, is_dropped);
@@ -194,22 +199,22 @@ std::map<std::string, double> StateRegistry::take_metrics() {
 }
 
 nlohmann::json StateRegistry::metrics() {
-  nlohmann::json all = nlohmann::json::array();
+  nlohmann::json saved = nlohmann::json::array();
   for (const MetricSums& metric : metrics_) {
     const Sums sums = sums_of(metric);
-    all.push_back({metric.total, metric.count, sums.values, sums.passes});
+    saved.push_back({metric.total, metric.count, sums.values, sums.passes});
   }
-  return all;
+  return saved;
 }
 
 void StateRegistry::restore_metrics(const UntrustedJson& saved) {
   constexpr int64_t kMaxTerms = INT64_MAX / 256;
-  const std::vector<UntrustedJson> all = saved.list(0, kMaxMetrics);
-  for (size_t i = 0; i < std::min(metrics_.size(), all.size()); ++i) {
-    const std::vector<UntrustedJson> metric = all[i].list(4);
-    metrics_[i].total = metric[0].number();
-    metrics_[i].count = metric[1].integer(0, kMaxTerms);
-    restore_sums(metrics_[i], metric[2].numbers(metric[2].size()), metric[3].integer(0, kMaxTerms));
+  const std::vector<UntrustedJson> saved_metrics = saved.list(0, kMaxMetrics);
+  for (size_t i = 0; i < std::min(metrics_.size(), saved_metrics.size()); ++i) {
+    const std::vector<UntrustedJson> fields = saved_metrics[i].list(4);  // total, count, sums, passes; see metrics()
+    metrics_[i].total = fields[0].number();
+    metrics_[i].count = fields[1].integer(0, kMaxTerms);
+    restore_sums(metrics_[i], fields[2].numbers(fields[2].size()), fields[3].integer(0, kMaxTerms));
   }
 }
 
@@ -217,12 +222,15 @@ void StateRegistry::restore_sums(MetricSums& metric, const std::vector<double>& 
   const bool on_server = metric.on_server;
   const std::vector<int64_t>& local = world_.membership().local_workers();
   std::vector<float> sums(metric.sums.size(), 0.f);
-  for (size_t r = 0; r < (on_server ? sums.size() : std::min(sums.size(), local.size())); ++r)
-    if (const auto owner = on_server ? r : static_cast<size_t>(world_.membership().owner_index(local[r]));
-        owner < values.size())
-      sums[r] = static_cast<float>(values[owner]);
+  const size_t rows = on_server ? sums.size() : std::min(sums.size(), local.size());
+  for (size_t r = 0; r < rows; ++r) {
+    const size_t saved_index = on_server ? r : static_cast<size_t>(world_.membership().owner_index(local[r]));
+    if (saved_index < values.size()) sums[r] = static_cast<float>(values[saved_index]);
+  }
   metric.sums.set(sums);
-  metric.terms = on_server || (!local.empty() && world_.membership().owner_index(local.front()) == 0) ? passes : 0;
+  // `passes` is the total over all ranks, so only the rank of the first worker restores it.
+  const auto has_first_worker = [&] { return !local.empty() && world_.membership().owner_index(local.front()) == 0; };
+  metric.terms = on_server || has_first_worker() ? passes : 0;
 }
 
 // ---- Leaving and joining --------------------------------------------------------------------------------------------
@@ -235,14 +243,16 @@ void StateRegistry::realign_rows(const std::vector<int64_t>& local_before) {
   if (local == local_before) return;
   Device& device = world_.device();
   for (const Rows& rows : rows_) {
+    // Save the rows, zero the tensor, and copy each remaining worker's row to its new index. New workers keep zeros.
     const Buffer<float> before(world_.shared_device(), rows.values.replicas * rows.count());
     const ReplicaRows<float> before_rows({before.data(), rows.count()}, rows.values.replicas);
     const auto bytes = static_cast<size_t>(rows.count()) * sizeof(float);
     device.copy(before.data(), rows.values.data, static_cast<size_t>(rows.values.replicas) * bytes);
     device.run(ops::Fill{rows.values.replicas, rows.count(), rows.values.block()});
-    for (size_t now = 0; now < local.size(); ++now)
-      if (const auto then = std::find(local_before.begin(), local_before.end(), local[now]); then != local_before.end())
-        device.copy(rows.at(static_cast<int64_t>(now)), before_rows.at(then - local_before.begin()), bytes);
+    for (int64_t new_index = 0; new_index < std::ssize(local); ++new_index) {
+      const int64_t old_index = std::ranges::find(local_before, local[new_index]) - local_before.begin();
+      if (old_index < std::ssize(local_before)) device.copy(rows.at(new_index), before_rows.at(old_index), bytes);
+    }
     device.synchronize();  // before the temporary is freed
   }
 }
@@ -268,29 +278,30 @@ void StateRegistry::add_worker(int64_t worker, int64_t source) {
   alive.insert(std::lower_bound(alive.begin(), alive.end(), worker), worker);
   const std::vector<int64_t> local = world_.membership().local_workers();
   const bool is_local = world_.membership().rank_of(worker) == world_.processes().rank();
-  const Replica own{is_local ? std::lower_bound(local.begin(), local.end(), worker) - local.begin() : -1};
+  const Replica new_replica{is_local ? std::lower_bound(local.begin(), local.end(), worker) - local.begin() : -1};
   std::vector<Transfer> copies;
   std::vector<BatchedModel*> resized;
-  for (const auto& [name, model] : models()) try {
-      if (model->on_server()) continue;
+  for (const auto& [name, model] : models()) {
+    if (model->on_server()) continue;
+    try {
       Replica from = world_.membership().replica_of(source);
-      if (own) {
+      if (new_replica) {  // Replicas are sorted by worker, so shift the later ones up to make room.
         resized.push_back(model);
         model->set_replicas(model->replicas() + 1);
-        for (int64_t r = model->replicas() - 1; r > own.index(); --r) model->copy_replica(r - 1, r);
-        if (from && from.index() >= own.index()) from = from.index() + 1;  // it was shifted with the others
+        for (int64_t r = model->replicas() - 1; r > new_replica.index(); --r) model->copy_replica(r - 1, r);
+        if (from && from.index() >= new_replica.index()) from = from.index() + 1;  // the source was shifted, too
       }
-      copy_model(world_, *model, source, from, worker, own);
-      const std::string& network = model->network().name();
-      copies.push_back({network == "generator" ? MessageKind::kGenerators
-                        : network == "teacher" ? MessageKind::kTeachers
-                                               : MessageKind::kDiscriminators,
-                        source, worker,
-                        model->model_floats(/*with_optimizer_state=*/true) * static_cast<int64_t>(sizeof(float))});
-    } catch (const ProcessFailure&) {  // roll back
-      for (BatchedModel* grown : resized) erase_replica(*grown, own.index());
+      copy_model(world_, *model, source, from, worker, new_replica);
+      MessageKind kind = MessageKind::kDiscriminators;
+      if (model->network().name() == "generator") kind = MessageKind::kGenerators;
+      if (model->network().name() == "teacher") kind = MessageKind::kTeachers;
+      const int64_t bytes = model->model_floats(/*with_optimizer_state=*/true) * static_cast<int64_t>(sizeof(float));
+      copies.push_back({kind, source, worker, bytes});
+    } catch (const ProcessFailure&) {  // The worker does not join after all, so remove its replicas again.
+      for (BatchedModel* grown : resized) erase_replica(*grown, new_replica.index());
       throw;
     }
+  }
   world_.trace().record_send(std::move(copies));
   world_.set_alive(std::move(alive));
   realign_rows(local);

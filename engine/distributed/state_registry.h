@@ -25,13 +25,13 @@ struct MetricSums {
   std::string name;
   bool on_server;
   Buffer<float> sums;  ///< [local workers], or [1] on the server; since the last flush
-  int64_t terms = 0;   ///< in `sums`
-  double total = 0;    ///< over all processes, up to the last flush
-  int64_t count = 0;   ///< of the terms in `total`
+  int64_t terms = 0;   ///< number of terms in `sums`
+  double total = 0;    ///< sum over all processes, up to the last flush
+  int64_t count = 0;   ///< number of terms in `total`
 };
 
-/// Holds all state of a run. Its parts register their models, tensors and values here, so that checkpoints,
-/// memory estimates, loss logging, worker failures and joins work for every algorithm.
+/// Holds all state of a run. Algorithms and their helpers register their models, tensors and values here, so that
+/// checkpoints, memory estimates, loss logging, worker failures and joins work for every algorithm.
 ///
 /// Registered names are stored in checkpoints. Names of models, and names of values, must be unique (Error(kUsage)).
 class StateRegistry {
@@ -53,8 +53,9 @@ class StateRegistry {
   void add(const std::string& name, const Tensor& rows);
   /// Registers a tensor of the server.
   void add(const std::string& name, TensorBuffer& buffer);
-  /// Registers a JSON-serializable host value, which must be identical in all processes and outlive the registry. A
-  /// site gets it from the server and checks only its type, so it must not determine an index, a size or a loop.
+  /// Registers a JSON-serializable host value, which must be identical in all processes and outlive the registry.
+  /// Do not use the value as an index, size or loop bound: a site restores it from the untrusted server, and checks
+  /// only its type.
   template <class T>
   void add(const std::string& name, T& value) {
     add(
@@ -67,14 +68,14 @@ class StateRegistry {
           }
         });
   }
-  /// Registers a host integer as above, which is always in [min, max].
+  /// Registers a host integer that is identical in all processes. A restored value outside [min, max] is rejected.
   void add(const std::string& name, int64_t& value, int64_t min, int64_t max);
-  /// Registers a non-negative host integer for each worker [N], as above.
+  /// Registers `counts` [N], a host integer in [0, max] for each worker. The list must be identical in all processes.
   void add_per_worker(const std::string& name, std::vector<int64_t>& counts, int64_t max = UntrustedJson::kMaxCount);
   /// Registers host state with custom serialization.
   void add(const std::string& name, std::function<nlohmann::json()> save,
            std::function<void(const UntrustedJson&)> restore);
-  /// Returns the sums of the metric with this name and place, which it adds if they are new.
+  /// Returns the sums of the metric with this name and place. Registers the metric if it does not exist yet.
   MetricSums& add_metric(const std::string& name, Place place);
 
   /// Restricts the workers' models to local replicas [first, first + count) while the result exists. A model that has
@@ -88,7 +89,7 @@ class StateRegistry {
   void remove_worker(int64_t worker);
   /// Adds `worker`, and sends it a copy of the models of worker `source`, which must hold them. Collective.
   void add_worker(int64_t worker, int64_t source);
-  /// Moves the replicas of `model` to new `owners` (see migrate_models()). Collective.
+  /// Moves replica i of `model` to worker owners[i]; see migrate_models(). Collective.
   void migrate(BatchedModel& model, std::vector<int64_t> owners, bool with_optimizer_state);
   /// Declares that at most `count` workers hold a model, so that no worker can rejoin with a copy. Call it while the
   /// algorithm is constructed.
@@ -136,11 +137,14 @@ class StateRegistry {
     std::function<void(const UntrustedJson&)> restore;
   };
   struct Sums {
-    std::vector<float> values;  ///< per model owner, or the server's
-    int64_t passes;
+    std::vector<float> values;  ///< a sum for each worker that holds a model, or the server's sum
+    int64_t passes;             ///< number of terms in all of `values`
   };
+  /// Returns the device sums of `metric` since the last flush, gathered from all ranks. Collective.
   Sums sums_of(const MetricSums& metric) const;
+  /// Writes this rank's part of a result of sums_of() back to the device sums of `metric`.
   void restore_sums(MetricSums& metric, const std::vector<double>& values, int64_t passes);
+  /// Adds the device sums of `metric` to its total on the host, and zeroes them. Collective.
   void drain(MetricSums& metric);
   /// Moves the per-worker rows to their workers' current local indices, and resizes the scratch models to match.
   void realign_rows(const std::vector<int64_t>& local_before);

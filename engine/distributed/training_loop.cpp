@@ -34,6 +34,7 @@ void check_layers_once(const std::shared_ptr<const Network>& network, const std:
   passed.insert(key);
 }
 
+/// Records the operations of the server or of the workers. Reading values and saving or loading models are collective.
 class WorldTape final : public Tape {
  public:
   WorldTape(World& world, Place place)
@@ -67,7 +68,8 @@ class WorldTape final : public Tape {
 
   void distribute(BatchedModel& model, const std::function<GeneratorWeights()>& read) override {
     const Network& network = model.network();
-    if (world_.loop().program_code == TrainingLoop::ProgramCode::kConstructor) {  // Each process reads for itself.
+    // A program's constructor must not communicate, so there each process reads the weights for itself.
+    if (world_.loop().program_code == TrainingLoop::ProgramCode::kConstructor) {
       if (model.replicas() > 0 && world_.device().holds_data()) Tape::distribute(model, read);
       return;
     }
@@ -84,11 +86,14 @@ class WorldTape final : public Tape {
     IterationRng& rng = world_.rng();
     RandomKey key = on_server ? rng.next_server_key(stream) : rng.next_worker_key(stream, scope().first);
     if (is_in_loop) return key;
-    key.iteration = nullptr;  // Draws outside a loop do not depend on a loaded checkpoint.
+    // Outside a loop, the numbers depend on the number of finished loops instead of the iteration, so that loading a
+    // checkpoint does not change them.
+    key.iteration = nullptr;
     key.seed += static_cast<uint64_t>(world_.loop().loops) << 48;
     return key;
   }
 
+  /// Returns rank 0's `count` values on every rank. Collective.
   std::vector<float> from_root(std::vector<float> values, int64_t count) const {
     values.resize(count);
     world_.processes().broadcast(values.data(), values.size() * sizeof(float));
@@ -98,7 +103,7 @@ class WorldTape final : public Tape {
   World& world_;
 };
 
-/// Returns `shape`. Throws Error(kUsage) for {n}, which is a column of pixels, but looks like a vector.
+/// Returns `shape`. Throws Error(kUsage) for a shape written as {n}: it looks like a vector, but n sets the height.
 Shape unambiguous(const Shape& shape) {
   if (shape.height > 1 && shape.height == shape.size())
     fail(ErrorCode::kUsage, "got the shape {{{0}}}; write {{.channels = {0}}}, and reshape() that if you mean a height",
@@ -116,19 +121,21 @@ Value upload(Tape& tape, int64_t batch, const Shape& shape, std::optional<Memory
   return convert_format(x, format, /*to_format=*/false).detach();
 }
 
-/// Throws Error(kUsage) if `given` has an option that its kind of optimizer does not use.
-void check_options_apply(const OptimizerOptions& given, const std::string& model) {
-  const OptimizerOptions usual;
-  const bool is_adam = given.kind == OptimizerKind::kAdam, is_sgd = given.kind == OptimizerKind::kSgd;
-  for (const auto& [option, is_ignored] :
-       {std::pair{"beta1", !is_adam && given.beta1 != usual.beta1},
-        {"beta2", !is_adam && given.beta2 != usual.beta2},
-        {"epsilon", is_sgd && given.epsilon != usual.epsilon},
-        {"momentum", !is_sgd && given.momentum != usual.momentum},
-        {"decoupled_weight_decay", given.decoupled_weight_decay && given.weight_decay == 0}})
+/// Throws Error(kUsage) if `options` changes an option that its kind of optimizer ignores, such as `beta1` for SGD.
+void check_options_apply(const OptimizerOptions& options, const std::string& model) {
+  const OptimizerOptions defaults;
+  const bool is_adam = options.kind == OptimizerKind::kAdam;
+  const bool is_sgd = options.kind == OptimizerKind::kSgd;
+  const auto reject_if = [&](bool is_ignored, const char* option) {
     if (is_ignored)
       fail(ErrorCode::kUsage, "the option {} would have no effect on the {} optimizer of the {}; remove it", option,
-           optimizer_name(given.kind), model);
+           optimizer_name(options.kind), model);
+  };
+  reject_if(!is_adam && options.beta1 != defaults.beta1, "beta1");
+  reject_if(!is_adam && options.beta2 != defaults.beta2, "beta2");
+  reject_if(is_sgd && options.epsilon != defaults.epsilon, "epsilon");
+  reject_if(!is_sgd && options.momentum != defaults.momentum, "momentum");
+  reject_if(options.decoupled_weight_decay && options.weight_decay == 0, "decoupled_weight_decay");
 }
 
 /// Throws Diverged on all ranks if a weight of one of the models is NaN or infinite. Waits for the device.
@@ -137,10 +144,12 @@ void check_weights_are_finite(const TrainingLoop& loop) {
     const BatchedModel& batched = model.batched();
     if (!batched.trains() || batched.network().parameters() == 0) continue;
     Tape& tape = *model.impl().tape;
+    // Reduce each replica's weights to their sum on the device. A NaN or infinite weight makes the sum non-finite.
     const Value sum = tape.empty(1, {});
     tape.math.assign(tensor_of(sum), View(batched.weights(), {batched.network().parameters()}));
     const std::vector<float> sums = to_host(loop.world.device(), tensor_of(sum));
-    if (loop.world.processes().any(!GeneratorWeights{sums, {}}.is_finite()))
+    const bool is_finite_here = GeneratorWeights{sums, {}}.is_finite();
+    if (loop.world.processes().any(!is_finite_here))
       throw Diverged(
           "training diverged: a weight of the {} is NaN or infinite at iteration {}; try a lower learning rate",
           model.impl().name(), loop.world.iteration());
@@ -155,7 +164,8 @@ void apply_restored_positions(TrainingLoop& loop) {
   for (const auto& [number, position] : std::exchange(loop.restored_positions, {})) loop.positions[number] = position;
 }
 
-/// Returns the scopes that cover the local ones of `workers`: runs of at most `chunk`, or one that is empty.
+/// Splits this rank's part of `workers` into ranges of consecutive replicas, each of at most `chunk` if that is
+/// positive. Returns one empty range if none of the workers is local.
 std::vector<TapeScope> scopes_of(const Membership& membership, const std::vector<int64_t>& workers, int64_t chunk) {
   std::vector<TapeScope> scopes;
   for (const int64_t worker : workers) {
@@ -192,7 +202,7 @@ class ActiveWorkers {
   const bool are_all_;
 };
 
-/// Holds what TrainingLoop::preview() may change.
+/// Holds a snapshot of the state that TrainingLoop::preview() may change, so that it can be restored afterwards.
 class TrainingState {
  public:
   explicit TrainingState(const TrainingLoop& loop)
@@ -212,8 +222,9 @@ class TrainingState {
       tape->is_in_loop = is_in_loop_;
       tape->is_read_only = false;
     }
-    for (size_t i = 0; const auto& [training, has_stale_buffers, buffers] : models_) {
-      ModelImpl& model = loop.models[i++].impl();
+    for (size_t i = 0; i < models_.size(); ++i) {
+      const auto& [training, has_stale_buffers, buffers] = models_[i];
+      ModelImpl& model = loop.models[i].impl();
       model.training = training;
       model.has_stale_buffers = has_stale_buffers;
       for (int64_t r = 0; r < std::ssize(buffers); ++r)
@@ -253,27 +264,34 @@ void TrainingLoop::check_agreement(const std::string& call) {
          call);
   if (!world.device().holds_data()) add_to_digest(calls, call);
   if (!is_own || !world.is_distributed()) return;
+
+  // Every rank sends rank 0 a signature of where it is, and rank 0 compares the signatures with its own.
   struct Signature {
-    uint64_t call, history;
-    char text[240];
+    uint64_t call;     // hash of the call and the iteration
+    uint64_t history;  // hash of the workers' operations since the last check
+    char text[240];    // the call in words, for the error message
   };
   const std::string text = fmt::format("{} in iteration {}", call, world.iteration());
-  Signature own{checksum64(text.data(), text.size()), std::exchange(tape(Place::kWorkers).history, 0), {}};
-  text.copy(own.text, sizeof(own.text));
-  std::vector<Signature> all(world.is_server() ? world.processes().size() : 0);
+  Signature local{.call = checksum64(text.data(), text.size()),
+                  .history = std::exchange(tape(Place::kWorkers).history, 0),
+                  .text = {}};
+  text.copy(local.text, sizeof(local.text));
+  std::vector<Signature> by_rank(world.is_server() ? world.processes().size() : 0);
   std::vector<Communicator::Incoming> in;
-  for (int rank = 1; rank < std::ssize(all); ++rank) in.push_back({rank, &all[rank], sizeof(Signature)});
-  world.processes().exchange(std::vector(!world.is_server(), Communicator::Outgoing{0, &own, sizeof(own)}), in);
-  has_disagreed = true;  // unless the next call returns
+  for (int rank = 1; rank < std::ssize(by_rank); ++rank) in.push_back({rank, &by_rank[rank], sizeof(Signature)});
+  std::vector<Communicator::Outgoing> out;
+  if (!world.is_server()) out.push_back({.to = 0, .data = &local, .bytes = sizeof(local)});
+  world.processes().exchange(out, in);
+  has_disagreed = true;  // stays set if on_root() throws
   on_root([&] {
     constexpr const char* kAdvice =
         "Every process must make the same calls with the same arguments, outside any `if (world.is_server())`";
-    for (size_t rank = 1; rank < all.size(); ++rank) {
-      const Signature& other = all[rank];
-      if (other.call != own.call)
+    for (size_t rank = 1; rank < by_rank.size(); ++rank) {
+      const Signature& other = by_rank[rank];
+      if (other.call != local.call)
         fail(ErrorCode::kUsage, "rank 0 is at {}, but rank {} is at {}. {}", text, rank,
              std::string(other.text, strnlen(other.text, sizeof(other.text))), kAdvice);
-      if (other.history != own.history)
+      if (other.history != local.history)
         fail(ErrorCode::kUsage,
              "ranks 0 and {} have used different operations, shapes or constants on the workers before {}. {}", rank,
              text, kAdvice);
@@ -309,7 +327,7 @@ void TrainingLoop::preview(const std::function<void()>& body) {
   std::ranges::fill(positions, 0);
   try {
     world.rng().with_fixed_numbers(body);
-  } catch (const ProcessFailure&) {  // Training continues after this error, and after no other.
+  } catch (const ProcessFailure&) {  // Training survives only this error, so only it requires restoring the state.
     before.restore(*this);
     throw;
   }
@@ -326,14 +344,16 @@ int64_t& TrainingLoop::add_position() {
 }
 
 void TrainingLoop::on_root(const std::function<void()>& work) const {
-  std::string outcome;  // the code and the message of an error
+  std::string outcome;  // empty on success; otherwise the error's exit code as one digit, followed by its message
   try {
     if (world.is_server()) work();
   } catch (const Error& error) {
     outcome = fmt::format("{}{}", error.exit_code(), error.what());
   }
   outcome = world.processes().broadcast(outcome);
-  if (!outcome.empty()) throw Error(static_cast<ErrorCode>(std::clamp(outcome[0] - '0', 2, 4)), outcome.substr(1));
+  if (outcome.empty()) return;
+  const int exit_code = std::clamp(outcome[0] - '0', 2, 4);  // ErrorCode::kUsage, kData or kRun
+  throw Error(static_cast<ErrorCode>(exit_code), outcome.substr(1));
 }
 
 void TrainingLoop::declare(const std::string& description, const std::string& options) {
@@ -358,19 +378,22 @@ Model TrainingLoop::add_model(std::shared_ptr<const Network> network, ModelOptio
          network->name());
   const std::string layers = network->fingerprint() + network->layer_list();
   check_layers_once(network, layers);
+  // Declare the model with 32-bit hashes of its layers and options, by which ranks and checkpoints are compared.
   const auto hash = [](const auto& data) {
     return checksum64(data.data(), data.size() * sizeof(data[0])) & 0xffffffff;
   };
   const auto numbers = [](auto... values) { return std::array{static_cast<double>(values)...}; };
-  const OptimizerOptions& o = options.optimizer;
-  check_options_apply(o, network->name());
+  const OptimizerOptions& optim = options.optimizer;
+  check_options_apply(optim, network->name());
+  const auto option_values = numbers(
+      optim.kind, optim.learning_rate, optim.beta1, optim.beta2, optim.epsilon, optim.momentum, optim.weight_clip,
+      optim.weight_decay, optim.decoupled_weight_decay, optim.schedule.kind, optim.schedule.iterations,
+      optim.schedule.burn_in.iterations, options.init, options.shared_init, options.precision, options.trains);
   declare(fmt::format("the {} on the {} ({} parameters, layers {:08x})", network->name(),
                       place == Place::kServer ? "server" : "workers", network->parameters(), hash(layers)),
-          fmt::format(" with options {:08x}",
-                      hash(numbers(o.kind, o.learning_rate, o.beta1, o.beta2, o.epsilon, o.momentum, o.weight_clip,
-                                   o.weight_decay, o.decoupled_weight_decay, o.schedule.kind, o.schedule.iterations,
-                                   o.schedule.burn_in.iterations, options.init, options.shared_init, options.precision,
-                                   options.trains))));
+          fmt::format(" with options {:08x}", hash(option_values)));
+
+  // Create the replicas, and register what checkpoints must hold besides their weights.
   options.seed = world.rng().seed();
   options.init_stream = static_cast<uint32_t>(models.size());
   options.differentiable = true;
@@ -381,7 +404,7 @@ Model TrainingLoop::add_model(std::shared_ptr<const Network> network, ModelOptio
     note_outgoing(fmt::format("a copy of the {} with its optimizer, to a site that rejoins", network->name()));
   world.state().add("mode of the " + name, model.impl().training);
   world.state().add("stale buffers of the " + name, model.impl().has_stale_buffers);
-  if (o.schedule.varies()) {  // Otherwise the rates on the device tell.
+  if (optim.schedule.varies()) {  // Without a schedule, the saved learning rates already equal the peak rate.
     Optimizer* const optimizer = &model.batched().optimizer();
     world.state().add(
         "peak learning rate of the " + name, [optimizer] { return optimizer->options().learning_rate; },
@@ -418,7 +441,8 @@ std::string TrainingLoop::state_version() const {
 }
 
 void TrainingLoop::begin_iteration(int64_t iteration) {
-  if (const std::string saved = std::exchange(checkpoint_version, ""); !saved.empty() && saved != state_version())
+  const std::string saved_version = std::exchange(checkpoint_version, "");
+  if (!saved_version.empty() && saved_version != state_version())
     fail(ErrorCode::kUsage,
          "a model, its mode, a data loader or registered state changed after save_checkpoint() or after "
          "load_checkpoint(), so a resumed run would differ; save at the end of an iteration, and change them only "
@@ -428,8 +452,10 @@ void TrainingLoop::begin_iteration(int64_t iteration) {
   profile_iteration(world.device(), iteration, processes.is_logging_rank() ? 0 : processes.rank());
   for (const auto& tape : tapes) tape->begin_iteration(iteration);
   apply_restored_positions(*this);
-  if (!is_own) return;
-  if (constexpr int64_t kPeriod = 100; iteration % kPeriod == 1 && iteration > 1) {
+  if (!is_own) return;  // A Trainer does the rest itself.
+
+  constexpr int64_t kCheckPeriod = 100;  // iterations
+  if (iteration % kCheckPeriod == 1 && iteration > 1) {
     check_agreement("next_iteration()");
     check_weights_are_finite(*this);
   }
@@ -506,17 +532,19 @@ KeySource World::worker_keys(uint32_t draw) {
 }
 
 void World::on(std::vector<int64_t> workers, const std::function<void()>& body, int64_t chunk) {
-  TrainingLoop& own = loop();
-  if (own.tape(Place::kServer).is_suspended) fail(ErrorCode::kUsage, "world.on() cannot be nested");
+  TrainingLoop& training = loop();
+  if (training.tape(Place::kServer).is_suspended) fail(ErrorCode::kUsage, "world.on() cannot be nested");
+  // After sorting, a worker without a model (index -1) comes first, and duplicates are adjacent.
   std::ranges::sort(workers, {}, [&](int64_t worker) { return membership_.owner_index(worker); });
-  if (!workers.empty() &&
-      (membership_.owner_index(workers[0]) < 0 || std::ranges::adjacent_find(workers) != workers.end()))
+  const bool has_worker_without_model = !workers.empty() && membership_.owner_index(workers[0]) < 0;
+  const bool has_duplicates = std::ranges::adjacent_find(workers) != workers.end();
+  if (has_worker_without_model || has_duplicates)
     fail(ErrorCode::kUsage, "on() expected distinct ones of the workers [{}], got [{}]",
          fmt::join(membership_.owners(), ", "), fmt::join(workers, ", "));
-  Tape& tape = own.tape(Place::kWorkers);
+  Tape& tape = training.tape(Place::kWorkers);
   for (const int64_t worker : workers) tape.note(static_cast<double>(worker));
   const auto check_no_gradients = [&] {
-    for (const Model& model : own.models)
+    for (const Model& model : training.models)
       if (model.impl().has_gradients && !model.batched().on_server())
         fail(ErrorCode::kUsage,
              "the {} has gradients from backward() at the border of world.on(); step() it on the same side",
@@ -524,16 +552,27 @@ void World::on(std::vector<int64_t> workers, const std::function<void()>& body, 
   };
   check_no_gradients();
   const ActiveWorkers active(*this, workers);
-  // Every call of `body` begins with the same counts, and so ends with the same, however many calls a process makes.
-  const std::tuple before{rng_->draw_counts(), own.positions, tape.history};
+  // `body` runs once for each range of consecutive local replicas. Every call starts from the same counters, so the
+  // counters end up the same on all ranks, however many calls each rank makes.
+  const auto draw_counts_before = rng_->draw_counts();
+  const auto positions_before = training.positions;
+  const auto history_before = tape.history;
   const bool is_everybody = workers == membership_.owners() && chunk <= 0;
-  for (bool is_repeat = false; TapeScope scope : scopes_of(membership_, workers, chunk)) {
-    rng_->draw_counts() = std::get<0>(before);
-    std::ranges::copy(std::get<1>(before), own.positions.begin());
-    tape.history = std::get<2>(before);
-    trace().pause(std::exchange(is_repeat, true));
-    scope.id = is_everybody ? tape.whole().id : workers.size() == 1 ? -1 - workers[0] : tape.new_scope_id();
-    // The CPU runs equally many replicas of consecutive operations side by side, and these may overlap earlier ones.
+  bool is_first_call = true;
+  for (TapeScope scope : scopes_of(membership_, workers, chunk)) {
+    rng_->draw_counts() = draw_counts_before;
+    std::ranges::copy(positions_before, training.positions.begin());
+    tape.history = history_before;
+    trace().pause(!is_first_call);  // The first call counts the cost for all `workers`.
+    is_first_call = false;
+    if (is_everybody)
+      scope.id = tape.whole().id;
+    else if (workers.size() == 1)
+      scope.id = -1 - workers[0];  // a fixed ID per worker, so that its values stay valid in its next on()
+    else
+      scope.id = tape.new_scope_id();
+    // The CPU runs the replicas of consecutive operations in parallel if their number is equal. Flush first, because
+    // the queued operations may refer to a different but overlapping range of replicas.
     if (!is_everybody && scope.replicas > 1) device_->flush();
     tape.enter(scope);
     const std::deque<ReplicaSlice> slices = state_->slice_models(scope.first, scope.replicas);
@@ -549,7 +588,10 @@ Variable World::register_buffer(const std::string& name, const Value& initial) {
       fmt::format("the buffer \"{}\" of {} on the {}", name, shape_text(initial), on_server ? "server" : "workers"));
   TensorBuffer& buffer = loop().buffers.emplace_back(device_, on_server ? 1 : membership_.workers_of_rank(),
                                                      initial.batch(), initial.shape());
-  on_server ? state_->add(name, buffer) : state_->add(name, buffer.view());
+  if (on_server)
+    state_->add(name, buffer);
+  else
+    state_->add(name, buffer.view());
   const Variable variable(tape.shared_from_this(), buffer.view());
   variable.set(initial);
   return variable;

@@ -19,27 +19,28 @@ struct TrainingLoop {
 
   /// Returns the tape of a place.
   Tape& tape(Place place) const { return *tapes[place == Place::kWorkers]; }
-  /// Throws Error(kUsage) on every rank unless all are at the same `call` in the same iteration, and their workers have
-  /// computed the same since the last one. Every collective begins with it, so none can wait for a rank that is in
-  /// another. Waits for the other hosts, but not for the device. Compares only if `is_own`, because a Trainer's ranks
-  /// may not trust each other.
+  /// Checks that all ranks are at the same `call` in the same iteration, and have run the same operations on their
+  /// workers since the last check. Otherwise throws Error(kUsage) on every rank. Every collective begins with this
+  /// check, so mismatched calls fail instead of hanging. Does not wait for the device. Under a Trainer, whose ranks may
+  /// not trust each other, the ranks are not compared.
   void check_agreement(const std::string& call);
-  /// Throws Error(kUsage) if the code of a Program makes a `call` that is the Trainer's task.
+  /// Throws Error(kUsage) if a Program makes `call`, such as next_iteration(), which only the Trainer may make for it.
   void check_runs_loop(const char* call) const;
-  /// Adds to `outgoing`. Throws Error(kUsage) unless `allowed_outgoing` has it.
+  /// Records that the data described by `what` leaves the workers. Throws Error(kUsage) if `allowed_outgoing` is set
+  /// and does not list it.
   void note_outgoing(std::string what);
-  /// Notes that the elements of the workers' `x` go to the `receiver`.
+  /// Records, as above, that the workers send their tensor `x` to `receiver`, such as "the server".
   void note_outgoing(const Value& x, const char* receiver);
   /// Runs `body` between two iterations, without an effect on the run: the models are in evaluation mode, random
   /// numbers and batches are the same each time, and nothing is counted. Changing a model, a buffer or a metric is an
   /// error.
   void preview(const std::function<void()>& body);
-  /// Returns the position of a new data loader, in batches. Checkpoints hold it.
+  /// Registers a new data loader, and returns its position in batches, which is saved in checkpoints.
   int64_t& add_position();
-  /// Runs `work` on rank 0, and throws its Error on every rank. Collective.
+  /// Runs `work` on rank 0 only. If it throws an Error, rethrows that on every rank. Collective.
   void on_root(const std::function<void()>& work) const;
-  /// Adds a model, a data loader or a buffer to `fingerprint`, and checks that the ranks agree on it and on its
-  /// `options`.
+  /// Appends the `description` of a new model, data loader or buffer to `fingerprint`, and checks that all ranks create
+  /// the same object with the same `options`.
   void declare(const std::string& description, const std::string& options = "");
   /// Creates and registers a model.
   Model add_model(std::shared_ptr<const Network> network, ModelOptions options, Place place);
@@ -47,43 +48,43 @@ struct TrainingLoop {
   Model adopt(BatchedModel& batched);
   /// Returns a model that has gradients from Model::backward(), or null.
   const Model* with_gradients() const;
-  /// Adapts the workers' tape to the model owners.
+  /// Resizes the workers' tape after the set of workers that hold a model has changed.
   void follow_membership();
   /// Ends an iteration, and begins number `iteration`.
   void begin_iteration(int64_t iteration);
-  /// Ends a loop. What is drawn until the next one depends only on the number of loops so far.
+  /// Ends a training loop. Until the next loop, random numbers depend on the number of loops, not on the iteration.
   void end_loop();
   /// Returns a hash of what a dry run has declared, computed and sent, which tells programs apart.
   std::string digest() const;
-  /// Returns a text that changes whenever something does that a checkpoint holds.
+  /// Returns a string that changes whenever the state that a checkpoint would save changes.
   std::string state_version() const;
 
   World& world;
-  bool is_own = false;  ///< the program runs the loop itself, and not a Trainer
+  bool is_own = false;  ///< true if the user's code runs the training loop, false if a Trainer does
   /// Says which code of a Program is running. Its constructor declares all state, and is not collective, because a
   /// site that rejoins runs it alone.
   enum class ProgramCode { kNone, kConstructor, kMethod } program_code = ProgramCode::kNone;
   std::set<std::string> outgoing;  ///< describes each kind of tensor that has left the workers through the tape
-  std::optional<std::set<std::string>> allowed_outgoing;
-  std::array<std::shared_ptr<Tape>, 2> tapes;
-  std::vector<int64_t> owners;  ///< that the workers' tape is for
+  std::optional<std::set<std::string>> allowed_outgoing;  ///< if set, the only entries that `outgoing` may get
+  std::array<std::shared_ptr<Tape>, 2> tapes;             ///< the server's tape, then the workers'
+  std::vector<int64_t> owners;  ///< the workers for which the workers' tape is currently sized
   std::vector<Model> models;
-  std::list<TensorBuffer> buffers;  ///< of the Variables
-  std::deque<int64_t> positions;    ///< of the data loaders, in batches
+  std::list<TensorBuffer> buffers;  ///< the memory of each Variable
+  std::deque<int64_t> positions;    ///< the position of each data loader, in batches
   /// Holds a checkpoint's positions until the next iteration, so that batches before it are the same after a resume.
   std::map<size_t, int64_t> restored_positions;
   std::string fingerprint;  ///< one line for each declare()
-  /// Holds a folder of checkpoints, which rank 0 has locked, and the last one that was read or written.
+  /// Holds a folder of checkpoints, which rank 0 has locked, and the path of the last checkpoint read or written.
   struct Checkpoints {
     Folder folder;
     std::string latest = {};
   };
   std::map<std::string, Checkpoints> checkpoints;  ///< by the folder's absolute path
   std::string checkpoint_version;                  ///< state_version() at the last save or load in this iteration
-  int64_t loops = 0;                               ///< that have ended
+  int64_t loops = 0;                               ///< number of training loops that have ended
   bool may_resume = false;                         ///< load_checkpoint() was called
   uint64_t calls = 0;                              ///< hash of the declarations and, in a dry run, of the collectives
-  bool has_disagreed = false;
+  bool has_disagreed = false;                      ///< check_agreement() has found a mismatch between the ranks
 };
 
 }  // namespace agon

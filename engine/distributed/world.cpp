@@ -29,7 +29,7 @@ std::shared_ptr<Communicator> processes_of(const WorldOptions& options) {
 
 std::atomic<bool> has_stop_signal = false;
 
-/// Makes the first stop signal set has_stop_signal. Those that are ignored, as under nohup, stay so.
+/// Installs handlers that set has_stop_signal at the first stop signal. Ignored signals, as under nohup, stay ignored.
 void catch_stop_signals() {
   struct sigaction action {};
   action.sa_handler = [](int) { has_stop_signal = true; };
@@ -46,8 +46,10 @@ World::World(std::shared_ptr<Device> device, int64_t workers, uint64_t seed, con
     : World(std::move(device), seed, processes_of(options),
             place_evenly(checked_workers(workers), processes_of(options)->size()),
             std::make_shared<LinkSimulator>(LinkSimulator::Options{}, checked_workers(workers), seed)) {
-  const bool is_known = options.transport == "auto" || options.transport == "host" || options.transport == "nccl";
-  if (!is_known || !(options.timeout >= 0.1 && options.timeout <= 86400) || !(options.stall_timeout > 0))
+  const bool is_known_transport =
+      options.transport == "auto" || options.transport == "host" || options.transport == "nccl";
+  const bool are_timeouts_valid = options.timeout >= 0.1 && options.timeout <= 86400 && options.stall_timeout > 0;
+  if (!is_known_transport || !are_timeouts_valid)
     fail(ErrorCode::kUsage,
          "expected the transport \"auto\", \"host\" or \"nccl\", a timeout of 0.1 to 86400 s and a positive "
          "stall_timeout, got \"{}\", {} and {}",

@@ -55,17 +55,17 @@ struct Aggregation {
 struct ReduceOptions {
   Compression compression = {};      ///< applied to the feedback before it is sent
   Aggregation aggregation = {};      ///< the mean by default
-  std::vector<double> weights = {};  ///< [owners], relative weights in the mean; empty for equal weights
+  std::vector<double> weights = {};  ///< [workers], relative weights in the mean; empty for equal weights
 };
 
 /// Configures World::scatter().
 struct ScatterOptions {
   int64_t batches = 0;  ///< k, the number of equal parts; 0: one for each worker
-  /// Has an entry for each batch that a worker gets. Worker n, counted from 1, gets batch (n + shift) mod k, counted
-  /// from 0 (Hardy et al. 2019, section IV.B.1). Without shifts, the workers get one batch each, in their order.
+  /// Selects the batches that each worker gets, one per shift: worker n (from 1) gets batch (n + shift) mod k (from 0),
+  /// as in Hardy et al. 2019, section IV.B.1. If empty, the first worker gets the first batch, and so on.
   std::vector<int64_t> shifts = {};
-  Compression compression = {};  ///< of the images; gradients pass it unchanged
-  ReduceOptions backward = {};   ///< of their gradients
+  Compression compression = {};  ///< applied to the images; the backward pass treats it as the identity
+  ReduceOptions backward = {};   ///< how the backward pass sends and sums the gradients of the images
 };
 
 /// Configures World::mix().
@@ -84,7 +84,7 @@ struct AverageOptions {
   Aggregation aggregation = {};            ///< the mean by default; the other rules ignore the weights
 };
 
-/// Configures the World of a loop of one's own.
+/// Configures a World for a custom training loop, which runs without a Trainer.
 struct WorldOptions {
   std::shared_ptr<Communicator> processes = {};  ///< by default, those that mpirun or another launcher has started
   /// Selects how tensors travel: "host", "nccl", or "auto" for NCCL if every rank has its own GPU.
@@ -97,7 +97,7 @@ struct WorldOptions {
 /// World::register_buffer(). Copies refer to the same elements.
 class Variable {
  public:
-  /// Returns a constant copy of the elements. Those of a worker that has joined are 0.
+  /// Returns a copy of the elements, without gradient. A worker that has joined during the run starts with zeros.
   Value get() const;
   /// Replaces the elements. Throws Error(kUsage) if `value` has another shape or place.
   void set(const Value& value) const;
@@ -114,8 +114,8 @@ class Variable {
 /// Refers to a running mean on the device, such as of a loss. Get one from World::add_metric().
 class Metric {
  public:
-  /// Adds the only element of `value` as a term, on each worker or on the server, without waiting for the device.
-  /// Returns `value`. Throws Error(kUsage) if it has another shape or place.
+  /// Adds the scalar `value` to the running mean, on each worker or on the server, without waiting for the device.
+  /// Returns `value`. Throws Error(kUsage) if `value` is not a scalar, or is not in the metric's Place.
   Value add(const Value& value) const;
 
  private:
@@ -130,22 +130,22 @@ class Metric {
 ///
 /// The participants are logical: they run in one process or in many, with the same results. Every rank runs the same
 /// algorithm and must make the same collective calls in the same order, but computes only for its own participants.
-/// "Workers" below means membership().owners(), in that order. A collective throws an Error(kRun) if a rank dies during
-/// the call or, with NCCL, before it.
+/// "Workers" below means the workers that hold a model, in the order of membership().owners(). A collective throws an
+/// Error(kRun) if a rank dies during the call or, with NCCL, before it.
 class World {
  public:
-  /// Creates this rank's part of a world for a loop of one's own. The workers are spread evenly over the processes.
-  /// Collective. Throws Error(kUsage) if there are more than `workers` + 1 ranks, or if they differ in the workers or
-  /// the seed.
+  /// Creates this rank's part of a world for a custom training loop. The workers are spread evenly over the processes.
+  /// Collective. Throws Error(kUsage) if there are more than `workers` + 1 ranks, or if the ranks pass different values
+  /// of `workers` or `seed`.
   World(std::shared_ptr<Device> device, int64_t workers, uint64_t seed, const WorldOptions& options = {});
-  /// Waits for the device and the other ranks of a loop of one's own. Throws their errors, unless another is on its
-  /// way.
+  /// Waits, in a custom training loop, for the device and the other ranks, and throws any error that they report. Does
+  /// not wait if an exception is already propagating.
   ~World() noexcept(false);
   World(const World&) = delete;
   World& operator=(const World&) = delete;
 
-  // Models and values. In a loop of one's own, collectives throw Error(kUsage) on all ranks if these disagree on a
-  // call.
+  // Models and values. In a custom training loop, a collective throws Error(kUsage) on all ranks if the ranks do not
+  // make the same call.
 
   /// Returns a new model on the server, with initial weights of its own. Collective.
   Model server_model(std::shared_ptr<const Network> network, const ModelOptions& options = {});
@@ -172,16 +172,18 @@ class World {
   Value from_workers(int64_t batch, const Shape& shape, const std::function<std::vector<float>(int64_t worker)>& values,
                      std::optional<MemoryFormat> format = {});
 
-  /// Runs `body` for some of the `workers` only: their models step, and those of the others and their optimizers rest.
-  /// A process calls it once for each run of consecutive workers that it has, and at least once. So `body` must change
-  /// nothing but models, buffers and metrics of the workers, and the server and collectives must wait until it returns.
-  /// It can read the workers' earlier values. Its own are valid only within it or, for a single worker, within any
-  /// on() of that worker. If `chunk` is positive, one call has at most so many workers, which saves memory.
+  /// Runs `body` for the given `workers` only. The models and optimizers of the other workers stay unchanged.
+  ///
+  /// A process calls `body` once for each range of consecutive workers that it runs, and at least once. Therefore
+  /// `body` may change only the workers' models, buffers and metrics, and must use neither the server nor collectives.
+  /// It can read the workers' earlier values. Values that it creates are valid only within the call or, for a single
+  /// worker, within any on() of that worker. A positive `chunk` limits the workers per call, which saves memory.
   void on(std::vector<int64_t> workers, const std::function<void()>& body, int64_t chunk = 0);
-  /// Returns the keys of the workers' draw number `draw` in this iteration, for calls that must agree in their random
-  /// numbers. Calls without keys count their draws from 0, for each stream.
+  /// Returns the random keys of the workers' draw number `draw` in this iteration. Pass the same keys to several calls
+  /// to give them the same random numbers. Calls that get no keys use the draws 0, 1, 2, ... of each random stream.
   KeySource worker_keys(uint32_t draw = 0);
-  /// Returns true in every `period`-th iteration, and never if that is 0. It tells `agon plan` that these differ.
+  /// Returns true in every `period`-th iteration, and never if `period` is 0. Prefer it to `iteration() % period`: it
+  /// also tells `agon plan` which iterations do extra work.
   bool every(int64_t period);
 
   // Collectives on values.
@@ -191,8 +193,8 @@ class World {
   /// Sends parts of the server's images and labels [k b, ...], and returns the workers' batches [b, ...], one for each
   /// shift. Its backward pass sums each part's gradients on the server, which MD-GAN calls the feedback.
   std::vector<Samples> scatter(const Samples& x, const ScatterOptions& options);
-  /// Concatenates the workers' `x` [b, ...] on the server. Its backward pass is scatter(). Screening replaces invalid
-  /// parts with zeros, and sets their entries of `accepted` [N] on the server to false.
+  /// Concatenates the workers' `x` [b, ...] on the server. Its backward pass is scatter(). In a run with untrusted
+  /// sites, the server replaces a part that is not finite with zeros, and sets its entry of `accepted` [N] to false.
   Value gather(const Value& x, std::vector<bool>* accepted = nullptr);
   /// Sends all of the server's `x` to each worker. Its backward pass is the sum.
   Value broadcast(const Value& x);
@@ -213,8 +215,8 @@ class World {
   ///   weights [N], relative; empty for equal ones. A worker with the weight 0 sends nothing, but gets the mean.
   void average(const Model& model, const std::vector<double>& weights = {});
   /// Performs a round of FedAvg with a `matrix` from Mixing::average(), and stores the result in the model `server`,
-  /// even if no worker receives it. If screening drops all models, the result is `server`, which must hold the previous
-  /// average.
+  /// even if no worker receives it. In a run with untrusted sites, the server leaves out invalid models. If all are
+  /// invalid, the result is `server` itself, which must therefore hold the previous average.
   void average(const Model& model, const Mixing& matrix, const Model& server, const AverageOptions& options = {});
   /// Replaces the workers' gradients from Model::backward() with their mean, as DistributedDataParallel does.
   void all_reduce(const Model& model);
@@ -222,7 +224,7 @@ class World {
   void broadcast(const Model& server, const Model& model, Precision precision = Precision::kFp32);
   /// Copies the model `server` to the `model` of one worker, and rounds both to `precision`.
   void send(int64_t worker, const Model& server, const Model& model, Precision precision = Precision::kFp32);
-  /// Copies the `model` of one worker to the model `server`, unless screening drops it.
+  /// Copies the `model` of one worker to the model `server`. In a run with untrusted sites, ignores an invalid model.
   void recv(int64_t worker, const Model& model, const Model& server, Precision precision = Precision::kFp32);
 
   // Output and state.
@@ -235,19 +237,20 @@ class World {
   }
   /// Returns a running mean of values in `place`. A Trainer logs it under its `name`. Collective.
   Metric add_metric(const std::string& name, Place place = Place::kWorkers);
-  /// Returns the mean of each metric that has had terms since the last call, over these and all workers. Those of the
-  /// server are known only on rank 0. Waits for the device. Collective.
+  /// Returns the mean of each metric over all workers and all values added since the last call. Omits metrics without
+  /// new values. The server's metrics are known only on rank 0. Waits for the device. Collective.
   std::map<std::string, double> take_metrics();
-  /// Returns a tensor with the shape, the place and the elements of `initial`, which checkpoints hold. Collective.
+  /// Returns a persistent tensor that starts as a copy of `initial` and is saved in checkpoints, like PyTorch's
+  /// register_buffer(). Collective.
   Variable register_buffer(const std::string& name, const Value& initial);
   /// Atomically writes the iteration, the models, their optimizers, the data loaders' positions and all registered
   /// state to `folder`, where the newest `keep` checkpoints stay. Call it at the end of an iteration. Collective.
-  /// Locks the folder while this World exists. Throws Error(kUsage) if it belongs to a run that was not loaded, or that
-  /// is still going on, and Error(kRun) if a weight is not finite or a file cannot be written.
+  /// Locks the folder while this World exists. Throws Error(kUsage) if the folder belongs to a run that was not loaded
+  /// or is still running, and Error(kRun) if a weight is not finite or a file cannot be written.
   void save_checkpoint(const std::string& folder, int64_t keep = 2);
   /// Restores the newest intact checkpoint in `folder`, or returns false if there is none. Call it just before the
-  /// loop, with any number of processes. Collective. Throws Error(kData) if it is of another seed, network or dataset,
-  /// or if all are damaged. Creates and locks the folder, unless it is read-only, like save_checkpoint().
+  /// loop, with any number of processes. Collective. Throws Error(kData) if the checkpoint has another seed, network or
+  /// dataset, or if all checkpoints are damaged. Creates and locks the folder, unless the folder is read-only.
   bool load_checkpoint(const std::string& folder);
   /// Returns whether any rank has received SIGTERM, SIGINT or SIGUSR1. From the first call on, only a second signal
   /// ends the process. Collective. Returns false under a Trainer, which stops by itself.
@@ -263,11 +266,12 @@ class World {
   bool is_distributed() const { return membership_.is_distributed(); }
   /// Returns the current iteration, counted from 1; 0 before the first.
   int64_t iteration() const;
-  /// Starts the next iteration, and frees what the gradients of earlier values would need. In a loop of one's own, it
-  /// also applies the learning-rate schedules, and now and then throws Error(kRun) if a weight is not finite. Throws
-  /// Error(kUsage) after load_checkpoint().
+  /// Starts the next iteration, and frees the autograd graph of earlier values. In a custom training loop, it also
+  /// applies the learning-rate schedules, and every 100 iterations throws Error(kRun) if a weight is not finite.
+  /// Throws Error(kUsage) after load_checkpoint(); a loop that can resume must call next_iteration(last).
   void next_iteration();
-  /// Starts the next iteration likewise, or returns false if number `last` is done, also by a run that was resumed.
+  /// Starts the next iteration and returns true, or returns false if iteration `last` has been completed, whether in
+  /// this process or before the loaded checkpoint.
   [[nodiscard]] bool next_iteration(int64_t last);
 
   // Experimental accessors. Each names the header that defines its result.
@@ -298,7 +302,7 @@ class World {
   /// invalid, such as a NaN. Call it on every rank, before the algorithm is constructed.
   ///   sites [N], the name of each worker's site
   void enable_screening(std::vector<std::string> sites);
-  /// Returns the screening, or null if messages are not checked.
+  /// Returns the record of the invalid messages that the server has dropped, or null without enable_screening().
   Screening* screening() const { return screening_.get(); }
   /// Calls Membership::set_alive() and updates rng() and trace() to match.
   void set_alive(std::vector<int64_t> alive);
@@ -313,7 +317,7 @@ class World {
   Transport& transport() const { return *transport_; }
   /// Returns the order that set_transport() has selected.
   AllReduceOrder all_reduce_order() const { return all_reduce_order_; }
-  /// Returns the stages that the collectives consist of.
+  /// Returns the object that moves the data of the collectives between ranks.
   Router& router() { return *router_; }
   /// Returns the tapes and the models.
   TrainingLoop& loop() const { return *loop_; }

@@ -1,4 +1,4 @@
-// World's collectives on Values and Models. They check their arguments, and call those below the tape.
+// World's collectives on Values and Models. They check their arguments, and call the low-level ones in collectives.h.
 #include "engine/distributed/collectives.h"
 #include "engine/distributed/training_loop.h"
 
@@ -7,7 +7,7 @@
 namespace agon {
 namespace {
 
-/// Returns `batch` images and labels like those of `samples`, for the caller to write.
+/// Allocates `batch` uninitialized images with the shape of those in `samples`, and labels if `samples` has any.
 Samples empty_like(Tape& tape, const Samples& samples, int64_t batch) {
   Samples result{tape.empty(batch, samples.images.shape())};
   result.images.impl().is_probability = samples.images.impl().is_probability;
@@ -29,7 +29,8 @@ void check_sendable(const char* call, const Samples& x, Tape& server) {
          call);
 }
 
-/// Returns `model` for a collective `call`, after the ranks have agreed on it.
+/// Checks that `model` belongs to this World at `place`, and that all ranks are at the same collective `call`. Returns
+/// the model's implementation.
 ModelImpl& begin_collective(TrainingLoop& loop, const std::string& call, const Model& model,
                             Place place = Place::kWorkers) {
   ModelImpl& impl = model.impl();
@@ -37,7 +38,8 @@ ModelImpl& begin_collective(TrainingLoop& loop, const std::string& call, const M
     fail(ErrorCode::kUsage, "{} expected a {}_model() of this World, got the {}", call,
          place == Place::kServer ? "server" : "worker", impl.name());
   loop.check_agreement(fmt::format("{} of the {} (model {})", call, impl.name(), impl.number));
-  if (loop.is_own) loop.world.device().flush();  // What comes before is then the same CUDA graph, whoever gets what.
+  // Flush, so that the preceding operations form the same CUDA graph however the models are routed this time.
+  if (loop.is_own) loop.world.device().flush();
   return impl;
 }
 
@@ -59,7 +61,7 @@ MessageKind kind_of(const Model& model) {
   return name == "discriminator" || name == "critic" ? MessageKind::kDiscriminators : MessageKind::kGenerators;
 }
 
-/// Makes the next check of agreement cover `matrix`.
+/// Adds `matrix` to the tape's hash of operations, so that check_agreement() detects ranks with different matrices.
 void note(Tape& tape, const Mixing& matrix) {
   for (const ops::Mix::Rows* rows : {&matrix.rows(), &matrix.mean()}) {
     for (const int64_t begin : rows->begin) tape.note(static_cast<double>(begin));
@@ -80,10 +82,11 @@ Value World::broadcast(const Value& x) {
   return scatter(Samples{x}, {.batches = 1}).front().images;
 }
 
-std::vector<Samples> World::scatter(const Samples& x, const ScatterOptions& given) {
+std::vector<Samples> World::scatter(const Samples& x, const ScatterOptions& requested) {
   check_sendable("scatter()", x, loop().tape(Place::kServer));
-  ScatterOptions options = given;
+  ScatterOptions options = requested;
   if (options.batches == 0) options.batches = std::ssize(membership_.owners());
+  // By default, worker n (from 1) gets batch (n + k - 1) mod k, which is n - 1: the batches go out in order.
   if (options.shifts.empty()) options.shifts = {options.batches - 1};
   const int64_t k = options.batches;
   loop().check_agreement(fmt::format("scatter() of {} in {} parts, with shifts [{}] and compression {}",
@@ -98,21 +101,25 @@ std::vector<Samples> World::scatter(const Samples& x, const ScatterOptions& give
   std::vector<Value> images;
   std::vector<ScatterTarget> targets;
   for (const int64_t shift : options.shifts) {
-    images.push_back(parts.emplace_back(empty_like(workers, x, x.images.batch() / k)).images);
-    targets.push_back({shift, batch_of(parts.back())});
+    const Samples& part = parts.emplace_back(empty_like(workers, x, x.images.batch() / k));
+    images.push_back(part.images);
+    targets.push_back({.shift = shift, .to = batch_of(part)});
   }
   collectives::scatter(*this, batch_of(x).as_replicas(k), targets, options.compression, x.labels.defined());
-  const auto rule = [this, options](BackwardContext& c) {
-    const double scale = c.records ? 1 : std::exchange(c.scale, 1);  // The reduction applies it for free.
+  // The backward pass sends the gradients of each shift's images to the server, and sums them.
+  const auto rule = [this, options](BackwardContext& context) {
+    // Take over the pending scale factor, which reduce() applies at no cost, unless the backward pass is being
+    // recorded.
+    const double scale = context.records ? 1 : std::exchange(context.scale, 1);
     Value sum;
-    for (size_t i = 0; i < c.dy.size(); ++i) {
-      if (!c.dy[i].defined()) continue;
-      Value term = reduce(std::move(c.dy[i]), options.shifts[i], scale, options);
+    for (size_t i = 0; i < context.dy.size(); ++i) {
+      if (!context.dy[i].defined()) continue;
+      Value term = reduce(std::move(context.dy[i]), options.shifts[i], scale, options);
       sum = sum.defined() ? sum + term : std::move(term);
     }
     return std::vector{sum};
   };
-  workers.record(images, {{x.images}, rule});
+  workers.record(images, {.inputs = {x.images}, .rule = rule});
   return parts;
 }
 
@@ -123,13 +130,15 @@ Value World::reduce(Value feedback, int64_t shift, double scale, const ScatterOp
                                      static_cast<int>(backward.compression.kind)));
   loop().note_outgoing(
       fmt::format("gradients of what the server has sent ({}), to the server", feedback.shape().text()));
-  const bool needs_copy = (is_compressed || screening_) && !is_exclusive(feedback);  // They work in place.
+  // Compression and the zeroing of invalid feedback work in place, so feedback that others refer to is copied first.
+  const bool needs_copy = (is_compressed || screening_) && !is_exclusive(feedback);
   const Value sent = needs_copy ? loop().tape(Place::kWorkers).copy(feedback) : feedback;
   Tape& server = loop().tape(Place::kServer);
   const int64_t k = options.batches;
   const Value sums = server.empty(k * sent.batch(), sent.shape());
   collectives::reduce(*this, tensor_of(sent), shift, static_cast<float>(scale), batch_of({sums}).as_replicas(k).x, k,
                       backward);
+  // A plain sum can be differentiated once more: its backward pass is scatter() again.
   const bool is_plain =
       !is_compressed && backward.weights.empty() && backward.aggregation.rule == Aggregation::Rule::kMean;
   const auto rule = [this, k, shift](const BackwardContext& c) {
@@ -144,7 +153,7 @@ Value World::reduce(Value feedback, int64_t shift, double scale, const ScatterOp
 
 Value World::gather(const Value& x, std::vector<bool>* accepted) {
   tape_of("gather()", {x}, &loop().tape(Place::kWorkers));
-  if (x.classes() > 0) {
+  if (x.classes() > 0) {  // Labels travel as one-hot vectors.
     const Value one_hot = x.one_hot();
     one_hot.impl().origin = x.impl().origin;
     return gather(one_hot, accepted).argmax();
@@ -154,8 +163,8 @@ Value World::gather(const Value& x, std::vector<bool>* accepted) {
   const int64_t N = std::ssize(membership_.owners());
   Tape& server = loop().tape(Place::kServer);
   const Value y = empty_like(server, {x}, N * x.batch()).images;
-  const std::vector<bool> found = collectives::gather(*this, tensor_of(x), batch_of({y}).as_replicas(N).x);
-  if (accepted) *accepted = found;
+  const std::vector<bool> is_valid = collectives::gather(*this, tensor_of(x), batch_of({y}).as_replicas(N).x);
+  if (accepted) *accepted = is_valid;
   return server.record({y}, {{x}, [this](const BackwardContext& c) { return std::vector{scatter(c.dy[0])}; }});
 }
 
@@ -182,6 +191,7 @@ Value World::recv(int64_t worker, const Value& x) {
 }
 
 void World::exchange(const Model& model, SwapKind kind, OptimizerState optimizer_state) {
+  // Add both options, packed into one number, to the hash by which the ranks check that they agree.
   loop().tape(Place::kWorkers).note(8 * static_cast<int>(kind) + static_cast<int>(optimizer_state));
   note_weights(loop(), model, "the server and other sites", optimizer_state == OptimizerState::kTransfer);
   collectives::exchange(*this, receiver(loop(), "exchange()", model), kind, optimizer_state);

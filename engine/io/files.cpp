@@ -25,7 +25,8 @@ namespace {
 
 std::string reason(int error) { return std::generic_category().message(error); }
 
-/// Works like fail(ErrorCode::kRun, ...) for a write that ended with the errno `error`.
+/// Throws the error of a write that failed with the errno `error`: DiskFull if space ran out, and otherwise
+/// Error(kRun).
 template <class... Args>
 [[noreturn]] void fail_to_write(int error, fmt::format_string<Args...> message, Args&&... args) {
   const std::string text = fmt::format(message, std::forward<Args>(args)...);
@@ -58,12 +59,16 @@ void check_replaceable(const std::string& path) {
 
 /// Locks an open file or folder. Returns errno, or 0 on success and on file systems without locks.
 int lock(int file, int how = LOCK_EX) {
-  while (flock(file, how) != 0)
-    if (errno != EINTR) return errno == ENOSYS || errno == ENOLCK || errno == EOPNOTSUPP ? 0 : errno;
+  while (flock(file, how) != 0) {
+    if (errno == EINTR) continue;
+    const bool has_no_locks = errno == ENOSYS || errno == ENOLCK || errno == EOPNOTSUPP;
+    return has_no_locks ? 0 : errno;
+  }
   return 0;
 }
 
-/// Identifies the set of processes whose IDs this one can see: the boot of the machine, and the container.
+/// Returns a string that identifies this boot of the machine and this PID namespace (container). Process IDs can be
+/// compared only if it is equal.
 std::string pid_namespace() {
   std::string boot;
   std::ifstream("/proc/sys/kernel/random/boot_id") >> boot;
@@ -71,13 +76,16 @@ std::string pid_namespace() {
   return boot + "/" + std::filesystem::read_symlink("/proc/self/ns/pid", ignored).string();
 }
 
-/// Returns when a process has started, which tells it from a later one with its ID; "ended", or "hidden" by /proc.
+/// Returns the start time of process `pid`, which distinguishes it from a later process with the same ID. Returns
+/// "ended" if the process is gone or a zombie, and "hidden" if it exists but /proc does not show it.
 std::string start_time(pid_t pid) {
-  std::string line, field;
+  std::string line;
+  std::string field;
   if (!std::getline(std::ifstream(fmt::format("/proc/{}/stat", pid)), line))
     return kill(pid, 0) == 0 || errno == EPERM ? "hidden" : "ended";
+  // The fields after the command's name go from the state (number 3) to the start time (22); see proc_pid_stat(5).
   std::istringstream fields(line.substr(line.rfind(')') + 1));
-  for (int number = 3; number <= 22 && fields >> field; ++number)  // as in proc_pid_stat(5)
+  for (int number = 3; number <= 22 && fields >> field; ++number)
     if (field == "Z") return "ended";
   return field;
 }
@@ -102,23 +110,25 @@ bool still_names(const std::string& path, int file) {
          by_path.st_dev == by_descriptor.st_dev && by_path.st_ino == by_descriptor.st_ino;
 }
 
-/// Names the sub-folder with the files of a group that are complete, but not yet in place.
+/// Names the sub-folder that holds the files of a committed AtomicFileGroup until they have been moved into place.
 constexpr const char* kCompleteGroup = "/.agon-replacing";
 
-/// Returns true if this user has left a complete group in `folder`. In a shared folder, anybody could plant one.
+/// Returns true if `folder` has a kCompleteGroup sub-folder that belongs to this user. The owner matters because
+/// anybody could create one in a shared folder.
 bool has_complete_group(const std::string& folder) {
   struct stat about;
   return lstat((folder + kCompleteGroup).c_str(), &about) == 0 && S_ISDIR(about.st_mode) && about.st_uid == geteuid();
 }
 
-/// Moves the files of a complete group into `folder`, which the caller has locked.
+/// Moves the files of a committed AtomicFileGroup, if there is one, into `folder`, which the caller has locked.
 void move_complete_group(const std::string& folder) try {
   if (!has_complete_group(folder)) return;
   const std::filesystem::path group = folder + kCompleteGroup;
   std::vector<std::filesystem::path> files;
   for (const auto& entry : std::filesystem::recursive_directory_iterator(group))
     if (!entry.is_symlink() && entry.is_regular_file()) files.push_back(entry.path());
-  // agon writes no settings this way. In a folder from elsewhere, they would replace those that the user has read.
+  // agon never writes settings this way. In a downloaded folder, they could replace settings that the user has
+  // reviewed.
   for (const std::filesystem::path& file : files)
     if (file.extension() == ".toml")
       throw RefusedFile(fmt::format("{} was not written by agon; remove {}", file.string(), group.string()));
@@ -165,9 +175,12 @@ AtomicFile::AtomicFile(const std::string& path) : path_(path) {
   // The temporary name is fixed, so the leftover of a killed process is reused instead of accumulating.
   const std::filesystem::path target(path_);
   temporary_ = folder_of(target) / ("." + target.filename().string() + ".partial");
+  // Prefer a file without a name (O_TMPFILE), which vanishes if the process is killed.
   if (access("/proc/self/fd", X_OK) == 0)  // lock_path() needs it
     file_ = open(folder_of(target).c_str(), O_TMPFILE | O_RDWR | O_CLOEXEC, 0666);
-  for (is_named_ = file_ < 0; is_named_ && !still_names(temporary_, file_);) {
+  // Otherwise open and lock the named temporary file. Repeat if another writer has renamed or removed it meanwhile.
+  is_named_ = file_ < 0;
+  while (is_named_ && !still_names(temporary_, file_)) {
     if (file_ >= 0) close(file_);
     file_ = open(temporary_.c_str(), O_RDWR | O_CREAT | O_NOFOLLOW | O_CLOEXEC, 0666);
     if (const int error = errno; file_ < 0) fail_to_write(error, "cannot write {}: {}", path, remedy(target, error));
@@ -215,12 +228,14 @@ void AtomicFile::sync() {
 void AtomicFile::lock_path() {
   if (is_named_) return;
   if (const int error = lock(file_)) abort(error);
-  const std::string own = fmt::format("/proc/self/fd/{}", file_);
-  while (linkat(AT_FDCWD, own.c_str(), AT_FDCWD, temporary_.c_str(), AT_SYMLINK_FOLLOW) != 0) {  // It cannot replace.
+  // Give the file its temporary name. linkat() cannot replace a file, so if the name is taken, wait for that file's
+  // lock and try again. If the file still has the name then, a killed writer has left it behind, and it is removed.
+  const std::string descriptor_path = fmt::format("/proc/self/fd/{}", file_);
+  while (linkat(AT_FDCWD, descriptor_path.c_str(), AT_FDCWD, temporary_.c_str(), AT_SYMLINK_FOLLOW) != 0) {
     if (errno != EEXIST) abort(errno);
     const int other = open(temporary_.c_str(), O_RDWR | O_NOFOLLOW | O_CLOEXEC);
     int error = other < 0 ? errno : lock(other);
-    if (error == 0 && still_names(temporary_, other) && unlink(temporary_.c_str()) != 0) error = errno;  // a leftover
+    if (error == 0 && still_names(temporary_, other) && unlink(temporary_.c_str()) != 0) error = errno;
     if (other >= 0) close(other);
     if (error != 0 && error != ENOENT) abort(error);
   }
@@ -258,12 +273,18 @@ bool is_locked(const std::string& path) {
   struct stat about {};
   const bool has_text = pread(file, text, sizeof(text) - 1, 0) > 0 && fstat(file, &about) == 0;
   close(file);
-  std::string where, started;
-  pid_t pid = 0;
-  if (error == 0 || !has_text || !(std::istringstream(text) >> where >> pid >> started)) return error == EWOULDBLOCK;
-  if (where != pid_namespace()) return std::time(nullptr) - about.st_mtime < 120;
-  const std::string found = start_time(pid);
-  return found == started || found == "hidden";
+  if (error == 0) return false;
+
+  // The lock is taken, or locks do not work here. Ask the holder's heartbeat, if there is one, whether it is alive.
+  std::string holder_namespace;
+  pid_t holder_pid = 0;
+  std::string holder_start;
+  const bool has_heartbeat = has_text && (std::istringstream(text) >> holder_namespace >> holder_pid >> holder_start);
+  if (!has_heartbeat) return error == EWOULDBLOCK;
+  constexpr int kMaxHeartbeatAge = 120;  // seconds
+  if (holder_namespace != pid_namespace()) return std::time(nullptr) - about.st_mtime < kMaxHeartbeatAge;
+  const std::string actual_start = start_time(holder_pid);
+  return actual_start == holder_start || actual_start == "hidden";
 }
 
 void FileLock::heartbeat() const {
@@ -329,13 +350,15 @@ void AtomicFileGroup::write(const std::string& name, std::string_view contents) 
 }
 
 void AtomicFileGroup::commit() {
+  // Remove the staged files that were never added to the group, such as a writer's temporary files.
   std::vector<std::filesystem::path> temporaries;
   for (const auto& entry : std::filesystem::recursive_directory_iterator(hidden_))
     if (!entry.is_directory() && !names_.contains(entry.path().lexically_relative(hidden_)))
       temporaries.push_back(entry.path());
   for (const std::filesystem::path& file : temporaries) std::filesystem::remove(file);
   if (syncfs(lock_) != 0) fail_to_write(errno, "cannot write into {}: {}; nothing was changed", folder_, reason(errno));
-  move_complete_group(folder_);  // of a process that was killed while this one waited for the lock
+  move_complete_group(folder_);  // Finish the commit of a process that was killed while this one waited for the lock.
+  // This rename is the commit point: if the process is killed after it, finish_replacing() moves the files.
   if (rename(hidden_.c_str(), (folder_ + kCompleteGroup).c_str()) != 0)
     fail_to_write(errno, "cannot write into {}: {}; nothing was changed", folder_, reason(errno));
   fsync(lock_);
@@ -348,7 +371,7 @@ void finish_replacing(const std::string& path) {
   const std::string folder = std::filesystem::is_directory(path, ignored) ? path : folder_of(path).string();
   if (!has_complete_group(folder)) return;
   const std::unique_ptr<DIR, int (*)(DIR*)> opened(opendir(folder.c_str()), closedir);
-  if (opened) lock(dirfd(opened.get()));  // Its writer may be alive.
+  if (opened) lock(dirfd(opened.get()));  // Wait in case the group's writer is still running.
   if (has_complete_group(folder)) log_warning("warning: finishing an interrupted write into {}", folder);
   move_complete_group(folder);
 }

@@ -15,7 +15,7 @@
 
 namespace agon {
 
-/// Is the Error(kRun) of a write that failed because the disk or the user's quota is full.
+/// Signals that a write failed because the disk or the user's quota is full. Its code is kRun.
 struct DiskFull : Error {
   using Error::Error;
 };
@@ -69,7 +69,7 @@ class AtomicFile {
   std::string draft_path() const { return is_named_ ? temporary_ : "/proc/self/fd/" + std::to_string(file_); }
 
  private:
-  /// Waits for other writers of the path that have come this far, and makes them wait until commit().
+  /// Locks the file and gives it its temporary name, which keeps other writers of the path waiting until commit().
   void lock_path();
   [[noreturn]] void abort(int error);
   void discard() noexcept;
@@ -101,8 +101,9 @@ class FileLock {
   int file_, error_ = 0;
 };
 
-/// Returns true if a living process holds a FileLock on `path`. Where locks are missing or outlast their machine, the
-/// heartbeat decides: its process must exist or, on another machine, have written it in the last two minutes.
+/// Returns true if a running process holds a FileLock on `path`. Some file systems have no locks, or keep those of a
+/// crashed machine, so the holder's FileLock::heartbeat() is checked too: its process must exist or, if it is on
+/// another machine, must have written the heartbeat in the last two minutes.
 bool is_locked(const std::string& path);
 
 /// Appends whole lines to a text file; a partially written line is removed. All methods throw Error(kRun) on failure.
@@ -149,8 +150,8 @@ class AtomicFileGroup {
   int lock_ = -1;
 };
 
-/// Completes the commit() of an AtomicFileGroup that was killed, if there is one in `path`, or beside the file `path`.
-/// Call it before reading such files. Throws Error(kRun) on failure.
+/// Completes an interrupted AtomicFileGroup::commit() in the folder `path`, or in the folder that holds the file
+/// `path`. Call it before reading such files. Throws Error(kRun) on failure.
 void finish_replacing(const std::string& path);
 
 /// Writes a whole file through an AtomicFile, from bytes, text or a callback. Throws Error(kRun) on failure.

@@ -11,12 +11,16 @@ namespace fs = std::filesystem;
 
 constexpr const char* kLockFile = ".lock";
 
-/// Returns true if the target of `link` exists, and is in `folder` or among the blobs of that snapshot of a model.
+/// Returns true if the target of `link` exists and is inside `folder`. If `folder` is a snapshot in the huggingface_hub
+/// cache (models--NAME/snapshots/REVISION), the target may also be in models--NAME/blobs.
 bool stays_within(const fs::path& link, const fs::path& folder) {
-  std::error_code error, ignored;
-  const fs::path target = fs::canonical(link, error), root = fs::canonical(folder / ".", ignored);
+  std::error_code error;
+  std::error_code ignored;
+  const fs::path target = fs::canonical(link, error);
+  const fs::path root = fs::canonical(folder / ".", ignored);
   if (error || root.empty()) return false;
-  if (std::ranges::mismatch(root, target).in1 == root.end()) return true;
+  const bool target_starts_with_root = std::ranges::mismatch(root, target).in1 == root.end();
+  if (target_starts_with_root) return true;
   const fs::path model = root.parent_path().parent_path();
   const bool is_snapshot =
       root.parent_path().filename() == "snapshots" && model.filename().string().starts_with("models--");
@@ -31,6 +35,7 @@ std::string Folder::operator/(const std::string& name) const {
   if (lock_ && !lock_->is_at(fs::path(path_) / kLockFile))
     fail(ErrorCode::kRun, "{} was moved or removed during the run; if it was moved, resume the run in its new place",
          path_);
+  // Check every component of `name`, because any of them could lead out of the folder.
   fs::path entry = path_;
   for (const fs::path& part : fs::path(name)) {
     if (part == ".." || part.is_absolute())

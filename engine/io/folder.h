@@ -11,9 +11,9 @@
 
 namespace agon {
 
-/// Gives access to the entries of a folder, and follows no link out of it, because the folder may come from anybody.
-/// Its own path is the user's choice, and may contain links. So may a snapshot in the cache of huggingface_hub, whose
-/// files are links to the model's blobs.
+/// Gives access to the entries of a folder that may come from an untrusted source, and so follows no symbolic link out
+/// of it. The folder's own path may contain links. In a snapshot in the cache of huggingface_hub, links to the model's
+/// blobs are allowed too.
 ///
 /// A `name` is a relative path, such as "samples/000100.png". Every method that takes one throws RefusedFile if it
 /// leads out of the folder, or to a pipe or a device.
@@ -21,7 +21,7 @@ class Folder {
  public:
   /// Refers to the folder at `path`, which need not exist. "" is the current folder.
   explicit Folder(std::string path) : path_(std::move(path)) {}
-  /// Returns the folder in which the user has named `file`.
+  /// Returns the folder that contains `file`, without resolving links.
   static Folder holding(const std::string& file);
 
   /// Returns the path of the folder.

@@ -15,8 +15,8 @@ namespace {
 struct KnownFormat {
   FileKind kind;
   std::string_view name;
-  int64_t oldest;   ///< version that this build reads
-  int64_t current;  ///< version that it writes
+  int64_t oldest;   ///< the oldest format version that this build reads
+  int64_t current;  ///< the format version that this build writes
 };
 
 // Raise `current` if an earlier build would misread a new file, or lose a part of it by writing it again. Files in
@@ -58,12 +58,14 @@ nlohmann::json with_format(FileKind kind, nlohmann::json contents) {
 }
 
 FileFormat read_format(const nlohmann::json& header, const std::string& path) {
-  const auto text = [&](const char* key, const std::string& otherwise) {
+  // Returns the start of a header field as a string, or `otherwise` if the field is missing.
+  const auto text = [&](const char* key, const std::string& otherwise) -> std::string {
     const auto found = header.find(key);
-    return found == header.end() ? otherwise
-                                 : (found->is_string() ? found->get<std::string>() : json_text(*found)).substr(0, 60);
+    if (found == header.end()) return otherwise;
+    return (found->is_string() ? found->get<std::string>() : json_text(*found)).substr(0, 60);
   };
-  const std::string kind = text("kind", text("format", "")), version = text("format_version", "1");
+  const std::string kind = text("kind", text("format", ""));
+  const std::string version = text("format_version", "1");
   if (!kind.starts_with("agon ")) return {};
   if (kind.starts_with("agon data summary") || kind.starts_with("agon privacy ledger")) fail_without_privacy(path);
 
@@ -81,7 +83,8 @@ FileFormat read_format(const nlohmann::json& header, const std::string& path) {
   const double number = parse_double(version);
   if (number != std::floor(number))
     fail(ErrorCode::kData, "{} is corrupt: expected an integer as its format_version, found \"{}\"", path, version);
-  if (const bool is_newer = number > known->current; is_newer || number < known->oldest)
+  const bool is_newer = number > known->current;
+  if (is_newer || number < known->oldest)
     throw RefusedFile(fmt::format("{} is an {} of format version {}, from {}, but {} reads at {} version {}; {}", path,
                                   known->name, version, format.writer, build_name(), is_newer ? "most" : "least",
                                   is_newer ? known->current : known->oldest,

@@ -15,7 +15,7 @@ std::string build_name();
 
 /// Names a kind of file.
 enum class FileKind {
-  kForeign,  ///< states none
+  kForeign,  ///< the file does not state a kind of agon's
   kDataset,
   kGenerator,
   kModel,
@@ -31,18 +31,18 @@ enum class FileKind {
   kAuditLog,
 };
 
-/// Returns what files of `kind` call themselves, such as "agon generator".
+/// Returns the name that a file of this `kind` states in its header, such as "agon generator".
 std::string name(FileKind kind);
 
-/// Holds what a file says about itself.
+/// Holds the kind, format version and writer that a file states in its header.
 struct FileFormat {
   FileKind kind = FileKind::kForeign;
-  int64_t version = 0;                      ///< of the format; 0 if the file states no kind
-  std::string writer = "an unknown build";  ///< its build_name()
+  int64_t version = 0;                      ///< format version; 0 if the file states no kind
+  std::string writer = "an unknown build";  ///< build_name() of the program that wrote the file
 };
 
-/// Reports a file that is too new or too old for this build, or that a Folder does not reach. It is not damaged, so it
-/// must not be skipped or replaced.
+/// Reports a file that is too new or too old for this build, or a path that leads out of a Folder. Such a file is not
+/// damaged, so callers must not skip or replace it.
 class RefusedFile : public Error {
  public:
   explicit RefusedFile(const std::string& message) : Error(ErrorCode::kData, message) {}
@@ -52,8 +52,8 @@ class RefusedFile : public Error {
 /// an empty object.
 nlohmann::json with_format(FileKind kind, nlohmann::json contents);
 
-/// Returns the format that the top level of a JSON or TOML file, or the metadata of a safetensors file, state in
-/// `header`. Throws RefusedFile, naming `path`, if this build cannot read it.
+/// Returns the format stated in `header`, which is the top level of a JSON or TOML file, or the metadata of a
+/// safetensors file. Throws RefusedFile, naming `path`, if this build cannot read that format.
 FileFormat read_format(const nlohmann::json& header, const std::string& path);
 
 /// Reads a JSON file of agon. Returns null if it is missing, and a value that is_discarded() if it is invalid. Throws

@@ -59,7 +59,7 @@ bool is_index(const json& value) {
   return value.is_number_unsigned() && value.get<uint64_t>() <= static_cast<uint64_t>(INT64_MAX);
 }
 
-/// Parses the header. Of two tensors with one name, the last counts, and the other leaves a hole.
+/// Parses the JSON header. If a tensor name occurs twice, the last entry wins; parse() then rejects the unused bytes.
 json parse_header(std::span<const std::byte> text, const std::string& path) {
   const auto* first = reinterpret_cast<const char*>(text.data());
   json header;
@@ -110,7 +110,8 @@ SafeTensor parse_tensor(const std::string& name, const json& entry, std::span<co
   const json& offsets = field("data_offsets");
   if (!offsets.is_array() || offsets.size() != 2 || !is_index(offsets[0]) || !is_index(offsets[1]))
     fail(ErrorCode::kData, "expected two offsets for tensor \"{}\" in {}", name, path);
-  const auto begin = offsets[0].get<uint64_t>(), end = offsets[1].get<uint64_t>();
+  const auto begin = offsets[0].get<uint64_t>();
+  const auto end = offsets[1].get<uint64_t>();
   if (begin > end || end > payload.size())
     fail(ErrorCode::kData,
          "tensor \"{}\" lies at bytes {} to {}, but {} holds {} tensor bytes: it is truncated or corrupt", name, begin,
@@ -128,12 +129,17 @@ SafeTensor parse_tensor(const std::string& name, const json& entry, std::span<co
 
 namespace {
 
+/// Converts an IEEE half-precision number (1 sign, 5 exponent and 10 fraction bits) to float. NaN becomes infinity.
 float from_half(uint16_t bits) {
-  const int exponent = bits >> 10 & 31, fraction = bits & 1023;
-  const float magnitude = exponent == 31  ? std::numeric_limits<float>::infinity()  // or NaN: both are refused
-                          : exponent == 0 ? std::ldexp(static_cast<float>(fraction), -24)
-                                          : std::ldexp(static_cast<float>(1024 + fraction), exponent - 25);
-  return bits >> 15 ? -magnitude : magnitude;
+  const bool is_negative = (bits >> 15) != 0;
+  const int exponent = (bits >> 10) & 31;
+  const int fraction = bits & 1023;
+  float magnitude = std::numeric_limits<float>::infinity();
+  if (exponent == 0)  // zero or subnormal
+    magnitude = std::ldexp(static_cast<float>(fraction), -24);
+  else if (exponent < 31)  // (1 + fraction / 2^10) * 2^(exponent - 15)
+    magnitude = std::ldexp(static_cast<float>(1024 + fraction), exponent - 25);
+  return is_negative ? -magnitude : magnitude;
 }
 
 }  // namespace
@@ -183,9 +189,10 @@ SafetensorsFile SafetensorsFile::parse(std::span<const std::byte> bytes, const s
       file.tensors_.push_back(parse_tensor(name, entry, file.payload_, path));
       continue;
     }
-    const bool texts =
+    const bool has_only_strings =
         entry.is_object() && std::all_of(entry.begin(), entry.end(), [](auto& v) { return v.is_string(); });
-    if (!texts) fail(ErrorCode::kData, "the metadata of {} has a non-string value, expected only strings", path);
+    if (!has_only_strings)
+      fail(ErrorCode::kData, "the metadata of {} has a non-string value, expected only strings", path);
     file.metadata_ = entry.get<std::map<std::string, std::string>>();
   }
   if (file.metadata_.contains(kHeaderChecksumKey)) file.header_checksum_ = checksum_of(header);
@@ -297,6 +304,7 @@ uint64_t SafetensorsWriter::write(const std::string& path) const {
 }
 
 uint64_t SafetensorsWriter::write(AtomicFile& file) const {
+  // Write the tensors with the largest elements first, so that every tensor is aligned without padding.
   std::vector<const Entry*> order;
   for (const Entry& entry : entries_) order.push_back(&entry);
   std::stable_sort(order.begin(), order.end(),
@@ -313,14 +321,16 @@ uint64_t SafetensorsWriter::write(AtomicFile& file) const {
         {"dtype", entry->dtype}, {"shape", entry->shape}, {"data_offsets", {offset, offset + entry->bytes}}};
     offset += entry->bytes;
   }
-  const auto written = [&] { return header.dump(-1, ' ', false, json::error_handler_t::replace); };
-  header["__metadata__"][kHeaderChecksumKey] = checksum_of(parse_json(written()));
-  std::string text = written();
-  const uint64_t length =
-      (sizeof(uint64_t) + text.size() + kAlignment - 1) / kAlignment * kAlignment - sizeof(uint64_t);
+  const auto header_text = [&] { return header.dump(-1, ' ', false, json::error_handler_t::replace); };
+  header["__metadata__"][kHeaderChecksumKey] = checksum_of(parse_json(header_text()));
+  std::string text = header_text();
+  // Pad the header with spaces, so that the data after the 8-byte length and the header is aligned.
+  const uint64_t data_offset = (sizeof(uint64_t) + text.size() + kAlignment - 1) / kAlignment * kAlignment;
+  const uint64_t length = data_offset - sizeof(uint64_t);
   text.resize(length, ' ');
   const std::string field = fmt::format("\"{}\":\"{}\"", kChecksumKey, placeholder);
-  const uint64_t checksum_at = sizeof length + text.find(field) + field.size() - 1 - placeholder.size();
+  const uint64_t closing_quote_at = sizeof length + text.find(field) + field.size() - 1;
+  const uint64_t checksum_at = closing_quote_at - placeholder.size();
 
   file.write(&length, sizeof length);
   file.write(text.data(), text.size());

@@ -33,7 +33,7 @@ struct SafeTensor {
     if (!copy.empty()) std::memcpy(copy.data(), data, bytes);
     return copy;
   }
-  /// Returns the elements as float32, or nothing if they are integers.
+  /// Returns the elements converted to float32, or an empty vector unless `dtype` is F16, BF16, F32 or F64.
   std::vector<float> floats() const;
 };
 
@@ -51,7 +51,7 @@ class SafetensorsFile {
 
   /// Returns the path of the file.
   const std::string& path() const { return path_; }
-  /// Returns what kind of agon's files this is.
+  /// Returns the kind of file that the metadata states, such as a checkpoint; kForeign if agon did not write it.
   FileKind kind() const { return kind_; }
   /// Returns true for the main file of a checkpoint, and for its parts.
   bool is_checkpoint() const { return kind_ == FileKind::kCheckpoint || kind_ == FileKind::kCheckpointPart; }
@@ -97,7 +97,7 @@ class SafetensorsWriter {
   /// Receives the next chunk of a streamed tensor.
   using Sink = std::function<void(const void* data, size_t bytes)>;
 
-  /// Begins a file with the metadata of with_format(), unless its `kind` is foreign.
+  /// Creates a writer. Unless `kind` is kForeign, the metadata states that kind and its format version.
   explicit SafetensorsWriter(FileKind kind = FileKind::kForeign);
 
   /// Adds a row-major tensor. `data` must stay valid until write(). Throws Error(kRun) for a duplicate name or an

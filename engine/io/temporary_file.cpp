@@ -26,7 +26,8 @@ TemporaryFile::TemporaryFile(std::string contents)
       folder_(temporary_folder()),
       file_(open(folder_.c_str(), O_TMPFILE | O_EXCL | O_RDWR | O_CLOEXEC, 0600)) {  // O_EXCL: it can never get a name
   if (file_ >= 0) return;
-  std::string name = folder_ + "/agon-XXXXXX";  // On file systems such as NFS, it has a name while it is empty.
+  // Some file systems, such as NFS, lack O_TMPFILE. There, create a named file and unlink it at once.
+  std::string name = folder_ + "/agon-XXXXXX";
   file_ = mkostemp(name.data(), O_CLOEXEC);
   if (file_ >= 0 && unlink(name.c_str()) == 0) return;
   const int error = errno;
@@ -51,8 +52,10 @@ void TemporaryFile::write(std::span<const std::byte> bytes) {
 }
 
 std::shared_ptr<uint8_t> TemporaryFile::map(size_t size) {
-  // Reserve the blocks, or a full disk would end the process with SIGBUS later. A futile attempt would fill it.
-  int error = size > room() ? ENOSPC : EINTR;
+  // Reserve the disk blocks now, or a full disk would end the process with SIGBUS later. Check the free space first,
+  // because a failing posix_fallocate() can fill the disk.
+  if (size > room()) fail_to_store(ENOSPC, size);
+  int error = EINTR;
   while (error == EINTR) error = posix_fallocate(file_, 0, static_cast<off_t>(size));
   if (error != 0) fail_to_store(error, size);
   void* const memory = mmap(nullptr, size, PROT_READ | PROT_WRITE, MAP_SHARED, file_, 0);

@@ -27,7 +27,7 @@ class TemporaryFile {
   std::shared_ptr<uint8_t> map(size_t size);
   /// Returns the file descriptor.
   int descriptor() const { return file_; }
-  /// Throws the error for a write that ended with the errno `error`; `size` is the intended one in bytes, if known.
+  /// Throws Error(kRun) for a write that failed with the errno `error`. `size` is the intended size in bytes, or 0.
   [[noreturn]] void fail_to_store(int error, uint64_t size = 0) const;
 
  private:

@@ -13,7 +13,7 @@ namespace {
 
 constexpr std::string_view kNonFinitePrefix = "not in JSON: ";
 
-/// Returns the number that `value` is or encodes.
+/// Returns `value` if it is a number, or the NaN or infinity that encode_non_finite() has turned into this string.
 std::optional<double> decode_number(const nlohmann::json& value) {
   if (value.is_number()) return value.get<double>();
   const auto* const text = value.get_ptr<const std::string*>();
@@ -131,7 +131,7 @@ std::vector<int64_t> UntrustedJson::integers(int64_t size, int64_t min, int64_t 
 std::vector<double> UntrustedJson::numbers(int64_t size) const {
   if (this->size() != size) reject(fmt::format("a list of {} numbers", size));
   std::vector<double> values;
-  for (const nlohmann::json& element : *value_)  // There may be millions, so only the unusual ones are wrapped.
+  for (const nlohmann::json& element : *value_)  // There may be millions, so plain numbers avoid the cost of child().
     values.push_back(element.is_number() ? element.get<double>()
                                          : child(element, std::to_string(values.size())).number());
   return values;

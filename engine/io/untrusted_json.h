@@ -11,7 +11,7 @@
 
 namespace agon {
 
-/// Reports a value from a peer or a checkpoint that the run's settings do not permit.
+/// Reports a value from a peer or a checkpoint that is malformed, or contradicts the run's settings.
 class InvalidState : public Error {
  public:
   explicit InvalidState(const std::string& message) : Error(ErrorCode::kData, message) {}
@@ -48,7 +48,7 @@ class UntrustedJson {
   int64_t count() const { return integer(0, kMaxCount); }
   /// Returns a finite number in [min, max].
   double number(double min, double max) const;
-  /// Returns any number, including infinity and NaN (null). Use it only for values that are merely computed with.
+  /// Returns any number, including infinity and NaN (null). Do not use the result as an index, size or loop bound.
   double number() const;
   /// Returns a boolean.
   bool flag() const;
@@ -62,7 +62,7 @@ class UntrustedJson {
   std::vector<int64_t> worker_ids(int64_t workers) const;
   /// Returns the length of an array.
   int64_t size() const;
-  /// Returns the value as it is. It must not determine any index, size or loop.
+  /// Returns the JSON value without validating it. Do not use the result as an index, size or loop bound.
   nlohmann::json unchecked() const;
 
   /// Throws InvalidState, saying that this value is not what was `expected`.

@@ -9,12 +9,13 @@ namespace agon {
 
 class CostTrace;
 
-/// Describes R3GAN's burn-in (Huang et al. 2024), over which several hyperparameters follow half a cosine.
+/// Describes R3GAN's burn-in (Huang et al. 2024): a first phase in which several hyperparameters follow a cosine
+/// schedule.
 struct BurnIn {
   int64_t iterations = 0;  ///< 0: none
 
-  /// Returns the factor at `iteration`, counted from 1, that goes from `first` to `last`, or 1 without a burn-in. It
-  /// changes at most 256 times, so that most iterations can replay a CUDA graph.
+  /// Returns a factor that goes from `first` to `last` along half a cosine, at `iteration` (counted from 1). Returns 1
+  /// if there is no burn-in. The factor changes in at most 256 steps, so that most iterations can replay a CUDA graph.
   double factor(int64_t iteration, double first, double last) const;
 };
 

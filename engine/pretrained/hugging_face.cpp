@@ -25,9 +25,11 @@
 namespace agon {
 namespace {
 
-/// Identifies a model's files. The hashes are SHA-256.
+/// Pins a model to one revision and to the hashes of its files.
 struct Pin {
-  std::string revision, config, weights;
+  std::string revision;  // commit in the Hub's repository
+  std::string config;    // SHA-256 of config.json
+  std::string weights;   // SHA-256 of model.safetensors
 };
 
 constexpr const char* kConfig = "config.json";
@@ -77,7 +79,7 @@ bool env_flag(const char* name) {
 
 std::string sha256_of_file(const std::string& path) { return sha256_of(MappedFile(path).bytes()); }
 
-/// Returns sha256_of_file(), which is computed again only if the file has changed. Every network that is built asks.
+/// Returns sha256_of_file(), cached until the file changes, because the hash is checked whenever a network is built.
 std::string remembered_sha256(const std::string& path) {
   static std::mutex mutex;
   static std::map<std::tuple<dev_t, ino_t, time_t, long>, std::string> hashes;
@@ -85,10 +87,11 @@ std::string remembered_sha256(const std::string& path) {
   if (stat(path.c_str(), &status) != 0) return sha256_of_file(path);
   const std::scoped_lock lock(mutex);
   std::string& hash = hashes[{status.st_dev, status.st_ino, status.st_ctim.tv_sec, status.st_ctim.tv_nsec}];
-  return hash.empty() ? hash = sha256_of_file(path) : hash;
+  if (hash.empty()) hash = sha256_of_file(path);
+  return hash;
 }
 
-/// Holds one model's folder in the cache. A folder that has the name of a pinned model takes the cache's place.
+/// Manages one model's folder in the cache. If a local folder has the model's name, it is used in place of the cache.
 class CachedModel {
  public:
   explicit CachedModel(const std::string& name) : name_(name), pin_(pin_of(name)), revision_(pin_.revision) {
@@ -105,6 +108,7 @@ class CachedModel {
 
   bool needs_download() { return !is_local_ && !is_complete(); }
 
+  /// Returns the paths of the model's files, after downloading them if necessary and checking the pinned hashes.
   ModelFiles files() {
     if (needs_download()) {
       if (!model_source() && env_flag("HF_HUB_OFFLINE"))
@@ -123,6 +127,7 @@ class CachedModel {
   }
 
  private:
+  /// Returns true if the cache has both files. For a model that is not pinned, also reads its revision from refs/main.
   bool is_complete() {
     std::error_code ignored;
     if (pin_.revision.empty() && std::filesystem::exists(folder_ + "/refs/main", ignored))
@@ -139,14 +144,20 @@ class CachedModel {
          name_, reason, kConfig, kWeights);
   }
 
+  /// Fetches the model's files into the cache: from the model_source() if there is one, and otherwise from the Hub.
   void download_all() {
     log_warning("downloading {}{} into {}", name_, model_source() ? " from the server" : "", folder_);
-    if (model_source()) return receive(kConfig, pin_.config), receive(kWeights, pin_.weights);
+    if (model_source()) {
+      receive(kConfig, pin_.config);
+      receive(kWeights, pin_.weights);
+      return;
+    }
     if (!is_hex(revision_, 40)) revision_ = "main";
     download(kConfig, pin_.config);
-    try {  // A generator's teacher comes before the weights, which complete the model.
+    // A generator may come with a teacher network. Fetch that first, because the weights mark the model as complete.
+    try {
       if (read_text(path(kConfig)).find("\"teacher\": true") != std::string::npos) download("teacher.safetensors", "");
-    } catch (const Error& error) {  // Its owner may have withheld it.
+    } catch (const Error& error) {  // A missing teacher is no error: the owner may have withheld it.
       if (std::string_view(error.what()).find("error: 404") == std::string_view::npos) throw;
     }
     download(kWeights, pin_.weights);
@@ -155,9 +166,10 @@ class CachedModel {
     write_atomically(folder_ + "/refs/main", revision_);
   }
 
-  /// Takes a pinned file from the model_source().
+  /// Fetches a pinned file part by part from the model_source(), checks its `hash`, and stores it in the cache.
   void receive(const char* file, const std::string& hash) {
     std::string bytes;
+    // The first part that is not full ends the file.
     for (int64_t part = 0; std::ssize(bytes) == part * kModelPartBytes && bytes.size() < kMaxPinnedBytes; ++part)
       bytes += model_source()(hash, part);
     if (const std::string found = sha256_of(std::as_bytes(std::span(bytes))); found != hash)
@@ -173,9 +185,9 @@ class CachedModel {
     std::map<std::string, std::string> headers = run_curl(file, body);
     if (revision_ == "main") revision_ = headers["x-repo-commit"];
     if (!is_hex(revision_, 40)) fail_download("the server reported no revision, as the Hugging Face Hub would");
-    if (const std::string& tag = headers[headers.contains("x-linked-etag") ? "x-linked-etag" : "etag"];
-        hash.empty() && is_hex(tag, 64))
-      hash = tag;
+    // For a large file, the Hub's ETag is its SHA-256 hash.
+    const std::string& tag = headers[headers.contains("x-linked-etag") ? "x-linked-etag" : "etag"];
+    if (hash.empty() && is_hex(tag, 64)) hash = tag;
     if (const std::string found = sha256_of_file(body); !hash.empty() && found != hash)
       fail_download(fmt::format("expected its {} to have the SHA-256 hash {}, found {}", file, hash, found));
     make_folder(folder_ + "/snapshots/" + revision_);
@@ -183,11 +195,13 @@ class CachedModel {
     for (const char* temporary : {"/.body", "/.headers", "/.errors"}) unlink((folder_ + temporary).c_str());
   }
 
-  /// Stores a file at `body`. Returns the first value of each header, over all redirects.
+  /// Downloads `file` with curl to the path `body`. Returns the response headers by lowercase name; if redirects repeat
+  /// a header, the first value counts. Throws Error(kData) if the download fails.
   std::map<std::string, std::string> run_curl(const char* file, const std::string& body) const {
     const std::string url =
         fmt::format("{}/{}/resolve/{}/{}", env_or("HF_ENDPOINT", "https://huggingface.co"), name_, revision_, file);
-    const std::string seconds = env_or("HF_HUB_DOWNLOAD_TIMEOUT", "30"), header_file = folder_ + "/.headers";
+    const std::string seconds = env_or("HF_HUB_DOWNLOAD_TIMEOUT", "30");
+    const std::string header_file = folder_ + "/.headers";
     const bool shows_progress = file == kWeights && isatty(STDERR_FILENO) && !env_flag("HF_HUB_DISABLE_PROGRESS_BARS");
     std::vector<std::string> arguments = {"curl", "--fail", "--location", "--globoff", "--proto", "=http,https"};
     arguments.insert(arguments.end(), {"--connect-timeout", seconds, "--speed-time", seconds, "--speed-limit", "1000"});
@@ -206,7 +220,7 @@ class CachedModel {
     const std::string header = token.empty() ? "" : "Authorization: Bearer " + token + "\n";
     int ends[2];
     if (pipe2(ends, O_CLOEXEC) != 0) fail_download(std::strerror(errno));
-    int error = write(ends[1], header.data(), header.size()) < 0 ? errno : 0, status = 0;
+    int error = write(ends[1], header.data(), header.size()) < 0 ? errno : 0;
     close(ends[1]);
     posix_spawn_file_actions_t actions;
     posix_spawn_file_actions_init(&actions);
@@ -216,6 +230,7 @@ class CachedModel {
     posix_spawn_file_actions_destroy(&actions);
     close(ends[0]);
     if (error != 0) fail_download(fmt::format("cannot run curl ({}); install it", std::strerror(error)));
+    int status = 0;
     while (waitpid(process, &status, 0) < 0 && errno == EINTR) continue;
     if (status != 0) fail_download(shows_progress ? "curl failed" : trimmed(read_text(folder_ + "/.errors")));
 
@@ -237,6 +252,7 @@ class CachedModel {
   bool is_local_;
 };
 
+/// Implements find_model() and, with `downloads_unpinned`, download_model().
 ModelFiles find_in_hub(const std::string& name, bool downloads_unpinned) {
   if (model_pins().contains(name)) return CachedModel(name).files();
   if (model_source())
@@ -264,11 +280,13 @@ std::vector<std::string> pinned_names() {
   return names;
 }
 
+/// Implements read_model_part(): finds the cached file with the pinned `hash`, and returns one part of its bytes.
 std::string read_pinned_part(const std::string& hash, int64_t part) {
   for (const auto& [name, pin] : model_pins()) {
     const std::string path = CachedModel(name).path(hash == pin.config ? kConfig : kWeights);
-    if (std::error_code ignored; (hash != pin.config && hash != pin.weights) || !std::filesystem::exists(path, ignored))
-      continue;
+    const bool has_hash = hash == pin.config || hash == pin.weights;
+    std::error_code ignored;
+    if (!has_hash || !std::filesystem::exists(path, ignored)) continue;
     const MappedFile file(path);
     const int64_t size = std::ssize(file.bytes());
     if (part < 0 || part > size / kModelPartBytes) return "";

@@ -74,11 +74,11 @@ class Backbone {
     if (is("resnet", {"18", "34", "50", "101", "152"}))
       resnet();
     else if (is("mobilenetv3_small_", {"050", "075", "100"}))
-      mobile_net({2, 2, 2, 1, 2, 1}, 2, "hardswish", {.squeeze = "relu", .gate = "hardsigmoid"});
+      mobile_net({2, 2, 2, 1, 2, 1}, /*relu_groups=*/2, "hardswish", {.squeeze = "relu", .gate = "hardsigmoid"});
     else if (is("mobilenetv3_large_", {"075", "100"}))
-      mobile_net({1, 2, 2, 2, 1, 2, 1}, 3, "hardswish", {.squeeze = "relu", .gate = "hardsigmoid"});
+      mobile_net({1, 2, 2, 2, 1, 2, 1}, /*relu_groups=*/3, "hardswish", {.squeeze = "relu", .gate = "hardsigmoid"});
     else if (is("efficientnet_b", {"0", "1", "2", "3", "4"}))
-      mobile_net({1, 2, 2, 2, 1, 2, 1}, 0, "silu", {.squeeze = "silu", .gate = "sigmoid"});
+      mobile_net({1, 2, 2, 2, 1, 2, 1}, /*relu_groups=*/0, "silu", {.squeeze = "silu", .gate = "sigmoid"});
     else if (name == "dinov2" && !config_.value("use_swiglu_ffn", false))
       dinov2();
     else
@@ -98,7 +98,8 @@ class Backbone {
 
   // ---- Architectures --------------------------------------------------------------------------------------------
 
-  /// He et al. 2016, with the stride in the 3 x 3 convolution.
+  /// Adds the wanted stages of a ResNet (He et al. 2016). Stage 0 is the stem. A bottleneck block has its stride in the
+  /// 3 x 3 convolution.
   void resnet() {
     if (is_wanted()) {
       normalize(config_.at("pretrained_cfg"));
@@ -119,8 +120,8 @@ class Backbone {
     }
   }
 
-  /// MobileNetV3 (Howard et al. 2019) and EfficientNet (Tan & Le 2019). Each group of blocks has one of `strides`, and
-  /// the first `relu_groups` use ReLU.
+  /// Adds the wanted stages of MobileNetV3 (Howard et al. 2019) or EfficientNet (Tan & Le 2019). `strides` holds the
+  /// stride of each group of blocks. The first `relu_groups` groups use ReLU, and the others `activation`.
   void mobile_net(const std::vector<int64_t>& strides, size_t relu_groups, const char* activation,
                   const Excitation& excitation) {
     if (is_wanted()) {
@@ -128,16 +129,16 @@ class Backbone {
       x_ = add(activation, {conv(x_, "conv_stem", "bn1", 2)});
     }
     for (size_t group = 0; group < strides.size(); ++group) {
-      stage_ += strides[group] == 2;
+      if (strides[group] == 2) ++stage_;  // Each halving of the image starts a stage.
       if (!is_wanted()) continue;
-      const char* const f = group < relu_groups ? "relu" : activation;
+      const char* const group_activation = group < relu_groups ? "relu" : activation;
       for (const std::string& p : blocks(fmt::format("blocks.{}.", group), "bn1.weight")) {
         const bool is_plain_convolution = file_.contains(p + "conv.weight");
         const int64_t stride = p.ends_with(".0.") ? strides[group] : 1;
         if (is_plain_convolution)
-          x_ = add(f, {conv(x_, p + "conv", p + "bn1")});
+          x_ = add(group_activation, {conv(x_, p + "conv", p + "bn1")});
         else
-          inverted_residual(p, stride, f, excitation);
+          inverted_residual(p, stride, group_activation, excitation);
       }
     }
   }
@@ -161,7 +162,8 @@ class Backbone {
     return add("mul", {x, gate});
   }
 
-  /// Oquab et al. 2024. Stage 0 makes the tokens, and each later one has a quarter of the blocks.
+  /// Adds the wanted stages of DINOv2 (Oquab et al. 2024). Stage 0 embeds the patches as tokens, and each later stage
+  /// has a quarter of the transformer blocks.
   void dinov2() {
     if (is_wanted()) {
       normalize({{"mean", {0.485, 0.456, 0.406}}, {"std", {0.229, 0.224, 0.225}}});
@@ -191,13 +193,16 @@ class Backbone {
 
   bool is_wanted() const { return first_ <= stage_ && stage_ <= last_; }
 
-  /// Returns the prefixes "GROUP0.", "GROUP1.", ... of the blocks that have the tensor `member`; at least one.
+  /// Returns the prefixes `group` + "0.", `group` + "1.", ... of the consecutive blocks that have the tensor `member`.
+  /// Throws if there is no such block.
   std::vector<std::string> blocks(const std::string& group, const char* member) const {
     file_.at(group + "0." + member);
     std::vector<std::string> prefixes;
-    for (std::string p; file_.contains((p = fmt::format("{}{}.", group, prefixes.size())) + member);)
-      prefixes.push_back(p);
-    return prefixes;
+    while (true) {
+      const std::string prefix = fmt::format("{}{}.", group, prefixes.size());
+      if (!file_.contains(prefix + member)) return prefixes;
+      prefixes.push_back(prefix);
+    }
   }
 
   LayerSpec part(const char* type, const std::string& module, std::map<std::string, double> numbers = {}) const {
@@ -234,9 +239,11 @@ class Backbone {
            "{}: expected images with 1 or 3 channels, got {}; do without the model, or read images with an alpha "
            "channel as RGB",
            spec_.where, graph_.shape(x_).text());
-    Arrays values{std::vector<float>(3 * channels), std::vector<float>(3)};
+    // A 1 x 1 convolution computes ((x + 1) / 2 - mean) / std. With gray images, all three outputs read channel 0.
+    Arrays values{std::vector<float>(3 * channels), std::vector<float>(3)};  // weight [3, channels] and bias [3]
     for (int64_t c = 0; c < 3; ++c) {
-      const float mean = statistics.at("mean").at(c), deviation = statistics.at("std").at(c);
+      const float mean = statistics.at("mean").at(c);
+      const float deviation = statistics.at("std").at(c);
       values[0][c * channels + c % channels] = 0.5f / deviation;
       values[1][c] = (0.5f - mean) / deviation;
     }
@@ -250,7 +257,8 @@ class Backbone {
     x_ = graph_.add(resize, {x_});
   }
 
-  /// Adds a convolution that has a bias, or else is followed by the batch norm `norm`.
+  /// Adds the convolution `module`. If `norm` names a batch norm, that is folded into the convolution's weight and
+  /// bias.
   Value conv(Value x, const std::string& module, const std::string& norm = "", int64_t stride = 1, bool pads = true) {
     const std::vector<int64_t> shape = weight_shape(module, 4);
     if (shape[2] != shape[3])
@@ -266,8 +274,10 @@ class Backbone {
     spec.values = [file = file_, module, norm, n = shape[0]] {
       if (norm.empty()) return Arrays{read(file, module + ".weight"), read(file, module + ".bias", n)};
       constexpr double kEpsilon = 1e-5;
-      std::vector<float> scale = read(file, norm + ".weight", n), bias = read(file, norm + ".bias", n);
-      const std::vector<float> mean = read(file, norm + ".running_mean", n), var = read(file, norm + ".running_var", n);
+      std::vector<float> scale = read(file, norm + ".weight", n);
+      std::vector<float> bias = read(file, norm + ".bias", n);
+      const std::vector<float> mean = read(file, norm + ".running_mean", n);
+      const std::vector<float> var = read(file, norm + ".running_var", n);
       for (int64_t i = 0; i < n; ++i) {
         scale[i] = static_cast<float>(scale[i] / std::sqrt(var[i] + kEpsilon));
         bias[i] -= scale[i] * mean[i];
@@ -277,7 +287,7 @@ class Backbone {
     return graph_.add(spec, {x});
   }
 
-  /// Adds a linear layer on each token, times the tensor `scale` if there is one.
+  /// Adds the linear layer `module`, applied to each token. If `scale` names a LayerScale tensor, that is folded in.
   Value linear(Value x, const std::string& module, const std::string& scale = "") {
     const std::vector<int64_t> shape = weight_shape(module, 2);
     check_channels(x, module, shape[1]);
@@ -314,19 +324,33 @@ class Backbone {
     return matrix;
   }
 
-  /// Returns the parameter of Tokens. The embeddings are resized bicubically, as in transformers.
+  /// Returns the position embeddings [1 + patches, C] for the layer Tokens. The first row includes the class token. The
+  /// other rows are resized bicubically to the grid of `patches`, as in the transformers library.
   static std::vector<float> position_embeddings(const SafetensorsFile& file, const Shape& patches) {
     const std::string name = "embeddings.position_embeddings";
-    const int64_t C = patches.channels, rows = static_cast<int64_t>(file.at(name).bytes / sizeof(float)) / C;
+    const int64_t C = patches.channels;
+    const int64_t rows = static_cast<int64_t>(file.at(name).bytes / sizeof(float)) / C;
     const int64_t side = std::max<int64_t>(1, std::llround(std::sqrt(rows)));
     const std::vector<float> stored = file.at(name, "F32", {1, 1 + side * side, C}).values<float>();
     std::vector<float> result = file.at("embeddings.cls_token", "F32", {1, 1, C}).values<float>();
     for (int64_t c = 0; c < C; ++c) result[c] += stored[c];
     const std::shared_ptr<Device> cpu = open_device("cpu", 1);
-    TensorBuffer from(cpu, 1, 1, {side, side, C}), to(cpu, 1, 1, patches);
+    TensorBuffer from(cpu, 1, 1, {side, side, C});
+    TensorBuffer to(cpu, 1, 1, patches);
     from.set(std::span(stored).subspan(C));
-    cpu->run(ops::Resize{ops::Resize::Mode::kBicubic, false, 1, 1, side, side, C, patches.height, patches.width,
-                         from.view().block(), to.view().block(), false, false});
+    cpu->run(ops::Resize{.mode = ops::Resize::Mode::kBicubic,
+                         .antialias = false,
+                         .replicas = 1,
+                         .batch = 1,
+                         .height = side,
+                         .width = side,
+                         .channels = C,
+                         .out_height = patches.height,
+                         .out_width = patches.width,
+                         .x = from.view().block(),
+                         .y = to.view().block(),
+                         .backwards = false,
+                         .intra_op = false});
     std::ranges::copy(to.host(), std::back_inserter(result));
     return result;
   }
@@ -335,7 +359,8 @@ class Backbone {
   GraphBuilder& graph_;
   const nlohmann::json config_;
   const SafetensorsFile file_;
-  const int64_t first_, last_;
+  const int64_t first_;  // first stage to add
+  const int64_t last_;   // last stage to add
   int64_t stage_ = 0;
   Value x_;  // the output so far
 };

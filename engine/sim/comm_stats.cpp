@@ -39,9 +39,9 @@ void CommStats::record(const Transfer& transfer) {
 
 void CommStats::add(const CommStats& other, int64_t times) {
   for (const auto& [key, counters] : other.entries_) {
-    Counters& own = entries_[key];
-    own.sent += {counters.sent.bytes * times, counters.sent.messages * times};
-    own.received += {counters.received.bytes * times, counters.received.messages * times};
+    Counters& sum = entries_[key];
+    sum.sent += {counters.sent.bytes * times, counters.sent.messages * times};
+    sum.received += {counters.received.bytes * times, counters.received.messages * times};
   }
   add_flops(other, static_cast<double>(times));
 }
@@ -110,7 +110,8 @@ nlohmann::json CommStats::to_json() const {
 }
 
 nlohmann::json CommStats::entries_json() const {
-  nlohmann::json messages = nlohmann::json::array(), work = nlohmann::json::array();
+  nlohmann::json messages = nlohmann::json::array();
+  nlohmann::json work = nlohmann::json::array();
   for (const auto& [key, counters] : entries_)
     messages.push_back({static_cast<int>(key.first), key.second, counters.sent.bytes, counters.sent.messages,
                         counters.received.bytes, counters.received.messages});
@@ -119,19 +120,23 @@ nlohmann::json CommStats::entries_json() const {
 }
 
 void CommStats::restore(const UntrustedJson& entries, int64_t workers) {
-  constexpr int64_t kKinds = std::ssize(detail::kMessageKinds), kMaxNetworks = 64;
+  constexpr int64_t kKinds = std::ssize(detail::kMessageKinds);
+  constexpr int64_t kMaxNetworks = 64;
   // The sum of all counters must not overflow.
   const int64_t max = INT64_MAX / (4 * kKinds * (workers + 1));
   entries_.clear();
   flops_.clear();
   for (const UntrustedJson& entry : entries.at("messages").list(0, kKinds * (workers + 1))) {
-    const std::vector<UntrustedJson> e = entry.list(6);
-    entries_[{static_cast<MessageKind>(e[0].integer(0, kKinds - 1)), e[1].integer(kServer, workers - 1)}] = {
-        {e[2].integer(0, max), e[3].integer(0, max)}, {e[4].integer(0, max), e[5].integer(0, max)}};
+    const std::vector<UntrustedJson> fields = entry.list(6);  // kind, participant, sent (2), received (2)
+    const Counters counters{.sent = {.bytes = fields[2].integer(0, max), .messages = fields[3].integer(0, max)},
+                            .received = {.bytes = fields[4].integer(0, max), .messages = fields[5].integer(0, max)}};
+    const auto kind = static_cast<MessageKind>(fields[0].integer(0, kKinds - 1));
+    const int64_t participant = fields[1].integer(kServer, workers - 1);
+    entries_[{kind, participant}] = counters;
   }
   for (const UntrustedJson& entry : entries.at("work").list(0, kMaxNetworks * (workers + 1))) {
-    const std::vector<UntrustedJson> e = entry.list(3);
-    flops_[{e[0].text(100), e[1].integer(kServer, workers - 1)}] = e[2].number(0, 1e30);
+    const std::vector<UntrustedJson> fields = entry.list(3);  // network, participant, FLOPs
+    flops_[{fields[0].text(100), fields[1].integer(kServer, workers - 1)}] = fields[2].number(0, 1e30);
   }
 }
 

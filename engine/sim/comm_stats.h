@@ -23,7 +23,7 @@ enum class MessageKind {
   kGenerators,
   kControl,
   kGradients,
-  kStatistics,  ///< unused, but checkpoints store these numbers
+  kStatistics,  ///< unused; kept so that the values stored in checkpoints do not change
   kTeachers
 };
 

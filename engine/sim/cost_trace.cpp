@@ -26,21 +26,23 @@ void CostTrace::finish(const std::vector<int64_t>& workers) {
 }
 
 int64_t CostTrace::repeat(int64_t times, const std::vector<int64_t>& workers) {
-  CommStats one;
-  for (const Entry& entry : entries_) std::visit([&](const auto& event) { one.record(event); }, entry);
-  comm_stats_.add(one, times);
-  // The clocks reach a steady state after a few iterations. Random fading needs a longer average.
+  CommStats per_iteration;
+  for (const Entry& entry : entries_) std::visit([&](const auto& event) { per_iteration.record(event); }, entry);
+  comm_stats_.add(per_iteration, times);
+  // Simulate `warmup` iterations, after which the clocks advance at a steady rate, and as many again to measure that
+  // rate. Extrapolate the rest. Random fading needs a longer average.
   const LinkSimulator::Options& network = clock_.network().options();
   const int64_t warmup = network.fading ? 400 : 40;
   const int64_t simulated = std::min(times, 2 * warmup);
-  std::optional<SimulatedClock> warm;
+  std::optional<SimulatedClock> after_warmup;
   for (int64_t i = 1; i <= simulated; ++i) {
     for (const Entry& entry : entries_)
       std::visit([&](const auto& event) { clock_.advance(event, iteration_ + i); }, entry);
     clock_.finish(synchronous_ ? workers : std::vector<int64_t>{});
-    if (i == warmup && times > simulated) warm = clock_;
+    if (i == warmup && times > simulated) after_warmup = clock_;
   }
-  if (warm) clock_.extrapolate(*warm, static_cast<double>(times - simulated) / static_cast<double>(simulated - warmup));
+  if (after_warmup)
+    clock_.extrapolate(*after_warmup, static_cast<double>(times - simulated) / static_cast<double>(simulated - warmup));
   iteration_ += times;
   return simulated;
 }
@@ -63,6 +65,8 @@ void CostTrace::record_compute(bool by_server, const std::string& network, doubl
   static const auto server = std::make_shared<const std::vector<int64_t>>(std::vector<int64_t>{kServer});
   const auto& participants = by_server ? server : active_workers_;
   if (paused_ || participants->empty()) return;
+  // Add to a pending event of the same participants and network, if there is one. Sends are flushed at once, so all
+  // pending entries are compute events.
   for (size_t i = entries_.size(); i-- > flushed_;) {
     ComputeEvent& event = std::get<ComputeEvent>(entries_[i]);
     if (event.participants != participants || event.network != network) continue;
@@ -85,15 +89,18 @@ void CostTrace::record_send(std::vector<Transfer> messages, bool broadcast) {
       fail(ErrorCode::kUsage, "{} sends a {} message to itself; expected different sender and receiver",
            message.from == kServer ? "the server" : fmt::format("worker {}", message.from), name(message.kind));
   }
-  if (group_) {
+  if (group_) {  // within concurrently(), which records the messages at its end
     group_->messages.insert(group_->messages.end(), messages.begin(), messages.end());
     group_->broadcast &= broadcast;
     return;
   }
-  const auto down =
+  // Uploads to the server form the first exchange, because the server's replies may depend on them.
+  const auto uploads_end =
       std::stable_partition(messages.begin(), messages.end(), [](const Transfer& m) { return m.to == kServer; });
-  if (down != messages.begin()) entries_.push_back(Exchange{{messages.begin(), down}, false});
-  if (down != messages.end()) entries_.push_back(Exchange{{down, messages.end()}, broadcast});
+  if (uploads_end != messages.begin())
+    entries_.push_back(Exchange{.messages = {messages.begin(), uploads_end}, .broadcast = false});
+  if (uploads_end != messages.end())
+    entries_.push_back(Exchange{.messages = {uploads_end, messages.end()}, .broadcast = broadcast});
   flush();
 }
 

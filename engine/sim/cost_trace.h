@@ -42,7 +42,7 @@ class CostTrace {
   void set_active_workers(std::vector<int64_t> workers);
   /// Returns the workers that record_compute() charges; empty while paused.
   std::vector<int64_t> active_workers() const { return paused_ ? std::vector<int64_t>{} : *active_workers_; }
-  /// Pauses or resumes recording, for a rank that splits one logical step into several.
+  /// Pauses or resumes recording. A rank that runs one logical step in several chunks records only the first.
   void pause(bool paused) { paused_ = paused; }
 
   /// Records concurrent messages as up to two exchanges: those to the server, then all others. `broadcast` is as in
@@ -67,7 +67,7 @@ class CostTrace {
   bool due(int64_t every);
   /// Declares that computation or traffic may change at `iteration`, for a reason that due() does not cover.
   void mark_change_at(int64_t iteration) { next_change_ = std::min(next_change_, iteration); }
-  /// Declares that every `every`-th iteration differs, without registering a period of the algorithm.
+  /// Declares that every `every`-th iteration has other costs. Unlike due(), it does not affect longest_period().
   void mark_change_every(int64_t every) {
     const int64_t since = iteration_ % every;
     mark_change_at(since == 0 ? iteration_ + 1 : iteration_ + every - since);

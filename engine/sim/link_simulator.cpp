@@ -45,11 +45,12 @@ double LinkSimulator::gain(int64_t worker, int64_t iteration) const {
 }
 
 double LinkSimulator::capacity(double gain, Direction direction, int64_t concurrent) const {
-  const double parts = static_cast<double>(std::max<int64_t>(1, concurrent)), band = options_.cell_bandwidth / parts;
+  const double parts = static_cast<double>(std::max<int64_t>(1, concurrent));
+  const double band = options_.cell_bandwidth / parts;  // Hz
   const double power =
       direction == Direction::kUp ? from_decibels(options_.device_power) : from_decibels(options_.server_power) / parts;
-  const double signal = power * gain / (from_decibels(options_.noise_density) * band);
-  return band * std::log1p(signal) / std::numbers::ln2;  // log1p keeps very weak signals above 0
+  const double signal_to_noise = power * gain / (from_decibels(options_.noise_density) * band);
+  return band * std::log1p(signal_to_noise) / std::numbers::ln2;  // log1p keeps very weak signals above 0
 }
 
 double LinkSimulator::rate(int64_t worker, int64_t iteration, Direction direction, int64_t concurrent) const {

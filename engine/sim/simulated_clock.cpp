@@ -39,6 +39,7 @@ void SimulatedClock::advance(const ComputeEvent& event, int64_t /*iteration*/) {
 
 void SimulatedClock::advance(const Exchange& exchange, int64_t iteration) {
   const LinkSimulator& network = *network_;
+  // Messages occupy the links in the order in which their senders become ready.
   std::vector<const Transfer*> messages;
   for (const Transfer& message : exchange.messages) messages.push_back(&message);
   const auto start = [&](const Transfer* message) { return times_of(message->from).ready; };
@@ -53,9 +54,11 @@ void SimulatedClock::advance(const Exchange& exchange, int64_t iteration) {
 
   std::vector<std::pair<int64_t, double>> arrivals;
   for (const Transfer* message : messages) {
-    Times &from = times_of(message->from), &to = times_of(message->to);
+    Times& from = times_of(message->from);
+    Times& to = times_of(message->to);
     const double bits = 8.0 * static_cast<double>(message->bytes);
-    double begin = start(message), seconds = 0;
+    double begin = start(message);  // The message arrives at begin + seconds.
+    double seconds = 0;
     if (network.cell()) {
       if (message->from != kServer)
         seconds += bits / network.rate(message->from, iteration, Direction::kUp, concurrent.up);
@@ -67,14 +70,16 @@ void SimulatedClock::advance(const Exchange& exchange, int64_t iteration) {
       begin = std::max(begin, busy);
       busy = begin + seconds;
     } else {
-      const LinkSimulator::Options& o = network.options();
-      const auto occupy = [&](double& busy, int64_t participant) {
-        busy = std::max(busy, start(message)) + bits / (participant == kServer ? o.server_bandwidth : o.bandwidth);
+      // The message queues on the links at both ends, and arrives one latency after both have carried it.
+      const LinkSimulator::Options& options = network.options();
+      const auto occupy = [&](double& busy_until, int64_t participant) {
+        const double bandwidth = participant == kServer ? options.server_bandwidth : options.bandwidth;
+        busy_until = std::max(busy_until, start(message)) + bits / bandwidth;
       };
       occupy(from.sends, message->from);
       occupy(to.receives, message->to);
       begin = std::max(from.sends, to.receives);
-      seconds = o.latency * static_cast<double>(message->messages);
+      seconds = options.latency * static_cast<double>(message->messages);
     }
     arrivals.emplace_back(message->to, begin + seconds);
   }

@@ -27,10 +27,12 @@ void Client::wait(std::unique_lock<std::mutex>& lock, const auto& ready) {
   }
 }
 
-// Serves whichever rank is ready, so that no rank's credit depends on a third one.
+// Splits the messages into chunks, and serves whichever peer is ready: one whose flow control window has room, or one
+// whose data has arrived. With a fixed order, one slow peer would hold up the flow control credit of the others.
 void Client::exchange(std::span<const Outgoing> out, std::span<const Incoming> in) {
   if (rejoining_) return;
-  Chunks sends, receives;
+  Chunks sends;
+  Chunks receives;
   const auto add = [](auto& chunks, const void* data, size_t bytes) {
     char* const first = static_cast<char*>(const_cast<void*>(data));
     for_each_chunk(bytes, [&](size_t offset, size_t size) { chunks.emplace_back(first + offset, size); });
@@ -40,11 +42,14 @@ void Client::exchange(std::span<const Outgoing> out, std::span<const Incoming> i
   const auto has_credit = [&](const auto& to) { return links_[{generation_, to.first}].sent < window_bytes(size_); };
   const auto has_data = [&](const auto& from) { return !links_[{generation_, from.first}].inbox.empty(); };
   while (!sends.empty() || !receives.empty()) {
-    Chunks::iterator to, from;
+    Chunks::iterator to;
+    Chunks::iterator from;
     std::unique_lock lock(mutex_);
     wait(lock, [&] {
-      return (to = std::ranges::find_if(sends, has_credit)) != sends.end() ||
-             (from = std::ranges::find_if(receives, has_data)) != receives.end();
+      to = std::ranges::find_if(sends, has_credit);
+      if (to != sends.end()) return true;
+      from = std::ranges::find_if(receives, has_data);
+      return from != receives.end();
     });
     lock.unlock();
     if (to != sends.end()) {
@@ -62,10 +67,11 @@ void Client::send_chunks(int to, Chunks::mapped_type& chunks) {
   wire::Data& data = *frame.mutable_data();
   data.set_peer(to);
   data.set_generation(generation_);
-  int64_t cost = 0;
-  for (; !chunks.empty() && cost < kChunkBytes; chunks.pop_front()) {
+  int64_t cost = 0;  // bytes of the flow control window that this frame uses
+  while (!chunks.empty() && cost < kChunkBytes) {
     data.add_chunks()->append(chunks.front().data(), chunks.front().size());
     cost += std::ssize(chunks.front()) + kChunkOverhead;
+    chunks.pop_front();
   }
   std::unique_lock lock(mutex_);
   links_[{generation_, to}].sent += cost;
@@ -90,6 +96,7 @@ void Client::receive_chunk(int from, Chunks::mapped_type& chunks) {
   }
   link.buffered -= std::ssize(chunk) + kChunkOverhead;
   link.consumed += std::ssize(chunk) + kChunkOverhead;
+  // Whenever half a flow control window has been consumed, a Credit frame lets the sender send that much more.
   const bool acknowledges = link.consumed >= window_bytes(size_) / 2;
   if (acknowledges) link.consumed -= window_bytes(size_) / 2;
   lock.unlock();
@@ -109,13 +116,21 @@ uint8_t Client::sync_control(int64_t iteration, uint8_t request) {
   furthest_ = std::max(furthest_, iteration);
   rejoining_ = false;
   lock.unlock();
-  if (request > pending_request_) post(make_frame(&ClientFrame::set_request, pending_request_ = request));
-  if (iteration < reported_progress_ || iteration >= reported_progress_ + kMaxLead / 2)
-    post(make_frame(&ClientFrame::set_progress, reported_progress_ = iteration));
+  if (request > pending_request_) {
+    pending_request_ = request;
+    post(make_frame(&ClientFrame::set_request, request));
+  }
+  // Report progress every few iterations, and after a failure has set the iteration back.
+  if (iteration < reported_progress_ || iteration >= reported_progress_ + kMaxLead / 2) {
+    reported_progress_ = iteration;
+    post(make_frame(&ClientFrame::set_progress, iteration));
+  }
+  // Wait while the coordinator is deciding on a request, or while this rank is too far ahead of the slowest.
   lock.lock();
   wait(lock, [&] { return !awaiting_decision_ && iteration <= slowest_ + kMaxLead; });
   if (has_failure()) throw_failure();
   iteration_ = iteration + 1;
+  // Apply the coordinator's decision for this iteration, if there is one: a control request, and ranks that rejoin.
   const auto decision = decisions_.find(iteration);
   if (decision == decisions_.end()) return 0;
   pending_request_ = 0;
@@ -234,7 +249,8 @@ void Client::disconnect(std::unique_lock<std::mutex>& lock, ConnectionState stat
 void Client::on_frame(ServerFrame frame) {
   std::unique_lock lock(mutex_);
   if (close_reason_ || frame.has_heartbeat()) return;
-  if (is_site() && frame.has_abort() && frame.abort() == 0)  // valid in any state; hanging up confirms it
+  // An Abort with exit code 0 tells a site, in any state, that the run has ended. The site confirms by hanging up.
+  if (is_site() && frame.has_abort() && frame.abort() == 0)
     return disconnect(lock, ConnectionState::kEnded, RunEnded());
   if (const char* const violation = apply(frame)) return reject(lock, violation);
   const int64_t answer = answer_;
@@ -245,13 +261,16 @@ void Client::on_frame(ServerFrame frame) {
 
 const char* Client::apply(const wire::Decision& decision) {
   constexpr size_t kMaxDecisions = 256;            // far more than can be pending or repeated
-  constexpr int64_t kMaxDistance = 10 * kMaxLead;  // see Coordinator::advance()
+  constexpr int64_t kMaxDistance = 10 * kMaxLead;  // iterations from this rank's answer; see Coordinator::advance()
   const int64_t iteration = decision.iteration();
   const std::optional<std::set<int>> rejoined = client_ranks(decision.rejoined(), size_);
-  if (!std::exchange(awaiting_decision_, false) || !is_between(iteration, decided_ + 1, kMaxIteration) ||
-      !is_between(decision.request(), 0, UINT8_MAX) || !rejoined)
-    return "an invalid decision";
-  if (answer_ < 0) {  // the one that readmits this site; Start has already counted its ranks as connected
+  const bool was_expected = std::exchange(awaiting_decision_, false);
+  const bool is_in_range =
+      is_between(iteration, decided_ + 1, kMaxIteration) && is_between(decision.request(), 0, UINT8_MAX);
+  if (!was_expected || !is_in_range || !rejoined) return "an invalid decision";
+  // A decision without a preceding query is the one that readmits this site. It must agree with the Start frame, which
+  // has already counted the rejoining ranks as connected.
+  if (answer_ < 0) {
     if (iteration != slowest_ || !rejoined->contains(rank_) ||
         std::ranges::any_of(*rejoined, [&](int rank) { return away_.contains(rank); }))
       return "a decision that contradicts its start";
@@ -260,7 +279,8 @@ const char* Client::apply(const wire::Decision& decision) {
     if (!std::ranges::includes(away_, *rejoined)) return "a decision to readmit a rank that has not left";
   }
   for (const int rank : *rejoined) away_.erase(rank);
-  wire::Decision& stored = decisions_[decided_ = iteration];  // without the unknown fields, which may be large
+  decided_ = iteration;
+  wire::Decision& stored = decisions_[iteration];  // Copy only the known fields, because unknown ones may be large.
   stored.set_request(decision.request());
   stored.mutable_rejoined()->Add(rejoined->begin(), rejoined->end());
   if (decisions_.size() > kMaxDecisions) decisions_.erase(decisions_.begin());
@@ -270,11 +290,13 @@ const char* Client::apply(const wire::Decision& decision) {
 const char* Client::apply(const wire::Failure& failure) {
   const std::optional<std::set<int>> absent = client_ranks(failure.absent(), size_);
   if (!absent || absent->contains(rank_) || failures_ == INT32_MAX) return "an invalid list of failed ranks";
-  if (is_site() && (all_ready_ || *absent == away_ || !std::ranges::includes(*absent, away_)))
-    return "a failure that contradicts its earlier frames";
+  // A failure must add a rank to those that are away, and cannot follow the final barrier.
+  const bool adds_rank = *absent != away_ && std::ranges::includes(*absent, away_);
+  if (is_site() && (all_ready_ || !adds_rank)) return "a failure that contradicts its earlier frames";
   away_ = failed_ = *absent;
   ++failures_;
   std::erase_if(links_, [&](const auto& link) { return link.first.first != generation_; });
+  // A failed rank no longer rejoins, even if an earlier decision says so.
   for (auto& [iteration, decision] : decisions_) {
     auto& ranks = *decision.mutable_rejoined();
     ranks.erase(std::remove_if(ranks.begin(), ranks.end(), [&](int r) { return failed_.contains(r); }), ranks.end());
@@ -286,16 +308,17 @@ const char* Client::apply(const wire::Start& start) {
   if (!is_between(start.size(), 1, kMaxRanks) || !is_between(start.rank(), is_root_ ? 0 : 1, start.size() - 1))
     return "an invalid rank";
   const std::optional<std::set<int>> absent = client_ranks(start.absent(), start.size());
-  if (!is_between(start.iteration(), -1, kMaxIteration) ||
-      !is_between(start.generation(), 0, start.iteration() < 0 ? 0 : INT32_MAX / 2) || !absent ||
-      absent->contains(start.rank()))
-    return "an invalid start";
+  const int max_generation = start.iteration() < 0 ? 0 : INT32_MAX / 2;  // Iteration -1 is the start of the run.
+  const bool is_in_range =
+      is_between(start.iteration(), -1, kMaxIteration) && is_between(start.generation(), 0, max_generation);
+  if (!is_in_range || !absent || absent->contains(start.rank())) return "an invalid start";
   rank_ = start.rank();
   size_ = start.size();
   failures_ = generation_ = start.generation();
   furthest_ = iteration_ = start.iteration();
   slowest_ = std::max(slowest_, iteration_);
-  awaiting_decision_ = rejoining_ = iteration_ >= 0;
+  rejoining_ = iteration_ >= 0;
+  awaiting_decision_ = rejoining_;  // The decision that readmits this site follows.
   absent_ = failed_ = away_ = *absent;
   return nullptr;
 }
@@ -309,11 +332,11 @@ const char* Client::apply(wire::Data& data) {
   Link* const link = find_link(data);
   const int64_t cost = window_cost(data);
   if (!link || cost == 0) return "malformed data";
-  int64_t total = cost;
+  int64_t buffered_bytes = cost;  // A site also limits the total over all senders.
   if (is_site())
-    for (const auto& [key, other] : links_) total += other.buffered;
+    for (const auto& [key, other] : links_) buffered_bytes += other.buffered;
   const bool is_window_full = link->buffered + link->consumed >= window_bytes(size_);
-  if (is_window_full || total > kMaxInboxBytes) return "more data than this process has asked for";
+  if (is_window_full || buffered_bytes > kMaxInboxBytes) return "more data than this process has asked for";
   link->buffered += cost;
   for (std::string& chunk : *data.mutable_chunks()) link->inbox.push_back(std::move(chunk));
   return nullptr;
@@ -354,7 +377,7 @@ const char* Client::apply(ServerFrame& frame) {
       return apply(frame.credit());
     case ServerFrame::kFailure:
       return apply(frame.failure());
-    case ServerFrame::kProgress:  // this rank is one of those whose minimum it is
+    case ServerFrame::kProgress:  // The slowest rank's iteration cannot exceed this rank's.
       if (!is_between(frame.progress(), 0, furthest_) || (awaiting_decision_ && answer_ < 0))
         return "an invalid iteration";
       slowest_ = frame.progress();

@@ -63,7 +63,8 @@ class Client : public Communicator {
 
  private:
   enum class ConnectionState { kConnected, kBroken, kEvicted, kViolated, kEnded };
-  /// Holds the data exchanged with one rank in one generation. Amounts are window costs.
+  /// Holds the data exchanged with one rank in one generation, the period between two failures. The amounts are bytes
+  /// of the flow control window; see window_cost().
   struct Link {
     std::deque<std::string> inbox;
     int64_t buffered = 0;  ///< in the inbox
@@ -73,7 +74,7 @@ class Client : public Communicator {
   /// Holds the chunks that an exchange has yet to send or receive, by rank.
   using Chunks = std::map<int, std::deque<std::span<char>>>;
 
-  /// Applies a frame. Returns how it violates the protocol, or null.
+  /// Applies a frame from the coordinator. Returns null, or a description of how the frame violates the protocol.
   const char* apply(ServerFrame& frame);
   /// Applies one kind of frame, like apply().
   const char* apply(const wire::Start& start);
@@ -92,9 +93,9 @@ class Client : public Communicator {
   void disconnect(std::unique_lock<std::mutex>& lock, ConnectionState state, const Error& reason);
   /// Calls send_frame(), unless the coordinator has violated the protocol.
   void post(ClientFrame frame);
-  /// Sends the first of `chunks` in one frame, and removes them.
+  /// Sends chunks from the front of `chunks` to rank `to` until one frame is full, and removes them from the list.
   void send_chunks(int to, Chunks::mapped_type& chunks);
-  /// Moves the next chunk in the inbox to the first of `chunks`, and removes that.
+  /// Copies the next chunk received from rank `from` into the first buffer in `chunks`, and removes that from the list.
   void receive_chunk(int from, Chunks::mapped_type& chunks);
   /// Blocks until `ready` returns true. Throws what exchange() throws if a rank fails first.
   void wait(std::unique_lock<std::mutex>& lock, const auto& ready);
@@ -109,15 +110,15 @@ class Client : public Communicator {
   std::condition_variable changed_;
   std::atomic<ConnectionState> state_ = ConnectionState::kConnected;
   std::optional<Error> close_reason_;
-  std::optional<std::string> payload_;  ///< of the join response
+  std::optional<std::string> payload_;  ///< the payload of the join response, once it has arrived
   int rank_ = 0;
   std::atomic<int> size_ = 0;                    ///< 0 until the run starts
   std::map<std::pair<int, int>, Link> links_;    ///< by generation (generation_ or failures_) and rank
   std::set<int> failed_;                         ///< latest list from the coordinator
   std::set<int> away_;                           ///< failed_, without the ranks that a decision has readmitted since
-  std::atomic<int> failures_ = 0;                ///< the coordinator's generation
+  std::atomic<int> failures_ = 0;                ///< number of failures that the coordinator has announced
   std::map<int64_t, wire::Decision> decisions_;  ///< by iteration; kept, because a failure may repeat iterations
-  int64_t iteration_ = -1;                       ///< the answer to a query
+  int64_t iteration_ = -1;                       ///< the iteration that this rank would report if queried now
   int64_t slowest_ = 0;                          ///< last known iteration of the slowest rank
   int64_t furthest_ = -1;                        ///< the highest iteration that the coordinator knows of this rank
   int64_t answer_ = -1;                          ///< the answer to the last query

@@ -22,6 +22,7 @@ constexpr int64_t kMaxLead = Communicator::kMaxLead;
 constexpr const char* kNewSiteAdvice = "a new site can join a new run that starts from this one (generator.init_from)";
 
 bool has_request(const Coordinator::PeerPtr& peer) { return peer->request_to_review.has_value(); }
+/// Returns whether `peer` is neither a member of the run nor an accepted site that waits to become one.
 bool is_stranger(const Coordinator::PeerPtr& peer) { return peer->rank < 0 && !peer->is_waiting; }
 
 }  // namespace
@@ -34,7 +35,7 @@ Coordinator::Coordinator(Options options, PeerPtr root)
   now_ = last_tick_ = last_join_ = last_flush_ = options_.clock();
 }
 
-// Reads the clock once: a suspension after that must not count against the peers before the next event sees it.
+// Reads the clock once per event, so that a suspension of this process is noticed before any timeout is checked.
 std::unique_lock<std::recursive_mutex> Coordinator::enter() {
   std::unique_lock lock(mutex_);
   const auto before = std::exchange(now_, options_.clock());
@@ -55,13 +56,15 @@ void Coordinator::on_connect(const PeerPtr& peer, const std::string& refusal) {
   if (!refusal.empty()) return refuse(peer, refusal, ErrorCode::kUsage, "");
   if (dismissed_all_ || (done_ && stopping_ && !launched_)) dismiss(*peer);
   if (std::ssize(peers_) <= options_.sites + kMaxStrangers) return;
-  // The oldest of the certificate that has the most gives way, so that nobody can lock the sites out.
-  std::map<std::string, int> streams;
-  for (const PeerPtr& other : peers_) streams[other->fingerprint] += is_stranger(other);
-  const auto crowding = [&](const PeerPtr& other) {
-    return std::pair(is_stranger(other) ? streams[other->fingerprint] : 0, !has_request(other));
+  // There are too many connections, so close one that is not a site's: from the certificate with the most of them, and
+  // preferably the oldest without a pending request. A flood of connections then cannot lock the sites out.
+  std::map<std::string, int> strangers_by_certificate;
+  for (const PeerPtr& other : peers_) strangers_by_certificate[other->fingerprint] += is_stranger(other);
+  const auto eviction_priority = [&](const PeerPtr& other) {
+    return std::pair(is_stranger(other) ? strangers_by_certificate[other->fingerprint] : 0, !has_request(other));
   };
-  refuse(*std::ranges::max_element(peers_, {}, crowding), "it was idle while too many were connected", ErrorCode::kRun);
+  refuse(*std::ranges::max_element(peers_, {}, eviction_priority), "it was idle while too many were connected",
+         ErrorCode::kRun);
 }
 
 void Coordinator::on_frame(const PeerPtr& peer, ClientFrame frame) {
@@ -84,9 +87,12 @@ void Coordinator::on_close(const PeerPtr& peer) {
   if (!peer->connected) return;
   if (has_request(peer)) return refuse(peer, "it disconnected before its join request was answered");
   if (!peer->accepted) return refuse(peer, "it disconnected without sending a join request");
+  // If this process was suspended beyond the timeout, the other ranks have given up on it. Unlike sites, ranks that a
+  // launcher has started do not reconnect, so the run cannot continue.
   const auto is_responsive = [&](const PeerPtr& other) { return other != peer && other->last_seen > resumed_at_; };
-  if (launched_ && peer->rank >= 0 && !done_ && !stopping_ && overslept_ && now_ - resumed_at_ < Seconds(2) &&
-      std::ranges::none_of(peers_, is_responsive)) {  // unlike sites, launched ranks do not reconnect
+  const bool is_running_member = peer->rank >= 0 && !done_ && !stopping_;
+  const bool has_just_woken = overslept_ && now_ - resumed_at_ < Seconds(2);
+  if (launched_ && is_running_member && has_just_woken && std::ranges::none_of(peers_, is_responsive)) {
     log_error(
         "the server (rank 0) was suspended for too long and all other ranks have exited; resume the run from its "
         "last checkpoint");
@@ -98,10 +104,11 @@ void Coordinator::on_close(const PeerPtr& peer) {
 void Coordinator::tick() {
   const auto lock = enter();
   const Seconds elapsed = std::min<Seconds>(now_ - std::exchange(last_tick_, now_), 3 * kHeartbeatInterval);
-  // The other ranks get time to leave first, because a broken stream discards unread frames.
+  // After an abort, give the other ranks time to leave before stopping, because a broken stream discards unread frames.
   const bool have_left = dismissed_all_ ? peers_.empty() : all_disconnected();
   if (exit_code_ && (have_left || now_ - aborted_at_ > (launched_ ? Seconds(1) : kGracePeriod))) stop();
   if (stopping_) return;
+  // Enforce each peer's timeouts, and send it a heartbeat. Iterate over a copy, because peers may be removed.
   for (const PeerPtr& peer : std::vector(peers_)) {
     if (!peer->connected) continue;
     // Nobody waits for a site after the final barrier, and removing it would discard its last frames.
@@ -117,6 +124,7 @@ void Coordinator::tick() {
       peer->sink->send(make_frame(&ServerFrame::set_heartbeat, true));
     }
   }
+  // Data that rank 0 still does not expect many iterations after its arrival was never part of a collective.
   const auto unrequested = std::ranges::find_if(links_, [&](const auto& link) {
     const auto& held = link.second.held;
     return !held.empty() && link.second.expected.empty() && root_->progress > held.front().second + 3 * kMaxLead;
@@ -126,8 +134,9 @@ void Coordinator::tick() {
   if (!members_.empty() && !waiting_.empty()) advance();  // a backoff may have ended
   if (now_ - last_flush_ > kAuditInterval) flush_audit();
   std::erase_if(request_limits_, [&](const auto& site) { return site.second.is_full(now_); });
-  if (const Seconds limit = rendezvous_timeout(options_.address);
-      launched_ && members_.empty() && now_ - last_join_ > limit)
+  const Seconds limit = rendezvous_timeout(options_.address);
+  const bool has_rendezvous_expired = launched_ && members_.empty() && now_ - last_join_ > limit;
+  if (has_rendezvous_expired)
     root_->sink->close({ErrorCode::kRun,
                         fmt::format("rendezvous timed out after {} s: expected {} other ranks, got {} [{}]; check that "
                                     "all processes were started with the same MASTER_ADDR, MASTER_PORT and WORLD_SIZE",
@@ -174,8 +183,8 @@ const char* Coordinator::relay(int from, ClientFrame& frame) {
   const int to = frame.has_data() ? frame.data().peer() : frame.credit().peer();
   const int generation = frame.has_data() ? frame.data().generation() : frame.credit().generation();
   if (!is_between(to, 0, size() - 1) || !is_between(generation, 0, generation_)) return "an invalid rank or generation";
-  if (generation < generation_ || !members_[to]) return nullptr;
-  if (frame.has_credit()) {
+  if (generation < generation_ || !members_[to]) return nullptr;  // sent before a failure, or to a rank that has left
+  if (frame.has_credit()) {  // `from` has consumed half a flow control window of the data from `to`.
     Link& link = links_[{to, from}];
     if (link.delivered < window_bytes(size()) / 2) return "credit for data that it has not received";
     link.in_flight -= window_bytes(size()) / 2;
@@ -187,6 +196,7 @@ const char* Coordinator::relay(int from, ClientFrame& frame) {
     deliver(to, from);
     return nullptr;
   }
+  // Hold the data until deliver() finds that rank 0 expects it.
   Link& link = links_[{from, to}];
   const int64_t cost = window_cost(frame.data());
   if (cost == 0) return "malformed data";
@@ -205,6 +215,7 @@ void Coordinator::expect(std::span<const Relay::Message> messages, int generatio
   for (const Relay::Message& message : messages) {
     Link& link = links_[{message.from, message.to}];
     for_each_chunk(message.bytes, [&](size_t, size_t size) {
+      // Ranks from a launcher are trusted, so their chunk may have been delivered before this announcement.
       if (link.unannounced > 0)
         --link.unannounced;
       else
@@ -214,7 +225,7 @@ void Coordinator::expect(std::span<const Relay::Message> messages, int generatio
   for (const Relay::Message& message : messages) deliver(message.from, message.to);
 }
 
-// Frames are put together anew, and each must arrive while the receiver's window is open.
+// Packs the held chunks into new frames, and sends them as long as the receiver's flow control window has room.
 void Coordinator::deliver(int from, int to) {
   const auto found = links_.find({from, to});
   if (found == links_.end() || !members_.at(to)) return;
@@ -225,8 +236,8 @@ void Coordinator::deliver(int from, int to) {
     wire::Data& data = *frame.mutable_data();
     data.set_peer(from);
     data.set_generation(generation_);
-    for (const int64_t begin = link.delivered; is_due() && link.delivered - begin < kChunkBytes;
-         link.held.pop_front()) {
+    const int64_t delivered_before = link.delivered;
+    while (is_due() && link.delivered - delivered_before < kChunkBytes) {
       std::string& chunk = link.held.front().first;
       if (link.expected.empty()) {
         ++link.unannounced;
@@ -240,29 +251,38 @@ void Coordinator::deliver(int from, int to) {
       }
       link.delivered += std::ssize(chunk) + kChunkOverhead;
       data.add_chunks(std::move(chunk));
+      link.held.pop_front();
     }
     members_[to]->sink->send(std::move(frame));
   }
 }
 
-// Blames only the members that wait for nobody else. A query is answered at once. Without one, all ranks can enter the
-// first incomplete collective, where a message lacks either its data or its credit. Without that, all ranks can catch
-// up with rank 0. A trickle does not help: the time starts anew only when the whole run has moved on.
+// Blames only the members that are not themselves waiting for another. In order of precedence, those are the members
+//   1. that have not answered a query, which needs no other rank;
+//   2. that owe data or flow control credit in the oldest incomplete collective;
+//   3. that have not reached the final barrier, if rank 0 has;
+//   4. that lag behind rank 0.
+// A member's stall time is reset only when the whole run advances, so sending a trickle of data does not reset it.
 void Coordinator::check_stalls(Seconds elapsed) {
-  int64_t first = collectives_ + 1;
+  int64_t oldest_collective = collectives_ + 1;
   for (const auto& [ranks, link] : links_)
-    if (!link.expected.empty()) first = std::min(first, link.expected.front().second);
+    if (!link.expected.empty()) oldest_collective = std::min(oldest_collective, link.expected.front().second);
   std::set<int> owing;
-  for (const auto& [ranks, link] : links_)
-    if (!link.expected.empty() && link.expected.front().second == first)
-      owing.insert(link.delivered < window_bytes(size()) ? ranks.first : ranks.second);
+  for (const auto& [ranks, link] : links_) {
+    if (link.expected.empty() || link.expected.front().second != oldest_collective) continue;
+    const auto [sender, receiver] = ranks;
+    const bool has_window_room = link.delivered < window_bytes(size());
+    owing.insert(has_window_room ? sender : receiver);
+  }
   const auto holds_up = [&](const Peer& peer) {
     if (querying_) return peer.iteration < 0;
     if (!owing.empty()) return owing.contains(peer.rank);
     if (root_->ready == generation_) return peer.confirmed && peer.ready != generation_;
     return root_->progress - peer.progress > kMaxLead / 2;
   };
-  const bool has_moved = std::exchange(position_, {first, slowest_}) != std::pair(first, slowest_);
+  const std::pair<int64_t, int64_t> position(oldest_collective, slowest_);
+  const bool has_moved = position != position_;
+  position_ = position;
   const Seconds limit(options_.address.stall_timeout);
   for (const PeerPtr& peer : peers_) {
     if (has_moved) peer->stalled = {};
@@ -280,7 +300,8 @@ void Coordinator::check_stalls(Seconds elapsed) {
 // ---- Joining and agreements -----------------------------------------------------------------------------------------
 
 void Coordinator::handle_join(const PeerPtr& peer, const wire::Join& join) {
-  const std::string& name = peer->name = peer_text(join.name().substr(0, 256));
+  peer->name = peer_text(join.name().substr(0, 256));
+  const std::string& name = peer->name;
   if (join.version() != kProtocolVersion)
     return refuse(peer,
                   fmt::format("it uses protocol version {} (the server expects protocol version {}; upgrade agon {})",
@@ -304,28 +325,35 @@ void Coordinator::handle_join(const PeerPtr& peer, const wire::Join& join) {
 
 bool Coordinator::has_place(const PeerPtr& peer, bool participates) {
   const std::string& name = peer->name;
-  const bool started = !members_.empty(), ended = all_ready_ || done_;
-  const auto no = [&](const std::string& reason, ErrorCode code = ErrorCode::kUsage) {
+  const bool started = !members_.empty();
+  const bool ended = all_ready_ || done_;
+  const auto turn_away = [&](const std::string& reason, ErrorCode code = ErrorCode::kUsage) {
     refuse(peer, reason, code);
     return false;
   };
   if (participates && !is_banned(name)) {
     if (ended || (started && !names_.contains(name)))
-      return no(fmt::format("it tried to join as \"{}\" after the run had {}; {}", name, ended ? "ended" : "started",
-                            names_.contains(name) ? "ask the operator for the generator" : kNewSiteAdvice));
+      return turn_away(fmt::format("it tried to join as \"{}\" after the run had {}; {}", name,
+                                   ended ? "ended" : "started",
+                                   names_.contains(name) ? "ask the operator for the generator" : kNewSiteAdvice));
     // This may be the same site reconnecting before its old connection has timed out. With a certificate as proof it
     // replaces a silent connection; otherwise it has to retry.
-    const PeerPtr other = waiting_.contains(name) ? waiting_[name] : started ? members_[rank_of(name)] : nullptr;
+    PeerPtr other;  // an existing connection under the same name
+    if (waiting_.contains(name))
+      other = waiting_[name];
+    else if (started)
+      other = members_[rank_of(name)];
     if (other && (peer->common_name.empty() || now_ - other->last_seen < timeout_ / 2))
-      return no(fmt::format("it tried to join as \"{}\", which is already connected", name), ErrorCode::kRun);
+      return turn_away(fmt::format("it tried to join as \"{}\", which is already connected", name), ErrorCode::kRun);
     if (other) remove(other, "was replaced by another one with this site's certificate", ErrorCode::kUsage);
   }
-  if (is_banned(name)) return no("it is banned from this run; contact the server's operator");
-  // Only review_request() can tell, because a review may take a slot or free one.
-  if (!has_request(peer) || started || (!participates && options_.late == 0)) return true;
+  if (is_banned(name)) return turn_away("it is banned from this run; contact the server's operator");
+  // Check for a free slot only when the request is reviewed, because earlier reviews may take a slot or free one.
+  const bool needs_slot = !started && (participates || options_.late != 0);
+  if (!has_request(peer) || !needs_slot) return true;
   if (std::ssize(names_) < options_.sites || names_.contains(name)) return true;
-  return no(fmt::format("it tried to join as \"{}\", but all {} slots (--sites) are taken; {}", name, options_.sites,
-                        kNewSiteAdvice));
+  return turn_away(fmt::format("it tried to join as \"{}\", but all {} slots (--sites) are taken; {}", name,
+                               options_.sites, kNewSiteAdvice));
 }
 
 bool Coordinator::wait_for_request(std::stop_token stop) {
@@ -343,7 +371,7 @@ void Coordinator::review_request() {
   request.run_started = !members_.empty();  // only this thread starts the run
   const auto begin = now_;
   reviewing_ = true;
-  lock.unlock();
+  lock.unlock();  // on_join may be slow, so let other events be handled meanwhile.
   std::string payload;
   std::optional<Error> refusal;
   try {
@@ -355,10 +383,11 @@ void Coordinator::review_request() {
   lock = enter();
   reviewing_ = false;
   if (stopping_) return;
-  // Every second counts as another request, so that a site cannot keep this thread busy.
+  // Charge every second of the review as another request, so that a site cannot keep this thread busy.
   request_limits_.try_emplace({request.name, request.participates}, kRequestBurst, kRequestInterval)
       .first->second.take(now_, std::floor(Seconds(now_ - begin).count()));
-  if (!refusal && !peer->connected && request.participates && !request.run_started) departed_.push_back(request.name);
+  const bool left_during_review = !refusal && !peer->connected && request.participates && !request.run_started;
+  if (left_during_review) departed_.push_back(request.name);
   release_slots();
   if (refusal) {
     if (peer->connected) refuse(peer, refusal->what(), refusal->code(), "");
@@ -386,9 +415,10 @@ void Coordinator::accept(const PeerPtr& peer, bool participates, std::string pay
     peer->is_waiting = participates;
     if (participates) waiting_[name] = peer;
   }
-  if (!members_.empty()) {
+  if (!members_.empty()) {  // The run has started, so the site is rejoining.
     if (!participates) return;
-    // A site that leaves again at once, as it does if it refuses the settings, has then interrupted nobody.
+    // Delay the readmission a little. A site that leaves again at once, e.g. because it refuses the settings, then
+    // does not interrupt the run.
     const auto earliest = now_ + std::chrono::duration_cast<Time::duration>(Seconds(options_.address.rejoin_delay / 2));
     peer->admitted_at = std::max(earliest, (*options_.address.conduct)[name].backoff_end);
     if (peer->admitted_at > earliest)
@@ -399,28 +429,34 @@ void Coordinator::accept(const PeerPtr& peer, bool participates, std::string pay
   if (options_.on_leave)  // on_join may have cancelled the registration of an absent site
     std::erase_if(
         names_, [&](const auto& site) { return site != name && !waiting_.contains(site) && !options_.on_leave(site); });
-  if (participates ? peer->connected : options_.late > 0) names_.insert(name);
+  const bool takes_slot = participates ? peer->connected : options_.late > 0;
+  if (takes_slot) names_.insert(name);
+
+  // Start the run once all slots are taken, and all sites are connected except those that may be absent.
   const int64_t banned = std::ranges::count_if(names_, [&](const std::string& site) { return is_banned(site); });
-  if (std::ssize(names_) < options_.sites || waiting_.empty() ||
-      std::ssize(waiting_) + std::max<int64_t>(options_.late, banned) < options_.sites)
-    return;
+  const int64_t may_be_absent = std::max<int64_t>(options_.late, banned);
+  const bool has_enough_sites = !waiting_.empty() && std::ssize(waiting_) + may_be_absent >= options_.sites;
+  if (std::ssize(names_) < options_.sites || !has_enough_sites) return;
   members_.resize(names_.size() + 1);
-  members_[root_->rank = 0] = root_;
-  admit_waiting(-1);
+  root_->rank = 0;
+  members_[0] = root_;
+  admit_waiting(/*iteration=*/-1);
 }
 
 std::vector<int> Coordinator::admit_waiting(int64_t iteration) {
   std::vector<int> ranks;
   for (const auto& [name, peer] : std::map(waiting_)) {
-    if (peer->admitted_at > now_) continue;
+    if (peer->admitted_at > now_) continue;  // Its rejoin delay has not ended.
     waiting_.erase(name);
-    members_[peer->rank = ranks.emplace_back(rank_of(name))] = peer;
+    peer->rank = rank_of(name);
+    ranks.push_back(peer->rank);
+    members_[peer->rank] = peer;
     peer->is_waiting = false;
     peer->confirmed = iteration < 0;
     peer->progress = iteration;
     peer->last_seen = peer->admitted_at = now_;
   }
-  if (iteration < 0) ranks.push_back(0);
+  if (iteration < 0) ranks.push_back(0);  // At the start of the run, rank 0 needs a Start frame too.
   ServerFrame frame;
   wire::Start& start = *frame.mutable_start();
   start.set_size(size());
@@ -461,6 +497,8 @@ void Coordinator::advance() {
   }
   if (all_ready && !std::exchange(all_ready_, true)) broadcast(make_frame(&ServerFrame::set_all_ready, true));
 
+  // A request or a rejoin must take effect in the same iteration on all ranks. So first query every rank's iteration,
+  // and then announce a decision for an iteration that none has passed.
   if (querying_) {
     if (all_answered) announce_decision(request, furthest);
     return;
@@ -511,7 +549,8 @@ void Coordinator::enable_fault_tolerance(Seconds timeout) {
   fault_tolerant_ = true;
 }
 
-// Other sites may already be admitted for a later iteration, and after a failure so may the same ones.
+// Confirms only `ranks`, and only in their generation: other sites may already be admitted for a later iteration, and
+// after a failure the same ranks may have been admitted anew.
 void Coordinator::confirm_rejoined(std::span<const int> ranks, int generation) {
   const auto lock = enter();
   for (const int rank : ranks)
@@ -601,9 +640,10 @@ void Coordinator::penalize(PeerPtr peer, const std::string& reason) {
   if (!peer || !peer->connected || peer == root_) return;
   // Anybody may send a check request under a site's name, unless TLS is used.
   if (is_stranger(peer)) return refuse(peer, "it " + reason);
-  peer->admitted_at = now_;  // this connection makes up for nothing
+  peer->admitted_at = now_;  // so that charge_departure() gives no credit for the time in this connection
   peer->stalled = {};
-  const bool banned = ++(*options_.address.conduct)[peer->name].offenses >= kMaxOffenses;
+  const int offenses = ++(*options_.address.conduct)[peer->name].offenses;
+  const bool banned = offenses >= kMaxOffenses;
   log_warning("{} \"{}\" because it {}", banned ? "banned" : "removed", peer->name, reason);
   remove(peer, reason, banned ? ErrorCode::kUsage : ErrorCode::kRun);
 }
@@ -665,6 +705,7 @@ void Coordinator::announce_failure(const Peer& peer, const std::string& reason) 
 void Coordinator::charge_departure(const Peer& peer) {
   SiteConduct& conduct = (*options_.address.conduct)[peer.name];
   if (is_banned(peer.name)) return;
+  // Count this departure and the time for which the site has stalled, less a credit for the time it has taken part.
   const Seconds took_part = std::max<Seconds>(Seconds::zero(), now_ - peer.admitted_at - peer.stalled);
   conduct.interruptions = std::max(0.0, conduct.interruptions - took_part / kForgivenAfter) + 1;
   conduct.stalled = std::max(0.0, conduct.stalled - took_part.count() / 2) + peer.stalled.count();
@@ -676,13 +717,15 @@ void Coordinator::charge_departure(const Peer& peer) {
     audit("removed", peer, {{"reason", "repeatedly held up the run and then left"}, {"banned", banned}});
     if (banned) return;
   }
-  if (all_disconnected()) {  // nobody is left to interrupt, and the fault is probably the server's
+  // If all sites have left, the fault is probably the server's, so forgive every site one departure.
+  if (all_disconnected()) {
     for (const std::string& name : names_) {
       double& interruptions = (*options_.address.conduct)[name].interruptions;
       interruptions = std::max(0.0, interruptions - 1);
     }
     return;
   }
+  // From the second departure on, the site must wait exponentially longer to rejoin. In the end it is banned.
   const int count = static_cast<int>(std::ceil(conduct.interruptions));
   if (count < 2) return;
   const std::string reason = fmt::format("has left the run {} times in quick succession", count);
@@ -700,7 +743,7 @@ void Coordinator::charge_departure(const Peer& peer) {
 
 // Counts per certificate, so that one peer's flood hides no events of another.
 bool Coordinator::audit(const std::string& event, const Peer& peer, nlohmann::json fields) {
-  const AuditQuota fresh{{20 + 2 * options_.sites, kAuditInterval}};
+  const AuditQuota fresh{.limit = RateLimit(/*burst=*/20 + 2 * options_.sites, kAuditInterval)};
   AuditQuota& quota = audited_.try_emplace({event, peer.fingerprint}, fresh).first->second;
   if (!quota.limit.try_take(now_)) {
     ++quota.omitted;

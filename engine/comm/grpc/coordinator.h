@@ -17,7 +17,7 @@ namespace agon {
 /// does no I/O of its own. Thread-safe: it handles one event at a time, so all ranks see them in the same order.
 class Coordinator {
  public:
-  /// Holds the arguments of open_server(), and the coordinator's surroundings.
+  /// Holds the arguments of open_server(), plus an abort callback and the clock.
   struct Options {
     Address address;
     int sites;
@@ -32,10 +32,10 @@ class Coordinator {
   struct Peer {
     std::shared_ptr<Sink<ServerFrame>> sink;
     std::string address;                           ///< as gRPC reports it
-    std::string common_name;                       ///< of its certificate; empty without TLS
-    std::string fingerprint;                       ///< of its certificate
-    std::string name;                              ///< from its join request
-    std::optional<JoinRequest> request_to_review;  ///< until it is answered
+    std::string common_name;                       ///< the CN in its certificate; empty without TLS
+    std::string fingerprint;                       ///< SHA-256 of its certificate
+    std::string name;                              ///< the site name in its join request
+    std::optional<JoinRequest> request_to_review;  ///< its join request, until that is answered
     bool connected = true;
     bool accepted = false;
     bool is_waiting = false;  ///< is in waiting_
@@ -73,11 +73,12 @@ class Coordinator {
   /// Removes a peer whose certificate has been revoked.
   void revoke(const PeerPtr& peer);
 
-  /// Appends the messages of one collective to the schedule, unless `generation` has ended.
+  /// Announces the messages of one collective, so that their data is relayed when it arrives. Does nothing if a failure
+  /// has occurred since `generation`, the caller's count of failures.
   void expect(std::span<const Relay::Message> messages, int generation);
   /// Sets the heartbeat timeout and lets the run continue after failures.
   void enable_fault_tolerance(Seconds timeout);
-  /// Notes that all ranks have readmitted `ranks`, unless `generation` has ended.
+  /// Records that all ranks have readmitted `ranks`. Does nothing if a rank has failed since `generation`.
   void confirm_rejoined(std::span<const int> ranks, int generation);
   /// Tells all ranks that the results are written, and dismisses the sites that are not yet readmitted.
   void finish();
@@ -104,11 +105,11 @@ class Coordinator {
 
   /// Locks the coordinator and reads the clock.
   std::unique_lock<std::recursive_mutex> enter();
-  /// Applies a frame from a member. Returns how it violates the protocol, or null.
+  /// Applies a frame from a member. Returns null, or a description of how the frame violates the protocol.
   const char* apply(const PeerPtr& peer, ClientFrame& frame);
   /// Applies a Data or Credit frame, like apply().
   const char* relay(int from, ClientFrame& frame);
-  /// Delivers the chunks from `from` to `to` that the schedule calls for, and penalizes the sender for a wrong size.
+  /// Forwards the chunks from rank `from` to rank `to` that expect() has announced. Penalizes a sender of a wrong size.
   void deliver(int from, int to);
   /// Refuses a join request, or queues it for review_request().
   void handle_join(const PeerPtr& peer, const wire::Join& join);
@@ -121,11 +122,13 @@ class Coordinator {
   /// Makes the waiting sites members from `iteration` on (-1: from the start), and returns their ranks. Sites that are
   /// backing off go on waiting.
   std::vector<int> admit_waiting(int64_t iteration);
-  /// Advances the slowest iteration, the final barrier, and the agreement on requests and rejoins.
+  /// Acts on the members' latest reports: broadcasts the slowest rank's iteration, completes the final barrier, and
+  /// starts or finishes the agreement on a control request or a rejoin.
   void advance();
-  /// Asks all members for their iteration, so that a decision can name one that none of them has passed.
+  /// Asks all members for their current iteration, so that a decision can take effect in one that no member has passed.
   void query_iterations();
-  /// Ends the query: grants `request` and readmits the waiting sites. `furthest` is the highest answer.
+  /// Broadcasts the decision that ends a query: grants `request` and readmits the waiting sites. `furthest` is the
+  /// highest iteration that a member has reported.
   void announce_decision(int request, int64_t furthest);
   /// Charges `elapsed` to the members that hold up the run, and removes those that exceed Address::stall_timeout.
   void check_stalls(Seconds elapsed);
@@ -147,14 +150,14 @@ class Coordinator {
   void forget(const PeerPtr& peer, const std::string& reason);
   /// Removes the sites that are rejoining, which have to reconnect: some ranks may not know of them yet.
   void cancel_rejoins();
-  /// Charges a member that has left for the interruption: with a backoff, and in the end with a ban.
+  /// Records that a site has interrupted the run by leaving. Repeated departures delay its rejoin, and finally ban it.
   void charge_departure(const Peer& peer);
   /// Tells the other ranks that a member has left, and begins a new generation. Before training has started, restarts
   /// the rendezvous or ends a launched run.
   void announce_failure(const Peer& peer, const std::string& reason);
   /// Writes an event to the audit log and returns true, or only counts it if there are too many of its kind.
   bool audit(const std::string& event, const Peer& peer, nlohmann::json fields);
-  /// Writes the numbers of the events that audit() has only counted.
+  /// Writes to the audit log how many events audit() has omitted.
   void flush_audit();
 
   /// Sends a frame to all members.

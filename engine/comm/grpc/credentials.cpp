@@ -40,12 +40,12 @@ struct PinnedServer final : grpc::MetadataCredentialsPlugin {
   const std::string fingerprint;
 };
 
-/// Makes one attempt to connect.
+/// Makes one attempt to open a gRPC channel. With TLS, a trial connection first verifies the server and fills `route`.
 Connection try_connect(const Address& address, const std::string& endpoint, grpc::ChannelArguments arguments,
                        Route& route) {
   const Credentials& files = address.credentials;
   arguments.SetInt(GRPC_ARG_USE_LOCAL_SUBCHANNEL_POOL, 1);
-  arguments.SetInt(GRPC_ARG_ENABLE_HTTP_PROXY, 0);  // gRPC reads the variables unlike curl
+  arguments.SetInt(GRPC_ARG_ENABLE_HTTP_PROXY, 0);  // gRPC interprets the proxy variables differently from curl
   route.target = endpoint;
   auto credentials = grpc::InsecureChannelCredentials();
   if (!files.certificate.empty()) {
@@ -60,7 +60,9 @@ Connection try_connect(const Address& address, const std::string& endpoint, grpc
   }
   const auto channel = grpc::CreateCustomChannel(route.target, credentials, arguments);
   const auto deadline = WallClock::now() + std::chrono::seconds(10);
-  for (grpc_connectivity_state state; (state = channel->GetState(/*try_to_connect=*/true)) != GRPC_CHANNEL_READY;) {
+  while (true) {  // Wait until the channel is ready, has failed, or has timed out.
+    const grpc_connectivity_state state = channel->GetState(/*try_to_connect=*/true);
+    if (state == GRPC_CHANNEL_READY) break;
     if (state != GRPC_CHANNEL_TRANSIENT_FAILURE && channel->WaitForStateChange(state, deadline)) continue;
     if (files.certificate.empty() && speaks_tls(address))
       fail(ErrorCode::kUsage, "the server uses TLS; pass --cert, --key and --ca");
@@ -69,8 +71,8 @@ Connection try_connect(const Address& address, const std::string& endpoint, grpc
   return {channel, route.server};
 }
 
-/// Reports the server's failed handshakes, most of which only gRPC's log shows. Reports 20 and then one a minute for
-/// each revoked certificate and for all other peers together, and counts the rest, because anybody can cause them.
+/// Logs the server's failed TLS handshakes, most of which appear only in gRPC's log. Anybody can cause them, so the log
+/// is rate-limited to 20 at once and then one a minute: for each revoked certificate, and for all other peers together.
 struct HandshakeFailures {
   static HandshakeFailures& instance() {
     static auto* const failures = new HandshakeFailures;  // never freed, since gRPC's threads outlive main()
@@ -136,8 +138,11 @@ std::string peer_certificates(const grpc::AuthContext& context) {
 Connection open_channel(const Address& address, grpc::ChannelArguments arguments) {
   const std::string endpoint = fmt::format("{}:{}", address.host, address.port);
   const std::string prefix = fmt::format("cannot connect to an agon server at {}: ", endpoint);
-  const std::chrono::seconds timeout(is_localhost(address.host) ? 10 : address.launched ? 60 : 0);
+  int timeout_seconds = address.launched ? 60 : 0;  // A site that joins a remote server makes a single attempt.
+  if (is_localhost(address.host)) timeout_seconds = 10;
+  const std::chrono::seconds timeout(timeout_seconds);
   const auto start = std::chrono::steady_clock::now();
+  // Retry with exponential backoff while the server is unreachable. Any other error is final.
   for (std::chrono::milliseconds pause(50);; pause = std::min(2 * pause, std::chrono::milliseconds(500))) {
     Route route;
     try {

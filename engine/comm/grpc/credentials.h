@@ -23,7 +23,7 @@ struct Connection {
 Connection open_channel(const Address& address, grpc::ChannelArguments arguments);
 
 /// Returns the server's mutual TLS credentials, or insecure ones if no files are given. Throws Error if one is
-/// unusable. A revoked certificate fails the handshake. Failed handshakes go to Address::log from now on.
+/// unusable. A revoked certificate fails the handshake. Failed handshakes go to Address::audit from now on.
 std::shared_ptr<grpc::ServerCredentials> server_credentials(const Address& address);
 
 /// Tries to bind (`listen`) or connect a plain TCP socket to `address`. Returns the system's error text, or "" on

@@ -24,7 +24,7 @@ constexpr int kMaxIdle = 256;        // connections beyond one for each site
 
 void set_option(int file, int level, int option, int value) { setsockopt(file, level, option, &value, sizeof(value)); }
 
-/// Returns a peer's Connection::address and Connection::source.
+/// Returns a peer's "IP:PORT", and the source by which its connections are grouped: its IPv4 address or its IPv6 /64.
 std::pair<std::string, std::string> describe_peer(const sockaddr_storage& peer) {
   const auto text = [](int family, const void* ip) {
     char buffer[INET6_ADDRSTRLEN] = "";
@@ -40,14 +40,17 @@ std::pair<std::string, std::string> describe_peer(const sockaddr_storage& peer) 
   std::memcpy(&v6, &peer, sizeof(v6));
   const bool is_v4 = IN6_IS_ADDR_V4MAPPED(&v6.sin6_addr);
   const std::string ip = is_v4 ? text(AF_INET, v6.sin6_addr.s6_addr + 12) : text(AF_INET6, &v6.sin6_addr);
-  std::memset(v6.sin6_addr.s6_addr + 8, 0, 8);
+  std::memset(v6.sin6_addr.s6_addr + 8, 0, 8);  // Keep only the /64 network.
   return {fmt::format("{}:{}", ip, ntohs(v6.sin6_port)), is_v4 ? ip : text(AF_INET6, &v6.sin6_addr)};
 }
 
 /// Converts "ipv4:IP:PORT" or "ipv6:[IP%ZONE]:PORT", whose brackets may be percent-encoded, to Connection::address.
 std::string plain_address(std::string uri) {
   uri.erase(0, uri.find(':') + 1);
-  const size_t begin = uri.starts_with('[') ? 1 : uri.starts_with("%5B") ? 3 : 0, port = uri.rfind(':');
+  size_t begin = 0;  // of the IP address, after any opening bracket
+  if (uri.starts_with('[')) begin = 1;
+  if (uri.starts_with("%5B")) begin = 3;
+  const size_t port = uri.rfind(':');
   if (port == uri.npos) return uri;
   return uri.substr(begin, std::min(uri.find_first_of("%]", begin), port) - begin) + uri.substr(port);
 }
@@ -88,7 +91,8 @@ void Listener::start_polling() {
 }
 
 std::string Listener::bind_all(const std::string& host, uint16_t port) {
-  addrinfo hints{}, *first = nullptr;
+  addrinfo hints{};
+  addrinfo* first = nullptr;
   hints.ai_socktype = SOCK_STREAM;
   if (const int error = getaddrinfo(host.c_str(), std::to_string(port).c_str(), &hints, &first))
     return fmt::format("cannot resolve {} (DNS): {}", host, gai_strerror(error));
@@ -114,6 +118,7 @@ void Listener::poll_once() {
   for (const File& listener : listeners_) files.push_back({listener.number, POLLIN, 0});
   poll(files.data(), files.size(), kHeartbeatInterval.count());
 
+  // Close the connections that have ended or have been idle for too long. They come first in `files`.
   used_.clear();
   for (const std::string& uri : in_use_()) used_.insert(plain_address(uri));
   const auto now = Time::now();
@@ -129,7 +134,7 @@ void Listener::poll_once() {
       drop(connection);
     }
   }
-  for (; file != files.end(); ++file)
+  for (; file != files.end(); ++file)  // The remaining entries are the listening sockets.
     if (file->revents != 0) accept_from(file->fd);
 
   if (dropped_ == 0 || !log_limit_.try_take(now)) return;
@@ -139,23 +144,29 @@ void Listener::poll_once() {
 
 void Listener::accept_from(int listener) {
   const auto duplicate = [](int file) { return fcntl(file, F_DUPFD_CLOEXEC, 0); };
-  const auto has_room = [&] {  // A new file gets the lowest free number, and a connection needs two.
-    const File first(duplicate(listener)), second(duplicate(listener));
+  // A connection needs two file descriptors. New ones get the lowest free numbers, so open two and check the second.
+  const auto has_room = [&] {
+    const File first(duplicate(listener));
+    const File second(duplicate(listener));
     return is_between(second.number, 0, max_file_ - 1);
   };
   if (!has_room()) {
-    evict(0);
+    evict(/*max_idle=*/0);
     return std::this_thread::sleep_for(std::chrono::milliseconds(2));  // until gRPC has closed its descriptor
   }
   sockaddr_storage peer{};
   socklen_t size = sizeof(peer);
   const int file = accept4(listener, reinterpret_cast<sockaddr*>(&peer), &size, SOCK_CLOEXEC | SOCK_NONBLOCK);
   if (file < 0) return std::this_thread::sleep_for(std::chrono::milliseconds(2));
-  const int own = duplicate(file);
-  if (own < 0) return void(close(file));
+  // gRPC takes ownership of `file`. Keep a duplicate, with which the connection can be shut down.
+  const int kept_file = duplicate(file);
+  if (kept_file < 0) {
+    close(file);
+    return;
+  }
   set_option(file, IPPROTO_TCP, TCP_NODELAY, 1);
   auto [address, source] = describe_peer(peer);
-  connections_.emplace_back(own, std::move(address), std::move(source));
+  connections_.emplace_back(kept_file, std::move(address), std::move(source));
   on_accept_(listener, file);
   evict(max_idle_);
 }
@@ -169,9 +180,10 @@ void Listener::evict(size_t max_idle) {
     idle[connection->source].push_back(connection);
     ++count;
   }
-  const auto is_smaller = [](const auto& a, const auto& b) {  // of equally many, the oldest gives way
-    return std::pair(a.second.size(), b.second.front()->idle_since) <
-           std::pair(b.second.size(), a.second.front()->idle_since);
+  // Orders the sources by their number of idle connections and, if that is equal, by how long the first has been idle.
+  const auto is_smaller = [](const auto& a, const auto& b) {
+    if (a.second.size() != b.second.size()) return a.second.size() < b.second.size();
+    return a.second.front()->idle_since > b.second.front()->idle_since;
   };
   if (count > max_idle) drop(std::ranges::max_element(idle, is_smaller)->second.front());
 }

@@ -60,8 +60,8 @@ class Listener {
   const AuditCallback audit_;
   const OnAccept on_accept_;
   const InUse in_use_;
-  int max_file_ = 0;     ///< the file descriptors from this one on are left to the run
-  size_t max_idle_ = 0;  ///< number of connections
+  int max_file_ = 0;     ///< connections use only descriptors below this number; the rest are reserved for the run
+  size_t max_idle_ = 0;  ///< maximum number of idle connections
   std::list<File> listeners_;
   std::list<Connection> connections_;  ///< oldest first
   std::set<std::string> used_;         ///< Connection::address of those that are in use

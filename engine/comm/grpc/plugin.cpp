@@ -81,9 +81,12 @@ class RevocationWatch {
     const std::lock_guard lock(mutex_);
     std::erase_if(watched_, [](const Watched& entry) { return entry.peer.expired(); });
     std::vector<Coordinator::PeerPtr> revoked;
-    for (Watched& entry : watched_)
-      if (std::exchange(entry.version, version) != version && verify_site(entry.pem, files_).is_revoked)
-        if (const auto peer = entry.peer.lock()) revoked.push_back(peer);
+    for (Watched& entry : watched_) {
+      if (entry.version == version) continue;  // already verified against this CRL
+      entry.version = version;
+      if (!verify_site(entry.pem, files_).is_revoked) continue;
+      if (const auto peer = entry.peer.lock()) revoked.push_back(peer);
+    }
     return revoked;
   }
 
@@ -113,6 +116,8 @@ class RootClient final : public Client, public Relay, private grpc::CallbackGene
     int port = 0;
     const std::string endpoint = fmt::format("{}:{}", options.address.host, options.address.port);
     const auto credentials = server_credentials(options.address);
+    // For ranks from a launcher, gRPC listens itself. Sites are untrusted, so a Listener accepts and limits their
+    // connections, and hands them to gRPC.
     if (options.address.launched)
       builder.AddListeningPort(endpoint, credentials, &port);
     else
@@ -211,6 +216,7 @@ class RootClient final : public Client, public Relay, private grpc::CallbackGene
   };
   void send_frame(ClientFrame frame) override { coordinator_.on_frame(peer_, std::move(frame)); }
 
+  /// Creates the stream of a new connection, and passes it to the coordinator along with any reason to refuse it.
   grpc::ServerGenericBidiReactor* CreateReactor(grpc::GenericCallbackServerContext* context) override {
     const std::string address = context->peer();
     const std::string pem = credentials_.certificate.empty() ? "" : peer_certificates(*context->auth_context());
@@ -221,11 +227,12 @@ class RootClient final : public Client, public Relay, private grpc::CallbackGene
           "expected protocol version {}, got an earlier one; install the same agon release on the "
           "server and the site",
           kProtocolVersion);
-    if (credentials_.certificate.empty() && !launched_ && !address.starts_with("ipv4:127.") &&
-        !address.starts_with("ipv6:[::1]") && !address.starts_with("ipv6:%5B::1%5D"))
+    const bool is_loopback =
+        address.starts_with("ipv4:127.") || address.starts_with("ipv6:[::1]") || address.starts_with("ipv6:%5B::1%5D");
+    if (credentials_.certificate.empty() && !launched_ && !is_loopback)
       refusal = "a site on another machine than the server needs a certificate";
-    const auto peer =
-        std::make_shared<Coordinator::Peer>(Coordinator::Peer{{}, address, site.common_name, site.fingerprint});
+    const auto peer = std::make_shared<Coordinator::Peer>(Coordinator::Peer{
+        .sink = {}, .address = address, .common_name = site.common_name, .fingerprint = site.fingerprint});
     const auto stream = std::make_shared<ServerStream>(coordinator_, peer);
     peer->sink = stream;
     coordinator_.on_connect(peer, refusal);
@@ -313,21 +320,25 @@ class RemoteClient final
     if (context_) context_->TryCancel();
     on_end();
   }
+  /// Handles the end of the call: turns gRPC's final `status` into the error that this client reports.
   void OnDone(const grpc::Status& status) override {
     const auto known = std::ranges::find(kStatuses, status.error_code(), [](const auto& pair) { return pair.first; });
-    const bool dismissed = known != std::end(kStatuses);
+    const bool dismissed = known != std::end(kStatuses);  // The coordinator has ended the call on purpose.
     const std::string text = peer_text(status.error_message());
     if (dismissed) audit(accepted_ ? "removed" : "refused", {{"reason", text}});
-    const Error error = dismissed     ? Error(known->second, text)
-                        : status.ok() ? Error(ErrorCode::kRun, "the server has closed the connection")
-                                      : Error(ErrorCode::kRun, "lost the connection to the server (" + text + ")");
+    const Error error = [&] {
+      if (dismissed) return Error(known->second, text);
+      if (status.ok()) return Error(ErrorCode::kRun, "the server has closed the connection");
+      return Error(ErrorCode::kRun, "lost the connection to the server (" + text + ")");
+    }();
     interrupted_ = !has_hung_up_ && (status.ok() || status.error_code() == grpc::StatusCode::UNAVAILABLE ||
                                      status.error_code() == grpc::StatusCode::CANCELLED);
     const std::string reason = end_with(error, dismissed).what();
     if (accepted_) audit("disconnected", {{"reason", reason}, {"bytes", traffic()}});
     ended_ = true;
   }
-  /// Ends the connection with `error`, unless a suspension of this process explains it. Returns the first reason given.
+  /// Ends the connection with `error`, or with an error that blames a suspension of this process if one has exceeded
+  /// the timeout. Returns the reason that is kept, which is an earlier one if the connection has already ended.
   Error end_with(const Error& error, bool dismissed) {
     if (error.code() != ErrorCode::kRun || (!overslept_ && Time::now() - last_heartbeat_.load() <= timeout_.load()))
       return on_close(error, dismissed);
@@ -338,7 +349,8 @@ class RemoteClient final
 
   /// Sends a heartbeat, and closes the stream if the coordinator is silent for twice the timeout or does not read.
   void tick() {
-    const auto now = Time::now(), before = last_heartbeat_.load();
+    const auto now = Time::now();
+    const auto before = last_heartbeat_.load();
     if (now - before > 3 * kHeartbeatInterval) last_received_ = now;  // was suspended, so frames may still be unread
     if (now - before > timeout_.load()) overslept_ = true;
     last_heartbeat_ = now;
@@ -389,8 +401,8 @@ std::shared_ptr<Communicator> open_server(const Address& address, int sites, OnJ
   return root;
 }
 
-/// Opens a connection, but after a burst only one every 30 s. Each writes to the site's logs, and the server decides
-/// when it ends.
+/// Opens a connection to the server. After a burst of 30, a site opens only one every 30 s: each connection writes to
+/// its logs, so a server that kept closing them could otherwise fill the site's disk.
 std::shared_ptr<RemoteClient> connect_paced(const Address& address, const JoinRequest& request) {
   static std::mutex mutex;
   static RateLimit limit(30, Seconds(30));

@@ -28,13 +28,13 @@ inline constexpr int64_t kChunkBytes = 1 << 18;     ///< lets heartbeats pass be
 inline constexpr int64_t kChunkOverhead = 64;       ///< is charged for every chunk, so that empty ones are not free
 inline constexpr int64_t kMaxInboxBytes = 1 << 29;  ///< over all senders, at a site
 
-/// Returns the flow control window in a run of `ranks` ranks: a rank may send to another only while the cost of its
-/// unacknowledged data is lower. A Credit frame acknowledges half a window.
+/// Returns the flow control window in bytes for a run of `ranks` ranks. A rank may send to another only while its
+/// unacknowledged data (see window_cost()) is less than the window. A Credit frame acknowledges half a window.
 inline int64_t window_bytes(int64_t ranks) { return 2 * ((int64_t{1} << 27) / std::clamp<int64_t>(ranks, 8, 256)); }
 /// Returns a bound on the bytes that can queue up for a peer that acknowledges only what it has read.
 inline int64_t max_backlog(int64_t ranks) { return 2 * std::clamp<int64_t>(ranks, 1, 256) * window_bytes(ranks); }
 
-/// Returns what `data` takes of the window, or 0 if it has no chunks or too many.
+/// Returns how many bytes of the flow control window `data` uses, or 0 if it has no chunks or is too large.
 inline int64_t window_cost(const wire::Data& data) {
   int64_t cost = 0;
   for (const std::string& chunk : data.chunks()) cost += std::ssize(chunk) + kChunkOverhead;

@@ -23,7 +23,7 @@ class RateLimit {
     take(now);
     return true;
   }
-  /// Returns whether the bucket is as good as new.
+  /// Returns whether the bucket holds all `burst` tokens again.
   bool is_full(Time::time_point now) const { return full_at_ <= now.time_since_epoch(); }
 
  private:

@@ -34,8 +34,10 @@ class Stream : public Reactor, public Sink<Out> {
     if (closed_ || writes_ended_) return;
     sent_[kind_name(frame)] += bytes.size();
     backlog_ += bytes.size() + kChunkOverhead;
-    const bool is_last = std::is_same_v<Out, ServerFrame> && frame.has_abort();  // the data may say why the run failed
-    (frame.has_data() || is_last ? data_ : control_).push_back(bytes);
+    // Control frames overtake data, except for the server's Abort: the data before it may say why the run failed.
+    const bool is_server_abort = std::is_same_v<Out, ServerFrame> && frame.has_abort();
+    std::deque<grpc::Slice>& queue = frame.has_data() || is_server_abort ? data_ : control_;
+    queue.push_back(bytes);
     if (writing_ == 0) write();
   }
   void drop_data() override {
@@ -93,7 +95,7 @@ class Stream : public Reactor, public Sink<Out> {
     if (!ok) writes_ended_ = true;
     if (!closed_ && !writes_ended_) write();
   }
-  /// Starts writing the next queued frame, Data frames last.
+  /// Starts writing the next queued frame. Control frames go before Data frames.
   void write() {
     const bool data = control_.empty();
     std::deque<grpc::Slice>& queue = data ? data_ : control_;

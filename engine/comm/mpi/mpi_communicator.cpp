@@ -39,8 +39,10 @@ class MpiCommunicator final : public Communicator, public PlainCollectives {
     // MPI's startup collectives would hang forever if a rank fails, so a watchdog exits the process instead.
     const std::jthread watchdog([this](const std::stop_token& stop) {
       try {
-        for (; !stop.stop_requested(); std::this_thread::sleep_for(std::chrono::milliseconds(20)))
-          check_failures(false);
+        while (!stop.stop_requested()) {
+          check_failures(/*suspect_failure=*/false);
+          std::this_thread::sleep_for(std::chrono::milliseconds(20));
+        }
       } catch (const Error& error) {
         if (report_exit_code(error.exit_code())) std::fprintf(stderr, "agon: %s\n", error.what());
         std::_Exit(error.exit_code());
@@ -57,21 +59,28 @@ class MpiCommunicator final : public Communicator, public PlainCollectives {
 
   std::string name() const override { return "mpi"; }
 
-  // If the run can survive a failure, MPI sees only copies. It can cancel neither a send nor a receive that has begun,
-  // so it may use their memory when the caller has long reused or freed its own.
+  // With `control_`, the run can survive a failure, and messages then pass through staging_. MPI cannot cancel a
+  // transfer that has begun, so after a failure it could otherwise access memory that the caller has reused or freed.
   void exchange(std::span<const Outgoing> out, std::span<const Incoming> in) override {
-    std::map<std::pair<const void*, size_t>, const char*> copies;  // one for all receivers of a buffer
+    // Add up the bytes to stage. A buffer that goes to several receivers is staged only once.
+    std::map<std::pair<const void*, size_t>, const char*> copies;  // from a send buffer to its staged copy
     size_t bytes = 0;
     for (const Incoming& message : in) bytes += message.bytes;
-    for (const Outgoing& message : out)
-      if (!control_ || copies.try_emplace({message.data, message.bytes}).second) bytes += message.bytes;
-    if (control_ && (!staging_ || bytes > capacity_))
-      staging_ = std::make_unique_for_overwrite<char[]>(capacity_ = bytes);
+    for (const Outgoing& message : out) {
+      const bool is_repeated = control_ && !copies.try_emplace({message.data, message.bytes}).second;
+      if (!is_repeated) bytes += message.bytes;
+    }
+    if (control_ && (!staging_ || bytes > capacity_)) {
+      capacity_ = bytes;
+      staging_ = std::make_unique_for_overwrite<char[]>(capacity_);
+    }
     requests_.clear();
     // The tag changes with every reconfigure(), so messages from before a failure never match later ones.
     const int tag = reconfigurations() % kTags;
     int code = MPI_SUCCESS;
-    const auto keep_first_error = [&](int now) { code = code == MPI_SUCCESS ? now : code; };
+    const auto keep_first_error = [&](int result) {
+      if (code == MPI_SUCCESS) code = result;
+    };
     // Large messages are split into chunks. MPI preserves their order between two ranks.
     char* next = staging_.get();
     for (const Incoming& message : in) {
@@ -85,7 +94,10 @@ class MpiCommunicator final : public Communicator, public PlainCollectives {
       const char* source = static_cast<const char*>(message.data);
       if (control_) {
         const char*& copy = copies[{message.data, message.bytes}];
-        if (!copy) copy = std::exchange(next, std::copy_n(source, message.bytes, next));
+        if (!copy) {
+          copy = next;
+          next = std::copy_n(source, message.bytes, next);
+        }
         source = copy;
       }
       for (size_t begin = 0; begin < message.bytes; begin += kMaxBytes)
@@ -94,17 +106,19 @@ class MpiCommunicator final : public Communicator, public PlainCollectives {
     }
     wait(receives, bytes, code);
     if (!control_) return;
-    next = staging_.get();
-    for (const Incoming& message : in)
-      std::copy_n(std::exchange(next, next + message.bytes), message.bytes, static_cast<char*>(message.data));
+    next = staging_.get();  // Copy the received messages to the caller's buffers.
+    for (const Incoming& message : in) {
+      std::copy_n(next, message.bytes, static_cast<char*>(message.data));
+      next += message.bytes;
+    }
     if (capacity_ > kMaxKeptBytes) staging_.reset();
   }
 
   void run_plain(Kind kind, std::byte* buffer, int bytes) override {
     const MPI_Comm world = MPI_COMM_WORLD;  // its errors are fatal
-    void* const own = rank_ == 0 ? MPI_IN_PLACE : buffer;
-    if (kind == Kind::kScatter) MPI_Scatter(buffer, bytes, MPI_BYTE, own, bytes, MPI_BYTE, 0, world);
-    if (kind == Kind::kGather) MPI_Gather(own, bytes, MPI_BYTE, buffer, bytes, MPI_BYTE, 0, world);
+    void* const rank_buffer = rank_ == 0 ? MPI_IN_PLACE : buffer;
+    if (kind == Kind::kScatter) MPI_Scatter(buffer, bytes, MPI_BYTE, rank_buffer, bytes, MPI_BYTE, 0, world);
+    if (kind == Kind::kGather) MPI_Gather(rank_buffer, bytes, MPI_BYTE, buffer, bytes, MPI_BYTE, 0, world);
     if (kind == Kind::kBroadcast) MPI_Bcast(buffer, bytes, MPI_BYTE, 0, world);
     if (kind == Kind::kAllReduce) MPI_Allreduce(MPI_IN_PLACE, buffer, bytes / 4, MPI_FLOAT, MPI_SUM, world);
     if (kind == Kind::kExchange)
@@ -137,15 +151,16 @@ class MpiCommunicator final : public Communicator, public PlainCollectives {
   void wait_for_root(int exit_code) override {
     if (control_) control_->wait_for_root();
     std::fflush(nullptr);
-    std::thread([exit_code] {  // MPI_Finalize hangs if a rank is killed at this point
+    // MPI_Finalize hangs if a rank is killed at this point, so exit after 5 s in any case.
+    std::thread([exit_code] {
       std::this_thread::sleep_for(std::chrono::seconds(5));
       std::_Exit(exit_code);
-    })
-        .detach();
+    }).detach();
     if (reconfigurations() == 0) {
       MPI_Finalize();
       return;
     }
+    // A rank has failed during the run, so MPI cannot be finalized.
     if (rank_ == 0) MPI_Abort(MPI_COMM_WORLD, exit_code);  // also kills suspended ranks
     std::_Exit(exit_code);
   }
@@ -157,7 +172,9 @@ class MpiCommunicator final : public Communicator, public PlainCollectives {
   /// confirms.
   void wait(size_t receives, size_t bytes, int code) {
     // Spin for about as long as copying `bytes` takes, then sleep: the peer may be running on the same core.
-    constexpr size_t kSpinPolls = 2'000, kBytesPerPoll = 256, kYieldEvery = 64;
+    constexpr size_t kSpinPolls = 2'000;
+    constexpr size_t kBytesPerPoll = 256;
+    constexpr size_t kYieldEvery = 64;
     try {
       for (size_t polls = 1;; ++polls) {
         int done = 0;
@@ -177,7 +194,8 @@ class MpiCommunicator final : public Communicator, public PlainCollectives {
     }
   }
 
-  /// Cancels the receives that have not begun, and leaves the other requests to MPI, along with their memory.
+  /// Gives up the pending requests after a failure: cancels the receives (the first `receives` requests), and frees
+  /// every request. Keeps the staging memory alive, because MPI may still access it.
   void abandon_requests(size_t receives) {
     for (size_t i = 0; i < requests_.size(); ++i) {
       if (requests_[i] == MPI_REQUEST_NULL) continue;

@@ -55,15 +55,16 @@ int library_version() {
 }
 
 std::string libraries() {
-  const int version = library_version(), major = version < 10000 ? 1000 : 10000;
-  return fmt::format("NCCL {}.{}.{}", version / major, version % major / 100, version % 100);
+  const int version = library_version();
+  const int major_unit = version < 10000 ? 1000 : 10000;
+  return fmt::format("NCCL {}.{}.{}", version / major_unit, version % major_unit / 100, version % 100);
 }
 
 /// Queues NCCL calls on the device's stream. The host waits until NCCL has queued a call, never until it has run.
 ///
-/// NCCL's kernels would wait forever for a failed peer, and the host behind them in any CUDA call. So, as in PyTorch's
-/// ProcessGroupNCCL, a watchdog thread aborts the communicator, which lets the stream run on with undelivered buffers.
-/// It does so too if a transfer does not complete in time although all ranks live, as with broken peer-to-peer access.
+/// NCCL's kernels would wait forever for a failed peer, and later CUDA calls would block behind them. So, as in
+/// PyTorch's ProcessGroupNCCL, a watchdog thread aborts the communicator; the stream then continues without the data.
+/// The watchdog also aborts a transfer that times out although all ranks are alive, as with broken peer-to-peer access.
 /// An abort is safe only while no other thread is in NCCL, so all calls are non-blocking and hold a mutex.
 ///
 /// The calls stay outside CUDA graphs: a graph with NCCL kernels blocks the abort of its communicator, and swaps change
@@ -81,12 +82,14 @@ class NcclTransport final : public Transport {
     watchdog_ = std::jthread([this](const std::stop_token& stop) { watch(stop); });
   }
   ~NcclTransport() override {
-    if (std::uncaught_exceptions() == 0) try {                  // graceful shutdown, so that the last sends arrive
+    if (std::uncaught_exceptions() == 0) {  // Shut down gracefully, so that the last sends arrive.
+      try {
         DeferredError().run([&] { device()->synchronize(); });  // prints the error of a queued operation
         watchdog_ = {};
         if (comm_) disconnect();
       } catch (...) {  // the run has ended anyway
       }
+    }
     watchdog_ = {};
     abort();
     for (const Pending& transfer : pending_) (void)cudaEventDestroy(transfer.done);
@@ -161,7 +164,8 @@ class NcclTransport final : public Transport {
     });
   }
 
-  /// Runs `work` under the mutex unless an earlier call has failed. The first failure aborts the communicator.
+  /// Runs `work` under the mutex unless an earlier call has failed. The first failure aborts the communicator. Returns
+  /// that failure, or null if there was none.
   template <class Work>
   std::exception_ptr try_run(Work work) {
     const std::lock_guard lock(mutex_);
@@ -181,27 +185,37 @@ class NcclTransport final : public Transport {
       if (const std::exception_ptr failure = try_run(work)) std::rethrow_exception(failure);
     } catch (const NcclError& error) {
       // NCCL often notices a broken connection before the coordinator reports the failed rank.
-      processes().check_failures(/*wait=*/error.suggests_failed_rank && !std::exchange(has_waited_, true));
+      // Wait for that report, but only the first time.
+      const bool waits = error.suggests_failed_rank && !has_waited_;
+      if (waits) has_waited_ = true;
+      processes().check_failures(/*wait=*/waits);
       fail(ErrorCode::kRun, "{}; {}", error.message, kAdvice);
     }
   }
 
+  /// Runs the watchdog thread, which checks for failures and timeouts every 10 ms, until one occurs or it is stopped.
   void watch(const std::stop_token& stop) {
     std::atomic<bool> ticked = false;
     const std::jthread monitor([&](const std::stop_token& done) { exit_if_stuck(done, ticked); });
     (void)cudaSetDevice(gpu_);
-    const auto look = [&] {
+    const auto check_health = [&] {
       poll();
       check_progress();
     };
-    for (; !stop.stop_requested() && !try_run(look); ticked = true)
+    while (!stop.stop_requested()) {
+      const bool has_failed = try_run(check_health) != nullptr;
+      if (has_failed) return;
       std::this_thread::sleep_for(std::chrono::milliseconds(10));
+      ticked = true;
+    }
   }
 
-  /// Ends the process if the watchdog itself hangs, as CUDA's calls can behind a kernel that does. It takes no lock and
-  /// calls no library, like the heartbeat monitor of PyTorch.
+  /// Ends the process if the watchdog stops setting `ticked`, which happens if one of its CUDA calls blocks behind a
+  /// hanging kernel. Takes no lock and calls neither CUDA nor NCCL, like the heartbeat monitor of PyTorch.
   void exit_if_stuck(const std::stop_token& done, std::atomic<bool>& ticked) const {
-    constexpr Seconds kStep(0.02), kGrace(10);  // Steps are counted, because the process may have been suspended.
+    // Count steps instead of reading a clock, so that time for which the process was suspended does not count.
+    constexpr Seconds kStep(0.02);
+    constexpr Seconds kGrace(10);
     for (Seconds silent{}; !done.stop_requested(); std::this_thread::sleep_for(kStep)) {
       silent = ticked.exchange(false) ? Seconds{} : silent + kStep;
       if (silent < 2 * timeout_ + kGrace) continue;
@@ -210,10 +224,11 @@ class NcclTransport final : public Transport {
     }
   }
 
-  /// Forgets the transfers that have completed. Throws if the next one has not within the timeout.
+  /// Removes the completed transfers from pending_. Throws if the oldest remaining one has exceeded the timeout.
   void check_progress() {
-    for (; !pending_.empty() && cudaEventQuery(pending_.front().done) != cudaErrorNotReady; pending_.pop_front()) {
+    while (!pending_.empty() && cudaEventQuery(pending_.front().done) != cudaErrorNotReady) {
       (void)cudaEventDestroy(pending_.front().done);  // the device reports its own errors
+      pending_.pop_front();
       progress_ = Time::now();
     }
     if (!pending_.empty() && Time::now() - progress_ > timeout_) throw timed_out(pending_.front().what, timeout_);
@@ -223,10 +238,12 @@ class NcclTransport final : public Transport {
     return {fmt::format("NCCL did not {} within {} s (stall_timeout)", what, timeout.count()), false};
   }
 
+  /// Creates the NCCL communicator. The lowest rank generates its unique ID, and sends that to the others. Collective.
   void connect() {
     constexpr const char* kWhat = "connect the ranks";
     check(cudaSetDevice(gpu_), "selecting the GPU");
-    const int rank = processes().rank(), root = ranks_.front();
+    const int rank = processes().rank();
+    const int root = ranks_.front();
     ncclUniqueId id{};
     std::vector<Communicator::Outgoing> out;
     std::vector<Communicator::Incoming> in;
@@ -291,12 +308,12 @@ class NcclTransport final : public Transport {
   const int gpu_;
   const cudaStream_t stream_;
   const std::vector<int> ranks_;  ///< the ranks in comm_, indexed by NCCL rank
-  bool has_waited_ = false;       ///< for news of a failed rank; only on the calling thread
+  bool has_waited_ = false;       ///< guarded() has waited for the report of a failed rank; not used by the watchdog
   std::mutex mutex_;              ///< guards the members below
   ncclComm_t comm_ = nullptr;
   std::exception_ptr failure_;
   std::deque<Pending> pending_;
-  Time::time_point progress_;  ///< when the first of pending_ became the first
+  Time::time_point progress_;  ///< when the oldest transfer in pending_ became the oldest
   std::jthread watchdog_;
 };
 

@@ -18,11 +18,13 @@ std::string without_brackets(const std::string& host) {
 }
 
 Socket::Socket(const std::string& host, uint16_t port, bool listen) {
-  addrinfo hints{}, *first = nullptr;
+  addrinfo hints{};
+  addrinfo* first = nullptr;
   hints.ai_socktype = SOCK_STREAM;
   if (const int error = getaddrinfo(without_brackets(host).c_str(), std::to_string(port).c_str(), &hints, &first))
     throw ServerUnreachable(ErrorCode::kRun, fmt::format("cannot resolve {} (DNS): {}", host, gai_strerror(error)));
   const std::unique_ptr<addrinfo, void (*)(addrinfo*)> places(first, freeaddrinfo);
+  // Try each address of the host in turn. If none works, report the first error.
   int error = 0;
   for (const addrinfo* place = first; place; place = place->ai_next) {
     file_ = socket(place->ai_family, SOCK_STREAM | SOCK_CLOEXEC, 0);
@@ -31,14 +33,15 @@ Socket::Socket(const std::string& host, uint16_t port, bool listen) {
     for (const int option : {SO_SNDTIMEO, SO_RCVTIMEO})
       setsockopt(file_, SOL_SOCKET, option, &timeout, sizeof(timeout));
     if (listen) setsockopt(file_, SOL_SOCKET, SO_REUSEADDR, &reuse, sizeof(reuse));
-    if (file_ >= 0 && (listen ? bind : connect)(file_, place->ai_addr, place->ai_addrlen) == 0) {
+    const auto bind_or_connect = listen ? bind : connect;
+    if (file_ >= 0 && bind_or_connect(file_, place->ai_addr, place->ai_addrlen) == 0) {
       char ip[NI_MAXHOST] = "";
       getnameinfo(place->ai_addr, place->ai_addrlen, ip, sizeof(ip), nullptr, 0, NI_NUMERICHOST);
       target_ =
           place->ai_family == AF_INET ? fmt::format("ipv4:{}:{}", ip, port) : fmt::format("ipv6:[{}]:{}", ip, port);
       return;
     }
-    if (error == 0) error = errno == EINPROGRESS ? ETIMEDOUT : errno;
+    if (error == 0) error = errno == EINPROGRESS ? ETIMEDOUT : errno;  // connect() reports a timeout as EINPROGRESS
     if (file_ >= 0) close(file_);
   }
   throw ServerUnreachable(ErrorCode::kRun, std::generic_category().message(error));

@@ -34,7 +34,7 @@ Owned<BIO> memory_reader(const std::string& bytes) {
   return Owned<BIO>(BIO_new_mem_buf(bytes.data(), static_cast<int>(bytes.size())));
 }
 
-/// Empties the thread's queue of OpenSSL errors at the end of a scope. gRPC would take them for its own.
+/// Clears the thread's queue of OpenSSL errors at the end of a scope, so that gRPC does not mistake them for its own.
 struct ErrorQueueGuard {
   ~ErrorQueueGuard() { ERR_clear_error(); }
 };
@@ -54,7 +54,8 @@ Owned<Certificates> read_certificates(const std::string& path) {
   return certificates;
 }
 
-/// Returns what `print` writes, in printable ASCII: a peer's control characters could hide output in a terminal.
+/// Returns the first 300 bytes that `print` writes to an OpenSSL BIO. Replaces all but printable ASCII with '?',
+/// because a peer's control characters could hide output in a terminal.
 template <class Print>
 std::string printed(Print print) {
   const Owned<BIO> writer(BIO_new(BIO_s_mem()));
@@ -72,6 +73,7 @@ std::string to_text(const ASN1_TIME* time) {
   return printed([&](BIO* to) { ASN1_TIME_print_ex(to, time, ASN1_DTFLGS_ISO8601); });
 }
 
+/// Returns the SHA-256 fingerprint and the common name of `certificate`, or an empty identity if it is null.
 PeerIdentity identify(const X509* certificate) {
   PeerIdentity peer;
   uint8_t digest[32];
@@ -97,6 +99,7 @@ class Verifier {
     if (files.revocations.empty()) return;
     const std::string bytes = read_text(files.revocations);
     const Owned<BIO> reader = memory_reader(bytes);
+    // The file holds one or more CRLs in PEM format, or a single one in DER format.
     Owned<X509_CRL> crl(PEM_read_bio_X509_CRL(reader.get(), nullptr, nullptr, nullptr));
     if (!crl) crl.reset(d2i_X509_CRL_bio(memory_reader(bytes).get(), nullptr));
     if (!crl) fail(ErrorCode::kUsage, "expected a CRL in PEM or DER format in {}, found none", files.revocations);
@@ -104,7 +107,8 @@ class Verifier {
     X509_STORE_set_flags(store_.get(), X509_V_FLAG_CRL_CHECK);
   }
 
-  /// Returns what is wrong with the first certificate of `chain`, as the end of a sentence that names it, or "".
+  /// Verifies the first certificate of `chain`. Returns "" if it is valid, and otherwise the end of a sentence that
+  /// begins with "the certificate", such as "has been revoked; ...".
   ///   purpose: X509_PURPOSE_SSL_SERVER or X509_PURPOSE_SSL_CLIENT;  code: receives OpenSSL's X509_V_ code
   std::string problem(Certificates* chain, int purpose, int* code = nullptr) const {
     const Owned<X509_STORE_CTX> context(X509_STORE_CTX_new());
@@ -112,7 +116,8 @@ class Verifier {
     if (!leaf || !X509_STORE_CTX_init(context.get(), store_.get(), leaf, chain)) return "is missing";
     X509_STORE_CTX_set_purpose(context.get(), purpose);
     if (X509_verify_cert(context.get()) == 1) {
-      // `openssl req -x509` marks certificates as CAs by default, so a site's own might otherwise vouch for any name.
+      // Require the key usage extension of every intermediate CA that the peer has sent. `openssl req -x509` marks
+      // certificates as CAs by default, so a site could otherwise use its own to sign a certificate for any name.
       for (int i = 1; i < X509_STORE_CTX_get_num_untrusted(context.get()); ++i)
         if (X509* issuer = sk_X509_value(X509_STORE_CTX_get0_chain(context.get()), i);
             !(X509_get_extension_flags(issuer) & EXFLAG_KUSAGE))
@@ -153,6 +158,7 @@ class Verifier {
   }
 
  private:
+  /// Adds `crl` to the store. Throws Error(kUsage) unless it is signed by one of the CAs and is currently valid.
   void add(X509_CRL* crl) {
     bool is_signed = false;
     for (int i = 0; i < sk_X509_num(authorities_.get()) && !is_signed; ++i)
@@ -204,7 +210,8 @@ Owned<SSL_CTX> load_key_pair(const Credentials& files) {
 bool is_valid_for(X509* certificate, const std::string& host) {
   const unsigned flags = X509_CHECK_FLAG_NEVER_CHECK_SUBJECT | X509_CHECK_FLAG_NO_PARTIAL_WILDCARDS;
   const int as_address = X509_check_ip_asc(certificate, host.c_str(), flags);  // -2 for a host name
-  return (as_address == -2 ? X509_check_host(certificate, host.data(), host.size(), flags, nullptr) : as_address) == 1;
+  if (as_address != -2) return as_address == 1;
+  return X509_check_host(certificate, host.data(), host.size(), flags, nullptr) == 1;
 }
 
 /// Lists the subject alternative names of `certificate`.
@@ -220,7 +227,7 @@ std::string alternative_names(const X509* certificate) {
   });
 }
 
-/// Holds the client's judgment of the server's certificate during a handshake.
+/// Verifies the server's certificate during a handshake, and stores the result in `route`.
 struct ServerCheck {
   const Verifier& verifier;
   std::string host;
@@ -232,7 +239,7 @@ struct ServerCheck {
     X509* const certificate = X509_STORE_CTX_get0_cert(received);
     int code = X509_V_ERR_CERT_REJECTED;  // selects the alert that the server gets
     route.server = identify(certificate);
-    route.name = is_valid_for(certificate, host) ? host : "server";
+    route.name = is_valid_for(certificate, host) ? host : "server";  // The name "server" is accepted at any address.
     route.server.refusal = verifier.problem(X509_STORE_CTX_get0_untrusted(received), X509_PURPOSE_SSL_SERVER, &code);
     if (route.server.refusal.empty() && !is_valid_for(certificate, route.name))
       route.server.refusal = fmt::format("is for {}, not for {}; connect by a name that it lists, or have it reissued",
@@ -248,7 +255,9 @@ bool speaks_plain_http2(const Socket& socket) {
   using namespace std::string_view_literals;
   socket.send("PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\4\0\0\0\0\0"sv);
   const std::string header = socket.receive(4);
-  return header.size() == 4 && header[0] == 0 && header[3] == 4;
+  // A frame begins with a 3-byte length, which is small here, and then its type.
+  constexpr char kSettingsFrame = 4;
+  return header.size() == 4 && header[0] == 0 && header[3] == kSettingsFrame;
 }
 
 }  // namespace
@@ -294,25 +303,31 @@ void probe_tls(const Address& address, Route& route) {
     return route.proxy ? open_tunnel(*route.proxy, fmt::format("{}:{}", address.host, address.port))
                        : Socket(address.host, address.port);
   };
-  // A server that rejects a certificate just hangs up, and so does one that exits. Only the first does it twice.
+  // A server that rejects our certificate closes the connection without a reason, and so does a server that is exiting.
+  // Try twice to tell them apart: only a rejection repeats.
   for (int attempt = 0; attempt < 2; ++attempt) {
     const Socket socket = connect();
     route.target = socket.target();
     route.server = {};
     const Owned<SSL> tls(SSL_new(context.get()));
     SSL_set_fd(tls.get(), socket.file());
-    if (check.host.find_first_not_of("0123456789.") != std::string::npos && check.host == address.host)
+    const bool is_host_name =
+        check.host.find_first_not_of("0123456789.") != std::string::npos && check.host == address.host;
+    if (is_host_name)  // as opposed to an IPv4 address, or an IPv6 address in brackets
       SSL_ctrl(tls.get(), SSL_CTRL_SET_TLSEXT_HOSTNAME, TLSEXT_NAMETYPE_host_name, check.host.data());  // SNI
     ERR_clear_error();
     char first_byte = 0;  // in TLS 1.3, only the server's first data shows that it has accepted the certificate
     int result = SSL_connect(tls.get());
     if (result == 1) result = SSL_read(tls.get(), &first_byte, 1);
     if (result == 1) return;
-    const int error = SSL_get_error(tls.get(), result), reason = ERR_GET_REASON(ERR_peek_error());
+
+    // The attempt has failed. Find out why.
+    const int error = SSL_get_error(tls.get(), result);
+    const int reason = ERR_GET_REASON(ERR_peek_error());
     if (!route.server.refusal.empty()) fail(ErrorCode::kUsage, "the server's certificate {}", route.server.refusal);
     if (error == SSL_ERROR_WANT_READ || error == SSL_ERROR_WANT_WRITE)
       throw ServerUnreachable(ErrorCode::kRun, "the port is open, but the TLS handshake timed out");
-    if (!route.server.fingerprint.empty()) continue;
+    if (!route.server.fingerprint.empty()) continue;  // The server showed a valid certificate, and then hung up.
     if (speaks_plain_http2(connect()))
       fail(ErrorCode::kUsage, "the server does not use TLS; start it with --cert, --key and --ca");
     if (error == SSL_ERROR_SSL && reason != SSL_R_UNEXPECTED_EOF_WHILE_READING)

@@ -33,7 +33,7 @@ struct Route {
   std::optional<Proxy> proxy;  ///< empty for a direct connection
   std::string target;          ///< Socket::target() of the proxy or the server
   std::string name;            ///< the name that the server's certificate is valid for: its host, or "server"
-  PeerIdentity server;         ///< as far as the handshake got
+  PeerIdentity server;         ///< the server's identity; empty if the handshake ended before its certificate arrived
 };
 
 /// Makes a trial connection with mutual TLS, through the proxy if there is one. The server's certificate must have a

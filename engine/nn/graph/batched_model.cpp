@@ -12,7 +12,7 @@
 namespace agon {
 namespace {
 
-/// Copies the replicas `from`, of `floats` values each, with the padding between them. `to` has as many.
+/// Copies the rows of `from`, which have `floats` values each, to `to`. One copy covers all rows and their padding.
 void copy_arena_rows(Device& device, const ReplicaRows<float>& to, const ReplicaRows<float>& from, int64_t floats) {
   if (from.replicas == 0 || floats == 0) return;
   device.copy(to.data, from.data,
@@ -63,13 +63,15 @@ BatchedModel::BatchedModel(std::shared_ptr<Device> device, std::shared_ptr<const
   reserve(weights_, network_->parameters(), &Memory::weights);
   reserve(state_, network_->state(), &Memory::weights);
   if (capacity_ > 0) frozen_ = network_->frozen_on(device_);
+  // Frozen parameters are shared between models, so only the first model counts their memory.
   if (frozen_.use_count() == 1) memory_.weights += network_->frozen() * static_cast<int64_t>(sizeof(float));
   optimizer_ = std::make_unique<Optimizer>(*this, options.optimizer);
   if (!device_->holds_data()) return;
   std::vector<float> weights, state;
   for (int64_t r = 0; r < replicas_; ++r) {
     if (r == 0 || !options.shared_init) {
-      const int64_t id = options.shared_init ? 0 : replica_ids.empty() ? r : replica_ids[r];
+      int64_t id = 0;  // seeds the initialization
+      if (!options.shared_init) id = replica_ids.empty() ? r : replica_ids[r];
       init_parameters(*network_, options.init, options.seed, static_cast<uint32_t>(id), options.init_stream, weights,
                       state);
     }
@@ -124,10 +126,10 @@ const BatchedModel::Layout& BatchedModel::layout(int64_t batch, const Pass& pass
     fail(ErrorCode::kUsage, "cannot split a batch of {} samples into {} equal groups in the {}", batch, groups,
          network->name());
   std::erase_if(layouts_, [](const auto& cached) { return cached->owner.expired(); });
-  for (const auto& cached : layouts_)
-    if (cached->network == network.get() && cached->batch == batch && cached->groups == groups &&
-        cached->saves_activations == saves)
-      return *cached;
+  for (const auto& cached : layouts_) {
+    const bool has_same_batch = cached->batch == batch && cached->groups == groups;
+    if (cached->network == network.get() && has_same_batch && cached->saves_activations == saves) return *cached;
+  }
   layouts_.push_back(std::make_unique<Layout>(Layout{{*network, batch, groups, saves}, network.get(), network, saves}));
   if (options_.trace) layouts_.back()->flops = count_flops(network, batch, groups);
   return *layouts_.back();
@@ -147,6 +149,7 @@ Executor BatchedModel::executor() const {
                             .scratch = scratch_,
                             .labels = latest_pass_.labels.block(),
                             .key = latest_pass_.key};
+  // Unless the pass brings its own memory, the workspace holds the activations, followed by the gradients.
   const StridedPtr<float> workspace = active_rows(workspace_);
   return {.network = *latest_->network,
           .layout = *latest_,
@@ -174,8 +177,9 @@ void BatchedModel::select(const Tensor& x, const Pass& pass) {
   inputs.resize(replicas_ > 0 ? network->inputs() : 1);
   for (size_t i = 0; i < inputs.size(); ++i) {
     Tensor& input = inputs[i];
-    if (input.row_size() != network->input(i).size() || input.batch != x.batch ||
-        (input.replicas != replicas_ && input.replicas != 1))
+    const bool has_right_size = input.row_size() == network->input(i).size() && input.batch == x.batch;
+    const bool has_right_replicas = input.replicas == replicas_ || input.replicas == 1;
+    if (!has_right_size || !has_right_replicas)
       fail(ErrorCode::kUsage, "expected [{}, B, {}] as {} of the {}, got [{}, {}, {}]", replicas_,
            network->input(i).text(), network->values()[i].name, network->name(), input.replicas, input.batch,
            input.shape.text());
@@ -184,8 +188,9 @@ void BatchedModel::select(const Tensor& x, const Pass& pass) {
   }
   if (network->takes_labels() && !pass.labels && replicas_ > 0)
     fail(ErrorCode::kUsage, "the {} needs class labels, but was given none; set Pass::labels", network->name());
-  if (pass.training && pass.calibration_momentum == 0 && pass.key == RandomKey() && device_->holds_data() &&
-      network->find([](const Network::Node& node) { return node.traits.random && !node.spec.frozen; }))
+  const bool enables_random_layers = pass.training && pass.calibration_momentum == 0 && device_->holds_data();
+  const auto is_random = [](const Network::Node& node) { return node.traits.random && !node.spec.frozen; };
+  if (enables_random_layers && pass.key == RandomKey() && network->find(is_random))
     fail(ErrorCode::kUsage, "the {} has a random layer, but was given no key; set Pass::key", network->name());
   if (x.batch < 1 && replicas_ > 0) fail(ErrorCode::kUsage, "expected samples for the {}, got none", network->name());
   latest_ = &layout(x.batch, pass);
@@ -201,7 +206,7 @@ Tensor BatchedModel::forward(const Tensor& x, const Pass& pass) {
   if (replicas_ == 0) return output();
   const Executor current = executor();
   current.forward();
-  // An output that no loss reads has no gradient.
+  // Zero the gradients of the additional outputs, in case no loss writes them.
   for (size_t i = 1; i < latest_->output_gradients.size() && !pass.has_all_losses; ++i)
     device_->run(ops::Fill{replicas_, current.output(i).size_per_replica(), current.output_gradient(i).block()});
   return current.output();
@@ -253,7 +258,8 @@ Tensor BatchedModel::backward(const Tensor& dy, Grads wanted) {
 }
 
 Tensor BatchedModel::backward(Grads wanted) {
-  // Without replicas the result still has the batch size, by which collectives size their messages.
+  // Without replicas, pass the empty output in place of dy. It carries the batch size, which collectives need to size
+  // their messages.
   return backward(replicas_ == 0 && latest_ ? output() : output_gradient(), wanted);
 }
 

@@ -34,7 +34,8 @@ struct PassOptions {
   Labels labels = {};               ///< [R, B]; required if the network takes labels
   RandomKey key = {};               ///< for dropout and augmentation
   std::vector<Tensor> inputs = {};  ///< [R or 1, B, ...] the network's inputs after the first; a surplus is ignored
-  /// If set, this part of network() runs in its place. The backward pass leaves the other layers' gradients alone.
+  /// If set, this subnetwork runs in place of the whole network. The backward pass leaves the gradients of the other
+  /// layers unchanged.
   std::shared_ptr<const Network> part = nullptr;
   bool saves_activations = true;       ///< false: layers reuse each other's memory, and no backward pass can follow
   bool has_all_losses = false;         ///< the caller will write every output_gradient(), so they need not start at 0
@@ -47,7 +48,7 @@ struct PassOptions {
 /// Holds device memory use, in bytes, without the padding between replicas.
 struct ModelMemory {
   int64_t weights;      ///< including the state and, in the first model to use them, frozen parameters
-  int64_t gradients;    ///< of the weights
+  int64_t gradients;    ///< gradients of the weights
   int64_t moments;      ///< optimizer state
   int64_t activations;  ///< for the largest pass so far
   /// Returns the sum.
@@ -62,7 +63,10 @@ struct ModelMemory {
 ///   weights [R, P]   state [R, S] (PyTorch's buffers)   gradients [R, P] (allocated on demand)
 /// Frozen parameters [F] are shared by all replicas, and by all models of the network on the device.
 ///
-/// These are the passes below the tape, whose callers keep track of buffers and gradients. Training loops use Model.
+/// P counts the trained parameters. The "active" replicas are those that passes currently compute: all, unless
+/// set_replicas() or a ReplicaSlice has restricted them.
+///
+/// This class has no autograd: its callers keep track of buffers and gradients. Training loops use Model.
 class BatchedModel {
  public:
   /// Allocates and initializes the replicas. Without options.shared_init, replica r is seeded by replica_ids[r]
@@ -110,7 +114,7 @@ class BatchedModel {
   /// Returns the buffer [R, B, ...] into which a loss writes d(loss)/d(output) for the latest forward pass.
   Tensor output_gradient(size_t index = 0);
   /// Backpropagates `dy`, and output_gradient() of each output but the first, through the latest forward pass.
-  /// Overwrites them and, unlike PyTorch, also gradients().
+  /// Overwrites these output gradients. Unlike PyTorch, it overwrites gradients() rather than accumulating.
   ///   dy [R, B, output] -> dx [R, B, input], null for Grads::kParams
   /// Throws Error(kUsage) unless that pass was in training mode; see also ModelOptions::differentiable.
   Tensor backward(const Tensor& dy, Grads wanted);
@@ -177,7 +181,8 @@ class BatchedModel {
 
   // Building blocks for parts that run their own backward pass (see optimizer.cpp).
 
-  /// Makes a pass the latest without running it, for one whose Pass::activations are computed. Throws like forward().
+  /// Makes `pass` the latest forward pass without running it, so that a backward pass can use the activations that an
+  /// earlier call has left in Pass::activations. Validates the arguments and throws like forward().
   void select(const Tensor& x, const Pass& pass);
   /// Holds the sizes of a pass's memory, in floats per replica.
   struct PassMemory {
@@ -234,11 +239,11 @@ class BatchedModel {
   // [capacity, activations + their gradients]. All batch sizes use the same stride: a thread may run several passes for
   // one replica before another thread starts on the next replica, so replicas must never overlap.
   Buffer<float> workspace_;
-  mutable Scratch scratch_{*this};  // of the layers
+  mutable Scratch scratch_{*this};  // temporary memory of the layers
   std::unique_ptr<Optimizer> optimizer_;
   std::vector<std::unique_ptr<Layout>> layouts_;
   const Layout* latest_ = nullptr;
-  Pass latest_pass_;  // with all inputs
+  Pass latest_pass_;  // its `inputs` include the first input
   std::vector<Tensor> input_gradients_;
 };
 

@@ -7,6 +7,7 @@
 namespace agon {
 namespace {
 
+/// Rounds a number of floats up to whole cache lines of 64 bytes.
 int64_t in_cache_lines(int64_t floats) { return (floats + 15) / 16 * 16; }
 
 /// Assigns arrays to buffers, which grow to the largest array that they ever hold.
@@ -18,8 +19,9 @@ class BufferPlanner {
     const auto best = std::ranges::min_element(free_, {}, [&](int64_t buffer) {
       return std::pair{sizes_[buffer] < size, std::abs(sizes_[buffer] - size)};
     });
-    const int64_t buffer = best == free_.end() ? std::ssize(sizes_) : *best;
-    if (best == free_.end()) sizes_.push_back(0);
+    const bool needs_new_buffer = best == free_.end();
+    const int64_t buffer = needs_new_buffer ? std::ssize(sizes_) : *best;
+    if (needs_new_buffer) sizes_.push_back(0);
     std::erase(free_, buffer);
     sizes_[buffer] = std::max(sizes_[buffer], size);
     return buffer;
@@ -38,8 +40,8 @@ class BufferPlanner {
 };
 
 /// Works like BufferPlanner, but places the arrays one by one, the largest first, each at the lowest offset that is
-/// free during its lifetime (Pisarchyk & Lee 2020). If their sizes differ much, as in dense blocks, this halves the
-/// memory.
+/// free during its lifetime (Pisarchyk & Lee 2020). This halves the memory if the arrays' sizes differ much, as in
+/// DenseNet's blocks.
 class OffsetPlanner {
  public:
   int64_t take(int64_t floats) {
@@ -47,6 +49,7 @@ class OffsetPlanner {
     return std::ssize(arrays_) - 1;
   }
   void release(int64_t array) { arrays_[array].end = ++time_; }
+  /// Returns the offset of each array, followed by the total size, in floats.
   std::vector<int64_t> offsets() const {
     std::vector<size_t> order(arrays_.size());
     std::iota(order.begin(), order.end(), 0);
@@ -57,8 +60,8 @@ class OffsetPlanner {
       const Array& array = arrays_[i];
       for (const auto& [offset, other] : placed) {
         if (offset >= offsets[i] + array.size) break;
-        if (other->begin < array.end && array.begin < other->end)
-          offsets[i] = std::max(offsets[i], offset + other->size);
+        const bool lifetimes_overlap = other->begin < array.end && array.begin < other->end;
+        if (lifetimes_overlap) offsets[i] = std::max(offsets[i], offset + other->size);
       }
       placed.emplace(offsets[i], &array);
       offsets.back() = std::max(offsets.back(), offsets[i] + array.size);
@@ -96,10 +99,16 @@ void assign_gradient_offsets(PassLayout& layout, const std::vector<int64_t>& off
 PassLayout::PassLayout(const Network& network, int64_t batch, int64_t groups, bool backward)
     : batch(batch), groups(groups), slots(network.values().size()) {
   for (const Network::Node& step : network.steps()) slots[step.output].step = &step;
-  backward ? plan_activations<BufferPlanner>(network, backward) : plan_activations<OffsetPlanner>(network, backward);
-  if (backward) plan_gradients(network);
+  if (backward) {
+    plan_activations<BufferPlanner>(network, backward);
+    plan_gradients(network);
+  } else {
+    plan_activations<OffsetPlanner>(network, backward);
+  }
 }
 
+/// Assigns memory to each step's output and saved values. A value's memory is reused after its last reader, unless the
+/// backward pass needs the value.
 template <class Planner>
 void PassLayout::plan_activations(const Network& network, bool backward) {
   const auto storage = [&](size_t value) { return network.values()[value].storage; };
@@ -110,9 +119,9 @@ void PassLayout::plan_activations(const Network& network, bool backward) {
     is_kept[step.output] = backward && step.traits.keeps_output;
     for (size_t i = 0; i < step.inputs.size(); ++i) {
       ++readers[storage(step.inputs[i])];
-      if (backward && i + step.has_residual < step.inputs.size() &&
-          (!step.traits.discards_inputs || step.weights().size() > 0))
-        is_kept[storage(step.inputs[i])] = true;
+      const bool is_residual = step.has_residual && i + 1 == step.inputs.size();
+      const bool backward_reads_input = !is_residual && (!step.traits.discards_inputs || step.weights().size() > 0);
+      if (backward && backward_reads_input) is_kept[storage(step.inputs[i])] = true;
     }
   }
 
@@ -130,23 +139,29 @@ void PassLayout::plan_activations(const Network& network, bool backward) {
     }
     if (backward && step.activation.first == Activation::kHardswish)
       slot.preactivation = planner.take(batch * step.out.size());
-    for (size_t i = in_place; i < step.inputs.size(); ++i)
-      if (const size_t input = storage(step.inputs[i]); --pending[input] == 0 && slots[input].step && !is_kept[input])
-        planner.release(slots[input].y);
+    // Release the inputs that have no readers left. An input that is overwritten in place lives on as the output.
+    for (size_t i = in_place ? 1 : 0; i < step.inputs.size(); ++i) {
+      const size_t input = storage(step.inputs[i]);
+      --pending[input];
+      if (pending[input] == 0 && slots[input].step && !is_kept[input]) planner.release(slots[input].y);
+    }
   }
+  // So far the slots hold the planner's indices. Replace them with offsets.
   const std::vector<int64_t> offsets = planner.offsets();
   for (Slot& slot : slots) {
-    slot.y = offsets[slot.y], slot.saved = offsets[slot.saved];
+    slot.y = offsets[slot.y];
+    slot.saved = offsets[slot.saved];
     if (slot.preactivation) slot.preactivation = offsets[*slot.preactivation];
   }
   activations = offsets.back();
 }
 
-// Each gradient that reaches a value gets a buffer, to which Executor::backward() adds the sum of the earlier ones.
+// Assigns buffers to the gradients by simulating the backward pass. Each gradient that reaches a value gets a buffer.
+// Executor::backward() adds the value's earlier gradients to that buffer, which frees theirs.
 void PassLayout::plan_gradients(const Network& network) {
   BufferPlanner planner;
-  std::map<size_t, int64_t> sums;      // by storage
-  std::map<size_t, Slot*> completers;  // likewise
+  std::map<size_t, int64_t> sums;      // for each value's storage, the buffer that holds its gradient
+  std::map<size_t, Slot*> completers;  // the last step to add to that gradient, if as its first input
   std::vector<int64_t> finished;       // buffers that are free after the current step
   const auto add = [&](size_t value, int64_t buffer, Slot* completer) {
     const size_t storage = network.values()[value].storage;
@@ -203,13 +218,17 @@ LayerContext Executor::context(const Network::Node& step) const {
   const PassLayout::Slot& slot = layout.slots[step.output];
   LayerContext c = common;
   c.training &= !step.spec.frozen;
+  // Each pass reserves kMaxRandomLayers draws, one for each random layer.
   c.key.draw = common.key.draw * Network::kMaxRandomLayers + step.draw % Network::kMaxRandomLayers;
-  for (size_t i = 0; i + step.has_residual < step.inputs.size(); ++i) c.inputs.push_back(value(step.inputs[i]));
+  // A fused residual, which is the last input, goes to the epilogue and not to the layer.
+  const size_t layer_inputs = step.inputs.size() - (step.has_residual ? 1 : 0);
+  for (size_t i = 0; i < layer_inputs; ++i) c.inputs.push_back(value(step.inputs[i]));
   c.x = c.inputs.front();
   c.y = value(step.output);
   for (size_t i = 0; i < step.parameters.size(); ++i) {
     const Parameter& p = step.parameters[i];
-    const StridedPtr<float> arena = p.frozen ? StridedPtr<float>{frozen, 0} : p.trained() ? weights : state;
+    StridedPtr<float> arena = p.trained() ? weights : state;
+    if (p.frozen) arena = {frozen, 0};  // All replicas share one copy.
     c.parameters.push_back({arena.data + step.offsets[i], arena.stride});
   }
   c.saved = {activations.data + slot.saved, activations.stride};
@@ -231,8 +250,10 @@ void Executor::forward(const std::function<void(const Network::Node&, LayerConte
       const LayerContext original = primal->context(step);
       c.primal = &original;
       step.layer->jvp(c);
+    } else if (run) {
+      run(step, c);
     } else {
-      run ? run(step, c) : step.layer->forward(c);
+      step.layer->forward(c);
     }
   }
   common.device.annotate({});
@@ -257,7 +278,8 @@ class Executor::BackwardPass {
   /// Adds the earlier gradients of `value` to `gradient`, which holds their sum from now on.
   void add_gradient(size_t value, const StridedPtr<float>& gradient) {
     const LayerContext& common = executor_.common;
-    if (const StridedPtr<float> earlier = std::exchange(sums_[values_[value].storage], gradient))
+    const StridedPtr<float> earlier = std::exchange(sums_[values_[value].storage], gradient);
+    if (earlier)
       common.device.run(ops::Axpby{.replicas = common.replicas,
                                    .count = common.batch * values_[value].shape.size(),
                                    .x = earlier,
@@ -321,8 +343,8 @@ class Executor::BackwardPass {
   const Executor& executor_;
   const std::vector<Network::Value>& values_;
   const Grads wanted_;
-  std::vector<StridedPtr<float>> sums_;  // by storage
-  std::vector<bool> has_factor_;         // the sum includes the derivative of the fused activation
+  std::vector<StridedPtr<float>> sums_;  // gradient of each value so far, indexed by its storage
+  std::vector<bool> has_factor_;         // true if that sum includes the fused activation's derivative
 };
 
 std::vector<Tensor> Executor::backward(const std::vector<Tensor>& dy, Grads wanted, const Backward& run) const {

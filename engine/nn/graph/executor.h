@@ -29,7 +29,7 @@ struct PassLayout {
 
   int64_t batch;                          ///< samples per replica
   int64_t groups;                         ///< see LayerContext::groups
-  std::vector<Slot> slots;                ///< indexed by the output, as Network::values()
+  std::vector<Slot> slots;                ///< indexed by the step's output, like Network::values()
   std::vector<int64_t> output_gradients;  ///< offset of each output's gradient within the gradients
   int64_t activations = 0;                ///< size of all outputs and saved values
   int64_t gradients = 0;                  ///< size of the memory that only the backward pass uses
@@ -51,7 +51,7 @@ struct Executor {
   float* frozen;                  ///< [F]
   StridedPtr<float> activations;  ///< [R, layout.activations]
   StridedPtr<float> gradients;    ///< [R, layout.gradients]
-  /// Holds, where it is not null, memory of the caller's that takes the place of output_gradient().
+  /// Optionally holds the caller's memory for each output's gradient. A non-null entry replaces the planned buffer.
   std::vector<Tensor> output_gradients = {};
   /// If set, forward() computes a Jacobian-vector product at the inputs of `primal`, which has the same layout.
   const Executor* primal = nullptr;
@@ -65,19 +65,20 @@ struct Executor {
 
   /// Provides memory for a step's parameter gradients and calls its Layer::backward().
   using Backward = std::function<void(const Network::Node&, LayerContext&)>;
-  /// Calls `run` for the steps that contribute to the `wanted` gradients, in reverse order. `dy` belongs to the first
-  /// outputs, and output_gradient() to each other one. Overwrites all of them.
+  /// Calls `run` for the steps that contribute to the `wanted` gradients, in reverse order. `dy` holds the gradients
+  /// of the first outputs; the remaining outputs use output_gradient(). The pass overwrites all output gradients.
   ///   dy [R, B, output] each -> dx [R, B, ...] of each input; null for Grads::kParams, and where no gradient arrives
   std::vector<Tensor> backward(const std::vector<Tensor>& dy, Grads wanted, const Backward& run) const;
 
   /// Sets LayerContext::gradients of a step, and calls `compute`, which writes them.
   using WithGradients = std::function<void(const Network::Node&, LayerContext&, const std::function<void()>& compute)>;
-  /// Returns the function that has the gradients written to `all` [R, P].
+  /// Returns a WithGradients that directs each step's parameter gradients into `all` [replicas, parameters].
   static WithGradients writing_to(const StridedPtr<float>& all);
   /// Holds LayerContext::curvature of each step with Curvature::kCurved.
   using Curvatures = std::map<const Network::Node*, std::vector<Tensor>>;
-  /// Backpropagates each output_gradient() through a Jacobian-vector product. Writes no gradients of biases. Returns
-  /// what reaches the values of `primal`, in temporaries of `math`.
+  /// Backpropagates each output_gradient() through the Jacobian-vector product that forward() has computed. Biases get
+  /// no gradients. Returns the gradients with respect to the inputs of the curved layers in `primal`, which are stored
+  /// in temporaries of `math`; pass them to backward_with().
   Curvatures double_backward(const Math& math, Grads wanted, const WithGradients& with_gradients) const;
   /// Backpropagates each output_gradient() together with `curvatures`. Returns dx like backward().
   std::vector<Tensor> backward_with(const Curvatures& curvatures, Grads wanted,

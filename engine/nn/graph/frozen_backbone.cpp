@@ -8,11 +8,15 @@
 namespace agon {
 
 std::optional<BackboneSplit> BackboneSplit::of(const std::shared_ptr<const Network>& network) {
-  std::set<size_t> fixed{0}, read(network->outputs().begin(), network->outputs().end());
+  // Find the values that frozen layers compute from one sample of the first input alone.
+  std::set<size_t> fixed{0};
+  std::set<size_t> read(network->outputs().begin(), network->outputs().end());  // used outside the backbone
   for (const Network::Node& node : network->nodes()) {
-    const LayerTraits& traits = node.traits;  // A frozen batch norm uses its running statistics.
-    if (node.spec.frozen && traits.classes == 0 && (!traits.mixes_samples || traits.batch_statistics) &&
-        std::ranges::all_of(node.inputs, [&](size_t input) { return fixed.contains(input); }))
+    const LayerTraits& traits = node.traits;
+    // A frozen batch norm uses its running statistics, so it does not mix samples.
+    const bool is_per_sample = !traits.mixes_samples || traits.batch_statistics;
+    const bool has_fixed_inputs = std::ranges::all_of(node.inputs, [&](size_t input) { return fixed.contains(input); });
+    if (node.spec.frozen && traits.classes == 0 && is_per_sample && has_fixed_inputs)
       fixed.insert(node.output);
     else
       read.insert(node.inputs.begin(), node.inputs.end());
@@ -24,6 +28,7 @@ std::optional<BackboneSplit> BackboneSplit::of(const std::shared_ptr<const Netwo
   if (!backbone->find([](const Network::Node& node) { return !node.parameters.empty(); })) return std::nullopt;
   BackboneSplit split{backbone, std::make_shared<Network>(network, network->outputs(), features)};
 
+  // Find the values that depend on the features. If the first output does not, `beside` computes it without them.
   std::set<size_t> after(features.begin(), features.end());
   for (const Network::Node& node : network->nodes())
     if (std::ranges::any_of(node.inputs, [&](size_t input) { return after.contains(input); }))

@@ -8,11 +8,11 @@
 
 namespace agon {
 
-/// Holds the parts of a network that begins with frozen layers. A sample's features never change, so passes can
-/// share them.
+/// Splits a network into its leading frozen layers (the backbone) and the rest. The backbone's features of a sample
+/// never change, so they can be computed once for several passes.
 struct BackboneSplit {
-  /// Splits `network` after the frozen layers that depend only on one sample of its input. Returns nothing if these
-  /// have no weights.
+  /// Splits `network` after the frozen layers that process each sample of its first input independently. Returns
+  /// nothing if those layers have no weights.
   static std::optional<BackboneSplit> of(const std::shared_ptr<const Network>& network);
 
   /// Returns the number of floats in the features of one sample.
@@ -20,9 +20,9 @@ struct BackboneSplit {
 
   std::shared_ptr<const Network> backbone;  ///< input -> features
   std::shared_ptr<const Network> heads;     ///< input, features, other inputs -> the network's outputs
-  /// Maps the input to those outputs that need no features. Null unless the first output is among them.
+  /// Computes the outputs that do not depend on the backbone's features. Null unless the first output is one of them.
   std::shared_ptr<const Network> beside;
-  std::vector<size_t> outputs_beside;  ///< their indices among the network's outputs
+  std::vector<size_t> outputs_beside;  ///< indices of the outputs of `beside` among the network's outputs
 };
 
 }  // namespace agon

@@ -7,6 +7,7 @@ namespace {
 
 using Node = Network::Node;
 
+/// Replaces `order` successive 2 x 2 box blurs, and a multiplication by `scale`, with one operation.
 struct Blur final : Layer {
   Blur(int64_t order, float scale) : order(order), scale(scale) {}
 
@@ -16,14 +17,25 @@ struct Blur final : Layer {
   void backward(const LayerContext& c) const override { run(c, c.dx, c.dy, true); }
   void run(const LayerContext& c, const Tensor& x, const Tensor& y, bool backwards) const {
     const auto [H, W, C] = x.shape;
-    c.device.run(ops::Blur{c.replicas, c.batch, H, W, C, order, scale, x.block(), y.block(), backwards, c.intra_op});
+    c.device.run(ops::Blur{.replicas = c.replicas,
+                           .batch = c.batch,
+                           .height = H,
+                           .width = W,
+                           .channels = C,
+                           .order = order,
+                           .scale = scale,
+                           .x = x.block(),
+                           .y = y.block(),
+                           .backwards = backwards,
+                           .intra_op = c.intra_op});
   }
 
   int64_t order;
   float scale;
 };
 
-/// Has the weights and biases of both convolutions as its parameters.
+/// Replaces a frozen squeeze-and-excitation block (Hu et al. 2018) with one operation. Its parameters are the weight
+/// and the bias of each of the block's two 1 x 1 convolutions.
 struct SqueezeExcitation final : Layer {
   explicit SqueezeExcitation(int64_t hidden) : hidden(hidden) {}
 
@@ -40,15 +52,28 @@ struct SqueezeExcitation final : Layer {
   void run(const LayerContext& c, const Tensor& result, const Tensor& dy, const Epilogue& epilogue) const {
     const auto [H, W, C] = c.x.shape;
     const std::vector<StridedPtr<float>>& p = c.parameters;
-    c.device.run(ops::SqueezeExcitation{c.replicas, c.batch, H * W, C, hidden, c.x.block(), p[0], p[1], p[2], p[3],
-                                        c.saved, result.block(), dy.block(), epilogue, c.intra_op});
+    c.device.run(ops::SqueezeExcitation{.replicas = c.replicas,
+                                        .batch = c.batch,
+                                        .pixels = H * W,
+                                        .channels = C,
+                                        .hidden = hidden,
+                                        .x = c.x.block(),
+                                        .w1 = p[0],
+                                        .b1 = p[1],
+                                        .w2 = p[2],
+                                        .b2 = p[3],
+                                        .saved = c.saved,
+                                        .result = result.block(),
+                                        .dy = dy.block(),
+                                        .epilogue = epilogue,
+                                        .intra_op = c.intra_op});
   }
 
   int64_t hidden;
 };
 
-/// Visits the layers in order. Each rule may merge a layer with steps before it; the result then runs in the layer's
-/// place, when all of its inputs exist.
+/// Turns a network's layers into steps by visiting them in order. Each fusion rule may merge the current layer with
+/// earlier steps. The merged step runs at the position of the current layer, where all of its inputs exist.
 class Fuser {
  public:
   Fuser(const Network& network, bool fuses)
@@ -56,6 +81,7 @@ class Fuser {
     for (const Node& node : network.nodes()) {
       if (node.traits.view) continue;
       std::optional<Node>& step = steps_[node.output];
+      // The first rule that applies wins. If none does, the layer is a step of its own.
       for (const auto rule : {&Fuser::activation, &Fuser::residual, &Fuser::blur, &Fuser::squeeze_excitation})
         if (fuses && !step) step = (this->*rule)(node);
       if (!step) step = node;
@@ -72,7 +98,7 @@ class Fuser {
   }
 
  private:
-  /// Returns the step that computes `value` for only one reader, or null.
+  /// Returns the step that computes `value` if the value has exactly one reader, and null otherwise.
   const Node* sole(size_t value) const { return readers_[value] == 1 && steps_[value] ? &*steps_[value] : nullptr; }
   /// Removes a step from the list, and returns it.
   Node take(const Node* step) { return *std::exchange(steps_[step->output], std::nullopt); }
@@ -82,20 +108,25 @@ class Fuser {
     return step;
   }
 
+  /// Fuses the activation layer `node` into the step before it, if that step supports it.
   std::optional<Node> activation(const Node& node) {
     const Node* const before = sole(node.inputs.front());
     if (!node.traits.activation || !before || before->activation.first != Activation::kNone) return {};
-    const bool twice = network_.twice_differentiable(),
-               reads_input = node.traits.activation->first == Activation::kHardswish;
-    if (before->traits.fuses == Fuses::kEpilogue ? twice && node.traits.curvature == Curvature::kCurved
-                                                 : twice || reads_input || before->traits.fuses == Fuses::kNothing)
+    const bool twice = network_.twice_differentiable();
+    const bool reads_input = node.traits.activation->first == Activation::kHardswish;  // in its backward pass
+    if (before->traits.fuses == Fuses::kEpilogue) {
+      // An epilogue has no second-order rule for a curved activation.
+      if (twice && node.traits.curvature == Curvature::kCurved) return {};
+    } else if (twice || reads_input || before->traits.fuses == Fuses::kNothing) {
       return {};
+    }
     Node step = take(before);
     step.activation = *node.traits.activation;
     step.traits.keeps_output |= !reads_input;
     return step;
   }
 
+  /// Fuses the sum `node` of two values of equal shape into the epilogue of the step that computes one of them.
   std::optional<Node> residual(const Node& node) {
     const auto is_whole = [&](size_t input) { return network_.values()[input].shape == node.out; };
     if (node.traits.computes != Computes::kSum || node.inputs.size() != 2 ||
@@ -103,9 +134,9 @@ class Fuser {
       return {};
     for (const size_t i : {0, 1}) {
       const Node* const before = sole(node.inputs[i]);
-      if (!before || before->traits.fuses != Fuses::kEpilogue || before->has_residual ||
-          before->activation.first != Activation::kNone)
-        continue;
+      if (!before || before->traits.fuses != Fuses::kEpilogue) continue;
+      // An epilogue adds only one residual, and does so before its activation.
+      if (before->has_residual || before->activation.first != Activation::kNone) continue;
       Node step = take(before);
       step.inputs.push_back(node.inputs[1 - i]);
       step.has_residual = true;
@@ -114,6 +145,7 @@ class Fuser {
     return {};
   }
 
+  /// Turns a 2 x 2 box blur into a Blur step, or merges a second box blur or a constant factor into the preceding Blur.
   std::optional<Node> blur(const Node& node) {
     const Node* const before = sole(node.inputs.front());
     const auto* const first = before ? dynamic_cast<const Blur*>(before->layer.get()) : nullptr;
@@ -126,23 +158,28 @@ class Fuser {
     return first && first->order == 1 ? extended(1, 1) : with_layer(node, std::make_shared<Blur>(1, 1.f));
   }
 
+  /// Fuses the frozen block x * hardsigmoid(expand(relu(reduce(global_mean(x))))), of which `node` is the product.
   std::optional<Node> squeeze_excitation(const Node& node) {
     if (node.traits.computes != Computes::kProduct || node.inputs.size() != 2 || network_.twice_differentiable())
       return {};
     const auto before = [&](const Node* step) { return step ? sole(step->inputs.front()) : nullptr; };
-    const Node *const gate = sole(node.inputs[1]), *const expand = before(gate), *const reduce = before(expand),
-                      *const pool = before(reduce);
+    const Node* const gate = sole(node.inputs[1]);
+    const Node* const expand = before(gate);
+    const Node* const reduce = before(expand);
+    const Node* const pool = before(reduce);
+    // Matches a frozen linear layer or 1 x 1 convolution with a bias, followed by `activation`.
     const auto is_frozen_matrix = [](const Node& step, Activation activation) {
-      return step.traits.geometry && step.traits.geometry->kind != LayerGeometry::Kind::kConvTranspose &&
-             step.spec.frozen && step.parameters.size() == 2 &&
-             step.parameters[0].size() == step.in.size() * step.out.size() && step.traits.geometry->pad == Size2d(0) &&
-             step.traits.geometry->kernel.area() == 1 && step.activation.first == activation && !step.has_residual &&
-             step.parameters[1].is_additive();
+      const std::optional<LayerGeometry>& geometry = step.traits.geometry;
+      if (!geometry || geometry->kind == LayerGeometry::Kind::kConvTranspose) return false;
+      if (!step.spec.frozen || step.parameters.size() != 2) return false;
+      const bool is_pointwise = geometry->pad == Size2d(0) && geometry->kernel.area() == 1;
+      const bool has_full_matrix = step.parameters[0].size() == step.in.size() * step.out.size();
+      const bool has_bias = step.parameters[1].is_additive();
+      return is_pointwise && has_full_matrix && has_bias && step.activation.first == activation && !step.has_residual;
     };
-    if (!pool || pool->traits.computes != Computes::kGlobalMean || pool->inputs[0] != node.inputs[0] ||
-        !is_frozen_matrix(*reduce, Activation::kRelu) || !is_frozen_matrix(*expand, Activation::kNone) ||
-        gate->traits.computes != Computes::kHardsigmoid || gate->out != pool->out)
-      return {};
+    if (!pool || pool->traits.computes != Computes::kGlobalMean || pool->inputs[0] != node.inputs[0]) return {};
+    if (!is_frozen_matrix(*reduce, Activation::kRelu) || !is_frozen_matrix(*expand, Activation::kNone)) return {};
+    if (gate->traits.computes != Computes::kHardsigmoid || gate->out != pool->out) return {};
     Node step = with_layer(node, std::make_shared<SqueezeExcitation>(reduce->out.channels));
     step.spec = reduce->spec;
     step.inputs.pop_back();

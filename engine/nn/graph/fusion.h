@@ -9,7 +9,8 @@ namespace agon {
 /// Returns how many layers and outputs use each of Network::values().
 std::vector<int> count_readers(const Network& network);
 
-/// Returns Network::steps(). If `fuses`, these layers become one, provided that no other reads the values between them:
+/// Computes Network::steps(). If `fuses` is true, each of these sequences becomes one step, provided that no other
+/// layer reads its intermediate values:
 ///   a linear layer or a convolution, a sum with another value, and an activation
 ///   batch norm and an activation
 ///   one or two blurs (average pooling of 2 x 2 pixels with a stride of 1), and a constant scale

@@ -11,7 +11,8 @@
 namespace agon {
 namespace {
 
-/// Runs no operation, but has memory, which therefore keeps its pattern unless somebody else writes to it.
+/// Allocates memory filled with a known pattern, and runs no operations. A changed pattern therefore reveals a layer
+/// that writes to its tensors directly.
 struct PatternDevice final : CountingDevice {
   static float pattern(size_t i) { return static_cast<float>(i % 251) / 100 - 1.255f; }
   void* allocate(size_t bytes) override {
@@ -92,20 +93,23 @@ class GradientCheck {
   /// Returns the trained parameters, the last layer's first, and then the inputs that have a gradient.
   std::vector<Variable> variables() {
     BatchedModel& model = probe_.model;
-    std::vector<Variable> all;
+    std::vector<Variable> list;
     for (auto node = network_.nodes().rbegin(); node != network_.nodes().rend(); ++node)
       for (size_t p = 0; p < node->parameters.size(); ++p) {
-        const auto in = [&](StridedPtr<float> arena) {
-          return Tensor{arena.data + node->offsets[p], R, node->parameters[p].size(), {}, arena.stride};
+        const Parameter& parameter = node->parameters[p];
+        if (!parameter.trained()) continue;
+        const auto slice_of = [&](StridedPtr<float> arena) {
+          return Tensor{arena.data + node->offsets[p], R, parameter.size(), {}, arena.stride};
         };
-        if (node->parameters[p].trained())
-          all.push_back(
-              {node->name_of(node->parameters[p]), in(model.weights()), to_host(device_, in(model.gradients()))});
+        list.push_back({.name = node->name_of(parameter),
+                        .values = slice_of(model.weights()),
+                        .gradient = to_host(device_, slice_of(model.gradients()))});
       }
     for (size_t i = 0; i < network_.inputs(); ++i)
       if (const Tensor dx = model.input_gradient(i))
-        all.push_back({network_.values()[i].name, probe_.inputs[i], to_host(device_, dx)});
-    return all;
+        list.push_back(
+            {.name = network_.values()[i].name, .values = probe_.inputs[i], .gradient = to_host(device_, dx)});
+    return list;
   }
 
   /// Checks all elements of a small variable, or the last one and a random sample of a large one.
@@ -127,11 +131,13 @@ class GradientCheck {
     const float x = to_host<float>(device_, element, 1)[0];
     const double found = variable.gradient[i];
     std::vector<double> slopes;
-    const auto agrees = [&](float h) {  // A smaller step may avoid a kink.
+    // Try central differences with several step sizes h, since a large step may cross a kink, as of ReLU.
+    const auto agrees = [&](float h) {
       const double above = loss_with(element, x + h);
       const double below = loss_with(element, x - h);
       slopes.push_back((above - below) / (double{x + h} - (x - h)));
-      return std::abs(slopes.back() - found) <= tolerance_ * largest + 1e-7 * std::sqrt(squares_) / h;
+      const double rounding_error = 1e-7 * std::sqrt(squares_) / h;
+      return std::abs(slopes.back() - found) <= tolerance_ * largest + rounding_error;
     };
     if (std::ranges::none_of(std::array{1e-2f, 1e-3f, 1e-4f}, agrees))
       fail(ErrorCode::kUsage,
@@ -161,7 +167,7 @@ class GradientCheck {
   Probe probe_;
   HostRandom random_{1, RandomStream::kInit};
   std::vector<std::vector<float>> dy_;  // for each output
-  double squares_ = 0;                  // of the terms of the last loss, which determine its rounding error
+  double squares_ = 0;                  // sum of the squared outputs, which sets the loss's rounding error
 };
 
 }  // namespace
@@ -170,7 +176,8 @@ void check_layers_queue(const std::shared_ptr<const Network>& network) {
   const auto device = std::make_shared<PatternDevice>();
   Probe probe(device, network, 1, 1);
   probe.forward(/*saves_activations=*/false);
-  // As nothing is computed, the backward pass can do with that memory too. A deep network's activations are far larger.
+  // This device computes nothing, so the backward pass can reuse the memory of the inference pass. Saving the
+  // activations of a deep network would take far more memory.
   const Executor forward = probe.model.executor();
   PassLayout layout(*network, /*batch=*/1, /*groups=*/1, /*backward=*/true);
   for (size_t i = 0; i < layout.slots.size(); ++i) {
@@ -180,15 +187,15 @@ void check_layers_queue(const std::shared_ptr<const Network>& network) {
     if (slot.preactivation) slot.preactivation = slot.y;
   }
   const Buffer<float> gradients(device, layout.gradients);
-  const Executor backward{*network,
-                          layout,
-                          forward.common,
-                          forward.inputs,
-                          forward.weights,
-                          forward.state,
-                          forward.frozen,
-                          forward.activations,
-                          {gradients.data(), layout.gradients}};
+  const Executor backward{.network = *network,
+                          .layout = layout,
+                          .common = forward.common,
+                          .inputs = forward.inputs,
+                          .weights = forward.weights,
+                          .state = forward.state,
+                          .frozen = forward.frozen,
+                          .activations = forward.activations,
+                          .gradients = {gradients.data(), layout.gradients}};
   backward.backward_with({}, Grads::kBoth, Executor::writing_to(probe.model.gradients()));
   for (const std::vector<float>& block : device->blocks)
     for (size_t i = 0; i < block.size(); ++i)

@@ -12,7 +12,8 @@ namespace {
 /// Initializes one parameter, whose `values` are zero on entry.
 void init_parameter(const Parameter& p, Init init, std::optional<double> gain, HostRandom random,
                     std::span<float> values) {
-  const double fan_in = static_cast<double>(p.fan_in), fan_out = static_cast<double>(p.fan_out);
+  const double fan_in = static_cast<double>(p.fan_in);
+  const double fan_out = static_cast<double>(p.fan_out);
   const auto uniform = [&](double bound) {
     for (float& w : values) w = static_cast<float>((2 * random.uniform() - 1) * bound);
   };
@@ -77,19 +78,23 @@ std::span<float> values_of_parameter(const Network::Node& node, size_t index, st
   return arena.subspan(static_cast<size_t>(node.offsets[index]), static_cast<size_t>(node.parameters[index].size()));
 }
 
-/// Runs power iteration for the layers that are `frozen`, or for the others.
+/// Runs power iteration for the spectrally normalized layers: the frozen ones if `frozen`, and otherwise the trained.
 void power_iterate_layers(const Network& network, bool frozen, std::span<const float> weights, std::span<float> state) {
-  for (const Network::Node& node : network.nodes())
-    for (size_t i = 0, weight = 0; i < node.parameters.size() && node.spec.frozen == frozen; ++i) {
+  for (const Network::Node& node : network.nodes()) {
+    if (node.spec.frozen != frozen) continue;
+    size_t weight = 0;  // index of the latest weight matrix, to which the following u and v belong
+    for (size_t i = 0; i < node.parameters.size(); ++i) {
       const Parameter::Role role = node.parameters[i].role;
       if (role == Parameter::Role::kWeight) weight = i;
       if (role == Parameter::Role::kSingularU)
         power_iterate_matrix(weights.data() + node.offsets[weight], values_of_parameter(node, i, state),
                              values_of_parameter(node, i + 1, state));
     }
+  }
 }
 
-/// Initializes the layers that are `frozen`, or the others.
+/// Initializes the frozen layers if `frozen`, and otherwise the trained ones, except for pretrained layers. Each
+/// parameter has its own random draw, numbered over all layers.
 void init_layers(const Network& network, bool frozen, Init init, uint64_t seed, uint32_t replica, uint32_t stream,
                  std::span<float> weights, std::span<float> state) {
   uint32_t draw = 0;

@@ -103,8 +103,8 @@ struct LayerContext {
   /// If set, backward() applies this update to the layer's weights, and gradients[0] is null. Requires
   /// LayerTraits::outer_product.
   std::optional<ops::Optimizer> optimizer;
-  ActivationGrad dy_factor;  ///< that of a fused activation, by which the layer must first multiply dy in place
-  Epilogue dx_epilogue;      ///< to apply to dx
+  ActivationGrad dy_factor;  ///< a fused activation's derivative; the layer first multiplies dy by it in place
+  Epilogue dx_epilogue;      ///< fused operations that the layer must apply to dx
 
   // Layer::jvp() and Layer::double_backward() only. There, `inputs` and `y` are tangents.
 
@@ -152,7 +152,7 @@ enum class Curvature {
   kCurved,   ///< Layer::double_backward() writes LayerContext::curvature
 };
 
-/// Says what a layer can do for its neighbors in the same operations. Network::steps() then leaves these out.
+/// Says which work of neighboring layers a layer can fuse into its own kernels. Network::steps() omits fused layers.
 enum class Fuses {
   kNothing,
   kActivation,  ///< the activation of LayerContext::epilogue, and LayerContext::dy_factor, except in second order
@@ -186,8 +186,8 @@ struct LayerTraits {
   bool mixes_samples = false;     ///< in training, an output depends on other samples of the batch
   bool rearranges = false;        ///< every output value is an input value
   bool sums_to_one = false;       ///< the channels of the output are probabilities
-  bool input_embedding = false;   ///< when first in a list, it is the module "embedding", outside the numbered ones
-  std::optional<std::pair<Activation, float>> activation = {};  ///< that the layer equals, with its slope
+  bool input_embedding = false;   ///< if first in a list, its state_dict name is "embedding" and not an index
+  std::optional<std::pair<Activation, float>> activation = {};  ///< set for an activation layer; with its slope
   std::optional<LayerGeometry> geometry = {};                   ///< of a linear or convolution layer
 
   // Optimizations.
@@ -198,8 +198,8 @@ struct LayerTraits {
   /// No pass after forward() reads the inputs, except for the gradients of parameters, so their memory can be reused.
   bool discards_inputs = false;
   Fuses fuses = Fuses::kNothing;
-  /// The gradient of the first parameter is x^T dy, with one row per sample and the dy that backward() leaves behind,
-  /// and a second one is a bias. backward() supports LayerContext::optimizer.
+  /// True if backward() supports LayerContext::optimizer. The gradient of the first parameter must then be x^T dy, with
+  /// one row per sample and dy as backward() leaves it. A second parameter must be a bias.
   bool outer_product = false;
 
   /// Returns true if the layer has a geometry of this `kind`.
@@ -225,7 +225,7 @@ class Layer {
   /// Queues the operations that compute c.y from c.inputs.
   virtual void forward(const LayerContext& c) const = 0;
   /// Queues the operations that compute c.dinputs and c.gradients, where requested, from c.dy. It is called only if
-  /// one of them is.
+  /// at least one of these gradients is requested.
   virtual void backward(const LayerContext& c) const = 0;
 
   // The second-order rule. The defaults are right for a layer that is linear in its inputs.

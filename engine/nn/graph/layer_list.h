@@ -15,9 +15,9 @@ namespace agon {
 /// names `where`, if a text is malformed.
 nlohmann::json layer_tables(const nlohmann::json& entry, const std::string& where);
 
-/// Parses a layer list, whose tables may contain nested lists. The word "heads" stands for the number `heads`, and
-/// `network` and the entries' `places` in a file appear in error messages. Throws Error(kUsage) if an entry is
-/// malformed.
+/// Parses a layer list, whose tables may contain nested lists. The word "heads" in an option is replaced with `heads`,
+/// the number of discriminator outputs that the loss needs. Error messages name `network` and the entries' `places` in
+/// their file. Throws Error(kUsage) if an entry is malformed.
 std::vector<LayerSpec> parse_layers(const nlohmann::json& list, const std::string& network, int64_t heads,
                                     const std::vector<std::string>& places = {});
 

@@ -38,12 +38,14 @@ nlohmann::json json_number(double value) {
 
 /// Returns the number, flag or text that a word of a layer's text stands for.
 nlohmann::json value_of_word(const std::string& word) {
-  if (word == "true" || word == "True" || word == "false" || word == "False") return word.ends_with("rue");
+  if (word == "true" || word == "True") return true;
+  if (word == "false" || word == "False") return false;
   if (std::isfinite(parse_double(word))) return json_number(parse_double(word));
   return word;
 }
 
-/// Converts "conv2d 64 kernel_size=3,5" to a table.
+/// Converts a layer's text, such as "conv2d 64 kernel_size=3,5", to a table. A number without a key, directly after the
+/// type, sets the layer's first numeric option. A text in braces is parsed as a TOML table.
 nlohmann::json table_of_text(const std::string& text, const std::string& path) {
   if (text.starts_with('{')) return parse_toml("layer = " + text, path).at("layer");
   std::istringstream words(text);
@@ -62,7 +64,8 @@ nlohmann::json table_of_text(const std::string& text, const std::string& path) {
            "without the input's size, got \"{}\"",
            path, text);
     nlohmann::json values = nlohmann::json::array();
-    for (const std::string& item : split_list(word.substr(equals + 1))) values.push_back(value_of_word(item));
+    const size_t value_start = is_first_number ? 0 : equals + 1;
+    for (const std::string& item : split_list(word.substr(value_start))) values.push_back(value_of_word(item));
     if (is_first_number && word != "heads" && !std::ranges::all_of(values, is_finite_number))
       fail(ErrorCode::kUsage, "{}: \"{}\" is not a number", path, word);
     table[key] = values.size() == 1 ? values.front() : values;
@@ -75,7 +78,7 @@ std::string entry_name(const std::string& path, size_t index, const std::string&
   return fmt::format("{}{}[{}]", place.empty() ? "" : place + ": ", path, index);
 }
 
-/// Reads an argument that every layer has. Returns false if `key` is another one.
+/// Parses `key` into `spec` if it is an argument that all layers share, such as "name". Returns false otherwise.
 bool parse_common_argument(LayerSpec& spec, const std::string& key, const nlohmann::json& value) {
   const auto expect = [&](bool is_valid, const char* what) {
     if (!is_valid) fail(ErrorCode::kUsage, "{}: \"{}\" is {}, expected {}", spec.where, key, json_text(value), what);
@@ -91,9 +94,12 @@ bool parse_common_argument(LayerSpec& spec, const std::string& key, const nlohma
       expect(name.is_string(), "a name or a list of names");
       spec.inputs.push_back(name);
     }
-  } else if (key == "output" || key == "frozen") {
+  } else if (key == "output") {
     expect(value.is_boolean(), "true or false");
-    (key == "output" ? spec.is_output : spec.frozen) = value.get<bool>();
+    spec.is_output = value.get<bool>();
+  } else if (key == "frozen") {
+    expect(value.is_boolean(), "true or false");
+    spec.frozen = value.get<bool>();
   } else if (key == "init_gain") {
     expect(value.is_number() && value >= 0 && value <= 1e6, "a number from 0 to 1e6");
     spec.init_gain = value.get<double>();
@@ -188,6 +194,7 @@ void Arguments::set(const std::string& key, const nlohmann::json& value) {
   } else if (is_finite_number(value)) {
     numbers[key] = value;
   } else if (value.is_array() && value.size() == 2 && std::ranges::all_of(value, is_finite_number)) {
+    // A pair is stored under `key` and "`key`.1", and as a single number if both are equal.
     numbers[key] = value[0];
     if (value[1] != value[0]) numbers[key + ".1"] = value[1];
   } else {
@@ -196,19 +203,20 @@ void Arguments::set(const std::string& key, const nlohmann::json& value) {
 }
 
 void Arguments::check(const std::vector<std::string>& number_keys, const std::vector<std::string>& text_keys) const {
-  std::vector<std::string> all = number_keys;
-  all.insert(all.end(), text_keys.begin(), text_keys.end());
+  std::vector<std::string> known = number_keys;
+  known.insert(known.end(), text_keys.begin(), text_keys.end());
   const auto check_key = [&](const std::string& key, const std::vector<std::string>& keys, const std::string& value,
                              const char* expected) {
     if (std::ranges::count(keys, key) > 0) return;
-    if (all.empty()) fail(ErrorCode::kUsage, "{}: \"{}\" is not one of its settings, as it has none", where, key);
-    if (std::ranges::count(all, key) > 0)
+    if (known.empty()) fail(ErrorCode::kUsage, "{}: \"{}\" is not one of its settings, as it has none", where, key);
+    if (std::ranges::count(known, key) > 0)
       fail(ErrorCode::kUsage, "{}: \"{}\" is {}, expected {}", where, key, value, expected);
-    fail(ErrorCode::kUsage, "{}: unknown setting \"{}\"; did you mean \"{}\"?", where, key, suggest_name(key, all));
+    fail(ErrorCode::kUsage, "{}: unknown setting \"{}\"; did you mean \"{}\"?", where, key, suggest_name(key, known));
   };
-  for (const auto& [key, value] : numbers)
-    if (!key.ends_with(".1") || !numbers.contains(key.substr(0, key.size() - 2)))
-      check_key(key, number_keys, fmt::format("{}", value), "a string");
+  for (const auto& [key, value] : numbers) {
+    const bool is_second_of_pair = key.ends_with(".1") && numbers.contains(key.substr(0, key.size() - 2));
+    if (!is_second_of_pair) check_key(key, number_keys, fmt::format("{}", value), "a string");
+  }
   for (const auto& [key, value] : texts) check_key(key, text_keys, '"' + value + '"', "a number");
 }
 
@@ -264,7 +272,8 @@ std::vector<LayerSpec> parse_layers(const nlohmann::json& list, const std::strin
   if (!list.is_array() || list.empty())
     fail(ErrorCode::kUsage, "{}.layers is {}, expected a list such as [\"linear 512\", \"tanh\"]", network,
          json_text(list));
-  // Bounds the work before any layer is built. A layer has a few dozen values at most.
+  // Count the JSON values breadth-first, to reject a huge list before any layer is built. A layer has a few dozen
+  // values at most.
   constexpr size_t kMaxValues = 1 << 15;
   std::vector<const nlohmann::json*> values{&list};
   for (size_t i = 0; i < values.size() && values.size() <= kMaxValues; ++i)
@@ -277,7 +286,10 @@ std::vector<LayerSpec> parse_layers(const nlohmann::json& list, const std::strin
 
 LayerRegistration::LayerRegistration(LayerKind kind) {
   const auto [entry, is_new] = layer_registry().emplace(kind.name, kind);
-  if (!is_new) entry->second.make = nullptr, entry->second.expand = nullptr;  // layer_kind() reports the duplicate
+  if (is_new) return;
+  // Clear both factories to mark the name as a duplicate, which layer_kind() reports.
+  entry->second.make = nullptr;
+  entry->second.expand = nullptr;
 }
 
 const std::map<std::string, LayerKind>& layer_kinds() { return layer_registry(); }

@@ -20,14 +20,15 @@ struct Arguments {
   /// Booleans are 0 or 1. The second number of a pair is under the key followed by ".1".
   std::map<std::string, double> numbers = {};
   std::map<std::string, std::string> texts = {};
-  /// The table from which the arguments were parsed, or null. While a Network builds a layer, it `records_defaults`
-  /// there.
+  /// The table from which the arguments were parsed, or null. If `records_defaults` is set, as while a Network builds
+  /// the layer, the getters add each default value that they use to this table.
   std::shared_ptr<nlohmann::json> table = {};
   bool records_defaults = false;
 
   /// Stores a number, a boolean, a pair of numbers or a string.
   void set(const std::string& key, const nlohmann::json& value);
-  /// Checks that there are no other arguments, and suggests the closest name otherwise.
+  /// Checks that every argument is one of the given keys and has the right type. The error for an unknown key suggests
+  /// the closest known one.
   void check(const std::vector<std::string>& number_keys, const std::vector<std::string>& text_keys) const;
 
   /// Returns a number, or `fallback` if it is missing.
@@ -51,7 +52,7 @@ struct LayerSpec : Arguments {
       : Arguments{std::move(where), std::move(numbers)}, type(std::move(type)) {}
 
   std::string type;                 ///< registered name, such as "conv2d"
-  std::string name;                 ///< of its output and of its module in the state_dict; empty: its index
+  std::string name;                 ///< names the output, and the module in the state_dict; empty: use the index
   std::vector<std::string> inputs;  ///< names of layers or of the network's inputs; empty: the previous layer
   bool is_output = false;           ///< an output of the network, beside the last layer
   bool frozen = false;              ///< see Parameter::frozen; it also runs in evaluation mode
@@ -65,9 +66,9 @@ struct LayerSpec : Arguments {
 
   // Set by Network.
 
-  std::string prefix;         ///< of its parameters in the state_dict: "3.body.0."
-  std::vector<Shape> shapes;  ///< of all its inputs
-  Shape in;                   ///< of its first input
+  std::string prefix;         ///< prefix of the layer's keys in the state_dict: "3.body.0."
+  std::vector<Shape> shapes;  ///< shape of each input
+  Shape in;                   ///< shape of the first input
 };
 
 }  // namespace agon

@@ -57,7 +57,8 @@ int64_t Scratch::replicas() const { return model_ ? model_->replicas() : replica
 
 void Math::run(const View& y, const Product& value, bool accumulate) const {
   if (replicas == 0) return;
-  const View &a = value.first.a, &b = value.second;
+  const View& a = value.first.a;
+  const View& b = value.second;
   ops::MapReduce op{.replicas = replicas,
                     .sizes = {{1, 1, 1, 1, 1}},
                     .a = a.data,
@@ -68,7 +69,9 @@ void Math::run(const View& y, const Product& value, bool accumulate) const {
                     .alpha = value.first.alpha,
                     .accumulate = accumulate,
                     .intra_op = intra_op};
-  const auto align = [&](const View& view, ops::MapReduce::Axes& strides) {  // at the last axis
+  // Aligns the axes of `view` with the last axes of the operation, as NumPy does. An axis of size 1 keeps the stride 0,
+  // which broadcasts an operand or sums into y.
+  const auto align = [&](const View& view, ops::MapReduce::Axes& strides) {
     const int64_t first = ops::MapReduce::kRank - std::ssize(view.sizes);
     for (size_t i = 0; i < view.sizes.size(); ++i) {
       if (view.sizes[i] == 1) continue;
@@ -79,7 +82,9 @@ void Math::run(const View& y, const Product& value, bool accumulate) const {
       strides.of[first + i] = view.strides[i];
     }
   };
-  align(a, op.a_strides), align(b, op.b_strides), align(y, op.y_strides);
+  align(a, op.a_strides);
+  align(b, op.b_strides);
+  align(y, op.y_strides);
   device.run(op);
 }
 

@@ -1,7 +1,6 @@
 // Array arithmetic with broadcasting, for layers and objectives. Each statement is one ops::MapReduce:
 //   math.assign(y, 2.f * a * b);                           y = 2 a b, broadcast as in NumPy
-//   math.add(sums, apply(Function::kExp, x));              sums += exp(x), summed over the axes on which `sums` has
-//   size 1
+//   math.add(sums, apply(Function::kExp, x));              sums += exp(x), summed over the size-1 axes of `sums`
 #pragma once
 
 #include <deque>

@@ -18,16 +18,19 @@ namespace {
 
 /// Returns the inputs that describe_model() has recorded in `file`.
 std::vector<Network::Input> read_inputs(const SafetensorsFile& file) {
-  constexpr int64_t kMaxInputs = 64, kMaxSize = 1 << 24, kMaxValues = int64_t{1} << 31;
+  constexpr int64_t kMaxInputs = 64;
+  constexpr int64_t kMaxSize = 1 << 24;
+  constexpr int64_t kMaxValues = int64_t{1} << 31;
   std::vector<Network::Input> inputs;
   const std::vector<UntrustedJson> names =
-                                       UntrustedJson::parse(file.metadata("inputs"), "its inputs").list(1, kMaxInputs),
-                                   shapes = UntrustedJson::parse(file.metadata("input_shapes"), "its input_shapes")
-                                                .list(std::ssize(names));
+      UntrustedJson::parse(file.metadata("inputs"), "its inputs").list(1, kMaxInputs);
+  const std::vector<UntrustedJson> shapes =
+      UntrustedJson::parse(file.metadata("input_shapes"), "its input_shapes").list(std::ssize(names));
   for (size_t i = 0; i < names.size(); ++i) {
-    const std::vector<int64_t> sizes = shapes[i].integers(3, 1, kMaxSize);
-    if (sizes[1] * sizes[2] > kMaxValues / sizes[0]) shapes[i].reject("at most 2^31 values");
-    inputs.push_back({one_line(names[i].text(/*max_bytes=*/200)), {sizes[1], sizes[2], sizes[0]}});
+    const std::vector<int64_t> sizes = shapes[i].integers(3, 1, kMaxSize);  // in PyTorch's order
+    const Shape shape{.height = sizes[1], .width = sizes[2], .channels = sizes[0]};
+    if (shape.height * shape.width > kMaxValues / shape.channels) shapes[i].reject("at most 2^31 values");
+    inputs.push_back({one_line(names[i].text(/*max_bytes=*/200)), shape});
   }
   return inputs;
 }
@@ -41,12 +44,13 @@ ModelFiles refuse_pretrained(const std::string& name) {
 }
 
 bool takes_image_condition(const Network& network) {
-  const Shape &last = network.input(network.inputs() - 1), &out = network.output();
+  const Shape& last = network.input(network.inputs() - 1);
+  const Shape& out = network.output();
   return !last.flat() && last.height == out.height && last.width == out.width;
 }
 
-/// Returns true for a buffer of PyTorch that tells nothing: batch norm's counter, or the filter of the layer "blur",
-/// which StyleGAN2's modules store.
+/// Returns true for a PyTorch buffer that loading can ignore: batch norm's counter, or the filter that StyleGAN2's
+/// modules store, if it equals that of the layer "blur".
 bool is_redundant(const SafeTensor& tensor) {
   if (!tensor.name.ends_with(".resample_filter")) return tensor.name.ends_with("num_batches_tracked");
   return tensor.floats() == blur_filter();
@@ -67,7 +71,8 @@ ModelMetadata describe_model(const Network& network) {
     shapes.push_back({network.input(i).channels, network.input(i).height, network.input(i).width});
   }
   const Network::Node* const labeled = network.find([](const Network::Node& node) { return node.traits.classes > 0; });
-  const Shape &first = network.input(), &last = network.input(inputs.size() - 1);
+  const Shape& first = network.input();
+  const Shape& last = network.input(inputs.size() - 1);
   ModelMetadata metadata{{"layers", network.layer_list()},
                          {"inputs", json_text(inputs)},
                          {"input_shapes", json_text(shapes)},
@@ -88,8 +93,10 @@ void write_model_file(const std::string& path, FileKind kind, const Network& net
                       const std::vector<GeneratorWeights>& members, const ModelMetadata& metadata) {
   std::vector<TorchArray> arrays = frozen_to_torch(network);
   for (size_t i = 0; i < members.size(); ++i)
-    for (TorchArray& array : to_torch(network, members[i].weights, members[i].state))
-      arrays.emplace_back(std::move(array)).name.insert(0, member_prefix(i, members.size()));
+    for (TorchArray& array : to_torch(network, members[i].weights, members[i].state)) {
+      array.name.insert(0, member_prefix(i, members.size()));
+      arrays.push_back(std::move(array));
+    }
   SafetensorsWriter writer(kind);
   for (const auto& [key, value] : metadata)
     if (!value.empty()) writer.metadata(key, value);
@@ -110,7 +117,8 @@ std::shared_ptr<const Network> read_network(const std::string& path) {
          path);
   file.verify();
   try {
-    // The network must not keep the file mapped, and nothing is allocated before the check.
+    // The network gets a copy of the frozen values, so that it does not keep the file mapped. That copy is made only
+    // after check_untrusted() has accepted the sizes.
     const auto frozen = std::make_shared<std::vector<float>>();
     const auto network = std::make_shared<const Network>(
         "model", read_inputs(file), parse_layers(parse_untrusted_json(file.metadata("layers")), "model", 1),
@@ -130,16 +138,19 @@ GeneratorWeights read_model_file(const std::string& path, const Network& network
          path);
   const SafetensorsFile file = SafetensorsFile::open(path);
   file.verify();
-  std::set<std::string> expected, found;
+  std::set<std::string> expected;
+  std::set<std::string> found;
   for (const Network::Node& node : network.nodes())
     for (const Parameter& parameter : node.parameters)
       if (!node.spec.values) expected.insert(node.name_of(parameter));
   for (const SafeTensor& tensor : file.tensors())
     if (tensor.name.starts_with(prefix) && !is_redundant(tensor)) found.insert(tensor.name);
+  // Detect a further prefix, such as "module.", by comparing the first name of each sorted set.
   if (!found.empty() && !expected.empty() && found.begin()->ends_with("." + *expected.begin()))
     prefix = found.begin()->substr(0, found.begin()->size() - expected.begin()->size());
+  // Remove the matching names from both sets. That leaves the missing and the unexpected tensors.
   std::erase_if(expected, [&](const std::string& name) { return found.erase(prefix + name); });
-  const auto some = [](const std::set<std::string>& names) {
+  const auto summarize = [](const std::set<std::string>& names) {
     return names.empty() ? "none" : fmt::format("{}, such as \"{}\"", names.size(), *names.begin());
   };
   if (std::ranges::any_of(found, [](const std::string& name) { return name.ends_with(".weight_orig"); }))
@@ -151,7 +162,7 @@ GeneratorWeights read_model_file(const std::string& path, const Network& network
     fail(ErrorCode::kData,
          "{} does not fit the {}. Missing tensors: {}. Unexpected ones: {}. Give each layer the name of its module, as "
          "in \"linear 10 name=fc1\", and pass a prefix if the file holds several models",
-         path, network.name(), some(expected), some(found));
+         path, network.name(), summarize(expected), summarize(found));
   GeneratorWeights model;
   from_torch(network, file, model.weights, model.state, prefix);
   if (!model.is_finite()) fail(ErrorCode::kData, "{} has a weight that is NaN or infinite", path);

@@ -9,10 +9,10 @@ namespace agon {
 /// Holds the metadata of a model file.
 using ModelMetadata = std::map<std::string, std::string>;
 
-/// Returns the kind of file for `network`. A generator takes a latent vector, an image of the size of its output, or
-/// both in this order.
+/// Returns FileKind::kGenerator if `network` looks like a generator, and kModel otherwise. A generator outputs more
+/// than one number, and takes a latent vector, an image of the size of its output, or both in this order.
 FileKind model_kind(const Network& network);
-/// Returns the layers and the inputs of `network`.
+/// Returns the metadata from which read_network() can rebuild `network`: its layers and its inputs.
 ModelMetadata describe_model(const Network& network);
 
 /// Returns the prefix of the tensor names of one of the `members` of a mixture.
@@ -22,8 +22,8 @@ std::string member_prefix(size_t member, size_t members);
 void write_model_file(const std::string& path, FileKind kind, const Network& network,
                       const std::vector<GeneratorWeights>& members, const ModelMetadata& metadata);
 
-/// Builds the network that an untrusted model file describes, with its frozen parameters. Throws Error(kData) for a
-/// file of another kind, a corrupt one, a mixture, a pretrained layer, and like check_untrusted().
+/// Builds the network that an untrusted model file describes, with its frozen parameters. Throws Error(kData) if the
+/// file is corrupt or no model file, holds a mixture of generators, has a pretrained layer, or fails check_untrusted().
 std::shared_ptr<const Network> read_network(const std::string& path);
 
 /// Reads the tensors whose names begin with `prefix`, like load_state_dict(strict=True). They may share a further

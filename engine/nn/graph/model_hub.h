@@ -24,12 +24,13 @@ bool is_hub_name(const std::string& name);
 /// Returns true if `name` is a folder, or has the form OWNER/MODEL and is neither a file nor named like one.
 bool is_model_name(const std::string& name);
 
-/// Returns the files of the model in the folder `name`, or else of the Hub's model `name`, such as
-/// "facebook/dinov2-small", from the cache that is shared with huggingface_hub. Models that agon is tested with are
-/// pinned to a revision and to SHA-256 hashes. Only those are downloaded, with curl, because `name` may come from
-/// anybody's file. Reads HF_HOME, HF_HUB_CACHE, HF_ENDPOINT, HF_HUB_OFFLINE, HF_TOKEN, HF_HUB_DOWNLOAD_TIMEOUT and
-/// HF_HUB_DISABLE_PROGRESS_BARS. Throws Error(kData) if the model cannot be had, or has the wrong hash, and
-/// Error(kUsage) if it needs download_model(), or in a build without a hub.
+/// Returns the files of a pretrained model. `name` is a folder, or a Hub name such as "facebook/dinov2-small", which is
+/// looked up in the cache that is shared with huggingface_hub. Because `name` may come from an untrusted file, only
+/// pinned models are downloaded (with curl): those whose revision and SHA-256 hashes are built into agon.
+///
+/// Reads HF_HOME, HF_HUB_CACHE, HF_ENDPOINT, HF_HUB_OFFLINE, HF_TOKEN, HF_HUB_DOWNLOAD_TIMEOUT and
+/// HF_HUB_DISABLE_PROGRESS_BARS. Throws Error(kData) if the files are missing, the download fails or a hash is wrong.
+/// Throws Error(kUsage) if the model needs download_model(), or if agon was built without pretrained models.
 ModelFiles find_model(const std::string& name);
 
 /// Works like find_model(), but downloads any model. Use it for a `name` that the user has given.
@@ -41,14 +42,15 @@ std::string model_problem(const std::string& name);
 /// Returns the names of the models that are pinned; none in a build without a hub.
 std::vector<std::string> pinned_models();
 
-/// Gives the bytes in each part of a pinned file; only the last part has fewer, possibly none.
+/// Sets the size in bytes of the parts in which read_model_part() returns a file. The last part is shorter, and may be
+/// empty.
 inline constexpr int64_t kModelPartBytes = 3 << 20;
 
 /// Returns part number `part` of the pinned file with the SHA-256 `hash`. Downloads nothing. Throws Error(kData) if
 /// this machine does not have the file.
 std::string read_model_part(const std::string& hash, int64_t part);
 
-/// Returns what read_model_part() returns on another machine, which is not trusted.
+/// Fetches one part of a pinned file by calling read_model_part() on another, untrusted machine.
 using ModelSource = std::function<std::string(const std::string& hash, int64_t part)>;
 
 /// Makes find_model() accept only pinned models, and take those that the cache lacks from `source` in place of the Hub.

@@ -13,15 +13,19 @@ constexpr double kMiB = 1 << 20;
 /// Returns an upper bound on the floats that a kernel keeps beside one sample's input and output.
 double workspace_floats(const Network::Node& node) {
   const auto floats = [](auto... sizes) { return (static_cast<double>(sizes) * ...); };
-  const Shape &in = node.in, &out = node.out;
+  const Shape& in = node.in;
+  const Shape& out = node.out;
   const std::optional<LayerGeometry>& geometry = node.traits.geometry;
-  // Pooling keeps no patches, but counting them bounds its time as that of a convolution.
+  // Pooling stores no patches. They are counted anyway, so that its time is bounded like that of a convolution.
   if (const int64_t window = node.traits.window; window > 0) return floats(out.size(), window, window);
-  if (!geometry)  // resizing, one axis at a time
-    return in.channels == out.channels
-               ? std::max(floats(out.height, in.width, in.channels), floats(in.height, out.width, in.channels))
-               : 0;
-  const Size2d &kernel = geometry->kernel, &pad = geometry->pad;
+  if (!geometry) {
+    if (in.channels != out.channels) return 0;
+    // The layer may be a resize, which works on one axis at a time and stores the intermediate image.
+    return std::max(floats(out.height, in.width, in.channels), floats(in.height, out.width, in.channels));
+  }
+  // A convolution may store its im2col patches or a padded copy of its input.
+  const Size2d& kernel = geometry->kernel;
+  const Size2d& pad = geometry->pad;
   const double patches = geometry->kind == LayerGeometry::Kind::kConvTranspose
                              ? floats(in.height, in.width, out.channels, kernel.height, kernel.width)
                              : floats(out.height, out.width, in.channels, kernel.height, kernel.width);
@@ -37,7 +41,8 @@ double activation_floats(const Network& network, bool backward) {
 
 /// Returns the work of a forward pass over one sample, as the number of floats that could be copied in its time.
 double work_of(const std::shared_ptr<const Network>& network) {
-  constexpr double kFlopsPerFloat = 64, kFloatsPerLayer = 1e4;
+  constexpr double kFlopsPerFloat = 64;    // FLOPs that count as much as copying one float
+  constexpr double kFloatsPerLayer = 1e4;  // fixed overhead of a layer
   double work = count_flops(network).forward / kFlopsPerFloat + static_cast<double>(network->frozen());
   for (const Network::Node& node : network->nodes())
     work += kFloatsPerLayer + static_cast<double>(node.in.size() + node.out.size()) + workspace_floats(node);
@@ -47,7 +52,7 @@ double work_of(const std::shared_ptr<const Network>& network) {
 }  // namespace
 
 void check_activations(const Network& network, int64_t file_bytes) {
-  double floats = activation_floats(network, /*backward=*/true);  // as in a projection
+  double floats = activation_floats(network, /*backward=*/true);  // A latent projection backpropagates.
   for (const Network::Node& node : network.nodes()) floats = std::max(floats, workspace_floats(node));
   const double bytes = floats * sizeof(float);
   if (const double limit = std::min(256 * (kMiB + static_cast<double>(file_bytes)), 4096 * kMiB); bytes > limit)
@@ -65,6 +70,7 @@ int64_t check_untrusted(const std::shared_ptr<const Network>& network, const Saf
     fail(ErrorCode::kData, "expected {} weights for the layers of the {}, but the file holds only {}", declared,
          network->name(), stored);
   check_activations(*network, bytes);
+  // The allowed work, in the unit of work_of(), grows with the size of the file.
   const double budget = 64 * kMiB + 1024 * static_cast<double>(bytes);
   if (const double work = static_cast<double>(copies) * work_of(network); work > budget)
     fail(ErrorCode::kData,
@@ -77,7 +83,8 @@ void check_resized(const Network& network) {
   const auto weights = static_cast<double>(network.parameters() + network.state() + network.frozen());
   double inputs = 0;
   for (size_t i = 0; i < network.inputs(); ++i) inputs += static_cast<double>(network.input(i).size());
-  // Enlarging 8 times with 64 channels takes 2,700 floats for each of the input, and needs many weights.
+  // Larger models may use more memory per input value. For example, 8x super-resolution with 64 channels needs 2,700
+  // floats per input value, and has many weights.
   const double floats_per_input = std::clamp(weights / 16, 64.0, 4096.0);
   const double limit = 256 * kMiB + floats_per_input * inputs * sizeof(float);
   if (const double bytes = activation_floats(network, /*backward=*/false) * sizeof(float); bytes > limit)

@@ -51,6 +51,7 @@ class Network::Builder final : public GraphBuilder {
  public:
   using Value = GraphBuilder::Value;
 
+  /// Builds `layers` into `network`: adds the nodes, validates the graph, places the parameters and fuses layers.
   Builder(Network& network, const std::vector<Input>& inputs, const std::vector<LayerSpec>& layers)
       : network_(network), values_(network.values_), nodes_(network.nodes_) {
     for (const auto& [name, shape] : inputs) {
@@ -61,15 +62,17 @@ class Network::Builder final : public GraphBuilder {
                          .depends_on_input = values_.empty() || network.options_.differentiates_all_inputs});
     }
     declare(layers, nullptr);
-    nlohmann::json complete;
+    nlohmann::json complete;  // the layer list with all defaults filled in
     const Value last = add_layers(layers, 0, "", false, complete);
     if (std::ranges::none_of(complete, &nlohmann::json::is_null)) network.layer_list_ = json_text(complete);
+    // The last layer's output is always the first output of the network.
     std::erase(network.outputs_, last);
     network.outputs_.insert(network.outputs_.begin(), last);
     check_that_all_are_used();
     for (Node& node : nodes_) finish(node);
     network.steps_ = fuse_layers(network, network.options_.fuses);
-    int64_t model_bytes = 0;  // A pretrained model chooses the sizes of its layers.
+    // The files of a pretrained model are untrusted and determine the sizes of its layers, so bound their memory.
+    int64_t model_bytes = 0;
     for (const auto& [name, files] : models_) model_bytes += std::filesystem::file_size(files.weights);
     if (!models_.empty()) check_activations(network, model_bytes);
   }
@@ -82,17 +85,24 @@ class Network::Builder final : public GraphBuilder {
       if (inputs.size() > 1) fail(ErrorCode::kUsage, "{}: expected \"inputs\" or \"branches\", got both", spec.where);
       const Value input = inputs.front();
       inputs.clear();
-      for (std::string key; spec.lists.contains(key = fmt::format("branches.{}", inputs.size()));)
+      // The outputs of the branches become the layer's inputs.
+      while (true) {
+        const std::string key = fmt::format("branches.{}", inputs.size());
+        if (!spec.lists.contains(key)) break;
         inputs.push_back(add_list(spec, key, input));
+      }
     }
-    if (kind.inputs == LayerKind::kSeveral ? inputs.size() < 2 : std::ssize(inputs) != kind.inputs)
-      fail(ErrorCode::kUsage, "{}: expected {}, got {}", spec.where,
-           kind.inputs == 1
-               ? "one input"
-               : fmt::format("{} \"inputs\" (names) or \"branches\" (lists of layers)",
-                             kind.inputs == LayerKind::kSeveral ? "at least 2" : std::to_string(kind.inputs)),
-           inputs.size());
-    if (constexpr size_t kMaxInputs = 64; inputs.size() > kMaxInputs)
+    const bool takes_several = kind.inputs == LayerKind::kSeveral;
+    const bool has_right_count = takes_several ? inputs.size() >= 2 : std::ssize(inputs) == kind.inputs;
+    if (!has_right_count) {
+      const std::string count = takes_several ? "at least 2" : std::to_string(kind.inputs);
+      const std::string expected = kind.inputs == 1
+                                       ? "one input"
+                                       : fmt::format("{} \"inputs\" (names) or \"branches\" (lists of layers)", count);
+      fail(ErrorCode::kUsage, "{}: expected {}, got {}", spec.where, expected, inputs.size());
+    }
+    constexpr size_t kMaxInputs = 64;
+    if (inputs.size() > kMaxInputs)
       fail(ErrorCode::kUsage, "{}: expected at most {} inputs, got {}", spec.where, kMaxInputs, inputs.size());
     spec.shapes.clear();
     for (const Value input : inputs) spec.shapes.push_back(shape(input));
@@ -103,13 +113,20 @@ class Network::Builder final : public GraphBuilder {
   Value add(LayerSpec spec, std::unique_ptr<Layer> layer, std::vector<Value> inputs) override {
     if (nodes_.size() == kMaxLayers)
       fail(ErrorCode::kUsage, "the {} has more than {} layers", network_.name_, kMaxLayers);
-    const Shape in = shape(inputs.front()), out = layer->output(in);
+    const Shape in = shape(inputs.front());
+    const Shape out = layer->output(in);
     if (exceeds_size_limit({out.height, out.width, out.channels}))
       fail(ErrorCode::kUsage, "{}: an output of {} is too large; the limit is 2^31 values", spec.where, out.text());
     spec.lists.clear();
     spec.records_defaults = false;
     const LayerTraits traits = layer->traits(in);
-    nodes_.push_back({std::move(layer), std::move(spec), std::move(inputs), values_.size(), in, out, traits});
+    nodes_.push_back({.layer = std::move(layer),
+                      .spec = std::move(spec),
+                      .inputs = std::move(inputs),
+                      .output = values_.size(),
+                      .in = in,
+                      .out = out,
+                      .traits = traits});
     values_.push_back({.shape = out, .storage = values_.size()});
     return nodes_.back().output;
   }
@@ -119,9 +136,12 @@ class Network::Builder final : public GraphBuilder {
     if (list == spec.lists.end()) return input;
     nlohmann::json complete = nlohmann::json::array();
     const Value output = add_layers(list->second, input, spec.prefix + key + ".", spec.frozen, complete);
-    if (spec.records_defaults)
-      (key.starts_with("branches.") ? (*spec.table)["branches"].emplace_back() : (*spec.table)[key]) =
-          std::move(complete);
+    if (!spec.records_defaults) return output;
+    nlohmann::json& table = *spec.table;
+    if (key.starts_with("branches."))
+      table["branches"].push_back(std::move(complete));
+    else
+      table[key] = std::move(complete);
     return output;
   }
 
@@ -134,15 +154,20 @@ class Network::Builder final : public GraphBuilder {
   }
 
  private:
-  /// Records the names of all layers, and which layers each one takes, to explain names that are used too early.
+  /// Checks that layer names are unique, and records the names and each layer's implicit inputs. look_up() needs these
+  /// to tell a forward reference from a cycle in its error message.
   void declare(const std::vector<LayerSpec>& layers, const LayerSpec* parent) {
     const LayerSpec* previous = nullptr;
     for (const LayerSpec& spec : layers) {
-      if (++entries_ > kMaxLayers)
-        fail(ErrorCode::kUsage, "the {} has more than {} layers", network_.name_, kMaxLayers);
-      if (!spec.name.empty() && (names_.contains(spec.name) || !declared_.emplace(spec.name, &spec).second))
-        fail(ErrorCode::kUsage, "{}: the name \"{}\" is taken by {}; choose another", spec.where, spec.name,
-             names_.contains(spec.name) ? "an input" : declared_[spec.name]->where);
+      ++entries_;
+      if (entries_ > kMaxLayers) fail(ErrorCode::kUsage, "the {} has more than {} layers", network_.name_, kMaxLayers);
+      if (!spec.name.empty()) {
+        const bool is_input_name = names_.contains(spec.name);
+        if (is_input_name || declared_.contains(spec.name))
+          fail(ErrorCode::kUsage, "{}: the name \"{}\" is taken by {}; choose another", spec.where, spec.name,
+               is_input_name ? "an input" : declared_[spec.name]->where);
+        declared_.emplace(spec.name, &spec);
+      }
       if (previous && spec.inputs.empty()) implicit_inputs_.emplace(&spec, previous);
       for (const auto& [key, list] : spec.lists) declare(list, &spec);
       previous = &spec;
@@ -150,6 +175,7 @@ class Network::Builder final : public GraphBuilder {
     if (parent && previous) implicit_inputs_.emplace(parent, previous);
   }
 
+  /// Returns true if `spec` is `other` or reads its output, directly or indirectly. `seen` collects visited layers.
   bool depends_on(const LayerSpec& spec, const LayerSpec& other, std::set<const LayerSpec*>& seen) const {
     if (&spec == &other) return true;
     if (!seen.insert(&spec).second) return false;
@@ -160,9 +186,11 @@ class Network::Builder final : public GraphBuilder {
     });
   }
 
+  /// Returns the value `name` for the layer `user`. Throws Error(kUsage) if it is unknown or not computed yet.
   Value look_up(const std::string& name, const LayerSpec& user) const {
     if (names_.contains(name)) return names_.at(name);
-    if (std::set<const LayerSpec*> seen; declared_.contains(name))
+    std::set<const LayerSpec*> seen;
+    if (declared_.contains(name))
       fail(ErrorCode::kUsage, "{} takes \"{}\", {}, which {}", user.where, name, declared_.at(name)->where,
            depends_on(*declared_.at(name), user, seen) ? "depends on it in turn; a network cannot have a cycle"
                                                        : "comes later; layers run in the order of the list");
@@ -172,7 +200,8 @@ class Network::Builder final : public GraphBuilder {
          nearest(name, known), format_list(known));
   }
 
-  /// Adds `layers`, and appends each to `complete`, with the defaults that it has used.
+  /// Adds `layers` in sequence, starting from `value`, and returns the last output. Appends each layer's table, with
+  /// the defaults that the layer has used, to the JSON list `complete`.
   Value add_layers(const std::vector<LayerSpec>& layers, Value value, const std::string& prefix, bool frozen,
                    nlohmann::json& complete) {
     int64_t index = 0;  // as in nn.Sequential
@@ -183,24 +212,31 @@ class Network::Builder final : public GraphBuilder {
       std::vector<Value> inputs;
       for (const std::string& name : entry.inputs) inputs.push_back(look_up(name, entry));
       spec.records_defaults = entry.table != nullptr;
-      const auto table = spec.table = std::make_shared<nlohmann::json>(entry.table ? *entry.table : nlohmann::json());
+      const auto table = std::make_shared<nlohmann::json>(entry.table ? *entry.table : nlohmann::json());
+      spec.table = table;
       value = add(std::move(spec), inputs.empty() ? std::vector{value} : inputs);
       const LayerKind& kind = layer_kind(entry.type, entry.where);
-      nlohmann::json& own = complete.emplace_back();
-      for (const auto& [key, argument] : table->items())  // Code that layers share may ask for options of another.
-        if (entry.table->contains(key) ||
-            std::ranges::count(kind.numbers, key) + std::ranges::count(kind.texts, key) > 0)
-          own[key] = argument;
-      if (&entry == &layers.front() && entry.name.empty() && nodes_.back().traits.input_embedding)
+      nlohmann::json& recorded = complete.emplace_back();
+      // Code that is shared between layer types may have recorded defaults of options that this type does not have.
+      for (const auto& [key, argument] : table->items()) {
+        const bool is_option = std::ranges::count(kind.numbers, key) + std::ranges::count(kind.texts, key) > 0;
+        if (entry.table->contains(key) || is_option) recorded[key] = argument;
+      }
+      const bool is_unnamed_first = &entry == &layers.front() && entry.name.empty();
+      if (is_unnamed_first && nodes_.back().traits.input_embedding)
         nodes_.back().spec.prefix = prefix + "embedding.";
       else
         ++index;
-      if (!entry.name.empty()) values_[names_[entry.name] = value].name = entry.name;
+      if (!entry.name.empty()) {
+        names_[entry.name] = value;
+        values_[value].name = entry.name;
+      }
       if (entry.is_output) network_.outputs_.push_back(value);
     }
     return value;
   }
 
+  /// Throws Error(kUsage) if an input or a layer's output is neither read by a layer nor an output of the network.
   void check_that_all_are_used() const {
     const std::vector<int> readers = count_readers(network_);
     const Value unused = std::ranges::find(readers, 0) - readers.begin();
@@ -213,7 +249,13 @@ class Network::Builder final : public GraphBuilder {
            network_.producer(unused)->spec.where, shape(unused).text());
   }
 
-  /// Places the node's output and parameters.
+  /// Returns the running size, in floats, of the arena that holds `parameter`.
+  int64_t& arena_size(const Parameter& parameter) {
+    if (parameter.frozen) return network_.frozen_;
+    return parameter.trained() ? network_.parameters_ : network_.state_;
+  }
+
+  /// Validates `node`, assigns the offsets of its parameters, and records what its output depends on.
   void finish(Node& node) {
     LayerTraits& traits = node.traits;
     const Value input = node.inputs.front();
@@ -230,9 +272,10 @@ class Network::Builder final : public GraphBuilder {
     network_.takes_labels_ |= traits.classes > 0;
 
     node.parameters = node.layer->parameters(node.in);
-    if (node.spec.init_gain && std::ranges::none_of(node.parameters, [](const Parameter& p) {
-          return !p.init && (p.role == Parameter::Role::kWeight || p.role == Parameter::Role::kTable);
-        }))
+    const auto uses_init_gain = [](const Parameter& p) {
+      return !p.init && (p.role == Parameter::Role::kWeight || p.role == Parameter::Role::kTable);
+    };
+    if (node.spec.init_gain && std::ranges::none_of(node.parameters, uses_init_gain))
       fail(ErrorCode::kUsage,
            "{}: \"init_gain\" is for linear, convolution and embedding layers that are not equalized; remove it",
            node.spec.where);
@@ -243,9 +286,7 @@ class Network::Builder final : public GraphBuilder {
       parameter.frozen = node.spec.frozen;
       if (parameter.to_torch.empty())
         for (size_t d = 0; d < parameter.dims.size(); ++d) parameter.to_torch.push_back(static_cast<int>(d));
-      int64_t& count = parameter.frozen      ? network_.frozen_
-                       : parameter.trained() ? network_.parameters_
-                                             : network_.state_;
+      int64_t& count = arena_size(parameter);
       node.offsets.push_back(count);
       if (!add_within_size_limit(count, parameter))
         fail(ErrorCode::kUsage, "{}: {} weights are too many; the limit is 2^31 per network", node.spec.where,
@@ -286,7 +327,7 @@ Network::Network(std::string name, const std::vector<Input>& inputs, const std::
 Network::Network(std::shared_ptr<const Network> whole, const std::vector<size_t>& outputs,
                  const std::vector<size_t>& given, bool first_order)
     : name_(whole->name_), options_(whole->options_), whole_(whole), frozen_(whole->frozen_) {
-  std::map<size_t, size_t> renumbered;
+  std::map<size_t, size_t> renumbered;  // maps indices of values in `whole` to indices in this part
   const auto add_input = [&](size_t value, bool gets_gradient) {
     renumbered[value] = values_.size();
     values_.push_back({whole->values_[value].name, whole->values_[value].shape, values_.size(), gets_gradient});
@@ -294,14 +335,18 @@ Network::Network(std::shared_ptr<const Network> whole, const std::vector<size_t>
   add_input(0, whole->values_[0].depends_on_input);
   for (const size_t value : given) add_input(value, true);
 
+  // Walk the graph backward to find the values that the outputs need.
   std::set<size_t> needed(outputs.begin(), outputs.end());
   const auto is_computed = [&](const Node& node) {
     return needed.contains(node.output) && !renumbered.contains(node.output);
   };
   for (auto node = whole->nodes_.rbegin(); node != whole->nodes_.rend(); ++node)
     if (is_computed(*node)) needed.insert(node->inputs.begin(), node->inputs.end());
-  for (size_t value = 1; needed.lower_bound(value) != needed.lower_bound(whole->inputs()); ++value)
+  // Add the other inputs of `whole`, up to the last one that is needed.
+  const auto end_of_needed_inputs = needed.lower_bound(whole->inputs());
+  for (size_t value = 1; needed.lower_bound(value) != end_of_needed_inputs; ++value)
     add_input(value, whole->values_[value].depends_on_input);
+  // Copy the needed nodes, and renumber their values.
   for (Node node : whole->nodes_) {
     if (!is_computed(node)) continue;
     Value output = whole->values_[node.output];
@@ -324,9 +369,11 @@ std::shared_ptr<const Network> Network::resized(const std::vector<Shape>& shapes
   std::vector<Input> named;
   for (size_t i = 0; i < inputs(); ++i) named.push_back({values_[i].name, shapes.at(i)});
   const auto other = std::make_shared<Network>(name_, named, parse_layers(parse_json(layer_list_), name_, 1), options_);
-  const std::vector<std::string> own = describe_parameters(*this), needed = describe_parameters(*other);
-  if (const auto [has, needs] = std::ranges::mismatch(own, needed); has != own.end() || needs != needed.end())
-    fail(ErrorCode::kUsage, "the {} has the tensor {}, but would need {}", name_, has == own.end() ? "none" : *has,
+  const std::vector<std::string> existing = describe_parameters(*this);
+  const std::vector<std::string> needed = describe_parameters(*other);
+  const auto [has, needs] = std::ranges::mismatch(existing, needed);
+  if (has != existing.end() || needs != needed.end())
+    fail(ErrorCode::kUsage, "the {} has the tensor {}, but would need {}", name_, has == existing.end() ? "none" : *has,
          needs == needed.end() ? "none" : *needs);
   return other;
 }
@@ -418,7 +465,8 @@ std::string Network::fingerprint() const {
   for (size_t i = 1; i < inputs(); ++i) text += ", " + input(i).text();
   for (const Node& node : nodes_) {
     text += fmt::format("; {} {}", node.spec.type, node.out.text());
-    if (node.inputs != std::vector{node.output - 1}) text += fmt::format(" of {}", fmt::join(node.inputs, ","));
+    const bool reads_previous_value = node.inputs == std::vector{node.output - 1};
+    if (!reads_previous_value) text += fmt::format(" of {}", fmt::join(node.inputs, ","));
     for (const Parameter& parameter : node.parameters)
       text +=
           fmt::format(" {}{}[{}]", parameter.frozen ? "frozen " : "", parameter.name, fmt::join(parameter.dims, ","));
@@ -429,7 +477,7 @@ std::string Network::fingerprint() const {
   return text;
 }
 
-/// Returns what "heads" stands for in `layers`: 1, plus the classes that a projection states.
+/// Returns the number that replaces the word "heads" in `layers`: 1, plus the classes of a "projection" layer.
 static int64_t heads_of(const std::vector<std::string>& layers, const std::string& network) {
   for (const LayerSpec& spec : parse_layers(layers, network, /*heads=*/1))
     if (spec.type == "projection") return 1 + spec.integer("classes", 0, 0);
@@ -441,7 +489,8 @@ std::shared_ptr<const Network> make_network(const std::string& name, const std::
   if (inputs.empty()) fail(ErrorCode::kUsage, "the {} has no inputs", name);
   for (const auto& [input, shape] : inputs) {
     const auto [H, W, C] = shape;
-    if (std::min({H, W, C}) < 1 || exceeds_size_limit({H, W, C}) || ((H == 1 || H == 3) && W == C && C > 4))
+    const bool looks_channels_first = (H == 1 || H == 3) && W == C && C > 4;  // such as {3, 64, 64}
+    if (std::min({H, W, C}) < 1 || exceeds_size_limit({H, W, C}) || looks_channels_first)
       fail(ErrorCode::kUsage,
            "expected {{height, width, channels}}, with the channels last, as the {} of the {}, got {{{}, {}, {}}}",
            input, name, H, W, C);
@@ -449,7 +498,8 @@ std::shared_ptr<const Network> make_network(const std::string& name, const std::
   std::vector<std::string> list = layers;
   std::erase(list, "");
   options.differentiates_all_inputs = true;
-  if (!options.find_model) options.find_model = download_model;  // The program has named it.
+  // These layers come from the program and not from an untrusted file, so any model may be downloaded.
+  if (!options.find_model) options.find_model = download_model;
   return std::make_shared<Network>(name, inputs, parse_layers(list, name, heads_of(list, name)), std::move(options));
 }
 

@@ -22,10 +22,10 @@ class Network;
 
 /// Configures a Network.
 struct NetworkOptions {
-  /// Allows gradient penalties. Throws Error(kUsage) for a layer without a second-order rule, and leaves out the
-  /// fusions that have none.
+  /// Allows second derivatives, which gradient penalties need. Building the network then throws Error(kUsage) for a
+  /// layer without a second-order rule, and skips the fusions that have no such rule.
   bool twice_differentiable = false;
-  /// Returns the values [F] of the frozen parameters; always the same. Empty: they are initialized at random.
+  /// Returns the values of the frozen parameters, the same in every call. If empty, they are initialized at random.
   std::function<std::vector<float>(const Network&)> frozen_values = {};
   /// Finds the models of `pretrained` layers. Empty: they are rejected, so that a layer list from a file or a peer
   /// cannot start a download or read a folder.
@@ -89,10 +89,10 @@ class Network {
   /// Builds a network with one input, which is called "input".
   Network(std::string name, const Shape& input, const std::vector<LayerSpec>& layers, NetworkOptions options = {})
       : Network(std::move(name), std::vector<Input>{{"input", input}}, layers, std::move(options)) {}
-  /// Builds the part of `whole` that computes the values `outputs`, as torchvision's create_feature_extractor() does.
-  /// The values `given` are not computed, but become the inputs after the first, and get gradients as that does. The
-  /// other inputs of `whole` follow, up to the last that is needed. The part uses the parameters of `whole`, at the
-  /// same offsets; see BatchedModel::Pass::part. With `first_order`, it is not twice_differentiable().
+  /// Builds the subnetwork of `whole` that computes the values `outputs`, like torchvision's
+  /// create_feature_extractor(). Its inputs are the first input of `whole`, then the values `given`, which get
+  /// gradients, and then the other inputs of `whole` up to the last one needed. It shares the parameters of `whole`, at
+  /// the same offsets; see BatchedModel::Pass::part. With `first_order`, it is not twice_differentiable().
   Network(std::shared_ptr<const Network> whole, const std::vector<size_t>& outputs,
           const std::vector<size_t>& given = {}, bool first_order = false);
 
@@ -108,14 +108,14 @@ class Network {
   const std::vector<Value>& values() const { return values_; }
   /// Returns the layers, each after those that it reads. Nested lists are flattened.
   const std::vector<Node>& nodes() const { return nodes_; }
-  /// Returns what runs in their place, in order: no views, and one node for each group of fused layers. The values
-  /// inside such a group are never computed.
+  /// Returns the nodes that a pass executes, in order. Views are omitted, and each group of fused layers is one node.
+  /// The intermediate values of such a group are never computed.
   const std::vector<Node>& steps() const { return steps_; }
   /// Returns the node whose output is values()[value], or null for an input.
   const Node* producer(size_t value) const;
   /// Returns the activation that produces an output, disregarding layers that only rearrange it.
   Activation final_activation(size_t output = 0) const;
-  /// Returns true if a sigmoid or a softmax produces an output, in the same way.
+  /// Returns true if a sigmoid or a softmax produces an output, disregarding layers that only rearrange it.
   bool outputs_probabilities(size_t output) const;
   /// Returns true if a layer has Curvature::kCurved.
   bool is_curved() const;

@@ -29,10 +29,10 @@ struct Network::Node {
   Shape out;                          ///< output shape of one sample
   LayerTraits traits;                 ///< of the layer
   uint32_t draw;                      ///< number of random layers before this one
-  std::vector<Parameter> parameters;  ///< and buffers
+  std::vector<Parameter> parameters;  ///< including buffers
   std::vector<int64_t> offsets;       ///< start of each parameter in its arena (weights, state or frozen), in floats
-  bool has_residual = false;          ///< of a step: the last input is added to the layer's output
-  std::pair<Activation, float> activation = {};  ///< of a step: what is applied after that, with its slope
+  bool has_residual = false;          ///< in a fused step: the last input is added to the layer's output
+  std::pair<Activation, float> activation = {};  ///< in a fused step: the final activation and its slope
 
   /// Returns the parameter's key in PyTorch's state_dict, such as "3.weight".
   std::string name_of(const Parameter& parameter) const { return spec.prefix + parameter.name; }

@@ -14,21 +14,28 @@ namespace {
 class Message {
  public:
   Message& number(uint32_t field, int64_t value) {
-    tag(field, 0), varint(static_cast<uint64_t>(value));
+    tag(field, kVarint);
+    varint(static_cast<uint64_t>(value));
     return *this;
   }
   Message& real(uint32_t field, float value) {
-    tag(field, 5), text_.append(reinterpret_cast<const char*>(&value), sizeof(value));
+    tag(field, kFixed32);
+    text_.append(reinterpret_cast<const char*>(&value), sizeof(value));
     return *this;
   }
   Message& bytes(uint32_t field, const std::string& value) {
-    tag(field, 2), varint(value.size()), text_ += value;
+    tag(field, kLengthDelimited);
+    varint(value.size());
+    text_ += value;
     return *this;
   }
   const std::string& text() const { return text_; }
 
  private:
-  void tag(uint32_t field, uint32_t kind) { varint(field << 3 | kind); }
+  enum WireType : uint32_t { kVarint = 0, kLengthDelimited = 2, kFixed32 = 5 };
+
+  void tag(uint32_t field, WireType type) { varint(field << 3 | type); }
+  /// Appends 7 bits per byte, the lowest first. The high bit of a byte says that more bytes follow.
   void varint(uint64_t value) {
     for (; value > 127; value >>= 7) text_ += static_cast<char>(value | 128);
     text_ += static_cast<char>(value);
@@ -36,8 +43,10 @@ class Message {
   std::string text_;
 };
 
-constexpr int64_t kFloats = 1, kIntegers = 7;  // TensorProto.DataType
+constexpr int64_t kFloats = 1;    // TensorProto.DataType.FLOAT
+constexpr int64_t kIntegers = 7;  // TensorProto.DataType.INT64
 
+/// Serializes a TensorProto, whose fields are 1 dims, 2 data_type, 8 name and 9 raw_data.
 std::string tensor(const std::string& name, const std::vector<int64_t>& shape, int64_t type, const void* data,
                    size_t bytes) {
   Message message;
@@ -48,7 +57,8 @@ std::string tensor(const std::string& name, const std::vector<int64_t>& shape, i
 /// Returns the name of a dynamic size of the input or output `name`, whose `axis` does not count the batch. Runtimes
 /// take sizes with equal names to be equal.
 std::string size_name(const std::string& name, size_t axis) {
-  return name + (axis == 0 ? "_channels" : axis == 1 ? "_height" : "_width");
+  if (axis == 0) return name + "_channels";
+  return name + (axis == 1 ? "_height" : "_width");
 }
 
 std::string signature_line(const char* role, const std::string& name, const std::vector<int64_t>& shape) {
@@ -60,11 +70,17 @@ std::string signature_line(const char* role, const std::string& name, const std:
 
 /// Serializes the ValueInfoProto of an input or output of shape [n, shape...].
 std::string value_info(const std::string& name, const std::vector<int64_t>& shape, int64_t type) {
+  // Field numbers in onnx.proto:
+  //   TensorShapeProto: 1 dim;  Dimension: 1 dim_value, 2 dim_param;  TypeProto.Tensor: 1 elem_type, 2 shape
+  //   TypeProto: 1 tensor_type;  ValueInfoProto: 1 name, 2 type
   Message sides;
   sides.bytes(1, Message().bytes(2, "n").text());
   for (size_t axis = 0; axis < shape.size(); ++axis) {
     Message side;
-    shape[axis] == OnnxGraph::kDynamic ? side.bytes(2, size_name(name, axis)) : side.number(1, shape[axis]);
+    if (shape[axis] == OnnxGraph::kDynamic)
+      side.bytes(2, size_name(name, axis));
+    else
+      side.number(1, shape[axis]);
     sides.bytes(1, side.text());
   }
   const std::string tensor = Message().number(1, type).bytes(2, sides.text()).text();
@@ -98,6 +114,9 @@ std::span<const float> OnnxGraph::values(const std::string& constant) const {
 
 std::string OnnxGraph::node(const std::string& operation, const std::vector<std::string>& inputs,
                             const Attributes& attributes) {
+  // Field numbers in onnx.proto:
+  //   GraphProto: 1 node;  NodeProto: 1 input, 2 output, 4 op_type, 5 attribute
+  //   AttributeProto: 1 name, 2 float, 3 int, 4 string, 8 ints, 20 type
   enum Type { kReal = 1, kNumber = 2, kText = 3, kNumbers = 7 };  // AttributeProto.AttributeType
   const std::string output = unique_name();
   Message node;
@@ -136,13 +155,18 @@ void OnnxGraph::output(const std::string& name, const std::string& value, const 
 }
 
 void OnnxGraph::write(const std::string& path) const {
+  // Field numbers in onnx.proto:
+  //   GraphProto: 2 name, 5 initializer;  OperatorSetIdProto: 1 domain, 2 version
+  //   ModelProto: 1 ir_version, 2 producer_name, 3 producer_version, 7 graph, 8 opset_import
   std::string graph = body_;
   for (const auto& [constant, sides, values] : constants_)
     if (used_.contains(constant))
       graph +=
           Message().bytes(5, tensor(constant, sides, kFloats, values.data(), values.size() * sizeof(float))).text();
   graph += Message().bytes(2, "agon").text() + inputs_ + outputs_;
-  constexpr int64_t kFormat = 8, kOperators = 17;  // versions: onnx 1.12 and everything newer reads them
+  // ONNX 1.12 and newer read these versions.
+  constexpr int64_t kFormat = 8;      // IR version
+  constexpr int64_t kOperators = 17;  // opset version
   write_atomically(path, Message()
                                  .number(1, kFormat)
                                  .bytes(2, "agon")

@@ -94,9 +94,9 @@ struct OnnxContext {
   std::string image(const std::string& value, const Shape& shape) const;
   /// Returns a value of the given shape as [N, H, W, C].
   std::string channels_last(const std::string& value, const Shape& shape) const;
-  /// Returns the result for a value [N, C, H, W].
+  /// Converts a value [N, C, H, W] to the layer's result: flattens it to [N, C] if `out` is a vector.
   std::string from_image(const std::string& value) const { return out.flat() ? node("Flatten", {value}) : value; }
-  /// Returns the result for a value [N, H, W, C].
+  /// Converts a value [N, H, W, C] to the layer's result: [N, C, H, W], or [N, C] if `out` is a vector.
   std::string from_channels_last(const std::string& value) const;
 };
 

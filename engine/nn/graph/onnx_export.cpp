@@ -45,10 +45,10 @@ OnnxGraph bare_graph(const Network& network, const GeneratorWeights& weights) {
 
 }  // namespace
 
-// The network's own size is not one of the two, because an image of one pixel, as at the bottom of a U-Net, would be
-// exported as a vector.
+// An axis can be dynamic if the graphs for twice and for three times its size are equal. The original size is not
+// compared, because an image of one pixel, as at the bottom of a U-Net, would be exported as a vector.
 OnnxShapes onnx_shapes(const std::shared_ptr<const Network>& network, const GeneratorWeights& weights) {
-  DynamicAxes possible;  // A signal is an image of one row or one column, and stays so.
+  DynamicAxes possible;  // An axis of size 1, as in a 1D signal, stays fixed.
   for (size_t i = 0; i < network->inputs(); ++i) {
     possible.height |= network->input(i).height > 1;
     possible.width |= network->input(i).width > 1;
@@ -56,10 +56,11 @@ OnnxShapes onnx_shapes(const std::shared_ptr<const Network>& network, const Gene
   for (const DynamicAxes axes : {DynamicAxes{true, true}, DynamicAxes{.width = true}, DynamicAxes{.height = true}}) {
     if ((axes.height && !possible.height) || (axes.width && !possible.width)) continue;
     try {
-      const std::shared_ptr<const Network> twice = enlarged(*network, axes, 2), thrice = enlarged(*network, axes, 3);
+      const std::shared_ptr<const Network> twice = enlarged(*network, axes, 2);
+      const std::shared_ptr<const Network> thrice = enlarged(*network, axes, 3);
       if (bare_graph(*twice, weights) != bare_graph(*thrice, weights)) continue;
       OnnxShapes shapes = shapes_with(twice, axes);
-      for (size_t i = 0; i < shapes.outputs.size(); ++i)  // of a flattened image
+      for (size_t i = 0; i < shapes.outputs.size(); ++i)  // A flattened image has a dynamic length.
         if (twice->output(i).channels != thrice->output(i).channels) shapes.outputs[i].front() = OnnxGraph::kDynamic;
       return shapes;
     } catch (const Error&) {  // The layers cannot take these sizes.
@@ -72,7 +73,8 @@ std::vector<std::string> add_to_onnx(OnnxGraph& graph, const Network& network, c
                                      std::vector<std::string> inputs, const std::string& prefix) {
   for (const auto& arrays : {to_torch(network, weights.weights, weights.state), frozen_to_torch(network)})
     for (const TorchArray& array : arrays) graph.constant(prefix + array.name, array.shape, array.values);
-  std::vector<std::string> values = std::move(inputs), outputs;
+  std::vector<std::string> values = std::move(inputs);  // ONNX names of Network::values()
+  std::vector<std::string> outputs;
   for (const Network::Node& node : network.nodes()) {
     OnnxContext o{graph, {}, values.at(node.inputs.front()), prefix + node.spec.prefix, node.in, node.out};
     for (const size_t input : node.inputs) o.inputs.push_back(values.at(input));
@@ -88,6 +90,7 @@ OnnxGraph onnx_model(const std::shared_ptr<const Network>& network, const Genera
   if (network->takes_labels()) taken.insert("label");
   for (const Network::Node& node : network->nodes())
     for (const Parameter& parameter : node.parameters) taken.insert(node.name_of(parameter));
+  // Reserves and returns an unused name, by appending underscores if necessary.
   const auto claim = [&](std::string name) {
     while (!taken.insert(name).second) name += '_';
     return name;
@@ -106,7 +109,10 @@ OnnxGraph onnx_model(const std::shared_ptr<const Network>& network, const Genera
   const std::vector<std::string> results = add_to_onnx(graph, *shapes.network, weights, inputs);
   for (size_t i = 0; i < outputs.size(); ++i) {
     std::string name = values[outputs[i]].name;
-    if (name.empty()) name = is_plain_generator ? "image" : i == 0 ? "output" : fmt::format("output_{}", i);
+    if (is_plain_generator)
+      name = "image";
+    else if (name.empty())
+      name = i == 0 ? "output" : fmt::format("output_{}", i);
     graph.output(claim(name), results[i], shapes.outputs[i]);
   }
   return graph;

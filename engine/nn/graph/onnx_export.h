@@ -13,8 +13,8 @@ struct OnnxShapes {
   std::vector<std::vector<int64_t>> outputs;
 };
 
-/// Finds out whether the heights and the widths of the inputs of `network` can be dynamic. They are if two other sizes
-/// give the same ONNX graph, so a layer need not declare anything.
+/// Returns the shapes with which `network` is exported. Heights and widths are dynamic if exporting the network at two
+/// other image sizes gives the same ONNX graph.
 OnnxShapes onnx_shapes(const std::shared_ptr<const Network>& network, const GeneratorWeights& weights);
 
 /// Adds the parameters of `network` under `prefix`, and its layers, applied to the values `inputs` and "label". Returns
@@ -22,9 +22,9 @@ OnnxShapes onnx_shapes(const std::shared_ptr<const Network>& network, const Gene
 std::vector<std::string> add_to_onnx(OnnxGraph& graph, const Network& network, const GeneratorWeights& weights,
                                      std::vector<std::string> inputs, const std::string& prefix = "");
 
-/// Returns the ONNX model of `network` in evaluation mode, with the names of its inputs and outputs. Classes are the
-/// input "label", and outputs without a name are "output", "output_1", ... If a network from a vector to an image names
-/// neither, they are "noise" and "image". A name that is taken gets an underscore. Throws like add_to_onnx().
+/// Returns the ONNX model of `network` in evaluation mode. Inputs and outputs keep their names. Class labels are the
+/// input "label", and unnamed outputs are "output", "output_1", ... A network from one unnamed vector to one unnamed
+/// image gets the names "noise" and "image". Duplicate names get an underscore appended. Throws like add_to_onnx().
 OnnxGraph onnx_model(const std::shared_ptr<const Network>& network, const GeneratorWeights& weights);
 
 }  // namespace agon

@@ -56,6 +56,7 @@ class TrialStep {
   }
   RandomKey next_key() { return {.seed = ++seed_, .iteration = trial_.data()}; }
 
+  /// Perturbs the weights, runs a forward pass on random inputs and labels, and visits each layer's output.
   void forward(const Visit& visit) {
     const Network& network = model_.network();
     Device& device = model_.device();
@@ -64,7 +65,8 @@ class TrialStep {
       return x;
     };
     if (const int64_t P = network.parameters(); P > 0)  // Zeros and equal replicas would hide faults.
-      device.run(ops::Axpby{kReplicas, P, noise(change_).block(), model_.weights(), 1, 0.02f});
+      device.run(ops::Axpby{
+          .replicas = kReplicas, .count = P, .x = noise(change_).block(), .y = model_.weights(), .a = 1, .b = 0.02f});
     BatchedModel::Pass pass{.key = next_key()};
     const Network::Node* labeled = network.find([](const Network::Node& node) { return node.traits.classes > 0; });
     pass.labels = randint(device, labels_, labeled ? labeled->traits.classes : 1, next_key());
@@ -77,24 +79,26 @@ class TrialStep {
     });
   }
 
+  /// Runs a loss on each output and then the backward pass, and visits each layer's input and weight gradients.
   void backward(const Visit& visit) {
     for (size_t i = 0; i < model_.network().outputs().size(); ++i) {
-      const Tensor y = model_.output(i), dy = model_.output_gradient(i);
-      model_.device().run(ops::GanLoss{ops::GanLossKind::kNonSaturating,
-                                       ops::GanRole::kReal,
-                                       kReplicas,
-                                       y.size_per_replica(),
-                                       /*classes=*/0,
-                                       y.block(),
-                                       {},
-                                       dy.block(),
-                                       loss_.view().block(),
-                                       1.f / static_cast<float>(y.size_per_replica())});
+      const Tensor y = model_.output(i);
+      const Tensor dy = model_.output_gradient(i);
+      model_.device().run(ops::GanLoss{.kind = ops::GanLossKind::kNonSaturating,
+                                       .role = ops::GanRole::kReal,
+                                       .replicas = kReplicas,
+                                       .batch = y.size_per_replica(),
+                                       .classes = 0,
+                                       .logits = y.block(),
+                                       .labels = {},
+                                       .dlogits = dy.block(),
+                                       .loss = loss_.view().block(),
+                                       .scale = 1.f / static_cast<float>(y.size_per_replica())});
       visit("the gradient of a loss", dy.block(), dy.size_per_replica());
     }
     const StridedPtr<float> gradients = model_.gradients();
     model_.executor().backward({}, Grads::kBoth, [&](const Network::Node& node, LayerContext& c) {
-      randn(c.device, c.dy, next_key());  // The true gradient may vanish.
+      randn(c.device, c.dy, next_key());  // Use a random dy, because the true one may vanish.
       Executor::writing_to(gradients)(node, c, [&] { node.layer->backward(c); });
       for (const Tensor& dx : c.dinputs)
         if (dx) visit(name("input gradient", node), dx.block(), dx.size_per_replica());
@@ -102,47 +106,57 @@ class TrialStep {
     });
   }
 
-  /// Visits the change of the weights, which the weights themselves would drown out.
+  /// Takes an optimizer step with random output gradients, and visits the change of the weights. An error in the step
+  /// would be too small to notice in the weights themselves.
   void step(const Visit& visit) {
     Device& device = model_.device();
     for (size_t i = 0; i < model_.network().outputs().size(); ++i) {
       const Tensor dy = model_.output_gradient(i);
       const int64_t count = dy.size_per_replica();
-      device.run(ops::RandomFill{kReplicas, count, dy.block(), 1 / std::sqrt(static_cast<float>(count)), next_key()});
+      device.run(ops::RandomFill{.replicas = kReplicas,
+                                 .count = count,
+                                 .y = dy.block(),
+                                 .stddev = 1 / std::sqrt(static_cast<float>(count)),
+                                 .key = next_key()});
     }
     const int64_t P = model_.network().parameters();
     const StridedPtr<float> change = change_.view().block();
-    device.run(ops::Axpby{kReplicas, P, model_.weights(), change, /*a=*/0.f});
+    device.run(ops::Axpby{.replicas = kReplicas, .count = P, .x = model_.weights(), .y = change, .a = 0.f});
     model_.optimizer().backward_and_step();
-    device.run(ops::Axpby{kReplicas, P, model_.weights(), change, /*a=*/-1.f});
+    device.run(ops::Axpby{.replicas = kReplicas, .count = P, .x = model_.weights(), .y = change, .a = -1.f});
     for (const Network::Node& node : model_.network().nodes()) visit_weights(visit, "optimizer's step", node, change);
   }
 
   static void visit_weights(const Visit& visit, const char* what, const Network::Node& node,
-                            const StridedPtr<float>& all) {
-    if (const WeightRange own = node.weights(); own.size() > 0)
-      visit(name(what, node), {all.data + own.begin, all.stride}, own.size());
+                            const StridedPtr<float>& arena) {
+    const WeightRange range = node.weights();
+    if (range.size() > 0) visit(name(what, node), {arena.data + range.begin, arena.stride}, range.size());
   }
 
   BatchedModel model_;
   const GeneratorWeights initial_;
   Buffer<uint64_t> trial_;
-  const TensorBuffer loss_, change_;  // [R, 1], [R, P]
+  const TensorBuffer loss_;    // [replicas, 1]
+  const TensorBuffer change_;  // [replicas, parameters]
   LabelBuffer labels_;
   std::vector<TensorBuffer> inputs_;
   uint64_t seed_ = 0;
 };
 
-/// Throws if `found` is not close to `expected`, which comes from `reference`.
+/// Throws Error(kRun) if the relative L2 error of the GPU's result `found` exceeds the tolerance. `reference` names the
+/// source of `expected`, `name` the result, and `advice` a setting to try.
 void compare(std::span<const float> found, std::span<const float> expected, const Device& gpu, const char* reference,
              const std::string& name, const char* advice) {
-  constexpr double kTolerance = 0.01, kFloor = 1e-2;  // relative, and the size below which values count as zero
-  double error = 0, size = 0;
+  constexpr double kTolerance = 0.01;  // relative L2 error
+  constexpr double kFloor = 1e-2;      // magnitude below which the error counts as absolute
+  double error = 0;                    // squared norm of the difference
+  double size = 0;                     // squared norm of `expected`
   for (size_t i = 0; i < found.size(); ++i) {
     error += std::pow(double{found[i]} - expected[i], 2);
     size += std::pow(expected[i], 2) + kFloor * kFloor;
   }
-  if (std::isfinite(size) && !(error <= kTolerance * kTolerance * size))  // A layer need not be defined on noise.
+  // Skip a reference that is not finite: a layer such as a square root is undefined on some random inputs.
+  if (std::isfinite(size) && !(error <= kTolerance * kTolerance * size))
     fail(ErrorCode::kRun,
          "{} differs from {} in {} by {:.3g}%, expected at most {:g}%. A kernel of your own must compute every "
          "replica, on the stream that it is given, and return the error of its launch. Otherwise try {}, another GPU "
@@ -150,8 +164,8 @@ void compare(std::span<const float> found, std::span<const float> expected, cons
          gpu.name(), reference, name, 100 * std::sqrt(error / size), 100 * kTolerance, advice);
 }
 
-/// Compares each result with the CPU's, and returns their names. The GPU goes on with the CPU's values, so that
-/// rounding errors neither grow nor flip a ReLU.
+/// Runs a step on the CPU and on the GPU, compares each intermediate result, and returns the results' names. After each
+/// comparison the GPU continues with the CPU's values, so that rounding errors neither grow nor flip a ReLU.
 std::vector<std::string> compare_with_cpu(TrialStep& tested) {
   const BatchedModel& model = tested.model();
   Device& gpu = model.device();
@@ -166,35 +180,48 @@ std::vector<std::string> compare_with_cpu(TrialStep& tested) {
   });
   std::vector<std::string> names;
   tested.run(0, [&](const std::string& name, const StridedPtr<float>& data, int64_t count) {
-    for (int64_t r = 0; r < kReplicas; ++r, results.pop_front()) {
+    for (int64_t r = 0; r < kReplicas; ++r) {
       compare(to_host<float>(gpu, data.at(r), count), results.front(), gpu, "the CPU",
               fmt::format("{}, replica {},", name, r), "AGON_CUDA_ALGO=tiles, which avoids cuBLAS and cuDNN");
       gpu.upload(data.at(r), results.front().data(), count * sizeof(float));
+      results.pop_front();
     }
     names.push_back(name);
   });
   return names;
 }
 
-/// Compares samples of each result between a graph's replay on new noise and an eager run. They need not be bitwise
-/// identical, because a user's kernel may add with atomics.
+/// Compares the replay of a CUDA graph on new noise with an eager run, on evenly spaced elements of each result. The
+/// comparison has a tolerance, because a user's kernel may add with atomics in any order.
 void compare_with_replay(TrialStep& tested, const std::vector<std::string>& names) {
-  constexpr int64_t kSamples = 256, kFloats = kReplicas * kSamples;
+  constexpr int64_t kSamples = 256;
+  constexpr int64_t kFloats = kReplicas * kSamples;
   Device& gpu = tested.model().device();
   const Buffer<float> first(tested.model().shared_device(), std::ssize(names) * kFloats);
   const Buffer<float> second(tested.model().shared_device(), first.size());
   const auto run = [&](uint64_t trial, const Buffer<float>& samples) {
     float* to = samples.data();
     tested.run(trial, [&](const std::string&, const StridedPtr<float>& data, int64_t count) {
-      const int64_t step = (count + kSamples - 1) / kSamples | 1;  // odd, to meet all channels
-      gpu.run(
-          ops::Axpby{kReplicas, 1, data, {to, kSamples}, /*a=*/0.f, 1.f, false, (count + step - 1) / step, step, 1});
+      const int64_t step = (count + kSamples - 1) / kSamples | 1;  // An odd stride visits different channels.
+      gpu.run(ops::Axpby{.replicas = kReplicas,
+                         .count = 1,
+                         .x = data,
+                         .y = {to, kSamples},
+                         .a = 0.f,
+                         .b = 1.f,
+                         .intra_op = false,
+                         .rows = (count + step - 1) / step,
+                         .x_step = step,
+                         .y_step = 1});
       to += kFloats;
     });
     return samples.host();
   };
-  run(1, first);  // Operations are captured when they come a second time. What the graph omits keeps these results.
-  const std::vector<float> replayed = run(2, first), eager = run(2, second);
+  // The device captures a graph when it sees the same operations again. An operation that is missing from the graph
+  // leaves this trial's results in `first`, which the comparison then detects.
+  run(1, first);
+  const std::vector<float> replayed = run(2, first);
+  const std::vector<float> eager = run(2, second);
   for (size_t i = 0; i < names.size(); ++i)
     compare({&replayed[i * kFloats], kFloats}, {&eager[i * kFloats], kFloats}, gpu, "its eager run",
             "a graph's replay of " + names[i], "AGON_CUDA_GRAPHS=0");

@@ -4,10 +4,10 @@
 
 namespace agon {
 
-/// Runs a training step of two new replicas of `model`'s network, on noise and in fp32. Compares it between the GPU and
-/// the CPU, and between a graph's replay and the eager run. Changes nothing. Does nothing on other devices, without
-/// replicas, or with AGON_SELF_CHECK=0. Throws Error(kRun), naming the first layer and pass that differ, or if the
-/// replicas do not fit.
+/// Tests the GPU's kernels on the network of `model`, without changing the model. Runs one fp32 training step of two
+/// new replicas on noise, and compares the GPU with the CPU, and a CUDA graph's replay with the eager run. Does nothing
+/// on other devices, without replicas, or with AGON_SELF_CHECK=0. Throws Error(kRun), naming the first layer and pass
+/// that differ, or if the two replicas do not fit into memory.
 void self_check(const BatchedModel& model);
 
 /// Throws Error(kUsage) if a layer writes to device memory while it is called, instead of queuing operations.

@@ -33,7 +33,9 @@ Tensor randn(Device& device, const Tensor& x, const RandomKey& key) {
 }
 
 Labels randint(Device& device, const Labels& y, int64_t classes, const RandomKey& key) {
-  if (y.replicas > 0) device.run(ops::RandomLabels{y.replicas, y.batch, classes, y.block(), key});
+  if (y.replicas > 0)
+    device.run(
+        ops::RandomLabels{.replicas = y.replicas, .count = y.batch, .classes = classes, .y = y.block(), .key = key});
   return y;
 }
 

@@ -33,12 +33,14 @@ void each_element(const Parameter& p, Visit visit) {
   }
 }
 
-/// Calls visit(node, parameter, offset) for the parameters that are `frozen`, or for the others.
+/// Calls visit(node, parameter, offset) for each parameter of the frozen layers if `frozen`, and otherwise for each of
+/// the other layers. Skips pretrained layers, whose values come from their own files.
 template <class Visit>
 void each_parameter(const Network& network, bool frozen, Visit visit) {
   for (const Network::Node& node : network.nodes())
-    for (size_t i = 0; i < node.parameters.size() && node.spec.frozen == frozen && !node.spec.values; ++i)
-      visit(node, node.parameters[i], static_cast<size_t>(node.offsets[i]));
+    if (node.spec.frozen == frozen && !node.spec.values)
+      for (size_t i = 0; i < node.parameters.size(); ++i)
+        visit(node, node.parameters[i], static_cast<size_t>(node.offsets[i]));
 }
 
 std::vector<TorchArray> export_arrays(const Network& network, bool frozen, std::span<const float> weights,
@@ -53,12 +55,13 @@ std::vector<TorchArray> export_arrays(const Network& network, bool frozen, std::
   return arrays;
 }
 
+/// Reads the frozen or the other parameters from `file` into `weights` (if trained) and `state`, in agon's layout.
 void import_arrays(const Network& network, bool frozen, const SafetensorsFile& file, const std::string& prefix,
                    std::span<float> weights, std::span<float> state) {
   each_parameter(network, frozen, [&](const Network::Node& node, const Parameter& p, size_t offset) {
     const SafeTensor& tensor = file.at(prefix + node.name_of(p));
     const std::vector<float> values = tensor.floats();
-    file.at(tensor.name, values.empty() ? "F32" : tensor.dtype, shape_in_file(p));  // throws unless both fit
+    file.at(tensor.name, values.empty() ? "F32" : tensor.dtype, shape_in_file(p));  // checks dtype and shape
     float* to = (p.trained() ? weights : state).data() + offset;
     each_element(p, [&](size_t torch, size_t arena) { to[arena] = values[torch]; });
   });

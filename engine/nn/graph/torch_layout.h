@@ -17,7 +17,7 @@ struct TorchArray {
   std::vector<float> values;  ///< row-major
 };
 
-/// Returns the dimensions of `parameter` in PyTorch's order, also if that stores it flattened.
+/// Returns the dimensions of `parameter` in PyTorch's order. Ignores Parameter::flat.
 std::vector<int64_t> torch_shape(const Parameter& parameter);
 
 /// Converts one replica's `weights` [P] and `state` [S] to PyTorch's names and layouts.
@@ -31,8 +31,8 @@ void from_torch(const Network& network, const SafetensorsFile& file, std::vector
                 std::vector<float>& state, const std::string& prefix = "");
 /// Reads the frozen parameters [F] in the same way; the inverse of frozen_to_torch().
 std::vector<float> frozen_from_torch(const Network& network, const SafetensorsFile& file);
-/// Fills in the part of the `frozen` parameters [F] that the functions above leave out: those with LayerSpec::values.
-/// Throws Error(kData) if one has the wrong size or is not finite.
+/// Loads the parameters of pretrained layers (those with LayerSpec::values) into their places in `frozen`. Throws
+/// Error(kData) if a parameter has the wrong size or is not finite.
 void load_pretrained_values(const Network& network, std::span<float> frozen);
 
 }  // namespace agon

@@ -33,13 +33,15 @@ class FusableActivation final : public Layer {
   void backward(const LayerContext& c) const override { scale(c, c.dy, c.dx, c.y); }
   void jvp(const LayerContext& c) const override { scale(c, c.x, c.y, c.primal->y); }
   void double_backward(const LayerContext& c) const override {
-    if (is_curved()) {  // f'' / f' is -2 y for tanh, 1 - 2 y for the sigmoid, and 1 - [y > 0] for the ELU
+    // The curvature term is dy times the output's tangent c.y times f'' / f'. In terms of the primal output y, f'' / f'
+    // is -2 y for tanh, 1 - 2 y for the sigmoid, and 1 - [y > 0] for the ELU.
+    if (is_curved()) {
       const Math math = c.math();
       const View product = math.evaluate(View(c.y).sizes, c.dy * c.y);
       const Factor ratio =
           kind_ == Activation::kElu ? -1 * apply(Function::kRelu, c.primal->y, 1) : -2 * Factor(c.primal->y);
       math.assign(c.curvature[0], ratio * product);
-      if (kind_ != Activation::kTanh) math.add(c.curvature[0], product);
+      if (kind_ != Activation::kTanh) math.add(c.curvature[0], product);  // the constant term 1
     }
     backward(c.at_primal());
   }
@@ -47,7 +49,8 @@ class FusableActivation final : public Layer {
   std::string to_onnx(const OnnxContext& o) const override {
     if (kind_ == Activation::kLeakyRelu || kind_ == Activation::kElu)
       return o.node(kind_ == Activation::kElu ? "Elu" : "LeakyRelu", {o.x}, {{"alpha", slope_}});
-    return o.node(kind_ == Activation::kRelu ? "Relu" : kind_ == Activation::kTanh ? "Tanh" : "Sigmoid", {o.x});
+    if (kind_ == Activation::kRelu) return o.node("Relu", {o.x});
+    return o.node(kind_ == Activation::kTanh ? "Tanh" : "Sigmoid", {o.x});
   }
 
  private:
@@ -55,7 +58,8 @@ class FusableActivation final : public Layer {
   static void copy_unless_same(const LayerContext& c, const Tensor& from, const Tensor& to) {
     if (from.data != to.data) c.math().assign(to, from);
   }
-  /// Computes to = from f'(y).
+  /// Multiplies `from` by the activation's derivative, which follows from its output `y`, and writes the result to
+  /// `to`.
   void scale(const LayerContext& c, const Tensor& from, const Tensor& to, const Tensor& y) const {
     copy_unless_same(c, from, to);
     c.multiply(to, {y.block(), kind_, slope_});
@@ -93,6 +97,7 @@ class Pointwise final : public Layer {
     if (f_ == Function::kRsqrt) return o.node("Reciprocal", {o.node("Sqrt", {o.x})});
     if (f_ == Function::kHardswish) return o.node("HardSwish", {o.x});
     if (f_ == Function::kSilu) return o.node("Mul", {o.x, o.node("Sigmoid", {o.x})});
+    // The remaining function is GELU: x / 2 * (1 + erf(x / sqrt(2))).
     const std::string erf = o.node("Erf", {o.node("Mul", {o.x, o.floats({1 / std::numbers::sqrt2_v<float>})})});
     return o.node("Mul", {o.node("Mul", {o.x, o.floats({0.5f})}), o.node("Add", {erf, o.floats({1})})});
   }
@@ -111,14 +116,21 @@ class Softmax final : public Layer {
   }
 
   void forward(const LayerContext& c) const override {
-    c.device.run(ops::Softmax{c.replicas, rows(c), c.x.shape.channels, c.x.block(), c.y.block(), scale_, c.intra_op});
+    c.device.run(ops::Softmax{.replicas = c.replicas,
+                              .rows = rows(c),
+                              .cols = c.x.shape.channels,
+                              .x = c.x.block(),
+                              .y = c.y.block(),
+                              .scale = scale_,
+                              .intra_op = c.intra_op});
   }
   void backward(const LayerContext& c) const override { multiply_by_jacobian(c, c.y, c.dy, c.dx); }
   void jvp(const LayerContext& c) const override { multiply_by_jacobian(c, c.primal->y, c.x, c.y); }
   /// Differentiates dx = scale y (dy - <y, dy>) along the tangent of y.
   void double_backward(const LayerContext& c) const override {
     const Math math = c.math();
-    const Tensor &y = c.primal->y, &tangent = c.y;
+    const Tensor& y = c.primal->y;
+    const Tensor& tangent = c.y;
     const auto dot = [&](const Tensor& t) {
       return math.evaluate({c.batch, y.shape.height, y.shape.width, 1}, t * c.dy);
     };
@@ -135,8 +147,14 @@ class Softmax final : public Layer {
  private:
   static int64_t rows(const LayerContext& c) { return c.batch * c.x.shape.height * c.x.shape.width; }
   void multiply_by_jacobian(const LayerContext& c, const Tensor& y, const Tensor& from, const Tensor& to) const {
-    c.device.run(ops::SoftmaxGrad{c.replicas, rows(c), y.shape.channels, y.block(), from.block(), to.block(), scale_,
-                                  c.intra_op});
+    c.device.run(ops::SoftmaxGrad{.replicas = c.replicas,
+                                  .rows = rows(c),
+                                  .cols = y.shape.channels,
+                                  .y = y.block(),
+                                  .dy = from.block(),
+                                  .dx = to.block(),
+                                  .scale = scale_,
+                                  .intra_op = c.intra_op});
   }
 
   float scale_;

@@ -1,5 +1,5 @@
 // Attention (Vaswani et al. 2017) over the pixels of an image, which are its tokens: softmax(scale q k^T) v for each
-// head. It expands into rearrangements, two matrix products and a softmax, whose rules give its own.
+// head. It expands into rearrangements, two matrix products and a softmax, so it needs no backward pass of its own.
 //   q [R, B, H, W, heads * d]   k [R, B, H', W', heads * d]   v [R, B, H', W', heads * e]   y [R, B, H, W, heads * e]
 #include <cmath>
 
@@ -17,7 +17,10 @@ class MatMul final : public BilinearLayer {
 
   Shape output(const Shape& a) const override { return {a.height, a.width, transposed_ ? b_.width : b_.channels}; }
   void backward(const LayerContext& c) const override {
-    const Tensor &a = c.inputs[0], &b = c.inputs[1], &da = c.dinputs[0], &db = c.dinputs[1];
+    const Tensor& a = c.inputs[0];
+    const Tensor& b = c.inputs[1];
+    const Tensor& da = c.dinputs[0];
+    const Tensor& db = c.dinputs[1];
     if (da) gemm(c, c.dy, false, b, !transposed_, da);
     if (db) gemm(c, transposed_ ? c.dy : a, true, transposed_ ? a : c.dy, false, db);
   }
@@ -52,38 +55,49 @@ class MatMul final : public BilinearLayer {
   bool transposed_;
 };
 
-/// Adds the attention of three values q, k and v, or of one that has them side by side in its channels.
+/// Adds the layers of multi-head attention to `graph`, and returns the output. `inputs` holds either the query, the key
+/// and the value, or one packed tensor with all three concatenated along the channels.
 GraphBuilder::Value attend(const LayerSpec& spec, const std::vector<GraphBuilder::Value>& inputs, GraphBuilder& graph) {
   using Value = GraphBuilder::Value;
-  const int64_t heads = spec.integer("num_heads", 1), parts = inputs.size() == 1 ? 3 : 1;
-  const std::vector<int64_t> swap{0, 2, 1, 3};
+  const int64_t heads = spec.integer("num_heads", 1);
+  const int64_t parts = inputs.size() == 1 ? 3 : 1;  // how many of q, k and v each input holds
+  const std::vector<int64_t> swap{0, 2, 1, 3};       // exchanges the axes of the pixels and the heads
   const auto rearrange = [&](Value x, std::vector<Rearrangement::Axis> axes, const Shape& out,
                              Rearrangement::ToOnnx to_onnx) {
     return graph.add(spec, std::make_unique<Rearrangement>(std::move(axes), swap, out, std::move(to_onnx)), {x});
   };
-  const auto split_heads = [&](int64_t index) {  // -> [heads, pixels, features]
+  // Extracts the query (index 0), the key (1) or the value (2) as [heads, pixels, features per head].
+  const auto split_heads = [&](int64_t index) {
     const Value x = inputs[index % inputs.size()];
     const Shape shape = graph.shape(x);
-    const int64_t pixels = shape.height * shape.width, channels = shape.channels / parts, features = channels / heads;
+    const int64_t pixels = shape.height * shape.width;
+    const int64_t channels = shape.channels / parts;
+    const int64_t features = channels / heads;
     if (channels % heads != 0)
       fail(ErrorCode::kUsage, "{}: {} channels are not divisible into {} heads", spec.where, channels, heads);
-    const int64_t first = index % parts * heads;
+    const int64_t first = index % parts * heads;  // first head of this part in a packed input
     const auto to_onnx = [=](const OnnxContext& o, const std::string& image) {
-      if (index == 0) o.graph.alias(o.prefix + "/size", o.node("Shape", {image}, {{"start", 2}}));  // of the result
-      const std::string all = o.node("Reshape", {image, o.integers({0, parts * heads, features, -1})});
-      const std::string own = o.node("Slice", {all, o.integers({first}), o.integers({first + heads}), o.integers({1})});
-      return o.node("Transpose", {own}, {{"perm", swap}});
+      // Remember the query's height and width, which the result gets back.
+      if (index == 0) o.graph.alias(o.prefix + "/size", o.node("Shape", {image}, {{"start", 2}}));
+      const std::string packed = o.node("Reshape", {image, o.integers({0, parts * heads, features, -1})});
+      const std::string selected =
+          o.node("Slice", {packed, o.integers({first}), o.integers({first + heads}), o.integers({1})});
+      return o.node("Transpose", {selected}, {{"perm", swap}});
     };
-    return rearrange(x, {{pixels}, {parts * heads, heads, first}, {features}}, {heads, pixels, features}, to_onnx);
+    return rearrange(x, {{pixels}, {.size = parts * heads, .kept = heads, .begin = first}, {features}},
+                     {heads, pixels, features}, to_onnx);
   };
   const auto matmul = [&](Value a, Value b, bool transposed) {
     return graph.add(spec, std::make_unique<MatMul>(graph.shape(b), transposed), {a, b});
   };
-  const Value q = split_heads(0), k = split_heads(1), v = split_heads(2);
+  const Value q = split_heads(0);
+  const Value k = split_heads(1);
+  const Value v = split_heads(2);
   const double scale = spec.number("scale", 1 / std::sqrt(static_cast<double>(graph.shape(q).channels)));
   const Value weights = graph.add(part_of(spec, "softmax", {{"scale", scale}}), {matmul(q, k, true)});
   const Value y = matmul(weights, v, false);
   const Shape shape = graph.shape(y);
+  // Concatenate the heads along the channels again.
   const auto to_onnx = [swap](const OnnxContext& o, const std::string& x) {
     const std::string sizes = o.node("Concat", {o.integers({0, o.out.channels}), o.prefix + "/size"}, {{"axis", 0}});
     return o.node("Reshape", {o.node("Transpose", {x}, {{"perm", swap}}), sizes});
@@ -94,7 +108,9 @@ GraphBuilder::Value attend(const LayerSpec& spec, const std::vector<GraphBuilder
 
 GraphBuilder::Value expand_dot_product_attention(const LayerSpec& spec, const std::vector<GraphBuilder::Value>& inputs,
                                                  GraphBuilder& graph) {
-  const Shape &q = spec.shapes[0], &k = spec.shapes[1], &v = spec.shapes[2];
+  const Shape& q = spec.shapes[0];
+  const Shape& k = spec.shapes[1];
+  const Shape& v = spec.shapes[2];
   if (q.channels != k.channels)
     fail(ErrorCode::kUsage, "{}: the query has {}, but the key has {}; expected the same number of channels",
          spec.where, q.text(), k.text());
@@ -104,6 +120,7 @@ GraphBuilder::Value expand_dot_product_attention(const LayerSpec& spec, const st
   return attend(spec, inputs, graph);
 }
 
+/// Adds self-attention as in nn.MultiheadAttention: a linear layer to packed q, k and v, attention, and a linear layer.
 GraphBuilder::Value expand_multihead_attention(const LayerSpec& spec, const std::vector<GraphBuilder::Value>& inputs,
                                                GraphBuilder& graph) {
   const auto project = [&](GraphBuilder::Value x, double factor, const char* prefix) {

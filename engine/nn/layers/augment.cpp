@@ -58,7 +58,9 @@ class Augment final : public AugmentationLayer {
                               .key = c.key});
   }
 
-  float color_, translation_, cutout_;
+  float color_;
+  float translation_;
+  float cutout_;
 };
 
 class AugmentPipe final : public AugmentationLayer {
@@ -69,14 +71,23 @@ class AugmentPipe final : public AugmentationLayer {
  private:
   void run(const LayerContext& c, Direction direction, const Tensor& from, const Tensor& to) const override {
     const auto [H, W, C] = c.x.shape;
-    c.device.run(ops::AugmentPipe{direction, c.replicas, c.batch, H, W, C, is_on(c) ? p_ * c.augmentation : 0.f,
-                                  from.block(), to.block(), c.key});
+    c.device.run(ops::AugmentPipe{.direction = direction,
+                                  .replicas = c.replicas,
+                                  .batch = c.batch,
+                                  .height = H,
+                                  .width = W,
+                                  .channels = C,
+                                  .p = is_on(c) ? p_ * c.augmentation : 0.f,
+                                  .x = from.block(),
+                                  .y = to.block(),
+                                  .key = c.key});
   }
 
   float p_;
 };
 
-/// Reads the probability from its second input, on the device, so that it can change without the host waiting.
+/// Applies ADA's pipeline with the probability in its second input. That stays on the device, so training can adapt it
+/// without synchronizing with the host.
 class AdaptiveAugment final : public AugmentationLayer {
  public:
   explicit AdaptiveAugment(const LayerSpec& spec) : AugmentationLayer(spec) {
@@ -93,9 +104,19 @@ class AdaptiveAugment final : public AugmentationLayer {
  private:
   void run(const LayerContext& c, Direction direction, const Tensor& from, const Tensor& to) const override {
     const auto [H, W, C] = c.x.shape;
-    c.device.run(ops::AugmentPipe{direction, c.replicas, c.batch, H, W, C, is_on(c) ? c.augmentation : 0.f,
-                                  from.block(), to.block(), c.key, /*color=*/1.f, /*cutout=*/0.f,
-                                  (c.primal ? c.primal->inputs : c.inputs)[1].block()});
+    c.device.run(ops::AugmentPipe{.direction = direction,
+                                  .replicas = c.replicas,
+                                  .batch = c.batch,
+                                  .height = H,
+                                  .width = W,
+                                  .channels = C,
+                                  .p = is_on(c) ? c.augmentation : 0.f,
+                                  .x = from.block(),
+                                  .y = to.block(),
+                                  .key = c.key,
+                                  .color = 1.f,
+                                  .cutout = 0.f,
+                                  .factors = (c.primal ? c.primal->inputs : c.inputs)[1].block()});
   }
 };
 

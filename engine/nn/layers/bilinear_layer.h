@@ -15,6 +15,7 @@ class BilinearLayer : public Layer {
     product(c, c.primal->inputs[0], c.inputs[1], true);
   }
   void double_backward(const LayerContext& c) const override {
+    // By the product rule, the backward pass at the tangents gives the gradients of the primal inputs.
     LayerContext at_tangents = c;
     at_tangents.dinputs = c.curvature;
     backward(at_tangents);

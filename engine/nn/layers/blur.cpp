@@ -7,11 +7,13 @@
 namespace agon {
 namespace {
 
-/// Upsampling is the transposed map of downsampling, times 4 to keep the brightness.
+/// Blurs an image, and optionally halves or doubles its size. Upsampling applies the transpose of the downsampling
+/// operator, times 4 to keep the brightness.
 class FilteredResampling final : public Layer {
  public:
   explicit FilteredResampling(const LayerSpec& spec) : pad_(spec.integer("padding", 1, 0)), where_(spec.where) {
-    const int64_t up = spec.integer("up", 1), down = spec.integer("down", 1);
+    const int64_t up = spec.integer("up", 1);
+    const int64_t down = spec.integer("down", 1);
     if (up * down > 2 || pad_ > kOrder)
       fail(ErrorCode::kUsage,
            "{}: expected up = 2, down = 2 or neither, and a padding of at most {}, got {}, {} and {}", where_, kOrder,
@@ -46,17 +48,31 @@ class FilteredResampling final : public Layer {
   }
 
  private:
-  static constexpr int64_t kOrder = 3, kTaps = kOrder + 1;
+  static constexpr int64_t kOrder = 3;
+  static constexpr int64_t kTaps = kOrder + 1;
 
   float gain() const { return upsamples_ ? 4.f : 1.f; }
   void run(const LayerContext& c, const Tensor& from, const Tensor& to, bool backwards) const {
-    const Tensor &x = backwards ? to : from, &y = backwards ? from : to;
+    const Tensor& x = backwards ? to : from;
+    const Tensor& y = backwards ? from : to;
     const auto [H, W, C] = x.shape;
-    c.device.run(ops::Blur{c.replicas, c.batch, H, W, C, kOrder, gain(), x.block(), y.block(), backwards, c.intra_op,
-                           pad_, stride_});
+    c.device.run(ops::Blur{.replicas = c.replicas,
+                           .batch = c.batch,
+                           .height = H,
+                           .width = W,
+                           .channels = C,
+                           .order = kOrder,
+                           .scale = gain(),
+                           .x = x.block(),
+                           .y = y.block(),
+                           .backwards = backwards,
+                           .intra_op = c.intra_op,
+                           .pad = pad_,
+                           .stride = stride_});
   }
 
-  int64_t pad_, stride_;
+  int64_t pad_;
+  int64_t stride_;
   bool upsamples_;
   std::string where_;
 };

@@ -67,6 +67,7 @@ class ConvolutionBase : public BiasedLayer {
   virtual void run(const LayerContext& c, Direction direction, const Tensor& in, StridedPtr<float> w, const Tensor& out,
                    const Epilogue& epilogue = {}) const = 0;
 
+  /// Queues ops::Convolution between `image`, the input of an ordinary convolution, and `map`, its output.
   void run_between(const LayerContext& c, Direction direction, const Tensor& image, StridedPtr<float> w,
                    const Tensor& map, const Epilogue& epilogue) const {
     c.device.run(ops::Convolution{.direction = direction,
@@ -89,16 +90,24 @@ class ConvolutionBase : public BiasedLayer {
                                   .epilogue = epilogue,
                                   .groups = groups_});
   }
+  /// Returns the weight, which is [Kh, Kw, image channels / groups, map channels], and the bias if there is one.
   std::vector<Parameter> weight_and_bias(int64_t image_channels, int64_t map_channels) const {
     const int64_t group_channels = image_channels / groups_;
-    const int64_t fan_in = kernel_.area() * group_channels, fan_out = kernel_.area() * map_channels;
-    std::vector<Parameter> list{{"weight",
-                                 Parameter::Role::kWeight,
-                                 {kernel_.height, kernel_.width, group_channels, map_channels},
-                                 {3, 2, 0, 1},
-                                 fan_in,
-                                 fan_out}};
-    if (has_bias()) list.push_back({"bias", Parameter::Role::kBias, {filters_}, {0}, fan_in, fan_out});
+    const int64_t fan_in = kernel_.area() * group_channels;
+    const int64_t fan_out = kernel_.area() * map_channels;
+    std::vector<Parameter> list{{.name = "weight",
+                                 .role = Parameter::Role::kWeight,
+                                 .dims = {kernel_.height, kernel_.width, group_channels, map_channels},
+                                 .to_torch = {3, 2, 0, 1},
+                                 .fan_in = fan_in,
+                                 .fan_out = fan_out}};
+    if (has_bias())
+      list.push_back({.name = "bias",
+                      .role = Parameter::Role::kBias,
+                      .dims = {filters_},
+                      .to_torch = {0},
+                      .fan_in = fan_in,
+                      .fan_out = fan_out});
     return list;
   }
 
@@ -116,7 +125,8 @@ class Conv2d final : public ConvolutionBase {
   using ConvolutionBase::ConvolutionBase;
 
   Shape output(const Shape& in) const override {
-    const int64_t h = in.height + 2 * pad_.height - kernel_.height, w = in.width + 2 * pad_.width - kernel_.width;
+    const int64_t h = in.height + 2 * pad_.height - kernel_.height;
+    const int64_t w = in.width + 2 * pad_.width - kernel_.width;
     if (h < 0 || w < 0)
       fail(ErrorCode::kUsage, "{}: a {}x{} kernel with padding {} does not fit into an input of {}", where_,
            kernel_.height, kernel_.width, text(pad_), in.text());
@@ -142,7 +152,8 @@ class ConvTranspose2d final : public ConvolutionBase {
            stride_);
   }
   Shape output(const Shape& in) const override {
-    const int64_t h = side(in.height, kernel_.height, pad_.height), w = side(in.width, kernel_.width, pad_.width);
+    const int64_t h = side(in.height, kernel_.height, pad_.height);
+    const int64_t w = side(in.width, kernel_.width, pad_.width);
     if (h < 1 || w < 1)
       fail(ErrorCode::kUsage, "{}: the output is empty for an input of {} with padding {}; use less padding", where_,
            in.text(), text(pad_));

@@ -126,7 +126,7 @@ class ConcatenateClass final : public Layer {
  private:
   static View input_part(const LayerContext& c, const View& y) { return y.narrow(3, 0, c.x.row_size()); }
   View class_part(const LayerContext& c, const View& y) const { return y.narrow(3, c.x.row_size(), features_); }
-  /// Returns an input [B, E] for ops::Embedding, which multiplies.
+  /// Returns ones [batch, features]. ops::Embedding multiplies its input by the embedding, so ones make it a lookup.
   StridedPtr<float> ones(const LayerContext& c) const {
     const StridedPtr<float> values = c.scratch.take(c.batch * features_);
     c.device.run(ops::Fill{c.replicas, c.batch * features_, values, 1.f});

@@ -15,8 +15,10 @@ class Equalized final : public Layer {
  public:
   Equalized(std::unique_ptr<Layer> layer, const LayerSpec& spec)
       : layer_(std::move(layer)), parameters_(layer_->parameters(spec.in)) {
-    const double gain = spec.number("gain", 1, 1e-6, 1e6), rate = spec.number("lr_multiplier", 1, 1e-6, 1e6),
-                 bias = spec.number("bias_init", 0, -1e6, 1e6);
+    const double gain = spec.number("gain", 1, 1e-6, 1e6);
+    const double rate = spec.number("lr_multiplier", 1, 1e-6, 1e6);
+    const double bias = spec.number("bias_init", 0, -1e6, 1e6);
+    // The stored parameters are divided by the learning-rate multiplier, and each pass multiplies them by it again.
     for (Parameter& p : parameters_) {
       p.init = p.is_additive() ? Parameter::Normal{bias / rate, 0} : Parameter::Normal{0, 1 / rate};
       factors_.push_back(static_cast<float>(gain * rate / (p.is_additive() ? 1 : std::sqrt(p.fan_in))));
@@ -65,7 +67,8 @@ class Equalized final : public Layer {
     const std::vector<int64_t> size{parameters_[parameter].size()};
     c.math().assign({to, size}, factors_[parameter] * Factor(View(from, size)));
   }
-  /// A Jacobian-vector product reuses the copies of the primal pass.
+  /// Returns `c` with the parameters replaced by their scaled copies, which forward() has saved. A Jacobian-vector
+  /// product reuses the copies of the primal pass.
   LayerContext with_scaled_parameters(const LayerContext& c) const {
     const StridedPtr<float> saved = c.primal ? c.primal->saved : c.saved;
     LayerContext inner = c;

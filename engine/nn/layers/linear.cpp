@@ -29,7 +29,8 @@ class Linear final : public BiasedLayer {
   }
 
   std::string to_onnx(const OnnxContext& o) const override {
-    const std::string weight = o.prefix + "weight", bias = o.prefix + "bias";
+    const std::string weight = o.prefix + "weight";
+    const std::string bias = o.prefix + "bias";
     if (o.in.flat())
       return o.node("Gemm", has_bias() ? std::vector{o.x, weight, bias} : std::vector{o.x, weight}, {{"transB", 1}});
     const std::string transposed = o.node("Transpose", {weight}, {{"perm", std::vector<int64_t>{1, 0}}});
@@ -52,7 +53,7 @@ class Linear final : public BiasedLayer {
 
   void backward(const LayerContext& c) const override {
     begin_backward(c);
-    if (c.dx)  // dx = dy W^T, before a fused step changes W
+    if (c.dx)  // dx = dy W^T; it must come first, because a fused optimizer step changes W
       c.device.run(ops::Gemm{.replicas = c.replicas,
                              .m = rows(c),
                              .n = c.x.shape.channels,
@@ -64,7 +65,7 @@ class Linear final : public BiasedLayer {
                              .precision = c.precision,
                              .intra_op = c.intra_op,
                              .epilogue = c.dx_epilogue});
-    if (c.optimizer)
+    if (c.optimizer)  // Computes dW and applies the optimizer in one kernel.
       c.device.run(ops::DenseStep{.replicas = c.replicas,
                                   .rows = rows(c),
                                   .in = c.x.shape.channels,

@@ -8,9 +8,13 @@ namespace {
 /// Throws Error(kUsage) for two inputs that do not fit together.
 [[noreturn]] void fail_shapes(const LayerSpec& spec, size_t i, size_t j, const char* expected) {
   const auto describe = [&](size_t input) {
-    const std::string name = spec.inputs.size() == spec.shapes.size() ? '"' + spec.inputs[input] + '"'
-                             : spec.type == "residual"                ? (input == 0 ? "body" : "shortcut")
-                                                                      : fmt::format("branches[{}]", input);
+    std::string name;
+    if (spec.inputs.size() == spec.shapes.size())
+      name = '"' + spec.inputs[input] + '"';
+    else if (spec.type == "residual")
+      name = input == 0 ? "body" : "shortcut";
+    else
+      name = fmt::format("branches[{}]", input);
     return fmt::format("{} has {}", name, spec.shapes[input].text());
   };
   fail(ErrorCode::kUsage, "{}: {}, but {}; expected {}", spec.where, describe(i), describe(j), expected);
@@ -21,10 +25,13 @@ Shape broadcast_shape(const LayerSpec& spec) {
   Shape out = spec.in;
   for (size_t j = 0; j < spec.shapes.size(); ++j) {
     const Shape& b = spec.shapes[j];
-    for (size_t i = 0; i < j; ++i)
-      if (const Shape& a = spec.shapes[i]; (!a.flat() && !b.flat() && (a.height != b.height || a.width != b.width)) ||
-                                           (a.channels != b.channels && a.channels != 1 && b.channels != 1))
+    for (size_t i = 0; i < j; ++i) {
+      const Shape& a = spec.shapes[i];
+      const bool pixels_differ = !a.flat() && !b.flat() && (a.height != b.height || a.width != b.width);
+      const bool channels_differ = a.channels != b.channels && a.channels != 1 && b.channels != 1;
+      if (pixels_differ || channels_differ)
         fail_shapes(spec, i, j, "the same shape, or one with a single pixel or a single channel");
+    }
     out = {std::max(out.height, b.height), std::max(out.width, b.width), std::max(out.channels, b.channels)};
   }
   return out;
@@ -45,7 +52,8 @@ class Add final : public Layer {
     return {.curvature = Curvature::kNone, .computes = Computes::kSum, .in_place = in == out_, .discards_inputs = true};
   }
   void forward(const LayerContext& c) const override {
-    for (size_t i = c.y.data == c.x.data; i < c.inputs.size(); ++i) c.math().run(c.y, c.inputs[i], i > 0);
+    const bool is_in_place = c.y.data == c.x.data;  // Then y already holds the first input.
+    for (size_t i = is_in_place ? 1 : 0; i < c.inputs.size(); ++i) c.math().run(c.y, c.inputs[i], /*accumulate=*/i > 0);
   }
   void backward(const LayerContext& c) const override {
     for (const Tensor& dx : c.dinputs)
@@ -108,21 +116,24 @@ class Cat final : public Layer {
   std::string to_onnx(const OnnxContext& o) const override { return o.node("Concat", o.inputs, {{"axis", 1}}); }
 
  private:
-  View part(const View& all, size_t input) const {
-    return all.narrow(3, begin_[input], begin_[input + 1] - begin_[input]);
+  /// Returns the channels of `concatenated` that belong to an input.
+  View part(const View& concatenated, size_t input) const {
+    return concatenated.narrow(3, begin_[input], begin_[input + 1] - begin_[input]);
   }
 
   std::vector<int64_t> begin_{0};  // first channel of each input, then the total
 };
 
+/// Adds the layers of body(x) + shortcut(x) to `graph`, and returns the sum.
 GraphBuilder::Value expand_residual(const LayerSpec& spec, const std::vector<GraphBuilder::Value>& x,
                                     GraphBuilder& graph) {
   if (const auto body = spec.lists.find("body"); body == spec.lists.end() || body->second.empty())
     fail(ErrorCode::kUsage, "{} needs \"body\", a list of layers", spec.where);
-  const GraphBuilder::Value body = graph.add_list(spec, "body", x[0]),
-                            shortcut = graph.add_list(spec, "shortcut", x[0]);
+  const GraphBuilder::Value body = graph.add_list(spec, "body", x[0]);
+  const GraphBuilder::Value shortcut = graph.add_list(spec, "shortcut", x[0]);
   LayerSpec sum = spec;
-  sum.shapes = {sum.in = graph.shape(body), graph.shape(shortcut)};
+  sum.in = graph.shape(body);
+  sum.shapes = {sum.in, graph.shape(shortcut)};
   if (sum.shapes[0] != sum.shapes[1]) fail_shapes(sum, 0, 1, "the same shape");
   return graph.add(sum, make_layer<Add>(sum), {body, shortcut});
 }

@@ -26,6 +26,7 @@ class MinibatchDiscrimination final : public Layer {
     return {.curvature = Curvature::kCurved, .mixes_samples = true, .keeps_output = true};
   }
 
+  /// Computes o(x)_ik = sum over j != i of exp(-|m_ik - m_jk|_1), where m = x T, and appends it to x.
   std::string to_onnx(const OnnxContext& o) const override {
     const std::string m = o.node("Gemm", {o.x, o.prefix + "weight"});
     const std::string rows = o.node("Reshape", {m, o.integers({-1, 1, kernels_, dims_})});
@@ -76,6 +77,8 @@ class MinibatchDiscrimination final : public Layer {
     c.math().assign(appended(c, c.y), -1 * Factor(pairs(c).rates));
   }
 
+  /// Backpropagates through jvp(). The tangents get an ordinary backward pass. Because exp(-s) also depends on the
+  /// primal projection m, a second gradient `dm` goes to the weights and to the primal input.
   void double_backward(const LayerContext& c) const override {
     const Math math = c.math();
     const auto [signs, rates] = pairs(c);
@@ -96,6 +99,7 @@ class MinibatchDiscrimination final : public Layer {
     View signs;  // [groups, B, B, kernels, dims]: sign(m_i - m_j)
     View rates;  // [groups, B, B, kernels, 1]: exp(-s) times the tangent of s
   };
+  /// Computes the Pairs from the primal projection m and from its tangent, which it saves in c.saved.
   Pairs pairs(const LayerContext& c) const {
     const Math math = c.math();
     const int64_t B = c.batch / c.groups;
@@ -104,7 +108,7 @@ class MinibatchDiscrimination final : public Layer {
       math.add(result, -1 * Factor(View(m, {c.groups, 1, B, kernels_, dims_})));
       return result;
     };
-    const View signs = differences(c.primal->saved);
+    const View signs = differences(c.primal->saved);  // holds m_i - m_j until it is replaced by its sign
     const View exponents = math.evaluate({c.groups, B, B, kernels_, 1}, -1 * apply(Function::kAbs, signs));
     math.assign(signs, apply(Function::kAbs, signs, 1));
     project(c, c.saved);
@@ -119,21 +123,52 @@ class MinibatchDiscrimination final : public Layer {
 
   /// Computes m = x T.
   void project(const LayerContext& c, const StridedPtr<float>& m) const {
-    c.device.run(ops::Gemm{c.replicas, c.batch, kernels_ * dims_, c.x.row_size(), false, false, c.x.block(),
-                           c.parameters[0], m, false, c.precision, c.intra_op});
+    c.device.run(ops::Gemm{.replicas = c.replicas,
+                           .m = c.batch,
+                           .n = kernels_ * dims_,
+                           .k = c.x.row_size(),
+                           .transpose_a = false,
+                           .transpose_b = false,
+                           .a = c.x.block(),
+                           .b = c.parameters[0],
+                           .c = m,
+                           .accumulate = false,
+                           .precision = c.precision,
+                           .intra_op = c.intra_op});
   }
   /// Computes dT = x^T dm.
   void weight_gradient(const LayerContext& c, const Tensor& x, const StridedPtr<float>& dm, bool accumulate) const {
-    c.device.run(ops::Gemm{c.replicas, x.row_size(), kernels_ * dims_, c.batch, /*transpose_a=*/true, false, x.block(),
-                           dm, c.gradients[0], accumulate, c.precision, c.intra_op});
+    c.device.run(ops::Gemm{.replicas = c.replicas,
+                           .m = x.row_size(),
+                           .n = kernels_ * dims_,
+                           .k = c.batch,
+                           .transpose_a = true,
+                           .transpose_b = false,
+                           .a = x.block(),
+                           .b = dm,
+                           .c = c.gradients[0],
+                           .accumulate = accumulate,
+                           .precision = c.precision,
+                           .intra_op = c.intra_op});
   }
   /// Computes dx = dm T^T.
   void input_gradient(const LayerContext& c, const StridedPtr<float>& dm, const Tensor& dx, bool accumulate) const {
-    c.device.run(ops::Gemm{c.replicas, c.batch, dx.row_size(), kernels_ * dims_, false, /*transpose_b=*/true, dm,
-                           c.parameters[0], dx.block(), accumulate, c.precision, c.intra_op});
+    c.device.run(ops::Gemm{.replicas = c.replicas,
+                           .m = c.batch,
+                           .n = dx.row_size(),
+                           .k = kernels_ * dims_,
+                           .transpose_a = false,
+                           .transpose_b = true,
+                           .a = dm,
+                           .b = c.parameters[0],
+                           .c = dx.block(),
+                           .accumulate = accumulate,
+                           .precision = c.precision,
+                           .intra_op = c.intra_op});
   }
 
-  int64_t kernels_, dims_;
+  int64_t kernels_;
+  int64_t dims_;
   std::string where_;
 };
 

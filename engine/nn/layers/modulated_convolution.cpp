@@ -32,9 +32,13 @@ class DemodulatedConvolution final : public Layer {
   int64_t saved_floats(const Shape&, int64_t batch, int64_t) const override { return in_ * out_ + batch * out_; }
   LayerTraits traits(const Shape&) const override { return {.curvature = Curvature::kCurved, .keeps_output = true}; }
 
+  /// Computes the demodulation d = 1 / sqrt(s^2 A + epsilon) from the style s and the summed squared weights A, and
+  /// scales the convolution by it.
   void forward(const LayerContext& c) const override {
     const Math math = c.math();
-    const View W = weights(c.parameters[0]), s = c.inputs[1], d = demodulation(c);
+    const View W = weights(c.parameters[0]);
+    const View s = c.inputs[1];
+    const View d = demodulation(c);
     math.assign(squares(c), W * W);
     c.device.run(ops::Fill{c.replicas, c.batch * out_, d.data, kEpsilon});
     times_squares(c, math.evaluate(s.sizes, s * s), d, /*accumulate=*/true);
@@ -45,7 +49,9 @@ class DemodulatedConvolution final : public Layer {
 
   void backward(const LayerContext& c) const override {
     const Math math = c.math();
-    const View s = c.inputs[1], d = demodulation(c);
+    const View s = c.inputs[1];
+    const View d = demodulation(c);
+    // dq is the gradient of q = s^2 A, through the demodulation d = 1 / sqrt(q + epsilon) of the style s.
     const View dq = through_log_d(c, -0.5f, math.evaluate(d.sizes, c.dy * c.y));
     math.assign(c.dy, gain_ * Factor(c.dy) * d);
     convolution_->backward(c);
@@ -53,7 +59,8 @@ class DemodulatedConvolution final : public Layer {
     add_weight_gradient(c, s * s, dq);
   }
 
-  // With primes for tangents, y' = gain d conv(u') + r y. The rate r = d' / d is -d^2 m, where m = (s s') A.
+  // Second order. A prime marks a tangent: y' = gain d conv(u') + r y. The relative change of the demodulation is r =
+  // d' / d = -d^2 m, where m = (s s') A.
 
   void jvp(const LayerContext& c) const override {
     const Math math = c.math();
@@ -62,16 +69,23 @@ class DemodulatedConvolution final : public Layer {
     math.add(c.y, c.primal->y * rate(c));
   }
 
+  /// Backpropagates through y' = gain d conv(u') + r y, where d is the demodulation of the style s, and r = d' / d.
   void double_backward(const LayerContext& c) const override {
     const Math math = c.math();
-    const View s = c.primal->inputs[1], s_tangent = c.inputs[1], d = demodulation(c), r = rate(c);
+    const View s = c.primal->inputs[1];
+    const View s_tangent = c.inputs[1];
+    const View d = demodulation(c);
+    const View r = rate(c);
     // <dy, y'> has the derivative <dy, y> with respect to r, and <dy, y'> + 2 r <dy, y> with respect to log d.
-    const View dr = math.evaluate(d.sizes, c.dy * c.primal->y), dlog_d = math.evaluate(d.sizes, c.dy * c.y);
+    const View dr = math.evaluate(d.sizes, c.dy * c.primal->y);
+    const View dlog_d = math.evaluate(d.sizes, c.dy * c.y);
     math.add(dlog_d, 2 * Factor(r) * dr);
-    const View dm = through_log_d(c, -1.f, dr), dq = through_log_d(c, -0.5f, dlog_d);
+    const View dm = through_log_d(c, -1.f, dr);
+    const View dq = through_log_d(c, -0.5f, dlog_d);
 
     math.assign(c.dy, gain_ * Factor(c.dy) * d);
     convolution_->backward(c);
+    // The term r y depends on the primal convolution, so backpropagate r dy through that too.
     LayerContext at_primal = c;
     at_primal.x = c.primal->x;
     at_primal.dx = c.curvature[0];
@@ -92,7 +106,8 @@ class DemodulatedConvolution final : public Layer {
 
   std::string to_onnx(const OnnxContext& o) const override {
     using Numbers = std::vector<int64_t>;
-    const std::string W = o.prefix + "weight", &s = o.inputs[1];
+    const std::string W = o.prefix + "weight";
+    const std::string& s = o.inputs[1];
     const std::string A = o.node("ReduceSumSquare", {W}, {{"axes", Numbers{2, 3}}, {"keepdims", 0}});
     const std::string q = o.node("Gemm", {o.node("Mul", {s, s}), A, o.floats({kEpsilon}, {1})}, {{"transB", 1}});
     const std::string d = o.node("Div", {o.floats({gain_}), o.node("Sqrt", {q})});
@@ -109,29 +124,32 @@ class DemodulatedConvolution final : public Layer {
   bool is_transposed() const { return geometry_.kind == LayerGeometry::Kind::kConvTranspose; }
   View weights(const StridedPtr<float>& memory) const { return {memory, weight_.dims}; }
 
-  /// Returns A, with the axes of the weights. A Jacobian-vector product reuses that of the primal pass.
+  /// Returns A, the squared weights summed over the kernel, with the channel axes in the order of the weights. A
+  /// Jacobian-vector product reuses the A of the primal pass.
   View squares(const LayerContext& c) const {
     return {c.primal ? c.primal->saved : c.saved, {weight_.dims[2], weight_.dims[3]}};
   }
-  /// Returns d [B, 1, 1, Cout], which is saved behind A.
+  /// Returns the demodulation factors d [B, 1, 1, Cout], which are saved after A.
   View demodulation(const LayerContext& c) const {
     const StridedPtr<float> A = squares(c).data;
     return {{A.data + in_ * out_, A.stride}, {c.batch, 1, 1, out_}};
   }
-  /// Returns r [B, 1, 1, Cout].
+  /// Returns the relative change of the demodulation, r = d' / d [B, 1, 1, Cout].
   View rate(const LayerContext& c) const {
-    const View s = c.primal->inputs[1], m = c.math().temporary({c.batch, 1, 1, out_});
+    const View s = c.primal->inputs[1];
+    const View m = c.math().temporary({c.batch, 1, 1, out_});
     times_squares(c, c.math().evaluate(s.sizes, s * c.inputs[1]), m, /*accumulate=*/false);
     return through_log_d(c, -1.f, m);
   }
   /// Returns alpha d^2 `values`. With alpha = -1/2, that turns a gradient of log d into one of q = s^2 A.
   View through_log_d(const LayerContext& c, float alpha, const View& values) const {
-    const View d = demodulation(c), result = c.math().evaluate(d.sizes, alpha * Factor(d) * values);
+    const View d = demodulation(c);
+    const View result = c.math().evaluate(d.sizes, alpha * Factor(d) * values);
     c.math().assign(result, result * d);
     return result;
   }
 
-  /// Computes `to` [B, Cout] = `from` [B, Cin] A.
+  /// Multiplies `from` [B, Cin] by the summed squared weights A, and writes or adds the result to `to` [B, Cout].
   void times_squares(const LayerContext& c, const View& from, const View& to, bool accumulate) const {
     c.device.run(ops::Gemm{.replicas = c.replicas,
                            .m = c.batch,
@@ -144,7 +162,7 @@ class DemodulatedConvolution final : public Layer {
                            .accumulate = accumulate,
                            .intra_op = c.intra_op});
   }
-  /// Returns `from` [B, Cout] A^T.
+  /// Returns `from` [B, Cout] times the transpose of the summed squared weights A, as [B, Cin].
   View times_transposed_squares(const LayerContext& c, const View& from) const {
     const View result = c.math().temporary({c.batch, 1, 1, in_});
     c.device.run(ops::Gemm{.replicas = c.replicas,
@@ -158,10 +176,12 @@ class DemodulatedConvolution final : public Layer {
                            .intra_op = c.intra_op});
     return result;
   }
-  /// Adds to the gradient of W, if that is wanted, what reaches it from the `gradient` [B, Cout] of `rows` A.
+  /// Backpropagates `gradient` [B, Cout] through the product `rows` A to the weights, if their gradient is wanted.
+  /// Since A sums W^2, this adds 2 W dA, where dA = rows^T gradient.
   void add_weight_gradient(const LayerContext& c, const Product& rows, const View& gradient) const {
     if (c.gradients.empty()) return;
-    const View x = c.math().evaluate({c.batch, 1, 1, in_}, rows), dA = c.math().temporary(squares(c).sizes);
+    const View x = c.math().evaluate({c.batch, 1, 1, in_}, rows);
+    const View dA = c.math().temporary(squares(c).sizes);
     c.device.run(ops::Gemm{.replicas = c.replicas,
                            .m = dA.sizes[0],
                            .n = dA.sizes[1],
@@ -177,14 +197,17 @@ class DemodulatedConvolution final : public Layer {
   std::unique_ptr<Layer> convolution_;
   Parameter weight_;
   LayerGeometry geometry_;
-  int64_t in_, out_;  // channels
+  int64_t in_;   // input channels
+  int64_t out_;  // output channels
   float gain_;
 };
 
-/// Adds the layers that turn the latent `w`, or one of several, into a style for the input of `spec`.
+/// Adds the affine layer that maps the latent `w` to a style, with one value per input channel. If `w` holds several
+/// latents, one per pixel, the option "latent" selects one.
 GraphBuilder::Value add_style(const LayerSpec& spec, GraphBuilder::Value w, GraphBuilder& graph) {
   const Shape shape = graph.shape(w);
-  const int64_t latents = shape.height * shape.width, index = spec.integer("latent", 0, 0);
+  const int64_t latents = shape.height * shape.width;
+  const int64_t index = spec.integer("latent", 0, 0);
   if (index >= latents)
     fail(ErrorCode::kUsage, "{}: \"latent\" is {}, expected less than the {} pixels of the second input ({})",
          spec.where, index, latents, shape.text());
@@ -202,11 +225,15 @@ GraphBuilder::Value add_style(const LayerSpec& spec, GraphBuilder::Value w, Grap
   return graph.add(part_of(spec, "equalized_linear", {{"out_features", channels}, {"bias_init", 1}}, "affine."), {w});
 }
 
+/// Adds the layers of a modulated convolution: the style, its product with the input, the convolution and, with
+/// demodulation, an optional blur, noise and a bias.
 GraphBuilder::Value expand_modulated(const LayerSpec& spec, const std::vector<GraphBuilder::Value>& inputs,
                                      GraphBuilder& graph) {
-  const int64_t channels = spec.integer("out_channels"), kernel = spec.integer("kernel_size", 3);
-  const bool demodulates = spec.flag("demodulate", true), upsamples = spec.flag("upsample", false),
-             has_noise = spec.flag("noise", false);
+  const int64_t channels = spec.integer("out_channels");
+  const int64_t kernel = spec.integer("kernel_size", 3);
+  const bool demodulates = spec.flag("demodulate", true);
+  const bool upsamples = spec.flag("upsample", false);
+  const bool has_noise = spec.flag("noise", false);
   const double gain = spec.number("gain", 1, 1e-6, 1e6);
   if (kernel % 2 == 0) fail(ErrorCode::kUsage, "{}: \"kernel_size\" is {}, expected an odd one", spec.where, kernel);
   if (!demodulates && (upsamples || has_noise))
@@ -229,7 +256,7 @@ GraphBuilder::Value expand_modulated(const LayerSpec& spec, const std::vector<Gr
                                    {"padding", upsamples ? std::max<int64_t>(excess, 0) : kernel / 2},
                                    {"bias", false}});
   convolution.in = spec.in;
-  // Three of four pixels of a transposed convolution's input are zeros, for which the filter must make up.
+  // Upsampling fills three of four pixels with zeros before filtering, so a gain of 4 keeps the brightness.
   auto layer = std::make_unique<DemodulatedConvolution>(layer_kind(convolution.type, spec.where).make(convolution),
                                                         spec.in, static_cast<float>(upsamples ? 4 * gain : gain));
   GraphBuilder::Value y = graph.add(spec, std::move(layer), {modulated, style});

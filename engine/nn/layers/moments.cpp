@@ -17,9 +17,9 @@ constexpr float kEpsilon = 1e-8f;
 class Mean final : public Layer {
  public:
   struct Options {
-    int64_t group_size = 1;      // samples of a group at most; the mean is over these
-    bool over_pixels = false;    // The output still has all pixels.
-    bool over_channels = false;  // The output has one channel.
+    int64_t group_size = 1;      // maximum number of samples to average over
+    bool over_pixels = false;    // averages over the pixels, and repeats the mean in each
+    bool over_channels = false;  // averages over the channels, leaving one
     float factor = 1;
     float offset = 0;
   };
@@ -40,6 +40,7 @@ class Mean final : public Layer {
   void jvp(const LayerContext& c) const override { c.math().assign(grouped(c, c.y), mean(c, c.x)); }
   void backward(const LayerContext& c) const override { c.math().assign(grouped(c, c.dx), mean(c, c.dy)); }
 
+  /// Splits the batch into groups, averages, and broadcasts each mean back to the samples of its group.
   std::string to_onnx(const OnnxContext& o) const override {
     const std::string x = o.image(o.x, o.in);
     std::vector<int64_t> axes{0};  // of [group, groups, C, H, W]
@@ -48,14 +49,15 @@ class Mean final : public Layer {
     const auto concatenated = [&](const std::vector<std::string>& lists) {
       return o.node("Concat", lists, {{"axis", 0}});
     };
-    const std::string group = onnx_group_size(o), pixels = o.node("Shape", {x}, {{"start", 2}}),
-                      sample = concatenated({o.integers({o.out.channels}), pixels});
+    const std::string group = onnx_group_size(o);
+    const std::string pixels = o.node("Shape", {x}, {{"start", 2}});
+    const std::string sample = concatenated({o.integers({o.out.channels}), pixels});
     const std::string groups = o.node("Reshape", {x, concatenated({group, o.integers({-1, o.in.channels}), pixels})});
     const std::string means =
         o.node("Mul", {o.node("ReduceMean", {groups}, {{"axes", axes}}), o.floats({options_.factor})});
-    const std::string all = o.node("Expand", {o.node("Add", {means, o.floats({options_.offset})}),
-                                              concatenated({group, o.integers({1}), sample})});
-    return o.from_image(o.node("Reshape", {all, concatenated({o.integers({-1}), sample})}));
+    const std::string expanded = o.node("Expand", {o.node("Add", {means, o.floats({options_.offset})}),
+                                                   concatenated({group, o.integers({1}), sample})});
+    return o.from_image(o.node("Reshape", {expanded, concatenated({o.integers({-1}), sample})}));
   }
 
  private:
@@ -65,12 +67,13 @@ class Mean final : public Layer {
     while (batch % size != 0) --size;
     return size;
   }
-  /// Computes group_size() in the graph, whose batch size is free.
+  /// Computes group_size() with ONNX nodes, because the batch size is unknown at export.
   std::string onnx_group_size(const OnnxContext& o) const {
     constexpr int64_t kInt64 = 7;  // TensorProto.DataType
     std::vector<int64_t> sizes(options_.group_size);
     std::iota(sizes.begin(), sizes.end(), 1);
-    const std::string candidates = o.integers(sizes), batch = o.node("Shape", {o.x}, {{"end", 1}});
+    const std::string candidates = o.integers(sizes);
+    const std::string batch = o.node("Shape", {o.x}, {{"end", 1}});
     const std::string divides = o.node("Equal", {o.node("Mod", {batch, candidates}), o.integers({0})});
     return o.node("ReduceMax", {o.node("Mul", {candidates, o.node("Cast", {divides}, {{"to", kInt64}})})});
   }
@@ -78,22 +81,30 @@ class Mean final : public Layer {
   /// Returns `x` as [parts of the batch, members of a group, groups, pixels, C]. As in StyleGAN2, the members are
   /// evenly spaced in the batch.
   View grouped(const LayerContext& c, const Tensor& x) const {
-    const int64_t batch = c.batch / c.groups, size = group_size(batch);
+    const int64_t batch = c.batch / c.groups;
+    const int64_t size = group_size(batch);
     return {x.block(), {c.groups, size, batch / size, x.shape.height * x.shape.width, x.shape.channels}};
   }
-  /// Returns `factor` times the mean of `x`, or for a gradient its sum over the same divisor.
+  /// Returns `factor` times the mean of `x`. The divisor always comes from the input's shape, so the backward pass can
+  /// apply this function to dy.
   Factor mean(const LayerContext& c, const Tensor& x) const {
-    const std::vector<int64_t> all = grouped(c, c.x).sizes;
-    const int64_t pixels = options_.over_pixels ? 1 : all[3], channels = options_.over_channels ? 1 : all[4];
-    const int64_t terms = all[1] * (all[3] / pixels) * (all[4] / channels);
-    const View sums = c.math().evaluate({all[0], 1, all[2], pixels, channels}, grouped(c, x));
+    const std::vector<int64_t> sizes = grouped(c, c.x).sizes;
+    const int64_t batch_parts = sizes[0];
+    const int64_t members = sizes[1];
+    const int64_t groups = sizes[2];
+    const int64_t in_pixels = sizes[3];
+    const int64_t in_channels = sizes[4];
+    const int64_t pixels = options_.over_pixels ? 1 : in_pixels;
+    const int64_t channels = options_.over_channels ? 1 : in_channels;
+    const int64_t terms = members * (in_pixels / pixels) * (in_channels / channels);
+    const View sums = c.math().evaluate({batch_parts, 1, groups, pixels, channels}, grouped(c, x));
     return options_.factor / static_cast<float>(terms) * Factor(sums);
   }
 
   Options options_;
 };
 
-/// Adds the layers that make up that of a spec.
+/// Adds the elementary layers into which the layer `spec` expands.
 struct Parts {
   Value mean(Value x, const Mean::Options& options) const {
     return graph.add(spec, std::make_unique<Mean>(options), {x});
@@ -114,10 +125,13 @@ Value expand_pixel_norm(const LayerSpec& spec, const std::vector<Value>& inputs,
   return parts.merge("mul", x, parts.apply(Function::kRsqrt, mean_square));
 }
 
+/// Adds the layers that compute each value's standard deviation within a group of samples, average it over the pixels
+/// and channels, and append it as one channel.
 Value expand_minibatch_stddev(const LayerSpec& spec, const std::vector<Value>& inputs, GraphBuilder& graph) {
   const Parts parts{spec, graph};
   const int64_t size = spec.integer("group_size", 4, 2);
-  if (constexpr int64_t kMaxSize = 4096; size > kMaxSize)
+  constexpr int64_t kMaxSize = 4096;
+  if (size > kMaxSize)
     fail(ErrorCode::kUsage, "{}: \"group_size\" is {}, expected at most {}", spec.where, size, kMaxSize);
   const Value x = inputs[0];
   const Value centered = parts.merge("add", parts.mean(x, {.group_size = size, .factor = -1}), x);

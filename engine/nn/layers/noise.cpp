@@ -37,7 +37,8 @@ class Noise final : public Layer {
     const Math math = c.math();
     Epilogue epilogue = c.epilogue;
     if (options_.bias) epilogue.bias = math.evaluate({c.x.shape.channels}, gain(bias(c, c.parameters))).data;
-    if (options_.noise && c.y.data != c.x.data && !epilogue.residual) {  // This saves the copy of x.
+    if (options_.noise && c.y.data != c.x.data && !epilogue.residual) {
+      // Write the noise first, and let the epilogue add x as its residual. That saves copying x.
       math.assign(c.y, scaled_noise(c));
       epilogue.residual = c.x.block();
     } else {
@@ -48,11 +49,12 @@ class Noise final : public Layer {
   }
 
   void backward(const LayerContext& c) const override {
-    const bool trains_bias = options_.bias && !c.gradients.empty() && c.gradients.back(),
-               trains_strength = options_.noise && !c.gradients.empty() && c.gradients.front();
+    const bool trains_bias = options_.bias && !c.gradients.empty() && c.gradients.back();
+    const bool trains_strength = options_.noise && !c.gradients.empty() && c.gradients.front();
     bias_activation_backward(c, trains_bias ? c.gradients.back() : StridedPtr<float>{});
     if (trains_bias) c.math().assign(bias(c, c.gradients), gain(bias(c, c.gradients)));
-    if (trains_strength) {  // A sum for each pixel first, because a single sum could not use several threads.
+    if (trains_strength) {
+      // Sum over the channels of each pixel first, because a single large sum could not use several threads.
       const View sums = c.math().evaluate({c.batch, c.x.shape.height, c.x.shape.width, 1}, c.dy);
       c.math().assign({c.gradients.front(), {1}}, gain(sums) * noise(c));
     }
@@ -86,11 +88,17 @@ class Noise final : public Layer {
   }
   static void finish(const LayerContext& c, const Tensor& y, const Epilogue& epilogue) {
     if (epilogue)
-      c.device.run(ops::BiasActivation{c.replicas, pixels(c), y.shape.channels, y.block(), epilogue, c.intra_op});
+      c.device.run(ops::BiasActivation{.replicas = c.replicas,
+                                       .rows = pixels(c),
+                                       .cols = y.shape.channels,
+                                       .y = y.block(),
+                                       .epilogue = epilogue,
+                                       .intra_op = c.intra_op});
   }
   Factor gain(const View& values) const { return options_.gain * Factor(values); }
 
-  /// The backward pass draws the same numbers again, from the same key.
+  /// Returns the noise: random in training, and the fixed buffer otherwise. The backward pass draws the same numbers
+  /// again, from the same key.
   static View noise(const LayerContext& c) {
     const auto [H, W, C] = c.x.shape;
     if (!c.training || c.calibration_momentum > 0) return {c.parameters[1], {1, H, W, 1}};

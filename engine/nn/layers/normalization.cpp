@@ -32,16 +32,19 @@ class Normalization : public Layer {
     apply_gain(c, tangent, c.y);
   }
 
-  /// With t = J c.x and u = gain dy, the curvature term is -s (h m(u t) + J u m(c.x h) + t m(u h)).
+  /// Backpropagates through jvp(). With the normalized input h, its tangent t = J c.x, u = gain dy, the inverse
+  /// standard deviation s and the mean m(), the primal input's gradient is -s (h m(u t) + (J u) m(c.x h) + t m(u h)).
   void double_backward(const LayerContext& c) const override {
     const Math math = c.math();
     const Jacobian J(c, statistics(*c.primal));
-    const Tensor t = math.temporary_like(c.x), u = math.temporary_like(c.x);
+    const Tensor t = math.temporary_like(c.x);
+    const Tensor u = math.temporary_like(c.x);
     const View xh = J.multiply(c.x, t);
     if (!c.gradients.empty()) gain_gradient(c, t);
     if (!c.dx) return;
     apply_gain(c, c.dy, u);
-    const View uh = J.multiply(u, c.dx), curvature = J.view(c.curvature[0]);
+    const View uh = J.multiply(u, c.dx);
+    const View curvature = J.view(c.curvature[0]);
     math.assign(curvature, J.h * J.mean(J.view(u) * J.view(t)));
     math.add(curvature, J.view(c.dx) * xh);
     math.add(curvature, J.view(t) * uh);
@@ -56,12 +59,14 @@ class Normalization : public Layer {
 
   /// Describes the statistics that a forward pass has saved.
   struct Statistics {
-    /// Takes the `sizes` of x, and `saved` statistics that broadcast to them, apart from two entries on `axis`.
+    /// Takes the `sizes` as which x is viewed. `saved` holds the mean at index 0 of `axis` and the inverse standard
+    /// deviation at index 1; each of them broadcasts to `sizes`.
     Statistics(std::vector<int64_t> sizes, const View& saved, size_t axis)
         : sizes(std::move(sizes)), mean(saved.narrow(axis, 0, 1)), inverse_std(saved.narrow(axis, 1, 1)) {}
 
     std::vector<int64_t> sizes;
-    View mean, inverse_std;
+    View mean;
+    View inverse_std;
   };
   virtual Statistics statistics(const LayerContext& c) const = 0;
   /// Computes to = gain from.
@@ -76,6 +81,7 @@ class Normalization : public Layer {
   float epsilon_;
 
  private:
+  /// Multiplies vectors by the Jacobian J of the normalized input h, at the primal input.
   struct Jacobian {
     Jacobian(const LayerContext& c, Statistics saved) : math(c.math()), statistics(std::move(saved)) {
       h = math.evaluate(statistics.sizes, view(c.primal->x));
@@ -90,7 +96,8 @@ class Normalization : public Layer {
     }
     /// Computes result = J v, and returns m(v h).
     View multiply(const Tensor& v, const Tensor& result) const {
-      const View vh = mean(view(v) * h), y = view(result);
+      const View vh = mean(view(v) * h);
+      const View y = view(result);
       math.assign(y, view(v));
       math.add(y, -1 * Factor(mean(view(v))));
       math.add(y, -1 * Factor(h) * vh);
@@ -137,6 +144,7 @@ class BatchNorm : public Normalization {
   }
 
  protected:
+  /// Queues batch normalization of c.x into `y`, with the scale `gamma` and the shift `beta`, which may be null.
   void normalize(const LayerContext& c, const StridedPtr<float>& y, const StridedPtr<float>& gamma,
                  const StridedPtr<float>& beta) const {
     const int64_t groups = c.training ? c.groups : 1;
@@ -158,6 +166,7 @@ class BatchNorm : public Normalization {
                                 .activation = c.epilogue.activation,
                                 .slope = c.epilogue.slope});
   }
+  /// Queues the backward pass of normalize(). In evaluation mode the statistics are constants, so it only scales dy.
   void differentiate(const LayerContext& c, const StridedPtr<float>& dy, const StridedPtr<float>& gamma,
                      const StridedPtr<float>& dgamma, const StridedPtr<float>& dbeta) const {
     if (!c.training) return scale(c, {dy.data, c.replicas, c.batch, c.x.shape, dy.stride}, gamma, c.dx);
@@ -212,8 +221,8 @@ class PlainBatchNorm final : public BatchNorm {
   }
 
   std::vector<Parameter> parameters(const Shape& in) const override {
-    const std::vector<Parameter> all = BatchNorm::parameters(in);
-    return {all.begin() + 2, all.end()};
+    const std::vector<Parameter> affine = BatchNorm::parameters(in);
+    return {affine.begin() + 2, affine.end()};  // without the weight and the bias
   }
   std::string to_onnx(const OnnxContext& o) const override {
     const auto constant = [&](float value) { return o.floats(std::vector(o.in.channels, value), {o.in.channels}); };
@@ -252,6 +261,7 @@ class ConditionalBatchNorm final : public BatchNorm {
 
   std::vector<Parameter> parameters(const Shape& in) const override {
     std::vector<Parameter> list = BatchNorm::parameters(in);
+    // The weight and the bias become tables with a row per class. The running statistics move to the module "norm".
     list[0].name = "gain.weight";
     list[1].name = "shift.weight";
     for (size_t i : {0, 1}) {
@@ -300,6 +310,7 @@ class ConditionalBatchNorm final : public BatchNorm {
   }
   void gain_gradient(const LayerContext& c, const Tensor& h) const override { embed_backward(c, h.block(), {}); }
 
+  /// Computes y = h * gain[label] + shift[label] for the normalized input `h`. `shift` may be null.
   void embed(const LayerContext& c, const StridedPtr<float>& h, const Tensor& y, const StridedPtr<float>& shift) const {
     c.device.run(ops::Embedding{.replicas = c.replicas,
                                 .batch = rows(c, 1),
@@ -313,6 +324,7 @@ class ConditionalBatchNorm final : public BatchNorm {
                                 .pixels = rows(c, c.batch),
                                 .shift = shift});
   }
+  /// Backpropagates c.dy through embed(): writes `dh` unless it is null, and the tables' gradients if they are wanted.
   void embed_backward(const LayerContext& c, const StridedPtr<float>& h, const Tensor& dh) const {
     const bool param_grads = !c.gradients.empty();
     c.device.run(ops::EmbeddingGrad{.replicas = c.replicas,
@@ -338,8 +350,8 @@ class ConditionalBatchNorm final : public BatchNorm {
 
 /// Applies batch normalization with running statistics for each of D domains (Chang et al. 2019). A training batch must
 /// be from one domain. Only calibration passes, which may mix domains, update the statistics.
-///   x, y [R, B, H, W, C]   second input [R, B, D], one-hot   running_mean, running_var [R, D, C]   running_count [R,
-///   D]
+///   x, y [R, B, H, W, C]   second input [R, B, D], one-hot
+///   running_mean, running_var [R, D, C]   running_count [R, D]
 class DomainBatchNorm final : public BatchNorm {
  public:
   explicit DomainBatchNorm(const LayerSpec& spec) : BatchNorm(spec), domains_(spec.shapes[1].channels) {
@@ -349,7 +361,7 @@ class DomainBatchNorm final : public BatchNorm {
 
   std::vector<Parameter> parameters(const Shape& in) const override {
     std::vector<Parameter> list = BatchNorm::parameters(in);
-    for (size_t i : {2, 3}) list[i] = {list[i].name, list[i].role, {domains_, in.channels}};
+    for (size_t i : {kRunningMean, kRunningVar}) list[i] = {list[i].name, list[i].role, {domains_, in.channels}};
     list.push_back({"running_count", Parameter::Role::kRunningMean, {domains_}});
     return list;
   }
@@ -368,6 +380,8 @@ class DomainBatchNorm final : public BatchNorm {
     for (const float variance : o.graph.values(o.prefix + "running_var"))
       inverse_std.push_back(1 / std::sqrt(variance + epsilon_));
     const int64_t C = o.in.channels;
+    // Normalize with each sample's statistics. BatchNormalization with mean 0 and variance 1 - epsilon then applies
+    // only the weight and the bias.
     const std::string centered = o.node("Sub", {o.x, lookup(o.prefix + "running_mean")});
     return o.node("BatchNormalization",
                   {o.node("Mul", {centered, lookup(o.floats(inverse_std, {domains_, C}))}), o.prefix + "weight",
@@ -379,13 +393,15 @@ class DomainBatchNorm final : public BatchNorm {
     const Math math = c.math();
     const int64_t C = c.x.shape.channels;
     if (c.training && c.calibration_momentum == 0) {
+      // Ordinary training uses the batch's statistics, and sends the update of the running ones to temporaries.
       LayerContext without_statistics = c;
-      for (size_t i : {2, 3}) without_statistics.parameters[i] = filled(c, {C}, 0).data;
+      for (size_t i : {kRunningMean, kRunningVar}) without_statistics.parameters[i] = filled(c, {C}, 0).data;
       return BatchNorm::forward(without_statistics);
     }
+    // Calibration and evaluation compute y = (x - running_mean) * gain + bias, with the rows of each sample's domain.
     if (c.training) calibrate(c);
     math.assign(c.y, c.x);
-    math.add(c.y, -1 * Factor(lookup(c, 2)));
+    math.add(c.y, -1 * Factor(lookup(c, kRunningMean)));
     math.assign(c.y, c.y * gain(c));
     math.add(c.y, View(c.parameters[1], {C}));
   }
@@ -398,10 +414,18 @@ class DomainBatchNorm final : public BatchNorm {
   }
   void double_backward(const LayerContext& c) const override {
     BatchNorm::double_backward(c);
-    if (c.dinputs[1]) clear(c, c.dinputs[1]), clear(c, c.curvature[1]);
+    if (c.dinputs[1]) {
+      clear(c, c.dinputs[1]);
+      clear(c, c.curvature[1]);
+    }
   }
 
  private:
+  // Indices into LayerContext::parameters.
+  static constexpr size_t kRunningMean = 2;
+  static constexpr size_t kRunningVar = 3;
+  static constexpr size_t kRunningCount = 4;
+
   static void clear(const LayerContext& c, const Tensor& t) {
     if (t) c.device.run(ops::Fill{c.replicas, t.size_per_replica(), t.block()});
   }
@@ -414,27 +438,35 @@ class DomainBatchNorm final : public BatchNorm {
   }
   /// Returns weight / sqrt(running_var + eps) for each sample, [B, 1, 1, C].
   View gain(const LayerContext& c) const {
-    const View values = lookup(c, 3);
+    const View values = lookup(c, kRunningVar);
     c.math().add(values, filled(c, {1}, epsilon_));
     c.math().assign(values, apply(Function::kRsqrt, values) * View(c.parameters[0], {c.x.shape.channels}));
     return values;
   }
 
+  /// Updates each domain's running mean and variance as weighted averages: the old statistics weigh their decayed
+  /// running count, and each sample of the domain weighs the calibration momentum.
   void calibrate(const LayerContext& c) const {
     const Math math = c.math();
-    const int64_t B = c.batch, C = c.x.shape.channels, pixels = rows(c, B);
-    const View mean(c.parameters[2], {domains_, C}), var(c.parameters[3], mean.sizes), x(c.x.block(), {B, pixels, C});
-    const View count(c.parameters[4], {domains_, 1});
+    const int64_t B = c.batch;
+    const int64_t C = c.x.shape.channels;
+    const int64_t pixels = rows(c, B);
+    const View mean(c.parameters[kRunningMean], {domains_, C});
+    const View var(c.parameters[kRunningVar], mean.sizes);
+    const View x(c.x.block(), {B, pixels, C});
+    const View count(c.parameters[kRunningCount], {domains_, 1});
     // Every sample counts a little for every domain, so that one without samples gets the pooled statistics.
     const View weights = filled(c, {B, domains_, 1}, 1e-5f * c.calibration_momentum);
     math.add(weights, c.calibration_momentum * Factor(one_hot(c)));
-    math.add(var, mean * mean);  // For now, it holds the mean square.
+    math.add(var, mean * mean);  // `var` holds the mean square until the end.
     math.assign(count, (1 - c.calibration_momentum) * Factor(count));
+    // Accumulate the weighted sums of x in `mean`, and of x * x in `var`.
     for (const auto& [moment, factor] : {std::pair(mean, View()), std::pair(var, x)}) {
       math.assign(moment, moment * count);
       math.add(moment, weights * math.evaluate({B, 1, C}, 1.f / static_cast<float>(pixels) * Factor(x) * factor));
     }
     math.add(count, weights);
+    // Divide both sums by the new count, by multiplying each twice with 1 / sqrt(count).
     for (const View& moment : {mean, mean, var, var}) math.assign(moment, apply(Function::kRsqrt, count) * moment);
     math.add(var, -1 * Factor(mean) * mean);
     math.assign(var, apply(Function::kRelu, var));
@@ -487,7 +519,8 @@ class SampleNorm : public Normalization {
   }
 
   Shape in_;
-  int64_t pixels_, groups_;
+  int64_t pixels_;
+  int64_t groups_;
 
  private:
   int64_t rows(int64_t batch) const { return batch * in_.height * in_.width / pixels_; }
@@ -519,7 +552,9 @@ class GroupNorm final : public SampleNorm {
     const auto per_channel = [&](const char* parameter) {
       return o.node("Reshape", {o.prefix + parameter, o.integers({-1, 1, 1})});
     };
-    const std::string x = o.image(o.x, o.in), groups = o.node("Reshape", {x, o.integers({0, groups_, -1})});
+    // Opset 17 has no GroupNormalization, so treat each group as one channel of an InstanceNormalization.
+    const std::string x = o.image(o.x, o.in);
+    const std::string groups = o.node("Reshape", {x, o.integers({0, groups_, -1})});
     const std::string normalized =
         o.node("InstanceNormalization", {groups, constant(1), constant(0)}, {{"epsilon", epsilon_}});
     const std::string scaled =

@@ -8,10 +8,11 @@ namespace {
 class Pad2d final : public Layer {
  public:
   Pad2d(const LayerSpec& spec, bool reflects) : in_(spec.in), reflects_(reflects) {
-    const Size2d all = spec.pair("padding", spec.numbers.empty() ? std::nullopt : std::optional(0), 0);
-    before_ = {spec.integer("top", all.height, 0), spec.integer("left", all.width, 0)};
-    after_ = {spec.integer("bottom", all.height, 0), spec.integer("right", all.width, 0)};
-    constexpr int64_t kMaxReflected = 64;  // each row is an operation
+    // "padding" is the default for all four sides, and is required if no side is given.
+    const Size2d padding = spec.pair("padding", spec.numbers.empty() ? std::nullopt : std::optional(0), 0);
+    before_ = {spec.integer("top", padding.height, 0), spec.integer("left", padding.width, 0)};
+    after_ = {spec.integer("bottom", padding.height, 0), spec.integer("right", padding.width, 0)};
+    constexpr int64_t kMaxReflected = 64;  // pixels; each reflected row or column costs one operation
     const Size2d max(std::min(in_.height - 1, kMaxReflected), std::min(in_.width - 1, kMaxReflected));
     for (const Size2d& side : {before_, after_})
       if (reflects && (side.height > max.height || side.width > max.width))
@@ -42,13 +43,18 @@ class Pad2d final : public Layer {
   View interior(const View& y) const {
     return y.narrow(1, before_.height, in_.height).narrow(2, before_.width, in_.width);
   }
-  /// Returns each column and then each row of the padding, with the one that it repeats.
+  /// Returns a pair (border, source) for each column and then each row of the padding, where `source` is the column or
+  /// row that `border` mirrors. Returns no pairs for zero padding.
   std::vector<std::pair<View, View>> reflections(const View& y) const {
     std::vector<std::pair<View, View>> pairs;
-    const auto add = [&](const View& all, size_t axis, int64_t first, int64_t last) {
-      for (int64_t i = 0; reflects_ && i < all.sizes[axis]; ++i)
-        if (i < first || i > last)
-          pairs.emplace_back(all.narrow(axis, i, 1), all.narrow(axis, 2 * (i < first ? first : last) - i, 1));
+    if (!reflects_) return pairs;
+    // Mirrors the indices of `axis` outside the interior [first, last] at the nearer edge.
+    const auto add = [&](const View& image, size_t axis, int64_t first, int64_t last) {
+      for (int64_t i = 0; i < image.sizes[axis]; ++i) {
+        if (i >= first && i <= last) continue;
+        const int64_t edge = i < first ? first : last;
+        pairs.emplace_back(image.narrow(axis, i, 1), image.narrow(axis, 2 * edge - i, 1));
+      }
     };
     add(y.narrow(1, before_.height, in_.height), 2, before_.width, before_.width + in_.width - 1);
     add(y, 1, before_.height, before_.height + in_.height - 1);
@@ -56,7 +62,8 @@ class Pad2d final : public Layer {
   }
 
   Shape in_;
-  Size2d before_, after_;
+  Size2d before_;  // padding at the top and on the left
+  Size2d after_;   // padding at the bottom and on the right
   bool reflects_;
 };
 

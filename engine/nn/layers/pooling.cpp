@@ -20,7 +20,8 @@ class Pooling final : public Layer {
            kernel_);
   }
   Shape output(const Shape& in) const override {
-    const int64_t h = in.height + 2 * pad_ - kernel_, w = in.width + 2 * pad_ - kernel_;
+    const int64_t h = in.height + 2 * pad_ - kernel_;
+    const int64_t w = in.width + 2 * pad_ - kernel_;
     if (h < 0 || w < 0)
       fail(ErrorCode::kUsage, "{}: a {}x{} window does not fit into an input of {}", where_, kernel_, kernel_,
            in.text());
@@ -44,10 +45,16 @@ class Pooling final : public Layer {
   }
 
   void forward(const LayerContext& c) const override { pool(c, c.x, {}); }
-  void jvp(const LayerContext& c) const override { kind_ == Kind::kMax ? pool(c, c.primal->x, c.x) : forward(c); }
+  void jvp(const LayerContext& c) const override {
+    if (kind_ == Kind::kMax)
+      pool(c, c.primal->x, c.x);
+    else
+      forward(c);
+  }
   void double_backward(const LayerContext& c) const override { backward(c.at_primal()); }
   void backward(const LayerContext& c) const override {
-    const Shape &in = c.x.shape, &out = c.y.shape;
+    const Shape& in = c.x.shape;
+    const Shape& out = c.y.shape;
     c.device.run(ops::PoolGrad{.kind = kind_,
                                .replicas = c.replicas,
                                .batch = c.batch,
@@ -67,8 +74,10 @@ class Pooling final : public Layer {
   }
 
  private:
+  /// Pools `x` into c.y. If `tangent` is given, max pooling outputs its element at the position of each maximum of `x`.
   void pool(const LayerContext& c, const Tensor& x, const Tensor& tangent) const {
-    const Shape &in = c.x.shape, &out = c.y.shape;
+    const Shape& in = c.x.shape;
+    const Shape& out = c.y.shape;
     c.device.run(ops::Pool{.kind = kind_,
                            .replicas = c.replicas,
                            .batch = c.batch,
@@ -87,7 +96,9 @@ class Pooling final : public Layer {
   }
 
   Kind kind_;
-  int64_t kernel_, stride_, pad_;
+  int64_t kernel_;
+  int64_t stride_;
+  int64_t pad_;
   std::string where_;
 };
 

@@ -1,5 +1,5 @@
-// Output layer of a projection discriminator (Miyato & Koyama 2018): y = x[0] + x[1 + label]. It follows "linear
-// heads", which has one unconditional unit and one unit per class.
+// Output layer of a projection discriminator (Miyato & Koyama 2018): y = x[0] + x[1 + label]. It follows a linear
+// layer with one unconditional output and one output per class, which a layer list writes as "linear heads".
 //   x [R, B, 1 + classes]   labels [R, B]   y [R, B, 1]
 #include "engine/nn/graph/layer.h"
 #include "engine/nn/graph/onnx.h"
@@ -22,10 +22,10 @@ class ClassProjection final : public Layer {
   }
   LayerTraits traits(const Shape&) const override { return {.curvature = Curvature::kNone, .classes = classes_}; }
   std::string to_onnx(const OnnxContext& o) const override {
-    const std::string label = o.node("Reshape", {"label", o.integers({-1, 1})}),
-                      own = o.node("Add", {label, o.integers({1})});
+    const std::string label = o.node("Reshape", {"label", o.integers({-1, 1})});
+    const std::string class_column = o.node("Add", {label, o.integers({1})});
     return o.node("Add", {o.node("Gather", {o.x, o.integers({0})}, {{"axis", 1}}),
-                          o.node("GatherElements", {o.x, own}, {{"axis", 1}})});
+                          o.node("GatherElements", {o.x, class_column}, {{"axis", 1}})});
   }
   void forward(const LayerContext& c) const override { run(c, c.x, c.y, false); }
   void backward(const LayerContext& c) const override { run(c, c.dx, c.dy, true); }

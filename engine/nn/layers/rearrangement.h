@@ -16,7 +16,7 @@ class Rearrangement final : public Layer {
     int64_t begin = 0;
   };
 
-  /// Does the same in ONNX for any image size, from a value [N, C, H, W] to another.
+  /// Adds the equivalent ONNX nodes, which must work for any image size. Takes and returns values [N, C, H, W].
   using ToOnnx = std::function<std::string(const OnnxContext&, const std::string& x)>;
 
   /// Takes at most four `axes`. `order` includes the first axis, 0.
@@ -41,7 +41,10 @@ class Rearrangement final : public Layer {
  private:
   View select(const Tensor& x) const {
     std::vector<int64_t> sizes{x.size_per_replica()};
-    for (const Axis& axis : axes_) sizes.front() /= axis.size, sizes.push_back(axis.size);
+    for (const Axis& axis : axes_) {
+      sizes.front() /= axis.size;
+      sizes.push_back(axis.size);
+    }
     View view(x.block(), sizes);
     for (size_t i = 0; i < axes_.size(); ++i) view = view.narrow(i + 1, axes_[i].begin, axes_[i].kept);
     return view.permute(order_);

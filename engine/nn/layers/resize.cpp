@@ -29,16 +29,30 @@ class Resize final : public Layer {
   void forward(const LayerContext& c) const override {
     const Shape& s = c.x.shape;
     if (const int64_t f = repeats(s))
-      c.device.run(
-          ops::Upsample{c.replicas, c.batch, s.height, s.width, s.channels, f, c.x.block(), c.y.block(), c.intra_op});
+      c.device.run(ops::Upsample{.replicas = c.replicas,
+                                 .batch = c.batch,
+                                 .height = s.height,
+                                 .width = s.width,
+                                 .channels = s.channels,
+                                 .factor = f,
+                                 .x = c.x.block(),
+                                 .y = c.y.block(),
+                                 .intra_op = c.intra_op});
     else
       c.device.run(op(c.x, c.y, false, c.intra_op));
   }
   void backward(const LayerContext& c) const override {
     const Shape& s = c.x.shape;
     if (const int64_t f = repeats(s))
-      c.device.run(ops::UpsampleGrad{c.replicas, c.batch, s.height, s.width, s.channels, f, c.dy.block(), c.dx.block(),
-                                     c.intra_op});
+      c.device.run(ops::UpsampleGrad{.replicas = c.replicas,
+                                     .batch = c.batch,
+                                     .height = s.height,
+                                     .width = s.width,
+                                     .channels = s.channels,
+                                     .factor = f,
+                                     .dy = c.dy.block(),
+                                     .dx = c.dx.block(),
+                                     .intra_op = c.intra_op});
     else
       c.device.run(op(c.dx, c.dy, true, c.intra_op));
   }
@@ -52,8 +66,9 @@ class Resize final : public Layer {
             ? OnnxGraph::Attributes{{"mode", mode_ == Mode::kBilinear ? "linear" : "cubic"}}
             : OnnxGraph::Attributes{
                   {"mode", "nearest"}, {"coordinate_transformation_mode", "asymmetric"}, {"nearest_mode", "floor"}};
-    if (const auto f = static_cast<float>(factor_ > 0 ? factor_ : repeats(o.in)); f > 0)
-      return o.from_image(o.node("Resize", {x, "", o.floats({1, 1, f, f}, {4})}, attributes));
+    // An integer scale factor works for any input size.
+    const auto scale = static_cast<float>(factor_ > 0 ? factor_ : repeats(o.in));
+    if (scale > 0) return o.from_image(o.node("Resize", {x, "", o.floats({1, 1, scale, scale}, {4})}, attributes));
     if (interpolates) {
       const std::string sizes = o.node(
           "Concat", {o.node("Shape", {x}, {{"end", 2}}), o.integers({size_.height, size_.width})}, {{"axis", 0}});
@@ -61,8 +76,8 @@ class Resize final : public Layer {
     }
     // ONNX's Resize has neither areas nor, in opset 17, antialiasing, and may round to another nearest pixel. These
     // modes become one matrix for each axis, which fixes the size of the input.
-    if (constexpr int64_t kMaxSide = 8192; std::max({o.in.height, o.in.width, size_.height, size_.width}) > kMaxSide)
-      return "";
+    constexpr int64_t kMaxSide = 8192;  // pixels; larger images cannot be exported
+    if (std::max({o.in.height, o.in.width, size_.height, size_.width}) > kMaxSide) return "";
     const std::string rows = o.node("MatMul", {matrix(o, o.in.height, size_.height), x});
     const std::string columns =
         o.node("Transpose", {matrix(o, o.in.width, size_.width)}, {{"perm", std::vector<int64_t>{1, 0}}});
@@ -76,13 +91,25 @@ class Resize final : public Layer {
     return mode_ == Mode::kNearest && size_ == Size2d(f * in.height, f * in.width) ? f : 0;
   }
   ops::Resize op(const Tensor& x, const Tensor& y, bool backwards, bool intra_op) const {
-    return {mode_,          antialias_,    x.replicas, x.batch,   x.shape.height, x.shape.width, x.shape.channels,
-            y.shape.height, y.shape.width, x.block(),  y.block(), backwards,      intra_op};
+    return ops::Resize{.mode = mode_,
+                       .antialias = antialias_,
+                       .replicas = x.replicas,
+                       .batch = x.batch,
+                       .height = x.shape.height,
+                       .width = x.shape.width,
+                       .channels = x.shape.channels,
+                       .out_height = y.shape.height,
+                       .out_width = y.shape.width,
+                       .x = x.block(),
+                       .y = y.block(),
+                       .backwards = backwards,
+                       .intra_op = intra_op};
   }
-  /// Adds the matrix [to, from] that resizes one axis, which is the resized identity.
+  /// Adds the constant matrix [to, from] that resizes one axis. It is found by resizing an identity matrix on the CPU.
   std::string matrix(const OnnxContext& o, int64_t from, int64_t to) const {
     const std::shared_ptr<Device> cpu = open_device("cpu", 1);
-    TensorBuffer x(cpu, 1, 1, {from, 1, from}), y(cpu, 1, 1, {to, 1, from});
+    TensorBuffer x(cpu, 1, 1, {from, 1, from});
+    TensorBuffer y(cpu, 1, 1, {to, 1, from});
     std::vector<float> identity(from * from);
     for (int64_t i = 0; i < from; ++i) identity[i * from + i] = 1;
     x.set(identity);

@@ -27,8 +27,15 @@ class Reshape final : public Layer {
 
  private:
   void transpose(const LayerContext& c, const Tensor& from, const Tensor& to, bool from_image) const {
-    const int64_t pixels = image_.height * image_.width, rows = from_image ? pixels : image_.channels;
-    c.device.run(ops::Transpose{c.replicas, c.batch, rows, image_.size() / rows, from.block(), to.block(), c.intra_op});
+    const int64_t pixels = image_.height * image_.width;
+    const int64_t rows = from_image ? pixels : image_.channels;
+    c.device.run(ops::Transpose{.replicas = c.replicas,
+                                .batch = c.batch,
+                                .rows = rows,
+                                .cols = image_.size() / rows,
+                                .x = from.block(),
+                                .y = to.block(),
+                                .intra_op = c.intra_op});
   }
 
   Shape image_;
@@ -46,7 +53,8 @@ std::unique_ptr<Layer> make_reshape(const LayerSpec& spec) {
 }
 
 std::unique_ptr<Layer> make_crop(const LayerSpec& spec) {
-  const Shape &in = spec.in, out{spec.integer("height"), spec.integer("width"), in.channels};
+  const Shape& in = spec.in;
+  const Shape out{spec.integer("height"), spec.integer("width"), in.channels};
   if (in.height < out.height || in.width < out.width)
     fail(ErrorCode::kUsage, "{}: expected an image of at least {}x{}, got {}", spec.where, out.height, out.width,
          in.text());
@@ -58,12 +66,14 @@ std::unique_ptr<Layer> make_crop(const LayerSpec& spec) {
 }
 
 std::unique_ptr<Layer> make_pixel_shuffle(const LayerSpec& spec) {
-  const int64_t r = spec.integer("upscale_factor"), channels = spec.in.channels / (r * r);
+  const int64_t r = spec.integer("upscale_factor");
+  const int64_t channels = spec.in.channels / (r * r);
   if (spec.in.channels % (r * r) != 0)
     fail(ErrorCode::kUsage, "{}: expected a multiple of {} channels, got {}", spec.where, r * r, spec.in.text());
   const auto to_onnx = [r](const OnnxContext& o, const std::string& x) {
     return o.node("DepthToSpace", {x}, {{"blocksize", r}, {"mode", "CRD"}});
   };
+  // Permute [batch * height, width, channels, r, r] to [batch * height, r, width, r, channels].
   return std::make_unique<Rearrangement>(Rearrangement({{spec.in.width}, {channels}, {r}, {r}}, {0, 3, 1, 4, 2},
                                                        {r * spec.in.height, r * spec.in.width, channels}, to_onnx));
 }

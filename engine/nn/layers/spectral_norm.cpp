@@ -22,10 +22,13 @@ class SpectralNorm final : public Layer {
   }
 
   Shape output(const Shape& in) const override { return layer_->output(in); }
+  /// Returns the wrapped layer's parameters, followed by the singular vectors u (one element per output) and v (one per
+  /// element of the weight's other axes), with PyTorch's names.
   std::vector<Parameter> parameters(const Shape& in) const override {
     std::vector<Parameter> list = layer_->parameters(in);
     list.front() = weight_;
-    Parameter u = weight_, v = u;
+    Parameter u = weight_;
+    Parameter v = weight_;
     u.name = "parametrizations.weight.0._u";
     u.role = Parameter::Role::kSingularU;
     u.dims = {u.dims.back()};
@@ -51,15 +54,20 @@ class SpectralNorm final : public Layer {
     return traits;
   }
 
+  /// Exports the wrapped layer with the constant weight W / sigma, where sigma comes from the stored u and v.
   std::string to_onnx(const OnnxContext& o) const override {
     const std::string names = o.prefix + "parametrizations.weight.";
-    const std::span<const float> W = o.graph.values(names + "original"), u = o.graph.values(names + "0._u"),
-                                 v = o.graph.values(names + "0._v");
+    const std::span<const float> W = o.graph.values(names + "original");
+    const std::span<const float> u = o.graph.values(names + "0._u");
+    const std::span<const float> v = o.graph.values(names + "0._v");
     double sigma = 0;
-    const size_t inner = v.size() / (is_transposed_ ? o.in.channels : 1);  // elements behind PyTorch's axis of outputs
+    // In PyTorch's layout, W is [outer, outputs, inner]. `outer` is 1, except for a transposed convolution.
+    const size_t inner = v.size() / (is_transposed_ ? o.in.channels : 1);
     for (size_t i = 0; i < u.size(); ++i)
-      for (size_t j = 0; j < v.size(); ++j)
-        sigma += double{u[i]} * W[(j / inner * u.size() + i) * inner + j % inner] * v[j];
+      for (size_t j = 0; j < v.size(); ++j) {
+        const size_t outer = j / inner;
+        sigma += double{u[i]} * W[(outer * u.size() + i) * inner + j % inner] * v[j];
+      }
     std::vector<float> normalized(W.begin(), W.end());
     for (float& weight : normalized) weight = static_cast<float>(weight / (sigma == 0 ? 1 : sigma));
     o.graph.constant(o.prefix + "weight", torch_shape(layer_->parameters(o.in).front()), normalized);
@@ -84,7 +92,9 @@ class SpectralNorm final : public Layer {
     if (c.gradients.empty()) return;
     if (transposes) c.math().assign(View(c.gradients.front(), weight_.dims), as_stored(inner.gradients.front()));
     const Matrix w = matrix();
-    const StridedPtr<float> saved = saved_in(c), u = c.parameters.end()[-2], v = c.parameters.back();
+    const StridedPtr<float> saved = saved_in(c);
+    const StridedPtr<float> u = c.parameters.end()[-2];
+    const StridedPtr<float> v = c.parameters.back();
     c.device.run(ops::SpectralGrad{.replicas = c.replicas,
                                    .rows = w.rows,
                                    .cols = w.cols,
@@ -102,7 +112,8 @@ class SpectralNorm final : public Layer {
     StridedPtr<float> product(const StridedPtr<float>& saved) const {
       return {saved.data + rows * cols + 1, saved.stride};
     }
-    int64_t rows, cols;
+    int64_t rows;
+    int64_t cols;
   };
   Matrix matrix() const { return {weight_.size() / weight_.dims.back(), weight_.dims.back()}; }
 
@@ -122,6 +133,7 @@ class SpectralNorm final : public Layer {
     return inner;
   }
 
+  /// Saves W / sigma, after one power iteration if training. A transposed convolution also gets a copy in its layout.
   void normalize(const LayerContext& c) const {
     const Matrix w = matrix();
     c.device.run(ops::SpectralNorm{.replicas = c.replicas,

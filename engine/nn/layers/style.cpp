@@ -62,7 +62,7 @@ class Truncation final : public Layer {
 
   void forward(const LayerContext& c) const override {
     const View mean(c.parameters[0], {c.x.shape.channels});
-    jvp(c);
+    jvp(c);  // y = slope * x
     if (!c.training) {
       c.math().add(c.y, (1 - slope(c)) * Factor(mean));
     } else if (c.calibration_momentum == 0) {

@@ -1,5 +1,5 @@
-// Makes a generator a mixture with one component for each worker, which share all layers but those that read this one
-// (as in MGAN; Hoang et al. 2018).
+// Turns a generator into a mixture with one component per worker, as in MGAN (Hoang et al. 2018). The components share
+// all weights, and differ only in the one-hot vector that this layer outputs.
 //   training    y = one_hot(the worker that runs the pass), and counts[label, worker] grows by one for each sample
 //   evaluation  y = one_hot(a worker that is drawn in proportion to counts[label], by the first value of x)
 //   x [R, B, F], standard normal   counts [R, max(1, classes), workers]   y [R, B, workers]
@@ -26,7 +26,12 @@ class WorkerOneHot final : public Layer {
     return {.curvature = Curvature::kNone, .computes = Computes::kWorkerOneHot, .classes = classes_, .random = true};
   }
 
-  void forward(const LayerContext& c) const override { c.training&& c.calibration_momentum == 0 ? count(c) : draw(c); }
+  void forward(const LayerContext& c) const override {
+    if (c.training && c.calibration_momentum == 0)
+      count(c);
+    else
+      draw(c);
+  }
   void backward(const LayerContext& c) const override {
     if (c.dx) c.device.run(ops::Fill{c.replicas, c.dx.size_per_replica(), c.dx.block()});
   }
@@ -34,12 +39,16 @@ class WorkerOneHot final : public Layer {
     c.device.run(ops::Fill{c.replicas, c.y.size_per_replica(), c.y.block()});
   }
 
+  /// Exports draw(): picks the first worker whose cumulative count exceeds a uniform number times the total count.
   std::string to_onnx(const OnnxContext& o) const override {
-    std::vector<float> sums(workers_ * workers_), differences(sums);
+    // Multiplying by `sums` gives cumulative sums, and multiplying by `differences` undoes them.
+    std::vector<float> sums(workers_ * workers_);
+    std::vector<float> differences(workers_ * workers_);
     for (int64_t from = 0; from < workers_; ++from)
       for (int64_t to = from; to < workers_; ++to) {
         sums[from * workers_ + to] = 1;
-        differences[from * workers_ + to] = static_cast<float>((to == from) - (to == from + 1));
+        if (to == from) differences[from * workers_ + to] = 1;
+        if (to == from + 1) differences[from * workers_ + to] = -1;
       }
     const auto column = [&](const std::string& x, int64_t index) {
       return o.node("Gather", {x, o.integers({index})}, {{"axis", int64_t{1}}});
@@ -68,40 +77,63 @@ class WorkerOneHot final : public Layer {
   }
   /// Returns how often each value below `bins` occurs in `values` [R, count], as [bins, 1].
   static View histogram(const LayerContext& c, const StridedPtr<const int32_t>& values, int64_t count, int64_t bins) {
-    const View ones = filled(c, count, 1, 1), result = c.math().temporary({bins, 1});
-    c.device.run(
-        ops::EmbeddingGrad{c.replicas, count, 1, bins, values, result.data, ones.data, ones.data, result.data});
+    const View ones = filled(c, count, 1, 1);
+    const View result = c.math().temporary({bins, 1});
+    c.device.run(ops::EmbeddingGrad{.replicas = c.replicas,
+                                    .batch = count,
+                                    .cols = 1,
+                                    .classes = bins,
+                                    .labels = values,
+                                    .table = result.data,
+                                    .x = ones.data,
+                                    .dy = ones.data,
+                                    .dtable = result.data});
     return result;
   }
 
+  /// Outputs the one-hot vector of each replica's worker, and adds the batch to that worker's counts for each class.
   void count(const LayerContext& c) const {
     const void* const ids = c.key.workers;  // Without them, as in a dry run, every replica is worker 0.
     const StridedPtr<float> zeros = filled(c, 1, 1, 0).data;
-    const View own =
-        histogram(c, {static_cast<const int32_t*>(ids ? ids : zeros.data), ids ? 1 : zeros.stride}, 1, workers_)
-            .permute({1, 0});
+    const StridedPtr<const int32_t> worker{static_cast<const int32_t*>(ids ? ids : zeros.data), ids ? 1 : zeros.stride};
+    const View one_hot = histogram(c, worker, /*count=*/1, workers_).permute({1, 0});
     const View samples =
         classes_ > 0 ? histogram(c, c.labels, c.batch, classes_) : filled(c, 1, 1, static_cast<float>(c.batch));
-    c.math().add({c.parameters[0], {rows(), workers_}}, samples * own);
-    c.math().assign({c.y.block(), {c.batch, workers_}}, own);
+    c.math().add({c.parameters[0], {rows(), workers_}}, samples * one_hot);
+    c.math().assign({c.y.block(), {c.batch, workers_}}, one_hot);
   }
 
+  /// Draws a worker for each sample, in proportion to the counts of the sample's class, by inverse transform sampling.
   void draw(const LayerContext& c) const {
     const Math math = c.math();
-    const View ends = filled(c, c.batch, workers_, 1), y(c.y.block(), ends.sizes);
+    const View ends = filled(c, c.batch, workers_, 1);
+    const View y(c.y.block(), ends.sizes);
+    // Put each sample's counts into y, and their cumulative sums into `ends`.
     if (classes_ > 0)
-      c.device.run(
-          ops::Embedding{c.replicas, c.batch, workers_, classes_, c.labels, c.parameters[0], ends.data, y.data});
+      c.device.run(ops::Embedding{.replicas = c.replicas,
+                                  .batch = c.batch,
+                                  .cols = workers_,
+                                  .classes = classes_,
+                                  .labels = c.labels,
+                                  .table = c.parameters[0],
+                                  .x = ends.data,
+                                  .y = y.data});
     else
       math.assign(y, View(c.parameters[0], {workers_}));
     math.add(y, filled(c, 1, 1, kPrior));
     for (int64_t n = 0; n < workers_; ++n) math.assign(ends.narrow(1, n, 1), y.narrow(1, 0, n + 1));
+    // Map the first latent value from normal to about uniform in (0, 1), scale it by the total count, and subtract it.
     const View u = math.evaluate({c.batch, 1},
                                  kProbitScale * Factor(View(c.x.block(), {c.batch, c.x.row_size()}).narrow(1, 0, 1)));
-    c.device.run(ops::BiasActivation{c.replicas, c.batch, 1, u.data, {.activation = Activation::kSigmoid}});
+    c.device.run(ops::BiasActivation{.replicas = c.replicas,
+                                     .rows = c.batch,
+                                     .cols = 1,
+                                     .y = u.data,
+                                     .epilogue = {.activation = Activation::kSigmoid}});
     math.assign(u, -kBelowOne * Factor(u) * ends.narrow(1, workers_ - 1, 1));
     math.add(ends, u);
-    // The first worker whose end lies above the draw is chosen.
+    // The derivative of ReLU is 1 for all workers whose cumulative count exceeds the draw. Subtracting each worker's
+    // predecessor leaves only the first of them.
     math.assign(y, apply(Function::kRelu, ends, /*derivative=*/1));
     if (workers_ > 1)
       math.add(y.narrow(1, 1, workers_ - 1), -1 * apply(Function::kRelu, ends.narrow(1, 0, workers_ - 1), 1));

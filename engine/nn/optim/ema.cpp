@@ -25,10 +25,11 @@ Ema::Ema(BatchedModel& average, const BatchedModel& source, double decay, BurnIn
 
 void Ema::update(const BatchedModel& source, int64_t iteration) {
   if (burn_in_.iterations > 0) {
-    const double half_life = burn_in_.factor(iteration, 0, 1);
+    const double half_life = burn_in_.factor(iteration, 0, 1);  // as a fraction of the final half-life
     return ema_update(average_, source, half_life > 0 ? std::pow(decay_, 1 / half_life) : 0);
   }
-  // The decay changes rarely, so most iterations queue identical operations and can replay one CUDA graph.
+  // Warm up the decay. Rounding the iteration down to a power of two makes the decay change rarely, so that most
+  // iterations can replay one CUDA graph.
   const double t = std::exp2(std::floor(std::log2(static_cast<double>(iteration))));
   ema_update(average_, source, std::min(decay_, (1 + t) / (10 + t)));
 }

@@ -16,7 +16,7 @@ class Ema {
 
   /// Updates the average after `iteration`, counted from 1. The decay warms up as min(decay, (1 + t) / (10 + t)), where
   /// t is `iteration` rounded down to a power of two, so that the initial weights are forgotten quickly. With a
-  /// burn-in, the half-life grows from 0 over that instead.
+  /// burn-in, the half-life instead grows from 0 to its final value during the burn-in.
   void update(const BatchedModel& source, int64_t iteration);
   /// Returns the model that holds the average.
   const BatchedModel& average() const { return average_; }

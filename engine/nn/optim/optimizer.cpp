@@ -12,7 +12,9 @@ namespace agon {
 double BurnIn::factor(int64_t iteration, double first, double last) const {
   if (iterations == 0) return 1;
   if (iteration > iterations) return last;
-  const int64_t stride = (iterations + 255) / 256, done = std::max<int64_t>(0, iteration - 1) / stride * stride;
+  constexpr int64_t kMaxChanges = 256;
+  const int64_t stride = (iterations + kMaxChanges - 1) / kMaxChanges;
+  const int64_t done = std::max<int64_t>(0, iteration - 1) / stride * stride;
   const double angle = std::acos(-1.0) * static_cast<double>(done) / static_cast<double>(iterations);
   return first + (last - first) * (1 - std::cos(angle)) / 2;
 }
@@ -27,7 +29,8 @@ double LrSchedule::rate(double base_rate, int64_t iteration) const {
 }
 
 const char* optimizer_name(OptimizerKind kind) {
-  return kind == OptimizerKind::kAdam ? "adam" : kind == OptimizerKind::kSgd ? "sgd" : "rmsprop";
+  if (kind == OptimizerKind::kAdam) return "adam";
+  return kind == OptimizerKind::kSgd ? "sgd" : "rmsprop";
 }
 
 int OptimizerOptions::moments() const {
@@ -44,7 +47,8 @@ Optimizer::Optimizer(BatchedModel& model, const OptimizerOptions& options) : mod
   for (const double value : {options.epsilon, options.weight_clip, options.weight_decay})
     if (!(value >= 0))
       fail(ErrorCode::kUsage, "expected an epsilon, weight_clip and weight_decay of at least 0, got {}", value);
-  const int64_t R = model.capacity(), P = model.network().parameters();
+  const int64_t R = model.capacity();
+  const int64_t P = model.network().parameters();
   if (options.moments() > 0) model.reserve(moment1_, P, &BatchedModel::Memory::moments);
   if (options.moments() > 1) model.reserve(moment2_, P, &BatchedModel::Memory::moments);
   learning_rates_ = Buffer<float>(model.shared_device(), R);
@@ -63,11 +67,14 @@ ReplicaRows<float> Optimizer::learning_rates_ptr() const {
 ops::Optimizer Optimizer::begin_step(double grad_scale) {
   constexpr double kRmsPropAlpha = 0.99;  // PyTorch's default
   using Kind = ops::Optimizer::Kind;
-  const bool adam = options_.kind == OptimizerKind::kAdam, rms_prop = options_.kind == OptimizerKind::kRmsProp;
+  const bool adam = options_.kind == OptimizerKind::kAdam;
+  const bool rms_prop = options_.kind == OptimizerKind::kRmsProp;
   if (model_->replicas() > 0) model_->device().run(ops::Count{model_->replicas(), step_counts_ptr()});
-  return {.kind = adam       ? Kind::kAdam
-                  : rms_prop ? Kind::kRmsProp
-                             : Kind::kSgd,
+  Kind kind = Kind::kSgd;
+  if (adam) kind = Kind::kAdam;
+  if (rms_prop) kind = Kind::kRmsProp;
+  // RMSprop keeps its mean square in moment1_, and the kernel takes it as `v`. SGD's momentum is passed as `beta1`.
+  return {.kind = kind,
           .w = model_->weights(),
           .m = rms_prop ? StridedPtr<float>{} : model_->active_rows(moment1_),
           .v = model_->active_rows(rms_prop ? moment1_ : moment2_),
@@ -88,6 +95,7 @@ void Optimizer::step(double grad_scale) {
   if (const auto decay = static_cast<float>(options_.weight_decay); decay > 0) {
     Scratch unused(*model_);
     const View w(model_->weights(), {model_->network().parameters()});
+    // AdamW shrinks the weights directly. L2 decay is added to the gradients, which the step multiplies by its scale.
     if (options_.decoupled_weight_decay)
       model_->math(unused).add(w, -decay * Factor(w) * View(learning_rates_ptr(), {1}));
     else
@@ -102,20 +110,23 @@ void Optimizer::step(double grad_scale) {
 
 void Optimizer::backward_and_step(double grad_scale) { backward_and_step(model_->output_gradient(), grad_scale); }
 
-// Consecutive layers share an ops::Step, as far as their gradients fit into one buffer, which fills from its end.
+// A layer with LayerTraits::outer_product updates its own weights in its backward pass. The other layers write their
+// gradients to one shared buffer, which fills from its end, and one ops::Step updates as many consecutive layers as
+// fit.
 void Optimizer::backward_and_step(const Tensor& dy, double grad_scale) {
-  constexpr int64_t kMaxSharing = 1 << 17;  // weights
+  constexpr int64_t kMaxSharing = 1 << 17;  // floats in the shared buffer, unless one layer needs more
   BatchedModel& model = *model_;
-  if (options_.weight_decay > 0) {  // The fused kernels have none.
+  if (options_.weight_decay > 0) {  // The fused kernels do not support weight decay.
     model.backward(dy, Grads::kParams);
     return step(grad_scale);
   }
-  int64_t largest = 0, all = 0;
+  int64_t largest = 0;  // gradients that one layer stores
+  int64_t total = 0;    // weights of all layers that use the shared buffer
   for (const Network::Node& node : model.network().nodes()) {
     largest = std::max(largest, node.unfused_weights().size());
-    if (!node.traits.outer_product) all += node.weights().size();
+    if (!node.traits.outer_product) total += node.weights().size();
   }
-  const int64_t room = std::max(largest, std::min(all, kMaxSharing));
+  const int64_t room = std::max(largest, std::min(total, kMaxSharing));
   StridedPtr<float> gradients;
   if (model.replicas() > 0) {
     model.check_training_pass(Grads::kParams);
@@ -124,23 +135,28 @@ void Optimizer::backward_and_step(const Tensor& dy, double grad_scale) {
   const ops::Optimizer update = begin_step(grad_scale);
   if (model.begin_backward(Grads::kParams)) {
     model.check_output_gradient(dy);
-    WeightRange pending;
+    WeightRange pending;  // weights whose gradients wait in the buffer
+                          // Returns the last `count` floats of the buffer.
     const auto last = [&](int64_t count) { return StridedPtr<float>{gradients.data + room - count, gradients.stride}; };
     const auto step_pending = [&] {
       if (const auto [begin, end] = std::exchange(pending, {}); end > begin)
-        model.device().run(
-            ops::Step{model.replicas(), end - begin, last(end - begin), update.from(begin), model.intra_op()});
+        model.device().run(ops::Step{.replicas = model.replicas(),
+                                     .count = end - begin,
+                                     .g = last(end - begin),
+                                     .optimizer = update.from(begin),
+                                     .intra_op = model.intra_op()});
     };
     model.executor().backward({dy}, Grads::kParams, [&](const Network::Node& node, LayerContext& c) {
-      const WeightRange own = node.unfused_weights();
+      const WeightRange stored = node.unfused_weights();
       if (node.traits.outer_product) {
         step_pending();
         c.optimizer = update.from(node.offsets[0]);
-      } else if (own.size() > 0) {
-        if (own.end != pending.begin || pending.size() + own.size() > room) step_pending();
-        pending = {own.begin, pending.size() > 0 ? pending.end : own.end};
+      } else if (stored.size() > 0) {
+        const bool extends_pending = stored.end == pending.begin && pending.size() + stored.size() <= room;
+        if (!extends_pending) step_pending();
+        pending = {stored.begin, pending.size() > 0 ? pending.end : stored.end};
       }
-      c.gradients = node.gradient_views(last(c.optimizer ? own.size() : pending.size()), own);
+      c.gradients = node.gradient_views(last(c.optimizer ? stored.size() : pending.size()), stored);
       node.layer->backward(c);
     });
     step_pending();

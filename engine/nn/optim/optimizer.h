@@ -41,7 +41,7 @@ class Optimizer {
   void follow_schedule(int64_t position);
   /// Returns the argument of the last follow_schedule().
   int64_t position() const { return position_; }
-  /// Returns what the schedule makes of `peak_rate` at position().
+  /// Returns the learning rate at position() for a schedule that peaks at `peak_rate`.
   double scheduled(double peak_rate) const { return options_.schedule.rate(peak_rate, position_); }
   /// Replaces OptimizerOptions::learning_rate, and sets every replica's learning rate as scheduled.
   void set_peak_rate(double rate);
